@@ -7,11 +7,12 @@ use klamm_protocol::messages::{
     create_partitions, create_topics, delete_acls, delete_groups, delete_records, delete_share_group_state,
     delete_topics, describe_acls, describe_client_quotas, describe_cluster, describe_configs,
     describe_groups, describe_log_dirs, describe_quorum, describe_share_group_offsets,
-    describe_user_scram_credentials, end_txn, fetch, find_coordinator, heartbeat, incremental_alter_configs,
-    init_producer_id, initialize_share_group_state, join_group, leave_group, list_groups, list_offsets,
-    list_partition_reassignments, metadata, mirror_records, nodes, offset_commit, offset_fetch, produce,
-    read_share_group_state, read_share_group_state_summary, remove_raft_voter, share_group_describe,
-    streams_group_describe, sync_group, txn_offset_commit, write_share_group_state, write_txn_markers,
+    describe_user_scram_credentials, elect_leaders, end_txn, fetch, find_coordinator, heartbeat,
+    incremental_alter_configs, init_producer_id, initialize_share_group_state, join_group, leave_group,
+    list_groups, list_offsets, list_partition_reassignments, metadata, mirror_records, nodes, offset_commit,
+    offset_fetch, produce, read_share_group_state, read_share_group_state_summary, remove_raft_voter,
+    share_group_describe, streams_group_describe, sync_group, txn_offset_commit, unregister_broker,
+    write_share_group_state, write_txn_markers,
 };
 use klamm_protocol::{Message, Versions};
 
@@ -120,6 +121,7 @@ calls! {
     35 "DescribeLogDirs" 0..=4 describe_log_dirs DescribeLogDirsRequest DescribeLogDirsResponse;
     37 "CreatePartitions" 0..=3 create_partitions CreatePartitionsRequest CreatePartitionsResponse;
     42 "DeleteGroups" 0..=2 delete_groups DeleteGroupsRequest DeleteGroupsResponse;
+    43 "ElectLeaders" 1..=2 elect_leaders ElectLeadersRequest ElectLeadersResponse;
     44 "IncrementalAlterConfigs" 0..=1 incremental_alter_configs IncrementalAlterConfigsRequest
         IncrementalAlterConfigsResponse;
     45 "AlterPartitionReassignments" 0..=1 alter_partition_reassignments AlterPartitionReassignmentsRequest
@@ -136,6 +138,7 @@ calls! {
     56 "AlterPartition" 3..=3 alter_partition AlterPartitionRequest AlterPartitionResponse;
     60 "DescribeCluster" 0..=1 describe_cluster DescribeClusterRequest DescribeClusterResponse;
     62 "BrokerRegistration" 4..=4 broker_registration BrokerRegistrationRequest BrokerRegistrationResponse;
+    64 "UnregisterBroker" 0..=0 unregister_broker UnregisterBrokerRequest UnregisterBrokerResponse;
     67 "AllocateProducerIds" 0..=0 allocate_producer_ids AllocateProducerIdsRequest AllocateProducerIdsResponse;
     69 "ConsumerGroupDescribe" 0..=1 consumer_group_describe ConsumerGroupDescribeRequest ConsumerGroupDescribeResponse;
     83 "InitializeShareGroupState" 0..=0 initialize_share_group_state InitializeShareGroupStateRequest

@@ -26,13 +26,16 @@ use crate::replay::replay;
 use crate::request::{ControllerRequest, ControllerResponse};
 use crate::snapshot::{SnapshotPiece, voter_record};
 
+/// The time between two ticks, in milliseconds.
+pub const TICK_MS: u64 = 50;
+
 /// The most requests that may wait for their records to be committed; then the same in bytes.
 const MAX_WAITING: usize = 10_000;
 const MAX_WAITING_BYTES: usize = 64 * 1024 * 1024;
 /// A node that follows the log is forgotten after this many ticks without a request (Kafka: five minutes).
 const FOLLOWER_TICKS: u64 = 6_000;
-/// Ticks between two checks of the balance of leaders (Kafka: `leader.imbalance.check.interval.seconds`, 300).
-const BALANCE_TICKS: u64 = 6_000;
+/// Ticks between two rounds of unclean elections (Kafka: `unclean.leader.election.interval.ms`, five minutes).
+const UNCLEAN_TICKS: u64 = 6_000;
 /// Ticks between two checks whether internal topics have all their replicas.
 const GROW_TICKS: u64 = 200;
 /// Bytes of entries in one answer to such a node.
@@ -305,8 +308,11 @@ impl Core {
         if self.ticks.is_multiple_of(GROW_TICKS) {
             self.run(Task::Grow);
         }
-        if self.ticks.is_multiple_of(BALANCE_TICKS) {
+        let balance_ms = self.controller.leader_balance_ms();
+        if balance_ms.is_some_and(|ms| self.ticks.is_multiple_of(ms / TICK_MS)) {
             self.run(Task::Balance);
+        }
+        if self.ticks.is_multiple_of(UNCLEAN_TICKS) {
             self.run(Task::ElectUncleanly);
         }
     }

@@ -34,6 +34,7 @@ use crate::quorum::{LogEntry, Origin, node_of};
 use crate::request::ControllerRequest;
 use crate::snapshot::{IMAGE_FILE, STATE_FILE, SavedState, SnapshotPiece, encode_image, encode_state};
 
+pub use crate::core::TICK_MS;
 pub use open::OpenError;
 
 /// The metadata log's key in the lane: the id of Kafka's own one (`Uuid.METADATA_TOPIC_ID`), which no topic has.
@@ -41,9 +42,6 @@ pub const METADATA_LOG: LogKey = LogKey {
     topic_id: TopicId(Uuid([0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1])),
     partition: 0,
 };
-
-/// The time between two ticks, in milliseconds.
-pub const TICK_MS: u64 = 50;
 
 /// After this many entries, a snapshot replaces the log before it.
 const SNAPSHOT_AFTER: u64 = if cfg!(test) { 100 } else { 10_000 };

@@ -35,11 +35,25 @@ pub enum Bug {
     IgnoredDivergence,
     /// Any replica may become leader, also one that lacks records.
     UncleanLeader,
+    /// The controller changes an ISR without a look at the leader and the epochs of the request.
+    StaleIsr,
+    /// A follower joins the ISR before it has the committed records.
+    EarlyJoin,
+    /// The high watermark moves on with fewer in-sync replicas than `min.insync.replicas`.
+    IgnoredMinIsr,
+    /// A broker that has crashed stays in the ISR when it registers again, and stays eligible.
+    TrustedCrash,
+    /// A transaction marker counts as written before it is replicated.
+    EarlyMarker,
+    /// A new transaction coordinator sends no markers for the decisions in its log.
+    ForgottenDecision,
+    /// A follower reports records as copied that it has not written yet.
+    EarlyFetch,
 }
 
 impl Bug {
     /// Every bug, and what it is called on the command line.
-    pub const ALL: [(&'static str, Bug); 13] = [
+    pub const ALL: [(&'static str, Bug); 20] = [
         ("early-ack", Bug::EarlyAck),
         ("torn-batch", Bug::TornBatch),
         ("lost-sequence", Bug::LostSequence),
@@ -53,6 +67,13 @@ impl Bug {
         ("early-watermark", Bug::EarlyWatermark),
         ("ignored-divergence", Bug::IgnoredDivergence),
         ("unclean-leader", Bug::UncleanLeader),
+        ("stale-isr", Bug::StaleIsr),
+        ("early-join", Bug::EarlyJoin),
+        ("ignored-min-isr", Bug::IgnoredMinIsr),
+        ("trusted-crash", Bug::TrustedCrash),
+        ("early-marker", Bug::EarlyMarker),
+        ("forgotten-decision", Bug::ForgottenDecision),
+        ("early-fetch", Bug::EarlyFetch),
     ];
 
     /// Whether this thread's broker has this bug.

@@ -73,9 +73,6 @@ pub fn first_features() -> Vec<(Str, i16)> {
     levels.collect()
 }
 
-/// The epoch never changes, since features keep their levels once a cluster has been formed.
-const FINALIZED_EPOCH: i64 = 0;
-
 /// Java clients before Kafka 3.9 fail on a feature with minimum level 0 (KAFKA-17011). They do not use version 4.
 const MIN_0_SINCE: i16 = 4;
 
@@ -131,7 +128,8 @@ pub fn answer(
                 max_version: feature.max,
             })
             .collect(),
-        finalized_features_epoch: FINALIZED_EPOCH,
+        // Levels only rise, so their sum grows with every change.
+        finalized_features_epoch: image.features.values().copied().map(i64::from).sum(),
         finalized_features: finalized.collect(),
         ..ApiVersionsResponse::default()
     }

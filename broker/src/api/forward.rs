@@ -61,6 +61,8 @@ forwarded! {
     49 AlterClientQuotas
     51 AlterUserScramCredentials
     55 DescribeQuorum
+    57 UpdateFeatures
+    64 UnregisterBroker
     80 AddRaftVoter
     81 RemoveRaftVoter
 }

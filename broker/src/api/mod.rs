@@ -40,3 +40,5 @@ pub(crate) mod sasl;
 pub(crate) mod scram_credentials;
 pub(crate) mod share;
 pub(crate) mod telemetry;
+pub(crate) mod unregister_broker;
+pub(crate) mod update_features;

@@ -92,6 +92,10 @@ pub struct ReplicationConfig {
     pub leader_rate: u64,
     /// To this broker.
     pub follower_rate: u64,
+    /// To this broker, for the backlog of replicas that a reassignment adds.
+    pub move_rate: u64,
+    /// How often the cluster checks its balance and moves replicas; `None` if only an operator does that.
+    pub balance_ms: Option<u64>,
     /// The time over which the rates are kept.
     pub window_ms: u64,
 }
@@ -322,6 +326,10 @@ impl BrokerConfig {
             replication: ReplicationConfig {
                 leader_rate: values.span("leader.replication.throttled.rate"),
                 follower_rate: values.span("follower.replication.throttled.rate"),
+                move_rate: values.span("klamm.move.rate"),
+                balance_ms: values
+                    .boolean("klamm.balance.enable")
+                    .then(|| values.span("klamm.balance.interval.ms")),
                 window_ms: values
                     .span("replication.quota.window.num")
                     .saturating_mul(values.span("replication.quota.window.size.seconds"))

@@ -22,9 +22,15 @@ pub struct ClusterConfig {
     pub voters: Vec<Voter>,
     /// Whether this node is one of them.
     pub votes: bool,
+    /// Whether this node is a broker. If not, it is only a controller, and has neither clients nor partitions.
+    pub is_broker: bool,
+    /// Whether a node that was its own cluster may start as one of several voters.
+    pub may_grow: bool,
+    /// How often partitions return to their preferred leaders; `None` for never.
+    pub leader_balance_ms: Option<u64>,
     /// Listeners on which the controller gets requests from other nodes.
     pub controller_listeners: Vec<Listener>,
-    /// The listener that brokers use between each other.
+    /// The listener that brokers use between each other. A node that is only a controller has `to_controllers` here.
     pub between_brokers: Listener,
     /// The listener through which this node reaches controllers; only its name and protocol are known.
     pub to_controllers: Listener,
@@ -60,7 +66,7 @@ pub struct ReplicaFetchConfig {
 impl ClusterConfig {
     /// Whether this node is its own cluster.
     pub fn is_alone(&self) -> bool {
-        self.voters.len() <= 1 && self.votes
+        self.voters.len() <= 1 && self.votes && self.is_broker
     }
 
     /// Whether a listener is for the controller: it accepts other nodes, and no clients.
@@ -78,10 +84,12 @@ impl ClusterConfig {
         listeners: &Listeners,
     ) -> Result<ClusterConfig, ListenerError> {
         let voters = voters(&values.list("controller.quorum.voters"))?;
-        let votes = values
-            .list("process.roles")
-            .iter()
-            .any(|role| role == "controller");
+        let has_role = |role| values.list("process.roles").iter().any(|own| own == role);
+        let (votes, is_broker) = (has_role("controller"), has_role("broker"));
+        if !is_broker && voters.is_empty() {
+            let problem = "brokers have to find this controller: name the voters as id@host:port, the same on every node";
+            return Err(error("controller.quorum.voters", problem));
+        }
         check_voters(&voters, votes, node_id)?;
         if voters.is_empty() && values.list("controller.quorum.bootstrap.servers").len() > 1 {
             let problem = "it names several controllers, and this node would be a cluster of its own: list them in \
@@ -89,19 +97,31 @@ impl ClusterConfig {
             return Err(error("controller.quorum.bootstrap.servers", problem));
         }
         let (name, protocol) = listeners.to_controllers.clone();
+        let to_controllers = Listener {
+            name,
+            protocol,
+            host: String::new(),
+            port: 0,
+            advertised_host: None,
+            advertised_port: None,
+        };
+        let balance_ms = values
+            .span("leader.imbalance.check.interval.seconds")
+            .saturating_mul(1_000);
         let config = ClusterConfig {
             voters,
             votes,
+            is_broker,
+            may_grow: values.boolean("klamm.cluster.grow"),
+            leader_balance_ms: values
+                .boolean("auto.leader.rebalance.enable")
+                .then_some(balance_ms),
             controller_listeners: listeners.controllers.clone(),
-            between_brokers: between_brokers(values, &listeners.clients)?.clone(),
-            to_controllers: Listener {
-                name,
-                protocol,
-                host: String::new(),
-                port: 0,
-                advertised_host: None,
-                advertised_port: None,
+            between_brokers: match is_broker {
+                true => between_brokers(values, &listeners.clients)?.clone(),
+                false => to_controllers.clone(),
             },
+            to_controllers,
             heartbeat_ms: values.span("broker.heartbeat.interval.ms"),
             session_ms: values.span("broker.session.timeout.ms"),
             hands_over: values.boolean("controlled.shutdown.enable"),
@@ -216,6 +236,17 @@ mod tests {
             (&[THREE, ("node.id", "1")], "add CONTROLLER://"),
             (&[("controller.quorum.voters", "a:9093")], "id@host:port"),
             (&[("controller.quorum.voters", "1@a:1,1@b:1")], "listed twice"),
+            (
+                &[THREE, BOTH, ("process.roles", "controller")],
+                "PLAINTEXT is for clients",
+            ),
+            (
+                &[
+                    ("process.roles", "controller"),
+                    ("listeners", "CONTROLLER://:9093"),
+                ],
+                "name the voters",
+            ),
             (&[("process.roles", "broker")], "has to know the controllers"),
             (
                 &[("controller.quorum.bootstrap.servers", "a:9093,b:9093")],

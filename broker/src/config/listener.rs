@@ -117,7 +117,7 @@ fn parse_endpoint(property: &'static str, text: &str) -> Result<Endpoint, Listen
 /// The listeners of a node.
 #[derive(Clone, Debug)]
 pub(super) struct Listeners {
-    /// For clients and other brokers; never empty.
+    /// For clients and other brokers; empty only for a node that is no broker.
     pub clients: Vec<Listener>,
     /// Those on which the controller gets requests from other nodes.
     pub controllers: Vec<Listener>,
@@ -166,8 +166,16 @@ pub(super) fn listeners(values: &Values, hostname: Option<&str>) -> Result<Liste
             format!("there is no listener {name} in listeners"),
         ));
     }
-    if listeners.is_empty() {
-        return Err(error("listeners", "there is no listener for clients"));
+    let is_broker = values.list("process.roles").iter().any(|role| role == "broker");
+    match listeners.first() {
+        None if is_broker => return Err(error("listeners", "there is no listener for clients")),
+        Some(Listener { name, .. }) if !is_broker => {
+            let problem = format!(
+                "{name} is for clients, and this node is no broker: remove it, or set process.roles=broker,controller"
+            );
+            return Err(error("listeners", problem));
+        }
+        _ => {}
     }
     let all: Vec<&Listener> = listeners.iter().chain(&of_controllers).collect();
     refuse_shared_ports(&all)?;

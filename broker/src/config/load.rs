@@ -182,9 +182,11 @@ fn unknown(assignment: &Assignment) -> Verdict {
 /// Values that are valid, but contradict each other.
 fn contradictions(values: &Values) -> Vec<(&'static str, String)> {
     let mut found = Vec::new();
-    if !values.list("process.roles").iter().any(|role| role == "broker") {
-        let problem = "a controller that is no broker is not served yet: use broker,controller";
-        found.push(("process.roles", problem.to_owned()));
+    if values.list("process.roles").is_empty() {
+        found.push((
+            "process.roles",
+            "it names no role: use broker,controller".to_owned(),
+        ));
     }
     let id = if values.set("node.id").is_some() {
         "node.id"

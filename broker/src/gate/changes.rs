@@ -105,6 +105,8 @@ fn asked(request: &Request) -> Option<Vec<String>> {
         }
         Request::OffsetDelete(request) => Some(vec![of("offsets of group", &request.group_id)]),
         Request::AddRaftVoter(request) => Some(vec![format!("voter {}", request.voter_id)]),
+        Request::UnregisterBroker(request) => Some(vec![format!("broker {}", request.broker_id)]),
+        Request::UpdateFeatures(request) if !request.validate_only => Some(vec!["feature levels".to_owned()]),
         Request::RemoveRaftVoter(request) => Some(vec![format!("voter {}", request.voter_id)]),
         _ => None,
     }
@@ -205,6 +207,8 @@ fn tell(teller: &mut Teller, response: &Response, asked: Vec<String>) {
         Response::ExpireDelegationToken(answer) => teller.tell(answer.error_code, || "token".to_owned()),
         Response::OffsetDelete(answer) => teller.tell(answer.error_code, || asked.concat()),
         Response::AddRaftVoter(answer) => teller.tell(answer.error_code, || asked.concat()),
+        Response::UnregisterBroker(answer) => teller.tell(answer.error_code, || asked.concat()),
+        Response::UpdateFeatures(answer) => teller.tell(answer.error_code, || asked.concat()),
         Response::RemoveRaftVoter(answer) => teller.tell(answer.error_code, || asked.concat()),
         _ => {}
     }

@@ -8,7 +8,7 @@ use klamm_protocol::messages::{
     describe_acls::*, describe_client_quotas, describe_cluster::DescribeClusterRequest, describe_configs::*,
     describe_log_dirs::*, describe_quorum::*, describe_user_scram_credentials::*, elect_leaders::*,
     incremental_alter_configs, list_config_resources, list_partition_reassignments::*,
-    mirror_records::MirrorRecordsResponse, remove_raft_voter::*,
+    mirror_records::MirrorRecordsResponse, remove_raft_voter::*, unregister_broker::*, update_features::*,
 };
 use klamm_protocol::{ErrorCode, Str};
 use klamm_security::acl::{CLUSTER, Operation, ResourceType};
@@ -132,6 +132,40 @@ pub(super) fn remove_voter(visitor: &Visitor<'_>, request: RemoveRaftVoterReques
             };
             refused.into()
         },
+    )
+}
+
+pub(super) fn unregister_broker(visitor: &Visitor<'_>, request: UnregisterBrokerRequest) -> Passage {
+    let refuse = |_| {
+        Response::from(UnregisterBrokerResponse {
+            error_code: DENIED,
+            error_message: sentence(),
+            ..Default::default()
+        })
+    };
+    whole(
+        visitor,
+        Operation::Alter,
+        request,
+        Request::UnregisterBroker,
+        refuse,
+    )
+}
+
+pub(super) fn update_features(visitor: &Visitor<'_>, request: UpdateFeaturesRequest) -> Passage {
+    let refuse = |_| {
+        Response::from(UpdateFeaturesResponse {
+            error_code: DENIED,
+            error_message: sentence(),
+            ..Default::default()
+        })
+    };
+    whole(
+        visitor,
+        Operation::Alter,
+        request,
+        Request::UpdateFeatures,
+        refuse,
     )
 }
 

@@ -104,6 +104,8 @@ pub(crate) fn check(cx: &Context, caller: &Caller, request: Request) -> Passage 
         Request::DescribeCluster(request) => cluster::describe(&visitor, request),
         Request::DescribeQuorum(request) => cluster::describe_quorum(&visitor, request),
         Request::AddRaftVoter(request) => cluster::add_voter(&visitor, request),
+Request::UnregisterBroker(request) => cluster::unregister_broker(&visitor, request),
+Request::UpdateFeatures(request) => cluster::update_features(&visitor, request),
         Request::RemoveRaftVoter(request) => cluster::remove_voter(&visitor, request),
         Request::ElectLeaders(request) => cluster::elect_leaders(&visitor, request),
         Request::AlterPartitionReassignments(request) => cluster::reassign(&visitor, request),

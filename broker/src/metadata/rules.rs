@@ -86,6 +86,10 @@ impl ConfigRules for Rules {
         }
     }
 
+    fn leader_balance_ms(&self) -> Option<u64> {
+        self.config.cluster.leader_balance_ms
+    }
+
     fn internal_topics(&self) -> Vec<(&'static str, i16)> {
         let offsets = self.config.offsets.topic_replication_factor;
         let transactions = self.config.transactions.topic_replication_factor;

@@ -17,6 +17,7 @@ use crate::api::{
     describe_configs, describe_log_dirs, describe_producers, describe_quorum, describe_topic_partitions,
     elect_leaders, find_coordinator, list_config_resources, list_offsets, metadata, mirror_records,
     offset_for_leader_epoch, partition_reassignments, remove_voter, sasl, scram_credentials, telemetry,
+    unregister_broker, update_features,
 };
 use crate::connection::Caller;
 use crate::connection::old_clients::Use;
@@ -219,6 +220,12 @@ impl Node {
                 elect_leaders::begin(cx, id, request).map(Waiting::ElectLeaders)
             }
             Request::AddRaftVoter(request) => add_voter::begin(cx, id, &request).map(Waiting::AddVoter),
+            Request::UnregisterBroker(request) => {
+                unregister_broker::begin(cx, id, &request).map(Waiting::UnregisterBroker)
+            }
+            Request::UpdateFeatures(request) => {
+                update_features::begin(cx, id, request).map(Waiting::UpdateFeatures)
+            }
             Request::RemoveRaftVoter(request) => {
                 remove_voter::begin(cx, id, &request).map(Waiting::RemoveVoter)
             }

@@ -25,7 +25,7 @@ use klamm_consensus::{
 };
 use klamm_protocol::ids::BrokerId;
 use klamm_protocol::{ErrorCode, Str};
-use klamm_storage::{LaneDone, LaneError};
+use klamm_storage::{LaneDone, LaneError, Log, LogKey};
 
 use crate::api::fetch::session::FetchSessions;
 use crate::config::BrokerConfig;
@@ -150,8 +150,23 @@ impl Node {
         &self.cx.image
     }
 
-    /// Whether this broker is active, so that Metadata lists it. Clients are accepted only then.
+    /// The index in the metadata log of the last record in [`Node::image`].
+    pub fn metadata_index(&self) -> u64 {
+        self.cx.metadata_index
+    }
+
+    /// The log of a replica and its high watermark, if the log is open. The simulator compares replicas by it.
+    pub fn replica(&self, key: &LogKey) -> Option<(&Log, i64)> {
+        let partition = self.replicas.replica(key).ok()?;
+        Some((&partition.log, partition.high_watermark()))
+    }
+
+    /// Whether this broker is active, so that Metadata lists it. Clients are accepted only then. A node that is only a
+    /// controller counts as registered once it knows its cluster.
     pub fn is_registered(&self) -> bool {
+        if !self.cx.config.cluster.is_broker {
+            return !self.cx.image.cluster_id.is_empty();
+        }
         let own = self.cx.image.broker(self.cx.broker());
         self.stage == Stage::Registered && own.is_some_and(|own| !own.fenced)
     }
@@ -282,7 +297,8 @@ impl Node {
         if let Some(summary) = self.old_clients.summary() {
             tracing::info!("{summary}");
         }
-        if !self.cx.config.cluster.hands_over || cluster::is_alone(&self.cx) || !self.is_registered() {
+        let config = &self.cx.config.cluster;
+        if !config.hands_over || !config.is_broker || cluster::is_alone(&self.cx) || !self.is_registered() {
             return self.close();
         }
         self.stop_by_ms = Some(self.cx.now.elapsed_ms + HANDOVER_MS);

@@ -53,7 +53,7 @@ impl Registration {
 
     /// Sends what is due: registrations until one succeeds, then heartbeats.
     pub fn tick(&mut self, cx: &mut Context, dirs: &LogDirs) {
-        if self.asked {
+        if self.asked || !cx.config.cluster.is_broker {
             return;
         }
         if !self.is_registered {

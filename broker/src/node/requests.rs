@@ -12,7 +12,7 @@ use crate::api::share::fetch::ShareFetch;
 use crate::api::{
     acls, add_voter, alter_configs, client_quotas, create_partitions, create_topics, delegation_tokens,
     delete_records, delete_topics, describe_log_dirs, elect_leaders, list_offsets, mirror_records, nodes,
-    partition_reassignments, remove_voter, scram_credentials,
+    partition_reassignments, remove_voter, scram_credentials, unregister_broker, update_features,
 };
 use crate::connection::Caller;
 use crate::gate;
@@ -58,6 +58,8 @@ pub(super) enum Waiting {
     ElectLeaders(elect_leaders::Undecided),
     AddVoter(add_voter::Undecided),
     RemoveVoter(remove_voter::Undecided),
+    UpdateFeatures(update_features::Undecided),
+    UnregisterBroker(unregister_broker::Undecided),
     Reassign(partition_reassignments::Undecided),
     Node(nodes::Undecided),
     /// It was forwarded to the controller on another node.

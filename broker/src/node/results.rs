@@ -169,6 +169,8 @@ impl Node {
             Waiting::ElectLeaders(asked) => Next::answer(asked.decided(answer)),
             Waiting::AddVoter(asked) => Next::answer(asked.decided(answer)),
             Waiting::RemoveVoter(asked) => Next::answer(asked.decided(answer)),
+            Waiting::UnregisterBroker(asked) => Next::answer(asked.decided(answer)),
+            Waiting::UpdateFeatures(asked) => Next::answer(asked.decided(answer)),
             Waiting::Reassign(asked) => Next::answer(asked.decided(answer)),
             Waiting::Node(asked) => Next::Answer(asked.decided(answer)),
             other => Next::Wait(other),

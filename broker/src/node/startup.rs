@@ -54,7 +54,8 @@ pub enum StartError {
     /// The voters in the metadata log differ from those in the settings.
     #[error(
         "{path} belongs to a cluster whose controllers are {known}, and controller.quorum.voters names {named}: name the \
-         same, or another directory in log.dirs. A broker cannot change between being alone and being one of several"
+         same, or another directory in log.dirs. A broker that has run alone becomes the first of several with \
+         klamm.cluster.grow=true; one of several cannot go on alone"
     )]
     OtherVoters {
         /// The directory of the metadata log.
@@ -229,8 +230,8 @@ impl Node {
             stop_by_ms: None,
         };
         node.cx.metadata_index = node.cluster.index();
-        // A node that is the only voter has all metadata. Any other node has to receive it first.
-        if alone {
+        // A node that is the only voter has all metadata. Any other broker has to receive it before it opens its logs.
+        if alone || !node.cx.config.cluster.is_broker {
             node.stage = Stage::Following;
             node.follow_from_start();
         }
@@ -261,7 +262,8 @@ fn own_address(config: &BrokerConfig) -> Option<(Str, u16)> {
 }
 
 /// Refuses to start if a single node was made one of several, or the other way round: it would not know the other
-/// voters, or would decide without them. Otherwise the voters in the metadata count, and the settings name those that
+/// voters, or would decide without them. `klamm.cluster.grow` allows the second: the others then join its quorum.
+/// Otherwise the voters in the metadata count, and the settings name those that
 /// may become voters.
 fn check_voters(config: &BrokerConfig, image: &MetadataImage) -> Result<(), StartError> {
     let known: BTreeSet<i32> = image.voters.iter().map(|voter| voter.node_id.0).collect();
@@ -269,7 +271,7 @@ fn check_voters(config: &BrokerConfig, image: &MetadataImage) -> Result<(), Star
         true => [config.node_id].into(),
         false => config.cluster.voters.iter().map(|voter| voter.id).collect(),
     };
-    if known.is_empty() || known == named {
+    if known.is_empty() || known == named || (config.cluster.may_grow && known.is_subset(&named)) {
         return Ok(());
     }
     if known.len() > 1 && named.len() > 1 {

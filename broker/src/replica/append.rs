@@ -173,7 +173,7 @@ impl Replicas {
         partition.check_marker(marker)?;
         let placed = partition.append_marker(marker, now_ms, cx.lane(partition.lane))?;
         let end = placed.last_offset + 1;
-        let is_committed = end <= partition.high_watermark();
+        let is_committed = end <= partition.high_watermark() || Bug::EarlyMarker.is_on();
         self.flush_in_time(cx, key);
         Ok((!is_committed).then_some(Level::Committed(end)))
     }

@@ -15,6 +15,7 @@ use klamm_protocol::messages::fetch::{
 use klamm_protocol::record::{Batch, Batches};
 use klamm_protocol::{ErrorCode, Records};
 use klamm_storage::LogKey;
+use klamm_storage::bug::Bug;
 
 use crate::context::Context;
 use crate::metadata::brokers::peer;
@@ -146,8 +147,12 @@ impl Fetcher {
             true => self.retry_ms,
             false => self.writing_by_ms.max(self.retry_ms),
         };
-        let rested_ms = self.resting.first().map_or(u64::MAX, |(at_ms, _)| *at_ms);
-        Some(by_ms.min(rested_ms))
+        Some(by_ms.min(self.rested_ms()))
+    }
+
+    /// When the next pause of a partition ends.
+    fn rested_ms(&self) -> u64 {
+        self.resting.first().map_or(u64::MAX, |(at_ms, _)| *at_ms)
     }
 
     /// The session or the connection has failed: the next request is a full one.
@@ -166,6 +171,10 @@ impl Fetcher {
 
     /// Waits until the partition's records are written.
     fn write(&mut self, key: LogKey, now_ms: u64) {
+        if Bug::EarlyFetch.is_on() {
+            self.stale.insert(key);
+            return;
+        }
         if self.writing.is_empty() {
             self.writing_by_ms = now_ms + WRITING_MS;
         }
@@ -218,10 +227,12 @@ impl Replicas {
             fetching,
             partitions,
             copied_to,
+            moved_to,
             ..
         } = self;
         let limit = Limit::of(cx, cx.config.replication.follower_rate);
         let throttled_ms = copied_to.wait_ms(limit, now_ms);
+        let moving_ms = moved_to.wait_ms(Limit::of(cx, cx.config.replication.move_rate), now_ms);
         for (leader, fetcher) in &mut fetching.leaders {
             if !fetcher.is_ready(now_ms) {
                 continue;
@@ -239,12 +250,18 @@ impl Replicas {
                     continue;
                 };
                 // Records of the previous leader may not be written yet, and the fetch offset must not count them.
-                if partition.log.acknowledged_end() < partition.log.log_end_offset() {
+                if partition.log.acknowledged_end() < partition.log.log_end_offset()
+                    && !Bug::EarlyFetch.is_on()
+                {
                     fetcher.write(key, now_ms);
                     continue;
                 }
                 if throttled_ms > 0 && copies_slowly(cx, partition, key) && !is_in_sync(cx, key) {
                     fetcher.rest(key, now_ms + throttled_ms);
+                    continue;
+                }
+                if moving_ms > 0 && copies_backlog(cx, partition, key) {
+                    fetcher.rest(key, now_ms + moving_ms);
                     continue;
                 }
                 let asked = ask(partition, key, config.partition_bytes);
@@ -267,16 +284,18 @@ impl Replicas {
                     fetcher.begin_anew(now_ms);
                 }
                 // Nothing to fetch until a log is open, records are written, or a pause ends.
-                fetcher.retry_ms = now_ms + REST_MS;
+                fetcher.retry_ms = (now_ms + REST_MS).min(fetcher.rested_ms());
                 continue;
             }
             fetcher.asked = true;
+            // A partition whose pause ends can only be added to the next request.
+            let rest_ms = i32::try_from(fetcher.rested_ms() - now_ms).unwrap_or(i32::MAX);
             let request = PeerRequest::Fetch(FetchRequest {
                 replica_state: ReplicaState {
                     replica_id: cx.config.node_id,
                     replica_epoch: cx.broker_epoch,
                 },
-                max_wait_ms: config.wait_ms,
+                max_wait_ms: config.wait_ms.min(rest_ms),
                 min_bytes: config.min_bytes,
                 max_bytes: config.response_bytes,
                 session_id: fetcher.session,
@@ -380,6 +399,11 @@ impl Replicas {
                     let limit = Limit::of(cx, cx.config.replication.follower_rate);
                     self.copied_to.add(records.len(), limit, now.elapsed_ms);
                 }
+                partition.backlog_end.get_or_insert(data.high_watermark);
+                if copies_backlog(cx, partition, key) {
+                    let limit = Limit::of(cx, cx.config.replication.move_rate);
+                    self.moved_to.add(records.len(), limit, now.elapsed_ms);
+                }
                 match batches(&records) {
                     Some(batches) => {
                         let ends = (data.high_watermark, data.log_start_offset);
@@ -425,6 +449,18 @@ impl Replicas {
 fn copies_slowly(cx: &Context, partition: &Partition, key: LogKey) -> bool {
     let throttled = &partition.config.throttled_followers;
     throttled.has(key.partition, cx.config.node_id)
+}
+
+/// Whether a reassignment adds this replica, and it still copies records from before that. Later records have no limit:
+/// otherwise a partition that grows faster than the limit would never arrive. An operator's own throttle comes first.
+fn copies_backlog(cx: &Context, partition: &Partition, key: LogKey) -> bool {
+    let is_added = || {
+        let holders = cx.holders(key.topic_id, key.partition);
+        holders.is_some_and(|holders| holders.adding().contains(&cx.broker()))
+    };
+    Some(partition.log.log_end_offset()) < partition.backlog_end
+        && is_added()
+        && !copies_slowly(cx, partition, key)
 }
 
 fn is_in_sync(cx: &Context, key: LogKey) -> bool {

@@ -237,7 +237,7 @@ impl Followers {
         }
         let belongs = |follower: &Follower| {
             if !follower.in_sync {
-                let has_all = follower.at.end >= high_watermark.max(epoch_start);
+                let has_all = follower.at.end >= high_watermark.max(epoch_start) || Bug::EarlyJoin.is_on();
                 return has_all && view.is_present(follower) && view.has_room(follower);
             }
             let most_ms = match view.has_room(follower) {

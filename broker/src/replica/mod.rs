@@ -85,6 +85,8 @@ pub(crate) struct Replicas {
     /// What was copied of throttled replicas: from this broker, and to it.
     copied_from: Copied,
     copied_to: Copied,
+    /// What was copied for replicas that move to this broker.
+    moved_to: Copied,
     /// The ISRs of the partitions that this broker leads.
     isrs: Isrs,
     /// High watermarks from the checkpoints, for logs that are being opened.
@@ -111,6 +113,7 @@ impl Replicas {
             fetching: Fetching::default(),
             copied_from: Copied::default(),
             copied_to: Copied::default(),
+            moved_to: Copied::default(),
             isrs: Isrs::default(),
             checkpointed: BTreeMap::new(),
             upkeep: Upkeep::new(),

@@ -69,6 +69,8 @@ pub(crate) struct Partition {
     /// The leader's high watermark and log start offset, from its latest answer to this follower.
     committed_elsewhere: i64,
     start_elsewhere: i64,
+    /// The leader's high watermark in its first answer to this follower.
+    pub backlog_end: Option<i64>,
     /// The end of what this replica had written at the latest check.
     written_seen: i64,
     /// Batches that are not yet below the high watermark: end offset and bytes, in order.
@@ -184,6 +186,7 @@ impl Partition {
             high_watermark,
             committed_elsewhere: high_watermark,
             start_elsewhere: start,
+            backlog_end: None,
             written_seen: end,
             log,
             traffic,
@@ -525,7 +528,11 @@ impl Partition {
             Role::Follower => self.committed_elsewhere.min(written).max(self.high_watermark),
             // With too few in-sync replicas the high watermark stands still: a record that few replicas have must not
             // count as committed (KIP-966).
-            Role::Leader if self.in_sync_replicas < self.in_sync_replicas_min() => self.high_watermark,
+            Role::Leader
+                if self.in_sync_replicas < self.in_sync_replicas_min() && !Bug::IgnoredMinIsr.is_on() =>
+            {
+                self.high_watermark
+            }
             Role::Leader => self.followers.least_end(written, view),
         };
         if committed <= self.high_watermark {

@@ -12,6 +12,7 @@ use tokio::time::timeout;
 use super::clients::Client;
 use super::driver::Driver;
 use super::meters::{Answered, Errors};
+use crate::config::BrokerConfig;
 use crate::node::survey::{Survey, Times, Unread};
 
 /// How long to wait for the disk to tell the age of lags. What comes later is part of the next look.
@@ -90,6 +91,16 @@ impl Observer {
     /// Returns once the core can be locked.
     pub fn touch(&self) {
         self.driver.look(|_| ());
+    }
+
+    /// The broker's current settings, and whether it has the lowest id of the active brokers. That broker does the work
+    /// that a cluster needs once.
+    pub fn standing(&self) -> (Arc<BrokerConfig>, bool) {
+        self.driver.look(|node| {
+            let first = node.image().brokers().find(|broker| broker.is_active());
+            let is_first = first.is_some_and(|first| first.id.0 == node.config().node_id);
+            (Arc::clone(node.config()), is_first)
+        })
     }
 
     /// Reads all figures.

@@ -347,6 +347,8 @@ const ROWS: &[Row] = rows! {
         member_id: Some("m".into()),
         ..Default::default()
     };
+    64 [Alter Cluster CLUSTER] 0 unregister_broker::UnregisterBrokerRequest::default();
+    57 [Alter Cluster CLUSTER] 0 update_features::UpdateFeaturesRequest::default();
     80 [Alter Cluster CLUSTER] 0 add_raft_voter::AddRaftVoterRequest::default();
     81 [Alter Cluster CLUSTER] 0 remove_raft_voter::RemoveRaftVoterRequest::default();
     83 [ClusterAction Cluster CLUSTER] 0 initialize_share_group_state::InitializeShareGroupStateRequest {

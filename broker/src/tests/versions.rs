@@ -317,6 +317,10 @@ fn settings_and_the_cluster_answer_in_every_version() {
     in_every_version(harness, |_, _| describe_quorum::DescribeQuorumRequest {
         topics: vec![Default::default()],
     });
+    in_every_version(harness, |_, _| {
+        unregister_broker::UnregisterBrokerRequest::default()
+    });
+    in_every_version(harness, |_, _| update_features::UpdateFeaturesRequest::default());
     in_every_version(harness, |_, _| add_raft_voter::AddRaftVoterRequest::default());
     in_every_version(harness, |_, _| {
         remove_raft_voter::RemoveRaftVoterRequest::default()

@@ -6,9 +6,11 @@ use klamm_protocol::Str;
 use klamm_protocol::messages::alter_partition_reassignments::{
     AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic,
 };
+use klamm_protocol::messages::elect_leaders::{ElectLeadersRequest, TopicPartitions};
 use klamm_protocol::messages::list_partition_reassignments::ListPartitionReassignmentsRequest;
+use klamm_protocol::messages::unregister_broker::UnregisterBrokerRequest;
 
-use super::Admin;
+use super::{Admin, by_topic};
 use crate::Error;
 
 /// How long the cluster may take to begin.
@@ -28,6 +30,38 @@ impl Admin {
         let what = || "listing moves of replicas".to_owned();
         Error::check(what, answer.error_code, answer.error_message.as_ref())?;
         Ok(answer.topics.into_iter().map(|topic| topic.name).collect())
+    }
+
+    /// Lets the first replica of each of these partitions lead, where it is in sync.
+    ///
+    /// # Errors
+    /// If the cluster refuses the whole request.
+    pub async fn elect_preferred(&self, partitions: Vec<(Str, i32)>) -> Result<(), Error> {
+        let topics = by_topic(partitions).into_iter();
+        let request = ElectLeadersRequest {
+            election_type: 0,
+            topic_partitions: Some(
+                topics
+                    .map(|(topic, partitions)| TopicPartitions { topic, partitions })
+                    .collect(),
+            ),
+            timeout_ms: BEGIN_TIMEOUT_MS,
+        };
+        let answer = self.cluster.ask_any(&request).await?;
+        Error::check(|| "electing leaders".to_owned(), answer.error_code, None)
+    }
+
+    /// Makes the cluster forget a broker that has stopped for good.
+    ///
+    /// # Errors
+    /// Those of `Cluster::ask`; `BROKER_ID_NOT_REGISTERED` if the cluster does not know it.
+    pub async fn unregister_broker(&self, broker_id: i32) -> Result<(), Error> {
+        let answer = self
+            .cluster
+            .ask_any(&UnregisterBrokerRequest { broker_id })
+            .await?;
+        let what = || format!("removing broker {broker_id}");
+        Error::check(what, answer.error_code, answer.error_message.as_ref())
     }
 
     /// Begins to move replicas of a topic: the brokers of each partition named, the preferred leader first.

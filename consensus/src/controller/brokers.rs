@@ -2,6 +2,7 @@
 
 use klamm_protocol::ids::BrokerId;
 use klamm_protocol::{ErrorCode, Uuid};
+use klamm_storage::bug::Bug;
 
 use super::partition::Candidates;
 use super::{Draft, MIRROR_SOURCE, PRODUCER_ID_BLOCK, PRODUCER_ID_REGION, PRODUCER_ID_REGIONS};
@@ -37,6 +38,7 @@ impl Draft<'_> {
             .filter(|broker| broker.incarnation == request.incarnation);
         if same.is_none()
             && let Some(before) = &before
+            && !Bug::TrustedCrash.is_on()
         {
             let is_clean = before.epoch == request.previous_epoch;
             self.take_out(id, !is_clean, request.is_ready);

@@ -67,6 +67,11 @@ pub trait ConfigRules: Send + Sync {
     fn internal_topics(&self) -> Vec<(&'static str, i16)> {
         Vec::new()
     }
+
+    /// How often partitions return to their preferred leaders, in milliseconds; `None` for never.
+    fn leader_balance_ms(&self) -> Option<u64> {
+        Some(300_000)
+    }
 }
 
 /// Defaults for topics whose creator leaves them open.
@@ -99,6 +104,11 @@ impl Controller {
     /// A controller with the broker's settings.
     pub fn new(rules: Arc<dyn ConfigRules>, defaults: TopicDefaults) -> Controller {
         Controller { rules, defaults }
+    }
+
+    /// See [`ConfigRules::leader_balance_ms`].
+    pub(crate) fn leader_balance_ms(&self) -> Option<u64> {
+        self.rules.leader_balance_ms()
     }
 
     /// Decides one request. `next_index` is the Raft index that the first record will have.

@@ -6,15 +6,19 @@ use klamm_protocol::ErrorCode;
 use klamm_protocol::ids::BrokerId;
 
 use super::Draft;
-use crate::image::{MetadataImage, Partition};
+use crate::image::{ConfigResource, MetadataImage, Partition};
 use crate::refusal::Refusal;
+
+/// The setting for all brokers that lists the drained ones.
+const DRAINED: &str = "klamm.drained.brokers";
 
 /// A broker that can take replicas, and how many it has got so far.
 struct Place<'a> {
     id: BrokerId,
     rack: Option<&'a str>,
     fenced: bool,
-    stopping: bool,
+    /// The broker is shutting down or drained, and gets no more replicas.
+    leaves: bool,
     leaders: usize,
     replicas: usize,
 }
@@ -34,7 +38,7 @@ impl Draft<'_> {
         };
         let image = self.image.clone();
         let mut places = places(&image);
-        places.retain(|place| !place.stopping);
+        places.retain(|place| !place.leaves);
         let copies = usize::try_from(replication_factor).unwrap_or(0);
         if places.iter().all(|place| place.fenced) {
             return refuse("All brokers are currently fenced, or have all their log directories cordoned.");
@@ -74,7 +78,7 @@ impl Draft<'_> {
                 let mut chosen: Vec<usize> = (0..places.len()).filter(holds).collect();
                 let before = chosen.len();
                 while chosen.len() < wanted
-                    && let Some(next) = next(&places, &chosen, |place| !place.fenced && !place.stopping)
+                    && let Some(next) = next(&places, &chosen, |place| !place.fenced && !place.leaves)
                 {
                     places[next].replicas += 1;
                     chosen.push(next);
@@ -100,11 +104,19 @@ impl Draft<'_> {
 }
 
 fn places(image: &MetadataImage) -> Vec<Place<'_>> {
+    let of_all = image.configs(&ConfigResource::Broker(None));
+    let listed = of_all
+        .and_then(|configs| configs.get(DRAINED))
+        .map_or("", |ids| &**ids);
+    let drained: Vec<i32> = listed
+        .split(',')
+        .filter_map(|id| id.trim().parse().ok())
+        .collect();
     let places = image.brokers().map(|broker| Place {
         id: broker.id,
         rack: broker.rack.as_deref(),
         fenced: broker.fenced,
-        stopping: broker.stopping,
+        leaves: broker.stopping || drained.contains(&broker.id.0),
         leaders: 0,
         replicas: 0,
     });

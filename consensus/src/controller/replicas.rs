@@ -2,6 +2,7 @@
 
 use klamm_protocol::ids::{BrokerId, TopicId};
 use klamm_protocol::{ErrorCode, Str, Uuid};
+use klamm_storage::bug::Bug;
 
 use super::partition::{Candidates, Change};
 use super::{Draft, is_alive};
@@ -55,17 +56,8 @@ impl Draft<'_> {
     }
 
     fn check_isr(&self, leader: BrokerId, before: &Partition, change: &IsrChange) -> Result<(), ErrorCode> {
-        if change.leader_epoch > before.leader_epoch || change.partition_epoch > before.partition_epoch {
-            return Err(ErrorCode::NOT_CONTROLLER);
-        }
-        if change.leader_epoch < before.leader_epoch {
-            return Err(ErrorCode::FENCED_LEADER_EPOCH);
-        }
-        if leader != before.leader {
-            return Err(ErrorCode::INVALID_REQUEST);
-        }
-        if change.partition_epoch < before.partition_epoch {
-            return Err(ErrorCode::INVALID_UPDATE_VERSION);
+        if !Bug::StaleIsr.is_on() {
+            check_epochs(leader, before, change)?;
         }
         let isr: Vec<BrokerId> = change.isr.iter().map(|(id, _)| *id).collect();
         let is_repeated = |(place, id): (usize, &BrokerId)| isr[..place].contains(id);
@@ -309,4 +301,21 @@ impl Draft<'_> {
             partition.ok_or_else(|| unknown(format!("Unable to find partition {topic}:{index}.")))?;
         Ok((found.id, partition))
     }
+}
+
+/// Checks that the present leader asks for a change, and that it knows the present state of the partition.
+fn check_epochs(leader: BrokerId, before: &Partition, change: &IsrChange) -> Result<(), ErrorCode> {
+    if change.leader_epoch > before.leader_epoch || change.partition_epoch > before.partition_epoch {
+        return Err(ErrorCode::NOT_CONTROLLER);
+    }
+    if change.leader_epoch < before.leader_epoch {
+        return Err(ErrorCode::FENCED_LEADER_EPOCH);
+    }
+    if leader != before.leader {
+        return Err(ErrorCode::INVALID_REQUEST);
+    }
+    if change.partition_epoch < before.partition_epoch {
+        return Err(ErrorCode::INVALID_UPDATE_VERSION);
+    }
+    Ok(())
 }

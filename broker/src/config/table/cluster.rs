@@ -93,11 +93,9 @@ pub(super) const SETTINGS: &[Setting] = &[
         .internal()
         .doc("How long the start may take, in milliseconds."),
     boolean("auto.leader.rebalance.enable", "true")
-        .inert(reason::ONE_NODE)
         .doc("Whether partitions go back to their preferred leader automatically."),
     long("leader.imbalance.check.interval.seconds", "300")
         .at_least(1)
-        .inert(reason::ONE_NODE)
         .doc("How often that is checked, in seconds."),
     string_or_null("metadata.log.dir").doc("Directory of the metadata log; unset, the first data directory."),
     int("metadata.log.segment.bytes", "1073741824")

@@ -12,6 +12,26 @@ pub(super) const SETTINGS: &[Setting] = &[
          can be trusted, false saves the inflating: a batch is then checked from its head alone, and one that no consumer \
          can read stops those of its partition.",
     ),
+    boolean("klamm.cluster.grow", "false").doc(
+        "Lets a broker that has run alone start as the first node of the cluster that controller.quorum.voters names. The \
+         other nodes have to start with empty directories.",
+    ),
+    boolean("klamm.balance.enable", "false").cluster_wide().doc(
+        "Whether the cluster moves replicas by itself, so that racks, bytes and leaders are balanced. `klamm cluster \
+         balance` shows what would move.",
+    ),
+    long("klamm.balance.interval.ms", "300000")
+        .between(1_000, 86_400_000)
+        .cluster_wide()
+        .doc("How often the balance is checked, in milliseconds."),
+    list("klamm.drained.brokers", "").cluster_wide().doc(
+        "Ids of brokers that get no new replicas, and that balancing empties. `klamm cluster drain` adds to it. Only the \
+         value that is set for all brokers while they run counts.",
+    ),
+    long("klamm.move.rate", "52428800").at_least(1_024).cluster_wide().doc(
+        "Bytes a second at which a broker copies the backlog of replicas that move to it, unless their topic names them as \
+         throttled. Records that are written during the move have no limit.",
+    ),
     long("klamm.quota.burst.ms", "400").between(0, 3_600_000).doc(
         "How much a client may have at once beyond its quota of bytes or of request time before it is held up: as much as \
          the quota gives in so many milliseconds. 10000 is Kafka's way: twice the quota in the first ten seconds.",

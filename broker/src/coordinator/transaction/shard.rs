@@ -16,6 +16,7 @@ use klamm_protocol::messages::list_transactions::{
 use klamm_protocol::record::{Batch, INFLATE_LIMIT_BYTES};
 use klamm_protocol::{ErrorCode, Str};
 use klamm_storage::ProducerState;
+use klamm_storage::bug::Bug;
 
 use super::super::outbox::Outbox;
 use super::super::shards::{LoadError, Shard, Source};
@@ -564,6 +565,7 @@ impl Shard for TransactionShard {
             .iter()
             .filter(|(_, transaction)| {
                 matches!(transaction.state, State::PrepareCommit | State::PrepareAbort)
+                    && !Bug::ForgottenDecision.is_on()
             })
             .map(|(id, transaction)| self.markers_of(id, transaction));
         for markers in decided.collect::<Vec<_>>() {
