@@ -13,7 +13,7 @@ use crate::audit::{AuditLog, AuditTopic};
 use crate::logging::{LogFormat, start_logging};
 use crate::signals::Stops;
 use crate::written::{Container, Written, load};
-use crate::{handover, memory, parts};
+use crate::{balance, handover, memory, parts};
 
 /// The stack of a thread; only the used part takes memory. The schema registry compares schemas by recursion, and its
 /// limits assume this size.
@@ -137,7 +137,7 @@ async fn serve(
     }
     let topic = config.values.find("klamm.audit.topic").0;
     let audit_topic = topic
-        .filter(|topic| !topic.trim().is_empty())
+        .filter(|topic| !topic.trim().is_empty() && config.cluster.is_broker)
         .map(|topic| AuditTopic::start(topic.trim().into(), parts::way(&server.pipe(), "klamm-audit")));
     let parts = planned.start(&server).await;
     if in_container {
@@ -145,6 +145,12 @@ async fn serve(
         tracing::info!("ready: Transitioning from RECOVERY to RUNNING");
     }
     tokio::spawn(memory::give_back());
+    if config.cluster.is_broker && !config.cluster.voters.is_empty() {
+        tokio::spawn(balance::keep(
+            server.observer(),
+            parts::way(&server.pipe(), "klamm-balance"),
+        ));
+    }
     tokio::select! {
         () = stops.next() => {}
         why = server.failed() => return Err(why),

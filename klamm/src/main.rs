@@ -8,6 +8,7 @@
 
 mod admin;
 mod audit;
+mod balance;
 mod broker;
 mod cli;
 mod doctor;

@@ -105,18 +105,19 @@ class Klamm:
             self.process = subprocess.Popen(
                 [*self.enter, self.binary, config], stdin=subprocess.DEVNULL, stdout=log, stderr=log
             )
-        self.bootstrap = f"127.0.0.1:{self._bound_port(written)}"
+        self.bootstrap = self._bound_address(written)
 
-    def _bound_port(self, written):
+    def _bound_address(self, written):
         """Waits for the line that tells where the broker listens."""
         deadline = time.monotonic() + START_SECONDS
+        listener = "CONTROLLER" if self.settings.get("process.roles") == "controller" else "PLAINTEXT"
         while time.monotonic() < deadline:
             with open(self.log, "rb") as log:
                 log.seek(written)
                 text = log.read().decode(errors="replace")
-            found = re.search(r"listening on PLAINTEXT://127\.0\.0\.1:(\d+)", text)
+            found = re.search(rf"listening on {listener}://([\d.]+:\d+)", text)
             if found:
-                return int(found[1])
+                return found[1]
             if self.process.poll() is not None:
                 raise RuntimeError(f"the broker ended with {self.process.returncode}:\n{text[-4000:]}")
             time.sleep(0.02)
@@ -168,7 +169,8 @@ class Kafka:
         command += ["--version", self.version] if self.version else []
         said = subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True).stdout
         told = dict(line.split("=", 1) for line in said.split() if "=" in line)
-        self.bootstrap, self.pid = told["bootstrap"], int(told["pid"].split(",")[0])
+        self.pids = [int(pid) for pid in told["pid"].split(",")]
+        self.bootstrap, self.pid = told["bootstrap"], self.pids[0]
 
     def start(self):
         self._start(["--keep"])

@@ -2,11 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use klamm_client::Admin;
 use klamm_protocol::messages::{api, describe_cluster::OldClients};
 use serde_json::json;
 
+use super::moves::{self, Wish};
 use super::when::ago;
-use super::{At, Failure, Format, Sheet, Shown, Table};
+use super::{At, Failure, Format, Look, Sheet, Shown, Table};
+use crate::balance;
 
 /// Arguments of `klamm cluster`.
 #[derive(Debug, clap::Args)]
@@ -22,6 +25,33 @@ pub struct Cluster {
 /// Changes of the cluster.
 #[derive(Debug, clap::Subcommand)]
 enum Change {
+    /// Give a new broker its share of the replicas, or a drained one again
+    Add {
+        /// Its node id
+        broker: i32,
+        #[command(flatten)]
+        look: Look,
+    },
+    /// Move all replicas away from a broker, and give it no new ones
+    Drain {
+        /// Its node id
+        broker: i32,
+        #[command(flatten)]
+        look: Look,
+    },
+    /// Move replicas until racks, bytes and leaders are balanced
+    Balance {
+        /// Also add replicas to partitions that have fewer than this
+        #[arg(long, value_name = "N", default_value_t = 1)]
+        replication_factor: usize,
+        #[command(flatten)]
+        look: Look,
+    },
+    /// Forget a broker that is drained and stopped
+    Remove {
+        /// Its node id
+        broker: i32,
+    },
     /// Give a vote to a controller that was added to the cluster
     AddVoter {
         /// Its node id
@@ -34,42 +64,66 @@ enum Change {
     },
 }
 
-/// Runs `klamm cluster`: shows the brokers, the voters, the log directories, and clients with old protocol versions.
+/// Runs `klamm cluster`. Without a change, it shows the brokers, the voters, the log directories, and clients with old protocol versions.
 ///
 /// # Errors
 /// If no broker answers.
 pub async fn run(arguments: Cluster) -> Result<(), Failure> {
     let admin = arguments.at.admin().await?;
+    let format = arguments.shown.format;
     match arguments.change {
+        Some(Change::Add { broker, look }) => moves::run(&admin, Wish::Add(broker), &look, format).await?,
+        Some(Change::Drain { broker, look }) => {
+            moves::run(&admin, Wish::Drain(broker), &look, format).await?
+        }
+        Some(Change::Balance {
+            replication_factor,
+            look,
+        }) => moves::run(&admin, Wish::Balance(replication_factor), &look, format).await?,
+        Some(Change::Remove { broker }) => moves::remove(&admin, broker).await?,
         Some(Change::AddVoter { node }) => {
             admin.add_voter(node).await?;
             println!("node {node} votes");
-            return Ok(());
         }
         Some(Change::RemoveVoter { node }) => {
             admin.remove_voter(node).await?;
             println!("node {node} votes no longer");
-            return Ok(());
         }
-        None => {}
+        None => show(&admin, format).await?,
     }
-    let metadata = admin.cluster().refresh(Some(&[]), false).await?;
+    Ok(())
+}
+
+async fn show(admin: &Admin, format: Format) -> Result<(), Failure> {
+    let (quorum, log_dirs) = (admin.quorum().await?, admin.log_dirs().await?);
+    // A user who may describe the cluster need not have the right to read its settings.
+    let placement = balance::look(admin, &log_dirs).await.ok();
+    let metadata = admin.cluster().metadata();
     let mut sheet = Sheet::default();
     sheet.fact("cluster_id", metadata.cluster_id.as_deref());
-    sheet.fact(
-        "controller",
-        (metadata.controller_id >= 0).then_some(metadata.controller_id),
-    );
-    let mut brokers = Table::new(&["broker", "address", "rack"]);
-    for broker in metadata.brokers.values() {
+    // With a quorum, Metadata names any broker as the controller, since each of them forwards requests.
+    let controller = quorum
+        .as_ref()
+        .map_or(metadata.controller_id, |quorum| quorum.leader_id);
+    sheet.fact("controller", (controller >= 0).then_some(controller));
+    if let Some(placement) = &placement {
+        sheet.fact("balance", moves::verdict(admin, placement).await.ok());
+    }
+    let mut brokers = Table::new(&["broker", "address", "rack", "replicas", "leaders", "drained"]);
+    for (id, broker) in &metadata.brokers {
+        let placement = placement.as_ref();
+        let leaders = placement.map(|all| all.partitions.iter().filter(|one| one.leader == *id).count());
         brokers.row([
-            json!(broker.id),
+            json!(id),
             json!(broker.address),
             json!(broker.rack.as_deref()),
+            json!(placement.map(|all| moves::replicas_on(all, *id))),
+            json!(leaders),
+            json!(placement.map(|all| all.drained.contains(id))),
         ]);
     }
     sheet.table("brokers", brokers);
-    if let Some(quorum) = admin.quorum().await? {
+    if let Some(quorum) = quorum {
         let mut voters = Table::new(&["voter", "leads", "log_end"]);
         for voter in &quorum.current_voters {
             voters.row([
@@ -81,7 +135,7 @@ pub async fn run(arguments: Cluster) -> Result<(), Failure> {
         sheet.table("voters", voters);
     }
     let mut dirs = Table::new(&["broker", "log_dir", "partitions", "bytes", "disk_free", "problem"]);
-    for (broker, of_broker) in admin.log_dirs().await? {
+    for (broker, of_broker) in log_dirs {
         for dir in of_broker {
             let partitions = || dir.topics.iter().flat_map(|topic| &topic.partitions);
             let bytes: i64 = partitions().map(|partition| partition.partition_size).sum();
@@ -97,8 +151,8 @@ pub async fn run(arguments: Cluster) -> Result<(), Failure> {
         }
     }
     sheet.table("log_dirs", dirs);
-    show_old_clients(&mut sheet, &admin.old_clients().await?, arguments.shown.format);
-    Ok(sheet.show(arguments.shown.format)?)
+    show_old_clients(&mut sheet, &admin.old_clients().await?, format);
+    Ok(sheet.show(format)?)
 }
 
 /// Shows nothing if no broker counts old clients; Kafka's do not.

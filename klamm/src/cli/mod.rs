@@ -12,6 +12,7 @@ pub mod consume;
 mod failure;
 pub mod group;
 pub mod mirror;
+mod moves;
 pub mod produce;
 pub mod quota;
 #[cfg(feature = "registry")]

@@ -106,7 +106,7 @@ pub fn plan(config: &BrokerConfig, in_container: bool) -> Result<Planned, String
     let mut parts = Vec::new();
     for offered in OFFERED {
         let settings = settings(offered.listeners)?;
-        if !settings.listeners.is_empty() {
+        if !settings.listeners.is_empty() && config.cluster.is_broker {
             parts.push((offered, settings));
         }
     }

@@ -4,7 +4,6 @@ import json
 import os
 import shutil
 import sys
-import threading
 import time
 import uuid
 
@@ -14,6 +13,7 @@ from client import eventually
 from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 from nodes import Cluster, needs_kafka, tool
+from numbered import Writer, audit, read_all
 
 pytestmark = pytest.mark.skipif(
     bool(os.environ.get("KLAMM_BOOTSTRAP") or os.environ.get("KLAMM_AGAINST")), reason="it needs brokers of its own"
@@ -91,71 +91,6 @@ def test_the_lag_of_a_group_counts_what_any_broker_leads(cluster, admin):
     assert 0 <= late < 60
 
 
-class Writer:
-    """Writes numbers without a pause, and remembers where each was acknowledged."""
-
-    def __init__(self, bootstrap, topic):
-        self.topic = topic
-        self.producer = Producer({"bootstrap.servers": bootstrap, "enable.idempotence": True, "linger.ms": 2})
-        self.acked, self.refused = {}, []
-        self.longest_gap()
-        self.ends = threading.Event()
-        self.thread = threading.Thread(target=self.run, daemon=True)
-        self.thread.start()
-
-    def report(self, error, message):
-        now = time.monotonic()
-        if error:
-            self.refused.append(error)
-        else:
-            partition = message.partition()
-            self.acked[int(message.value())] = (partition, message.offset())
-            self.gap, self.last[partition] = max(self.gap, now - self.last[partition]), now
-
-    def run(self):
-        number = 0
-        while not self.ends.is_set():
-            try:
-                self.producer.produce(self.topic, str(number), partition=number % 3, on_delivery=self.report)
-                number += 1
-            except BufferError:
-                pass
-            self.producer.poll(0.0005)
-
-    def longest_gap(self):
-        """Of any partition since it was last asked, in seconds."""
-        now = time.monotonic()
-        gap = max(self.gap, *(now - last for last in self.last.values())) if hasattr(self, "gap") else 0.0
-        self.gap, self.last = 0.0, dict.fromkeys(range(3), now)
-        return gap
-
-    def end(self):
-        self.ends.set()
-        self.thread.join()
-        assert self.producer.flush(60) == 0
-        return self.acked
-
-
-def read_all(bootstrap, topic):
-    """Every value of a topic, with where it lies."""
-    consumer = Consumer({"bootstrap.servers": bootstrap, "group.id": "reader", "enable.partition.eof": False})
-    found = []
-    try:
-        ends = {index: consumer.get_watermark_offsets(TopicPartition(topic, index), timeout=20)[1] for index in range(3)}
-        consumer.assign([TopicPartition(topic, index, 0) for index in range(3)])
-        next_offsets = dict.fromkeys(range(3), 0)
-        deadline = time.monotonic() + 60
-        while any(next_offsets[index] < ends[index] for index in range(3)):
-            assert time.monotonic() < deadline, (next_offsets, ends)
-            for message in consumer.consume(1000, 0.5):
-                assert message.error() is None, message.error()
-                found.append((int(message.value()), (message.partition(), message.offset())))
-                next_offsets[message.partition()] = message.offset() + 1
-        return found
-    finally:
-        consumer.close()
-
-
 def test_what_is_acknowledged_survives_every_leader(cluster, admin, topic):
     writer = Writer(cluster.bootstrap, topic)
     gaps = []
@@ -190,10 +125,7 @@ def test_a_rolling_restart_loses_nothing(cluster, admin, topic):
         cluster.nodes[node].start()
         gaps.append(writer.longest_gap())
     eventually(lambda: in_sync(admin, topic) == 3, "three replicas in sync")
-    acked = writer.end()
-    assert not writer.refused, writer.refused[:3]
-    found = read_all(cluster.bootstrap, topic)
-    assert dict(found) == acked and len(found) == len(acked)
+    audit(cluster.bootstrap, writer)
     print(f"longest pause of the producer at each restart: {[round(gap, 2) for gap in gaps]} s")
 
 

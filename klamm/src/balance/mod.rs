@@ -1,0 +1,267 @@
+//! Balancing: looks at a cluster, has `plan` decide what moves, and carries that out by ordinary reassignments.
+//!
+//! `klamm cluster` uses it on request. With `klamm.balance.enable`, one broker of the cluster does so periodically. It
+//! keeps no state: after an interruption the moves under way finish, and the next plan starts from there.
+
+mod plan;
+
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+use std::time::{Duration, Instant};
+
+use klamm_broker::server::Observer;
+use klamm_client::admin::Resource;
+use klamm_client::{Admin, Cluster, Error, Options};
+use klamm_protocol::Str;
+use klamm_protocol::messages::describe_log_dirs::DescribeLogDirsResult;
+
+use plan::{Broker, Partition};
+pub use plan::{Goal, Move, Placement, plan};
+
+/// The setting for all brokers that lists the drained ones.
+pub const DRAINED: Str = Str::from_static("klamm.drained.brokers");
+
+/// Most partitions that move at the same time, and most of their bytes. A larger partition moves alone.
+const WAVE_PARTITIONS: usize = 100;
+const WAVE_BYTES: u64 = 4 << 30;
+
+/// Moves leave this part of each disk free, or half of what is free if that is less.
+const RESERVE: u64 = 10;
+
+/// The first and the longest pause between two looks at moves under way.
+const PAUSES: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
+
+/// How often a broker looks whether it has to balance its cluster.
+const WAKE: Duration = Duration::from_secs(1);
+
+type LogDirs = BTreeMap<i32, Vec<DescribeLogDirsResult>>;
+
+/// Where the replicas of a cluster are; `dirs` are its log directories.
+///
+/// # Errors
+/// If a broker does not answer, or refuses to.
+pub async fn look(admin: &Admin, dirs: &LogDirs) -> Result<Placement, Error> {
+    let metadata = admin.cluster().refresh(None, false).await?;
+    let settings = admin
+        .configs(&Resource::AllBrokers, Some(&[DRAINED]), false)
+        .await?;
+    let drained = settings
+        .iter()
+        .filter(|entry| entry.name == DRAINED)
+        .flat_map(|entry| &entry.value);
+    let mut placement = Placement {
+        drained: drained
+            .flat_map(|ids| ids.split(','))
+            .filter_map(|id| id.trim().parse().ok())
+            .collect(),
+        ..Placement::default()
+    };
+    for (id, broker) in &metadata.brokers {
+        let working = dirs
+            .get(id)
+            .into_iter()
+            .flatten()
+            .filter(|dir| dir.error_code.is_none());
+        // The broker chooses the directory, so the fullest one counts.
+        let room = working.map(room).min().unwrap_or(0);
+        placement.brokers.insert(
+            *id,
+            Broker {
+                rack: broker.rack.clone(),
+                room,
+            },
+        );
+    }
+    let sizes = sizes(dirs);
+    for (name, topic) in &metadata.topics {
+        for (index, partition) in &topic.partitions {
+            let copies = partition
+                .replicas
+                .iter()
+                .filter_map(|id| sizes.get(&(*id, &**name, *index)));
+            placement.partitions.push(Partition {
+                topic: name.clone(),
+                index: *index,
+                replicas: partition.replicas.clone(),
+                leader: partition.leader,
+                bytes: copies.max().copied().unwrap_or(0),
+            });
+        }
+    }
+    Ok(placement)
+}
+
+/// The bytes that a directory can still take. Brokers before Kafka 3.3 do not tell.
+fn room(dir: &DescribeLogDirsResult) -> u64 {
+    match (u64::try_from(dir.usable_bytes), u64::try_from(dir.total_bytes)) {
+        (Ok(free), Ok(total)) => free - (total / RESERVE).min(free / 2),
+        _ => u64::MAX,
+    }
+}
+
+/// The bytes of each replica, by broker, topic and partition.
+fn sizes(dirs: &LogDirs) -> BTreeMap<(i32, &str, i32), u64> {
+    let mut sizes = BTreeMap::new();
+    for (broker, dirs) in dirs {
+        for topic in dirs.iter().flat_map(|dir| &dir.topics) {
+            for replica in &topic.partitions {
+                sizes.insert(
+                    (*broker, &*topic.name, replica.partition_index),
+                    u64::try_from(replica.partition_size).unwrap_or(0),
+                );
+            }
+        }
+    }
+    sizes
+}
+
+/// How far a plan is carried out.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Progress {
+    /// Partitions that have arrived.
+    pub partitions: usize,
+    /// Bytes that were copied.
+    pub bytes: u64,
+}
+
+/// Carries out moves, some at a time, until all have arrived or `tell` breaks.
+///
+/// # Errors
+/// If a broker does not answer, or the cluster refuses a move. The moves under way go on.
+pub async fn carry_out(
+    admin: &Admin,
+    mut moves: &[Move],
+    mut tell: impl FnMut(Progress) -> ControlFlow<()>,
+) -> Result<(), Error> {
+    let mut done = Progress::default();
+    while tell(done).is_continue() && !moves.is_empty() {
+        let wave;
+        (wave, moves) = moves.split_at(wave_length(moves));
+        let topics = begin(admin, wave).await?;
+        let mut pause = PAUSES.0;
+        while admin
+            .moving_topics()
+            .await?
+            .iter()
+            .any(|topic| topics.contains(topic))
+        {
+            tokio::time::sleep(pause).await;
+            pause = (pause * 3 / 2).min(PAUSES.1);
+            let bytes = done.bytes + copied(&admin.log_dirs().await?, wave);
+            if tell(Progress { bytes, ..done }).is_break() {
+                return Ok(());
+            }
+        }
+        admin
+            .elect_preferred(
+                wave.iter()
+                    .map(|one| (one.partition.topic.clone(), one.partition.index))
+                    .collect(),
+            )
+            .await?;
+        done.partitions += wave.len();
+        done.bytes += wave.iter().map(Move::bytes).sum::<u64>();
+    }
+    Ok(())
+}
+
+/// How many of the first moves run at the same time.
+fn wave_length(moves: &[Move]) -> usize {
+    let mut bytes = 0;
+    let fits = |one: &&Move| {
+        bytes += one.bytes();
+        bytes <= WAVE_BYTES
+    };
+    moves.iter().take(WAVE_PARTITIONS).take_while(fits).count().max(1)
+}
+
+/// Begins moves, and returns their topics. Skips partitions that were deleted or moved since the plan was made.
+async fn begin(admin: &Admin, wave: &[Move]) -> Result<Vec<Str>, Error> {
+    let mut names: Vec<Str> = wave.iter().map(|one| one.partition.topic.clone()).collect();
+    names.sort_unstable();
+    names.dedup();
+    let metadata = admin.cluster().refresh(Some(&names), false).await?;
+    for name in &names {
+        let is_as_planned = |one: &&Move| {
+            let now = metadata
+                .topics
+                .get(name)
+                .and_then(|topic| topic.partitions.get(&one.partition.index));
+            one.partition.topic == *name && now.is_some_and(|now| now.replicas == one.partition.replicas)
+        };
+        let replicas = wave
+            .iter()
+            .filter(is_as_planned)
+            .map(|one| (one.partition.index, one.to.clone()));
+        admin.move_replicas(name, &replicas.collect()).await?;
+    }
+    Ok(names)
+}
+
+/// The bytes that the new replicas of these moves have.
+fn copied(dirs: &LogDirs, wave: &[Move]) -> u64 {
+    let sizes = sizes(dirs);
+    let of_move = |one: &Move| {
+        let Partition {
+            topic, index, bytes, ..
+        } = &one.partition;
+        one.added()
+            .filter_map(|id| sizes.get(&(id, &**topic, *index)).copied())
+            .map(|size| size.min(*bytes))
+            .sum::<u64>()
+    };
+    wave.iter().map(of_move).sum()
+}
+
+/// Balances the cluster periodically, while that is enabled and this broker has the lowest id of the active ones.
+pub async fn keep(observer: Observer, options: Options) {
+    let interval = || {
+        let (config, is_first) = observer.standing();
+        config
+            .replication
+            .balance_ms
+            .filter(|_| is_first)
+            .map(Duration::from_millis)
+    };
+    let mut since = Instant::now();
+    loop {
+        tokio::time::sleep(WAKE).await;
+        match interval() {
+            Some(interval) if since.elapsed() < interval => continue,
+            Some(_) => {
+                if let Err(reason) = balance(options.clone(), || interval().is_some()).await {
+                    tracing::info!("balancing waits: {reason}");
+                }
+            }
+            None => {}
+        }
+        since = Instant::now();
+    }
+}
+
+async fn balance(
+    options: Options,
+    may_go_on: impl Fn() -> bool,
+) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
+    let admin = Admin::new(Cluster::connect(options).await?);
+    if let Some(topic) = admin.moving_topics().await?.first() {
+        return Err(format!("replicas of {topic} are moving").into());
+    }
+    let placement = look(&admin, &admin.log_dirs().await?).await?;
+    // With very many partitions, planning would hold up the connections of this thread.
+    let moves = tokio::task::spawn_blocking(move || plan(&placement, Goal::Balance(1))).await??;
+    if !moves.is_empty() {
+        let bytes: u64 = moves.iter().map(Move::bytes).sum();
+        tracing::info!(partitions = moves.len(), bytes, "balancing begins");
+        carry_out(&admin, &moves, |_| {
+            if may_go_on() {
+                ControlFlow::Continue(())
+            } else {
+                ControlFlow::Break(())
+            }
+        })
+        .await?;
+        tracing::info!("balancing has ended");
+    }
+    Ok(())
+}

@@ -1,0 +1,199 @@
+//! `klamm cluster add`, `drain`, `balance` and `remove`: the commands that move replicas between brokers.
+
+use std::ops::ControlFlow;
+use std::time::Duration;
+
+use klamm_client::Admin;
+use klamm_client::admin::{ConfigChange, Resource};
+use serde_json::json;
+
+use super::{Failure, Format, Look, Sheet, Table};
+use crate::balance::{self, DRAINED, Goal, Move, Placement, Progress};
+
+/// What an operator asks for.
+#[derive(Clone, Copy, Debug)]
+pub enum Wish {
+    /// This broker gets its share, also if it was drained.
+    Add(i32),
+    /// This broker gives up all its replicas.
+    Drain(i32),
+    /// All brokers get their shares, and each partition at least this number of replicas.
+    Balance(usize),
+}
+
+/// Shows the moves that fulfil a wish. With `--execute`, carries them out and shows their progress.
+pub async fn run(admin: &Admin, wish: Wish, look: &Look, format: Format) -> Result<(), Failure> {
+    wait_for_others(admin, look).await?;
+    let mut placement = placement(admin).await?;
+    let (goal, change) = match wish {
+        Wish::Add(id) if !placement.brokers.contains_key(&id) => {
+            return Err(Failure::Said(format!(
+                "broker {id} is not in the cluster: start it first, with the cluster's controller.quorum.voters"
+            )));
+        }
+        Wish::Drain(id) if !placement.brokers.contains_key(&id) && replicas_on(&placement, id) == 0 => {
+            return Err(Failure::Said(format!(
+                "broker {id} neither runs nor has replicas"
+            )));
+        }
+        Wish::Drain(id)
+            if placement
+                .brokers
+                .keys()
+                .all(|other| *other == id || placement.drained.contains(other)) =>
+        {
+            return Err(Failure::Said(
+                "no broker would be left: add a broker first".to_owned(),
+            ));
+        }
+        Wish::Add(id) => (
+            Goal::Balance(1),
+            placement.drained.remove(&id).then(|| undrain(id)),
+        ),
+        Wish::Drain(id) => (
+            Goal::Drain,
+            placement
+                .drained
+                .insert(id)
+                .then(|| ConfigChange::Append(DRAINED, id.to_string().into())),
+        ),
+        Wish::Balance(replicas_min) => (Goal::Balance(replicas_min), None),
+    };
+    let moves = balance::plan(&placement, goal).map_err(Failure::Said)?;
+    show(&moves, format)?;
+    if !look.execute {
+        if !moves.is_empty() || change.is_some() {
+            Look::tell("moved");
+        }
+        return Ok(());
+    }
+    if let Some(change) = change {
+        admin.alter_configs(&Resource::AllBrokers, &[change]).await?;
+    }
+    carry_out(admin, &moves).await?;
+    if let Wish::Drain(id) = wish {
+        // Partitions may have been created or moved since the plan was made.
+        check_empty(&self::placement(admin).await?, id)?;
+        eprintln!(
+            "klamm: broker {id} has no replicas and gets none; stop it, then run `klamm cluster remove {id}`"
+        );
+    }
+    Ok(())
+}
+
+/// Makes the cluster forget a broker that is empty and stopped.
+pub async fn remove(admin: &Admin, id: i32) -> Result<(), Failure> {
+    let placement = placement(admin).await?;
+    check_empty(&placement, id)?;
+    let voters = admin.quorum().await?.unwrap_or_default().current_voters;
+    if voters.iter().any(|voter| voter.replica_id == id) {
+        return Err(Failure::Said(format!(
+            "node {id} is a voter too: run `klamm cluster remove-voter {id}` first"
+        )));
+    }
+    admin.unregister_broker(id).await?;
+    if placement.drained.contains(&id) {
+        admin.alter_configs(&Resource::AllBrokers, &[undrain(id)]).await?;
+    }
+    println!("broker {id} is removed");
+    Ok(())
+}
+
+/// How well a cluster is balanced, in words.
+pub async fn verdict(admin: &Admin, placement: &Placement) -> Result<String, Failure> {
+    if let Some(topic) = admin.moving_topics().await?.first() {
+        return Ok(format!("replicas of {topic} are moving"));
+    }
+    Ok(match balance::plan(placement, Goal::Balance(1)) {
+        Ok(moves) if moves.is_empty() => "even".to_owned(),
+        Ok(moves) => format!(
+            "{} partitions should move: `klamm cluster balance` shows why",
+            moves.len()
+        ),
+        Err(reason) => reason,
+    })
+}
+
+/// The number of replicas that a broker has.
+pub fn replicas_on(placement: &Placement, id: i32) -> usize {
+    placement
+        .partitions
+        .iter()
+        .filter(|partition| partition.replicas.contains(&id))
+        .count()
+}
+
+async fn placement(admin: &Admin) -> Result<Placement, Failure> {
+    Ok(balance::look(admin, &admin.log_dirs().await?).await?)
+}
+
+fn undrain(id: i32) -> ConfigChange {
+    ConfigChange::Subtract(DRAINED, id.to_string().into())
+}
+
+fn check_empty(placement: &Placement, id: i32) -> Result<(), Failure> {
+    match replicas_on(placement, id) {
+        0 => Ok(()),
+        left => Err(Failure::Said(format!(
+            "broker {id} still has {left} replicas: run `klamm cluster drain {id} --execute`"
+        ))),
+    }
+}
+
+/// A partition that moves lists its old and its new replicas, so no plan can be made until it has arrived.
+async fn wait_for_others(admin: &Admin, look: &Look) -> Result<(), Failure> {
+    let mut told = None;
+    while let Some(topic) = admin.moving_topics().await?.pop_first() {
+        if !look.execute {
+            return Err(Failure::Said(format!(
+                "replicas of {topic} are moving; with --execute, the command waits for them"
+            )));
+        }
+        if told.replace(topic.clone()).as_ref() != Some(&topic) {
+            eprintln!(
+                "klamm: waiting for moving replicas of {topic}; kafka-reassign-partitions lists and cancels moves"
+            );
+        }
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+    Ok(())
+}
+
+fn show(moves: &[Move], format: Format) -> Result<(), Failure> {
+    let mut table = Table::new(&["topic", "partition", "from", "to", "bytes", "reason"]);
+    let mut sorted: Vec<&Move> = moves.iter().collect();
+    sorted.sort_by_key(|one| (&one.partition.topic, one.partition.index));
+    for one in sorted {
+        let partition = &one.partition;
+        table.row([
+            json!(&*partition.topic),
+            json!(partition.index),
+            json!(partition.replicas),
+            json!(one.to),
+            json!(one.bytes()),
+            json!(one.reason),
+        ]);
+    }
+    let mut sheet = Sheet::default();
+    sheet.fact("bytes_to_copy", moves.iter().map(Move::bytes).sum::<u64>());
+    sheet.table("moves", table);
+    Ok(sheet.show(format)?)
+}
+
+async fn carry_out(admin: &Admin, moves: &[Move]) -> Result<(), Failure> {
+    let mib = |bytes: u64| bytes as f64 / f64::from(1 << 20);
+    let all_mib = mib(moves.iter().map(Move::bytes).sum());
+    let mut told = Progress::default();
+    let tell = |now: Progress| {
+        if std::mem::replace(&mut told, now) != now {
+            eprintln!(
+                "klamm: {} of {} partitions moved, {:.1} of {all_mib:.1} MiB copied",
+                now.partitions,
+                moves.len(),
+                mib(now.bytes)
+            );
+        }
+        ControlFlow::Continue(())
+    };
+    Ok(balance::carry_out(admin, moves, tell).await?)
+}

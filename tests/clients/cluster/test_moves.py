@@ -1,0 +1,170 @@
+"""A cluster changes its shape under a producer: it grows from one node, gets and loses brokers, and is upgraded."""
+
+import json
+import os
+import subprocess
+import time
+from pathlib import Path
+
+import broker as brokers
+import pytest
+from client import eventually
+from confluent_kafka import Producer
+from confluent_kafka.admin import AdminClient, NewTopic
+from nodes import Cluster
+from numbered import Writer, audit
+
+pytestmark = pytest.mark.skipif(
+    bool(os.environ.get("KLAMM_BOOTSTRAP") or os.environ.get("KLAMM_AGAINST")), reason="it needs brokers of its own"
+)
+
+# Moves wait while a broker is fenced, which a busy machine must not cause.
+QUIET = {f"klamm.{part}.listeners": "" for part in ("admin", "registry", "sql", "connect")} | {"broker.session.timeout.ms": 9000}
+
+
+@pytest.fixture
+def start():
+    """Starts nodes; `voters` has the port of each controller."""
+    started = []
+
+    def start(node, roles, voters):
+        started.append(brokers.Klamm(**settings(node, roles, voters, brokers.quiet_port())))
+        return started[-1]
+
+    yield start
+    for node in started:
+        node.process.kill()
+    said = [node.log.read_text(errors="replace") for node in started]
+    for node in started:
+        node.remove()
+    print(*(text[-2000:] for text in said), sep="\n")
+    assert not any("panicked" in text for text in said)
+
+
+def settings(node, roles, voters, port):
+    listeners = [f"PLAINTEXT://127.0.0.1:{port}"] if "broker" in roles else []
+    listeners += [f"CONTROLLER://127.0.0.1:{voters[node]}"] if node in voters else []
+    named = ",".join(f"{voter}@127.0.0.1:{at}" for voter, at in voters.items())
+    return {"node.id": node, "process.roles": roles, "listeners": ",".join(listeners), "controller.quorum.voters": named, **QUIET}
+
+
+def klamm(node, words, status=0):
+    command = [brokers.klamm_binary(), *words.split(), "--bootstrap", node.bootstrap]
+    ended = subprocess.run(command, capture_output=True, text=True, timeout=120)
+    assert status in (None, ended.returncode), ended.stdout + ended.stderr
+    return ended
+
+
+def shown(node, table):
+    """A table of `klamm cluster`; empty while a broker that it asks does not answer."""
+    ended = klamm(node, "cluster --format json", status=None)
+    return json.loads(ended.stdout)[table] if ended.returncode == 0 else []
+
+
+def replicas(node):
+    return {row["broker"]: row["replicas"] for row in shown(node, "brokers")}
+
+
+def writes_on(writer):
+    since = time.monotonic()
+    eventually(lambda: min(writer.last.values()) > since + 0.2, "records of every partition", 60)
+
+
+def test_one_node_becomes_three_and_survives_the_loss_of_the_first(start):
+    first = start(1, "broker,controller", {})
+    klamm(first, "topic create events --partitions 3")
+    writer = Writer(first.bootstrap, "events")
+    writes_on(writer)
+    first.stop()
+    voters = {node: brokers.quiet_port() for node in (1, 2, 3)}
+    first.settings |= settings(1, "broker,controller", voters, first.bootstrap.split(":")[1])
+    with pytest.raises(RuntimeError, match="the broker ended"):
+        first.start()
+    assert "klamm.cluster.grow=true" in first.log.read_text()
+    first.settings["klamm.cluster.grow"] = "true"
+    first.start()
+    second, _ = (start(node, "broker,controller", voters) for node in (2, 3))
+    eventually(lambda: len(shown(first, "voters")) == len(replicas(first)) == 3, "three voters and brokers", 60)
+
+    klamm(first, "cluster balance --replication-factor 3 --execute")
+    assert [(row["replicas"], row["leaders"]) for row in shown(first, "brokers")] == [(3, 1)] * 3
+    writes_on(writer)
+    first.kill9()
+    writes_on(writer)
+    audit(second.bootstrap, writer)
+
+
+def test_brokers_of_a_separate_controller_are_added_drained_removed_and_balanced(start):
+    voters = {9: brokers.quiet_port()}
+    controller = start(9, "controller", voters)
+    first, second = (start(node, "broker", voters) for node in (1, 2))
+    eventually(lambda: replicas(first) == {1: 0, 2: 0}, "two brokers, and the controller is none")
+    klamm(first, "topic create events --partitions 3 --replication-factor 2")
+    writer = Writer(first.bootstrap, "events")
+    assert "add a broker first" in klamm(first, "cluster drain 2 --execute", status=1).stderr
+
+    start(3, "broker", voters)
+    eventually(lambda: 3 in replicas(first), "the third broker")
+    assert "add --execute" in klamm(first, "cluster add 3").stderr
+    assert replicas(first) == {1: 3, 2: 3, 3: 0}
+    assert "partitions moved" in klamm(first, "cluster add 3 --execute").stderr
+    assert replicas(first) == {1: 2, 2: 2, 3: 2}
+
+    assert "still has 2 replicas" in klamm(first, "cluster remove 2", status=1).stderr
+    klamm(first, "cluster drain 2 --execute")
+    klamm(first, "topic create later --partitions 6 --replication-factor 1")
+    assert replicas(first) == {1: 6, 2: 0, 3: 6}
+    assert "stop it first" in klamm(first, "cluster remove 2", status=1).stderr
+    second.stop()
+    eventually(lambda: set(replicas(first)) == {1, 3}, "the second broker is gone")
+    klamm(first, "cluster remove 2")
+
+    controller.stop()
+    assert controller.process.returncode == 0
+    controller.start()
+    start(4, "broker", voters)
+    klamm(first, "config set --all-brokers klamm.balance.enable=true klamm.balance.interval.ms=1000")
+    eventually(lambda: replicas(first) == {1: 4, 3: 4, 4: 4}, "the cluster balances itself", 60)
+    writes_on(writer)
+    audit(first.bootstrap, writer)
+
+
+def test_a_move_is_no_faster_than_its_rate(start):
+    voters = {1: brokers.quiet_port()}
+    first = start(1, "broker,controller", voters)
+    klamm(first, "config set --all-brokers klamm.move.rate=2000000")
+    producer = Producer({"bootstrap.servers": first.bootstrap})
+    for _ in range(60):
+        producer.produce("large", bytes(100_000))
+    assert producer.flush(60) == 0
+    start(2, "broker", voters)
+    eventually(lambda: 2 in replicas(first), "the second broker")
+    began = time.monotonic()
+    klamm(first, "cluster drain 1 --execute")
+    # The last megabyte is not waited for.
+    assert time.monotonic() - began > 2
+
+
+@pytest.mark.skipif(not os.environ.get("KLAMM_BIN_BEFORE"), reason="KLAMM_BIN_BEFORE names no earlier release")
+def test_a_cluster_is_upgraded_and_downgraded_one_node_at_a_time(monkeypatch):
+    old, new = Path(os.environ["KLAMM_BIN_BEFORE"]), brokers.klamm_binary()
+    monkeypatch.setenv("KLAMM_BIN", str(old))
+    cluster = Cluster(**{"min.insync.replicas": 2})
+    try:
+        admin = AdminClient({"bootstrap.servers": cluster.bootstrap})
+        admin.create_topics([NewTopic("events", 3, 3)], operation_timeout=20)["events"].result(30)
+        writer = Writer(cluster.bootstrap, "events")
+
+        def is_in_sync():
+            return all(len(each.isrs) == 3 for each in admin.list_topics("events", timeout=20).topics["events"].partitions.values())
+
+        for step, (binary, node) in enumerate((binary, node) for binary in (new, old) for node in cluster.nodes.values()):
+            node.stop()
+            node.binary = binary
+            node.start()
+            eventually(is_in_sync, "three replicas in sync", 60)
+            klamm(node, f"topic create step-{step} --replication-factor 3")
+            writes_on(writer)
+        audit(cluster.bootstrap, writer)
+    finally:
+        cluster.remove()
