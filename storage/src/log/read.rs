@@ -515,10 +515,18 @@ impl Log {
             .range(..=from)
             .next_back()
             .map_or(from, |(base_offset, _)| *base_offset);
-        let with_entries = self
-            .segments
-            .range(first..)
-            .filter(|(_, state)| state.shape.txn_index_len > 0);
+        // An index whose first entry still waits for the lane has no file yet. No reader needs that entry: its
+        // transaction holds the last stable offset until the marker is written.
+        let with_entries = self.segments.range(first..).filter(|(base_offset, state)| {
+            let first_pending = self
+                .pending
+                .partition_point(|append| append.base_offset < **base_offset);
+            let pending = self
+                .pending
+                .get(first_pending)
+                .filter(|append| append.base_offset == **base_offset);
+            pending.map_or(state.shape, |append| append.before).txn_index_len > 0
+        });
         let extents = with_entries.map(|(_, state)| state.extent()).collect();
         Ok(AbortedJob {
             key: self.key,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use klamm_protocol::Uuid;
 use klamm_protocol::ids::TopicId;
-use klamm_protocol::record::control::ControlRecord;
+use klamm_protocol::record::control::{ControlRecord, end_transaction};
 use klamm_protocol::record::{Batch, BatchBuilder, BatchError, Batches, Compression};
 
 use super::*;
@@ -642,5 +642,22 @@ fn a_log_made_again_inherits_nothing_from_its_namesake() {
         reopened.offsets(),
         (20..30).collect::<Vec<_>>(),
         "the checkpoints are this log's own again"
+    );
+}
+
+#[test]
+fn an_abort_that_is_not_written_yet_is_no_damage_for_a_reader_of_committed_records() {
+    let mut bench = Bench::new(&small());
+    let mut open = BatchBuilder::new(Compression::None);
+    open.producer(7, 0, 0).transactional();
+    open.append(1000, None, Some(b"aborted"));
+    bench.append(vec![batch(b"committed", 1000), open.finish()]);
+    bench.settle();
+    bench.append(vec![end_transaction(1000, 7, 0, false, 0)]);
+    assert_eq!(bench.read_committed(0, 1).len(), 1);
+    bench.settle();
+    assert_eq!(
+        bench.log.aborted_transactions(0, 3).unwrap().run().unwrap().len(),
+        1
     );
 }
