@@ -156,10 +156,16 @@ impl Core {
             .find(|voter| voter.raft_id == own)
             .map(|voter| voter.is_learner);
         let wants_vote = self.formation.wants_vote;
-        let is_due = match is_learner {
-            Some(is_learner) => self.is_disowned || (is_learner && wants_vote),
-            None => self.is_disowned || self.formation.address.is_some() && !self.is_first_voter(),
-        };
+        // A node that was removed while it was away hears from no leader again. So it asks whenever it is not a voter with
+        // a leader; for a member, that changes nothing.
+        let is_due = self.is_disowned
+            || match is_learner {
+                Some(is_learner) => is_learner || self.quorum.leader().0.is_none(),
+                None => {
+                    !image.cluster_id.is_empty()
+                        || (self.formation.address.is_some() && !self.is_first_voter())
+                }
+            };
         if !is_due || !self.ticks.is_multiple_of(ASK_TICKS) || self.asked_to_join == self.ticks {
             return None;
         }
