@@ -38,6 +38,9 @@ pub(crate) struct Context {
     pub metadata_index: u64,
     /// The epoch of this broker's registration; -1 before the first.
     pub broker_epoch: i64,
+    /// When this broker's session with the controller ends, as far as it knows. After that, other brokers may lead its
+    /// partitions without its knowledge.
+    pub session_ends_ms: u64,
     pub random: Random,
     /// The levels of the log.
     pub loggers: Loggers,
@@ -109,6 +112,7 @@ impl Context {
             image,
             metadata_index: 0,
             broker_epoch: -1,
+            session_ends_ms: u64::MAX,
             random,
             loggers: Loggers::default(),
             audit: Audit::default(),

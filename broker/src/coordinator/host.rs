@@ -44,6 +44,8 @@ pub(super) struct Host<C: Hosted> {
     has_news: bool,
     /// Partitions where an append has failed since then. Further batches for them come from a state that was dropped.
     lost: BTreeSet<i32>,
+    /// Partitions that are loaded once the last records of their logs are written.
+    unwritten: BTreeSet<i32>,
 }
 
 impl<C: Hosted> Host<C> {
@@ -56,6 +58,7 @@ impl<C: Hosted> Host<C> {
             partitions,
             has_news: false,
             lost: BTreeSet::new(),
+            unwritten: BTreeSet::new(),
         }
     }
 
@@ -104,6 +107,7 @@ impl<C: Hosted> Host<C> {
 
     /// Unloads all shards: clients have to find another coordinator.
     pub fn unload_all(&mut self) {
+        self.unwritten.clear();
         for partition in 0..self.partitions {
             self.tell().unloaded(partition);
         }
@@ -202,6 +206,7 @@ impl<C: Hosted> Host<C> {
     /// Until then, the shard counts as loading: FindCoordinator already returns this broker. With NOT_COORDINATOR,
     /// clients would look for another one, and some of them (librdkafka) would report an error to the application.
     pub fn load(&mut self, cx: &mut Context, replicas: &Replicas, key: LogKey) {
+        self.unwritten.remove(&key.partition);
         match replicas.get(&key) {
             // This load reads nothing. The next call replaces it.
             Some(Slot::Idle(_) | Slot::Opening(_)) => {
@@ -210,9 +215,21 @@ impl<C: Hosted> Host<C> {
             Some(Slot::Online(partition)) if partition.leads() && !partition.log.is_offline() => {
                 let from = partition.log.log_start_offset();
                 let load = self.tell().start_loading(key.partition);
-                self.load_from(cx, replicas, key, load, from);
+                // Records that this broker has just copied as a follower cannot be read yet, but they will count.
+                match partition.log.written_end() < partition.log.log_end_offset() {
+                    true => drop(self.unwritten.insert(key.partition)),
+                    false => self.load_from(cx, replicas, key, load, from),
+                }
             }
             _ => {}
+        }
+    }
+
+    /// More of a partition is written or committed.
+    pub fn on_committed(&mut self, cx: &mut Context, replicas: &Replicas, key: LogKey, high_watermark: i64) {
+        match self.unwritten.contains(&key.partition) {
+            true => self.load(cx, replicas, key),
+            false => self.tell().committed(key.partition, high_watermark),
         }
     }
 

@@ -244,16 +244,15 @@ impl Coordinators {
     }
 
     /// A partition's high watermark has advanced.
-    pub fn on_committed(&mut self, key: LogKey, high_watermark: i64) {
+    pub fn on_committed(&mut self, cx: &mut Context, replicas: &Replicas, key: LogKey, high_watermark: i64) {
         if self.groups.owns(key) {
-            self.groups.tell().committed(key.partition, high_watermark);
+            self.groups.on_committed(cx, replicas, key, high_watermark);
         } else if self.transactions.host.owns(key) {
             self.transactions
                 .host
-                .tell()
-                .committed(key.partition, high_watermark);
+                .on_committed(cx, replicas, key, high_watermark);
         } else if self.states.host.owns(key) {
-            self.states.host.tell().committed(key.partition, high_watermark);
+            self.states.host.on_committed(cx, replicas, key, high_watermark);
         }
     }
 

@@ -297,6 +297,11 @@ impl LogDirs {
         }
     }
 
+    /// Whether the lane still works on the removal of a partition's log.
+    pub fn is_removing(&self, key: LogKey) -> bool {
+        self.removing.contains_key(&key)
+    }
+
     /// Handles a lane's report about a log that is being removed, and returns any other.
     pub fn on_lane(&mut self, cx: &mut Context, done: LaneDone) -> Option<LaneDone> {
         let key = done.key();

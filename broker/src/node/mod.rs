@@ -372,7 +372,7 @@ impl Node {
                 self.shares.forget_log(cx, key);
             }
             News::Committed(key, high_watermark) => {
-                self.coordinators.on_committed(key, high_watermark);
+                self.coordinators.on_committed(cx, replicas, key, high_watermark);
                 self.shares.wake(cx, key);
             }
             News::Lost(key) => self.coordinators.on_lost(cx, replicas, key),
@@ -534,7 +534,7 @@ impl Node {
                 }
             }
             Waiter::Heartbeat => {
-                if self.registration.on_heartbeat(&self.cx, answer) && self.stop_by_ms.is_some() {
+                if self.registration.on_heartbeat(&mut self.cx, answer) && self.stop_by_ms.is_some() {
                     self.close();
                 }
             }

@@ -35,6 +35,8 @@ pub(super) struct Registration {
     /// Whether an answer of the controller is missing.
     asked: bool,
     next_heartbeat_ms: u64,
+    /// When the latest heartbeat was sent.
+    sent_ms: u64,
     /// Whether this broker is shutting down.
     pub stops: bool,
 }
@@ -47,6 +49,7 @@ impl Registration {
             is_registered: false,
             asked: false,
             next_heartbeat_ms: 0,
+            sent_ms: 0,
             stops: false,
         }
     }
@@ -61,6 +64,7 @@ impl Registration {
             self.register(cx, dirs);
         } else if cx.now.elapsed_ms >= self.next_heartbeat_ms && !is_alone(cx) {
             self.asked = true;
+            self.sent_ms = cx.now.elapsed_ms;
             let request = ControllerRequest::Heartbeat(BrokerHeartbeat {
                 broker_id: cx.broker(),
                 broker_epoch: cx.broker_epoch,
@@ -138,7 +142,7 @@ impl Registration {
     }
 
     /// The controller has answered a heartbeat. Returns whether this broker may stop.
-    pub fn on_heartbeat(&mut self, cx: &Context, answer: Result<ControllerResponse, ErrorCode>) -> bool {
+    pub fn on_heartbeat(&mut self, cx: &mut Context, answer: Result<ControllerResponse, ErrorCode>) -> bool {
         self.asked = false;
         let answer = match answer {
             Ok(ControllerResponse::Heartbeat(answer)) => answer,
@@ -153,6 +157,9 @@ impl Registration {
         let HeartbeatAnswer {
             is_fenced, may_stop, ..
         } = answer;
+        if !is_fenced {
+            cx.session_ends_ms = self.sent_ms + cx.config.cluster.session_ms;
+        }
         let pause_ms = match is_fenced || self.stops {
             true => TICK_MS,
             false => cx.config.cluster.heartbeat_ms,

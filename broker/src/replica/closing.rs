@@ -51,7 +51,7 @@ impl Replicas {
             Slot::Failed(failed, _) => *failed == lane,
             Slot::Opening(_) | Slot::Online(_) => false,
         };
-        !self.partitions.iter().any(|(_, slot)| waits(slot))
+        (was_clean || self.has_begun) && !self.partitions.iter().any(|(_, slot)| waits(slot))
     }
 
     pub(super) fn close_log(&mut self, cx: &mut Context, key: LogKey) {

@@ -60,7 +60,9 @@ impl Replicas {
     /// A log directory failed: all its partitions go out of service.
     pub fn on_dir_failed(&mut self, cx: &mut Context, lane: LaneId) {
         for key in self.dirs.take_held(lane) {
-            self.take_out_of_service(cx, key, lane, Why::Disk);
+            if !self.discarded.remove(&key) {
+                self.take_out_of_service(cx, key, lane, Why::Disk);
+            }
         }
         let lies_there = |slot: &Slot| match slot {
             Slot::Online(_) | Slot::Idle(_) => slot.lane() == lane,

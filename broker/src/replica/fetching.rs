@@ -107,6 +107,15 @@ impl Fetching {
         }
     }
 
+    /// The log start offset of a partition has moved. The next request tells the leader.
+    pub fn started_later(&mut self, key: LogKey) {
+        if let Some((leader, _)) = self.followed.get(&key)
+            && let Some(fetcher) = self.leaders.get_mut(leader)
+        {
+            fetcher.stale.insert(key);
+        }
+    }
+
     /// Records of a partition could not be written.
     pub fn failed(&mut self, key: LogKey, now_ms: u64) {
         if let Some((leader, _)) = self.followed.get(&key)

@@ -21,6 +21,7 @@ impl Replicas {
             self.host(cx, None, &topic);
         }
         self.dirs.started();
+        self.has_begun = true;
         self.begin_waking();
     }
 
@@ -76,12 +77,18 @@ impl Replicas {
                 self.drop_one(cx, topic, key, ErrorCode::NOT_LEADER_OR_FOLLOWER);
                 continue;
             }
+            if self.is_leaving(key) {
+                self.returned.insert(key);
+                continue;
+            }
             let leads = holders.leader == cx.broker();
             if leads && let Some(before) = before.and_then(|topic| topic.partitions.get(at)) {
                 self.changes.note(before, holders);
             }
             let now_ms = cx.now.elapsed_ms;
-            let is_in_sync = holders.isr.contains(&cx.broker());
+            // The controller elects the last leader if all replicas have crashed. With an empty log in place of a lost one,
+            // it would make the others delete their records too.
+            let is_in_sync = holders.isr.contains(&cx.broker()) || holders.last_leader() == Some(cx.broker());
             if !is_in_sync && self.partitions.is_missing(&key) {
                 // Other replicas have all of it. This one begins anew in another directory.
                 self.partitions.remove(&key);
@@ -93,6 +100,11 @@ impl Replicas {
                     let is_new_epoch = partition.leader_epoch != epoch;
                     if has_changed_role {
                         self.changed_role(cx, key, leads);
+                    } else if leads && holders.leader_epoch > epoch + 1 {
+                        // One delta may hide another leader in between. A coordinator that kept its epoch would be fenced
+                        // by the markers of that leader.
+                        self.changed_role(cx, key, false);
+                        self.changed_role(cx, key, true);
                     }
                     if is_new_epoch {
                         // Consumers that read here have to learn the leader epoch.
@@ -129,6 +141,26 @@ impl Replicas {
             // Partitions with several replicas are opened at once: the other brokers need them.
             if holders.replicas.len() > 1 {
                 self.want_own(key);
+            }
+        }
+    }
+
+    /// Whether jobs still work on an earlier log of a partition. Their reports name only the partition, so a move that is
+    /// cancelled and begun again must not get a second log yet.
+    fn is_leaving(&self, key: LogKey) -> bool {
+        self.discarded.contains(&key) || self.dirs.is_removing(key)
+    }
+
+    /// Gives places to partitions whose earlier logs are gone by now.
+    pub(super) fn host_returned(&mut self, cx: &mut Context) {
+        let mut topics: Vec<_> = std::mem::take(&mut self.returned)
+            .into_iter()
+            .map(|key| key.topic_id)
+            .collect();
+        topics.dedup();
+        for id in topics {
+            if let Some(topic) = cx.image.topic(id).cloned() {
+                self.host(cx, None, &topic);
             }
         }
     }
@@ -185,7 +217,7 @@ impl Replicas {
                 Slot::Idle(place) if place.points.is_none() => {}
                 Slot::Idle(_) | Slot::Failed(..) => self.dirs.delete_unopened(cx, key, lane, name),
                 // Its log is removed once the job has opened it.
-                Slot::Opening(_) => {}
+                Slot::Opening(_) => drop(self.discarded.insert(key)),
             }
         }
         cx.tell(News::Resigned(key));

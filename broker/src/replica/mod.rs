@@ -29,7 +29,7 @@ mod throttle;
 mod traffic;
 mod upkeep;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use klamm_protocol::ErrorCode;
@@ -69,6 +69,10 @@ pub(crate) struct Replicas {
     partitions: Partitions,
     /// Logs that are waiting to be opened.
     openings: Openings,
+    /// Partitions that left this broker while a job was opening their log.
+    discarded: BTreeSet<LogKey>,
+    /// Partitions that have come back, and wait until their earlier log is gone.
+    returned: BTreeSet<LogKey>,
     dirs: LogDirs,
     /// The settings of topics, shared by their partitions and resolved when the first of them needs them.
     configs: BTreeMap<TopicId, Arc<TopicConfig>>,
@@ -93,6 +97,8 @@ pub(crate) struct Replicas {
     checkpointed: BTreeMap<LogKey, i64>,
     upkeep: Upkeep,
     closing: Closing,
+    /// Whether the logs on the disks have their partitions. In a cluster, that waits for the broker's registration.
+    has_begun: bool,
     tail: Arc<Tail>,
     open_files: Arc<OpenFiles>,
 }
@@ -103,6 +109,8 @@ impl Replicas {
         Replicas {
             partitions: Partitions::default(),
             openings: Openings::default(),
+            discarded: BTreeSet::new(),
+            returned: BTreeSet::new(),
             dirs,
             configs: BTreeMap::new(),
             traffics: Traffics::default(),
@@ -118,6 +126,7 @@ impl Replicas {
             checkpointed: BTreeMap::new(),
             upkeep: Upkeep::new(),
             closing: Closing::No,
+            has_begun: false,
             tail: Tail::new(TAIL_BYTES),
             open_files: Arc::new(OpenFiles::new(open_files_max)),
         }

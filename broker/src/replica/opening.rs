@@ -173,6 +173,7 @@ impl Replicas {
             postponed,
         } = opened;
         self.dirs.opened(lane, &name, result.is_ok());
+        self.discarded.remove(&key);
         let checkpointed = self.checkpointed.remove(&key).unwrap_or(0);
         if !matches!(self.partitions.get(&key), Some(Slot::Opening(_))) {
             // The partition was deleted in the meantime.

@@ -643,7 +643,9 @@ impl Partition {
                     Ok(_) => Followed::Appended,
                     Err(error) => {
                         self.unacknowledged.truncate(known);
-                        tracing::warn!(topic = &*self.topic, %error, "a leader's records do not fit");
+                        if !matches!(error, AppendError::Closed) {
+                            tracing::warn!(topic = &*self.topic, %error, "a leader's records do not fit");
+                        }
                         return Followed::Failed;
                     }
                 }

@@ -42,6 +42,7 @@ impl Replicas {
             }
         }
         if self.dirs.next_look_ms() <= now_ms {
+            self.host_returned(cx);
             for lane in self.dirs.look_after(cx) {
                 self.retry(cx, lane);
             }
@@ -82,6 +83,7 @@ impl Replicas {
         }
         let advanced = viewed(cx, |view| partition.advance(view));
         if !partition.leads() && partition.start_with_leader(cx.lane(lane)) {
+            self.fetching.started_later(key);
             self.upkeep.deleted(key, partition, cx.now.elapsed_ms, partitions);
         }
         if partition.log.recovery_point() > durable {

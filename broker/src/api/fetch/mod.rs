@@ -198,7 +198,12 @@ impl Handler<'_> {
             };
             let agrees = self.replicas.leader(&key).is_ok_and(|partition| {
                 let ends = partition.log.log_start_offset()..=partition.log.log_end_offset();
-                partition.check_epoch(wanted.leader_epoch).is_ok()
+                // No epoch vouches for records before this log's start. The follower deletes them after this answer.
+                let is_unproven = wanted.offset == *ends.start()
+                    && wanted.log_start_offset < wanted.offset
+                    && !partition.followers.is_in_sync(follower);
+                !is_unproven
+                    && partition.check_epoch(wanted.leader_epoch).is_ok()
                     && partition.diverges(wanted.offset, wanted.last_fetched_epoch) == Ok(None)
                     && ends.contains(&wanted.offset)
             });

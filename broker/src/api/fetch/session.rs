@@ -449,7 +449,8 @@ impl Session {
             || entry.high_watermark != told.high_watermark
             || entry.log_start_offset != told.log_start_offset;
         // While a partition has an error, every answer names it. The first answer after that names it once more.
-        entry.error = failed;
+        // The same holds after a divergence, as a follower takes no offsets from such an answer.
+        entry.error = failed || told.diverges;
         entry.high_watermark = told.high_watermark;
         entry.log_start_offset = told.log_start_offset;
         let place = if told.has_records {
