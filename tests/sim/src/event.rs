@@ -23,6 +23,10 @@ pub enum Event {
     Fault,
     /// The full disk gets free space.
     Room(HostId),
+    /// A paused process goes on.
+    Resume(HostId),
+    /// These directions between machines are no longer cut.
+    Mend(Vec<(HostId, HostId)>),
     /// The broker ends, right after it has answered a request.
     EndAfterAnswer,
 }

@@ -17,7 +17,7 @@ use klamm_storage::{LaneJob, lane};
 use crate::event::{Event, HostEvent, Segment};
 use crate::ids::{HostId, LinkId};
 use crate::peers::{self, Peers};
-use crate::settings;
+use crate::settings::{self, Layout};
 use crate::world::{Shared, World};
 
 /// How the broker's process ends.
@@ -47,6 +47,14 @@ pub struct Host {
     full: bool,
     /// Whether the disk is slow.
     pub slow_disk: bool,
+    /// The error of this machine's clock, in addition to that of the world.
+    pub skew_ms: i64,
+    /// Whether the power may fail whenever the process ends. In a cluster without syncs, that may lose records.
+    may_lose_power: bool,
+    /// Whether a disk fault is planned in this boot.
+    is_doomed: bool,
+    /// While the process is paused, as by SIGSTOP: the events that wait for it.
+    pub paused: Option<Vec<Event>>,
     /// Answers from other brokers.
     #[cfg(test)]
     pub replies: Vec<PeerReply>,
@@ -98,8 +106,12 @@ impl Host {
     }
 
     /// A machine for one of several brokers in a cluster. With `syncs`, it syncs everything before it acknowledges it.
-    pub fn member(id: HostId, of: usize, syncs: bool, shared: Shared) -> Host {
-        Host::with(id, shared, settings::member(id, of, syncs))
+    pub(crate) fn member(id: HostId, layout: &Layout, syncs: bool, shared: Shared) -> Host {
+        shared.borrow().brokers = layout.brokers;
+        Host {
+            may_lose_power: syncs,
+            ..Host::with(id, shared, settings::member(id, layout, syncs))
+        }
     }
 
     fn with(id: HostId, shared: Shared, config: BrokerConfig) -> Host {
@@ -114,6 +126,10 @@ impl Host {
             struck: 0,
             full: false,
             slow_disk: false,
+            skew_ms: 0,
+            may_lose_power: true,
+            is_doomed: false,
+            paused: None,
             #[cfg(test)]
             replies: Vec::new(),
         };
@@ -129,6 +145,34 @@ impl Host {
     /// Whether the broker runs.
     pub fn is_up(&self) -> bool {
         self.running.is_some()
+    }
+
+    /// The node, while it runs.
+    pub fn node(&self) -> Option<&Node> {
+        self.running.as_ref().map(|running| &running.node)
+    }
+
+    /// Whether the node serves, and neither has nor awaits a fault of its disk.
+    pub fn is_sound(&self) -> bool {
+        let serves = |running: &Running| running.node.is_ready() && !running.stopping;
+        self.running.as_ref().is_some_and(serves) && !self.is_doomed && !self.full
+    }
+
+    /// Whether the disk has this file.
+    #[cfg(test)]
+    pub fn has_file(&self, path: &str) -> bool {
+        self.fs.shared().exists(path.as_ref()).unwrap()
+    }
+
+    /// Gives the next boot other settings.
+    pub fn configure(&mut self, config: BrokerConfig) {
+        self.config = config;
+    }
+
+    /// Ends the broker, and gives it an empty disk.
+    pub fn replace_disk(&mut self) {
+        self.end(End::Kill);
+        self.fs = MemoryFs::new();
     }
 
     /// Whether clients can connect.
@@ -241,7 +285,10 @@ impl Host {
             replies
         };
         for reply in replies {
-            self.note(format_args!("broker: {}", peers::describe(&reply)));
+            self.shared
+                .borrow()
+                .trace
+                .explain(|| format!("broker {}: {}", self.id, peers::describe(&reply)));
             #[cfg(test)]
             self.replies.push(reply.clone());
             self.tell(klamm_broker::Event::Reply(reply));
@@ -255,7 +302,8 @@ impl Host {
         };
         self.boot += 1;
         let mut world = self.shared.borrow();
-        world.note(format_args!("broker: {how:?}"));
+        world.note(format_args!("broker {}: {how:?}", self.id));
+        self.is_doomed = false;
         world.checker.ended();
         for link in running.servers.into_keys() {
             world.send_to_client(link, Segment::Close);
@@ -280,16 +328,19 @@ impl Host {
     /// Ends the broker at one of its next disk calls, perhaps in the middle of a write.
     pub fn end_at_call(&mut self, how: End, calls: u64, torn: usize) {
         self.armed = how;
+        self.is_doomed = true;
         self.fs.fail_call(self.fs.calls() + calls, Fault::Stop { torn });
     }
 
     /// Makes one of the next disk calls fail; a failed sync loses its data.
     pub fn fail_at_call(&mut self, calls: u64) {
+        self.is_doomed = true;
         self.fs.fail_call(self.fs.calls() + calls, Fault::Io);
     }
 
     /// Makes the next sync of a file fail, which loses its data.
     pub fn fail_sync(&mut self) {
+        self.is_doomed = true;
         self.fs.fail_sync();
     }
 
@@ -308,6 +359,7 @@ impl Host {
     /// Repairs the disk: cancels planned faults, and restarts a broker that runs without one of its directories.
     pub fn mend(&mut self) {
         self.fs.clear_fault();
+        self.is_doomed = false;
         self.empty_disk();
         if self.disk_failed() {
             self.end(End::Kill);
@@ -317,7 +369,7 @@ impl Host {
     /// Stops the broker cleanly, and starts it again.
     pub fn restart(&mut self) {
         if self.running.as_ref().is_some_and(|running| !running.stopping) {
-            self.note(format_args!("broker: is asked to stop"));
+            self.note(format_args!("is asked to stop"));
             self.running.as_mut().expect("just seen").stopping = true;
             self.schedule(60_000_000, HostEvent::ShutdownOverdue);
             self.tell(klamm_broker::Event::Shutdown);
@@ -327,7 +379,7 @@ impl Host {
     fn start(&mut self) {
         let (seed, unix_ms) = {
             let mut world = self.shared.borrow();
-            (world.random.draw(), world.unix_ms())
+            (world.random.draw(), world.unix_ms() + self.skew_ms)
         };
         self.fs.set_now_ms(unix_ms);
         self.struck = self.fs.struck();
@@ -336,10 +388,7 @@ impl Host {
         let started_us = self.shared.borrow().now_us;
         match opened {
             Ok(node) => {
-                self.note(format_args!(
-                    "broker: starts, {} disk calls so far",
-                    self.fs.calls()
-                ));
+                self.note(format_args!("starts, {} disk calls so far", self.fs.calls()));
                 self.running = Some(Running {
                     node,
                     fs,
@@ -360,7 +409,7 @@ impl Host {
             Err(_) if self.fs.is_stopped() => self.end_while_starting(),
             // Like a supervisor, start it again.
             Err(error) if self.disk_failed() || self.full => {
-                self.note(format_args!("broker: does not start: {error}"));
+                self.note(format_args!("does not start: {error}"));
                 self.armed = End::Kill;
                 self.end_while_starting();
             }
@@ -370,7 +419,11 @@ impl Host {
 
     fn end_while_starting(&mut self) {
         let mut world = self.shared.borrow();
-        world.note(format_args!("broker: {:?} while it starts", self.armed));
+        world.note(format_args!(
+            "broker {}: {:?} while it starts",
+            self.id, self.armed
+        ));
+        self.is_doomed = false;
         self.boot += 1;
         self.fs = match self.armed {
             End::Kill => self.fs.kill(),
@@ -496,7 +549,7 @@ impl Host {
         let world = self.shared.borrow();
         Now {
             elapsed_ms: (world.now_us - running.started_us) / 1000,
-            unix_ms: world.unix_ms(),
+            unix_ms: world.unix_ms() + self.skew_ms,
         }
     }
 
@@ -507,7 +560,7 @@ impl Host {
         self.fs.set_now_ms(now.unix_ms);
         let running = self.running.as_mut().expect("just seen");
         let mut effects = Vec::new();
-        running.node.handle(now, event, &mut effects);
+        tracing::info_span!("node", id = self.id).in_scope(|| running.node.handle(now, event, &mut effects));
         let mut freed = VecDeque::new();
         for effect in effects {
             self.carry_out(effect, &mut freed);
@@ -519,22 +572,26 @@ impl Host {
             .filter(|running| !running.listening && running.node.is_ready())
         {
             running.listening = true;
-            self.note(format_args!("broker: listens"));
+            self.note(format_args!("listens"));
         }
         for link in freed {
             self.serve(link);
         }
         if self.running.as_ref().is_some_and(|running| running.gave_up) {
             let power_too = self.shared.borrow().random.chance(30);
-            return self.end(if power_too { End::PowerCut } else { End::Kill });
+            return self.end(if power_too && self.may_lose_power {
+                End::PowerCut
+            } else {
+                End::Kill
+            });
         }
         if self.running.as_ref().is_some_and(|running| running.stopped) {
             let power_too = self.shared.borrow().random.chance(30);
             // After a failed or full disk, this was no clean shutdown.
             self.end(match power_too {
-                true if self.disk_failed() || self.full => End::PowerCut,
-                true => End::PowerCutAfterStop,
-                false => End::Kill,
+                true if !self.disk_failed() && !self.full => End::PowerCutAfterStop,
+                true if self.may_lose_power => End::PowerCut,
+                _ => End::Kill,
             });
         }
     }
@@ -549,7 +606,7 @@ impl Host {
             Effect::Close(id, reason) => {
                 let link = LinkId(id.0);
                 running.servers.remove(&link);
-                self.note(format_args!("broker: closes connection {}: {reason:?}", id.0));
+                self.note(format_args!("closes connection {}: {reason:?}", id.0));
                 self.shared.borrow().send_to_client(link, Segment::Close);
             }
             Effect::Lane(lane, jobs) => {
@@ -571,7 +628,7 @@ impl Host {
             Effect::Send(call) => self.send_to_peer(*call),
             // Or the disk is too full for a clean shutdown: the next start recovers.
             Effect::Failed(why) if disk_failed || (self.full && running.stopping) => {
-                self.note(format_args!("broker: gives up: {why}"));
+                self.note(format_args!("gives up: {why}"));
                 self.running.as_mut().expect("just seen").gave_up = true;
             }
             Effect::Failed(why) => self.fail(format!("the broker gives up: {why}")),
@@ -635,7 +692,9 @@ impl Host {
     }
 
     fn note(&self, what: std::fmt::Arguments<'_>) {
-        self.shared.borrow().note(what);
+        self.shared
+            .borrow()
+            .note(format_args!("broker {}: {what}", self.id));
     }
 
     fn fail(&self, what: String) {

@@ -27,10 +27,13 @@ struct Arguments {
     /// Run each seed once, without comparing traces.
     #[arg(long)]
     once: bool,
+    /// Go on after a seed has failed.
+    #[arg(long)]
+    keep_going: bool,
     /// Print the hash of each seed's trace. Two commits with the same behaviour have the same hashes.
     #[arg(long)]
     hashes: bool,
-    /// Run three brokers with one replicated topic, instead of one broker.
+    /// Run three to five nodes with replicated topics and transactions, instead of one broker.
     #[arg(long)]
     cluster: bool,
     /// Run three brokers with a share group.
@@ -96,7 +99,7 @@ fn campaign(seeds: Range<u64>, arguments: &Arguments) -> ExitCode {
     let started = Instant::now();
     let count = seeds.end - seeds.start;
     let mut counts = Counts::default();
-    let mut boots = 0;
+    let (mut boots, mut failed) = (0, 0);
     for seed in seeds {
         let options = Options {
             seed,
@@ -113,13 +116,23 @@ fn campaign(seeds: Range<u64>, arguments: &Arguments) -> ExitCode {
                 arguments.steps,
                 arguments.kind()
             );
-            return ExitCode::FAILURE;
+            failed += 1;
+            if !arguments.keep_going {
+                return ExitCode::FAILURE;
+            }
         }
         if arguments.hashes {
             println!("seed {seed}: {:016x}", outcome.trace);
         }
         counts.add(&outcome.counts);
         boots += outcome.boots;
+    }
+    if failed > 0 {
+        println!(
+            "{failed} of {count} seeds fail in {:.1} s",
+            started.elapsed().as_secs_f64()
+        );
+        return ExitCode::FAILURE;
     }
     let Counts {
         acked,

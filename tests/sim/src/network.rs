@@ -69,6 +69,11 @@ impl Network {
         self.links.get(&link).map(|link| link.server)
     }
 
+    /// The side that opened a connection.
+    pub fn opener(&self, link: LinkId) -> Option<Opener> {
+        self.links.get(&link).map(|link| link.opener)
+    }
+
     /// Whether a connection belongs to the controller's listener.
     pub fn is_for_nodes(&self, link: LinkId) -> bool {
         self.links.get(&link).is_some_and(|link| link.for_nodes)

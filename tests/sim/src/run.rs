@@ -8,10 +8,11 @@ use klamm_storage::bug::{self, Bug};
 
 use crate::checker::Counts;
 use crate::clients::{Client, admin, auditor, consumer, janitor, ledger, member, producer};
-use crate::cluster;
 use crate::event::Event;
+use crate::faults;
 use crate::host::{End, Host};
-use crate::ids::ActorId;
+use crate::ids::{ActorId, HostId};
+use crate::inspector::Inspector;
 use crate::network::Opener;
 use crate::world::Shared;
 
@@ -60,6 +61,10 @@ pub(crate) struct Run {
     with_transactions: bool,
     /// Whether everything is synced before it is acknowledged.
     pub(crate) is_durable: bool,
+    /// Compares the replicas of a cluster.
+    pub(crate) inspector: Option<Inspector>,
+    /// Whether a broker has lost acknowledged records, and may not have copied them again yet.
+    pub(crate) is_wounded: bool,
 }
 
 /// Runs a seed. A panic of the broker counts as a failure.
@@ -132,6 +137,8 @@ impl Run {
             auditor: None,
             with_transactions: false,
             is_durable: false,
+            inspector: None,
+            is_wounded: false,
         }
     }
 
@@ -209,7 +216,48 @@ impl Run {
                 .fail("nothing will ever happen any more".to_owned());
             return false;
         };
+        self.happen(event);
+        let mut world = self.shared.borrow();
+        if let Some(inspector) = &mut self.inspector
+            && let Err(broken) = inspector.look(&self.hosts, &world.trace)
+        {
+            world.checker.fail(broken);
+        }
+        world.checker.failure().is_none()
+    }
+
+    /// The machine whose process handles an event.
+    fn host_of(&self, event: &Event) -> Option<HostId> {
         match event {
+            Event::ToServer(host, ..) | Event::Host(host, ..) => Some(*host),
+            Event::ToClient(link, _) => match self.shared.borrow().network.opener(*link)? {
+                Opener::Broker(host) => Some(host),
+                Opener::Client(_) => None,
+            },
+            _ => None,
+        }
+    }
+
+    pub(crate) fn happen(&mut self, event: Event) {
+        if let Some(host) = self.host_of(&event)
+            && let Some(waiting) = &mut self.hosts[host].paused
+        {
+            return waiting.push(event);
+        }
+        match event {
+            Event::Resume(host) => {
+                self.shared.borrow().note(format_args!("broker {host}: goes on"));
+                for event in self.hosts[host].paused.take().unwrap_or_default() {
+                    self.happen(event);
+                }
+            }
+            Event::Mend(ways) => {
+                let mut world = self.shared.borrow();
+                world.note(format_args!("{ways:?} are whole again"));
+                for (from, to) in ways {
+                    world.set_cut(from, to, false);
+                }
+            }
             Event::Wake(actor) => self.poll(actor),
             Event::ToServer(host, link, segment) => {
                 self.shared
@@ -242,7 +290,6 @@ impl Run {
                 self.hosts[0].end(end);
             }
         }
-        self.shared.borrow().checker.failure().is_none()
     }
 
     fn poll(&mut self, actor: ActorId) {
@@ -270,7 +317,7 @@ impl Run {
             return;
         }
         if self.hosts.len() > 1 {
-            return cluster::fault(self);
+            return faults::strike(self);
         }
         let end = self.choose_end();
         let mut world = self.shared.borrow();

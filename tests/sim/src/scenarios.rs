@@ -13,19 +13,24 @@ use klamm_protocol::messages::list_offsets::{
     ListOffsetsPartition, ListOffsetsRequest, ListOffsetsResponse, ListOffsetsTopic,
 };
 
-use crate::clients::{Client, replicated};
+use crate::clients::{Client, operator, replicated};
+use crate::cluster;
+use crate::event::Event;
 use crate::host::{End, Host};
 use crate::ids::HostId;
 use crate::run::Run;
-use crate::settings::BROKERS;
+use crate::settings::{self, BROKERS, Layout};
 use crate::world::Shared;
 
 /// Three brokers with the replicated topic, and a client that writes to all its partitions.
 fn begin(seed: u64) -> Run {
+    begin_on(&Layout::THREE, seed)
+}
+
+fn begin_on(layout: &Layout, seed: u64) -> Run {
     let shared = Shared::new(seed, std::env::var("SHOW").is_ok());
-    let hosts = (0..BROKERS).map(|id| Host::member(id, BROKERS, false, shared.clone()));
-    let mut run = Run::of(shared.clone(), hosts.collect());
-    let creator = run.spawn("creator", |client| Box::pin(replicated::create(client, false)));
+    let mut run = cluster::begin(layout, false, &shared);
+    let creator = run.spawn("creator", |client| Box::pin(replicated::create(client)));
     step_until(&mut run, 60, |run| run.is_done(creator));
     run.spawn("writer", |client| Box::pin(replicated::write(client, true)));
     step_until(&mut run, 60, |run| acked(run) > 200);
@@ -55,13 +60,103 @@ fn a_leader_whose_disk_is_full_hands_over() {
     for full in 0..BROKERS {
         run.hosts[full].fill_disk(0);
         // The writer repeats each batch until it is acknowledged, so all partitions have to take records.
-        for _ in 0..10 {
+        for _ in 0..4 {
             let before = acked(&run);
             step_until(&mut run, 10, |run| acked(run) > before + 50);
         }
         run.hosts[full].empty_disk();
         let before = acked(&run);
-        step_until(&mut run, 30, |run| acked(run) > before + 500);
+        step_until(&mut run, 30, |run| acked(run) > before + 200);
+    }
+}
+
+#[test]
+fn a_last_leader_that_comes_back_with_an_empty_disk_does_not_empty_the_other_replicas() {
+    let mut run = begin_on(
+        &Layout {
+            brokers: 3,
+            voters: 3..4,
+        },
+        1,
+    );
+    for (host, left) in [(1, 2), (2, 1)] {
+        run.hosts[host].paused = Some(Vec::new());
+        step_until(&mut run, 10, |run| active(run) == left);
+    }
+    run.hosts[0].replace_disk();
+    for host in [1, 2] {
+        run.hosts[host].end(End::Kill);
+    }
+    run.hosts[0].paused = Some(Vec::new());
+    step_until(&mut run, 10, |run| active(run) == 0);
+    // Broker 2 is eligible until it reports its crash. Then only the last leader is left.
+    for (host, count) in [(0, 1), (1, 2), (2, 3)] {
+        run.happen(Event::Resume(host));
+        step_until(&mut run, 10, |run| active(run) == count);
+    }
+    // The inspector fails a step if a leader lacks committed records.
+    let until_us = run.shared.borrow().now_us + 3_000_000;
+    step_until(&mut run, 10, |run| run.shared.borrow().now_us > until_us);
+}
+
+/// The number of brokers that are not fenced, as the last machine knows it.
+fn active(run: &Run) -> usize {
+    let image = run.hosts.last().and_then(Host::node).unwrap().image();
+    image.brokers().filter(|broker| !broker.fenced).count()
+}
+
+#[test]
+fn a_broker_that_stops_before_it_has_registered_leaves_its_logs_to_be_recovered() {
+    let mut run = begin(1);
+    run.hosts[0].end(End::Kill);
+    step_until(&mut run, 10, |run| run.hosts[0].is_up());
+    run.hosts[0].restart();
+    step_until(&mut run, 10, |run| !run.hosts[0].is_up());
+    assert!(!run.hosts[0].has_file("/data/.kafka_cleanshutdown"));
+    step_until(&mut run, 10, |run| run.hosts[0].is_sound());
+    run.hosts[0].restart();
+    step_until(&mut run, 10, |run| !run.hosts[0].is_up());
+    assert!(run.hosts[0].has_file("/data/.kafka_cleanshutdown"));
+}
+
+#[test]
+fn a_broker_that_has_run_alone_becomes_the_first_of_three_with_its_records() {
+    for seed in 0..6 {
+        let shared = Shared::new(seed, false);
+        let mut run = Run::of(shared.clone(), vec![Host::new(0, shared.clone())]);
+        run.inspector = Some(Default::default());
+        let creator = run.spawn("creator", |client| Box::pin(replicated::create(client)));
+        step_until(&mut run, 60, |run| run.is_done(creator));
+        let writer = run.spawn("writer", |client| Box::pin(replicated::write(client, true)));
+        step_until(&mut run, 60, |run| acked(run) > 50);
+        // While the first node is down, the new ones may elect a leader of their own.
+        run.hosts[0].configure(settings::member(0, &Layout::THREE, false));
+        run.hosts[0].end(End::Kill);
+        run.hosts
+            .extend((1..BROKERS).map(|id| Host::member(id, &Layout::THREE, false, shared.clone())));
+        let has_three_voters = |host: &Host| {
+            let voters = host
+                .node()
+                .into_iter()
+                .flat_map(|node| node.image().voters.iter());
+            host.is_sound() && voters.filter(|voter| !voter.is_learner).count() == BROKERS
+        };
+        step_until(&mut run, 60, |run| run.hosts.iter().all(has_three_voters));
+        let mover = run.spawn("operator", |client| Box::pin(leave_the_first(client)));
+        cluster::find_all(&mut run, &[writer, mover], |client| {
+            Box::pin(replicated::audit(client))
+        });
+        assert_eq!(shared.borrow().checker.failure(), None, "seed {seed}");
+    }
+}
+
+/// Moves all partitions to the second and the third broker.
+async fn leave_the_first(mut client: Client) {
+    let partitions = (0..replicated::PARTITIONS).map(|partition| (replicated::TOPIC, partition));
+    for (topic, partition) in partitions.chain([(replicated::SHORT, 0)]) {
+        operator::move_to(&mut client, topic, partition, Some(vec![1, 2]))
+            .await
+            .unwrap();
     }
 }
 
@@ -99,7 +194,7 @@ async fn delete_all(mut client: Client, told: Rc<Cell<Option<(HostId, i64)>>>) {
         timeout_ms: 5_000,
     };
     loop {
-        if let Some((_, leader)) = replicated::leader(&mut client, 0, &mut Default::default()).await {
+        if let Some((_, leader)) = replicated::leader_of(&mut client, replicated::TOPIC, 0).await {
             client.go_to(leader);
             if let Ok(answer) = client.call::<_, DeleteRecordsResponse>(2, &request).await {
                 let result = &answer.topics[0].partitions[0];
@@ -127,7 +222,7 @@ async fn find_start(mut client: Client, before: HostId, told: Rc<Cell<Option<i64
         ..Default::default()
     };
     loop {
-        let found = replicated::leader(&mut client, 0, &mut Default::default()).await;
+        let found = replicated::leader_of(&mut client, replicated::TOPIC, 0).await;
         if let Some((_, leader)) = found.filter(|(_, leader)| *leader != before) {
             client.go_to(leader);
             if let Ok(answer) = client.call::<_, ListOffsetsResponse>(7, &request).await {

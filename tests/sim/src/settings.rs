@@ -1,11 +1,45 @@
 //! The broker's settings in the simulator: small sizes and short times, so that a short run covers much.
 
+use std::ops::Range;
+
 use klamm_broker::config::{self, Assignment, BrokerConfig, Origin};
 
 use crate::ids::HostId;
 
 /// The number of brokers; two are a majority.
 pub const BROKERS: usize = 3;
+
+/// The roles of the machines of a cluster.
+#[derive(Clone, Debug)]
+pub struct Layout {
+    /// The first machines are brokers.
+    pub brokers: usize,
+    /// These machines are controllers.
+    pub voters: Range<HostId>,
+}
+
+impl Layout {
+    /// Three machines with both roles.
+    pub const THREE: Layout = Layout::of(BROKERS, 0..BROKERS);
+
+    /// The layouts that seeds take in turn.
+    pub const ALL: [Layout; 5] = [
+        Layout::THREE,
+        Layout::of(4, 0..3),
+        Layout::of(5, 0..5),
+        Layout::of(4, 2..5),
+        Layout::of(3, 3..4),
+    ];
+
+    const fn of(brokers: usize, voters: Range<HostId>) -> Layout {
+        Layout { brokers, voters }
+    }
+
+    /// The number of machines.
+    pub fn hosts(&self) -> usize {
+        self.brokers.max(self.voters.end)
+    }
+}
 
 const BY_RACK: &str = "org.apache.kafka.common.replica.RackAwareReplicaSelector";
 
@@ -58,17 +92,33 @@ pub fn broker(host: HostId, durable: bool) -> BrokerConfig {
     load(&own)
 }
 
-/// The settings of one of `of` brokers in a cluster. With `syncs`, it syncs everything before it acknowledges it.
-pub fn member(host: HostId, of: usize, syncs: bool) -> BrokerConfig {
-    let listener = format!("PLAINTEXT://127.0.0.1:{}", port(host));
-    let voters = (0..of).map(|host| format!("{host}@127.0.0.1:{}", controller_port(host)));
+/// The settings of a node in a cluster. With `syncs`, it syncs everything before it acknowledges it.
+pub fn member(host: HostId, layout: &Layout, syncs: bool) -> BrokerConfig {
+    let broker = ("broker", format!("PLAINTEXT://127.0.0.1:{}", port(host)));
+    let controller = (
+        "controller",
+        format!("CONTROLLER://127.0.0.1:{}", controller_port(host)),
+    );
+    let parts = [
+        (host < layout.brokers).then_some(broker),
+        layout.voters.contains(&host).then_some(controller),
+    ];
+    let (roles, listeners): (Vec<&str>, Vec<String>) = parts.into_iter().flatten().unzip();
+    let voters = layout
+        .voters
+        .clone()
+        .map(|host| format!("{host}@127.0.0.1:{}", controller_port(host)));
     let mut own = vec![
         ("node.id", host.to_string()),
-        (
-            "listeners",
-            format!("{listener},CONTROLLER://127.0.0.1:{}", controller_port(host)),
-        ),
-        ("advertised.listeners", listener),
+        ("process.roles", roles.join(",")),
+        ("listeners", listeners.join(",")),
+        ("klamm.cluster.grow", "true".to_owned()),
+        ("klamm.move.rate", "20000".to_owned()),
+        ("min.insync.replicas", "2".to_owned()),
+        ("transaction.state.log.replication.factor", "3".to_owned()),
+        ("transaction.state.log.min.isr", "2".to_owned()),
+        ("log.cleaner.backoff.ms", "1000".to_owned()),
+        ("leader.imbalance.check.interval.seconds", "7".to_owned()),
         ("controller.quorum.voters", voters.collect::<Vec<_>>().join(",")),
         ("replica.lag.time.max.ms", "3000".to_owned()),
         ("broker.rack", format!("rack-{host}")),

@@ -25,6 +25,13 @@ impl Trace {
         writeln!(self, "{now_us} {what}").expect("hashing does not fail");
     }
 
+    /// Prints details that need no hash, because they follow from events that have one.
+    pub fn explain(&self, what: impl FnOnce() -> String) {
+        if self.print {
+            eprintln!("{:12} {}", "", what());
+        }
+    }
+
     /// The hash so far.
     pub fn hash(&self) -> u64 {
         self.hash

@@ -32,6 +32,8 @@ pub struct World {
     pub network: Network,
     /// The calm phase: there are no more faults, and clients only finish their work.
     pub calm: bool,
+    /// The number of brokers.
+    pub brokers: usize,
 }
 
 /// A reference to the world.
@@ -54,6 +56,7 @@ impl Shared {
             checker: Checker::default(),
             network: Network::default(),
             calm: false,
+            brokers: 1,
         })))
     }
 

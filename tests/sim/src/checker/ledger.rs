@@ -27,6 +27,8 @@ struct Transaction {
     fate: Fate,
     /// The number of acknowledged records, by partition.
     counts: BTreeMap<i32, u64>,
+    /// The group for which it commits its number as an offset.
+    group: Option<&'static str>,
 }
 
 /// The transactions of a run, and what consumers have read of them.
@@ -51,6 +53,7 @@ impl Ledger {
         let transaction = Transaction {
             fate: Fate::Open,
             counts: BTreeMap::new(),
+            group: None,
         };
         self.transactions.insert(self.next, transaction);
         self.next
@@ -61,6 +64,39 @@ impl Ledger {
         if let Some(transaction) = self.transactions.get_mut(&number) {
             *transaction.counts.entry(partition).or_default() += count;
         }
+    }
+
+    /// The transaction commits its number as the offset of a group.
+    pub fn commits_offset(&mut self, number: u64, group: &'static str) {
+        if let Some(transaction) = self.transactions.get_mut(&number) {
+            transaction.group = Some(group);
+        }
+    }
+
+    /// Checks a group's offset while no transaction is open: `last` has to be the last one that committed an offset. This
+    /// also settles commits with an unknown result, so that their records have to agree with the offset.
+    pub fn resumes(&mut self, group: &'static str, last: u64) -> Result<(), String> {
+        let later = self
+            .transactions
+            .range_mut(last..)
+            .filter(|(_, one)| one.group == Some(group));
+        for (number, transaction) in later {
+            let fate = if *number == last {
+                Fate::Committed
+            } else {
+                Fate::Aborted
+            };
+            match transaction.fate {
+                Fate::Asked => transaction.fate = fate,
+                known if known == fate || known == Fate::Doubtful => {}
+                known => {
+                    return Err(format!(
+                        "the offset is that of transaction {last}, and {number} is {known:?}"
+                    ));
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Changes its state.

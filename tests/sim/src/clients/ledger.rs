@@ -3,11 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use klamm_protocol::messages::add_offsets_to_txn::{AddOffsetsToTxnRequest, AddOffsetsToTxnResponse};
 use klamm_protocol::messages::add_partitions_to_txn::{
     AddPartitionsToTxnRequest, AddPartitionsToTxnResponse, AddPartitionsToTxnTopic,
-};
-use klamm_protocol::messages::create_topics::{
-    CreatableTopic, CreatableTopicConfig, CreateTopicsRequest, CreateTopicsResponse,
 };
 use klamm_protocol::messages::end_txn::{EndTxnRequest, EndTxnResponse};
 use klamm_protocol::messages::fetch::{
@@ -18,12 +16,23 @@ use klamm_protocol::messages::init_producer_id::{InitProducerIdRequest, InitProd
 use klamm_protocol::messages::list_offsets::{
     ListOffsetsPartition, ListOffsetsRequest, ListOffsetsResponse, ListOffsetsTopic,
 };
+use klamm_protocol::messages::offset_commit::{
+    OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic, OffsetCommitResponse,
+};
+use klamm_protocol::messages::offset_fetch::{
+    OffsetFetchRequest, OffsetFetchRequestTopic, OffsetFetchResponse,
+};
 use klamm_protocol::messages::produce::{
     PartitionProduceData, ProduceRequest, ProduceResponse, TopicProduceData,
 };
+use klamm_protocol::messages::txn_offset_commit::{
+    TxnOffsetCommitRequest, TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic,
+    TxnOffsetCommitResponse,
+};
 use klamm_protocol::record::{BatchBuilder, Batches, Compression, INFLATE_LIMIT_BYTES};
-use klamm_protocol::{ErrorCode, Records, Str};
+use klamm_protocol::{ErrorCode, Message, Records, Str};
 
+use super::replicated::{create_topic, leader_of};
 use super::{Client, Lost};
 use crate::checker::{Entry, Fate};
 
@@ -32,11 +41,14 @@ pub const LEDGER: &str = "ledger";
 const PARTITIONS: i32 = 3;
 
 /// The producer must start again after an error.
-struct Anew;
+struct Anew {
+    /// Whether it is certain that the request had no effect.
+    is_refused: bool,
+}
 
 impl From<Lost> for Anew {
     fn from(_: Lost) -> Anew {
-        Anew
+        Anew { is_refused: false }
     }
 }
 
@@ -60,6 +72,7 @@ pub async fn write(mut client: Client, name: &'static str) {
             client.pause(0, 2000).await;
         }
         let mut identity = begin(&mut client, name).await;
+        resume(&mut client, name).await;
         if client.is_calm() {
             return;
         }
@@ -72,32 +85,105 @@ pub async fn write(mut client: Client, name: &'static str) {
     }
 }
 
-async fn create(client: &mut Client) {
-    let config = |name: &str, value: &str| CreatableTopicConfig {
-        name: name.into(),
-        value: Some(value.into()),
-    };
-    let request = CreateTopicsRequest {
-        topics: vec![CreatableTopic {
-            name: LEDGER.into(),
-            num_partitions: PARTITIONS,
-            replication_factor: 1,
-            configs: vec![config("segment.ms", "2000"), config("segment.bytes", "1048576")],
-            ..Default::default()
-        }],
-        timeout_ms: 3000,
-        validate_only: false,
-    };
-    loop {
-        let answer: Result<CreateTopicsResponse, Lost> = client.call(6, &request).await;
-        let code = answer
-            .ok()
-            .and_then(|answer| Some(answer.topics.first()?.error_code));
-        if matches!(code, Some(ErrorCode::NONE | ErrorCode::TOPIC_ALREADY_EXISTS)) {
-            return;
+/// Creates the topic, unless it exists.
+pub async fn create(client: &mut Client) {
+    create_topic(
+        client,
+        LEDGER,
+        PARTITIONS,
+        &[("segment.ms", "2000"), ("segment.bytes", "1048576")],
+    )
+    .await;
+}
+
+/// The broker that a request is for.
+#[derive(Clone, Copy, Debug)]
+enum To {
+    /// The coordinator of this transactional id.
+    Transactions(&'static str),
+    /// The coordinator of this group.
+    Group(&'static str),
+    /// The leader of this partition.
+    Leader(i32),
+}
+
+/// Makes the client use that broker.
+async fn go(client: &mut Client, to: To) -> Result<(), Lost> {
+    let (key, key_type) = match to {
+        To::Leader(_) if client.brokers() == 1 => return Ok(()),
+        To::Leader(partition) => {
+            let (_, leader) = leader_of(client, LEDGER, partition).await.ok_or(Lost)?;
+            client.go_to(leader);
+            return Ok(());
         }
-        client.pause(50, 500).await;
+        To::Group(name) => (name, 0),
+        To::Transactions(name) => (name, 1),
+    };
+    client.go_anywhere();
+    let find = FindCoordinatorRequest {
+        key: key.into(),
+        key_type,
+        ..Default::default()
+    };
+    let found: FindCoordinatorResponse = client.call(3, &find).await?;
+    let broker = usize::try_from(found.node_id)
+        .ok()
+        .filter(|_| found.error_code == ErrorCode::NONE);
+    client.go_to(broker.ok_or(Lost)?);
+    Ok(())
+}
+
+/// Errors after which a client sends the same request again.
+const PASSING: [ErrorCode; 10] = [
+    ErrorCode::CONCURRENT_TRANSACTIONS,
+    ErrorCode::COORDINATOR_LOAD_IN_PROGRESS,
+    ErrorCode::COORDINATOR_NOT_AVAILABLE,
+    ErrorCode::NOT_COORDINATOR,
+    ErrorCode::NOT_ENOUGH_REPLICAS,
+    ErrorCode::NOT_ENOUGH_REPLICAS_AFTER_APPEND,
+    ErrorCode::NOT_LEADER_OR_FOLLOWER,
+    ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
+    ErrorCode::REQUEST_TIMED_OUT,
+    ErrorCode::KAFKA_STORAGE_ERROR,
+];
+
+/// Repeats a request of a transaction until it succeeds.
+async fn insist<Q: Message, A: Message>(
+    client: &mut Client,
+    identity: &Identity,
+    to: To,
+    (version, request): (i16, &Q),
+    code_of: impl Fn(&A) -> ErrorCode,
+) -> Result<A, Anew> {
+    let mut is_first = true;
+    for _ in 0..40 {
+        if go(client, to).await.is_ok() {
+            match client.call(version, request).await {
+                // The lost request may still arrive. Without an epoch for each transaction, it would hit the next one.
+                Err(Lost) if !identity.bumps => break,
+                Err(Lost) => {}
+                Ok(answer) => {
+                    let (api, code) = (Q::SCHEMA.body.name, code_of(&answer));
+                    client.note(format_args!(
+                        "{api} of {}/{} to {to:?}: {code:?}",
+                        identity.id, identity.epoch
+                    ));
+                    if code == ErrorCode::NONE {
+                        return Ok(answer);
+                    }
+                    if is_given_up(client, identity, code) {
+                        return Err(Anew { is_refused: is_first });
+                    }
+                    if !PASSING.contains(&code) {
+                        client.expect(Err(format!("{api} is answered with {code:?}")));
+                    }
+                }
+            }
+            is_first = false;
+        }
+        client.pause(10, 200).await;
     }
+    Err(Lost.into())
 }
 
 /// Initialises the producer, which aborts the transaction of the previous one.
@@ -110,17 +196,9 @@ async fn begin(client: &mut Client, name: &'static str) -> Identity {
     }
 }
 
-async fn try_begin(client: &mut Client, name: &'static str) -> Result<Identity, Anew> {
+async fn try_begin(client: &mut Client, name: &'static str) -> Result<Identity, Lost> {
     let losses = losses(client);
-    let find = FindCoordinatorRequest {
-        key: name.into(),
-        key_type: 1,
-        ..Default::default()
-    };
-    let found: FindCoordinatorResponse = client.call(3, &find).await?;
-    if found.error_code != ErrorCode::NONE {
-        return Err(Anew);
-    }
+    go(client, To::Transactions(name)).await?;
     let request = InitProducerIdRequest {
         transactional_id: Some(name.into()),
         transaction_timeout_ms: 60_000,
@@ -138,81 +216,47 @@ async fn try_begin(client: &mut Client, name: &'static str) -> Result<Identity, 
         ErrorCode::CONCURRENT_TRANSACTIONS
         | ErrorCode::COORDINATOR_LOAD_IN_PROGRESS
         | ErrorCode::COORDINATOR_NOT_AVAILABLE
-        | ErrorCode::NOT_COORDINATOR => Err(Anew),
+        | ErrorCode::NOT_COORDINATOR => Err(Lost),
         code => {
             let broken = format!("{name}: InitProducerId is answered with {code:?}");
             client.shared().borrow().checker.fail(broken);
-            Err(Anew)
+            Err(Lost)
         }
     }
 }
 
 async fn transaction(client: &mut Client, name: &'static str, identity: &mut Identity) -> Result<(), Anew> {
     let number = client.shared().borrow().checker.ledger.begin();
+    let turn = |client: &Client, fate| client.shared().borrow().checker.ledger.turned(number, fate);
+    client.note(format_args!("begins {number}"));
+    // After an error, no other client will commit this transaction.
     let written = fill(client, name, identity, number).await;
-    if written.is_err() {
-        // No other client will end this transaction.
-        client
-            .shared()
-            .borrow()
-            .checker
-            .ledger
-            .turned(number, Fate::Aborted);
-        return Err(Anew);
-    }
+    written.inspect_err(|_| turn(client, Fate::Aborted))?;
     let commit = client.random(|random| random.chance(60));
-    let fate = if commit { Fate::Asked } else { Fate::Aborted };
-    client.shared().borrow().checker.ledger.turned(number, fate);
+    turn(client, if commit { Fate::Asked } else { Fate::Aborted });
+    client.note(format_args!("ends {number}, commit: {commit}"));
     let request = EndTxnRequest {
         transactional_id: name.into(),
         producer_id: identity.id,
         producer_epoch: identity.epoch,
         committed: commit,
     };
-    let version = if identity.bumps { 5 } else { 4 };
-    for _ in 0..20 {
-        let answer: EndTxnResponse = client.call(version, &request).await?;
-        client.note(format_args!(
-            "{name}: end of {number} ({commit}): {:?}",
-            answer.error_code
-        ));
-        match answer.error_code {
-            ErrorCode::NONE => {
-                if commit {
-                    client
-                        .shared()
-                        .borrow()
-                        .checker
-                        .ledger
-                        .turned(number, Fate::Committed);
-                }
-                if identity.bumps {
-                    (identity.id, identity.epoch) = (answer.producer_id, answer.producer_epoch);
-                    identity.next_sequence.clear();
-                }
-                return Ok(());
-            }
-            ErrorCode::CONCURRENT_TRANSACTIONS
-            | ErrorCode::COORDINATOR_LOAD_IN_PROGRESS
-            | ErrorCode::NOT_COORDINATOR => client.pause(10, 200).await,
-            // It exceeded its timeout, by a clock that jumps, and was aborted.
-            code if is_given_up(client, identity, code) => {
-                client
-                    .shared()
-                    .borrow()
-                    .checker
-                    .ledger
-                    .turned(number, Fate::Aborted);
-                return Err(Anew);
-            }
-            code => {
-                let broken = format!("{name}: the end of {number} is answered with {code:?}");
-                client.shared().borrow().checker.fail(broken);
-                return Err(Anew);
-            }
-        }
+    let request = (if identity.bumps { 5 } else { 4 }, &request);
+    let code_of = |answer: &EndTxnResponse| answer.error_code;
+    let ended = insist(client, identity, To::Transactions(name), request, code_of).await;
+    // It exceeded its timeout, by a clock that jumps, and was aborted.
+    if ended.as_ref().is_err_and(|anew| anew.is_refused) {
+        turn(client, Fate::Aborted);
     }
-    Err(Anew)
+    let answer = ended?;
+    if commit {
+        turn(client, Fate::Committed);
+    }
+    if identity.bumps {
+        (identity.id, identity.epoch) = (answer.producer_id, answer.producer_epoch);
+        identity.next_sequence.clear();
+    }
+    Ok(())
 }
 
 /// Whether the coordinator has aborted the transaction, or a power cut has lost the producer's state.
@@ -223,6 +267,8 @@ fn is_given_up(client: &Client, identity: &Identity, code: ErrorCode) -> bool {
         | ErrorCode::INVALID_PRODUCER_EPOCH
         | ErrorCode::INVALID_TXN_STATE
         | ErrorCode::TRANSACTION_ABORTABLE => true,
+        // From a coordinator that does not know yet that it was replaced.
+        ErrorCode::INVALID_PRODUCER_ID_MAPPING if client.brokers() > 1 => true,
         ErrorCode::INVALID_PRODUCER_ID_MAPPING | ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER => is_lost(),
         _ => false,
     }
@@ -274,7 +320,9 @@ async fn fill(
                     ..Default::default()
                 }],
             };
-            produce(client, name, identity, &request).await?;
+            let request = (if identity.bumps { 12 } else { 11 }, &request);
+            let code_of = |answer: &ProduceResponse| answer.responses[0].partition_responses[0].error_code;
+            insist(client, identity, To::Leader(*partition), request, code_of).await?;
             client.pause(0, 30).await;
             *place += count;
             identity.next_sequence.insert(*partition, sequence + count as i32);
@@ -285,6 +333,9 @@ async fn fill(
                 .ledger
                 .wrote(number, *partition, count);
         }
+    }
+    if client.random(|random| random.chance(50)) {
+        commit_offset(client, name, identity, number).await?;
     }
     Ok(())
 }
@@ -305,64 +356,110 @@ async fn add(
         }],
         ..Default::default()
     };
-    for _ in 0..20 {
-        let answer: AddPartitionsToTxnResponse = client.call(3, &request).await?;
-        let topics = answer.results_by_topic_v3_and_below.iter();
-        let codes = topics.flat_map(|topic| &topic.results_by_partition);
-        let failed = codes
-            .map(|partition| partition.partition_error_code)
-            .find(|code| *code != ErrorCode::NONE);
-        match failed {
-            None => return Ok(()),
-            Some(
-                ErrorCode::CONCURRENT_TRANSACTIONS
-                | ErrorCode::COORDINATOR_LOAD_IN_PROGRESS
-                | ErrorCode::NOT_COORDINATOR,
-            ) => client.pause(10, 200).await,
-            Some(code) if is_given_up(client, identity, code) => return Err(Anew),
-            Some(code) => {
-                let broken = format!("{name}: AddPartitionsToTxn is answered with {code:?}");
-                client.shared().borrow().checker.fail(broken);
-                return Err(Anew);
-            }
-        }
-    }
-    Err(Anew)
+    let code_of = |answer: &AddPartitionsToTxnResponse| {
+        answer.results_by_topic_v3_and_below[0].results_by_partition[0].partition_error_code
+    };
+    insist(client, identity, To::Transactions(name), (3, &request), code_of)
+        .await
+        .map(drop)
 }
 
-/// Repeats a batch until it is acknowledged.
-async fn produce(
+/// Commits the transaction's number as an offset of the group with the producer's name, as a processor commits its input.
+async fn commit_offset(
     client: &mut Client,
-    name: &str,
+    name: &'static str,
     identity: &Identity,
-    request: &ProduceRequest,
+    number: u64,
 ) -> Result<(), Anew> {
-    let version = if identity.bumps { 12 } else { 11 };
-    for _ in 0..20 {
-        let answer: ProduceResponse = client.call(version, request).await?;
-        let code = answer
-            .responses
-            .first()
-            .and_then(|topic| Some(topic.partition_responses.first()?.error_code));
-        match code {
-            Some(ErrorCode::NONE) => return Ok(()),
-            Some(
-                ErrorCode::CONCURRENT_TRANSACTIONS
-                | ErrorCode::NOT_ENOUGH_REPLICAS
-                | ErrorCode::NOT_LEADER_OR_FOLLOWER
-                | ErrorCode::UNKNOWN_TOPIC_OR_PARTITION
-                | ErrorCode::REQUEST_TIMED_OUT
-                | ErrorCode::KAFKA_STORAGE_ERROR,
-            ) => client.pause(10, 200).await,
-            Some(code) if is_given_up(client, identity, code) => return Err(Anew),
-            code => {
-                let broken = format!("{name}: a batch of a transaction is answered with {code:?}");
-                client.shared().borrow().checker.fail(broken);
-                return Err(Anew);
+    if !identity.bumps {
+        let request = AddOffsetsToTxnRequest {
+            transactional_id: name.into(),
+            producer_id: identity.id,
+            producer_epoch: identity.epoch,
+            group_id: name.into(),
+        };
+        let code_of = |answer: &AddOffsetsToTxnResponse| answer.error_code;
+        insist(client, identity, To::Transactions(name), (3, &request), code_of).await?;
+    }
+    let partition = TxnOffsetCommitRequestPartition {
+        committed_offset: number.cast_signed(),
+        ..Default::default()
+    };
+    let request = TxnOffsetCommitRequest {
+        transactional_id: name.into(),
+        group_id: name.into(),
+        producer_id: identity.id,
+        producer_epoch: identity.epoch,
+        topics: vec![TxnOffsetCommitRequestTopic {
+            name: LEDGER.into(),
+            partitions: vec![partition],
+            ..Default::default()
+        }],
+        ..Default::default()
+    };
+    client
+        .shared()
+        .borrow()
+        .checker
+        .ledger
+        .commits_offset(number, name);
+    let request = (if identity.bumps { 5 } else { 4 }, &request);
+    let code_of = |answer: &TxnOffsetCommitResponse| answer.topics[0].partitions[0].error_code;
+    insist(client, identity, To::Group(name), request, code_of)
+        .await
+        .map(drop)
+}
+
+/// Whether the client's broker can commit a record of the group. A coordinator that was replaced behind a cut cannot, and
+/// would answer OffsetFetch with old offsets. For the member of a group, joining is that proof.
+async fn is_coordinator(client: &mut Client, name: &'static str) -> bool {
+    let partition = OffsetCommitRequestPartition {
+        partition_index: 1,
+        ..Default::default()
+    };
+    let request = OffsetCommitRequest {
+        group_id: name.into(),
+        topics: vec![OffsetCommitRequestTopic {
+            name: LEDGER.into(),
+            partitions: vec![partition],
+            ..Default::default()
+        }],
+        ..Default::default()
+    };
+    let answer = client.call::<_, OffsetCommitResponse>(8, &request).await;
+    answer.is_ok_and(|answer| answer.topics[0].partitions[0].error_code == ErrorCode::NONE)
+}
+
+/// Asks for the group's offset, as a processor does at its start. No transaction of its producer may be open.
+async fn resume(client: &mut Client, name: &'static str) {
+    let request = OffsetFetchRequest {
+        group_id: name.into(),
+        topics: Some(vec![OffsetFetchRequestTopic {
+            name: LEDGER.into(),
+            partition_indexes: vec![0],
+        }]),
+        require_stable: true,
+        ..Default::default()
+    };
+    loop {
+        if go(client, To::Group(name)).await.is_ok()
+            && is_coordinator(client, name).await
+            && let Ok(answer) = client.call::<_, OffsetFetchResponse>(7, &request).await
+            && answer.error_code == ErrorCode::NONE
+            && let Some(found) = answer.topics.iter().flat_map(|topic| &topic.partitions).next()
+        {
+            client.note(format_args!(
+                "offset {}: {:?}",
+                found.committed_offset, found.error_code
+            ));
+            if found.error_code == ErrorCode::NONE {
+                let number = u64::try_from(found.committed_offset).unwrap_or(0);
+                let told = client.shared().borrow().checker.ledger.resumes(name, number);
+                return client.expect(told);
             }
         }
+        client.pause(20, 300).await;
     }
-    Err(Anew)
 }
 
 /// Reads committed records until the calm phase, each partition repeatedly from random offsets.
@@ -375,7 +472,7 @@ pub async fn read(mut client: Client) {
         if poll(&mut client, &mut positions).await.is_err() {
             client.pause(20, 200).await;
         }
-        client.pause(0, 60).await;
+        client.pause(0, 60 * client.brokers() as u64).await;
     }
 }
 
@@ -418,25 +515,30 @@ pub async fn audit(client: &mut Client) {
 
 /// The end offsets, including markers. No transaction is open, so `read_committed` consumers can get there.
 async fn ends(client: &mut Client) -> Option<BTreeMap<i32, i64>> {
-    let request = ListOffsetsRequest {
-        replica_id: -1,
-        topics: vec![ListOffsetsTopic {
-            name: LEDGER.into(),
-            partitions: (0..PARTITIONS)
-                .map(|partition_index| ListOffsetsPartition {
-                    partition_index,
-                    timestamp: -1,
-                    ..Default::default()
-                })
-                .collect(),
-        }],
-        ..Default::default()
-    };
-    let answer: ListOffsetsResponse = client.call(7, &request).await.ok()?;
-    let partitions = answer.topics.first()?.partitions.iter();
-    partitions
-        .map(|found| (found.error_code == ErrorCode::NONE).then_some((found.partition_index, found.offset)))
-        .collect()
+    let mut ends = BTreeMap::new();
+    for partition_index in 0..PARTITIONS {
+        go(client, To::Leader(partition_index)).await.ok()?;
+        let partition = ListOffsetsPartition {
+            partition_index,
+            timestamp: -1,
+            ..Default::default()
+        };
+        let request = ListOffsetsRequest {
+            replica_id: -1,
+            topics: vec![ListOffsetsTopic {
+                name: LEDGER.into(),
+                partitions: vec![partition],
+            }],
+            ..Default::default()
+        };
+        let answer: ListOffsetsResponse = client.call(7, &request).await.ok()?;
+        let found = answer.topics.first()?.partitions.first()?;
+        ends.insert(
+            partition_index,
+            (found.error_code == ErrorCode::NONE).then_some(found.offset)?,
+        );
+    }
+    Some(ends)
 }
 
 /// A consumer's position, and the records that it has received from the beginning on.
@@ -447,6 +549,8 @@ struct Position {
 }
 
 async fn poll(client: &mut Client, positions: &mut BTreeMap<i32, Position>) -> Result<(), Lost> {
+    // Followers answer too, with what they know to be committed.
+    client.go_anywhere();
     let max_bytes = client.random(|random| random.between(1, 3000)) as i32;
     let request = FetchRequest {
         session_epoch: -1,

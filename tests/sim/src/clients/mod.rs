@@ -7,12 +7,13 @@ pub mod consumer;
 pub mod janitor;
 pub mod ledger;
 pub mod member;
+pub mod operator;
 pub mod producer;
 pub mod queue;
 pub mod replicated;
 mod topics;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::future::poll_fn;
 use std::task::Poll;
 
@@ -23,7 +24,6 @@ use crate::event::{Event, Segment};
 use crate::ids::{ActorId, HostId, LinkId};
 use crate::network::{LinkState, Opener};
 use crate::random::Random;
-use crate::settings::BROKERS;
 use crate::world::Shared;
 
 /// The connection was lost, or an answer came too late: it is unknown whether the request succeeded.
@@ -52,6 +52,8 @@ pub struct Client {
     next_correlation_id: i32,
     /// Requests without an answer yet, in the expected order of the answers.
     waiting: VecDeque<i32>,
+    /// The latest leader epoch that it knows of each partition. An isolated broker may answer with an older one.
+    epochs: BTreeMap<(&'static str, i32), i32>,
 }
 
 impl Client {
@@ -65,6 +67,7 @@ impl Client {
             server: 0,
             next_correlation_id: 0,
             waiting: VecDeque::new(),
+            epochs: BTreeMap::new(),
         }
     }
 
@@ -114,10 +117,16 @@ impl Client {
         }
     }
 
+    /// The number of brokers.
+    pub fn brokers(&self) -> usize {
+        self.shared.borrow().brokers
+    }
+
     /// Uses a random broker, mostly the present one.
     pub fn go_anywhere(&mut self) {
+        let brokers = self.brokers();
         let server = self.random(|random| match random.chance(30) {
-            true => Some(random.below(BROKERS)),
+            true => Some(random.below(brokers)),
             false => None,
         });
         self.go_to(server.unwrap_or(self.server));

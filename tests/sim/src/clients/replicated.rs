@@ -20,19 +20,37 @@ pub const TOPIC: &str = "replicated";
 /// Its partitions.
 pub const PARTITIONS: i32 = 3;
 
-/// Creates the topic with three replicas; with `durable`, records are synced before the acknowledgement.
-pub async fn create(mut client: Client, durable: bool) {
-    let setting = |name: &'static str, value: &'static str| CreatableTopicConfig {
-        name: name.into(),
-        value: Some(value.into()),
+/// A topic that compaction and retention keep short, so that followers meet gaps and logs that begin after their end.
+pub const SHORT: &str = "short";
+
+/// Creates the topics, with three replicas.
+pub async fn create(mut client: Client) {
+    create_topic(&mut client, TOPIC, PARTITIONS, &[("segment.ms", "3000")]).await;
+    let short = [
+        ("cleanup.policy", "compact,delete"),
+        ("segment.ms", "500"),
+        ("retention.ms", "5000"),
+        ("min.cleanable.dirty.ratio", "0.01"),
+    ];
+    create_topic(&mut client, SHORT, 1, &short).await;
+}
+
+/// Creates a topic with a replica on each broker, up to three.
+pub async fn create_topic(
+    client: &mut Client,
+    name: &'static str,
+    partitions: i32,
+    configs: &[(&str, &str)],
+) {
+    let setting = |(name, value): &(&str, &str)| CreatableTopicConfig {
+        name: (*name).into(),
+        value: Some((*value).into()),
     };
-    let mut configs = vec![setting("min.insync.replicas", "2")];
-    configs.extend(durable.then(|| setting("flush.messages", "1")));
     let topic = CreatableTopic {
-        name: TOPIC.into(),
-        num_partitions: PARTITIONS,
-        replication_factor: 3,
-        configs,
+        name: name.into(),
+        num_partitions: partitions,
+        replication_factor: client.brokers().min(3) as i16,
+        configs: configs.iter().map(setting).collect(),
         ..Default::default()
     };
     let request = CreateTopicsRequest {
@@ -53,32 +71,12 @@ pub async fn create(mut client: Client, durable: bool) {
     }
 }
 
-/// The latest leader epoch that a client knows of each partition. An isolated broker may answer with an older one.
-pub type Epochs = [i32; PARTITIONS as usize];
-
-/// The topic's id and a partition's leader, from a broker whose metadata is not outdated.
-pub async fn leader(client: &mut Client, partition: i32, epochs: &mut Epochs) -> Option<(Uuid, usize)> {
-    let (topic_id, leader, epoch) = found(client, TOPIC, partition).await?;
-    let known = &mut epochs[partition as usize];
-    if epoch < *known {
-        return None;
-    }
-    *known = epoch;
-    Some((topic_id, usize::try_from(leader).ok()?))
-}
-
-/// A topic's id and a partition's leader, as any broker knows them.
-pub async fn leader_of(client: &mut Client, topic: &'static str, partition: i32) -> Option<(Uuid, usize)> {
-    let (topic_id, leader, _) = found(client, topic, partition).await?;
-    Some((topic_id, usize::try_from(leader).ok()?))
-}
-
-/// A topic's id, and a partition's leader with its epoch.
-async fn found(client: &mut Client, topic: &'static str, partition: i32) -> Option<(Uuid, i32, i32)> {
+/// A topic's id and a partition's leader, from a broker whose metadata is not outdated (KIP-320).
+pub async fn leader_of(client: &mut Client, name: &'static str, partition: i32) -> Option<(Uuid, usize)> {
     client.go_anywhere();
     let request = MetadataRequest {
         topics: Some(vec![MetadataRequestTopic {
-            name: Some(topic.into()),
+            name: Some(name.into()),
             ..Default::default()
         }]),
         allow_auto_topic_creation: false,
@@ -91,13 +89,14 @@ async fn found(client: &mut Client, topic: &'static str, partition: i32) -> Opti
         .filter(|topic| topic.error_code == ErrorCode::NONE)?;
     let mut partitions = topic.partitions.iter();
     let found = partitions.find(|found| found.partition_index == partition)?;
-    Some((topic.topic_id, found.leader_id, found.leader_epoch))
+    let known = client.epochs.entry((name, partition)).or_default();
+    *known = found.leader_epoch.max(*known);
+    (found.leader_epoch == *known).then_some((topic.topic_id, usize::try_from(found.leader_id).ok()?))
 }
 
 /// Writes until the calm phase, and then waits for its last batches.
 pub async fn write(mut client: Client, idempotent: bool) {
     let mut identity = None;
-    let mut epochs = Epochs::default();
     let mut sequences = [0i32; PARTITIONS as usize];
     while !client.is_calm() {
         if idempotent && identity.is_none() {
@@ -124,11 +123,11 @@ pub async fn write(mut client: Client, idempotent: bool) {
             }
             batch.finish()
         };
-        match see_through(&mut client, partition as i32, &mut epochs, &batch, &values).await {
+        match see_through(&mut client, partition as i32, &batch, &values).await {
             true => sequences[partition] += count as i32,
             false => identity = None,
         }
-        client.pause(0, 40).await;
+        client.pause(0, 150).await;
     }
 }
 
@@ -151,32 +150,14 @@ async fn new_identity(client: &mut Client) -> Option<(i64, i16)> {
 }
 
 /// Repeats a batch until it is acknowledged; returns whether the producer can continue.
-async fn see_through(
-    client: &mut Client,
-    partition: i32,
-    epochs: &mut Epochs,
-    batch: &Batch,
-    values: &[Value],
-) -> bool {
+async fn see_through(client: &mut Client, partition: i32, batch: &Batch, values: &[Value]) -> bool {
     loop {
-        let Some((topic_id, leader)) = leader(client, partition, epochs).await else {
+        let Some((topic_id, leader)) = leader_of(client, TOPIC, partition).await else {
             client.pause(20, 200).await;
             continue;
         };
         client.go_to(leader);
-        let request = ProduceRequest {
-            transactional_id: None,
-            acks: -1,
-            timeout_ms: 2_000,
-            topic_data: vec![TopicProduceData {
-                topic_id,
-                partition_data: vec![PartitionProduceData {
-                    index: partition,
-                    records: Some(Records::from(batch.to_bytes())),
-                }],
-                ..Default::default()
-            }],
-        };
+        let request = produce(topic_id, partition, -1, batch);
         let Ok(answer) = client.call::<_, ProduceResponse>(13, &request).await else {
             client.pause(20, 200).await;
             continue;
@@ -208,12 +189,48 @@ async fn see_through(
     }
 }
 
+fn produce(topic_id: Uuid, partition: i32, acks: i16, batch: &Batch) -> ProduceRequest {
+    ProduceRequest {
+        transactional_id: None,
+        acks,
+        timeout_ms: 2_000,
+        topic_data: vec![TopicProduceData {
+            topic_id,
+            partition_data: vec![PartitionProduceData {
+                index: partition,
+                records: Some(Records::from(batch.to_bytes())),
+            }],
+            ..Default::default()
+        }],
+    }
+}
+
+/// Writes a few keys to [`SHORT`] again and again, with acks=1. Only the inspector checks that topic.
+pub async fn overwrite(mut client: Client) {
+    while !client.is_calm() {
+        client.pause(10, 200).await;
+        let Some((topic_id, leader)) = leader_of(&mut client, SHORT, 0).await else {
+            continue;
+        };
+        client.go_to(leader);
+        let value = client.random(|random| random.draw());
+        let mut batch = BatchBuilder::new(Compression::None);
+        batch.append(
+            client.shared().borrow().unix_ms(),
+            Some(&[value as u8 % 8]),
+            Some(&value.to_be_bytes()),
+        );
+        let _ = client
+            .call::<_, ProduceResponse>(13, &produce(topic_id, 0, 1, &batch.finish()))
+            .await;
+    }
+}
+
 /// A consumer, and what it knows of each partition.
 #[derive(Default)]
 struct Reader {
     /// Its rack, empty for none.
     rack: &'static str,
-    epochs: Epochs,
     /// Where it continues.
     positions: [i64; PARTITIONS as usize],
     /// The follower in its rack that the leader has sent it to.
@@ -232,14 +249,14 @@ pub async fn read(mut client: Client, rack: &'static str) {
             reader.positions[partition] = 0;
         }
         poll(&mut client, partition as i32, &mut reader).await;
-        client.pause(0, 60).await;
+        client.pause(0, 150).await;
     }
 }
 
 /// Reads on; returns the high watermark.
 async fn poll(client: &mut Client, partition: i32, reader: &mut Reader) -> Option<i64> {
     let at = partition as usize;
-    let (topic_id, leader) = leader(client, partition, &mut reader.epochs).await?;
+    let (topic_id, leader) = leader_of(client, TOPIC, partition).await?;
     // After any error, the consumer returns to the leader.
     let nearer = reader.nearer[at].take();
     let broker = nearer.unwrap_or(leader);
@@ -253,7 +270,7 @@ async fn poll(client: &mut Client, partition: i32, reader: &mut Reader) -> Optio
             topic_id,
             partitions: vec![FetchPartition {
                 partition,
-                current_leader_epoch: reader.epochs[at],
+                current_leader_epoch: client.epochs[&(TOPIC, partition)],
                 fetch_offset: position,
                 partition_max_bytes: 10_000,
                 ..Default::default()

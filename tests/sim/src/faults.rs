@@ -1,0 +1,182 @@
+//! The faults of a cluster: of processes, disks, the network and clocks.
+//!
+//! A cluster that syncs before it acknowledges has to survive all of them at once. Without syncs it has to survive that
+//! one broker at a time loses records, by a power cut or with its disk (KIP-966).
+
+use crate::event::Event;
+use crate::host::End;
+use crate::ids::HostId;
+use crate::run::Run;
+
+/// Causes a random fault, and plans the next one.
+pub(crate) fn strike(run: &mut Run) {
+    let (host, choice) = {
+        let mut world = run.shared.borrow();
+        // Sometimes the next fault comes in the middle of the recovery from this one.
+        let most_us = if world.random.chance(30) {
+            400_000
+        } else {
+            4_000_000
+        };
+        let next_us = world.random.between(10_000, most_us);
+        world.schedule(next_us, Event::Fault);
+        (world.random.below(run.hosts.len()), world.random.below(100))
+    };
+    let is_whole = run
+        .inspector
+        .as_ref()
+        .is_some_and(|inspector| inspector.is_whole(&run.hosts));
+    run.is_wounded &= !is_whole;
+    match choice {
+        0..15 if is_whole => lose_records(run, host),
+        // With a second crash, the controller could not tell which of the two brokers has all records.
+        0..52 if run.is_wounded => {}
+        0..40 => end_process(run, host),
+        40..52 => harm_disk(run, host),
+        52..64 => pause(run, host),
+        64..86 => cut(run, host),
+        _ => disturb(run, host),
+    }
+}
+
+fn lose_records(run: &mut Run, host: HostId) {
+    run.is_wounded = true;
+    // A voter with an empty disk needs an operator; the simulation in `consensus` has that.
+    let votes = run.hosts[host]
+        .node()
+        .is_some_and(|node| node.config().cluster.votes);
+    if !votes && run.shared.borrow().random.chance(50) {
+        run.shared
+            .borrow()
+            .note(format_args!("broker {host}: gets an empty disk"));
+        run.hosts[host].replace_disk();
+    } else {
+        run.hosts[host].end(End::PowerCut);
+    }
+}
+
+fn end_process(run: &mut Run, host: HostId) {
+    let mut world = run.shared.borrow();
+    let end = match run.is_durable && world.random.chance(50) {
+        true => End::PowerCut,
+        false => End::Kill,
+    };
+    let (calls, torn) = (world.random.between(0, 80), world.random.below(600));
+    let choice = world.random.below(100);
+    drop(world);
+    match choice {
+        0..8 => run.hosts.iter_mut().for_each(|host| host.end(end)),
+        8..40 => run.hosts[host].end_at_call(end, calls, torn),
+        40..70 if run.hosts[host].paused.is_none() => run.hosts[host].restart(),
+        _ => run.hosts[host].end(end),
+    }
+}
+
+fn harm_disk(run: &mut Run, host: HostId) {
+    let mut world = run.shared.borrow();
+    let machine = &mut run.hosts[host];
+    match world.random.below(100) {
+        // A failing disk loses what is not synced, like a power cut.
+        0..20 if run.is_durable => {
+            world.note(format_args!("broker {host}: its next sync fails"));
+            machine.fail_sync();
+        }
+        20..40 if run.is_durable => {
+            world.note(format_args!("broker {host}: one of its next disk calls fails"));
+            machine.fail_at_call(world.random.between(0, 80));
+        }
+        0..75 => {
+            let (left, lasts_us) = (
+                world.random.between(0, 600),
+                world.random.between(200_000, 10_000_000),
+            );
+            world.note(format_args!("broker {host}: its disk has {left} bytes left"));
+            world.schedule(lasts_us, Event::Room(host));
+            machine.fill_disk(left);
+        }
+        _ => {
+            machine.slow_disk = !machine.slow_disk;
+            world.note(format_args!("broker {host}: slow disk: {}", machine.slow_disk));
+        }
+    }
+}
+
+fn pause(run: &mut Run, host: HostId) {
+    let mut world = run.shared.borrow();
+    let lasts_us = world.random.between(100_000, 7_000_000);
+    world.note(format_args!("broker {host}: is paused"));
+    world.schedule(lasts_us, Event::Resume(host));
+    run.hosts[host].paused.get_or_insert_default();
+}
+
+/// Every direction between two machines.
+fn ways(hosts: usize) -> impl Iterator<Item = (HostId, HostId)> {
+    let pairs = (0..hosts).flat_map(move |from| (0..hosts).map(move |to| (from, to)));
+    pairs.filter(|(from, to)| from != to)
+}
+
+fn cut(run: &mut Run, host: HostId) {
+    let mut world = run.shared.borrow();
+    let hosts = run.hosts.len();
+    let other = (host + 1 + world.random.below(hosts - 1)) % hosts;
+    let is_picked = |id| id == host || id == other;
+    let shape = world.random.below(6);
+    let is_cut = |&(from, to): &(HostId, HostId)| match shape {
+        0 => (from, to) == (host, other),
+        // The other machines are a bridge between these two.
+        1 => is_picked(from) && is_picked(to),
+        2 => from == host || to == host,
+        3 => to == host,
+        4 => is_picked(from) != is_picked(to),
+        // A ring: each machine reaches only its neighbours, so each of five sees another majority.
+        _ => (from + 1) % hosts != to && (to + 1) % hosts != from,
+    };
+    let cut: Vec<_> = ways(hosts).filter(is_cut).collect();
+    world.note(format_args!("{cut:?} are cut"));
+    for (from, to) in &cut {
+        world.set_cut(*from, *to, true);
+    }
+    let lasts_us = world.random.between(200_000, 9_000_000);
+    world.schedule(lasts_us, Event::Mend(cut));
+}
+
+fn disturb(run: &mut Run, host: HostId) {
+    let mut world = run.shared.borrow();
+    match world.random.below(4) {
+        0 => {
+            let slow_us = if world.network.slow_us == 0 { 20_000 } else { 0 };
+            world.network.slow_us = slow_us;
+            world.note(format_args!("network slower by {slow_us} us"));
+        }
+        1 => {
+            // Less than an hour behind, as a broker refuses timestamps that are further ahead of its clock.
+            let skew_ms = world.random.between(0, 10_000_000).cast_signed() - 3_000_000;
+            run.hosts[host].skew_ms = skew_ms;
+            world.note(format_args!("broker {host}: its clock is off by {skew_ms} ms"));
+        }
+        _ => {
+            world.note(format_args!("connections break"));
+            for link in world.network.links() {
+                if world.random.chance(30) {
+                    world.cut(link);
+                }
+            }
+        }
+    }
+}
+
+/// Ends all faults.
+pub(crate) fn become_calm(run: &mut Run) {
+    {
+        let mut world = run.shared.borrow();
+        world.note(format_args!("calm"));
+        world.calm = true;
+        world.network.slow_us = 0;
+    }
+    run.happen(Event::Mend(ways(run.hosts.len()).collect()));
+    for host in 0..run.hosts.len() {
+        run.happen(Event::Resume(host));
+        run.hosts[host].mend();
+        run.hosts[host].slow_disk = false;
+    }
+}

@@ -1,0 +1,205 @@
+//! Looks into the nodes of a cluster, for the invariants that no client can see.
+//!
+//! - Leader epochs only grow, and each has one leader. No fenced broker is in an ISR.
+//! - The high watermark is between the start and the end of its log.
+//! - Every replica that may become leader, in the ISR or the ELR, has all records that were ever committed.
+//! - When the faults have ended, all replicas get in sync, and have the same bytes.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use klamm_broker::Node;
+use klamm_consensus::{ConfigResource, MetadataImage, Partition, Topic};
+use klamm_protocol::ids::BrokerId;
+use klamm_protocol::record::Batches;
+use klamm_storage::{Log, LogKey, Read};
+
+use crate::host::Host;
+use crate::trace::Trace;
+
+/// The replicas are checked after this many events, and after each change of the metadata.
+const EVERY: u64 = 16;
+
+/// See the module.
+#[derive(Default)]
+pub(crate) struct Inspector {
+    events: u64,
+    /// The newest metadata that any node has had, and its index.
+    image: Arc<MetadataImage>,
+    index: u64,
+    /// The highest high watermark that a leader has had, and the leader epoch of the record before it.
+    committed: BTreeMap<LogKey, (i64, Option<i32>)>,
+}
+
+impl Inspector {
+    /// Checks the nodes after an event.
+    pub fn look(&mut self, hosts: &[Host], trace: &Trace) -> Result<(), String> {
+        self.events += 1;
+        let newest = hosts
+            .iter()
+            .filter_map(Host::node)
+            .max_by_key(|node| node.metadata_index());
+        match newest.filter(|node| node.metadata_index() > self.index) {
+            Some(node) => {
+                self.index = node.metadata_index();
+                let before = std::mem::replace(&mut self.image, node.image().clone());
+                check_change(&before, &self.image, trace)?;
+            }
+            None if !self.events.is_multiple_of(EVERY) => return Ok(()),
+            None => {}
+        }
+        let image = self.image.clone();
+        for (topic, key, partition) in partitions(&image) {
+            let checked = self.check_replicas(hosts, key, partition);
+            checked.map_err(|broken| format!("{}-{}: {broken}: {partition:?}", topic.name, key.partition))?;
+        }
+        Ok(())
+    }
+
+    fn check_replicas(&mut self, hosts: &[Host], key: LogKey, partition: &Partition) -> Result<(), String> {
+        let committed = self.committed.entry(key).or_default();
+        if let Some((log, high_watermark)) = replica(hosts, partition.leader, key)
+            && high_watermark > committed.0
+        {
+            *committed = (high_watermark, epoch_before(log, high_watermark));
+        }
+        let (end, epoch) = *committed;
+        for id in partition.isr.iter().chain(partition.elr()) {
+            let Some((log, high_watermark)) = replica(hosts, *id, key) else {
+                continue;
+            };
+            let (start, written) = (log.log_start_offset(), log.acknowledged_end());
+            if !(start..=log.log_end_offset()).contains(&high_watermark) {
+                return Err(format!(
+                    "broker {id} has offsets {start}..{written}, and the high watermark {high_watermark}"
+                ));
+            }
+            if written < end {
+                return Err(format!(
+                    "broker {id} may lead, and has written up to {written} of {end} committed records"
+                ));
+            }
+            if let Some((epoch, own)) = epoch
+                .zip(epoch_before(log, end))
+                .filter(|(epoch, own)| epoch != own)
+            {
+                return Err(format!(
+                    "the record before {end} was committed in epoch {epoch}, and broker {id} has one of {own}"
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether every node serves, and every partition has several replicas, all of them in sync.
+    pub fn is_whole(&self, hosts: &[Host]) -> bool {
+        hosts.iter().all(Host::is_sound) && self.unsettled().is_none()
+    }
+
+    /// A partition with a replica that is missing or not in sync.
+    pub fn unsettled(&self) -> Option<String> {
+        let is_settled =
+            |one: &Partition| one.isr.len() == one.replicas.len().max(2) && !one.is_reassigning();
+        let (topic, key, partition) = partitions(&self.image).find(|(_, _, one)| !is_settled(one))?;
+        Some(format!("{}-{}: {partition:?}", topic.name, key.partition))
+    }
+
+    /// Compares the committed batches of all replicas, byte by byte.
+    pub fn compare(&self, hosts: &[Host]) -> Result<(), String> {
+        for (topic, key, partition) in partitions(&self.image) {
+            let configs = self.image.configs(&ConfigResource::Topic(topic.name.clone()));
+            let policy = configs.and_then(|configs| configs.get("cleanup.policy"));
+            let has_gaps = policy.is_some_and(|policy| policy.contains("compact"));
+            let open = partition.isr.iter().filter_map(|id| replica(hosts, *id, key));
+            let logs: Vec<&Log> = open.map(|(log, _)| log).collect();
+            let start = logs.iter().map(|log| log.log_start_offset()).max().unwrap_or(0);
+            let end = self.committed.get(&key).map_or(0, |(end, _)| *end);
+            // A read fails if a compaction has just replaced its segment.
+            let copies: Vec<_> = logs.iter().filter_map(|log| batches(log, start, end)).collect();
+            let differ = |pair: &[BTreeMap<i64, Bytes>]| match has_gaps {
+                true => pair[0]
+                    .iter()
+                    .any(|(offset, batch)| pair[1].get(offset).is_some_and(|other| other != batch)),
+                false => pair[0] != pair[1],
+            };
+            if copies.windows(2).any(differ) || (!has_gaps && copies.len() < logs.len()) {
+                return Err(format!(
+                    "the replicas of {}-{} differ in {start}..{end}",
+                    topic.name, key.partition
+                ));
+            }
+        }
+        Ok(())
+    }
+}
+
+fn check_change(before: &MetadataImage, after: &MetadataImage, trace: &Trace) -> Result<(), String> {
+    for (topic, key, now) in partitions(after) {
+        let was = before
+            .topic(topic.id)
+            .and_then(|topic| topic.partitions.get(key.partition as usize));
+        let told = || format!("{}-{} is {now:?}", topic.name, key.partition);
+        if was != Some(now) {
+            trace.explain(told);
+        }
+        if let Some(was) = was
+            && now.leader_epoch < was.leader_epoch + i32::from(now.leader != was.leader)
+        {
+            return Err(format!("{}, and was {was:?}", told()));
+        }
+        if let Some(id) = now
+            .isr
+            .iter()
+            .find(|id| after.broker(**id).is_none_or(|broker| broker.fenced))
+        {
+            return Err(format!("{}, and broker {id} is fenced", told()));
+        }
+    }
+    Ok(())
+}
+
+fn partitions(image: &MetadataImage) -> impl Iterator<Item = (&Topic, LogKey, &Partition)> {
+    image.topics().flat_map(|topic| {
+        let key = |partition| LogKey {
+            topic_id: topic.id,
+            partition,
+        };
+        (0..)
+            .zip(&topic.partitions)
+            .map(move |(index, partition)| (&**topic, key(index), partition))
+    })
+}
+
+/// A broker's log of a partition, and its high watermark. A broker opens no log before it has registered, and the
+/// registration takes it out of the ISRs.
+fn replica(hosts: &[Host], id: BrokerId, key: LogKey) -> Option<(&Log, i64)> {
+    let node: &Node = hosts.get(usize::try_from(id.0).ok()?)?.node()?;
+    node.replica(&key)
+}
+
+fn epoch_before(log: &Log, end: i64) -> Option<i32> {
+    log.leader_epochs()
+        .epoch_of(end - 1)
+        .filter(|_| end > log.log_start_offset())
+}
+
+/// The batches of a log from `from` up to `end`, by base offset.
+fn batches(log: &Log, mut from: i64, end: i64) -> Option<BTreeMap<i64, Bytes>> {
+    let mut found = BTreeMap::new();
+    while from < end {
+        let extents = match log.read(from, end, 1 << 20, true).ok()? {
+            Read::Ready(extents) => extents,
+            Read::Job(job) => job.run().ok()?,
+        };
+        if extents.records.is_empty() {
+            break;
+        }
+        for batch in Batches::new(extents.records.to_bytes()) {
+            let batch = batch.ok()?;
+            found.insert(batch.header().base_offset, batch.to_bytes());
+        }
+        from = extents.next_offset;
+    }
+    Some(found)
+}
