@@ -315,15 +315,26 @@ impl<R: Role> Membership<R> {
     /// [`Error::Refused`]: with REBALANCE_IN_PROGRESS, UNKNOWN_MEMBER_ID or ILLEGAL_GENERATION the partitions may
     /// belong to other members by now.
     pub async fn commit(&self, offsets: &BTreeMap<(Str, i32), i64>) -> Result<(), Error> {
+        let bare = offsets
+            .iter()
+            .map(|(place, offset)| (place.clone(), (*offset, Str::EMPTY)));
+        self.commit_with_metadata(&bare.collect()).await
+    }
+
+    /// The same, with metadata for each offset.
+    pub(crate) async fn commit_with_metadata(
+        &self,
+        offsets: &BTreeMap<(Str, i32), (i64, Str)>,
+    ) -> Result<(), Error> {
         let mut topics: BTreeMap<Str, Vec<OffsetCommitRequestPartition>> = BTreeMap::new();
-        for ((topic, partition_index), offset) in offsets {
+        for ((topic, partition_index), (offset, metadata)) in offsets {
             topics
                 .entry(topic.clone())
                 .or_default()
                 .push(OffsetCommitRequestPartition {
                     partition_index: *partition_index,
                     committed_offset: *offset,
-                    committed_metadata: Some(Str::EMPTY),
+                    committed_metadata: Some(metadata.clone()),
                     ..Default::default()
                 });
         }

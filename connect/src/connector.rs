@@ -8,6 +8,7 @@ use std::future::Future;
 use std::pin::Pin;
 use std::time::Duration;
 
+use klamm_protocol::Str;
 use serde_json::Value as Json;
 
 use crate::ConnectError;
@@ -119,6 +120,47 @@ pub trait Source: Sized + Send + 'static {
     }
 }
 
+/// How the worker forms the batches of a sink that writes each record once.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Batching {
+    /// A batch is full with this many records.
+    pub records_max: usize,
+    /// How long a record waits for its batch to fill; `None` for no limit.
+    pub linger: Option<Duration>,
+}
+
+impl Batching {
+    /// Batches of the records that have arrived, without waiting for more.
+    pub const AT_ONCE: Batching = Batching {
+        records_max: 100_000,
+        linger: Some(Duration::ZERO),
+    };
+}
+
+/// Consecutive records of one partition. The worker stores this value before the sink gets the records. After a
+/// timeout, a crash or a rebalance, a sink gets the same records with the same value.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Batch {
+    /// The topic that was read, whatever name a transformation gives to the records.
+    pub topic: Str,
+    /// The partition.
+    pub partition: i32,
+    /// The offsets of the records.
+    pub offsets: std::ops::Range<i64>,
+    /// When the batch was first formed, in microseconds since 1970.
+    pub formed_us: i64,
+}
+
+impl Batch {
+    /// A name that no other batch has, even after the offsets were reset or the topic was created again.
+    pub fn id(&self) -> String {
+        format!(
+            "{}:{}:{}:{}",
+            self.topic, self.partition, self.offsets.start, self.formed_us
+        )
+    }
+}
+
 /// Writes to another system. Each value of this type is one task.
 pub trait Sink: Sized + Send + 'static {
     /// The name of the Java class that it replaces, or a name of its own.
@@ -132,14 +174,24 @@ pub trait Sink: Sized + Send + 'static {
     /// [`ConnectError::Unavailable`] to be called again later; after any other error, the task has failed.
     fn start(settings: &Settings) -> impl Future<Output = Result<Self, ConnectError>> + Send;
 
+    /// A sink that can recognise a repeated [`Batch`] returns how it wants them formed. It writes each record once.
+    fn batching(&self) -> Option<Batching> {
+        None
+    }
+
     /// Writes records of one topic; each partition's records are in order. They must be durable when this returns.
-    /// They are repeated only if the task ends before their offsets are committed.
+    /// They are repeated only if the task ends before their offsets are committed. `batch` is given if
+    /// [`Sink::batching`] asks for it.
     ///
     /// # Errors
     /// [`ConnectError::Unavailable`]: the same records are repeated later. [`ConnectError::Record`]: a record cannot
     /// be accepted. The worker repeats the batch in halves until that record is alone, and `errors.tolerance` decides
     /// about it.
-    fn put(&mut self, records: &[Record]) -> impl Future<Output = Result<(), ConnectError>> + Send;
+    fn put(
+        &mut self,
+        records: &[Record],
+        batch: Option<&Batch>,
+    ) -> impl Future<Output = Result<(), ConnectError>> + Send;
 }
 
 /// A boxed future, for places that handle connectors of all types.

@@ -345,6 +345,24 @@ impl Consumer {
         Ok(())
     }
 
+    /// Commits offsets that the caller chooses, each with its metadata.
+    ///
+    /// # Errors
+    /// Those of [`Consumer::commit`]; [`Error::Closed`] while the consumer is no member of a group.
+    pub async fn commit_offsets(&mut self, offsets: &BTreeMap<(Str, i32), (i64, Str)>) -> Result<(), Error> {
+        let group = self.group.as_ref().ok_or(Error::Closed)?;
+        group.commit_with_metadata(offsets).await?;
+        for (place, (offset, _)) in offsets {
+            self.committed.insert(place.clone(), *offset);
+        }
+        Ok(())
+    }
+
+    /// A number that grows with each assignment. A member reads each assignment from the committed offsets.
+    pub fn assignment_number(&self) -> u64 {
+        self.assignment
+    }
+
     /// Commits, if that is automatic, and leaves the group.
     ///
     /// # Errors

@@ -1,8 +1,8 @@
 //! `com.clickhouse.kafka.connect.ClickHouseSinkConnector`: inserts rows over HTTP, in batches.
 //!
 //! Each value is converted to the type of its column, which the sink reads from the table. Fields without a column
-//! are left out, and columns without a value get their default. A repeated batch has exactly the same bytes, so
-//! tables with deduplication (`Replicated*`, `non_replicated_deduplication_window`) store it once.
+//! are left out, and columns without a value get their default. With `exactlyOnce`, each insert carries the id of its
+//! batch as `insert_deduplication_token`, and the table drops an insert whose token it knows.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 
 use super::row::{Row, logical_text, row_of};
 use crate::ConnectError;
-use crate::connector::Sink;
+use crate::connector::{Batch, Batching, Sink};
 use crate::convert::json::text;
 use crate::convert::text_of;
 use crate::data::{Data, Kind, Record, Schema, Value, logical};
@@ -67,10 +67,12 @@ const SETTINGS: &[Setting] = &[
         "exactlyOnce",
         Type::Boolean,
         "false",
-        "The documentation of Connect describes the guarantees without it.",
-    )
-    .one_of(&["false"]),
+        "Whether each record is inserted once, also after timeouts and crashes. Tables have to deduplicate inserts.",
+    ),
 ];
+
+/// Makes a table without replication remember the tokens of this many inserts.
+const WINDOW: &str = "non_replicated_deduplication_window = 10000";
 
 /// The types of columns by name.
 type Columns = BTreeMap<String, String>;
@@ -85,6 +87,7 @@ pub struct ClickHouse {
     known: BTreeMap<String, Columns>,
     creates: bool,
     evolves: bool,
+    once: bool,
 }
 
 impl Sink for ClickHouse {
@@ -121,12 +124,23 @@ impl Sink for ClickHouse {
             known: BTreeMap::new(),
             creates: settings.flag("auto.create"),
             evolves: settings.flag("auto.evolve"),
+            once: settings.flag("exactlyOnce"),
         };
         sink.ask("SELECT 1").await?;
+        let tokens = "SELECT name FROM system.settings WHERE name = 'insert_deduplication_token'";
+        if sink.once && sink.ask(tokens).await?.is_empty() {
+            return Err(ConnectError::Config(
+                "exactlyOnce needs ClickHouse 22.2 or newer".to_owned(),
+            ));
+        }
         Ok(sink)
     }
 
-    async fn put(&mut self, records: &[Record]) -> Result<(), ConnectError> {
+    fn batching(&self) -> Option<Batching> {
+        self.once.then_some(Batching::AT_ONCE)
+    }
+
+    async fn put(&mut self, records: &[Record], batch: Option<&Batch>) -> Result<(), ConnectError> {
         let mut rows: BTreeMap<String, Vec<Row>> = BTreeMap::new();
         for record in records {
             let named = self.tables.get(&*record.topic);
@@ -139,6 +153,9 @@ impl Sink for ClickHouse {
         for (table, rows) in rows {
             if !self.known.contains_key(&table) {
                 let columns = self.columns(&table, &rows).await?;
+                if self.once {
+                    self.check_deduplication(&table).await?;
+                }
                 self.known.insert(table.clone(), columns);
             }
             if self.evolves {
@@ -149,7 +166,7 @@ impl Sink for ClickHouse {
                 write_row(row, &self.known[&table], &mut body)?;
             }
             let insert = format!("INSERT INTO {} FORMAT JSONEachRow", named(&table));
-            if let Err(error) = self.send(&insert, body).await {
+            if let Err(error) = self.send(&insert, body, batch).await {
                 // The columns may have changed: read them again next time.
                 self.known.remove(&table);
                 return Err(error);
@@ -167,7 +184,10 @@ impl ClickHouse {
             Err(ConnectError::Refused(reason))
                 if reason.contains("doesn't exist") || reason.contains("UNKNOWN_TABLE") =>
             {
-                let creation = creation(table, rows);
+                let mut creation = creation(table, rows);
+                if self.once {
+                    creation.push_str(&format!(" SETTINGS {WINDOW}"));
+                }
                 if !self.creates {
                     let place = &self.database;
                     return Err(ConnectError::Config(format!(
@@ -185,6 +205,21 @@ impl ClickHouse {
             Some((parts.next()?.to_owned(), parts.next()?.replace("\\'", "'")))
         });
         Ok(columns.collect())
+    }
+
+    /// A table that does not deduplicate ignores tokens without an error.
+    async fn check_deduplication(&mut self, table: &str) -> Result<(), ConnectError> {
+        let name = table.replace('\\', "\\\\").replace('\'', "\\'");
+        let engine = format!(
+            "SELECT engine_full FROM system.tables WHERE database = currentDatabase() AND name = '{name}'"
+        );
+        if deduplicates(&self.ask(&engine).await?) {
+            return Ok(());
+        }
+        Err(ConnectError::Config(format!(
+            "exactlyOnce needs a MergeTree table that deduplicates inserts: ALTER TABLE {} MODIFY SETTING {WINDOW}",
+            named(table)
+        )))
     }
 
     /// Adds the columns that rows have and the table lacks.
@@ -232,9 +267,14 @@ impl ClickHouse {
         }
     }
 
-    async fn send(&mut self, insert: &str, body: Vec<u8>) -> Result<(), ConnectError> {
+    async fn send(&mut self, insert: &str, body: Vec<u8>, batch: Option<&Batch>) -> Result<(), ConnectError> {
+        let token = batch.map_or(String::new(), |batch| {
+            let id = escaped(&batch.id());
+            // Asynchronous inserts are merged with others, and by default not deduplicated.
+            format!("&async_insert=0&insert_deduplicate=1&insert_deduplication_token={id}")
+        });
         let path = format!(
-            "/?database={}{}&query={}",
+            "/?database={}{}{token}&query={}",
             escaped(&self.database),
             self.options,
             escaped(insert)
@@ -245,6 +285,16 @@ impl ClickHouse {
         } else {
             Err(refusal(status, &answer))
         }
+    }
+}
+
+/// Whether a table with this engine and these settings remembers tokens.
+fn deduplicates(engine: &str) -> bool {
+    let is_on = |setting: &str| Some(!engine.split_once(setting)?.1.starts_with('0'));
+    if engine.starts_with("Replicated") || engine.starts_with("Shared") {
+        is_on(" replicated_deduplication_window = ").unwrap_or(true)
+    } else {
+        is_on(" non_replicated_deduplication_window = ").unwrap_or(false)
     }
 }
 
@@ -473,6 +523,28 @@ mod tests {
             "CREATE TABLE `shop` (`id` Int32, `price` Decimal(38, 2), `any\\`scale` String, `note` Nullable(String), \
              `free` Nullable(Int64)) ENGINE = MergeTree ORDER BY tuple()"
         );
+    }
+
+    #[test]
+    fn only_a_table_with_a_window_deduplicates() {
+        for (engine, expected) in [
+            ("MergeTree ORDER BY id", false),
+            (
+                "MergeTree SETTINGS non_replicated_deduplication_window = 100",
+                true,
+            ),
+            (
+                "MergeTree SETTINGS non_replicated_deduplication_window = 0",
+                false,
+            ),
+            ("ReplicatedMergeTree ORDER BY id", true),
+            (
+                "SharedMergeTree SETTINGS replicated_deduplication_window = 0",
+                false,
+            ),
+        ] {
+            assert_eq!(deduplicates(engine), expected, "{engine}");
+        }
     }
 
     #[test]

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::row::{Row, logical_text, row_of};
 use crate::ConnectError;
-use crate::connector::Sink;
+use crate::connector::{Batch, Sink};
 use crate::convert::text_of;
 use crate::data::{Data, Kind, Record, Schema, Value, logical};
 use crate::jdbc::quoted;
@@ -203,7 +203,7 @@ impl Sink for JdbcSink {
         })
     }
 
-    async fn put(&mut self, records: &[Record]) -> Result<(), ConnectError> {
+    async fn put(&mut self, records: &[Record], _: Option<&Batch>) -> Result<(), ConnectError> {
         let mut batches = Vec::new();
         for chunk in records.chunks(self.form.rows_max) {
             batches.extend(self.form.changes(chunk)?);

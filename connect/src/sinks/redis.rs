@@ -2,7 +2,8 @@
 //! `com.github.jcustenborder.kafka.connect.redis.RedisSinkConnector`, which only writes keys and values.
 //!
 //! Strings, hashes and JSON are written under the record's key, so a repeated record changes nothing. In streams,
-//! lists and sets, records are added; after a crash, a stream or list may have a record twice.
+//! lists and sets, records are added; after a crash, a stream or list may have a record twice, unless
+//! `redis.exactly.once` is set.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +13,7 @@ use klamm_client::{Dial, Tcp};
 use super::resp::{Address, Client, Commands};
 use super::row::row_of;
 use crate::ConnectError;
-use crate::connector::Sink;
+use crate::connector::{Batch, Batching, Sink};
 use crate::convert::text_of;
 use crate::data::{Data, Record, Value};
 use crate::settings::{Setting, Settings, Type};
@@ -76,6 +77,12 @@ const SETTINGS: &[Setting] = &[
         "Seconds after which keys expire; -1 for never.",
     )
     .at_least(-1),
+    Setting::new(
+        "redis.exactly.once",
+        Type::Boolean,
+        "false",
+        "Whether a stream or list gets each record once. Needs EVAL, and writes keys below klamm:batches:.",
+    ),
 ];
 
 const CACHE_SETTINGS: &[Setting] = &[
@@ -236,13 +243,19 @@ struct Writer {
     address: Address,
     client: Option<Client>,
     commander: Commander,
+    /// The prefix of the keys with the ids of written batches, if each is to be written once.
+    logs: Option<String>,
 }
 
 impl Writer {
-    async fn put(&mut self, records: &[Record]) -> Result<(), ConnectError> {
+    async fn put(&mut self, records: &[Record], batch: Option<&Batch>) -> Result<(), ConnectError> {
         let mut commands = Commands::default();
         for record in records {
             self.commander.add(record, &mut commands)?;
+        }
+        if let (Some(logs), Some(batch)) = (&self.logs, batch) {
+            let log = format!("{logs}:{}:{}", batch.topic, batch.partition);
+            commands = commands.once(&log, &batch.id())?;
         }
         let mut client = match self.client.take() {
             Some(client) => client,
@@ -313,8 +326,11 @@ impl Sink for Redis {
             let authorities = authorities.map(|file| (TRUSTED.to_owned(), file.to_owned()));
             address.dial = encrypted(authorities, "redis.cacert: ")?;
         }
+        // In the other types, a repeated record changes nothing.
+        let once = settings.flag("redis.exactly.once") && matches!(form, Form::Stream | Form::List);
         let writer = Writer {
             address,
+            logs: once.then(|| format!("klamm:batches:{}", settings.text("name"))),
             client: None,
             commander: Commander {
                 form,
@@ -328,8 +344,17 @@ impl Sink for Redis {
         writer.started().await.map(Redis)
     }
 
-    async fn put(&mut self, records: &[Record]) -> Result<(), ConnectError> {
-        self.0.put(records).await
+    fn batching(&self) -> Option<Batching> {
+        // Redis serves no other client while a script runs.
+        let short = Batching {
+            records_max: 2000,
+            ..Batching::AT_ONCE
+        };
+        self.0.logs.is_some().then_some(short)
+    }
+
+    async fn put(&mut self, records: &[Record], batch: Option<&Batch>) -> Result<(), ConnectError> {
+        self.0.put(records, batch).await
     }
 }
 
@@ -395,6 +420,7 @@ impl Sink for RedisCache {
                 within: settings.millis("redis.operation.timeout.ms"),
                 dial,
             },
+            logs: None,
             client: None,
             commander: Commander {
                 form: Form::Text,
@@ -406,8 +432,8 @@ impl Sink for RedisCache {
         writer.started().await.map(RedisCache)
     }
 
-    async fn put(&mut self, records: &[Record]) -> Result<(), ConnectError> {
-        self.0.put(records).await
+    async fn put(&mut self, records: &[Record], batch: Option<&Batch>) -> Result<(), ConnectError> {
+        self.0.put(records, batch).await
     }
 }
 

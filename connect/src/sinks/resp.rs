@@ -21,11 +21,36 @@ const ANSWER_BYTES_MAX: usize = 1 << 20;
 /// The longest line of an answer: an error's text.
 const LINE_BYTES_MAX: usize = 64 << 10;
 
+/// Runs commands unless the list `KEYS[1]` has the id `ARGV[1]`. Each command is its number of words, then the words.
+/// MULTI cannot do this: it goes on after an error, and would note the id of a batch that was refused.
+const ONCE: &str = "\
+if redis.call('LPOS', KEYS[1], ARGV[1]) then return 0 end
+local at = 2
+while at <= #ARGV do
+  local last = at + tonumber(ARGV[at])
+  local answer = redis.pcall(unpack(ARGV, at + 1, last))
+  if type(answer) == 'table' and answer.err then return answer end
+  at = last + 1
+end
+redis.call('LPUSH', KEYS[1], ARGV[1])
+redis.call('LTRIM', KEYS[1], 0, 999)
+return 1";
+
+/// Lua's `unpack` fails near 8000 values, which would end the script in the middle of a batch.
+const SCRIPT_WORDS_MAX: usize = 7000;
+
 /// Several commands, encoded.
 #[derive(Debug, Default)]
 pub struct Commands {
     bytes: Vec<u8>,
-    count: usize,
+    /// For each command, the number of its words and their place in `bytes`.
+    words: Vec<(usize, std::ops::Range<usize>)>,
+}
+
+fn put_word(word: &[u8], out: &mut Vec<u8>) {
+    out.extend(format!("${}\r\n", word.len()).as_bytes());
+    out.extend(word);
+    out.extend(b"\r\n");
 }
 
 impl Commands {
@@ -33,12 +58,36 @@ impl Commands {
     pub fn add<'a>(&mut self, parts: impl IntoIterator<Item = &'a [u8]>) {
         let parts: Vec<&[u8]> = parts.into_iter().collect();
         self.bytes.extend(format!("*{}\r\n", parts.len()).as_bytes());
-        for part in parts {
-            self.bytes.extend(format!("${}\r\n", part.len()).as_bytes());
-            self.bytes.extend(part);
-            self.bytes.extend(b"\r\n");
+        let begin = self.bytes.len();
+        for part in &parts {
+            put_word(part, &mut self.bytes);
         }
-        self.count += 1;
+        self.words.push((parts.len(), begin..self.bytes.len()));
+    }
+
+    /// One script that runs these commands, unless it has run with this `id` before. The key `log` keeps the ids.
+    ///
+    /// # Errors
+    /// [`ConnectError::Record`] for a command that is too long for a script.
+    pub fn once(&self, log: &str, id: &str) -> Result<Commands, ConnectError> {
+        let head = ["EVAL", ONCE, "1", log, id];
+        let total = head.len() + self.words.iter().map(|(count, _)| 1 + count).sum::<usize>();
+        let mut bytes = format!("*{total}\r\n").into_bytes();
+        let begin = bytes.len();
+        for word in head {
+            put_word(word.as_bytes(), &mut bytes);
+        }
+        for (count, place) in &self.words {
+            if *count > SCRIPT_WORDS_MAX {
+                return Err(ConnectError::Record(
+                    "the row has too many fields for redis.exactly.once".to_owned(),
+                ));
+            }
+            put_word(count.to_string().as_bytes(), &mut bytes);
+            bytes.extend(&self.bytes[place.clone()]);
+        }
+        let words = vec![(total, begin..bytes.len())];
+        Ok(Commands { bytes, words })
     }
 
     /// The encoded bytes.
@@ -49,7 +98,7 @@ impl Commands {
 
     /// The number of commands.
     pub fn len(&self) -> usize {
-        self.count
+        self.words.len()
     }
 }
 

@@ -5,6 +5,7 @@
 //! statuses are in topics, so a worker has no data of its own to lose.
 
 mod agreement;
+mod batches;
 mod group;
 mod herd;
 mod ledger;

@@ -1,10 +1,12 @@
 //! Runs a sink: reads topics, writes to the other system, and then commits offsets.
 //!
 //! After a rebalance or a restart, records that were written but not committed are written again. If the sink
-//! identifies them by key or offset, the other system has each of them once.
+//! identifies them by key or offset, the other system has each of them once. A sink can also ask for batches that
+//! are repeated unchanged (`batches`).
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
+use std::ops::Range;
 use std::time::Duration;
 
 use klamm_client::admin::{NewTopic, TimeSpec};
@@ -15,10 +17,12 @@ use klamm_protocol::{ErrorCode, Str};
 use regex::Regex;
 use tokio::time::{Instant, sleep};
 
+use super::batches::{Batches, announcement};
 use super::pipeline::Pipeline;
 use super::task::Context;
 use crate::ConnectError;
-use crate::connector::Sink;
+use crate::clock::unix_us;
+use crate::connector::{Batch, Batching, Sink};
 use crate::data::Record;
 use crate::settings::Settings;
 
@@ -97,79 +101,137 @@ async fn copy<S: Sink>(reading: &mut Reading<'_>) -> Result<Infallible, ConnectE
         reading.subscribe(reading.topics.clone());
     }
     reading.context.works().await;
+    if let Some(batching) = sink.batching() {
+        return copy_batches(reading, &mut sink, batching).await;
+    }
     loop {
         reading.look_for_topics().await?;
         let consumed = reading.consumer.poll(POLL).await?;
-        let mut records = Vec::with_capacity(consumed.len());
-        for consumed in &consumed {
-            match reading.pipeline.to_sink(consumed).await {
-                Ok(Some(record)) => records.push((consumed, record)),
-                Ok(None) => {}
-                Err(error) if error.is_passing() => return Err(error),
-                Err(error) => reading.leave_out(consumed, error, "VALUE_CONVERTER").await?,
-            }
-            if reading.noted.insert(consumed.topic.clone()) {
-                let context = reading.context;
-                context
-                    .shared
-                    .note_topic(&context.connector, context.task, &consumed.topic)
-                    .await;
-            }
-        }
+        let mut records = reading.convert(&consumed).await?;
         // The sort is stable, so the records of each partition stay in order.
         records.sort_by(|(_, one), (_, other)| one.topic.cmp(&other.topic));
-        let (sources, records): (Vec<_>, Vec<_>) = records.into_iter().unzip();
-        for (at, error) in write(&mut sink, &records, reading.pipeline.tolerant).await? {
-            reading.leave_out(sources[at], error, "TASK_PUT").await?;
-        }
+        reading.write(&mut sink, records, None).await?;
         if !consumed.is_empty() {
-            reading.commit().await?;
+            match reading.consumer.commit().await {
+                // The next owner of the partitions writes these records again.
+                Err(error) if is_rebalance(&error) => {}
+                result => result?,
+            }
         }
     }
 }
 
-/// Writes records that are sorted by topic; returns the indexes of those that the other system refuses, with its
-/// reasons. Unless it is `tolerant`, stops at the first of them.
+async fn copy_batches<S: Sink>(
+    reading: &mut Reading<'_>,
+    sink: &mut S,
+    batching: Batching,
+) -> Result<Infallible, ConnectError> {
+    let admin = Admin::new(reading.context.shared.cluster.clone());
+    let mut assignment = reading.consumer.assignment_number();
+    // `None` while the task waits for its next assignment.
+    let mut held: Option<Batches> = None;
+    loop {
+        reading.look_for_topics().await?;
+        let deadline = held.as_ref().and_then(Batches::deadline);
+        let within = deadline.map_or(POLL, |deadline| POLL.min(deadline - Instant::now()));
+        let consumed = reading.consumer.poll(within).await?;
+        if assignment != reading.consumer.assignment_number() {
+            assignment = reading.consumer.assignment_number();
+            held = Some(Batches::new(batching, &admin.committed(&reading.group()).await?));
+        }
+        let Some(batches) = &mut held else { continue };
+        batches.add(consumed, reading.consumer.positions(), Instant::now());
+        match reading.write_due(sink, batches).await {
+            Err(ConnectError::Kafka(error)) if is_rebalance(&error) => held = None,
+            result => result?,
+        }
+    }
+}
+
+fn is_rebalance(error: &klamm_client::Error) -> bool {
+    matches!(
+        error.code(),
+        Some(ErrorCode::REBALANCE_IN_PROGRESS | ErrorCode::UNKNOWN_MEMBER_ID | ErrorCode::ILLEGAL_GENERATION)
+    )
+}
+
+/// Takes the parts into which [`write`] divides records.
+trait Destination {
+    /// Writes a part of the records.
+    async fn put(&mut self, records: &[Record], part: Range<usize>) -> Result<(), ConnectError>;
+
+    /// Handles a record that the other system refuses. An error ends the writing.
+    async fn refused(&mut self, at: usize, error: ConnectError) -> Result<(), ConnectError>;
+}
+
+/// Writes records in order.
 ///
 /// A refused batch is halved until the bad record is alone, so nearly all records are still written in large batches.
 /// Some systems need that: ClickHouse merges the data of each insert, and refuses inserts when too many small ones
 /// are waiting. A batch has records of one topic, and so in most systems of one table, which accepts or refuses it as
 /// a whole.
-async fn write<S: Sink>(
-    sink: &mut S,
-    records: &[Record],
-    tolerant: bool,
-) -> Result<Vec<(usize, ConnectError)>, ConnectError> {
-    let mut refused = Vec::new();
+async fn write(destination: &mut impl Destination, records: &[Record]) -> Result<(), ConnectError> {
+    let mut parts = Vec::new();
     let mut begin = 0;
     for topic in records.chunk_by(|one, next| one.topic == next.topic) {
-        let mut batches = vec![(begin, topic)];
-        while let Some((at, batch)) = batches.pop() {
-            match put(sink, batch).await {
-                Err(ConnectError::Record(_)) if batch.len() > 1 => {
-                    let middle = batch.len() / 2;
-                    batches.push((at + middle, &batch[middle..]));
-                    batches.push((at, &batch[..middle]));
+        parts.push(begin..begin + topic.len());
+        while let Some(part) = parts.pop() {
+            match destination.put(records, part.clone()).await {
+                Err(ConnectError::Record(_)) if part.len() > 1 => {
+                    let middle = part.start + part.len() / 2;
+                    parts.extend([middle..part.end, part.start..middle]);
                 }
-                Err(error @ ConnectError::Record(_)) => {
-                    refused.push((at, error));
-                    if !tolerant {
-                        return Ok(refused);
-                    }
-                }
+                Err(error @ ConnectError::Record(_)) => destination.refused(part.start, error).await?,
                 result => result?,
             }
         }
         begin += topic.len();
     }
-    Ok(refused)
+    Ok(())
+}
+
+/// A sink, and the task's handling of the records that it refuses.
+struct Writing<'a, 'b, S> {
+    reading: &'a mut Reading<'b>,
+    sink: &'a mut S,
+    /// The records as they were read.
+    sources: Vec<&'a ConsumedRecord>,
+    /// The batch as which an earlier task may have written all of them.
+    announced: Option<Batch>,
+}
+
+impl<S: Sink> Destination for Writing<'_, '_, S> {
+    async fn put(&mut self, records: &[Record], part: Range<usize>) -> Result<(), ConnectError> {
+        if self.sink.batching().is_none() {
+            return put(self.sink, &records[part], None).await;
+        }
+        // Each half of a refused batch is a batch of its own. Otherwise the accepted halves would be written again
+        // as part of the whole, once the other system accepts that.
+        let (first, last) = (self.sources[part.start], self.sources[part.end - 1]);
+        let repeated = self.announced.take().filter(|_| part.len() == records.len());
+        let batch = repeated.unwrap_or_else(|| Batch {
+            topic: first.topic.clone(),
+            partition: first.partition,
+            offsets: first.offset..last.offset + 1,
+            formed_us: unix_us(),
+        });
+        self.reading
+            .consumer
+            .commit_offsets(&announcement(&batch))
+            .await?;
+        put(self.sink, &records[part], Some(&batch)).await
+    }
+
+    async fn refused(&mut self, at: usize, error: ConnectError) -> Result<(), ConnectError> {
+        self.reading.leave_out(self.sources[at], error, "TASK_PUT").await
+    }
 }
 
 /// Retries while the other system is unavailable. Heartbeats keep the membership in the group meanwhile.
-async fn put<S: Sink>(sink: &mut S, records: &[Record]) -> Result<(), ConnectError> {
+async fn put<S: Sink>(sink: &mut S, records: &[Record], batch: Option<&Batch>) -> Result<(), ConnectError> {
     let mut pause = Duration::from_millis(200);
     for _ in 0..RETRIES {
-        match sink.put(records).await {
+        match sink.put(records, batch).await {
             Err(error) if error.is_passing() => {
                 tracing::warn!("records wait, and are written again in {pause:?}: {error}");
                 sleep(pause).await;
@@ -178,16 +240,76 @@ async fn put<S: Sink>(sink: &mut S, records: &[Record]) -> Result<(), ConnectErr
             result => return result,
         }
     }
-    sink.put(records).await
+    sink.put(records, batch).await
 }
 
 impl Reading<'_> {
-    fn subscribe(&mut self, topics: Vec<Str>) {
-        let name = match self.settings.optional("consumer.override.group.id") {
-            Some(group) => group.to_owned(),
-            None => format!("connect-{}", self.context.connector),
+    /// Converts and transforms records; returns each result beside its source.
+    async fn convert<'c>(
+        &mut self,
+        consumed: &'c [ConsumedRecord],
+    ) -> Result<Vec<(&'c ConsumedRecord, Record)>, ConnectError> {
+        let mut records = Vec::with_capacity(consumed.len());
+        for consumed in consumed {
+            match self.pipeline.to_sink(consumed).await {
+                Ok(Some(record)) => records.push((consumed, record)),
+                Ok(None) => {}
+                Err(error) if error.is_passing() => return Err(error),
+                Err(error) => self.leave_out(consumed, error, "VALUE_CONVERTER").await?,
+            }
+            if self.noted.insert(consumed.topic.clone()) {
+                let context = self.context;
+                context
+                    .shared
+                    .note_topic(&context.connector, context.task, &consumed.topic)
+                    .await;
+            }
+            // A large batch must not hold up the other tasks of this thread.
+            tokio::task::coop::consume_budget().await;
+        }
+        Ok(records)
+    }
+
+    async fn write<S: Sink>(
+        &mut self,
+        sink: &mut S,
+        records: Vec<(&ConsumedRecord, Record)>,
+        announced: Option<Batch>,
+    ) -> Result<(), ConnectError> {
+        let (sources, records): (Vec<_>, Vec<_>) = records.into_iter().unzip();
+        let mut writing = Writing {
+            reading: self,
+            sink,
+            sources,
+            announced,
         };
-        let mut group = GroupOptions::new(name.into());
+        write(&mut writing, &records).await
+    }
+
+    async fn write_due<S: Sink>(&mut self, sink: &mut S, batches: &mut Batches) -> Result<(), ConnectError> {
+        loop {
+            // A commit follows each batch, so a crash leaves at most one announcement of this task.
+            let commit = batches.commit();
+            if !commit.is_empty() {
+                self.consumer.commit_offsets(&commit).await?;
+            }
+            let Some(due) = batches.due(Instant::now()) else {
+                return Ok(());
+            };
+            let records = self.convert(&due.records).await?;
+            self.write(sink, records, due.announced).await?;
+        }
+    }
+
+    fn group(&self) -> Str {
+        match self.settings.optional("consumer.override.group.id") {
+            Some(group) => group.into(),
+            None => format!("connect-{}", self.context.connector).into(),
+        }
+    }
+
+    fn subscribe(&mut self, topics: Vec<Str>) {
+        let mut group = GroupOptions::new(self.group());
         group.auto_commit = None;
         group.session_timeout = Duration::from_secs(10);
         self.topics.clone_from(&topics);
@@ -303,49 +425,30 @@ impl Reading<'_> {
         };
         Ok(Producer::start(cluster, options))
     }
-
-    async fn commit(&mut self) -> Result<(), ConnectError> {
-        match self.consumer.commit().await {
-            // A rebalance: the next owner of the partitions writes these records again.
-            Err(error)
-                if matches!(
-                    error.code(),
-                    Some(
-                        ErrorCode::REBALANCE_IN_PROGRESS
-                            | ErrorCode::UNKNOWN_MEMBER_ID
-                            | ErrorCode::ILLEGAL_GENERATION
-                    )
-                ) =>
-            {
-                Ok(())
-            }
-            result => Ok(result?),
-        }
-    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::data::Data;
-    use crate::settings::Setting;
 
     /// Refuses every batch that has one of these offsets, and records the batches.
     struct Picky {
         bad: Vec<i64>,
         written: Vec<String>,
         puts: usize,
+        tolerant: bool,
+        refused: Vec<usize>,
     }
 
-    impl Sink for Picky {
-        const CLASS: &'static str = "Picky";
-        const SETTINGS: &'static [Setting] = &[];
-
-        async fn start(_: &Settings) -> Result<Picky, ConnectError> {
-            Err(ConnectError::Config("it is made by hand".to_owned()))
+    impl Destination for Picky {
+        async fn refused(&mut self, at: usize, error: ConnectError) -> Result<(), ConnectError> {
+            self.refused.push(at);
+            if self.tolerant { Ok(()) } else { Err(error) }
         }
 
-        async fn put(&mut self, records: &[Record]) -> Result<(), ConnectError> {
+        async fn put(&mut self, records: &[Record], part: Range<usize>) -> Result<(), ConnectError> {
+            let records = &records[part];
             self.puts += 1;
             assert!(records.iter().all(|record| record.topic == records[0].topic));
             if records.iter().any(|record| self.bad.contains(&record.offset)) {
@@ -372,9 +475,12 @@ mod tests {
             bad: bad.to_vec(),
             written: Vec::new(),
             puts: 0,
+            tolerant,
+            refused: Vec::new(),
         };
-        let refused = write(&mut sink, records, tolerant).await.unwrap();
-        (sink, refused.into_iter().map(|(at, _)| at).collect())
+        assert_eq!(write(&mut sink, records).await.is_ok(), tolerant);
+        let refused = sink.refused.clone();
+        (sink, refused)
     }
 
     #[tokio::test]

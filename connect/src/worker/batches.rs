@@ -1,0 +1,288 @@
+//! Forms the batches of a sink that writes each record once. Pure.
+//!
+//! 1. The task *announces* a batch: it commits the batch's first offset, with the metadata `batch END FORMED_US`.
+//! 2. The sink writes the batch.
+//! 3. The task commits a later offset, which replaces the announcement.
+//!
+//! A task that finds an announcement does not know whether step 2 happened. It forms the same batch again, and the
+//! other system recognises it. The group refuses the announcements of a task that has lost its partitions.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::Bytes;
+use klamm_client::admin::Committed;
+use klamm_client::consumer::ConsumedRecord;
+use klamm_protocol::Str;
+use tokio::time::Instant;
+
+use crate::connector::{Batch, Batching};
+
+/// With more bytes of waiting records, the partition with the most is written early.
+const WAITING_BYTES_MAX: usize = 64 << 20;
+
+type Place = (Str, i32);
+
+/// Offsets to commit, each with its metadata.
+pub type Commit = BTreeMap<Place, (i64, Str)>;
+
+/// The commit that announces a batch.
+pub fn announcement(batch: &Batch) -> Commit {
+    let metadata = format!("batch {} {}", batch.offsets.end, batch.formed_us);
+    let place = (batch.topic.clone(), batch.partition);
+    [(place, (batch.offsets.start, metadata.into()))].into()
+}
+
+fn announced(place: &Place, committed: &Committed) -> Option<Batch> {
+    let (end, formed_us) = committed.metadata.strip_prefix("batch ")?.split_once(' ')?;
+    Some(Batch {
+        topic: place.0.clone(),
+        partition: place.1,
+        offsets: committed.offset..end.parse().ok()?,
+        formed_us: formed_us.parse().ok()?,
+    })
+}
+
+/// Records of one partition that are to be written now.
+#[derive(Debug)]
+pub struct Due {
+    pub records: Vec<ConsumedRecord>,
+    /// The batch as which an earlier task may have written them.
+    pub announced: Option<Batch>,
+}
+
+#[derive(Debug, Default)]
+struct Partition {
+    /// Each record with the time of its arrival.
+    waiting: VecDeque<(Instant, ConsumedRecord)>,
+    bytes: usize,
+    /// The next offset that the consumer reads; `None` for partitions of other tasks.
+    position: Option<i64>,
+    committed: Option<i64>,
+    announced: Option<Batch>,
+}
+
+/// The waiting records of one assignment.
+#[derive(Debug)]
+pub struct Batches {
+    batching: Batching,
+    partitions: BTreeMap<Place, Partition>,
+}
+
+impl Batches {
+    /// Begins with the offsets that the group has committed.
+    pub fn new(batching: Batching, committed: &BTreeMap<Place, Committed>) -> Batches {
+        let partition = |(place, committed): (&Place, &Committed)| {
+            let partition = Partition {
+                committed: Some(committed.offset),
+                announced: announced(place, committed),
+                ..Partition::default()
+            };
+            (place.clone(), partition)
+        };
+        let partitions = committed.iter().map(partition).collect();
+        Batches { batching, partitions }
+    }
+
+    /// Takes the records of a poll, and the consumer's positions behind them.
+    pub fn add(&mut self, records: Vec<ConsumedRecord>, positions: BTreeMap<Place, i64>, now: Instant) {
+        let lingers = self.batching.linger.is_none_or(|linger| !linger.is_zero());
+        for mut record in records {
+            if lingers {
+                detach(&mut record);
+            }
+            let partition = self
+                .partitions
+                .entry((record.topic.clone(), record.partition))
+                .or_default();
+            partition.bytes += size(&record);
+            partition.waiting.push_back((now, record));
+        }
+        for (place, position) in positions {
+            let partition = self.partitions.entry(place).or_default();
+            partition.position = Some(position);
+            // The log was truncated: the announced records no longer exist.
+            partition
+                .announced
+                .take_if(|batch| position < batch.offsets.start);
+        }
+    }
+
+    /// The next records to write.
+    pub fn due(&mut self, now: Instant) -> Option<Due> {
+        let Batching { records_max, linger } = self.batching;
+        for partition in self.partitions.values_mut() {
+            if let Some(end) = partition.announced.as_ref().map(|batch| batch.offsets.end) {
+                if partition.position >= Some(end) {
+                    let count = partition
+                        .waiting
+                        .partition_point(|(_, record)| record.offset < end);
+                    return Some(partition.take(count));
+                }
+            } else if let Some((since, _)) = partition.waiting.front()
+                && (partition.waiting.len() >= records_max
+                    || linger.is_some_and(|linger| now - *since >= linger))
+            {
+                return Some(partition.take(records_max));
+            }
+        }
+        let bytes: usize = self.partitions.values().map(|partition| partition.bytes).sum();
+        let free = self
+            .partitions
+            .values_mut()
+            .filter(|partition| partition.announced.is_none());
+        let largest = free.max_by_key(|partition| partition.bytes)?;
+        (bytes > WAITING_BYTES_MAX && largest.bytes > 0).then(|| largest.take(records_max))
+    }
+
+    /// When the oldest record has waited long enough.
+    pub fn deadline(&self) -> Option<Instant> {
+        let free = self
+            .partitions
+            .values()
+            .filter(|partition| partition.announced.is_none());
+        let oldest = free
+            .filter_map(|partition| Some(partition.waiting.front()?.0))
+            .min();
+        oldest?.checked_add(self.batching.linger?)
+    }
+
+    /// The offsets that have moved, given that all records from [`Batches::due`] are written.
+    pub fn commit(&mut self) -> Commit {
+        let mut commit = Commit::new();
+        for (place, partition) in &mut self.partitions {
+            let first = partition.waiting.front().map(|(_, record)| record.offset);
+            if partition.announced.is_none()
+                && let Some(offset) = first.or(partition.position)
+                && partition.committed.replace(offset) != Some(offset)
+            {
+                commit.insert(place.clone(), (offset, Str::EMPTY));
+            }
+        }
+        commit
+    }
+}
+
+impl Partition {
+    fn take(&mut self, count_max: usize) -> Due {
+        let taken = self.waiting.drain(..count_max.min(self.waiting.len()));
+        let records: Vec<_> = taken.map(|(_, record)| record).collect();
+        self.bytes -= records.iter().map(size).sum::<usize>();
+        if self.waiting.is_empty() {
+            self.waiting.shrink_to_fit();
+        }
+        let announced = self.announced.take();
+        Due { records, announced }
+    }
+}
+
+fn size(record: &ConsumedRecord) -> usize {
+    let length = |bytes: &Option<Bytes>| bytes.as_ref().map_or(0, Bytes::len);
+    let headers = record.headers.iter();
+    let headers: usize = headers
+        .map(|header| size_of_val(header) + header.0.len() + length(&header.1))
+        .sum();
+    size_of_val(record) + length(&record.key) + length(&record.value) + headers
+}
+
+/// Copies a record out of its Fetch response. One waiting record would keep the whole response in memory.
+fn detach(record: &mut ConsumedRecord) {
+    let copy = |bytes: &mut Option<Bytes>| *bytes = bytes.as_deref().map(Bytes::copy_from_slice);
+    copy(&mut record.key);
+    copy(&mut record.value);
+    for (name, value) in &mut record.headers {
+        *name = name.detached();
+        copy(value);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::ops::Range;
+    use std::time::Duration;
+
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+    const THREE: Batching = Batching {
+        records_max: 3,
+        linger: Some(SECOND),
+    };
+
+    fn add(batches: &mut Batches, offsets: Range<i64>, bytes: usize, now: Instant) {
+        let record = |offset| ConsumedRecord {
+            topic: "t".into(),
+            partition: 0,
+            offset,
+            timestamp_ms: 0,
+            key: None,
+            value: Some(vec![0; bytes].into()),
+            headers: Vec::new(),
+        };
+        let positions = [(("t".into(), 0), offsets.end)].into();
+        batches.add(offsets.map(record).collect(), positions, now);
+    }
+
+    fn offsets(due: Option<Due>) -> Vec<i64> {
+        due.unwrap().records.iter().map(|record| record.offset).collect()
+    }
+
+    fn committed(batches: &mut Batches) -> Option<i64> {
+        batches.commit().pop_first().map(|(_, (offset, _))| offset)
+    }
+
+    #[test]
+    fn a_batch_is_due_when_it_is_full_or_old_and_waiting_records_are_not_committed() {
+        let (mut batches, now) = (Batches::new(THREE, &BTreeMap::new()), Instant::now());
+        add(&mut batches, 0..5, 1, now);
+        assert_eq!(offsets(batches.due(now)), [0, 1, 2]);
+        assert!(batches.due(now).is_none());
+        assert_eq!(
+            [committed(&mut batches), committed(&mut batches)],
+            [Some(3), None]
+        );
+        assert_eq!(batches.deadline(), Some(now + SECOND));
+        assert_eq!(offsets(batches.due(now + SECOND)), [3, 4]);
+        assert_eq!(committed(&mut batches), Some(5));
+    }
+
+    #[test]
+    fn an_announced_batch_is_formed_again_however_its_records_arrive() {
+        let batch = Batch {
+            topic: "t".into(),
+            partition: 0,
+            offsets: 10..15,
+            formed_us: 7,
+        };
+        let (place, (offset, metadata)) = announcement(&batch).pop_first().unwrap();
+        let stored = [(
+            place,
+            Committed {
+                offset,
+                leader_epoch: -1,
+                metadata,
+            },
+        )]
+        .into();
+        let (mut batches, now) = (Batches::new(THREE, &stored), Instant::now());
+        // Compaction has removed offset 10.
+        add(&mut batches, 11..14, 1, now);
+        assert!(batches.due(now + SECOND).is_none());
+        assert_eq!(
+            committed(&mut batches),
+            None,
+            "a commit would erase the announcement"
+        );
+        add(&mut batches, 14..17, 1, now);
+        let due = batches.due(now);
+        assert_eq!(due.as_ref().unwrap().announced, Some(batch));
+        assert_eq!(offsets(due), [11, 12, 13, 14]);
+        assert_eq!(committed(&mut batches), Some(15));
+    }
+
+    #[test]
+    fn records_that_fill_the_memory_do_not_wait() {
+        let (mut batches, now) = (Batches::new(THREE, &BTreeMap::new()), Instant::now());
+        add(&mut batches, 0..2, WAITING_BYTES_MAX / 2, now);
+        assert_eq!(offsets(batches.due(now)), [0, 1]);
+    }
+}
