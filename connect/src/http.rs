@@ -62,8 +62,17 @@ impl Client {
         self.ask(request, body).await
     }
 
-    async fn ask(&mut self, request: Builder, body: Bytes) -> Result<(u16, String), ConnectError> {
-        let mut request = request.header(header::HOST, &self.place);
+    /// Sends any request; returns the status and text of the answer.
+    ///
+    /// # Errors
+    /// As [`Client::post`].
+    pub async fn ask(&mut self, mut request: Builder, body: Bytes) -> Result<(u16, String), ConnectError> {
+        if request
+            .headers_ref()
+            .is_some_and(|headers| !headers.contains_key(header::HOST))
+        {
+            request = request.header(header::HOST, &self.place);
+        }
         if let Some(authorization) = &self.authorization {
             request = request.header(header::AUTHORIZATION, authorization);
         }

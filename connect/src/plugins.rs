@@ -51,6 +51,7 @@ impl Plugins {
             .sink::<crate::sinks::Redis>()
             .sink::<crate::sinks::RedisCache>()
             .sink::<crate::sinks::ClickHouse>()
+            .sink::<crate::sinks::S3>()
     }
 
     /// Adds a source.

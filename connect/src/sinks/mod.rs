@@ -5,7 +5,9 @@ mod postgres;
 mod redis;
 mod resp;
 mod row;
+mod s3;
 
 pub use self::clickhouse::ClickHouse;
 pub use self::postgres::JdbcSink;
 pub use self::redis::{Redis, RedisCache};
+pub use self::s3::S3;

@@ -3,7 +3,7 @@
 //! [`Transforms`] is the chain with its predicates. `fields` changes keys and values, `route` topics, `headers`
 //! headers, `times` the type of a time, and `unwrap` extracts rows from change events.
 
-mod date_format;
+pub mod date_format;
 mod fields;
 mod headers;
 mod route;

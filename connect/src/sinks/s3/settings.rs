@@ -1,0 +1,200 @@
+//! The settings of `io.confluent.connect.s3.S3SinkConnector`.
+
+use crate::settings::{Setting, Type};
+
+pub const SINK: &[Setting] = &[
+    Setting::required("s3.bucket.name", Type::Text, "The bucket."),
+    Setting::new("s3.region", Type::Text, "us-west-2", "The bucket's region."),
+    Setting::new(
+        "store.url",
+        Type::Text,
+        "",
+        "http://HOST:PORT or https://HOST:PORT of a store other than Amazon's.",
+    ),
+    Setting::new(
+        "s3.path.style.access.enabled",
+        Type::Boolean,
+        "true",
+        "Whether the bucket's name is in the path, and not in the host's name.",
+    ),
+    Setting::new(
+        "s3.ssl.truststore.location",
+        Type::Text,
+        "",
+        "The authorities for the store's certificate; by default those of the operating system.",
+    ),
+    Setting::new(
+        "aws.access.key.id",
+        Type::Text,
+        "",
+        "The access key; by default the worker's variable AWS_ACCESS_KEY_ID.",
+    ),
+    Setting::new(
+        "aws.secret.access.key",
+        Type::Password,
+        "",
+        "Its secret; by default the worker's variable AWS_SECRET_ACCESS_KEY.",
+    ),
+    Setting::new(
+        "s3.credentials.provider.class",
+        Type::Class,
+        "",
+        "Keys come from the settings or the environment; roles are not supported.",
+    )
+    .one_of(&["", "com.amazonaws.auth.DefaultAWSCredentialsProviderChain"]),
+    Setting::new(
+        "s3.ssea.name",
+        Type::Text,
+        "",
+        "The store's encryption of objects.",
+    )
+    .one_of(&["", "AES256", "aws:kms"]),
+    Setting::new("s3.sse.kms.key.id", Type::Text, "", "The key for aws:kms."),
+    Setting::new(
+        "s3.sse.customer.key",
+        Type::Password,
+        "",
+        "Keys of customers are not supported.",
+    )
+    .one_of(&[""]),
+    Setting::new("s3.acl.canned", Type::Text, "", "The canned ACL of objects."),
+    Setting::required("format.class", Type::Class, "The format of objects.").one_of(&[
+        "io.confluent.connect.s3.format.json.JsonFormat",
+        "io.confluent.connect.s3.format.parquet.ParquetFormat",
+    ]),
+    Setting::new(
+        "s3.compression.type",
+        Type::Text,
+        "none",
+        "The compression of JSON lines.",
+    )
+    .one_of(&["none", "gzip"]),
+    Setting::new(
+        "json.decimal.format",
+        Type::Text,
+        "BASE64",
+        "Whether decimals in JSON lines are base64 or numbers.",
+    )
+    .one_of(&["BASE64", "NUMERIC"]),
+    Setting::new(
+        "parquet.codec",
+        Type::Text,
+        "snappy",
+        "The compression of Parquet's pages.",
+    )
+    .one_of(&["none", "snappy", "gzip", "zstd"]),
+    Setting::required(
+        "flush.size",
+        Type::Number,
+        "How many records of a partition are written together.",
+    )
+    .at_least(1),
+    Setting::new(
+        "rotate.schedule.interval.ms",
+        Type::Number,
+        "-1",
+        "How long a record waits for flush.size to be reached; -1 for no limit.",
+    ),
+    Setting::new(
+        "rotate.interval.ms",
+        Type::Number,
+        "-1",
+        "The same; the shorter one counts.",
+    ),
+    Setting::new("topics.dir", Type::Text, "topics", "The prefix of all objects."),
+    Setting::new(
+        "directory.delim",
+        Type::Text,
+        "/",
+        "The text between directories.",
+    )
+    .one_of(&["/"]),
+    Setting::new(
+        "file.delim",
+        Type::Text,
+        "+",
+        "The text between topic, partition and offset in a name.",
+    ),
+    Setting::new(
+        "filename.offset.zero.pad.width",
+        Type::Number,
+        "10",
+        "The least number of digits of that offset.",
+    )
+    .at_least(0)
+    .at_most(100),
+    Setting::new(
+        "partitioner.class",
+        Type::Class,
+        "io.confluent.connect.storage.partitioner.DefaultPartitioner",
+        "What determines the directory of a record.",
+    )
+    .one_of(&[
+        "io.confluent.connect.storage.partitioner.DefaultPartitioner",
+        "io.confluent.connect.storage.partitioner.FieldPartitioner",
+        "io.confluent.connect.storage.partitioner.TimeBasedPartitioner",
+        "io.confluent.connect.storage.partitioner.DailyPartitioner",
+        "io.confluent.connect.storage.partitioner.HourlyPartitioner",
+    ]),
+    Setting::new(
+        "partition.field.name",
+        Type::List,
+        "",
+        "The fields for FieldPartitioner.",
+    ),
+    Setting::new(
+        "path.format",
+        Type::Text,
+        "",
+        "The directory for TimeBasedPartitioner, such as 'day'=YYYY-MM-dd.",
+    ),
+    Setting::new(
+        "partition.duration.ms",
+        Type::Number,
+        "-1",
+        "TimeBasedPartitioner rounds times down to a multiple of this.",
+    ),
+    Setting::new("timezone", Type::Text, "UTC", "The time zone of directories.")
+        .one_of(&["UTC", "Etc/UTC", "GMT"]),
+    Setting::new(
+        "timestamp.extractor",
+        Type::Text,
+        "Wallclock",
+        "Which time determines the directory.",
+    )
+    .one_of(&["Wallclock", "Record", "RecordField"]),
+    Setting::new(
+        "timestamp.field",
+        Type::Text,
+        "timestamp",
+        "The field for RecordField: milliseconds since 1970, a timestamp, or text in ISO 8601.",
+    ),
+    Setting::new(
+        "behavior.on.null.values",
+        Type::Text,
+        "fail",
+        "What happens with a tombstone.",
+    )
+    .one_of(&["fail", "ignore"]),
+    Setting::new(
+        "schema.compatibility",
+        Type::Text,
+        "NONE",
+        "Records with different schemas go into different Parquet files.",
+    )
+    .one_of(&["NONE"]),
+    Setting::new(
+        "store.kafka.keys",
+        Type::Boolean,
+        "false",
+        "Only values are stored.",
+    )
+    .one_of(&["false"]),
+    Setting::new(
+        "store.kafka.headers",
+        Type::Boolean,
+        "false",
+        "Only values are stored.",
+    )
+    .one_of(&["false"]),
+];
