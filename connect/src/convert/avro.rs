@@ -10,7 +10,7 @@ use klamm_registry::Json;
 use klamm_registry::avro::datum::{self, Datum};
 use klamm_registry::avro::{self, Kind as AvroKind, Name, NodeId, Primitive};
 
-use super::schemas::{Language, Schemas, framed};
+use super::schemas::{Imports, Language, Schemas, framed};
 use crate::ConnectError;
 use crate::data::{Data, Field, Kind, Schema, Value, logical};
 use crate::settings::{Setting, Settings, Type};
@@ -45,7 +45,7 @@ impl Language for Avro {
     type Parsed = avro::Schema;
     const NAME: &'static str = "AVRO";
 
-    fn read(&self, text: &str) -> Result<(avro::Schema, Schema), String> {
+    fn read(&self, text: &str, _: &Imports) -> Result<(avro::Schema, Schema), String> {
         let avro = avro::parse(text, &[], false).map_err(|error| error.to_string())?;
         let connect = connect_type(&avro, avro.root(), false, None, &mut Vec::new())?;
         Ok((avro, connect))

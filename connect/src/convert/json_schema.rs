@@ -8,7 +8,7 @@ use bytes::Bytes;
 use klamm_registry::Json;
 
 use super::json::JsonConverter;
-use super::schemas::{Language, Schemas, framed};
+use super::schemas::{Imports, Language, Schemas, framed};
 use crate::ConnectError;
 use crate::data::{Data, Field, Kind, Schema, logical};
 use crate::settings::{Setting, Settings, Type};
@@ -94,7 +94,7 @@ impl Language for JsonSchema {
     type Parsed = ();
     const NAME: &'static str = "JSON";
 
-    fn read(&self, text: &str) -> Result<((), Schema), String> {
+    fn read(&self, text: &str, _: &Imports) -> Result<((), Schema), String> {
         let json = Json::parse(text).map_err(|error| error.to_string())?;
         Ok(((), connect_type(&json, 0)?))
     }
@@ -288,14 +288,14 @@ mod tests {
         .named("users");
         let ((), text) = LANGUAGE.write(&schema).unwrap();
         assert!(text.starts_with(r#"{"type":"object","title":"users","properties":{"id":{"type":"integer","connect.type":"int32","connect.index":0}"#), "{text}");
-        assert_eq!(LANGUAGE.read(&text).unwrap().1, schema);
+        assert_eq!(LANGUAGE.read(&text, &Imports::new()).unwrap().1, schema);
     }
 
     #[test]
     fn of_a_schema_by_others_only_what_is_required_must_be_there() {
         let text = r#"{"type":"object","properties":{"name":{"type":"string"},"age":{"type":"integer"},"note":{"type":["null","string"]}},
                        "required":["name"]}"#;
-        let schema = LANGUAGE.read(text).unwrap().1;
+        let schema = LANGUAGE.read(text, &Imports::new()).unwrap().1;
         let values = JsonConverter::new(false).with(true, true);
         let read = |json: serde_json::Value| values.typed_value(&schema, json);
         let ada = read(serde_json::json!({"name": "Ada"})).unwrap();
@@ -306,7 +306,10 @@ mod tests {
         assert!(read(serde_json::json!({"age": 3})).is_err());
         assert!(
             LANGUAGE
-                .read(r#"{"type":"object","properties":{"a":{"$ref":"b.json"}}}"#)
+                .read(
+                    r#"{"type":"object","properties":{"a":{"$ref":"b.json"}}}"#,
+                    &Imports::new()
+                )
                 .is_err()
         );
     }

@@ -3,6 +3,7 @@
 mod avro;
 pub mod json;
 mod json_schema;
+mod protobuf;
 mod registry;
 mod schemas;
 
@@ -11,6 +12,7 @@ use bytes::Bytes;
 use self::avro::AvroConverter;
 use self::json::JsonConverter;
 use self::json_schema::JsonSchemaConverter;
+use self::protobuf::ProtobufConverter;
 use crate::ConnectError;
 use crate::data::{Data, Kind, Schema, Value};
 use crate::settings::{Given, Setting, Settings, Type, below};
@@ -46,6 +48,8 @@ pub enum Converter {
     Avro(Box<AvroConverter>),
     /// `io.confluent.connect.json.JsonSchemaConverter`.
     JsonSchema(Box<JsonSchemaConverter>),
+    /// `io.confluent.connect.protobuf.ProtobufConverter`.
+    Protobuf(Box<ProtobufConverter>),
     /// `org.apache.kafka.connect.storage.StringConverter`.
     Text,
     /// `org.apache.kafka.connect.converters.ByteArrayConverter`.
@@ -78,6 +82,13 @@ impl Converter {
                 let converter = JsonSchemaConverter::new(&options, role == "key.converter")?;
                 Converter::JsonSchema(Box::new(converter))
             }
+            "ProtobufConverter" => {
+                let options = Settings::check(&[registry::SETTINGS, protobuf::SETTINGS], &options)?;
+                Converter::Protobuf(Box::new(ProtobufConverter::new(
+                    &options,
+                    role == "key.converter",
+                )?))
+            }
             "StringConverter" => Converter::Text,
             "ByteArrayConverter" => Converter::Bytes,
             "ShortConverter" => Converter::Number(Kind::Int16),
@@ -88,7 +99,7 @@ impl Converter {
             _ => {
                 return Err(ConnectError::Config(format!(
                     "Invalid value {class} for configuration {role}: there are JsonConverter, AvroConverter, \
-                     JsonSchemaConverter, StringConverter, ByteArrayConverter and those of numbers"
+                     JsonSchemaConverter, ProtobufConverter, StringConverter, ByteArrayConverter and those of numbers"
                 )));
             }
         })
@@ -107,6 +118,7 @@ impl Converter {
             (Converter::Json(json), _) => json.write(data).map_err(ConnectError::Record),
             (Converter::Avro(avro), _) => avro.write(topic, data).await,
             (Converter::JsonSchema(json), _) => json.write(topic, data).await,
+            (Converter::Protobuf(protobuf), _) => protobuf.write(topic, data).await,
             (_, Value::Null) => Ok(None),
             (Converter::Text, Value::String(text)) => Ok(Some(text.bytes().clone())),
             (Converter::Text, _) => text_of(data).map(|text| Some(text.into())),
@@ -130,6 +142,7 @@ impl Converter {
                 .map_err(ConnectError::Record),
             (Converter::Avro(avro), bytes) => avro.read(bytes).await,
             (Converter::JsonSchema(json), bytes) => json.read(bytes).await,
+            (Converter::Protobuf(protobuf), bytes) => protobuf.read(bytes).await,
             (Converter::Text, None) => of(Kind::String, Value::Null),
             (Converter::Text, Some(bytes)) => match Value::from_utf8(bytes.clone()) {
                 Some(text) => of(Kind::String, text),

@@ -20,6 +20,12 @@ use crate::settings::Settings;
 /// How many schemas are cached, for reading and for writing.
 const KNOWN_MAX: usize = 1000;
 
+/// How many files a schema may import, directly or not.
+const IMPORTS_MAX: usize = 1000;
+
+/// The texts of imported schemas, by name.
+pub type Imports = BTreeMap<String, String>;
+
 /// A language for schemas.
 pub trait Language: Debug {
     /// A schema in this language.
@@ -28,11 +34,14 @@ pub trait Language: Debug {
     /// The registry's name for it.
     const NAME: &'static str;
 
+    /// Whether it needs the schemas that one refers to as separate texts.
+    const IMPORTS: bool = false;
+
     /// Parses a schema, and converts it to Connect's form.
     ///
     /// # Errors
     /// What is wrong, or has no form in Connect.
-    fn read(&self, text: &str) -> Result<(Self::Parsed, Schema), String>;
+    fn read(&self, text: &str, imports: &Imports) -> Result<(Self::Parsed, Schema), String>;
 
     /// Converts a schema from Connect's form; returns its text too.
     ///
@@ -112,7 +121,8 @@ impl<L: Language> Schemas<L> {
             return Err(unreadable(format!("it is in {language}, and not in {}", L::NAME)));
         }
         let text = answer["schema"].as_str().unwrap_or_default();
-        let (parsed, connect) = self.language.read(text).map_err(unreadable)?;
+        let imports = self.imports(&answer).await?;
+        let (parsed, connect) = self.language.read(text, &imports).map_err(unreadable)?;
         let pair = Arc::new(Pair {
             id,
             parsed,
@@ -124,6 +134,35 @@ impl<L: Language> Schemas<L> {
         }
         known.read.insert(id, Arc::clone(&pair));
         Ok((pair, value))
+    }
+
+    async fn imports(&self, schema: &serde_json::Value) -> Result<Imports, ConnectError> {
+        let references =
+            |schema: &serde_json::Value| schema["references"].as_array().cloned().unwrap_or_default();
+        let text = |value: &serde_json::Value| value.as_str().unwrap_or_default().to_owned();
+        let mut waiting = if L::IMPORTS {
+            references(schema)
+        } else {
+            Vec::new()
+        };
+        let mut imports = Imports::new();
+        while let Some(reference) = waiting.pop() {
+            let name = text(&reference["name"]);
+            if imports.contains_key(&name) {
+                continue;
+            }
+            if imports.len() == IMPORTS_MAX {
+                return Err(ConnectError::Record(format!(
+                    "the schema imports more than {IMPORTS_MAX} files"
+                )));
+            }
+            let (subject, version) = (escaped(&text(&reference["subject"])), &reference["version"]);
+            let path = format!("/subjects/{subject}/versions/{version}?deleted=true");
+            let answer = self.registry.lock().await.ask(&path, None).await?;
+            waiting.extend(references(&answer));
+            imports.insert(name, text(&answer["schema"]));
+        }
+        Ok(imports)
     }
 
     /// The schema for writing to a topic. Registers it first, or looks it up if the converter may not register any.

@@ -26,7 +26,7 @@ pub fn days(text: &str) -> Option<i64> {
 }
 
 /// Years begin in March, so a leap day is the last day; every 400 years have the same number of days.
-fn days_from_civil(year: i64, month: i64, day: i64) -> i64 {
+pub fn days_from_civil(year: i64, month: i64, day: i64) -> i64 {
     let year = if month <= 2 { year - 1 } else { year };
     let era = year.div_euclid(400);
     let year_of_era = year.rem_euclid(400);

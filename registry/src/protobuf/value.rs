@@ -46,7 +46,15 @@ impl Messages {
     /// # Errors
     /// The first error.
     pub fn parse(text: &str) -> Result<Messages, String> {
-        super::parse(text, &[])?.messages()
+        Messages::parse_with(text, &[])
+    }
+
+    /// The messages of a file. `references` are the names and texts of the files that it imports.
+    ///
+    /// # Errors
+    /// The first error.
+    pub fn parse_with(text: &str, references: &[(&str, &str)]) -> Result<Messages, String> {
+        super::parse(text, references)?.messages()
     }
 
     /// A value as JSON, with the schema's names.
@@ -66,11 +74,16 @@ impl Messages {
         json(self.first().ok_or("the file has no message")?, value)
     }
 
-    pub(super) fn first(&self) -> Option<MessageDescriptor> {
+    /// The file's first message.
+    pub fn first(&self) -> Option<MessageDescriptor> {
         self.0.messages().next()
     }
 
-    fn kind(&self, value: &mut &[u8]) -> Result<MessageDescriptor, String> {
+    /// Takes the indexes from the beginning of a value, and returns the type that they name.
+    ///
+    /// # Errors
+    /// If the file has no such type.
+    pub fn kind(&self, value: &mut &[u8]) -> Result<MessageDescriptor, String> {
         let unknown = || "the schema has no such type".to_owned();
         let depth = number(value)?;
         if depth > DEPTH_MAX {

@@ -404,6 +404,40 @@ def test_rows_travel_in_avro_and_their_schema_is_in_the_registry(postgres):
         klamm.remove()
 
 
+def test_changes_travel_in_protobuf(postgres):
+    registry = f"http://127.0.0.1:{brokers.quiet_port()}"
+    klamm, connect = beside_connect(**{"klamm.registry.listeners": registry})
+    protobuf = {"value.converter": "io.confluent.connect.protobuf.ProtobufConverter", "value.converter.schema.registry.url": registry}
+    try:
+        postgres.sql("""
+            CREATE TABLE bolts (id int PRIMARY KEY, name text, price numeric(8,2), made date, seen timestamp);
+            INSERT INTO bolts VALUES (1, '', 1.20, '2024-02-29', '2024-02-29 12:00:00.5'), (2, NULL, -7, NULL, NULL);
+        """)
+        more = {"table.include.list": "public.bolts", "time.precision.mode": "connect", **protobuf}
+        connect.ask("PUT", "/connectors/out/config", change_capture(postgres, "proto", **more))
+        read(klamm.bootstrap, "proto.public.bolts", 2, more=0)
+        # Another producer's schema imports a file.
+        register = lambda subject, text, **more: Connect(registry).ask(
+            "POST", f"/subjects/{subject}/versions", {"schemaType": "PROTOBUF", "schema": f'syntax = "proto3"; {text}', **more})
+        register("bolt", "message Bolt { int32 id = 1; }")
+        id = register("change", 'import "bolt.proto"; message Change { Bolt after = 1; }',
+                      references=[{"name": "bolt.proto", "subject": "bolt", "version": 1}])["id"]
+        produce(klamm.bootstrap, "proto.public.bolts", [(None, bytes([0, 0, 0, 0, id, 0, 0x0A, 2, 0x08, 3]).decode())])
+        copy = {
+            "connector.class": "io.confluent.connect.jdbc.JdbcSinkConnector", "topics": "proto.public.bolts",
+            "connection.url": f"jdbc:postgresql://127.0.0.1:{postgres.port}/monapp", "connection.user": postgres.role,
+            "connection.password": postgres.password, "table.name.format": "bolts_copy", "auto.create": True,
+            "key.converter": PLAIN["key.converter"], "transforms": "after", "transforms.after.field": "after",
+            "transforms.after.type": "org.apache.kafka.connect.transforms.ExtractField$Value", **protobuf,
+        }
+        connect.ask("PUT", "/connectors/back/config", copy)
+        rows = lambda table: postgres.sql(f"SELECT id, name IS NULL, price, made, seen FROM {table} ORDER BY id")
+        expected = [*rows("bolts"), ["3", "t", "", "", ""]]
+        eventually(lambda: postgres.sql("SELECT to_regclass('bolts_copy')") != [[""]] and rows("bolts_copy"), expected)
+    finally:
+        klamm.remove()
+
+
 def test_workers_share_the_tasks_and_take_over_those_of_one_that_dies(postgres):
     klamm = brokers.Klamm(**{"klamm.connect.listeners": ""})
     workers = []
