@@ -15,6 +15,9 @@ use crate::ConnectError;
 use crate::data::Record;
 use crate::settings::{Given, Setting, Settings};
 
+/// The member of a partition under which a signal is stored.
+pub(crate) const SIGNAL: &str = "klamm.signal";
+
 /// How a connector's work is divided into tasks.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Plan {
@@ -64,6 +67,13 @@ impl Positions {
         self.0.values().map(|(partition, offset)| (partition, offset))
     }
 
+    /// The signals that wait for the source, oldest first, each beside its partition. The source sets that partition
+    /// to null together with the signal's first effect, so a crash neither loses nor repeats a signal.
+    pub fn signals(&self) -> impl Iterator<Item = (&Json, &Json)> {
+        self.iter()
+            .filter(|(partition, _)| partition.get(SIGNAL).is_some())
+    }
+
     /// Whether there are no positions.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
@@ -98,6 +108,14 @@ pub trait Source: Sized + Send + 'static {
         std::future::ready(Ok(Plan::single(settings)))
     }
 
+    /// Checks a signal from the REST interface. The worker stores it for [`Positions::signals`] and restarts the tasks.
+    ///
+    /// # Errors
+    /// [`ConnectError::Config`].
+    fn check_signal(signal: &Json) -> Result<(), ConnectError> {
+        no_signals(signal)
+    }
+
     /// Starts a task at the committed positions.
     ///
     /// # Errors
@@ -118,6 +136,12 @@ pub trait Source: Sized + Send + 'static {
     fn committed(&mut self, positions: &Positions) {
         let _ = positions;
     }
+}
+
+pub(crate) fn no_signals(_: &Json) -> Result<(), ConnectError> {
+    Err(ConnectError::Config(
+        "connectors of this class take no signals, and have nothing to mend".to_owned(),
+    ))
 }
 
 /// How the worker forms the batches of a sink that writes each record once.

@@ -1,7 +1,7 @@
 //! [`Plugins`]: the list of available connectors.
 
 use crate::ConnectError;
-use crate::connector::{Boxed, Plan, Sink, Source};
+use crate::connector::{Boxed, Plan, Sink, Source, no_signals};
 use crate::settings::{Settings, Tables};
 use crate::worker::{sink, source, table, task};
 
@@ -35,6 +35,7 @@ pub struct Plugin {
     pub tables: Tables,
     pub(crate) plan: fn(Settings, usize) -> Boxed<Result<Plan, ConnectError>>,
     pub(crate) run: task::Run,
+    pub(crate) check_signal: fn(&serde_json::Value) -> Result<(), ConnectError>,
 }
 
 /// The available connectors.
@@ -63,6 +64,7 @@ impl Plugins {
             tables: const { &[table::CONNECTOR, table::SOURCE, S::SETTINGS] },
             plan: |settings, tasks_max| Box::pin(async move { S::plan(&settings, tasks_max).await }),
             run: |context| Box::pin(source::run::<S>(context)),
+            check_signal: S::check_signal,
         });
         self
     }
@@ -83,6 +85,7 @@ impl Plugins {
                 Box::pin(std::future::ready(Ok(plan)))
             },
             run: |context| Box::pin(sink::run::<S>(context)),
+            check_signal: no_signals,
         });
         self
     }

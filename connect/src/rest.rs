@@ -139,6 +139,8 @@ fn router(rest: Arc<Rest>) -> Router {
         .route("/connectors/{name}/resume", put(resume))
         .route("/connectors/{name}/stop", put(stop))
         .route("/connectors/{name}/restart", post(restart))
+        .route("/connectors/{name}/signal", post(signal))
+        .route("/connectors/{name}/mend", post(mend))
         .route(
             "/connectors/{name}/offsets",
             get(offsets).patch(alter_offsets).delete(reset_offsets),
@@ -347,6 +349,15 @@ async fn restart(
         true => Ok((StatusCode::ACCEPTED, Body(worker.status(&name)?)).into_response()),
         false => nothing(StatusCode::NO_CONTENT),
     }
+}
+
+async fn signal(State(rest): RestState, Path(name): Named, Body(signal): Body<Json>) -> Answer {
+    rest.worker().await?.signal(&name, &signal).await?;
+    nothing(StatusCode::ACCEPTED)
+}
+
+async fn mend(rest: RestState, name: Named) -> Answer {
+    signal(rest, name, Body(json!({"type": "mend"}))).await
 }
 
 async fn offsets(State(rest): RestState, Path(name): Named) -> Answer {

@@ -6,17 +6,21 @@
 //! change is missing or read twice, even if the slot existed before, and a snapshot can be repeated with the same
 //! slot.
 //!
-//! `server` prepares the database, `snapshot` reads the tables, `stream` the log. The other modules are pure:
-//! `pgoutput` decodes messages, `mapping`, `defaults` and `table` convert rows, and `position` tracks the position and what
-//! PostgreSQL may delete.
+//! `start` prepares the database with the queries in `server`. `snapshot` reads the tables, `stream` the log, and
+//! `incremental` tables beside the log. The other modules are pure: `pgoutput` decodes messages; `mapping`, `defaults`
+//! and `table` convert rows; `position` and `signal` are the committed state; `gap` finds changes that are lost.
 
 mod defaults;
+mod gap;
+mod incremental;
 mod mapping;
 mod pgoutput;
 mod position;
 mod server;
 mod settings;
+mod signal;
 mod snapshot;
+mod start;
 mod stream;
 mod table;
 
@@ -26,14 +30,18 @@ use std::time::Duration;
 
 use serde_json::{Value as Json, json};
 
+use self::gap::{Gap, Publication};
 use self::mapping::{Column, Decimals, Mapping, Times};
 use self::position::Position;
-use self::server::{Slot, Wanted};
+use self::server::Wanted;
+use self::signal::Signal;
 use self::snapshot::Snapshot;
 use self::stream::Stream;
 use self::table::{Naming, Table};
 use crate::ConnectError;
 use crate::connector::{Plan, Polled, Positions, Source};
+use crate::http::escaped;
+use crate::jdbc::Table as Named;
 use crate::postgres::{Address, Connection, Encryption};
 use crate::settings::{Setting, Settings};
 
@@ -53,6 +61,11 @@ struct Options {
     partition: Json,
     heartbeat: Option<(Duration, String)>,
     status_interval: Duration,
+    chunk_rows: usize,
+    /// The request that mends a gap.
+    mend: String,
+    /// Whether `snapshot.mode` allows that without a request.
+    mends_unasked: bool,
 }
 
 impl Options {
@@ -110,6 +123,10 @@ impl Options {
             heartbeat: (!heartbeat.is_zero())
                 .then(|| (heartbeat, settings.text("heartbeat.topics.prefix").to_owned())),
             status_interval: settings.millis("status.update.interval.ms"),
+            chunk_rows: settings.count("incremental.snapshot.chunk.size").max(1),
+            mend: format!("POST /connectors/{}/mend", escaped(settings.text("name"))),
+            mends_unasked: ["when_needed", "always"]
+                .contains(&&*settings.text("snapshot.mode").to_ascii_lowercase()),
         })
     }
 
@@ -119,6 +136,12 @@ impl Options {
             if !self.wanted.column(schema, name, &column.name) {
                 (column.type_oid, column.item_oid) = (0, 0);
                 column.labels.clear();
+                column.type_name.clear();
+            } else if self.naming.mapping.field(column).is_none() {
+                let (column, kind) = (&column.name, &column.type_name);
+                tracing::warn!(
+                    "table {schema}.{name}: column {column} has the unknown type {kind}, and is left out"
+                );
             }
         }
         let key = self.keys.get(&format!("{schema}.{name}"));
@@ -127,6 +150,29 @@ impl Options {
 
     fn skips(&self, operation: &str) -> bool {
         self.skipped.iter().any(|skipped| skipped == operation)
+    }
+
+    fn tell_gap(&self, gap: Gap) -> String {
+        format!(
+            "{}. The topics cannot be continued without a gap. To begin again with a new slot and a new snapshot: {}",
+            gap.describe(&self.slot, &self.publication),
+            self.mend
+        )
+    }
+
+    fn tell_removed(&self, tables: &[Named]) -> String {
+        let names: Vec<String> = tables.iter().map(Named::plain).collect();
+        format!(
+            "the publication {} was changed, and changes of {} may be missing. To publish and copy these tables again: {}",
+            self.publication,
+            names.join(", "),
+            self.mend
+        )
+    }
+
+    /// The partition of offsets for the state of the publication, which is too large for every offset.
+    fn publication_partition(&self) -> Json {
+        json!({"server": self.naming.prefix, "publication": self.publication})
     }
 
     fn positions(&self, position: &Position) -> Positions {
@@ -143,11 +189,14 @@ pub struct PostgresSource {
     /// `snapshot.mode=initial_only`.
     ends_with_snapshot: bool,
     phase: Phase,
+    publication: Publication,
+    /// Committed with the result of the first poll.
+    noted: Positions,
 }
 
 enum Phase {
-    Tables(Snapshot),
-    Log(Stream),
+    Tables(Box<Snapshot>),
+    Log(Box<Stream>),
     /// The snapshot is done, and no changes are wanted.
     Done,
 }
@@ -162,6 +211,10 @@ impl Source for PostgresSource {
         Ok(Plan::single(settings))
     }
 
+    fn check_signal(signal: &Json) -> Result<(), ConnectError> {
+        Signal::of(signal).map(drop).map_err(ConnectError::Config)
+    }
+
     async fn start(settings: &Settings, positions: Positions) -> Result<PostgresSource, ConnectError> {
         let (options, address) = (Options::of(settings)?, address(settings)?);
         let mut connection = Connection::open(&address, false).await?;
@@ -173,66 +226,48 @@ impl Source for PostgresSource {
                 address.place()
             )));
         }
-        server::prepare_publication(&mut connection, settings, &options.wanted, &tables).await?;
-        let stored = positions.get(&options.partition).and_then(Position::from_json);
+        let start =
+            start::prepare(settings, &options, &address, &mut connection, &tables, &positions).await?;
         let mode = settings.text("snapshot.mode").to_ascii_lowercase();
-        let slot = server::find_slot(&mut connection, &options.slot).await?;
-        let known = stored.filter(|position| !position.in_snapshot);
-        if slot == Slot::Lost {
-            server::drop_slot(&mut connection, &options.slot).await?;
-        }
-        let resumed = match (known, &slot) {
-            (Some(position), Slot::Ready) if mode != "always" => Some(position),
-            (Some(_), Slot::Missing | Slot::Lost) if mode != "when_needed" && mode != "always" => {
-                return Err(ConnectError::Refused(lost(&options.slot, &slot)));
-            }
-            _ => None,
-        };
-        let phase = match resumed {
-            Some(position) => Phase::Log(Stream::open(&options, &address, connection, position).await?),
-            None => {
-                if slot != Slot::Ready {
-                    server::create_slot(&mut connection, &options.slot).await?;
-                }
-                let position = Position {
-                    commit_lsn: server::slot_lsn(&mut connection, &options.slot).await?,
-                    ..Position::default()
-                };
-                if mode == "no_data" || mode == "never" {
-                    Phase::Log(Stream::open(&options, &address, connection, position).await?)
-                } else {
-                    Phase::Tables(Snapshot::begin(&options, connection, tables, position).await?)
-                }
-            }
-        };
-        Ok(PostgresSource {
+        let mut source = PostgresSource {
             ends_with_snapshot: mode == "initial_only",
             options,
             address,
-            phase,
-        })
+            phase: Phase::Done,
+            publication: start.publication,
+            noted: start.noted,
+        };
+        if start.is_resumed || mode == "no_data" || mode == "never" {
+            source.follow(connection, start.position).await?;
+        } else {
+            let snapshot = Snapshot::begin(&source.options, connection, tables, start.position).await?;
+            source.phase = Phase::Tables(Box::new(snapshot));
+        }
+        Ok(source)
     }
 
     async fn poll(&mut self) -> Result<Polled, ConnectError> {
-        match &mut self.phase {
+        let mut polled = match &mut self.phase {
             Phase::Tables(snapshot) => {
                 let (polled, end) = snapshot.poll(&self.options).await?;
                 if let Some(position) = end {
-                    self.phase = if self.ends_with_snapshot {
-                        Phase::Done
-                    } else {
-                        let connection = Connection::open(&self.address, false).await?;
-                        Phase::Log(Stream::open(&self.options, &self.address, connection, position).await?)
-                    };
+                    let connection = Connection::open(&self.address, false).await?;
+                    self.follow(connection, position).await?;
                 }
-                Ok(polled)
+                polled
             }
-            Phase::Log(stream) => stream.poll(&self.options).await,
+            Phase::Log(stream) => stream.poll(&self.options, &mut self.publication).await?,
             Phase::Done => {
                 tokio::time::sleep(Duration::from_secs(5)).await;
-                Ok(Polled::default())
+                Polled::default()
+            }
+        };
+        for (partition, offset) in std::mem::take(&mut self.noted).iter() {
+            if polled.positions.get(partition).is_none() {
+                polled.positions.set(partition.clone(), offset.clone());
             }
         }
+        Ok(polled)
     }
 
     fn committed(&mut self, positions: &Positions) {
@@ -242,6 +277,19 @@ impl Source for PostgresSource {
         if let (Phase::Log(stream), Some(position)) = (&mut self.phase, position) {
             stream.committed(&position);
         }
+    }
+}
+
+impl PostgresSource {
+    /// Goes on with the log, if changes are wanted.
+    async fn follow(&mut self, catalog: Connection, position: Position) -> Result<(), ConnectError> {
+        self.phase = match self.ends_with_snapshot {
+            true => Phase::Done,
+            false => Phase::Log(Box::new(
+                Stream::open(&self.options, &self.address, catalog, position).await?,
+            )),
+        };
+        Ok(())
     }
 }
 
@@ -260,16 +308,4 @@ fn address(settings: &Settings) -> Result<Address, ConnectError> {
             settings.text("database.sslrootcert"),
         )?,
     })
-}
-
-fn lost(name: &str, slot: &Slot) -> String {
-    let what = match slot {
-        Slot::Lost => "PostgreSQL has thrown away the log that it was to keep (max_slot_wal_keep_size)",
-        _ => "it was dropped, or the server is another one",
-    };
-    format!(
-        "the replication slot {name} is lost: {what}. Changes since the last position cannot be had any more. To read the \
-         tables anew and go on from there: stop the connector, DELETE its offsets, and resume it; with \
-         snapshot.mode=when_needed that is done without asking"
-    )
 }

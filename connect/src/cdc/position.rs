@@ -2,6 +2,8 @@
 
 use serde_json::{Value as Json, json};
 
+use super::signal::Progress;
+
 /// The transactions that a snapshot contains: `10:20:10,14,15` are all below 20 except these three.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Visible {
@@ -36,6 +38,11 @@ impl Visible {
         )
     }
 
+    /// Whether all transactions up to this id had ended.
+    pub fn is_behind(&self, id: u64) -> bool {
+        self.first_running > id
+    }
+
     /// Whether the snapshot contains a transaction with this commit position.
     pub fn has_seen(&self, xid: u32, commit_lsn: u64) -> bool {
         if commit_lsn >= self.until_lsn {
@@ -64,6 +71,21 @@ pub struct Position {
     pub visible: Option<Visible>,
     /// Whether the snapshot is still being read.
     pub in_snapshot: bool,
+    /// From `commit_lsn` up to here, the log has nothing for the topics.
+    pub idle_lsn: u64,
+    /// The commit of the newest transaction with records in the topics, which may be the `begun` one.
+    pub newest_lsn: u64,
+    /// The log that these positions are in; `None` in Debezium's offsets.
+    pub lineage: Option<Lineage>,
+    /// Incremental snapshots.
+    pub progress: Progress,
+}
+
+/// Identifies a write-ahead log. A standby has the system of its primary, and a new timeline once it is promoted.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Lineage {
+    pub system: String,
+    pub timeline: u64,
 }
 
 impl Position {
@@ -80,7 +102,27 @@ impl Position {
                 .zip(number("changes")),
             visible: visible.and_then(|(text, until)| Visible::parse(text, until)),
             in_snapshot,
+            idle_lsn: number("lsn_idle").unwrap_or(0),
+            newest_lsn: number("lsn_newest").unwrap_or(0),
+            lineage: offset["system"]
+                .as_str()
+                .zip(number("timeline"))
+                .map(|(system, timeline)| Lineage {
+                    system: system.to_owned(),
+                    timeline,
+                }),
+            progress: offset["incremental"]
+                .as_str()
+                .and_then(|text| serde_json::from_str(text).ok())
+                .unwrap_or_default(),
         })
+    }
+
+    /// Once this position is committed, the server may delete its log up to here.
+    ///
+    /// Invariant: the task never confirms more. A slot that is further was moved or created again, and skips changes.
+    pub fn confirmable_lsn(&self) -> u64 {
+        self.commit_lsn.max(self.idle_lsn)
     }
 
     /// The offset to store.
@@ -95,58 +137,21 @@ impl Position {
             offset["visible"] = visible.text().into();
             offset["visible_until"] = visible.until_lsn.into();
         }
+        offset["lsn_idle"] = self.idle_lsn.into();
+        offset["lsn_newest"] = self.newest_lsn.into();
+        if let Some(lineage) = &self.lineage {
+            offset["system"] = lineage.system.as_str().into();
+            offset["timeline"] = lineage.timeline.into();
+        }
+        if !self.progress.tables.is_empty() {
+            // As text: Kafka Connect refuses offsets with nested values.
+            offset["incremental"] = json!(self.progress).to_string().into();
+        }
         if self.in_snapshot {
             offset["snapshot"] = "INITIAL".into();
             offset["snapshot_completed"] = false.into();
         }
         offset
-    }
-}
-
-/// Tracks what the server may delete.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Confirmed {
-    /// Behind the last transaction that is committed in the topics.
-    committed: u64,
-    /// Behind the last transaction that was returned.
-    handed_out: u64,
-    /// Up to here, the log has no changes for this connector.
-    idle: u64,
-}
-
-impl Confirmed {
-    /// Starts at a position before which everything is committed.
-    pub fn new(lsn: u64) -> Confirmed {
-        Confirmed {
-            committed: lsn,
-            handed_out: lsn,
-            idle: lsn,
-        }
-    }
-
-    /// Call when changes were returned; `mid_transaction` if the last transaction is incomplete.
-    pub fn hand_out(&mut self, lsn: u64, mid_transaction: bool) {
-        // One more than any commit can confirm, until the transaction is complete.
-        self.handed_out = if mid_transaction { lsn + 1 } else { lsn };
-    }
-
-    /// Call when they are committed.
-    pub fn commit(&mut self, lsn: u64) {
-        self.committed = self.committed.max(lsn);
-    }
-
-    /// Call when the server has sent everything before this position.
-    pub fn idle_at(&mut self, lsn: u64) {
-        self.idle = self.idle.max(lsn);
-    }
-
-    /// The position before which the server may delete the log.
-    pub fn lsn(&self) -> u64 {
-        if self.committed >= self.handed_out {
-            self.committed.max(self.idle)
-        } else {
-            self.committed
-        }
     }
 }
 
@@ -182,6 +187,16 @@ mod tests {
             begun: Some((5, 3)),
             visible: Visible::parse("10:20:10,14", 500),
             in_snapshot: false,
+            idle_lsn: 80,
+            newest_lsn: 90,
+            lineage: Some(Lineage {
+                system: "7".into(),
+                timeline: 2,
+            }),
+            progress: Progress {
+                tables: [Default::default()].into(),
+                paused: true,
+            },
         };
         assert_eq!(Position::from_json(&position.to_json()), Some(position));
         let theirs = json!({"lsn_proc": 9, "lsn": 12, "txId": 4, "ts_usec": 1});
@@ -196,16 +211,19 @@ mod tests {
 
     #[test]
     fn the_server_keeps_what_is_not_committed_and_forgets_the_rest_also_when_it_is_quiet() {
-        let mut confirmed = Confirmed::new(10);
-        confirmed.idle_at(30);
-        assert_eq!(confirmed.lsn(), 30);
-        confirmed.hand_out(40, false);
-        confirmed.idle_at(90);
-        assert_eq!(confirmed.lsn(), 10, "what was handed out may have to come again");
-        confirmed.commit(40);
-        assert_eq!(confirmed.lsn(), 90);
-        confirmed.hand_out(100, true);
-        confirmed.commit(100);
-        assert_eq!(confirmed.lsn(), 100, "the rest of a transaction is still to come");
+        let mut position = Position {
+            commit_lsn: 10,
+            idle_lsn: 30,
+            ..Position::default()
+        };
+        assert_eq!(position.confirmable_lsn(), 30);
+        position.commit_lsn = 100;
+        assert_eq!(position.confirmable_lsn(), 100);
+        (position.begun, position.newest_lsn) = (Some((5, 3)), 120);
+        assert_eq!(
+            position.confirmable_lsn(),
+            100,
+            "the rest of a transaction is still to come"
+        );
     }
 }

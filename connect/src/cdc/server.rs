@@ -1,12 +1,18 @@
 //! Checks and prepares the database: the log's level, the publication, the slot. Errors name the command that fixes
 //! the problem.
 
+use std::collections::{BTreeMap, BTreeSet};
+use std::str::FromStr;
+
 use regex::Regex;
 
+use super::gap::{History, Publication, Slot};
 use super::mapping::Column;
+use super::pgoutput::RelationColumn;
+use super::position::{Lineage, Visible};
 use crate::ConnectError;
 use crate::jdbc::{Table as Named, quoted};
-use crate::postgres::{Connection, PgError, literal};
+use crate::postgres::{Address, Connection, PgError, literal};
 use crate::settings::Settings;
 
 /// The wanted tables and columns.
@@ -15,6 +21,8 @@ pub struct Wanted {
     schemas: (Vec<Regex>, Vec<Regex>),
     tables: (Vec<Regex>, Vec<Regex>),
     columns: (Vec<Regex>, Vec<Regex>),
+    /// `signal.data.collection`, which is captured whatever the lists say.
+    signals: String,
 }
 
 impl Wanted {
@@ -47,6 +55,7 @@ impl Wanted {
             schemas: both("schema")?,
             tables: both("table")?,
             columns: both("column")?,
+            signals: settings.text("signal.data.collection").replace('"', ""),
         })
     }
 
@@ -57,7 +66,13 @@ impl Wanted {
 
     /// Whether a table is read.
     pub fn table(&self, schema: &str, table: &str) -> bool {
-        Wanted::has(&self.schemas, schema) && Wanted::has(&self.tables, &format!("{schema}.{table}"))
+        self.has_signals(schema, table)
+            || (Wanted::has(&self.schemas, schema) && Wanted::has(&self.tables, &format!("{schema}.{table}")))
+    }
+
+    /// Whether a table's new rows are signals.
+    pub fn has_signals(&self, schema: &str, table: &str) -> bool {
+        self.signals.split_once('.') == Some((schema, table))
     }
 
     /// The place of a table's pattern in `table.include.list`, which is the order of the first copy.
@@ -71,7 +86,8 @@ impl Wanted {
         Wanted::has(&self.columns, &format!("{schema}.{table}.{column}"))
     }
 
-    fn is_all(&self) -> bool {
+    /// Whether the lists leave the choice of tables to the publication.
+    pub fn is_all(&self) -> bool {
         [&self.schemas, &self.tables]
             .iter()
             .all(|(included, excluded)| included.is_empty() && excluded.is_empty())
@@ -101,21 +117,47 @@ pub async fn tables(connection: &mut Connection, wanted: &Wanted) -> Result<Vec<
 }
 
 /// The columns of a table that logical replication sends. Domains are replaced by their base types.
-pub async fn columns(connection: &mut Connection, table: u32) -> Result<Vec<Column>, PgError> {
+///
+/// `told` are the columns of a change in the log. They replace those of the catalog, which may be newer.
+pub async fn columns(
+    connection: &mut Connection,
+    table: u32,
+    told: Option<&[RelationColumn]>,
+) -> Result<Vec<Column>, PgError> {
+    let listed = match told {
+        Some([]) => return Ok(Vec::new()),
+        Some(told) => {
+            let row = |(at, column): (usize, &RelationColumn)| {
+                let (name, key) = (literal(&column.name), u8::from(column.identifies));
+                format!(
+                    "({at}, {name}, {}::oid, {}, {key})",
+                    column.type_oid, column.modifier
+                )
+            };
+            format!(
+                "VALUES {}",
+                told.iter().enumerate().map(row).collect::<Vec<_>>().join(",")
+            )
+        }
+        None => format!(
+            "SELECT attnum, attname, atttypid, atttypmod, 0 FROM pg_attribute \
+             WHERE attrelid = {table} AND attnum > 0 AND NOT attisdropped AND attgenerated = ''"
+        ),
+    };
     let rows = connection
         .rows(&format!(
-            "SELECT a.attname, CASE WHEN t.typtype = 'd' THEN t.typbasetype ELSE a.atttypid END, \
-             CASE WHEN t.typtype = 'd' THEN t.typtypmod ELSE a.atttypmod END, a.attnotnull OR t.typnotnull, \
-             coalesce(array_position(i.indkey::int2[], a.attnum) + 1, 0), \
+            "SELECT c.name, CASE WHEN t.typtype = 'd' THEN t.typbasetype ELSE c.kind END, \
+             CASE WHEN t.typtype = 'd' THEN t.typtypmod ELSE c.modifier END, a.attnotnull OR t.typnotnull, \
+             CASE WHEN a.attnum IS NULL THEN c.identifies ELSE array_position(i.indkey::int2[], a.attnum) + 1 END, \
              CASE WHEN t.typcategory = 'A' THEN t.typelem ELSE 0 END, \
              (SELECT string_agg(e.enumlabel, E'\\x01' ORDER BY e.enumsortorder) FROM pg_enum e \
-              WHERE e.enumtypid = a.atttypid OR t.typcategory = 'A' AND e.enumtypid = t.typelem), \
-             t.typname, CASE WHEN t.typtype <> 'd' THEN pg_get_expr(d.adbin, d.adrelid) END \
-             FROM pg_attribute a JOIN pg_type t ON t.oid = a.atttypid \
+              WHERE e.enumtypid = c.kind OR t.typcategory = 'A' AND e.enumtypid = t.typelem), \
+             t.typname, CASE WHEN t.typtype <> 'd' AND a.atttypid = c.kind THEN pg_get_expr(d.adbin, d.adrelid) END \
+             FROM ({listed}) c (place, name, kind, modifier, identifies) LEFT JOIN pg_type t ON t.oid = c.kind \
+             LEFT JOIN pg_attribute a ON a.attrelid = {table} AND a.attname = c.name \
              LEFT JOIN pg_attrdef d ON d.adrelid = a.attrelid AND d.adnum = a.attnum \
              LEFT JOIN pg_index i ON i.indrelid = a.attrelid AND i.indisprimary \
-             WHERE a.attrelid = {table} AND a.attnum > 0 AND NOT a.attisdropped AND a.attgenerated = '' \
-             ORDER BY a.attnum"
+             ORDER BY c.place"
         ))
         .await?;
     let column = |row: &crate::postgres::Row| Column {
@@ -137,6 +179,90 @@ pub async fn columns(connection: &mut Connection, table: u32) -> Result<Vec<Colu
     Ok(rows.iter().map(column).collect())
 }
 
+/// The names of the primary key's columns, in its order.
+pub async fn primary_key(connection: &mut Connection, table: u32) -> Result<Vec<String>, PgError> {
+    let query = format!(
+        "SELECT a.attname FROM pg_constraint k JOIN pg_attribute a ON a.attrelid = k.conrelid \
+         AND a.attnum = ANY (k.conkey) WHERE k.conrelid = {table} AND k.contype = 'p' \
+         ORDER BY array_position(k.conkey, a.attnum)"
+    );
+    Ok(connection
+        .rows(&query)
+        .await?
+        .iter()
+        .map(|row| row.text(0))
+        .collect())
+}
+
+/// The value of an expression.
+pub async fn number<N: FromStr>(connection: &mut Connection, expression: &str) -> Result<N, PgError> {
+    let rows = connection.rows(&format!("SELECT {expression}")).await?;
+    let number = rows.first().and_then(|row| row.text(0).parse().ok());
+    number.ok_or_else(|| PgError::Unserved(format!("{expression} gives no number")))
+}
+
+/// The transactions that the present one sees.
+pub async fn visible(connection: &mut Connection) -> Result<Visible, PgError> {
+    let seen = connection.rows("SELECT pg_current_snapshot()").await?;
+    let seen = seen.first().map(|row| row.text(0)).unwrap_or_default();
+    let end = number(connection, "pg_current_wal_insert_lsn() - '0/0'::pg_lsn").await?;
+    Visible::parse(&seen, end)
+        .ok_or_else(|| PgError::Unserved(format!("{seen} is no snapshot that is understood")))
+}
+
+/// Asks the server which log it has.
+pub async fn history(address: &Address) -> Result<History, PgError> {
+    let end = |timeline: &str, lsn: &str| {
+        let (high, low) = lsn.split_once('/')?;
+        let lsn = (u64::from_str_radix(high, 16).ok()? << 32) | u64::from_str_radix(low, 16).ok()?;
+        Some((timeline.parse::<u64>().ok()?, lsn))
+    };
+    let mut connection = Connection::open(address, true).await?;
+    let row = connection.rows("IDENTIFY_SYSTEM").await?.pop();
+    let found = row.and_then(|row| Some((row.text(0), end(&row.text(1), &row.text(2))?)));
+    let (system, (timeline, lsn)) =
+        found.ok_or_else(|| PgError::Unserved("IDENTIFY_SYSTEM names no timeline".to_owned()))?;
+    let mut ends = BTreeMap::from([(timeline, lsn)]);
+    if timeline > 1 {
+        let files = match connection.rows(&format!("TIMELINE_HISTORY {timeline}")).await {
+            // A server from a backup may lack the file. No earlier timeline can be continued then.
+            Err(PgError::Said(_)) => Vec::new(),
+            files => files?,
+        };
+        // Each line has a timeline, its end, and a reason.
+        let text: String = files.iter().map(|file| file.text(1)).collect();
+        let lines = text.lines().map(str::split_whitespace);
+        ends.extend(lines.filter_map(|mut words| end(words.next()?, words.next()?)));
+    }
+    Ok(History {
+        lineage: Lineage { system, timeline },
+        ends,
+    })
+}
+
+/// The publication, as far as it concerns these tables.
+pub async fn publication(
+    connection: &mut Connection,
+    name: &str,
+    tables: &[(u32, Named)],
+) -> Result<Option<Publication>, PgError> {
+    let query = format!(
+        "SELECT p.oid, t.relid, r.oid FROM pg_publication p \
+         LEFT JOIN pg_get_publication_tables(p.pubname::text) t ON true \
+         LEFT JOIN pg_publication_rel r ON r.prpubid = p.oid AND r.prrelid = t.relid WHERE p.pubname = {}",
+        literal(name)
+    );
+    let rows = connection.rows(&query).await?;
+    let id = |row: &crate::postgres::Row, at| row.text(at).parse().unwrap_or(0);
+    let wanted: BTreeSet<u32> = tables.iter().map(|(id, _)| *id).collect();
+    let members = rows.iter().map(|row| (id(row, 1), id(row, 2)));
+    let tables = members.filter(|(table, _)| wanted.contains(table)).collect();
+    Ok(rows.first().map(|row| Publication {
+        id: id(row, 0),
+        tables,
+    }))
+}
+
 /// Checks that the log contains changes of rows.
 ///
 /// # Errors
@@ -153,7 +279,7 @@ pub async fn check_log(connection: &mut Connection) -> Result<(), ConnectError> 
     }
 }
 
-/// Creates the publication, or checks that it has the wanted tables.
+/// Creates the publication, or checks that it has the wanted tables. With `mends`, adds them in any mode.
 ///
 /// # Errors
 /// [`ConnectError::Config`] with the command that fixes it.
@@ -162,23 +288,18 @@ pub async fn prepare_publication(
     settings: &Settings,
     wanted: &Wanted,
     tables: &[(u32, Named)],
+    mends: bool,
 ) -> Result<(), ConnectError> {
     let name = settings.text("publication.name");
     let mode = settings.text("publication.autocreate.mode").to_ascii_lowercase();
     let list: Vec<String> = tables.iter().map(|(_, table)| table.quoted()).collect();
     let list = list.join(", ");
-    let known = connection
-        .rows(&format!(
-            "SELECT 1 FROM pg_publication WHERE pubname = {}",
-            literal(name)
-        ))
-        .await?;
-    if known.is_empty() {
+    let Some(published) = publication(connection, name, tables).await? else {
         let command = match mode.as_str() {
             "all_tables" => format!("CREATE PUBLICATION {} FOR ALL TABLES", quoted(name)),
             _ => format!("CREATE PUBLICATION {} FOR TABLE {list}", quoted(name)),
         };
-        if mode == "disabled" {
+        if mode == "disabled" && !mends {
             return Err(ConnectError::Config(format!(
                 "there is no publication {name}: {command}"
             )));
@@ -192,19 +313,9 @@ pub async fn prepare_publication(
                 )),
                 _ => error.into(),
             });
-    }
-    let published = connection
-        .rows(&format!(
-            "SELECT schemaname || '.' || tablename FROM pg_publication_tables WHERE pubname = {}",
-            literal(name)
-        ))
-        .await?;
-    let published: Vec<String> = published.iter().map(|row| row.text(0)).collect();
-    let missing: Vec<&Named> = tables
-        .iter()
-        .map(|(_, table)| table)
-        .filter(|table| !published.contains(&table.plain()))
-        .collect();
+    };
+    let missing = tables.iter().filter(|(id, _)| !published.tables.contains_key(id));
+    let missing: Vec<&Named> = missing.map(|(_, table)| table).collect();
     if missing.is_empty() {
         return Ok(());
     }
@@ -214,7 +325,7 @@ pub async fn prepare_publication(
         quoted(name),
         added.join(", ")
     );
-    if mode == "filtered" {
+    if mode == "filtered" || (mends && !wanted.is_all()) {
         return Ok(connection.run(&command).await?);
     }
     if wanted.is_all() {
@@ -231,17 +342,6 @@ pub async fn prepare_publication(
     )))
 }
 
-/// The state of a slot.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Slot {
-    /// It does not exist.
-    Missing,
-    /// PostgreSQL has deleted the log that it needs.
-    Lost,
-    /// It can be used.
-    Ready,
-}
-
 /// Finds the slot.
 ///
 /// # Errors
@@ -249,8 +349,8 @@ pub enum Slot {
 pub async fn find_slot(connection: &mut Connection, name: &str) -> Result<Slot, ConnectError> {
     let rows = connection
         .rows(&format!(
-            "SELECT plugin, database = current_database(), active_pid, wal_status FROM pg_replication_slots \
-             WHERE slot_name = {}",
+            "SELECT plugin, database = current_database(), active_pid, wal_status, \
+             confirmed_flush_lsn - '0/0'::pg_lsn FROM pg_replication_slots WHERE slot_name = {}",
             literal(name)
         ))
         .await?;
@@ -272,20 +372,18 @@ pub async fn find_slot(connection: &mut Connection, name: &str) -> Result<Slot, 
     Ok(if row.text(3) == "lost" {
         Slot::Lost
     } else {
-        Slot::Ready
+        Slot::Ready(row.text(4).parse().unwrap_or(0))
     })
 }
 
-/// Creates the slot: from here on, PostgreSQL keeps every change.
+/// Creates the slot; returns the position from which PostgreSQL keeps every change.
 ///
 /// # Errors
 /// Those of the server.
-pub async fn create_slot(connection: &mut Connection, name: &str) -> Result<(), ConnectError> {
-    let sql = format!(
-        "SELECT pg_create_logical_replication_slot({}, 'pgoutput')",
-        literal(name)
-    );
-    Ok(connection.run(&sql).await?)
+pub async fn create_slot(connection: &mut Connection, name: &str) -> Result<u64, ConnectError> {
+    let name = literal(name);
+    let lsn = format!("(pg_create_logical_replication_slot({name}, 'pgoutput')).lsn - '0/0'::pg_lsn");
+    Ok(number(connection, &lsn).await?)
 }
 
 /// Drops the slot.
@@ -296,19 +394,4 @@ pub async fn drop_slot(connection: &mut Connection, name: &str) -> Result<(), Co
     Ok(connection
         .run(&format!("SELECT pg_drop_replication_slot({})", literal(name)))
         .await?)
-}
-
-/// The position at which the slot begins.
-///
-/// # Errors
-/// Those of the server.
-pub async fn slot_lsn(connection: &mut Connection, name: &str) -> Result<u64, ConnectError> {
-    let rows = connection
-        .rows(&format!(
-            "SELECT confirmed_flush_lsn - '0/0'::pg_lsn FROM pg_replication_slots WHERE slot_name = {}",
-            literal(name)
-        ))
-        .await?;
-    let lsn = rows.first().and_then(|row| row.text(0).parse().ok());
-    lsn.ok_or_else(|| ConnectError::Unavailable(format!("the replication slot {name} is gone")))
 }

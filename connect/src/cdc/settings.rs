@@ -77,6 +77,27 @@ pub const SOURCE: &[Setting] = &[
         "when_needed",
     ]),
     Setting::new(
+        "signal.data.collection",
+        Type::Text,
+        "",
+        "SCHEMA.TABLE with the columns id, type and data: each new row is a signal, such as execute-snapshot.",
+    ),
+    Setting::new(
+        "signal.enabled.channels",
+        Type::List,
+        "source",
+        "Signals come from that table and from the REST interface.",
+    )
+    .one_of(&["source"]),
+    Setting::new(
+        "incremental.snapshot.chunk.size",
+        Type::Number,
+        "1024",
+        "How many rows an incremental snapshot reads at a time.",
+    )
+    .at_least(1)
+    .at_most(100_000),
+    Setting::new(
         "schema.include.list",
         Type::List,
         "",

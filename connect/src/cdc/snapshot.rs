@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use super::pgoutput::{Cell, Row};
-use super::position::{Position, Visible};
+use super::position::Position;
 use super::table::{Origin, Table};
 use super::{Options, server};
 use crate::ConnectError;
@@ -42,18 +42,10 @@ impl Snapshot {
         connection
             .run("BEGIN TRANSACTION ISOLATION LEVEL REPEATABLE READ READ ONLY")
             .await?;
-        let seen = connection.rows("SELECT pg_current_snapshot()").await?;
-        let end = connection
-            .rows("SELECT pg_current_wal_insert_lsn() - '0/0'::pg_lsn")
-            .await?;
-        let end: Option<u64> = end.first().and_then(|row| row.text(0).parse().ok());
-        let seen = seen.first().map(|row| row.text(0)).unwrap_or_default();
-        let visible = end.and_then(|end| Visible::parse(&seen, end));
-        let visible = visible
-            .ok_or_else(|| ConnectError::Refused(format!("{seen} is no snapshot that is understood")))?;
+        let visible = server::visible(&mut connection).await?;
         let mut waiting = VecDeque::new();
         for (id, table) in tables {
-            let columns = server::columns(&mut connection, id).await?;
+            let columns = server::columns(&mut connection, id, None).await?;
             waiting.push_back(options.table(&table.schema, &table.name, columns));
         }
         let origin = Origin {

@@ -1,7 +1,8 @@
 //! The log: changes from PostgreSQL, in whole transactions, ordered by commit.
 //!
 //! Messages from the server: after `w`: start 8 · end 8 · clock 8 · a message of `pgoutput`; after `k`: end 8 ·
-//! clock 8 · whether an answer is wanted 1. The answer: `r` · written 8 · flushed 8 · applied 8 · clock 8 · 0.
+//! clock 8 · whether an answer is wanted 1. The answer: `r` · written 8 · flushed 8 · applied 8 · clock 8 ·
+//! whether a `k` is wanted 1.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,11 +10,13 @@ use std::time::Duration;
 use bytes::{Buf, BufMut, Bytes};
 use tokio::time::{Instant, sleep_until};
 
-use super::mapping::Column;
-use super::pgoutput::{Message, Relation, decode};
-use super::position::{Confirmed, Position};
+use super::gap::Publication;
+use super::incremental::Incremental;
+use super::pgoutput::{Cell, Message, Relation, Row, decode};
+use super::position::Position;
+use super::signal::Signal;
 use super::table::{Origin, Table, heartbeat};
-use super::{Options, server};
+use super::{Options, server, start};
 use crate::ConnectError;
 use crate::clock::unix_us;
 use crate::connector::Polled;
@@ -33,15 +36,26 @@ pub struct Stream {
     /// By object id; `None` for tables that are not wanted.
     tables: BTreeMap<u32, Option<Table>>,
     position: Position,
-    confirmed: Confirmed,
+    /// The position that was last returned for a commit.
+    returned: Option<Position>,
+    /// Whether to return the next position even if only the log of other tables has moved it.
+    idle_counts: bool,
+    /// The server may delete its log up to here.
+    confirmed_lsn: u64,
+    incremental: Incremental,
+    /// The object id of `signal.data.collection`.
+    signals: Option<u32>,
     origin: Origin,
     /// Changes of the present transaction: how many were read, and how many to skip, as they were committed before.
     changes: u64,
     passed_over: u64,
     /// Whether to skip the whole transaction, because the snapshot contains it.
     seen: bool,
+    /// The position of its commit.
+    final_lsn: u64,
     status_due: Instant,
     heartbeat_due: Instant,
+    publication_due: Instant,
 }
 
 impl Stream {
@@ -66,31 +80,64 @@ impl Stream {
             log,
             catalog,
             tables: BTreeMap::new(),
-            confirmed: Confirmed::new(position.commit_lsn),
+            returned: None,
+            idle_counts: false,
+            confirmed_lsn: position.confirmable_lsn(),
+            incremental: Incremental::default(),
+            signals: None,
             position,
             origin: Origin::default(),
             changes: 0,
             passed_over: 0,
             seen: false,
+            final_lsn: 0,
             status_due: now,
             heartbeat_due: now,
+            publication_due: now + options.status_interval,
         })
     }
 
     /// Changes up to this position are committed in the topics.
     pub fn committed(&mut self, position: &Position) {
-        self.confirmed.commit(position.commit_lsn);
+        self.confirmed_lsn = self.confirmed_lsn.max(position.confirmable_lsn());
     }
 
-    /// The next changes.
-    pub async fn poll(&mut self, options: &Options) -> Result<Polled, ConnectError> {
+    /// The next changes. `publication` is its last known state.
+    pub async fn poll(
+        &mut self,
+        options: &Options,
+        publication: &mut Publication,
+    ) -> Result<Polled, ConnectError> {
+        let polled = self.read(options).await;
+        // PostgreSQL ends the replication with an error of its own if the publication is gone.
+        let is_refused = matches!(polled, Err(ConnectError::Refused(_)));
+        if !is_refused && (polled.is_err() || Instant::now() < self.publication_due) {
+            return polled;
+        }
+        self.publication_due = Instant::now() + options.status_interval;
+        let found = start::check_publication(options, &mut self.catalog, publication).await?;
+        let mut polled = polled?;
+        if found != *publication {
+            polled
+                .positions
+                .set(options.publication_partition(), found.to_json());
+            *publication = found;
+        }
+        Ok(polled)
+    }
+
+    async fn read(&mut self, options: &Options) -> Result<Polled, ConnectError> {
         let quiet = Instant::now() + QUIET;
         let mut polled = Polled::default();
-        let before = self.position.clone();
+        if self.incremental.waits() {
+            self.tell(true).await?;
+        }
         loop {
             let now = Instant::now();
             if now >= self.status_due {
-                self.tell(options).await?;
+                self.status_due = now + options.status_interval;
+                self.idle_counts = true;
+                self.tell(false).await?;
             }
             if let Some((interval, topics)) = &options.heartbeat
                 && now >= self.heartbeat_due
@@ -105,6 +152,24 @@ impl Stream {
             if full || (!polled.records.is_empty() && !self.log.has_more()) || now >= quiet {
                 break;
             }
+            let is_between = self.origin.xid.is_none() && self.position.begun.is_none();
+            let chunk_due = self
+                .incremental
+                .due(&self.position.progress, now)
+                .filter(|_| is_between);
+            if chunk_due.is_some_and(|due| due <= now) {
+                // These changes do not wait for the chunk, and the next poll begins between two transactions.
+                if !polled.records.is_empty() {
+                    break;
+                }
+                let progress = &mut self.position.progress;
+                self.incremental
+                    .read(options, &mut self.catalog, progress)
+                    .await?;
+                // In a quiet database, only the answer tells that the chunk's place is reached.
+                self.tell(self.incremental.waits()).await?;
+                continue;
+            }
             tokio::select! {
                 copied = self.log.copied() => {
                     let Some(data) = copied? else {
@@ -112,26 +177,31 @@ impl Stream {
                     };
                     self.take(options, data, &mut polled).await?;
                 }
-                () = sleep_until(quiet.min(self.status_due)) => {}
+                () = sleep_until(quiet.min(self.status_due).min(chunk_due.unwrap_or(quiet))) => {}
             }
         }
-        if !polled.records.is_empty() || self.position.begun != before.begun {
+        let idle_counts = std::mem::take(&mut self.idle_counts);
+        let has_moved = self.returned.as_ref().is_none_or(|before| {
+            before.begun != self.position.begun
+                || before.progress != self.position.progress
+                || (idle_counts && *before != self.position)
+        });
+        if has_moved || !polled.records.is_empty() {
             polled.positions = options.positions(&self.position);
+            self.returned = Some(self.position.clone());
         }
         Ok(polled)
     }
 
-    /// Tells the server what it may delete.
-    async fn tell(&mut self, options: &Options) -> Result<(), ConnectError> {
-        self.status_due = Instant::now() + options.status_interval;
-        let lsn = self.confirmed.lsn();
+    /// Tells the server what it may delete. With `asks`, the server answers how far it has read its log.
+    async fn tell(&mut self, asks: bool) -> Result<(), ConnectError> {
         let mut status = Vec::with_capacity(34);
         status.put_u8(b'r');
         for _ in 0..3 {
-            status.put_u64(lsn);
+            status.put_u64(self.confirmed_lsn);
         }
         status.put_i64(unix_us() - EPOCH_US);
-        status.put_u8(0);
+        status.put_u8(asks.into());
         Ok(self.log.copy(&status).await?)
     }
 
@@ -154,10 +224,14 @@ impl Stream {
                 let end = data.try_get_u64().map_err(malformed)?;
                 data.try_get_u64().map_err(malformed)?;
                 if self.origin.xid.is_none() {
-                    self.confirmed.idle_at(end);
+                    self.position.idle_lsn = self.position.idle_lsn.max(end);
+                    self.incremental
+                        .reached(end, &mut self.position.progress, &mut polled.records);
                 }
                 if data.try_get_u8().map_err(malformed)? == 1 {
-                    self.tell(options).await?;
+                    // A server that shuts down waits until all of its log is confirmed.
+                    self.idle_counts = true;
+                    self.tell(false).await?;
                 }
                 Ok(())
             }
@@ -178,7 +252,11 @@ impl Stream {
                 final_lsn,
                 committed_us,
                 xid,
-            } => self.begin(final_lsn, committed_us, xid),
+            } => {
+                self.incremental
+                    .before(xid, final_lsn, &mut self.position.progress, &mut polled.records);
+                self.begin(final_lsn, committed_us, xid);
+            }
             Message::Commit { end_lsn } => self.commit(end_lsn),
             Message::Relation(relation) => self.relation(options, relation).await?,
             Message::Origin { lsn, name } => self.origin.replicated = Some((lsn, name.into())),
@@ -191,17 +269,46 @@ impl Stream {
                 self.origin.now_us = unix_us();
                 let before = polled.records.len();
                 self.change(options, &change, polled)?;
-                if polled.records.len() > before {
+                let mut has_effect = polled.records.len() > before;
+                if let Message::Insert { relation, row } = &change
+                    && self.signals == Some(*relation)
+                {
+                    self.signal(options, row).await?;
+                    has_effect = true;
+                }
+                if has_effect {
                     self.position.begun = self.origin.xid.map(|xid| (xid, self.changes));
-                    self.confirmed.hand_out(self.position.commit_lsn, true);
+                    self.position.newest_lsn = self.final_lsn;
                 }
             }
         }
         Ok(())
     }
 
+    /// Applies a new row of the table for signals: id, type, data.
+    async fn signal(&mut self, options: &Options, row: &Row) -> Result<(), ConnectError> {
+        let [id, kind, data] = [0, 1, 2].map(|at| match row.get(at) {
+            Some(Cell::Text(text)) if !text.is_empty() => String::from_utf8_lossy(text),
+            _ => "null".into(),
+        });
+        // Debezium marks its chunks with such rows, and may use the same table during a change-over.
+        if kind.starts_with("snapshot-window-") {
+            return Ok(());
+        }
+        let tables = server::tables(&mut self.catalog, &options.wanted).await?;
+        let data = serde_json::from_str(&data).map_err(|error| format!("its data is no JSON: {error}"));
+        let signal = data.and_then(|data| Signal::parse(&kind, &data));
+        match signal.and_then(|signal| self.position.progress.apply(&signal, &tables)) {
+            // A chunk that waits may be of a table that is no longer the first.
+            Ok(()) => self.incremental = Incremental::default(),
+            Err(problem) => tracing::error!("the signal {id:.100} is ignored: {problem}"),
+        }
+        Ok(())
+    }
+
     fn begin(&mut self, final_lsn: u64, committed_us: i64, xid: u32) {
         self.changes = 0;
+        self.final_lsn = final_lsn;
         self.passed_over = match self.position.begun {
             Some((begun, changes)) if begun == xid => changes,
             _ => 0,
@@ -222,11 +329,7 @@ impl Stream {
 
     fn commit(&mut self, end_lsn: u64) {
         self.position.commit_lsn = end_lsn;
-        if self.position.begun.take().is_some() {
-            self.confirmed.hand_out(end_lsn, false);
-        } else {
-            self.confirmed.idle_at(end_lsn);
-        }
+        self.position.begun = None;
         if self
             .position
             .visible
@@ -283,27 +386,19 @@ impl Stream {
             self.tables.insert(relation.id, None);
             return Ok(());
         }
-        let known = server::columns(&mut self.catalog, relation.id).await?;
-        let column = |told: &super::pgoutput::RelationColumn| {
-            let same = |column: &&Column| column.name == told.name;
-            known.iter().find(same).cloned().unwrap_or_else(|| Column {
-                // The table was renamed or dropped meanwhile.
-                name: told.name.clone(),
-                type_oid: told.type_oid,
-                modifier: told.modifier,
-                required: false,
-                key: usize::from(told.identifies),
-                ..Column::default()
-            })
-        };
-        let columns: Vec<Column> = relation.columns.iter().map(column).collect();
-        if self.tables.contains_key(&relation.id) {
-            let (schema, table) = (&relation.schema, &relation.table);
-            tracing::info!(
-                "table {schema}.{table} has another form from here on: its records have another schema"
-            );
+        let (schema, name) = (&relation.schema, &relation.table);
+        if options.wanted.has_signals(schema, name) {
+            self.signals = Some(relation.id);
         }
-        let table = options.table(&relation.schema, &relation.table, columns);
+        let columns = server::columns(&mut self.catalog, relation.id, Some(&relation.columns)).await?;
+        let table = options.table(schema, name, columns);
+        if let Some(Some(before)) = self.tables.get(&relation.id) {
+            for change in table.changes_since(before) {
+                tracing::info!(
+                    "table {schema}.{name}: {change}; its records have another schema from here on"
+                );
+            }
+        }
         self.tables.insert(relation.id, Some(table));
         Ok(())
     }

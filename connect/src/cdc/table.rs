@@ -206,6 +206,31 @@ impl Table {
         }
     }
 
+    /// How its columns differ from those of an earlier form, in words.
+    pub fn changes_since(&self, before: &Table) -> Vec<String> {
+        let mut changes = Vec::new();
+        for column in &self.columns {
+            let Column { name, type_name, .. } = column;
+            match before.columns.iter().find(|old| old.name == *name) {
+                None => changes.push(format!("column {name} was added")),
+                Some(old) if old.type_oid != column.type_oid => {
+                    changes.push(format!(
+                        "column {name} changed from {} to {type_name}",
+                        old.type_name
+                    ));
+                }
+                Some(old) if old != column => changes.push(format!("column {name} was altered")),
+                Some(_) => {}
+            }
+        }
+        let dropped = before
+            .columns
+            .iter()
+            .filter(|old| self.columns.iter().all(|column| column.name != old.name));
+        changes.extend(dropped.map(|old| format!("column {} was dropped", old.name)));
+        changes
+    }
+
     /// The columns that are part of the records, quoted for a query.
     pub fn column_list(&self) -> String {
         let names = self
@@ -385,7 +410,12 @@ impl Table {
             Value::text(&self.schema),
             Value::text(&self.name),
             origin.xid.map_or(Value::Null, |xid| whole(xid.into())),
-            position(origin.lsn),
+            // As in Debezium: a row from a chunk is at no position in the log.
+            if origin.snapshot == Some("incremental") {
+                Value::Null
+            } else {
+                position(origin.lsn)
+            },
             Value::Null,
             origin_name,
             origin_lsn,

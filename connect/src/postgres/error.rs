@@ -75,6 +75,8 @@ impl PgError {
     pub fn is_passing(&self) -> bool {
         match self {
             PgError::Unreachable { .. } | PgError::Lost { .. } => true,
+            // A lock or a replication slot is held by another session.
+            PgError::Said(said) if ["55P03", "55006"].contains(&&*said.code) => true,
             PgError::Said(said) => ["08", "40", "53", "57", "58"].contains(&said.code.get(..2).unwrap_or("")),
             PgError::Unserved(_) => false,
         }

@@ -11,11 +11,15 @@ use serde_json::{Value as Json, json};
 use super::Worker;
 use super::state::{State, Target, Unit};
 use crate::ConnectError;
-use crate::connector::Positions;
+use crate::clock::unix_us;
+use crate::connector::{Positions, SIGNAL};
 use crate::convert::Converter;
 use crate::plugins::{Direction, Plugin};
 use crate::settings::{self, Given};
 use crate::transform::Transforms;
+
+/// How many signals may wait for a connector.
+const SIGNALS_MAX: usize = 100;
 
 /// Why an operation failed, with the HTTP status.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -354,6 +358,25 @@ impl Worker {
             .shared
             .agree(&self.shared.options.settings.name, record)
             .await?)
+    }
+
+    /// Stores a signal among a source's positions, and restarts its tasks, which find it there.
+    ///
+    /// # Errors
+    /// 400 if the connector does not take it, 404, 409 if too many wait, and those of writing.
+    pub async fn signal(&self, name: &str, signal: &Json) -> Result<(), Failure> {
+        let class = self.settings(name)?.remove("connector.class").unwrap_or_default();
+        let plugin = self.plugins.find(&class).ok_or_else(|| Failure::unknown(name))?;
+        (plugin.check_signal)(signal)?;
+        if self.shared.positions(name).await?.signals().count() >= SIGNALS_MAX {
+            return Err(Failure::new(
+                409,
+                format!("{SIGNALS_MAX} signals wait for {name} already"),
+            ));
+        }
+        let entry = json!({"partition": {SIGNAL: unix_us()}, "offset": signal});
+        self.move_source(name, &[entry]).await?;
+        self.restart(name, None, true, false).await
     }
 
     /// The offsets of a connector.

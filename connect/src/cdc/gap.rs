@@ -1,0 +1,187 @@
+//! Decides whether the server still has every change since a position. Pure.
+//!
+//! PostgreSQL reports few of these cases itself. It starts a replication wherever the slot is, and sends whatever the
+//! publication had at the time.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::{Value as Json, json};
+
+use super::position::{Lineage, Position};
+
+/// The state of a slot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Slot {
+    /// It does not exist.
+    Missing,
+    /// PostgreSQL has deleted the log that it needs.
+    Lost,
+    /// It has the changes from this position on.
+    Ready(u64),
+}
+
+/// The server's write-ahead log.
+#[derive(Debug)]
+pub struct History {
+    pub lineage: Lineage,
+    /// Where each timeline ends on this server, the present one included.
+    pub ends: BTreeMap<u64, u64>,
+}
+
+/// Why the topics cannot be continued from the log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Gap {
+    OtherServer,
+    Diverged,
+    Failover,
+    SlotDropped,
+    LogDeleted,
+    SlotAhead,
+    PublicationDropped,
+}
+
+impl Gap {
+    pub fn describe(self, slot: &str, publication: &str) -> String {
+        let lost = |reason| format!("the replication slot {slot} is lost: {reason}");
+        match self {
+            Gap::OtherServer => {
+                "the server is another one than before: its system identifier differs".to_owned()
+            }
+            Gap::Diverged => {
+                "the server has lost transactions that are in the topics, by a failover or a restore"
+                    .to_owned()
+            }
+            Gap::Failover => lost("there was a failover, and the new primary has not kept it"),
+            Gap::SlotDropped => lost("it was dropped"),
+            Gap::LogDeleted => {
+                lost("PostgreSQL has deleted the log that it was to keep (max_slot_wal_keep_size)")
+            }
+            Gap::SlotAhead => {
+                lost("it was created again, advanced or read by another program, and skips changes")
+            }
+            Gap::PublicationDropped => format!("the publication {publication} was dropped or replaced"),
+        }
+    }
+}
+
+/// The position at which to go on with this server.
+pub fn resume(mut position: Position, history: &History, slot: Slot) -> Result<Position, Gap> {
+    let before = position.lineage.replace(history.lineage.clone());
+    let failed_over = before.as_ref().is_some_and(|before| *before != history.lineage);
+    if let Some(before) = &before {
+        if before.system != history.lineage.system {
+            return Err(Gap::OtherServer);
+        }
+        let end = history.ends.get(&before.timeline).copied().unwrap_or(0);
+        // The first copy may end in a part of the log that is not durable yet. That only matters on another timeline.
+        let copied = position
+            .visible
+            .as_ref()
+            .filter(|_| failed_over)
+            .map_or(0, |visible| visible.until_lsn);
+        if position.commit_lsn.max(copied) > end || position.newest_lsn >= end {
+            return Err(Gap::Diverged);
+        }
+        position.idle_lsn = position.idle_lsn.min(end);
+    }
+    match slot {
+        // Debezium confirms more than it stores, so its offsets prove nothing.
+        Slot::Ready(lsn) if before.is_none() || lsn <= position.confirmable_lsn() => {
+            position.idle_lsn = position.idle_lsn.max(lsn);
+            Ok(position)
+        }
+        Slot::Lost => Err(Gap::LogDeleted),
+        _ if failed_over => Err(Gap::Failover),
+        Slot::Ready(_) => Err(Gap::SlotAhead),
+        Slot::Missing => Err(Gap::SlotDropped),
+    }
+}
+
+/// A publication, by object ids. An object that is dropped and created again has another id.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Publication {
+    pub id: u32,
+    /// The captured tables in it, each with the id of its membership; 0 if it is included without being named.
+    pub tables: BTreeMap<u32, u32>,
+}
+
+impl Publication {
+    pub fn from_json(offset: &Json) -> Option<Publication> {
+        Some(Publication {
+            id: u32::try_from(offset["id"].as_u64()?).ok()?,
+            tables: serde_json::from_str(offset["tables"].as_str()?).ok()?,
+        })
+    }
+
+    pub fn to_json(&self) -> Json {
+        json!({"id": self.id, "tables": json!(self.tables).to_string()})
+    }
+
+    /// The tables that have been out of it since then, if only for a moment.
+    pub fn removed_since(&self, before: &Publication) -> BTreeSet<u32> {
+        let changed = before
+            .tables
+            .iter()
+            .filter(|(table, id)| self.tables.get(table) != Some(id));
+        changed.map(|(table, _)| *table).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_position_is_resumed_only_if_log_and_slot_continue_it() {
+        let lineage = |system: &str, timeline| Lineage {
+            system: system.into(),
+            timeline,
+        };
+        let position = Position {
+            commit_lsn: 50,
+            newest_lsn: 60,
+            idle_lsn: 70,
+            lineage: Some(lineage("a", 1)),
+            ..Position::default()
+        };
+        for (system, timeline, end, slot, expected) in [
+            ("a", 1, 99, Slot::Ready(70), Ok(70)),
+            ("a", 1, 99, Slot::Ready(71), Err(Gap::SlotAhead)),
+            ("a", 1, 99, Slot::Missing, Err(Gap::SlotDropped)),
+            ("a", 1, 99, Slot::Lost, Err(Gap::LogDeleted)),
+            ("a", 1, 40, Slot::Ready(30), Err(Gap::Diverged)),
+            ("b", 1, 99, Slot::Ready(50), Err(Gap::OtherServer)),
+            ("a", 2, 65, Slot::Ready(50), Ok(65)),
+            ("a", 2, 65, Slot::Ready(68), Err(Gap::Failover)),
+            ("a", 2, 60, Slot::Ready(50), Err(Gap::Diverged)),
+            ("a", 2, 99, Slot::Missing, Err(Gap::Failover)),
+        ] {
+            let history = History {
+                lineage: lineage(system, timeline),
+                ends: [(1, end)].into(),
+            };
+            let resumed = resume(position.clone(), &history, slot).map(|position| position.confirmable_lsn());
+            assert_eq!(resumed, expected, "{history:?} {slot:?}");
+        }
+        let history = History {
+            lineage: lineage("a", 1),
+            ends: [(1, 99)].into(),
+        };
+        let of_debezium = resume(Position::default(), &history, Slot::Ready(80)).unwrap();
+        assert!(resume(of_debezium, &history, Slot::Ready(80)).is_ok());
+    }
+
+    #[test]
+    fn a_table_that_was_added_again_counts_as_removed() {
+        let before = Publication {
+            id: 1,
+            tables: [(1, 10), (2, 20), (3, 30)].into(),
+        };
+        let now = Publication {
+            id: 1,
+            tables: [(1, 10), (2, 21), (4, 40)].into(),
+        };
+        assert_eq!(now.removed_since(&before), [2, 3].into());
+        assert_eq!(Publication::from_json(&now.to_json()), Some(now));
+    }
+}

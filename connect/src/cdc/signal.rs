@@ -1,0 +1,244 @@
+//! Debezium's signals, and the list of incremental snapshots that they change. Pure.
+
+use std::collections::VecDeque;
+
+use regex::Regex;
+use serde::{Deserialize, Serialize};
+use serde_json::Value as Json;
+
+use crate::jdbc::Table as Named;
+
+/// The list is part of every offset, so a signal may not make it longer than this.
+const PROGRESS_BYTES_MAX: usize = 256 << 10;
+
+/// How many patterns a list in a signal may have.
+const PATTERNS_MAX: usize = 1000;
+
+/// A request to the connector.
+#[derive(Debug)]
+pub enum Signal {
+    /// Copy the tables that match; of each, the rows that its filter lets pass.
+    Execute {
+        tables: Vec<Regex>,
+        filters: Vec<(Regex, String)>,
+    },
+    /// Give up the copies of the tables that match; without patterns, all.
+    Stop(Vec<Regex>),
+    Pause,
+    Resume,
+    /// Accept a gap in the changes, and copy the tables that it concerns.
+    Mend,
+}
+
+impl Signal {
+    /// Parses `{"type": ..., "data": ...}`.
+    pub fn of(signal: &Json) -> Result<Signal, String> {
+        Signal::parse(signal["type"].as_str().unwrap_or_default(), &signal["data"])
+    }
+
+    pub fn parse(kind: &str, data: &Json) -> Result<Signal, String> {
+        let list = |name: &str| match &data[name] {
+            Json::Null => Ok(&[][..]),
+            Json::Array(list) if list.len() <= PATTERNS_MAX => Ok(&list[..]),
+            _ => Err(format!("{name} has to be a list of at most {PATTERNS_MAX}")),
+        };
+        let tables = list("data-collections")?
+            .iter()
+            .map(pattern)
+            .collect::<Result<Vec<_>, _>>()?;
+        if data["type"]
+            .as_str()
+            .is_some_and(|kind| !kind.eq_ignore_ascii_case("incremental"))
+        {
+            return Err("only incremental snapshots are supported".to_owned());
+        }
+        if let Some(name) = ["surrogate-key", "additional-condition"]
+            .into_iter()
+            .find(|name| !data[name].is_null())
+        {
+            return Err(format!("{name} is not supported"));
+        }
+        match kind {
+            "execute-snapshot" if tables.is_empty() => Err("data-collections names no table".to_owned()),
+            "execute-snapshot" => {
+                let filters = list("additional-conditions")?
+                    .iter()
+                    .map(filter)
+                    .collect::<Result<_, _>>()?;
+                Ok(Signal::Execute { tables, filters })
+            }
+            "stop-snapshot" => Ok(Signal::Stop(tables)),
+            "pause-snapshot" => Ok(Signal::Pause),
+            "resume-snapshot" => Ok(Signal::Resume),
+            "mend" => Ok(Signal::Mend),
+            _ => Err(format!(
+                "there is no signal \"{kind:.100}\"; there are execute-snapshot, stop-snapshot, pause-snapshot and \
+                 resume-snapshot"
+            )),
+        }
+    }
+}
+
+fn pattern(text: &Json) -> Result<Regex, String> {
+    let text = text
+        .as_str()
+        .ok_or("a data collection is a pattern for SCHEMA.TABLE")?;
+    let mut pattern = regex::RegexBuilder::new(&format!("(?i)^(?:{})$", text.replace('"', "")));
+    pattern
+        .size_limit(256 << 10)
+        .build()
+        .map_err(|error| error.to_string())
+}
+
+fn filter(condition: &Json) -> Result<(Regex, String), String> {
+    // A second statement could end the transaction that may only read.
+    let filter = condition["filter"]
+        .as_str()
+        .filter(|filter| !filter.contains([';', '\0']));
+    let filter = filter.ok_or("a filter is a condition in SQL, without a semicolon")?;
+    Ok((pattern(&condition["data-collection"])?, filter.to_owned()))
+}
+
+/// A table that is to be copied.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Copying {
+    pub schema: String,
+    pub name: String,
+    pub filter: Option<String>,
+    /// The primary key of the last row in the topic; empty at first.
+    pub after: Vec<String>,
+    /// The highest key when the copy began. Later rows come from the log, so the copy of a growing table ends.
+    pub until: Vec<String>,
+}
+
+impl Copying {
+    pub fn table(&self) -> Named {
+        Named {
+            schema: self.schema.clone(),
+            name: self.name.clone(),
+        }
+    }
+}
+
+/// The tables to copy. The first one is being read.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Progress {
+    pub tables: VecDeque<Copying>,
+    pub paused: bool,
+}
+
+impl Progress {
+    /// Adds a table, unless the same copy waits already.
+    pub fn add(&mut self, table: &Named, filter: Option<String>) {
+        let copying = Copying {
+            schema: table.schema.clone(),
+            name: table.name.clone(),
+            filter,
+            ..Copying::default()
+        };
+        if !self.tables.contains(&copying) {
+            self.tables.push_back(copying);
+        }
+    }
+
+    /// # Errors
+    /// Why the signal has no effect.
+    pub fn apply(&mut self, signal: &Signal, captured: &[(u32, Named)]) -> Result<(), String> {
+        let matches = |patterns: &[Regex], table: &Named| {
+            patterns.iter().any(|pattern| pattern.is_match(&table.plain()))
+        };
+        match signal {
+            Signal::Execute { tables, filters } => {
+                let mut meant = captured
+                    .iter()
+                    .filter(|(_, table)| matches(tables, table))
+                    .peekable();
+                meant
+                    .peek()
+                    .ok_or("it names no table that the connector captures")?;
+                let mut next = self.clone();
+                for (_, table) in meant {
+                    let filter = filters
+                        .iter()
+                        .find(|(pattern, _)| pattern.is_match(&table.plain()));
+                    next.add(table, filter.map(|(_, filter)| filter.clone()));
+                    if next.bytes() > PROGRESS_BYTES_MAX {
+                        return Err("too many tables would wait for their snapshot".to_owned());
+                    }
+                }
+                *self = next;
+            }
+            Signal::Stop(tables) => self
+                .tables
+                .retain(|copying| !tables.is_empty() && !matches(tables, &copying.table())),
+            Signal::Pause => self.paused = true,
+            Signal::Resume => self.paused = false,
+            Signal::Mend => {}
+        }
+        self.paused &= !self.tables.is_empty();
+        Ok(())
+    }
+
+    /// About the length in an offset.
+    fn bytes(&self) -> usize {
+        let bytes = |table: &Copying| {
+            size_of_val(table)
+                + table.schema.len()
+                + table.name.len()
+                + table.filter.as_ref().map_or(0, String::len)
+        };
+        self.tables.iter().map(bytes).sum()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn signals_change_the_list_and_a_bad_one_changes_nothing() {
+        let captured = ["a1", "a2", "b"].map(|name| {
+            (
+                0,
+                Named {
+                    schema: "s".into(),
+                    name: name.into(),
+                },
+            )
+        });
+        let mut progress = Progress::default();
+        let mut apply = |kind, data: Json| {
+            progress.apply(&Signal::parse(kind, &data)?, &captured)?;
+            let names: Vec<&str> = progress.tables.iter().map(|table| &*table.name).collect();
+            Ok::<_, String>((names.join(" "), progress.paused))
+        };
+        for _ in 0..2 {
+            assert_eq!(
+                apply("execute-snapshot", json!({"data-collections": ["s.a.*"]})),
+                Ok(("a1 a2".into(), false))
+            );
+        }
+        let filtered = |filter: &str| {
+            let condition = json!({"data-collection": "s.b", "filter": filter});
+            json!({"data-collections": ["s.b"], "additional-conditions": [condition]})
+        };
+        for bad in [
+            json!(7),
+            json!({"data-collections": ["("]}),
+            json!({"data-collections": ["s.other"]}),
+            json!({"data-collections": ["s.b"], "type": "blocking"}),
+            filtered("true); COMMIT"),
+            filtered(&" ".repeat(PROGRESS_BYTES_MAX)),
+        ] {
+            assert!(apply("execute-snapshot", bad).is_err());
+        }
+        assert_eq!(apply("pause-snapshot", Json::Null), Ok(("a1 a2".into(), true)));
+        assert_eq!(
+            apply("stop-snapshot", json!({"data-collections": ["s.a1"]})),
+            Ok(("a2".into(), true))
+        );
+        assert_eq!(apply("stop-snapshot", Json::Null), Ok((String::new(), false)));
+    }
+}
