@@ -18,6 +18,7 @@ mod http;
 mod jdbc;
 pub mod plugins;
 mod postgres;
+mod program;
 mod rest;
 pub mod settings;
 mod sinks;

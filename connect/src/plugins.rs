@@ -53,6 +53,8 @@ impl Plugins {
             .sink::<crate::sinks::RedisCache>()
             .sink::<crate::sinks::ClickHouse>()
             .sink::<crate::sinks::S3>()
+            .source::<crate::program::ProgramSource>()
+            .sink::<crate::program::ProgramSink>()
     }
 
     /// Adds a source.

@@ -1,0 +1,246 @@
+//! Connectors in any language: each task is a program that answers requests on its standard input and output.
+//!
+//! This module has the messages, which docs/connect-programs.md describes for the authors of programs. `process` has
+//! the child process and its pipes.
+
+mod process;
+
+use std::process::Command;
+
+use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
+use serde_json::{Value as Json, json};
+
+use self::process::Process;
+use crate::ConnectError;
+use crate::connector::{Batch, Batching, Plan, Polled, Positions, Sink, Source};
+use crate::convert::json::{JsonConverter, free_value, to_json};
+use crate::data::{Data, Record};
+use crate::settings::{Setting, Settings, Type};
+
+const SETTINGS: &[Setting] = &[
+    Setting::required(
+        "program",
+        Type::Text,
+        "The name of a file in the worker's directory CONNECT_PROGRAM_PATH.",
+    ),
+    Setting::new(
+        "program.timeout.ms",
+        Type::Number,
+        "60000",
+        "The time limit for each answer of the program.",
+    )
+    .at_least(1),
+];
+
+/// The version of the messages.
+const VERSION: u32 = 1;
+
+/// The answer to `start`.
+#[derive(Clone, Copy, Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct Started {
+    /// Whether keys and values are `{"schema": ..., "payload": ...}`.
+    schemas: bool,
+    /// Whether a sink recognises repeated batches.
+    batches: bool,
+}
+
+/// The answer to `poll`.
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct Read {
+    records: Vec<PipedRecord>,
+    positions: Vec<PipedPosition>,
+}
+
+#[derive(Serialize)]
+#[serde(tag = "type", rename = "put")]
+struct Put {
+    batch: Option<String>,
+    records: Vec<PipedRecord>,
+}
+
+/// The answer to `put`. A stray line of JSON, such as one of a log, must not count as one.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Written {}
+
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct PipedRecord {
+    topic: String,
+    partition: Option<i32>,
+    #[serde(default)]
+    offset: i64,
+    timestamp: Option<i64>,
+    key: Option<Box<RawValue>>,
+    value: Option<Box<RawValue>>,
+    #[serde(default)]
+    headers: Vec<(String, Json)>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct PipedPosition {
+    partition: serde_json::Map<String, Json>,
+    offset: Json,
+}
+
+impl PipedRecord {
+    fn of(record: &Record, json: &JsonConverter) -> Result<PipedRecord, String> {
+        let raw = |data: &Data| match data.value.is_null() {
+            true => Ok(None),
+            false => serde_json::from_slice(&json.write(data)?.unwrap_or_default())
+                .map_err(|error| error.to_string()),
+        };
+        let headers = record
+            .headers
+            .iter()
+            .map(|(name, data)| (name.to_string(), to_json(&data.value)));
+        Ok(PipedRecord {
+            topic: record.topic.to_string(),
+            partition: record.partition,
+            offset: record.offset,
+            timestamp: record.timestamp_ms,
+            key: raw(&record.key)?,
+            value: raw(&record.value)?,
+            headers: headers.collect(),
+        })
+    }
+
+    fn into_record(self, json: &JsonConverter) -> Result<Record, String> {
+        let data = |raw: Option<Box<RawValue>>| json.read(raw.as_ref().map(|raw| raw.get().as_bytes()));
+        let headers = self
+            .headers
+            .into_iter()
+            .map(|(name, value)| (name.into(), Data::bare(free_value(value))));
+        Ok(Record {
+            topic: self.topic.into(),
+            partition: self.partition,
+            offset: self.offset,
+            key: data(self.key)?,
+            value: data(self.value)?,
+            headers: headers.collect(),
+            timestamp_ms: self.timestamp,
+        })
+    }
+}
+
+fn listed(positions: &Positions) -> Json {
+    let entry = |(partition, offset)| json!({"partition": partition, "offset": offset});
+    positions.iter().map(entry).collect()
+}
+
+async fn launch(settings: &Settings, positions: &Positions) -> Result<(Process, Started), ConnectError> {
+    let name = settings.text("program");
+    let process = Process::start(
+        name,
+        Command::new(process::find(name)?),
+        settings.millis("program.timeout.ms"),
+    );
+    let mut process = process
+        .map_err(|error| ConnectError::Config(format!("the program {name} cannot be started: {error}")))?;
+    let request = json!({
+        "type": "start", "version": VERSION, "settings": settings.given(), "positions": listed(positions),
+    });
+    let started = process.ask(&request).await?;
+    Ok((process, started))
+}
+
+/// A program that reads another system.
+pub struct ProgramSource {
+    process: Process,
+    json: JsonConverter,
+    /// The positions that were committed since the last request.
+    committed: Positions,
+}
+
+impl Source for ProgramSource {
+    const CLASS: &'static str = "klamm.ProgramSourceConnector";
+    const SETTINGS: &'static [Setting] = SETTINGS;
+
+    async fn plan(settings: &Settings, tasks_max: usize) -> Result<Plan, ConnectError> {
+        let task = |number: usize| {
+            let mut given = settings.given().clone();
+            given.insert("task.id".to_owned(), number.to_string());
+            given
+        };
+        Ok(Plan {
+            tasks: (0..tasks_max).map(task).collect(),
+            again_after: None,
+        })
+    }
+
+    async fn start(settings: &Settings, positions: Positions) -> Result<ProgramSource, ConnectError> {
+        let (process, started) = launch(settings, &positions).await?;
+        Ok(ProgramSource {
+            process,
+            json: JsonConverter::new(started.schemas),
+            committed: Positions::default(),
+        })
+    }
+
+    async fn poll(&mut self) -> Result<Polled, ConnectError> {
+        let request = json!({"type": "poll", "committed": listed(&std::mem::take(&mut self.committed))});
+        let read: Read = self.process.ask(&request).await?;
+        let mut polled = Polled::default();
+        for record in read.records {
+            let unfit = |problem| ConnectError::Record(format!("a record of the program: {problem}"));
+            polled
+                .records
+                .push(record.into_record(&self.json).map_err(unfit)?);
+        }
+        for position in read.positions {
+            polled.positions.set(position.partition.into(), position.offset);
+        }
+        Ok(polled)
+    }
+
+    fn committed(&mut self, positions: &Positions) {
+        self.committed.clone_from(positions);
+    }
+}
+
+/// A program that writes to another system.
+pub struct ProgramSink {
+    settings: Settings,
+    process: Process,
+    json: JsonConverter,
+    batching: Option<Batching>,
+}
+
+impl Sink for ProgramSink {
+    const CLASS: &'static str = "klamm.ProgramSinkConnector";
+    const SETTINGS: &'static [Setting] = SETTINGS;
+
+    async fn start(settings: &Settings) -> Result<ProgramSink, ConnectError> {
+        let (process, started) = launch(settings, &Positions::default()).await?;
+        Ok(ProgramSink {
+            settings: settings.clone(),
+            process,
+            // Without a schema, the bytes of a decimal would have no scale.
+            json: JsonConverter::new(started.schemas).with(!started.schemas, false),
+            batching: started.batches.then_some(Batching::AT_ONCE),
+        })
+    }
+
+    fn batching(&self) -> Option<Batching> {
+        self.batching
+    }
+
+    async fn put(&mut self, records: &[Record], batch: Option<&Batch>) -> Result<(), ConnectError> {
+        if !self.process.is_usable() {
+            self.process = launch(&self.settings, &Positions::default()).await?.0;
+        }
+        let records: Result<_, _> = records
+            .iter()
+            .map(|record| PipedRecord::of(record, &self.json))
+            .collect();
+        let put = Put {
+            batch: batch.map(Batch::id),
+            records: records.map_err(ConnectError::Record)?,
+        };
+        self.process.ask(&put).await.map(|Written {}| ())
+    }
+}
