@@ -1,0 +1,179 @@
+"""Sinks with ClickHouse's present engine, Arrow's reader of Parquet, and SeaweedFS as S3: `tests/clients/run connect-long`."""
+
+import base64
+import datetime
+import io
+import json
+import threading
+from decimal import Decimal
+from urllib.parse import parse_qsl, urlsplit
+
+import botocore.config
+import botocore.exceptions
+import botocore.session
+import chdb.session
+import pyarrow.parquet
+import pytest
+from broker import quiet_port
+from confluent_kafka import Producer
+from confluent_kafka.admin import AdminClient, NewTopic
+from databases import Server, program
+from test_connect import PLAIN, connect, klamm, pair, produce  # noqa: F401 (fixtures)
+from test_once import s3
+from unanswered import Proxy, check_once, serve, wait_for_offset
+
+LOGICAL = "org.apache.kafka.connect.data."
+
+
+class Engine:
+    """ClickHouse's engine behind the part of its HTTP interface that the sink uses."""
+
+    def __init__(self, folder):
+        self.session, self.lock = chdb.session.Session(str(folder)), threading.Lock()
+        self.ask("CREATE DATABASE shop")
+        self.ask("USE shop")
+        self.port = serve(self._handle)
+
+    def ask(self, query):
+        with self.lock:
+            return self.session.query(query, "TabSeparated").bytes().decode().strip()
+
+    def _handle(self, _method, path, body):
+        given = dict(parse_qsl(urlsplit(path).query))
+        query, _ = given.pop("query", ""), given.pop("database")
+        if given:
+            settings = ", ".join(f"{name} = '{value}'" for name, value in given.items())
+            query = query.replace(" FORMAT ", f" SETTINGS {settings} FORMAT ")
+        try:
+            return 200, self.ask(f"{query}\n{body.decode()}").encode()
+        except RuntimeError as error:
+            return 500, str(error).encode()
+
+
+class Seaweed(Server):
+    def prepare(self):
+        identity = {"name": "a", "credentials": [{"accessKey": "key", "secretKey": "secret"}], "actions": ["Admin"]}
+        (self.dir / "s3.json").write_text(json.dumps({"identities": [identity]}))
+        self.client = botocore.session.Session().create_client(
+            "s3", "us-west-2", endpoint_url=f"http://127.0.0.1:{self.port}", aws_access_key_id="key",
+            aws_secret_access_key="secret", config=botocore.config.Config(retries={"max_attempts": 0}))
+
+    def command(self):
+        ports = [f"-{part}.port{kind}={quiet_port()}" for part in ("master", "volume", "filer") for kind in ("", ".grpc")]
+        return [program("weed"), "server", f"-dir={self.dir}", "-ip=127.0.0.1", "-ip.bind=127.0.0.1", *ports, "-volume.max=100",
+                "-master.volumeSizeLimitMB=64", "-s3", f"-s3.port={self.port}", f"-s3.port.grpc={quiet_port()}", "-s3.config=s3.json",
+                "-s3.port.iceberg=0", "-master.telemetry=false"]
+
+    def answers(self):
+        try:
+            return self.client.create_bucket(Bucket="lake")
+        except (botocore.exceptions.BotoCoreError, botocore.exceptions.ClientError):
+            return False
+
+    def objects(self, topic):
+        listed = self.client.list_objects_v2(Bucket="lake", Prefix=f"topics/{topic}/")["Contents"]
+        return {one["Key"]: self.client.get_object(Bucket="lake", Key=one["Key"])["Body"].read() for one in listed}
+
+
+@pytest.fixture(scope="module")
+def engine(tmp_path_factory):
+    return Engine(tmp_path_factory.mktemp("engine"))
+
+
+@pytest.fixture(scope="module")
+def store():
+    server = Seaweed()
+    yield server
+    server.remove()
+
+
+def clickhouse(port):
+    return {"connector.class": "ClickHouseSink", "hostname": "127.0.0.1", "port": port, "database": "shop",
+            "exactlyOnce": True, "auto.create": True}
+
+
+def typed(n):
+    """A record with a schema of every type, and the row that a reader should find."""
+    of = lambda kind, **more: {"type": kind, "optional": True, **more}
+    cents = base64.b64encode((-n).to_bytes(4, "big", signed=True)).decode()
+    nested = [None, [], [None, {"tags": None}, {"tags": []}, {"tags": ["a", None, str(n)]}]][n % 3]
+    columns = {
+        "n": (of("int64", optional=False), n),
+        "small": (of("int8"), None if n % 2 else -8),
+        "even": (of("boolean"), None if n % 5 == 0 else n % 2 == 0),
+        "half": (of("float"), n / 2),
+        "third": (of("double"), n / 3),
+        "text": (of("string"), "é" * 100 * n),
+        "raw": (of("bytes"), "AAE=", b"\0\1"),
+        "price": (of("bytes", name=LOGICAL + "Decimal", parameters={"scale": "2"}), cents, Decimal(-n) / 100),
+        "day": (of("int32", name=LOGICAL + "Date"), 1, datetime.date(1970, 1, 2)),
+        "time": (of("int32", name=LOGICAL + "Time"), 1000, datetime.time(0, 0, 1)),
+        "at": (of("int64", name=LOGICAL + "Timestamp"), 1709208000500, datetime.datetime(2024, 2, 29, 12, 0, 0, 500000, datetime.UTC)),
+        "counts": (of("map", keys=of("string", optional=False), values=of("int32")), {"a": n, "b": None}, [("a", n), ("b", None)]),
+        "nested": (of("array", items=of("struct", fields=[of("array", items=of("string"), field="tags")])), nested),
+    }
+    schema = of("struct", fields=[{**column[0], "field": name} for name, column in columns.items()])
+    part = lambda at: {name: column[at] for name, column in columns.items()}
+    return {"schema": schema, "payload": part(1)}, part(-1)
+
+
+def test_clickhouse_has_each_row_once_after_lost_answers_and_a_kill(klamm, connect, engine):
+    proxy = Proxy(engine.port, b"INSERT")
+    check_once(klamm, connect, "rows", clickhouse(proxy.port), proxy, lambda: map(int, engine.ask("SELECT n FROM rows").split()), kills=True)
+    # Equal rows in another batch are no repetition.
+    produce(klamm.bootstrap, "rows", [(None, {"n": n}) for n in range(5)])
+    wait_for_offset(connect, "rows", 17)
+    assert engine.ask("SELECT count() FROM rows") == "17"
+
+
+def test_clickhouse_gets_new_types_and_a_table_that_would_take_rows_twice_is_refused(klamm, connect, engine):
+    produce(klamm.bootstrap, "types", [(None, typed(2)[0])])
+    connect.ask("PUT", "/connectors/types/config", {**clickhouse(engine.port), "topics": "types"})
+    wait_for_offset(connect, "types", 1)
+    assert engine.ask("SELECT even, price, day, toUnixTimestamp64Milli(at) FROM types") == "true\t-0.02\t1970-01-02\t1709208000500"
+    engine.ask("CREATE TABLE plain (n Int64) ENGINE = MergeTree ORDER BY n")
+    connect.ask("PUT", "/connectors/plain/config", {**clickhouse(engine.port), "topics": "types", "topic2TableMap": "types=plain"})
+    engine.ask(connect.wait_for("plain", "FAILED", trace="ALTER TABLE")["trace"].splitlines()[0].split(": ")[-1])
+    connect.ask("POST", "/connectors/plain/tasks/0/restart")
+    wait_for_offset(connect, "plain", 1)
+
+
+@pytest.mark.parametrize("codec", ["none", "snappy", "gzip", "zstd"])
+def test_arrow_and_clickhouse_read_every_type_from_parquet(klamm, connect, store, engine, codec, tmp_path):
+    records, rows = zip(*map(typed, range(120)))  # The column of text takes two pages.
+    other = {"schema": {"type": "struct", "fields": [{"type": "int32", "field": "new"}]}, "payload": {"new": 1}}
+    produce(klamm.bootstrap, codec, [(None, record) for record in [*records, other]])
+    settings = {**s3(store.port), "topics": codec, "flush.size": 121, "rotate.schedule.interval.ms": -1, "parquet.codec": codec,
+                "format.class": "io.confluent.connect.s3.format.parquet.ParquetFormat"}
+    connect.ask("PUT", f"/connectors/{codec}/config", settings)
+    wait_for_offset(connect, codec, 121)
+    bodies = list(store.objects(codec).values())
+    files = [pyarrow.parquet.ParquetFile(io.BytesIO(body)) for body in bodies]
+    assert [file.read().to_pylist() for file in files] == [list(rows), [{"new": 1}]]
+    statistics = files[0].metadata.row_group(0).column(0).statistics
+    assert (statistics.min, statistics.max) == (0, 119)
+    (tmp_path / "a.parquet").write_bytes(bodies[0])
+    assert engine.ask(f"SELECT sum(n), sum(price), sum(counts['a']) FROM file('{tmp_path}/a.parquet')") == "7140\t-71.4\t7140"
+
+
+def test_a_store_has_each_record_once_while_tasks_come_and_go(klamm, connect, store):
+    admin = AdminClient({"bootstrap.servers": klamm.bootstrap})
+    admin.create_topics([NewTopic("moving", 4)])["moving"].result()
+    settings = {**s3(store.port), **PLAIN, "topics": "moving", "tasks.max": 3, "flush.size": 7, "rotate.schedule.interval.ms": 2000,
+                "partitioner.class": "io.confluent.connect.storage.partitioner.FieldPartitioner", "partition.field.name": "city"}
+    connect.ask("PUT", "/connectors/moving/config", settings)
+    connect.wait_for("moving", tasks=3)
+    producer = Producer({"bootstrap.servers": klamm.bootstrap})
+    for turn in range(4):
+        for n in range(200 * turn, 200 * turn + 200):
+            producer.produce("moving", json.dumps({"n": n, "city": ["São Paulo", "a/b", "c"][n % 3]}), partition=n % 4)
+        producer.flush()
+        connect.ask("POST", f"/connectors/moving/tasks/{turn % 3}/restart")
+        wait_for_offset(connect, "moving", 200 * turn + 200)
+    assert sorted(json.loads(line)["n"] for body in store.objects("moving").values() for line in body.splitlines()) == list(range(800))
+
+
+def test_a_wrong_key_or_bucket_is_told_before_any_record(connect, store):
+    for setting, words in [("aws.secret.access.key", "SignatureDoesNotMatch"), ("s3.bucket.name", "NoSuchBucket")]:
+        connect.ask("PUT", f"/connectors/{words}/config", {**s3(store.port), "topics": "empty", setting: "wrong"})
+        connect.wait_for(words, "FAILED", trace=words)
