@@ -13,11 +13,12 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::mapping::Column;
+use super::options::Options;
 use super::pgoutput::{Cell, Row};
 use super::position::Visible;
+use super::server;
 use super::signal::{Copying, Progress};
 use super::table::{Origin, Table};
-use super::{Options, server};
 use crate::ConnectError;
 use crate::clock::unix_us;
 use crate::data::Record;

@@ -2,10 +2,11 @@
 
 use std::collections::VecDeque;
 
+use super::options::Options;
 use super::pgoutput::{Cell, Row};
 use super::position::Position;
+use super::server;
 use super::table::{Origin, Table};
-use super::{Options, server};
 use crate::ConnectError;
 use crate::clock::unix_us;
 use crate::connector::Polled;

@@ -3,9 +3,10 @@
 use serde_json::Value as Json;
 
 use super::gap::{self, Gap, Publication, Slot};
+use super::options::Options;
 use super::position::Position;
+use super::server;
 use super::signal::{Progress, Signal};
-use super::{Options, server};
 use crate::ConnectError;
 use crate::connector::Positions;
 use crate::jdbc::Table as Named;

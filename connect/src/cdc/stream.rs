@@ -12,11 +12,12 @@ use tokio::time::{Instant, sleep_until};
 
 use super::gap::Publication;
 use super::incremental::Incremental;
+use super::options::Options;
 use super::pgoutput::{Cell, Message, Relation, Row, decode};
 use super::position::Position;
 use super::signal::Signal;
 use super::table::{Origin, Table, heartbeat};
-use super::{Options, server, start};
+use super::{server, start};
 use crate::ConnectError;
 use crate::clock::unix_us;
 use crate::connector::Polled;
