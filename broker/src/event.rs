@@ -38,6 +38,8 @@ pub enum Effect {
     Answer(RequestId, Outbound),
     /// This request has no answer (acks=0). The next request may begin.
     NoAnswer(RequestId),
+    /// Note the time at which a Produce has got this far. Only metrics and traces depend on it.
+    Reached(RequestId, Stage),
     /// Read no further request of this connection until this time ([`Now::elapsed_ms`](crate::Now)). Answers still
     /// leave.
     HoldUp(ConnectionId, u64),
@@ -55,4 +57,13 @@ pub enum Effect {
     Stopped,
     /// The broker cannot go on, for this reason. The process has to end.
     Failed(String),
+}
+
+/// How far a Produce has got before its answer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Stage {
+    /// Its batches have their offsets and wait for the disk.
+    Appended,
+    /// The leader has written one of its batches, and in-sync followers still lack that batch.
+    Written,
 }

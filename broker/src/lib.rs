@@ -31,7 +31,7 @@ mod share;
 mod telemetry;
 mod waiting;
 
-pub use event::{Effect, Event};
+pub use event::{Effect, Event, Stage};
 pub use ids::{CloseReason, ConnectionId, ConnectionInfo, LaneId, Now, RequestId};
 pub use job::{Job, JobDone};
 pub use node::Node;

@@ -1,4 +1,4 @@
-//! A single HTTP request, for identity providers and Connect.
+//! A single HTTP request, for identity providers, Connect and collectors of traces.
 
 use std::io;
 use std::sync::Arc;
@@ -89,6 +89,21 @@ pub async fn send(
     timeout(ANSWER_TIME, answer)
         .await
         .map_err(|_| SILENT.to_owned())?
+}
+
+/// Posts JSON with further headers, and gives the status of the answer.
+///
+/// # Errors
+/// When there is no answer.
+pub async fn post(url: &str, headers: &header::HeaderMap, json: &str) -> Result<u16, String> {
+    let mut request = Request::builder()
+        .method(Method::POST)
+        .header(header::CONTENT_TYPE, "application/json");
+    for (name, value) in headers {
+        request = request.header(name, value);
+    }
+    let answer = timeout(ANSWER_TIME, exchange(request, url, None, json)).await;
+    Ok(answer.map_err(|_| SILENT.to_owned())??.0)
 }
 
 /// A request with a name and a password, if there are some.

@@ -4,7 +4,7 @@
 //! with the first request about connectors, or at once if there are connectors already.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use axum::extract::{Path, Query, State};
@@ -50,6 +50,8 @@ struct Rest {
     plugins: Plugins,
     /// `None` before the start and after the end.
     worker: Mutex<Option<Arc<Worker>>>,
+    /// The same worker for metrics, which must not wait for the lock.
+    started: OnceLock<Weak<Worker>>,
 }
 
 impl Rest {
@@ -60,7 +62,9 @@ impl Rest {
         }
         let cluster = Cluster::connect(self.client.clone()).await?;
         let started = Worker::start(cluster, self.options.clone(), self.plugins.clone()).await?;
-        Ok(Arc::clone(worker.insert(Arc::new(started))))
+        let started = worker.insert(Arc::new(started));
+        self.started.get_or_init(|| Arc::downgrade(started));
+        Ok(Arc::clone(started))
     }
 
     /// Whether there ever were connectors: then the topic with their settings exists.
@@ -100,12 +104,18 @@ pub fn serve(client: klamm_client::Options, options: Options, plugins: Plugins) 
         options,
         plugins,
         worker: Mutex::default(),
+        started: OnceLock::new(),
     });
     let resuming = {
         let rest = Arc::clone(&rest);
         tokio::spawn(async move { rest.resume().await })
     };
     let mut part = Part::new("connect", router(Arc::clone(&rest)), refuse);
+    let watched = Arc::clone(&rest);
+    part.work = Arc::new(move || {
+        let worker = watched.started.get().and_then(Weak::upgrade);
+        worker.map(|worker| worker.work()).unwrap_or_default()
+    });
     part.stop = Box::pin(async move {
         resuming.abort();
         if let Some(worker) = rest.worker.lock().await.take() {

@@ -19,11 +19,13 @@ mod service;
 mod tests;
 mod tls;
 mod users;
+mod work;
 
 pub mod origin;
 
 use std::fmt;
 use std::pin::Pin;
+use std::sync::Arc;
 
 use axum::Router;
 use axum::http::StatusCode;
@@ -36,6 +38,7 @@ pub use server::{HttpServer, OpenError};
 pub use service::Peer;
 pub use tls::{Tls, TlsError};
 pub use users::{User, Users};
+pub use work::{ListWork, Work, WorkKind};
 
 /// A user's settings for one part.
 #[derive(Clone, Debug, Default)]
@@ -60,6 +63,8 @@ pub struct Part {
     pub refuse: fn(StatusCode, &str) -> Response,
     /// The limits for its clients.
     pub limits: Limits,
+    /// Its connectors or queries, for metrics and health.
+    pub work: ListWork,
     /// Ends endless answers, before waiting for the others.
     pub close: Box<dyn FnOnce() + Send>,
     /// Ends the part cleanly, after the last answer was sent.
@@ -74,6 +79,7 @@ impl Part {
             router,
             refuse,
             limits: Limits::default(),
+            work: Arc::new(Vec::new),
             close: Box::new(|| ()),
             stop: Box::pin(std::future::ready(())),
         }

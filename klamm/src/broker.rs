@@ -12,6 +12,7 @@ use klamm_storage::sys::{Fs, RealFs};
 use crate::audit::{AuditLog, AuditTopic};
 use crate::logging::{LogFormat, start_logging};
 use crate::signals::Stops;
+use crate::traces::Exporter;
 use crate::written::{Container, Written, load};
 use crate::{handover, memory, parts};
 
@@ -122,6 +123,7 @@ async fn serve(
     (loggers, apply_loggers): (Loggers, ApplyLoggers),
 ) -> Result<(), String> {
     let mut stops = Stops::listen().map_err(|error| format!("cannot listen for signals: {error}"))?;
+    let exporter = Exporter::plan(&config)?;
     let bound = Bound::bind(&config).map_err(|error| error.to_string())?;
     let fs: Arc<dyn Fs> = Arc::new(RealFs);
     tracing::info!("klamm {}", env!("CARGO_PKG_VERSION"));
@@ -139,6 +141,7 @@ async fn serve(
     let audit_topic = topic
         .filter(|topic| !topic.trim().is_empty())
         .map(|topic| AuditTopic::start(topic.trim().into(), parts::way(&server.pipe(), "klamm-audit")));
+    let last_export = exporter.map(|exporter| exporter.start(server.spans(), seed));
     let parts = planned.start(&server).await;
     if in_container {
         // Testcontainers waits for this text from Kafka's log before it lets a test connect.
@@ -163,7 +166,11 @@ async fn serve(
         if let Some(audit_topic) = audit_topic {
             audit_topic.stop().await;
         }
-        server.stop().await
+        let stopped = server.stop().await;
+        if let Some(last_export) = last_export {
+            last_export.await;
+        }
+        stopped
     };
     tokio::select! {
         result = stop => {

@@ -19,6 +19,7 @@ use serde_json::json;
 use crate::admin::LISTENERS;
 use crate::cli::{Failure, Format, Shown};
 use crate::parts;
+use crate::traces::Exporter;
 use crate::written::{Container, Written, load};
 
 /// Arguments of `klamm doctor`.
@@ -171,7 +172,7 @@ fn reachable(listener: &Listener) -> Listener {
 // ---- no running broker
 
 fn look_around(config: &BrokerConfig, in_container: bool, findings: &mut Findings) {
-    if let Err(problem) = parts::plan(config, in_container) {
+    if let Err(problem) = parts::plan(config, in_container).and_then(|_| Exporter::plan(config)) {
         findings.add(
             "Settings",
             problem,

@@ -21,6 +21,7 @@ mod parts;
 mod print;
 mod settings;
 mod signals;
+mod traces;
 mod written;
 
 use std::process::ExitCode;

@@ -5,10 +5,11 @@
 mod running;
 
 use std::collections::BTreeMap;
-use std::io::{Read, Write};
-use std::net::TcpStream;
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::{TcpListener, TcpStream};
 use std::path::PathBuf;
 use std::process::Command;
+use std::sync::mpsc;
 
 use running::{Broker, PATIENCE, klamm};
 use serde_json::Value;
@@ -99,6 +100,85 @@ fn health_tells_who_restarts_the_broker_and_who_sends_clients_to_it() {
     let in_sync = r#"{"partitions_behind":0,"registered":true}"#;
     assert_eq!(admin.get("/health/in-sync"), (200, in_sync.to_owned()));
     assert_eq!(admin.get("/nothing").0, 404);
+}
+
+/// A collector of traces that answers with this status: the setting for it, and head and body of each request.
+fn collector(status: u16) -> (String, mpsc::Receiver<(String, Value)>) {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let setting = format!("klamm.traces.endpoint=http://{}", listener.local_addr().unwrap());
+    let (sender, requests) = mpsc::channel();
+    std::thread::spawn(move || -> Option<()> {
+        loop {
+            let mut stream = BufReader::new(listener.accept().ok()?.0);
+            let mut head = String::new();
+            while stream.read_line(&mut head).ok()? > "\r\n".len() {}
+            let length = head
+                .lines()
+                .find_map(|line| line.strip_prefix("content-length: "))?;
+            let mut body = vec![0; length.parse().ok()?];
+            stream.read_exact(&mut body).ok()?;
+            let answer = format!("HTTP/1.1 {status} \r\ncontent-length: 0\r\n\r\n");
+            stream.get_mut().write_all(answer.as_bytes()).ok()?;
+            sender.send((head, serde_json::from_slice(&body).ok()?)).ok()?;
+        }
+    });
+    (setting, requests)
+}
+
+#[test]
+fn a_produce_joins_the_trace_of_its_producer_and_sampling_changes_without_a_restart() {
+    let (endpoint, requests) = collector(200);
+    let broker = Broker::start(&[
+        &endpoint,
+        "klamm.traces.ratio=0",
+        "klamm.traces.slow.ms=-1",
+        "klamm.traces.headers=x-tenant=shop",
+    ]);
+    let (trace, parent) = ("ab".repeat(16), "cd".repeat(8));
+    let produce = format!("produce events --compression zstd --header traceparent=00-{trace}-{parent}-01");
+    klamm(&broker, &produce, "a secret\n");
+    let (head, body) = requests.recv_timeout(PATIENCE).unwrap();
+    assert!(
+        head.starts_with("POST /v1/traces ") && head.contains("x-tenant: shop"),
+        "{head}"
+    );
+    assert!(!body.to_string().contains("secret"));
+    let spans = body["resourceSpans"][0]["scopeSpans"][0]["spans"]
+        .as_array()
+        .unwrap();
+    assert!(spans.iter().all(|span| span["traceId"] == trace), "{body}");
+    let request = &spans[0];
+    assert!(
+        request["name"] == "Produce" && request["parentSpanId"] == parent,
+        "{body}"
+    );
+    assert!(request["attributes"].to_string().contains("events"), "{body}");
+    let mut reached = &request["startTimeUnixNano"];
+    for part in spans
+        .iter()
+        .filter(|span| span["parentSpanId"] == request["spanId"])
+    {
+        assert_eq!(&part["startTimeUnixNano"], reached);
+        reached = &part["endTimeUnixNano"];
+    }
+    assert_eq!(reached, &request["endTimeUnixNano"]);
+
+    klamm(&broker, "config set --broker 1 klamm.traces.ratio=1", "");
+    klamm(&broker, "topic create events --if-not-exists", "");
+    let next = || requests.recv_timeout(PATIENCE).unwrap().1.to_string();
+    while !next().contains("TOPIC_ALREADY_EXISTS") {}
+}
+
+#[test]
+fn a_collector_that_fails_costs_only_the_spans() {
+    let (endpoint, _requests) = collector(503);
+    let broker = Broker::start(&[PORT, &endpoint, "klamm.traces.ratio=0", "klamm.traces.slow.ms=-1"]);
+    let admin = Admin::of(&broker);
+    klamm(&broker, "config set --broker 1 klamm.traces.slow.ms=0", "");
+    broker.serves();
+    assert!(broker.next_line_with("spans are lost").contains("it answers 503"));
+    assert!(admin.value("klamm_traced_requests_lost_total") > 0.0);
+    klamm(&broker, "produce events", "a\n");
 }
 
 fn output(words: &[&str]) -> (Option<i32>, String) {

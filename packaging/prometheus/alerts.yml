@@ -105,9 +105,16 @@ groups:
           summary: "{{ $labels.instance }} has {{ $value | humanizePercentage }} of its descriptors in use: soon no client can connect."
           advice: "Raise the limit of open files (ulimit -n, LimitNOFILE), or look for a client that does not close connections."
 
+      - alert: KlammFewConnectionsLeft
+        expr: klamm_connections_left < klamm_connections_max / 10
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} accepts {{ $value }} further connections, and refuses clients beyond that."
+          advice: "Raise the limit of open files (ulimit -n, LimitNOFILE) or max.connections. `klamm top` shows the clients with their connections."
+
       - alert: KlammTransactionStuck
-        # 16 minutes: transaction.max.timeout.ms, and one more. Raise it with that setting.
-        expr: klamm_transaction_oldest_seconds > 960
+        expr: klamm_transaction_oldest_seconds > klamm_transaction_timeout_max_seconds + 60
         labels: { severity: warning }
         annotations:
           summary: "A transaction on {{ $labels.instance }} is open for {{ $value | humanizeDuration }}: consumers of committed records wait for it."
@@ -143,3 +150,21 @@ groups:
         annotations:
           summary: "The certificate of the listener {{ $labels.listener }} on {{ $labels.instance }} ends in {{ $value | humanizeDuration }}."
           advice: "Put a new one in its file: the broker takes it up without a restart."
+
+      - alert: KlammConnectorFailed
+        # Every worker knows the state of every connector.
+        expr: max by (job, connector) (klamm_connector_failed) == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "The connector {{ $labels.connector }} or one of its tasks has failed."
+          advice: "Its status in the console or in Connect's REST interface has the reason. Remove the cause, then restart it."
+
+      - alert: KlammQueryFailed
+        # A query that fails again after each restart runs for moments in between.
+        expr: avg_over_time(klamm_query_failed[2m]) > 0.5
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "The query {{ $labels.query }} has failed on {{ $labels.instance }}: its results are not up to date."
+          advice: "The log has the reason. Remove the cause; if the query does not go on by itself, PAUSE and RESUME it."

@@ -22,6 +22,7 @@ tests:
       - { series: 'process_open_fds{job="klamm",instance="a"}', values: "100x60" }
       - { series: 'process_max_fds{job="klamm",instance="a"}', values: "1000x60" }
       - { series: 'klamm_transaction_oldest_seconds{instance="a"}', values: "10x60" }
+      - { series: 'klamm_transaction_timeout_max_seconds{instance="a"}', values: "900x60" }
       - { series: 'klamm_group_lag_seconds{instance="a",group="g",topic="t"}', values: "1x60" }
       - { series: 'klamm_group_members{instance="a",group="g"}', values: "2x60" }
       - { series: 'klamm_request_memory_bytes{instance="a"}', values: "0x60" }
@@ -105,6 +106,7 @@ tests:
       - { series: 'klamm_group_lag_seconds{instance="a",group="gone",topic="t"}', values: "0+60x60" }
       - { series: 'klamm_group_members{instance="a",group="gone"}', values: "0x60" }
       - { series: 'klamm_transaction_oldest_seconds{instance="a"}', values: "0+60x60" }
+      - { series: 'klamm_transaction_timeout_max_seconds{instance="a"}', values: "900x60" }
     alert_rule_test:
       - eval_time: 10m
         alertname: KlammConsumersBehind
@@ -223,3 +225,20 @@ tests:
             exp_annotations:
               summary: "a knows no controller: no topic can be changed, and no partition gets another leader."
               advice: "More than half of the controllers have to run and reach each other. `klamm cluster` lists the active ones."
+
+  - name: refused clients, a failed connector and a failed query
+    interval: 1m
+    input_series:
+      - { series: 'klamm_connections_left{instance="a"}', values: "9x5" }
+      - { series: 'klamm_connections_max{instance="a"}', values: "100x5" }
+      - { series: 'klamm_connector_failed{job="klamm",instance="a",connector="c"}', values: "1x5" }
+      - { series: 'klamm_connector_failed{job="klamm",instance="b",connector="c"}', values: "1x5" }
+      - { series: 'klamm_connector_failed{job="klamm",instance="a",connector="good"}', values: "0x5" }
+      - { series: 'klamm_query_failed{instance="a",query="Q"}', values: "1x5" }
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 3m
+        exp_samples:
+          - { labels: '{alertname="KlammFewConnectionsLeft"}', value: 1 }
+          - { labels: '{alertname="KlammConnectorFailed"}', value: 1 }
+          - { labels: '{alertname="KlammQueryFailed"}', value: 1 }

@@ -28,6 +28,7 @@ use crate::connection::old_clients::{Conversion, OldClients};
 use crate::context::Context;
 use crate::coordinator::Coordinators;
 use crate::coordinator::transaction::{EPOCH_BUMP, Enlist};
+use crate::event::{Effect, Stage};
 use crate::ids::Waiter;
 use crate::job::Job;
 use crate::job::prepare::{Prepared, TopicRules, Unprepared};
@@ -385,6 +386,7 @@ impl Handler<'_> {
             connection: Some(id.connection),
         };
         self.replicas.wait(Waiter::Request(id), levels, patience);
+        self.cx.push(Effect::Reached(id, Stage::Appended));
         Next::Wait(Produce::Appended(response, places))
     }
 

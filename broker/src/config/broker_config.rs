@@ -9,6 +9,7 @@ use super::listener::{Listener, ListenerError, listeners};
 use super::security::SecurityConfig;
 use super::setting::Dynamic;
 use super::topic_config::TopicConfig;
+use super::traces::TraceConfig;
 use super::values::Values;
 
 /// Most files of logs that stay open, if the process may open that many.
@@ -67,6 +68,8 @@ pub struct BrokerConfig {
     pub describe_partitions_max: usize,
     /// Largest report of a client about itself.
     pub telemetry_max_bytes: usize,
+    /// Spans of requests.
+    pub traces: TraceConfig,
     /// Whether every record of a compressed batch is looked at before it is stored.
     pub validate_compressed: bool,
     /// How long an idle idempotent producer is remembered.
@@ -330,6 +333,7 @@ impl BrokerConfig {
             fetch_session_slots: values.count("max.incremental.fetch.session.cache.slots"),
             describe_partitions_max: values.count("max.request.partition.size.limit"),
             telemetry_max_bytes: values.count("telemetry.max.bytes"),
+            traces: TraceConfig::read(&values),
             validate_compressed: values.boolean("klamm.validate.compressed"),
             producer_id_expiration_ms: values.span("producer.id.expiration.ms"),
             log: log(&values),

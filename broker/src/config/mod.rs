@@ -15,6 +15,7 @@ mod security;
 pub mod setting;
 pub mod table;
 mod topic_config;
+mod traces;
 mod values;
 
 pub use broker_config::{
@@ -40,4 +41,5 @@ pub use topic_config::{
     ReplicaSet, SubjectNames, TimestampType, TopicCompression, TopicConfig, check_topic_configs,
 };
 pub(crate) use topic_config::{inherited, is_valid_name};
+pub use traces::TraceConfig;
 pub use values::{Assignment, Origin, Source, Values, misfits};

@@ -13,6 +13,7 @@ use klamm_protocol::ids::{BrokerId, TopicId};
 use klamm_security::quota::QuotaKey;
 use klamm_storage::{LogKey, Since, SinceJob};
 
+use crate::connection::old_clients::Conversion;
 use crate::coordinator::OpenTransactions;
 use crate::coordinator::group::Progress;
 use crate::log_dirs::Room;
@@ -42,7 +43,7 @@ pub struct Survey {
     pub active_brokers: usize,
     /// Partitions of the cluster that have no leader, once [`Survey::count_leaderless`] was called.
     pub leaderless: usize,
-    /// The metadata of the cluster, until they are counted.
+    /// The metadata of the cluster.
     image: Option<Arc<MetadataImage>>,
     /// Leader and ISR changes of partitions that this broker leads.
     pub changes: Changes,
@@ -58,6 +59,13 @@ pub struct Survey {
     pub groups: Vec<Group>,
     /// The open transactions that this broker coordinates.
     pub transactions: OpenTransactions,
+    /// Of the partitions that this broker leads, the one that a transaction has held back longest. A transaction that no
+    /// coordinator knows shows only here.
+    pub held_back: Option<HeldBack>,
+    /// Bytes of the newest batches, which are kept in memory.
+    pub tail_bytes: usize,
+    /// What was converted for old producers, and for old consumers.
+    pub converted: (Conversion, Conversion),
     /// Requests in versions that Kafka 4.0 refuses.
     pub old_requests: u64,
     /// What clients have reported about themselves.
@@ -101,6 +109,17 @@ pub struct Topic {
     pub moved: Moved,
 }
 
+/// A partition whose last stable offset waits for the end of a transaction.
+#[derive(Clone, Debug)]
+pub struct HeldBack {
+    /// The topic's name.
+    pub topic: Str,
+    /// The partition.
+    pub partition: i32,
+    /// Since when the offset has not moved, in milliseconds since 1970.
+    pub since_ms: i64,
+}
+
 /// A log directory.
 #[derive(Clone, Debug)]
 pub struct Dir {
@@ -132,13 +151,15 @@ pub struct Group {
     pub id: Str,
     /// Kafka's name of its state.
     pub state: &'static str,
+    /// `classic`, `consumer`, `share` or `streams`.
+    pub kind: &'static str,
     /// The number of members.
     pub members: usize,
     /// Its lag in each topic that it has committed offsets for.
     pub lags: Vec<Lag>,
 }
 
-/// A committed offset in a partition that another broker leads.
+/// An offset whose lag a leader has to be asked for: it is in a partition of another broker, or of a share group.
 #[derive(Clone, Debug)]
 pub struct Elsewhere {
     /// The broker.
@@ -149,6 +170,8 @@ pub struct Elsewhere {
     pub partition: i32,
     /// The offset.
     pub offset: i64,
+    /// The lag as the coordinator counts it. A share group may have processed records after its offset.
+    pub records: Option<u64>,
     lag: (usize, usize),
 }
 
@@ -217,8 +240,7 @@ impl Survey {
 
     /// Counts the partitions without a leader. The metadata of all partitions is too much for one step of the node.
     pub fn count_leaderless(&mut self) {
-        let image = self.image.take();
-        let topics = image.iter().flat_map(|image| image.topics());
+        let topics = self.image.iter().flat_map(|image| image.topics());
         let partitions = topics.flat_map(|topic| &topic.partitions);
         self.leaderless = partitions
             .filter(|partition| partition.leader == NO_LEADER)
@@ -238,6 +260,47 @@ impl Survey {
                 self.times.insert((key, offset), ms);
             }
         }
+    }
+
+    /// When the oldest transaction began that a coordinator or a partition of this broker knows.
+    pub fn oldest_transaction_ms(&self) -> Option<i64> {
+        let held_ms = self.held_back.as_ref().map(|held| held.since_ms);
+        self.transactions.oldest_ms.into_iter().chain(held_ms).min()
+    }
+
+    /// Adds a start offset of the share group at this index. The offsets of one topic have to follow each other.
+    pub fn add_share_offset(
+        &mut self,
+        group: usize,
+        (topic, partition): (Str, i32),
+        offset: i64,
+        records: Option<u64>,
+    ) {
+        let known = self.image.as_ref().and_then(|image| image.topic_by_name(&topic));
+        let holders = known.and_then(|known| known.partitions.get(usize::try_from(partition).ok()?));
+        let Some(leader) = holders
+            .map(|holders| holders.leader)
+            .filter(|leader| *leader != NO_LEADER)
+        else {
+            return;
+        };
+        let lags = &mut self.groups[group].lags;
+        if lags.last().is_none_or(|lag| lag.topic != topic) {
+            lags.push(Lag {
+                topic: topic.clone(),
+                records: 0,
+                oldest_ms: None,
+            });
+        }
+        let lag = (group, lags.len() - 1);
+        self.elsewhere.push(Elsewhere {
+            leader,
+            topic,
+            partition,
+            offset,
+            records,
+            lag,
+        });
     }
 
     /// Takes the committed offsets in partitions that other brokers lead.
@@ -314,6 +377,11 @@ impl Node {
         survey.changes = self.replicas.changes();
         survey.opening = self.replicas.opening();
         survey.moved = self.replicas.moved_before();
+        survey.tail_bytes = self.replicas.tail_bytes();
+        survey.converted = (
+            self.old_clients.converted_on_produce,
+            self.old_clients.converted_on_fetch,
+        );
         survey.old_requests = self.old_clients.requests();
         (survey.reports, survey.reports_left_out) = self.telemetry.latest(self.cx.now.elapsed_ms);
         survey.held_up.clone_from(self.cx.quotas.held_up());
@@ -360,6 +428,23 @@ impl Node {
                 let is_under =
                     partition.leads() && partition.in_sync_replicas < partition.in_sync_replicas_min();
                 topic.under_min_isr += usize::from(is_under);
+                if let Some(elapsed_ms) = partition.held_back_since_ms().filter(|_| partition.leads()) {
+                    let now = self.cx.now;
+                    let since_ms = now
+                        .unix_ms
+                        .saturating_sub_unsigned(now.elapsed_ms.saturating_sub(elapsed_ms));
+                    if survey
+                        .held_back
+                        .as_ref()
+                        .is_none_or(|held| since_ms < held.since_ms)
+                    {
+                        survey.held_back = Some(HeldBack {
+                            topic: topic.name.clone(),
+                            partition: key.partition,
+                            since_ms,
+                        });
+                    }
+                }
             }
         }
         any
@@ -406,6 +491,7 @@ impl Node {
         survey.groups.push(Group {
             id: group.id,
             state: group.state,
+            kind: group.kind,
             members: group.members,
             lags,
         });
@@ -422,6 +508,7 @@ impl Node {
                         topic: survey.groups[at.0].lags[at.1].topic.clone(),
                         partition: key.partition,
                         offset,
+                        records: None,
                         lag: at,
                     });
                 }

@@ -208,6 +208,11 @@ impl Replicas {
         self.fetching.has_lost(leader)
     }
 
+    /// Bytes of the newest batches of all logs, which are kept in memory.
+    pub fn tail_bytes(&self) -> usize {
+        self.tail.bytes()
+    }
+
     // ---- waiting
 
     /// Makes `waiter` wait until partitions reach their levels, with one [`News::Settled`] at the end. None of `levels`

@@ -75,6 +75,8 @@ pub(crate) struct Partition {
     unacknowledged: VecDeque<(i64, u64)>,
     /// The last stable offset that read_committed consumers know, and the bytes that were committed since.
     stable_seen: i64,
+    /// When the last stable offset last moved or was at the high watermark, in elapsed milliseconds.
+    stable_ms: u64,
     unstable_bytes: u64,
 }
 
@@ -177,6 +179,7 @@ impl Partition {
             leader_epoch: -1,
             replicas: 0,
             in_sync_replicas: 0,
+            stable_ms: 0,
             partition_epoch: -1,
             followers: Followers::default(),
             epoch_start: end,
@@ -261,6 +264,12 @@ impl Partition {
     /// The end of what read_committed consumers may read: no record below it belongs to an open transaction.
     pub fn last_stable_offset(&self) -> i64 {
         self.log.last_stable_offset(self.high_watermark)
+    }
+
+    /// Since when one transaction holds back the last stable offset, in elapsed milliseconds; 0 if it is older than the
+    /// process. Timestamps of records cannot tell: a producer may write old ones.
+    pub fn held_back_since_ms(&self) -> Option<u64> {
+        (self.last_stable_offset() < self.high_watermark).then_some(self.stable_ms)
     }
 
     /// Checks the leader epoch that a client sends, -1 for none.
@@ -537,7 +546,7 @@ impl Partition {
                 stable_bytes: 0,
             });
         }
-        self.high_watermark = committed;
+        let committed_before = std::mem::replace(&mut self.high_watermark, committed);
         self.log.on_high_watermark(committed);
         let mut bytes = 0;
         while let Some(&(end, size)) = self.unacknowledged.front()
@@ -548,6 +557,9 @@ impl Partition {
         }
         self.unstable_bytes += bytes;
         let last_stable_offset = self.last_stable_offset();
+        if last_stable_offset > self.stable_seen || last_stable_offset >= committed_before {
+            self.stable_ms = view.now_ms;
+        }
         let mut stable_bytes = 0;
         if last_stable_offset > self.stable_seen {
             // Counts all bytes that were committed since the last time, even if some of them belong to a transaction

@@ -11,6 +11,7 @@ use klamm_storage::{Compacted, LaneDone, LogKey};
 
 use crate::LaneId;
 use crate::context::{Context, News};
+use crate::event::{Effect, Stage};
 use crate::job::{CompactLog, Job};
 use crate::log_dirs::Ending;
 use crate::replica::followers::viewed;
@@ -74,6 +75,7 @@ impl Replicas {
             return;
         };
         let durable = partition.log.recovery_point();
+        let written_before = partition.written();
         let changed = partition.on_done(done, cx.lane(lane));
         if !partition.leads() && changed.lost_from.is_some() {
             self.fetching.failed(key, cx.now.elapsed_ms);
@@ -96,6 +98,10 @@ impl Replicas {
             cx.tell(News::Lost(key));
         }
         if let Some(advanced) = advanced {
+            let after = written_before.max(advanced.high_watermark);
+            for request in self.waiting.uncommitted(key, after, advanced.written) {
+                cx.push(Effect::Reached(request, Stage::Written));
+            }
             self.on_advanced(cx, key, advanced);
         }
         if let Some(shortage) = changed.short {

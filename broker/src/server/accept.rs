@@ -248,6 +248,14 @@ impl Gate {
         })
     }
 
+    /// How many further connections of clients would be accepted, and how many in all.
+    pub(super) fn places(&self, config: &BrokerConfig) -> (usize, usize) {
+        let inside = self.inside();
+        let most = config.connections_possible.saturating_sub(inside.pipes);
+        let most = most.min(config.network.max_connections);
+        (most.saturating_sub(inside.all), most)
+    }
+
     /// How long an address that opens connections faster than its quota allows has to wait (KIP-612); 0 if it need not.
     fn wait_ms(&self, ip: IpAddr, driver: &Driver) -> u64 {
         let Some(limit) = driver.image().security.quotas.connections(ip) else {

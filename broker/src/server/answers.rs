@@ -158,6 +158,11 @@ impl Unsent {
         true
     }
 
+    /// Bytes of all answers that wait.
+    pub(super) fn bytes(&self) -> usize {
+        lock(&self.state).bytes
+    }
+
     /// No answer of a connection waits any more.
     pub(super) fn release(&self, id: ConnectionId) {
         let mut state = lock(&self.state);

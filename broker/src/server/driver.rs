@@ -23,11 +23,12 @@ use super::meters::Meters;
 use super::peers::Peers;
 use super::schemas::{self, SchemaRegistry};
 use super::slow_turns::SlowTurns;
+use super::spans::Spans;
 use crate::config::{BrokerConfig, NetworkConfig};
 use crate::job::JobKind;
 use crate::loggers::Loggers;
 use crate::router::Outbound;
-use crate::{CloseReason, ConnectionId, ConnectionInfo, Effect, Event, Job, LaneId, Node, Now};
+use crate::{CloseReason, ConnectionId, ConnectionInfo, Effect, Event, Job, LaneId, Node, Now, Stage};
 
 /// Jobs of one log directory that run at the same time: a directory that stalls must not use up the threads that others
 /// need.
@@ -61,6 +62,7 @@ pub(super) struct Driver {
     pub(super) slow_turns: SlowTurns,
     pub(super) endings: Endings,
     pub(super) meters: Meters,
+    pub(super) spans: Arc<Spans>,
     pub(super) clients: Clients,
     pub(super) network: NetworkConfig,
     pub(super) certificates: Certificates,
@@ -116,13 +118,22 @@ pub(super) struct Mailbox {
 #[derive(Default)]
 struct Letters {
     answers: Vec<(u64, Option<Outbound>)>,
+    /// When requests reached a stage. The connection is not woken for these: it reads them with the next answer.
+    stages: Vec<(u64, Stage, Instant)>,
     closing: Option<CloseReason>,
 }
 
 impl Mailbox {
-    /// Takes the answers that have arrived, and the reason to close the connection if there is one.
-    pub(super) fn take(&self) -> (Vec<(u64, Option<Outbound>)>, Option<CloseReason>) {
+    /// Takes the answers that have arrived, and the reason to close the connection if there is one. `reached` gets
+    /// the stages of requests, by their sequence.
+    pub(super) fn take(
+        &self,
+        mut reached: impl FnMut(u64, Stage, Instant),
+    ) -> (Vec<(u64, Option<Outbound>)>, Option<CloseReason>) {
         let mut letters = lock(&self.letters);
+        for (sequence, stage, at) in std::mem::take(&mut letters.stages) {
+            reached(sequence, stage, at);
+        }
         (std::mem::take(&mut letters.answers), letters.closing)
     }
 
@@ -170,6 +181,7 @@ impl Driver {
             slow_turns: SlowTurns::default(),
             endings: Endings::default(),
             meters: Meters::default(),
+            spans: Arc::new(Spans::new(&config.traces)),
             clients: Clients::default(),
             network: config.network.clone(),
             mailboxes: Mutex::default(),
@@ -245,6 +257,7 @@ impl Driver {
             self.registered.send_replace(true);
         }
         if let Some(seen) = changed {
+            self.spans.configure(&seen.config.traces);
             *lock(&self.seen) = seen;
         }
         for effect in effects {
@@ -296,6 +309,12 @@ impl Driver {
             Effect::NoAnswer(request) => {
                 if let Some(mailbox) = self.mailbox(request.connection) {
                     mailbox.answer(request.sequence, None);
+                }
+            }
+            Effect::Reached(request, stage) => {
+                if let Some(mailbox) = self.mailbox(request.connection) {
+                    let reached = (request.sequence, stage, Instant::now());
+                    lock(&mailbox.letters).stages.push(reached);
                 }
             }
             Effect::HoldUp(connection, until_ms) => {

@@ -10,6 +10,7 @@ use klamm_protocol::ErrorCode;
 use tokio::time::Instant;
 
 use super::driver::lock;
+use crate::Stage;
 use crate::router::{Response, SERVED};
 
 /// Upper bounds of the histogram's buckets, in microseconds.
@@ -17,6 +18,10 @@ pub const BOUNDS_US: [u64; 14] = [
     250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000, 1_000_000, 5_000_000,
     30_000_000,
 ];
+
+/// The parts of a request's time, in order: behind earlier requests of its connection; in the core, in jobs, or waiting
+/// for records; until the leader has written a Produce; until the in-sync followers have it; behind earlier answers.
+pub const PARTS: [&str; 5] = ["waiting", "handling", "disk", "replicas", "leaving"];
 
 /// See the module.
 pub(super) struct Meters {
@@ -31,9 +36,7 @@ pub(super) struct Meters {
 struct Meter {
     /// One bucket for each of [`BOUNDS_US`], and one for longer times.
     within: [AtomicU64; BOUNDS_US.len() + 1],
-    waited_us: AtomicU64,
-    handled_us: AtomicU64,
-    left_us: AtomicU64,
+    parts_us: [AtomicU64; PARTS.len()],
 }
 
 /// Requests of one API that have been answered.
@@ -44,12 +47,8 @@ pub struct Answered {
     /// Requests in each bucket: up to each of [`BOUNDS_US`] but over the one before; the last bucket is for longer
     /// times.
     pub within: [u64; BOUNDS_US.len() + 1],
-    /// Microseconds between their arrival and their handling.
-    pub waited_us: u64,
-    /// Microseconds until their answers were ready: in the core, on the disk, or waiting for records.
-    pub handled_us: u64,
-    /// Microseconds until their answers went to the socket, behind earlier ones.
-    pub left_us: u64,
+    /// Microseconds that they spent in each of the [`PARTS`].
+    pub parts_us: [u64; PARTS.len()],
 }
 
 /// How often answers of an API contained an error.
@@ -71,6 +70,9 @@ pub(super) struct Timing {
     row: Option<u16>,
     /// Microseconds between arrival and handling.
     begun_us: u32,
+    /// The same for each [`Stage`]; `u32::MAX` if the request has not passed it.
+    appended_us: u32,
+    written_us: u32,
     answered_us: u32,
 }
 
@@ -81,6 +83,8 @@ impl Timing {
             received,
             row: None,
             begun_us: 0,
+            appended_us: u32::MAX,
+            written_us: u32::MAX,
             answered_us: 0,
         }
     }
@@ -93,6 +97,14 @@ impl Timing {
         self.answered_us = self.begun_us;
     }
 
+    /// A Produce has got this far. Of several batches, the one that is written last counts.
+    pub(super) fn reach(&mut self, stage: Stage, now: Instant) {
+        match stage {
+            Stage::Appended => self.appended_us = self.since(now),
+            Stage::Written => self.written_us = self.since(now),
+        }
+    }
+
     /// The answer is ready.
     pub(super) fn answer(&mut self, now: Instant) {
         self.answered_us = self.since(now);
@@ -103,14 +115,17 @@ impl Timing {
         self.row.map_or("", |row| SERVED[usize::from(row)].name)
     }
 
-    /// Microseconds that the request waited for its turn, then until its answer was ready, then until that went to the
-    /// socket.
-    pub(super) fn parts_us(&self, now: Instant) -> [u32; 3] {
-        let answered_us = self.answered_us;
+    /// Microseconds in each of the [`PARTS`], for an answer that leaves `now`.
+    pub(super) fn parts_us(&self, now: Instant) -> [u32; PARTS.len()] {
+        // Different threads note the stages, so one may be noted after its successor.
+        let written_us = self.written_us.min(self.answered_us);
+        let appended_us = self.appended_us.min(written_us);
         [
             self.begun_us,
-            answered_us.saturating_sub(self.begun_us),
-            self.since(now).saturating_sub(answered_us),
+            appended_us.saturating_sub(self.begun_us),
+            written_us - appended_us,
+            self.answered_us - written_us,
+            self.since(now).saturating_sub(self.answered_us),
         ]
     }
 
@@ -125,9 +140,7 @@ impl Default for Meters {
         Meters {
             apis: std::array::from_fn(|_| Meter {
                 within: std::array::from_fn(|_| AtomicU64::new(0)),
-                waited_us: AtomicU64::new(0),
-                handled_us: AtomicU64::new(0),
-                left_us: AtomicU64::new(0),
+                parts_us: Default::default(),
             }),
             errors: Mutex::default(),
             received_bytes: AtomicU64::new(0),
@@ -145,10 +158,9 @@ impl Meters {
         let bound = BOUNDS_US.partition_point(|bound| *bound < u64::from(took_us));
         let add = |meter: &AtomicU64, us: u32| meter.fetch_add(u64::from(us), Ordering::Relaxed);
         add(&meter.within[bound], 1);
-        let [waited_us, handled_us, left_us] = timing.parts_us(now);
-        add(&meter.waited_us, waited_us);
-        add(&meter.handled_us, handled_us);
-        add(&meter.left_us, left_us);
+        for (part, us) in meter.parts_us.iter().zip(timing.parts_us(now)) {
+            add(part, us);
+        }
     }
 
     /// Counts the errors in an answer.
@@ -184,9 +196,7 @@ impl Meters {
         let answered = SERVED.iter().zip(&self.apis).map(|(row, meter)| Answered {
             api: row.name,
             within: meter.within.each_ref().map(get),
-            waited_us: get(&meter.waited_us),
-            handled_us: get(&meter.handled_us),
-            left_us: get(&meter.left_us),
+            parts_us: meter.parts_us.each_ref().map(get),
         });
         answered
             .filter(|answered| answered.within.iter().any(|count| *count > 0))
@@ -231,13 +241,35 @@ mod tests {
         assert_eq!(answered.len(), 1, "others were not asked");
         let heartbeat = &answered[0];
         assert_eq!(heartbeat.api, "Heartbeat");
-        let parts = (heartbeat.waited_us, heartbeat.handled_us, heartbeat.left_us);
-        assert_eq!(parts, (1_000, 20_000, 300_000));
+        assert_eq!(heartbeat.parts_us, [1_000, 20_000, 0, 0, 300_000]);
         assert_eq!(heartbeat.within[10], 1, "321 ms lie between 250 and 500 ms");
         assert_eq!(heartbeat.within.iter().sum::<u64>(), 1);
         let errors = meters.errors();
         assert_eq!(errors.len(), 1);
         assert_eq!((errors[0].error, errors[0].count), ("REBALANCE_IN_PROGRESS", 1));
+    }
+
+    #[test]
+    fn the_parts_of_a_produce_add_up_in_whichever_order_threads_note_its_stages() {
+        let received = Instant::now();
+        let after = |us| received + Duration::from_micros(us);
+        let parts = |stages: &[(Stage, u64)]| {
+            let mut timing = Timing::new(received);
+            timing.begin(0, after(1));
+            for (stage, us) in stages {
+                timing.reach(*stage, after(*us));
+            }
+            timing.answer(after(10));
+            timing.parts_us(after(15))
+        };
+        let (appended, written) = (Stage::Appended, Stage::Written);
+        assert_eq!(
+            parts(&[(appended, 3), (written, 4), (written, 6)]),
+            [1, 2, 3, 4, 5]
+        );
+        assert_eq!(parts(&[(appended, 3)]), [1, 2, 7, 0, 5], "there is no follower");
+        assert_eq!(parts(&[(written, 3), (appended, 4)]), [1, 2, 0, 7, 5]);
+        assert_eq!(parts(&[(appended, 11), (written, 12)]), [1, 9, 0, 0, 5]);
     }
 
     #[test]

@@ -31,6 +31,7 @@ mod schemas;
 mod session;
 mod slow_turns;
 mod socket;
+mod spans;
 mod tls;
 mod users;
 
@@ -51,11 +52,12 @@ pub use clients::Client;
 pub use driver::ApplyLoggers;
 use driver::{Driver, job_threads};
 use jwks::Jwks;
-pub use meters::{Answered, BOUNDS_US, Errors};
+pub use meters::{Answered, BOUNDS_US, Errors, PARTS};
 pub use observer::{Disk, Figures, Observer};
 pub use rights::Rights;
 pub use schemas::{SchemaRegistry, Verdicts};
 use slow_turns::SlowTurns;
+pub use spans::{Parent, Span, Spans, Subject};
 
 use crate::Node;
 use crate::config::BrokerConfig;
@@ -194,7 +196,12 @@ impl Server {
 
     /// Reads figures of the broker for as long as it runs.
     pub fn observer(&self) -> Observer {
-        Observer::new(Arc::clone(&self.driver))
+        Observer::new(Arc::clone(&self.driver), Arc::clone(&self.gate))
+    }
+
+    /// The spans of traced requests, for an exporter.
+    pub fn spans(&self) -> Arc<Spans> {
+        Arc::clone(&self.driver.spans)
     }
 
     /// Bytes of requests that are being read or handled.

@@ -9,6 +9,7 @@ use tokio::sync::Mutex;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
+use super::accept::Gate;
 use super::clients::Client;
 use super::driver::Driver;
 use super::meters::{Answered, Errors};
@@ -21,6 +22,7 @@ const READING: Duration = Duration::from_millis(200);
 #[derive(Clone)]
 pub struct Observer {
     driver: Arc<Driver>,
+    gate: Arc<Gate>,
     /// Locked for one look at a time.
     times: Arc<Mutex<Reading>>,
 }
@@ -50,6 +52,12 @@ pub struct Figures {
     pub clients: Vec<Client>,
     /// Open connections.
     pub connections: usize,
+    /// How many further connections would be accepted, and how many in all.
+    pub places: (usize, usize),
+    /// Bytes of answers that their clients have not read yet.
+    pub unsent_bytes: usize,
+    /// Requests that were traced, and those of them whose spans were lost.
+    pub traced: (u64, u64),
     /// Connections that have ended, by reason.
     pub ended: Vec<(&'static str, u64)>,
     /// Bytes of received requests.
@@ -80,9 +88,10 @@ pub struct Disk {
 }
 
 impl Observer {
-    pub(super) fn new(driver: Arc<Driver>) -> Observer {
+    pub(super) fn new(driver: Arc<Driver>, gate: Arc<Gate>) -> Observer {
         Observer {
             driver,
+            gate,
             times: Arc::default(),
         }
     }
@@ -130,6 +139,9 @@ impl Observer {
             refused: driver.endings.refused(),
             clients: driver.clients.told(),
             connections: driver.connections(),
+            places: self.gate.places(&config),
+            unsent_bytes: driver.unsent.bytes(),
+            traced: driver.spans.counts(),
             ended: driver.endings.counts(),
             received_bytes,
             sent_bytes,

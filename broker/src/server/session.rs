@@ -25,6 +25,7 @@ use super::memory::Charge;
 use super::meters::Timing;
 use super::slow_turns::SlowTurns;
 use super::socket::Socket;
+use super::spans::{Span, Subject};
 use crate::api::api_versions::is_software_name;
 use crate::connection::Connection;
 use crate::login::{Renewal, Renewed, Terms};
@@ -96,6 +97,8 @@ pub(super) struct Session {
 struct Underway {
     charge: Charge,
     timing: Timing,
+    /// What its span would say; `None` while traces are off.
+    subject: Option<Box<Subject>>,
     /// It may take long: see [`SlowTurns`].
     is_slow: bool,
 }
@@ -305,15 +308,23 @@ impl Session {
 
     /// Moves answers from the core to the socket's queue.
     fn take_answers(&mut self) -> Result<bool, Ending> {
-        let (answers, closing) = self.mailbox.take();
+        let (answers, closing) = self.mailbox.take(|sequence, stage, at| {
+            let place = self.order.place(sequence);
+            if let Some(underway) = place.and_then(|place| self.underway.get_mut(place)) {
+                underway.timing.reach(stage, at.into());
+            }
+        });
         let mut progress = !answers.is_empty();
         let now = Instant::now();
         for (sequence, answer) in answers {
             let underway = (self.order.place(sequence)).and_then(|place| self.underway.get_mut(place));
-            if let Some(Underway { timing, .. }) = underway {
+            if let Some(Underway { timing, subject, .. }) = underway {
                 timing.answer(now);
                 if let Some(answer) = &answer {
                     self.driver.meters.note_errors(timing, &answer.response);
+                    if let Some(subject) = subject {
+                        subject.note_error(&answer.response);
+                    }
                 }
             }
             if let Some(piece) = self.order.answer(sequence, answer) {
@@ -329,6 +340,7 @@ impl Session {
             if let Some(underway) = self.underway.pop_front() {
                 self.driver.meters.left(&underway.timing, now);
                 self.tell(&underway.timing, now);
+                self.trace(underway, now);
             }
             if let Some(outbound) = answer {
                 self.send(&outbound)?;
@@ -344,7 +356,7 @@ impl Session {
 
     /// Logs an answered request, as Kafka's request logger does, but without its contents: they may be secret.
     fn tell(&self, timing: &Timing, now: Instant) {
-        let [waited_us, handled_us, left_us] = timing.parts_us(now);
+        let [waited_us, handled_us, disk_us, replicas_us, left_us] = timing.parts_us(now);
         tracing::debug!(
             target: "kafka.request.logger",
             api = timing.api(),
@@ -354,9 +366,29 @@ impl Session {
             listener = &*self.listener,
             waited_us,
             handled_us,
+            disk_us,
+            replicas_us,
             left_us,
             "request"
         );
+    }
+
+    /// Keeps the span of an answered request, if the request is one of those that are traced.
+    fn trace(&self, underway: Underway, now: Instant) {
+        let Some(subject) = underway.subject else { return };
+        let (api, parts_us) = (underway.timing.api(), underway.timing.parts_us(now));
+        if self.driver.spans.wants(api, &subject, parts_us) {
+            self.driver.spans.keep(Span {
+                api,
+                subject: subject.named(&self.driver.image()),
+                client_id: self.client.as_ref().map_or("", Share::id).to_owned(),
+                principal: Arc::clone(&self.principal),
+                listener: Arc::clone(&self.listener),
+                peer: self.peer,
+                ended: std::time::SystemTime::now(),
+                parts_us,
+            });
+        }
     }
 
     fn send(&mut self, outbound: &Outbound) -> Result<(), Ending> {
@@ -397,6 +429,7 @@ impl Session {
                     let place = self.order.place(sequence);
                     if let Some(underway) = place.and_then(|place| self.underway.get_mut(place)) {
                         underway.timing.begin(inbound.header.api_key, Instant::now());
+                        underway.subject = self.driver.spans.subject(&inbound);
                     }
                     self.count(inbound.header.client_id.as_ref(), bytes);
                     self.software = software(&inbound).or_else(|| self.software.take());
@@ -529,6 +562,7 @@ impl Session {
                 is_slow: SlowTurns::are_for(&received.frame),
                 charge: received.charge,
                 timing: Timing::new(self.last_activity),
+                subject: None,
             });
             self.order.receive(received.frame);
         }

@@ -206,7 +206,7 @@ impl Harness {
                     self.answers.insert(id.sequence, outbound.response);
                     continue;
                 }
-                Effect::NoAnswer(_) => continue,
+                Effect::NoAnswer(_) | Effect::Reached(..) => continue,
                 Effect::HoldUp(id, until_ms) => {
                     self.held.push((id, until_ms - self.now.elapsed_ms));
                     continue;

@@ -97,6 +97,24 @@ fn the_age_of_a_lag_is_read_from_the_disk_once() {
     assert_eq!((lag(&survey), reads), ((1, Some(7_000)), 0));
 }
 
+#[test]
+fn a_transaction_that_no_coordinator_knows_is_seen_in_its_partition() {
+    let producer = transactions::init(&mut transactions::broker());
+    let mut harness = Harness::new(&[("transaction.partition.verification.enable", "false")]);
+    harness.create_topic("t", 1, &[]);
+    harness.pass_ms(5_000);
+    assert_eq!(look(&harness, Times::new()).0.oldest_transaction_ms(), None);
+    let began_ms = harness.now.unix_ms;
+    let appended = transactions::append(&mut harness, OLD, producer, (0, 0), "a");
+    assert_eq!(appended, ErrorCode::NONE);
+    harness.pass_ms(5_000);
+    append(&mut harness, records_at(0, &["behind it"]));
+    let (survey, _) = look(&harness, Times::new());
+    assert_eq!(survey.transactions.count, 0);
+    assert_eq!(survey.oldest_transaction_ms(), Some(began_ms));
+    assert_eq!(&*survey.held_back.unwrap().topic, "t");
+}
+
 /// A transaction marker takes an offset, and consumers commit the offset before it.
 #[test]
 fn the_end_of_a_transaction_is_nothing_that_a_group_is_late_for() {

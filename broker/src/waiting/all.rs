@@ -8,7 +8,7 @@ use klamm_storage::LogKey;
 
 use super::{Index, Patience, WaitId};
 use crate::ConnectionId;
-use crate::ids::Waiter;
+use crate::ids::{RequestId, Waiter};
 
 /// How far a partition has to get.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -85,6 +85,17 @@ impl WaitForAll {
     /// The high watermark of `key` is `offset`.
     pub fn committed(&mut self, key: LogKey, offset: i64) -> Vec<Settled> {
         self.settle(key, (Level::Committed(i64::MIN), Level::Committed(offset)), None)
+    }
+
+    /// The requests that wait for the high watermark of `key` to reach an offset in `(after, until]`.
+    pub fn uncommitted(&self, key: LogKey, after: i64, until: i64) -> impl Iterator<Item = RequestId> {
+        let first = ((key, Level::Committed(after.saturating_add(1))), WaitId::MIN);
+        let waits = self.by_level.range(first..);
+        let waits = waits.take_while(move |(level, _)| *level <= (key, Level::Committed(until)));
+        waits.filter_map(|(_, id)| match self.entries.get(id)?.waiter {
+            Waiter::Request(request) => Some(request),
+            _ => None,
+        })
     }
 
     /// The logs of all replicas of `key` start at `offset` or later.

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use klamm_client::Admin;
 use klamm_client::producer::ProducerRecord;
+use klamm_http::{Work, WorkKind};
 use klamm_protocol::Str;
 use serde_json::{Value as Json, json};
 
@@ -121,6 +122,24 @@ impl Worker {
             "tasks": (0..connector.tasks.len()).map(task).collect::<Vec<_>>(),
             "type": self.direction(&connector.settings).map_or("unknown", Direction::name),
         }))
+    }
+
+    /// All connectors of the cluster, for metrics and health.
+    pub fn work(&self) -> Vec<Work> {
+        let state = self.shared.state();
+        let is = |unit: &Unit, wanted: &str| state.status(unit).is_some_and(|status| status.state == wanted);
+        let work = state.connectors().map(|(name, connector)| {
+            let tasks = || (0..connector.tasks.len()).map(|task| Unit::Task(name.clone(), task));
+            Work {
+                kind: WorkKind::Connector,
+                name: name.clone(),
+                running: tasks().filter(|task| is(task, "RUNNING")).count(),
+                has_failed: tasks()
+                    .chain([Unit::Connector(name.clone())])
+                    .any(|unit| is(&unit, "FAILED")),
+            }
+        });
+        work.collect()
     }
 
     /// The status of one task.

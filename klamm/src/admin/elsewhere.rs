@@ -1,4 +1,5 @@
 //! The lag of groups in partitions that other brokers lead, which are asked through Kafka's protocol.
+//! Share groups are asked for in the same way, as their offsets are with the share coordinators.
 //!
 //! A broker that does not answer in time is left out: the lag does not include its partitions then.
 
@@ -6,9 +7,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use klamm_broker::node::survey::Elsewhere;
+use klamm_broker::node::survey::{Elsewhere, Survey};
 use klamm_broker::server::Figures;
-use klamm_client::{Cluster, Error, Options};
+use klamm_client::{Admin, Cluster, Error, Options};
 use klamm_protocol::Str;
 use klamm_protocol::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
 use klamm_protocol::messages::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
@@ -23,6 +24,9 @@ const PATIENCE: Duration = Duration::from_millis(500);
 
 /// How many batches are read from a broker at a time to find their timestamps. Known ones are not read again.
 const READS_MAX: usize = 20;
+
+/// How many share groups have a lag. Each costs a request.
+const SHARE_GROUPS_MAX: usize = 200;
 
 /// How many transaction markers are skipped to find a record.
 const MARKERS_MAX: usize = 4;
@@ -58,19 +62,21 @@ impl OtherBrokers {
         }
     }
 
-    /// Adds the lag in the partitions of other brokers.
+    /// Adds the lag in the partitions of other brokers, and that of share groups.
     pub async fn complete(&self, figures: &mut Figures) {
-        let mut by_leader: BTreeMap<i32, Vec<Elsewhere>> = BTreeMap::new();
-        for place in figures.survey.take_elsewhere() {
-            by_leader.entry(place.leader.0).or_default().push(place);
-        }
-        if by_leader.is_empty() {
+        let committed = figures.survey.take_elsewhere();
+        if committed.is_empty() && share_groups(&figures.survey).next().is_none() {
             return;
         }
         let mut state = self.state.lock().await;
         let Some(cluster) = state.cluster(&self.options).await else {
             return;
         };
+        add_share_offsets(&cluster, &mut figures.survey).await;
+        let mut by_leader: BTreeMap<i32, Vec<Elsewhere>> = BTreeMap::new();
+        for place in committed.into_iter().chain(figures.survey.take_elsewhere()) {
+            by_leader.entry(place.leader.0).or_default().push(place);
+        }
         let known = Arc::new(std::mem::take(&mut state.known));
         let mut asked = JoinSet::new();
         for (leader, places) in by_leader {
@@ -104,6 +110,35 @@ impl State {
     }
 }
 
+/// The ids of the share groups, with their indexes in the survey.
+fn share_groups(survey: &Survey) -> impl Iterator<Item = (usize, Str)> {
+    let shares = survey
+        .groups
+        .iter()
+        .enumerate()
+        .filter(|(_, group)| group.kind == "share");
+    shares
+        .map(|(at, group)| (at, group.id.clone()))
+        .take(SHARE_GROUPS_MAX)
+}
+
+async fn add_share_offsets(cluster: &Cluster, survey: &mut Survey) {
+    let mut asked = JoinSet::new();
+    for (at, id) in share_groups(survey) {
+        let admin = Admin::new(cluster.clone());
+        asked.spawn(async move { (at, timeout(PATIENCE, admin.share_positions(&id)).await) });
+    }
+    while let Some(answer) = asked.join_next().await {
+        let Ok((at, Ok(Ok(positions)))) = answer else {
+            continue;
+        };
+        for (place, position) in positions {
+            let records = position.lag.and_then(|lag| u64::try_from(lag).ok());
+            survey.add_share_offset(at, place, position.start_offset, records);
+        }
+    }
+}
+
 async fn ask(
     cluster: &Cluster,
     leader: i32,
@@ -117,7 +152,9 @@ async fn ask(
         let Some(end) = ends.get(&(place.topic.clone(), place.partition)) else {
             continue;
         };
-        let records = u64::try_from(end - place.offset).unwrap_or(0);
+        let records = place
+            .records
+            .unwrap_or(u64::try_from(end - place.offset).unwrap_or(0));
         let key = (place.topic.clone(), place.partition, place.offset);
         let written_ms = match known.get(&key) {
             _ if records == 0 => None,

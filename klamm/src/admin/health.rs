@@ -2,8 +2,9 @@
 //!
 //! Alert rules (`packaging/prometheus/alerts.yml`) have the same names and limits.
 
-use klamm_broker::node::survey::{DirState, Topic};
+use klamm_broker::node::survey::{DirState, Survey, Topic};
 use klamm_broker::server::Figures;
+use klamm_http::{Work, WorkKind};
 
 use super::process::Process;
 
@@ -23,7 +24,7 @@ pub struct Problem {
 /// A problem is reported when less than this share of a file system is free.
 const FREE_PERCENT_MIN: u64 = 5;
 
-/// A problem is reported when more than this share of the descriptors is in use.
+/// A problem is reported when more than this share of the descriptors, or of the possible connections, is in use.
 const FILES_PERCENT_MAX: u64 = 90;
 
 /// The accepted lag of a group, in milliseconds.
@@ -36,8 +37,14 @@ const TRANSACTION_GRACE_MS: i64 = 60_000;
 /// How long before its end a certificate should be renewed.
 const CERTIFICATE_MS: i64 = 14 * 24 * 3_600_000;
 
+/// How many failed connectors and queries are named.
+const FAILED_MAX: usize = 20;
+
+/// Takes a problem: its name, what is wrong, and what to do.
+type Tell<'a> = &'a mut dyn FnMut(&'static str, String, &'static str);
+
 /// All problems, the most important first.
-pub fn problems(figures: &Figures) -> Vec<Problem> {
+pub fn problems(figures: &Figures, work: &[Work]) -> Vec<Problem> {
     let mut found = Vec::new();
     let mut tell = |name, what, advice| {
         found.push(Problem {
@@ -55,6 +62,15 @@ pub fn problems(figures: &Figures) -> Vec<Problem> {
             "This takes moments after a start. If it lasts, the log says what the controller answers.",
         );
     }
+    of_disks(survey, &mut tell);
+    of_cluster(survey, &mut tell);
+    of_connections(figures, &mut tell);
+    of_clients(figures, &mut tell);
+    of_work(work, &mut tell);
+    found
+}
+
+fn of_disks(survey: &Survey, tell: Tell<'_>) {
     for dir in &survey.dirs {
         let path = dir.path.display();
         match dir.state {
@@ -97,6 +113,9 @@ pub fn problems(figures: &Figures) -> Vec<Problem> {
             "Their logs are damaged, or there was no room to open them. The log names each with its reason.",
         );
     }
+}
+
+fn of_cluster(survey: &Survey, tell: Tell<'_>) {
     if survey.is_registered && !survey.has_controller {
         tell(
             "KlammNoController",
@@ -134,6 +153,31 @@ pub fn problems(figures: &Figures) -> Vec<Problem> {
             "Start the brokers that hold the others, or lower min.insync.replicas.",
         );
     }
+    let under_replicated = sum(|topic| topic.under_replicated);
+    if under_replicated > 0 {
+        tell(
+            "KlammUnderReplicated",
+            format!(
+                "{under_replicated} partitions that this broker leads have a replica that is not in sync."
+            ),
+            "Start the broker that is missing. If all run, look at the disk and the network of the one that lags: `klamm topic describe`.",
+        );
+    }
+}
+
+fn of_connections(figures: &Figures, tell: Tell<'_>) {
+    // The broker keeps descriptors for its logs, so it refuses clients long before the process has none left.
+    let (left, most) = figures.places;
+    let taken = most - left;
+    if taken as u64 * 100 > most as u64 * FILES_PERCENT_MAX {
+        tell(
+            "KlammFewConnectionsLeft",
+            format!(
+                "{taken} of {most} possible connections are open: the broker refuses clients beyond that."
+            ),
+            "Raise the limit of open files (ulimit -n, LimitNOFILE) or max.connections. `klamm top` shows the clients with their connections.",
+        );
+    }
     let process = Process::look();
     if let (Some(open), Some(most)) = (process.open_files, process.open_files_max)
         && open * 100 > most * FILES_PERCENT_MAX
@@ -144,15 +188,27 @@ pub fn problems(figures: &Figures) -> Vec<Problem> {
             "Raise the limit of open files (ulimit -n, LimitNOFILE), or look for a client that does not close connections.",
         );
     }
-    if let Some(began_ms) = survey.transactions.oldest_ms
-        && figures.now_ms - began_ms > figures.transaction_ms_max + TRANSACTION_GRACE_MS
+}
+
+fn of_clients(figures: &Figures, tell: Tell<'_>) {
+    let survey = &figures.survey;
+    let hangs = |since_ms: i64| figures.now_ms - since_ms > figures.transaction_ms_max + TRANSACTION_GRACE_MS;
+    if let Some(began_ms) = survey.oldest_transaction_ms()
+        && hangs(began_ms)
     {
         let minutes = (figures.now_ms - began_ms) / 60_000;
-        tell(
-            "KlammTransactionStuck",
-            format!(
+        let held = survey.held_back.as_ref().filter(|held| hangs(held.since_ms));
+        let what = match held.map(|held| format!("{}-{}", held.topic, held.partition)) {
+            Some(partition) => format!(
+                "A transaction holds back {partition} for {minutes} minutes: consumers of committed records wait for it."
+            ),
+            None => format!(
                 "A transaction is open for {minutes} minutes: consumers of committed records wait for it."
             ),
+        };
+        tell(
+            "KlammTransactionStuck",
+            what,
             "kafka-transactions.sh find-hanging names it, and abort ends it.",
         );
     }
@@ -182,7 +238,23 @@ pub fn problems(figures: &Figures) -> Vec<Problem> {
             );
         }
     }
-    found
+}
+
+fn of_work(work: &[Work], tell: Tell<'_>) {
+    for Work { kind, name, .. } in work.iter().filter(|one| one.has_failed).take(FAILED_MAX) {
+        match kind {
+            WorkKind::Connector => tell(
+                "KlammConnectorFailed",
+                format!("The connector {name} or one of its tasks has failed."),
+                "Its status in the console or in Connect's REST interface has the reason. Remove the cause, then restart it.",
+            ),
+            WorkKind::Query => tell(
+                "KlammQueryFailed",
+                format!("The query {name} has failed: its results are not up to date."),
+                "The log has the reason. Remove the cause; if the query does not go on by itself, PAUSE and RESUME it.",
+            ),
+        }
+    }
 }
 
 #[cfg(test)]
@@ -224,13 +296,17 @@ mod tests {
         Group {
             id: "g".into(),
             state: "Stable",
+            kind: "classic",
             members,
             lags: vec![lag],
         }
     }
 
     fn names(figures: &Figures) -> Vec<&'static str> {
-        problems(figures).iter().map(|problem| problem.name).collect()
+        problems(figures, &[])
+            .iter()
+            .map(|problem| problem.name)
+            .collect()
     }
 
     fn has_alert(name: &str) -> bool {
@@ -280,6 +356,7 @@ mod tests {
         figures.survey.leaderless = 1;
         figures.survey.topics = vec![Topic {
             under_min_isr: 1,
+            under_replicated: 1,
             ..Topic::default()
         }];
         let expected = [
@@ -287,6 +364,7 @@ mod tests {
             "KlammBrokerGone",
             "KlammPartitionsWithoutLeader",
             "KlammUnderMinIsr",
+            "KlammUnderReplicated",
         ];
         assert_eq!(names(&figures), expected);
         expected
@@ -295,16 +373,50 @@ mod tests {
     }
 
     #[test]
+    fn refused_clients_and_failed_work_have_alerts_of_their_names() {
+        let mut figures = healthy();
+        figures.places = (9, 100);
+        let work = [
+            (WorkKind::Connector, true),
+            (WorkKind::Query, false),
+            (WorkKind::Query, true),
+        ];
+        let work = work.map(|(kind, has_failed)| Work {
+            kind,
+            name: "w".into(),
+            running: 0,
+            has_failed,
+        });
+        let found: Vec<_> = problems(&figures, &work)
+            .iter()
+            .map(|problem| problem.name)
+            .collect();
+        assert_eq!(
+            found,
+            [
+                "KlammFewConnectionsLeft",
+                "KlammConnectorFailed",
+                "KlammQueryFailed"
+            ]
+        );
+        assert!(found.into_iter().all(has_alert));
+    }
+
+    #[test]
     fn only_a_broker_that_serves_nobody_keeps_clients_out() {
         let mut figures = healthy();
         figures.survey.dirs = vec![dir(DirState::Failed, 0)];
         assert!(
-            problems(&figures)
+            problems(&figures, &[])
                 .iter()
                 .all(|problem| !problem.keeps_clients_out)
         );
         figures.survey.is_registered = false;
-        assert!(problems(&figures).iter().any(|problem| problem.keeps_clients_out));
+        assert!(
+            problems(&figures, &[])
+                .iter()
+                .any(|problem| problem.keeps_clients_out)
+        );
     }
 
     /// A separate alert reports it, after a longer time.

@@ -52,6 +52,9 @@ impl Collector for KafkaNames {
         };
         out.counter(&name("totalproducerequests"), HELP, requests("Produce"))?;
         out.counter(&name("totalfetchrequests"), HELP, requests("Fetch"))?;
+        let (produced, fetched) = figures.survey.converted;
+        out.counter(&name("producemessageconversions"), HELP, produced.records)?;
+        out.counter(&name("fetchmessageconversions"), HELP, fetched.records)?;
 
         let each = figures.answered.iter();
         let each = each.map(|answered| ([("request", answered.api)], answered.within.iter().sum::<u64>()));

@@ -9,7 +9,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use klamm_broker::node::survey::{Dir, DirState, Group, Lag, Topic};
-use klamm_broker::server::{Answered, BOUNDS_US, Client, Figures};
+use klamm_broker::server::{Answered, BOUNDS_US, Client, Figures, PARTS};
+use klamm_http::{Work, WorkKind};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{
     DescriptorEncoder, EncodeCounterValue, EncodeGaugeValue, EncodeLabelSet, NoLabelSet, prometheus_text,
@@ -22,15 +23,16 @@ use super::process::Process;
 
 pub use prometheus_text::CONTENT_TYPE;
 
-/// How many topics have series of their own; then the same for pairs of a group and a topic.
+/// How many topics have series of their own; then the same for pairs of a group and a topic, for connectors
+/// and for queries.
 const SERIES_MAX: usize = 1_000;
 
 /// How many client ids have series of their own.
 const CLIENTS_MAX: usize = 100;
 
-/// All metrics, with their present values.
-pub fn text(figures: Figures) -> String {
-    encode(Exposed(figures, Process::look()))
+/// All metrics, with their present values. A part that runs alone has no figures of a broker.
+pub fn text(figures: Option<Figures>, work: Vec<Work>) -> String {
+    encode(Exposed(figures, work, Process::look()))
 }
 
 /// The same figures with the names of Kafka's exporters.
@@ -47,7 +49,7 @@ fn encode(collector: impl Collector) -> String {
     text
 }
 
-struct Exposed(Figures, Process);
+struct Exposed(Option<Figures>, Vec<Work>, Process);
 
 impl fmt::Debug for Exposed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -57,16 +59,21 @@ impl fmt::Debug for Exposed {
 
 impl Collector for Exposed {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let Exposed(figures, process) = self;
+        let Exposed(figures, work, process) = self;
         let mut out = Out(encoder);
-        out.broker(figures)?;
-        out.topics(figures)?;
-        out.disks(figures)?;
-        out.requests(figures)?;
-        out.connections(figures)?;
-        out.clients(figures)?;
-        out.reports(figures)?;
-        out.groups(figures)?;
+        if let Some(figures) = figures {
+            out.broker(figures)?;
+            out.topics(figures)?;
+            out.disks(figures)?;
+            out.requests(figures)?;
+            out.conversions(figures)?;
+            out.memory(figures)?;
+            out.connections(figures)?;
+            out.clients(figures)?;
+            out.reports(figures)?;
+            out.groups(figures)?;
+        }
+        out.work(work)?;
         out.process(process)
     }
 }
@@ -159,11 +166,17 @@ impl Out<'_> {
         let help = "Open transactions, and those whose markers are not in all partitions yet.";
         self.gauge("klamm_transactions_open", help, survey.transactions.count)?;
         let oldest = survey
-            .transactions
-            .oldest_ms
+            .oldest_transaction_ms()
             .map_or(0.0, |began_ms| age(figures, began_ms));
-        let help = "Age of the oldest open transaction. Consumers of committed records wait for it.";
+        let help = "Age of the oldest open transaction that this broker coordinates, or that holds back a partition that it \
+            leads. Consumers of committed records wait for it.";
         self.gauge("klamm_transaction_oldest_seconds", help, oldest)?;
+        let help = "The setting transaction.max.timeout.ms. A transaction that is open much longer hangs.";
+        self.gauge(
+            "klamm_transaction_timeout_max_seconds",
+            help,
+            seconds(figures.transaction_ms_max),
+        )?;
         let ends = figures.certificates.iter();
         let ends = ends.map(|(listener, ends_ms)| ([("listener", listener.as_str())], seconds(*ends_ms)));
         let help = "Expiry of a listener's certificate, in seconds since 1970.";
@@ -320,22 +333,19 @@ impl Out<'_> {
                 .map(|bound| seconds_of_us(*bound))
                 .chain([f64::INFINITY]);
             let buckets: Vec<(f64, u64)> = bounds.zip(answered.within).collect();
-            let sum_us = answered.waited_us + answered.handled_us + answered.left_us;
+            let sum_us = answered.parts_us.iter().sum();
             let count = answered.within.iter().sum();
             let labels = [("api", answered.api)];
             let mut encoder = encoder.encode_family(&labels)?;
             encoder.encode_histogram::<NoLabelSet>(seconds_of_us(sum_us), count, &buckets, None)?;
         }
         let parts = |answered: &Answered| {
-            let parts = [
-                ("waiting", answered.waited_us),
-                ("handling", answered.handled_us),
-                ("leaving", answered.left_us),
-            ];
-            parts.map(|(part, us)| ([("api", answered.api), ("part", part)], seconds_of_us(us)))
+            let (api, parts) = (answered.api, PARTS.into_iter().zip(answered.parts_us));
+            parts.map(move |(part, us)| ([("api", api), ("part", part)], seconds_of_us(us)))
         };
         let help = "The time of klamm_request_seconds by part: `waiting` for its turn on the connection, `handling` \
-            until the answer is ready, which includes the disk for a Produce, `leaving` behind earlier answers.";
+            in the broker, for a Produce then `disk` until the leader has written it and `replicas` until the in-sync \
+            followers have it, `leaving` behind earlier answers.";
         let rows = figures.answered.iter().flat_map(parts);
         self.counters("klamm_request_part_seconds", help, rows)?;
         let errors = figures.errors.iter();
@@ -358,7 +368,44 @@ impl Out<'_> {
         let help = "Seconds that clients were throttled for a quota, by its name.";
         let rows = held_up().map(|(key, held_up)| ([("quota", key.name())], held_up.wait_ms as f64 / 1e3));
         self.counters("klamm_quota_wait_seconds", help, rows)?;
+        let (traced, lost) = figures.traced;
+        self.counter("klamm_traced_requests", "Requests that were traced.", traced)?;
+        let help = "Traced requests whose spans were lost: the collector failed, or they came too fast.";
+        self.counter("klamm_traced_requests_lost", help, lost)
+    }
+
+    fn conversions(&mut self, figures: &Figures) -> fmt::Result {
+        let (produced, fetched) = figures.survey.converted;
+        let rows = [([("api", "Produce")], produced), ([("api", "Fetch")], fetched)];
+        let help = "Records that were converted from or to the formats of before Kafka 0.11.";
+        self.counters(
+            "klamm_converted_records",
+            help,
+            rows.map(|(l, done)| (l, done.records)),
+        )?;
+        let help = "Seconds that jobs took to convert records for old clients.";
+        self.counters(
+            "klamm_conversion_seconds",
+            help,
+            rows.map(|(l, done)| (l, seconds_of_us(done.us))),
+        )
+    }
+
+    fn memory(&mut self, figures: &Figures) -> fmt::Result {
         let (used, most) = figures.request_bytes;
+        let purposes = [
+            ("requests", used),
+            ("answers", figures.unsent_bytes),
+            (
+                "unwritten",
+                figures.disks.iter().map(|disk| disk.queued_bytes).sum(),
+            ),
+            ("tail", figures.survey.tail_bytes),
+        ];
+        let help = "Bytes of buffers by purpose: `requests` that are read or handled, `answers` that clients have not \
+            read, `unwritten` records, and the `tail` of all logs. A batch can be in both of the last two.";
+        let rows = purposes.map(|(purpose, bytes)| ([("purpose", purpose)], bytes));
+        self.gauges("klamm_memory_bytes", help, rows)?;
         let help = "Bytes of requests that are being read or handled.";
         self.gauge("klamm_request_memory_bytes", help, used)?;
         let help =
@@ -368,6 +415,15 @@ impl Out<'_> {
 
     fn connections(&mut self, figures: &Figures) -> fmt::Result {
         self.gauge("klamm_connections", "Open connections.", figures.connections)?;
+        let (left, most) = figures.places;
+        self.gauge(
+            "klamm_connections_left",
+            "Further connections that the broker would accept.",
+            left,
+        )?;
+        let help =
+            "Most connections of clients: max.connections, or fewer if the process has too few descriptors.";
+        self.gauge("klamm_connections_max", help, most)?;
         let ended = figures
             .ended
             .iter()
@@ -479,6 +535,33 @@ impl Out<'_> {
             (labels(group, lag), age)
         });
         self.gauges("klamm_group_lag_seconds", help, ages)
+    }
+
+    fn work(&mut self, work: &[Work]) -> fmt::Result {
+        let mut work: Vec<&Work> = work.iter().collect();
+        work.sort_by_key(|one| !one.has_failed);
+        let rows = |kind, label: &'static str, value: fn(&Work) -> usize| {
+            let told = work.iter().filter(move |one| one.kind == kind).take(SERIES_MAX);
+            told.map(move |one| ([(label, one.name.as_str())], value(one)))
+        };
+        let connectors = |value| rows(WorkKind::Connector, "connector", value);
+        let help = "1 while a connector or one of its tasks has failed.";
+        self.gauges(
+            "klamm_connector_failed",
+            help,
+            connectors(|one| one.has_failed.into()),
+        )?;
+        let help = "Running tasks of a connector, on all workers.";
+        self.gauges(
+            "klamm_connector_tasks_running",
+            help,
+            connectors(|one| one.running),
+        )?;
+        let queries = |value| rows(WorkKind::Query, "query", value);
+        let help = "1 while a persistent query has an error on this node.";
+        self.gauges("klamm_query_failed", help, queries(|one| one.has_failed.into()))?;
+        let help = "1 while a persistent query runs on this node; 0 if it is paused or has failed.";
+        self.gauges("klamm_query_running", help, queries(|one| one.running))
     }
 
     /// Names and meanings are those of Prometheus' own libraries, so common dashboards work.

@@ -12,6 +12,7 @@ mod metrics;
 mod process;
 
 use std::convert::Infallible;
+use std::sync::Arc;
 
 use axum::Router;
 use axum::extract::State;
@@ -20,7 +21,7 @@ use axum::response::{IntoResponse, Json, Response};
 use axum::routing::get;
 use klamm_broker::server::{Figures, Observer};
 use klamm_client::Options;
-use klamm_http::{Kept, Part};
+use klamm_http::{Kept, ListWork, Part, Work};
 use serde_json::{Value, json};
 
 use elsewhere::OtherBrokers;
@@ -29,17 +30,19 @@ use history::History;
 /// The setting with the listeners.
 pub const LISTENERS: &str = "klamm.admin.listeners";
 
-/// The sources of the figures: the broker in this process, and other brokers for the lag of its groups.
+/// The sources of the figures: the broker and the parts in this process, and other brokers for the lag of its groups.
 #[derive(Clone)]
 struct Sight {
     observer: Observer,
+    parts: Arc<[ListWork]>,
     others: OtherBrokers,
 }
 
 /// The admin port of this broker; `options` connect to all brokers of its cluster.
-pub fn part(observer: Observer, options: Options) -> Part {
+pub fn part(observer: Observer, parts: Arc<[ListWork]>, options: Options) -> Part {
     let sight = Sight {
         observer,
+        parts,
         others: OtherBrokers::new(options),
     };
     let history = History::default();
@@ -63,7 +66,19 @@ pub fn part(observer: Observer, options: Options) -> Part {
     part
 }
 
+/// Adds `/metrics` to a part that runs without a broker, and so without an admin port.
+pub fn with_metrics(mut part: Part) -> Part {
+    let work = Arc::clone(&part.work);
+    let tell = get(move || std::future::ready(in_text(metrics::text(None, work()))));
+    part.router = part.router.route("/metrics", tell);
+    part
+}
+
 impl Sight {
+    fn work(&self) -> Vec<Work> {
+        self.parts.iter().flat_map(|list| list()).collect()
+    }
+
     async fn look_far(&self) -> Figures {
         let mut figures = self.observer.look().await;
         self.others.complete(&mut figures).await;
@@ -76,7 +91,7 @@ fn refuse(status: StatusCode, sentence: &str) -> Response {
 }
 
 async fn tell_metrics(State(sight): State<Sight>) -> Response {
-    in_text(metrics::text(sight.look_far().await))
+    in_text(metrics::text(Some(sight.look_far().await), sight.work()))
 }
 
 /// For dashboards that were made for Kafka.
@@ -96,7 +111,7 @@ async fn tell_life(State(sight): State<Sight>) -> Response {
 
 async fn tell_readiness(State(sight): State<Sight>) -> Response {
     // Readiness must not wait for other brokers.
-    let (is_ready, health) = tell(&sight.observer.look().await);
+    let (is_ready, health) = tell(&sight.observer.look().await, &sight.work());
     let status = if is_ready {
         StatusCode::OK
     } else {
@@ -119,13 +134,13 @@ async fn tell_whether_in_sync(State(sight): State<Sight>) -> Response {
 
 /// The same problems, but with status 200 in any case.
 async fn tell_health(State((kept, sight)): State<(Kept<Value>, Sight)>) -> Json<Value> {
-    let look = async { Ok(tell(&sight.look_far().await).1.0) };
+    let look = async { Ok(tell(&sight.look_far().await, &sight.work()).1.0) };
     let Ok(health) = kept.get::<Infallible>(look).await;
     Json(health)
 }
 
-fn tell(figures: &Figures) -> (bool, Json<Value>) {
-    let problems = health::problems(figures);
+fn tell(figures: &Figures, work: &[Work]) -> (bool, Json<Value>) {
+    let problems = health::problems(figures, work);
     let is_ready = problems.iter().all(|problem| !problem.keeps_clients_out);
     let problems: Vec<_> = problems
         .iter()

@@ -8,6 +8,7 @@ use klamm_http::{HttpServer, Settings, Tls, Users, parse_listeners};
 use klamm_protocol::Str;
 
 use super::Offered;
+use crate::admin;
 use crate::cli::{At, Failure};
 use crate::logging::{LogFormat, start_logging};
 use crate::signals::Stops;
@@ -66,7 +67,7 @@ pub async fn run(offered: &Offered, arguments: Alone) -> Result<(), Failure> {
         client_id: Str::from_static(offered.client_id),
         ..Default::default()
     };
-    let http_server = HttpServer::open(settings, (offered.part)(options)).await;
+    let http_server = HttpServer::open(settings, admin::with_metrics((offered.part)(options))).await;
     let http_server = http_server.map_err(|error| Failure::Said(error.to_string()))?;
     stops.next().await;
     tracing::info!("stopping");

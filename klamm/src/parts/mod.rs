@@ -163,7 +163,8 @@ impl Planned {
             (settings, part, offered.listeners)
         };
         let parts: Vec<(Settings, Part, &str)> = self.parts.into_iter().map(start).collect();
-        let admin = admin::part(server.observer(), way(&pipe, "klamm-admin"));
+        let work = parts.iter().map(|(_, part, _)| Arc::clone(&part.work)).collect();
+        let admin = admin::part(server.observer(), work, way(&pipe, "klamm-admin"));
         #[cfg(feature = "console")]
         let admin = Part {
             router: admin

@@ -29,6 +29,8 @@ pub fn part(options: Options) -> Part {
     let server = Arc::new(Server::new(options));
     let following = tokio::spawn(commands::follow(Arc::clone(&server)));
     let mut part = Part::new("SQL", rest::router(Arc::clone(&server)), rest::refuse);
+    let watched = Arc::clone(&server);
+    part.work = Arc::new(move || watched.work());
     let closing = Arc::clone(&server);
     part.close = Box::new(move || closing.end_readings());
     part.stop = Box::pin(async move {

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use klamm_client::producer::{ProducerOptions, ProducerRecord};
 use klamm_client::{Cluster, Options, Producer};
+use klamm_http::{Work, WorkKind};
 use tokio::sync::{Notify, OnceCell, Semaphore, watch};
 
 use super::commands::Runner;
@@ -128,6 +129,22 @@ impl Server {
         // The semaphore is never closed.
         let _turn = self.thinkers.acquire().await;
         deeply(work)
+    }
+
+    /// The persistent queries on this node, for metrics and health.
+    pub fn work(&self) -> Vec<Work> {
+        let shared = self.shared();
+        let work = shared.world.queries.values().map(|query| {
+            let runner = shared.runners.get(&query.id).filter(|_| !query.paused);
+            let has_failed = runner.is_some_and(|runner| runner.health.borrow().failure.is_some());
+            Work {
+                kind: WorkKind::Query,
+                name: query.id.clone(),
+                running: usize::from(runner.is_some() && !has_failed),
+                has_failed,
+            }
+        });
+        work.collect()
     }
 
     /// Ends the queries of clients, as push queries would never end.

@@ -545,6 +545,7 @@ impl Host {
         match effect {
             Effect::Answer(id, outbound) => self.answer(id, Some(outbound), freed),
             Effect::NoAnswer(id) => self.answer(id, None, freed),
+            Effect::Reached(..) => {}
             Effect::HoldUp(..) => self.fail("a client is held up, and nobody has a quota".into()),
             Effect::Close(id, reason) => {
                 let link = LinkId(id.0);

@@ -1,6 +1,6 @@
 //! Settings that only Klamm has.
 
-use crate::config::setting::{Setting, boolean, list, long, password, string, string_or_null};
+use crate::config::setting::{Setting, boolean, double, list, long, password, string, string_or_null};
 
 pub(super) const SETTINGS: &[Setting] = &[
     long("klamm.reserve.bytes", "8388608").between(0, 1 << 40).doc(
@@ -25,6 +25,14 @@ pub(super) const SETTINGS: &[Setting] = &[
     string_or_null("klamm.audit.topic").doc(
         "Topic for the audit log: it gets the lines that klamm.audit.file gets. It is created like any other that a client \
          names.",
+    ),
+    string_or_null("klamm.traces.endpoint").doc(
+        "Address of a collector that takes OTLP over HTTP, such as http://localhost:4318. It gets spans of requests.",
+    ),
+    password("klamm.traces.headers").doc("HTTP headers for the collector of traces: name=value between commas."),
+    double("klamm.traces.ratio", "0.001").fraction(0.0, 1.0).cluster_wide().doc("Share of all requests that is traced."),
+    long("klamm.traces.slow.ms", "1000").at_least(-1).cluster_wide().doc(
+        "A request that takes this long is always traced, unless it waits for records or for other members. -1 turns this off.",
     ),
     list("klamm.registry.listeners", "http://localhost:8081").doc(
         "Where the schema registry listens: http://:8081 opens it to other machines, nothing leaves it out.",

@@ -16,6 +16,8 @@ pub(crate) struct Progress {
     pub id: Str,
     /// Kafka's name of its state.
     pub state: &'static str,
+    /// `classic`, `consumer`, `share` or `streams`.
+    pub kind: &'static str,
     pub members: usize,
     pub offsets: Vec<Committed>,
 }
@@ -70,6 +72,7 @@ impl Group {
             partition,
             id: self.id.clone(),
             state: self.state_name(),
+            kind: self.kind_name(),
             members: self.member_count(),
             offsets: offsets.collect(),
         }

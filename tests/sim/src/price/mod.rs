@@ -266,6 +266,7 @@ impl Broker {
                     }
                     Effect::NoAnswer(id) => drop(self.connection.answer(id.sequence, None)),
                     Effect::HoldUp(..)
+                    | Effect::Reached(..)
                     | Effect::Close(..)
                     | Effect::Send(_)
                     | Effect::Loggers(_)
