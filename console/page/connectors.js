@@ -83,7 +83,7 @@ async function make(go) {
     const { settings: all } = await ask(named("/api/v1/connector-plugins/", kind));
     const needed = all.filter((one) => one.is_required && !["name", "connector.class"].includes(one.name));
     settings.value = write({ "connector.class": kind, ...Object.fromEntries(needed.map((one) => [one.name, ""])) });
-    meanings.replaceChildren(...all.flatMap((one) => [h("dt.mono", one.name), h("dd", one.meaning, one.default && h("span.quiet", " ", t`Default: ${one.default}.`))]));
+    meanings.replaceChildren(...all.flatMap((one) => [h("dt.mono", one.name), h("dd", h("span", { lang: "en" }, one.meaning), one.default && h("span.quiet", " ", t`Default: ${one.default}.`))]));
   };
   const kinds = select({ onchange: ({ target }) => show(target.value) }, plugins.map(title));
   dialog(t`Create a connector`, [

@@ -1,6 +1,6 @@
 // Elements, the API, and what pages are made of. Text only ever becomes text: nothing here reads HTML.
 import { number } from "./words.js";
-import { t } from "./texts.js";
+import { t, translator } from "./texts.js";
 
 /** Makes an element: h("a.button", { href: "/" }, "Home"). Functions listen to events; what is null or false is left out. */
 export function h(what, ...content) {
@@ -47,9 +47,14 @@ export async function ask(path, { method = "GET", body, signal } = {}) {
     if (error.name === "AbortError") throw error;
     throw new Failure(0);
   }
-  const told = await answer.json().catch(() => null);
-  if (!answer.ok) throw new Failure(answer.status, told?.error, told?.code);
-  return told;
+  if (!answer.ok) throw await refusal(answer);
+  return answer.json().catch(() => null);
+}
+
+/** The failure in an answer, in the visitor's language. */
+export async function refusal(answer) {
+  const [told, translated] = await Promise.all([answer.json().catch(() => null), translator()]);
+  return new Failure(answer.status, translated(told?.error), told?.code);
 }
 
 /** An address with a name in it, which may hold anything. */

@@ -9,7 +9,7 @@ import { connectors, connector } from "./connectors.js";
 import { sql } from "./sql.js";
 import { access } from "./access.js";
 import { jump, listen } from "./jump.js";
-import { choose, language, others, t } from "./texts.js";
+import { choose, language, others, t, translator } from "./texts.js";
 
 /** The first part of an address, the page there, and the page of one thing there. */
 const PAGES = {
@@ -186,6 +186,7 @@ function rail(place) {
 /** Finds out who the visitor is. */
 async function meet() {
   visitor = await ask("/api/v1/session").catch(() => ({}));
+  visitor.advice &&= (await translator())(visitor.advice);
 }
 
 document.addEventListener("click", (event) => {

@@ -4,7 +4,7 @@ import { bytes, count, number } from "./words.js";
 import { brokerLink, disk, views } from "./cluster.js";
 import { settings } from "./settings.js";
 import { chart, history, rates } from "./chart.js";
-import { t } from "./texts.js";
+import { t, translator } from "./texts.js";
 
 export async function overview({ signal, visitor }) {
   const [cluster, health, samples] = await Promise.all([
@@ -15,7 +15,7 @@ export async function overview({ signal, visitor }) {
   return [
     head(t`Overview`, { under: cluster.id && [t`Cluster`, " ", h("span.mono", cluster.id)] }),
     views(""),
-    problems(cluster, health.problems),
+    await problems(cluster, health.problems),
     h(".panel.figures",
       figure(t`Brokers`, number(cluster.brokers.length)),
       figure(t`Topics`, number(cluster.topics), "/topics"),
@@ -34,9 +34,21 @@ function charts(samples, hasOthers) {
     h(".charts", chart(t`Written`, rates(samples, 2), pace), chart(t`Read`, rates(samples, 3), pace), chart(t`Lag of all groups`, lag, number)));
 }
 
+/** Problems of this broker that the overview counts for the whole cluster itself. */
+const COUNTED = ["KlammUnderReplicated"];
+
+/** The place that has the details of a problem. */
+const DETAILS = {
+  KlammConnectorFailed: ["/connectors", t`Connectors`], KlammQueryFailed: ["/sql", "SQL"], KlammConsumersBehind: ["/groups", t`Groups`],
+  KlammLogDirFull: ["/disks", t`Disks`], KlammLogDirNearlyFull: ["/disks", t`Disks`], KlammUnderMinIsr: ["/replicas", t`Replicas`],
+};
+
 /** What is wrong, the worst first; or that all is well. */
-function problems(cluster, told) {
-  const found = told.map(({ problem, advice }) => ["warn", problem, advice]);
+async function problems(cluster, told) {
+  const translated = told.length > 0 && (await translator());
+  const link = ([href, title] = []) => href && [" ", h("a.keep", { href }, title, " →")];
+  const found = told.filter(({ name }) => !COUNTED.includes(name))
+    .map(({ name, problem, advice }) => ["warn", translated(problem), [translated(advice), link(DETAILS[name])]]);
   if (cluster.under_replicated) {
     found.unshift(["warn", t`${count(cluster.under_replicated, t`partition`, t`partitions`)} with replicas that are behind`, t`They catch up by themselves when their brokers run.`]);
   }

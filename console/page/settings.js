@@ -1,13 +1,14 @@
 // Settings with what they mean. Those that somebody set come first; a topic's can be changed.
 import { h, ask, dialog, exact, field, say } from "./dom.js";
 import { amount } from "./words.js";
-import { t } from "./texts.js";
+import { t, translator } from "./texts.js";
 
 /** Where a value was set; what a topic has of its own needs no other word. */
 const SOURCES = { file: t`set in the file`, broker: t`set for this broker`, "all brokers": t`set for all brokers`, topic: t`set here`, group: t`set here` };
 
 export async function settings({ signal, again }, api, mayChange) {
-  const { settings: all } = await ask(api, { signal });
+  const [told, translated] = await Promise.all([ask(api, { signal }), translator()]);
+  const all = told.settings.map((one) => ({ ...one, meaning: translated(one.meaning) }));
   const isSet = (setting) => setting.source !== "default";
   const list = h("div");
   const show = (text) => {

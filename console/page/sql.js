@@ -1,5 +1,5 @@
 // SQL over topics: what there is, and a place to ask. Rows appear as they come.
-import { h, Failure, ask, empty, exact, head, named, panel, query, table } from "./dom.js";
+import { h, Failure, ask, empty, exact, head, named, panel, refusal, query, table } from "./dom.js";
 import { count } from "./words.js";
 import { pretty } from "./json.js";
 import { t } from "./texts.js";
@@ -80,7 +80,7 @@ function editor(text, signal, again) {
 /** Reads lines as they come: the columns, then rows. */
 async function rows(body, result, signal) {
   const answer = await fetch("/api/v1/sql/rows", { method: "POST", signal, headers: { "content-type": "application/json" }, body: JSON.stringify(body) });
-  if (!answer.ok) throw new Failure(answer.status, (await answer.json().catch(() => null))?.error);
+  if (!answer.ok) throw await refusal(answer);
   const list = h("tbody");
   const foot = h("p.inside.small.quiet.live", t`Waiting for rows`);
   let [shown, rest] = [0, ""];

@@ -21,3 +21,41 @@ export function t(parts, ...values) {
   const text = parts.reduce((text, part, at) => `${text}{${at - 1}}${part}`);
   return (texts[text] ?? text).replace(/\{(\d)\}/g, (_, at) => values[at]);
 }
+
+/** A longer sentence quotes much of a request, and stays as it is. */
+const SENTENCE_MAX = 1000;
+
+/** A function that puts the broker's sentences into this language, as far as it knows them. Few pages need these, so they are loaded late. */
+export async function translator() {
+  const loaded = language === "fr" ? await import("./fr-broker.js").catch(() => null) : null;
+  const known = new Map(Object.entries(loaded?.default ?? {}));
+  const patterns = [...known].map(([english, text]) => [english.split(/\{\d\}/), text]).filter(([fixed]) => fixed.length > 1);
+  return function translated(sentence) {
+    if (!sentence || sentence.length > SENTENCE_MAX) return sentence;
+    if (known.has(sentence)) return known.get(sentence);
+    // Kafka's name of an error is what people search for.
+    const code = sentence.match(/ \([A-Z_]+\)$/);
+    if (code) return translated(sentence.slice(0, code.index)) + code[0];
+    for (const [fixed, text] of patterns) {
+      const parts = between(fixed, sentence);
+      // A part may be a sentence itself: the reason of a failure.
+      if (parts) return text.replace(/\{(\d)\}/g, (_, at) => translated(parts[at]));
+    }
+    return sentence;
+  };
+}
+
+/** What stands between the fixed words of a pattern; null if the sentence is another one. */
+function between([first, ...fixed], sentence) {
+  const last = fixed.pop();
+  if (!sentence.startsWith(first) || !sentence.endsWith(last)) return null;
+  let rest = sentence.slice(first.length, sentence.length - last.length);
+  const parts = [];
+  for (const words of fixed) {
+    const at = rest.indexOf(words);
+    if (at < 0) return null;
+    parts.push(rest.slice(0, at));
+    rest = rest.slice(at + words.length);
+  }
+  return [...parts, rest];
+}

@@ -31,7 +31,7 @@ macro_rules! files {
     };
 }
 
-/// All files except the page itself.
+/// The files that a browser loads with the page.
 pub const FILES: &[(&str, &str, &str)] = &files! {
     "style.css" "text/css; charset=utf-8";
     "icon.svg" "image/svg+xml";
@@ -54,6 +54,11 @@ pub const FILES: &[(&str, &str, &str)] = &files! {
     "follow.js" JAVASCRIPT;
     "groups.js" JAVASCRIPT;
     "settings.js" JAVASCRIPT;
+};
+
+/// Files that a browser loads when it needs them.
+const LATE_FILES: &[(&str, &str, &str)] = &files! {
+    "fr-broker.js" JAVASCRIPT;
 };
 
 /// The only page; its script displays the view that the URL names.
@@ -82,7 +87,7 @@ pub fn router() -> Router {
             .route(&format!("/{place}"), page())
             .route(&format!("/{place}/{{*rest}}"), page());
     }
-    for &(name, kind, text) in FILES {
+    for &(name, kind, text) in FILES.iter().chain(LATE_FILES) {
         let answer = get(move |asked: HeaderMap| async move { file(&asked, kind, text) });
         router = router.route(&format!("/page/{name}"), answer);
     }

@@ -1,6 +1,7 @@
 """The console in a browser, used as by a visitor."""
 
 import json
+from base64 import b64encode
 
 import broker as brokers
 import pytest
@@ -75,6 +76,16 @@ def test_records_are_text_whatever_is_in_them(console, open_page):
     expect(values.nth(2)).to_contain_text("12345678901234567890")
     expect(page.locator("main img, main script")).to_have_count(0)
     expect(page).to_have_title("hostile · Klamm")
+
+
+def test_broken_utf8_is_shown_as_base64(console, open_page):
+    console.klamm("topic", "create", "bytes")
+    page = open_page(f"{console.url}/topics")
+    written = page.request.post(f"{console.url}/api/v1/topics/bytes/records", data={"value_base64": b64encode(b"\xc3\x28\xff").decode()})
+    assert written.ok, written.text()
+    page.goto(f"{console.url}/topics/bytes")
+    page.locator(".record summary").click()
+    expect(page.get_by_label("Value", exact=True)).to_have_text("wyj/")
 
 
 def test_records_appear_as_they_come(console, open_page):
@@ -160,6 +171,21 @@ def test_the_browser_chooses_the_language_and_the_visitor_another(console, open_
     page.reload()
     expect(page.get_by_role("button", name="Français")).to_be_visible()
     expect(page.locator("html")).to_have_attribute("lang", "en")
+
+
+def test_errors_and_meanings_of_settings_are_french_too(console, open_page):
+    console.klamm("topic", "create", "commandes")
+    page = open_page(f"{console.url}/topics/commandes/settings", locale="fr-FR")
+    page.get_by_role("searchbox").fill("indéfiniment")
+    page.locator(".setting", has=page.get_by_text("retention.ms", exact=True)).get_by_role("button").click()
+    page.get_by_label("Valeur").fill("demain")
+    page.keyboard.press("Enter")
+    expect(page.get_by_role("alert")).to_contain_text("réglages du topic commandes : demain ne convient pas pour retention.ms ; il faut un entier")
+    page.goto(f"{console.url}/topics")
+    choose(page, "Créer un topic", Nom="commandes").get_by_role("button", name="Créer").click()
+    expect(page.get_by_role("alert")).to_contain_text("le topic « commandes » existe déjà (TOPIC_ALREADY_EXISTS)")
+    page.goto(f"{console.url}/groups/personne")
+    expect(page.get_by_role("alert")).to_contain_text("le groupe personne n’existe pas")
 
 
 def test_a_topic_gets_more_partitions(console, open_page):
