@@ -241,6 +241,7 @@ impl Driver {
                 std::process::abort()
             };
             node.handle(self.now(), event, &mut effects);
+            self.note_stages(&effects);
             // Submitted under the lock, so that a lane gets its work in the order in which the core decided it.
             effects.retain_mut(|effect| match effect {
                 Effect::Lane(lane, jobs) => {
@@ -257,13 +258,27 @@ impl Driver {
             self.registered.send_replace(true);
         }
         if let Some(seen) = changed {
+            // Both under one lock: two threads may get here with different settings.
+            let mut shared = lock(&self.seen);
             self.spans.configure(&seen.config.traces);
-            *lock(&self.seen) = seen;
+            *shared = seen;
         }
         for effect in effects {
             self.carry_out(effect);
         }
         (deadline, lanes)
+    }
+
+    /// Notes the times of stages. This comes before a lane is woken, which may write before this thread runs again.
+    fn note_stages(&self, effects: &[Effect]) {
+        for effect in effects {
+            if let Effect::Reached(request, stage) = effect
+                && let Some(mailbox) = self.mailbox(request.connection)
+            {
+                let reached = (request.sequence, *stage, Instant::now());
+                lock(&mailbox.letters).stages.push(reached);
+            }
+        }
     }
 
     /// Reads from the core. `look` has to be as short as an event.
@@ -311,12 +326,6 @@ impl Driver {
                     mailbox.answer(request.sequence, None);
                 }
             }
-            Effect::Reached(request, stage) => {
-                if let Some(mailbox) = self.mailbox(request.connection) {
-                    let reached = (request.sequence, stage, Instant::now());
-                    lock(&mailbox.letters).stages.push(reached);
-                }
-            }
             Effect::HoldUp(connection, until_ms) => {
                 if let Some(mailbox) = self.mailbox(connection) {
                     mailbox.held_until_ms.fetch_max(until_ms, Ordering::Relaxed);
@@ -332,8 +341,8 @@ impl Driver {
             Effect::Loggers(loggers) => (self.apply_loggers)(&loggers),
             Effect::Stopped => self.note_end(Ok(())),
             Effect::Failed(why) => self.note_end(Err(why)),
-            // Already submitted under the lock.
-            Effect::Lane(..) => {}
+            // Already carried out under the lock.
+            Effect::Lane(..) | Effect::Reached(..) => {}
         }
     }
 

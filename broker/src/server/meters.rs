@@ -10,6 +10,7 @@ use klamm_protocol::ErrorCode;
 use tokio::time::Instant;
 
 use super::driver::lock;
+use super::spans::PARTS;
 use crate::Stage;
 use crate::router::{Response, SERVED};
 
@@ -18,10 +19,6 @@ pub const BOUNDS_US: [u64; 14] = [
     250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000, 1_000_000, 5_000_000,
     30_000_000,
 ];
-
-/// The parts of a request's time, in order: behind earlier requests of its connection; in the core, in jobs, or waiting
-/// for records; until the leader has written a Produce; until the in-sync followers have it; behind earlier answers.
-pub const PARTS: [&str; 5] = ["waiting", "handling", "disk", "replicas", "leaving"];
 
 /// See the module.
 pub(super) struct Meters {
@@ -117,7 +114,7 @@ impl Timing {
 
     /// Microseconds in each of the [`PARTS`], for an answer that leaves `now`.
     pub(super) fn parts_us(&self, now: Instant) -> [u32; PARTS.len()] {
-        // Different threads note the stages, so one may be noted after its successor.
+        // A stage that the request has not passed takes no time.
         let written_us = self.written_us.min(self.answered_us);
         let appended_us = self.appended_us.min(written_us);
         [
@@ -250,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn the_parts_of_a_produce_add_up_in_whichever_order_threads_note_its_stages() {
+    fn the_parts_of_a_produce_add_up_whatever_stages_it_passes() {
         let received = Instant::now();
         let after = |us| received + Duration::from_micros(us);
         let parts = |stages: &[(Stage, u64)]| {

@@ -52,12 +52,12 @@ pub use clients::Client;
 pub use driver::ApplyLoggers;
 use driver::{Driver, job_threads};
 use jwks::Jwks;
-pub use meters::{Answered, BOUNDS_US, Errors, PARTS};
+pub use meters::{Answered, BOUNDS_US, Errors};
 pub use observer::{Disk, Figures, Observer};
 pub use rights::Rights;
 pub use schemas::{SchemaRegistry, Verdicts};
 use slow_turns::SlowTurns;
-pub use spans::{Parent, Span, Spans, Subject};
+pub use spans::{PARTS, Parent, Span, Spans, Subject};
 
 use crate::Node;
 use crate::config::BrokerConfig;

@@ -5,7 +5,7 @@
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::SystemTime;
 
 use klamm_consensus::MetadataImage;
@@ -13,11 +13,13 @@ use klamm_protocol::ids::TopicId;
 use klamm_protocol::record::Batch;
 use klamm_protocol::{ErrorCode, Str};
 
-use super::driver::lock;
-use super::meters::PARTS;
 use crate::config::TraceConfig;
 use crate::random::Random;
 use crate::router::{Inbound, Request, Response};
+
+/// The parts of a request's time, in order: behind earlier requests of its connection; in the core, in jobs, or waiting
+/// for records; until the leader has written a Produce; until the in-sync followers have it; behind earlier answers.
+pub const PARTS: [&str; 5] = ["waiting", "handling", "disk", "replicas", "leaving"];
 
 /// Most spans that wait for the exporter.
 const SPANS_MAX: usize = 1_024;
@@ -126,7 +128,7 @@ impl Spans {
 
     pub(super) fn keep(&self, span: Span) {
         self.traced.fetch_add(1, Relaxed);
-        let mut queue = lock(&self.queue);
+        let mut queue = self.queue();
         if queue.len() < SPANS_MAX {
             queue.push(span);
         } else {
@@ -136,7 +138,7 @@ impl Spans {
 
     /// Takes the spans that wait, the oldest first.
     pub fn take(&self) -> Vec<Span> {
-        std::mem::take(&mut lock(&self.queue))
+        std::mem::take(&mut self.queue())
     }
 
     /// Counts spans that will not reach the collector.
@@ -147,6 +149,10 @@ impl Spans {
     /// Requests that were traced, and those of them whose spans were lost.
     pub(super) fn counts(&self) -> (u64, u64) {
         (self.traced.load(Relaxed), self.lost.load(Relaxed))
+    }
+
+    fn queue(&self) -> MutexGuard<'_, Vec<Span>> {
+        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
