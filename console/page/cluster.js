@@ -6,7 +6,7 @@ import { t } from "./texts.js";
 export const views = (here) =>
   tabs(t`Views of the cluster`, [["", t`Overview`], ["replicas", t`Replicas`], ["disks", t`Disks`], ["quorum", t`Quorum`]].map(([place, title]) => [title, `/${place}`, place === here]));
 
-export const brokerLink = (id) => h("a.name", { href: `/brokers/${id}` }, t`Broker ${id}`);
+export const brokerLink = (id) => h("a.name.keep", { href: `/brokers/${id}` }, t`Broker ${id}`);
 
 /** How many of the replicas are in sync: a word when all are. */
 export const inSync = (one) => (one.in_sync.length < one.replicas.length ? h("span.tag.warn", t`${one.in_sync.length} of ${one.replicas.length}`) : t`all`);

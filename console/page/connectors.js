@@ -9,6 +9,9 @@ const TYPES = { source: t`source`, sink: t`sink` };
 
 const state = (name) => h(`span.tag${KINDS[name] ? `.${KINDS[name]}` : ""}`, STATES[name] ?? (name ?? t`unknown`).toLowerCase());
 
+/** Connect calls a connector running even if all its tasks have failed. */
+const overall = (one) => state(one.state === "RUNNING" && one.tasks.some((task) => task.state === "FAILED") ? "FAILED" : one.state);
+
 /** The states of tasks, each with how many are in it. */
 function tasks(all) {
   const names = [...new Set(all.map((task) => task.state))];
@@ -18,7 +21,7 @@ function tasks(all) {
 export async function connectors({ signal, go, visitor }) {
   const { connectors: all } = await ask("/api/v1/connectors", { signal });
   const add = () => visitor.may_change_parts && h("button.main", { onclick: () => make(go) }, t`Create a connector`);
-  const rows = all.map((one) => [h("a.name", { href: named("/connectors/", one.name) }, one.name), TYPES[one.type] ?? one.type, state(one.state), tasks(one.tasks)]);
+  const rows = all.map((one) => [h("a.name", { href: named("/connectors/", one.name) }, one.name), TYPES[one.type] ?? one.type, overall(one), tasks(one.tasks)]);
   return [
     head(t`Connectors`, { actions: rows.length > 0 && add() }),
     h(".panel", rows.length
@@ -46,7 +49,7 @@ export async function connector({ names: [name], signal, go, again, visitor }) {
   return [
     head(name, { crumb: [t`Connectors`, "/connectors"], actions }),
     h(".panel.figures",
-      figure(t`State`, state(told.state)), figure(t`Type`, TYPES[told.type] ?? told.type), figure(t`Tasks`, String(told.tasks.length))),
+      figure(t`State`, overall(told)), figure(t`Type`, TYPES[told.type] ?? told.type), figure(t`Tasks`, String(told.tasks.length))),
     [told, ...told.tasks].filter((one) => one.problem).map((one) => h(".news.bad", h("pre", one.problem))),
     told.topics?.length > 0 && panel(t`Topics`, h(".inside.row", told.topics.map((topic) => h("a.button", { href: named("/topics/", topic) }, topic)))),
     told.tasks.length > 0 && panel(t`Tasks`, table([[t`Task`], [t`State`], [t`Worker`, "wide"]], told.tasks.map((task, at) => [at, state(task.state), h("span.mono", task.worker)]))),

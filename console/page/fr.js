@@ -179,6 +179,7 @@ export default {
   "Try again": "Réessayer",
   "Sign in": "Se connecter",
   "Read-only": "Lecture seule",
+  "You are signed in": "Votre session est ouverte",
   "The broker has no users": "Le broker n’a pas d’utilisateurs",
   "As a user of the brokers. You can do here what their access rules allow.": "Comme utilisateur des brokers. Vous pouvez faire ici ce que permettent leurs règles d’accès.",
   "This connection is not encrypted: others on the way can read the password.": "Cette connexion n’est pas chiffrée : d’autres peuvent lire le mot de passe en chemin.",

@@ -125,6 +125,7 @@ async function comeBack(signal) {
 }
 
 function signIn({ visitor }) {
+  if (visitor.may_change && !visitor.has_users) return [head(t`Sign in`), h(".panel", empty(t`You are signed in`, [], h("a.button", { href: "/" }, t`Overview`)))];
   if (!visitor.has_users) return [head(visitor.may_look ? t`Read-only` : t`Sign in`), h(".panel", empty(t`The broker has no users`, [visitor.advice], h("pre", "klamm --override klamm.http.users=NAME:PASSWORD")))];
   const problem = h("p.news.bad", { role: "alert", hidden: true });
   const send = async (event) => {
@@ -179,8 +180,6 @@ function rail(place) {
       visitor.user ? h("button.plain", { onclick: signOut }, t`Sign out`) : visitor.has_users && h("a.button.plain", { href: "/sign-in" }, t`Sign in`),
       others.map(([one, name]) => h("button.plain", { onclick: () => choose(one), lang: one }, name)),
       h("button.plain.theme", { onclick: turn, "aria-label": isDark ? t`Use light colours` : t`Use dark colours` }, isDark ? "☀\uFE0E" : "☾")));
-  // On a phone the places do not fit side by side.
-  document.querySelector("#rail nav [aria-current]")?.scrollIntoView({ block: "nearest", inline: "center" });
 }
 
 /** Finds out who the visitor is. */

@@ -65,7 +65,7 @@ function row(broker, quorum) {
   const dirs = broker.dirs.map(disk);
   return [
     [brokerLink(broker.id), " ", isLeader && h("span.tag.good", t`controller`), voter?.behind > 1000 && h("span.tag.warn", t`metadata is behind`)],
-    h("span.mono", broker.address, broker.rack && ` · ${broker.rack}`),
+    h("span.mono", h("span.keep", broker.address), broker.rack && ` · ${broker.rack}`),
     broker.problem ? h("span.tag.bad", { title: broker.problem }, t`does not answer`) : dirs,
   ];
 }

@@ -33,7 +33,7 @@ function show({ streams, tables, queries }) {
   const state = (name) => h(`span.tag.${{ RUNNING: "good", ERROR: "bad" }[name] ?? "warn"}`, words[name] ?? name.toLowerCase());
   return [
     panel(t`Streams and tables`, sources.length
-      ? table([[t`Name`], [t`Type`], [t`Topic`], [t`Format`, "wide"]], sources)
+      ? table([[t`Name`], [t`Type`, "keep"], [t`Topic`, "wide"], [t`Format`, "wide"]], sources)
       : empty(t`There are no streams yet`, t`A stream gives the records of a topic columns.`)),
     queries.length > 0 && panel(t`Queries that run on`, table([[t`Id`, "keep"], [t`State`], [t`Statement`, "wide"]], queries.map((one) => [one.id, state(one.state), h("span.mono.small", one.sql)]))),
   ].filter(Boolean);

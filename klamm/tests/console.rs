@@ -332,6 +332,11 @@ fn values_in_avro_are_json_for_who_may_read_the_schemas() {
     assert_eq!(console.get("/api/v1/topics?internal=true").body["count"], 0);
     let schema = r#"{"type":"record","name":"E","fields":[{"name":"n","type":"long"}]}"#;
     klamm(&broker, "schema register events-value", schema);
+    assert_eq!(
+        console.get("/api/v1/topics").body["count"],
+        0,
+        "_schemas is internal"
+    );
     klamm(&broker, "topic create events", "");
     klamm(&broker, "acl allow alice read,write --topic events", "");
     let alice = console

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use axum::extract::Json;
-use klamm_client::{Admin, Error};
+use klamm_client::{Admin, Error, TopicMetadata};
 use klamm_protocol::Str;
 use klamm_protocol::messages::describe_log_dirs::{
     DescribableLogDirTopic, DescribeLogDirsRequest, DescribeLogDirsResult,
@@ -13,6 +13,12 @@ use serde_json::{Value, json};
 
 use crate::access::Visitor;
 use crate::failure::Failure;
+
+/// Whether the brokers keep their own state in a topic, or the registry, SQL or Connect under their usual names.
+pub fn is_internal(name: &str, topic: &TopicMetadata) -> bool {
+    let of_parts = ["_schemas", "connect-configs", "connect-offsets", "connect-status"];
+    topic.is_internal || of_parts.contains(&name) || name.starts_with("_confluent-ksql-")
+}
 
 pub async fn tell(visitor: Visitor) -> Result<Json<Value>, Failure> {
     Ok(Json(visitor.overview.get(overview(&visitor.admin)).await?))
@@ -36,7 +42,10 @@ async fn overview(admin: &Admin) -> Result<Value, Failure> {
             "problem": problem,
         }));
     }
-    let own = || topics.values().filter(|topic| !topic.is_internal);
+    let own = || {
+        let own = topics.iter().filter(|(name, topic)| !is_internal(name, topic));
+        own.map(|(_, topic)| topic)
+    };
     let partitions = || topics.values().flat_map(|topic| topic.partitions.values());
     let behind = partitions().filter(|partition| partition.isr.len() < partition.replicas.len());
     Ok(json!({

@@ -33,8 +33,9 @@ pub async fn list(
 ) -> Result<Json<Value>, Failure> {
     let admin = &visitor.admin;
     let topics = admin.topics().await?;
-    let is_wanted =
-        |name: &Str, topic: &TopicMetadata| (shown.internal || !topic.is_internal) && page.has(name);
+    let is_wanted = |name: &Str, topic: &TopicMetadata| {
+        (shown.internal || !cluster::is_internal(name, topic)) && page.has(name)
+    };
     let all = || topics.iter().map(|(name, topic)| (name, &**topic));
     let found = || all().filter(|(name, topic)| is_wanted(name, topic));
     let rows: Vec<(&Str, &TopicMetadata)> = page.of(found()).collect();
@@ -49,7 +50,7 @@ pub async fn list(
         let behind = partitions().filter(|partition| partition.isr.len() < partition.replicas.len());
         json!({
             "name": &***name,
-            "is_internal": topic.is_internal,
+            "is_internal": cluster::is_internal(name, topic),
             "partitions": topic.partitions.len(),
             "replicas": partitions().map(|partition| partition.replicas.len()).max(),
             "under_replicated": behind.count(),
@@ -126,7 +127,7 @@ pub async fn tell(visitor: Visitor, Path(name): Path<String>) -> Result<Json<Val
     });
     Ok(Json(json!({
         "name": &*name,
-        "is_internal": topic.is_internal,
+        "is_internal": cluster::is_internal(&name, &topic),
         "bytes": sizes.get(&name),
         "partitions": partitions.collect::<Vec<_>>(),
     })))

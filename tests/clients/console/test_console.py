@@ -199,9 +199,9 @@ def test_a_topic_gets_more_partitions(console, open_page):
 def test_replicas_disks_and_the_quorum_are_shown(console, open_page):
     console.klamm("produce", "heavy", given="x" * 100_000 + "\n")
     page = open_page(console.url)
-    page.get_by_role("link", name="Replicas").click()
+    page.get_by_role("link", name="Replicas", exact=True).click()
     expect(page.get_by_role("heading", name="All replicas are in sync")).to_be_visible()
-    page.get_by_role("link", name="Disks").click()
+    page.get_by_role("link", name="Disks", exact=True).click()
     expect(page.get_by_role("row", name="heavy")).to_contain_text("100.")
     page.get_by_role("link", name="Quorum").click()
     expect(figure(page, "Active controller")).to_have_text("Broker 1")
