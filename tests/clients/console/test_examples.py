@@ -107,6 +107,6 @@ def test_a_connector_brings_the_rows_of_a_database(console, open_page, postgres)
     window.get_by_role("button", name="Create").click()
     # The page looks again by itself, on a busy machine after a minute.
     expect(figure(page, "State")).to_have_text("running", timeout=90_000)
-    page.get_by_role("link", name="postgres-users").click()
+    page.get_by_role("link", name="postgres-users").click(timeout=90_000)
     expect(page.locator(".record")).to_have_count(2)
     expect(page.locator(".record").first).to_contain_text("Bob")
