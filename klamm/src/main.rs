@@ -22,6 +22,7 @@ mod parts;
 mod print;
 mod settings;
 mod signals;
+mod traces;
 mod written;
 
 use std::process::ExitCode;

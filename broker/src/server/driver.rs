@@ -23,11 +23,12 @@ use super::meters::Meters;
 use super::peers::Peers;
 use super::schemas::{self, SchemaRegistry};
 use super::slow_turns::SlowTurns;
+use super::spans::Spans;
 use crate::config::{BrokerConfig, NetworkConfig};
 use crate::job::JobKind;
 use crate::loggers::Loggers;
 use crate::router::Outbound;
-use crate::{CloseReason, ConnectionId, ConnectionInfo, Effect, Event, Job, LaneId, Node, Now};
+use crate::{CloseReason, ConnectionId, ConnectionInfo, Effect, Event, Job, LaneId, Node, Now, Stage};
 
 /// Jobs of one log directory that run at the same time: a directory that stalls must not use up the threads that others
 /// need.
@@ -61,6 +62,7 @@ pub(super) struct Driver {
     pub(super) slow_turns: SlowTurns,
     pub(super) endings: Endings,
     pub(super) meters: Meters,
+    pub(super) spans: Arc<Spans>,
     pub(super) clients: Clients,
     pub(super) network: NetworkConfig,
     pub(super) certificates: Certificates,
@@ -116,13 +118,22 @@ pub(super) struct Mailbox {
 #[derive(Default)]
 struct Letters {
     answers: Vec<(u64, Option<Outbound>)>,
+    /// When requests reached a stage. The connection is not woken for these: it reads them with the next answer.
+    stages: Vec<(u64, Stage, Instant)>,
     closing: Option<CloseReason>,
 }
 
 impl Mailbox {
-    /// Takes the answers that have arrived, and the reason to close the connection if there is one.
-    pub(super) fn take(&self) -> (Vec<(u64, Option<Outbound>)>, Option<CloseReason>) {
+    /// Takes the answers that have arrived, and the reason to close the connection if there is one. `reached` gets
+    /// the stages of requests, by their sequence.
+    pub(super) fn take(
+        &self,
+        mut reached: impl FnMut(u64, Stage, Instant),
+    ) -> (Vec<(u64, Option<Outbound>)>, Option<CloseReason>) {
         let mut letters = lock(&self.letters);
+        for (sequence, stage, at) in std::mem::take(&mut letters.stages) {
+            reached(sequence, stage, at);
+        }
         (std::mem::take(&mut letters.answers), letters.closing)
     }
 
@@ -170,6 +181,7 @@ impl Driver {
             slow_turns: SlowTurns::default(),
             endings: Endings::default(),
             meters: Meters::default(),
+            spans: Arc::new(Spans::new(&config.traces)),
             clients: Clients::default(),
             network: config.network.clone(),
             mailboxes: Mutex::default(),
@@ -229,6 +241,7 @@ impl Driver {
                 std::process::abort()
             };
             node.handle(self.now(), event, &mut effects);
+            self.note_stages(&effects);
             // Submitted under the lock, so that a lane gets its work in the order in which the core decided it.
             effects.retain_mut(|effect| match effect {
                 Effect::Lane(lane, jobs) => {
@@ -245,12 +258,27 @@ impl Driver {
             self.registered.send_replace(true);
         }
         if let Some(seen) = changed {
-            *lock(&self.seen) = seen;
+            // Both under one lock: two threads may get here with different settings.
+            let mut shared = lock(&self.seen);
+            self.spans.configure(&seen.config.traces);
+            *shared = seen;
         }
         for effect in effects {
             self.carry_out(effect);
         }
         (deadline, lanes)
+    }
+
+    /// Notes the times of stages. This comes before a lane is woken, which may write before this thread runs again.
+    fn note_stages(&self, effects: &[Effect]) {
+        for effect in effects {
+            if let Effect::Reached(request, stage) = effect
+                && let Some(mailbox) = self.mailbox(request.connection)
+            {
+                let reached = (request.sequence, *stage, Instant::now());
+                lock(&mailbox.letters).stages.push(reached);
+            }
+        }
     }
 
     /// Reads from the core. `look` has to be as short as an event.
@@ -313,8 +341,8 @@ impl Driver {
             Effect::Loggers(loggers) => (self.apply_loggers)(&loggers),
             Effect::Stopped => self.note_end(Ok(())),
             Effect::Failed(why) => self.note_end(Err(why)),
-            // Already submitted under the lock.
-            Effect::Lane(..) => {}
+            // Already carried out under the lock.
+            Effect::Lane(..) | Effect::Reached(..) => {}
         }
     }
 
