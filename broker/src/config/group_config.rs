@@ -130,6 +130,24 @@ pub struct ShareRules {
     pub reset: ShareReset,
     /// Whether it has a topic for dead letters.
     pub has_dead_letters: bool,
+    /// Why it holds records back.
+    pub holds: ShareHolds,
+}
+
+/// Why a share group holds records back.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ShareHolds {
+    /// A record waits for the time in its headers.
+    pub delays: bool,
+    /// A record waits until the earlier ones with its key are finished.
+    pub orders_keys: bool,
+}
+
+impl ShareHolds {
+    /// Whether there is any reason.
+    pub fn any(self) -> bool {
+        self.delays || self.orders_keys
+    }
 }
 
 /// The dead letters of a share group (KIP-1191).
@@ -161,6 +179,7 @@ impl ShareRules {
     pub fn resolve(values: &Values, overrides: &BTreeMap<String, String>) -> ShareRules {
         let number = |name: &str| number(name, values, overrides);
         let text = |name: &str| overrides.get(name).map(|value| value.trim());
+        let is = |name, word| text(name).is_some_and(|value| value.eq_ignore_ascii_case(word));
         ShareRules {
             lock_ms: u64::try_from(number("share.record.lock.duration.ms")).unwrap_or(0),
             deliveries_max: i16::try_from(number("share.delivery.count.limit")).unwrap_or(i16::MAX),
@@ -171,6 +190,10 @@ impl ShareRules {
                 .and_then(ShareReset::parse)
                 .unwrap_or(ShareReset::Latest),
             has_dead_letters: DeadLetterRules::resolve(overrides).is_some(),
+            holds: ShareHolds {
+                delays: is("klamm.share.delays.enable", "true"),
+                orders_keys: is("klamm.share.order", "key"),
+            },
         }
     }
 }

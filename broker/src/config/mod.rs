@@ -27,7 +27,7 @@ pub use describe::{
     describe_topic,
 };
 pub use group_config::{
-    CONSUMER, DeadLetterRules, GroupTimes, SHARE, STREAMS, ShareReset, ShareRules, StreamsRules,
+    CONSUMER, DeadLetterRules, GroupTimes, SHARE, STREAMS, ShareHolds, ShareReset, ShareRules, StreamsRules,
     check_group_configs,
 };
 pub use listener::{Listener, ListenerError, SecurityProtocol};

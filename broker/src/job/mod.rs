@@ -2,6 +2,7 @@
 //! know the node.
 
 pub(crate) mod convert;
+pub(crate) mod labels;
 pub(crate) mod letters;
 pub(crate) mod pattern;
 pub(crate) mod prepare;
@@ -25,6 +26,7 @@ use crate::connection::old_clients::Conversion;
 use crate::ids::Waiter;
 use crate::{LaneId, RequestId};
 use convert::{Converted, OldRead};
+use labels::{LabelsDone, ReadLabels};
 use letters::{LettersDone, WriteLetters};
 use pattern::{MatchTopics, Matched};
 use prepare::{Preparation, Prepared, Unprepared};
@@ -57,6 +59,8 @@ pub enum Job {
     Prepare(PrepareBatches),
     /// Convert batches to message sets.
     Convert(ConvertRecords),
+    /// Read the keys and times of records for a share group.
+    ReadLabels(ReadLabels),
     /// Write dead letters of a share group.
     WriteLetters(Box<WriteLetters>),
     /// Read what a client reports about itself.
@@ -217,6 +221,8 @@ pub enum JobDone {
     Prepared(PrepareDone),
     /// Message sets for a consumer.
     Converted(ConvertDone),
+    /// The keys and times of records for a share group.
+    Labels(LabelsDone),
     /// Dead letters for a share group's topic.
     Letters(Box<LettersDone>),
     /// A client's report was read.
@@ -484,7 +490,7 @@ impl Job {
     /// The kind of the job.
     pub fn kind(&self) -> JobKind {
         JobKind::Disk(match self {
-            Job::Prepare(_) | Job::ReadReport(_) => return JobKind::Compute,
+            Job::Prepare(_) | Job::ReadReport(_) | Job::ReadLabels(_) => return JobKind::Compute,
             Job::Match(_) => return JobKind::Match,
             Job::WriteLetters(job) if job.is_in_memory() => return JobKind::Compute,
             Job::WriteLetters(job) => return JobKind::Convert(job.lane),
@@ -589,6 +595,7 @@ impl Job {
                     took_us: job.took_us,
                 })
             }
+            Job::ReadLabels(job) => JobDone::Labels(job.run()),
             Job::WriteLetters(job) => JobDone::Letters(Box::new(job.run())),
             Job::ReadReport(job) => JobDone::Reported(job.read()),
             Job::Match(mut job) => {

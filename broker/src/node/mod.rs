@@ -229,6 +229,7 @@ impl Node {
                 self.on_converted(done);
             }
             JobDone::Reported(done) => self.on_reported(done),
+            JobDone::Labels(done) => self.on_labels(done),
             JobDone::Letters(mut done) => {
                 replicas.on_read_troubles(cx, std::mem::take(&mut done.troubles));
                 self.hear_all();

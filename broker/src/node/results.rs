@@ -14,6 +14,7 @@ use crate::api::telemetry;
 use crate::connection::Caller;
 use crate::connection::old_clients::Conversion;
 use crate::event::Effect;
+use crate::job::labels::LabelsDone;
 use crate::job::report::ReportDone;
 use crate::job::{ConvertDone, FoundAborted, LookUpDone, PrepareDone, ReadFailure};
 use crate::node::Node;
@@ -206,6 +207,13 @@ impl Node {
             self.go_on(caller, next.map(Waiting::fetch));
         } else if let Some((caller, fetch)) = self.requests.take_share_fetch(done.id) {
             let next = self.share(&caller).found_aborted(fetch, done.results);
+            self.go_on(caller, next.map(Waiting::share_fetch));
+        }
+    }
+
+    pub(super) fn on_labels(&mut self, done: LabelsDone) {
+        if let Some((caller, fetch)) = self.requests.take_share_fetch(done.id) {
+            let next = self.share(&caller).labelled(fetch, done.labels);
             self.go_on(caller, next.map(Waiting::share_fetch));
         }
     }

@@ -3,12 +3,13 @@
 //! Each group that reads a partition has a [`Window`] over its log. It knows which records are available, acquired by a
 //! member, or finished. Changes are stored with the share coordinator (`coordinator/share`), one write at a time for
 //! each window. A member gets the answer to its acknowledgements once they are stored. If that fails, the window is
-//! dropped and loaded again. [`Shares`] has the windows, `sessions` the partitions of each member, and `letters` writes
-//! dead letters.
+//! dropped and loaded again. [`Shares`] has the windows, `sessions` the partitions of each member, `schedule` the records
+//! that wait for a time or for their key, and `letters` writes dead letters.
 //!
 //! It knows requests only by their ids.
 
 mod letters;
+mod schedule;
 mod sessions;
 #[cfg(test)]
 mod tests;
@@ -29,12 +30,16 @@ use crate::config::ShareRules;
 use crate::context::{Context, News};
 use crate::coordinator::Coordinators;
 use crate::coordinator::share::{StateAnswer, StateBatch, StateChange, StateKey, StateRequest};
+use crate::job::labels::{Labels, Unlabelled};
 use crate::replica::Replicas;
 use crate::waiting::{Patience, Reader, WaitForBytes, Watched};
 use crate::{ConnectionId, RequestId};
 
 /// The pause before a state that could not be loaded is requested again. Until then, members get the error.
 const REST_MS: u64 = 1_000;
+
+/// The longest time for which a window with delayed records does not look at the clock, which may jump.
+const CLOCK_MS: i64 = 60_000;
 
 /// Most runs of all windows together, at some 100 bytes each. Beyond that, windows with many runs get only
 /// released records until they have fewer. So only groups wait whose members acknowledge records in a scattered order.
@@ -240,7 +245,15 @@ impl Shares {
         }
         let runs = open.window.weight();
         self.runs = self.runs + runs - std::mem::replace(&mut open.runs, runs);
-        let deadlines = [open.window.next_deadline_ms(), open.outgoing.deadline_ms()];
+        let due_ms = open.window.next_due_ms().map(|due_ms| {
+            let left_ms = due_ms.saturating_sub(cx.now.unix_ms).clamp(0, CLOCK_MS);
+            cx.now.elapsed_ms + left_ms.unsigned_abs()
+        });
+        let deadlines = [
+            open.window.next_deadline_ms(),
+            open.outgoing.deadline_ms(),
+            due_ms,
+        ];
         let deadline_ms = deadlines.into_iter().flatten().min();
         let known_ms = std::mem::replace(&mut open.deadline_ms, deadline_ms);
         if known_ms != deadline_ms {
@@ -274,8 +287,10 @@ impl Shares {
 
     /// The window of a group, for the leader in this epoch. If it is missing, it is being loaded.
     fn open(&mut self, cx: &mut Context, key: &ShareKey, leader_epoch: i32) -> Result<&mut Open, Closed> {
+        let holds = self.rules(cx, &key.1).holds;
         let is_missing = match self.windows.get(key) {
-            Some(Slot::Open(open)) => open.epochs.leader != leader_epoch,
+            // With other reasons to hold records back, all labels have to be read again.
+            Some(Slot::Open(open)) => open.epochs.leader != leader_epoch || open.window.holds() != holds,
             Some(Slot::Undecided(epochs)) => epochs.leader != leader_epoch,
             Some(Slot::Failed(_, until_ms)) => *until_ms <= cx.now.elapsed_ms,
             Some(Slot::Loading(_, epoch)) => *epoch != leader_epoch,
@@ -306,8 +321,8 @@ impl Shares {
         leader_epoch: i32,
         log_start: i64,
     ) -> Result<Option<i64>, Closed> {
-        let is_full = self.runs > RUNS_MAX;
-        let may_grow = self.open(cx, key, leader_epoch)?.runs <= RUNS_OF_WINDOW || !is_full;
+        let all_runs = self.runs;
+        let may_grow = self.open(cx, key, leader_epoch)?.may_grow(all_runs);
         let next = self.change(cx, key, |window, rules| {
             window.log_begins_at(log_start);
             // Released records are given out all the same: only that makes a window smaller.
@@ -319,14 +334,33 @@ impl Shares {
 
     /// Sets the start offset of a group.
     pub fn begin(&mut self, cx: &mut Context, key: &ShareKey, offset: i64) {
+        let holds = self.rules(cx, &key.1).holds;
         if let Some(Slot::Undecided(epochs)) = self.windows.get(key) {
             let open = Open {
                 is_new: true,
-                ..Open::new(Window::begin(offset), *epochs)
+                ..Open::new(Window::begin(offset).holding(holds), *epochs)
             };
             self.put(key, Slot::Open(Box::new(open)));
             self.follow(cx, key);
         }
+    }
+
+    /// The records whose labels a group needs before it can deliver them.
+    pub fn unlabelled(&mut self, cx: &Context, key: &ShareKey) -> Option<Unlabelled> {
+        let rules = self.rules(cx, &key.1);
+        let Some(Slot::Open(open)) = self.windows.get(key) else {
+            return None;
+        };
+        let unlabelled = open.window.unlabelled(&rules);
+        unlabelled.filter(|next| open.may_grow(self.runs) || next.first < open.window.end())
+    }
+
+    /// Takes over the labels of records among those that were read from an offset on.
+    pub fn label(&mut self, cx: &mut Context, key: &ShareKey, read: (i64, &[Found]), labels: &Labels) {
+        let unix_ms = cx.now.unix_ms;
+        self.change(cx, key, |window, rules| {
+            window.label(rules, read, labels, unix_ms)
+        });
     }
 
     /// Acquires records for a member, from those that were read from `from` on.
@@ -493,9 +527,9 @@ impl Shares {
             .min()
     }
 
-    /// Releases records whose locks have expired, and ends waits whose deadline has passed.
+    /// Releases records whose locks have expired or that are due, and ends waits whose deadline has passed.
     pub fn tick(&mut self, cx: &mut Context) {
-        let now_ms = cx.now.elapsed_ms;
+        let (now_ms, unix_ms) = (cx.now.elapsed_ms, cx.now.unix_ms);
         while let Some((deadline_ms, _)) = self.deadlines.first()
             && *deadline_ms <= now_ms
             && let Some((_, key)) = self.deadlines.pop_first()
@@ -503,7 +537,10 @@ impl Shares {
             match self.windows.get_mut(&key) {
                 Some(Slot::Open(open)) => {
                     open.deadline_ms = None;
-                    self.change(cx, &key, |window, rules| window.expire(now_ms, rules));
+                    self.change(cx, &key, |window, rules| {
+                        window.expire(now_ms, rules);
+                        window.pass(unix_ms);
+                    });
                 }
                 Some(Slot::Failed(_, until_ms)) if *until_ms <= now_ms => {
                     self.forget(cx, &key, ErrorCode::NONE);
@@ -567,7 +604,7 @@ impl Shares {
                 let (_, waiting) = open.storing.take().unwrap_or_default();
                 let was_new = std::mem::take(&mut open.is_new);
                 self.settle(cx, key.0, waiting, ErrorCode::NONE);
-                self.follow(cx, &key);
+                self.change(cx, &key, |window, _| window.stored());
                 if was_new {
                     self.wake(cx, key.0);
                 }
@@ -592,7 +629,7 @@ impl Shares {
         } else {
             let batches: Vec<StateBatch> = state.batches.into_values().collect();
             let rules = self.rules(cx, &key.1);
-            let window = Window::restore(state.start_offset, &batches, &rules);
+            let window = Window::restore(state.start_offset, &batches, &rules).holding(rules.holds);
             Slot::Open(Box::new(Open::new(window, epochs)))
         };
         self.put(key, slot);
@@ -613,6 +650,11 @@ impl Open {
             runs: 0,
             outgoing: Outgoing::default(),
         }
+    }
+
+    /// Whether the window may take new records while all windows together have so many runs.
+    fn may_grow(&self, all_runs: usize) -> bool {
+        self.runs <= RUNS_OF_WINDOW || all_runs <= RUNS_MAX
     }
 }
 

@@ -5,9 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use klamm_protocol::Str;
 
-use super::window::{Acquired, Found, Judged, Verdict, Want, Window};
-use crate::config::{ShareReset, ShareRules};
+use super::window::{AVAILABLE, Acquired, Found, Judged, Verdict, Want, Window};
+use crate::config::{ShareHolds, ShareReset, ShareRules};
 use crate::coordinator::share::{ShareState, StateBatch, StateChange};
+use crate::job::labels::{Label, Labels};
 use crate::random::Random;
 
 /// Records of the log, and how many the window may hold.
@@ -23,6 +24,10 @@ const RULES: ShareRules = ShareRules {
     reads_committed: false,
     reset: ShareReset::Earliest,
     has_dead_letters: false,
+    holds: ShareHolds {
+        delays: false,
+        orders_keys: false,
+    },
 };
 
 /// The expected state of a record.
@@ -36,6 +41,7 @@ struct Record {
     accepted: u32,
     /// How many dead letters it has.
     letters: u32,
+    label: Label,
 }
 
 struct Model {
@@ -55,7 +61,7 @@ struct Model {
 }
 
 impl Model {
-    fn new(seed: u64) -> Model {
+    fn new(seed: u64, holds: ShareHolds) -> Model {
         let mut random = Random::new(seed);
         let mut log = Vec::new();
         let mut at = 0;
@@ -70,16 +76,37 @@ impl Model {
         }
         let there = log.iter().filter(|batch| batch.counts);
         let offsets = there.flat_map(|batch| batch.first..=batch.last);
+        let record = |offset| {
+            let label = Label {
+                key: holds
+                    .orders_keys
+                    .then(|| random.next() % 12)
+                    .filter(|key| *key > 0),
+                due_ms: holds
+                    .delays
+                    .then(|| (random.next() % 3_000) as i64)
+                    .filter(|due_ms| *due_ms < 1_000),
+            };
+            (
+                offset,
+                Record {
+                    label,
+                    ..Record::default()
+                },
+            )
+        };
+        let records = offsets.map(record).collect();
         Model {
             rules: ShareRules {
                 has_dead_letters: seed.is_multiple_of(2),
+                holds,
                 ..RULES
             },
             random,
             now_ms: 0,
-            records: offsets.map(|offset| (offset, Record::default())).collect(),
+            records,
             log,
-            window: Window::begin(0),
+            window: Window::begin(0).holding(holds),
             stored: ShareState::default(),
             unanswered: BTreeSet::new(),
             unstored: BTreeSet::new(),
@@ -94,6 +121,36 @@ impl Model {
         format!("m{member}").into()
     }
 
+    /// A job reads some of the labels that the window needs.
+    fn label(&mut self, from: i64, found: &[Found]) {
+        let Some(wanted) = self.window.unlabelled(&self.rules) else {
+            return;
+        };
+        let offsets = wanted.first..wanted.first + wanted.count.min((self.random.next() % 40) as i64);
+        let records = self.records.range(offsets.clone());
+        let labels = Labels {
+            holds: wanted.holds,
+            offsets,
+            labels: records.map(|(offset, record)| (*offset, record.label)).collect(),
+        };
+        self.window
+            .label(&self.rules, (from, found), &labels, self.now_ms as i64);
+    }
+
+    /// A delivered record is due, and no leader can deliver an earlier one with its key again.
+    fn check_turn(&self, offset: i64) {
+        let label = self.records[&offset].label;
+        assert!(label.due_ms <= Some(self.now_ms as i64), "{offset} is not due");
+        let earlier = self.records.range(self.stored.start_offset..offset);
+        for (earlier, _) in earlier.filter(|(_, record)| label.key.is_some() && record.label.key == label.key)
+        {
+            let stored = self.stored.batches.range(..=*earlier).next_back();
+            let is_finished =
+                stored.is_some_and(|(_, batch)| batch.last >= *earlier && batch.state != AVAILABLE);
+            assert!(is_finished, "{offset} overtakes {earlier}");
+        }
+    }
+
     /// A member fetches records.
     fn fetch(&mut self, member: usize) {
         let Some(from) = self.window.next_offset(&self.rules) else {
@@ -102,6 +159,7 @@ impl Model {
         let batches = self.log.iter().filter(|batch| batch.last >= from);
         let count = 1 + self.random.next() as usize % 4;
         let found: Vec<Found> = batches.take(count).copied().collect();
+        self.label(from, &found);
         let (is_strict, records_max) = (self.chance(2), 1 + (self.random.next() % 30) as i64);
         let want = Want {
             member: &Model::name(member),
@@ -120,6 +178,7 @@ impl Model {
         } in acquired
         {
             for offset in first..=last {
+                self.check_turn(offset);
                 let record = self
                     .records
                     .get_mut(&offset)
@@ -204,6 +263,7 @@ impl Model {
                 complete: unsaved.complete,
                 batches: unsaved.batches,
             });
+            self.window.stored();
         }
         self.unanswered.clear();
         self.unstored.clear();
@@ -222,7 +282,8 @@ impl Model {
     /// Another broker becomes leader, and has only the stored state.
     fn crash(&mut self) {
         let batches: Vec<StateBatch> = self.stored.batches.values().copied().collect();
-        self.window = Window::restore(self.stored.start_offset, &batches, &self.rules);
+        self.window =
+            Window::restore(self.stored.start_offset, &batches, &self.rules).holding(self.rules.holds);
         for record in self.records.values_mut() {
             record.held = None;
             // Deliveries that were not stored do not count.
@@ -241,6 +302,7 @@ impl Model {
 
     fn pass(&mut self, ms: u64) {
         self.now_ms += ms;
+        self.window.pass(self.now_ms as i64);
         self.window.expire(self.now_ms, &self.rules);
         for record in self.records.values_mut() {
             if record.held.is_some_and(|(_, until_ms)| until_ms <= self.now_ms) {
@@ -304,9 +366,21 @@ impl Model {
 
 #[test]
 fn every_record_is_done_with_once_or_delivered_as_often_as_it_may_be() {
+    play(0..200, ShareHolds::default());
+}
+
+#[test]
+fn no_record_is_delivered_before_its_time_or_before_an_earlier_one_of_its_key() {
+    for (delays, orders_keys) in [(true, false), (false, true), (true, true)] {
+        play(0..50, ShareHolds { delays, orders_keys });
+    }
+}
+
+fn play(seeds: std::ops::Range<u64>, holds: ShareHolds) {
     let mut given_up = 0;
-    for seed in 0..200 {
-        let mut model = Model::new(seed);
+    for seed in seeds {
+        println!("seed {seed}, {holds:?}");
+        let mut model = Model::new(seed, holds);
         model.store();
         for _ in 0..400 {
             model.step();
@@ -419,4 +493,24 @@ fn what_retention_takes_is_lost_unless_a_member_has_it() {
     assert!(window.expire(1_000, &RULES));
     window.log_begins_at(20);
     assert_eq!(window.start(), 20);
+}
+
+#[test]
+fn finished_records_behind_a_waiting_one_take_no_room_and_retention_ends_its_wait() {
+    let holds = ShareHolds {
+        delays: true,
+        orders_keys: false,
+    };
+    let mut model = Model::new(1, holds);
+    let mut records = model.records.iter_mut();
+    let (&waiting, record) = records.next().unwrap();
+    record.label.due_ms = Some(i64::MAX);
+    (0..400).for_each(|_| model.step());
+    model.finish();
+    let end = model.window.end();
+    assert_eq!((model.window.weight(), model.stored.batches.len()), (2, 1));
+    assert_eq!(model.stored.start_offset, waiting);
+    assert_eq!(end - waiting - i64::from(model.stored.complete), 1, "the lag");
+    model.window.log_begins_at(waiting + 1);
+    assert_eq!((model.window.start(), model.window.next_due_ms()), (end, None));
 }

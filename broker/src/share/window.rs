@@ -12,7 +12,9 @@
 //!        release, time is up    └───► Archiving ──────▲ its dead letter is written
 //! ```
 //! Invariant: the runs cover the window without a gap; the first run is not finished; no record is delivered more often
-//! than the group's settings allow.
+//! than the group's settings allow. `holding` has what differs for a group that holds records back.
+
+mod holding;
 
 use std::collections::BTreeMap;
 
@@ -21,6 +23,7 @@ use klamm_protocol::{ErrorCode, Str};
 use crate::config::ShareRules;
 use crate::coordinator::share::StateBatch;
 use crate::job::letters::{Cause, Letters};
+use holding::Holding;
 
 /// The state of a record.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,12 +38,19 @@ pub(crate) enum State {
     Archiving(Cause),
     /// It will not be delivered again: it was rejected, delivered too often, or is missing in the log.
     Archived,
+    /// It waits in the schedule, or it is finished. One state for both keeps the runs few while many records wait.
+    Passed,
 }
 
 impl State {
     /// Whether the record will not be delivered again.
     fn is_final(&self) -> bool {
         matches!(self, State::Acknowledged | State::Archived)
+    }
+
+    /// Whether the record is finished, unless the schedule has it.
+    fn is_out_of_play(&self) -> bool {
+        self.is_final() || *self == State::Passed
     }
 }
 
@@ -137,6 +147,7 @@ pub(crate) struct Window {
     /// By first offset.
     runs: BTreeMap<i64, Run>,
     start_is_unsaved: bool,
+    holding: Holding,
 }
 
 impl Window {
@@ -147,6 +158,7 @@ impl Window {
             end: start,
             runs: BTreeMap::new(),
             start_is_unsaved: true,
+            holding: Holding::default(),
         }
     }
 
@@ -186,7 +198,7 @@ impl Window {
 
     /// Its memory, in runs.
     pub fn weight(&self) -> usize {
-        self.runs.len()
+        self.runs.len() + self.holding.schedule.weight()
     }
 
     /// When the next lock expires.
@@ -202,10 +214,10 @@ impl Window {
     pub fn next_offset(&self, rules: &ShareRules) -> Option<i64> {
         let mut runs = self.runs.iter();
         let available = runs.find(|(_, run)| run.state == State::Available);
-        let is_full = self.end - self.start >= rules.records_max;
         available
             .map(|(first, _)| *first)
-            .or((!is_full).then_some(self.end))
+            .or_else(|| (self.room(rules) > 0).then_some(self.end))
+            .filter(|_| self.locks_left(rules) > 0)
     }
 
     /// The offset behind the last record that the group has seen.
@@ -227,24 +239,26 @@ impl Window {
             // The read was for a window that was dropped since.
             return Vec::new();
         }
-        self.notice(rules, from, found);
+        let (bound, reach) = self.reach(rules);
+        self.notice(bound, from, found);
+        let most = match want.is_strict {
+            true => self.locks_left(rules).min(want.records_max),
+            false => self.locks_left(rules),
+        };
         let until_ms = want.now_ms.saturating_add(rules.lock_ms);
         let mut given: Vec<Acquired> = Vec::new();
         let mut count = 0;
         'batches: for batch in found.iter().filter(|batch| batch.counts) {
-            if count >= want.records_max {
+            if count >= want.records_max || batch.first >= reach {
                 break;
             }
-            for (first, last, deliveries) in self.available(batch.first, batch.last) {
+            for (first, last, deliveries) in self.available(batch.first, batch.last.min(reach - 1)) {
                 if deliveries >= rules.deliveries_max {
                     // The limit was higher when this record was last delivered.
                     self.set(first, last, given_up(Cause::TooManyDeliveries, rules), deliveries);
                     continue;
                 }
-                let left = match want.is_strict {
-                    true => want.records_max - count,
-                    false => i64::MAX,
-                };
+                let left = most - count;
                 let careful = allowed_again(last - first + 1, deliveries, rules.deliveries_max);
                 if left == 0 || (careful.is_some() && count > 0) {
                     break 'batches;
@@ -285,9 +299,8 @@ impl Window {
         given
     }
 
-    /// Takes over the batches of the log from `from` on. Offsets between them were removed by compaction.
-    fn notice(&mut self, rules: &ShareRules, from: i64, found: &[Found]) {
-        let bound = self.start.saturating_add(rules.records_max);
+    /// Takes over the batches of the log from `from` on, up to `bound`. Offsets between them were removed by compaction.
+    fn notice(&mut self, bound: i64, from: i64, found: &[Found]) {
         let mut at = from;
         for batch in found {
             if self.end < at {
@@ -412,7 +425,10 @@ impl Window {
         if log_start <= self.start {
             return;
         }
-        self.archive(self.start, log_start - 1);
+        let start = self.start;
+        let deleted = self.holding.schedule.take_before(log_start);
+        self.make_available(&deleted);
+        self.archive(start, log_start - 1);
         self.extend_to(log_start, State::Archived);
         self.tidy(i64::MIN, i64::MAX);
     }
@@ -454,6 +470,8 @@ impl Window {
                 State::Available => AVAILABLE,
                 // Its state is stored once it is acknowledged or released.
                 State::Acquired(..) => continue,
+                // It is stored already, as available or as finished.
+                State::Passed => continue,
                 State::Acknowledged => ACKNOWLEDGED,
                 State::Archiving(_) => ARCHIVING,
                 State::Archived => ARCHIVED,
@@ -471,6 +489,7 @@ impl Window {
         if !has_changed {
             return None;
         }
+        self.storing(&mut batches);
         self.tidy(i64::MIN, i64::MAX);
         Some(Unsaved {
             start_offset: self.start,
@@ -480,12 +499,17 @@ impl Window {
     }
 
     fn complete(&self) -> i32 {
-        let done = self.runs.iter().filter(|(_, run)| run.state.is_final());
-        let count: i64 = done.map(|(first, run)| run.last - first + 1).sum();
+        let count = self.count(State::is_out_of_play) - self.holding.schedule.count();
         i32::try_from(count).unwrap_or(i32::MAX)
     }
 
     // ---- runs
+
+    /// The number of records in such states.
+    fn count(&self, counts: impl Fn(&State) -> bool) -> i64 {
+        let runs = self.runs.iter().filter(|(_, run)| counts(&run.state));
+        runs.map(|(first, run)| run.last - first + 1).sum()
+    }
 
     /// Splits the run that contains this offset, so that one begins there.
     fn cut(&mut self, at: i64) {
@@ -511,10 +535,14 @@ impl Window {
 
     /// Merges equal adjacent runs between two offsets, and moves the start of the window past finished records.
     fn tidy(&mut self, from: i64, to: i64) {
-        while let Some(first) = self.runs.first_entry()
-            && first.get().state.is_final()
+        let first_waiting = self.holding.schedule.first().unwrap_or(i64::MAX);
+        while let Some((_, first)) = self.runs.first_key_value()
+            && first.state.is_out_of_play()
+            && self.start < first_waiting
         {
-            self.start = first.remove().last + 1;
+            self.start = first_waiting.min(first.last + 1);
+            self.cut(self.start);
+            self.runs.pop_first();
             self.start_is_unsaved = true;
         }
         let begin = self

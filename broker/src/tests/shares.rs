@@ -1,5 +1,7 @@
 //! Share groups on a whole node: members get records, acknowledge them, and a crash takes nothing back.
 
+mod holding;
+
 use bytes::Bytes;
 use klamm_protocol::messages::fetch::{self, FetchRequest};
 use klamm_protocol::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
@@ -12,7 +14,7 @@ use klamm_protocol::messages::share_fetch::{
 use klamm_protocol::messages::share_group_heartbeat::ShareGroupHeartbeatRequest;
 use klamm_protocol::messages::{find_coordinator, incremental_alter_configs::*};
 use klamm_protocol::record::Batches;
-use klamm_protocol::{ErrorCode, Str};
+use klamm_protocol::{ErrorCode, Records, Str};
 
 use super::{Harness, answered, batch};
 use crate::{ConnectionId, Event};
@@ -90,11 +92,15 @@ fn join(harness: &mut Harness, member: &'static str) {
 }
 
 fn produce(harness: &mut Harness, values: &[&str]) {
+    produce_records(harness, batch(values));
+}
+
+fn produce_records(harness: &mut Harness, records: Records) {
     let topic = TopicProduceData {
         name: "t".into(),
         partition_data: vec![PartitionProduceData {
             index: 0,
-            records: Some(batch(values)),
+            records: Some(records),
         }],
         ..Default::default()
     };

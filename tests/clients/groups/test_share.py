@@ -153,6 +153,25 @@ def test_what_is_released_comes_again_and_what_is_rejected_does_not(broker, topi
         member.close()
 
 
+def test_records_come_at_their_time_and_in_the_order_of_their_keys(broker, topic):
+    group = f"g-{topic}"
+    configure(broker, group, klamm_share_delays_enable="true", klamm_share_order="key")
+    due = int(time.time()) + 5
+    at = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(due))
+    producer = Producer({"bootstrap.servers": broker.bootstrap, "compression.type": "zstd"})
+    producer.produce(topic, "-1", headers={"klamm.deliver.after.ms": "3600000"})
+    for value in range(30):
+        producer.produce(topic, str(value), key=str(value % 5), headers={"klamm.deliver.at": at} if value == 7 else {})
+    assert producer.flush(DEADLINE) == 0
+    members = [consumer(broker, group, topic) for _ in range(2)]
+    got = read(members, range(30))
+    assert time.time() >= due
+    for member in members:
+        member.close()
+    for key in range(5):
+        assert [value for value in got if value % 5 == key] == list(range(key, 30, 5))
+
+
 def test_klamm_group_tells_of_a_share_group_and_moves_it(broker, topic):
     group = f"g-{topic}"
 

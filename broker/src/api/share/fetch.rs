@@ -2,8 +2,8 @@
 //!
 //! The steps of a request, in order. [`Handler::fetch`] updates the member's session and has the logs opened.
 //! `take_over` applies its acknowledgements, and waits until they are stored. `read` reads each partition at the
-//! group's next offset, `give` acquires records for the member, and `conclude` answers or waits for more. Between
-//! steps, the request is a [`ShareFetch`].
+//! group's next offset, `label` has keys and times read if the group holds records back, `give` acquires records for the
+//! member, and `conclude` answers or waits for more. Between steps, the request is a [`ShareFetch`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -25,6 +25,7 @@ use crate::api::next::Next;
 use crate::config::ShareReset;
 use crate::context::News;
 use crate::ids::Waiter;
+use crate::job::labels::{Labels, ReadLabels};
 use crate::job::{FoundOffset, Job, ReadFailure};
 use crate::replica::OPEN_TIMEOUT_MS;
 use crate::share::{Acquired, Closed, Found, MemberKey, Step, Want};
@@ -55,6 +56,8 @@ pub(crate) enum ShareFetch {
     Reading(Call, Vec<Part>, Vec<usize>),
     /// A job looks up aborted transactions, for the parts at these indexes.
     FindingAborted(Call, Vec<Part>, Vec<usize>),
+    /// A job reads the labels of records, for the parts at these indexes.
+    Labelling(Call, Vec<Part>, Vec<usize>),
 }
 
 /// The request, and the answer so far.
@@ -93,6 +96,7 @@ pub(crate) struct Part {
     /// Looks up aborted transactions, if the group skips these.
     aborted_job: Option<AbortedJob>,
     aborted: Vec<AbortedTransaction>,
+    labels: Option<Labels>,
 }
 
 /// The result of starting to read a partition.
@@ -194,9 +198,10 @@ impl Handler<'_> {
             ShareFetch::Storing(call) => self.stored(call),
             ShareFetch::Short(call) => self.read(call),
             ShareFetch::Refused(code) => refuse(code),
-            ShareFetch::LookingUp(..) | ShareFetch::Reading(..) | ShareFetch::FindingAborted(..) => {
-                Next::Wait(fetch)
-            }
+            ShareFetch::LookingUp(..)
+            | ShareFetch::Reading(..)
+            | ShareFetch::FindingAborted(..)
+            | ShareFetch::Labelling(..) => Next::Wait(fetch),
         }
     }
 
@@ -265,6 +270,7 @@ impl Handler<'_> {
                         extents,
                         aborted_job,
                         aborted: Vec::new(),
+                        labels: None,
                     });
                 }
             }
@@ -386,7 +392,7 @@ impl Handler<'_> {
         self.find_aborted(call, parts)
     }
 
-    /// Acquires the records, after a job has looked up aborted transactions.
+    /// Has a job look up aborted transactions, if the group skips these.
     fn find_aborted(&mut self, call: Call, mut parts: Vec<Part>) -> Next<ShareFetch> {
         let (mut jobs, mut places) = (Vec::new(), Vec::new());
         for (place, part) in parts.iter_mut().enumerate() {
@@ -401,7 +407,7 @@ impl Handler<'_> {
             }
         }
         if jobs.is_empty() {
-            return self.give(call, parts);
+            return self.label(call, parts);
         }
         self.cx.job(Job::find_aborted(self.caller.id, jobs));
         Next::Wait(ShareFetch::FindingAborted(call, parts, places))
@@ -422,6 +428,37 @@ impl Handler<'_> {
                 // Without the list of aborted transactions, no record may be acquired.
                 Err(_) => parts[place].extents = Extents::default(),
             }
+        }
+        self.label(call, parts)
+    }
+
+    /// Has a job read the labels that the group's windows need.
+    fn label(&mut self, call: Call, parts: Vec<Part>) -> Next<ShareFetch> {
+        let (mut wanted, mut places) = (Vec::new(), Vec::new());
+        for (place, part) in parts.iter().enumerate() {
+            let key = (part.key, call.member.0.clone());
+            if let Some(unlabelled) = self.shares.unlabelled(self.cx, &key)
+                && (part.from..part.extents.next_offset).contains(&unlabelled.first)
+            {
+                wanted.push((unlabelled, part.extents.records.clone()));
+                places.push(place);
+            }
+        }
+        if wanted.is_empty() {
+            return self.give(call, parts);
+        }
+        let id = self.caller.id;
+        self.cx.job(Job::ReadLabels(ReadLabels { id, parts: wanted }));
+        Next::Wait(ShareFetch::Labelling(call, parts, places))
+    }
+
+    /// The job has read labels.
+    pub fn labelled(mut self, fetch: ShareFetch, labels: Vec<Labels>) -> Next<ShareFetch> {
+        let ShareFetch::Labelling(call, mut parts, places) = fetch else {
+            return Next::Wait(fetch);
+        };
+        for (place, labels) in places.into_iter().zip(labels) {
+            parts[place].labels = Some(labels);
         }
         self.give(call, parts)
     }
@@ -446,10 +483,13 @@ impl Handler<'_> {
                 together: call.together,
             };
             let key = (part.key, call.member.0.clone());
+            if let Some(labels) = &part.labels {
+                self.shares.label(self.cx, &key, (part.from, &found), labels);
+            }
             let acquired = self.shares.acquire(self.cx, &key, &want, part.from, &found);
             if acquired.is_empty() {
-                // All records belonged to aborted transactions, or other members have them. There may be more after
-                // them.
+                // All records belonged to aborted transactions, have to wait, or other members have them. There may be
+                // more after them.
                 goes_on |= !found.is_empty() && self.shares.has_moved(self.cx, &key, part.from);
                 continue;
             }
@@ -462,7 +502,8 @@ impl Handler<'_> {
             answer.records = records;
             answer.acquired = acquired;
         }
-        if goes_on && call.answers.values().all(|answer| answer.acquired.is_empty()) {
+        let has_time = self.cx.now.elapsed_ms <= call.deadline_ms;
+        if goes_on && has_time && call.answers.values().all(|answer| answer.acquired.is_empty()) {
             self.cx.tell(News::Readable(self.caller.id));
             return Next::Wait(ShareFetch::Short(call));
         }

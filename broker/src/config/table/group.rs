@@ -112,4 +112,12 @@ pub(super) const SETTINGS: &[Setting] = &[
              `group.streams.max.standby.replicas`.",
         ),
     boolean("share.renew.acknowledge.enable", "true").doc("Whether a member may have more time for a record."),
+    boolean("klamm.share.delays.enable", "false").doc(
+        "Whether a share group delivers a record only at the time that its header `klamm.deliver.at` or \
+         `klamm.deliver.after.ms` names.",
+    ),
+    string("klamm.share.order", "none").words(&["none", "key"]).doc(
+        "With `key`, a share group delivers a record only when all earlier records with its key in the partition are \
+         finished.",
+    ),
 ];

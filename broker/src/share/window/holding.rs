@@ -1,0 +1,172 @@
+//! The window of a group that holds records back ([`Schedule`]).
+//!
+//! 1. The window grows only by records whose labels were read ([`Window::unlabelled`], [`Window::label`]).
+//! 2. A record that has to wait moves to the schedule. In the runs it is [`State::Passed`], as finished records are.
+//! 3. It is available again at its time ([`Window::pass`]), or when the end of its predecessor is stored
+//!    ([`Window::stored`]).
+//!
+//! One waiting record keeps the start of the window where it is, while any number of later ones are finished. So such a
+//! window is bounded by its unfinished records, and not by its length.
+
+use std::ops::Range;
+
+use super::{ARCHIVED, ARCHIVING, AVAILABLE, Found, State, Window};
+use crate::config::{ShareHolds, ShareRules};
+use crate::coordinator::share::StateBatch;
+use crate::job::labels::{Labels, Unlabelled};
+use crate::share::schedule::{Freed, Schedule};
+
+/// The window does not grow while it has so many unfinished records. The share coordinator stores the finished ones
+/// between them in one record, at 20 bytes for each range.
+const UNFINISHED_MAX: i64 = 10_000;
+
+/// What a window needs to hold records back. It stays empty in other windows.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Holding {
+    holds: ShareHolds,
+    pub schedule: Schedule,
+    /// The schedule has seen all unfinished records before this offset.
+    labelled_to: i64,
+    /// The records whose end is being stored.
+    finishing: Vec<Range<i64>>,
+}
+
+impl Window {
+    /// Makes a new or restored window hold records back for these reasons.
+    pub fn holding(mut self, holds: ShareHolds) -> Window {
+        self.holding.holds = holds;
+        self
+    }
+
+    /// Why it holds records back.
+    pub fn holds(&self) -> ShareHolds {
+        self.holding.holds
+    }
+
+    /// When the next record is due, in milliseconds since 1970.
+    pub fn next_due_ms(&self) -> Option<i64> {
+        self.holding.schedule.next_due_ms()
+    }
+
+    /// The records whose labels it needs next.
+    pub fn unlabelled(&self, rules: &ShareRules) -> Option<Unlabelled> {
+        let holds = Some(self.holds()).filter(|holds| holds.any())?;
+        let first = self.first_unlabelled();
+        let count = match first < self.end {
+            true => self.end - first,
+            false => self.room(rules),
+        };
+        (count > 0).then_some(Unlabelled { holds, first, count })
+    }
+
+    /// Takes over the labels of records among those that were read from `from` on.
+    pub fn label(
+        &mut self,
+        rules: &ShareRules,
+        (from, found): (i64, &[Found]),
+        labels: &Labels,
+        unix_ms: i64,
+    ) {
+        let first = self.first_unlabelled();
+        if labels.holds != self.holds() || labels.offsets.start.max(from) > first {
+            // They were read for a window that was dropped since.
+            return;
+        }
+        let found_end = found.last().map_or(from, |batch| batch.last.saturating_add(1));
+        let end = labels.offsets.end.min(found_end);
+        let bound = if self.room(rules) > 0 { end } else { self.end };
+        self.notice(bound, from, found);
+        let new = first..end.min(self.end);
+        for (offset, label) in labels.labels.iter().filter(|(offset, _)| new.contains(offset)) {
+            if let Some((_, run)) = self.runs.range(..=*offset).next_back()
+                && run.state == State::Available
+                && self
+                    .holding
+                    .schedule
+                    .enter(*offset, *label, run.deliveries, unix_ms)
+            {
+                self.set(*offset, *offset, State::Passed, 0);
+            }
+        }
+        self.holding.labelled_to = first.max(new.end);
+        self.tidy(i64::MIN, i64::MAX);
+    }
+
+    /// The clock has reached this time, in milliseconds since 1970.
+    pub fn pass(&mut self, unix_ms: i64) {
+        let freed = self.holding.schedule.pass(unix_ms);
+        self.make_available(&freed);
+    }
+
+    /// The share coordinator has what [`Window::take_unsaved`] returned last. Only now may the successors of finished
+    /// records be delivered: before, the next leader could deliver a record after its successor.
+    pub fn stored(&mut self) {
+        let finished = std::mem::take(&mut self.holding.finishing).into_iter();
+        let freed = finished.flat_map(|offsets| self.holding.schedule.finish(offsets));
+        let freed: Vec<Freed> = freed.collect();
+        self.make_available(&freed);
+    }
+
+    /// These changes are about to be stored. All finished records get one state, here and at the share coordinator, so
+    /// that they merge however they ended.
+    pub(super) fn storing(&mut self, batches: &mut [StateBatch]) {
+        if !self.holds().any() {
+            return;
+        }
+        self.holding.finishing.push(i64::MIN..self.start);
+        for batch in batches.iter_mut().filter(|batch| batch.state != AVAILABLE) {
+            self.holding.finishing.push(batch.first..batch.last + 1);
+            if batch.state != ARCHIVING {
+                // Of two states of a record, the share coordinator keeps the one with more deliveries.
+                (batch.state, batch.deliveries) = (ARCHIVED, i16::MAX);
+            }
+        }
+        for run in self.runs.values_mut().filter(|run| run.state.is_final()) {
+            (run.state, run.deliveries) = (State::Passed, 0);
+        }
+    }
+
+    pub(super) fn make_available(&mut self, freed: &[Freed]) {
+        for (offset, deliveries) in freed {
+            self.set(*offset, *offset, State::Available, *deliveries);
+        }
+        if !freed.is_empty() {
+            self.tidy(i64::MIN, i64::MAX);
+        }
+    }
+
+    /// By how many records the window may grow.
+    pub(super) fn room(&self, rules: &ShareRules) -> i64 {
+        if !self.holds().any() {
+            return rules.records_max - (self.end - self.start);
+        }
+        let most = UNFINISHED_MAX - self.holding.schedule.count();
+        most.min(rules.records_max) - self.count(|state| !state.is_out_of_play())
+    }
+
+    /// How many more records may be locked. More records than the group may lock can become due at once.
+    pub(super) fn locks_left(&self, rules: &ShareRules) -> i64 {
+        let is_locked = |state: &State| matches!(state, State::Acquired(..) | State::Archiving(_));
+        match self.holds().any() {
+            true => (rules.records_max - self.count(is_locked)).max(0),
+            false => i64::MAX,
+        }
+    }
+
+    /// The offsets up to which the window may grow without labels, and up to which records may be acquired.
+    pub(super) fn reach(&self, rules: &ShareRules) -> (i64, i64) {
+        match self.holds().any() {
+            true => (self.end, self.holding.labelled_to),
+            false => (self.start.saturating_add(rules.records_max), i64::MAX),
+        }
+    }
+
+    /// The first available record that the schedule has not seen, or the end of the window.
+    fn first_unlabelled(&self) -> i64 {
+        let from = self.holding.labelled_to;
+        let before = self.runs.range(..from).next_back();
+        let mut runs = before.into_iter().chain(self.runs.range(from..));
+        let found = runs.find(|(_, run)| run.last >= from && run.state == State::Available);
+        found.map_or(self.end, |(first, _)| from.max(*first))
+    }
+}
