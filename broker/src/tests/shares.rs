@@ -368,6 +368,23 @@ fn nobody_reads_for_a_group_that_does_not_read_the_topic() {
     assert_eq!(data.error_code, ErrorCode::NOT_LEADER_OR_FOLLOWER);
 }
 
+#[test]
+fn a_request_for_one_byte_gets_a_batch_and_one_for_no_bytes_does_not() {
+    let mut harness = harness();
+    produce(&mut harness, &["a"]);
+    join(&mut harness, "one");
+    let batches = [0, 1].map(|max_bytes| {
+        let request = ShareFetchRequest {
+            max_bytes,
+            ..fetch_request(&harness, "one", 0, &[])
+        };
+        let sequence = harness.send(1, &request);
+        harness.pass_ms(500);
+        acquired(answered!(ShareFetch, harness.answer(sequence).unwrap())).len()
+    });
+    assert_eq!(batches, [0, 1]);
+}
+
 const REJECT: i8 = 3;
 
 /// The partition's dead letters: key, value, and headers as text.

@@ -138,7 +138,7 @@ impl Handler<'_> {
         let mut account = self.cx.account(self.caller);
         let held_ms = account.wait_ms(QuotaKey::Consumer);
         let max_bytes = usize::try_from(request.max_bytes).unwrap_or(0);
-        let max_bytes = max_bytes.min(account.portion(QuotaKey::Consumer));
+        let max_bytes = max_bytes.min(account.portion(QuotaKey::Consumer).max(1));
         let reads = step != Step::Last && wants_records && held_ms == 0;
         let call = Call {
             said: said(&request),
@@ -233,7 +233,8 @@ impl Handler<'_> {
     fn read(&mut self, mut call: Call) -> Next<ShareFetch> {
         let share_bytes = (call.max_bytes / call.partitions.len().max(1)).min(READ_BYTES_MAX);
         // So many partitions may answer a batch that is larger than their share. The next request begins with others.
-        let mut generous = (call.max_bytes / LARGE_BATCH_BYTES).max(1);
+        // A request for no bytes gets none, as in Kafka.
+        let mut generous = (call.max_bytes / LARGE_BATCH_BYTES).max(1).min(call.max_bytes);
         let (mut lookups, mut undecided) = (Vec::new(), Vec::new());
         let (mut jobs, mut places): (Vec<(LaneId, ReadJob)>, _) = (Vec::new(), Vec::new());
         let mut parts = Vec::new();
