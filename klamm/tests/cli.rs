@@ -283,6 +283,7 @@ fn a_group_commits_exactly_what_was_written_out() {
     assert_eq!(says(&broker, &format!("{consume} --max-messages 3")), "0\n1\n2\n");
     let lag = json_of(&broker, "group lag g");
     assert_eq!((&lag[0]["committed"], &lag[0]["lag"]), (&json!(3), &json!(1)));
+    assert!(lag[0]["lag_seconds"].is_u64(), "{lag}");
     assert_eq!(says(&broker, &format!("{consume} --until-end")), "3\n");
     assert_eq!(says(&broker, &format!("{consume} --until-end")), "");
 }

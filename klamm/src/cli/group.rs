@@ -1,5 +1,7 @@
 //! `klamm group`.
 
+mod age;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use clap::{ArgGroup, Subcommand};
@@ -31,7 +33,7 @@ enum Verb {
         /// Name of the group.
         group: String,
     },
-    /// Show a group's committed offsets and its lag.
+    /// Show a group's committed offsets and its lag, in records and in seconds.
     Lag {
         /// Name of the group.
         group: String,
@@ -182,40 +184,62 @@ async fn lag(admin: &Admin, group: &Str, format: Format) -> Result<(), Failure> 
         _ => BTreeMap::new(),
     };
     let committed = committed(admin, group, &described.kind).await?;
-    let mut readers: BTreeMap<Place, Str> = BTreeMap::new();
-    for member in described.members {
-        for (topic, partitions) in member.partitions {
-            readers.extend(
-                partitions
-                    .into_iter()
-                    .map(|partition| ((topic.clone(), partition), member.client_id.clone())),
-            );
-        }
-    }
+    let readers = readers(&described);
     let places: BTreeSet<Place> = committed.keys().chain(readers.keys()).cloned().collect();
     let places = admin.still_there(places).await?;
     let wanted = places.iter().map(|place| (place.clone(), TimeSpec::Latest));
     let ends = admin.offsets(&wanted.collect()).await?;
-    let mut table = Table::new(&["topic", "partition", "committed", "end", "lag", "client"]);
-    for place in places {
-        let committed = committed.get(&place).map(|committed| committed.offset);
-        let end = ends.get(&place).and_then(|found| found.offset);
-        let lag = match told.get(&place) {
-            Some(position) => position.lag,
-            None => committed
-                .zip(end)
-                .map(|(committed, end)| (end - committed).max(0)),
+    let offset = |place: &Place| Some(committed.get(place)?.offset);
+    let end = |place: &Place| ends.get(place)?.offset;
+    let lag = |place: &Place| match told.get(place) {
+        Some(position) => position.lag,
+        None => Some((end(place)? - offset(place)?).max(0)),
+    };
+    let behind = places.iter().filter(|place| lag(place) != Some(0));
+    let behind = behind.filter_map(|place| Some((place.clone(), offset(place)?)));
+    let ages_s = age::ages_s(admin.cluster(), behind.collect()).await;
+    let mut table = Table::new(&[
+        "topic",
+        "partition",
+        "committed",
+        "end",
+        "lag",
+        "lag_seconds",
+        "client",
+    ]);
+    for place in &places {
+        let age_s = if lag(place) == Some(0) {
+            Some(0)
+        } else {
+            ages_s.get(place).copied()
         };
         table.row([
             json!(&*place.0),
             json!(place.1),
-            json!(committed),
-            json!(end),
-            json!(lag),
-            json!(readers.get(&place).map(|client| &**client)),
+            json!(offset(place)),
+            json!(end(place)),
+            json!(lag(place)),
+            json!(age_s),
+            json!(readers.get(place).map(|clients| clients.join(","))),
         ]);
     }
     Ok(table.show(format)?)
+}
+
+/// The client ids that read each partition. Only a share group has several.
+fn readers(group: &GroupDescription) -> BTreeMap<Place, Vec<&str>> {
+    let mut readers: BTreeMap<Place, Vec<&str>> = BTreeMap::new();
+    for member in &group.members {
+        for (topic, partitions) in &member.partitions {
+            for partition in partitions {
+                let clients = readers.entry((topic.clone(), *partition)).or_default();
+                if !clients.contains(&&*member.client_id) {
+                    clients.push(&member.client_id);
+                }
+            }
+        }
+    }
+    readers
 }
 
 async fn reset_offsets(admin: &Admin, reset: Reset, format: Format) -> Result<(), Failure> {

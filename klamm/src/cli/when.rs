@@ -39,7 +39,8 @@ fn since(ms: i64, now_ms: i64) -> String {
     }
 }
 
-fn now_ms() -> i64 {
+/// The time, in milliseconds since 1970.
+pub fn now_ms() -> i64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     i64::try_from(since.as_millis()).unwrap_or(i64::MAX)
 }
