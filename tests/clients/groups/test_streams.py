@@ -2,8 +2,10 @@
 
 import json
 import subprocess
+import time
 
 import pytest
+from confluent_kafka import OFFSET_BEGINNING, Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, ConfigResource, NewTopic, ResourceType
 
 from broker import kafka_launcher, klamm_binary, start
@@ -47,9 +49,13 @@ def run(classes, broker):
         application.kill()
 
 
-def described(broker, group="counter"):
+def described(broker):
     """What `klamm group describe` says, with the tasks' partitions by member."""
-    said = subprocess.run([klamm_binary(), "group", "describe", group, "--format", "json",
+    return klamm_group(broker, "describe", "counter")
+
+
+def klamm_group(broker, *words):
+    said = subprocess.run([klamm_binary(), "group", *words, "--format", "json",
                            "--bootstrap-server", broker.bootstrap], capture_output=True, text=True, check=True)
     return json.loads(said.stdout)
 
@@ -101,6 +107,51 @@ def test_an_application_in_transactions_has_copies_of_its_state(broker, run):
     both[0].kill()
     write(broker, "a b", "b", "c")
     wait("counts of the other process", lambda: counts.are(a=2, b=4, c=2), *both)
+
+
+@pytest.mark.parametrize("protocol", ["classic", "streams"])
+def test_counts_and_a_windowed_join_are_exact_through_crashes_of_broker_and_application(broker, run, protocol):
+    where = {"bootstrap.servers": broker.bootstrap}
+    admin = AdminClient(where)
+    for created in admin.create_topics([NewTopic("marks", 3, 1), NewTopic("marked", 1, 1)]).values():
+        created.result(DEADLINE)
+    marks = Producer({**where, "partitioner": "murmur2"})
+    marks.produce("marks", "?", key="a", timestamp=int(time.time() - 7200) * 1000)  # outside the window
+    marks.produce("marks", "!", key="a")
+    assert marks.flush(DEADLINE) == 0
+    reader = Consumer({**where, "group.id": "joins"})
+    reader.assign([TopicPartition("marked", 0, OFFSET_BEGINNING)])
+    counts, joined = Counts(broker), []
+
+    def has_all(rounds):
+        joined.extend(message.value() for message in reader.consume(100, 0.2) if message.error() is None)
+        return counts.are(a=2 * rounds, b=rounds) and joined == [b"a!"] * 2 * rounds
+
+    settings = {"group_protocol": protocol, "processing_guarantee": "exactly_once_v2", "joins": "true"}
+    if protocol == "classic":
+        settings.update(session_timeout_ms=6000, heartbeat_interval_ms=500)
+    application = run(**settings)
+    write(broker, "a b", "a")
+    wait("the first results", lambda: has_all(1), application)
+    # Each crash comes while records are on their way.
+    write(broker, "a b", "a")
+    broker.kill9()
+    broker.start()
+    wait("results after the broker's crash", lambda: has_all(2), application)
+    write(broker, "a b", "a")
+    application.kill()
+    application = run(**settings)
+    write(broker, "a b", "a")
+    wait("results from restored state", lambda: has_all(4), application)
+
+    # `klamm group` treats both kinds alike.
+    assert described(broker)["type"] == protocol
+    application.kill()
+    wait("an empty group", lambda: described(broker)["state"] == "Empty")
+    klamm_group(broker, "reset-offsets", "counter", "--topic", "marks", "--to-earliest", "--execute")
+    (behind,) = [row for row in klamm_group(broker, "lag", "counter") if row["topic"] == "marks" and row["lag"]]
+    assert behind["lag"] == 2 and behind["lag_seconds"] >= 7200
+    klamm_group(broker, "delete", "counter", "--execute")
 
 
 def test_a_missing_topic_ends_the_application_with_the_reason(broker, run):

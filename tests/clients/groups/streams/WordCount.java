@@ -7,6 +7,7 @@ import org.apache.kafka.streams.KafkaStreams;
 import org.apache.kafka.streams.StreamsBuilder;
 import org.apache.kafka.streams.StreamsConfig;
 import org.apache.kafka.streams.kstream.Grouped;
+import org.apache.kafka.streams.kstream.JoinWindows;
 import org.apache.kafka.streams.kstream.KStream;
 import org.apache.kafka.streams.kstream.Materialized;
 import org.apache.kafka.streams.kstream.Produced;
@@ -15,7 +16,8 @@ import org.apache.kafka.streams.state.Stores;
 /**
  * Counts words of the topic `lines` into the topic `counts`, with a repartition topic and a state store. Arguments are the
  * application's id, the broker, a folder for its state, and further settings: name=value. It prints each change of its
- * state, and stops when its standard input ends.
+ * state, and stops when its standard input ends. With the setting joins=true, it also joins each word with the records
+ * of the topic `marks` that have the word as their key and are at most an hour apart, into the topic `marked`.
  */
 public class WordCount {
     public static void main(String[] args) throws Exception {
@@ -41,6 +43,13 @@ public class WordCount {
             .toStream()
             .mapValues(count -> Long.toString(count))
             .to("counts", Produced.with(Serdes.String(), Serdes.String()));
+        if (settings.remove("joins") != null) {
+            lines.flatMapValues(line -> Arrays.asList(line.split(" ")))
+                .selectKey((key, word) -> word)
+                .join(builder.<String, String>stream("marks"), (word, mark) -> word + mark,
+                    JoinWindows.ofTimeDifferenceAndGrace(Duration.ofHours(1), Duration.ofDays(1)))
+                .to("marked");
+        }
         KafkaStreams streams = new KafkaStreams(builder.build(settings), settings);
         streams.setStateListener((now, before) -> {
             System.out.println(now);
