@@ -14,6 +14,7 @@ pub mod checker;
 pub mod clients;
 pub mod cluster;
 pub mod event;
+pub mod groups;
 pub mod host;
 pub mod ids;
 pub mod network;
@@ -133,7 +134,7 @@ mod tests {
     #[test]
     fn each_record_of_a_share_group_is_accepted_once_or_becomes_a_dead_letter() {
         let (mut accepted, mut dead_letters) = (0, 0);
-        for seed in 0..2 {
+        for seed in 0..4 {
             let options = Options {
                 seed,
                 steps: 25_000,

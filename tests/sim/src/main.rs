@@ -36,6 +36,9 @@ struct Arguments {
     /// Run three brokers with a share group.
     #[arg(long, conflicts_with = "cluster")]
     queue: bool,
+    /// Run three brokers with classic, consumer and streams groups.
+    #[arg(long, conflicts_with_all = ["cluster", "queue"])]
+    groups: bool,
     /// Give the broker a deliberate bug, and search for the first seed that finds it.
     #[arg(long, value_parser = bug)]
     bug: Option<Bug>,
@@ -46,6 +49,7 @@ impl Arguments {
         match (self.cluster, self.queue) {
             (true, _) => klamm_sim::cluster::run(options),
             (_, true) => klamm_sim::queue::run(options),
+            _ if self.groups => klamm_sim::groups::run(options),
             _ => run(options),
         }
     }
@@ -55,6 +59,7 @@ impl Arguments {
         match (self.cluster, self.queue) {
             (true, _) => " --cluster",
             (_, true) => " --queue",
+            _ if self.groups => " --groups",
             _ => "",
         }
     }

@@ -8,16 +8,20 @@ use crate::run::{Options, Outcome, Run};
 /// The members, each with the partition that it works on.
 const MEMBERS: [(&str, i32); 4] = [("member-0", 0), ("member-1", 1), ("member-2", 0), ("member-3", 1)];
 
-/// Runs a seed. Every second one has power cuts, and syncs everything before it is acknowledged.
+/// Runs a seed. Every second one has power cuts, and syncs everything before it is acknowledged. In two of four,
+/// the group delays records and keeps the order of keys.
 pub fn run(options: &Options) -> Outcome {
-    play(options, options.seed % 2 == 1, all)
+    let holds = options.seed % 4 >= 2;
+    play(options, options.seed % 2 == 1, |run, steps| {
+        all(run, steps, holds)
+    })
 }
 
-fn all(run: &mut Run, steps: u64) {
-    if !prepare(run, |client| Box::pin(queue::create(client))) {
+fn all(run: &mut Run, steps: u64, holds: bool) {
+    if !prepare(run, |client| Box::pin(queue::create(client, holds))) {
         return;
     }
-    let writer = run.spawn("writer", |client| Box::pin(queue::write(client)));
+    let writer = run.spawn("writer", |client| Box::pin(queue::write(client, holds)));
     for (member, partition) in MEMBERS {
         run.spawn(member, |client| Box::pin(queue::belong(client, member)));
         run.spawn(member, |client| Box::pin(queue::work(client, member, partition)));

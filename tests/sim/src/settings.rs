@@ -80,13 +80,21 @@ pub fn member(host: HostId, of: usize, syncs: bool) -> BrokerConfig {
             "5000".to_owned(),
         ),
     ];
-    own.extend(SHORT_SHARES.map(|(name, value)| (name, value.to_owned())));
+    own.extend(SHORT_GROUPS.map(|(name, value)| (name, value.to_owned())));
     own.extend(syncs.then(|| ("log.flush.interval.messages", "1".to_owned())));
     load(&own)
 }
 
-/// Share groups notice lost members within seconds.
-const SHORT_SHARES: [(&str, &str); 6] = [
+/// Groups notice lost members within seconds.
+const SHORT_GROUPS: [(&str, &str); 14] = [
+    ("group.consumer.min.session.timeout.ms", "3000"),
+    ("group.consumer.session.timeout.ms", "3000"),
+    ("group.consumer.min.heartbeat.interval.ms", "500"),
+    ("group.consumer.heartbeat.interval.ms", "500"),
+    ("group.streams.min.session.timeout.ms", "3000"),
+    ("group.streams.session.timeout.ms", "3000"),
+    ("group.streams.min.heartbeat.interval.ms", "500"),
+    ("group.streams.heartbeat.interval.ms", "500"),
     ("group.share.min.record.lock.duration.ms", "1000"),
     ("group.share.record.lock.duration.ms", "3000"),
     ("group.share.min.session.timeout.ms", "3000"),

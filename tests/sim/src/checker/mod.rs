@@ -21,6 +21,7 @@
 
 mod groups;
 mod ledger;
+mod owners;
 mod queue;
 mod record;
 mod replicated;
@@ -28,6 +29,7 @@ mod topics;
 
 pub use groups::GroupChecker;
 pub use ledger::{Entry, Fate, Ledger};
+pub use owners::{Commit, Owners};
 pub use queue::{Place, Queue};
 pub use record::{Sent, Value, key_of};
 pub use replicated::Replicated;

@@ -1,4 +1,5 @@
-//! Checks a share group: each record of its topic is accepted by one member, or becomes a dead letter.
+//! Checks a share group: each record of its topic is accepted by one member, or becomes a dead letter. A record with a
+//! key is accepted before the next one with that key is delivered.
 
 use std::collections::BTreeMap;
 
@@ -9,6 +10,8 @@ pub type Place = (i32, i64);
 #[derive(Default)]
 pub struct Queue {
     records: BTreeMap<Place, Fate>,
+    /// The highest offset that was delivered, by partition and key.
+    latest: BTreeMap<(i32, u8), i64>,
     /// How many records were accepted.
     pub accepted: u64,
     /// How many records have dead letters.
@@ -23,6 +26,9 @@ struct Fate {
     accepted: bool,
     rejected: bool,
     letters: u32,
+    key: Option<u8>,
+    /// Whether a member has accepted it before a later record with its key was delivered.
+    in_order: bool,
 }
 
 impl Queue {
@@ -37,9 +43,18 @@ impl Queue {
         }
     }
 
+    /// A record that a member gets has this key.
+    pub fn has_key(&mut self, place: Place, key: u8) {
+        self.records.entry(place).or_default().key = Some(key);
+        let latest = self.latest.entry((place.0, key)).or_default();
+        *latest = place.1.max(*latest);
+    }
+
     /// A member accepts a record.
     pub fn accepting(&mut self, place: Place) {
-        self.records.entry(place).or_default().open += 1;
+        let fate = self.records.entry(place).or_default();
+        fate.open += 1;
+        fate.in_order |= fate.key.is_none_or(|key| self.latest[&(place.0, key)] == place.1);
     }
 
     /// The broker has refused an acceptance: another member may get the record.
@@ -50,11 +65,16 @@ impl Queue {
     /// The broker has confirmed an acceptance, or a rejection.
     ///
     /// # Errors
-    /// It had already confirmed one for this record.
+    /// It had already confirmed one for this record, or a later record with its key has overtaken it.
     pub fn confirmed(&mut self, place: Place, accepted: bool) -> Result<(), String> {
         let fate = self.records.entry(place).or_default();
         if fate.accepted || fate.rejected {
             return Err(format!("{place:?} is done with for the second time: {fate:?}"));
+        }
+        if accepted && !fate.in_order {
+            return Err(format!(
+                "{place:?} was overtaken by a record with its key: {fate:?}"
+            ));
         }
         match accepted {
             true => fate.accepted = true,

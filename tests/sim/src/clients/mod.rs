@@ -4,6 +4,7 @@
 pub mod admin;
 pub mod auditor;
 pub mod consumer;
+pub mod groups;
 pub mod janitor;
 pub mod ledger;
 pub mod member;

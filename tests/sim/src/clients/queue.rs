@@ -33,6 +33,10 @@ const GROUP: &str = "workers";
 pub const PARTITIONS: i32 = 2;
 const DELIVERIES_MAX: i16 = 3;
 
+/// The number of keys, and the header with the time of a delayed record.
+const KEYS: usize = 30;
+const DUE: &str = "klamm.deliver.at";
+
 /// The type of groups in requests about configurations.
 const GROUP_RESOURCE: i8 = 32;
 
@@ -43,8 +47,8 @@ const ACCEPT: i8 = 1;
 const RELEASE: i8 = 2;
 const REJECT: i8 = 3;
 
-/// Creates the topics, and configures the group.
-pub async fn create(mut client: Client) {
+/// Creates the topics, and configures the group. With `holds`, it delays records and keeps the order of keys.
+pub async fn create(mut client: Client, holds: bool) {
     let topic =
         |name: &'static str, num_partitions, configs: &[(&'static str, &'static str)]| CreatableTopic {
             name: name.into(),
@@ -74,7 +78,9 @@ pub async fn create(mut client: Client) {
         client.go_anywhere();
         if let Ok(answer) = client.call::<_, CreateTopicsResponse>(7, &request).await
             && answer.topics.iter().all(|topic| is_there(topic.error_code))
-            && configure(&mut client).await.is_ok_and(|code| code.is_none())
+            && configure(&mut client, holds)
+                .await
+                .is_ok_and(|code| code.is_none())
         {
             return;
         }
@@ -82,12 +88,14 @@ pub async fn create(mut client: Client) {
     }
 }
 
-async fn configure(client: &mut Client) -> Result<ErrorCode, Lost> {
+async fn configure(client: &mut Client, holds: bool) -> Result<ErrorCode, Lost> {
     let configs = [
         ("share.auto.offset.reset", "earliest".to_owned()),
         ("share.delivery.count.limit", DELIVERIES_MAX.to_string()),
         ("errors.deadletterqueue.topic.name", LETTERS.to_owned()),
         ("errors.deadletterqueue.copy.record.enable", "true".to_owned()),
+        ("klamm.share.delays.enable", holds.to_string()),
+        ("klamm.share.order", if holds { "key" } else { "none" }.to_owned()),
     ];
     let configs = configs.map(|(name, value)| AlterableConfig {
         name: name.into(),
@@ -106,8 +114,8 @@ async fn configure(client: &mut Client) -> Result<ErrorCode, Lost> {
     Ok(answer.responses[0].error_code)
 }
 
-/// Writes until the calm phase.
-pub async fn write(mut client: Client) {
+/// Writes until the calm phase. With `holds`, records have keys, and some a time.
+pub async fn write(mut client: Client, holds: bool) {
     while !client.is_calm() {
         client.pause(10, 200).await;
         let partition = client.random(|random| random.below(PARTITIONS as usize)) as i32;
@@ -118,7 +126,12 @@ pub async fn write(mut client: Client) {
         let mut batch = BatchBuilder::new(Compression::None);
         for _ in 0..client.random(|random| random.between(1, 6)) {
             let now_ms = client.shared().borrow().unix_ms();
-            batch.append(now_ms, None, Some(b"work"));
+            let key = holds.then(|| [client.random(|random| random.below(KEYS)) as u8]);
+            let is_delayed = holds && client.random(|random| random.chance(20));
+            let due =
+                is_delayed.then(|| (now_ms + client.random(|random| random.below(8_000)) as i64).to_string());
+            let headers: Vec<_> = due.iter().map(|due| (DUE, Some(due.as_bytes()))).collect();
+            batch.append_with_headers(now_ms, key.as_ref().map(|key| &key[..]), Some(b"work"), &headers);
         }
         let request = ProduceRequest {
             transactional_id: None,
@@ -143,7 +156,7 @@ pub async fn belong(mut client: Client, member: &'static str) {
     let mut epoch = 0;
     loop {
         client.go_anywhere();
-        if let Some(coordinator) = coordinator(&mut client).await {
+        if let Some(coordinator) = coordinator(&mut client, GROUP).await {
             client.go_to(coordinator);
             while let Ok(true) = heartbeat(&mut client, member, &mut epoch).await {}
         }
@@ -151,9 +164,10 @@ pub async fn belong(mut client: Client, member: &'static str) {
     }
 }
 
-async fn coordinator(client: &mut Client) -> Option<HostId> {
+/// The coordinator of a group, as the client's broker knows it.
+pub(super) async fn coordinator(client: &mut Client, group: &'static str) -> Option<HostId> {
     let request = FindCoordinatorRequest {
-        coordinator_keys: vec![GROUP.into()],
+        coordinator_keys: vec![group.into()],
         ..Default::default()
     };
     let answer: FindCoordinatorResponse = client.call(4, &request).await.ok()?;
@@ -235,6 +249,7 @@ async fn session(client: &mut Client, member: &'static str, log: (Uuid, i32)) ->
                 held.push(offset);
             }
         }
+        check_turns(client, log.1, &held, &data);
         client.pause(0, 100).await;
         if !client.is_calm() {
             match client.random(|random| random.below(60)) {
@@ -246,6 +261,28 @@ async fn session(client: &mut Client, member: &'static str, log: (Uuid, i32)) ->
         }
     }
     Ok(())
+}
+
+/// Checks that the member's records are due, and tells the checker their keys.
+fn check_turns(client: &Client, partition: i32, held: &[i64], data: &PartitionData) {
+    let records = records_of(data.records.as_ref()).into_iter();
+    for (offset, record) in records.filter(|(offset, _)| held.contains(offset)) {
+        let due_ms = header(&record, DUE).and_then(|due| due.parse::<i64>().ok());
+        let now_ms = client.shared().borrow().unix_ms();
+        if due_ms > Some(now_ms) {
+            client.expect(Err(format!(
+                "{offset} is delivered at {now_ms}, before {due_ms:?}"
+            )));
+        }
+        if let Some(key) = record.key {
+            client
+                .shared()
+                .borrow()
+                .checker
+                .queue
+                .has_key((partition, offset), key[0]);
+        }
+    }
 }
 
 /// What the member says about its records. It forgets some.
@@ -360,13 +397,26 @@ async fn read_all(client: &mut Client) -> Option<(Vec<Place>, Vec<Place>)> {
 
 /// The record that a dead letter is about.
 fn origin(letter: &Record) -> Option<Place> {
-    let header = |name: &str| {
-        let mut headers = letter.headers.iter();
-        let (_, value) = headers.find(|(key, _)| **key == *name)?;
-        std::str::from_utf8(value.as_ref()?).ok()
-    };
-    let partition = header("__dlq.errors.partition")?.parse().ok()?;
-    Some((partition, header("__dlq.errors.offset")?.parse().ok()?))
+    let partition = header(letter, "__dlq.errors.partition")?.parse().ok()?;
+    Some((partition, header(letter, "__dlq.errors.offset")?.parse().ok()?))
+}
+
+fn header<'a>(record: &'a Record, name: &str) -> Option<&'a str> {
+    let (_, value) = record.headers.iter().find(|(key, _)| **key == *name)?;
+    std::str::from_utf8(value.as_ref()?).ok()
+}
+
+/// The records of an answer, with their offsets.
+fn records_of(records: Option<&Records>) -> Vec<(i64, Record)> {
+    let mut found = Vec::new();
+    for batch in Batches::new(records.map(Records::to_bytes).unwrap_or_default()).map_while(Result::ok) {
+        let base = batch.header().base_offset;
+        let records = batch.records(INFLATE_LIMIT_BYTES).into_iter().flatten();
+        for record in records.map_while(Result::ok) {
+            found.push((base + i64::from(record.offset_delta), record));
+        }
+    }
+    found
 }
 
 /// All records of a partition, with their offsets.
@@ -397,15 +447,8 @@ async fn read(client: &mut Client, topic: &'static str, partition: i32) -> Optio
         if answer.error_code != ErrorCode::NONE {
             return None;
         }
-        let records = answer.records.clone().unwrap_or_default().to_bytes();
-        for batch in Batches::new(records).map_while(Result::ok) {
-            let base = batch.header().base_offset;
-            position = batch.header().last_offset() + 1;
-            let records = batch.records(INFLATE_LIMIT_BYTES).into_iter().flatten();
-            for record in records.map_while(Result::ok) {
-                found.push((base + i64::from(record.offset_delta), record));
-            }
-        }
+        found.extend(records_of(answer.records.as_ref()));
+        position = found.last().map_or(0, |(offset, _)| offset + 1);
         if position >= answer.high_watermark {
             return Some(found);
         }
