@@ -1,5 +1,7 @@
 //! Share groups on a whole node: members get records, acknowledge them, and a crash takes nothing back.
 
+mod holding;
+
 use bytes::Bytes;
 use klamm_protocol::messages::fetch::{self, FetchRequest};
 use klamm_protocol::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
@@ -12,7 +14,7 @@ use klamm_protocol::messages::share_fetch::{
 use klamm_protocol::messages::share_group_heartbeat::ShareGroupHeartbeatRequest;
 use klamm_protocol::messages::{find_coordinator, incremental_alter_configs::*};
 use klamm_protocol::record::Batches;
-use klamm_protocol::{ErrorCode, Str};
+use klamm_protocol::{ErrorCode, Records, Str};
 
 use super::{Harness, answered, batch};
 use crate::{ConnectionId, Event};
@@ -90,11 +92,15 @@ fn join(harness: &mut Harness, member: &'static str) {
 }
 
 fn produce(harness: &mut Harness, values: &[&str]) {
+    produce_records(harness, batch(values));
+}
+
+fn produce_records(harness: &mut Harness, records: Records) {
     let topic = TopicProduceData {
         name: "t".into(),
         partition_data: vec![PartitionProduceData {
             index: 0,
-            records: Some(batch(values)),
+            records: Some(records),
         }],
         ..Default::default()
     };
@@ -360,6 +366,23 @@ fn nobody_reads_for_a_group_that_does_not_read_the_topic() {
     let data = partition(answer);
     assert!(data.acquired_records.is_empty());
     assert_eq!(data.error_code, ErrorCode::NOT_LEADER_OR_FOLLOWER);
+}
+
+#[test]
+fn a_request_for_one_byte_gets_a_batch_and_one_for_no_bytes_does_not() {
+    let mut harness = harness();
+    produce(&mut harness, &["a"]);
+    join(&mut harness, "one");
+    let batches = [0, 1].map(|max_bytes| {
+        let request = ShareFetchRequest {
+            max_bytes,
+            ..fetch_request(&harness, "one", 0, &[])
+        };
+        let sequence = harness.send(1, &request);
+        harness.pass_ms(500);
+        acquired(answered!(ShareFetch, harness.answer(sequence).unwrap())).len()
+    });
+    assert_eq!(batches, [0, 1]);
 }
 
 const REJECT: i8 = 3;
