@@ -392,6 +392,15 @@ impl<R: Role> Membership<R> {
         )
     }
 
+    /// Leaves the group, also as a static member.
+    ///
+    /// # Errors
+    /// Those of `Cluster::ask`.
+    pub async fn leave_for_good(mut self) -> Result<(), Error> {
+        self.options.instance = None;
+        self.leave().await
+    }
+
     fn forget(&mut self) -> Attempt<R::Share> {
         self.member = Str::EMPTY;
         self.generation = -1;

@@ -199,7 +199,10 @@ impl Admin {
     }
 
     /// The same; with `decided`, waits for open transactions that may commit other offsets (KIP-447).
-    pub(crate) async fn committed_by(
+    ///
+    /// # Errors
+    /// Those of [`Admin::committed`].
+    pub async fn committed_by(
         &self,
         group: &Str,
         decided: bool,

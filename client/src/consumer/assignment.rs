@@ -107,7 +107,11 @@ pub fn range(members: &[Subscriber], counts: &BTreeMap<Str, i32>) -> BTreeMap<St
     assignment
 }
 
-fn versioned<M: Message>(message: &M) -> Bytes {
+/// A subscription or an assignment in version 0, behind that number.
+///
+/// # Panics
+/// If it has a field of a later version.
+pub fn versioned<M: Message>(message: &M) -> Bytes {
     let mut out = Encoder::new();
     out.i16(0);
     message
@@ -118,7 +122,8 @@ fn versioned<M: Message>(message: &M) -> Bytes {
     bytes.freeze()
 }
 
-fn decode<M: Message>(bytes: Bytes) -> Option<M> {
+/// A subscription or an assignment of any version; `None` when it is malformed.
+pub fn decode<M: Message>(bytes: Bytes) -> Option<M> {
     let mut input = Decoder::new(bytes);
     // Newer versions only add fields at the end.
     let version = input.i16().ok().filter(|&version| version >= 0)?;

@@ -98,6 +98,8 @@ struct Position {
     /// stable offset; -1 before the first.
     readable_end: i64,
     fetching: bool,
+    /// See [`Consumer::hold`].
+    held: bool,
     not_before: Instant,
 }
 
@@ -216,6 +218,7 @@ impl Consumer {
             },
             readable_end: -1,
             fetching: false,
+            held: false,
             not_before: Instant::now(),
         };
         self.positions = partitions
@@ -236,6 +239,20 @@ impl Consumer {
         if let Some(position) = self.positions.get_mut(&(topic.clone(), partition)) {
             position.next = Ok(offset);
         }
+    }
+
+    /// Stops or resumes fetching a partition. The records of a Fetch that is in flight are still returned.
+    pub fn hold(&mut self, place: &(Str, i32), held: bool) {
+        if let Some(position) = self.positions.get_mut(place) {
+            position.held = held;
+        }
+    }
+
+    /// How many readable offsets of a partition were left after its last Fetch; `None` before the first one.
+    pub fn lag(&self, place: &(Str, i32)) -> Option<i64> {
+        let position = self.positions.get(place)?;
+        let next = position.next.ok()?;
+        (position.readable_end >= 0).then(|| (position.readable_end - next).max(0))
     }
 
     /// The next offset of each partition; known after it was polled.
@@ -529,7 +546,7 @@ impl Consumer {
         let due: Vec<(Place, i64)> = self
             .positions
             .iter()
-            .filter(|(_, position)| !position.fetching && position.not_before <= now)
+            .filter(|(_, position)| !position.fetching && !position.held && position.not_before <= now)
             .filter_map(|(place, position)| Some((place.clone(), position.next.ok()?)))
             .collect();
         let mut by_leader: BTreeMap<i32, BTreeMap<Place, i64>> = BTreeMap::new();
