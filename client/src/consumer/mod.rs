@@ -100,6 +100,8 @@ struct Position {
     fetching: bool,
     /// See [`Consumer::hold`].
     held: bool,
+    /// When a Fetch last brought records of it.
+    served: Option<Instant>,
     not_before: Instant,
 }
 
@@ -219,6 +221,7 @@ impl Consumer {
             readable_end: -1,
             fetching: false,
             held: false,
+            served: None,
             not_before: Instant::now(),
         };
         self.positions = partitions
@@ -587,20 +590,24 @@ impl Consumer {
         Ok(())
     }
 
+    /// A broker fills its answer in the order of the request, and only the first batch may exceed a limit (KIP-74). So
+    /// the partitions that have waited longest come first, or a busy one would starve the others.
     fn request(&self, asked: &BTreeMap<Place, i64>) -> FetchRequest {
-        let mut topics: BTreeMap<&Str, Vec<FetchPartition>> = BTreeMap::new();
-        for ((topic, partition), &fetch_offset) in asked {
-            topics.entry(topic).or_default().push(FetchPartition {
+        let mut asked: Vec<_> = asked.iter().collect();
+        asked.sort_by_key(|(place, _)| self.positions.get(place).and_then(|position| position.served));
+        let topics = asked.chunk_by(|(a, _), (b, _)| a.0 == b.0).map(|run| {
+            let partitions = run.iter().map(|&((_, partition), &fetch_offset)| FetchPartition {
                 partition: *partition,
                 fetch_offset,
                 partition_max_bytes: self.options.partition_max_bytes,
                 ..Default::default()
             });
-        }
-        let topics = topics.into_iter().map(|(topic, partitions)| FetchTopic {
-            topic: topic.clone(),
-            partitions,
-            ..Default::default()
+            let ((topic, _), _) = run[0];
+            FetchTopic {
+                topic: topic.clone(),
+                partitions: partitions.collect(),
+                ..Default::default()
+            }
         });
         FetchRequest {
             max_wait_ms: i32::try_from(self.options.max_wait.as_millis()).unwrap_or(i32::MAX),
@@ -688,6 +695,9 @@ impl Consumer {
                         continue;
                     }
                 };
+                if read.next_offset.is_some() {
+                    position.served = Some(Instant::now());
+                }
                 position.next = Ok(read.next_offset.unwrap_or(asked));
                 position.readable_end = if self.options.read_committed {
                     data.last_stable_offset
@@ -758,5 +768,7 @@ mod tests {
             consumer.positions(),
             [(place(0), 1), (place(1), 0), (place(2), 1)].into()
         );
+        let next = consumer.request(&consumer.positions());
+        assert_eq!(next.topics[0].partitions[0].partition, 1, "it has waited longest");
     }
 }
