@@ -17,11 +17,11 @@ use klamm_storage::log_dir::{
 };
 use klamm_storage::sys::{FileLock, Fs};
 
-use crate::BESIDE;
 use crate::convert::{ConfigCheck, Directories, to_kafka};
 use crate::files::{self, ReadError};
 use crate::kraft::Kraft;
 use crate::logs::Logs;
+use crate::{BESIDE, SQL_STATE_DIR};
 
 /// Why a directory is not given back. Nothing was changed.
 #[derive(Debug, thiserror::Error)]
@@ -198,6 +198,11 @@ impl GiveBack {
             let reserve = path.join(RESERVE_FILE);
             if fs.exists(&reserve)? {
                 fs.remove(&reserve)?;
+            }
+            let state = path.join(SQL_STATE_DIR);
+            if fs.exists(&state)? {
+                fs.remove_dir_all(&state)?;
+                fs.sync_dir(path)?;
             }
         }
         let beside = path.join(BESIDE);

@@ -39,6 +39,10 @@ pub use take::{Found, TakeError, TakeOver, release};
 /// The name of unused metadata. Both Kafka and Klamm treat it as a deleted log, and remove it.
 const BESIDE: &str = "klamm-metadata-0.00000000000000000000000000000000-delete";
 
+/// Where streaming SQL keeps its copies of changelog topics, in a log directory. It is removed when the directory is
+/// given back, as Kafka does not start with a directory that is no log.
+pub const SQL_STATE_DIR: &str = "klamm-sql";
+
 /// A lock on a data directory that Kafka respects too: Java uses another kind of lock than Klamm.
 pub struct KafkaLock {
     _file: File,

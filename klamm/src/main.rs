@@ -91,7 +91,7 @@ enum Command {
     Sql(cli::sql::Sql),
     /// Run streaming SQL alone, beside any Kafka.
     #[cfg(feature = "sql")]
-    SqlServer(parts::Alone),
+    SqlServer(parts::WithState),
     /// Run a worker of Connect alone, beside any Kafka.
     #[cfg(feature = "connect")]
     Connect(parts::Alone),
@@ -144,7 +144,7 @@ fn main() -> ExitCode {
         #[cfg(feature = "sql")]
         Some(Command::Sql(arguments)) => cli::run(cli::sql::run(arguments)),
         #[cfg(feature = "sql")]
-        Some(Command::SqlServer(arguments)) => cli::run(parts::run_alone(&parts::SQL, arguments)),
+        Some(Command::SqlServer(arguments)) => cli::run(parts::run_alone(&parts::SQL, arguments.into())),
         #[cfg(feature = "connect")]
         Some(Command::Connect(arguments)) => cli::run(parts::run_alone(&parts::CONNECT, arguments)),
         #[cfg(feature = "operator")]

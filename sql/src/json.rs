@@ -104,6 +104,10 @@ pub fn is_valid(text: &str) -> bool {
 
 /// The value of a JSON string.
 pub fn string(text: &str) -> Option<Cow<'_, str>> {
+    // The parser would format an error for each number.
+    if !text.trim_ascii_start().starts_with('"') {
+        return None;
+    }
     serde_json::from_str::<Borrowed<'_>>(text).ok().map(|text| text.0)
 }
 

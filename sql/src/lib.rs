@@ -21,7 +21,7 @@ mod types;
 mod value;
 mod world;
 
-pub use language::split;
+pub use language::{keywords, split};
 pub use server::part;
 
 #[cfg(test)]

@@ -35,6 +35,12 @@ impl Settings {
             .unwrap_or(COLLECT_MAX)
     }
 
+    /// On how many other nodes the state of each task has a copy.
+    pub fn standbys(&self) -> usize {
+        let given = self.get("num.standby.replicas");
+        given.and_then(|value| value.parse().ok()).unwrap_or(1)
+    }
+
     /// Whether queries begin with the first existing record.
     pub fn starts_at_earliest(&self) -> bool {
         self.get("auto.offset.reset")

@@ -191,7 +191,16 @@ impl World {
             )));
         };
         let replaced = self.catalog.get(name).and_then(|known| known.query.clone());
-        if replaced.is_none() {
+        let mut kept = "";
+        if let Some(old) = replaced.as_ref().and_then(|id| self.queries.get(id)) {
+            plan::check_replacement((&old.plan, &old.sink), (&made.plan, &made.sink)).map_err(|why| {
+                format!(
+                    "Cannot upgrade query {0}, as the new one cannot continue its state and results: {why}.\nTo begin with an empty state, run TERMINATE {0}; and repeat this statement.",
+                    old.id
+                )
+            })?;
+            kept = ". It continues with the state and the offsets of the query that it replaces.";
+        } else {
             self.room()?;
         }
         let prefix = if *kind == SourceKind::Stream {
@@ -220,7 +229,7 @@ impl World {
         Ok(Applied {
             topic: Some(made.topic),
             started: Some(id.clone()),
-            ..Applied::said(format!("Created query with ID {id}"))
+            ..Applied::said(format!("Created query with ID {id}{kept}"))
         })
     }
 

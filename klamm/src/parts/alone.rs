@@ -38,6 +38,29 @@ pub struct Alone {
     /// The format of log lines.
     #[arg(long, value_name = "FORMAT", value_enum, default_value_t = LogFormat::Text)]
     log_format: LogFormat,
+
+    /// Empty for a part without state.
+    #[arg(skip)]
+    state_dir: PathBuf,
+}
+
+/// Arguments of a part that runs alone and has state on the disk.
+#[cfg(feature = "sql")]
+#[derive(Debug, clap::Args)]
+pub struct WithState {
+    #[command(flatten)]
+    alone: Alone,
+
+    /// The directory for the state of queries. Each node needs its own; a lost one is restored from topics.
+    #[arg(long, value_name = "DIR", default_value = "klamm-sql-data")]
+    state_dir: PathBuf,
+}
+
+#[cfg(feature = "sql")]
+impl From<WithState> for Alone {
+    fn from(WithState { alone, state_dir }: WithState) -> Alone {
+        Alone { state_dir, ..alone }
+    }
 }
 
 /// Serves a part until a signal stops it.
@@ -66,7 +89,7 @@ pub async fn run(offered: &Offered, arguments: Alone) -> Result<(), Failure> {
         client_id: Str::from_static(offered.client_id),
         ..Default::default()
     };
-    let http_server = HttpServer::open(settings, (offered.part)(options)).await;
+    let http_server = HttpServer::open(settings, (offered.part)(options, arguments.state_dir)).await;
     let http_server = http_server.map_err(|error| Failure::Said(error.to_string()))?;
     stops.next().await;
     tracing::info!("stopping");

@@ -19,6 +19,8 @@ use klamm_client::Options;
 use klamm_http::{HttpServer, Limits, Part, Settings, Tls, Users, parse_listeners};
 use klamm_protocol::Str;
 
+#[cfg(feature = "sql")]
+pub use alone::WithState;
 pub use alone::{Alone, run as run_alone};
 
 use crate::admin;
@@ -29,8 +31,8 @@ pub struct Offered {
     client_id: &'static str,
     /// The setting with its listeners.
     listeners: &'static str,
-    /// Creates it for a cluster.
-    part: fn(Options) -> Part,
+    /// Creates it for a cluster. Only SQL uses the directory, for its state.
+    part: fn(Options, PathBuf) -> Part,
 }
 
 /// The schema registry.
@@ -38,7 +40,7 @@ pub struct Offered {
 pub const REGISTRY: Offered = Offered {
     client_id: "klamm-registry",
     listeners: "klamm.registry.listeners",
-    part: klamm_registry::part,
+    part: |options, _| klamm_registry::part(options),
 };
 
 /// Streaming SQL.
@@ -54,7 +56,7 @@ pub const SQL: Offered = Offered {
 pub const CONNECT: Offered = Offered {
     client_id: "klamm-connect",
     listeners: "klamm.connect.listeners",
-    part: klamm_connect::part,
+    part: |options, _| klamm_connect::part(options),
 };
 
 /// All parts.
@@ -73,6 +75,7 @@ pub struct Planned {
     parts: Vec<(&'static Offered, Settings)>,
     /// The most connections of each part.
     connections: usize,
+    state_dir: PathBuf,
 }
 
 /// Reads which parts to start, and their settings. In a container, only published ports are reachable, so parts whose
@@ -115,6 +118,7 @@ pub fn plan(config: &BrokerConfig, in_container: bool) -> Result<Planned, String
         admin,
         parts,
         connections: Limits::default().connections,
+        state_dir: config.log_dirs[0].join(klamm_handover::SQL_STATE_DIR),
     })
 }
 
@@ -158,7 +162,7 @@ impl Planned {
                 listeners if listeners == REGISTRY.listeners => {
                     registry.part(Some(Arc::new(schemas::OfTopics(server.rights()))))
                 }
-                _ => (offered.part)(way(&pipe, offered.client_id)),
+                _ => (offered.part)(way(&pipe, offered.client_id), self.state_dir.clone()),
             };
             (settings, part, offered.listeners)
         };

@@ -32,16 +32,17 @@ pub(super) fn step(at: usize, closing: Closing, event: Event, work: &mut Work<'_
         ])
     });
     work.state.put(waiting(at, key, window), kept);
+    work.progress[at].wait_for(window.1);
     let time = work.progress[at].advance(event.timestamp);
     let closed = time.saturating_sub(closing.grace_ms);
-    let mut end = vec![0];
-    end.extend_from_slice(&time_bytes(closed.saturating_add(1)));
+    let open = closed.saturating_add(1);
+    let from = work.progress[at].end_waits(open);
+    let bound = |time| [&entry(at, &[0])[..], &time_bytes(time)].concat();
     let mut given = Vec::new();
-    work.state
-        .scan(&entry(at, &[0]), &entry(at, &end), &mut |key, value| {
-            given.push((key.to_vec(), value.to_vec()));
-            true
-        });
+    work.state.scan(&bound(from), &bound(open), &mut |key, value| {
+        given.push((key.to_vec(), value.to_vec()));
+        true
+    });
     for (stored, value) in given {
         work.state.put(stored, None);
         made.extend(decode_row(&value).and_then(|row| final_event(row, &event.headers)));

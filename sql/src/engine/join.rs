@@ -222,6 +222,7 @@ pub(super) fn streams(
     if partners.is_empty() && join.layout.keeps(side) {
         if join.waits && until >= time {
             work.state.put(waiting(at, until, &stored[1..]), Some(Vec::new()));
+            work.progress[at].wait_for(until);
         } else {
             made.push(alone(join, side, key, row, timestamp, &event));
         }
@@ -262,11 +263,10 @@ fn closed(
     work: &mut Work<'_>,
     made: &mut Vec<Event>,
 ) {
-    let mut end = vec![2];
-    end.extend_from_slice(&time_bytes(time));
+    let from = work.progress[at].end_waits(time);
     let mut over = Vec::new();
     work.state
-        .scan(&entry(at, &[2]), &entry(at, &end), &mut |key, _| {
+        .scan(&waiting(at, from, &[]), &waiting(at, time, &[]), &mut |key, _| {
             over.push(key.to_vec());
             true
         });

@@ -22,7 +22,7 @@ mod topology;
 mod work;
 mod write;
 
-pub use event::{Event, Headers, Output, Record};
+pub use event::{Event, Output, Record};
 pub use state::{Memory, State};
 #[cfg(test)]
 pub use topology::Input;
@@ -34,11 +34,14 @@ use self::rows::{exploded, filtered, rekeyed, selected};
 use self::topology::{Action, Step};
 use self::work::{Progress, Work};
 
+/// The largest key by which rows are grouped, joined or stored. An entry may have two, and a store's keys end at 64 KiB.
+const KEY_BYTES_MAX: usize = 32_000;
+
 /// The steps of one partition, with their progress.
 #[derive(Debug)]
 pub struct Task {
     topology: Arc<Topology>,
-    /// Each step's latest time, and a counter.
+    /// The latest time and a counter of each slot.
     progress: Vec<Progress>,
     context: Context,
     /// Entries written since the last sweep.
@@ -57,7 +60,7 @@ pub struct Done {
 impl Task {
     /// Creates a task that continues from the state. The seed is for random functions.
     pub fn new(topology: Arc<Topology>, seed: u64, state: &mut dyn State) -> Task {
-        let progress = (0..topology.steps.len()).map(|at| {
+        let progress = (0..=topology.steps.len()).map(|at| {
             let kept = state
                 .get(&progress_key(at))
                 .and_then(|bytes| crate::value::decode_row(&bytes));
@@ -70,6 +73,7 @@ impl Task {
                 time: numbers.first().copied().unwrap_or(i64::MIN),
                 counter: numbers.get(1).copied().unwrap_or(0),
                 sides: [2, 3].map(|at| numbers.get(at).copied().unwrap_or(i64::MIN)),
+                waiting_from: i64::MIN,
                 changed: false,
             }
         });
@@ -127,7 +131,7 @@ impl Task {
         // Checks twice as many entries as were written, so that the sweep keeps up.
         let budget = 2 * std::mem::take(&mut self.written);
         for (at, step) in self.topology.steps.iter().enumerate() {
-            step.sweep(at, &self.progress[at], &mut self.sweeps[at], budget, state);
+            step.sweep(&self.progress[step.slot], &mut self.sweeps[at], budget, state);
         }
     }
 }
@@ -165,6 +169,14 @@ impl Topology {
             return;
         };
         let step = &self.steps[at];
+        let at = step.slot;
+        let is_too_large = |key: &Row| state::key_bytes(key, None).len() > KEY_BYTES_MAX;
+        if step.action.has_state() && event.key.as_ref().is_some_and(is_too_large) {
+            work.faults.push(format!(
+                "Skipping a record whose key has more than {KEY_BYTES_MAX} bytes"
+            ));
+            return;
+        }
         let mut made = Vec::new();
         match &step.action {
             Action::Filter(code) => made.extend(filtered(event, code, work)),
@@ -236,14 +248,7 @@ impl Topology {
 
 impl Step {
     /// Removes expired entries, beginning where the last sweep ended.
-    fn sweep(
-        &self,
-        at: usize,
-        progress: &Progress,
-        from: &mut Vec<u8>,
-        budget: usize,
-        state: &mut dyn State,
-    ) {
+    fn sweep(&self, progress: &Progress, from: &mut Vec<u8>, budget: usize, state: &mut dyn State) {
         let Some(kept_ms) = self.action.kept_ms() else {
             return;
         };
@@ -256,13 +261,13 @@ impl Step {
             let time = self.action.time_of_entry(key);
             time.is_some_and(|time| time < latest.saturating_sub(kept_ms))
         };
-        let prefix = vec![u8::try_from(at).unwrap_or(u8::MAX)];
+        let prefix = state::entry(self.slot, &[]);
         let start = if from.is_empty() {
             prefix.clone()
         } else {
             std::mem::take(from)
         };
-        let end = vec![prefix[0] + 1];
+        let end = state::after(&prefix);
         let mut seen = 0;
         let mut gone = Vec::new();
         state.scan(&start, &end, &mut |key, _| {

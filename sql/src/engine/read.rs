@@ -121,10 +121,10 @@ impl SourceReader {
         if let Some(bytes) = &record.value {
             let value = self.value.read(bytes);
             let value = value.map_err(|fault| format!("Error deserializing VALUE: {fault}"))?;
-            let mut all: Row = match &key {
-                Some(key) => key.clone(),
-                None => vec![Value::Null; self.key_columns],
-            };
+            // Room for the pseudo columns too, so that the row is allocated once.
+            let mut all = Row::with_capacity(self.key_columns + value.len() + self.headers.len() + 5);
+            all.extend(key.iter().flatten().cloned());
+            all.resize(self.key_columns, Value::Null);
             all.extend(value);
             all.extend(self.headers.iter().map(|column| header(column, record)));
             if let Some((at, column)) = &self.timestamp {

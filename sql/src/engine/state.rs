@@ -1,7 +1,7 @@
 //! [`State`]: a task's data, as ordered bytes.
 //!
 //! ```text
-//! key     u8 step, then the step's own key; 0xff and the step for its progress
+//! key     u8 slot of the step, then the step's own key; 0xff and the slot for its progress
 //! value   a row
 //! ```
 

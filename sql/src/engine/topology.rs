@@ -4,6 +4,7 @@
 use crate::catalog::Source;
 use crate::expression::Code;
 use crate::function::table;
+use crate::language::SourceKind;
 use crate::plan::{Aggregation, Closing, ForeignJoin, JoinLayout, Node, Repartition, StreamJoin};
 
 use super::event::Side;
@@ -38,12 +39,21 @@ pub enum From {
     Repartition(usize),
 }
 
+impl From {
+    pub fn is_table(&self) -> bool {
+        matches!(self, From::Source(source) if source.kind == SourceKind::Table)
+    }
+}
+
 #[derive(Debug)]
 pub(super) struct Step {
     pub action: Action,
     pub to: Option<(usize, Side)>,
     pub part: usize,
-    /// The steps with the tables that this one reads.
+    /// The first byte of its keys in the state. Only steps with state are numbered, from 1 on, so that a query can
+    /// replace one with other filters.
+    pub slot: usize,
+    /// The slots of the tables that this step reads.
     pub kept: [usize; 2],
 }
 
@@ -67,6 +77,18 @@ pub(super) enum Action {
 }
 
 impl Action {
+    /// Whether it reads or writes state.
+    pub fn has_state(&self) -> bool {
+        !matches!(
+            self,
+            Action::Filter(_)
+                | Action::Select(_)
+                | Action::Explode(_)
+                | Action::Rekey(_)
+                | Action::Through(_)
+        )
+    }
+
     /// How long entries are kept, for steps whose entries expire.
     pub fn kept_ms(&self) -> Option<i64> {
         match self {
@@ -102,11 +124,34 @@ impl Topology {
             parts: 1,
         };
         topology.lay(root, None, 0);
+        topology.unite_readers();
         topology
     }
 
+    /// Unites parts that read the same topic, as a group has one offset for each partition. One of them is left empty.
+    fn unite_readers(&mut self) {
+        for at in 0..self.inputs.len() {
+            let From::Source(source) = &self.inputs[at].from else {
+                continue;
+            };
+            let is_same =
+                |input: &&Input| matches!(&input.from, From::Source(other) if other.topic == source.topic);
+            let Some(first) = self.inputs[..at].iter().find(is_same) else {
+                continue;
+            };
+            let (kept, emptied) = (first.part, self.inputs[at].part);
+            let steps = self.steps.iter_mut().map(|step| &mut step.part);
+            let parts = self.inputs.iter_mut().map(|input| &mut input.part).chain(steps);
+            parts
+                .filter(|part| **part == emptied)
+                .for_each(|part| *part = kept);
+        }
+    }
+
     fn step(&mut self, action: Action, to: Option<(usize, Side)>, part: usize) -> usize {
+        let last = self.steps.iter().map(|step| step.slot).max().unwrap_or(0);
         self.steps.push(Step {
+            slot: if action.has_state() { last + 1 } else { 0 },
             action,
             to,
             part,
@@ -196,8 +241,8 @@ impl Topology {
         let subscribe = self.step(subscribe, Some((resolve, Side::Left)), part);
         let left = self.lay(left, Some((subscribe, Side::Left)), part);
         let right = self.lay(right, Some((respond, Side::Right)), below);
-        self.steps[resolve].kept = [left, right];
-        self.steps[respond].kept = [left, right];
+        self.steps[resolve].kept = [left, right].map(|at| self.steps[at].slot);
+        self.steps[respond].kept = [left, right].map(|at| self.steps[at].slot);
         resolve
     }
 
@@ -212,22 +257,15 @@ impl Topology {
         let at = self.step(action, to, part);
         let left = self.lay(left, Some((at, Side::Left)), part);
         let right = self.lay(right, Some((at, Side::Right)), part);
-        self.steps[at].kept = [left, right];
+        self.steps[at].kept = [left, right].map(|at| self.steps[at].slot);
         at
     }
 
     /// Whether a part has state.
     pub fn remembers(&self, part: usize) -> bool {
-        self.steps.iter().filter(|step| step.part == part).any(|step| {
-            !matches!(
-                step.action,
-                Action::Filter(_)
-                    | Action::Select(_)
-                    | Action::Explode(_)
-                    | Action::Rekey(_)
-                    | Action::Through(_)
-            )
-        })
+        self.steps
+            .iter()
+            .any(|step| step.part == part && step.action.has_state())
     }
 }
 

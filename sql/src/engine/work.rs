@@ -10,6 +10,8 @@ pub struct Progress {
     pub counter: i64,
     /// The latest time on each side of a join.
     pub sides: [i64; 2],
+    /// No row waits for an earlier time. Scans begin here, as a store is slow to pass over deleted entries.
+    pub waiting_from: i64,
     pub changed: bool,
 }
 
@@ -37,6 +39,16 @@ impl Progress {
         *time = timestamp.max(*time);
         self.changed = true;
         *time
+    }
+
+    /// Notes that a row waits for a time.
+    pub fn wait_for(&mut self, time: i64) {
+        self.waiting_from = self.waiting_from.min(time);
+    }
+
+    /// Ends the wait for all times before this one; returns the first time for which a row may have waited.
+    pub fn end_waits(&mut self, before: i64) -> i64 {
+        std::mem::replace(&mut self.waiting_from, before)
     }
 
     pub fn next(&mut self) -> i64 {

@@ -111,14 +111,19 @@ impl Checker<'_> {
             Type::Decimal(digits) if call.function == "SUM" => Some(digits),
             _ => None,
         };
-        calls.push(aggregate::Call {
+        let call = aggregate::Call {
             name: function.name,
             steps: form.steps,
             arguments: codes,
             constants,
             digits,
-        });
-        let code = Code::Later(calls.len() - 1);
+        };
+        // Equal calls share their state, so a HAVING can be added to a running query.
+        let known = calls.iter().position(|known| *known == call);
+        let code = Code::Later(known.unwrap_or(calls.len()));
+        if known.is_none() {
+            calls.push(call);
+        }
         Ok((Checked::new(code, ty), Later::Aggregates(calls, settings)))
     }
 

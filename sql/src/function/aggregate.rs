@@ -59,6 +59,13 @@ pub struct Call {
     pub digits: Option<Digits>,
 }
 
+/// For calls on the same columns: then name and arguments decide about the rest.
+impl PartialEq for Call {
+    fn eq(&self, other: &Call) -> bool {
+        self.name == other.name && self.arguments == other.arguments && self.constants == other.constants
+    }
+}
+
 #[derive(Debug)]
 pub struct Form {
     pub signature: Signature,

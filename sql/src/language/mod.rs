@@ -11,7 +11,7 @@ mod variables;
 
 #[cfg(test)]
 pub use parser::expression;
-pub use parser::{LIST_MAX, STACK_BYTES, statements};
+pub use parser::{LIST_MAX, STACK_BYTES, keywords, statements};
 pub use print::quoted;
 pub use syntax_error::{Position, SyntaxError};
 pub use tree::*;

@@ -121,7 +121,11 @@ pub enum Control {
 #[derive(Clone, Debug, PartialEq)]
 pub enum Explained {
     Query(String),
-    Statement(Box<Statement>),
+    Statement {
+        statement: Box<Statement>,
+        /// For a dry run: how many of the last offsets of each partition it reads.
+        sample: Option<u32>,
+    },
 }
 
 #[derive(Clone, Debug, PartialEq)]

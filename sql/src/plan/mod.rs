@@ -1,10 +1,12 @@
 //! Converts statements to plans. A [`Plan`] is a tree of [`Node`]s with the sources at its leaves; `engine` runs it.
 //!
 //! `node` defines the tree; `properties` parses WITH clauses; `relation` plans FROM, `join` JOIN, `grouping` GROUP BY,
-//! `projection` SELECT, and `query` combines them; `create` plans changes of streams and tables.
+//! `projection` SELECT, and `query` combines them; `create` plans changes of streams and tables, `replace`
+//! checks CREATE OR REPLACE, and `explain` prints a plan.
 
 mod clause;
 mod create;
+mod explain;
 mod grouping;
 mod join;
 mod node;
@@ -12,6 +14,7 @@ mod projection;
 mod properties;
 mod query;
 mod relation;
+mod replace;
 
 pub use clause::Purpose;
 pub use create::{Topic, alter, create_as, create_source, insert_into};
@@ -20,3 +23,4 @@ pub use node::{
 };
 pub use properties::Properties;
 pub use query::plan;
+pub use replace::check_replacement;

@@ -13,12 +13,13 @@ use serde_json::{Value, json};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
+use super::entities::command_id;
 use super::failure::Failure;
 use super::layout;
 use super::means::Means;
 use super::node::Server;
-use super::surroundings::deeply;
-use super::task::{self, Health};
+use super::persistent::{self, Health};
+use super::surroundings::{blocking, deeply};
 use crate::language;
 use crate::plan::Plan;
 use crate::settings::Settings;
@@ -51,7 +52,7 @@ impl Runner {
         let work = move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
             match runtime {
-                Ok(runtime) => runtime.block_on(task::run(means, query, stopped, told)),
+                Ok(runtime) => runtime.block_on(persistent::run(means, query, stopped, told)),
                 Err(error) => tracing::error!("query {}: {error}", query.id),
             }
         };
@@ -115,6 +116,9 @@ async fn follow_once(server: &Server) -> Result<std::convert::Infallible, Failur
         if consumer.is_at_end() {
             // Start queries only now: a later command may have terminated them.
             server.reconcile().await;
+            if !records.is_empty() {
+                server.remove_unused_state().await;
+            }
         }
         if let Some(last) = records.last() {
             server.applied.send_replace(last.offset + 1);
@@ -138,15 +142,17 @@ impl Server {
         let command: Value = serde_json::from_slice(bytes).unwrap_or_default();
         let settings = settings_of(&command);
         let text = command["statement"].as_str().unwrap_or_default();
+        let mut id = String::new();
         let apply = || {
             let parsed = language::statements(text).map_err(|error| error.to_string())?;
             parsed.into_iter().try_fold(Applied::default(), |_, one| {
+                id = command_id(&one.statement);
                 world.apply(&one.statement, &one.text, &settings, offset + 1)
             })
         };
         let result = deeply(apply).and_then(|applied| applied);
         let mut shared = self.shared();
-        shared.results.insert(offset, result);
+        shared.results.insert(offset, (id, result));
         if shared.results.len() > RESULTS_MAX {
             shared.results.pop_first();
         }
@@ -180,6 +186,22 @@ impl Server {
         }
     }
 
+    /// Removes the stores of queries that were terminated, also while this node was away.
+    async fn remove_unused_state(&self) {
+        let (state, world) = (Arc::clone(&self.means.state), self.world());
+        if let Err(error) = blocking(move || state.retain(world.queries.keys())).await {
+            tracing::warn!("the state of terminated queries cannot be removed: {error}");
+        }
+    }
+
+    /// Waits until this node has applied the command at an offset; `false` if that takes too long.
+    pub async fn has_applied(&self, offset: i64) -> bool {
+        self.begun.notify_one();
+        let mut applied = self.applied.subscribe();
+        let is_applied = async { drop(applied.wait_for(|next| *next > offset).await) };
+        timeout(PATIENCE, is_applied).await.is_ok()
+    }
+
     /// Writes a command, and waits until this node has applied it.
     pub async fn submit(&self, text: &str, settings: &Settings) -> Result<(i64, Applied), Failure> {
         let cluster = self.cluster().await?;
@@ -194,16 +216,17 @@ impl Server {
         };
         layout::create_safely(&Admin::new(cluster.clone()), topic).await?;
         let offset = self.write(command(text, settings)).await?;
-        self.begun.notify_one();
-        let mut applied = self.applied.subscribe();
-        let is_applied = async { drop(applied.wait_for(|next| *next > offset).await) };
-        if timeout(PATIENCE, is_applied).await.is_err() {
+        if !self.has_applied(offset).await {
             return Err(Failure::Said(
                 "The statement was accepted, and is not applied yet: SHOW STREAMS, SHOW TABLES and SHOW QUERIES tell when it is"
                     .to_owned(),
             ));
         }
-        let result = self.shared().results.get(&offset).cloned();
+        let result = self
+            .shared()
+            .results
+            .get(&offset)
+            .map(|(_, result)| result.clone());
         let unknown = || Err("The statement was applied long ago".to_owned());
         let applied = result.unwrap_or_else(unknown)?;
         if let Some(id) = &applied.started {

@@ -18,6 +18,12 @@ impl From<klamm_client::Error> for Failure {
     }
 }
 
+impl From<std::io::Error> for Failure {
+    fn from(error: std::io::Error) -> Failure {
+        Failure::Away(format!("its state cannot be kept on the disk: {error}"))
+    }
+}
+
 impl From<String> for Failure {
     fn from(said: String) -> Failure {
         Failure::Said(said)

@@ -1,25 +1,42 @@
 //! The topics of a query: its inputs, and internal ones.
 
 use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
 
 use klamm_client::admin::{NewTopic, TimeSpec};
-use klamm_client::{Admin, Cluster};
+use klamm_client::{Admin, Cluster, Error};
 use klamm_protocol::{ErrorCode, Str};
+use tokio::time::sleep;
 
 use super::failure::Failure;
 use super::names::internal_prefix;
+use super::store::DELETIONS_KEPT_MS;
 use crate::engine::{From, Topology};
 use crate::language::SourceKind;
 
 /// The topics that a topology reads and writes.
 #[derive(Clone, Debug)]
 pub struct Layout {
-    /// The inputs that read each topic.
-    pub topics: BTreeMap<Str, Vec<usize>>,
+    pub parts: Vec<Part>,
     /// The topics between parts, with their numbers of partitions.
     pub through: Vec<(Str, i32)>,
-    /// The changelog topic of each part; `None` if the part has no state.
-    pub changelogs: Vec<Option<Str>>,
+}
+
+/// The topics of a part. All have the same number of partitions, and each partition is a task.
+#[derive(Clone, Debug, Default)]
+pub struct Part {
+    pub partitions: i32,
+    /// Each topic with the inputs that read it. Tables come first, so that a row of a stream finds those of its own time.
+    pub topics: Vec<(Str, Vec<usize>)>,
+    /// `None` if the part has no state.
+    pub changelog: Option<Changelog>,
+}
+
+#[derive(Clone, Debug)]
+pub struct Changelog {
+    pub name: Str,
+    /// It tells a topic from an earlier one with the same name.
+    pub id: String,
 }
 
 /// The number of partitions of each part of a topology.
@@ -69,12 +86,15 @@ pub async fn check(cluster: &Cluster, topology: &Topology) -> Result<(), Failure
 /// Allows records of any time, like the sources may have. Brokers before Kafka 3.6 do not know it, and allow them.
 const ANY_TIME: (&str, i64) = ("message.timestamp.after.max.ms", i64::MAX);
 
+/// Only closed segments are compacted or deleted, so they are smaller than usual.
+const SEGMENTS: (&str, &str) = ("segment.bytes", "67108864");
+
 /// Creates an internal topic, unless it exists. Returns its name.
 async fn create_internal(
     admin: &Admin,
     name: String,
     partitions: i32,
-    config: (&'static str, &'static str),
+    configs: &[(&'static str, &str)],
 ) -> Result<Str, Failure> {
     let topic = |configs: Vec<(Str, Str)>| NewTopic {
         name: name.as_str().into(),
@@ -82,11 +102,14 @@ async fn create_internal(
         configs,
         ..Default::default()
     };
-    let config = (config.0.into(), config.1.into());
+    let configs = configs
+        .iter()
+        .map(|&(name, value)| (name.into(), value.to_owned().into()));
+    let configs: Vec<(Str, Str)> = configs.chain([(SEGMENTS.0.into(), SEGMENTS.1.into())]).collect();
     let any_time = (ANY_TIME.0.into(), ANY_TIME.1.to_string().into());
-    match create_safely(admin, topic(vec![config.clone(), any_time])).await {
+    match create_safely(admin, topic([configs.clone(), vec![any_time]].concat())).await {
         Err(Failure::Client(error)) if error.code() == Some(ErrorCode::INVALID_CONFIG) => {
-            create_safely(admin, topic(vec![config])).await?;
+            create_safely(admin, topic(configs)).await?;
         }
         created => created?,
     }
@@ -114,6 +137,39 @@ pub async fn create(admin: &Admin, topic: NewTopic) -> Result<(), Failure> {
     Ok(())
 }
 
+/// The number of partitions and the id of a topic that exists, though not every broker may know it yet.
+async fn look_up(admin: &Admin, topic: &Str) -> Result<(i32, String), Failure> {
+    let deadline = Instant::now() + Duration::from_secs(5);
+    loop {
+        match admin.topic(topic).await {
+            Ok(found) => {
+                return Ok((
+                    i32::try_from(found.partitions.len()).unwrap_or(i32::MAX),
+                    found.id.to_string(),
+                ));
+            }
+            Err(Error::NoTopic { .. }) if Instant::now() < deadline => sleep(Duration::from_millis(50)).await,
+            Err(error) => return Err(error.into()),
+        }
+    }
+}
+
+impl Part {
+    /// Takes the number of partitions of one of its topics. An internal topic keeps its own when a source gets more.
+    fn count(&mut self, topic: &Str, partitions: i32) -> Result<(), Failure> {
+        match self.topics.first() {
+            Some((first, _)) if self.partitions != partitions => Err(Failure::Said(format!(
+                "{first} has {} partitions and {topic} has {partitions}, so keys no longer meet their state: terminate the query and create it again",
+                self.partitions
+            ))),
+            _ => {
+                self.partitions = partitions;
+                Ok(())
+            }
+        }
+    }
+}
+
 impl Layout {
     /// Finds the topics of a query, and creates internal ones.
     pub async fn prepare(cluster: &Cluster, topology: &Topology, id: &str) -> Result<Layout, Failure> {
@@ -121,9 +177,8 @@ impl Layout {
         let partitions = partitions(&admin, topology).await?;
         let prefix = internal_prefix(id);
         let mut layout = Layout {
-            topics: BTreeMap::new(),
+            parts: vec![Part::default(); topology.parts],
             through: Vec::new(),
-            changelogs: Vec::new(),
         };
         for (number, repartition) in topology.repartitions.iter().enumerate() {
             let reader = topology
@@ -132,25 +187,63 @@ impl Layout {
                 .find(|input| matches!(input.from, From::Repartition(at) if at == number));
             let count = reader.map_or(1, |input| partitions[input.part]);
             let name = format!("{prefix}{}", repartition.name);
-            let name = create_internal(&admin, name, count, ("retention.ms", "-1")).await?;
+            let name = create_internal(&admin, name, count, &[("retention.ms", "-1")]).await?;
+            let (count, _) = look_up(&admin, &name).await?;
             layout.through.push((name, count));
         }
-        for (part, &count) in partitions.iter().enumerate() {
-            let mut changelog = None;
-            if topology.remembers(part) {
-                let name = format!("{prefix}State-{part}-changelog");
-                changelog = Some(create_internal(&admin, name, count, ("cleanup.policy", "compact")).await?);
-            }
-            layout.changelogs.push(changelog);
-        }
         for (at, input) in topology.inputs.iter().enumerate() {
-            let name = match &input.from {
-                From::Source(source) => source.topic.as_str().into(),
-                From::Repartition(number) => layout.through[*number].0.clone(),
+            let (name, count) = match &input.from {
+                From::Source(source) => (source.topic.as_str().into(), partitions[input.part]),
+                From::Repartition(number) => layout.through[*number].clone(),
             };
-            layout.topics.entry(name).or_default().push(at);
+            let part = &mut layout.parts[input.part];
+            part.count(&name, count)?;
+            match part.topics.iter_mut().find(|(known, _)| *known == name) {
+                Some((_, inputs)) => inputs.push(at),
+                None if input.from.is_table() => part.topics.insert(0, (name, vec![at])),
+                None => part.topics.push((name, vec![at])),
+            }
+        }
+        let deletions = DELETIONS_KEPT_MS.to_string();
+        let configs = [("cleanup.policy", "compact"), ("delete.retention.ms", &deletions)];
+        for (at, part) in layout
+            .parts
+            .iter_mut()
+            .enumerate()
+            .filter(|(at, _)| topology.remembers(*at))
+        {
+            let name = format!("{prefix}State-{at}-changelog");
+            let name = create_internal(&admin, name, part.partitions, &configs).await?;
+            let (count, id) = look_up(&admin, &name).await?;
+            part.count(&name, count)?;
+            part.changelog = Some(Changelog { name, id });
         }
         Ok(layout)
+    }
+
+    /// The number of partitions of each part.
+    pub fn partitions(&self) -> Vec<i32> {
+        self.parts.iter().map(|part| part.partitions).collect()
+    }
+
+    /// The part that reads a topic.
+    pub fn part_of(&self, topic: &Str) -> Option<usize> {
+        self.parts
+            .iter()
+            .position(|part| part.topics.iter().any(|(name, _)| name == topic))
+    }
+
+    /// # Errors
+    /// If a topic has got more partitions.
+    pub async fn check_unchanged(&self, admin: &Admin) -> Result<(), Failure> {
+        for part in &self.parts {
+            for (topic, _) in &part.topics {
+                if look_up(admin, topic).await?.0 != part.partitions {
+                    return Err(Failure::Away(format!("{topic} has another number of partitions")));
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Commits the first offsets of a new query: tables and internal topics begin with their first record, streams
@@ -165,7 +258,7 @@ impl Layout {
         let admin = Admin::new(cluster.clone());
         let committed = admin.committed(group).await?;
         let mut wanted = BTreeMap::new();
-        for (topic, inputs) in &self.topics {
+        for (topic, inputs) in self.parts.iter().flat_map(|part| &part.topics) {
             let stream = |at: &usize| matches!(&topology.inputs[*at].from, From::Source(source) if source.kind == SourceKind::Stream);
             if earliest || !inputs.iter().all(stream) {
                 continue;

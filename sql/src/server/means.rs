@@ -7,6 +7,7 @@ use klamm_registry::{Refusal, Schemas};
 use tokio::runtime::Handle;
 
 use super::memory::Budget;
+use super::state_dir::StateDir;
 
 /// See the module.
 #[derive(Clone)]
@@ -14,7 +15,10 @@ pub struct Means {
     /// How to connect to the cluster.
     pub options: Options,
     pub registry: Registry,
+    /// For the queries of clients.
     pub budget: Arc<Budget>,
+    /// For persistent queries.
+    pub state: Arc<StateDir>,
 }
 
 /// The schema registry. Its state is in memory once, and kept up to date by the runtime that created it.

@@ -1,13 +1,10 @@
-//! [`Budget`]: how much state queries have in memory together. A query that would need more than is left stops; the others
-//! go on.
+//! [`Budget`]: how much state the queries of clients have in memory together. A query that would need more than is left
+//! stops; the others go on.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// Most bytes for the state of all persistent queries of a node.
-const PERSISTENT_MAX: usize = 512 << 20;
-
-/// Most bytes for the queries of all clients. They have their own, so that no client can stop a persistent query.
+/// Most bytes for the queries of all clients.
 const OF_CLIENTS_MAX: usize = 256 << 20;
 
 /// The memory for a group of queries, in bytes of keys and values.
@@ -25,10 +22,6 @@ pub struct Share {
 }
 
 impl Budget {
-    pub fn of_persistent_queries() -> Arc<Budget> {
-        Budget::new(PERSISTENT_MAX)
-    }
-
     pub fn of_clients() -> Arc<Budget> {
         Budget::new(OF_CLIENTS_MAX)
     }

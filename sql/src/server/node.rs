@@ -1,6 +1,7 @@
 //! A node of the SQL server: its connection to the cluster, and its copy of the world.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -13,15 +14,19 @@ use super::commands::Runner;
 use super::failure::Failure;
 use super::means::{Means, Registry};
 use super::memory::Budget;
+use super::persistent::{Health, RECORD_BYTES_MAX};
 use super::schemas::{Formats, Schemas};
+use super::state_dir::StateDir;
 use super::surroundings::deeply;
-use super::task;
 use crate::catalog::Source;
 use crate::engine::Written;
-use crate::world::{Applied, World};
+use crate::world::{Applied, Query, World};
 
 /// How many requests may parse or plan statements at once. A long one takes seconds and much memory, and others wait.
 const THINKERS_MAX: usize = 4;
+
+/// How many queries of clients may run at once.
+pub const READERS_MAX: usize = 100;
 
 /// State shared by all requests.
 pub struct Server {
@@ -31,8 +36,8 @@ pub struct Server {
     pub producer: OnceCell<Producer>,
     pub schemas: tokio::sync::Mutex<Schemas>,
     pub shared: Mutex<Shared>,
-    /// The memory of clients' queries.
-    pub client_budget: Arc<Budget>,
+    /// A place for each websocket: the HTTP server does not count a connection after its upgrade.
+    pub sockets: Arc<Semaphore>,
     /// The offset behind the last applied command.
     pub applied: watch::Sender<i64>,
     /// Notified when the first command exists.
@@ -46,18 +51,19 @@ pub struct Server {
 pub struct Shared {
     /// Replaced as a whole after each change.
     pub world: Arc<World>,
-    /// The results of the latest commands, by their offsets.
-    pub results: BTreeMap<i64, Result<Applied, String>>,
+    /// The ids and results of the latest commands, by their offsets.
+    pub results: BTreeMap<i64, (String, Result<Applied, String>)>,
     pub runners: BTreeMap<String, Runner>,
     /// Queries of clients; `true` ends one.
     pub transient: BTreeMap<String, Arc<AtomicBool>>,
 }
 
 impl Server {
-    pub fn new(options: Options) -> Server {
+    pub fn new(options: Options, state_dir: PathBuf) -> Server {
         let means = Means {
             registry: Registry::new(options.clone()),
-            budget: Budget::of_persistent_queries(),
+            budget: Budget::of_clients(),
+            state: Arc::new(StateDir::new(state_dir)),
             options,
         };
         Server {
@@ -66,7 +72,7 @@ impl Server {
             cluster: OnceCell::new(),
             producer: OnceCell::new(),
             shared: Mutex::default(),
-            client_budget: Budget::of_clients(),
+            sockets: Arc::new(Semaphore::new(READERS_MAX)),
             applied: watch::channel(0).0,
             begun: Notify::new(),
             thinkers: Semaphore::new(THINKERS_MAX),
@@ -102,7 +108,7 @@ impl Server {
             let options = ProducerOptions {
                 linger: Duration::ZERO,
                 create_topics: false,
-                batch_bytes: task::RECORD_BYTES_MAX,
+                batch_bytes: RECORD_BYTES_MAX,
                 ..Default::default()
             };
             Ok::<_, Failure>(Producer::start(self.cluster().await?, options))
@@ -118,6 +124,22 @@ impl Server {
     /// The present world. Nobody waits while it is in use.
     pub fn world(&self) -> Arc<World> {
         Arc::clone(&self.shared().world)
+    }
+
+    /// The state of a query in ksqlDB's words, and this node's part in it.
+    pub fn health(&self, query: &Query) -> (&'static str, Health) {
+        let health = self
+            .shared()
+            .runners
+            .get(&query.id)
+            .map(|runner| runner.health.borrow().clone());
+        let health = health.unwrap_or_default();
+        let state = match (query.paused, &health.failure) {
+            (true, _) => "PAUSED",
+            (_, Some(_)) => "ERROR",
+            _ => "RUNNING",
+        };
+        (state, health)
     }
 
     /// Runs code of a request that parses or plans statements, when it is its turn.

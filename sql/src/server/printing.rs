@@ -5,17 +5,19 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use klamm_client::admin::TimeSpec;
-use klamm_client::consumer::ConsumedRecord;
+use klamm_client::consumer::{ConsumedRecord, Start};
 use klamm_client::{Admin, Cluster};
 use klamm_protocol::Str;
 use tokio::sync::mpsc;
 
+use super::entities::Refused;
 use super::failure::Failure;
+use super::inbox::consumer;
 use super::means::Means;
 use super::node::Server;
-use super::reading::{Places, apart, assign, consumer};
+use super::reading::{apart, partitions};
 use super::schemas::Schemas;
-use super::statements::{Refused, Session};
+use super::statements::Session;
 use crate::language::{Print, Statement};
 use crate::{json, time};
 
@@ -140,14 +142,11 @@ async fn print(
     } else {
         TimeSpec::Latest
     };
-    let mut places = Places::new();
-    assign(
-        &Admin::new(cluster.clone()),
-        print.topic.as_str().into(),
-        start,
-        &mut places,
-    )
-    .await?;
+    let places = partitions(&Admin::new(cluster.clone()), &print.topic).await?;
+    let places = places
+        .into_iter()
+        .map(|place| (place, Start::Time(start)))
+        .collect();
     let mut consumer = consumer(&cluster, places);
     let mut printer = Printer {
         schemas: Schemas::new(&means.registry),

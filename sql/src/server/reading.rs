@@ -3,51 +3,127 @@
 //!
 //! Both read the topics themselves, so any node can answer for all keys.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
 use bytes::Bytes;
-use klamm_client::admin::TimeSpec;
-use klamm_client::consumer::{ConsumedRecord, Consumer, ConsumerOptions, Start};
+use klamm_client::admin::{Target, TimeSpec};
+use klamm_client::consumer::Start;
 use klamm_client::{Admin, Cluster};
 use klamm_protocol::Str;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 
+use super::entities::Refused;
 use super::failure::Failure;
+use super::inbox::{self, IDLE, Inbox, Place};
 use super::means::Means;
 use super::memory::{Budget, Share};
+use super::node::{READERS_MAX, Server};
 use super::schemas::Schemas;
 use super::surroundings::{chance, now_ms};
-use super::task::in_time;
 use crate::engine::{From, Memory, Output, Record, Task, Topology};
-use crate::language::{STACK_BYTES, SourceKind};
+use crate::expression::Fault;
+use crate::format::Column;
+use crate::language::STACK_BYTES;
 use crate::plan::Plan;
 use crate::value::Row;
 
-/// A client's query.
-pub struct Reading {
-    pub plan: Plan,
-    /// Whether it ends with the present rows.
-    pub pull: bool,
-    /// Whether it begins with the first record.
-    pub earliest: bool,
-    pub ended: Arc<AtomicBool>,
+/// From so many bytes on, a pull query keeps only the records of a table that match its condition. Before, it saves
+/// the work of evaluating records that later ones replace.
+const UNFILTERED_BYTES_MAX: usize = 4 << 20;
+
+/// Which records of streams a query reads. Tables are always read from their first one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Extent {
+    /// Those that arrive from now on.
+    New,
+    /// Those that exist, and those that arrive.
+    All,
+    /// Those that exist: a pull query.
+    Present,
+    /// Those at so many last offsets of each partition: a dry run.
+    Sample(u32),
 }
 
 /// A row, or the error that ended the query.
 pub type Answer = Result<Row, String>;
 
-/// Runs a query in its own thread; the channel closes when it ends.
-pub fn start(means: Means, reading: Reading) -> std::io::Result<mpsc::Receiver<Answer>> {
-    let (rows, received) = mpsc::channel(256);
-    apart(async move || {
-        if let Err(failure) = read(means, reading, &rows).await {
-            let _ = rows.send(Err(failure.to_string())).await;
+/// A client's query that was started.
+pub struct Started {
+    pub id: String,
+    pub columns: Vec<Column>,
+    /// It closes when the query ends.
+    pub rows: mpsc::Receiver<Answer>,
+    /// Sent before `rows` closes.
+    pub tally: oneshot::Receiver<Tally>,
+    pub extent: Extent,
+    pub limited: bool,
+    ended: Arc<AtomicBool>,
+}
+
+impl Drop for Started {
+    /// The client has gone, or has all rows.
+    fn drop(&mut self) {
+        self.ended.store(true, Ordering::Relaxed);
+    }
+}
+
+/// The records that a query has processed.
+#[derive(Default)]
+pub struct Tally {
+    pub read: u64,
+    pub faults: u64,
+    pub last_fault: Option<Fault>,
+}
+
+impl Server {
+    /// The id of a client's new query, and whether the client has ended it.
+    ///
+    /// # Errors
+    /// If too many are running.
+    pub fn admit(&self) -> Result<(String, Arc<AtomicBool>), Refused> {
+        let mut shared = self.shared();
+        shared.transient.retain(|_, ended| Arc::strong_count(ended) > 1);
+        if shared.transient.len() >= READERS_MAX {
+            let message = format!("There are {READERS_MAX} queries of clients, and no more may run");
+            return Err(Refused::generic(40003, message));
         }
-    })?;
-    Ok(received)
+        let ended = Arc::new(AtomicBool::new(false));
+        let id = format!("transient_{:016x}", chance());
+        shared.transient.insert(id.clone(), Arc::clone(&ended));
+        Ok((id, ended))
+    }
+
+    /// Runs a query in its own thread.
+    ///
+    /// # Errors
+    /// If too many are running.
+    pub fn start_reading(&self, plan: Plan, extent: Extent) -> Result<Started, Refused> {
+        let (id, ended) = self.admit()?;
+        let (sender, rows) = mpsc::channel(256);
+        let (teller, tally) = oneshot::channel();
+        let started = Started {
+            id,
+            columns: plan.value.clone(),
+            rows,
+            tally,
+            extent,
+            limited: plan.limit.is_some(),
+            ended: Arc::clone(&ended),
+        };
+        let means = self.means.clone();
+        let spawned = apart(async move || {
+            let mut reader = Reader::new(&means, &plan, ended, sender);
+            // The client may have gone.
+            if let Err(failure) = reader.read(&means, extent).await {
+                let _ = reader.rows.send(Err(failure.to_string())).await;
+            }
+            let _ = teller.send(reader.tally);
+        });
+        spawned.map_err(|error| Refused::generic(50000, error.to_string()))?;
+        Ok(started)
+    }
 }
 
 /// Runs a client's statement in a thread of its own, with enough stack for the deepest values.
@@ -72,97 +148,178 @@ struct Reader {
     share: Share,
     left: u64,
     ended: Arc<AtomicBool>,
+    rows: mpsc::Sender<Answer>,
+    tally: Tally,
 }
 
-async fn read(means: Means, reading: Reading, rows: &mpsc::Sender<Answer>) -> Result<(), Failure> {
-    let cluster = Cluster::connect(means.options.clone()).await?;
-    let topology = Arc::new(Topology::new(&reading.plan.root));
-    let mut state = Memory::default();
-    let mut reader = Reader {
-        task: Task::new(Arc::clone(&topology), chance(), &mut state).until(Arc::clone(&reading.ended)),
-        topology: Arc::clone(&topology),
-        schemas: Schemas::new(&means.registry),
-        state,
-        share: Share::new(&means.budget),
-        left: reading.plan.limit.unwrap_or(u64::MAX),
-        ended: Arc::clone(&reading.ended),
-    };
-    let places = places(&cluster, &topology, reading.pull || reading.earliest).await?;
-    let mut consumer = consumer(&cluster, places);
-    let over = || reading.ended.load(Ordering::Relaxed) || rows.is_closed();
-    let mut table = Table::new(&means.budget);
-    let is_table = topology
-        .inputs
-        .iter()
-        .any(|input| matches!(&input.from, From::Source(source) if source.kind == SourceKind::Table));
-    while reader.left > 0 && !over() {
-        let records = consumer.poll(Duration::from_millis(250)).await?;
-        for record in in_time(records) {
-            if over() {
-                return Ok(());
-            }
-            if reading.pull && is_table {
+impl Reader {
+    fn new(means: &Means, plan: &Plan, ended: Arc<AtomicBool>, rows: mpsc::Sender<Answer>) -> Reader {
+        let topology = Arc::new(Topology::new(&plan.root));
+        let mut state = Memory::default();
+        Reader {
+            task: Task::new(Arc::clone(&topology), chance(), &mut state).until(Arc::clone(&ended)),
+            topology,
+            schemas: Schemas::new(&means.registry),
+            state,
+            share: Share::new(&means.budget),
+            left: plan.limit.unwrap_or(u64::MAX),
+            ended,
+            rows,
+            tally: Tally::default(),
+        }
+    }
+
+    fn is_over(&self) -> bool {
+        self.left == 0 || self.ended.load(Ordering::Relaxed)
+    }
+
+    async fn read(&mut self, means: &Means, extent: Extent) -> Result<(), Failure> {
+        let cluster = Cluster::connect(means.options.clone()).await?;
+        let starts = starts(&Admin::new(cluster.clone()), &self.topology, extent).await?;
+        let places: Vec<Place> = starts.iter().map(|(place, _)| place.clone()).collect();
+        let mut inbox = Inbox::new(places.clone());
+        let mut consumer = inbox::consumer(&cluster, starts);
+        let mut table = Table::new(&means.budget);
+        let is_table =
+            extent == Extent::Present && self.topology.inputs.iter().any(|input| input.from.is_table());
+        let ends = matches!(extent, Extent::Present | Extent::Sample(_));
+        while !(self.is_over() || ends && inbox.lag() == Some(0)) {
+            inbox.hold(&mut consumer);
+            consumer
+                .poll(IDLE)
+                .await?
+                .into_iter()
+                .for_each(|record| inbox.push(record));
+            inbox.set_unfetched(|place| consumer.lag(place));
+            while !self.is_over()
+                && let Some((at, mut record)) = inbox.pop()
+            {
+                let topic = &places[at].0;
+                if !is_table {
+                    self.send(topic, &record).await?;
+                    continue;
+                }
+                if table.bytes > UNFILTERED_BYTES_MAX && self.rows_of(topic, &record).await?.is_empty() {
+                    record.value = None;
+                }
                 table.take(record)?;
-            } else if !reader.take(&record, rows).await? {
-                return Ok(());
             }
         }
-        if reading.pull && consumer.is_at_end() {
-            for record in std::mem::take(&mut table.latest).into_values() {
-                if over() || !reader.take(&record, rows).await? {
-                    break;
+        for record in table.latest.values() {
+            if !self.is_over() {
+                self.send(&places[0].0, record).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn send(&mut self, topic: &Str, record: &Record) -> Result<(), Failure> {
+        for row in self.rows_of(topic, record).await? {
+            if self.is_over() || self.rows.send(Ok(row)).await.is_err() {
+                break;
+            }
+            self.left -= 1;
+        }
+        Ok(())
+    }
+
+    async fn rows_of(&mut self, topic: &Str, first: &Record) -> Result<Vec<Row>, Failure> {
+        let reads = |from: &From| matches!(from, From::Source(source) if *source.topic == **topic);
+        let inputs = self.topology.inputs.iter().enumerate();
+        let (mut waiting, mut rows, mut faults) = (VecDeque::new(), Vec::new(), Vec::new());
+        for (at, input) in inputs.filter(|(_, input)| reads(&input.from)) {
+            match Schemas::concern(&input.from) {
+                None => waiting.push_back((at, first.clone())),
+                Some(source) => match self.schemas.record(source, first).await? {
+                    Ok(record) => waiting.push_back((at, record)),
+                    Err(fault) => faults.push(fault),
+                },
+            }
+        }
+        while !self.is_over()
+            && let Some((input, record)) = waiting.pop_front()
+        {
+            let done = self.task.process(input, &record, now_ms(), &mut self.state);
+            faults.extend(done.faults);
+            for output in done.outputs {
+                match output {
+                    // Deletions in a table are no rows.
+                    Output::Row(event) => rows.extend(event.row),
+                    // The same task handles all keys.
+                    Output::Through {
+                        repartition,
+                        key,
+                        value,
+                        timestamp,
+                        headers,
+                    } => {
+                        let to =
+                            |from: &From| matches!(from, From::Repartition(number) if *number == repartition);
+                        let at = self.topology.inputs.iter().position(|input| to(&input.from));
+                        let record = Record {
+                            partition: 0,
+                            offset: 0,
+                            timestamp,
+                            key: key.map(Bytes::from),
+                            value: Some(value.into()),
+                            headers,
+                        };
+                        waiting.extend(at.map(|at| (at, record)));
+                    }
                 }
             }
-            return Ok(());
         }
+        self.tally.read += 1;
+        self.tally.faults += faults.len() as u64;
+        if let Some(fault) = faults.last() {
+            self.tally.last_fault = Some(inbox::located(topic, first, fault));
+        }
+        self.task.settle(&mut self.state);
+        self.share.hold(self.state.bytes()).map_err(Failure::Said)?;
+        Ok(rows)
     }
-    Ok(())
 }
 
-/// Partitions, and where to begin in them.
-pub type Places = BTreeMap<(Str, i32), Start>;
-
-async fn places(cluster: &Cluster, topology: &Topology, earliest: bool) -> Result<Places, Failure> {
-    let admin = Admin::new(cluster.clone());
-    let mut places = Places::new();
-    for input in &topology.inputs {
-        let From::Source(source) = &input.from else {
-            continue;
+/// The partitions of a query's sources, those of tables first, and where to begin in them.
+async fn starts(admin: &Admin, topology: &Topology, extent: Extent) -> Result<Vec<(Place, Start)>, Failure> {
+    let mut inputs: Vec<_> = topology.inputs.iter().map(|input| &input.from).collect();
+    inputs.sort_by_key(|from| !from.is_table());
+    let (mut starts, mut topics) = (Vec::new(), BTreeSet::new());
+    for from in inputs {
+        let places = match from {
+            From::Source(source) if topics.insert(&source.topic) => partitions(admin, &source.topic).await?,
+            _ => continue,
         };
-        let start = if earliest || source.kind == SourceKind::Table {
-            TimeSpec::Earliest
-        } else {
-            TimeSpec::Latest
+        let start = match extent {
+            _ if from.is_table() => TimeSpec::Earliest,
+            Extent::All | Extent::Present => TimeSpec::Earliest,
+            Extent::New => TimeSpec::Latest,
+            Extent::Sample(count) => {
+                let ends = admin.targets(&places, Target::Time(TimeSpec::Latest)).await?;
+                let start = |end: i64| Start::Offset((end - i64::from(count)).max(0));
+                starts.extend(ends.into_iter().map(|(place, end)| (place, start(end))));
+                continue;
+            }
         };
-        assign(&admin, source.topic.as_str().into(), start, &mut places).await?;
+        starts.extend(places.into_iter().map(|place| (place, Start::Time(start))));
     }
-    Ok(places)
+    Ok(starts)
 }
 
-/// Adds all partitions of a topic.
-pub async fn assign(admin: &Admin, topic: Str, start: TimeSpec, places: &mut Places) -> Result<(), Failure> {
-    let count = admin.topic(&topic).await?.partitions.len();
-    for partition in 0..i32::try_from(count).unwrap_or(i32::MAX) {
-        places.insert((topic.clone(), partition), Start::Time(start));
-    }
-    Ok(())
-}
-
-pub fn consumer(cluster: &Cluster, places: Places) -> Consumer {
-    let options = ConsumerOptions {
-        max_wait: Duration::from_millis(250),
-        read_committed: true,
-        start: TimeSpec::Earliest,
-        ..Default::default()
-    };
-    let mut consumer = Consumer::new(cluster, options);
-    consumer.assign(places);
-    consumer
+/// All partitions of a topic.
+pub async fn partitions(admin: &Admin, topic: &str) -> Result<BTreeSet<Place>, Failure> {
+    let topic: Str = topic.to_owned().into();
+    let found = admin.topic(&topic).await?;
+    Ok(found
+        .partitions
+        .keys()
+        .map(|partition| (topic.clone(), *partition))
+        .collect())
 }
 
 /// The last record of each key.
 struct Table {
-    latest: BTreeMap<(i32, Option<Bytes>), ConsumedRecord>,
+    latest: BTreeMap<(i32, Option<Bytes>), Record>,
     bytes: usize,
     share: Share,
 }
@@ -176,14 +333,14 @@ impl Table {
         }
     }
 
-    fn take(&mut self, mut record: ConsumedRecord) -> Result<(), Failure> {
+    fn take(&mut self, mut record: Record) -> Result<(), Failure> {
         // A copy, as a slice would keep the whole fetched response in memory.
         let own = |part: Option<Bytes>| part.map(|bytes| Bytes::copy_from_slice(&bytes));
         (record.key, record.value) = (own(record.key), own(record.value));
-        record.headers.clear();
-        let size = |record: &ConsumedRecord| {
+        record.headers = Arc::default();
+        let size = |record: &Record| {
             let part = |bytes: &Option<Bytes>| bytes.as_ref().map_or(0, Bytes::len);
-            part(&record.key) + part(&record.value)
+            2 * size_of::<Record>() + part(&record.key) + part(&record.value)
         };
         let place = (record.partition, record.key.clone());
         let added = size(&record);
@@ -195,79 +352,5 @@ impl Table {
         };
         self.bytes -= before.as_ref().map_or(0, size);
         self.share.hold(self.bytes).map_err(Failure::Said)
-    }
-}
-
-impl Reader {
-    /// Processes a record; `false` if the query has ended.
-    async fn take(&mut self, record: &ConsumedRecord, rows: &mpsc::Sender<Answer>) -> Result<bool, Failure> {
-        let first = Record {
-            partition: record.partition,
-            offset: record.offset,
-            timestamp: record.timestamp_ms,
-            key: record.key.clone(),
-            value: record.value.clone(),
-            headers: record.headers.clone().into(),
-        };
-        let reads = |from: &From| matches!(from, From::Source(source) if *source.topic == *record.topic);
-        let inputs = self.topology.inputs.iter().enumerate();
-        let mut waiting = VecDeque::new();
-        for (at, input) in inputs.filter(|(_, input)| reads(&input.from)) {
-            match Schemas::concern(&input.from) {
-                None => waiting.push_back((at, first.clone())),
-                // An unreadable record has no row.
-                Some(source) => {
-                    let record = self.schemas.record(source, &first).await?;
-                    waiting.extend(record.ok().map(|record| (at, record)));
-                }
-            }
-        }
-        while let Some((input, record)) = waiting.pop_front() {
-            let done = self.task.process(input, &record, now_ms(), &mut self.state);
-            if self.ended.load(Ordering::Relaxed) {
-                return Ok(false);
-            }
-            for output in done.outputs {
-                match output {
-                    // Deletions in a table are no rows.
-                    Output::Row(event) => {
-                        let Some(row) = event.row else { continue };
-                        if rows.send(Ok(row)).await.is_err() {
-                            return Ok(false);
-                        }
-                        self.left -= 1;
-                        if self.left == 0 {
-                            return Ok(false);
-                        }
-                    }
-                    // The same task handles all keys.
-                    Output::Through {
-                        repartition,
-                        key,
-                        value,
-                        timestamp,
-                        headers,
-                    } => {
-                        let to =
-                            |from: &From| matches!(from, From::Repartition(number) if *number == repartition);
-                        let Some(at) = self.topology.inputs.iter().position(|input| to(&input.from)) else {
-                            continue;
-                        };
-                        let record = Record {
-                            partition: 0,
-                            offset: 0,
-                            timestamp,
-                            key: key.map(Bytes::from),
-                            value: Some(value.into()),
-                            headers,
-                        };
-                        waiting.push_back((at, record));
-                    }
-                }
-            }
-        }
-        self.task.settle(&mut self.state);
-        self.share.hold(self.state.bytes()).map_err(Failure::Said)?;
-        Ok(true)
     }
 }

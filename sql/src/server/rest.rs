@@ -1,14 +1,15 @@
 //! ksqlDB's REST interface, compatible with its clients.
 
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 
 use axum::Router;
 use axum::body::{Body, Bytes};
-use axum::extract::State;
+use axum::extract::{self, Path, Request, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::{get, post};
@@ -16,23 +17,18 @@ use http_body::Frame;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 
+use super::entities::{Refused, row_json};
 use super::failure::Failure;
-use super::means::Means;
-use super::node::Server;
-use super::reading::{self, Answer, Reading};
-use super::statements::{Refused, Session};
-use super::surroundings::{chance, now_ms};
-use crate::format::Column;
-use crate::format::json::{Times, write};
+use super::node::{READERS_MAX, Server};
+use super::reading::{Extent, Started};
+use super::statements::Session;
+use super::surroundings::now_ms;
+use super::websocket::{self, Feed};
 use crate::language::{Emit, Query, Statement};
 use crate::plan::{self, Purpose};
-use crate::value::Row;
 
 const JSON: &str = "application/json";
 const LINES: &str = "application/vnd.ksqlapi.delimited.v1";
-
-/// How many queries of clients may run at once.
-const READERS_MAX: usize = 100;
 
 pub fn router(server: Arc<Server>) -> Router {
     Router::new()
@@ -44,6 +40,9 @@ pub fn router(server: Arc<Server>) -> Router {
         .route("/query-stream", post(query_stream))
         .route("/close-query", post(close_query))
         .route("/inserts-stream", post(inserts_stream))
+        .route("/ws/query", get(socket_query))
+        .route("/status", get(statuses))
+        .route("/status/{*command}", get(status))
         .with_state(server)
 }
 
@@ -71,14 +70,6 @@ impl IntoResponse for Refused {
     }
 }
 
-fn generic(code: u32, message: impl Into<String>) -> Refused {
-    Refused {
-        code,
-        message: message.into(),
-        statement: None,
-    }
-}
-
 fn told(body: &Value) -> Response {
     ([(header::CONTENT_TYPE, JSON)], body.to_string()).into_response()
 }
@@ -89,9 +80,9 @@ async fn info(State(server): Shared) -> Result<Response, Refused> {
     let cluster = server
         .cluster()
         .await
-        .map_err(|failure| generic(50000, failure.to_string()))?;
+        .map_err(|failure| Refused::generic(50000, failure.to_string()))?;
     let described = klamm_client::Admin::new(cluster).describe_cluster().await;
-    let described = described.map_err(|error| generic(50000, error.to_string()))?;
+    let described = described.map_err(|error| Refused::generic(50000, error.to_string()))?;
     Ok(told(&json!({ "KsqlServerInfo": {
         "version": env!("CARGO_PKG_VERSION"),
         "kafkaClusterId": described.cluster_id.as_str(),
@@ -109,13 +100,13 @@ async fn healthcheck(State(server): Shared) -> Response {
     told(&json!({ "isHealthy": healthy, "details": details }))
 }
 
-/// Parses a request: its text and session.
-fn request(body: &Bytes) -> Result<(Value, String, Session), Refused> {
-    let body: Value =
-        serde_json::from_slice(body).map_err(|error| generic(40000, format!("Invalid request: {error}")))?;
+/// Parses a request: its text and session. Waits for the command that it names, which another node may have taken.
+async fn request(server: &Server, body: &[u8]) -> Result<(String, Session), Refused> {
+    let body: Value = serde_json::from_slice(body)
+        .map_err(|error| Refused::generic(40000, format!("Invalid request: {error}")))?;
     let text = body["ksql"].as_str().or_else(|| body["sql"].as_str());
     let text = text
-        .ok_or_else(|| generic(40000, "The request has no \"ksql\" or \"sql\""))?
+        .ok_or_else(|| Refused::generic(40000, "The request has no \"ksql\" or \"sql\""))?
         .to_owned();
     let mut session = Session::default();
     let word = |value: &Value| {
@@ -131,30 +122,21 @@ fn request(body: &Bytes) -> Result<(Value, String, Session), Refused> {
     for (name, value) in body["sessionVariables"].as_object().into_iter().flatten() {
         session.variables.insert(name.clone(), word(value));
     }
-    Ok((body, text, session))
+    if let Some(offset) = body["commandSequenceNumber"].as_i64()
+        && !server.has_applied(offset).await
+    {
+        let message = format!(
+            "Timed out while waiting for a previous command to execute. command sequence number: {offset}"
+        );
+        return Err(Refused::generic(50301, message));
+    }
+    Ok((text, session))
 }
 
 async fn ksql(State(server): Shared, body: Bytes) -> Result<Response, Refused> {
-    let (_, text, mut session) = request(&body)?;
+    let (text, mut session) = request(&server, &body).await?;
     let answers = server.run(&text, &mut session).await?;
     Ok(([(header::CONTENT_TYPE, JSON)], answers).into_response())
-}
-
-/// A client's query that was started.
-struct Started {
-    id: String,
-    columns: Vec<Column>,
-    rows: mpsc::Receiver<Answer>,
-    pull: bool,
-    limited: bool,
-    ended: Arc<AtomicBool>,
-}
-
-impl Drop for Started {
-    /// The client has gone, or has all rows.
-    fn drop(&mut self) {
-        self.ended.store(true, Ordering::Relaxed);
-    }
 }
 
 fn pull_refusal(query: &Query) -> Option<&'static str> {
@@ -172,23 +154,6 @@ fn pull_refusal(query: &Query) -> Option<&'static str> {
 }
 
 impl Server {
-    /// The id of a client's new query, and whether the client has ended it.
-    ///
-    /// # Errors
-    /// If too many are running.
-    pub fn admit(&self) -> Result<(String, Arc<AtomicBool>), Refused> {
-        let mut shared = self.shared();
-        shared.transient.retain(|_, ended| Arc::strong_count(ended) > 1);
-        if shared.transient.len() >= READERS_MAX {
-            let message = format!("There are {READERS_MAX} queries of clients, and no more may run");
-            return Err(generic(40003, message));
-        }
-        let ended = Arc::new(AtomicBool::new(false));
-        let id = format!("transient_{:016x}", chance());
-        shared.transient.insert(id.clone(), Arc::clone(&ended));
-        Ok((id, ended))
-    }
-
     async fn select(&self, text: &str, session: &mut Session) -> Result<Started, Refused> {
         let mut found = None;
         let mut last = String::new();
@@ -221,29 +186,12 @@ impl Server {
         };
         let planned = self.deeply(plan).await.and_then(|plan| plan);
         let plan = planned.map_err(|error| Refused::statement(error, &last))?;
-        let (id, ended) = self.admit()?;
-        let columns = plan.value.clone();
-        let limited = plan.limit.is_some();
-        let reading = Reading {
-            earliest: session.settings.starts_at_earliest(),
-            plan,
-            pull,
-            ended: Arc::clone(&ended),
+        let extent = match (pull, session.settings.starts_at_earliest()) {
+            (true, _) => Extent::Present,
+            (false, true) => Extent::All,
+            (false, false) => Extent::New,
         };
-        let means = Means {
-            budget: Arc::clone(&self.client_budget),
-            ..self.means.clone()
-        };
-        let rows = reading::start(means, reading);
-        let rows = rows.map_err(|error| generic(50000, error.to_string()))?;
-        Ok(Started {
-            id,
-            columns,
-            rows,
-            pull,
-            limited,
-            ended,
-        })
+        self.start_reading(plan, extent)
     }
 }
 
@@ -270,7 +218,7 @@ impl http_body::Body for Rows {
         }
         match self.started.rows.poll_recv(context) {
             Poll::Pending => Poll::Pending,
-            Poll::Ready(Some(Ok(row))) => part((self.row)(&columns_of(&row, &self.started.columns))),
+            Poll::Ready(Some(Ok(row))) => part((self.row)(&row_json(&row, &self.started.columns))),
             Poll::Ready(Some(Err(error))) => {
                 self.after = None;
                 part((self.failed)(&error))
@@ -278,18 +226,6 @@ impl http_body::Body for Rows {
             Poll::Ready(None) => self.after.take().map_or(Poll::Ready(None), part),
         }
     }
-}
-
-fn columns_of(row: &Row, columns: &[Column]) -> Vec<u8> {
-    let mut out = vec![b'['];
-    for (at, (value, column)) in row.iter().zip(columns).enumerate() {
-        if at > 0 {
-            out.push(b',');
-        }
-        write(&mut out, value, &column.ty, Times::Text);
-    }
-    out.push(b']');
-    out
 }
 
 /// A body of lines.
@@ -309,14 +245,14 @@ impl http_body::Body for Lines {
 }
 
 async fn query(State(server): Shared, body: Bytes) -> Result<Response, Refused> {
-    let (_, text, mut session) = request(&body)?;
+    let (text, mut session) = request(&server, &body).await?;
     if let Some(lines) = server.print(&text, &session).await? {
         return Ok(Body::new(Lines(lines)).into_response());
     }
     let started = server.select(&text, &mut session).await?;
     let schema: Vec<_> = started.columns.iter().map(ToString::to_string).collect();
     let header = json!({ "header": { "queryId": started.id, "schema": schema.join(", ") } });
-    let rows = if started.pull {
+    let rows = if started.extent == Extent::Present {
         Rows {
             started,
             before: Some(format!("[{header}")),
@@ -347,7 +283,7 @@ fn failed(error: &str) -> Value {
 }
 
 async fn query_stream(State(server): Shared, headers: HeaderMap, body: Bytes) -> Result<Response, Refused> {
-    let (_, text, mut session) = request(&body)?;
+    let (text, mut session) = request(&server, &body).await?;
     let started = server.select(&text, &mut session).await?;
     let names: Vec<_> = started.columns.iter().map(|column| column.name.clone()).collect();
     let types: Vec<_> = started
@@ -376,12 +312,69 @@ async fn query_stream(State(server): Shared, headers: HeaderMap, body: Bytes) ->
     Ok(([(header::CONTENT_TYPE, LINES)], Body::new(rows)).into_response())
 }
 
+/// `/ws/query?request=`, with the JSON that `/query` takes as its body.
+async fn socket_query(
+    State(server): Shared,
+    extract::Query(parameters): extract::Query<BTreeMap<String, String>>,
+    handshake: Request,
+) -> Result<Response, Refused> {
+    let accepted = websocket::accept(handshake);
+    let (answer, upgrade) =
+        accepted.ok_or_else(|| Refused::generic(40000, "A websocket handshake over HTTP/1.1 is expected"))?;
+    let place = Arc::clone(&server.sockets).try_acquire_owned();
+    let place = place.map_err(|_| {
+        Refused::generic(
+            42900,
+            format!("There are {READERS_MAX} websockets, and no more may open"),
+        )
+    })?;
+    let feed = async {
+        let body = parameters
+            .get("request")
+            .ok_or_else(|| Refused::generic(40000, "missing request parameter"))?;
+        let (text, mut session) = request(&server, body.as_bytes()).await?;
+        match server.print(&text, &session).await? {
+            Some(lines) => Ok(Feed::Lines(lines)),
+            None => server.select(&text, &mut session).await.map(Feed::Rows),
+        }
+    };
+    let feed = feed
+        .await
+        .unwrap_or_else(|refused| Feed::Refused(refused.message));
+    tokio::spawn(async move {
+        websocket::serve(upgrade, feed).await;
+        drop(place);
+    });
+    Ok(answer)
+}
+
+async fn statuses(State(server): Shared) -> Response {
+    let shared = server.shared();
+    let all = shared
+        .results
+        .values()
+        .map(|(id, result)| (id, if result.is_ok() { "SUCCESS" } else { "ERROR" }));
+    told(&json!({ "commandStatuses": all.collect::<BTreeMap<_, _>>() }))
+}
+
+async fn status(State(server): Shared, Path(command): Path<String>) -> Result<Response, Refused> {
+    // ksqlDB has the names of streams and tables in back-quotes there.
+    let command = command.replace('`', "");
+    match server.shared().results.values().rfind(|(id, _)| *id == command) {
+        Some((_, Ok(applied))) => Ok(told(
+            &json!({ "status": "SUCCESS", "message": applied.message, "queryId": applied.started }),
+        )),
+        Some((_, Err(error))) => Ok(told(&json!({ "status": "ERROR", "message": error }))),
+        None => Err(Refused::generic(40400, "Command not found")),
+    }
+}
+
 async fn close_query(State(server): Shared, body: Bytes) -> Result<Response, Refused> {
     let body: Value = serde_json::from_slice(&body).unwrap_or_default();
     let id = body["queryId"].as_str().unwrap_or_default();
     match server.shared().transient.remove(id) {
         Some(ended) => ended.store(true, Ordering::Relaxed),
-        None => return Err(generic(40000, format!("No query with id {id}"))),
+        None => return Err(Refused::generic(40000, format!("No query with id {id}"))),
     }
     Ok(StatusCode::OK.into_response())
 }
@@ -402,7 +395,7 @@ async fn inserts_stream(State(server): Shared, headers: HeaderMap, body: Bytes) 
     let first: Value = serde_json::from_slice(lines.next().unwrap_or_default()).unwrap_or_default();
     let target = first["target"]
         .as_str()
-        .ok_or_else(|| generic(40000, "No \"target\" in the first line"))?;
+        .ok_or_else(|| Refused::generic(40000, "No \"target\" in the first line"))?;
     let target = match target.strip_prefix('`').and_then(|name| name.strip_suffix('`')) {
         Some(name) => name.to_owned(),
         None => target.to_uppercase(),

@@ -7,6 +7,7 @@ use klamm_client::admin::NewTopic;
 use klamm_protocol::Str;
 use serde_json::{Value, json};
 
+use super::entities::{Refused, command_id, fields, schema};
 use super::failure::Failure;
 use super::layout;
 use super::names::{group_of, internal_prefix};
@@ -16,32 +17,13 @@ use crate::catalog::Source;
 use crate::engine::Topology;
 use crate::format::{Kind, Side};
 use crate::function::{self, Signature};
-use crate::language::{self, Constraint, Control, Expression, List, Parsed, SourceKind, Statement};
+use crate::language::{self, Constraint, Expression, List, Parsed, SourceKind, Statement};
 use crate::plan::Topic;
 use crate::settings::Settings;
-use crate::types::Type;
-use crate::world::{Applied, World, is_shared};
+use crate::world::{Applied, Query, World, is_shared};
 
 /// How many bytes of answers a request may have before its next statement.
 const ANSWERS_MAX: usize = 16 << 20;
-
-/// Why a request is refused: ksqlDB's error code, a message, and the statement.
-#[derive(Debug)]
-pub struct Refused {
-    pub code: u32,
-    pub message: String,
-    pub statement: Option<String>,
-}
-
-impl Refused {
-    pub fn statement(message: impl Into<String>, text: &str) -> Refused {
-        Refused {
-            code: 40001,
-            message: message.into(),
-            statement: Some(format!("{text};")),
-        }
-    }
-}
 
 /// State between the statements of a request.
 #[derive(Default)]
@@ -52,11 +34,7 @@ pub struct Session {
 
 /// The refusal of an ASSERT statement.
 fn not_so(message: String) -> Refused {
-    Refused {
-        code: 41700,
-        message,
-        statement: None,
-    }
+    Refused::generic(41700, message)
 }
 
 fn entity(kind: &str, text: &str, rest: Value) -> Value {
@@ -151,6 +129,20 @@ impl Server {
                     "sourceDescription",
                     text,
                     json!({ "sourceDescription": described }),
+                ))
+            }
+            Statement::DescribeStreams { extended } => Some(
+                self.all_described(SourceKind::Stream, *extended, text)
+                    .await
+                    .map_err(refused)?,
+            ),
+            Statement::Explain(what) => {
+                let told = self.explain(what, text, &session.settings).await;
+                let told = told.map_err(|error| Refused::statement(error, text))?;
+                Some(entity(
+                    "queryDescription",
+                    text,
+                    json!({ "queryDescription": told }),
                 ))
             }
             Statement::DescribeFunction(name) => Some(described_function(name, text)?),
@@ -286,7 +278,7 @@ impl Server {
             "queryId": applied.started,
         });
         let answer = json!({
-            "commandId": command_id(&one.statement, &applied),
+            "commandId": command_id(&one.statement),
             "commandStatus": status,
             "commandSequenceNumber": offset,
         });
@@ -373,31 +365,28 @@ impl Server {
             sources.map(listed).collect::<Vec<_>>()
         };
         Ok(match list {
+            List::Streams { extended: true } => self.all_described(SourceKind::Stream, true, text).await?,
+            List::Tables { extended: true } => self.all_described(SourceKind::Table, true, text).await?,
+            List::Queries { extended: true } => {
+                let all: Vec<_> = self
+                    .world()
+                    .queries
+                    .values()
+                    .map(|query| self.explain_running(query))
+                    .collect();
+                entity("query_descriptions", text, json!({ "queryDescriptions": all }))
+            }
             List::Streams { .. } => {
                 entity("streams", text, json!({ "streams": sources(SourceKind::Stream) }))
             }
             List::Tables { .. } => entity("tables", text, json!({ "tables": sources(SourceKind::Table) })),
             List::Queries { .. } => {
-                let shared = self.shared();
-                let queries = shared.world.queries.values().map(|query| {
-                    let failure = shared.runners.get(&query.id);
-                    let failed = failure.is_some_and(|runner| runner.health.borrow().failure.is_some());
-                    let state = match (query.paused, failed) {
-                        (true, _) => "PAUSED",
-                        (_, true) => "ERROR",
-                        _ => "RUNNING",
-                    };
-                    json!({
-                        "id": query.id,
-                        "queryString": query.statement,
-                        "sinks": [query.into],
-                        "sinkKafkaTopics": [query.sink.topic],
-                        "queryType": "PERSISTENT",
-                        "state": state,
-                        "statusCount": { state: 1 },
-                    })
-                });
-                let queries: Vec<_> = queries.collect();
+                let queries: Vec<_> = self
+                    .world()
+                    .queries
+                    .values()
+                    .map(|query| self.listed_query(query))
+                    .collect();
                 entity("queries", text, json!({ "queries": queries }))
             }
             List::Topics { all, .. } => {
@@ -462,6 +451,42 @@ impl Server {
         })
     }
 
+    fn listed_query(&self, query: &Query) -> Value {
+        let (state, _) = self.health(query);
+        json!({
+            "id": query.id,
+            "queryString": query.statement,
+            "sinks": [query.into],
+            "sinkKafkaTopics": [query.sink.topic],
+            "queryType": "PERSISTENT",
+            "state": state,
+            "statusCount": { state: 1 },
+        })
+    }
+
+    async fn all_described(&self, kind: SourceKind, extended: bool, text: &str) -> Result<Value, Failure> {
+        let world = self.world();
+        let (mut all, mut warnings) = (Vec::new(), Vec::new());
+        for source in world
+            .catalog
+            .sources
+            .values()
+            .filter(|source| source.kind == kind)
+        {
+            match self.described(source, extended).await {
+                Err(Failure::Client(error @ klamm_client::Error::NoTopic { .. })) => {
+                    warnings.push(json!({ "message": format!("{}: {error}", source.name) }));
+                }
+                described => all.push(described?),
+            }
+        }
+        Ok(entity(
+            "source_descriptions",
+            text,
+            json!({ "sourceDescriptions": all, "warnings": warnings }),
+        ))
+    }
+
     async fn described(&self, source: &Source, extended: bool) -> Result<Value, Failure> {
         let topic = Admin::new(self.cluster().await?)
             .topic(&source.topic.as_str().into())
@@ -474,29 +499,15 @@ impl Server {
         let catalog = &world.catalog;
         let queries = |ids: Option<&std::collections::BTreeSet<String>>| {
             let ids = ids.into_iter().flatten().filter_map(|id| world.queries.get(id));
-            let shown = ids.map(|query| {
-                json!({
-                    "id": query.id, "queryString": query.statement, "sinks": [query.into],
-                    "sinkKafkaTopics": [query.sink.topic], "queryType": "PERSISTENT", "state": "RUNNING",
-                })
-            });
-            shown.collect::<Vec<_>>()
+            ids.map(|query| self.listed_query(query)).collect::<Vec<_>>()
         };
-        let key = source
-            .key
-            .iter()
-            .map(|column| field(&column.name, &column.ty, Some("KEY")));
-        let value = source
-            .value
-            .iter()
-            .map(|column| field(&column.name, &column.ty, None));
         Ok(json!({
             "name": source.name,
             "type": source.kind.name().to_uppercase(),
             "windowType": source.window.map(crate::catalog::WindowKind::name),
             "key": "",
             "timestamp": source.timestamp.as_ref().map_or("", |timestamp| timestamp.name.as_str()),
-            "fields": key.chain(value).collect::<Vec<_>>(),
+            "fields": fields(&source.key, &source.value),
             "readQueries": queries(catalog.readers.get(&source.name)),
             "writeQueries": queries(catalog.writers.get(&source.name)),
             "statistics": "",
@@ -523,32 +534,6 @@ fn listed(source: &Source) -> Value {
         "valueFormat": source.value_format.kind.name(),
         "isWindowed": source.window.is_some(),
     })
-}
-
-fn field(name: &str, ty: &Type, kind: Option<&str>) -> Value {
-    let mut field = json!({ "name": name, "schema": schema(ty) });
-    if let (Some(kind), Value::Object(field)) = (kind, &mut field) {
-        field.insert("type".to_owned(), kind.into());
-    }
-    field
-}
-
-/// A type in the answer of DESCRIBE, for programs.
-fn schema(ty: &Type) -> Value {
-    let mut told = json!({ "type": ty.base_name(), "fields": null, "memberSchema": null });
-    match ty {
-        Type::Struct(fields) => {
-            let fields = fields.iter().map(|one| field(&one.name, &one.ty, None));
-            told["fields"] = fields.collect();
-        }
-        Type::Array(element) => told["memberSchema"] = schema(element),
-        Type::Map(_, value) => told["memberSchema"] = schema(value),
-        Type::Decimal(digits) => {
-            told["parameters"] = json!({ "precision": digits.precision, "scale": digits.scale });
-        }
-        _ => {}
-    }
-    told
 }
 
 fn described_function(name: &str, text: &str) -> Result<Value, Refused> {
@@ -584,28 +569,4 @@ fn described_function(name: &str, text: &str) -> Result<Value, Refused> {
         "functions": forms.collect::<Vec<_>>(), "type": kind,
     });
     Ok(entity("describe_function", text, told))
-}
-
-/// `stream/NAME/create`.
-fn command_id(statement: &Statement, applied: &Applied) -> String {
-    let kind = |kind: &SourceKind| kind.name();
-    match statement {
-        Statement::Create(create) => format!("{}/{}/create", kind(&create.kind), create.name),
-        Statement::CreateAs(create) => format!("{}/{}/create", kind(&create.kind), create.name),
-        Statement::Drop { kind: what, name, .. } => format!("{}/{name}/drop", kind(what)),
-        Statement::AlterSource { kind: what, name, .. } => format!("{}/{name}/alter", kind(what)),
-        Statement::Insert { target, .. } => format!("stream/{target}/create"),
-        Statement::CreateType { name, .. } => format!("type/{name}/create"),
-        Statement::DropType { name, .. } => format!("type/{name}/drop"),
-        Statement::Control { what, query } => {
-            let what = match what {
-                Control::Terminate => "terminate",
-                Control::Pause => "pause",
-                Control::Resume => "resume",
-            };
-            let id = query.as_ref().or(applied.terminated.first());
-            format!("{what}/{}/execute", id.map_or("all", String::as_str))
-        }
-        _ => String::new(),
-    }
 }

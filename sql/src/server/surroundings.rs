@@ -35,6 +35,16 @@ pub fn deeply<T: Send>(work: impl FnOnce() -> T + Send) -> Result<T, String> {
     }
 }
 
+/// Waits for the disk on another thread, so that heartbeats go on.
+///
+/// # Errors
+/// Those of the work.
+pub async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> std::io::Result<T> + Send + 'static,
+) -> std::io::Result<T> {
+    tokio::task::spawn_blocking(work).await?
+}
+
 /// Random bits.
 pub fn chance() -> u64 {
     RandomState::new().hash_one(0u8)

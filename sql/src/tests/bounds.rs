@@ -43,3 +43,20 @@ fn types_that_double_with_each_statement_have_a_bound() {
     let refused = (1..100).find_map(|at| next(at).err());
     assert_eq!(refused.unwrap(), "A type has more than 10000 parts");
 }
+
+#[test]
+fn a_key_too_large_for_a_store_costs_only_its_record() {
+    let mut driver = driver();
+    driver
+        .run(
+            "CREATE TABLE c AS SELECT LPAD('', n, 'x') AS k, COUNT(*) AS c FROM s GROUP BY LPAD('', n, 'x');",
+        )
+        .unwrap();
+    driver.send("s", None, Some(r#"{"n": 70000}"#), 0);
+    driver.send("s", None, Some(r#"{"n": 2}"#), 0);
+    assert_eq!(driver.rows("C"), [r#""xx": {"C":1} @0"#]);
+    assert_eq!(
+        driver.faults,
+        ["Skipping a record whose key has more than 32000 bytes"]
+    );
+}

@@ -30,6 +30,16 @@ pub struct Driver {
     pub faults: Vec<String>,
     statements: i64,
     offsets: BTreeMap<String, i64>,
+    /// `None` until a test commits; before that, each record is a transaction of its own.
+    committed: Option<Committed>,
+}
+
+/// What survives a crash.
+#[derive(Clone)]
+struct Committed {
+    states: Vec<Memory>,
+    written: BTreeMap<String, Vec<Written>>,
+    offsets: BTreeMap<String, i64>,
 }
 
 /// The present time for functions.
@@ -70,7 +80,8 @@ impl Driver {
             if let Some(id) = &applied.started {
                 let query = &self.world.queries[id];
                 let topology = Arc::new(Topology::new(&query.plan.root));
-                let mut state = Memory::default();
+                let replaced = self.running.remove(id);
+                let mut state = replaced.map(|replaced| replaced.state).unwrap_or_default();
                 let running = Running {
                     task: Task::new(Arc::clone(&topology), 1, &mut state),
                     state,
@@ -134,8 +145,32 @@ impl Driver {
                         }
                     }
                 }
-                running.task.settle(&mut running.state);
+                if self.committed.is_none() {
+                    running.task.settle(&mut running.state);
+                }
             }
+        }
+    }
+
+    pub fn commit(&mut self) {
+        let settled = |running: &mut Running| {
+            running.task.settle(&mut running.state);
+            running.state.clone()
+        };
+        self.committed = Some(Committed {
+            states: self.running.values_mut().map(settled).collect(),
+            written: self.written.clone(),
+            offsets: self.offsets.clone(),
+        });
+    }
+
+    /// Loses the tasks, and all since the last commit.
+    pub fn kill(&mut self) {
+        let committed = self.committed.clone().unwrap();
+        (self.written, self.offsets) = (committed.written, committed.offsets);
+        for (running, state) in self.running.values_mut().zip(committed.states) {
+            running.state = state;
+            running.task = Task::new(Arc::clone(&running.topology), 1, &mut running.state);
         }
     }
 

@@ -1,7 +1,11 @@
 //! Tests of whole statements, from text to records, with a driver in place of broker and server.
 
 mod bounds;
+mod chance;
 mod differences;
 mod driver;
 mod examples;
+mod replacing;
 mod translation;
+
+pub use chance::Chance;

@@ -114,6 +114,17 @@ const RESERVED: &[&str] = &[
     "WITHIN",
 ];
 
+/// Common words of statements that are not reserved.
+const UNRESERVED: &str = "ALTER ARRAY ASSERT BIGINT BOOLEAN BYTES CHANGES DATE DEFINE DOUBLE EMIT EXPLAIN FINAL FORMAT \
+    FUNCTIONS GRACE HEADERS INTEGER KAFKA_TOPIC KEY KEY_FORMAT MAP PARTITION PARTITIONS PERIOD PRIMARY REPLACE REPLICAS \
+    ROWOFFSET ROWPARTITION ROWTIME SESSION SET SHOW STRING STRUCT TABLES TIME TIMESTAMP TYPES UNDEFINE VALUE_FORMAT \
+    VARCHAR VARIABLES WINDOWEND WINDOWSTART";
+
+/// The words of the language that a shell completes.
+pub fn keywords() -> impl Iterator<Item = &'static str> {
+    RESERVED.iter().copied().chain(UNRESERVED.split(' '))
+}
+
 /// Whether a word, in upper case, needs quotes as an identifier.
 pub fn is_reserved(word: &str) -> bool {
     RESERVED.binary_search(&word).is_ok()

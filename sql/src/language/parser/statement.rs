@@ -359,8 +359,9 @@ impl Parser<'_> {
             return Ok(Statement::Explain(Explained::Query(query)));
         }
         self.at = start;
-        let statement = self.nested(Self::statement)?;
-        Ok(Statement::Explain(Explained::Statement(Box::new(statement))))
+        let statement = Box::new(self.nested(Self::statement)?);
+        let sample = self.accept(&["SAMPLE"]).then(|| self.whole()).transpose()?;
+        Ok(Statement::Explain(Explained::Statement { statement, sample }))
     }
 
     fn print(&mut self) -> Parsed {

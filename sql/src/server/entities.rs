@@ -1,0 +1,106 @@
+//! The parts that several of ksqlDB's answers have in common.
+
+use serde_json::{Value, json};
+
+use crate::format::Column;
+use crate::format::json::{Times, write};
+use crate::language::{Control, SourceKind, Statement};
+use crate::types::Type;
+use crate::value::Row;
+
+/// Why a request is refused: ksqlDB's error code, a message, and the statement.
+#[derive(Debug)]
+pub struct Refused {
+    pub code: u32,
+    pub message: String,
+    pub statement: Option<String>,
+}
+
+impl Refused {
+    pub fn generic(code: u32, message: impl Into<String>) -> Refused {
+        Refused {
+            code,
+            message: message.into(),
+            statement: None,
+        }
+    }
+
+    pub fn statement(message: impl Into<String>, text: &str) -> Refused {
+        Refused {
+            code: 40001,
+            message: message.into(),
+            statement: Some(format!("{text};")),
+        }
+    }
+}
+
+/// The columns of a key and of a value.
+pub fn fields(key: &[Column], value: &[Column]) -> Value {
+    let key = key
+        .iter()
+        .map(|column| field(&column.name, &column.ty, Some("KEY")));
+    key.chain(value.iter().map(|column| field(&column.name, &column.ty, None)))
+        .collect()
+}
+
+fn field(name: &str, ty: &Type, kind: Option<&str>) -> Value {
+    let mut field = json!({ "name": name, "schema": schema(ty) });
+    if let (Some(kind), Value::Object(field)) = (kind, &mut field) {
+        field.insert("type".to_owned(), kind.into());
+    }
+    field
+}
+
+/// A type in the answer of DESCRIBE, for programs.
+pub fn schema(ty: &Type) -> Value {
+    let mut told = json!({ "type": ty.base_name(), "fields": null, "memberSchema": null });
+    match ty {
+        Type::Struct(fields) => {
+            let fields = fields.iter().map(|one| field(&one.name, &one.ty, None));
+            told["fields"] = fields.collect();
+        }
+        Type::Array(element) => told["memberSchema"] = schema(element),
+        Type::Map(_, value) => told["memberSchema"] = schema(value),
+        Type::Decimal(digits) => {
+            told["parameters"] = json!({ "precision": digits.precision, "scale": digits.scale });
+        }
+        _ => {}
+    }
+    told
+}
+
+/// A row as a JSON array.
+pub fn row_json(row: &Row, columns: &[Column]) -> Vec<u8> {
+    let mut out = vec![b'['];
+    for (at, (value, column)) in row.iter().zip(columns).enumerate() {
+        if at > 0 {
+            out.push(b',');
+        }
+        write(&mut out, value, &column.ty, Times::Text);
+    }
+    out.push(b']');
+    out
+}
+
+/// `stream/NAME/create`.
+pub fn command_id(statement: &Statement) -> String {
+    let kind = |kind: &SourceKind| kind.name();
+    match statement {
+        Statement::Create(create) => format!("{}/{}/create", kind(&create.kind), create.name),
+        Statement::CreateAs(create) => format!("{}/{}/create", kind(&create.kind), create.name),
+        Statement::Drop { kind: what, name, .. } => format!("{}/{name}/drop", kind(what)),
+        Statement::AlterSource { kind: what, name, .. } => format!("{}/{name}/alter", kind(what)),
+        Statement::Insert { target, .. } => format!("stream/{target}/create"),
+        Statement::CreateType { name, .. } => format!("type/{name}/create"),
+        Statement::DropType { name, .. } => format!("type/{name}/drop"),
+        Statement::Control { what, query } => {
+            let what = match what {
+                Control::Terminate => "terminate",
+                Control::Pause => "pause",
+                Control::Resume => "resume",
+            };
+            format!("{what}/{}/execute", query.as_deref().unwrap_or("ALL"))
+        }
+        _ => String::new(),
+    }
+}

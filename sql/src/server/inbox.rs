@@ -1,0 +1,169 @@
+//! [`Inbox`]: merges the records of several partitions by their timestamps.
+//!
+//! A record waits while another partition has records that are not fetched yet, as these may be older (KIP-695). So the
+//! order of existing records does not depend on how they are fetched, and a replay has the same result.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use klamm_client::Cluster;
+use klamm_client::admin::TimeSpec;
+use klamm_client::consumer::{ConsumedRecord, Consumer, ConsumerOptions, Start};
+use klamm_protocol::Str;
+
+use crate::engine::Record;
+
+/// A topic, and one of its partitions.
+pub type Place = (Str, i32);
+
+/// How long a query without records waits before it looks whether it has to end.
+pub const IDLE: Duration = Duration::from_millis(250);
+
+/// The bytes that a consumer fetches from a broker at once; a larger batch is fetched whole.
+const FETCH_BYTES: i32 = 2 << 20;
+
+/// A consumer of the committed records of some partitions.
+pub fn consumer(cluster: &Cluster, places: Vec<(Place, Start)>) -> Consumer {
+    let options = ConsumerOptions {
+        max_wait: IDLE,
+        max_bytes: FETCH_BYTES,
+        partition_max_bytes: FETCH_BYTES / 4,
+        read_committed: true,
+        start: TimeSpec::Earliest,
+        ..Default::default()
+    };
+    let mut consumer = Consumer::new(cluster, options);
+    consumer.assign(places);
+    consumer
+}
+
+/// A fault with the place of its record. It may quote a value of any size, so it is cut short.
+pub fn located(topic: &Str, record: &Record, fault: &str) -> String {
+    format!(
+        "{topic}-{} at offset {}: {fault:.1000}",
+        record.partition, record.offset
+    )
+}
+
+/// See the module.
+pub struct Inbox {
+    queues: Vec<Queue>,
+}
+
+struct Queue {
+    place: Place,
+    records: VecDeque<Record>,
+    /// How many offsets are not fetched yet; `None` if unknown.
+    unfetched: Option<i64>,
+}
+
+impl Inbox {
+    /// Of records with the same timestamp, that of the earlier partition in this list comes first.
+    pub fn new(places: impl IntoIterator<Item = Place>) -> Inbox {
+        let queue = |place| Queue {
+            place,
+            records: VecDeque::new(),
+            unfetched: None,
+        };
+        Inbox {
+            queues: places.into_iter().map(queue).collect(),
+        }
+    }
+
+    pub fn places(&self) -> impl Iterator<Item = &Place> {
+        self.queues.iter().map(|queue| &queue.place)
+    }
+
+    /// Adds a fetched record.
+    pub fn push(&mut self, record: ConsumedRecord) {
+        let is_its = |queue: &&mut Queue| queue.place.1 == record.partition && queue.place.0 == record.topic;
+        let Some(queue) = self.queues.iter_mut().find(is_its) else {
+            return;
+        };
+        queue.records.push_back(Record {
+            partition: record.partition,
+            offset: record.offset,
+            timestamp: record.timestamp_ms,
+            key: record.key,
+            value: record.value,
+            // An empty list needs no allocation this way.
+            headers: if record.headers.is_empty() {
+                Default::default()
+            } else {
+                record.headers.into()
+            },
+        });
+    }
+
+    /// Learns how much of each partition is not fetched. Call it after each poll.
+    pub fn set_unfetched(&mut self, unfetched: impl Fn(&Place) -> Option<i64>) {
+        for queue in &mut self.queues {
+            queue.unfetched = unfetched(&queue.place);
+        }
+    }
+
+    /// The next record, with the index of its partition; `None` if more must be fetched first.
+    pub fn pop(&mut self) -> Option<(usize, Record)> {
+        let mut oldest: Option<(i64, usize)> = None;
+        for (at, queue) in self.queues.iter().enumerate() {
+            match queue.records.front() {
+                Some(record) if oldest.is_none_or(|(time, _)| record.timestamp < time) => {
+                    oldest = Some((record.timestamp, at))
+                }
+                None if queue.unfetched != Some(0) => return None,
+                _ => {}
+            }
+        }
+        let (_, at) = oldest?;
+        Some((at, self.queues[at].records.pop_front()?))
+    }
+
+    /// Lets the consumer fetch only partitions without waiting records, which bounds the memory. Call it before each poll.
+    pub fn hold(&mut self, consumer: &mut Consumer) {
+        for queue in &mut self.queues {
+            consumer.hold(&queue.place, !queue.records.is_empty());
+            if queue.records.is_empty() {
+                queue.records = VecDeque::new();
+            }
+        }
+    }
+
+    /// How many offsets are not processed yet; `None` if unknown.
+    pub fn lag(&self) -> Option<i64> {
+        let lag = |queue: &Queue| Some(queue.unfetched? + i64::try_from(queue.records.len()).ok()?);
+        self.queues.iter().map(lag).sum()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::Chance;
+
+    #[test]
+    fn the_order_of_records_does_not_depend_on_how_they_are_fetched() {
+        for mut chance in Chance::seeds(20) {
+            let mut left = [vec![1, 5, 3, 9], vec![2, 5, 6], vec![]].map(VecDeque::<i64>::from);
+            let mut inbox = Inbox::new((0..3).map(|partition| ("t".into(), partition)));
+            let mut order = Vec::new();
+            while inbox.lag() != Some(0) {
+                let partition = chance.below(3) as i32;
+                if let Some(timestamp_ms) = left[partition as usize].pop_front() {
+                    let (topic, headers) = ("t".into(), Vec::new());
+                    inbox.push(ConsumedRecord {
+                        topic,
+                        partition,
+                        offset: 0,
+                        timestamp_ms,
+                        key: None,
+                        value: None,
+                        headers,
+                    });
+                }
+                inbox.set_unfetched(|place| Some(left[place.1 as usize].len() as i64));
+                order.extend(std::iter::from_fn(|| inbox.pop()).map(|(at, record)| (at, record.timestamp)));
+            }
+            assert_eq!(order, [(0, 1), (1, 2), (0, 5), (0, 3), (1, 5), (1, 6), (0, 9)]);
+        }
+    }
+}

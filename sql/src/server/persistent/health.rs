@@ -1,0 +1,81 @@
+//! [`Health`]: what a node tells about its part in a query.
+
+use std::time::{Duration, Instant};
+
+use serde::Serialize;
+
+/// The time over which rates are measured.
+const RATE_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The public state of a running query.
+#[derive(Clone, Debug, Default)]
+pub struct Health {
+    /// Whether it is decided with which records the query begins.
+    pub has_start: bool,
+    /// Why it is not running at present.
+    pub failure: Option<String>,
+    pub counts: Counts,
+    pub tasks: Vec<TaskHealth>,
+}
+
+/// Records since the query last started on this node.
+#[derive(Clone, Debug, Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Counts {
+    /// Of the query's sources.
+    pub read: u64,
+    /// To the query's sink.
+    pub written: u64,
+    pub read_per_second: u64,
+    pub written_per_second: u64,
+    /// From changelog topics.
+    pub restored: u64,
+    /// Records that were skipped, and values that became NULL.
+    pub faults: u64,
+    pub last_fault: Option<String>,
+    /// When the present interval began, with `read` and `written` at that time.
+    #[serde(skip)]
+    mark: Option<(Instant, u64, u64)>,
+}
+
+#[derive(Clone, Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct TaskHealth {
+    pub task: String,
+    /// RUNNING, RESTORING, STANDBY or WARMING_UP.
+    pub state: &'static str,
+    /// The offsets left to read: of its inputs while it runs, else of its changelog. `None` if unknown.
+    pub lag: Option<i64>,
+    pub memory_bytes: usize,
+    pub disk_bytes: u64,
+}
+
+impl Counts {
+    /// Renews the rates, if an interval is over.
+    pub fn measure(&mut self, now: Instant) {
+        let (since, read, written) = *self.mark.get_or_insert((now, self.read, self.written));
+        let passed = now - since;
+        if passed >= RATE_INTERVAL {
+            let rate = |count: u64| (count as f64 / passed.as_secs_f64()).ceil() as u64;
+            self.read_per_second = rate(self.read - read);
+            self.written_per_second = rate(self.written - written);
+            self.mark = Some((now, self.read, self.written));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rates_are_those_of_the_last_interval() {
+        let (mut counts, start) = (Counts::default(), Instant::now());
+        counts.measure(start);
+        (counts.read, counts.written) = (500, 50);
+        counts.measure(start + RATE_INTERVAL);
+        assert_eq!((counts.read_per_second, counts.written_per_second), (100, 10));
+        counts.measure(start + 2 * RATE_INTERVAL);
+        assert_eq!((counts.read_per_second, counts.written_per_second), (0, 0));
+    }
+}

@@ -1,0 +1,111 @@
+//! [`Member`]: the role of a node in the group of a query. Its messages are those of consumers, so that tools show
+//! which node reads which partition. Tasks are in their `user_data`, as JSON.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use klamm_client::consumer::assignment::{Partitions, decode, versioned};
+use klamm_client::group::{Introduced, Role};
+use klamm_client::{Cluster, Error};
+use klamm_protocol::Str;
+use klamm_protocol::stored::consumer_protocol::{
+    ConsumerProtocolAssignment, ConsumerProtocolSubscription, TopicPartition,
+};
+use serde::{Deserialize, Serialize};
+
+use super::assignment::{Duties, Duty, Holdings, Readiness, TaskId, assign};
+use crate::server::layout::Layout;
+
+pub struct Member {
+    pub layout: Arc<Layout>,
+    pub holdings: Holdings,
+    pub standbys: usize,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Introduction {
+    holdings: Vec<(TaskId, Readiness)>,
+}
+
+/// The leader's decision for a node.
+#[derive(Serialize, Deserialize)]
+pub struct Share {
+    pub duties: Vec<(TaskId, Duty)>,
+    /// The number of partitions of each part, as the leader knows them.
+    pub partitions: Vec<i32>,
+}
+
+/// All tasks of a query.
+pub fn tasks(layout: &Layout) -> impl Iterator<Item = TaskId> {
+    let parts = layout.parts.iter().enumerate();
+    parts.flat_map(|(part, of)| (0..of.partitions).map(move |partition| TaskId { part, partition }))
+}
+
+fn json(value: &impl Serialize) -> Option<Bytes> {
+    serde_json::to_vec(value).ok().map(Bytes::from)
+}
+
+impl Member {
+    fn assignment(&self, duties: Duties) -> Bytes {
+        let mut read = Partitions::new();
+        for (task, _) in duties.iter().filter(|(_, duty)| **duty == Duty::Active) {
+            for (topic, _) in &self.layout.parts[task.part].topics {
+                read.entry(topic.clone()).or_default().push(task.partition);
+            }
+        }
+        let read = read
+            .into_iter()
+            .map(|(topic, partitions)| TopicPartition { topic, partitions });
+        let share = Share {
+            duties: duties.into_iter().collect(),
+            partitions: self.layout.partitions(),
+        };
+        versioned(&ConsumerProtocolAssignment {
+            assigned_partitions: read.collect(),
+            user_data: json(&share),
+        })
+    }
+}
+
+impl Role for Member {
+    type Share = Share;
+    const KIND: Str = Str::from_static("consumer");
+    const PROTOCOL: Str = Str::from_static("klamm-sql");
+
+    fn introduction(&self) -> Bytes {
+        let topics = self.layout.parts.iter().flat_map(|part| &part.topics);
+        versioned(&ConsumerProtocolSubscription {
+            topics: topics.map(|(topic, _)| topic.clone()).collect(),
+            user_data: json(&Introduction {
+                holdings: self.holdings.clone().into_iter().collect(),
+            }),
+            ..Default::default()
+        })
+    }
+
+    async fn deal(&self, _: &Cluster, mut members: Vec<Introduced>) -> Result<Vec<(Str, Bytes)>, Error> {
+        // With the same order in each rebalance, a node gets the tasks that it has warmed up.
+        members.sort_by(|a, b| a.instance.cmp(&b.instance));
+        let holdings = |member: &Introduced| {
+            let subscription: ConsumerProtocolSubscription = decode(member.introduction.clone())?;
+            let introduction: Introduction = serde_json::from_slice(&subscription.user_data?).ok()?;
+            Some(Holdings::from_iter(introduction.holdings))
+        };
+        let nodes: Vec<_> = members
+            .iter()
+            .map(|member| holdings(member).unwrap_or_default())
+            .collect();
+        let tasks = tasks(&self.layout).map(|task| (task, self.layout.parts[task.part].changelog.is_some()));
+        let shares = members
+            .into_iter()
+            .zip(assign(&tasks.collect(), &nodes, self.standbys));
+        Ok(shares
+            .map(|(member, duties)| (member.member, self.assignment(duties)))
+            .collect())
+    }
+
+    fn share(bytes: Bytes) -> Option<Share> {
+        let assignment: ConsumerProtocolAssignment = decode(bytes)?;
+        serde_json::from_slice(&assignment.user_data?).ok()
+    }
+}

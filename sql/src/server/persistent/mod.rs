@@ -1,0 +1,74 @@
+//! Runs a persistent query in its own thread, and starts it again after failures.
+//!
+//! The nodes of a query are the `member`s of a group, whose leader makes the `assignment` of tasks. Each node's `worker`
+//! runs its tasks. Its `outlet` writes results, changes of state and offsets in one transaction. The changelog topics
+//! are the truth; `copies` of them are on the disks of the nodes that run a task or stand by for it.
+
+mod assignment;
+mod copies;
+mod health;
+mod member;
+mod outlet;
+mod worker;
+
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+pub use self::health::Health;
+pub use self::outlet::RECORD_BYTES_MAX;
+use self::worker::{ENDING, Worker};
+use super::failure::Failure;
+use super::means::Means;
+use crate::world::Query;
+
+/// The pause before a failed query is restarted.
+const BACKOFF: Duration = Duration::from_secs(2);
+
+/// Runs a query until it is asked to stop. Then it has a few seconds to commit and leave its group, even if brokers
+/// do not answer.
+pub async fn run(means: Means, query: Query, stop: watch::Receiver<bool>, health: watch::Sender<Health>) {
+    let mut stopped = stop.clone();
+    let late = async {
+        // The sender exists as long as the query.
+        let _ = stopped.wait_for(|stop| *stop).await;
+        sleep(ENDING).await;
+    };
+    tokio::select! {
+        () = go_on(&means, &query, stop, &health) => {}
+        () = late => tracing::warn!("query {}: its end could not be told to the brokers", query.id),
+    }
+}
+
+/// Restarts the query when a broker or the disk fails. After an error of the query itself, a restart is useless: waits until it
+/// is stopped.
+async fn go_on(
+    means: &Means,
+    query: &Query,
+    mut stop: watch::Receiver<bool>,
+    health: &watch::Sender<Health>,
+) {
+    while !*stop.borrow() {
+        let ended = match Worker::start(means, query, health).await {
+            Ok(worker) => worker.run(&mut stop).await,
+            Err(failure) => Err(failure),
+        };
+        let Err(failure) = ended else { return };
+        health.send_modify(|health| {
+            health.failure = Some(failure.to_string());
+            health.tasks.clear();
+        });
+        let stopped = stop.wait_for(|stop| *stop);
+        match failure {
+            Failure::Client(_) | Failure::Away(_) => {
+                tracing::warn!("query {}: {failure}; it begins again", query.id);
+                let _ = timeout(BACKOFF, stopped).await;
+            }
+            Failure::Said(said) => {
+                tracing::error!("query {} has stopped: {said}", query.id);
+                let _ = stopped.await;
+            }
+        }
+    }
+}

@@ -1,0 +1,173 @@
+//! [`Outlet`]: writes what the tasks of a query make, in transactions.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use klamm_client::consumer::GroupMetadata;
+use klamm_client::producer::{ProducerOptions, ProducerRecord, partition_of_key};
+use klamm_client::transactions::TransactionOptions;
+use klamm_client::{Admin, Cluster, Error, TransactionalProducer};
+use klamm_protocol::Str;
+
+use super::assignment::TaskId;
+use crate::catalog::WindowKind;
+use crate::engine::{Output, Writer, Written};
+use crate::expression::Fault;
+use crate::plan::Sink;
+use crate::server::failure::Failure;
+use crate::server::inbox::Place;
+use crate::server::layout::Layout;
+use crate::server::schemas::{Formats, Schemas};
+use crate::server::store::Store;
+
+/// The transaction of a process that died is aborted after this time, or when the process returns. Readers wait for it.
+const TRANSACTION_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The largest record that a query writes, in bytes: a topic's default limit.
+pub const RECORD_BYTES_MAX: usize = 1 << 20;
+
+/// The most bytes of records that brokers have not acknowledged yet.
+const BUFFER_BYTES: u32 = 2 << 20;
+
+pub struct Outlet<'a> {
+    sink: &'a Sink,
+    /// The sink's topic, with its number of partitions.
+    topic: (Str, i32),
+    writer: Writer,
+    layout: Arc<Layout>,
+    producer: TransactionalProducer,
+}
+
+impl<'a> Outlet<'a> {
+    /// Takes over a transactional id, which aborts its open transaction.
+    pub async fn start(
+        cluster: &Cluster,
+        sink: &'a Sink,
+        layout: &Arc<Layout>,
+        id: Str,
+    ) -> Result<Outlet<'a>, Failure> {
+        let transactions = TransactionOptions {
+            timeout: TRANSACTION_TIMEOUT,
+            id,
+        };
+        let producing = ProducerOptions {
+            create_topics: false,
+            batch_bytes: RECORD_BYTES_MAX,
+            buffer_bytes: BUFFER_BYTES,
+            ..Default::default()
+        };
+        let topic: Str = sink.topic.as_str().into();
+        let partitions = Admin::new(cluster.clone()).topic(&topic).await?.partitions.len();
+        Ok(Outlet {
+            sink,
+            topic: (topic, i32::try_from(partitions).unwrap_or(i32::MAX)),
+            writer: Writer::new(sink),
+            layout: Arc::clone(layout),
+            producer: TransactionalProducer::start(cluster.clone(), producing, transactions).await?,
+        })
+    }
+
+    /// Adds a result to the transaction. A result that cannot be written is a fault of that result alone.
+    pub async fn send(
+        &mut self,
+        output: Output,
+        schemas: &mut Schemas,
+    ) -> Result<Result<(), Fault>, Failure> {
+        let record = match output {
+            Output::Row(event) => {
+                let written = match self.writer.write(event) {
+                    Ok(written) => schemas.written(Formats::of_sink(self.sink), written).await?,
+                    Err(fault) => return Ok(Err(fault)),
+                };
+                let window_bytes = match self.sink.window {
+                    None => 0,
+                    Some(WindowKind::Session) => 16,
+                    Some(_) => 8,
+                };
+                record(&self.topic, written, window_bytes)
+            }
+            Output::Through {
+                repartition,
+                key,
+                value,
+                timestamp,
+                headers,
+            } => {
+                let written = Written {
+                    key,
+                    value: Some(value),
+                    timestamp,
+                    headers,
+                };
+                let mut record = record(&self.layout.through[repartition], written, 0);
+                record.partition.get_or_insert(0);
+                record
+            }
+        };
+        match self.producer.send(record).await {
+            Ok(_) => Ok(Ok(())),
+            Err(error @ Error::RecordTooLarge { .. }) => Ok(Err(error.to_string())),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Commits the results together with the changes of the stores and the offsets behind the processed records.
+    pub async fn commit(
+        &mut self,
+        stores: &mut BTreeMap<TaskId, Store>,
+        member: &GroupMetadata,
+        offsets: &BTreeMap<Place, i64>,
+    ) -> Result<(), Failure> {
+        let mut lasts = Vec::new();
+        for (task, store) in stores {
+            let Some(changelog) = &self.layout.parts[task.part].changelog else {
+                continue;
+            };
+            let mut last = None;
+            for (key, value) in store.take_changes()? {
+                let record = ProducerRecord {
+                    topic: changelog.name.clone(),
+                    partition: Some(task.partition),
+                    key: Some(Bytes::copy_from_slice(&key)),
+                    value: value.as_deref().map(Bytes::copy_from_slice),
+                    ..Default::default()
+                };
+                last = Some(self.producer.send(record).await.map_err(|error| match error {
+                    Error::RecordTooLarge { .. } => {
+                        Failure::Said(format!("the state of one key is too large: {error}"))
+                    }
+                    error => error.into(),
+                })?);
+            }
+            lasts.extend(last.map(|last| (store, last)));
+        }
+        self.producer.send_offsets(member, offsets).await?;
+        self.producer.commit().await?;
+        for (store, last) in lasts {
+            store.advance(last.written().await?.offset + 1);
+        }
+        Ok(())
+    }
+
+    pub async fn abort(&mut self) -> Result<(), Error> {
+        self.producer.abort().await
+    }
+}
+
+/// A record for the partition of its key. All windows of a key are in the same one.
+fn record((topic, partitions): &(Str, i32), written: Written, window_bytes: usize) -> ProducerRecord {
+    let key = written
+        .key
+        .as_ref()
+        .map(|key| &key[..key.len().saturating_sub(window_bytes)]);
+    ProducerRecord {
+        topic: topic.clone(),
+        partition: key.map(|key| partition_of_key(key, *partitions)),
+        key: written.key.map(Bytes::from),
+        value: written.value.map(Bytes::from),
+        headers: written.headers.to_vec(),
+        timestamp_ms: Some(written.timestamp),
+    }
+}

@@ -1,0 +1,393 @@
+//! [`Worker`]: this node's part in a query, from joining its group to the first failure.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use klamm_client::admin::TimeSpec;
+use klamm_client::consumer::{Consumer, GroupOptions, Start};
+use klamm_client::group::Membership;
+use klamm_client::{Admin, Cluster};
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use super::assignment::{Duties, Duty, Holdings, Readiness, TaskId};
+use super::copies::Copies;
+use super::health::{Counts, Health, TaskHealth};
+use super::member::{self, Member};
+use super::outlet::Outlet;
+use crate::engine::{Done, From, Memory, Output, State, Task, Topology};
+use crate::server::failure::Failure;
+use crate::server::inbox::{self, IDLE, Inbox, Place};
+use crate::server::layout::Layout;
+use crate::server::means::Means;
+use crate::server::names::group_of;
+use crate::server::schemas::Schemas;
+use crate::server::store::Store;
+use crate::server::surroundings::{chance, now_ms};
+use crate::world::Query;
+
+/// The time between two transactions, as in Kafka Streams with exactly-once processing.
+const COMMIT_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The tasks of a node that died move after this time.
+const SESSION_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The time that a query has to end cleanly.
+pub const ENDING: Duration = Duration::from_secs(5);
+
+/// How often processed records in internal topics are deleted, and sources are checked for new partitions.
+const TIDY_INTERVAL: Duration = Duration::from_secs(30);
+
+/// A task that this node has to run.
+struct Active {
+    /// `None` until its state is restored.
+    task: Option<Task>,
+    inbox: Inbox,
+    /// For each partition of the inbox, the offset behind its records in the open transaction.
+    done: Vec<Option<i64>>,
+}
+
+pub struct Worker<'a> {
+    query: &'a Query,
+    health: &'a watch::Sender<Health>,
+    cluster: Cluster,
+    topology: Arc<Topology>,
+    layout: Arc<Layout>,
+    schemas: Schemas,
+    group: Membership<Member>,
+    duties: Duties,
+    active: BTreeMap<TaskId, Active>,
+    inputs: Consumer,
+    copies: Copies,
+    outlet: Outlet<'a>,
+    counts: Counts,
+    commit_due: Instant,
+    /// The committed offsets in internal topics, before which records can be deleted.
+    purgeable: BTreeMap<Place, i64>,
+    tidy_due: Instant,
+}
+
+impl<'a> Worker<'a> {
+    pub async fn start(
+        means: &Means,
+        query: &'a Query,
+        health: &'a watch::Sender<Health>,
+    ) -> Result<Worker<'a>, Failure> {
+        let cluster = Cluster::connect(means.options.clone()).await?;
+        let topology = Arc::new(Topology::new(&query.plan.root));
+        let layout = Arc::new(Layout::prepare(&cluster, &topology, &query.id).await?);
+        let group = group_of(&query.id);
+        layout
+            .set_start(&cluster, &topology, &group, query.settings.starts_at_earliest())
+            .await?;
+        // Under the same names as before a crash, the node need not wait until its session and transaction time out.
+        let node_id = means.state.claim()?.node_id;
+        health.send_modify(|health| health.has_start = true);
+        let transactional_id = format!("{group}-{node_id}").into();
+        let options = GroupOptions {
+            group,
+            instance: Some(node_id.into()),
+            session_timeout: SESSION_TIMEOUT,
+            heartbeat_interval: Duration::from_secs(1),
+            rebalance_timeout: Duration::from_secs(30),
+            auto_commit: None,
+        };
+        Ok(Worker {
+            outlet: Outlet::start(&cluster, &query.sink, &layout, transactional_id).await?,
+            copies: Copies::new(&cluster, &layout, &means.state, &query.id)?,
+            group: Membership::new(&cluster, options, role(query, &layout, Holdings::new())),
+            inputs: inbox::consumer(&cluster, Vec::new()),
+            schemas: Schemas::new(&means.registry),
+            query,
+            health,
+            cluster,
+            topology,
+            layout,
+            duties: Duties::new(),
+            active: BTreeMap::new(),
+            counts: Counts::default(),
+            commit_due: Instant::now(),
+            purgeable: BTreeMap::new(),
+            tidy_due: Instant::now() + TIDY_INTERVAL,
+        })
+    }
+
+    /// Works until it is stopped or fails. Then it leaves the group, so that other nodes and readers need not wait.
+    pub async fn run(mut self, stop: &mut watch::Receiver<bool>) -> Result<(), Failure> {
+        let ended = self.work(stop).await;
+        // If these fail, the transaction and session timeouts do the same.
+        let _ = timeout(ENDING, self.outlet.abort()).await;
+        self.group.reconnect();
+        let _ = timeout(ENDING, self.group.leave_for_good()).await;
+        ended?;
+        self.copies.close().await
+    }
+
+    async fn work(&mut self, stop: &mut watch::Receiver<bool>) -> Result<(), Failure> {
+        while !*stop.borrow() {
+            if self.group.must_join() || self.has_warmed_up() {
+                self.commit().await?;
+                tokio::select! {
+                    joined = self.rebalance() => joined?,
+                    _ = stop.wait_for(|stop| *stop) => return Ok(()),
+                }
+            }
+            self.counts.restored += self.copies.follow().await?;
+            self.start_restored_tasks();
+            self.fetch().await?;
+            for id in self.active.keys().copied().collect::<Vec<_>>() {
+                // An expensive query must not hold up a rebalance, or the statements after its TERMINATE.
+                while !*stop.borrow() && !self.group.must_join() && !self.process(id).await? {
+                    self.commit().await?;
+                }
+            }
+            if Instant::now() >= self.commit_due || self.copies.room() == 0 {
+                self.commit().await?;
+            }
+        }
+        self.commit().await
+    }
+
+    fn is_running(&self, id: TaskId) -> bool {
+        self.active.get(&id).is_some_and(|active| active.task.is_some())
+    }
+
+    /// Whether this node is ready for all tasks that are to move to it.
+    fn has_warmed_up(&self) -> bool {
+        let mut warming = self
+            .duties
+            .iter()
+            .filter(|(_, duty)| **duty == Duty::WarmUp)
+            .peekable();
+        warming.peek().is_some()
+            && warming.all(|(id, _)| self.copies.readiness(*id) == Some(Readiness::CaughtUp))
+    }
+
+    /// Joins the group, and takes up the new duties. No transaction may be open.
+    async fn rebalance(&mut self) -> Result<(), Failure> {
+        let holdings = member::tasks(&self.layout).filter_map(|id| {
+            let running = self.is_running(id).then_some(Readiness::Running);
+            Some((id, running.or_else(|| self.copies.readiness(id))?))
+        });
+        let role = role(self.query, &self.layout, holdings.collect());
+        self.group.change(self.group.options().clone(), role);
+        let share = self.group.join().await?;
+        let exists = |(id, _): &(TaskId, Duty)| id.part < self.layout.parts.len();
+        if share.partitions != self.layout.partitions() || !share.duties.iter().all(exists) {
+            return Err(Failure::Away(
+                "the leader of its group knows other partitions".to_owned(),
+            ));
+        }
+        self.duties = share.duties.into_iter().collect();
+        // The order matters. Stable offsets come once the last transaction of each earlier owner is decided, and the
+        // group refuses its later ones. So the ends of the changelogs, which are read next, belong to these offsets.
+        let admin = Admin::new(self.cluster.clone());
+        let committed = admin.committed_by(&self.group.options().group, true).await?;
+        self.copies.assign(&self.cluster, &self.duties).await?;
+        self.active.clear();
+        let mut starts = Vec::new();
+        for (id, _) in self.duties.iter().filter(|(_, duty)| **duty == Duty::Active) {
+            let topics = &self.layout.parts[id.part].topics;
+            let inbox = Inbox::new(topics.iter().map(|(topic, _)| (topic.clone(), id.partition)));
+            starts.extend(inbox.places().map(|place| match committed.get(place) {
+                Some(committed) => (place.clone(), Start::Offset(committed.offset)),
+                None => (place.clone(), Start::Time(TimeSpec::Earliest)),
+            }));
+            self.active.insert(
+                *id,
+                Active {
+                    task: None,
+                    inbox,
+                    done: vec![None; topics.len()],
+                },
+            );
+        }
+        self.inputs = inbox::consumer(&self.cluster, starts);
+        self.health.send_modify(|health| health.failure = None);
+        Ok(())
+    }
+
+    fn start_restored_tasks(&mut self) {
+        for (id, active) in &mut self.active {
+            if active.task.is_none() && self.copies.take_over(*id) {
+                let mut none = Memory::default();
+                let state = state_of(self.copies.stores.get_mut(id), &mut none);
+                active.task = Some(Task::new(Arc::clone(&self.topology), chance(), state));
+            }
+        }
+    }
+
+    /// Fills the inboxes.
+    async fn fetch(&mut self) -> Result<(), Failure> {
+        let is_open = self
+            .active
+            .values()
+            .flat_map(|active| &active.done)
+            .any(Option::is_some);
+        let patience = match (self.copies.is_behind(), is_open) {
+            (true, _) => Duration::ZERO,
+            (false, true) => self.commit_due.saturating_duration_since(Instant::now()),
+            (false, false) => IDLE,
+        };
+        for active in self.active.values_mut() {
+            active.inbox.hold(&mut self.inputs);
+        }
+        for record in self.inputs.poll(patience).await? {
+            let id = self.layout.part_of(&record.topic).map(|part| TaskId {
+                part,
+                partition: record.partition,
+            });
+            if let Some(active) = id.and_then(|id| self.active.get_mut(&id)) {
+                active.inbox.push(record);
+            }
+        }
+        for active in self.active.values_mut() {
+            active.inbox.set_unfetched(|place| self.inputs.lag(place));
+        }
+        Ok(())
+    }
+
+    /// Processes the inbox of a task; returns `false` if time or memory calls for a commit before the rest.
+    async fn process(&mut self, id: TaskId) -> Result<bool, Failure> {
+        let Some(Active {
+            task: Some(task),
+            inbox,
+            done,
+        }) = self.active.get_mut(&id)
+        else {
+            return Ok(true);
+        };
+        let room = self.copies.room();
+        let (mut store, mut none) = (self.copies.stores.get_mut(&id), Memory::default());
+        let bytes_max = store
+            .as_deref()
+            .map_or(0, Store::memory_bytes)
+            .saturating_add(room);
+        let (began, began_ms) = (Instant::now(), now_ms());
+        let mut now_ms = began_ms;
+        while let Some((at, record)) = inbox.pop() {
+            let (topic, inputs) = &self.layout.parts[id.part].topics[at];
+            for &input in inputs {
+                let from = &self.topology.inputs[input].from;
+                self.counts.read += u64::from(matches!(from, From::Source(_)));
+                let state = state_of(store.as_deref_mut(), &mut none);
+                let Done { outputs, mut faults } = match Schemas::concern(from) {
+                    None => task.process(input, &record, now_ms, state),
+                    Some(source) => match self.schemas.record(source, &record).await? {
+                        Ok(record) => task.process(input, &record, now_ms, state),
+                        Err(fault) => Done {
+                            outputs: Vec::new(),
+                            faults: vec![fault],
+                        },
+                    },
+                };
+                for output in outputs {
+                    let is_row = matches!(output, Output::Row(_));
+                    match self.outlet.send(output, &mut self.schemas).await? {
+                        Ok(()) => self.counts.written += u64::from(is_row),
+                        Err(fault) => faults.push(fault),
+                    }
+                }
+                for fault in faults {
+                    let fault = inbox::located(topic, &record, &fault);
+                    tracing::debug!("query {}: {fault}", self.query.id);
+                    self.counts.faults += 1;
+                    self.counts.last_fault = Some(fault);
+                }
+            }
+            done[at] = Some(record.offset + 1);
+            // One reading of the clock for each record serves both the functions and the commit.
+            let now = Instant::now();
+            now_ms = began_ms + i64::try_from((now - began).as_millis()).unwrap_or(0);
+            if now >= self.commit_due
+                || store
+                    .as_deref()
+                    .is_some_and(|store| store.memory_bytes() > bytes_max)
+            {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Commits results, state and offsets together. Then does the work that needs no transaction to be open.
+    async fn commit(&mut self) -> Result<(), Failure> {
+        let mut offsets = BTreeMap::new();
+        for (id, active) in &mut self.active {
+            if active.done.iter().all(Option::is_none) {
+                continue;
+            }
+            if let Some((task, store)) = active.task.as_mut().zip(self.copies.stores.get_mut(id)) {
+                task.settle(store);
+            }
+            let done = active.inbox.places().zip(&mut active.done);
+            offsets.extend(done.filter_map(|(place, next)| Some((place.clone(), next.take()?))));
+        }
+        if !offsets.is_empty() {
+            self.outlet
+                .commit(&mut self.copies.stores, &self.group.metadata(), &offsets)
+                .await?;
+            offsets.retain(|(topic, _), _| self.layout.through.iter().any(|(name, _)| name == topic));
+            self.purgeable.extend(offsets);
+        }
+        self.copies.maintain().await?;
+        self.publish();
+        if Instant::now() >= self.tidy_due {
+            self.tidy().await?;
+        }
+        self.commit_due = Instant::now() + COMMIT_INTERVAL;
+        Ok(())
+    }
+
+    async fn tidy(&mut self) -> Result<(), Failure> {
+        self.tidy_due = Instant::now() + TIDY_INTERVAL;
+        let admin = Admin::new(self.cluster.clone());
+        // Each partition of an internal topic has only this reader.
+        for ((topic, partition), next) in std::mem::take(&mut self.purgeable) {
+            if let Err(error) = admin.delete_records(&topic, partition, next).await {
+                tracing::debug!("query {}: {error}", self.query.id);
+            }
+        }
+        self.layout.check_unchanged(&admin).await
+    }
+
+    fn publish(&mut self) {
+        self.counts.measure(Instant::now());
+        let task = |(id, duty): (&TaskId, &Duty)| {
+            let store = self.copies.stores.get(id);
+            let (state, lag) = match duty {
+                Duty::Active if self.is_running(*id) => ("RUNNING", self.active[id].inbox.lag()),
+                Duty::Active => ("RESTORING", self.copies.lag(*id)),
+                Duty::Standby => ("STANDBY", self.copies.lag(*id)),
+                Duty::WarmUp => ("WARMING_UP", self.copies.lag(*id)),
+            };
+            TaskHealth {
+                task: id.to_string(),
+                state,
+                lag,
+                memory_bytes: store.map_or(0, Store::memory_bytes),
+                disk_bytes: store.map_or(0, Store::disk_bytes),
+            }
+        };
+        let tasks = self.duties.iter().map(task).collect();
+        self.health
+            .send_modify(|health| (health.tasks, health.counts) = (tasks, self.counts.clone()));
+    }
+}
+
+fn role(query: &Query, layout: &Arc<Layout>, holdings: Holdings) -> Member {
+    Member {
+        layout: Arc::clone(layout),
+        holdings,
+        standbys: query.settings.standbys(),
+    }
+}
+
+/// A task's store; a task without state gets an empty map, to which it never writes.
+fn state_of<'a>(store: Option<&'a mut Store>, none: &'a mut Memory) -> &'a mut dyn State {
+    match store {
+        Some(store) => store,
+        None => none,
+    }
+}

@@ -1,0 +1,447 @@
+//! [`Store`]: the state of one task on this node, a copy of a partition of its changelog topic.
+//!
+//! Recent changes are in memory. A checkpoint adds them to a log-structured merge tree on the disk, in one atomic step
+//! with the changelog's offset. The changelog is the only journal: after a crash, a store is read again from its last
+//! checkpoint, and a damaged store from the beginning.
+//!
+//! ```text
+//! key 0xff 0xff 0xff   the checkpoint, as JSON
+//! other keys           those of `engine::state`
+//! ```
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::io;
+use std::ops::Bound;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use lsm_tree::compaction::Leveled;
+use lsm_tree::config::{HashRatioPolicy, PinningPolicy};
+use lsm_tree::{
+    AbstractTree, AnyTree, Cache, Config, DescriptorTable, Guard, SeqNo, SequenceNumberCounter, Slice,
+};
+use serde::{Deserialize, Serialize};
+
+use crate::engine::State;
+
+/// Behind all keys of the engine.
+const CHECKPOINT_KEY: &[u8] = &[u8::MAX; 3];
+
+/// How long a changelog topic keeps a deletion.
+pub const DELETIONS_KEPT_MS: i64 = 24 * 3_600_000;
+
+/// How long a change stays in memory alone. It bounds the work after a crash.
+const CHECKPOINT_INTERVAL_MS: i64 = 30_000;
+
+/// The memory of a recent entry besides its key and value, in bytes.
+const ENTRY_BYTES: usize = 96;
+
+/// The size of the tree's files. A compaction merges a few of them while the query waits.
+const FILE_BYTES: u64 = 16 << 20;
+
+/// What all stores of a node share: blocks that were read, and open files.
+#[derive(Clone)]
+pub struct Caches {
+    blocks: Arc<Cache>,
+    files: Arc<DescriptorTable>,
+}
+
+impl Caches {
+    pub fn new(bytes: u64, files: usize) -> Caches {
+        Caches {
+            blocks: Arc::new(Cache::with_capacity_bytes(bytes)),
+            files: Arc::new(DescriptorTable::new(files)),
+        }
+    }
+}
+
+/// How much of which changelog a store has.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Checkpoint {
+    topic_id: String,
+    /// The store has all changes before this offset.
+    offset: i64,
+    /// When the store last lacked no deletion, in milliseconds since 1970.
+    current_ms: i64,
+}
+
+struct Recent {
+    /// `None` hides an entry of the tree.
+    value: Option<Slice>,
+    /// Whether its key is in `Store::changed`.
+    is_changed: bool,
+}
+
+/// See the module. A store whose transaction fails must be dropped, as it cannot undo changes.
+pub struct Store {
+    path: PathBuf,
+    tree: AnyTree,
+    recent: BTreeMap<Slice, Recent>,
+    recent_bytes: usize,
+    /// The keys that were written in the open transaction.
+    changed: Vec<Slice>,
+    changed_bytes: usize,
+    at: Checkpoint,
+    saved_ms: i64,
+    /// The first error. Every result since then is invalid.
+    failure: Option<lsm_tree::Error>,
+}
+
+impl Store {
+    /// Opens the copy of a changelog that ends at the offset `end`. A copy that cannot be trusted is replaced by an
+    /// empty one.
+    ///
+    /// # Errors
+    /// If no store can be created there.
+    pub fn open(path: PathBuf, caches: &Caches, topic_id: &str, end: i64, now_ms: i64) -> io::Result<Store> {
+        let empty = Checkpoint {
+            topic_id: topic_id.to_owned(),
+            offset: 0,
+            current_ms: now_ms,
+        };
+        let why = match Store::read(path.clone(), caches, &empty) {
+            Err(error) => error.to_string(),
+            Ok(store) if store.at.topic_id != topic_id => "it belongs to another topic".to_owned(),
+            Ok(store) if store.at.offset > end => "it is ahead of its topic".to_owned(),
+            Ok(store) if store.is_stale(now_ms) => "it may have missed deletions".to_owned(),
+            Ok(store) => return Ok(store),
+        };
+        tracing::warn!("{} is read again from its changelog topic: {why}", path.display());
+        std::fs::remove_dir_all(&path)?;
+        Store::read(path, caches, &empty).map_err(io::Error::other)
+    }
+
+    fn read(path: PathBuf, caches: &Caches, empty: &Checkpoint) -> lsm_tree::Result<Store> {
+        std::fs::create_dir_all(&path)?;
+        let sequence = SequenceNumberCounter::default();
+        // Indexes and filters are read in parts through the cache, so that memory does not grow with the state.
+        let tree = Config::new(&path, sequence.clone(), SequenceNumberCounter::default())
+            .use_cache(Arc::clone(&caches.blocks))
+            .use_descriptor_table(Some(Arc::clone(&caches.files)))
+            .index_block_partitioning_policy(PinningPolicy::all(true))
+            .filter_block_partitioning_policy(PinningPolicy::all(true))
+            .data_block_hash_ratio_policy(HashRatioPolicy::all(1.33))
+            .open()?;
+        sequence.set(tree.get_highest_seqno().map_or(1, |highest| highest + 1));
+        let at = match tree.get(CHECKPOINT_KEY, SeqNo::MAX)? {
+            Some(bytes) => serde_json::from_slice(&bytes).map_err(io::Error::other)?,
+            None => empty.clone(),
+        };
+        Ok(Store {
+            path,
+            tree,
+            recent: BTreeMap::new(),
+            recent_bytes: 0,
+            changed: Vec::new(),
+            changed_bytes: 0,
+            saved_ms: at.current_ms,
+            at,
+            failure: None,
+        })
+    }
+
+    /// The next offset of the changelog.
+    pub fn offset(&self) -> i64 {
+        self.at.offset
+    }
+
+    /// The approximate memory that a checkpoint would free.
+    pub fn memory_bytes(&self) -> usize {
+        self.recent_bytes + self.changed_bytes
+    }
+
+    pub fn disk_bytes(&self) -> u64 {
+        self.tree.disk_space()
+    }
+
+    /// Whether compaction may soon remove deletions from the changelog that this store has not read.
+    pub fn is_stale(&self, now_ms: i64) -> bool {
+        now_ms - self.at.current_ms > DELETIONS_KEPT_MS / 2
+    }
+
+    /// Takes a committed record of the changelog.
+    pub fn apply(&mut self, key: &[u8], value: Option<&[u8]>) {
+        self.write(key, value, false);
+    }
+
+    /// Notes that the store has all changes before an offset.
+    pub fn advance(&mut self, offset: i64) {
+        self.at.offset = self.at.offset.max(offset);
+    }
+
+    /// Notes that the store has the whole changelog.
+    pub fn set_current(&mut self, now_ms: i64) {
+        self.at.current_ms = now_ms;
+    }
+
+    /// Takes the records for the changelog: the last value of each key that was written since the last call.
+    ///
+    /// # Errors
+    /// If a read has failed. The transaction must be aborted then.
+    pub fn take_changes(&mut self) -> io::Result<Vec<(Slice, Option<Slice>)>> {
+        self.check()?;
+        self.changed_bytes = 0;
+        let change = |key: Slice| {
+            let value = self.recent.get_mut(&key).and_then(|recent| {
+                recent.is_changed = false;
+                recent.value.clone()
+            });
+            (key, value)
+        };
+        Ok(std::mem::take(&mut self.changed)
+            .into_iter()
+            .map(change)
+            .collect())
+    }
+
+    /// Whether it is time for a checkpoint. An idle store has a few a day, so that it does not count as stale.
+    pub fn is_due(&self, now_ms: i64) -> bool {
+        let interval_ms = if self.recent.is_empty() {
+            DELETIONS_KEPT_MS / 24
+        } else {
+            CHECKPOINT_INTERVAL_MS
+        };
+        now_ms - self.saved_ms >= interval_ms
+    }
+
+    /// Moves the recent changes to the disk. All of them must be committed.
+    ///
+    /// # Errors
+    /// Those of the disk. The store must be dropped then.
+    pub fn checkpoint(&mut self, now_ms: i64) -> io::Result<()> {
+        assert!(self.changed.is_empty(), "the disk has only committed changes");
+        self.check()?;
+        self.saved_ms = now_ms;
+        self.failure = self.save().err();
+        self.check()
+    }
+
+    fn save(&mut self) -> lsm_tree::Result<()> {
+        let mut file = self.tree.ingestion()?;
+        self.recent_bytes = 0;
+        for (key, recent) in std::mem::take(&mut self.recent) {
+            match recent.value {
+                Some(value) => file.write(key, value)?,
+                None => file.write_tombstone(key)?,
+            }
+        }
+        file.write(
+            CHECKPOINT_KEY,
+            serde_json::to_vec(&self.at).map_err(io::Error::other)?,
+        )?;
+        file.finish()?;
+        let strategy = Arc::new(Leveled::default().with_table_target_size(FILE_BYTES));
+        // A merge into one level may overfill the next one. No reader needs an older version.
+        for _ in 0..self.tree.tree_config().level_count {
+            self.tree.compact(strategy.clone(), SeqNo::MAX)?;
+        }
+        Ok(())
+    }
+
+    /// Returns the first error. Unless the disk is only full, the files are removed, as they may be damaged.
+    fn check(&self) -> io::Result<()> {
+        let Some(failure) = &self.failure else {
+            return Ok(());
+        };
+        if !matches!(failure, lsm_tree::Error::Io(error) if error.kind() == io::ErrorKind::StorageFull) {
+            std::fs::remove_dir_all(&self.path)?;
+        }
+        Err(io::Error::other(format!("{}: {failure}", self.path.display())))
+    }
+
+    fn on_disk(&mut self, key: &[u8]) -> Option<Slice> {
+        self.tree.get(key, SeqNo::MAX).unwrap_or_else(|error| {
+            self.failure.get_or_insert(error);
+            None
+        })
+    }
+
+    fn write(&mut self, key: &[u8], value: Option<&[u8]>, is_changed: bool) {
+        // The engine has no such keys, but any producer can write to a changelog topic.
+        if key.is_empty() || key.len() > usize::from(u16::MAX) || key >= CHECKPOINT_KEY {
+            return;
+        }
+        let size = |value: Option<&[u8]>| ENTRY_BYTES + key.len() + value.map_or(0, <[u8]>::len);
+        // A session is replaced with each of its rows. Scans would be slow if all those deletions were kept.
+        let is_needed = value.is_some() || self.on_disk(key).is_some();
+        let recent = Recent {
+            value: value.map(Slice::from),
+            is_changed,
+        };
+        let owned = Slice::from(key);
+        let before = match self.recent.entry(owned.clone()) {
+            Entry::Occupied(mut entry) if is_needed => Some(entry.insert(recent)),
+            Entry::Occupied(entry) => Some(entry.remove()),
+            Entry::Vacant(entry) if is_needed => {
+                entry.insert(recent);
+                None
+            }
+            Entry::Vacant(_) => return,
+        };
+        self.recent_bytes += if is_needed { size(value) } else { 0 };
+        self.recent_bytes -= before.as_ref().map_or(0, |before| size(before.value.as_deref()));
+        if is_changed && !before.is_some_and(|before| before.is_changed) {
+            self.changed_bytes += size_of::<Slice>() + key.len();
+            self.changed.push(owned);
+        }
+    }
+}
+
+impl State for Store {
+    fn get(&mut self, key: &[u8]) -> Option<Vec<u8>> {
+        match self.recent.get(key) {
+            Some(recent) => recent.value.as_deref().map(<[u8]>::to_vec),
+            None => self.on_disk(key).as_deref().map(<[u8]>::to_vec),
+        }
+    }
+
+    fn put(&mut self, key: Vec<u8>, value: Option<Vec<u8>>) {
+        self.write(&key, value.as_deref(), true);
+    }
+
+    fn scan(&mut self, from: &[u8], to: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> bool) {
+        if from >= to {
+            return;
+        }
+        let range = (Bound::Included(from), Bound::Excluded(to));
+        let mut recent = self.recent.range::<[u8], _>(range).peekable();
+        let mut goes_on = |key: &[u8], value: Option<&Slice>| value.is_none_or(|value| visit(key, value));
+        for stored in self.tree.range(from..to, SeqNo::MAX, None) {
+            let (key, value) = match stored.into_inner() {
+                Ok(stored) => stored,
+                Err(error) => {
+                    self.failure.get_or_insert(error);
+                    return;
+                }
+            };
+            let mut is_hidden = false;
+            while let Some((newer, entry)) = recent.next_if(|(newer, _)| newer[..] <= key[..]) {
+                is_hidden = newer[..] == key[..];
+                if !goes_on(newer, entry.value.as_ref()) {
+                    return;
+                }
+            }
+            if !is_hidden && !goes_on(&key, Some(&value)) {
+                return;
+            }
+        }
+        for (key, entry) in recent {
+            if !goes_on(key, entry.value.as_ref()) {
+                return;
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use super::*;
+    use crate::engine::Memory;
+    use crate::tests::Chance;
+
+    fn open(folder: &Path, topic_id: &str, end: i64, now_ms: i64) -> Store {
+        Store::open(
+            folder.join("0_0"),
+            &Caches::new(1 << 20, 16),
+            topic_id,
+            end,
+            now_ms,
+        )
+        .unwrap()
+    }
+
+    fn first(state: &mut dyn State, from: &[u8], to: &[u8], count: usize) -> Vec<[Vec<u8>; 2]> {
+        let mut found = Vec::new();
+        state.scan(from, to, &mut |key, value| {
+            found.push([key.to_vec(), value.to_vec()]);
+            found.len() < count
+        });
+        found
+    }
+
+    #[test]
+    fn after_any_crash_a_store_is_the_fold_of_its_committed_changelog() {
+        for mut chance in Chance::seeds(2) {
+            let folder = tempfile::tempdir().unwrap();
+            let mut store = open(folder.path(), "id", 0, 0);
+            let (mut model, mut committed, mut changelog) =
+                (Memory::default(), Memory::default(), Vec::new());
+            for step in 0..3000_i32 {
+                let mut key = || vec![chance.below(20) as u8; 1 + 12 * chance.below(3) as usize];
+                let (key, other) = (key(), key());
+                assert_eq!(store.get(&key), model.get(&key));
+                assert_eq!(
+                    first(&mut store, &key, &other, 9),
+                    first(&mut model, &key, &other, 9)
+                );
+                let value = (chance.below(3) > 0).then(|| step.to_be_bytes().to_vec());
+                store.put(key.clone(), value.clone());
+                model.put(key, value);
+                match chance.below(150) {
+                    turn @ 0..10 => {
+                        changelog.extend(store.take_changes().unwrap());
+                        store.advance(changelog.len() as i64);
+                        committed = model.clone();
+                        if turn == 0 {
+                            store.checkpoint(0).unwrap();
+                            assert_eq!(store.memory_bytes(), 0);
+                        }
+                    }
+                    10 => {
+                        drop(store);
+                        store = open(folder.path(), "id", changelog.len() as i64, 0);
+                        for (key, value) in &changelog[store.offset() as usize..] {
+                            store.apply(key, value.as_deref());
+                        }
+                        model = committed.clone();
+                    }
+                    _ => {}
+                }
+            }
+            let files = std::fs::read_dir(folder.path().join("0_0/tables"))
+                .unwrap()
+                .count();
+            assert!(files <= 6, "compaction leaves {files} files");
+        }
+    }
+
+    fn saved() -> tempfile::TempDir {
+        let folder = tempfile::tempdir().unwrap();
+        let mut store = open(folder.path(), "id", 0, 0);
+        store.apply(b"key", Some(b"value"));
+        for foreign in [&[][..], &vec![1; 70_000], CHECKPOINT_KEY] {
+            store.apply(foreign, Some(b"value"));
+        }
+        store.advance(5);
+        store.checkpoint(0).unwrap();
+        folder
+    }
+
+    #[test]
+    fn a_copy_is_kept_only_if_its_changelog_continues_it() {
+        let kept = |topic_id, end, now_ms| {
+            let folder = saved();
+            let mut store = open(folder.path(), topic_id, end, now_ms);
+            (store.offset(), store.get(b"key").is_some())
+        };
+        assert_eq!(kept("id", 5, 1000), (5, true));
+        assert_eq!(kept("other", 5, 1000), (0, false));
+        assert_eq!(kept("id", 4, 1000), (0, false));
+        assert_eq!(kept("id", 5, DELETIONS_KEPT_MS), (0, false));
+    }
+
+    #[test]
+    fn a_damaged_copy_is_read_again() {
+        let folder = saved();
+        for file in std::fs::read_dir(folder.path().join("0_0/tables")).unwrap() {
+            let path = file.unwrap().path();
+            let mut bytes = std::fs::read(&path).unwrap();
+            bytes[40] ^= 1;
+            std::fs::write(path, bytes).unwrap();
+        }
+        assert_eq!(open(folder.path(), "id", 5, 0).offset(), 0);
+    }
+}

@@ -1,0 +1,34 @@
+//! [`Chance`]: seeded random numbers. `KLAMM_SQL_SEEDS=FROM..TO` runs the tests with other seeds.
+
+/// SplitMix64.
+pub struct Chance {
+    seed: u64,
+    state: u64,
+}
+
+impl Chance {
+    /// One for each seed; so many unless the environment names others.
+    pub fn seeds(count: u64) -> impl Iterator<Item = Chance> {
+        let seeds = std::env::var("KLAMM_SQL_SEEDS").map_or(0..count, |range| {
+            let (from, to) = range.split_once("..").expect("FROM..TO");
+            from.parse().unwrap()..to.parse().unwrap()
+        });
+        seeds.map(|seed| Chance { seed, state: seed })
+    }
+
+    /// A number in `[0, end)`.
+    pub fn below(&mut self, end: i64) -> i64 {
+        self.state = self.state.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        let mixed = (self.state ^ (self.state >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+        (mixed ^ (mixed >> 31)).cast_signed().rem_euclid(end)
+    }
+}
+
+impl Drop for Chance {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            println!("KLAMM_SQL_SEEDS={}..{}", self.seed, self.seed + 1);
+        }
+    }
+}
