@@ -241,7 +241,9 @@ impl One<'_> {
         let time = work.progress[self.at].advance(timestamp);
         let prefix = entry(self.at, &key_bytes(self.key, None));
         let mut from = prefix.clone();
-        from.extend_from_slice(&time_bytes(timestamp.saturating_sub(gap)));
+        // A closed session stays closed, whether it has been swept or not.
+        let closed = time.saturating_sub(windows.grace_ms).saturating_sub(gap);
+        from.extend_from_slice(&time_bytes(timestamp.saturating_sub(gap).max(closed)));
         let mut near = Vec::new();
         work.state.scan(&from, &after(&prefix), &mut |key, value| {
             let end = time_at(key, key.len().saturating_sub(8));
@@ -266,7 +268,6 @@ impl One<'_> {
                 Some(all) => self.merged(&all, states),
             });
         }
-        let closed = time.saturating_sub(windows.grace_ms).saturating_sub(gap);
         if window.1 < closed {
             work.faults.push(format!(
                 "Skipping record for expired window. timestamp=[{timestamp}] window=[{},{}] expiration=[{closed}] streamTime=[{time}]",

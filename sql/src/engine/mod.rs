@@ -30,7 +30,7 @@ pub use topology::{From, Topology};
 pub use write::{Writer, Written};
 
 use self::event::Side;
-use self::rows::{exploded, filtered, rekeyed, selected};
+use self::rows::{exploded, filtered, holds, rekeyed, selected};
 use self::topology::{Action, Step};
 use self::work::{Progress, Work};
 
@@ -200,6 +200,11 @@ impl Topology {
                 writer.through(&event, work.outputs);
             }
             Action::Keep => made.extend(self.keep(at, event, work)),
+            Action::KeepMatching(code) => {
+                let row = event.row.filter(|row| holds(row, code, work));
+                let kept = self.keep(at, Event { row, ..event }, work);
+                made.extend(kept.filter(|event| event.row.is_some() || event.before != Some(None)));
+            }
             Action::Aggregate(aggregation) => aggregate::step(at, aggregation, event, work, &mut made),
             Action::Final(closing) => closing::step(at, *closing, event, work, &mut made),
             Action::JoinStreams(join) => join::streams(at, join, side, event, work, &mut made),

@@ -17,19 +17,19 @@ fn frame<'a>(row: &'a [Value], context: &'a Context) -> Frame<'a> {
     }
 }
 
+pub fn holds(row: &Row, code: &Code, work: &mut Work<'_>) -> bool {
+    code.holds(&frame(row, work.context)).unwrap_or_else(|fault| {
+        work.faults.push(fault);
+        false
+    })
+}
+
 pub fn filtered(event: Event, code: &Code, work: &mut Work<'_>) -> Option<Event> {
-    let mut holds = |row: &Option<Row>| match row {
-        None => false,
-        Some(row) => code.holds(&frame(row, work.context)).unwrap_or_else(|fault| {
-            work.faults.push(fault);
-            false
-        }),
-    };
-    let now = holds(&event.row);
+    let now = event.row.as_ref().is_some_and(|row| holds(row, code, work));
     let Some(before) = &event.before else {
         return now.then_some(event);
     };
-    let before = before.clone().filter(|row| holds(&Some(row.clone())));
+    let before = before.clone().filter(|row| holds(row, code, work));
     // A row that was never returned need not be withdrawn.
     (now || before.is_some()).then(|| Event {
         row: event.row.filter(|_| now),

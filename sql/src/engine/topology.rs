@@ -65,6 +65,7 @@ pub(super) enum Action {
     Rekey(Vec<Code>),
     Through(ThroughWriter),
     Keep,
+    KeepMatching(Code),
     Aggregate(Aggregation),
     Final(Closing),
     JoinStreams(StreamJoin),
@@ -178,6 +179,7 @@ impl Topology {
                 0
             }
             Node::Keep(inner) => one(self, Action::Keep, inner),
+            Node::KeepMatching(inner, code) => one(self, Action::KeepMatching(code.clone()), inner),
             Node::Filter(inner, code) => one(self, Action::Filter(code.clone()), inner),
             Node::Select(inner, codes) => one(self, Action::Select(codes.clone()), inner),
             Node::Explode(inner, calls) => one(self, Action::Explode(calls.clone()), inner),

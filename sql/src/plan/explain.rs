@@ -17,6 +17,7 @@ impl Node {
                 "state: the row of each key".to_owned(),
                 vec![inner],
             ),
+            Node::KeepMatching(inner, _) => ("FILTER", "state: the rows that match".to_owned(), vec![inner]),
             Node::Filter(inner, _) => ("FILTER", String::new(), vec![inner]),
             Node::Select(inner, _) => ("PROJECT", String::new(), vec![inner]),
             Node::Explode(inner, _) => ("FLAT_MAP", String::new(), vec![inner]),

@@ -30,6 +30,8 @@ pub enum Node {
     Read(Box<Read>),
     /// Stores the rows of a table, so that changes include the row before, and joins can look up rows.
     Keep(Box<Node>),
+    /// Stores the rows of a table that match a condition, so that a row that no longer does can be deleted.
+    KeepMatching(Box<Node>, Code),
     /// Keeps the rows that match a condition.
     Filter(Box<Node>, Code),
     /// Replaces the columns, but not the key.

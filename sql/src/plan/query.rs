@@ -30,7 +30,13 @@ pub fn plan(
             filter,
             checked.map_err(|refused| in_clause("WHERE", refused))?,
         )?;
-        found.node = Node::Filter(Box::new(found.node), code);
+        // Joins know the row before a change, and clients see no deletions.
+        let needs_deletions = purpose != Purpose::Client || query.group_by.is_some();
+        found.node = if found.kind == SourceKind::Table && !found.joined && needs_deletions {
+            Node::KeepMatching(Box::new(found.node), code)
+        } else {
+            Node::Filter(Box::new(found.node), code)
+        };
     }
     if query.partition_by.is_some() && query.group_by.is_some() {
         return Err("Only one of PARTITION BY or GROUP BY may be specified.".to_owned());

@@ -226,5 +226,8 @@ pub fn unqualified(expression: &Expression) -> Expression {
 
 /// Stores a table's rows, for joins.
 pub fn keep(node: Node) -> Box<Node> {
-    Box::new(Node::Keep(Box::new(node)))
+    Box::new(match node {
+        Node::KeepMatching(..) => node,
+        _ => Node::Keep(Box::new(node)),
+    })
 }

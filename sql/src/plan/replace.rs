@@ -46,9 +46,8 @@ fn nodes(old: &Node, new: &Node, is_stored: bool) -> Checked {
     };
     match (relevant(old, is_stored), relevant(new, is_stored)) {
         (Node::Read(old), Node::Read(new)) => sources(&old.source, &new.source, is_stored),
-        (Node::Keep(a), Node::Keep(x)) | (Node::Repartition(a, _), Node::Repartition(x, _)) => {
-            nodes(a, x, true)
-        }
+        (Node::Keep(a) | Node::KeepMatching(a, _), Node::Keep(x) | Node::KeepMatching(x, _))
+        | (Node::Repartition(a, _), Node::Repartition(x, _)) => nodes(a, x, true),
         (Node::Rekey(a, old), Node::Rekey(x, new)) | (Node::Select(a, old), Node::Select(x, new)) => {
             same(old == new, "it groups, joins or partitions by other expressions")?;
             nodes(a, x, is_stored)

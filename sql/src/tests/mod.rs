@@ -5,6 +5,7 @@ mod chance;
 mod differences;
 mod driver;
 mod examples;
+mod models;
 mod replacing;
 mod translation;
 
