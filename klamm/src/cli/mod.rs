@@ -19,6 +19,8 @@ pub mod schema;
 mod sheet;
 #[cfg(feature = "sql")]
 pub mod sql;
+#[cfg(feature = "sql")]
+mod sql_editor;
 pub mod tls;
 pub mod top;
 pub mod topic;

@@ -4,6 +4,7 @@
 
 use std::io::{self, IsTerminal, Read, Write};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -14,10 +15,13 @@ use hyper::client::conn::http1::handshake;
 use hyper::{Request, Response, header};
 use hyper_util::rt::TokioIo;
 use rustyline::error::ReadlineError;
-use rustyline::{Config, DefaultEditor};
+use rustyline::history::DefaultHistory;
+use rustyline::{CompletionType, Config, Editor};
 use serde_json::{Map, Value, json};
 use tokio::net::TcpStream;
 
+use super::sheet::in_words;
+use super::sql_editor::{LIST_NAMES, Words, pointing};
 use super::{Failure, Format, Shown, Table};
 
 /// The media type for rows of a running query, one per line.
@@ -29,9 +33,12 @@ const WIDTH_MAX: usize = 40;
 /// How many statements the shell remembers.
 const REMEMBERED_MAX: usize = 1000;
 
+/// How long the prompt waits for the names to complete.
+const NAMES_WITHIN: Duration = Duration::from_secs(5);
+
 /// What the shell says about itself.
 const HELP: &str = "Statements end with a semicolon, for example: SHOW TOPICS; SHOW STREAMS; SHOW FUNCTIONS;
-Ctrl-C drops an unfinished statement and ends a query; exit or Ctrl-D ends the shell.";
+Tab completes words. Ctrl-C drops an unfinished statement and ends a query; exit or Ctrl-D ends the shell.";
 
 /// Arguments of `klamm sql`.
 #[derive(Debug, clap::Args)]
@@ -120,7 +127,9 @@ impl Session {
     async fn talk(&mut self) -> Result<(), Failure> {
         let said = |error: ReadlineError| Failure::Said(format!("the terminal cannot be used: {error}"));
         let config = Config::builder().max_history_size(REMEMBERED_MAX).map_err(said)?;
-        let mut editor = DefaultEditor::with_config(config.build()).map_err(said)?;
+        let config = config.completion_type(CompletionType::List).build();
+        let mut editor: Editor<Words, DefaultHistory> = Editor::with_config(config).map_err(said)?;
+        editor.set_helper(Some(self.words().await));
         let remembered = remembered();
         if let Some(path) = &remembered {
             // There is none yet.
@@ -162,6 +171,13 @@ impl Session {
                     eprintln!("{}", failure.in_words());
                     break;
                 }
+                let upper = statement.to_ascii_uppercase();
+                if ["CREATE", "ALTER", "DROP", "SHOW"]
+                    .iter()
+                    .any(|word| upper.starts_with(word))
+                {
+                    editor.set_helper(Some(self.words().await));
+                }
             }
             text = if rest.is_empty() {
                 String::new()
@@ -169,6 +185,13 @@ impl Session {
                 format!("{rest}\n")
             };
         }
+    }
+
+    /// The words to complete; only keywords if the server does not answer.
+    async fn words(&self) -> Words {
+        let answers = tokio::time::timeout(NAMES_WITHIN, self.ask("/ksql", LIST_NAMES)).await;
+        let answers = answers.ok().and_then(Result::ok).unwrap_or_default();
+        Words::new(&serde_json::from_slice(&answers).unwrap_or_default())
     }
 
     async fn run(&mut self, statement: &str) -> Result<(), Failure> {
@@ -280,7 +303,7 @@ impl Session {
         let message = said["message"].as_str();
         Err(Failure::Said(message.map_or_else(
             || format!("the server answers {status}"),
-            str::to_owned,
+            |message| pointing(message, statement),
         )))
     }
 }
@@ -300,7 +323,7 @@ async fn arrived(body: &mut Incoming) -> Result<Option<Bytes>, Failure> {
 fn aligned<'a>(row: impl Iterator<Item = &'a Value>, widths: &mut Vec<usize>) -> String {
     let mut line = String::new();
     for (at, value) in row.enumerate() {
-        let value = super::sheet::in_words(value);
+        let value = in_words(value);
         if widths.len() == at {
             widths.push(0);
         }
@@ -316,6 +339,18 @@ fn show(answer: &Value) -> io::Result<()> {
         println!("{message}");
         return Ok(());
     }
+    if let Some(query) = answer.get("queryDescription") {
+        return show_query(query);
+    }
+    if let Some(queries) = answer["queryDescriptions"].as_array() {
+        return queries.iter().try_for_each(show_query);
+    }
+    if let Some(sources) = answer["sourceDescriptions"].as_array() {
+        return sources.iter().try_for_each(|source| {
+            println!("\n{}", in_words(&source["name"]));
+            show_list(&source["fields"], &["name", "schema", "type"])
+        });
+    }
     let described = &answer["sourceDescription"];
     let lists = described.as_object().or(answer.as_object()).into_iter().flatten();
     let mut lists = lists.filter_map(|(_, value)| value.as_array());
@@ -323,22 +358,63 @@ fn show(answer: &Value) -> io::Result<()> {
         println!("none");
         return Ok(());
     };
+    let first = list.iter().find_map(Value::as_object).into_iter().flatten();
+    let names: Vec<_> = first.map(|(name, _)| name.as_str()).collect();
+    show_list(&json!(list), &names)
+}
+
+/// Prints some members of each object in a list.
+fn show_list(list: &Value, names: &[&str]) -> io::Result<()> {
     // Composite values are shown by their type.
     let cell = |value: &Value| match value["type"].as_str() {
         Some(kind) => json!(kind),
         None => value.clone(),
     };
-    let first = list
-        .iter()
-        .filter_map(Value::as_object)
-        .next()
-        .into_iter()
-        .flatten();
-    let names: Vec<String> = first.map(|(name, _)| name.clone()).collect();
-    let rows = list
-        .iter()
-        .map(|row| names.iter().map(|name| cell(&row[name])).collect());
-    Table::of(names.clone(), rows.collect()).show(Format::Table)
+    let rows = list.as_array().into_iter().flatten();
+    let rows = rows.map(|row| names.iter().map(|name| cell(&row[name])).collect());
+    Table::of(names.iter().map(ToString::to_string).collect(), rows.collect()).show(Format::Table)
+}
+
+/// Prints the answer to EXPLAIN.
+fn show_query(query: &Value) -> io::Result<()> {
+    let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
+    println!("{}", query["executionPlan"].as_str().unwrap_or_default());
+    show_list(&query["fields"], &["name", "schema", "type"])?;
+    let records = &query.get("sample").unwrap_or(query)["records"];
+    if let Some(sample) = query.get("sample") {
+        println!();
+        let names = list(&sample["columnNames"]).iter().map(in_words).collect();
+        Table::of(names, list(&sample["rows"]).iter().map(list).collect()).show(Format::Table)?;
+        println!(
+            "\n{} records read, {} rows; nothing was written",
+            records["read"], records["written"]
+        );
+    } else if let Some(state) = query["state"].as_str() {
+        println!("\n{} on this node: {state}", in_words(&query["id"]));
+        show_list(
+            &query["tasks"],
+            &["task", "state", "lag", "memoryBytes", "diskBytes"],
+        )?;
+        println!(
+            "\n{} records read ({}/s), {} written ({}/s), {} restored",
+            records["read"],
+            records["readPerSecond"],
+            records["written"],
+            records["writtenPerSecond"],
+            records["restored"]
+        );
+    }
+    if records["lastFault"].is_string() {
+        println!(
+            "faults: {}; the last in {}",
+            records["faults"],
+            in_words(&records["lastFault"])
+        );
+    }
+    for error in list(&query["queryErrors"]) {
+        println!("error: {}", in_words(&error["errorMessage"]));
+    }
+    Ok(())
 }
 
 #[cfg(test)]

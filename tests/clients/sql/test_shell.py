@@ -58,3 +58,24 @@ def test_statements_of_an_earlier_shell_are_remembered(broker, url, tmp_path):
     second.wait_for("REMEMBERED")
     second.wait_for("sql> ")
     second.end()
+
+
+def test_tab_completes_keywords_streams_and_columns(broker, url, tmp_path):
+    shell = Shell(broker, url, tmp_path)
+    shell.wait_for("sql> ")
+    shell.type("CREATE STREAM completed (zebras INT) WITH (kafka_topic='completed', value_format='JSON', partitions=1);\r")
+    shell.wait_for("created")
+    shell.wait_for("sql> ")
+    shell.type("explai\t sel\t zeb\t from compl\t;\r")
+    shell.wait_for("[ SOURCE ] COMPLETED")
+    shell.wait_for("ZEBRAS")
+    shell.wait_for("sql> ")
+    shell.end()
+
+
+def test_an_error_points_at_its_word(broker, url):
+    statements = ("CREATE STREAM pointed (a INT) WITH (kafka_topic='pointed', value_format='JSON', partitions=1);"
+                  "SELECT a\nFROM pointed WHERE nope > 1;")
+    said = subprocess.run([broker.binary, "sql", "--server", url, statements], capture_output=True, text=True).stderr
+    line, mark = said.splitlines()[-2:]
+    assert line[mark.index("^"):len(mark)] == "nope", said
