@@ -360,16 +360,6 @@ impl Condition {
         if left.window.is_some() || right.window.is_some() {
             return Err("Foreign-key joins of windowed tables are not supported".to_owned());
         }
-        if let Some(with_schema) = [&left, &right]
-            .into_iter()
-            .find(|side| side.key_format.kind.has_schema())
-        {
-            return Err(format!(
-                "Foreign-key joins of tables with keys in {} are not supported: write {} into a table with KEY_FORMAT='KAFKA' first",
-                with_schema.key_format.kind.name(),
-                name(with_schema)
-            ));
-        }
         let layout = JoinLayout {
             with_key: false,
             ..layout
@@ -389,7 +379,12 @@ impl Condition {
             subscription: way("subscription-registration", &right),
             response: way("subscription-response", &left),
         };
-        let node = Node::JoinForeign(keep(left.node.clone()), keep(right.node.clone()), join);
+        // The partition of a key with a schema depends on the schema's id, which subscriptions and responses do not have.
+        let placed = |name: &str, table: &Relation| match table.key_format.kind.has_schema() {
+            true => keep(Node::Repartition(Box::new(table.node.clone()), way(name, table))),
+            false => keep(table.node.clone()),
+        };
+        let node = Node::JoinForeign(placed("left", &left), placed("right", &right), join);
         let source = name(&left).to_owned();
         let key = left.key.clone().into_iter().map(|part| KeyPart {
             shown: vec![format!("{source}.{}", part.name)],
