@@ -205,10 +205,12 @@ pub fn check(format: &Format, columns: &[Column], side: Side) -> Result<(), Stri
         kind => columns.iter().find_map(|column| {
             let wrong = unsupported(kind, &column.ty)?;
             if kind.wrapping().0 && matches!(wrong, Type::Map(key, _) if **key != Type::String) {
-                return Some(format!(
-                    "{} only supports MAP types with STRING keys",
-                    kind.name()
-                ));
+                let said = match kind {
+                    Kind::Avro => "Avro only supports MAPs",
+                    Kind::Protobuf | Kind::PlainProtobuf => "PROTOBUF format only supports MAP types",
+                    _ => "JSON only supports MAP types",
+                };
+                return Some(format!("{said} with STRING keys"));
             }
             Some(format!(
                 "The '{}' format does not support type '{}', column: `{}`",

@@ -70,6 +70,28 @@ pub const DIFFERENCES: &[(&str, &str)] = &[
         "transform-array - apply transform lambda function to array",
         "NULL within an array makes NULL of its element alone",
     ),
+    ("filter - apply filter lambda function to int map", NULL_ENTRY),
+    ("transform-map - transform a map", NULL_ENTRY),
+    ("transform-map - transformed map with duplicate keys", NULL_ENTRY),
+    (
+        "avro - should return error on field names incompatible",
+        "the registry checks names when the server registers the schema",
+    ),
+    (
+        "insert-into - implicitly casts",
+        "INSERT INTO needs a CAST for a DECIMAL with fewer digits than the column's type",
+    ),
+    (
+        "joins - stream-stream key-to-key - protobuf on left key mismatch",
+        "the result has the key format of the side that is not repartitioned",
+    ),
+    ("joins - matching session-windowed - SR-enabled", WINDOWED),
+    ("joins - matching time-windowed - SR-enabled", WINDOWED),
+    ("protobuf - protobuf primitives with null and nullable", NULLABLE),
+    (
+        "protobuf - protobuf_nosr primitives with null and nullable",
+        NULLABLE,
+    ),
     (
         "suppress - ",
         "the final result of each window is given, also of those that close together with the first",
@@ -81,3 +103,6 @@ const AS_WRITTEN: &str = "errors name columns and functions as the statement doe
 const STATEMENT: &str = "errors do not repeat the statement as ksqlDB rewrote it";
 const OTHER_WORDS: &str = "refused, in other words";
 const COLUMN: &str = "the first column of a line has the number 1";
+const NULL_ENTRY: &str = "NULL within a map does not make NULL of the whole result";
+const WINDOWED: &str = "windowed sources with schemas in their keys cannot be joined";
+const NULLABLE: &str = "VALUE_PROTOBUF_NULLABLE_REPRESENTATION is not supported";

@@ -143,15 +143,11 @@ fn not_claimed(statements: &str, case: &Case) -> Option<&'static str> {
     }
     let defaults = case.properties.values().chain(&case.config);
     let upper = defaults.fold(upper, |all, value| format!("{all} {value}"));
-    let formats = ["AVRO", "PROTOBUF", "JSON_SR", "FULL_NAME"];
-    if formats.iter().any(|name| upper.contains(name)) {
-        return Some("formats with a schema registry");
-    }
     let schemas = case
         .topics
         .iter()
         .any(|topic| topic.value_schema.is_some() || topic.key_schema.is_some());
-    if schemas || upper.contains("SCHEMA_ID") {
+    if schemas || upper.contains("SCHEMA_ID") || upper.contains("FULL_NAME") {
         return Some("schemas of a registry");
     }
     if case
@@ -261,19 +257,24 @@ fn side(text: &str, format: &Format, columns: &[Column], side: Side) -> Result<O
         )),
         Kind::Json => Ok(Some(text.as_bytes().to_vec())),
         _ => {
-            let row = row_of(text, format, columns, side)?;
+            let row = on_the_wire(row_of(text, format, columns, side)?, format, columns, side)?;
             Codec::new(format, columns, side).write(&row)
         }
     }
 }
 
+/// A row as it is after the server has converted it: Protobuf has no NULL.
+fn on_the_wire(row: Row, format: &Format, columns: &[Column], side: Side) -> Result<Row, String> {
+    if format.kind != Kind::Protobuf {
+        return Ok(row);
+    }
+    let codec = Codec::new(&Format::new(Kind::PlainProtobuf), columns, side);
+    codec.read(&codec.write(&row)?.unwrap_or_default())
+}
+
 /// Converts JSON text to values, for any format.
 fn row_of(text: &str, format: &Format, columns: &[Column], side: Side) -> Result<Row, String> {
-    let alone = Format {
-        unwrapped: format.unwrapped.or(Some(!format.kind.wrapping().0)),
-        ..Format::new(Kind::Json)
-    };
-    Codec::new(&alone, columns, side).read(text.as_bytes())
+    crate::format::json::read_row(text.as_bytes(), columns, format.is_alone(columns, side))
 }
 
 fn written(driver: &Driver, line: &Line) -> Result<Written, String> {
@@ -343,6 +344,7 @@ fn same(
     }
     let expected = row_of(expected, format, columns, side)?;
     let found = Codec::new(format, columns, side).read(found)?;
+    let found = on_the_wire(found, format, columns, side)?;
     Ok(expected.iter().zip(&found).all(|(a, b)| close(a, b)))
 }
 
