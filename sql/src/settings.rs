@@ -6,6 +6,9 @@ use std::collections::BTreeMap;
 /// than the one before.
 const COLLECT_MAX: i64 = 1000;
 
+/// The most threads of a query on one node. Each has its own connections and buffers.
+const THREADS_MAX: usize = 8;
+
 /// Names have no Kafka Streams prefix.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Settings(BTreeMap<String, String>);
@@ -39,6 +42,15 @@ impl Settings {
     pub fn standbys(&self) -> usize {
         let given = self.get("num.standby.replicas");
         given.and_then(|value| value.parse().ok()).unwrap_or(1)
+    }
+
+    /// How many threads of each node run a persistent query.
+    pub fn threads(&self) -> usize {
+        let given = self.get("num.stream.threads");
+        given
+            .and_then(|value| value.parse().ok())
+            .unwrap_or(1)
+            .clamp(1, THREADS_MAX)
     }
 
     /// Whether queries begin with the first existing record.

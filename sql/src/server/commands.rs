@@ -19,7 +19,7 @@ use super::layout;
 use super::means::Means;
 use super::node::Server;
 use super::persistent::{self, Health};
-use super::surroundings::{blocking, deeply};
+use super::surroundings::{apart, blocking, deeply};
 use crate::language;
 use crate::plan::Plan;
 use crate::settings::Settings;
@@ -40,31 +40,40 @@ const LOOK_INTERVAL: Duration = Duration::from_secs(30);
 pub struct Runner {
     plan: Arc<Plan>,
     stop: watch::Sender<bool>,
-    pub health: watch::Receiver<Health>,
-    thread: JoinHandle<()>,
+    threads: Vec<(JoinHandle<()>, watch::Receiver<Health>)>,
 }
 
 impl Runner {
-    fn start(means: Means, query: Query) -> std::io::Result<Runner> {
-        let (stop, stopped) = watch::channel(false);
-        let (told, health) = watch::channel(Health::default());
-        let plan = Arc::clone(&query.plan);
-        let work = move || {
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-            match runtime {
-                Ok(runtime) => runtime.block_on(persistent::run(means, query, stopped, told)),
-                Err(error) => tracing::error!("query {}: {error}", query.id),
-            }
-        };
+    fn start(means: &Means, query: &Query) -> std::io::Result<Runner> {
+        let stop = watch::Sender::new(false);
+        let mut threads: Vec<(_, watch::Receiver<Health>)> = Vec::new();
+        for thread in 0..query.settings.threads() {
+            let (told, health) = watch::channel(Health::default());
+            let (means, query, stopped) = (means.clone(), query.clone(), stop.subscribe());
+            let first = threads.first().map(|(_, health)| health.clone());
+            let work = async move || {
+                // The first thread decides where the query begins. If it ends before, so does this one.
+                if let Some(mut first) = first
+                    && first.wait_for(|health| health.has_start).await.is_err()
+                {
+                    return;
+                }
+                persistent::run(means, query, thread, stopped, told).await;
+            };
+            let spawned = apart("sql-query", work).inspect_err(|_| stop.send_modify(|stop| *stop = true));
+            threads.push((spawned?, health));
+        }
         Ok(Runner {
-            plan,
+            plan: Arc::clone(&query.plan),
             stop,
-            health,
-            thread: std::thread::Builder::new()
-                .name("sql-query".to_owned())
-                .stack_size(language::STACK_BYTES)
-                .spawn(work)?,
+            threads,
         })
+    }
+
+    /// That of all its threads together.
+    pub fn health(&self) -> Health {
+        let all = self.threads.iter().map(|(_, health)| health.borrow().clone());
+        all.reduce(Health::and).unwrap_or_default()
     }
 
     /// Asks the query to stop.
@@ -75,7 +84,9 @@ impl Runner {
     /// Waits until it has stopped.
     pub async fn end(self) {
         self.tell();
-        let _ = tokio::task::spawn_blocking(move || self.thread.join()).await;
+        for (thread, _) in self.threads {
+            let _ = tokio::task::spawn_blocking(move || thread.join()).await;
+        }
     }
 }
 
@@ -179,7 +190,7 @@ impl Server {
             if query.paused || shared.runners.contains_key(id) {
                 continue;
             }
-            match Runner::start(self.means.clone(), query.clone()) {
+            match Runner::start(&self.means, query) {
                 Ok(runner) => drop(shared.runners.insert(id.clone(), runner)),
                 Err(error) => tracing::error!("query {id} cannot start: {error}"),
             }
@@ -237,7 +248,11 @@ impl Server {
 
     /// Waits until a new query knows where it begins, so that it gets everything that is written after the answer.
     async fn await_start(&self, id: &str) {
-        let health = self.shared().runners.get(id).map(|runner| runner.health.clone());
+        let health = self
+            .shared()
+            .runners
+            .get(id)
+            .map(|runner| runner.threads[0].1.clone());
         if let Some(mut health) = health {
             // After a failure, or when time is up, the answer is still true: the query exists.
             let is_known = |health: &Health| health.has_start || health.failure.is_some();

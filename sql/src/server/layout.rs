@@ -256,7 +256,10 @@ impl Layout {
         earliest: bool,
     ) -> Result<(), Failure> {
         let admin = Admin::new(cluster.clone());
-        let committed = admin.committed(group).await?;
+        // A partition that was added later is read from its first record.
+        if !admin.committed(group).await?.is_empty() {
+            return Ok(());
+        }
         let mut wanted = BTreeMap::new();
         for (topic, inputs) in self.parts.iter().flat_map(|part| &part.topics) {
             let stream = |at: &usize| matches!(&topology.inputs[*at].from, From::Source(source) if source.kind == SourceKind::Stream);
@@ -265,10 +268,7 @@ impl Layout {
             }
             let count = admin.topic(topic).await?.partitions.len();
             for partition in 0..i32::try_from(count).unwrap_or(i32::MAX) {
-                let place = (topic.clone(), partition);
-                if !committed.contains_key(&place) {
-                    wanted.insert(place, TimeSpec::Latest);
-                }
+                wanted.insert((topic.clone(), partition), TimeSpec::Latest);
             }
         }
         if wanted.is_empty() {

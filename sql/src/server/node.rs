@@ -128,11 +128,7 @@ impl Server {
 
     /// The state of a query in ksqlDB's words, and this node's part in it.
     pub fn health(&self, query: &Query) -> (&'static str, Health) {
-        let health = self
-            .shared()
-            .runners
-            .get(&query.id)
-            .map(|runner| runner.health.borrow().clone());
+        let health = self.shared().runners.get(&query.id).map(Runner::health);
         let health = health.unwrap_or_default();
         let state = match (query.paused, &health.failure) {
             (true, _) => "PAUSED",

@@ -15,9 +15,10 @@ use super::failure::Failure;
 use super::inbox::consumer;
 use super::means::Means;
 use super::node::Server;
-use super::reading::{apart, partitions};
+use super::reading::partitions;
 use super::schemas::Schemas;
 use super::statements::Session;
+use super::surroundings::apart;
 use crate::language::{Print, Statement};
 use crate::{json, time};
 
@@ -198,7 +199,7 @@ impl Server {
         let (_, ended) = self.admit()?;
         let (lines, received) = mpsc::channel(16);
         let (means, statement) = (self.means.clone(), statement.clone());
-        let started = apart(async move || {
+        let started = apart("sql-client", async move || {
             if let Err(failure) = print(&means, &statement, &ended, &lines).await {
                 let _ = lines.send(format!("{failure}\n")).await;
             }

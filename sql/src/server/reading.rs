@@ -21,11 +21,10 @@ use super::means::Means;
 use super::memory::{Budget, Share};
 use super::node::{READERS_MAX, Server};
 use super::schemas::Schemas;
-use super::surroundings::{chance, now_ms};
+use super::surroundings::{apart, chance, now_ms};
 use crate::engine::{From, Memory, Output, Record, Task, Topology};
 use crate::expression::Fault;
 use crate::format::Column;
-use crate::language::STACK_BYTES;
 use crate::plan::Plan;
 use crate::value::Row;
 
@@ -113,7 +112,7 @@ impl Server {
             ended: Arc::clone(&ended),
         };
         let means = self.means.clone();
-        let spawned = apart(async move || {
+        let spawned = apart("sql-client", async move || {
             let mut reader = Reader::new(&means, &plan, ended, sender);
             // The client may have gone.
             if let Err(failure) = reader.read(&means, extent).await {
@@ -124,19 +123,6 @@ impl Server {
         spawned.map_err(|error| Refused::generic(50000, error.to_string()))?;
         Ok(started)
     }
-}
-
-/// Runs a client's statement in a thread of its own, with enough stack for the deepest values.
-pub fn apart<F: Future<Output = ()>>(work: impl FnOnce() -> F + Send + 'static) -> std::io::Result<()> {
-    let work = move || {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        if let Ok(runtime) = runtime {
-            runtime.block_on(work());
-        }
-    };
-    let thread = std::thread::Builder::new().name("sql-client".to_owned());
-    thread.stack_size(STACK_BYTES).spawn(work)?;
-    Ok(())
 }
 
 struct Reader {

@@ -2,8 +2,8 @@
 //! query.
 //!
 //! ```text
-//! node-id                      the node's name in groups and transactional ids; locked while the node runs
-//! queries/QUERY/PART_PARTITION/   the store of a task
+//! node-id                                the node's name in groups and transactional ids; locked while it runs
+//! queries/QUERY/THREAD/PART_PARTITION/   the store of a task
 //! ```
 
 use std::collections::BTreeSet;
@@ -18,7 +18,7 @@ use super::surroundings::chance;
 /// The memory for blocks that were read from the disk.
 const CACHE_BYTES: u64 = 32 << 20;
 
-/// The memory for recent changes, which queries with state share evenly.
+/// The memory for recent changes, which the threads of queries with state share evenly.
 const RECENT_BYTES: usize = 32 << 20;
 
 /// The least share of it. With less, a query would write many tiny files.
@@ -43,13 +43,13 @@ pub struct Claim {
     _lock: Arc<File>,
 }
 
-/// A query's share of the memory for recent changes.
+/// A thread's share of the memory for recent changes.
 pub struct Allowance(Arc<()>);
 
 impl Allowance {
     pub fn bytes(&self) -> usize {
-        let queries = (Arc::strong_count(&self.0) - 1).max(1);
-        (RECENT_BYTES / queries).max(RECENT_BYTES_MIN)
+        let threads = (Arc::strong_count(&self.0) - 1).max(1);
+        (RECENT_BYTES / threads).max(RECENT_BYTES_MIN)
     }
 }
 

@@ -35,6 +35,24 @@ pub fn deeply<T: Send>(work: impl FnOnce() -> T + Send) -> Result<T, String> {
     }
 }
 
+/// Runs a query in a thread of its own, with enough stack for the deepest values.
+///
+/// # Errors
+/// If the operating system cannot create a thread.
+pub fn apart<F: Future<Output = ()>>(
+    name: &str,
+    work: impl FnOnce() -> F + Send + 'static,
+) -> std::io::Result<std::thread::JoinHandle<()>> {
+    let work = move || match tokio::runtime::Builder::new_current_thread().enable_all().build() {
+        Ok(runtime) => runtime.block_on(work()),
+        Err(error) => tracing::error!("a query cannot start: {error}"),
+    };
+    std::thread::Builder::new()
+        .name(name.to_owned())
+        .stack_size(STACK_BYTES)
+        .spawn(work)
+}
+
 /// Waits for the disk on another thread, so that heartbeats go on.
 ///
 /// # Errors

@@ -1,9 +1,9 @@
-//! Divides the tasks of a query among nodes: a pure function, which the leader of the query's group runs.
+//! Divides the tasks of a query among workers: a pure function, which the leader of the query's group runs.
 //!
-//! 1. A task goes to the node with the best copy of its state.
-//! 2. Tasks move from the busiest nodes to the idlest ones. A node without a good copy gets the task only to *warm up*,
+//! 1. A task goes to the worker with the best copy of its state.
+//! 2. Tasks move from the busiest workers to the idlest ones. A worker without a good copy gets the task only to *warm up*,
 //!    and asks for another rebalance when it has caught up (KIP-441). The task keeps running meanwhile.
-//! 3. Other nodes get *standby* copies.
+//! 3. Workers on other nodes get *standby* copies.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -24,16 +24,16 @@ impl Display for TaskId {
     }
 }
 
-/// How soon a node could run a task.
+/// How soon a worker could run a task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Readiness {
-    /// The node has a copy that may be far behind.
+    /// The worker has a copy that may be far behind.
     Stored,
     CaughtUp,
     Running,
 }
 
-/// What a node does with a task.
+/// What a worker does with a task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Duty {
     Active,
@@ -41,23 +41,29 @@ pub enum Duty {
     WarmUp,
 }
 
-/// The tasks of which a node has something.
+/// The tasks of which a worker has something.
 pub type Holdings = BTreeMap<TaskId, Readiness>;
 
 pub type Duties = BTreeMap<TaskId, Duty>;
 
-/// The duties of each node. `tasks` says for each task whether it has state.
-pub fn assign(tasks: &BTreeMap<TaskId, bool>, nodes: &[Holdings], standbys: usize) -> Vec<Duties> {
-    let readiness = |node: usize, task: &TaskId| nodes[node].get(task).copied();
-    let mut planned = vec![Vec::new(); nodes.len()];
-    let mut duties = vec![Duties::new(); nodes.len()];
+/// The duties of each worker. `tasks` says for each task whether it has state, `nodes` for each worker where it runs.
+pub fn assign(
+    tasks: &BTreeMap<TaskId, bool>,
+    workers: &[Holdings],
+    nodes: &[impl PartialEq],
+    standbys: usize,
+) -> Vec<Duties> {
+    let readiness = |worker: usize, task: &TaskId| workers[worker].get(task).copied();
+    let mut planned = vec![Vec::new(); workers.len()];
+    let mut duties = vec![Duties::new(); workers.len()];
     for task in tasks.keys() {
-        let best = (0..nodes.len()).min_by_key(|&node| (Reverse(readiness(node, task)), planned[node].len()));
+        let best = (0..workers.len())
+            .min_by_key(|&worker| (Reverse(readiness(worker, task)), planned[worker].len()));
         let Some(best) = best else { return duties };
         planned[best].push(*task);
         duties[best].insert(*task, Duty::Active);
     }
-    while let Some((from, to, task)) = next_move(&planned, nodes) {
+    while let Some((from, to, task)) = next_move(&planned, workers) {
         planned[from].retain(|other| *other != task);
         planned[to].push(task);
         if tasks[&task] && readiness(to, &task) < readiness(from, &task).min(Some(Readiness::CaughtUp)) {
@@ -68,34 +74,35 @@ pub fn assign(tasks: &BTreeMap<TaskId, bool>, nodes: &[Holdings], standbys: usiz
         }
     }
     for (task, _) in tasks.iter().filter(|(_, has_state)| **has_state) {
-        let mut others: Vec<_> = (0..nodes.len())
-            .filter(|&node| !duties[node].contains_key(task))
-            .collect();
-        others.sort_by_key(|&node| (Reverse(readiness(node, task)), duties[node].len()));
-        for node in others.into_iter().take(standbys) {
-            duties[node].insert(*task, Duty::Standby);
+        for _ in 0..standbys {
+            let holders = (0..workers.len()).filter(|&worker| duties[worker].contains_key(task));
+            let taken: Vec<_> = holders.map(|worker| &nodes[worker]).collect();
+            let others = (0..workers.len()).filter(|&worker| !taken.contains(&&nodes[worker]));
+            let best = others.min_by_key(|&worker| (Reverse(readiness(worker, task)), duties[worker].len()));
+            let Some(best) = best else { break };
+            duties[best].insert(*task, Duty::Standby);
         }
     }
     duties
 }
 
-/// A move that evens out the nodes: from which, to which, and the task.
-fn next_move(planned: &[Vec<TaskId>], nodes: &[Holdings]) -> Option<(usize, usize, TaskId)> {
-    let from = (0..planned.len()).max_by_key(|&node| planned[node].len())?;
-    let to = (0..planned.len()).min_by_key(|&node| planned[node].len())?;
+/// A move that evens out the workers: from which, to which, and the task.
+fn next_move(planned: &[Vec<TaskId>], workers: &[Holdings]) -> Option<(usize, usize, TaskId)> {
+    let from = (0..planned.len()).max_by_key(|&worker| planned[worker].len())?;
+    let to = (0..planned.len()).min_by_key(|&worker| planned[worker].len())?;
     if planned[from].len() <= planned[to].len() + 1 {
         return None;
     }
     // Parts differ in cost, so each part is spread too.
     let mut surplus: BTreeMap<usize, i64> = BTreeMap::new();
-    for (node, sign) in [(from, 1), (to, -1)] {
-        for task in &planned[node] {
+    for (worker, sign) in [(from, 1), (to, -1)] {
+        for task in &planned[worker] {
             *surplus.entry(task.part).or_default() += sign;
         }
     }
     let task = planned[from]
         .iter()
-        .max_by_key(|task| (surplus[&task.part], nodes[to].get(task)))?;
+        .max_by_key(|task| (surplus[&task.part], workers[to].get(task)))?;
     Some((from, to, *task))
 }
 
@@ -103,6 +110,29 @@ fn next_move(planned: &[Vec<TaskId>], nodes: &[Holdings]) -> Option<(usize, usiz
 mod tests {
     use super::*;
     use crate::tests::Chance;
+
+    #[test]
+    fn no_node_has_two_copies_of_a_task() {
+        let tasks = [(
+            TaskId {
+                part: 0,
+                partition: 0,
+            },
+            true,
+        )]
+        .into();
+        let duties = assign(
+            &tasks,
+            &vec![Holdings::new(); 4],
+            &['a', 'a', 'b', 'b'],
+            usize::MAX,
+        );
+        assert_eq!(Vec::from_iter(duties.iter().map(Duties::len)), [1, 0, 1, 0]);
+    }
+
+    fn on_own_nodes(tasks: &BTreeMap<TaskId, bool>, workers: &[Holdings]) -> Vec<Duties> {
+        assign(tasks, workers, &Vec::from_iter(0..workers.len()), 1)
+    }
 
     fn caught_up(duties: &Duties) -> Holdings {
         let readiness = |duty| {
@@ -118,27 +148,27 @@ mod tests {
             .collect()
     }
 
-    /// Rebalances until no node warms up.
-    fn settle(tasks: &BTreeMap<TaskId, bool>, nodes: &mut Vec<Holdings>) -> Vec<Duties> {
+    /// Rebalances until no worker warms up.
+    fn settle(tasks: &BTreeMap<TaskId, bool>, workers: &mut Vec<Holdings>) -> Vec<Duties> {
         for _ in 0..10 {
-            let duties = assign(tasks, nodes, 1);
+            let duties = on_own_nodes(tasks, workers);
             for (task, has_state) in tasks {
                 let with = |duty| {
-                    (0..nodes.len())
-                        .filter(|&node| duties[node].get(task) == Some(&duty))
+                    (0..workers.len())
+                        .filter(|&worker| duties[worker].get(task) == Some(&duty))
                         .collect::<Vec<_>>()
                 };
                 let [active] = with(Duty::Active)[..] else {
                     panic!("{task} has not one owner")
                 };
                 assert!(
-                    !has_state || nodes[active].contains_key(task),
+                    !has_state || workers[active].contains_key(task),
                     "{task} has to wait for its state"
                 );
                 let copies = with(Duty::Standby).len() + with(Duty::WarmUp).len();
-                assert_eq!(copies > 0, *has_state && nodes.len() > 1);
+                assert_eq!(copies > 0, *has_state && workers.len() > 1);
             }
-            *nodes = duties.iter().map(caught_up).collect();
+            *workers = duties.iter().map(caught_up).collect();
             if duties.iter().flatten().all(|(_, duty)| *duty != Duty::WarmUp) {
                 return duties;
             }
@@ -147,27 +177,27 @@ mod tests {
     }
 
     #[test]
-    fn while_nodes_come_and_go_tasks_even_out_and_never_wait_for_their_state() {
+    fn while_workers_come_and_go_tasks_even_out_and_never_wait_for_their_state() {
         for mut chance in Chance::seeds(50) {
             let partitions = 1 + chance.below(12) as i32;
             let of_part =
                 |part| (0..partitions).map(move |partition| (TaskId { part, partition }, part != 1));
             let tasks = (0..=chance.below(3) as usize).flat_map(of_part).collect();
-            let mut nodes = vec![caught_up(&assign(&tasks, &[Holdings::new()], 1)[0])];
+            let mut workers = vec![caught_up(&on_own_nodes(&tasks, &[Holdings::new()])[0])];
             for _ in 0..12 {
-                let at = chance.below(nodes.len() as i64) as usize;
-                if nodes.len() > 1 && chance.below(3) == 0 {
-                    nodes.remove(at);
+                let at = chance.below(workers.len() as i64) as usize;
+                if workers.len() > 1 && chance.below(3) == 0 {
+                    workers.remove(at);
                 } else {
-                    nodes.insert(at, Holdings::new());
+                    workers.insert(at, Holdings::new());
                 }
-                let duties = settle(&tasks, &mut nodes);
+                let duties = settle(&tasks, &mut workers);
                 let loads = duties
                     .iter()
                     .map(|duties| duties.values().filter(|duty| **duty == Duty::Active).count());
                 assert!(loads.clone().max().unwrap() - loads.min().unwrap() <= 1);
                 assert_eq!(
-                    assign(&tasks, &nodes, 1),
+                    on_own_nodes(&tasks, &workers),
                     duties,
                     "nothing moves without a reason"
                 );

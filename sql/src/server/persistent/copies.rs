@@ -1,4 +1,4 @@
-//! [`Copies`]: the stores of a query on this node. Those of tasks that do not run here follow their changelogs.
+//! [`Copies`]: the stores of a worker. Those of tasks that do not run here follow their changelogs.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -46,11 +46,12 @@ impl Copies {
         layout: &Arc<Layout>,
         state: &StateDir,
         query: &str,
+        thread: usize,
     ) -> Result<Copies, Failure> {
         let has_state = layout.parts.iter().any(|part| part.changelog.is_some());
         Ok(Copies {
             layout: Arc::clone(layout),
-            folder: state.of_query(query),
+            folder: state.of_query(query).join(thread.to_string()),
             caches: state.claim()?.caches,
             allowance: has_state.then(|| state.allowance()),
             stores: BTreeMap::new(),

@@ -50,6 +50,24 @@ pub struct TaskHealth {
     pub disk_bytes: u64,
 }
 
+impl Health {
+    /// Adds that of another thread.
+    pub fn and(mut self, other: Health) -> Health {
+        self.failure = self.failure.or(other.failure);
+        self.tasks.extend(other.tasks);
+        self.tasks.sort_by(|a, b| a.task.cmp(&b.task));
+        let (counts, more) = (&mut self.counts, other.counts);
+        counts.read += more.read;
+        counts.written += more.written;
+        counts.read_per_second += more.read_per_second;
+        counts.written_per_second += more.written_per_second;
+        counts.restored += more.restored;
+        counts.faults += more.faults;
+        counts.last_fault = counts.last_fault.take().or(more.last_fault);
+        self
+    }
+}
+
 impl Counts {
     /// Renews the rates, if an interval is over.
     pub fn measure(&mut self, now: Instant) {

@@ -1,5 +1,5 @@
-//! [`Member`]: the role of a node in the group of a query. Its messages are those of consumers, so that tools show
-//! which node reads which partition. Tasks are in their `user_data`, as JSON.
+//! [`Member`]: the role of a worker in the group of a query. Its messages are those of consumers, so that tools show
+//! which worker reads which partition. Tasks are in their `user_data`, as JSON.
 
 use std::sync::Arc;
 
@@ -27,12 +27,17 @@ struct Introduction {
     holdings: Vec<(TaskId, Readiness)>,
 }
 
-/// The leader's decision for a node.
+/// The leader's decision for a worker.
 #[derive(Serialize, Deserialize)]
 pub struct Share {
     pub duties: Vec<(TaskId, Duty)>,
     /// The number of partitions of each part, as the leader knows them.
     pub partitions: Vec<i32>,
+}
+
+/// The instance id of a worker. The thread comes first, so that each node gets a task before any gets two.
+pub fn instance(thread: usize, node_id: &str) -> Str {
+    format!("{thread}-{node_id}").into()
 }
 
 /// All tasks of a query.
@@ -84,21 +89,23 @@ impl Role for Member {
     }
 
     async fn deal(&self, _: &Cluster, mut members: Vec<Introduced>) -> Result<Vec<(Str, Bytes)>, Error> {
-        // With the same order in each rebalance, a node gets the tasks that it has warmed up.
+        // With the same order in each rebalance, a worker gets the tasks that it has warmed up.
         members.sort_by(|a, b| a.instance.cmp(&b.instance));
         let holdings = |member: &Introduced| {
             let subscription: ConsumerProtocolSubscription = decode(member.introduction.clone())?;
             let introduction: Introduction = serde_json::from_slice(&subscription.user_data?).ok()?;
             Some(Holdings::from_iter(introduction.holdings))
         };
-        let nodes: Vec<_> = members
+        let workers: Vec<_> = members
             .iter()
             .map(|member| holdings(member).unwrap_or_default())
             .collect();
+        let node = |member: &Introduced| Some(member.instance.as_ref()?.split_once('-')?.1.to_owned());
+        let nodes: Vec<_> = members.iter().map(node).collect();
         let tasks = tasks(&self.layout).map(|task| (task, self.layout.parts[task.part].changelog.is_some()));
         let shares = members
             .into_iter()
-            .zip(assign(&tasks.collect(), &nodes, self.standbys));
+            .zip(assign(&tasks.collect(), &workers, &nodes, self.standbys));
         Ok(shares
             .map(|(member, duties)| (member.member, self.assignment(duties)))
             .collect())

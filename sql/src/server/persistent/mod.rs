@@ -1,8 +1,8 @@
-//! Runs a persistent query in its own thread, and starts it again after failures.
+//! Runs a thread of a persistent query, and starts it again after failures.
 //!
-//! The nodes of a query are the `member`s of a group, whose leader makes the `assignment` of tasks. Each node's `worker`
-//! runs its tasks. Its `outlet` writes results, changes of state and offsets in one transaction. The changelog topics
-//! are the truth; `copies` of them are on the disks of the nodes that run a task or stand by for it.
+//! Each thread on each node is a `worker`, and a `member` of the query's group, whose leader makes the `assignment` of
+//! tasks. A worker's `outlet` writes results, changes of state and offsets in one transaction. The changelog topics are
+//! the truth; workers keep `copies` of them on the disk for the tasks that they run or stand by for.
 
 mod assignment;
 mod copies;
@@ -28,7 +28,13 @@ const BACKOFF: Duration = Duration::from_secs(2);
 
 /// Runs a query until it is asked to stop. Then it has a few seconds to commit and leave its group, even if brokers
 /// do not answer.
-pub async fn run(means: Means, query: Query, stop: watch::Receiver<bool>, health: watch::Sender<Health>) {
+pub async fn run(
+    means: Means,
+    query: Query,
+    thread: usize,
+    stop: watch::Receiver<bool>,
+    health: watch::Sender<Health>,
+) {
     let mut stopped = stop.clone();
     let late = async {
         // The sender exists as long as the query.
@@ -36,7 +42,7 @@ pub async fn run(means: Means, query: Query, stop: watch::Receiver<bool>, health
         sleep(ENDING).await;
     };
     tokio::select! {
-        () = go_on(&means, &query, stop, &health) => {}
+        () = go_on(&means, &query, thread, stop, &health) => {}
         () = late => tracing::warn!("query {}: its end could not be told to the brokers", query.id),
     }
 }
@@ -46,11 +52,12 @@ pub async fn run(means: Means, query: Query, stop: watch::Receiver<bool>, health
 async fn go_on(
     means: &Means,
     query: &Query,
+    thread: usize,
     mut stop: watch::Receiver<bool>,
     health: &watch::Sender<Health>,
 ) {
     while !*stop.borrow() {
-        let ended = match Worker::start(means, query, health).await {
+        let ended = match Worker::start(means, query, thread, health).await {
             Ok(worker) => worker.run(&mut stop).await,
             Err(failure) => Err(failure),
         };

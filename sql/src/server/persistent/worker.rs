@@ -1,4 +1,4 @@
-//! [`Worker`]: this node's part in a query, from joining its group to the first failure.
+//! [`Worker`]: one thread's part in a query, from joining its group to the first failure.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -39,7 +39,7 @@ pub const ENDING: Duration = Duration::from_secs(5);
 /// How often processed records in internal topics are deleted, and sources are checked for new partitions.
 const TIDY_INTERVAL: Duration = Duration::from_secs(30);
 
-/// A task that this node has to run.
+/// A task that this worker has to run.
 struct Active {
     /// `None` until its state is restored.
     task: Option<Task>,
@@ -72,6 +72,7 @@ impl<'a> Worker<'a> {
     pub async fn start(
         means: &Means,
         query: &'a Query,
+        thread: usize,
         health: &'a watch::Sender<Health>,
     ) -> Result<Worker<'a>, Failure> {
         let cluster = Cluster::connect(means.options.clone()).await?;
@@ -82,12 +83,12 @@ impl<'a> Worker<'a> {
             .set_start(&cluster, &topology, &group, query.settings.starts_at_earliest())
             .await?;
         // Under the same names as before a crash, the node need not wait until its session and transaction time out.
-        let node_id = means.state.claim()?.node_id;
+        let instance = member::instance(thread, &means.state.claim()?.node_id);
         health.send_modify(|health| health.has_start = true);
-        let transactional_id = format!("{group}-{node_id}").into();
+        let transactional_id = format!("{group}-{instance}").into();
         let options = GroupOptions {
             group,
-            instance: Some(node_id.into()),
+            instance: Some(instance),
             session_timeout: SESSION_TIMEOUT,
             heartbeat_interval: Duration::from_secs(1),
             rebalance_timeout: Duration::from_secs(30),
@@ -95,7 +96,7 @@ impl<'a> Worker<'a> {
         };
         Ok(Worker {
             outlet: Outlet::start(&cluster, &query.sink, &layout, transactional_id).await?,
-            copies: Copies::new(&cluster, &layout, &means.state, &query.id)?,
+            copies: Copies::new(&cluster, &layout, &means.state, &query.id, thread)?,
             group: Membership::new(&cluster, options, role(query, &layout, Holdings::new())),
             inputs: inbox::consumer(&cluster, Vec::new()),
             schemas: Schemas::new(&means.registry),
@@ -153,7 +154,7 @@ impl<'a> Worker<'a> {
         self.active.get(&id).is_some_and(|active| active.task.is_some())
     }
 
-    /// Whether this node is ready for all tasks that are to move to it.
+    /// Whether this worker is ready for all tasks that are to move to it.
     fn has_warmed_up(&self) -> bool {
         let mut warming = self
             .duties
