@@ -372,11 +372,15 @@ impl<R: Role> Membership<R> {
         if self.options.instance.is_some() || member.is_empty() {
             return Ok(());
         }
+        self.remove(member).await
+    }
+
+    async fn remove(&self, member: Str) -> Result<(), Error> {
         let request = LeaveGroupRequest {
             group_id: self.options.group.clone(),
             members: vec![MemberIdentity {
                 member_id: member,
-                group_instance_id: None,
+                group_instance_id: self.options.instance.clone(),
                 reason: None,
             }],
             ..Default::default()
@@ -392,13 +396,13 @@ impl<R: Role> Membership<R> {
         )
     }
 
-    /// Leaves the group, also as a static member.
+    /// Leaves the group, also as a static member. During its first join, the instance id alone names it.
     ///
     /// # Errors
     /// Those of `Cluster::ask`.
     pub async fn leave_for_good(mut self) -> Result<(), Error> {
-        self.options.instance = None;
-        self.leave().await
+        self.stop_heartbeats();
+        self.remove(self.member.clone()).await
     }
 
     fn forget(&mut self) -> Attempt<R::Share> {
