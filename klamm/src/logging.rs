@@ -115,6 +115,8 @@ fn targets(loggers: &Loggers) -> Targets {
     };
     let levels = loggers.levels().map(|(name, level)| (name, filter(level)));
     Targets::new()
+        // It would log each checkpoint of an SQL query.
+        .with_target("lsm_tree", filter(loggers.root().min(LogLevel::Warn)))
         .with_targets(levels)
         .with_default(filter(loggers.root()))
 }
