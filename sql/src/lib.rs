@@ -3,7 +3,7 @@
 //!
 //! `language` parses text, `expression` and `function` determine types and make code, `format` converts records to
 //! rows. `plan` turns a query into steps, `engine` runs them, `world` has the result of all statements. All of that
-//! is pure: no socket, clock, file or chance of its own. `server` connects it to a cluster and to clients.
+//! is pure: no socket, clock, file or chance of its own. `server` connects it to a cluster, a disk and clients.
 
 mod catalog;
 mod engine;

@@ -20,6 +20,9 @@ use crate::value::{Row, Value, rounded};
 /// The name of ksqlDB's record for rows.
 const ROW: &str = "KsqlDataSourceSchema";
 
+/// The namespace of ksqlDB's records.
+const NAMESPACE: &str = "io.confluent.ksql.avro_schemas";
+
 /// The precision of a decimal whose schema has none.
 const PRECISION: u32 = 64;
 
@@ -152,10 +155,11 @@ fn whole(number: i64, ty: &Type) -> Result<Value, Fault> {
 }
 
 /// The schema for columns. All values may be null, except a key that stands alone. `stream` names the record of a key.
-pub fn schema(columns: &[Column], alone: bool, side: Side, stream: &str) -> String {
-    let name = match side {
-        Side::Key => key_name(stream),
-        Side::Value => ROW.to_owned(),
+pub fn schema(columns: &[Column], alone: bool, side: Side, stream: &str, full_name: Option<&str>) -> String {
+    let name = match (full_name, side) {
+        (Some(name), _) => name.to_owned(),
+        (None, Side::Key) => format!("{NAMESPACE}.{}", key_name(stream)),
+        (None, Side::Value) => format!("{NAMESPACE}.{ROW}"),
     };
     let fields = || columns.iter().map(|column| (column.name.as_str(), &column.ty));
     let schema = match (alone, side) {
@@ -193,10 +197,11 @@ fn record<'a>(name: &str, fields: impl Iterator<Item = (&'a str, &'a Type)>) -> 
         let ty = avro_type(ty, &format!("{name}_{field}"));
         object([("name", text(field)), ("type", ty), ("default", Json::Null)])
     };
+    let (namespace, simple) = name.rsplit_once('.').unwrap_or(("", name));
     object([
         ("type", text("record")),
-        ("name", text(name)),
-        ("namespace", text("io.confluent.ksql.avro_schemas")),
+        ("name", text(simple)),
+        ("namespace", text(namespace)),
         ("fields", Json::Array(fields.map(field).collect())),
     ])
 }
@@ -408,7 +413,7 @@ mod tests {
             Value::Timestamp(1500),
             Value::Null,
         ];
-        let schema = parse(&super::schema(&columns, false, Side::Value, "S"), &[], true).unwrap();
+        let schema = parse(&super::schema(&columns, false, Side::Value, "S", None), &[], true).unwrap();
         let bytes = datum::write(&schema, &super::datum(&columns, &row, false, Side::Value)).unwrap();
         let read = datum::read(&schema, bytes.into()).unwrap();
         assert_eq!(super::row(&schema, read, &columns, false), Ok(row));
@@ -435,7 +440,7 @@ mod tests {
         let row = [Value::text("x"), Value::Integer(1)];
         for count in [1, 2] {
             let (columns, row) = (&columns[..count], &row[..count]);
-            let text = super::schema(columns, count == 1, Side::Key, "MY_2ND_STREAM");
+            let text = super::schema(columns, count == 1, Side::Key, "MY_2ND_STREAM", None);
             assert!(
                 text == "\"string\"" || text.contains(r#""name":"My2ndStreamKey""#),
                 "{text}"

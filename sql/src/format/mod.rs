@@ -88,6 +88,8 @@ pub struct Format {
     pub delimiter: Option<char>,
     /// Whether a single column has no object around it; `None` for the default.
     pub unwrapped: Option<bool>,
+    /// The name of the record in AVRO, with its namespace; `None` for the default.
+    pub full_name: Option<String>,
 }
 
 impl Format {
@@ -96,6 +98,7 @@ impl Format {
             kind,
             delimiter: None,
             unwrapped: None,
+            full_name: None,
         }
     }
 

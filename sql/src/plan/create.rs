@@ -307,6 +307,7 @@ pub fn create_as(
         Some(kind) if kind != inherited.kind => Format::new(kind),
         _ => Format {
             unwrapped: None,
+            full_name: None,
             ..inherited.clone()
         },
     };

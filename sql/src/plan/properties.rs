@@ -7,11 +7,12 @@ use crate::format::{Format, Kind};
 use crate::language::{self, Expression, Unit};
 use crate::settings::Settings;
 
-const KNOWN: [&str; 17] = [
+const KNOWN: [&str; 20] = [
     "FORMAT",
     "KAFKA_TOPIC",
     "KEY_DELIMITER",
     "KEY_FORMAT",
+    "KEY_SCHEMA_FULL_NAME",
     "PARTITIONS",
     "QUERY_ID",
     "REPLICAS",
@@ -21,6 +22,8 @@ const KNOWN: [&str; 17] = [
     "TIMESTAMP_FORMAT",
     "VALUE_DELIMITER",
     "VALUE_FORMAT",
+    "VALUE_SCHEMA_FULL_NAME",
+    "VALUE_AVRO_SCHEMA_FULL_NAME",
     "WINDOW_SIZE",
     "WINDOW_TYPE",
     "WRAP_SINGLE_VALUE",
@@ -45,7 +48,7 @@ impl Properties {
                 .iter()
                 .any(|name| name.contains("SCHEMA") || name.contains("PROTOBUF"));
             let hint = if schema {
-                "\nSchemas of a registry are not supported"
+                "\nIds of schemas and representations of NULL cannot be chosen"
             } else {
                 ""
             };
@@ -111,7 +114,7 @@ impl Properties {
     /// Adds the options of a format.
     ///
     /// # Errors
-    /// For an invalid delimiter, or a format without one.
+    /// For an invalid delimiter, or an option that the format does not have.
     pub fn complete(&self, mut format: Format, side: &str) -> Result<Format, String> {
         let name = format!("{side}_DELIMITER");
         if let Some(text) = self.text(&name) {
@@ -142,6 +145,18 @@ impl Properties {
                 ));
             }
             format.delimiter = Some(delimiter);
+        }
+        for name in [
+            format!("{side}_AVRO_SCHEMA_FULL_NAME"),
+            format!("{side}_SCHEMA_FULL_NAME"),
+        ] {
+            match self.text(&name) {
+                Some(_) if format.kind != Kind::Avro => {
+                    return Err(format!("{name} is supported only for AVRO"));
+                }
+                Some(full_name) => format.full_name = Some(full_name),
+                None => {}
+            }
         }
         Ok(format)
     }

@@ -105,7 +105,8 @@ impl Part<'_> {
             Kind::JsonSchema => (json_schema::schema(self.columns, self.is_alone()), "JSON"),
             Kind::Protobuf => (protobuf::schema(self.columns), "PROTOBUF"),
             _ => {
-                let text = avro_rows::schema(self.columns, self.is_alone(), self.side, self.topic);
+                let name = self.format.full_name.as_deref();
+                let text = avro_rows::schema(self.columns, self.is_alone(), self.side, self.topic, name);
                 (text, "AVRO")
             }
         };

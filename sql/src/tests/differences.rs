@@ -72,7 +72,10 @@ pub const DIFFERENCES: &[(&str, &str)] = &[
     ),
     ("filter - apply filter lambda function to int map", NULL_ENTRY),
     ("transform-map - transform a map", NULL_ENTRY),
-    ("transform-map - transformed map with duplicate keys", NULL_ENTRY),
+    (
+        "transform-map - transformed map with duplicate keys",
+        "TRANSFORM keeps one of the entries that get the same key",
+    ),
     (
         "avro - should return error on field names incompatible",
         "the registry checks names when the server registers the schema",

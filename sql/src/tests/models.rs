@@ -268,7 +268,7 @@ fn a_row_merges_the_open_sessions_within_its_gap() {
         aggregated(
             sessions
                 .iter()
-                .flat_map(|all| all.iter().map(|a| (vec![a.k, start(all), time(&*all)], a.v))),
+                .flat_map(|all| all.iter().map(|a| (vec![a.k, start(all), time(all.iter())], a.v))),
         )
     });
 }
