@@ -6,15 +6,20 @@ mod running;
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::process::Command;
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
 use std::time::Instant;
 
-use running::{Broker, PATIENCE};
+use running::{Broker, PATIENCE, klamm, lines, next_with};
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::{Value, json};
 
 const SETTINGS: &[&str] = &[
     "klamm.sql.listeners=http://127.0.0.1:0",
     "group.initial.rebalance.delay.ms=0",
 ];
+
+const LISTENING: &str = "SQL: listening on http://";
 
 struct Sql {
     address: String,
@@ -22,7 +27,10 @@ struct Sql {
 
 impl Sql {
     fn of(broker: &Broker) -> Sql {
-        let line = broker.next_line_with("SQL: listening on http://");
+        Sql::in_line(&broker.next_line_with(LISTENING))
+    }
+
+    fn in_line(line: &str) -> Sql {
         let address = line.split("http://").nth(1).unwrap().trim().to_owned();
         Sql { address }
     }
@@ -71,6 +79,20 @@ impl Sql {
     fn done(&self, statement: &str) {
         let answer = self.run(statement);
         assert!(answer.starts_with("HTTP/1.1 200"), "{statement}\n{answer}");
+    }
+
+    /// Repeats EXPLAIN until the description of the query is as wanted.
+    #[track_caller]
+    fn explains(&self, id: &str, is_wanted: impl Fn(&Value) -> bool) -> Value {
+        let begun = Instant::now();
+        loop {
+            let answer = self.run(&format!("EXPLAIN {id};"));
+            let body: Value = serde_json::from_str(answer.split_once("\r\n\r\n").unwrap().1).unwrap();
+            if is_wanted(&body[0]["queryDescription"]) {
+                return body[0]["queryDescription"].clone();
+            }
+            assert!(begun.elapsed() < 2 * PATIENCE, "{answer}");
+        }
     }
 
     /// Repeats a request until the answer contains this text.
@@ -166,4 +188,212 @@ fn a_query_that_goes_on_ends_in_good_order_with_the_broker() {
     answer.read_to_string(&mut rest).unwrap();
     assert!(rest.contains(r#"{"finalMessage":"Query Completed"}]"#), "{rest}");
     assert_eq!(broker.ended(), Some(0));
+}
+
+/// `klamm sql-server`, which is killed when it is dropped.
+struct Node {
+    child: Child,
+    sql: Sql,
+}
+
+impl Node {
+    fn start(broker: &Broker, state: &Path) -> Node {
+        let mut child = Command::new(env!("CARGO_BIN_EXE_klamm"))
+            .env("KLAMM_BOOTSTRAP", broker.address.to_string())
+            .args(["sql-server", "--listen", "http://127.0.0.1:0", "--state-dir"])
+            .arg(state)
+            .stderr(Stdio::piped())
+            .spawn()
+            .unwrap();
+        let sql = Sql::in_line(&next_with(&lines(child.stderr.take().unwrap()), LISTENING));
+        Node { child, sql }
+    }
+
+    fn signal(&self, signal: Signal) {
+        kill_process(Pid::from_child(&self.child), signal).unwrap();
+    }
+
+    fn stop(mut self) {
+        self.signal(Signal::TERM);
+        assert!(self.child.wait().unwrap().success());
+    }
+
+    /// Waits until its tasks are in these states, and have read everything.
+    #[track_caller]
+    fn has_tasks(&self, wanted: [&str; 2]) -> Value {
+        self.sql.explains("CTAS_C_2", |query| {
+            let tasks = query["tasks"]
+                .as_array()
+                .into_iter()
+                .flatten()
+                .filter(|task| task["lag"] == 0);
+            let mut states: Vec<_> = tasks.map(|task| task["state"].as_str().unwrap()).collect();
+            states.sort_unstable();
+            states == wanted
+        })
+    }
+}
+
+impl Drop for Node {
+    fn drop(&mut self) {
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}
+
+#[test]
+fn each_record_counts_once_while_nodes_join_die_return_and_leave() {
+    let broker = Broker::start(&["klamm.sql.listeners=", SETTINGS[1]]);
+    let [one, other] = ["one", "other"].map(|name| broker.data.path().join(name));
+    let produce = || {
+        let records: String = (0..300).map(|n| format!("k{}:{n}\n", n % 6)).collect();
+        klamm(&broker, "produce s --key-separator :", &records);
+    };
+    let counts = |node: &Node, count: i32| {
+        for key in 0..6 {
+            node.sql
+                .gives("SELECT * FROM c;", &json!([format!("k{key}"), count]).to_string());
+        }
+    };
+    let first = Node::start(&broker, &one);
+    first.sql.done("CREATE STREAM s (k VARCHAR KEY, n INT) WITH (KAFKA_TOPIC='s', VALUE_FORMAT='DELIMITED', PARTITIONS=2);");
+    first
+        .sql
+        .done("CREATE TABLE c AS SELECT k, COUNT(*) AS n FROM s GROUP BY k;");
+    produce();
+    counts(&first, 50);
+
+    let second = Node::start(&broker, &other);
+    produce();
+    second.has_tasks(["RUNNING", "STANDBY"]);
+    first.has_tasks(["RUNNING", "STANDBY"]);
+
+    produce();
+    drop(second);
+    let second = Node::start(&broker, &other);
+    second.has_tasks(["RUNNING", "STANDBY"]);
+    counts(&second, 150);
+
+    first.stop();
+    produce();
+    second.has_tasks(["RUNNING", "RUNNING"]);
+    counts(&second, 200);
+
+    // The first node's copies are a round behind.
+    second.stop();
+    let first = Node::start(&broker, &one);
+    first.has_tasks(["RUNNING", "RUNNING"]);
+    first.sql.done("CREATE OR REPLACE TABLE c AS SELECT k, COUNT(*) AS n FROM s WHERE n < 6 GROUP BY k HAVING COUNT(*) > 1;");
+    produce();
+    counts(&first, 201);
+    let query = first.has_tasks(["RUNNING", "RUNNING"]);
+    assert_eq!(query["records"]["restored"], 0, "its state is on the disk");
+
+    first.sql.done("DROP TABLE c;");
+    assert_eq!(std::fs::read_dir(one.join("queries")).unwrap().count(), 0);
+}
+
+/// The values are long, so that the state does not fit into memory.
+#[test]
+#[ignore = "takes a minute: cargo test -p klamm --test sql -- --ignored"]
+fn a_large_state_stays_exact_while_busy_nodes_are_killed_frozen_and_lose_their_disks() {
+    const KEYS: usize = 12_000;
+    let broker = Broker::start(&["klamm.sql.listeners=", SETTINGS[1]]);
+    let [one, other] = ["one", "other"].map(|name| broker.data.path().join(name));
+    let records: String = (0..KEYS)
+        .map(|n| format!("{n}:\"{}\"\n", "x".repeat(3000)))
+        .collect();
+    let produce = || klamm(&broker, "produce s --key-separator :", &records);
+    let first = Node::start(&broker, &one);
+    first.sql.done("CREATE STREAM s (k VARCHAR KEY, v VARCHAR) WITH (KAFKA_TOPIC='s', VALUE_FORMAT='JSON', WRAP_SINGLE_VALUE=false, PARTITIONS=2);");
+    first
+        .sql
+        .done("CREATE TABLE c AS SELECT k, COUNT(*) AS n, MAX(v) IS NULL AS none FROM s GROUP BY k;");
+    produce();
+    let query = first.has_tasks(["RUNNING", "RUNNING"]);
+    let sum =
+        |name: &str| query["tasks"][0][name].as_u64().unwrap() + query["tasks"][1][name].as_u64().unwrap();
+    assert!(sum("memoryBytes") < 32 << 20 && sum("diskBytes") > 0, "{query}");
+
+    produce();
+    drop(first);
+    let [first, second] = [&one, &other].map(|state| Node::start(&broker, state));
+    second.has_tasks(["RUNNING", "STANDBY"]);
+
+    produce();
+    first.signal(Signal::STOP);
+    second.has_tasks(["RUNNING", "RUNNING"]);
+    first.signal(Signal::CONT);
+    second.has_tasks(["RUNNING", "STANDBY"]);
+
+    produce();
+    drop((first, second));
+    std::fs::remove_dir_all(&one).unwrap();
+    let first = Node::start(&broker, &one);
+    produce();
+    first
+        .sql
+        .done("CREATE STREAM changes (k VARCHAR KEY, n BIGINT) WITH (KAFKA_TOPIC='C', VALUE_FORMAT='JSON');");
+    first.sql.explains("CTAS_C_2", |query| {
+        query["records"]["read"].as_u64() >= Some(KEYS as u64)
+    });
+    first.has_tasks(["RUNNING", "RUNNING"]);
+    let changes = first.sql.post("/query", r#"{"ksql":"SELECT n FROM changes;"}"#);
+    let counts = [1, 2, 3, 4, 5, 6].map(|n| changes.matches(&format!("[{n}]")).count());
+    assert_eq!(counts, [KEYS, KEYS, KEYS, KEYS, KEYS, 0]);
+}
+
+#[test]
+fn a_stream_meets_a_table_of_many_fetches_as_it_was_at_its_time() {
+    let broker = Broker::start(SETTINGS);
+    let sql = Sql::of(&broker);
+    sql.done(
+        "CREATE STREAM s (k VARCHAR KEY, n INT) WITH (KAFKA_TOPIC='s', VALUE_FORMAT='JSON', PARTITIONS=1);",
+    );
+    sql.done("CREATE TABLE t (k VARCHAR PRIMARY KEY, v VARCHAR) WITH (KAFKA_TOPIC='t', VALUE_FORMAT='DELIMITED', PARTITIONS=1);");
+    let filler: String = (0..60)
+        .map(|n| format!("{n}:{}\n", "x".repeat(100_000)))
+        .collect();
+    klamm(
+        &broker,
+        "produce t --key-separator :",
+        &format!("k:old\n{filler}k:new\n"),
+    );
+    sql.done("INSERT INTO s VALUES ('k', 1);");
+    sql.done("CREATE STREAM j AS SELECT s.k, n, v FROM s JOIN t ON s.k = t.k;");
+    sql.gives("SELECT * FROM j;", r#"["k",1,"new"]"#);
+    let replaced = sql.post(
+        "/query",
+        r#"{"ksql":"SELECT k FROM t WHERE v = 'old' OR k = '59';"}"#,
+    );
+    assert!(
+        replaced.contains(r#"["59"]"#) && !replaced.contains(r#"["k"]"#),
+        "{replaced}"
+    );
+}
+
+#[test]
+fn a_dry_run_shows_rows_and_faults_of_the_last_records_and_creates_nothing() {
+    let broker = Broker::start(SETTINGS);
+    let sql = Sql::of(&broker);
+    sql.done("CREATE STREAM s (n INT) WITH (KAFKA_TOPIC='s', VALUE_FORMAT='DELIMITED', PARTITIONS=1);");
+    klamm(&broker, "produce s", "1\n2\nthree\n2\n");
+    let create = "CREATE TABLE c AS SELECT n, COUNT(*) AS c FROM s GROUP BY n";
+    let told = sql.explains(&format!("{create} SAMPLE 3"), |_| true);
+    assert_eq!(told["sample"]["rows"], json!([[2, 1], [2, 2]]), "{told}");
+    assert!(
+        told["executionPlan"]
+            .as_str()
+            .unwrap()
+            .contains("[ AGGREGATE ] state: COUNT of each key")
+    );
+    let fault = &told["sample"]["records"]["lastFault"];
+    assert!(fault.as_str().unwrap().starts_with("s-0 at offset 2: "), "{told}");
+    assert!(!sql.run("SHOW TABLES; SHOW TOPICS;").contains(r#""C""#));
+
+    sql.done(&format!("SET 'num.stream.threads'='2'; {create}"));
+    sql.gives("SELECT * FROM c;", "[2,2]");
+    sql.explains("CTAS_C_2", |query| {
+        query["records"]["written"] == 3 && query["records"]["lastFault"] == *fault
+    });
 }

@@ -207,3 +207,34 @@ def test_an_assertion_waits_for_what_it_asserts(url):
         refused = ask(f"{statement} TIMEOUT 0 SECONDS;")
         assert (refused.status_code, refused.json()["error_code"]) == (417, 41700)
         assert message in refused.json()["message"]
+
+
+def test_the_status_of_a_command_is_found_by_its_id(url):
+    [created] = KSQLAPI(url).ksql("CREATE STREAM known (n INT) WITH (kafka_topic='known', value_format='JSON', partitions=1);")
+    assert requests.get(f"{url}/status/{created['commandId']}").json() == created["commandStatus"]
+    assert requests.get(f"{url}/status").json()["commandStatuses"][created["commandId"]] == "SUCCESS"
+    assert requests.get(f"{url}/status/stream/UNKNOWN/create").status_code == 404
+    after = {"ksql": "DESCRIBE known;", "commandSequenceNumber": created["commandSequenceNumber"]}
+    assert requests.post(f"{url}/ksql", json=after).ok
+
+
+def test_tables_with_schemas_in_their_keys_are_joined_by_a_foreign_key(url):
+    client = KSQLAPI(url)
+    for name, partitions in [("pets", 3), ("owners", 2)]:
+        client.ksql(f"CREATE TABLE {name} (id INT PRIMARY KEY, n INT) WITH (kafka_topic='{name}', format='AVRO', partitions={partitions});")
+    client.ksql("".join(f"INSERT INTO pets VALUES ({n}, {n + 10}); INSERT INTO owners VALUES ({n + 10}, {n + 20});" for n in range(8)))
+    client.ksql("CREATE TABLE owned AS SELECT p.id, o.n FROM pets p JOIN owners o ON p.n = o.id;")
+    rows = lambda: sorted(KSQLdbClient(url).query_sync("SELECT * FROM owned;")[1:])
+    eventually(lambda: rows() == [[n, n + 20] for n in range(8)], "each pet has its owner")
+
+
+def test_an_avro_record_gets_the_name_that_its_readers_know(url, registry):
+    client = KSQLAPI(url)
+    create = ("CREATE STREAM named (n INT, more STRUCT<m INT>) "
+              "WITH (kafka_topic='named', value_format='{}', value_schema_full_name='com.example.Order', partitions=1);")
+    with pytest.raises(KSQLError, match="only for AVRO"):
+        client.ksql(create.format("JSON"))
+    client.ksql(create.format("AVRO") + "INSERT INTO named VALUES (1, STRUCT(m := 2));")
+    schema = json.loads(requests.get(f"{registry}/subjects/named-value/versions/latest").json()["schema"])
+    assert (schema["namespace"], schema["name"]) == ("com.example", "Order")
+    assert KSQLdbClient(url).query_sync("SELECT * FROM named;")[1:] == [[1, {"M": 2}]]
