@@ -81,15 +81,19 @@ impl Sql {
         assert!(answer.starts_with("HTTP/1.1 200"), "{statement}\n{answer}");
     }
 
-    /// Repeats EXPLAIN until the description of the query is as wanted.
+    /// Repeats EXPLAIN until the description of the query is as wanted. Waits as long as the query makes progress.
     #[track_caller]
     fn explains(&self, id: &str, is_wanted: impl Fn(&Value) -> bool) -> Value {
-        let begun = Instant::now();
+        let (mut begun, mut read) = (Instant::now(), Value::Null);
         loop {
             let answer = self.run(&format!("EXPLAIN {id};"));
             let body: Value = serde_json::from_str(answer.split_once("\r\n\r\n").unwrap().1).unwrap();
-            if is_wanted(&body[0]["queryDescription"]) {
-                return body[0]["queryDescription"].clone();
+            let query = &body[0]["queryDescription"];
+            if is_wanted(query) {
+                return query.clone();
+            }
+            if query["records"]["read"].as_u64() > read.as_u64() {
+                (begun, read) = (Instant::now(), query["records"]["read"].clone());
             }
             assert!(begun.elapsed() < 2 * PATIENCE, "{answer}");
         }
@@ -295,9 +299,12 @@ fn each_record_counts_once_while_nodes_join_die_return_and_leave() {
 
 /// The values are long, so that the state does not fit into memory.
 #[test]
-#[ignore = "takes a minute: cargo test -p klamm --test sql -- --ignored"]
 fn a_large_state_stays_exact_while_busy_nodes_are_killed_frozen_and_lose_their_disks() {
     const KEYS: usize = 12_000;
+    if std::env::var_os("KLAMM_SQL_LARGE").is_none() {
+        println!("skipped: it takes minutes; KLAMM_SQL_LARGE=1 runs it");
+        return;
+    }
     let broker = Broker::start(&["klamm.sql.listeners=", SETTINGS[1]]);
     let [one, other] = ["one", "other"].map(|name| broker.data.path().join(name));
     let records: String = (0..KEYS)
