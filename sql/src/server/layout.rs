@@ -128,13 +128,15 @@ pub async fn create_safely(admin: &Admin, topic: NewTopic) -> Result<(), Failure
 
 /// Creates a topic, unless it exists.
 pub async fn create(admin: &Admin, topic: NewTopic) -> Result<(), Failure> {
+    let name = topic.name.clone();
     for (_, created) in admin.create_topics(&[topic], false).await? {
         match created {
             Err(error) if error.code() == Some(ErrorCode::TOPIC_ALREADY_EXISTS) => {}
             created => created?,
         }
     }
-    Ok(())
+    // Kafka answers before its brokers know the topic.
+    look_up(admin, &name).await.map(drop)
 }
 
 /// The number of partitions and the id of a topic that exists, though not every broker may know it yet.

@@ -47,8 +47,8 @@ pub async fn run(
     }
 }
 
-/// Restarts the query when a broker or the disk fails. After an error of the query itself, a restart is useless: waits until it
-/// is stopped.
+/// Restarts the query when a broker or the disk fails. After an error of the query itself, a restart is useless:
+/// waits until it is stopped.
 async fn go_on(
     means: &Means,
     query: &Query,
