@@ -98,6 +98,10 @@ struct Position {
     /// stable offset; -1 before the first.
     readable_end: i64,
     fetching: bool,
+    /// See [`Consumer::hold`].
+    held: bool,
+    /// When a Fetch last brought records of it.
+    served: Option<Instant>,
     not_before: Instant,
 }
 
@@ -216,6 +220,8 @@ impl Consumer {
             },
             readable_end: -1,
             fetching: false,
+            held: false,
+            served: None,
             not_before: Instant::now(),
         };
         self.positions = partitions
@@ -236,6 +242,20 @@ impl Consumer {
         if let Some(position) = self.positions.get_mut(&(topic.clone(), partition)) {
             position.next = Ok(offset);
         }
+    }
+
+    /// Stops or resumes fetching a partition. The records of a Fetch that is in flight are still returned.
+    pub fn hold(&mut self, place: &(Str, i32), held: bool) {
+        if let Some(position) = self.positions.get_mut(place) {
+            position.held = held;
+        }
+    }
+
+    /// How many readable offsets of a partition were left after its last Fetch; `None` before the first one.
+    pub fn lag(&self, place: &(Str, i32)) -> Option<i64> {
+        let position = self.positions.get(place)?;
+        let next = position.next.ok()?;
+        (position.readable_end >= 0).then(|| (position.readable_end - next).max(0))
     }
 
     /// The next offset of each partition; known after it was polled.
@@ -547,7 +567,7 @@ impl Consumer {
         let due: Vec<(Place, i64)> = self
             .positions
             .iter()
-            .filter(|(_, position)| !position.fetching && position.not_before <= now)
+            .filter(|(_, position)| !position.fetching && !position.held && position.not_before <= now)
             .filter_map(|(place, position)| Some((place.clone(), position.next.ok()?)))
             .collect();
         let mut by_leader: BTreeMap<i32, BTreeMap<Place, i64>> = BTreeMap::new();
@@ -588,20 +608,24 @@ impl Consumer {
         Ok(())
     }
 
+    /// A broker fills its answer in the order of the request, and only the first batch may exceed a limit (KIP-74). So
+    /// the partitions that have waited longest come first, or a busy one would starve the others.
     fn request(&self, asked: &BTreeMap<Place, i64>) -> FetchRequest {
-        let mut topics: BTreeMap<&Str, Vec<FetchPartition>> = BTreeMap::new();
-        for ((topic, partition), &fetch_offset) in asked {
-            topics.entry(topic).or_default().push(FetchPartition {
+        let mut asked: Vec<_> = asked.iter().collect();
+        asked.sort_by_key(|(place, _)| self.positions.get(place).and_then(|position| position.served));
+        let topics = asked.chunk_by(|(a, _), (b, _)| a.0 == b.0).map(|run| {
+            let partitions = run.iter().map(|&((_, partition), &fetch_offset)| FetchPartition {
                 partition: *partition,
                 fetch_offset,
                 partition_max_bytes: self.options.partition_max_bytes,
                 ..Default::default()
             });
-        }
-        let topics = topics.into_iter().map(|(topic, partitions)| FetchTopic {
-            topic: topic.clone(),
-            partitions,
-            ..Default::default()
+            let ((topic, _), _) = run[0];
+            FetchTopic {
+                topic: topic.clone(),
+                partitions: partitions.collect(),
+                ..Default::default()
+            }
         });
         FetchRequest {
             max_wait_ms: i32::try_from(self.options.max_wait.as_millis()).unwrap_or(i32::MAX),
@@ -689,6 +713,9 @@ impl Consumer {
                         continue;
                     }
                 };
+                if read.next_offset.is_some() {
+                    position.served = Some(Instant::now());
+                }
                 position.next = Ok(read.next_offset.unwrap_or(asked));
                 position.readable_end = if self.options.read_committed {
                     data.last_stable_offset
@@ -759,5 +786,7 @@ mod tests {
             consumer.positions(),
             [(place(0), 1), (place(1), 0), (place(2), 1)].into()
         );
+        let next = consumer.request(&consumer.positions());
+        assert_eq!(next.topics[0].partitions[0].partition, 1, "it has waited longest");
     }
 }

@@ -184,8 +184,10 @@ pub(super) fn streams(
     let prefix = place(other);
     let bound = |time: i64| [&prefix[..], &time_bytes(time)].concat();
     let mut partners = Vec::new();
+    // An expired row is no match, whether it has been swept or not.
+    let kept_from = work.progress[at].sides[usize::from(side_byte(other))].saturating_sub(join.kept_ms());
     let (from, to) = (
-        timestamp.saturating_sub(earlier),
+        timestamp.saturating_sub(earlier).max(kept_from),
         timestamp.saturating_add(later).saturating_add(1),
     );
     work.state
@@ -222,6 +224,7 @@ pub(super) fn streams(
     if partners.is_empty() && join.layout.keeps(side) {
         if join.waits && until >= time {
             work.state.put(waiting(at, until, &stored[1..]), Some(Vec::new()));
+            work.progress[at].wait_for(until);
         } else {
             made.push(alone(join, side, key, row, timestamp, &event));
         }
@@ -262,11 +265,10 @@ fn closed(
     work: &mut Work<'_>,
     made: &mut Vec<Event>,
 ) {
-    let mut end = vec![2];
-    end.extend_from_slice(&time_bytes(time));
+    let from = work.progress[at].end_waits(time);
     let mut over = Vec::new();
     work.state
-        .scan(&entry(at, &[2]), &entry(at, &end), &mut |key, _| {
+        .scan(&waiting(at, from, &[]), &waiting(at, time, &[]), &mut |key, _| {
             over.push(key.to_vec());
             true
         });

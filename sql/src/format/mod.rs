@@ -88,6 +88,8 @@ pub struct Format {
     pub delimiter: Option<char>,
     /// Whether a single column has no object around it; `None` for the default.
     pub unwrapped: Option<bool>,
+    /// The name of the record in AVRO, with its namespace; `None` for the default.
+    pub full_name: Option<String>,
 }
 
 impl Format {
@@ -96,6 +98,7 @@ impl Format {
             kind,
             delimiter: None,
             unwrapped: None,
+            full_name: None,
         }
     }
 
@@ -205,10 +208,12 @@ pub fn check(format: &Format, columns: &[Column], side: Side) -> Result<(), Stri
         kind => columns.iter().find_map(|column| {
             let wrong = unsupported(kind, &column.ty)?;
             if kind.wrapping().0 && matches!(wrong, Type::Map(key, _) if **key != Type::String) {
-                return Some(format!(
-                    "{} only supports MAP types with STRING keys",
-                    kind.name()
-                ));
+                let said = match kind {
+                    Kind::Avro => "Avro only supports MAPs",
+                    Kind::Protobuf | Kind::PlainProtobuf => "PROTOBUF format only supports MAP types",
+                    _ => "JSON only supports MAP types",
+                };
+                return Some(format!("{said} with STRING keys"));
             }
             Some(format!(
                 "The '{}' format does not support type '{}', column: `{}`",

@@ -13,12 +13,13 @@ use serde_json::{Value, json};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
+use super::entities::command_id;
 use super::failure::Failure;
 use super::layout;
 use super::means::Means;
 use super::node::Server;
-use super::surroundings::deeply;
-use super::task::{self, Health};
+use super::persistent::{self, Health};
+use super::surroundings::{apart, blocking, deeply};
 use crate::language;
 use crate::plan::Plan;
 use crate::settings::Settings;
@@ -39,31 +40,40 @@ const LOOK_INTERVAL: Duration = Duration::from_secs(30);
 pub struct Runner {
     plan: Arc<Plan>,
     stop: watch::Sender<bool>,
-    pub health: watch::Receiver<Health>,
-    thread: JoinHandle<()>,
+    threads: Vec<(JoinHandle<()>, watch::Receiver<Health>)>,
 }
 
 impl Runner {
-    fn start(means: Means, query: Query) -> std::io::Result<Runner> {
-        let (stop, stopped) = watch::channel(false);
-        let (told, health) = watch::channel(Health::default());
-        let plan = Arc::clone(&query.plan);
-        let work = move || {
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-            match runtime {
-                Ok(runtime) => runtime.block_on(task::run(means, query, stopped, told)),
-                Err(error) => tracing::error!("query {}: {error}", query.id),
-            }
-        };
+    fn start(means: &Means, query: &Query) -> std::io::Result<Runner> {
+        let stop = watch::Sender::new(false);
+        let mut threads: Vec<(_, watch::Receiver<Health>)> = Vec::new();
+        for thread in 0..query.settings.threads() {
+            let (told, health) = watch::channel(Health::default());
+            let (means, query, stopped) = (means.clone(), query.clone(), stop.subscribe());
+            let first = threads.first().map(|(_, health)| health.clone());
+            let work = async move || {
+                // The first thread decides where the query begins. If it ends before, so does this one.
+                if let Some(mut first) = first
+                    && first.wait_for(|health| health.has_start).await.is_err()
+                {
+                    return;
+                }
+                persistent::run(means, query, thread, stopped, told).await;
+            };
+            let spawned = apart("sql-query", work).inspect_err(|_| stop.send_modify(|stop| *stop = true));
+            threads.push((spawned?, health));
+        }
         Ok(Runner {
-            plan,
+            plan: Arc::clone(&query.plan),
             stop,
-            health,
-            thread: std::thread::Builder::new()
-                .name("sql-query".to_owned())
-                .stack_size(language::STACK_BYTES)
-                .spawn(work)?,
+            threads,
         })
+    }
+
+    /// That of all its threads together.
+    pub fn health(&self) -> Health {
+        let all = self.threads.iter().map(|(_, health)| health.borrow().clone());
+        all.reduce(Health::and).unwrap_or_default()
     }
 
     /// Asks the query to stop.
@@ -74,7 +84,9 @@ impl Runner {
     /// Waits until it has stopped.
     pub async fn end(self) {
         self.tell();
-        let _ = tokio::task::spawn_blocking(move || self.thread.join()).await;
+        for (thread, _) in self.threads {
+            let _ = tokio::task::spawn_blocking(move || thread.join()).await;
+        }
     }
 }
 
@@ -115,6 +127,9 @@ async fn follow_once(server: &Server) -> Result<std::convert::Infallible, Failur
         if consumer.is_at_end() {
             // Start queries only now: a later command may have terminated them.
             server.reconcile().await;
+            if !records.is_empty() {
+                server.remove_unused_state().await;
+            }
         }
         if let Some(last) = records.last() {
             server.applied.send_replace(last.offset + 1);
@@ -138,15 +153,17 @@ impl Server {
         let command: Value = serde_json::from_slice(bytes).unwrap_or_default();
         let settings = settings_of(&command);
         let text = command["statement"].as_str().unwrap_or_default();
+        let mut id = String::new();
         let apply = || {
             let parsed = language::statements(text).map_err(|error| error.to_string())?;
             parsed.into_iter().try_fold(Applied::default(), |_, one| {
+                id = command_id(&one.statement);
                 world.apply(&one.statement, &one.text, &settings, offset + 1)
             })
         };
         let result = deeply(apply).and_then(|applied| applied);
         let mut shared = self.shared();
-        shared.results.insert(offset, result);
+        shared.results.insert(offset, (id, result));
         if shared.results.len() > RESULTS_MAX {
             shared.results.pop_first();
         }
@@ -173,11 +190,27 @@ impl Server {
             if query.paused || shared.runners.contains_key(id) {
                 continue;
             }
-            match Runner::start(self.means.clone(), query.clone()) {
+            match Runner::start(&self.means, query) {
                 Ok(runner) => drop(shared.runners.insert(id.clone(), runner)),
                 Err(error) => tracing::error!("query {id} cannot start: {error}"),
             }
         }
+    }
+
+    /// Removes the stores of queries that were terminated, also while this node was away.
+    async fn remove_unused_state(&self) {
+        let (state, world) = (Arc::clone(&self.means.state), self.world());
+        if let Err(error) = blocking(move || state.retain(world.queries.keys())).await {
+            tracing::warn!("the state of terminated queries cannot be removed: {error}");
+        }
+    }
+
+    /// Waits until this node has applied the command at an offset; `false` if that takes too long.
+    pub async fn has_applied(&self, offset: i64) -> bool {
+        self.begun.notify_one();
+        let mut applied = self.applied.subscribe();
+        let is_applied = async { drop(applied.wait_for(|next| *next > offset).await) };
+        timeout(PATIENCE, is_applied).await.is_ok()
     }
 
     /// Writes a command, and waits until this node has applied it.
@@ -194,16 +227,17 @@ impl Server {
         };
         layout::create_safely(&Admin::new(cluster.clone()), topic).await?;
         let offset = self.write(command(text, settings)).await?;
-        self.begun.notify_one();
-        let mut applied = self.applied.subscribe();
-        let is_applied = async { drop(applied.wait_for(|next| *next > offset).await) };
-        if timeout(PATIENCE, is_applied).await.is_err() {
+        if !self.has_applied(offset).await {
             return Err(Failure::Said(
                 "The statement was accepted, and is not applied yet: SHOW STREAMS, SHOW TABLES and SHOW QUERIES tell when it is"
                     .to_owned(),
             ));
         }
-        let result = self.shared().results.get(&offset).cloned();
+        let result = self
+            .shared()
+            .results
+            .get(&offset)
+            .map(|(_, result)| result.clone());
         let unknown = || Err("The statement was applied long ago".to_owned());
         let applied = result.unwrap_or_else(unknown)?;
         if let Some(id) = &applied.started {
@@ -214,7 +248,11 @@ impl Server {
 
     /// Waits until a new query knows where it begins, so that it gets everything that is written after the answer.
     async fn await_start(&self, id: &str) {
-        let health = self.shared().runners.get(id).map(|runner| runner.health.clone());
+        let health = self
+            .shared()
+            .runners
+            .get(id)
+            .map(|runner| runner.threads[0].1.clone());
         if let Some(mut health) = health {
             // After a failure, or when time is up, the answer is still true: the query exists.
             let is_known = |health: &Health| health.has_start || health.failure.is_some();
