@@ -14,7 +14,7 @@ use crate::{CloseReason, ConnectionId, ConnectionInfo, LaneId, RequestId};
     reason = "most events are requests, and each is moved a few times only"
 )]
 pub enum Event {
-    /// A client connected.
+    /// A client connected. A second one names the client for which another broker has opened the connection.
     Connected(ConnectionId, ConnectionInfo),
     /// A connection is gone; nothing more is answered to it.
     Disconnected(ConnectionId),

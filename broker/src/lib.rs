@@ -24,6 +24,7 @@ pub mod node;
 pub mod peers;
 mod quota;
 mod random;
+mod relay;
 mod replica;
 pub mod router;
 pub mod server;

@@ -3,6 +3,7 @@
 use super::listener::{Listener, ListenerError, Listeners, error};
 use super::table::BY_RACK;
 use super::values::Values;
+use crate::ConnectionInfo;
 
 /// A voter of `controller.quorum.voters`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,6 +29,8 @@ pub struct ClusterConfig {
     pub between_brokers: Listener,
     /// The listener through which this node reaches controllers; only its name and protocol are known.
     pub to_controllers: Listener,
+    /// Names of the listeners whose clients on loopback reach other brokers only through this one.
+    pub relay_listeners: Vec<String>,
     /// How often a broker sends heartbeats.
     pub heartbeat_ms: u64,
     /// A broker without heartbeats for this long is fenced.
@@ -68,6 +71,14 @@ impl ClusterConfig {
         self.controller_listeners.iter().any(|own| own.name == listener)
     }
 
+    /// Whether a client reaches the cluster through a tunnel to the loopback address of one broker.
+    pub fn is_tunnelled(&self, client: &ConnectionInfo) -> bool {
+        // A pipe inside the process has no port.
+        self.relay_listeners.iter().any(|name| **name == *client.listener)
+            && client.local.ip().to_canonical().is_loopback()
+            && client.peer.port() != 0
+    }
+
     /// Reads the settings of the cluster.
     ///
     /// # Errors
@@ -102,6 +113,7 @@ impl ClusterConfig {
                 advertised_host: None,
                 advertised_port: None,
             },
+            relay_listeners: relay_listeners(values, &listeners.clients)?,
             heartbeat_ms: values.span("broker.heartbeat.interval.ms"),
             session_ms: values.span("broker.session.timeout.ms"),
             hands_over: values.boolean("controlled.shutdown.enable"),
@@ -120,8 +132,26 @@ impl ClusterConfig {
                            controller.listener.names";
             return Err(error("listeners", problem));
         }
+        if !config.is_alone() && config.relay_listeners.contains(&config.between_brokers.name) {
+            let problem = "brokers that relay act for their clients, so they need a listener without clients: name it in \
+                           inter.broker.listener.name";
+            return Err(error(RELAY_LISTENERS, problem));
+        }
         Ok(config)
     }
+}
+
+const RELAY_LISTENERS: &str = "klamm.relay.listener.names";
+
+fn relay_listeners(values: &Values, clients: &[Listener]) -> Result<Vec<String>, ListenerError> {
+    let find = |name: &String| match clients.iter().find(|one| one.name.eq_ignore_ascii_case(name)) {
+        Some(listener) => Ok(listener.name.clone()),
+        None => Err(error(
+            RELAY_LISTENERS,
+            format!("there is no listener {name} in listeners"),
+        )),
+    };
+    values.list(RELAY_LISTENERS).iter().map(find).collect()
 }
 
 fn voters(texts: &[String]) -> Result<Vec<Voter>, ListenerError> {
@@ -237,6 +267,11 @@ mod tests {
                 "needs a key and a certificate",
             ),
             (&[("inter.broker.listener.name", "INSIDE")], "no listener INSIDE"),
+            (&[(super::RELAY_LISTENERS, "OUTSIDE")], "no listener OUTSIDE"),
+            (
+                &[THREE, BOTH, (super::RELAY_LISTENERS, "plaintext")],
+                "a listener without clients",
+            ),
         ];
         for (pairs, words) in cases {
             let error = config(pairs).unwrap_err();

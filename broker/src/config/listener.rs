@@ -143,6 +143,10 @@ pub(super) fn listeners(values: &Values, hostname: Option<&str>) -> Result<Liste
         }
         let told = advertised.remove(&endpoint.name);
         let (host, port) = match told {
+            Some(told) if told.host.is_empty() => (
+                values.text("klamm.node.address").map(str::to_owned),
+                Some(told.port),
+            ),
             Some(told) => (Some(told.host), Some(told.port)),
             None if is_every_address(&endpoint.host) => (hostname.map(str::to_owned), Some(endpoint.port)),
             None => (Some(endpoint.host.clone()), Some(endpoint.port)),

@@ -6,4 +6,4 @@ pub mod old_clients;
 mod order;
 
 pub(crate) use caller::Caller;
-pub use order::{Connection, is_produce};
+pub use order::{Connection, WAITING_MAX, is_produce};

@@ -1,9 +1,11 @@
 //! The addresses of brokers.
 
+use klamm_consensus::MetadataImage;
 use klamm_protocol::Str;
 use klamm_protocol::ids::BrokerId;
 
 use crate::ConnectionInfo;
+use crate::config::BrokerConfig;
 use crate::context::Context;
 use crate::peers::Peer;
 
@@ -18,8 +20,11 @@ pub(crate) struct Reachable {
 /// The brokers that a client of this connection can reach: those with a listener of the same name as the one it uses.
 pub(crate) fn reachable(cx: &Context, connection: &ConnectionInfo) -> Vec<Reachable> {
     let brokers = cx.image.brokers().filter(|broker| !broker.fenced);
+    let is_tunnelled = cx.config.cluster.is_tunnelled(connection);
     let reachable = brokers.filter_map(|broker| {
-        let (host, port) = if broker.id == cx.broker() {
+        let (host, port) = if is_tunnelled {
+            (localhost(broker.id), connection.local.port())
+        } else if broker.id == cx.broker() {
             let mut listeners = cx.config.listeners.iter();
             let listener = listeners.find(|own| *own.name == *connection.listener)?;
             let (host, port) = listener.advertised(connection.local);
@@ -39,10 +44,25 @@ pub(crate) fn reachable(cx: &Context, connection: &ConnectionInfo) -> Vec<Reacha
     reachable.collect()
 }
 
+/// `localhost`, with the bits of a node id as capitals. Some clients (librdkafka 2.0) take two brokers with the same address
+/// for one. They compare it exactly, while resolvers and certificates ignore the case.
+fn localhost(id: BrokerId) -> Str {
+    let spell = |(at, letter): (usize, char)| match (id.0 >> at) & 1 {
+        0 => letter,
+        _ => letter.to_ascii_uppercase(),
+    };
+    "localhost".char_indices().map(spell).collect::<String>().into()
+}
+
 /// The address of another broker, for this one.
 pub(crate) fn peer(cx: &Context, id: BrokerId) -> Option<Peer> {
-    let mut endpoints = cx.image.broker(id)?.endpoints.iter();
-    let endpoint = endpoints.find(|endpoint| *endpoint.name == *cx.config.cluster.between_brokers.name)?;
+    peer_in(&cx.image, &cx.config, id)
+}
+
+/// The same, outside of the core.
+pub(crate) fn peer_in(image: &MetadataImage, config: &BrokerConfig, id: BrokerId) -> Option<Peer> {
+    let mut endpoints = image.broker(id)?.endpoints.iter();
+    let endpoint = endpoints.find(|endpoint| *endpoint.name == *config.cluster.between_brokers.name)?;
     Some(Peer {
         id,
         host: endpoint.host.clone(),

@@ -160,7 +160,11 @@ impl Node {
             }
             Request::ApiVersions(request) => {
                 let for_nodes = cx.config.cluster.is_for_nodes(&caller.connection.listener);
-                let (image, node_id) = (&cx.image, cx.config.node_id);
+                // Through a tunnel, this broker answers for all.
+                let (image, node_id) = match cx.config.cluster.is_tunnelled(&caller.connection) {
+                    true => (&cx.image, request.node_id),
+                    false => (&cx.image, cx.config.node_id),
+                };
                 let response = api_versions::answer(&request, version, image, node_id, for_nodes);
                 if response.error_code == ErrorCode::NONE {
                     let (name, software_version) =

@@ -63,7 +63,7 @@ macro_rules! served {
         #[derive(Clone, Debug)]
         pub enum Response {
             $(#[doc = concat!("A ", stringify!($name), " response.")] $name($response),)*
-            /// The encoded answer to a long request, joined from the answers to its pieces.
+            /// The encoded answer to a long request, joined from the answers to its pieces; or a relayed one.
             Joined(Result<Vec<Bytes>, Unsendable>),
             /// An answer to another node.
             Node(Box<nodes::NodeResponse>),

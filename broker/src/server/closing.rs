@@ -87,6 +87,10 @@ pub(super) enum Ending {
     NoDescriptors,
     #[error("a produce request with acks=0 failed")]
     UnacknowledgedProduceFailed,
+    #[error("another broker did not answer a relayed request")]
+    RelayFailed,
+    #[error("a partition of a relayed share session has another leader")]
+    RelayAstray,
     #[error("no TLS: {0}")]
     Tls(String),
     #[error("{0}")]
@@ -98,7 +102,7 @@ pub(super) enum Ending {
 }
 
 /// Names of the counters, by [`Ending::kind`].
-const KINDS: [&str; 17] = [
+const KINDS: [&str; 18] = [
     "by_client",
     "truncated",
     "bad_length",
@@ -116,6 +120,7 @@ const KINDS: [&str; 17] = [
     "tls",
     "login",
     "too_often",
+    "relay",
 ];
 
 impl Ending {
@@ -139,6 +144,7 @@ impl Ending {
             Ending::Tls(_) => 14,
             Ending::Login(_) | Ending::LoginTime => 15,
             Ending::TooOften => 16,
+            Ending::RelayFailed | Ending::RelayAstray => 17,
         }
     }
 
@@ -166,6 +172,7 @@ impl From<CloseReason> for Ending {
     fn from(reason: CloseReason) -> Ending {
         match reason {
             CloseReason::UnacknowledgedProduceFailed => Ending::UnacknowledgedProduceFailed,
+            CloseReason::RelayFailed => Ending::RelayFailed,
             CloseReason::Shutdown => Ending::Shutdown,
         }
     }

@@ -126,12 +126,12 @@ impl Mailbox {
         (std::mem::take(&mut letters.answers), letters.closing)
     }
 
-    fn answer(&self, sequence: u64, answer: Option<Outbound>) {
+    pub(super) fn answer(&self, sequence: u64, answer: Option<Outbound>) {
         lock(&self.letters).answers.push((sequence, answer));
         self.wake.notify_one();
     }
 
-    fn close(&self, reason: CloseReason) {
+    pub(super) fn close(&self, reason: CloseReason) {
         lock(&self.letters).closing = Some(reason);
         self.wake.notify_one();
     }

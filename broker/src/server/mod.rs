@@ -26,6 +26,7 @@ mod memory;
 mod meters;
 mod observer;
 mod peers;
+mod relay;
 mod rights;
 mod schemas;
 mod session;

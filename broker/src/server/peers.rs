@@ -93,7 +93,7 @@ impl Peers {
     }
 
     /// How to secure a stream now. If new keys do not fit, that is logged and the old ones stay in use.
-    async fn door(&self, ways: &NodeWays, channel: Channel) -> Secured {
+    pub(super) async fn door(&self, ways: &NodeWays, channel: Channel) -> Secured {
         let mut doors = lock(&self.doors).clone();
         if doors.ways != *ways || doors.read.elapsed() > FRESH {
             let asked = ways.clone();

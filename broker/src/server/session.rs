@@ -23,11 +23,13 @@ use super::lanes::Lanes;
 use super::login::with_judge;
 use super::memory::Charge;
 use super::meters::Timing;
+use super::relay::Relay;
 use super::slow_turns::SlowTurns;
 use super::socket::Socket;
 use crate::api::api_versions::is_software_name;
 use crate::connection::Connection;
 use crate::login::{Renewal, Renewed, Terms};
+use crate::relay;
 use crate::router::{self, Inbound, Outbound, Request, Response};
 use crate::{ConnectionId, ConnectionInfo, Event, RequestId};
 
@@ -70,6 +72,10 @@ pub(super) struct Session {
     renewal: Option<(Terms, Box<Renewal>)>,
     /// Whether another node has opened it, on a controller's listener.
     is_for_nodes: bool,
+    /// Set for a client that reaches other brokers only through this one.
+    relay: Option<Box<Relay>>,
+    /// The other end, until its first request: it may be a broker that relays for a client.
+    opener: Option<Box<ConnectionInfo>>,
     /// The counters of its client, once it has sent a request.
     client: Option<Share>,
     /// Name and version of the client's library, once it has told them.
@@ -132,10 +138,16 @@ pub(super) async fn serve(
     let software = info.software.as_ref().map(|(name, version)| told(name, version));
     let listener = Arc::clone(&info.listener);
     let principal = Arc::clone(info.identity.principal());
-    let (id, mailbox) = driver.connect(info);
+    let (id, mailbox) = driver.connect(info.clone());
     let mut session = Session::new(Arc::clone(&driver), id, stream, mailbox);
     (session.peer, session.principal) = (peer, principal);
     session.beyond = beyond;
+    if driver.config().cluster.is_tunnelled(&info) {
+        let mailbox = Arc::clone(&session.mailbox);
+        session.relay = Some(Box::new(Relay::start(Arc::clone(&driver), info, mailbox)));
+    } else {
+        session.opener = Some(Box::new(info));
+    }
     session.is_for_nodes = driver.config().cluster.is_for_nodes(&listener);
     (session.listener, session.renewal, session.software) = (listener, renewal, software.flatten());
     // On drop, so that the core hears of the end even if the task is aborted or panics.
@@ -188,6 +200,8 @@ impl Session {
             listener: Arc::default(),
             renewal: None,
             is_for_nodes: false,
+            relay: None,
+            opener: None,
             client: None,
             software: None,
             is_long: false,
@@ -332,6 +346,9 @@ impl Session {
             }
             if let Some(outbound) = answer {
                 self.send(&outbound)?;
+                if self.relay.is_some() && relay::is_astray(&outbound.response) {
+                    self.end(Ending::RelayAstray);
+                }
             }
         }
         match closing.map(Ending::from) {
@@ -380,7 +397,12 @@ impl Session {
                 break;
             };
             progress = true;
+            if self.take_introduction(&frame) {
+                let _ = self.order.answer(sequence, None);
+                continue;
+            }
             let bytes = frame.len();
+            let to_relay = self.relay.as_ref().map(|_| frame.clone());
             let decoded = match self.is_for_nodes {
                 true => router::nodes::decode(frame),
                 false => router::decode(frame),
@@ -403,6 +425,11 @@ impl Session {
                     let Some(inbound) = self.renew(sequence, inbound) else {
                         continue;
                     };
+                    if let (Some(relay), Some(frame)) = (&mut self.relay, to_relay)
+                        && relay.take(&self.driver, sequence, &inbound, frame)
+                    {
+                        continue;
+                    }
                     let inbound = self.order.cut(sequence, inbound);
                     self.bring(sequence, inbound);
                 }
@@ -413,6 +440,17 @@ impl Session {
             }
         }
         progress
+    }
+
+    /// Whether this is the first frame of a broker that relays. If so, the connection is its client's from now on.
+    fn take_introduction(&mut self, frame: &Bytes) -> bool {
+        let (driver, opener) = (&self.driver, self.opener.take());
+        let client =
+            opener.and_then(|opener| relay::introduced(&driver.config(), &driver.image(), &opener, frame));
+        let Some(client) = client else { return false };
+        self.principal = Arc::clone(client.identity.principal());
+        driver.bring(Event::Connected(self.id, client));
+        true
     }
 
     /// Counts a request for its client. A connection hardly ever changes its client id.

@@ -7,10 +7,11 @@ use crate::{Source, code_lines};
 const BROKER: &str = "broker/src/";
 
 /// The rooms from top to bottom. A room is a directory or file in `broker/src`.
-pub const ORDER: [&str; 24] = [
+pub const ORDER: [&str; 25] = [
     "server",
     "node",
     "login",
+    "relay",
     "api",
     "gate",
     "share",

@@ -128,7 +128,11 @@ impl Handler<'_> {
         );
         let candidate = self.cx.random.next() as u32;
         let now_ms = self.cx.now.elapsed_ms;
-        let (id, epoch) = (request.session_id, request.session_epoch);
+        let (id, epoch) = match request.session_epoch {
+            // A relay finds the leader by the partitions of a request, and requests in a session leave them out.
+            0 if self.cx.config.cluster.is_tunnelled(&self.caller.connection) => (request.session_id, -1),
+            epoch => (request.session_id, epoch),
+        };
         let mut known = Known {
             image: &self.cx.image,
             recent: &mut self.replicas.recent,

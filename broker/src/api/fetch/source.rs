@@ -28,7 +28,9 @@ pub(super) enum Near {
 
 impl Handler<'_> {
     pub(super) fn near(&self, request: &FetchRequest, is_replica: bool) -> Near {
-        if self.caller.version < SINCE || is_replica {
+        // A relay sends every Fetch to the leader.
+        let is_tunnelled = self.cx.config.cluster.is_tunnelled(&self.caller.connection);
+        if self.caller.version < SINCE || is_replica || is_tunnelled {
             return Near::Leader;
         }
         let (rack, config) = (&request.rack_id, &self.cx.config);

@@ -16,6 +16,14 @@ pub(super) const SETTINGS: &[Setting] = &[
         "How much a client may have at once beyond its quota of bytes or of request time before it is held up: as much as \
          the quota gives in so many milliseconds. 10000 is Kafka's way: twice the quota in the first ten seconds.",
     ),
+    list("klamm.relay.listener.names", "").doc(
+        "Listeners whose clients on the loopback address come through a tunnel, such as kubectl port-forward. These \
+         clients see all brokers at localhost, and this broker relays their requests. Set it on all brokers.",
+    ),
+    string_or_null("klamm.node.address").doc(
+        "The host of the entries in advertised.listeners that have none. It is for an address that is known only at the \
+         start, such as that of a Kubernetes node.",
+    ),
     string_or_null("klamm.audit.file").doc(
         "File for the audit log: a line of JSON for each change that clients ask for, and for each right that they lacked.",
     ),

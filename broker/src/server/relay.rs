@@ -1,0 +1,192 @@
+//! Carries the requests of a tunnelled client to the brokers that [`crate::relay`] chooses, and their answers back.
+//!
+//! A client's connection has a task with its own connections to those brokers. They carry the client's frames unchanged,
+//! one at a time. After any failure the client's connection is closed, as if the other broker had closed it.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{Buf, Bytes};
+use klamm_client::{Dial, Stream};
+use klamm_protocol::frame::{self, RequestHeader};
+use klamm_protocol::ids::BrokerId;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::sync::mpsc;
+use tokio::task::JoinHandle;
+use tokio::time::timeout;
+
+use super::driver::{Driver, Mailbox};
+use crate::connection::WAITING_MAX;
+use crate::metadata::brokers::peer_in;
+use crate::peers::Channel;
+use crate::relay::{self, Routes};
+use crate::router::{ANSWER_BYTES_MAX, Inbound, Outbound, Request, Response};
+use crate::{CloseReason, ConnectionInfo};
+
+/// Longest time to connect to a broker and log in.
+const OPENING: Duration = Duration::from_secs(10);
+
+/// Longest wait for an answer. A JoinGroup may take five minutes with the clients' defaults.
+const ANSWERING: Duration = Duration::from_secs(600);
+
+/// The relay of one connection. Dropping it closes the connections to other brokers.
+pub(super) struct Relay {
+    routes: Routes,
+    errands: mpsc::Sender<Errand>,
+    task: JoinHandle<()>,
+}
+
+/// A request for other brokers.
+struct Errand {
+    sequence: u64,
+    header: RequestHeader,
+    frame: Bytes,
+    brokers: Vec<BrokerId>,
+    answer: Answer,
+}
+
+/// What becomes of the answer to a request.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Answer {
+    /// There is none (acks=0).
+    None,
+    /// The client gets its bytes.
+    Passed,
+    /// It is decoded, for [`relay::join`] or [`relay::is_astray`].
+    Read,
+}
+
+impl Relay {
+    pub(super) fn start(driver: Arc<Driver>, client: ConnectionInfo, mailbox: Arc<Mailbox>) -> Relay {
+        let (errands, queue) = mpsc::channel(WAITING_MAX);
+        let streams = BTreeMap::new();
+        let carrier = Carrier {
+            driver,
+            client,
+            streams,
+        };
+        Relay {
+            routes: Routes::default(),
+            errands,
+            task: tokio::spawn(carrier.run(queue, mailbox)),
+        }
+    }
+
+    /// Takes a request if other brokers have to answer it. The answer arrives in the mailbox.
+    pub(super) fn take(&mut self, driver: &Driver, sequence: u64, inbound: &Inbound, frame: Bytes) -> bool {
+        let brokers = self.routes.brokers(&driver.image(), &inbound.request);
+        if brokers.iter().all(|id| id.0 == driver.config().node_id) {
+            return false;
+        }
+        let answer = match &inbound.request {
+            Request::Produce(call) if call.acks == 0 => Answer::None,
+            Request::ShareFetch(_) => Answer::Read,
+            _ if brokers.len() > 1 => Answer::Read,
+            _ => Answer::Passed,
+        };
+        let header = inbound.header.clone();
+        // The queue holds all requests that a connection may have. If the task has ended, it has closed the connection.
+        let _ = self.errands.try_send(Errand {
+            sequence,
+            header,
+            frame,
+            brokers,
+            answer,
+        });
+        true
+    }
+}
+
+impl Drop for Relay {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+struct Carrier {
+    driver: Arc<Driver>,
+    client: ConnectionInfo,
+    streams: BTreeMap<BrokerId, Box<dyn Stream>>,
+}
+
+impl Carrier {
+    async fn run(mut self, mut errands: mpsc::Receiver<Errand>, mailbox: Arc<Mailbox>) {
+        while let Some(errand) = errands.recv().await {
+            let carried = timeout(ANSWERING, self.carry(&errand)).await;
+            match carried.unwrap_or_else(|late| Err(late.into())) {
+                Ok(answer) => mailbox.answer(errand.sequence, answer),
+                Err(error) => {
+                    tracing::debug!("a request cannot be relayed to {:?}: {error}", errand.brokers);
+                    return mailbox.close(CloseReason::RelayFailed);
+                }
+            }
+        }
+    }
+
+    async fn carry(&mut self, errand: &Errand) -> io::Result<Option<Outbound>> {
+        let (key, version) = (errand.header.api_key, errand.header.api_version);
+        let length = u32::try_from(errand.frame.len())
+            .map_err(io::Error::other)?
+            .to_be_bytes();
+        let mut responses = Vec::new();
+        for broker in &errand.brokers {
+            let stream = match self.streams.entry(*broker) {
+                Entry::Occupied(known) => known.into_mut(),
+                Entry::Vacant(place) => {
+                    place.insert(timeout(OPENING, open(&self.driver, &self.client, *broker)).await??)
+                }
+            };
+            stream
+                .write_all_buf(&mut Buf::chain(&length[..], &errand.frame[..]))
+                .await?;
+            stream.flush().await?;
+            responses.push(match errand.answer {
+                Answer::None => continue,
+                Answer::Passed => Response::Joined(Ok(vec![read(stream).await?])),
+                Answer::Read => {
+                    let answer = read(stream).await?.slice(length.len()..);
+                    Response::decode(key, version, answer).map_err(io::Error::other)?
+                }
+            });
+        }
+        let correlation_id = errand.header.correlation_id;
+        let response = responses.into_iter().reduce(relay::join);
+        Ok(response.map(|response| Outbound {
+            version,
+            correlation_id,
+            response,
+        }))
+    }
+}
+
+/// Connects to a broker with the login of this one, and introduces the client.
+async fn open(driver: &Driver, client: &ConnectionInfo, broker: BrokerId) -> io::Result<Box<dyn Stream>> {
+    let config = driver.config();
+    let peer = peer_in(&driver.image(), &config, broker).ok_or(io::ErrorKind::AddrNotAvailable)?;
+    let door = driver
+        .peers
+        .door(&config.security.nodes, Channel::Coordinator)
+        .await;
+    let mut stream = door.dial(&format!("{}:{}", peer.host, peer.port)).await?;
+    let parts = frame::encode_request(relay::INTRODUCTION, 0, 0, None, &relay::introduction(client));
+    stream
+        .write_all(&parts.map_err(io::Error::other)?.concat())
+        .await?;
+    Ok(stream)
+}
+
+/// Reads an answer, with its length.
+async fn read(stream: &mut Box<dyn Stream>) -> io::Result<Bytes> {
+    let length = stream.read_u32().await?;
+    if length as usize > ANSWER_BYTES_MAX {
+        return Err(io::Error::other(format!("its answer has {length} bytes")));
+    }
+    let mut answer = length.to_be_bytes().to_vec();
+    let body = answer.len();
+    answer.resize(body + length as usize, 0);
+    stream.read_exact(&mut answer[body..]).await?;
+    Ok(answer.into())
+}
