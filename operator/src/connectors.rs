@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+use crate::connect::USES_CONNECTORS;
 use crate::object::{Kind, Object, as_texts};
 use crate::plan::{Change, Plan, SeenConnector, Sight};
 use crate::status::Ready;
@@ -19,8 +20,28 @@ struct Spec {
     pause: bool,
 }
 
+/// The object whose workers run the connectors: the `KafkaConnect` of the name in their label, or else the `Kafka`.
+///
+/// # Errors
+/// Why nothing runs them.
+pub fn home(sight: &Sight) -> Result<&Object, String> {
+    let find = |kind| sight.of(kind).find(|object| !object.is_leaving());
+    match (find(Kind::Connect), find(Kind::Kafka)) {
+        (Some(connect), _) if connect.annotation(USES_CONNECTORS) != Some("true") => Err(format!(
+            "{} lacks the annotation {USES_CONNECTORS}: \"true\"",
+            connect.id
+        )),
+        (Some(home), _) | (None, Some(home)) => Ok(home),
+        (None, None) => {
+            Err("there is no KafkaConnect or Kafka of the name in its label strimzi.io/cluster".to_owned())
+        }
+    }
+}
+
 /// Plans what is to be done about connectors.
-pub fn plan(plan: &mut Plan, sight: &Sight, has_cluster: bool) {
+pub fn plan(plan: &mut Plan, sight: &Sight) {
+    let home = home(sight);
+    let has_cluster = home.is_ok();
     for connector in sight.of(Kind::Connector) {
         let name = &connector.id.name;
         let there = sight.connectors.as_ref().map(|connectors| connectors.get(name));
@@ -34,13 +55,10 @@ pub fn plan(plan: &mut Plan, sight: &Sight, has_cluster: bool) {
             }
             continue;
         }
-        let (ready, more) = match (has_cluster, there) {
-            (false, _) => {
-                let problem = "there is no Kafka of the name in its label strimzi.io/cluster".to_owned();
-                (Ready::No(problem), Value::Null)
-            }
-            (true, None) => (Ready::Soon("Connect does not answer yet".to_owned()), Value::Null),
-            (true, Some(there)) => one(plan, connector, there),
+        let (ready, more) = match (&home, there) {
+            (Err(problem), _) => (Ready::No(problem.clone()), Value::Null),
+            (Ok(_), None) => (Ready::Soon("Connect does not answer yet".to_owned()), Value::Null),
+            (Ok(_), Some(there)) => one(plan, connector, there),
         };
         plan.tell(sight, connector, ready, &[], more);
     }
@@ -59,24 +77,34 @@ fn one(plan: &mut Plan, connector: &Object, there: Option<&SeenConnector>) -> (R
     config.insert("name".to_owned(), name.clone());
     config.insert("connector.class".to_owned(), spec.class);
     config.insert("tasks.max".to_owned(), spec.tasks_max.unwrap_or(1).to_string());
-    let Some(there) = there.filter(|there| there.config == config) else {
-        let name = name.clone();
-        plan.change(&connector.id, Change::PutConnector { name, config });
-        return (Ready::Soon("its settings change".to_owned()), Value::Null);
-    };
-    let more = json!({ "connectorStatus": there.status, "tasksMax": spec.tasks_max.unwrap_or(1) });
-    let state = there.status["connector"]["state"].as_str().unwrap_or_default();
     let (wanted, verb) = match spec.state.as_deref() {
         Some("paused") => ("PAUSED", "pause"),
         Some("stopped") => ("STOPPED", "stop"),
         None if spec.pause => ("PAUSED", "pause"),
         _ => ("RUNNING", "resume"),
     };
+    let Some(there) = there.filter(|there| there.config == config) else {
+        let name = name.clone();
+        let change = match there {
+            Some(_) => Change::PutConnector { name, config },
+            None => Change::CreateConnector {
+                name,
+                config,
+                state: wanted,
+            },
+        };
+        plan.change(&connector.id, change);
+        return (Ready::Soon("its settings change".to_owned()), Value::Null);
+    };
+    let more = json!({ "connectorStatus": there.status, "tasksMax": spec.tasks_max.unwrap_or(1) });
+    let state = there.status["connector"]["state"].as_str().unwrap_or_default();
     let tasks = there.status["tasks"].as_array().into_iter().flatten();
     let mut failed = tasks
         .chain([&there.status["connector"]])
         .filter(|part| part["state"] == "FAILED");
-    if let Some(failed) = failed.next() {
+    // A connector that has failed can still be paused or stopped.
+    let is_to_halt = wanted != "RUNNING" && state != wanted;
+    if !is_to_halt && let Some(failed) = failed.next() {
         let why = failed["trace"]
             .as_str()
             .unwrap_or_default()
@@ -88,7 +116,7 @@ fn one(plan: &mut Plan, connector: &Object, there: Option<&SeenConnector>) -> (R
     if state == wanted {
         return (Ready::Yes, more);
     }
-    if ["PAUSED", "STOPPED", "RUNNING"].contains(&state) {
+    if is_to_halt || ["PAUSED", "STOPPED", "RUNNING"].contains(&state) {
         plan.change(
             &connector.id,
             Change::Steer {

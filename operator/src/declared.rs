@@ -57,6 +57,54 @@ pub struct Listener {
     pub tls: bool,
     /// How clients say who they are.
     pub login: Login,
+    /// How clients get to it.
+    pub exposure: Exposure,
+    /// What is asked of its Services and addresses.
+    pub configuration: Configuration,
+    /// The only peers that its NetworkPolicy admits; empty for all.
+    pub peers: Vec<Value>,
+}
+
+/// The type of a listener.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Exposure {
+    /// By the names of the pods.
+    Internal,
+    /// By Services inside of Kubernetes.
+    ClusterIp,
+    /// By ports of the Kubernetes nodes.
+    NodePort,
+    /// By load balancers.
+    LoadBalancer,
+}
+
+/// The `configuration` of a listener.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Configuration {
+    pub(crate) bootstrap: Wishes,
+    pub(crate) brokers: Vec<Wishes>,
+    pub(crate) class: Option<String>,
+    pub(crate) external_traffic_policy: Option<String>,
+    pub(crate) load_balancer_source_ranges: Option<Vec<String>>,
+    /// The fields that are not applied.
+    #[serde(flatten)]
+    pub others: BTreeMap<String, Value>,
+}
+
+/// What is asked of one Service and its address.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Wishes {
+    pub(crate) broker: Option<i32>,
+    pub(crate) advertised_host: Option<String>,
+    pub(crate) advertised_port: Option<u16>,
+    pub(crate) alternative_names: Vec<String>,
+    pub(crate) node_port: Option<u16>,
+    #[serde(rename = "loadBalancerIP")]
+    pub(crate) load_balancer_ip: Option<String>,
+    pub(crate) annotations: BTreeMap<String, String>,
+    pub(crate) labels: BTreeMap<String, String>,
 }
 
 /// How clients say who they are.
@@ -115,6 +163,7 @@ struct Storage {
 }
 
 #[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
 struct ListenerSpec {
     name: String,
     port: u16,
@@ -122,6 +171,10 @@ struct ListenerSpec {
     #[serde(default)]
     tls: bool,
     authentication: Option<Typed>,
+    #[serde(default)]
+    configuration: Configuration,
+    #[serde(default)]
+    network_policy_peers: Vec<Value>,
 }
 
 #[derive(Deserialize)]
@@ -199,6 +252,13 @@ const OWN_SETTINGS: &[&str] = &[
     "metadata.log.dir",
 ];
 
+/// The sentences of a table of JSON pointers, for the fields that an object has.
+pub(crate) fn not_applied(object: &Object, table: &[(&str, &str)]) -> Vec<String> {
+    let has = |pointer: &str| object.json.pointer(pointer).is_some_and(|value| !value.is_null());
+    let found = table.iter().filter(|(pointer, _)| has(pointer));
+    found.map(|(_, sentence)| (*sentence).to_owned()).collect()
+}
+
 impl Declared {
     /// Reads a cluster.
     ///
@@ -207,11 +267,7 @@ impl Declared {
     pub fn read(kafka: &Object, pools: &[&Object]) -> Result<Declared, String> {
         let spec: KafkaSpec = kafka.spec()?;
         let brokers = spec.kafka;
-        let mut warnings: Vec<String> = NOT_APPLIED
-            .iter()
-            .filter(|(pointer, _)| kafka.json.pointer(pointer).is_some_and(|value| !value.is_null()))
-            .map(|(_, sentence)| (*sentence).to_owned())
-            .collect();
+        let mut warnings = not_applied(kafka, NOT_APPLIED);
         let settings = as_texts(&brokers.config).into_iter().filter(|(name, _)| {
             let is_own = OWN_SETTINGS.iter().any(|own| name.starts_with(own));
             if is_own {
@@ -301,10 +357,18 @@ impl ListenerSpec {
     /// `None` for one that is not served, unless that would open something.
     fn read(self, warnings: &mut Vec<String>) -> Result<Option<Listener>, String> {
         let name = self.name;
-        if !matches!(self.r#type.as_str(), "internal" | "cluster-ip") {
-            warnings.push(format!("listener {name}: type {} is not served yet", self.r#type));
-            return Ok(None);
-        }
+        let exposure = match self.r#type.as_str() {
+            "internal" => Exposure::Internal,
+            "cluster-ip" => Exposure::ClusterIp,
+            "nodeport" => Exposure::NodePort,
+            "loadbalancer" => Exposure::LoadBalancer,
+            other => {
+                warnings.push(format!("listener {name}: type {other} is not served yet"));
+                return Ok(None);
+            }
+        };
+        let others = self.configuration.others.keys();
+        warnings.extend(others.map(|field| format!("listener {name}: configuration.{field} is not served")));
         if matches!(self.port, 9090 | 9091 | 8081 | 8083 | 8088 | 9644) {
             return Err(format!(
                 "listener {name}: port {} is taken by the brokers themselves",
@@ -323,6 +387,9 @@ impl ListenerSpec {
             port: self.port,
             tls: self.tls,
             login,
+            exposure,
+            configuration: self.configuration,
+            peers: self.network_policy_peers,
         }))
     }
 }

@@ -26,6 +26,8 @@ pub enum Kind {
     Topic,
     /// `KafkaUser`.
     User,
+    /// `KafkaConnect`.
+    Connect,
     /// `KafkaConnector`.
     Connector,
     /// `StatefulSet`.
@@ -40,6 +42,12 @@ pub enum Kind {
     Claim,
     /// `PodDisruptionBudget`.
     Budget,
+    /// `NetworkPolicy`.
+    NetworkPolicy,
+    /// `PodMonitor` of the Prometheus operator.
+    PodMonitor,
+    /// `Pod`, of which the operator reads only the address of its Kubernetes node.
+    Pod,
 }
 
 /// Where the API server has a kind.
@@ -57,12 +65,13 @@ pub struct Api {
 
 impl Kind {
     /// All of them; those that users write come first.
-    pub const ALL: [Kind; 12] = [
+    pub const ALL: [Kind; 16] = [
         Kind::HikubeKafka,
         Kind::Kafka,
         Kind::NodePool,
         Kind::Topic,
         Kind::User,
+        Kind::Connect,
         Kind::Connector,
         Kind::StatefulSet,
         Kind::Service,
@@ -70,6 +79,9 @@ impl Kind {
         Kind::Secret,
         Kind::Claim,
         Kind::Budget,
+        Kind::NetworkPolicy,
+        Kind::PodMonitor,
+        Kind::Pod,
     ];
 
     /// Where it is.
@@ -97,6 +109,7 @@ impl Kind {
             Kind::NodePool => strimzi("KafkaNodePool", "kafkanodepools"),
             Kind::Topic => strimzi("KafkaTopic", "kafkatopics"),
             Kind::User => strimzi("KafkaUser", "kafkausers"),
+            Kind::Connect => strimzi("KafkaConnect", "kafkaconnects"),
             Kind::Connector => strimzi("KafkaConnector", "kafkaconnectors"),
             Kind::StatefulSet => plain("apps", "StatefulSet", "statefulsets"),
             Kind::Service => plain("", "Service", "services"),
@@ -104,6 +117,9 @@ impl Kind {
             Kind::Secret => plain("", "Secret", "secrets"),
             Kind::Claim => plain("", "PersistentVolumeClaim", "persistentvolumeclaims"),
             Kind::Budget => plain("policy", "PodDisruptionBudget", "poddisruptionbudgets"),
+            Kind::NetworkPolicy => plain("networking.k8s.io", "NetworkPolicy", "networkpolicies"),
+            Kind::PodMonitor => plain("monitoring.coreos.com", "PodMonitor", "podmonitors"),
+            Kind::Pod => plain("", "Pod", "pods"),
         }
     }
 
@@ -222,10 +238,23 @@ impl Object {
     /// The cluster that it belongs to: its own name for a cluster, else its label.
     pub fn cluster(&self) -> Option<String> {
         match self.id.kind {
-            Kind::Kafka => Some(self.id.name.clone()),
+            Kind::Kafka | Kind::Connect => Some(self.id.name.clone()),
             Kind::HikubeKafka => Some(format!("kafka-{}", self.id.name)),
             _ => self.label(CLUSTER).map(str::to_owned),
         }
+    }
+
+    /// Whether the operator has made it for brokers, and not for Connect or a user.
+    pub fn is_of_brokers(&self) -> bool {
+        self.label("strimzi.io/kind") == Some("Kafka")
+    }
+
+    /// Its condition `Ready`; null without one.
+    pub fn readiness(&self) -> &Value {
+        let mut conditions = self.json["status"]["conditions"].as_array().into_iter().flatten();
+        conditions
+            .find(|each| each["type"] == "Ready")
+            .unwrap_or(&Value::Null)
     }
 
     /// A text of a Secret.
@@ -246,6 +275,11 @@ pub fn as_texts(settings: &BTreeMap<String, Value>) -> BTreeMap<String, String> 
         .iter()
         .map(|(name, value)| (name.clone(), text(value)))
         .collect()
+}
+
+/// A short text that changes with a value, for an annotation.
+pub fn checksum(value: &Value) -> String {
+    format!("{:08x}", crc32c::crc32c(value.to_string().as_bytes()))
 }
 
 /// Whether everything that is wanted is there: what the API server and others have added does not count.

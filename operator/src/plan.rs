@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use klamm_security::acl::Acl;
 use serde_json::Value;
 
-use crate::object::{Id, Kind, MANAGED_BY, OPERATOR, Object, covers};
+use crate::object::{Id, Kind, MANAGED_BY, OPERATOR, Object, checksum, covers};
 
 /// Everything that is known of one cluster.
 #[derive(Clone, Debug, Default)]
@@ -20,6 +20,8 @@ pub struct Sight {
     pub problems: BTreeMap<Id, String>,
     /// Milliseconds since 1970.
     pub now_ms: i64,
+    /// Whether the API server has the kind `PodMonitor`.
+    pub has_pod_monitors: bool,
 }
 
 /// What brokers know.
@@ -77,13 +79,10 @@ pub enum Step {
     Delete(Id),
     /// Says how an object is.
     Status(Value),
-    /// Says who wants to know before an object goes; refused if it has changed since this version.
-    Finalizers {
-        /// The version.
-        version: String,
-        /// All who want to know.
-        names: Vec<String>,
-    },
+    /// Records an `Event`, unless there is one of its name.
+    Event(Value),
+    /// Changes an object by a JSON merge patch; refused if the object has another version than the patch names.
+    Patch(Id, Value),
     /// Changes something inside the cluster.
     Change(Change),
 }
@@ -147,7 +146,16 @@ pub enum Change {
         /// The quotas.
         quotas: BTreeMap<String, Option<f64>>,
     },
-    /// A connector with these settings.
+    /// A new connector.
+    CreateConnector {
+        /// Its name.
+        name: String,
+        /// Its settings.
+        config: BTreeMap<String, String>,
+        /// `RUNNING`, `PAUSED` or `STOPPED`: one that is not to run must not write a record first.
+        state: &'static str,
+    },
+    /// Other settings for a connector.
     PutConnector {
         /// Its name.
         name: String,
@@ -178,15 +186,23 @@ impl Plan {
         self.steps.push((behalf.clone(), step));
     }
 
-    /// Brings an object to where it is wanted, unless it is there.
-    pub fn want(&mut self, sight: &Sight, behalf: &Id, mut wanted: Object) {
+    /// Brings an object to where it is wanted, unless it is there. Returns whether this wish was applied already.
+    pub fn want(&mut self, sight: &Sight, behalf: &Id, mut wanted: Object) -> bool {
         // What is no longer wanted of an object shows in this alone.
-        let sum = crc32c::crc32c(wanted.json.to_string().as_bytes());
-        wanted.json["metadata"]["annotations"]["klamm/wanted"] = format!("{sum:08x}").into();
+        const WANTED: &str = "klamm/wanted";
+        wanted.json["metadata"]["annotations"][WANTED] = checksum(&wanted.json).into();
         let there = sight.objects.get(&wanted.id);
+        let is_applied = there.is_some_and(|there| there.annotation(WANTED) == wanted.annotation(WANTED));
         if there.is_none_or(|there| !covers(&there.json, &wanted.json)) {
             self.add(behalf, Step::Apply(wanted));
         }
+        is_applied
+    }
+
+    /// Changes an object, unless it has changed since it was seen.
+    pub fn patch(&mut self, behalf: &Id, object: &Object, mut change: Value) {
+        change["metadata"]["resourceVersion"] = object.version().into();
+        self.add(behalf, Step::Patch(object.id.clone(), change));
     }
 
     /// A change inside the cluster.

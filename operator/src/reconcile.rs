@@ -6,13 +6,15 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
-use crate::brokers::Layout;
-use crate::certificates::{self, Mint};
+use crate::addresses::written;
+use crate::authorities::Authority;
 use crate::declared::Declared;
-use crate::object::{Id, Kind, Object};
-use crate::plan::{Plan, Sight};
+use crate::layout::Layout;
+use crate::object::{Kind, Object};
+use crate::plan::{Plan, Sight, Step};
+use crate::secrets::Mint;
 use crate::status::Ready;
-use crate::{connectors, hikube, topics, users};
+use crate::{certificates, connect, connectors, hikube, pods, topics, users};
 
 /// What is to be done for the cluster of this name. `image` is what its brokers run.
 pub fn reconcile(sight: &Sight, name: &str, image: &str, mint: &mut dyn Mint) -> Plan {
@@ -31,7 +33,10 @@ pub fn reconcile(sight: &Sight, name: &str, image: &str, mint: &mut dyn Mint) ->
     let brokers = kafka.map(|kafka| cluster(&mut plan, sight, kafka, image, mint));
     topics::plan(&mut plan, sight, brokers.as_ref());
     users::plan(&mut plan, sight, kafka.map(|_| name), mint);
-    connectors::plan(&mut plan, sight, kafka.is_some());
+    for connect in sight.of(Kind::Connect).filter(|connect| !connect.is_leaving()) {
+        connect::plan(&mut plan, sight, connect, image);
+    }
+    connectors::plan(&mut plan, sight);
     plan
 }
 
@@ -71,7 +76,13 @@ fn hikube(plan: &mut Plan, sight: &Sight, kafka: &Object) {
             waits_for.get_or_insert_with(|| format!("{}: {why}", object.id));
         }
         wanted.insert(object.id.clone());
-        plan.want(sight, &kafka.id, object);
+        // Until then, its conditions are those of what was declared before.
+        let is_observed =
+            there.is_some_and(|there| there.json["status"]["observedGeneration"] == there.generation());
+        let id = object.id.clone();
+        if !(plan.want(sight, &kafka.id, object) && is_observed) {
+            waits_for.get_or_insert_with(|| format!("{id}: it is being changed"));
+        }
     }
     sight.remove_others(plan, kafka, &[Kind::Kafka, Kind::Topic], &wanted);
     let ready = waits_for.map_or(Ready::Yes, Ready::Soon);
@@ -97,55 +108,21 @@ fn cluster(
         .filter(|pool| !pool.is_leaving())
         .collect();
     let laid_out = Declared::read(kafka, &pools).and_then(|declared| {
+        check_pools(sight, &declared)?;
         let layout = Layout::new(plan, sight, kafka, declared, image);
-        certificates::plan(plan, sight, &layout, mint)?;
-        Ok(layout)
+        let has_certificates = certificates::plan(plan, sight, &layout, mint)?;
+        Ok((layout, has_certificates))
     });
-    let layout = match laid_out {
-        Ok(layout) => layout,
+    let (layout, has_certificates) = match laid_out {
+        Ok(laid_out) => laid_out,
         Err(problem) => {
             plan.tell(sight, kafka, Ready::No(problem), &[], Value::Null);
             return BTreeSet::new();
         }
     };
-    let mut wanted = BTreeSet::new();
-    for object in layout.objects(sight) {
-        wanted.insert(object.id.clone());
-        plan.want(sight, &kafka.id, object);
-    }
-    for claim in layout.growing(sight) {
-        plan.add(&kafka.id, crate::plan::Step::Apply(claim));
-    }
-    // Brokers of a pool that is gone stay: their partitions would go with them.
-    sight.remove_others(
-        plan,
-        kafka,
-        &[Kind::Service, Kind::ConfigMap, Kind::Budget],
-        &wanted,
-    );
-    let mut ready = layout.waits_for.clone().map_or(Ready::Yes, Ready::Soon);
-    for id in wanted.iter().filter(|id| id.kind == Kind::StatefulSet) {
-        if let Some(what) = unready(sight, id) {
-            ready = Ready::Soon(what);
-        }
-    }
-    let authority = certificates::authority(sight, &kafka.id.namespace, &kafka.id.name, "cluster");
-    let listeners = layout.declared.listeners.iter().map(|listener| {
-        let address = layout.bootstrap(listener.port);
-        let host = address.rsplit_once(':').map_or("", |(host, _)| host);
-        let mut told = json!({
-            "name": listener.name,
-            "addresses": [{ "host": host, "port": listener.port }],
-            "bootstrapServers": address,
-        });
-        if let (true, Some(authority)) = (listener.tls, &authority) {
-            told["certificates"] = json!([authority.certificate]);
-        }
-        told
-    });
-    let listeners: Vec<Value> = listeners.collect();
+    let ready = objects(plan, sight, &layout, has_certificates).map_or(Ready::Yes, Ready::Soon);
     let mut more = json!({
-        "listeners": listeners,
+        "listeners": listeners(sight, &layout),
         "kafkaMetadataState": "KRaft",
         "operatorLastSuccessfulVersion": env!("CARGO_PKG_VERSION"),
     });
@@ -154,12 +131,7 @@ fn cluster(
     }
     plan.tell(sight, kafka, ready, &layout.declared.warnings, more);
     for pool in pools {
-        let prefix = format!("{}-{}-", kafka.id.name, pool.id.name);
-        let nodes = layout.nodes.iter().filter(|node| {
-            node.pod
-                .strip_prefix(&prefix)
-                .is_some_and(|id| id.parse::<i32>().is_ok())
-        });
+        let nodes = layout.nodes.iter().filter(|node| node.pool == pool.id.name);
         let ids: Vec<i32> = nodes.map(|node| node.id).collect();
         let more = json!({ "nodeIds": ids, "replicas": ids.len(), "roles": pool.json["spec"]["roles"] });
         plan.tell(sight, pool, Ready::Yes, &[], more);
@@ -167,18 +139,76 @@ fn cluster(
     layout.brokers
 }
 
-/// What a StatefulSet still has to do.
-fn unready(sight: &Sight, id: &Id) -> Option<String> {
-    let Some(pods) = sight.objects.get(id) else {
-        return Some(format!("{} is being made", id.name));
-    };
-    let number = |pointer: &str| pods.json.pointer(pointer).and_then(Value::as_i64).unwrap_or(0);
-    let wanted = number("/spec/replicas");
-    if number("/status/observedGeneration") < pods.generation() || number("/status/readyReplicas") < wanted {
-        let ready = number("/status/readyReplicas");
-        return Some(format!("{ready} of {wanted} brokers of {} are in sync", id.name));
+/// Refuses a cluster that has brokers of a pool that is gone. They would lose their settings.
+fn check_pools(sight: &Sight, declared: &Declared) -> Result<(), String> {
+    let running = sight
+        .of(Kind::StatefulSet)
+        .filter(|pods| pods.json["spec"]["replicas"] != 0);
+    let mut names = running
+        .filter_map(|pods| pods.json["spec"]["selector"]["matchLabels"]["strimzi.io/pool-name"].as_str());
+    match names.find(|name| declared.pools.iter().all(|pool| pool.name != *name)) {
+        Some(name) => Err(format!(
+            "pool {name} still has brokers: declare it with replicas: 0, and delete it once they are gone"
+        )),
+        None => Ok(()),
     }
-    let revision = |name: &str| &pods.json["status"][name];
-    (revision("currentRevision") != revision("updateRevision"))
-        .then(|| format!("{} is being restarted, one broker after the other", id.name))
+}
+
+/// Plans the objects of a cluster, each after those that it depends on. Returns what the cluster waits for.
+fn objects(plan: &mut Plan, sight: &Sight, layout: &Layout, has_certificates: bool) -> Option<String> {
+    let behalf = &layout.kafka.id;
+    let mut wanted = BTreeSet::new();
+    for object in layout.surroundings(sight) {
+        wanted.insert(object.id.clone());
+        plan.want(sight, behalf, object);
+    }
+    sight.remove_others(plan, layout.kafka, &[Kind::Service], &wanted);
+    for claim in layout.growing(sight) {
+        plan.add(behalf, Step::Apply(claim));
+    }
+    if let Some(pending) = layout
+        .entrances()
+        .find(|entrance| entrance.address(sight).is_none())
+    {
+        return Some(format!("Service {} has no address yet", pending.name()));
+    }
+    // A broker that restarted sooner would keep its old settings.
+    let has_settings = layout
+        .settings(sight)
+        .is_some_and(|settings| plan.want(sight, behalf, settings));
+    if !(has_settings && has_certificates) {
+        return Some("the settings and certificates of the brokers are being written".to_owned());
+    }
+    let mut waits_for = layout.waits_for.clone();
+    for pods in layout.stateful_sets(sight) {
+        let id = pods.id.clone();
+        waits_for = match plan.want(sight, behalf, pods) {
+            true => pods::unready(sight, &id).or(waits_for),
+            false => Some(format!("{} is being changed", id.name)),
+        };
+        wanted.insert(id);
+    }
+    // These have no pods: see `check_pools`.
+    sight.remove_others(plan, layout.kafka, &[Kind::StatefulSet], &wanted);
+    waits_for
+}
+
+/// `status.listeners`: where clients begin, and what they trust.
+fn listeners(sight: &Sight, layout: &Layout) -> Value {
+    let authority = Authority::of(sight, "cluster");
+    let listeners = layout.declared.listeners.iter().map(|listener| {
+        let addresses = layout.entrance(listener, None).addresses(sight);
+        let listed: Value = addresses
+            .iter()
+            .map(|(host, port)| json!({ "host": host, "port": port }))
+            .collect();
+        let servers: Vec<String> = addresses.iter().map(written).collect();
+        let mut told =
+            json!({ "name": listener.name, "addresses": listed, "bootstrapServers": servers.join(",") });
+        if let (true, Some(authority)) = (listener.tls, &authority) {
+            told["certificates"] = json!([authority.trusted]);
+        }
+        told
+    });
+    listeners.collect()
 }

@@ -3,7 +3,7 @@
 use k8s_openapi::jiff::Timestamp;
 use serde_json::{Value, json};
 
-use crate::object::{Id, Object};
+use crate::object::{OPERATOR, Object};
 use crate::plan::{Plan, Sight, Step};
 
 /// How it went.
@@ -58,6 +58,10 @@ impl Plan {
                 None => now.clone(),
             };
         }
+        let (before, after) = (object.readiness(), conditions.last().unwrap_or(&Value::Null));
+        if before["status"] != after["status"] || before["message"] != after["message"] {
+            self.add(&object.id, Step::Event(event(object, &ready, &now)));
+        }
         let mut status = match more {
             Value::Object(more) => Value::Object(more),
             _ => json!({}),
@@ -79,7 +83,7 @@ impl Plan {
         }
         if !object.is_leaving() {
             let names = names.into_iter().chain([FINALIZER]).map(str::to_owned).collect();
-            self.finalizers(&object.id, object, names);
+            self.finalizers(object, names);
         }
         false
     }
@@ -93,14 +97,36 @@ impl Plan {
                 .filter(|name| *name != FINALIZER)
                 .map(str::to_owned)
                 .collect();
-            self.finalizers(&object.id, object, others);
+            self.finalizers(object, others);
         }
     }
 
-    fn finalizers(&mut self, id: &Id, object: &Object, names: Vec<String>) {
-        let version = object.version().to_owned();
-        self.add(id, Step::Finalizers { version, names });
+    fn finalizers(&mut self, object: &Object, names: Vec<String>) {
+        self.patch(&object.id, object, json!({ "metadata": { "finalizers": names } }));
     }
+}
+
+/// The event for a change of the condition `Ready`, as `kubectl describe` shows it.
+fn event(object: &Object, ready: &Ready, now: &Value) -> Value {
+    let (kind, reason, message) = match ready {
+        Ready::Yes => ("Normal", "Ready", "it is as declared"),
+        Ready::Soon(what) => ("Normal", "Creating", what.as_str()),
+        Ready::No(what) => ("Warning", "NotServed", what.as_str()),
+    };
+    let id = &object.id;
+    json!({
+        "apiVersion": "v1",
+        "kind": "Event",
+        // A round that is repeated gives the same name, and so no second event.
+        "metadata": { "name": format!("{}.{}", id.name, object.version()), "namespace": id.namespace },
+        "involvedObject": {
+            "apiVersion": object.json["apiVersion"], "kind": id.kind.api().kind,
+            "namespace": id.namespace, "name": id.name, "uid": object.json["metadata"]["uid"],
+        },
+        "type": kind, "reason": reason, "message": message,
+        "source": { "component": OPERATOR },
+        "firstTimestamp": now, "lastTimestamp": now, "count": 1,
+    })
 }
 
 /// The name under which this operator wants to know.

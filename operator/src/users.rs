@@ -7,9 +7,11 @@ use klamm_security::acl::{Acl, CLUSTER, Operation, PatternType, Permission, Reso
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::certificates::{DAYS, Mint, authority, is_fresh, note_renewal, secret};
+use crate::authorities::Authority;
+use crate::certificates::renewal;
 use crate::object::{Id, Kind, MANAGED_BY, OPERATOR, Object};
 use crate::plan::{Change, Inside, Plan, Sight, Step};
+use crate::secrets::{Mint, secret};
 use crate::status::Ready;
 
 #[derive(Default, Deserialize)]
@@ -197,9 +199,9 @@ fn password(
     });
     match (given.transpose()?, there) {
         (Some(given), _) if there.and_then(|there| there.secret("password")).as_ref() != Some(&given) => {
-            secret(metadata(user, cluster), texts(&given))
-                .into_iter()
-                .for_each(|made| plan.want(sight, &user.id, made));
+            if let Some(made) = secret(metadata(user, cluster), texts(&given)) {
+                plan.want(sight, &user.id, made);
+            }
         }
         (None, None) => {
             let made = secret(metadata(user, cluster), texts(&mint.password()));
@@ -235,25 +237,22 @@ fn certificate(
 ) -> Result<(), Ready> {
     let id = Id::new(Kind::Secret, &user.id.namespace, &user.id.name);
     let there = sight.objects.get(&id);
-    if there.is_some_and(|there| is_fresh(there, sight.now_ms)) {
-        return Ok(());
-    }
-    let clients = authority(sight, &user.id.namespace, cluster, "clients");
+    let clients = Authority::of(sight, "clients");
     let clients = clients.ok_or_else(|| Ready::Soon("the cluster has no authority yet".to_owned()))?;
+    let Some(annotations) = renewal(sight, &id, &clients, &Value::Null) else {
+        return Ok(());
+    };
     let made = mint
-        .issue(&clients, &user.id.name, &[], sight.now_ms, DAYS)
+        .issue(&clients.signing, &user.id.name, &[], sight.now_ms, clients.days)
         .map_err(Ready::No)?;
     let texts = [
-        ("ca.crt", clients.certificate),
+        ("ca.crt", clients.trusted),
         ("user.crt", made.certificate),
         ("user.key", made.key),
     ];
-    let made = secret(
-        metadata(user, cluster),
-        texts.map(|(name, text)| (name.to_owned(), text)),
-    );
+    let made = secret(metadata(user, cluster), texts);
     if let Some(mut made) = made {
-        note_renewal(&mut made, sight.now_ms);
+        made.json["metadata"]["annotations"] = annotations;
         let step = if there.is_some() {
             Step::Apply(made)
         } else {

@@ -3,8 +3,10 @@
 #![allow(clippy::unwrap_used, reason = "a test may fail")]
 
 mod place;
+mod rules;
 
 use klamm_operator::object::{Id, Kind, Object};
+use klamm_operator::plan::Step;
 use place::Place;
 use serde_json::{Value, json};
 
@@ -20,6 +22,7 @@ fn kafka(pods: i32, settings: Value) -> Value {
                 "listeners": [
                     { "name": "plain", "port": 9092, "type": "internal", "tls": false },
                     { "name": "tls", "port": 9093, "type": "internal", "tls": true, "authentication": { "type": "scram-sha-512" } },
+                    { "name": "external", "port": 9094, "type": "loadbalancer", "tls": true },
                 ],
                 "authorization": { "type": "simple" },
                 "storage": { "type": "persistent-claim", "size": "1Gi" },
@@ -39,6 +42,14 @@ fn hikube(topics: Value) -> Value {
         "apiVersion": "apps.cozystack.io/v1alpha1",
         "metadata": { "name": "app" },
         "spec": { "kafka": { "replicas": 3, "size": "1Gi" }, "zookeeper": { "replicas": 3 }, "topics": topics },
+    })
+}
+
+fn connect(authentication: Value) -> Value {
+    let trusted = json!({ "secretName": "mine-cluster-ca-cert", "pattern": "*.crt" });
+    json!({
+        "metadata": { "name": "mine", "annotations": { "strimzi.io/use-connector-resources": "true" } },
+        "spec": { "bootstrapServers": "mine:9093", "tls": { "trustedCertificates": [trusted] }, "authentication": authentication },
     })
 }
 
@@ -83,6 +94,7 @@ fn acts() -> Vec<Act> {
             Kind::Connector,
             of_cluster("mine", "source", json!({ "class": "C", "config": { "a": 1 } })),
         ),
+        apply(Kind::Connect, connect(Value::Null)),
         delete(Kind::Topic, "b"),
         apply(Kind::Kafka, kafka(4, json!({ "num.partitions": 5 }))),
         apply(Kind::User, user("Write")),
@@ -149,7 +161,13 @@ fn run(seed: u64) -> Place {
             "seed {seed}: a broker went with its partitions"
         );
     }
-    // From now on nothing fails.
+    settle(&mut place);
+    place
+}
+
+/// Goes on without failures until there is nothing to do.
+fn settle(place: &mut Place) {
+    let seed = place.seed;
     for _ in 0..50 {
         let mut is_done = true;
         for cluster in CLUSTERS {
@@ -160,7 +178,7 @@ fn run(seed: u64) -> Place {
             place.carry_out(plan, false);
         }
         if is_done {
-            return place;
+            return;
         }
     }
     place.hear(true);
@@ -234,10 +252,39 @@ fn any_order_of_events_and_failures_ends_in_the_declared_state() {
 }
 
 #[test]
+fn an_operator_that_is_killed_after_every_step_still_gets_there() {
+    let mut place = Place::new(0);
+    for act in acts() {
+        act(&mut place);
+        for cluster in CLUSTERS {
+            let is_done = (0..200).any(|_| {
+                place.control();
+                place.hear(true);
+                let mut plan = place.plan(cluster);
+                // Events change nothing that the operator sees.
+                plan.steps.retain(|(_, step)| !matches!(step, Step::Event(_)));
+                plan.steps.truncate(1);
+                let is_done = plan.steps.is_empty();
+                place.carry_out(plan, false);
+                is_done
+            });
+            assert!(is_done, "{:#?}", place.plan(cluster).steps);
+        }
+    }
+    let mut declared = place
+        .objects
+        .values()
+        .filter(|object| object.id.kind.is_declared());
+    assert!(declared.all(|object| object.readiness()["status"] == "True"));
+    assert!(place.objects.keys().eq(run(0).objects.keys()));
+}
+
+#[test]
 fn nothing_is_left_of_a_cluster_that_is_deleted() {
     for seed in 0..SEEDS / 4 {
         let mut place = run(seed);
         place.delete(&Id::new(Kind::Kafka, "default", "mine"));
+        place.delete(&Id::new(Kind::Connect, "default", "mine"));
         place.delete(&Id::new(Kind::HikubeKafka, "default", "app"));
         for name in ["a", "alice", "source"] {
             for kind in [Kind::Topic, Kind::User, Kind::Connector] {

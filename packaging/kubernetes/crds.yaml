@@ -54,7 +54,9 @@ spec:
     - name: v1beta2
       served: true
       storage: true
-      subresources: {status: {}}
+      subresources: &subresources
+        status: {}
+        scale: {specReplicasPath: .spec.replicas, statusReplicasPath: .status.replicas}
       schema: &any
         openAPIV3Schema:
           type: object
@@ -68,7 +70,7 @@ spec:
     - name: v1
       served: true
       storage: false
-      subresources: {status: {}}
+      subresources: *subresources
       schema: *any
       additionalPrinterColumns: *columns
 ---
@@ -143,6 +145,43 @@ spec:
       served: true
       storage: false
       subresources: {status: {}}
+      schema: *any
+      additionalPrinterColumns: *columns
+---
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata:
+  name: kafkaconnects.kafka.strimzi.io
+spec:
+  group: kafka.strimzi.io
+  scope: Namespaced
+  names:
+    kind: KafkaConnect
+    listKind: KafkaConnectList
+    plural: kafkaconnects
+    singular: kafkaconnect
+    shortNames: [kc]
+    categories: [strimzi]
+  versions:
+    - name: v1beta2
+      served: true
+      storage: true
+      subresources: &subresources
+        status: {}
+        scale: {specReplicasPath: .spec.replicas, statusReplicasPath: .status.replicas, labelSelectorPath: .status.labelSelector}
+      schema: &any
+        openAPIV3Schema:
+          type: object
+          properties:
+            spec: {type: object, x-kubernetes-preserve-unknown-fields: true}
+            status: {type: object, x-kubernetes-preserve-unknown-fields: true}
+      additionalPrinterColumns: &columns
+        - {name: Desired replicas, type: integer, jsonPath: '.spec.replicas'}
+        - {name: Ready, type: string, jsonPath: '.status.conditions[?(@.type=="Ready")].status'}
+    - name: v1
+      served: true
+      storage: false
+      subresources: *subresources
       schema: *any
       additionalPrinterColumns: *columns
 ---

@@ -7,9 +7,11 @@ else sees. Needs root and the programs that `tools` names.
 """
 
 import base64
+import contextlib
 import json
 import os
 import re
+import select
 import shutil
 import socket
 import ssl
@@ -23,6 +25,7 @@ import urllib.error
 import urllib.request
 from pathlib import Path
 
+HERE = Path(__file__).resolve().parent
 PATIENCE_S = 60
 KUBERNETES = "1.34.3"
 PACKAGES = [f"kubernetes-server={KUBERNETES}", f"kubernetes-client={KUBERNETES}", "etcd=3.4.16", "kubernetes-helm=4.2.0"]
@@ -76,6 +79,36 @@ def eventually(what, probe, patience_s=PATIENCE_S):
         time.sleep(0.2)
 
 
+@contextlib.contextmanager
+def running(binary):
+    """A cluster in namespaces of its own. After a failure it prints its logs."""
+    programs = tools() or sys.exit("neither micromamba nor KLAMM_KUBERNETES is there")
+    enter()
+    with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as root:
+        cluster = Cluster(programs, binary, root)
+        try:
+            cluster.kubectl("label", "namespace", "default", "pod-security.kubernetes.io/enforce=restricted")
+            yield cluster
+        except BaseException:
+            cluster.logs()
+            raise
+        finally:
+            cluster.close()
+
+
+class Client:
+    """klamm's commands, from outside of all pods."""
+
+    def __init__(self, binary, bootstrap):
+        self.binary, self.bootstrap = binary, bootstrap
+
+    def __call__(self, *words, said="", within=()):
+        command = [*within, self.binary, *words, "--bootstrap", self.bootstrap]
+        done = subprocess.run(command, input=said, capture_output=True, text=True, timeout=PATIENCE_S)
+        done.check_returncode()
+        return done.stdout
+
+
 class Cluster:
     """The API server, and what runs pods."""
 
@@ -91,7 +124,7 @@ class Cluster:
             cp {root}/resolv.conf /run/; mount --bind /run/resolv.conf /etc/resolv.conf
         """
         subprocess.run(["sh", "-ec", shell], check=True)
-        self.names = {}
+        self.names, self.proxy, self.waiting = {}, Proxy(self), []
         threading.Thread(target=self.resolve, daemon=True).start()
         try:
             self.start()
@@ -116,7 +149,7 @@ class Cluster:
         etcd = self.run("etcd", f"--data-dir={self.root}/etcd", "--unsafe-no-fsync")
         server = self.run(
             "kube-apiserver", "--etcd-servers=http://127.0.0.1:2379", f"--cert-dir={self.root}/certs",
-            f"--advertise-address={SUBNET}.1", "--service-cluster-ip-range=10.0.0.0/24",
+            f"--advertise-address={SUBNET}.1", "--service-cluster-ip-range=10.0.0.0/20",
             "--service-account-issuer=https://localhost", f"--service-account-key-file={public}",
             f"--service-account-signing-key-file={key}", f"--token-auth-file={self.root}/tokens",
             "--authorization-mode=RBAC", "--disable-admission-plugins=ServiceAccount",
@@ -126,7 +159,8 @@ class Cluster:
         eventually("the API server", lambda: ended(etcd, server) or self.ask("GET", "/readyz", raw=True) == b"ok")
         if ended(etcd, server):
             sys.exit("the API server does not start")
-        self.run("kube-controller-manager", f"--kubeconfig={self.config}", f"--controllers={CONTROLLERS}", "--feature-gates=WatchListClient=false")
+        self.run("kube-controller-manager", f"--kubeconfig={self.config}", f"--controllers={CONTROLLERS}",
+                 "--kube-api-qps=200", "--leader-elect=false", "--feature-gates=WatchListClient=false")
         self.keeper = threading.Thread(target=self.keep)
         self.keeper.start()
 
@@ -142,6 +176,8 @@ class Cluster:
             print(f"-- {log}", *lines, sep="\n", file=sys.stderr)
         for pod in self.pods.values():
             print(f"-- {pod.object['metadata']['name']} at {pod.address}: {pod.answer}", file=sys.stderr)
+        for each in self.waiting:
+            print(f"-- {each['kind']} {each['metadata']['name']}: {each.get('status', {}).get('conditions')}", file=sys.stderr)
 
     def run(self, program, *arguments):
         log = open(self.root / f"{program}.log", "wb")
@@ -165,6 +201,38 @@ class Cluster:
 
     def get(self, *words):
         return json.loads(self.kubectl("get", "-o", "json", *words))
+
+    def unready(self, kinds):
+        """The objects of these kinds that are not ready in their latest generation."""
+        def is_ready(status, metadata):
+            return status.get("observedGeneration") == metadata["generation"] and any(
+                each["type"] == "Ready" and each["status"] == "True" for each in status["conditions"])
+
+        self.waiting = [each for each in self.get(kinds)["items"] if not is_ready(each.get("status", {}), each["metadata"])]
+        return self.waiting
+
+    def install_operator(self):
+        self.kubectl("apply", "-f", HERE / "crds.yaml")
+        self.kubectl("wait", "--for=condition=Established", "crd", "--all")
+        self.kubectl("apply", "-f", HERE / "operator.yaml")
+        eventually("the operator", self.operator)
+
+    def pod(self, start):
+        """The latest pod whose name begins so."""
+        return next((pod for pod in reversed([*self.pods.values()]) if pod.object["metadata"]["name"].startswith(start)), None)
+
+    def operator(self):
+        """The process of the operator, if there is one."""
+        return (pod := self.pod("klamm-operator")) and pod.process
+
+    def within(self, pod):
+        """Runs a command at the localhost of a pod, where `kubectl port-forward` enters it."""
+        return ["ip", "netns", "exec", self.pod(pod).address]
+
+    def renew_files(self):
+        """Brings changed Secrets and ConfigMaps into running pods, as a node does about once a minute."""
+        for pod in [*self.pods.values()]:
+            list(pod.volumes(pod.object["spec"]["containers"][0]))
 
     def keep(self):
         """Does what a node does, again and again: starts what is to run, tells how it is, ends what is to end."""
@@ -192,11 +260,13 @@ class Cluster:
                 names[f"{meta['name']}.{governed}.{meta['namespace']}.svc.{DOMAIN}"] = [pod.address]
         for service in self.ask("GET", "/api/v1/services")["items"]:
             meta, selector = service["metadata"], service["spec"].get("selector")
-            ready = [pod.address for pod in self.pods.values() if pod.ready and selector
+            takes_all = service["spec"].get("publishNotReadyAddresses")
+            ready = [pod.address for pod in self.pods.values() if (pod.ready or takes_all) and selector
                      and selector.items() <= pod.object["metadata"].get("labels", {}).items()
                      and pod.object["metadata"]["namespace"] == meta["namespace"]]
             if ready:
                 names[f"{meta['name']}.{meta['namespace']}.svc.{DOMAIN}"] = ready
+            self.proxy.expose(service, ready)
         self.names = names
 
     def resolve(self):
@@ -216,6 +286,46 @@ class Cluster:
             head = query[:2] + struct.pack(">5H", flags, 1, len(addresses), 0, 0)
             records = b"".join(struct.pack(">3HIH", 0xC00C, 1, 1, 1, 4) + socket.inet_aton(each) for each in addresses)
             server.sendto(head + question + records, client)
+
+
+class Proxy:
+    """Node ports and load balancers. A load balancer has a loopback address of the node."""
+
+    def __init__(self, cluster):
+        self.cluster, self.addresses, self.targets = cluster, {}, {}
+        # The names of the Services that have had a connection.
+        self.used = set()
+
+    def expose(self, service, pods):
+        meta, spec = service["metadata"], service["spec"]
+        port = spec["ports"][0]
+        if spec["type"] == "NodePort":
+            at = (f"{SUBNET}.1", port["nodePort"])
+        elif spec["type"] == "LoadBalancer":
+            at = (self.addresses.setdefault(meta["uid"], f"127.99.0.{len(self.addresses) + 1}"), port["port"])
+            if not service["status"]["loadBalancer"]:
+                path = f"/api/v1/namespaces/{meta['namespace']}/services/{meta['name']}/status"
+                self.cluster.ask("PATCH", path, {"status": {"loadBalancer": {"ingress": [{"ip": at[0]}]}}}, "application/merge-patch+json")
+        else:
+            return
+        is_new = at not in self.targets
+        self.targets[at] = [(pod, port["targetPort"]) for pod in pods]
+        if is_new:
+            threading.Thread(target=self.accept, args=(socket.create_server(at), at, meta["name"]), daemon=True).start()
+
+    def accept(self, server, at, name):
+        while True:
+            client, _ = server.accept()
+            self.used.add(name)
+            threading.Thread(target=self.copy, args=(client, self.targets[at]), daemon=True).start()
+
+    def copy(self, client, targets):
+        with contextlib.suppress(OSError, IndexError), client, socket.create_connection(targets[0]) as pod:
+            while True:
+                source = select.select([client, pod], [], [])[0][0]
+                if not (data := source.recv(65536)):
+                    return
+                (pod if source is client else client).sendall(data)
 
 
 class Pod:
@@ -262,7 +372,7 @@ class Pod:
         for source in container.get("envFrom", []):
             found |= self.find("secrets", source["secretRef"]["name"])
         fields = {"metadata.name": self.object["metadata"]["name"], "metadata.namespace": self.object["metadata"]["namespace"],
-                  "status.podIP": self.address}
+                  "status.podIP": self.address, "status.hostIP": f"{SUBNET}.1"}
         for variable in container.get("env", []):
             if source := variable.get("valueFrom"):
                 found[variable["name"]] = fields[source["fieldRef"]["fieldPath"]]
@@ -301,7 +411,10 @@ class Pod:
                 else:
                     files = {}
                 for name, text in files.items():
-                    (directory / name).write_text(text)
+                    # A running process must not read half of a file.
+                    new = directory / f".new-{threading.get_ident()}"
+                    new.write_text(text)
+                    new.replace(directory / name)
             yield mount["mountPath"], directory
 
     def start(self):
@@ -313,7 +426,8 @@ class Pod:
         mounts = "".join(f"mkdir -p {root}{path}; mount --bind {directory} {root}{path}\n"
                          for path, directory in self.volumes(container))
         # The image: the binary, with the system's libraries only where it needs any.
-        libraries = "lib lib64" if b"/ld-linux" in self.cluster.klamm.read_bytes()[:4096] else ""
+        with self.cluster.klamm.open("rb") as binary:
+            libraries = "lib lib64" if b"/ld-linux" in binary.read(4096) else ""
         shell = f"""
             mkdir -p {root}; mount -t tmpfs tmpfs {root}; cd {root}
             mkdir -p usr/lib usr/lib64 usr/bin etc dev proc tmp; chmod 1777 tmp
@@ -350,7 +464,7 @@ class Pod:
         containers = [{"name": container["name"], "image": container["image"], "imageID": "", "ready": self.ready,
                        "restartCount": self.starts - 1, "state": {"running": {}}} for container in pod["spec"]["containers"]]
         status = {"phase": "Running", "podIP": self.address, "podIPs": [{"ip": self.address}], "conditions": said,
-                  "containerStatuses": containers}
+                  "containerStatuses": containers, "hostIP": f"{SUBNET}.1"}
         if status != self.told:
             self.cluster.ask("PATCH", f"{self.path}/status", {"status": status}, "application/merge-patch+json")
             self.told = status

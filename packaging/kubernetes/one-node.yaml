@@ -1,6 +1,6 @@
 ---
 # What each broker reads, by the name of its pod. Clients inside of Kubernetes are told the pod's name. Those that come by
-# `kubectl port-forward` reach the listener FORWARDED, and are told the same port of localhost.
+# `kubectl port-forward` are told localhost, and their broker relays to the others.
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -10,8 +10,9 @@ metadata:
     app.kubernetes.io/instance: klamm
 data:
   klamm-0.properties: |
-    listener.security.protocol.map=CLIENTS:PLAINTEXT,FORWARDED:PLAINTEXT,BROKERS:PLAINTEXT,CONTROLLER:PLAINTEXT
-    listeners=CLIENTS://:9092,FORWARDED://localhost:19090
+    klamm.relay.listener.names=CLIENTS
+    listener.security.protocol.map=CLIENTS:PLAINTEXT,BROKERS:PLAINTEXT,CONTROLLER:PLAINTEXT
+    listeners=CLIENTS://:9092
     log.dirs=/var/lib/kafka/data
     node.id=0
 

@@ -46,7 +46,7 @@ spec:
       app.kubernetes.io/instance: klamm
 ---
 # What each broker reads, by the name of its pod. Clients inside of Kubernetes are told the pod's name. Those that come by
-# `kubectl port-forward` reach the listener FORWARDED, and are told the same port of localhost.
+# `kubectl port-forward` are told localhost, and their broker relays to the others.
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -59,8 +59,9 @@ data:
     controller.quorum.voters=0@klamm-0.klamm-brokers:9093,1@klamm-1.klamm-brokers:9093,2@klamm-2.klamm-brokers:9093
     default.replication.factor=3
     inter.broker.listener.name=BROKERS
-    listener.security.protocol.map=CLIENTS:PLAINTEXT,FORWARDED:PLAINTEXT,BROKERS:PLAINTEXT,CONTROLLER:PLAINTEXT
-    listeners=CLIENTS://:9092,FORWARDED://localhost:19090,BROKERS://:9091,CONTROLLER://:9093
+    klamm.relay.listener.names=CLIENTS
+    listener.security.protocol.map=CLIENTS:PLAINTEXT,BROKERS:PLAINTEXT,CONTROLLER:PLAINTEXT
+    listeners=CLIENTS://:9092,BROKERS://:9091,CONTROLLER://:9093
     log.dirs=/var/lib/kafka/data
     min.insync.replicas=2
     node.id=0
@@ -68,8 +69,9 @@ data:
     controller.quorum.voters=0@klamm-0.klamm-brokers:9093,1@klamm-1.klamm-brokers:9093,2@klamm-2.klamm-brokers:9093
     default.replication.factor=3
     inter.broker.listener.name=BROKERS
-    listener.security.protocol.map=CLIENTS:PLAINTEXT,FORWARDED:PLAINTEXT,BROKERS:PLAINTEXT,CONTROLLER:PLAINTEXT
-    listeners=CLIENTS://:9092,FORWARDED://localhost:19091,BROKERS://:9091,CONTROLLER://:9093
+    klamm.relay.listener.names=CLIENTS
+    listener.security.protocol.map=CLIENTS:PLAINTEXT,BROKERS:PLAINTEXT,CONTROLLER:PLAINTEXT
+    listeners=CLIENTS://:9092,BROKERS://:9091,CONTROLLER://:9093
     log.dirs=/var/lib/kafka/data
     min.insync.replicas=2
     node.id=1
@@ -77,8 +79,9 @@ data:
     controller.quorum.voters=0@klamm-0.klamm-brokers:9093,1@klamm-1.klamm-brokers:9093,2@klamm-2.klamm-brokers:9093
     default.replication.factor=3
     inter.broker.listener.name=BROKERS
-    listener.security.protocol.map=CLIENTS:PLAINTEXT,FORWARDED:PLAINTEXT,BROKERS:PLAINTEXT,CONTROLLER:PLAINTEXT
-    listeners=CLIENTS://:9092,FORWARDED://localhost:19092,BROKERS://:9091,CONTROLLER://:9093
+    klamm.relay.listener.names=CLIENTS
+    listener.security.protocol.map=CLIENTS:PLAINTEXT,BROKERS:PLAINTEXT,CONTROLLER:PLAINTEXT
+    listeners=CLIENTS://:9092,BROKERS://:9091,CONTROLLER://:9093
     log.dirs=/var/lib/kafka/data
     min.insync.replicas=2
     node.id=2

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use k8s_openapi::api::core::v1::Event;
 use kube::api::{Api, ApiResource, DeleteParams, DynamicObject, Patch, PatchParams, PostParams};
 use serde_json::{Value, json};
 
@@ -18,6 +19,11 @@ impl Hands {
     /// Knows these kinds.
     pub fn new(client: kube::Client, resources: BTreeMap<Kind, ApiResource>) -> Hands {
         Hands { client, resources }
+    }
+
+    /// Whether the API server has a kind.
+    pub fn knows(&self, kind: Kind) -> bool {
+        self.resources.contains_key(&kind)
     }
 
     fn api(&self, id: &Id) -> Result<Api<DynamicObject>, String> {
@@ -45,23 +51,21 @@ impl Hands {
     /// # Errors
     /// What the API server refuses. That an object has changed or gone meanwhile is none: somebody will tell.
     pub async fn take(&self, behalf: &Id, step: Step, is_known: impl Fn(&Id) -> bool) -> Result<(), String> {
+        if let Step::Create(object) | Step::Apply(object) = &step
+            && !is_known(&object.id)
+            && let Some(there) = self.get(&object.id).await?
+            && (there.label(MANAGED_BY) != Some(OPERATOR) || there.cluster() != object.cluster())
+        {
+            return Err(format!("there is another {}", object.id));
+        }
         let done = match step {
             Step::Create(mut object) => {
                 self.name_version(&mut object);
                 let made = serde_json::from_value(object.json).map_err(|error| error.to_string())?;
                 let done = self.api(&object.id)?.create(&PostParams::default(), &made).await;
-                if has_code(&done, 409) && !is_known(&object.id) {
-                    return Err(format!("there is another {}", object.id));
-                }
                 done.map(|_| ())
             }
             Step::Apply(mut object) => {
-                if !is_known(&object.id)
-                    && let Some(there) = self.get(&object.id).await?
-                    && there.label(MANAGED_BY) != Some(OPERATOR)
-                {
-                    return Err(format!("there is another {}", object.id));
-                }
                 self.name_version(&mut object);
                 let how = PatchParams::apply(OPERATOR).force();
                 self.api(&object.id)?
@@ -81,13 +85,14 @@ impl Hands {
                     .await
                     .map(|_| ())
             }
-            Step::Finalizers { version, names } => {
-                let change: Patch<Value> =
-                    Patch::Merge(json!({ "metadata": { "resourceVersion": version, "finalizers": names } }));
-                self.api(behalf)?
-                    .patch(&behalf.name, &PatchParams::default(), &change)
-                    .await
-                    .map(|_| ())
+            Step::Patch(id, change) => self
+                .api(&id)?
+                .patch(&id.name, &PatchParams::default(), &Patch::Merge(change))
+                .await
+                .map(|_| ()),
+            Step::Event(event) => {
+                self.record(behalf, event).await;
+                Ok(())
             }
             Step::Change(_) => return Err("a change inside the cluster is not one of Kubernetes".to_owned()),
         };
@@ -97,6 +102,24 @@ impl Hands {
                 kube::Error::Api(status) => status.message,
                 error => error.to_string(),
             }),
+        }
+    }
+
+    /// Records an event. A failure is only logged: the status says the same.
+    async fn record(&self, behalf: &Id, event: Value) {
+        let events: Api<DynamicObject> = Api::namespaced_with(
+            self.client.clone(),
+            &behalf.namespace,
+            &ApiResource::erase::<Event>(&()),
+        );
+        let Ok(event) = serde_json::from_value(event) else {
+            return;
+        };
+        let done = events.create(&PostParams::default(), &event).await;
+        if !has_code(&done, 409)
+            && let Err(error) = done
+        {
+            tracing::warn!("operator: {behalf}: no event is recorded: {error}");
         }
     }
 

@@ -10,14 +10,15 @@ use klamm_protocol::Str;
 use klamm_protocol::messages::alter_client_quotas::{EntityData, OpData};
 use klamm_security::Secret;
 use klamm_security::sasl::ScramHash;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::mint::Real;
-use crate::brokers::{BROKERS_PORT, OPERATOR_USER};
-use crate::certificates::{DAYS, Mint, authority};
+use crate::authorities::Authority;
+use crate::layout::{BROKERS_PORT, OPERATOR_USER};
 use crate::object::{Kind, Object, as_texts};
 use crate::plan::{Change, Inside, SeenConnector, SeenTopic, Sight};
-use crate::topics;
+use crate::secrets::Mint;
+use crate::{connect, connectors, topics};
 
 /// The number of SCRAM-SHA-512 on the wire.
 const SCRAM_SHA_512: i8 = 2;
@@ -34,6 +35,8 @@ pub struct Way {
     namespace: String,
     cluster: String,
     admin: Option<Admin>,
+    /// Where Connect is.
+    connect_url: String,
     /// A login for Connect: the first of `klamm.http.users`.
     login: Option<(String, Secret)>,
     /// Passwords that were set here, by user: the version of the Secret that they are from.
@@ -47,6 +50,7 @@ impl Way {
             namespace: namespace.to_owned(),
             cluster: cluster.to_owned(),
             admin: None,
+            connect_url: String::new(),
             login: None,
             set: BTreeMap::new(),
         }
@@ -54,22 +58,27 @@ impl Way {
 
     /// Adds what the cluster says, if somebody wants to know and it runs.
     pub async fn look(&mut self, sight: &mut Sight) {
-        let runs = sight
-            .of(Kind::StatefulSet)
-            .any(|pods| pods.json["status"]["readyReplicas"].as_i64() > Some(0));
-        if !runs {
-            self.admin = None;
-            return;
-        }
-        match self.ask(sight).await {
-            Ok(inside) => sight.inside = Some(inside),
-            Err(problem) => {
-                self.admin = None;
-                tracing::info!("operator: {}/{}: {problem}", self.namespace, self.cluster);
+        let runs = |of_brokers: bool| {
+            let mut own = sight
+                .of(Kind::StatefulSet)
+                .filter(|pods| pods.is_of_brokers() == of_brokers);
+            own.any(|pods| pods.json["status"]["readyReplicas"].as_i64() > Some(0))
+        };
+        let (has_brokers, has_workers) = (runs(true), runs(false));
+        if has_brokers {
+            match self.ask(sight).await {
+                Ok(inside) => sight.inside = Some(inside),
+                Err(problem) => tracing::info!("operator: {}/{}: {problem}", self.namespace, self.cluster),
             }
         }
-        if sight.of(Kind::Connector).next().is_some() {
-            self.login = sight.of(Kind::Kafka).find_map(login);
+        if sight.inside.is_none() {
+            self.close();
+        }
+        if (has_brokers || has_workers)
+            && sight.of(Kind::Connector).next().is_some()
+            && let Ok(home) = connectors::home(sight)
+        {
+            (self.connect_url, self.login) = (connect::url(&home.id), login(home));
             match self.ask_connect().await {
                 Ok(connectors) => sight.connectors = Some(connectors),
                 Err(problem) => tracing::info!(
@@ -81,15 +90,20 @@ impl Way {
         }
     }
 
+    /// Closes the connections to the brokers, until they are needed again.
+    pub fn close(&mut self) {
+        self.admin = None;
+    }
+
     async fn connect(&mut self, sight: &Sight) -> Result<Admin, String> {
         if let Some(admin) = &self.admin {
             return Ok(admin.clone());
         }
-        let own = authority(sight, &self.namespace, &self.cluster, "cluster").ok_or("it has no authority")?;
-        let certificate = Real.issue(&own, OPERATOR_USER, &[], sight.now_ms, DAYS)?;
+        let own = Authority::of(sight, "cluster").ok_or("it has no authority")?;
+        let certificate = Real.issue(&own.signing, OPERATOR_USER, &[], sight.now_ms, own.days)?;
         let settings = [
             ("security.protocol", "SSL".to_owned()),
-            ("ssl.truststore.certificates", own.certificate),
+            ("ssl.truststore.certificates", own.trusted),
             ("ssl.keystore.key", certificate.key),
             ("ssl.keystore.certificate.chain", certificate.certificate),
         ];
@@ -196,14 +210,6 @@ impl Way {
         ask.await.map_err(|error| error.to_string())
     }
 
-    /// Where Connect is.
-    fn connect_url(&self, path: &str) -> String {
-        format!(
-            "http://{}.{}.svc:8083/connectors{path}",
-            self.cluster, self.namespace
-        )
-    }
-
     async fn ask_connect(&self) -> Result<BTreeMap<String, SeenConnector>, String> {
         let answer = self.request("GET", "?expand=info&expand=status", None).await?;
         let told: BTreeMap<String, Value> =
@@ -225,7 +231,8 @@ impl Way {
     }
 
     async fn request(&self, method: &str, path: &str, json: Option<&str>) -> Result<Vec<u8>, String> {
-        let (status, body) = web::send(self.login.as_ref(), method, &self.connect_url(path), json).await?;
+        let url = format!("{}/connectors{path}", self.connect_url);
+        let (status, body) = web::send(self.login.as_ref(), method, &url, json).await?;
         match status {
             200..=299 => Ok(body),
             _ => {
@@ -243,6 +250,12 @@ impl Way {
     /// What the cluster refuses.
     pub async fn change(&mut self, change: Change) -> Result<(), String> {
         match change {
+            Change::CreateConnector { name, config, state } => {
+                let made = json!({ "name": name, "config": config, "initial_state": state });
+                self.request("POST", "", Some(&made.to_string()))
+                    .await
+                    .map(|_| ())
+            }
             Change::PutConnector { name, config } => {
                 let config = serde_json::to_string(&config).map_err(|error| error.to_string())?;
                 self.request("PUT", &format!("/{name}/config"), Some(&config))
@@ -330,6 +343,9 @@ async fn change_brokers(admin: &Admin, change: Change) -> Result<(), Error> {
             });
             admin.alter_quotas(entity, ops.collect()).await
         }
-        Change::PutConnector { .. } | Change::Steer { .. } | Change::DeleteConnector(_) => Ok(()),
+        Change::CreateConnector { .. }
+        | Change::PutConnector { .. }
+        | Change::Steer { .. }
+        | Change::DeleteConnector(_) => Ok(()),
     }
 }

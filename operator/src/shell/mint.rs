@@ -1,17 +1,29 @@
 //! What is made by chance, for real.
 
 use klamm_security::Secret;
+use klamm_security::tls::CertificateFacts;
 use klamm_security::tls::authority::{Authority, Issued, Validity};
+use klamm_security::tls::store::key_of_pem;
 
-use crate::certificates::{Mint, Pair};
+use crate::secrets::{Mint, Pair};
 
 /// Makes it.
 pub struct Real;
 
 impl Mint for Real {
-    fn authority(&mut self, name: &str, now_ms: i64, days: i64) -> Result<Pair, String> {
-        let made = Authority::new(name, Validity { now_ms, days }).map_err(|error| error.to_string())?;
-        Ok(pair(&made.own))
+    fn authority(&mut self, name: &str, key: Option<&str>, now_ms: i64, days: i64) -> Result<Pair, String> {
+        let validity = Validity { now_ms, days };
+        let made = match key {
+            Some(key) => Authority::renewed(name, &Secret::new(key.to_owned()), validity),
+            None => Authority::new(name, validity),
+        };
+        made.map(|made| pair(&made.own))
+            .map_err(|error| error.to_string())
+    }
+
+    fn ends_ms(&self, pair: &Pair) -> Option<i64> {
+        let read = key_of_pem(&pair.key, &pair.certificate, None).ok()?;
+        Some(CertificateFacts::of(read.chain.first()?)?.ends_ms)
     }
 
     fn issue(

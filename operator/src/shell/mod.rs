@@ -3,6 +3,7 @@
 mod hands;
 mod inside;
 mod mint;
+mod store;
 mod worker;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,10 +13,12 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use kube::api::{Api, ApiResource, DynamicObject};
 use kube::runtime::{WatchStreamExt, watcher};
-use tokio::sync::{Notify, mpsc};
+use serde_json::json;
+use tokio::sync::{Notify, Semaphore, mpsc};
 
 use crate::object::{Id, Kind, MANAGED_BY, OPERATOR, Object};
 use hands::Hands;
+use store::Store;
 
 /// How the operator is started.
 #[derive(Clone, Debug)]
@@ -29,17 +32,17 @@ pub struct Options {
 /// A cluster: its namespace and name.
 type Key = (String, String);
 
-/// What the API server has told.
-#[derive(Default)]
-struct Store {
-    objects: BTreeMap<Id, Object>,
-}
-
 /// Shared by watches and workers.
 struct World {
     store: Mutex<Store>,
     changed: mpsc::UnboundedSender<Key>,
+    /// See [`ROUNDS_MAX`].
+    turns: Semaphore,
 }
+
+/// Clusters that are worked on at the same time, and objects in one answer to a list. Both bound the memory at a start.
+const ROUNDS_MAX: usize = 4;
+const PAGE_SIZE: u32 = 25;
 
 /// Between two looks for the custom resources, while they are not there.
 const PAUSE: Duration = Duration::from_secs(10);
@@ -56,6 +59,7 @@ pub async fn run(options: Options) -> Result<(), String> {
     let world = Arc::new(World {
         store: Mutex::default(),
         changed,
+        turns: Semaphore::new(ROUNDS_MAX),
     });
     let mut resources = BTreeMap::new();
     while !resources.contains_key(&Kind::Kafka) {
@@ -85,10 +89,19 @@ pub async fn run(options: Options) -> Result<(), String> {
     for _ in 0..resources.len() {
         lists.recv().await;
     }
-    tracing::info!("operator: {} objects are known", world.lock().objects.len());
+    tracing::info!(
+        "operator: {} clusters are known",
+        world.lock().ids(Kind::Kafka).len()
+    );
     let hands = Arc::new(Hands::new(client, resources));
     let mut workers: BTreeMap<Key, (Arc<Notify>, tokio::task::JoinHandle<()>)> = BTreeMap::new();
     while let Some(key) = changes.recv().await {
+        if !world.lock().has(&key) {
+            if let Some((_, task)) = workers.remove(&key) {
+                task.abort();
+            }
+            continue;
+        }
         let start = || {
             let wake = Arc::new(Notify::new());
             let work = worker::run(
@@ -126,7 +139,7 @@ async fn served(client: &kube::Client) -> Result<BTreeMap<Kind, ApiResource>, St
             kind: api.kind.to_owned(),
             plural: api.plural.to_owned(),
         };
-        if !kind.is_declared() {
+        if !kind.is_declared() && kind != Kind::PodMonitor {
             served.insert(kind, of(api.versions[0]));
             continue;
         }
@@ -171,7 +184,7 @@ async fn watch(
     api: Api<DynamicObject>,
     listed: mpsc::Sender<()>,
 ) {
-    let mut config = watcher::Config::default();
+    let mut config = watcher::Config::default().page_size(PAGE_SIZE);
     if !kind.is_declared() {
         config = config.labels(&format!("{MANAGED_BY}={OPERATOR}"));
     }
@@ -180,6 +193,12 @@ async fn watch(
         // Who has changed which field takes more room than the object.
         told.metadata.managed_fields = None;
         let mut json = serde_json::to_value(told).ok()?;
+        if kind == Kind::Pod {
+            let of = &json["metadata"];
+            let metadata =
+                json!({ "name": of["name"], "namespace": of["namespace"], "labels": of["labels"] });
+            json = json!({ "metadata": metadata, "status": { "hostIP": json["status"]["hostIP"] } });
+        }
         json["apiVersion"] = resource.api_version.clone().into();
         json["kind"] = resource.kind.clone().into();
         Object::new(kind, json)
@@ -187,7 +206,7 @@ async fn watch(
     let mut listing = BTreeSet::new();
     while let Some(event) = events.next().await {
         match event {
-            Ok(watcher::Event::Apply(told)) => object(told).into_iter().for_each(|told| world.see(told)),
+            Ok(watcher::Event::Apply(told)) => object(told).into_iter().for_each(|told| world.see(&told)),
             Ok(watcher::Event::Delete(told)) => {
                 object(told).into_iter().for_each(|told| world.forget(&told.id))
             }
@@ -195,17 +214,11 @@ async fn watch(
             Ok(watcher::Event::InitApply(told)) => {
                 if let Some(told) = object(told) {
                     listing.insert(told.id.clone());
-                    world.see(told);
+                    world.see(&told);
                 }
             }
             Ok(watcher::Event::InitDone) => {
-                let known: Vec<Id> = world
-                    .lock()
-                    .objects
-                    .keys()
-                    .filter(|id| id.kind == kind)
-                    .cloned()
-                    .collect();
+                let known = world.lock().ids(kind);
                 known
                     .iter()
                     .filter(|id| !listing.contains(*id))
@@ -222,41 +235,18 @@ impl World {
         self.store.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn tell(&self, object: &Object) {
-        if let Some(cluster) = object.cluster() {
+    fn tell(&self, clusters: impl IntoIterator<Item = Key>) {
+        for key in clusters {
             // Nobody listens when the process ends.
-            let _ = self.changed.send((object.id.namespace.clone(), cluster));
+            let _ = self.changed.send(key);
         }
     }
 
-    fn see(&self, object: Object) {
-        let before = self.lock().objects.insert(object.id.clone(), object.clone());
-        if before
-            .as_ref()
-            .is_some_and(|before| before.version() == object.version())
-        {
-            return;
-        }
-        // One that has another label now concerns two clusters.
-        before
-            .iter()
-            .filter(|before| before.cluster() != object.cluster())
-            .for_each(|before| self.tell(before));
-        self.tell(&object);
+    fn see(&self, object: &Object) {
+        self.tell(self.lock().see(object));
     }
 
     fn forget(&self, id: &Id) {
-        let before = self.lock().objects.remove(id);
-        before.iter().for_each(|before| self.tell(before));
-    }
-
-    /// The objects of a cluster.
-    fn of(&self, (namespace, cluster): &Key) -> BTreeMap<Id, Object> {
-        let store = self.lock();
-        let own = store
-            .objects
-            .values()
-            .filter(|object| object.id.namespace == *namespace && object.cluster().as_ref() == Some(cluster));
-        own.map(|object| (object.id.clone(), object.clone())).collect()
+        self.tell(self.lock().forget(id));
     }
 }

@@ -13,83 +13,128 @@ use super::mint::Real;
 use super::{Key, World};
 use crate::object::{Id, Kind};
 use crate::plan::{Sight, Step};
-use crate::{reconcile, users};
+use crate::{connect, reconcile, users};
 
 /// What happens inside a cluster is looked for so often without a reason.
 const LOOK: Duration = Duration::from_secs(120);
 
-/// While partitions move, which nobody tells of either.
-const LOOK_AT_MOVES: Duration = Duration::from_secs(1);
+/// The same while partitions move. While an object is not ready, the time grows from this to [`PAUSE_MAX`]: the object
+/// may wait for brokers, for Connect or for a user's Secret, and no watch tells of these.
+const LOOK_SOON: Duration = Duration::from_secs(1);
 
 /// Events that come within this time are one. After a failure the pause grows.
 const PAUSE: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 
-/// Works for as long as the process. Where nothing is left of the cluster, it waits for another one of this name.
+/// After this time a round gives up its turn and goes on without: brokers that do not answer must not hold up
+/// other clusters.
+const TURN: Duration = Duration::from_secs(2);
+
+struct Worker {
+    hands: Arc<Hands>,
+    key: Key,
+    image: String,
+    way: Way,
+    problems: BTreeMap<Id, String>,
+    /// The next wait for an object that is not ready.
+    patience: Duration,
+}
+
+/// Works until its task is aborted.
 pub async fn run(world: Arc<World>, hands: Arc<Hands>, key: Key, image: String, wake: Arc<Notify>) {
-    let mut way = Way::new(&key.0, &key.1);
-    let mut problems: BTreeMap<Id, String> = BTreeMap::new();
+    let mut worker = Worker {
+        way: Way::new(&key.0, &key.1),
+        hands,
+        key,
+        image,
+        problems: BTreeMap::new(),
+        patience: LOOK_SOON,
+    };
     let mut pause = PAUSE;
     loop {
         tokio::time::sleep(pause).await;
-        let objects = world.of(&key);
-        if objects.is_empty() {
-            wake.notified().await;
-            continue;
-        }
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let mut sight = Sight {
-            objects,
-            problems: problems.clone(),
-            now_ms: i64::try_from(now.as_millis()).unwrap_or(i64::MAX),
-            ..Sight::default()
-        };
-        let known: BTreeSet<Id> = sight.objects.keys().cloned().collect();
-        let mut failed = BTreeMap::new();
-        add_passwords(&hands, &mut sight).await;
-        way.look(&mut sight).await;
-        let mut topics = sight.inside.iter().flat_map(|inside| inside.topics.values());
-        let moves = topics.any(|topic| topic.is_moving);
-        let plan = reconcile(&sight, &key.1, &image, &mut Real);
-        let mut has_changed = false;
-        for (behalf, step) in plan.steps {
-            let done = match step {
-                Step::Change(change) => {
-                    has_changed = true;
-                    way.change(change).await
-                }
-                step => hands.take(&behalf, step, |id| known.contains(id)).await,
-            };
-            if let Err(problem) = done {
-                tracing::warn!("operator: {behalf}: {problem}");
-                failed.insert(behalf, problem);
+        let wait = {
+            let turn = world.turns.acquire().await;
+            // On the heap, so that an idle worker keeps no memory for it.
+            let mut round = Box::pin(worker.round(&world));
+            let early = timeout(TURN, &mut round).await;
+            drop(turn);
+            match early {
+                Ok(wait) => wait,
+                Err(_) => round.await,
             }
-        }
-        let is_news = failed != problems;
-        problems = failed;
-        if !problems.is_empty() {
-            pause = (pause * 2).min(PAUSE_MAX);
-        } else {
-            pause = PAUSE;
-        }
-        // Nobody tells of changes inside a cluster.
-        if !has_changed && !is_news && problems.is_empty() {
-            let look = if moves { LOOK_AT_MOVES } else { LOOK };
-            let _ = timeout(look, wake.notified()).await;
+        };
+        pause = match worker.problems.is_empty() {
+            true => PAUSE,
+            false => (pause * 2).min(PAUSE_MAX),
+        };
+        if timeout(wait, wake.notified()).await.is_ok() {
+            worker.patience = LOOK_SOON;
         }
     }
 }
 
-/// Passwords that users have written into Secrets of their own.
-async fn add_passwords(hands: &Hands, sight: &mut Sight) {
-    let named = |user: &crate::object::Object| {
-        Some(Id::new(
-            Kind::Secret,
-            &user.id.namespace,
-            users::given_password(user)?.0,
-        ))
-    };
-    let wanted: Vec<Id> = sight.of(Kind::User).filter_map(named).collect();
+impl Worker {
+    /// Looks, plans and acts once. Returns how long the next round can wait.
+    async fn round(&mut self, world: &World) -> Duration {
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let mut sight = Sight {
+            objects: world.lock().of(&self.key),
+            problems: self.problems.clone(),
+            now_ms: i64::try_from(now.as_millis()).unwrap_or(i64::MAX),
+            has_pod_monitors: self.hands.knows(Kind::PodMonitor),
+            ..Sight::default()
+        };
+        let known: BTreeSet<Id> = sight.objects.keys().cloned().collect();
+        add_given_secrets(&self.hands, &mut sight).await;
+        self.way.look(&mut sight).await;
+        let plan = reconcile(&sight, &self.key.1, &self.image, &mut Real);
+        let mut goes_on = !std::mem::take(&mut self.problems).is_empty();
+        for (behalf, step) in plan.steps {
+            let done = match step {
+                Step::Change(change) => {
+                    // No watch tells of changes inside a cluster.
+                    goes_on = true;
+                    self.way.change(change).await
+                }
+                step => self.hands.take(&behalf, step, |id| known.contains(id)).await,
+            };
+            if let Err(problem) = done {
+                tracing::warn!("operator: {behalf}: {problem}");
+                self.problems.insert(behalf, problem);
+            }
+        }
+        let mut topics = sight.inside.iter().flat_map(|inside| inside.topics.values());
+        let mut declared = sight
+            .objects
+            .values()
+            .filter(|object| object.id.kind.is_declared());
+        if goes_on || !self.problems.is_empty() {
+            Duration::ZERO
+        } else if topics.any(|topic| topic.is_moving) {
+            LOOK_SOON
+        } else if declared.any(|object| object.is_leaving() || object.readiness()["status"] != "True") {
+            let longer = (self.patience * 2).min(PAUSE_MAX);
+            std::mem::replace(&mut self.patience, longer)
+        } else {
+            self.way.close();
+            LOOK
+        }
+    }
+}
+
+/// Adds the Secrets that users name in their objects. No watch has these.
+async fn add_given_secrets(hands: &Hands, sight: &mut Sight) {
+    let mut wanted = BTreeSet::new();
+    for object in sight.objects.values() {
+        let id = |name: &str| Id::new(Kind::Secret, &object.id.namespace, name);
+        match object.id.kind {
+            Kind::User => wanted.extend(users::given_password(object).map(|(name, _)| id(name))),
+            Kind::Connect => wanted.extend(connect::given_secrets(object).iter().map(|name| id(name))),
+            _ => {}
+        }
+    }
+    wanted.retain(|id| !sight.objects.contains_key(id));
     for id in wanted {
         match hands.get(&id).await {
             Ok(Some(secret)) => {

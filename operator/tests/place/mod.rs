@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use klamm_operator::certificates::{Mint, Pair};
 use klamm_operator::object::{Id, Kind, Object};
 use klamm_operator::plan::{Change, Inside, Plan, SeenConnector, SeenTopic, Sight, Step};
 use klamm_operator::reconcile;
+use klamm_operator::secrets::{DAY_MS, Mint, Pair};
 use serde_json::{Value, json};
 
 /// Numbers from a seed (splitmix64).
@@ -22,31 +22,45 @@ impl Random {
     }
 }
 
-/// Certificates that only have to differ.
+/// Makes certificates that are one line: `|END|KEY OF THE SIGNER|HOSTS`.
 struct Counting(u32);
 
-impl Counting {
-    fn pair(&mut self, name: &str) -> Pair {
-        self.0 += 1;
-        let text = |what: &str| format!("{what} {} of {name}", self.0);
-        Pair {
-            certificate: text("certificate"),
-            key: text("key"),
-        }
-    }
+fn certificate(signer: &str, hosts: &[String], now_ms: i64, days: i64) -> String {
+    format!("|{}|{signer}|{hosts:?}\n", now_ms + days * DAY_MS)
+}
+
+/// The end and the signer of a certificate.
+fn read(certificate: &str) -> (i64, &str) {
+    let fields: Vec<&str> = certificate.split('|').collect();
+    (fields[1].parse().unwrap(), fields[2])
 }
 
 impl Mint for Counting {
-    fn authority(&mut self, name: &str, _: i64, _: i64) -> Result<Pair, String> {
-        Ok(self.pair(name))
+    fn authority(&mut self, _: &str, key: Option<&str>, now_ms: i64, days: i64) -> Result<Pair, String> {
+        let key = key.map_or_else(|| self.password(), str::to_owned);
+        let certificate = certificate(&key, &[], now_ms, days);
+        Ok(Pair { certificate, key })
     }
 
-    fn issue(&mut self, _: &Pair, name: &str, _: &[String], _: i64, _: i64) -> Result<Pair, String> {
-        Ok(self.pair(name))
+    fn ends_ms(&self, pair: &Pair) -> Option<i64> {
+        Some(read(&pair.certificate).0)
+    }
+
+    fn issue(
+        &mut self,
+        by: &Pair,
+        _: &str,
+        hosts: &[String],
+        now_ms: i64,
+        days: i64,
+    ) -> Result<Pair, String> {
+        let (certificate, key) = (certificate(&by.key, hosts, now_ms, days), self.password());
+        Ok(Pair { certificate, key })
     }
 
     fn password(&mut self) -> String {
-        self.pair("password").key
+        self.0 += 1;
+        format!("<secret {}>", self.0)
     }
 }
 
@@ -62,6 +76,12 @@ pub struct Place {
     pub connectors: BTreeMap<String, SeenConnector>,
     /// What went wrong in the last round, by the object that it was for.
     pub problems: BTreeMap<Id, String>,
+    /// The image that the operator was started with.
+    pub image: &'static str,
+    /// The clock.
+    pub now_ms: i64,
+    /// What it was made with.
+    pub seed: u64,
     version: u64,
     mint: Counting,
     /// Chance.
@@ -80,6 +100,9 @@ impl Place {
             },
             connectors: BTreeMap::new(),
             problems: BTreeMap::new(),
+            image: "klamm",
+            now_ms: 0,
+            seed,
             version: 0,
             mint: Counting(0),
             random: Random(seed),
@@ -104,6 +127,15 @@ impl Place {
         }
         json["metadata"]["resourceVersion"] = json!(self.version.to_string());
         self.objects.insert(id, Object::new(kind, json).unwrap());
+    }
+
+    /// Whether a certificate is valid now, by one of the trusted authorities that is valid too.
+    pub fn verifies(&self, shown: &str, trusted: &str) -> bool {
+        let (ends_ms, signer) = read(shown);
+        trusted
+            .lines()
+            .map(read)
+            .any(|(until_ms, key)| key == signer && self.now_ms < ends_ms.min(until_ms))
     }
 
     /// Asks an object to go.
@@ -138,6 +170,14 @@ impl Place {
                     false if !object.is_leaving() => self.delete(&object.id),
                     false => {}
                 }
+            } else if object.json["spec"]["type"] == "LoadBalancer" && object.json["status"].is_null() {
+                let name = &object.id.name;
+                let status =
+                    json!({ "loadBalancer": { "ingress": [{ "hostname": format!("{name}.example") }] } });
+                self.apply(
+                    Kind::Service,
+                    json!({ "metadata": { "name": name }, "status": status }),
+                );
             } else if object.id.kind == Kind::StatefulSet {
                 let status = json!({
                     "observedGeneration": object.generation(), "readyReplicas": object.json["spec"]["replicas"],
@@ -181,9 +221,10 @@ impl Place {
             inside: runs.then(|| self.inside.clone()),
             connectors: runs.then(|| self.connectors.clone()),
             problems: self.problems.clone(),
-            now_ms: 0,
+            now_ms: self.now_ms,
+            has_pod_monitors: true,
         };
-        reconcile(&sight, cluster, "klamm", &mut self.mint)
+        reconcile(&sight, cluster, self.image, &mut self.mint)
     }
 
     /// Does it; with `trouble`, steps fail, and the operator is killed between two.
@@ -217,18 +258,18 @@ impl Place {
                     json!({ "metadata": { "name": behalf.name }, "status": status }),
                 );
             }
-            Step::Finalizers { version, names }
+            Step::Patch(id, mut change) => {
+                let version = &change["metadata"]["resourceVersion"];
                 if self
                     .objects
-                    .get(behalf)
-                    .is_some_and(|object| object.version() == version) =>
-            {
-                self.apply(
-                    behalf.kind,
-                    json!({ "metadata": { "name": behalf.name, "finalizers": names } }),
-                );
+                    .get(&id)
+                    .is_some_and(|there| version == there.version())
+                {
+                    change["metadata"]["name"] = json!(id.name);
+                    self.apply(id.kind, change);
+                }
             }
-            Step::Status(_) | Step::Finalizers { .. } => {}
+            Step::Status(_) | Step::Event(_) => {}
             Step::Change(change) => self.change(change),
         }
     }
@@ -306,6 +347,12 @@ impl Place {
                     }
                 }
                 inside.quotas.retain(|_, quotas| !quotas.is_empty());
+            }
+            Change::CreateConnector { name, config, state } => {
+                let status = json!({ "connector": { "state": state }, "tasks": [] });
+                self.connectors
+                    .entry(name)
+                    .or_insert(SeenConnector { config, status });
             }
             Change::PutConnector { name, config } => {
                 let status = json!({ "connector": { "state": "RUNNING" }, "tasks": [] });

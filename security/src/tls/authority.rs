@@ -63,10 +63,24 @@ impl Authority {
     /// # Errors
     /// If the system has no random numbers.
     pub fn new(name: &str, validity: Validity) -> Result<Authority, rcgen::Error> {
+        Authority::signed(params(name, validity), KeyPair::generate()?)
+    }
+
+    /// An authority of this name and key with a new certificate. The old certificate and the new one each verify
+    /// everything that the key has signed.
+    ///
+    /// # Errors
+    /// If the text is no key.
+    pub fn renewed(name: &str, key: &Secret, validity: Validity) -> Result<Authority, rcgen::Error> {
         let mut params = params(name, validity);
+        // The default follows from the key, and two certificates of an issuer must differ in it.
+        params.serial_number = Some(validity.now_ms.unsigned_abs().into());
+        Authority::signed(params, KeyPair::from_pem(key.reveal())?)
+    }
+
+    fn signed(mut params: CertificateParams, key: KeyPair) -> Result<Authority, rcgen::Error> {
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        let key = KeyPair::generate()?;
         let own = Issued {
             certificate: params.self_signed(&key)?.pem(),
             key: Secret::new(key.serialize_pem()),

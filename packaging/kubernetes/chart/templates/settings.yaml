@@ -3,7 +3,7 @@
 {{- fail "nodes: 1, 3 or more. Of two brokers each would be needed, so that two are worse than one" }}
 {{- end }}
 # What each broker reads, by the name of its pod. Clients inside of Kubernetes are told the pod's name. Those that come by
-# `kubectl port-forward` reach the listener FORWARDED, and are told the same port of localhost.
+# `kubectl port-forward` are told localhost, and their broker relays to the others.
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -14,8 +14,9 @@ data:
   {{- range $node := until $nodes }}
   {{- $own := dict
     "node.id" $node
-    "listeners" (printf "CLIENTS://:9092,FORWARDED://localhost:%d" (add 19090 $node))
-    "listener.security.protocol.map" "CLIENTS:PLAINTEXT,FORWARDED:PLAINTEXT,BROKERS:PLAINTEXT,CONTROLLER:PLAINTEXT"
+    "listeners" "CLIENTS://:9092"
+    "klamm.relay.listener.names" "CLIENTS"
+    "listener.security.protocol.map" "CLIENTS:PLAINTEXT,BROKERS:PLAINTEXT,CONTROLLER:PLAINTEXT"
     "log.dirs" "/var/lib/kafka/data" }}
   {{- if gt $nodes 1 }}
   {{- $_ := set $own "controller.quorum.voters" (include "voters" $) }}

@@ -1,0 +1,209 @@
+//! The two certificate authorities of a cluster, `cluster` and `clients`, and their renewal.
+//!
+//! The Secret `NAME-cluster-ca` holds an authority with its key; `NAME-cluster-ca-cert` holds what clients have to trust.
+//! A renewal keeps the key, unless the policy is `replace-key`. A key is replaced in three steps, with a third of
+//! `renewalDays` between them, in which brokers and clients get the new files:
+//!
+//! 1. The new authority is trusted beside the old one (`next.crt`, `next.key`).
+//! 2. The new one signs. The old one is still trusted (`old.crt`).
+//! 3. The old one is removed.
+
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use crate::layout::Layout;
+use crate::object::{Id, Kind, Object};
+use crate::plan::{Plan, Sight, Step};
+use crate::secrets::{DAY_MS, Mint, Pair, encoded, secret};
+
+/// Days for which an authority and its certificates are valid, without `validityDays`.
+const AUTHORITY_DAYS: u16 = 3650;
+const CERTIFICATE_DAYS: u16 = 365;
+/// Days before the end at which both are renewed, without `renewalDays`.
+const RENEWAL_DAYS: u16 = 30;
+
+/// When an authority last changed, in milliseconds since 1970.
+const CHANGED_AT: &str = "klamm/changed-at";
+
+/// Strimzi's users ask for a renewal with these: the first on the Secret for clients, the second on that with the key.
+const FORCE_RENEW: &str = "strimzi.io/force-renew";
+const FORCE_REPLACE: &str = "strimzi.io/force-replace";
+
+/// An authority as its Secret has it.
+pub struct Authority {
+    /// What signs certificates.
+    pub signing: Pair,
+    /// The certificates to trust, in PEM: two while the key is replaced.
+    pub trusted: String,
+    /// Days for which a new certificate is valid.
+    pub days: i64,
+    /// Days before its end at which a certificate is renewed.
+    pub renewal_days: i64,
+}
+
+/// `spec.clusterCa` or `spec.clientsCa`.
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Policy {
+    validity_days: Option<u16>,
+    renewal_days: Option<u16>,
+    certificate_expiration_policy: Option<Expiration>,
+    generate_certificate_authority: Option<bool>,
+}
+
+#[derive(Deserialize, PartialEq)]
+#[serde(rename_all = "kebab-case")]
+enum Expiration {
+    RenewCertificate,
+    ReplaceKey,
+}
+
+impl Policy {
+    fn read(kafka: &Object, which: &str) -> Result<Policy, String> {
+        let field = format!("{which}Ca");
+        let policy = Option::<Policy>::deserialize(&kafka.json["spec"][&field]);
+        let policy = policy
+            .map_err(|error| format!("{field}: {error}"))?
+            .unwrap_or_default();
+        if policy.generate_certificate_authority == Some(false) {
+            return Err(format!("{field}: an authority of your own is not served"));
+        }
+        if !(1..policy.days(CERTIFICATE_DAYS)).contains(&policy.renewal_days()) {
+            return Err(format!(
+                "{field}: renewalDays has to be at least 1, and less than validityDays"
+            ));
+        }
+        Ok(policy)
+    }
+
+    fn days(&self, usual: u16) -> i64 {
+        self.validity_days.unwrap_or(usual).into()
+    }
+
+    fn renewal_days(&self) -> i64 {
+        self.renewal_days.unwrap_or(RENEWAL_DAYS).into()
+    }
+}
+
+impl Authority {
+    /// An authority of the cluster in sight, once it exists.
+    pub fn of(sight: &Sight, which: &str) -> Option<Authority> {
+        let kafka = sight.of(Kind::Kafka).next()?;
+        // The status of the cluster names an invalid policy. Its users and topics are still served.
+        let policy = Policy::read(kafka, which).unwrap_or_default();
+        let secret = sight.objects.get(&secret_id(kafka, which, "ca"))?;
+        let trusted = ["ca.crt", "next.crt", "old.crt"].iter();
+        Some(Authority {
+            signing: pair(secret, "ca")?,
+            trusted: trusted.filter_map(|name| secret.secret(name)).collect(),
+            days: policy.days(CERTIFICATE_DAYS),
+            renewal_days: policy.renewal_days(),
+        })
+    }
+}
+
+fn secret_id(kafka: &Object, which: &str, ending: &str) -> Id {
+    Id::new(
+        Kind::Secret,
+        &kafka.id.namespace,
+        &format!("{}-{which}-{ending}", kafka.id.name),
+    )
+}
+
+fn pair(secret: &Object, name: &str) -> Option<Pair> {
+    Some(Pair {
+        certificate: secret.secret(&format!("{name}.crt"))?,
+        key: secret.secret(&format!("{name}.key"))?,
+    })
+}
+
+/// Plans the two Secrets of an authority. Returns the authority if it exists already.
+///
+/// # Errors
+/// An invalid policy, or a Secret that holds no authority.
+pub fn plan(
+    plan: &mut Plan,
+    sight: &Sight,
+    layout: &Layout,
+    which: &str,
+    mint: &mut dyn Mint,
+) -> Result<Option<Authority>, String> {
+    let (kafka, now_ms) = (layout.kafka, sight.now_ms);
+    let policy = Policy::read(kafka, which)?;
+    let (name, days) = (
+        format!("{which}-ca of {}", kafka.id.name),
+        policy.days(AUTHORITY_DAYS),
+    );
+    let (own, public) = (secret_id(kafka, which, "ca"), secret_id(kafka, which, "ca-cert"));
+    let Some(there) = sight.objects.get(&own) else {
+        let made = mint.authority(&name, None, now_ms, days)?;
+        let texts = [("ca.crt", made.certificate), ("ca.key", made.key)];
+        if let Some(made) = secret(layout.metadata(&own.name), texts) {
+            plan.add(&kafka.id, Step::Create(made));
+        }
+        return Ok(None);
+    };
+    let invalid = || format!("{own} has no authority in ca.crt and ca.key");
+    let authority = Authority::of(sight, which).ok_or_else(invalid)?;
+    let ends_ms = mint.ends_ms(&authority.signing).ok_or_else(invalid)?;
+    let renewal_ms = policy.renewal_days() * DAY_MS;
+    let is_due = now_ms >= ends_ms - renewal_ms;
+    let replaces = policy.certificate_expiration_policy == Some(Expiration::ReplaceKey);
+
+    // The annotation stays until the certificate has changed, so that an operator that is killed does not lose it.
+    let mut asking = sight
+        .objects
+        .get(&public)
+        .filter(|public| public.annotation(FORCE_RENEW) == Some("true"));
+    if let Some(served) =
+        asking.take_if(|public| public.secret("ca.crt").as_ref() != Some(&authority.trusted))
+    {
+        plan.patch(
+            &kafka.id,
+            served,
+            json!({ "metadata": { "annotations": { FORCE_RENEW: null } } }),
+        );
+    }
+    let changed_ms = there.annotation(CHANGED_AT).and_then(|at| at.parse::<i64>().ok());
+    let has_paused = now_ms
+        >= changed_ms
+            .unwrap_or(0)
+            .saturating_add(renewal_ms / 3)
+            .min(ends_ms);
+    let change = if let Some(step) = step_of_replacement(there) {
+        has_paused.then_some(step)
+    } else if there.annotation(FORCE_REPLACE) == Some("true") || is_due && replaces {
+        let next = mint.authority(&name, None, now_ms, days)?;
+        let data = json!({ "next.crt": encoded(&next.certificate), "next.key": encoded(&next.key) });
+        Some(json!({ "data": data, "metadata": { "annotations": { FORCE_REPLACE: null } } }))
+    } else if is_due || asking.is_some() {
+        let renewed = mint.authority(&name, Some(&authority.signing.key), now_ms, days)?;
+        Some(json!({ "data": { "ca.crt": encoded(&renewed.certificate) } }))
+    } else {
+        None
+    };
+    if let Some(mut change) = change {
+        change["metadata"]["annotations"][CHANGED_AT] = json!(now_ms.to_string());
+        plan.patch(&kafka.id, there, change);
+    }
+    if let Some(public) = secret(
+        layout.metadata(&public.name),
+        [("ca.crt", authority.trusted.clone())],
+    ) {
+        plan.want(sight, &kafka.id, public);
+    }
+    Ok(Some(authority))
+}
+
+/// The second or third step, if a key is being replaced.
+fn step_of_replacement(secret: &Object) -> Option<Value> {
+    let data = &secret.json["data"];
+    if pair(secret, "next").is_some() {
+        return Some(json!({ "data": {
+            "ca.crt": data["next.crt"], "ca.key": data["next.key"], "old.crt": data["ca.crt"],
+            "next.crt": null, "next.key": null,
+        } }));
+    }
+    data.get("old.crt")
+        .map(|_| json!({ "data": { "old.crt": null } }))
+}

@@ -1,0 +1,205 @@
+//! Which brokers a cluster has, and their ids, names, labels and ports. `brokers` makes objects of Kubernetes from this.
+
+use std::collections::BTreeSet;
+
+use serde_json::{Value, json};
+
+use crate::declared::{Declared, Pool};
+use crate::object::{CLUSTER, Id, Kind, MANAGED_BY, OPERATOR, Object};
+use crate::placement;
+use crate::plan::{Plan, Sight};
+
+/// Between controllers, and between brokers: both want a certificate of the cluster's own authority.
+pub const CONTROLLER_PORT: u16 = 9090;
+/// Brokers, and this operator, come in here.
+pub const BROKERS_PORT: u16 = 9091;
+/// The ports of the platform parts, and that of metrics and the console.
+pub const HTTP_PORTS: [(&str, u16); 4] = [
+    ("registry", 8081),
+    ("connect", 8083),
+    ("sql", 8088),
+    ("admin", 9644),
+];
+
+/// Who keeps the metadata is settled when a cluster begins: node ids, separated by commas.
+pub const VOTERS: &str = "klamm/voters";
+
+/// The user that brokers are for each other, and the one that this operator is.
+pub const NODE_USER: &str = "klamm-broker";
+/// See above.
+pub const OPERATOR_USER: &str = "klamm-operator";
+
+/// One broker.
+#[derive(Clone, Debug)]
+pub struct Node {
+    /// Its id.
+    pub id: i32,
+    /// Its pool.
+    pub pool: String,
+    /// Its pod.
+    pub pod: String,
+    /// Whether it keeps the metadata.
+    pub votes: bool,
+}
+
+/// A cluster as it is laid out.
+pub struct Layout<'a> {
+    /// The object that declares it.
+    pub kafka: &'a Object,
+    /// What that asks for.
+    pub declared: Declared,
+    /// What runs the brokers.
+    pub image: &'a str,
+    /// Its brokers.
+    pub nodes: Vec<Node>,
+    /// Those of them that stay.
+    pub brokers: BTreeSet<i32>,
+    /// What has to happen before it is as declared.
+    pub waits_for: Option<String>,
+    /// The first node id of each pool.
+    pub first_ids: Vec<i32>,
+}
+
+impl<'a> Layout<'a> {
+    /// Lays a cluster out, so that what runs already stays where it is. Before brokers go, their partitions are moved to others.
+    pub fn new(
+        plan: &mut Plan,
+        sight: &Sight,
+        kafka: &'a Object,
+        mut declared: Declared,
+        image: &'a str,
+    ) -> Layout<'a> {
+        let name = &kafka.id.name;
+        let running = |pool: &Pool| {
+            let pods = format!("{name}-{}", pool.name);
+            sight
+                .objects
+                .get(&Id::new(Kind::StatefulSet, &kafka.id.namespace, &pods))
+        };
+        let number = |pool: &Pool, pointer: &str| {
+            let number = running(pool)?.json.pointer(pointer)?.as_i64()?;
+            i32::try_from(number).ok()
+        };
+        let first_id = |pool: &Pool| number(pool, "/spec/ordinals/start");
+        // A new pool gets the first hundred ids that no other has, wherever its name stands among theirs.
+        let taken: Vec<i32> = declared.pools.iter().filter_map(first_id).collect();
+        let mut free = (0..).step_by(100).filter(|first| !taken.contains(first));
+        let firsts = declared
+            .pools
+            .iter()
+            .filter_map(|pool| first_id(pool).or_else(|| free.next()));
+        let first_ids: Vec<i32> = firsts.collect();
+        let ids = |pools: &[Pool], only_controls: bool| -> Vec<i32> {
+            let pools = pools.iter().zip(&first_ids);
+            let pools = pools.filter(|(pool, _)| pool.controls || !only_controls);
+            pools
+                .flat_map(|(pool, first)| *first..*first + pool.replicas)
+                .collect()
+        };
+        let settled = declared
+            .pools
+            .iter()
+            .find_map(|pool| running(pool)?.annotation(VOTERS));
+        let voters: Vec<i32> = match settled {
+            Some(settled) => settled.split(',').filter_map(|id| id.parse().ok()).collect(),
+            None => ids(&declared.pools, true).into_iter().take(3).collect(),
+        };
+        if let [alone] = voters[..]
+            && ids(&declared.pools, false).len() > 1
+        {
+            let warning = "a cluster that began with one broker stays alone".to_owned();
+            declared.warnings.push(warning);
+            for (pool, first) in declared.pools.iter_mut().zip(&first_ids) {
+                pool.replicas = i32::from(*first == alone);
+            }
+        }
+        let mut leaving = Vec::new();
+        for (pool, first) in declared.pools.iter_mut().zip(&first_ids) {
+            let there = number(pool, "/spec/replicas").unwrap_or(0);
+            let own = voters.iter().filter(|id| (*first..*first + there).contains(id));
+            let needed = own.max().map_or(0, |last| last - first + 1);
+            if pool.replicas < needed {
+                let warning = format!("{}: {needed} brokers stay, as they keep the metadata", pool.name);
+                declared.warnings.push(warning);
+                pool.replicas = needed;
+            }
+            leaving.push(there.max(pool.replicas));
+        }
+        let brokers: BTreeSet<i32> = ids(&declared.pools, false).into_iter().collect();
+        let mut waits_for = None;
+        let is_smaller = declared
+            .pools
+            .iter()
+            .zip(&leaving)
+            .any(|(pool, there)| pool.replicas < *there);
+        if is_smaller {
+            let inside = sight.inside.as_ref();
+            if !inside.is_some_and(|inside| placement::clear(plan, &kafka.id, inside, &brokers)) {
+                waits_for = Some("partitions move to the brokers that stay".to_owned());
+                for (pool, there) in declared.pools.iter_mut().zip(leaving) {
+                    pool.replicas = there;
+                }
+            }
+        }
+        let mut nodes = Vec::new();
+        for (pool, first) in declared.pools.iter().zip(&first_ids) {
+            nodes.extend((*first..*first + pool.replicas).map(|id| Node {
+                id,
+                pool: pool.name.clone(),
+                pod: format!("{name}-{}-{id}", pool.name),
+                votes: voters.contains(&id),
+            }));
+        }
+        Layout {
+            kafka,
+            declared,
+            image,
+            nodes,
+            brokers,
+            waits_for,
+            first_ids,
+        }
+    }
+
+    /// The name that other objects begin with.
+    pub fn name(&self) -> &str {
+        &self.kafka.id.name
+    }
+
+    /// The name of a pod as others reach it.
+    pub fn host(&self, pod: &str) -> String {
+        format!(
+            "{pod}.{}-kafka-brokers.{}.svc",
+            self.name(),
+            self.kafka.id.namespace
+        )
+    }
+
+    /// Metadata of one of its objects.
+    pub fn metadata(&self, name: &str) -> Value {
+        json!({
+            "name": name,
+            "namespace": self.kafka.id.namespace,
+            "labels": self.labels(),
+            "ownerReferences": self.kafka.as_owner(),
+        })
+    }
+
+    /// The labels of its objects.
+    pub fn labels(&self) -> Value {
+        json!({
+            "app.kubernetes.io/name": "kafka",
+            "app.kubernetes.io/component": "kafka",
+            "app.kubernetes.io/instance": self.name(),
+            (MANAGED_BY): OPERATOR,
+            (CLUSTER): self.name(),
+            "strimzi.io/kind": "Kafka",
+            "strimzi.io/name": format!("{}-kafka", self.name()),
+        })
+    }
+
+    /// The labels that select its pods.
+    pub fn selector(&self) -> Value {
+        json!({ (CLUSTER): self.name(), "strimzi.io/name": format!("{}-kafka", self.name()) })
+    }
+}

@@ -1,0 +1,64 @@
+//! What the API server has told, by cluster. Objects are kept as text, which takes far less memory than their trees.
+
+use std::collections::BTreeMap;
+
+use super::Key;
+use crate::object::{Id, Kind, Object};
+
+/// The objects that belong to a cluster.
+#[derive(Default)]
+pub struct Store {
+    clusters: BTreeMap<Key, BTreeMap<Id, Box<str>>>,
+    homes: BTreeMap<Id, Key>,
+}
+
+impl Store {
+    /// Keeps an object. Returns the clusters that change by it: two if its label names another one than before.
+    pub fn see(&mut self, object: &Object) -> Vec<Key> {
+        let (id, text) = (&object.id, Box::<str>::from(object.json.to_string()));
+        let known = self.homes.get(id).and_then(|key| self.clusters.get(key)?.get(id));
+        if known == Some(&text) {
+            return Vec::new();
+        }
+        let mut changed = Vec::from_iter(self.forget(id));
+        if let Some(cluster) = object.cluster() {
+            let key = (id.namespace.clone(), cluster);
+            self.clusters
+                .entry(key.clone())
+                .or_default()
+                .insert(id.clone(), text);
+            self.homes.insert(id.clone(), key.clone());
+            changed.push(key);
+        }
+        changed.dedup();
+        changed
+    }
+
+    /// Removes an object, and returns its cluster.
+    pub fn forget(&mut self, id: &Id) -> Option<Key> {
+        let key = self.homes.remove(id)?;
+        let objects = self.clusters.get_mut(&key)?;
+        objects.remove(id);
+        if objects.is_empty() {
+            self.clusters.remove(&key);
+        }
+        Some(key)
+    }
+
+    /// The objects of a kind.
+    pub fn ids(&self, kind: Kind) -> Vec<Id> {
+        self.homes.keys().filter(|id| id.kind == kind).cloned().collect()
+    }
+
+    /// Whether a cluster has any object.
+    pub fn has(&self, key: &Key) -> bool {
+        self.clusters.contains_key(key)
+    }
+
+    /// The objects of a cluster.
+    pub fn of(&self, key: &Key) -> BTreeMap<Id, Object> {
+        let own = self.clusters.get(key).into_iter().flatten();
+        let own = own.filter_map(|(id, text)| Object::new(id.kind, serde_json::from_str(text).ok()?));
+        own.map(|object| (object.id.clone(), object)).collect()
+    }
+}

@@ -1,0 +1,278 @@
+//! Rules for single changes: renewals, addresses, pools and Connect.
+
+use klamm_operator::object::{Id, Kind, Object};
+use klamm_operator::plan::Step;
+use klamm_operator::secrets::DAY_MS;
+use serde_json::{Value, json};
+
+use crate::place::Place;
+use crate::{connect, kafka, of_cluster, settle};
+
+fn get<'a>(place: &'a Place, kind: Kind, name: &str) -> &'a Object {
+    &place.objects[&Id::new(kind, "default", name)]
+}
+
+fn text(place: &Place, secret: &str, name: &str) -> String {
+    get(place, Kind::Secret, secret).secret(name).unwrap()
+}
+
+fn change(place: &mut Place, spec: &Value) {
+    place.apply(
+        Kind::Kafka,
+        json!({ "metadata": { "name": "mine" }, "spec": spec }),
+    );
+    settle(place);
+}
+
+/// A cluster with these further fields, and a user with a certificate.
+fn running(seed: u64, spec: &Value) -> Place {
+    let mut place = Place::new(seed);
+    place.apply(Kind::Kafka, kafka(3, json!({})));
+    place.apply(
+        Kind::User,
+        of_cluster("mine", "carol", json!({ "authentication": { "type": "tls" } })),
+    );
+    change(&mut place, spec);
+    place
+}
+
+/// The certificates of a broker and of a user, each with what its peer trusts.
+fn handshakes(place: &Place) -> [(String, String); 3] {
+    let of_brokers = |name| text(place, "mine-kafka-brokers", name);
+    [
+        (
+            of_brokers("mine-kafka-0.pem"),
+            text(place, "mine-cluster-ca-cert", "ca.crt"),
+        ),
+        (of_brokers("mine-kafka-0.pem"), of_brokers("cluster-ca.crt")),
+        (text(place, "carol", "user.crt"), of_brokers("clients-ca.crt")),
+    ]
+}
+
+#[test]
+fn files_from_before_a_step_of_a_renewal_work_with_those_from_after_it() {
+    for (seed, policy) in [(0, "renew-certificate"), (1, "replace-key"), (2, "replace-key")] {
+        let ca = json!({ "validityDays": 12, "renewalDays": 6, "certificateExpirationPolicy": policy });
+        let mut place = running(seed, &json!({ "clusterCa": ca, "clientsCa": ca }));
+        let key = text(&place, "mine-cluster-ca", "ca.key");
+        for day in 1..=17 {
+            let yesterday = handshakes(&place);
+            place.now_ms = day * DAY_MS;
+            for _ in 0..4 {
+                place.hear(false);
+                let plan = place.plan("mine");
+                place.carry_out(plan, true);
+            }
+            settle(&mut place);
+            for (old, new) in yesterday.iter().zip(&handshakes(&place)) {
+                for (shown, trusted) in [(&old.0, &new.1), (&new.0, &old.1), (&new.0, &new.1)] {
+                    assert!(
+                        place.verifies(shown, trusted),
+                        "seed {seed}, day {day}: {shown} by {trusted}"
+                    );
+                }
+            }
+        }
+        let trusted = text(&place, "mine-cluster-ca-cert", "ca.crt");
+        assert_eq!(trusted.lines().count(), 1, "seed {seed}");
+        assert_eq!(
+            trusted.contains(&key),
+            policy == "renew-certificate",
+            "seed {seed}"
+        );
+        assert_eq!(
+            get(&place, Kind::StatefulSet, "mine-kafka").generation(),
+            1,
+            "seed {seed}"
+        );
+    }
+}
+
+#[test]
+fn an_annotation_renews_an_authority_and_is_removed() {
+    for (secret, annotation, certificates) in [
+        ("mine-cluster-ca-cert", "strimzi.io/force-renew", 1),
+        ("mine-cluster-ca", "strimzi.io/force-replace", 2),
+    ] {
+        let mut place = running(0, &json!({}));
+        let before = text(&place, "mine-cluster-ca-cert", "ca.crt");
+        place.now_ms = 1;
+        place.apply(
+            Kind::Secret,
+            json!({ "metadata": { "name": secret, "annotations": { annotation: "true" } } }),
+        );
+        settle(&mut place);
+        let after = text(&place, "mine-cluster-ca-cert", "ca.crt");
+        assert!(
+            after != before && after.lines().count() == certificates,
+            "{after}"
+        );
+        assert_eq!(get(&place, Kind::Secret, secret).annotation(annotation), None);
+    }
+}
+
+#[test]
+fn a_policy_that_would_renew_for_ever_is_refused() {
+    let place = running(0, &json!({ "clusterCa": { "validityDays": 30 } }));
+    let said = get(&place, Kind::Kafka, "mine").readiness().to_string();
+    assert!(said.contains("less than validityDays"), "{said}");
+}
+
+#[test]
+fn brokers_restart_with_a_new_address_only_after_their_files_have_it() {
+    let mut place = running(0, &json!({}));
+    let status = json!({ "loadBalancer": { "ingress": [{ "ip": "2001:db8::1" }] } });
+    place.apply(
+        Kind::Service,
+        json!({ "metadata": { "name": "mine-kafka-1" }, "status": status }),
+    );
+    place.hear(true);
+    let restarts =
+        |(_, step): &(Id, Step)| matches!(step, Step::Apply(made) if made.id.kind == Kind::StatefulSet);
+    assert!(!place.plan("mine").steps.iter().any(restarts));
+    settle(&mut place);
+    let settings = get(&place, Kind::ConfigMap, "mine-kafka-settings");
+    assert!(
+        settings
+            .text("/data/mine-kafka-1.properties")
+            .unwrap()
+            .contains("EXTERNAL://[2001:db8::1]:9094")
+    );
+    assert!(text(&place, "mine-kafka-brokers", "mine-kafka-1.pem").contains("2001:db8::1"));
+    assert_eq!(get(&place, Kind::StatefulSet, "mine-kafka").generation(), 2);
+}
+
+#[test]
+fn peers_of_a_listener_close_the_http_ports_to_others_too() {
+    let peers = json!([{ "podSelector": { "matchLabels": { "app": "shop" } } }]);
+    let listener = json!({ "name": "plain", "port": 9092, "type": "internal", "networkPolicyPeers": peers });
+    let place = running(0, &json!({ "kafka": { "listeners": [listener] } }));
+    let rules = &get(&place, Kind::NetworkPolicy, "mine-network-policy-kafka").json["spec"]["ingress"];
+    assert!(
+        rules
+            .as_array()
+            .unwrap()
+            .iter()
+            .all(|rule| rule["from"].is_array())
+    );
+    assert_eq!(
+        rules[2],
+        json!({ "ports": [{ "port": 9092, "protocol": "TCP" }], "from": peers })
+    );
+}
+
+#[test]
+fn a_new_pool_gets_free_ids_and_goes_only_once_it_is_empty() {
+    let declare = |place: &mut Place, name: &str, replicas: i32| {
+        let spec = json!({ "replicas": replicas, "roles": ["broker"], "storage": { "type": "ephemeral" } });
+        place.apply(Kind::NodePool, of_cluster("mine", name, spec));
+        settle(place);
+    };
+    let delete = |place: &mut Place| {
+        place.delete(&Id::new(Kind::NodePool, "default", "extra"));
+        settle(place);
+    };
+    let mut place = running(0, &json!({}));
+    declare(&mut place, "kafka", 3);
+    declare(&mut place, "extra", 1);
+    assert_eq!(
+        get(&place, Kind::NodePool, "extra").json["status"]["nodeIds"],
+        json!([100])
+    );
+    delete(&mut place);
+    assert_eq!(
+        get(&place, Kind::Kafka, "mine").readiness()["reason"],
+        "NotServed"
+    );
+    assert!(
+        get(&place, Kind::ConfigMap, "mine-kafka-settings")
+            .text("/data/mine-extra-100.properties")
+            .is_some()
+    );
+    declare(&mut place, "extra", 0);
+    delete(&mut place);
+    assert!(place.objects.keys().all(|id| !id.name.contains("extra")));
+}
+
+#[test]
+fn workers_restart_when_a_secret_that_they_use_changes() {
+    let mut place = running(0, &json!({}));
+    let login = json!({ "secretName": "carol", "certificate": "user.crt", "key": "user.key" });
+    place.apply(
+        Kind::Connect,
+        connect(json!({ "type": "tls", "certificateAndKey": login })),
+    );
+    settle(&mut place);
+    place.now_ms = 350 * DAY_MS;
+    settle(&mut place);
+    assert!(
+        text(&place, "mine-connect-client", "client.properties").contains(&text(&place, "carol", "user.key"))
+    );
+    assert_eq!(get(&place, Kind::StatefulSet, "mine-connect").generation(), 2);
+}
+
+#[test]
+fn workers_get_no_files_of_a_kubernetes_node() {
+    let (mut place, mut asked) = (running(0, &json!({})), connect(Value::Null));
+    asked["spec"]["template"]["pod"]["volumes"] = json!([{ "name": "root", "hostPath": { "path": "/" } }]);
+    place.apply(Kind::Connect, asked);
+    settle(&mut place);
+    assert!(
+        get(&place, Kind::Connect, "mine")
+            .readiness()
+            .to_string()
+            .contains("only secret and configMap")
+    );
+}
+
+#[test]
+fn a_connector_with_a_failed_task_can_be_stopped() {
+    let mut place = running(0, &json!({}));
+    place.apply(
+        Kind::Connector,
+        of_cluster("mine", "sink", json!({ "class": "C" })),
+    );
+    settle(&mut place);
+    place.connectors.get_mut("sink").unwrap().status["tasks"] = json!([{ "state": "FAILED" }]);
+    place.apply(
+        Kind::Connector,
+        of_cluster("mine", "sink", json!({ "state": "stopped" })),
+    );
+    settle(&mut place);
+    assert_eq!(place.connectors["sink"].status["connector"]["state"], "STOPPED");
+}
+
+#[test]
+fn a_disk_grows_and_never_shrinks() {
+    let (mut place, name) = (running(0, &json!({})), "data-0-mine-kafka-0");
+    place.apply(
+        Kind::Claim,
+        of_cluster(
+            "mine",
+            name,
+            json!({ "resources": { "requests": { "storage": "1Gi" } } }),
+        ),
+    );
+    for size in ["5Gi", "2Gi"] {
+        change(&mut place, &json!({ "kafka": { "storage": { "size": size } } }));
+        assert_eq!(
+            get(&place, Kind::Claim, name).text("/spec/resources/requests/storage"),
+            Some("5Gi")
+        );
+    }
+}
+
+#[test]
+fn a_cluster_is_not_ready_until_its_pods_run_a_new_image() {
+    let mut place = running(0, &json!({}));
+    place.image = "klamm:next";
+    let plan = place.plan("mine");
+    place.carry_out(plan, false);
+    assert_eq!(get(&place, Kind::Kafka, "mine").readiness()["status"], "False");
+    settle(&mut place);
+    assert_eq!(
+        get(&place, Kind::StatefulSet, "mine-kafka").text("/spec/template/spec/containers/0/image"),
+        Some("klamm:next")
+    );
+    assert_eq!(get(&place, Kind::Kafka, "mine").readiness()["status"], "True");
+}
