@@ -88,7 +88,8 @@ pub struct Topic {
     pub leading: usize,
     /// Partitions that this broker leads and that have replicas out of sync.
     pub under_replicated: usize,
-    /// Those that another broker leads and for which this one is not in sync.
+    /// Those that another broker leads and for which this one is not in sync. A replica that is being moved here does
+    /// not count: during a large move, Kubernetes would take every broker out of its Services.
     pub behind: usize,
     /// Partitions that this broker leads and that have fewer in-sync replicas than min.insync.replicas: producers with
     /// acks=all are refused.
@@ -352,7 +353,8 @@ impl Node {
                 let leads = holders.leader == self.cx.broker();
                 topic.leading += usize::from(leads);
                 topic.under_replicated += usize::from(leads && holders.isr.len() < holders.replicas.len());
-                let follows = !leads && holders.leader != NO_LEADER;
+                let is_arriving = holders.adding().contains(&self.cx.broker());
+                let follows = !leads && holders.leader != NO_LEADER && !is_arriving;
                 topic.behind += usize::from(follows && !holders.isr.contains(&self.cx.broker()));
             }
             if let Slot::Online(partition) = slot {

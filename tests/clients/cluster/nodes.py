@@ -69,11 +69,15 @@ class Cluster:
     def resume(self, node):
         os.kill(self.nodes[node].pid, signal.SIGCONT)
 
+    def get(self, node, path):
+        """A page of a broker's admin port."""
+        at = self.said()[node].rsplit("admin: listening on ", 1)[1].split()[0]
+        with urllib.request.urlopen(f"{at}{path}", timeout=10) as answer:
+            return answer.read().decode()
+
     def metrics(self, node):
         """What a broker tells Prometheus, by series."""
-        at = self.said()[node].rsplit("admin: listening on ", 1)[1].split()[0]
-        with urllib.request.urlopen(f"{at}/metrics", timeout=10) as answer:
-            lines = answer.read().decode().splitlines()
+        lines = self.get(node, "/metrics").splitlines()
         series = (line.rsplit(" ", 1) for line in lines if not line.startswith("#"))
         return {name: float(value) for name, value in series}
 

@@ -359,6 +359,23 @@ def test_a_move_is_as_slow_as_its_throttle(cluster, admin, tmp_path):
     assert "Clearing topic-level throttles" in tool(cluster, "kafka-reassign-partitions", *asked, "--verify")
 
 
+@needs_kafka
+def test_a_broker_stays_ready_while_a_partition_moves_to_it(tmp_path):
+    made = Cluster(**{"log.dirs": f"{tmp_path}/NODE"})
+    try:
+        admin = AdminClient({"bootstrap.servers": made.bootstrap})
+        admin.create_topics([NewTopic("events", 1, replica_assignment=[[1]])])["events"].result(20)
+        producer = Producer({"bootstrap.servers": made.bootstrap})
+        for _ in range(50):
+            producer.produce("events", bytes(100_000))
+        assert producer.flush(30) == 0
+        move(made, tmp_path, "events", [2], "--throttle", "1000")
+        eventually((tmp_path / "2/events-0").exists, "the new replica")
+        assert '"partitions_behind":0' in made.get(2, "/health/in-sync")
+    finally:
+        made.remove()
+
+
 def test_internal_topics_grow_when_brokers_join():
     made = Cluster(**{"offsets.topic.num.partitions": 3})
     try:
