@@ -90,7 +90,11 @@ pub async fn run(offered: &Offered, arguments: Alone) -> Result<(), Failure> {
         client_id: Str::from_static(offered.client_id),
         ..Default::default()
     };
-    let http_server = HttpServer::open(settings, admin::with_metrics((offered.part)(options, arguments.state_dir))).await;
+    let http_server = HttpServer::open(
+        settings,
+        admin::with_metrics((offered.part)(options, arguments.state_dir)),
+    )
+    .await;
     let http_server = http_server.map_err(|error| Failure::Said(error.to_string()))?;
     stops.next().await;
     tracing::info!("stopping");
