@@ -399,7 +399,7 @@ impl Arrival {
                 logs_in: false,
             } => return Some((Socket::Pipe(stream), *info, None)),
             Arrival::Pipe { stream, mut info, .. } => {
-                let entered = login::enter_inside(driver, stream, &info.listener).await;
+                let entered = login::enter_inside(driver, stream, &info.listener, info.peer).await;
                 let entered = entered.inspect_err(|ending| note(info.peer, ending)).ok()?;
                 info.identity = entered.identity;
                 return Some((entered.socket, *info, entered.renewal));

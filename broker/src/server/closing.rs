@@ -93,6 +93,8 @@ pub(super) enum Ending {
     Login(LoginFailure),
     #[error("the login took longer than 30 s")]
     LoginTime,
+    #[error("too many connections have not logged in yet, and no address has more of them than this one")]
+    TooManyLogins,
     #[error("the broker shuts down")]
     Shutdown,
 }
@@ -137,7 +139,7 @@ impl Ending {
             Ending::UnacknowledgedProduceFailed => 12,
             Ending::Shutdown => 13,
             Ending::Tls(_) => 14,
-            Ending::Login(_) | Ending::LoginTime => 15,
+            Ending::Login(_) | Ending::LoginTime | Ending::TooManyLogins => 15,
             Ending::TooOften => 16,
         }
     }

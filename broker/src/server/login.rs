@@ -12,10 +12,10 @@ use klamm_protocol::messages::api_versions::ApiVersionsRequest;
 use klamm_security::Identity;
 use tokio::io::Interest;
 use tokio::net::{TcpStream, UnixStream};
-use tokio::sync::Semaphore;
 
 use super::closing::{Ending, ReadError};
 use super::driver::Driver;
+use super::login_limits::Place;
 use super::socket::Socket;
 use super::tls::TlsSocket;
 use super::users::Users;
@@ -56,12 +56,13 @@ pub(super) async fn enter(
             renewal: None,
         });
     }
+    let place = take_place(driver, peer);
     let steps = async {
         let mut identity = Identity::anonymous();
         let mut socket = match tls {
             None => Socket::Tcp(stream),
             Some(tls) => {
-                let socket = TlsSocket::accept(stream, tls, &driver.logins.turns, peer.ip()).await?;
+                let socket = TlsSocket::accept(stream, tls, &place).await?;
                 if terms.is_none() {
                     identity = of_certificate(&socket, &config.security.certificate_names)?;
                 }
@@ -76,7 +77,7 @@ pub(super) async fn enter(
                 renewal: None,
             });
         };
-        let result = log_in(driver, &mut socket, listener, terms).await;
+        let result = log_in(driver, &mut socket, listener, terms, &place).await;
         if result.is_err() {
             socket.close();
         }
@@ -88,9 +89,25 @@ pub(super) async fn enter(
             renewal: Some((terms, renewal)),
         })
     };
-    tokio::time::timeout(LOGIN_TIME, steps)
-        .await
-        .unwrap_or(Err(Ending::LoginTime))
+    within_limits(&place, steps).await
+}
+
+fn take_place(driver: &Driver, peer: SocketAddr) -> Place<'_> {
+    let config = driver.config();
+    let connections_max = config.connections_possible.min(config.network.max_connections);
+    driver.logins.begin(peer.ip(), connections_max)
+}
+
+/// Takes the steps of a login, until its time is over or it loses its place.
+async fn within_limits<T>(
+    place: &Place<'_>,
+    steps: impl Future<Output = Result<T, Ending>>,
+) -> Result<T, Ending> {
+    tokio::select! {
+        biased;
+        () = place.lost() => Err(Ending::TooManyLogins),
+        done = tokio::time::timeout(LOGIN_TIME, steps) => done.unwrap_or(Err(Ending::LoginTime)),
+    }
 }
 
 /// What a listener asks of a login; `None` if it asks for none.
@@ -107,13 +124,14 @@ pub(super) async fn enter_inside(
     driver: &Arc<Driver>,
     stream: UnixStream,
     listener: &str,
+    peer: SocketAddr,
 ) -> Result<Entered, Ending> {
     let mut socket = Socket::Pipe(stream);
     // The listener asked for logins when the pipe was made, and that does not change while the broker runs.
     let terms = terms(&driver.config(), listener).ok_or(Ending::LoginTime)?;
-    let steps = log_in(driver, &mut socket, listener, terms);
-    let entered = tokio::time::timeout(LOGIN_TIME, steps).await;
-    let (introduction, terms, renewal) = entered.unwrap_or(Err(Ending::LoginTime))?;
+    let place = take_place(driver, peer);
+    let steps = log_in(driver, &mut socket, listener, terms, &place);
+    let (introduction, terms, renewal) = within_limits(&place, steps).await?;
     Ok(Entered {
         socket,
         identity: renewal.identity.clone(),
@@ -145,6 +163,7 @@ async fn log_in(
     socket: &mut Socket,
     listener: &str,
     terms: Terms,
+    place: &Place<'_>,
 ) -> Result<LoggedIn, Ending> {
     let mut login = Login::new(terms.clone());
     loop {
@@ -154,7 +173,7 @@ async fn log_in(
             .sasl
             .get(listener)
             .map_or(0, |sasl| sasl.max_receive_bytes);
-        let frame = read_frame(socket, limit, &driver.logins.large).await?;
+        let frame = read_frame(socket, limit, place).await?;
         match with_judge(driver, listener, |judge| login.take(frame, judge)) {
             Next::Answer(reply) => send(socket, reply.to_bytes()).await?,
             Next::In(reply, renewal) => {
@@ -201,7 +220,7 @@ pub(super) fn with_judge<T>(driver: &Driver, listener: &str, judge: impl FnOnce(
     })
 }
 
-async fn read_frame(socket: &mut Socket, limit: usize, large: &Semaphore) -> Result<Bytes, Ending> {
+async fn read_frame(socket: &mut Socket, limit: usize, place: &Place<'_>) -> Result<Bytes, Ending> {
     let length = read_bytes(socket, 4).await?;
     let length = i32::from_be_bytes([length[0], length[1], length[2], length[3]]);
     let size = usize::try_from(length).map_err(|_| Ending::Read(ReadError::Length(length)))?;
@@ -210,8 +229,8 @@ async fn read_frame(socket: &mut Socket, limit: usize, large: &Semaphore) -> Res
             "{size} bytes, more than sasl.server.max.receive.size, came"
         ))));
     }
-    let _place = match size > SMALL {
-        true => large.acquire().await.ok(),
+    let _turn = match size > SMALL {
+        true => Some(place.large_message().await),
         false => None,
     };
     Ok(read_bytes(socket, size).await?.freeze())

@@ -1,22 +1,194 @@
-//! Limits for all connections that are logging in.
+//! Limits for the connections that are logging in.
+//!
+//! Anybody can begin a login, and all that the broker knows of such a client is its address. So each resource of logins
+//! is shared out by address: a flood from one address delays and displaces only logins from there.
 
-use tokio::sync::Semaphore;
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex, MutexGuard};
 
-use super::tls::Turns;
+use tokio::sync::{Notify, Semaphore, SemaphorePermit};
 
+/// Bounds for the number of unfinished logins. Between them, logins get half of the broker's connections.
+const UNFINISHED_MIN: usize = 64;
+const UNFINISHED_MAX: usize = 4096;
+
+/// Large login messages that are read at the same time: in all, and from one address.
 const LARGE_AT_ONCE: usize = 64;
+const LARGE_OF_ADDRESS: usize = 4;
 
 /// Shared by all connections that are logging in.
 pub(super) struct Logins {
-    pub(super) turns: Turns,
-    pub(super) large: Semaphore,
+    unfinished: Mutex<Unfinished>,
+    large: Semaphore,
+}
+
+#[derive(Default)]
+struct Unfinished {
+    by_ip: BTreeMap<IpAddr, Address>,
+    count: usize,
+    /// The number of the latest login.
+    latest: u64,
+}
+
+/// An address with at least one unfinished login.
+#[derive(Default)]
+struct Address {
+    turns: Arc<Turns>,
+    /// By the number of each login: what tells it that it has lost its place.
+    logins: BTreeMap<u64, Arc<Notify>>,
+}
+
+/// What the logins of one address take turns at.
+struct Turns {
+    handshake: Semaphore,
+    large: Semaphore,
+}
+
+/// The place of one unfinished login; dropping it frees the place.
+pub(super) struct Place<'a> {
+    logins: &'a Logins,
+    ip: IpAddr,
+    number: u64,
+    turns: Arc<Turns>,
+    lost: Arc<Notify>,
 }
 
 impl Default for Logins {
     fn default() -> Logins {
         Logins {
-            turns: Turns::default(),
+            unfinished: Mutex::default(),
             large: Semaphore::new(LARGE_AT_ONCE),
         }
+    }
+}
+
+impl Default for Turns {
+    fn default() -> Turns {
+        Turns {
+            handshake: Semaphore::new(1),
+            large: Semaphore::new(LARGE_OF_ADDRESS),
+        }
+    }
+}
+
+impl Logins {
+    /// Gives a login its place, on a broker that takes `connections_max` connections. If no place is free, the address
+    /// with the most unfinished logins loses its oldest one.
+    pub(super) fn begin(&self, ip: IpAddr, connections_max: usize) -> Place<'_> {
+        let mut unfinished = self.unfinished();
+        if unfinished.count >= (connections_max / 2).clamp(UNFINISHED_MIN, UNFINISHED_MAX) {
+            unfinished.displace_one();
+        }
+        unfinished.count += 1;
+        unfinished.latest += 1;
+        let (number, lost) = (unfinished.latest, Arc::default());
+        let address = unfinished.by_ip.entry(ip).or_default();
+        address.logins.insert(number, Arc::clone(&lost));
+        Place {
+            logins: self,
+            ip,
+            number,
+            turns: Arc::clone(&address.turns),
+            lost,
+        }
+    }
+
+    fn unfinished(&self) -> MutexGuard<'_, Unfinished> {
+        self.unfinished.lock().expect("nothing panics while it is held")
+    }
+}
+
+impl Unfinished {
+    fn displace_one(&mut self) {
+        let oldest = self.by_ip.iter().filter_map(|(ip, address)| {
+            let number = address.logins.keys().next()?;
+            Some((address.logins.len(), Reverse(*number), *ip))
+        });
+        if let Some((_, Reverse(number), ip)) = oldest.max()
+            && let Some(lost) = self.remove(ip, number)
+        {
+            lost.notify_one();
+        }
+    }
+
+    fn remove(&mut self, ip: IpAddr, number: u64) -> Option<Arc<Notify>> {
+        let address = self.by_ip.get_mut(&ip)?;
+        let lost = address.logins.remove(&number)?;
+        if address.logins.is_empty() {
+            self.by_ip.remove(&ip);
+        }
+        self.count -= 1;
+        Some(lost)
+    }
+}
+
+// The semaphores are never closed, so a permit always comes.
+impl Place<'_> {
+    /// Waits until another login has taken this place.
+    pub(super) async fn lost(&self) {
+        self.lost.notified().await;
+    }
+
+    /// Waits for the address's turn to have signatures and keys computed.
+    pub(super) async fn handshake(&self) -> Option<SemaphorePermit<'_>> {
+        self.turns.handshake.acquire().await.ok()
+    }
+
+    /// Waits until a large message may be read.
+    pub(super) async fn large_message(&self) -> [Option<SemaphorePermit<'_>>; 2] {
+        let of_address = self.turns.large.acquire().await.ok();
+        [of_address, self.logins.large.acquire().await.ok()]
+    }
+}
+
+impl Drop for Place<'_> {
+    fn drop(&mut self) {
+        self.logins.unfinished().remove(self.ip, self.number);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::task::{Context, Poll, Waker};
+
+    use super::*;
+
+    fn ip(last: u8) -> IpAddr {
+        [192, 0, 2, last].into()
+    }
+
+    fn at_once<T>(future: impl Future<Output = T>) -> Poll<T> {
+        std::pin::pin!(future).poll(&mut Context::from_waker(Waker::noop()))
+    }
+
+    #[test]
+    fn a_flood_of_logins_displaces_only_its_own_and_the_oldest_first() {
+        let logins = Logins::default();
+        let early = logins.begin(ip(1), 200);
+        let flood: Vec<_> = (0..1000).map(|_| logins.begin(ip(2), 200)).collect();
+        let late = logins.begin(ip(3), 200);
+        assert!(at_once(early.lost()).is_pending() && at_once(late.lost()).is_pending());
+        let kept = flood.iter().position(|place| at_once(place.lost()).is_pending());
+        assert_eq!((kept, logins.unfinished().count), (Some(902), 100));
+        drop((early, flood, late));
+        let unfinished = logins.unfinished();
+        assert_eq!((unfinished.count, unfinished.by_ip.len()), (0, 0));
+    }
+
+    #[test]
+    fn one_address_cannot_take_the_turns_of_another() {
+        let logins = Logins::default();
+        let flood: Vec<_> = (0..100).map(|_| logins.begin(ip(1), 1000)).collect();
+        let large: Vec<_> = flood.iter().map(|place| at_once(place.large_message())).collect();
+        let handshakes: Vec<_> = flood.iter().map(|place| at_once(place.handshake())).collect();
+        assert_eq!(
+            large.iter().filter(|turn| turn.is_ready()).count(),
+            LARGE_OF_ADDRESS
+        );
+        assert_eq!(handshakes.iter().filter(|turn| turn.is_ready()).count(), 1);
+        let other = logins.begin(ip(2), 1000);
+        assert!(at_once(other.large_message()).is_ready() && at_once(other.handshake()).is_ready());
     }
 }

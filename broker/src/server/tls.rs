@@ -3,10 +3,8 @@
 //! A handshake costs about a millisecond of a processor, and any client can cause one. So the broker works on one
 //! handshake of each address at a time: a flood from one address delays no other.
 
-use std::collections::BTreeMap;
 use std::io::{self, BufRead, IoSlice, Read, Write};
-use std::net::IpAddr;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::Arc;
 
 use bytes::BufMut;
 use rustls::{ServerConfig, ServerConnection};
@@ -14,6 +12,7 @@ use tokio::io::Interest;
 use tokio::net::TcpStream;
 
 use super::closing::Ending;
+use super::login_limits::Place;
 
 /// Most bytes that are encrypted before the socket has taken them.
 const PIECE: usize = 64 << 10;
@@ -61,8 +60,7 @@ impl TlsSocket {
     pub(super) async fn accept(
         stream: TcpStream,
         config: Arc<ServerConfig>,
-        turns: &Turns,
-        ip: IpAddr,
+        place: &Place<'_>,
     ) -> Result<TlsSocket, Ending> {
         let failed = |error: rustls::Error| Ending::Tls(klamm_security::tls::explain(&error));
         let mut tls = Box::new(ServerConnection::new(config).map_err(failed)?);
@@ -72,7 +70,6 @@ impl TlsSocket {
             tls,
             unsent: 0,
         };
-        let turn = turns.of(ip);
         while socket.tls.is_handshaking() {
             let is_sent = socket.send().map_err(Ending::Send)?;
             let interest = if is_sent {
@@ -95,7 +92,7 @@ impl TlsSocket {
                 Err(error) => return Err(Ending::Send(error)),
             }
             // Only this part, signatures and keys, waits for the address's turn.
-            let _turn = turn.lock().await;
+            let _turn = place.handshake().await;
             if let Err(error) = socket.tls.process_new_packets() {
                 // Sends an alert with the reason, if the socket takes it at once.
                 let _ = socket.send();
@@ -185,25 +182,5 @@ impl TlsSocket {
     pub(super) fn close(&mut self) {
         self.tls.send_close_notify();
         let _ = self.send();
-    }
-}
-
-/// One lock for each address that is doing a handshake.
-#[derive(Default)]
-pub(super) struct Turns {
-    by_ip: Mutex<BTreeMap<IpAddr, Weak<tokio::sync::Mutex<()>>>>,
-}
-
-impl Turns {
-    fn of(&self, ip: IpAddr) -> Arc<tokio::sync::Mutex<()>> {
-        let mut by_ip = self.by_ip.lock().expect("nothing panics while it is held");
-        if let Some(turn) = by_ip.get(&ip).and_then(Weak::upgrade) {
-            return turn;
-        }
-        // Removes the entries of addresses that have finished.
-        by_ip.retain(|_, turn| turn.strong_count() > 0);
-        let turn = Arc::default();
-        by_ip.insert(ip, Arc::downgrade(&turn));
-        turn
     }
 }
