@@ -13,6 +13,10 @@ use crate::connection::Caller;
 /// The longest wait for a request beyond `request_percentage` (Kafka: one window).
 const REQUEST_WAIT_MS_MAX: u64 = 1000;
 
+/// The longest wait for any other quota. A client waits as it is told, also after the quota was raised or removed, so a
+/// mistyped quota would stop it for days. What it has used beyond the quota still counts afterwards.
+const WAIT_MS_MAX: u64 = 300_000;
+
 /// How often clients were throttled, and for how long in total.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HeldUp {
@@ -103,7 +107,7 @@ impl Account<'_> {
         }
         let wait_ms = match key {
             QuotaKey::Request => wait_ms.min(REQUEST_WAIT_MS_MAX),
-            _ => wait_ms,
+            _ => wait_ms.min(WAIT_MS_MAX),
         };
         let held_up = self.quotas.held_up.entry(key).or_default();
         held_up.count += 1;

@@ -179,6 +179,23 @@ fn a_producer_over_its_quota_is_answered_at_once_told_to_wait_and_not_read() {
 }
 
 #[test]
+fn a_tiny_quota_stops_a_client_for_five_minutes_at_a_time() {
+    let mut harness = Harness::new(&[]);
+    harness.create_topic("t", 1, &[]);
+    set(&mut harness, EVERY_CLIENT, &[("producer_byte_rate", 1.0)]);
+    let wait = |harness: &mut Harness, bytes| {
+        let request = produce(-1, &[(0, batch(&[&"x".repeat(bytes)]))]);
+        answered!(Produce, harness.ask(9, &request)).throttle_time_ms
+    };
+    assert_eq!(wait(&mut harness, 100_000), 300_000);
+    assert_eq!(harness.held, [(CLIENT, 300_000)]);
+    harness.pass_ms(300_000);
+    assert_eq!(wait(&mut harness, 1), 300_000, "the rest still counts");
+    set(&mut harness, EVERY_CLIENT, &[("producer_byte_rate", 1e6)]);
+    assert_eq!(wait(&mut harness, 1), 0);
+}
+
+#[test]
 fn a_consumer_over_its_quota_is_given_nothing_until_it_has_waited() {
     let mut harness = Harness::new(&[]);
     harness.create_topic("t", 1, &[]);
