@@ -11,6 +11,11 @@ use crate::lane::{AppendJob, IndexPart, LaneJob, Work};
 use crate::segment::{SEGMENT_BYTES_MAX, Segment};
 use crate::transactions;
 
+/// While this many sealed segments wait for their sync, a segment is rolled only when it is full. Each of them costs
+/// four syncs and keeps a snapshot of the producers in memory. With `segment.ms=1`, a producer could otherwise leave
+/// the disk minutes behind, and a stop would have to wait for that.
+pub(super) const UNSYNCED_SEGMENTS_MAX: usize = 32;
+
 /// The offsets that batches were given.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Appended {
@@ -246,12 +251,18 @@ impl Log {
             _ => self.now_ms.saturating_sub(state.created_ms),
         };
         let index_limit = self.config.segment_index_bytes;
-        shape.size + batch.size() as u64 > self.config.segment_bytes.min(SEGMENT_BYTES_MAX)
-            || span_ms > self.segment_ms()
+        let is_full = shape.size + batch.size() as u64 > self.config.segment_bytes.min(SEGMENT_BYTES_MAX)
+            || header.last_offset() - base_offset > i64::from(i32::MAX);
+        let is_wanted = span_ms > self.segment_ms()
             || shape.index_len + crate::index::OFFSET_ENTRY > index_limit
             // Keep room for one more entry: the largest timestamp, when the segment is sealed.
-            || shape.time_index_len + 2 * crate::index::TIME_ENTRY > index_limit
-            || header.last_offset() - base_offset > i64::from(i32::MAX)
+            || shape.time_index_len + 2 * crate::index::TIME_ENTRY > index_limit;
+        is_full || (is_wanted && self.disk_keeps_up())
+    }
+
+    fn disk_keeps_up(&self) -> bool {
+        let mut unsynced = self.segments.range(self.flush.unsynced_base..);
+        unsynced.nth(UNSYNCED_SEGMENTS_MAX).is_none()
     }
 
     /// Only sealed segments are compacted, so a segment must not stay active beyond `max.compaction.lag.ms` (Kafka:

@@ -644,3 +644,29 @@ fn a_log_made_again_inherits_nothing_from_its_namesake() {
         "the checkpoints are this log's own again"
     );
 }
+
+#[test]
+fn tiny_segments_are_rolled_no_faster_than_the_disk_syncs_them() {
+    let by_time = LogConfig {
+        segment_ms: 1,
+        ..LogConfig::default()
+    };
+    let by_index = LogConfig {
+        segment_index_bytes: 8,
+        ..LogConfig::default()
+    };
+    for config in [by_time, by_index] {
+        let mut bench = Bench::new(&config);
+        for number in 1..=1000 {
+            bench.append(vec![batch(b"v", 10 * number)]);
+        }
+        let segments = bench.log.segments.len();
+        assert_eq!(segments, append::UNSYNCED_SEGMENTS_MAX + 1);
+        bench.settle();
+        bench.append(vec![batch(b"v", 20_000)]);
+        bench.settle();
+        assert_eq!(bench.log.segments.len(), segments + 1, "the disk has caught up");
+        let again = Bench::open(bench.fs.kill(), &config, |_| {});
+        assert_eq!(again.offsets().len(), 1001);
+    }
+}
