@@ -283,7 +283,29 @@ impl SecurityConfig {
                 controllers: way(&cluster.to_controllers, nodes::CONTROLLER_MECHANISM)?,
             };
         }
+        config.warn_of_open_controllers(listeners, cluster);
         Ok(config)
+    }
+
+    /// A client that a controller's listener accepts can act for any user, so it needs no login on the other listeners.
+    fn warn_of_open_controllers(&mut self, listeners: &[Listener], cluster: &ClusterConfig) {
+        let authenticates = |listener: &Listener| {
+            let tls = self.tls.get(&listener.name);
+            self.sasl.contains_key(&listener.name)
+                || tls.is_some_and(|tls| tls.client_auth == ClientAuth::Required)
+        };
+        let is_local = |host: &str| {
+            host == "localhost" || host.parse().is_ok_and(|ip: std::net::IpAddr| ip.is_loopback())
+        };
+        let is_open = |listener: &&Listener| !authenticates(listener) && !is_local(&listener.host);
+        if listeners.iter().any(authenticates)
+            && let Some(Listener { name, .. }) = cluster.controller_listeners.iter().find(is_open)
+        {
+            self.warnings.push(format!(
+                "clients have to log in, but the controller's listener {name} asks for no login, and a client that it \
+                 accepts can act for any user: give it SASL or ssl.client.auth=required, or let only the nodes reach it"
+            ));
+        }
     }
 }
 

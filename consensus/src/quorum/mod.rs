@@ -6,6 +6,7 @@
 
 mod entry;
 mod store;
+mod terms;
 #[cfg(test)]
 mod tests;
 
@@ -32,8 +33,6 @@ const MAX_MESSAGE_BYTES: u64 = 1024 * 1024;
 const MAX_COMMITTED_BYTES: u64 = 16 * 1024 * 1024;
 /// Messages with entries in flight to one voter.
 const MAX_IN_FLIGHT: usize = 16;
-/// Terms are the log's leader epochs, which have 31 bits.
-const MAX_TERM: u64 = i32::MAX as u64;
 /// A member may get a vote when it lacks at most this many entries.
 const CAUGHT_UP_ENTRIES: u64 = 64;
 /// A voter that is fetching a snapshot is asked to start again after this many ticks without a request for a piece.
@@ -127,6 +126,7 @@ pub(crate) struct Quorum {
     /// Steps of Raft that are not durable yet, oldest first.
     unsettled: VecDeque<Unsettled>,
     ticks: u64,
+    term_ceiling: terms::TermCeiling,
     /// The newest vote, and the number of votes so far; then how many of them are durable.
     vote: (Vote, u64),
     durable_votes: u64,
@@ -203,6 +203,7 @@ impl Quorum {
             election_timeout: 0,
             unsettled: VecDeque::new(),
             ticks: 0,
+            term_ceiling: terms::TermCeiling::new(vote.term),
             vote: (vote, start.votes),
             durable_votes: start.votes.saturating_sub(1),
             unwritten: last.index + 1,
@@ -333,6 +334,7 @@ impl Quorum {
     /// not commit anything, and another voter can.
     pub(crate) fn tick(&mut self) {
         self.ticks += 1;
+        self.term_ceiling.tick(self.raw.raft.term);
         let (leads, alone) = (self.is_leader(), self.raw.raft.prs().is_singleton());
         let hangs = |step: &Unsettled| self.ticks - step.since > ELECTION_TICKS as u64;
         if self
@@ -643,7 +645,7 @@ impl Quorum {
             })
         };
         let addressed = message.to == raft.id && message.from != raft.id && message.from != raft::INVALID_ID;
-        if !addressed || !(1..=MAX_TERM).contains(&message.term) {
+        if !addressed || !self.term_ceiling.admits(message.term) {
             return false;
         }
         match message.msg_type() {

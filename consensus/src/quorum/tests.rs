@@ -95,6 +95,35 @@ fn no_message_makes_raft_panic() {
 }
 
 #[test]
+fn no_message_uses_up_the_terms() {
+    let mut quorum = quorum(1);
+    let hears = |quorum: &mut Quorum, term| {
+        let heartbeat = Message {
+            msg_type: MessageType::MsgHeartbeat as i32,
+            to: 1,
+            from: 2,
+            term,
+            ..Message::default()
+        };
+        quorum.step(&heartbeat.encode_to_vec());
+        quorum.raw.raft.term == term
+    };
+    let last = u64::from(i32::MAX.unsigned_abs());
+    assert!(!hears(&mut quorum, last));
+    let half = last / 2;
+    assert!(hears(&mut quorum, half));
+    assert!(!hears(&mut quorum, half + 1), "small steps are no quicker");
+    // A voter that was away catches up with the others.
+    let ticks = (1..1000).find(|_| {
+        quorum.tick();
+        hears(&mut quorum, half + 100)
+    });
+    assert_eq!(ticks, Some(100));
+    quorum.tick();
+    assert!(hears(&mut quorum, half + 101), "the next election is possible");
+}
+
+#[test]
 fn an_acknowledgement_leaves_when_its_entries_are_durable() {
     let mut quorum = quorum(1);
     let entry = |index| Entry {

@@ -184,3 +184,22 @@ fn a_node_is_a_client_of_its_own_listeners_on_other_nodes() {
         assert!(error.contains(words), "{error}");
     }
 }
+
+#[test]
+fn an_open_controller_beside_a_listener_with_logins_gets_a_warning() {
+    let warnings = |listeners| {
+        let config = configure(&[
+            ("listeners", listeners),
+            ("controller.listener.names", "CONTROLLER"),
+            (
+                "listener.security.protocol.map",
+                "OPEN:PLAINTEXT,LOCKED:SASL_PLAINTEXT,CONTROLLER:PLAINTEXT",
+            ),
+            ("sasl.enabled.mechanisms", "SCRAM-SHA-256"),
+        ]);
+        config.unwrap().warnings.concat()
+    };
+    assert!(warnings("LOCKED://:9092,CONTROLLER://:9093").contains("CONTROLLER asks for no login"));
+    assert_eq!(warnings("LOCKED://:9092,CONTROLLER://127.0.0.1:9093"), "");
+    assert_eq!(warnings("OPEN://:9092,CONTROLLER://:9093"), "");
+}

@@ -1,0 +1,42 @@
+//! The highest term that a node takes from a message.
+//!
+//! Terms are the log's leader epochs, which have 31 bits, and a term never goes back. After one message with the last
+//! term, no leader could be elected ever again. So only the lower half of the terms is taken at once. No cluster gets
+//! beyond it by itself; there the ceiling rises by one in a tick, which leaves elections possible for over a year even
+//! while such messages keep coming.
+
+const LAST: u64 = i32::MAX as u64;
+const TAKEN_AT_ONCE: u64 = LAST / 2;
+
+/// The ceiling rises until it is this far above the node's own term, so that elections need not wait for it.
+const ROOM: u64 = 16;
+
+/// See the module.
+pub(super) struct TermCeiling {
+    highest: u64,
+    /// Whether a term was too high since the latest tick. Its sender may be a voter whose ceiling has risen earlier.
+    was_exceeded: bool,
+}
+
+impl TermCeiling {
+    /// The ceiling of a node that starts in this term.
+    pub(super) fn new(term: u64) -> TermCeiling {
+        TermCeiling {
+            highest: term.clamp(TAKEN_AT_ONCE, LAST),
+            was_exceeded: false,
+        }
+    }
+
+    /// Whether a message may have this term.
+    pub(super) fn admits(&mut self, term: u64) -> bool {
+        self.was_exceeded |= term > self.highest;
+        (1..=self.highest).contains(&term)
+    }
+
+    /// A tick has passed, and the node is in this term.
+    pub(super) fn tick(&mut self, term: u64) {
+        if std::mem::take(&mut self.was_exceeded) || self.highest < term + ROOM {
+            self.highest = LAST.min(self.highest + 1);
+        }
+    }
+}
