@@ -5,6 +5,7 @@
 //! a `state`; `avro`, `json_schema` and `protobuf` parse and compare schemas. This crate uses Kafka's protocol and
 //! does not depend on the broker: it works with any Kafka.
 
+mod allowance;
 pub mod avro;
 mod config;
 mod handle;

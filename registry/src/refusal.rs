@@ -88,6 +88,11 @@ pub enum Refusal {
     /// The record is too large for the topic.
     #[error("Register operation failed because schema is too large")]
     TooLarge,
+    /// Small requests have had too much stored again.
+    #[error(
+        "Too many requests have copied large schemas, metadata or rules: send them with the request, or try later"
+    )]
+    TooManyCopies,
     /// The user has no right to this.
     #[error("{0}")]
     Denied(String),
@@ -126,6 +131,7 @@ impl Refusal {
             Refusal::TooLarge => 42209,
             Refusal::InvalidRules(_) => 42210,
             Refusal::ContextNotEmpty(_) => 42211,
+            Refusal::TooManyCopies => 42901,
             Refusal::Store(_) => 50001,
             Refusal::TimedOut(_) => 50002,
         }

@@ -18,6 +18,7 @@ use tokio::sync::{Mutex, Semaphore, watch};
 use tokio::task::JoinError;
 use tokio::time::{Instant, timeout};
 
+use crate::allowance::Allowance;
 use crate::record::Record;
 use crate::refusal::Refusal;
 use crate::registry::Decision;
@@ -67,6 +68,8 @@ struct Inner {
     is_used: AtomicBool,
     /// For work that takes long: see [`Store::away`].
     places: Arc<Semaphore>,
+    allowance: Mutex<Allowance>,
+    created: Instant,
 }
 
 /// How much long work is done at the same time.
@@ -107,6 +110,8 @@ impl Store {
             writer: Mutex::default(),
             is_used: AtomicBool::new(false),
             places: Arc::new(Semaphore::new(PLACES)),
+            allowance: Mutex::default(),
+            created: Instant::now(),
         }))
     }
 
@@ -273,6 +278,18 @@ impl Store {
         &self,
         decide: impl Fn(&State) -> Decision<T> + Send + Sync + 'static,
     ) -> Result<T, Refusal> {
+        self.change_for(None, decide).await
+    }
+
+    /// The same for a request of so many bytes, whose records may copy more than that from the state.
+    ///
+    /// # Errors
+    /// Those of [`Store::change`] and of [`Allowance::charge`].
+    pub async fn change_for<T: Send + 'static>(
+        &self,
+        mut sent_bytes: Option<usize>,
+        decide: impl Fn(&State) -> Decision<T> + Send + Sync + 'static,
+    ) -> Result<T, Refusal> {
         let decide = Arc::new(decide);
         let cluster = self.cluster().await?;
         let mut last = None;
@@ -298,10 +315,17 @@ impl Store {
             if records.is_empty() {
                 return Ok(answer);
             }
+            let records = written(&records);
+            // Only the first attempt is charged.
+            if let Some(sent_bytes) = sent_bytes.take() {
+                let stored_bytes = records.iter().flat_map(|(_, value)| value).map(Bytes::len).sum();
+                let mut allowance = self.0.allowance.lock().await;
+                allowance.charge(sent_bytes, stored_bytes, self.0.created.elapsed())?;
+            }
             // Take the claim out, so that a request that is cancelled during its write drops it. The broker would
             // take later records with the same sequence number for a repetition, and not write them.
             let Some(mut claim) = writer.take() else { continue };
-            match claim.write(&written(&records), unix_ms()).await {
+            match claim.write(&records, unix_ms()).await {
                 Ok(offset) => {
                     *writer = Some(claim);
                     let count = i64::try_from(records.len()).unwrap_or(i64::MAX);

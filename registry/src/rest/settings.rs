@@ -45,7 +45,9 @@ fn with_level(mut config: Config) -> Config {
 pub async fn put_config(State(store): State<Store>, written: Option<Path<String>>, sent: Bytes) -> Answer {
     let change: Json = body(&sent)?;
     let scope = scope(written);
-    let changed = store.change(move |state| registry::change_config(state, scope.as_deref(), &change));
+    let changed = store.change_for(Some(sent.len()), move |state| {
+        registry::change_config(state, scope.as_deref(), &change)
+    });
     let mut changed = changed.await?;
     // The member has another name in requests than in answers.
     if let Some(level) = changed.0.remove(LEVEL) {

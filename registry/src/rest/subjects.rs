@@ -249,7 +249,7 @@ pub async fn register(
         }
     }
     let wanted = candidate.clone();
-    let version = store.change(move |state| {
+    let version = store.change_for(Some(sent.len()), move |state| {
         let subject = state.meant(&written);
         registry::register(state, &subject, wanted.clone(), normalise, force)
     });

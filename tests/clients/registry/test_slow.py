@@ -35,3 +35,15 @@ def test_others_do_not_wait_for_a_long_comparison(own_broker):
     first.join()
     median = sorted(others)[len(others) // 2]
     assert median < took["slow"] / 2, (took["slow"], others)
+
+
+def test_small_requests_do_not_store_a_large_schema_again_and_again(own_broker):
+    registry = rest.of(own_broker)
+    large = {**rest.record(("a", "int")), "doc": "x" * 900_000}
+    assert registry.register("large", large)[0] == 200
+    for number in range(30):
+        status, answer = registry.register("large", "", metadata={"properties": {"n": str(number)}})
+        if status != 200:
+            break
+    assert number > 10 and (status, answer["error_code"]) == (429, 42901)
+    assert registry.register("large", large, metadata={"properties": {"n": "sent along"}})[0] == 200
