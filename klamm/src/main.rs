@@ -118,6 +118,7 @@ enum Command {
 }
 
 fn main() -> ExitCode {
+    memory::keep_out_of_core_dumps();
     let cli = Cli::try_parse().unwrap_or_else(|error| mistyped::refuse(&error));
     let result = match cli.command {
         Some(Command::Topic(arguments)) => cli::run(cli::topic::run(arguments)),

@@ -1,4 +1,4 @@
-//! Returns unused memory of the allocator to the operating system.
+//! Returns unused memory of the allocator to the operating system, and keeps all memory out of core dumps.
 //!
 //! glibc only returns memory at the end of a heap: after 10,000 connections have closed, one small block behind them
 //! can keep 20 MiB. So `malloc_trim` is called when that pays. Other allocators were no better: mimalloc takes 7 MiB
@@ -12,10 +12,30 @@ const INTERVAL: Duration = Duration::from_secs(2);
 /// For less than this, a walk through the heaps does not pay, in bytes.
 const WORTH: usize = 4 << 20;
 
+/// The memory has keys, passwords and clients' records, and core dumps get collected and passed on. The filter also holds
+/// where the kernel pipes dumps to a program and ignores `RLIMIT_CORE`. Unlike `PR_SET_DUMPABLE`, it leaves profilers
+/// working, and an operator can change it while the process runs.
+pub fn keep_out_of_core_dumps() {
+    use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+    if std::fs::write("/proc/self/coredump_filter", "0").is_err() {
+        let none = Rlimit {
+            current: Some(0),
+            ..getrlimit(Resource::Core)
+        };
+        // A process may always lower its limits.
+        let _ = setrlimit(Resource::Core, none);
+    }
+}
+
 /// Limits the heaps ("arenas") of the allocator. By default there are up to eight for each core; small blocks that stay
 /// in each of them kept up to 160 MiB after a crowd of clients was gone. Fewer cost no time that could be measured.
+///
+/// Also limits the free memory at the end of each heap, which `malloc_trim` returns only for the main thread's. glibc
+/// keeps twice the largest block that was ever freed there, up to 64 MiB: one hostile request would set that for good.
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 pub fn limit_heaps() {
+    // Twice the largest request of a client with its default settings, so that ordinary load reuses its memory.
+    const KEPT_BYTES: i32 = 2 << 20;
     // The environment has a limit already.
     if std::env::var_os("MALLOC_ARENA_MAX").is_some() || std::env::var_os("GLIBC_TUNABLES").is_some() {
         return;
@@ -23,7 +43,11 @@ pub fn limit_heaps() {
     let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
     let heaps = i32::try_from(2 * cores).unwrap_or(i32::MAX);
     // SAFETY: the arguments are numbers.
-    unsafe { libc::mallopt(libc::M_ARENA_MAX, heaps) };
+    unsafe {
+        libc::mallopt(libc::M_ARENA_MAX, heaps);
+        libc::mallopt(libc::M_MMAP_THRESHOLD, KEPT_BYTES);
+        libc::mallopt(libc::M_TRIM_THRESHOLD, KEPT_BYTES);
+    }
 }
 
 #[cfg(not(all(target_os = "linux", target_env = "gnu")))]

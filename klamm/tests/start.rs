@@ -62,6 +62,18 @@ fn the_limit_of_open_files_is_raised_as_far_as_it_goes() {
     broker.serves();
 }
 
+#[test]
+fn a_core_dump_has_none_of_the_brokers_memory() {
+    let broker = Broker::start(&[]);
+    let read = |name| std::fs::read_to_string(format!("/proc/{}/{name}", broker.pid()));
+    let limits = read("limits").unwrap();
+    let size = limits.split("Max core file size").nth(1).unwrap();
+    match read("coredump_filter") {
+        Ok(filter) => assert_eq!(filter.trim(), "00000000"),
+        Err(_) => assert_eq!(size.split_whitespace().next(), Some("0")),
+    }
+}
+
 /// Before the broker is registered, the metadata is empty, and kafka-python 2.2 gives up after an answer without
 /// brokers.
 #[test]
