@@ -1,6 +1,6 @@
 //! Access rules for requests about groups and their offsets.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use klamm_protocol::messages::{
     consumer_group_describe::{self, ConsumerGroupDescribeRequest},
@@ -414,6 +414,13 @@ pub(super) fn describe_consumers(
                 if group.authorized_operations != OPERATIONS_NOT_ASKED {
                     group.authorized_operations = visitor.operations(ResourceType::Group, &group.group_id);
                 }
+                hide_subscriptions(
+                    &visitor,
+                    group
+                        .members
+                        .iter_mut()
+                        .map(|member| &mut member.subscribed_topic_names),
+                );
                 let members = group.members.iter();
                 let assigned = members.flat_map(|member| [&member.assignment, &member.target_assignment]);
                 let topics: BTreeSet<&Str> = assigned
@@ -436,4 +443,20 @@ pub(super) fn describe_consumers(
         answer.groups.extend(denied);
     });
     Passage::Watched(Request::ConsumerGroupDescribe(request), finish)
+}
+
+/// Removes the topics that the client may not describe from the subscriptions of a group's members. The check of their
+/// assignments misses a topic that is not assigned yet.
+pub(super) fn hide_subscriptions<'a>(
+    visitor: &Visitor<'_>,
+    subscriptions: impl Iterator<Item = &'a mut Vec<Str>>,
+) {
+    // Most members name the same topics.
+    let mut decided = BTreeMap::new();
+    for names in subscriptions {
+        names.retain(|name| {
+            let may_see = || visitor.topic_quietly(Operation::Describe, name);
+            *decided.entry(name.clone()).or_insert_with(may_see)
+        });
+    }
 }

@@ -10,7 +10,7 @@ use klamm_protocol::{ErrorCode, Str};
 use klamm_security::acl::{Operation, ResourceType};
 
 use super::Visitor;
-use super::groups::sentence;
+use super::groups::{hide_subscriptions, sentence};
 use super::passage::{Passage, finish};
 use crate::coordinator::share::{StateRpc, answered};
 use crate::gate::OPERATIONS_NOT_ASKED;
@@ -55,6 +55,13 @@ pub(super) fn describe(visitor: &Visitor<'_>, mut request: ShareGroupDescribeReq
                 if group.authorized_operations != OPERATIONS_NOT_ASKED {
                     group.authorized_operations = visitor.operations(ResourceType::Group, &group.group_id);
                 }
+                hide_subscriptions(
+                    &visitor,
+                    group
+                        .members
+                        .iter_mut()
+                        .map(|member| &mut member.subscribed_topic_names),
+                );
                 let assigned = group.members.iter().map(|member| &member.assignment);
                 let topics: BTreeSet<&Str> = assigned
                     .flat_map(|assignment| &assignment.topic_partitions)
@@ -129,9 +136,21 @@ pub(super) fn describe_offsets(
             ..Default::default()
         })
         .collect();
+    let for_all = request.groups.iter().filter(|group| group.topics.is_none());
+    let for_all: BTreeSet<Str> = for_all.map(|group| group.group_id.clone()).collect();
     let gone = visitor.leave();
     let finish = finish!(DescribeShareGroupOffsets, |cx, answer| {
         if let Some(visitor) = gone.back(cx) {
+            // A denied topic gets an error only if the client has named it.
+            for group in answer
+                .groups
+                .iter_mut()
+                .filter(|group| for_all.contains(&group.group_id))
+            {
+                group
+                    .topics
+                    .retain(|topic| visitor.topic_quietly(Operation::Describe, &topic.topic_name));
+            }
             for topic in answer.groups.iter_mut().flat_map(|group| &mut group.topics) {
                 if !visitor.topic_quietly(Operation::Describe, &topic.topic_name) {
                     topic.topic_id = klamm_protocol::Uuid::ZERO;

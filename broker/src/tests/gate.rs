@@ -408,6 +408,20 @@ const ROWS: &[Row] = rows! {
 
 const DENIED: &str = "AUTHORIZATION_FAILED";
 
+/// Kafka's error for a request that lacks this right, and has those before it in its row.
+fn denial(key: i16, (_, resource_type, _): Right) -> String {
+    let of = match (key, resource_type) {
+        // These two take either of two rights, and have one error for both.
+        (19, _) => "TOPIC",
+        (22, ResourceType::Topic) => "CLUSTER",
+        // The group is checked first. Its right is given last, as the answer for an unknown group has no topics.
+        (47, _) => "GROUP",
+        (_, ResourceType::User) => "DELEGATION_TOKEN",
+        _ => resource_type.name(),
+    };
+    format!("{of}_{DENIED}")
+}
+
 #[test]
 fn every_api_is_denied_without_its_rights_and_works_with_them_alone() {
     let mut complaints = Vec::new();
@@ -416,7 +430,7 @@ fn every_api_is_denied_without_its_rights_and_works_with_them_alone() {
         let mut harness = guarded();
         for (given, right) in row.needs.iter().enumerate() {
             let answer = (row.ask)(&mut harness);
-            if !answer.contains(DENIED) {
+            if !answer.contains(&denial(row.key, *right)) {
                 complaints.push(format!("{name} with only {given} of its rights: {answer}"));
             }
             allow(&mut harness, *right);
@@ -627,6 +641,38 @@ fn who_claims_to_be_a_replica_has_to_be_a_broker() {
     };
     assert!(!ask(&mut harness, 11, &fetch(-1)).contains(DENIED));
     assert!(ask(&mut harness, 11, &fetch(2)).contains(DENIED));
+}
+
+/// CVE-2026-112375: the answer would tell a client without any right which values are valid, or which files exist.
+#[test]
+fn without_the_right_a_good_and_a_bad_setting_get_the_same_answer() {
+    let mut harness = guarded();
+    let settings = [
+        ("log.retention.ms", "1"),
+        ("log.retention.ms", "x"),
+        ("listener.name.ssl.ssl.keystore.location", "/nowhere"),
+    ];
+    let answers = settings.map(|(name, value)| {
+        let resource = alter_configs::AlterConfigsResource {
+            resource_type: 4,
+            resource_name: "1".into(),
+            configs: some(alter_configs::AlterableConfig {
+                name: name.into(),
+                value: Some(value.into()),
+            }),
+        };
+        let request = alter_configs::AlterConfigsRequest {
+            resources: some(resource),
+            validate_only: false,
+        };
+        ask(&mut harness, 1, &request)
+    });
+    assert!(
+        answers
+            .iter()
+            .all(|answer| answer.contains(DENIED) && *answer == answers[0]),
+        "{answers:?}"
+    );
 }
 
 #[test]

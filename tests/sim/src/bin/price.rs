@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use klamm_sim::price::memory::Counting;
-use klamm_sim::price::{Finding, frames, look};
+use klamm_sim::price::{Finding, frames, leaks, look};
 
 #[global_allocator]
 static ALLOCATOR: Counting = Counting;
@@ -26,6 +26,9 @@ struct Arguments {
     /// Report the requests instead that let others wait longest, this many for each seed.
     #[arg(long)]
     slowest: Option<usize>,
+    /// Search the answers for a forbidden topic instead, with this many requests of each API for each seed.
+    #[arg(long)]
+    leaks: Option<usize>,
     /// Write the requests of the first seed into this file instead, in the form in which they are sent.
     #[arg(long)]
     write: Option<PathBuf>,
@@ -46,6 +49,12 @@ fn main() -> ExitCode {
     }
     let mut is_clean = true;
     for seed in arguments.seed..arguments.seed + arguments.seeds {
+        if let Some(count) = arguments.leaks {
+            let found = leaks::search(seed, leaks::OUTSIDER, count);
+            is_clean &= found.is_empty();
+            println!("seed {seed}: {} leaks {found:?}", found.len());
+            continue;
+        }
         let findings = look(seed, arguments.requests, |cost| !cost.is_fair());
         is_clean &= findings.is_empty();
         for finding in &findings {

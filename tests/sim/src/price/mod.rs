@@ -5,6 +5,7 @@
 //! which measures the node's memory. The cost may grow with the size of the request, and with the amount of existing
 //! data: [`Cost::is_fair`] has the limits.
 
+pub mod leaks;
 pub mod memory;
 pub mod requests;
 
@@ -90,7 +91,7 @@ pub fn look(seed: u64, count: u64, is_found: impl Fn(&Cost) -> bool) -> Vec<Find
         if number % REQUESTS_PER_NODE == 0 {
             broker = Broker::new(random.draw());
         }
-        let (row, version) = choose(&mut random);
+        let (row, version) = choose(&mut random, SERVED);
         let frame = Writer::new(&mut random, &broker.names).request(row.key, version);
         let cost = broker.ask(frame.clone());
         if is_found(&cost) {
@@ -104,9 +105,25 @@ pub fn look(seed: u64, count: u64, is_found: impl Fn(&Cost) -> bool) -> Vec<Find
     findings
 }
 
+/// Sends a node `count` random requests of the kinds that other nodes send to a controller.
+///
+/// # Panics
+/// If the node cannot go on after one of them.
+pub fn ask_as_node(seed: u64, count: u64) {
+    let (mut random, mut broker) = (Random::new(seed), Broker::with(seed, &[], Names::few("wide")));
+    broker
+        .names
+        .texts
+        .push(broker.node.image().cluster_id.to_string());
+    for _ in 0..count {
+        let (row, version) = choose(&mut random, router::nodes::BETWEEN_NODES);
+        broker.ask(Writer::new(&mut random, &broker.names).request(row.key, version));
+    }
+}
+
 /// An API and one of its versions.
-fn choose(random: &mut Random) -> (Served, i16) {
-    let row = SERVED[random.below(SERVED.len())];
+fn choose(random: &mut Random, rows: &[Served]) -> (Served, i16) {
+    let row = rows[random.below(rows.len())];
     let above = random.between(0, (row.max - row.min).unsigned_abs().into());
     (row, row.min + i16::try_from(above).expect("versions are few"))
 }
@@ -115,7 +132,7 @@ fn choose(random: &mut Random) -> (Served, i16) {
 pub fn frames(seed: u64, count: u64) -> impl Iterator<Item = Bytes> {
     let (mut random, names) = (Random::new(seed), Names::default());
     (0..count).map(move |_| {
-        let (row, version) = choose(&mut random);
+        let (row, version) = choose(&mut random, SERVED);
         Writer::new(&mut random, &names).request(row.key, version)
     })
 }
@@ -126,6 +143,7 @@ pub struct Broker {
     fs: Arc<dyn Fs>,
     now: Now,
     connection: Connection,
+    identity: Identity,
     names: Names,
     /// The last answer, as it is sent.
     pub answer: Bytes,
@@ -137,6 +155,10 @@ impl Broker {
     /// # Panics
     /// If it does not start.
     pub fn new(seed: u64) -> Broker {
+        Broker::with(seed, &[], Names::default())
+    }
+
+    fn with(seed: u64, more: &[(&str, &str)], names: Names) -> Broker {
         let settings = [
             ("log.dirs", "/data"),
             ("listeners", "PLAINTEXT://127.0.0.1:9092"),
@@ -146,12 +168,12 @@ impl Broker {
             ("group.initial.rebalance.delay.ms", "0"),
             ("klamm.reserve.bytes", "0"),
         ];
-        let assignments = settings.map(|(name, value)| Assignment {
+        let assignments = settings.iter().chain(more).map(|&(name, value)| Assignment {
             name: name.to_owned(),
             value: value.to_owned(),
             origin: Origin::CommandLine,
         });
-        let config = config::load(&assignments, None)
+        let config = config::load(&assignments.collect::<Vec<_>>(), None)
             .expect("the settings are sound")
             .config;
         let fs = MemoryFs::new().shared();
@@ -164,7 +186,8 @@ impl Broker {
                 unix_ms: START_MS,
             },
             connection: Connection::default(),
-            names: Names::default(),
+            identity: Identity::anonymous(),
+            names,
             answer: Bytes::new(),
         };
         broker.handle(Event::Tick, &mut Cost::default());
@@ -173,7 +196,15 @@ impl Broker {
         for frame in requests::beginning(&mut random, &broker.names) {
             broker.ask(frame);
         }
+        let (image, topics) = (broker.node.image(), ["one", broker.names.read.0]);
+        let topics = topics.iter().filter_map(|name| image.topic_by_name(name));
+        broker.names.ids.extend(topics.map(|topic| topic.id.0));
         broker
+    }
+
+    fn reconnect(&mut self) {
+        self.handle(Event::Disconnected(CLIENT), &mut Cost::default());
+        self.connect();
     }
 
     fn connect(&mut self) {
@@ -182,7 +213,7 @@ impl Broker {
             listener: "PLAINTEXT".into(),
             peer: ([127, 0, 0, 1], 40_000).into(),
             local: ([127, 0, 0, 1], 9092).into(),
-            identity: Identity::anonymous(),
+            identity: self.identity.clone(),
             software: None,
         };
         self.handle(Event::Connected(CLIENT, info), &mut Cost::default());
@@ -201,7 +232,7 @@ impl Broker {
         Counting::forget_peak();
         self.connection.receive(frame);
         if let Some((sequence, frame)) = self.connection.begin()
-            && let Ok(inbound) = router::decode(frame)
+            && let Ok(inbound) = router::decode(frame.clone()).or_else(|_| router::nodes::decode(frame))
         {
             let first = self.connection.cut(sequence, inbound);
             self.request(sequence, first, &mut cost);
@@ -213,14 +244,17 @@ impl Broker {
             if is_answered {
                 return cost;
             }
-            self.now.elapsed_ms += 60_000;
-            self.now.unix_ms += 60_000;
-            self.handle(Event::Tick, &mut Cost::default());
+            self.pass_ms(60_000);
             is_answered = self.take_answer(&mut cost);
         }
-        self.handle(Event::Disconnected(CLIENT), &mut Cost::default());
-        self.connect();
+        self.reconnect();
         cost
+    }
+
+    fn pass_ms(&mut self, ms: u32) {
+        self.now.elapsed_ms += u64::from(ms);
+        self.now.unix_ms += i64::from(ms);
+        self.handle(Event::Tick, &mut Cost::default());
     }
 
     fn take_answer(&mut self, cost: &mut Cost) -> bool {

@@ -31,8 +31,50 @@ const TEXT_MAX: usize = i16::MAX as usize;
 
 /// Existing names for requests.
 pub struct Names {
-    texts: Vec<String>,
+    pub(super) texts: Vec<String>,
+    pub(super) ids: Vec<Uuid>,
     records: Vec<Bytes>,
+    /// The topic that the groups read, and its partitions.
+    pub(super) read: (&'static str, i32),
+    /// Whether lists are short, and most numbers are such that a request is served.
+    is_modest: bool,
+}
+
+impl Names {
+    /// Names for small requests that mostly name what exists. The topic that the groups read is not among them.
+    pub(super) fn few(read: &'static str) -> Names {
+        let texts = [
+            "one",
+            "group",
+            "transaction",
+            "consumer",
+            "share",
+            "streams",
+            "User",
+            ".*",
+            "",
+        ];
+        Names {
+            texts: texts.map(str::to_owned).into(),
+            ids: vec![Uuid::ZERO],
+            records: vec![
+                batch(Compression::None, false, b"value"),
+                batch(Compression::None, true, b"value"),
+                batch(Compression::Lz4, false, b"value"),
+            ],
+            read: (read, 1),
+            is_modest: true,
+        }
+    }
+}
+
+fn batch(codec: Compression, transactional: bool, value: &[u8]) -> Bytes {
+    let mut batch = BatchBuilder::new(codec);
+    if transactional {
+        batch.producer(0, 0, 0).transactional();
+    }
+    batch.append(1_700_000_000_000, Some(b"key"), Some(value));
+    batch.finish().to_bytes()
 }
 
 impl Default for Names {
@@ -66,17 +108,12 @@ impl Default for Names {
             "/data",
         ];
         let long = ["z".repeat(TEXT_MAX), "a_".repeat(100), "ü".repeat(300)];
-        let batch = |codec, transactional: bool, value: &[u8]| {
-            let mut batch = BatchBuilder::new(codec);
-            if transactional {
-                batch.producer(0, 0, 0).transactional();
-            }
-            batch.append(1_700_000_000_000, Some(b"key"), Some(value));
-            batch.finish().to_bytes()
-        };
         let zeros = vec![0; 4 << 20];
         Names {
             texts: known.into_iter().map(str::to_owned).chain(long).collect(),
+            ids: vec![Uuid::ZERO, Uuid([7; 16])],
+            read: ("wide", 100),
+            is_modest: false,
             records: vec![
                 batch(Compression::None, false, b"value"),
                 batch(Compression::None, true, b"value"),
@@ -95,6 +132,7 @@ impl Default for Names {
 
 /// The first requests to a node, which create the names.
 pub fn beginning(random: &mut Random, names: &Names) -> Vec<Bytes> {
+    let (read, partitions) = names.read;
     let topic = |name: &'static str, num_partitions| CreatableTopic {
         name: name.into(),
         num_partitions,
@@ -102,7 +140,7 @@ pub fn beginning(random: &mut Random, names: &Names) -> Vec<Bytes> {
         ..Default::default()
     };
     let create = CreateTopicsRequest {
-        topics: vec![topic("one", 1), topic("wide", 100)],
+        topics: vec![topic("one", 1), topic(read, partitions)],
         timeout_ms: 1000,
         ..Default::default()
     };
@@ -115,8 +153,8 @@ pub fn beginning(random: &mut Random, names: &Names) -> Vec<Bytes> {
         group_id: "group".into(),
         generation_id_or_member_epoch: -1,
         topics: vec![OffsetCommitRequestTopic {
-            name: "wide".into(),
-            partitions: (0..100)
+            name: read.into(),
+            partitions: (0..partitions)
                 .map(|partition_index| OffsetCommitRequestPartition {
                     partition_index,
                     committed_offset: 1,
@@ -143,7 +181,7 @@ pub fn beginning(random: &mut Random, names: &Names) -> Vec<Bytes> {
         group_id: "consumer".into(),
         member_id: "User".into(),
         rebalance_timeout_ms: 10_000,
-        subscribed_topic_names: Some(vec!["wide".into()]),
+        subscribed_topic_names: Some(vec![read.into()]),
         subscribed_topic_regex: Some(".*a.*b".into()),
         topic_partitions: Some(Vec::new()),
         ..Default::default()
@@ -151,12 +189,12 @@ pub fn beginning(random: &mut Random, names: &Names) -> Vec<Bytes> {
     let share = ShareGroupHeartbeatRequest {
         group_id: "share".into(),
         member_id: "User".into(),
-        subscribed_topic_names: Some(vec!["wide".into()]),
+        subscribed_topic_names: Some(vec![read.into()]),
         ..Default::default()
     };
     let counter = Subtopology {
         subtopology_id: "1".into(),
-        source_topics: vec!["wide".into()],
+        source_topics: vec![read.into()],
         state_changelog_topics: vec![TopicInfo {
             name: "log".into(),
             ..Default::default()
@@ -182,19 +220,6 @@ pub fn beginning(random: &mut Random, names: &Names) -> Vec<Bytes> {
         ..Default::default()
     };
     let records = names.records[random.below(2) * 2].clone();
-    let produce = ProduceRequest {
-        acks: -1,
-        timeout_ms: 1000,
-        topic_data: vec![TopicProduceData {
-            name: "one".into(),
-            partition_data: vec![PartitionProduceData {
-                index: 0,
-                records: Some(records.into()),
-            }],
-            ..Default::default()
-        }],
-        ..Default::default()
-    };
     let (groups, transactions) = (find("group", 0), find("transaction", 1));
     vec![
         encoded(7, &create),
@@ -207,11 +232,28 @@ pub fn beginning(random: &mut Random, names: &Names) -> Vec<Bytes> {
         encoded(1, &share),
         encoded(1, &streams),
         encoded(4, &init),
-        encoded(9, &produce),
+        produce("one", records),
     ]
 }
 
-fn encoded<M: Message>(version: i16, request: &M) -> Bytes {
+pub(super) fn produce(topic: &'static str, records: Bytes) -> Bytes {
+    let request = ProduceRequest {
+        acks: -1,
+        timeout_ms: 1000,
+        topic_data: vec![TopicProduceData {
+            name: topic.into(),
+            partition_data: vec![PartitionProduceData {
+                index: 0,
+                records: Some(records.into()),
+            }],
+            ..Default::default()
+        }],
+        ..Default::default()
+    };
+    encoded(9, &request)
+}
+
+pub(super) fn encoded<M: Message>(version: i16, request: &M) -> Bytes {
     let key = M::SCHEMA.key.expect("a request has a key");
     let parts = encode_request(key, version, 1, None, request).expect("it fits its version");
     Bytes::from(parts.concat()).slice(4..)
@@ -289,13 +331,20 @@ impl<'a> Writer<'a> {
     }
 
     fn field(&mut self, field: &Field) {
-        let is_null = field.nullable.contains(self.version) && self.random.chance(15);
+        let null_percent = if self.names.is_modest { 50 } else { 15 };
+        let is_null = field.nullable.contains(self.version) && self.random.chance(null_percent);
         // New partitions have a lower limit.
         let counts_partitions = ["numpartitions", "count"].contains(&&*field.name.to_ascii_lowercase());
         match &field.ty {
             Type::Int32 if counts_partitions => {
                 let count = self.random.between(0, 5) as i32;
                 self.out.extend(count.to_be_bytes());
+            }
+            // A byte before such a struct says whether it is there.
+            Type::Struct(_) if is_null => self.out.push(0xff),
+            Type::Struct(schema) if field.nullable.contains(self.version) => {
+                self.out.push(1);
+                self.fields(schema);
             }
             ty => self.value(ty, is_null),
         }
@@ -312,11 +361,7 @@ impl<'a> Writer<'a> {
             Type::Int32 | Type::Uint32 => self.number(4),
             Type::Int64 | Type::Float64 => self.number(8),
             Type::Uuid => {
-                let id = if self.random.chance(50) {
-                    Uuid::ZERO
-                } else {
-                    Uuid([7; 16])
-                };
+                let id = self.names.ids[self.random.below(self.names.ids.len())];
                 self.out.extend(id.0);
             }
             Type::String => {
@@ -327,7 +372,7 @@ impl<'a> Writer<'a> {
                 }
             }
             Type::Bytes => {
-                let bytes = [0, 1, 100, 100_000][self.random.below(4)];
+                let bytes = [0, 1, 100, 100_000][self.random.below(if self.names.is_modest { 3 } else { 4 })];
                 self.length(4, (!is_null).then_some(bytes));
                 if !is_null {
                     self.out.resize(self.out.len() + bytes, 1);
@@ -349,6 +394,7 @@ impl<'a> Writer<'a> {
     fn list(&mut self, element: &Type) {
         let count = match self.random.below(10) {
             0 => 0,
+            _ if self.names.is_modest => self.random.between(1, 3),
             1..=6 => self.random.between(1, 4),
             7 | 8 => self.random.between(5, 100),
             _ => self.random.between(100, 10_000),
@@ -377,6 +423,7 @@ impl<'a> Writer<'a> {
         let number = match self.random.below(12) {
             0..=3 => 0,
             4 => -1,
+            _ if self.names.is_modest => [0, 0, -1, -1, 1, 2, 10_000][self.random.below(7)],
             5 => i64::MAX,
             6 => i64::MIN,
             7 => self.random.draw().cast_signed(),
