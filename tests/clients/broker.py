@@ -168,7 +168,8 @@ class Kafka:
         command += ["--version", self.version] if self.version else []
         said = subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True).stdout
         told = dict(line.split("=", 1) for line in said.split() if "=" in line)
-        self.bootstrap, self.pid = told["bootstrap"], int(told["pid"].split(",")[0])
+        self.pids = [int(pid) for pid in told["pid"].split(",")]
+        self.bootstrap, self.pid = told["bootstrap"], self.pids[0]
 
     def start(self):
         self._start(["--keep"])
@@ -184,9 +185,29 @@ class Kafka:
         shutil.rmtree(self.dir, ignore_errors=True)
 
 
+def with_listeners(kind, protocols, **settings):
+    """A broker of the class `kind` with further listeners, given as {name: protocol}; `addresses` has them by name."""
+    ports = set()
+    while len(ports) <= len(protocols):
+        ports.add(quiet_port())
+    port, protocols = ports.pop(), {"PLAINTEXT": "PLAINTEXT", **protocols}
+    addresses = {name: f"127.0.0.1:{number}" for name, number in zip(protocols, [port, *ports])}
+    listeners = ",".join(f"{name}://{address}" for name, address in addresses.items())
+    own = {
+        "listeners": listeners + (",CONTROLLER://127.0.0.1:{controller_port}" if kind is Kafka else ""),
+        "advertised.listeners": listeners,
+        "listener.security.protocol.map": ",".join(map(":".join, {**protocols, "CONTROLLER": "PLAINTEXT"}.items())),
+    }
+    broker = kind(port, **own, **settings)
+    broker.addresses = addresses
+    return broker
+
+
+def under_test():
+    """Klamm, unless KLAMM_AGAINST=kafka asks to prove the suites on Kafka."""
+    return Kafka if os.environ.get("KLAMM_AGAINST") == "kafka" else Klamm
+
+
 def start(restartable=False, **settings):
-    """Starts the broker under test: Klamm, unless KLAMM_AGAINST=kafka asks to prove the suites on Kafka."""
-    port = quiet_port() if restartable else 0
-    if os.environ.get("KLAMM_AGAINST") == "kafka":
-        return Kafka(port, **settings)
-    return Klamm(port, **settings)
+    """Starts the broker under test."""
+    return under_test()(quiet_port() if restartable else 0, **settings)

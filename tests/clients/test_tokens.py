@@ -1,7 +1,5 @@
 """Logins with tokens: OAUTHBEARER with those of a small identity provider, and delegation tokens."""
 
-import base64
-import json
 import os
 import re
 import shutil
@@ -14,39 +12,12 @@ from pathlib import Path
 import pytest
 
 import broker as brokers
+from credentials import Provider
 
 LINE = os.environ.get("KLAMM_LINE", "3.0.12")
 
 if LINE.startswith(("1.", "2.")):
     pytest.skip("confluent, aiokafka and the newest kafka-python show it", allow_module_level=True)
-
-
-def in_base64(data):
-    return base64.urlsafe_b64encode(data).rstrip(b"=").decode()
-
-
-class Provider:
-    """An identity provider with one key, as files."""
-
-    def __init__(self, folder):
-        self.key = folder / "key.pem"
-        self.keys = folder / "jwks.json"
-        self._openssl("genrsa", "-out", self.key, "2048")
-        modulus = self._openssl("rsa", "-in", self.key, "-noout", "-modulus").decode().strip().split("=")[1]
-        key = {"kty": "RSA", "kid": "one", "alg": "RS256", "use": "sig", "n": in_base64(bytes.fromhex(modulus))}
-        self.keys.write_text(json.dumps({"keys": [{**key, "e": "AQAB"}]}))
-
-    @staticmethod
-    def _openssl(*words, **more):
-        return subprocess.run(["openssl", *words], check=True, capture_output=True, **more).stdout
-
-    def token(self, **claims):
-        now = int(time.time())
-        claims = {"iss": "provider", "aud": "klamm", "sub": "alice", "iat": now, "exp": now + 600, **claims}
-        head = {"alg": "RS256", "kid": "one", "typ": "JWT"}
-        text = ".".join(in_base64(json.dumps(part).encode()) for part in (head, claims))
-        signature = self._openssl("dgst", "-sha256", "-sign", self.key, input=text.encode())
-        return f"{text}.{in_base64(signature)}"
 
 
 @pytest.fixture(scope="module")

@@ -212,16 +212,18 @@ def node(script):
     return make
 
 
-def sarama():
-    if not shutil.which("go"):
-        raise Missing("there is no go")
-    sources = sorted((HERE / "sarama").iterdir())
+def go(folder):
+    def make():
+        if not shutil.which("go"):
+            raise Missing("there is no go")
 
-    def build(home):
-        run(["go", "build", "-o", home / "peer", "."], HERE / "sarama")
+        def build(home):
+            run(["go", "build", "-o", home / "peer", "."], folder)
 
-    home = cached("peers-sarama", b"".join(path.read_bytes() for path in sources), build)
-    return [home / "peer"]
+        sources = b"".join(path.read_bytes() for path in sorted(folder.iterdir()))
+        return [cached(f"peers-{folder.name}", sources, build) / "peer"]
+
+    return make
 
 
 POM = """<project><modelVersion>4.0.0</modelVersion><groupId>klamm</groupId><artifactId>peer</artifactId>
@@ -230,19 +232,19 @@ POM = """<project><modelVersion>4.0.0</modelVersion><groupId>klamm</groupId><art
 """
 
 
-def java(version):
+def java(version, program=HERE / "java/Peer.java"):
     def make():
         if not (shutil.which("javac") and shutil.which("mvn")):
             raise Missing("there is no javac and mvn")
-        source, pom = (HERE / "java/Peer.java").read_bytes(), POM.format(version)
+        source, pom = program.read_bytes(), POM.format(version)
 
         def build(home):
             (home / "pom.xml").write_text(pom)
             run(["mvn", "-q", "-B", "dependency:copy-dependencies", "-DoutputDirectory=jars"], home)
-            run(["javac", "-nowarn", "-cp", "jars/*", "-d", "classes", HERE / "java/Peer.java"], home)
+            run(["javac", "-nowarn", "-cp", "jars/*", "-d", "classes", program], home)
 
         home = cached(f"peers-java-{version}", source + pom.encode(), build)
-        return ["java", "-Xmx256m", "-XX:TieredStopAtLevel=1", "-cp", f"{home}/classes:{home}/jars/*", "Peer"]
+        return ["java", "-Xmx256m", "-XX:TieredStopAtLevel=1", "-cp", f"{home}/classes:{home}/jars/*", program.stem]
 
     return make
 
@@ -299,7 +301,7 @@ def all_peers():
         codecs = LZ4 if at_least(pin, (0, 10)) else PLAIN
         reads = ALL if at_least(pin, (0, 11)) else codecs
         age = {**of_age(pin), "balanced": at_least(pin, (0, 10, 2))}
-        yield Peer("sarama", "sarama 1.22.1", pin, sarama, codecs, reads, **age)
+        yield Peer("sarama", "sarama 1.22.1", pin, go(HERE / "sarama"), codecs, reads, **age)
     for version in JAVA_VERSIONS:
         codecs = ALL if at_least(version, (2, 1)) else LZ4
         yield Peer("java", f"java {version}", "-", java(version), codecs, codecs, **of_age(version))
