@@ -20,6 +20,8 @@ class Step:
     unordered: bool = False
     # Other steps stand on it: it runs also when only some are asked for.
     needed: bool = False
+    # A pattern for the output: in later commands, {NAME} stands for what its group NAME has matched.
+    learns: str = ""
 
 
 def tool(name, line, program, **more):
