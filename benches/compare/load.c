@@ -6,7 +6,8 @@
 //
 // The producer is idempotent with acks=all, 64 KiB batches and 5 ms of linger; in `paced` it lingers for 1 ms, and
 // a record's latency counts from the moment when it was due, so that a producer held up by the broker does not
-// look fast. The first two seconds of `paced` are left out.
+// look fast. The first two seconds of `paced` are left out. With LOAD_AUTHORITY in the environment, the client speaks
+// TLS and trusts that file.
 
 #include <librdkafka/rdkafka.h>
 #include <pthread.h>
@@ -42,6 +43,11 @@ static void set(rd_kafka_conf_t *conf, const char *name, const char *value) {
 static rd_kafka_t *client(rd_kafka_type_t type, rd_kafka_conf_t *conf) {
     char why[256];
     set(conf, "bootstrap.servers", bootstrap);
+    const char *authority = getenv("LOAD_AUTHORITY");
+    if (authority) {
+        set(conf, "security.protocol", "SSL");
+        set(conf, "ssl.ca.location", authority);
+    }
     rd_kafka_t *rk = rd_kafka_new(type, conf, why, sizeof why);
     if (!rk) die("client", why);
     return rk;

@@ -1,0 +1,64 @@
+"""One broker or several, Klamm's or Kafka's, with the same settings."""
+
+import contextlib
+import random
+import socket
+import time
+from collections import namedtuple
+
+import broker as brokers
+
+# The address without TLS, the one that is measured, the processes, and how long they took to start.
+Cluster = namedtuple("Cluster", "plain bootstrap pids start_seconds")
+
+
+def port_stem(nodes):
+    """A number that makes a free port with each node's id as a further digit: all nodes get one text as settings."""
+    while True:
+        stem = random.randrange(1_200, 3_200)
+        with contextlib.suppress(OSError):
+            for node in range(1, nodes + 1):
+                socket.create_server(("127.0.0.1", stem * 10 + node)).close()
+            return stem
+
+
+@contextlib.contextmanager
+def started(kind, nodes, authority):
+    """With a certificate authority, both clients and replicas use TLS."""
+    listeners, stem = "PLAINTEXT://127.0.0.1:{port}", port_stem(nodes)
+    settings = {"min.insync.replicas": nodes // 2 + 1}
+    if authority:
+        listeners += f",SSL://127.0.0.1:{stem}{{node}}"
+        settings |= {**authority.broker_settings(), "inter.broker.listener.name": "SSL"}
+    settings |= {
+        "listeners": listeners + ",CONTROLLER://127.0.0.1:{controller_port}",
+        "advertised.listeners": listeners,
+        "controller.listener.names": "CONTROLLER",
+        "listener.security.protocol.map": "PLAINTEXT:PLAINTEXT,SSL:SSL,CONTROLLER:PLAINTEXT",
+    }
+    with contextlib.ExitStack() as ends:
+        begun = time.monotonic()
+        plain, pids = {"klamm": start_klamm, "kafka": start_kafka}[kind](nodes, settings, ends)
+        yield Cluster(plain, f"127.0.0.1:{stem}1" if authority else plain, pids, time.monotonic() - begun)
+
+
+def start_kafka(nodes, settings, ends):
+    kafka = brokers.Kafka(nodes=nodes, **settings)
+    ends.callback(kafka.remove)
+    ends.callback(kafka.kill9)
+    return kafka.bootstrap.split(",")[0], kafka.pids
+
+
+def start_klamm(nodes, settings, ends):
+    controllers = {node: brokers.quiet_port() for node in range(1, nodes + 1)}
+    voters = ",".join(f"{node}@127.0.0.1:{port}" for node, port in controllers.items())
+    settings = {**settings, "node.id": "{node}", "controller.quorum.voters": voters}
+    running = []
+    for node, controller_port in controllers.items():
+        own = {"node": node, "port": brokers.quiet_port(), "controller_port": controller_port}
+        klamm = brokers.Klamm(own["port"], **{name: str(value).format(**own) for name, value in settings.items()})
+        ends.callback(klamm.remove)
+        # In a clean stop, the last node would wait for others to take over.
+        ends.callback(klamm.kill9)
+        running.append(klamm)
+    return running[0].bootstrap, [klamm.pid for klamm in running]
