@@ -35,7 +35,7 @@ def users(name, line, **more):
 
 
 def tokens(name, line, **more):
-    normal = [(r"(?m)^\S{22} +\S{88}", "ID HMAC"), (r"\S{86}==", "HMAC"), (r"(tokenId : )\S+", r"\1ID"), (r"T\d\d:\d\d", "")]
+    normal = [(r"(?m)^\S+ +\S{88}", "ID HMAC"), (r"\S{86}==", "HMAC"), (r"(tokenId : )\S+", r"\1ID"), (r"T\d\d:\d\d", "")]
     return step("delegation-tokens", name, line, normal=normal, **more)
 
 
@@ -55,8 +55,8 @@ STEPS = [
     step("topics", "create without the right", "--create --topic other", user="bob"),
     tokens("create", "--create --max-life-time-period -1 --renewer-principal User:carol",
            learns=r"(?P<hmac>\S{86}==)", needed=True),
-    tokens("describe", "--describe"),
-    tokens("describe as a stranger", "--describe", user="bob"),
+    tokens("describe", "--describe --owner-principal User:alice"),
+    tokens("describe as a stranger", "--describe --owner-principal User:alice", user="bob"),
     tokens("renew as a stranger", "--renew --renew-time-period -1 --hmac {hmac}", user="bob"),
     tokens("renew", "--renew --renew-time-period -1 --hmac {hmac}"),
     tokens("expire", "--expire --expiry-time-period -1 --hmac {hmac}"),
