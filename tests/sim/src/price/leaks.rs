@@ -44,9 +44,10 @@ const SETTINGS: [(&str, &str); 2] = [
 /// Sends `count` random requests of each API as this user, once with the topic's name and once with its id. Returns
 /// what the answers gave away, as in `Metadata: name`.
 pub fn search(seed: u64, user: &str, count: usize) -> BTreeSet<String> {
-    let mut random = Random::new(seed);
     let mut found = BTreeSet::new();
     for row in SERVED {
+        // A further API changes no request of the others.
+        let mut random = Random::new((seed << 16) | u64::from(row.key.unsigned_abs()));
         for knows_name in [false, true] {
             // Random requests delete groups and end transactions, so each API gets a node of its own.
             let (mut broker, id) = guarded(random.draw(), user);
