@@ -251,7 +251,8 @@ impl Shares {
         });
         let deadlines = [
             open.window.next_deadline_ms(),
-            open.outgoing.deadline_ms(),
+            // Letters wait for the change that is being stored. A deadline that has passed would be due without end.
+            open.outgoing.deadline_ms().filter(|_| open.storing.is_none()),
             due_ms,
         ];
         let deadline_ms = deadlines.into_iter().flatten().min();
