@@ -154,7 +154,7 @@ impl Server {
         let shared = self.shared();
         let work = shared.world.queries.values().map(|query| {
             let runner = shared.runners.get(&query.id).filter(|_| !query.paused);
-            let has_failed = runner.is_some_and(|runner| runner.health.borrow().failure.is_some());
+            let has_failed = runner.is_some_and(|runner| runner.health().failure.is_some());
             Work {
                 kind: WorkKind::Query,
                 name: query.id.clone(),
