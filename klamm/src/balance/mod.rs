@@ -5,15 +5,15 @@
 
 mod plan;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
 
 use klamm_broker::server::Observer;
 use klamm_client::admin::Resource;
 use klamm_client::{Admin, Cluster, Error, Options};
-use klamm_protocol::Str;
 use klamm_protocol::messages::describe_log_dirs::DescribeLogDirsResult;
+use klamm_protocol::{ErrorCode, Str};
 
 use plan::{Broker, Partition};
 pub use plan::{Goal, Move, Placement, plan};
@@ -42,18 +42,8 @@ type LogDirs = BTreeMap<i32, Vec<DescribeLogDirsResult>>;
 /// If a broker does not answer, or refuses to.
 pub async fn look(admin: &Admin, dirs: &LogDirs) -> Result<Placement, Error> {
     let metadata = admin.cluster().refresh(None, false).await?;
-    let settings = admin
-        .configs(&Resource::AllBrokers, Some(&[DRAINED]), false)
-        .await?;
-    let drained = settings
-        .iter()
-        .filter(|entry| entry.name == DRAINED)
-        .flat_map(|entry| &entry.value);
     let mut placement = Placement {
-        drained: drained
-            .flat_map(|ids| ids.split(','))
-            .filter_map(|id| id.trim().parse().ok())
-            .collect(),
+        drained: drained(admin).await?,
         ..Placement::default()
     };
     for (id, broker) in &metadata.brokers {
@@ -89,6 +79,19 @@ pub async fn look(admin: &Admin, dirs: &LogDirs) -> Result<Placement, Error> {
         }
     }
     Ok(placement)
+}
+
+/// The ids of the drained brokers.
+async fn drained(admin: &Admin) -> Result<BTreeSet<i32>, Error> {
+    let settings = admin
+        .configs(&Resource::AllBrokers, Some(&[DRAINED]), false)
+        .await?;
+    let lists = settings
+        .iter()
+        .filter(|entry| entry.name == DRAINED)
+        .flat_map(|entry| &entry.value);
+    let ids = lists.flat_map(|ids| ids.split(','));
+    Ok(ids.filter_map(|id| id.trim().parse().ok()).collect())
 }
 
 /// The bytes that a directory can still take. Brokers before Kafka 3.3 do not tell.
@@ -127,7 +130,8 @@ pub struct Progress {
 /// Carries out moves, some at a time, until all have arrived or `tell` breaks.
 ///
 /// # Errors
-/// If a broker does not answer, or the cluster refuses a move. The moves under way go on.
+/// If a broker does not answer, the cluster refuses a move, or the target of a move was stopped or drained. The moves
+/// under way go on.
 pub async fn carry_out(
     admin: &Admin,
     mut moves: &[Move],
@@ -180,7 +184,11 @@ async fn begin(admin: &Admin, wave: &[Move]) -> Result<Vec<Str>, Error> {
     let mut names: Vec<Str> = wave.iter().map(|one| one.partition.topic.clone()).collect();
     names.sort_unstable();
     names.dedup();
+    let drained = drained(admin).await?;
     let metadata = admin.cluster().refresh(Some(&names), false).await?;
+    check_targets(wave, |id| {
+        metadata.brokers.contains_key(&id) && !drained.contains(&id)
+    })?;
     for name in &names {
         let is_as_planned = |one: &&Move| {
             let now = metadata
@@ -196,6 +204,19 @@ async fn begin(admin: &Admin, wave: &[Move]) -> Result<Vec<Str>, Error> {
         admin.move_replicas(name, &replicas.collect()).await?;
     }
     Ok(names)
+}
+
+/// A plan may be hours old. A broker that was drained since then is about to be removed, and a move to a stopped one
+/// would not end.
+fn check_targets(wave: &[Move], takes_replicas: impl Fn(i32) -> bool) -> Result<(), Error> {
+    match wave.iter().flat_map(Move::added).find(|id| !takes_replicas(*id)) {
+        None => Ok(()),
+        Some(id) => Err(Error::Refused {
+            what: format!("moving replicas to broker {id}"),
+            code: ErrorCode::INVALID_REPLICA_ASSIGNMENT,
+            message: Some("it was stopped or drained after the plan was made".to_owned()),
+        }),
+    }
 }
 
 /// The bytes that the new replicas of these moves have.
