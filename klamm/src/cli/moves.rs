@@ -1,5 +1,6 @@
 //! `klamm cluster add`, `drain`, `balance` and `remove`: the commands that move replicas between brokers.
 
+use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::time::Duration;
 
@@ -25,6 +26,7 @@ pub enum Wish {
 pub async fn run(admin: &Admin, wish: Wish, look: &Look, format: Format) -> Result<(), Failure> {
     wait_for_others(admin, look).await?;
     let mut placement = placement(admin).await?;
+    check_direct(admin)?;
     let (goal, change) = match wish {
         Wish::Add(id) if !placement.brokers.contains_key(&id) => {
             return Err(Failure::Said(format!(
@@ -101,6 +103,7 @@ pub async fn remove(admin: &Admin, id: i32) -> Result<(), Failure> {
 
 /// How well a cluster is balanced, in words.
 pub async fn verdict(admin: &Admin, placement: &Placement) -> Result<String, Failure> {
+    check_direct(admin)?;
     if let Some(topic) = admin.moving_topics().await?.first() {
         return Ok(format!("replicas of {topic} are moving"));
     }
@@ -129,6 +132,24 @@ async fn placement(admin: &Admin) -> Result<Placement, Failure> {
 
 fn undrain(id: i32) -> ConfigChange {
     ConfigChange::Subtract(DRAINED, id.to_string().into())
+}
+
+/// Through a tunnel, all brokers have one address, and one of them answers every DescribeLogDirs. A plan would take its
+/// free space for that of the others, and their partitions for empty.
+fn check_direct(admin: &Admin) -> Result<(), Failure> {
+    let metadata = admin.cluster().metadata();
+    let brokers = metadata.brokers.values();
+    let addresses: BTreeSet<String> = brokers
+        .map(|broker| broker.address.to_ascii_lowercase())
+        .collect();
+    if addresses.len() < metadata.brokers.len() {
+        return Err(Failure::Said(
+            "a tunnel shows the disks of only one broker: run this inside the cluster's network, with a --bootstrap \
+             other than localhost"
+                .to_owned(),
+        ));
+    }
+    Ok(())
 }
 
 fn check_empty(placement: &Placement, id: i32) -> Result<(), Failure> {
