@@ -34,7 +34,8 @@ const PAUSES: (Duration, Duration) = (Duration::from_millis(100), Duration::from
 /// How often a broker looks whether it has to balance its cluster.
 const WAKE: Duration = Duration::from_secs(1);
 
-type LogDirs = BTreeMap<i32, Vec<DescribeLogDirsResult>>;
+/// The log directories of each broker, by its id.
+pub type LogDirs = BTreeMap<i32, Vec<DescribeLogDirsResult>>;
 
 /// Where the replicas of a cluster are; `dirs` are its log directories.
 ///

@@ -9,7 +9,7 @@ use klamm_client::admin::{ConfigChange, Resource};
 use serde_json::json;
 
 use super::{Failure, Format, Look, Sheet, Table};
-use crate::balance::{self, DRAINED, Goal, Move, Placement, Progress};
+use crate::balance::{self, DRAINED, Goal, LogDirs, Move, Placement, Progress};
 
 /// What an operator asks for.
 #[derive(Clone, Copy, Debug)]
@@ -75,7 +75,10 @@ pub async fn run(admin: &Admin, wish: Wish, look: &Look, format: Format) -> Resu
     carry_out(admin, &moves).await?;
     if let Wish::Drain(id) = wish {
         // Partitions may have been created or moved since the plan was made.
-        check_empty(&self::placement(admin).await?, id)?;
+        let dirs = admin.log_dirs().await?;
+        let after = balance::look(admin, &dirs).await?;
+        check_empty(&after, id)?;
+        check_visible(&after, &dirs, id)?;
         eprintln!(
             "klamm: broker {id} has no replicas and gets none; stop it, then run `klamm cluster remove {id}`"
         );
@@ -157,6 +160,19 @@ fn check_empty(placement: &Placement, id: i32) -> Result<(), Failure> {
         0 => Ok(()),
         left => Err(Failure::Said(format!(
             "broker {id} still has {left} replicas: run `klamm cluster drain {id} --execute`"
+        ))),
+    }
+}
+
+/// Metadata leaves out the topics that the user may not describe, so no plan moves them. DescribeLogDirs lists them.
+fn check_visible(placement: &Placement, dirs: &LogDirs, id: i32) -> Result<(), Failure> {
+    let visible: BTreeSet<&str> = placement.partitions.iter().map(|one| &*one.topic).collect();
+    let mut held = dirs.get(&id).into_iter().flatten().flat_map(|dir| &dir.topics);
+    match held.find(|topic| !topic.partitions.is_empty() && !visible.contains(&*topic.name)) {
+        None => Ok(()),
+        Some(topic) => Err(Failure::Said(format!(
+            "broker {id} still has replicas of {}: drain it as a user who may describe all topics",
+            topic.name
         ))),
     }
 }
