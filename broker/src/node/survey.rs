@@ -94,7 +94,7 @@ pub struct Topic {
     pub partitions: usize,
     /// Partitions that this broker leads.
     pub leading: usize,
-    /// Partitions that this broker leads and that have replicas out of sync.
+    /// Partitions that this broker leads and that have replicas out of sync. A replica that a move adds does not count.
     pub under_replicated: usize,
     /// Those that another broker leads and for which this one is not in sync. A replica that is being moved here does
     /// not count: during a large move, Kubernetes would take every broker out of its Services.
@@ -420,7 +420,8 @@ impl Node {
             if let Some(holders) = known.and_then(|known| known.partitions.get(at)) {
                 let leads = holders.leader == self.cx.broker();
                 topic.leading += usize::from(leads);
-                topic.under_replicated += usize::from(leads && holders.isr.len() < holders.replicas.len());
+                let lags = |id: &BrokerId| !holders.isr.contains(id) && !holders.adding().contains(id);
+                topic.under_replicated += usize::from(leads && holders.replicas.iter().any(lags));
                 let is_arriving = holders.adding().contains(&self.cx.broker());
                 let follows = !leads && holders.leader != NO_LEADER && !is_arriving;
                 topic.behind += usize::from(follows && !holders.isr.contains(&self.cx.broker()));
