@@ -39,6 +39,8 @@ pub const MAX_PARTITIONS_PER_REQUEST: i64 = 10_000;
 pub const PRODUCER_ID_BLOCK: i32 = 1_000;
 /// The setting that makes a topic a mirror of one in another cluster.
 const MIRROR_SOURCE: &str = "klamm.mirror.source";
+/// The cluster-wide setting with the ids of the drained brokers.
+pub const DRAINED_BROKERS: &str = "klamm.drained.brokers";
 /// Producer ids in a region. Every cluster begins in the first one.
 pub const PRODUCER_ID_REGION: i64 = 1 << 40;
 /// How many regions there are.

@@ -5,12 +5,9 @@ use std::collections::BTreeMap;
 use klamm_protocol::ErrorCode;
 use klamm_protocol::ids::BrokerId;
 
-use super::Draft;
+use super::{DRAINED_BROKERS, Draft};
 use crate::image::{ConfigResource, MetadataImage, Partition};
 use crate::refusal::Refusal;
-
-/// The setting for all brokers that lists the drained ones.
-const DRAINED: &str = "klamm.drained.brokers";
 
 /// A broker that can take replicas, and how many it has got so far.
 struct Place<'a> {
@@ -106,7 +103,7 @@ impl Draft<'_> {
 fn places(image: &MetadataImage) -> Vec<Place<'_>> {
     let of_all = image.configs(&ConfigResource::Broker(None));
     let listed = of_all
-        .and_then(|configs| configs.get(DRAINED))
+        .and_then(|configs| configs.get(DRAINED_BROKERS))
         .map_or("", |ids| &**ids);
     let drained: Vec<i32> = listed
         .split(',')

@@ -18,8 +18,8 @@ use klamm_protocol::{ErrorCode, Str};
 use plan::{Broker, Partition};
 pub use plan::{Goal, Move, Placement, plan};
 
-/// The setting for all brokers that lists the drained ones.
-pub const DRAINED: Str = Str::from_static("klamm.drained.brokers");
+/// The cluster-wide setting with the ids of the drained brokers.
+pub const DRAINED: Str = Str::from_static(klamm_consensus::controller::DRAINED_BROKERS);
 
 /// Most partitions that move at the same time, and most of their bytes. A larger partition moves alone.
 const WAVE_PARTITIONS: usize = 100;
