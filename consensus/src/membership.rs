@@ -156,8 +156,8 @@ impl Core {
             .find(|voter| voter.raft_id == own)
             .map(|voter| voter.is_learner);
         let wants_vote = self.formation.wants_vote;
-        // A node that was removed while it was away hears from no leader again. So it asks whenever it is not a voter with
-        // a leader; for a member, that changes nothing.
+        // A node that was removed while it was away hears from no leader again. So every node asks, except a voter that
+        // has a leader. The request changes nothing if the node is still a member.
         let is_due = self.is_disowned
             || match is_learner {
                 Some(is_learner) => is_learner || self.quorum.leader().0.is_none(),

@@ -1,4 +1,4 @@
-//! What a part runs without a client that waits for it. A failure there reaches operators only by metrics and health.
+//! The background work of a part. No client waits for it, so only metrics and health report its failures.
 
 use std::sync::Arc;
 

@@ -12,7 +12,7 @@ const INTERVAL: Duration = Duration::from_secs(2);
 /// For less than this, a walk through the heaps does not pay, in bytes.
 const WORTH: usize = 4 << 20;
 
-/// The memory has keys, passwords and clients' records, and core dumps get collected and passed on. The filter also holds
+/// The memory has keys, passwords and clients' records, and core dumps get collected and passed on. The filter also works
 /// where the kernel pipes dumps to a program and ignores `RLIMIT_CORE`. Unlike `PR_SET_DUMPABLE`, it leaves profilers
 /// working, and an operator can change it while the process runs.
 pub fn keep_out_of_core_dumps() {

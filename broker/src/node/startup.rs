@@ -262,9 +262,9 @@ fn own_address(config: &BrokerConfig) -> Option<(Str, u16)> {
 }
 
 /// Refuses to start if a single node was made one of several, or the other way round: it would not know the other
-/// voters, or would decide without them. `klamm.cluster.grow` allows the second: the others then join its quorum.
-/// Otherwise the voters in the metadata count, and the settings name those that
-/// may become voters.
+/// voters, or would decide without them. With `klamm.cluster.grow`, a single node may become one of several: the others
+/// then join its quorum. In a cluster, the voters in the metadata count, and the settings name those that may become
+/// voters.
 fn check_voters(config: &BrokerConfig, image: &MetadataImage) -> Result<(), StartError> {
     let known: BTreeSet<i32> = image.voters.iter().map(|voter| voter.node_id.0).collect();
     let named: BTreeSet<i32> = match config.cluster.is_alone() {

@@ -25,7 +25,7 @@ pub const DRAINED: Str = Str::from_static(klamm_consensus::controller::DRAINED_B
 const WAVE_PARTITIONS: usize = 100;
 const WAVE_BYTES: u64 = 4 << 30;
 
-/// Moves leave this part of each disk free, or half of what is free if that is less.
+/// Moves leave a tenth of each disk free, or half of its free space if that is less.
 const RESERVE: u64 = 10;
 
 /// The first and the longest pause between two looks at moves under way.

@@ -15,7 +15,7 @@ use klamm_protocol::Str;
 
 /// What a replica weighs beside its bytes. It makes empty partitions spread too.
 const REPLICA_BYTES: u64 = 16 << 20;
-/// Two brokers whose loads differ by less than this part of the mean count as balanced.
+/// Two brokers whose loads differ by less than a tenth of the mean count as balanced.
 const TOLERANCE: u64 = 10;
 /// Passes over all partitions for one goal. Each move reduces the imbalance, so a few are enough.
 const PASSES_MAX: usize = 20;

@@ -202,7 +202,8 @@ impl Handler<'_> {
             };
             let agrees = self.replicas.leader(&key).is_ok_and(|partition| {
                 let ends = partition.log.log_start_offset()..=partition.log.log_end_offset();
-                // No epoch vouches for records before this log's start. The follower deletes them after this answer.
+                // The follower's records before this log's start cannot be compared with the leader's. It deletes them
+                // after this answer, and only then does its offset count.
                 let is_unproven = wanted.offset == *ends.start()
                     && wanted.log_start_offset < wanted.offset
                     && !partition.followers.is_in_sync(follower);
