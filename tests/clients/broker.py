@@ -42,6 +42,10 @@ def kafka_launcher():
     return Path(path).resolve() if path and Path(path).exists() else None
 
 
+# A port stays free until its broker starts, and is free again while that broker is down.
+_given_ports = set()
+
+
 def quiet_port():
     """A free port below the range the kernel gives to outgoing connections.
 
@@ -50,9 +54,12 @@ def quiet_port():
     """
     for _ in range(1000):
         port = random.randrange(12_000, 32_000)
+        if port in _given_ports:
+            continue
         with socket.socket() as probe:
             try:
                 probe.bind(("127.0.0.1", port))
+                _given_ports.add(port)
                 return port
             except OSError:
                 continue
@@ -188,10 +195,8 @@ class Kafka:
 
 def with_listeners(kind, protocols, **settings):
     """A broker of the class `kind` with further listeners, given as {name: protocol}; `addresses` has them by name."""
-    ports = set()
-    while len(ports) <= len(protocols):
-        ports.add(quiet_port())
-    port, protocols = ports.pop(), {"PLAINTEXT": "PLAINTEXT", **protocols}
+    ports = [quiet_port() for _ in protocols]
+    port, protocols = quiet_port(), {"PLAINTEXT": "PLAINTEXT", **protocols}
     addresses = {name: f"127.0.0.1:{number}" for name, number in zip(protocols, [port, *ports])}
     listeners = ",".join(f"{name}://{address}" for name, address in addresses.items())
     own = {
