@@ -404,3 +404,31 @@ fn a_dry_run_shows_rows_and_faults_of_the_last_records_and_creates_nothing() {
         query["records"]["written"] == 3 && query["records"]["lastFault"] == *fault
     });
 }
+
+#[test]
+fn a_query_stops_if_its_changelog_has_an_earlier_encoding_or_is_missing() {
+    let broker = Broker::start(SETTINGS);
+    let sql = Sql::of(&broker);
+    let prefix = "_confluent-ksql-default_query_CTAS_C";
+    let create = "CREATE OR REPLACE TABLE c AS SELECT k, COUNT(*) AS n FROM s GROUP BY k;";
+    sql.done("CREATE STREAM s (k INT KEY, n INT) WITH (KAFKA_TOPIC='s', VALUE_FORMAT='JSON', PARTITIONS=1);");
+    sql.done("INSERT INTO s VALUES (7, 0);");
+    klamm(&broker, &format!("topic create {prefix}_2-State-0-changelog"), "");
+    sql.done(create);
+    sql.explains("CTAS_C_2", |query| {
+        query.to_string().contains("an earlier version")
+    });
+
+    sql.done(&format!("TERMINATE CTAS_C_2; {create}"));
+    sql.gives("SELECT * FROM c;", "[7,1]");
+    sql.done("PAUSE CTAS_C_4;");
+    klamm(
+        &broker,
+        &format!("topic delete {prefix}_4-State-0-v2-changelog --execute"),
+        "",
+    );
+    sql.done("RESUME CTAS_C_4;");
+    sql.explains("CTAS_C_4", |query| {
+        query.to_string().contains("its state is missing")
+    });
+}

@@ -4,6 +4,8 @@
 //! key     u8 slot of the step, then the step's own key; 0xff and the slot for its progress
 //! value   a row
 //! ```
+//!
+//! Changelog topics store these bytes. Another encoding or numbering of slots needs another version in their names.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;

@@ -9,7 +9,7 @@ use klamm_protocol::{ErrorCode, Str};
 use tokio::time::sleep;
 
 use super::failure::Failure;
-use super::names::internal_prefix;
+use super::names::{group_of, internal_prefix};
 use super::store::DELETIONS_KEPT_MS;
 use crate::engine::{From, Topology};
 use crate::language::SourceKind;
@@ -156,6 +156,44 @@ async fn look_up(admin: &Admin, topic: &Str) -> Result<(i32, String), Failure> {
     }
 }
 
+/// The changelog topic of a part. Its name has the version of the encoding in `engine::state`.
+fn changelog_name(query: &str, part: usize) -> String {
+    format!("{}State-{part}-v2-changelog", internal_prefix(query))
+}
+
+/// Refuses a query that would continue at its offsets without the state that belongs to them.
+async fn check_state(admin: &Admin, topology: &Topology, id: &str) -> Result<(), Failure> {
+    let refusal =
+        |why: String| Failure::Said(format!("{why}: run TERMINATE {id}; and create the query again"));
+    // A query creates its changelog topics before it commits an offset.
+    let has_run = !admin.committed(&group_of(id)).await?.is_empty();
+    for part in (0..topology.parts).filter(|part| topology.remembers(*part)) {
+        let first_version: Str = format!("{}State-{part}-changelog", internal_prefix(id)).into();
+        match admin.topic(&first_version).await {
+            Ok(_) => {
+                return Err(refusal(format!(
+                    "its state in {first_version} has the encoding of an earlier version"
+                )));
+            }
+            Err(Error::NoTopic { .. }) => {}
+            Err(error) => return Err(error.into()),
+        }
+        if has_run {
+            let name: Str = changelog_name(id, part).into();
+            match look_up(admin, &name).await {
+                Ok(_) => {}
+                Err(Failure::Client(Error::NoTopic { .. })) => {
+                    return Err(refusal(format!(
+                        "it has offsets, but the topic {name} with its state is missing"
+                    )));
+                }
+                Err(failure) => return Err(failure),
+            }
+        }
+    }
+    Ok(())
+}
+
 impl Part {
     /// Takes the number of partitions of one of its topics. An internal topic keeps its own when a source gets more.
     fn count(&mut self, topic: &Str, partitions: i32) -> Result<(), Failure> {
@@ -177,6 +215,7 @@ impl Layout {
     pub async fn prepare(cluster: &Cluster, topology: &Topology, id: &str) -> Result<Layout, Failure> {
         let admin = Admin::new(cluster.clone());
         let partitions = partitions(&admin, topology).await?;
+        check_state(&admin, topology, id).await?;
         let prefix = internal_prefix(id);
         let mut layout = Layout {
             parts: vec![Part::default(); topology.parts],
@@ -214,7 +253,7 @@ impl Layout {
             .enumerate()
             .filter(|(at, _)| topology.remembers(*at))
         {
-            let name = format!("{prefix}State-{at}-changelog");
+            let name = changelog_name(id, at);
             let name = create_internal(&admin, name, part.partitions, &configs).await?;
             let (count, id) = look_up(&admin, &name).await?;
             part.count(&name, count)?;
