@@ -432,3 +432,20 @@ fn a_query_stops_if_its_changelog_has_an_earlier_encoding_or_is_missing() {
         query.to_string().contains("its state is missing")
     });
 }
+
+#[test]
+fn a_replacement_that_the_first_version_accepted_still_holds() {
+    let broker = Broker::start(SETTINGS);
+    let sql = Sql::of(&broker);
+    let replace = |column: &str| format!("CREATE OR REPLACE STREAM c AS SELECT n AS {column} FROM s;");
+    sql.done("CREATE STREAM s (n INT) WITH (KAFKA_TOPIC='s', VALUE_FORMAT='JSON', PARTITIONS=1);");
+    sql.done(&replace("apples"));
+    let command = json!({ "statement": replace("pears") });
+    klamm(
+        &broker,
+        "produce _confluent-ksql-default__command_topic",
+        &format!("{command}\n"),
+    );
+    sql.explains("CSAS_C_2", |query| query.to_string().contains("PEARS"));
+    assert!(sql.run(&replace("plums")).contains("Cannot upgrade query"));
+}

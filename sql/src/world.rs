@@ -30,6 +30,8 @@ pub struct Query {
 pub struct World {
     pub catalog: Catalog,
     pub queries: BTreeMap<String, Query>,
+    /// Set while a command of the first version is applied, in which any query could replace any other.
+    pub allows_any_replacement: bool,
 }
 
 /// The effects of a statement.
@@ -193,12 +195,15 @@ impl World {
         let replaced = self.catalog.get(name).and_then(|known| known.query.clone());
         let mut kept = "";
         if let Some(old) = replaced.as_ref().and_then(|id| self.queries.get(id)) {
-            plan::check_replacement((&old.plan, &old.sink), (&made.plan, &made.sink)).map_err(|why| {
-                format!(
+            let checked = plan::check_replacement((&old.plan, &old.sink), (&made.plan, &made.sink));
+            if !self.allows_any_replacement
+                && let Err(why) = checked
+            {
+                return Err(format!(
                     "Cannot upgrade query {0}, as the new one cannot continue its state and results: {why}.\nTo begin with an empty state, run TERMINATE {0}; and repeat this statement.",
                     old.id
-                )
-            })?;
+                ));
+            }
             kept = ". It continues with the state and the offsets of the query that it replaces.";
         } else {
             self.room()?;

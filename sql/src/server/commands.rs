@@ -153,6 +153,8 @@ impl Server {
         let command: Value = serde_json::from_slice(bytes).unwrap_or_default();
         let settings = settings_of(&command);
         let text = command["statement"].as_str().unwrap_or_default();
+        // A replay must accept what was accepted then, or the replaced query would run again.
+        world.allows_any_replacement = command["klammVersion"].is_null();
         let mut id = String::new();
         let apply = || {
             let parsed = language::statements(text).map_err(|error| error.to_string())?;
@@ -162,6 +164,7 @@ impl Server {
             })
         };
         let result = deeply(apply).and_then(|applied| applied);
+        world.allows_any_replacement = false;
         let mut shared = self.shared();
         shared.results.insert(offset, (id, result));
         if shared.results.len() > RESULTS_MAX {
@@ -267,7 +270,7 @@ fn command(text: &str, settings: &Settings) -> ProducerRecord {
         .iter()
         .map(|(name, value)| (name.to_owned(), Value::from(value)))
         .collect();
-    let command = json!({ "statement": text, "streamsProperties": properties });
+    let command = json!({ "statement": text, "streamsProperties": properties, "klammVersion": 2 });
     ProducerRecord {
         topic: TOPIC,
         partition: Some(0),
