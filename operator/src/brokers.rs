@@ -55,8 +55,9 @@ impl Layout<'_> {
             .collect();
         let settings = checksum(&json!([self.common(), addresses]));
         let pools = self.declared.pools.iter().zip(&self.first_ids);
-        let made = pools
-            .filter_map(|(pool, first)| Object::new(Kind::StatefulSet, self.pods(pool, *first, &settings)));
+        let made = pools.filter_map(|(pool, first)| {
+            Object::new(Kind::StatefulSet, self.pods(sight, pool, *first, &settings))
+        });
         let keep_disks = |mut object: Object| {
             // What a StatefulSet says of disks holds for new ones alone, and cannot be changed.
             if let Some(there) = sight.objects.get(&object.id) {
@@ -220,7 +221,7 @@ impl Layout<'_> {
     }
 
     /// The pod of a broker. `data` names the volume with its logs.
-    fn pod(&self, pool: &Pool, data: &str) -> Value {
+    fn pod(&self, sight: &Sight, pool: &Pool, data: &str) -> Value {
         let clients = self
             .declared
             .listeners
@@ -236,7 +237,7 @@ impl Layout<'_> {
             pods::field("POD_NAME", "metadata.name"),
             pods::field("KAFKA_KLAMM_NODE_ADDRESS", "status.hostIP"),
         ];
-        variables.extend(connect::variables_of_brokers());
+        variables.extend(connect::variables_of_brokers(sight));
         let container = json!({
             "name": "kafka",
             "image": self.image,
@@ -259,7 +260,7 @@ impl Layout<'_> {
         pods::spec(container, &volumes, &self.selector(), &self.declared.pod)
     }
 
-    fn pods(&self, pool: &Pool, first: i32, settings: &str) -> Value {
+    fn pods(&self, sight: &Sight, pool: &Pool, first: i32, settings: &str) -> Value {
         let name = format!("{}-{}", self.name(), pool.name);
         let mut labels = self.labels();
         labels["strimzi.io/pool-name"] = json!(pool.name);
@@ -275,7 +276,7 @@ impl Layout<'_> {
             "selector": { "matchLabels": selector },
             "template": {
                 "metadata": { "labels": labels, "annotations": { "klamm/settings": settings } },
-                "spec": self.pod(pool, &data),
+                "spec": self.pod(sight, pool, &data),
             },
         });
         match &pool.size {

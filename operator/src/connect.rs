@@ -108,8 +108,17 @@ pub fn url(id: &Id) -> String {
 }
 
 /// Variables for the workers in brokers. With the defaults, they would join the group of a `KafkaConnect`.
-pub fn variables_of_brokers() -> [Value; 4] {
-    STORAGE.map(|(setting, _, ending)| variable(setting, &format!("klamm-connect{ending}")))
+///
+/// A cluster that runs without these variables gets none, because its connectors and offsets are in the default topics.
+pub fn variables_of_brokers(sight: &Sight) -> Vec<Value> {
+    let has_group = |set: &Object| {
+        let variables = set.json["spec"]["template"]["spec"]["containers"][0]["env"].as_array();
+        variables.is_some_and(|all| all.iter().any(|each| each["name"] == "CONNECT_GROUP_ID"))
+    };
+    if !sight.of(Kind::StatefulSet).all(has_group) {
+        return Vec::new();
+    }
+    Vec::from(STORAGE.map(|(setting, _, ending)| variable(setting, &format!("klamm-connect{ending}"))))
 }
 
 /// A setting of a worker as a variable.

@@ -276,3 +276,23 @@ fn a_cluster_is_not_ready_until_its_pods_run_a_new_image() {
     );
     assert_eq!(get(&place, Kind::Kafka, "mine").readiness()["status"], "True");
 }
+
+#[test]
+fn brokers_that_run_connect_with_its_default_topics_keep_them() {
+    let mut place = running(0, &json!({}));
+    let has = |place: &Place, name: &str| {
+        get(place, Kind::StatefulSet, "mine-kafka")
+            .json
+            .to_string()
+            .contains(name)
+    };
+    assert!(has(&place, "klamm-connect-offsets"));
+    let template = json!({ "spec": { "containers": [{ "name": "kafka", "env": [] }] } });
+    place.apply(
+        Kind::StatefulSet,
+        json!({ "metadata": { "name": "mine-kafka" }, "spec": { "template": template } }),
+    );
+    place.hear(true);
+    settle(&mut place);
+    assert!(has(&place, "POD_NAME") && !has(&place, "klamm-connect-offsets"));
+}
