@@ -16,8 +16,14 @@ use crate::failure::Failure;
 
 /// Whether the brokers keep their own state in a topic, or the registry, SQL or Connect under their usual names.
 pub fn is_internal(name: &str, topic: &TopicMetadata) -> bool {
-    let of_parts = ["_schemas", "connect-configs", "connect-offsets", "connect-status"];
-    topic.is_internal || of_parts.contains(&name) || name.starts_with("_confluent-ksql-")
+    let is_of_connect = matches!(
+        name.rsplit_once('-'),
+        Some((
+            "connect" | "klamm-connect" | "connect-cluster",
+            "configs" | "offsets" | "status"
+        ))
+    );
+    topic.is_internal || is_of_connect || name == "_schemas" || name.starts_with("_confluent-ksql-")
 }
 
 pub async fn tell(visitor: Visitor) -> Result<Json<Value>, Failure> {
