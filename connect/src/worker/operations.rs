@@ -10,6 +10,7 @@ use klamm_protocol::Str;
 use serde_json::{Value as Json, json};
 
 use super::Worker;
+use super::sink::group;
 use super::state::{State, Target, Unit};
 use crate::ConnectError;
 use crate::clock::unix_us;
@@ -526,16 +527,6 @@ impl Worker {
     fn direction(&self, given: &Given) -> Option<Direction> {
         let class = given.get("connector.class")?;
         self.plugins.find(class).map(|plugin| plugin.direction)
-    }
-}
-
-fn group(name: &str, given: &Given) -> Str {
-    match given
-        .get("consumer.override.group.id")
-        .filter(|group| !group.is_empty())
-    {
-        Some(group) => group.as_str().into(),
-        None => format!("connect-{name}").into(),
     }
 }
 

@@ -24,7 +24,7 @@ use crate::ConnectError;
 use crate::clock::unix_us;
 use crate::connector::{Batch, Batching, Sink};
 use crate::data::Record;
-use crate::settings::Settings;
+use crate::settings::{Given, Settings};
 
 /// How long a poll waits for records.
 const POLL: Duration = Duration::from_secs(5);
@@ -145,6 +145,14 @@ async fn copy_batches<S: Sink>(
             Err(ConnectError::Kafka(error)) if is_rebalance(&error) => held = None,
             result => result?,
         }
+    }
+}
+
+/// The consumer group of a sink connector.
+pub fn group(connector: &str, given: &Given) -> Str {
+    match given.get("consumer.override.group.id").map(|group| group.trim()) {
+        None | Some("") => format!("connect-{connector}").into(),
+        Some(group) => group.into(),
     }
 }
 
@@ -302,10 +310,7 @@ impl Reading<'_> {
     }
 
     fn group(&self) -> Str {
-        match self.settings.optional("consumer.override.group.id") {
-            Some(group) => group.into(),
-            None => format!("connect-{}", self.context.connector).into(),
-        }
+        group(&self.context.connector, self.settings.given())
     }
 
     fn subscribe(&mut self, topics: Vec<Str>) {
