@@ -88,7 +88,7 @@ pub enum Refusal {
     /// The record is too large for the topic.
     #[error("Register operation failed because schema is too large")]
     TooLarge,
-    /// Small requests have had too much stored again.
+    /// Small requests have made the registry copy too many bytes.
     #[error(
         "Too many requests have copied large schemas, metadata or rules: send them with the request, or try later"
     )]
