@@ -163,6 +163,13 @@ impl Charge {
         }
     }
 
+    /// Splits off all bytes, and the slot.
+    pub(super) fn take(&mut self) -> Charge {
+        let mut all = self.split(self.bytes);
+        all.place = self.place.take();
+        all
+    }
+
     /// Adds another charge.
     pub(super) fn add(&mut self, mut other: Charge) {
         self.bytes += std::mem::take(&mut other.bytes);

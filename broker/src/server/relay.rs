@@ -19,6 +19,7 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use super::driver::{Driver, Mailbox};
+use super::memory::Charge;
 use crate::connection::WAITING_MAX;
 use crate::metadata::brokers::peer_in;
 use crate::peers::Channel;
@@ -44,6 +45,8 @@ struct Errand {
     sequence: u64,
     header: RequestHeader,
     frame: Bytes,
+    /// The memory of the frame.
+    charge: Charge,
     brokers: Vec<BrokerId>,
     answer: Answer,
 }
@@ -75,8 +78,15 @@ impl Relay {
         }
     }
 
-    /// Takes a request if other brokers have to answer it. The answer arrives in the mailbox.
-    pub(super) fn take(&mut self, driver: &Driver, sequence: u64, inbound: &Inbound, frame: Bytes) -> bool {
+    /// Takes a request and its charge if other brokers have to answer it. The answer arrives in the mailbox.
+    pub(super) fn take(
+        &mut self,
+        driver: &Driver,
+        sequence: u64,
+        inbound: &Inbound,
+        frame: Bytes,
+        charge: &mut Charge,
+    ) -> bool {
         let brokers = self.routes.brokers(&driver.image(), &inbound.request);
         if brokers.iter().all(|id| id.0 == driver.config().node_id) {
             return false;
@@ -87,12 +97,17 @@ impl Relay {
             _ if brokers.len() > 1 => Answer::Read,
             _ => Answer::Passed,
         };
-        let header = inbound.header.clone();
+        // The client id would keep the whole frame in memory.
+        let header = RequestHeader {
+            client_id: None,
+            ..inbound.header
+        };
         // The queue holds all requests that a connection may have. If the task has ended, it has closed the connection.
         let _ = self.errands.try_send(Errand {
             sequence,
             header,
             frame,
+            charge: charge.take(),
             brokers,
             answer,
         });
@@ -114,8 +129,8 @@ struct Carrier {
 
 impl Carrier {
     async fn run(mut self, mut errands: mpsc::Receiver<Errand>, mailbox: Arc<Mailbox>) {
-        while let Some(errand) = errands.recv().await {
-            let carried = timeout(ANSWERING, self.carry(&errand)).await;
+        while let Some(mut errand) = errands.recv().await {
+            let carried = timeout(ANSWERING, self.carry(&mut errand)).await;
             match carried.unwrap_or_else(|late| Err(late.into())) {
                 Ok(answer) => mailbox.answer(errand.sequence, answer),
                 Err(error) => {
@@ -126,7 +141,7 @@ impl Carrier {
         }
     }
 
-    async fn carry(&mut self, errand: &Errand) -> io::Result<Option<Outbound>> {
+    async fn carry(&mut self, errand: &mut Errand) -> io::Result<Option<Outbound>> {
         let (key, version) = (errand.header.api_key, errand.header.api_version);
         let length = u32::try_from(errand.frame.len())
             .map_err(io::Error::other)?
@@ -143,6 +158,11 @@ impl Carrier {
                 .write_all_buf(&mut Buf::chain(&length[..], &errand.frame[..]))
                 .await?;
             stream.flush().await?;
+            if errand.brokers.last() == Some(broker) {
+                // The client chooses how long an answer takes, and other clients may wait for this memory.
+                errand.frame = Bytes::new();
+                errand.charge.give_back();
+            }
             responses.push(match errand.answer {
                 Answer::None => continue,
                 Answer::Passed => Response::Joined(Ok(vec![read(stream).await?])),

@@ -459,7 +459,8 @@ impl Session {
                         continue;
                     };
                     if let (Some(relay), Some(frame)) = (&mut self.relay, to_relay)
-                        && relay.take(&self.driver, sequence, &inbound, frame)
+                        && let Some(underway) = place.and_then(|place| self.underway.get_mut(place))
+                        && relay.take(&self.driver, sequence, &inbound, frame, &mut underway.charge)
                     {
                         continue;
                     }
