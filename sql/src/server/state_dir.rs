@@ -110,6 +110,10 @@ impl StateDir {
 
     /// The directory for the stores of a query. Clients can choose the id, so it is escaped.
     pub fn of_query(&self, id: &str) -> PathBuf {
+        if id.is_empty() {
+            // An empty name would give it the directory of all queries.
+            return self.path.join("queries").join("%");
+        }
         let escaped = id.bytes().map(|byte| match byte {
             b'A'..=b'Z' | b'0'..=b'9' | b'_' => char::from(byte).to_string(),
             _ => format!("%{byte:02x}"),
@@ -173,6 +177,10 @@ mod tests {
         assert_eq!(
             StateDir::new("state".into()).of_query("../A_1"),
             Path::new("state/queries/%2e%2e%2fA_1")
+        );
+        assert_eq!(
+            StateDir::new("state".into()).of_query(""),
+            Path::new("state/queries/%")
         );
     }
 }
