@@ -9,6 +9,30 @@ pub fn internal_prefix(query: &str) -> String {
     format!("{SERVICE}query_{query}-")
 }
 
+/// The query among `ids` that has this internal topic. The topics of `A-B` also begin with the prefix of `A`.
+pub fn owner_of<'a>(topic: &str, ids: impl Iterator<Item = &'a String>) -> Option<&'a String> {
+    if !topic.starts_with(SERVICE) {
+        return None;
+    }
+    ids.filter(|id| topic.starts_with(&internal_prefix(id)))
+        .max_by_key(|id| id.len())
+}
+
 pub fn group_of(query: &str) -> Str {
     format!("{SERVICE}query_{query}").into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_query_does_not_own_the_topics_of_one_whose_id_begins_with_its_own() {
+        let ids = ["A", "A-B"].map(String::from);
+        for id in &ids {
+            let topic = internal_prefix(id) + "changelog";
+            assert_eq!(owner_of(&topic, ids.iter()), Some(id));
+        }
+        assert_eq!(owner_of("A-changelog", ids.iter()), None);
+    }
 }

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use super::entities::{Refused, command_id, fields, schema};
 use super::failure::Failure;
 use super::layout;
-use super::names::{group_of, internal_prefix};
+use super::names::{group_of, owner_of};
 use super::node::Server;
 use super::surroundings::now_ms;
 use crate::catalog::Source;
@@ -334,8 +334,11 @@ impl Server {
             .map(|name| name.as_str().into())
             .collect();
         if !applied.terminated.is_empty() {
-            let prefixes: Vec<_> = applied.terminated.iter().map(|id| internal_prefix(id)).collect();
-            let internal = |name: &&Str| prefixes.iter().any(|prefix| name.starts_with(prefix.as_str()));
+            let world = self.world();
+            let internal = |name: &&Str| {
+                let ids = world.queries.keys().chain(&applied.terminated);
+                owner_of(name.as_str(), ids).is_some_and(|id| applied.terminated.contains(id))
+            };
             gone.extend(admin.topics().await?.keys().filter(internal).cloned());
             for id in &applied.terminated {
                 // If another node is still ending the query, the group remains, and its offsets expire.
