@@ -14,6 +14,13 @@ const PROGRESS_BYTES_MAX: usize = 256 << 10;
 /// How many patterns a list in a signal may have.
 const PATTERNS_MAX: usize = 1000;
 
+/// The longest pattern. Parsing can take thousands of times its length, before any other limit applies.
+const PATTERN_BYTES_MAX: usize = 1000;
+
+/// The memory of a compiled pattern, and of all patterns of a list.
+const COMPILED_BYTES_MAX: usize = 256 << 10;
+const COMPILED_LIST_BYTES_MAX: usize = 16 << 20;
+
 /// A request to the connector.
 #[derive(Debug)]
 pub enum Signal {
@@ -42,9 +49,10 @@ impl Signal {
             Json::Array(list) if list.len() <= PATTERNS_MAX => Ok(&list[..]),
             _ => Err(format!("{name} has to be a list of at most {PATTERNS_MAX}")),
         };
-        let tables = list("data-collections")?
+        let texts = list("data-collections")?;
+        let tables = texts
             .iter()
-            .map(pattern)
+            .map(|text| pattern(text, texts.len()))
             .collect::<Result<Vec<_>, _>>()?;
         if data["type"]
             .as_str()
@@ -61,9 +69,10 @@ impl Signal {
         match kind {
             "execute-snapshot" if tables.is_empty() => Err("data-collections names no table".to_owned()),
             "execute-snapshot" => {
-                let filters = list("additional-conditions")?
+                let conditions = list("additional-conditions")?;
+                let filters = conditions
                     .iter()
-                    .map(filter)
+                    .map(|condition| filter(condition, conditions.len()))
                     .collect::<Result<_, _>>()?;
                 Ok(Signal::Execute { tables, filters })
             }
@@ -79,24 +88,28 @@ impl Signal {
     }
 }
 
-fn pattern(text: &Json) -> Result<Regex, String> {
+/// Compiles one of the `count` patterns of a list.
+fn pattern(text: &Json, count: usize) -> Result<Regex, String> {
     let text = text
         .as_str()
         .ok_or("a data collection is a pattern for SCHEMA.TABLE")?;
+    if text.len() > PATTERN_BYTES_MAX {
+        return Err(format!("a pattern has more than {PATTERN_BYTES_MAX} bytes"));
+    }
     let mut pattern = regex::RegexBuilder::new(&format!("(?i)^(?:{})$", text.replace('"', "")));
     pattern
-        .size_limit(256 << 10)
+        .size_limit(COMPILED_BYTES_MAX.min(COMPILED_LIST_BYTES_MAX / count))
         .build()
         .map_err(|error| error.to_string())
 }
 
-fn filter(condition: &Json) -> Result<(Regex, String), String> {
+fn filter(condition: &Json, count: usize) -> Result<(Regex, String), String> {
     // A second statement could end the transaction that may only read.
     let filter = condition["filter"]
         .as_str()
         .filter(|filter| !filter.contains([';', '\0']));
     let filter = filter.ok_or("a filter is a condition in SQL, without a semicolon")?;
-    Ok((pattern(&condition["data-collection"])?, filter.to_owned()))
+    Ok((pattern(&condition["data-collection"], count)?, filter.to_owned()))
 }
 
 /// A table that is to be copied.
@@ -226,6 +239,7 @@ mod tests {
         };
         for bad in [
             json!(7),
+            json!({"data-collections": ["s.b", "x".repeat(PATTERN_BYTES_MAX + 1)]}),
             json!({"data-collections": ["("]}),
             json!({"data-collections": ["s.other"]}),
             json!({"data-collections": ["s.b"], "type": "blocking"}),

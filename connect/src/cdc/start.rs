@@ -32,11 +32,7 @@ pub async fn prepare(
     tables: &[(u32, Named)],
     positions: &Positions,
 ) -> Result<Start, ConnectError> {
-    let signals: Vec<Signal> = positions
-        .signals()
-        .filter_map(|(_, signal)| Signal::of(signal).ok())
-        .collect();
-    let is_asked = signals.iter().any(|signal| matches!(signal, Signal::Mend));
+    let is_asked = positions.signals().any(|(_, signal)| signal["type"] == "mend");
     let slot = server::find_slot(connection, &options.slot).await?;
     let history = server::history(address).await?;
     let found = server::publication(connection, &options.publication, tables).await?;
@@ -86,7 +82,7 @@ pub async fn prepare(
             )
         }
     };
-    apply(options, &signals, tables, &mut position.progress);
+    apply(options, positions, tables, &mut position.progress);
     let mut noted = Positions::default();
     noted.set(options.publication_partition(), publication.to_json());
     for (partition, _) in positions.signals() {
@@ -122,12 +118,13 @@ fn accept(
 }
 
 /// Brings the list of incremental snapshots up to date with the settings and the signals.
-fn apply(options: &Options, signals: &[Signal], tables: &[(u32, Named)], progress: &mut Progress) {
+fn apply(options: &Options, positions: &Positions, tables: &[(u32, Named)], progress: &mut Progress) {
     progress
         .tables
         .retain(|table| options.wanted.table(&table.schema, &table.name));
-    for signal in signals {
-        if let Err(problem) = progress.apply(signal, tables) {
+    // One at a time: the patterns of each may take megabytes.
+    for (_, signal) in positions.signals() {
+        if let Err(problem) = Signal::of(signal).and_then(|signal| progress.apply(&signal, tables)) {
             tracing::error!("a signal is ignored: {problem}");
         }
     }

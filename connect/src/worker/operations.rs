@@ -387,7 +387,10 @@ impl Worker {
     pub async fn signal(&self, name: &str, signal: &Json) -> Result<(), Failure> {
         let class = self.settings(name)?.remove("connector.class").unwrap_or_default();
         let plugin = self.plugins.find(&class).ok_or_else(|| Failure::unknown(name))?;
-        (plugin.check_signal)(signal)?;
+        // Compiling its patterns may take long, and this thread may serve a broker's connections.
+        let (check, copy) = (plugin.check_signal, signal.clone());
+        let checked = tokio::task::spawn_blocking(move || check(&copy)).await;
+        checked.map_err(|error| Failure::new(500, error.to_string()))??;
         if self.shared.positions(name).await?.signals().count() >= SIGNALS_MAX {
             return Err(Failure::new(
                 409,
