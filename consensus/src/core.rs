@@ -296,8 +296,9 @@ impl Core {
             return;
         };
         leading.sessions.tick();
-        // A single broker runs with its controller in one process, and sends no heartbeats.
-        if leading.decided.brokers().nth(1).is_none() {
+        // A single broker runs with its controller in one process, and sends no heartbeats. One that names other
+        // voters does send them, and after a crash it cannot register before its old session has ended.
+        if self.formation.voters.len() == 1 && leading.decided.brokers().nth(1).is_none() {
             leading.sessions.heard_from(self.formation.node_id);
         }
         // One at a time: each decision builds on the one before.

@@ -83,6 +83,7 @@ def test_one_node_becomes_three_and_survives_the_loss_of_the_first(start):
     assert "klamm.cluster.grow=true" in first.log.read_text()
     first.settings["klamm.cluster.grow"] = "true"
     first.start()
+    writes_on(writer)
     second, _ = (start(node, "broker,controller", voters) for node in (2, 3))
     eventually(lambda: len(shown(first, "voters")) == len(replicas(first)) == 3, "three voters and brokers", 60)
 
