@@ -53,7 +53,8 @@ pub enum ConnectionError {
     },
     /// Client and broker have no common version.
     #[error(
-        "{api} is spoken here in versions {ours}, by the broker in {theirs}: it is too old, or not a Kafka broker"
+        "{api} is spoken here in versions {ours}, by the broker in {theirs}: it is too old, a controller, \
+         or not a Kafka broker"
     )]
     NotServed {
         /// Kafka's name of the API.
