@@ -30,7 +30,6 @@ pub fn consumer(cluster: &Cluster, places: Vec<(Place, Start)>) -> Consumer {
         partition_max_bytes: FETCH_BYTES / 4,
         read_committed: true,
         start: TimeSpec::Earliest,
-        ..Default::default()
     };
     let mut consumer = Consumer::new(cluster, options);
     consumer.assign(places);
