@@ -280,7 +280,8 @@ impl Shares {
         let (Some(letters), Some(key)) = (letters, key) else {
             return;
         };
-        if code.retriable() {
+        // Letters carry this broker's time, so a wrong timestamp lasts only as long as two clocks disagree.
+        if code.retriable() || code == ErrorCode::INVALID_TIMESTAMP {
             return self.retry_letters(cx, &key);
         }
         if !code.is_none() {

@@ -148,7 +148,7 @@ fn disturb(run: &mut Run, host: HostId) {
             world.network.slow_us = slow_us;
             world.note(format_args!("network slower by {slow_us} us"));
         }
-        1 => {
+        1 if !run.keeps_time => {
             // Less than an hour behind, as a broker refuses timestamps that are further ahead of its clock.
             let skew_ms = world.random.between(0, 10_000_000).cast_signed() - 3_000_000;
             run.hosts[host].skew_ms = skew_ms;
@@ -178,5 +178,6 @@ pub(crate) fn become_calm(run: &mut Run) {
         run.happen(Event::Resume(host));
         run.hosts[host].mend();
         run.hosts[host].slow_disk = false;
+        run.hosts[host].skew_ms = 0;
     }
 }

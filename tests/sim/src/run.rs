@@ -65,6 +65,8 @@ pub(crate) struct Run {
     pub(crate) inspector: Option<Inspector>,
     /// Whether a broker has lost acknowledged records, and may not have copied them again yet.
     pub(crate) is_wounded: bool,
+    /// Whether the clocks of a cluster stay right.
+    pub(crate) keeps_time: bool,
 }
 
 /// Runs a seed. A panic of the broker counts as a failure.
@@ -139,6 +141,7 @@ impl Run {
             is_durable: false,
             inspector: None,
             is_wounded: false,
+            keeps_time: false,
         }
     }
 

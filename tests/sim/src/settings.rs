@@ -114,6 +114,7 @@ pub fn member(host: HostId, layout: &Layout, syncs: bool) -> BrokerConfig {
         ("listeners", listeners.join(",")),
         ("klamm.cluster.grow", "true".to_owned()),
         ("klamm.move.rate", "20000".to_owned()),
+        ("default.replication.factor", "3".to_owned()),
         ("min.insync.replicas", "2".to_owned()),
         ("transaction.state.log.replication.factor", "3".to_owned()),
         ("transaction.state.log.min.isr", "2".to_owned()),
