@@ -14,7 +14,7 @@ use klamm_client::{Dial, Stream};
 use klamm_protocol::frame::{self, RequestHeader};
 use klamm_protocol::ids::BrokerId;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::sync::mpsc;
+use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
@@ -33,6 +33,13 @@ const OPENING: Duration = Duration::from_secs(10);
 /// Longest wait for an answer. A JoinGroup may take five minutes with the clients' defaults.
 const ANSWERING: Duration = Duration::from_secs(600);
 
+/// Bytes of all frames that wait for other brokers. These brokers may throttle a client for minutes, so the frames must not
+/// stay in the budget that other clients need.
+static ROOM: Semaphore = Semaphore::const_new(128 << 20);
+
+/// The first bytes of each frame do not count, so that heartbeats pass while records fill the room.
+const FREE_BYTES: usize = 1 << 10;
+
 /// The relay of one connection. Dropping it closes the connections to other brokers.
 pub(super) struct Relay {
     routes: Routes,
@@ -45,8 +52,8 @@ struct Errand {
     sequence: u64,
     header: RequestHeader,
     frame: Bytes,
-    /// The memory of the frame.
-    charge: Charge,
+    /// The frame's part of [`ROOM`]; `None` if there was too little, or once the frame is sent.
+    room: Option<SemaphorePermit<'static>>,
     brokers: Vec<BrokerId>,
     answer: Answer,
 }
@@ -78,7 +85,7 @@ impl Relay {
         }
     }
 
-    /// Takes a request and its charge if other brokers have to answer it. The answer arrives in the mailbox.
+    /// Takes a request, and frees its charge, if other brokers have to answer it. The answer arrives in the mailbox.
     pub(super) fn take(
         &mut self,
         driver: &Driver,
@@ -102,12 +109,15 @@ impl Relay {
             client_id: None,
             ..inbound.header
         };
+        let counted = u32::try_from(frame.len().saturating_sub(FREE_BYTES)).unwrap_or(u32::MAX);
+        let room = ROOM.try_acquire_many(counted).ok();
+        drop(charge.take());
         // The queue holds all requests that a connection may have. If the task has ended, it has closed the connection.
         let _ = self.errands.try_send(Errand {
             sequence,
             header,
-            frame,
-            charge: charge.take(),
+            frame: if room.is_some() { frame } else { Bytes::new() },
+            room,
             brokers,
             answer,
         });
@@ -142,6 +152,9 @@ impl Carrier {
     }
 
     async fn carry(&mut self, errand: &mut Errand) -> io::Result<Option<Outbound>> {
+        if errand.room.is_none() {
+            return Err(io::ErrorKind::OutOfMemory.into());
+        }
         let (key, version) = (errand.header.api_key, errand.header.api_version);
         let length = u32::try_from(errand.frame.len())
             .map_err(io::Error::other)?
@@ -161,7 +174,7 @@ impl Carrier {
             if errand.brokers.last() == Some(broker) {
                 // The client chooses how long an answer takes, and other clients may wait for this memory.
                 errand.frame = Bytes::new();
-                errand.charge.give_back();
+                errand.room = None;
             }
             responses.push(match errand.answer {
                 Answer::None => continue,
