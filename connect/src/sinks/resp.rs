@@ -23,13 +23,19 @@ const LINE_BYTES_MAX: usize = 64 << 10;
 
 /// Runs commands unless the list `KEYS[1]` has the id `ARGV[1]`. Each command is its number of words, then the words.
 /// MULTI cannot do this: it goes on after an error, and would note the id of a batch that was refused.
+/// Redis undoes nothing after an error, so the list then notes where the batch has to go on.
 const ONCE: &str = "\
 if redis.call('LPOS', KEYS[1], ARGV[1]) then return 0 end
-local at = 2
+local begun = redis.call('LPOS', KEYS[1], ARGV[1] .. '+')
+local first = begun and tonumber(redis.call('LINDEX', KEYS[1], begun + 1)) or 2
+local at = first
 while at <= #ARGV do
   local last = at + tonumber(ARGV[at])
   local answer = redis.pcall(unpack(ARGV, at + 1, last))
-  if type(answer) == 'table' and answer.err then return answer end
+  if type(answer) == 'table' and answer.err then
+    if at > first then redis.call('LPUSH', KEYS[1], at, ARGV[1] .. '+') end
+    return answer
+  end
   at = last + 1
 end
 redis.call('LPUSH', KEYS[1], ARGV[1])
