@@ -321,7 +321,7 @@ fn chosen(settings: &Settings, tables: Vec<Table>) -> Result<Vec<Table>, Connect
         let compiled = settings
             .list(name)
             .into_iter()
-            .map(|pattern| Regex::new(&format!("(?i)^(?:{pattern})$")));
+            .map(crate::pattern::whole_in_any_case);
         let compiled: Result<Vec<Regex>, _> = compiled.collect();
         compiled.map_err(|error| ConnectError::Config(format!("{name}: {error}")))
     };

@@ -53,7 +53,7 @@ pub async fn run<S: Sink>(context: Context) -> Result<(), ConnectError> {
     let settings = context.checked()?;
     let pattern = settings
         .optional("topics.regex")
-        .map(|pattern| Regex::new(&format!("^(?:{pattern})$")))
+        .map(crate::pattern::whole)
         .transpose()
         .map_err(|error| ConnectError::Config(format!("topics.regex: {error}")))?;
     let topics: Vec<Str> = settings.list("topics").into_iter().map(Str::from).collect();
