@@ -134,7 +134,8 @@ impl Registration {
                 }
                 // Expected while the controllers have not elected a leader yet.
                 if refusal.code != ErrorCode::NOT_CONTROLLER {
-                    tracing::warn!(?refusal, "not registered with the controller yet");
+                    let reason = refusal.message.as_deref().unwrap_or(refusal.code.meaning());
+                    tracing::warn!("not registered with the controller yet: {reason}");
                 }
                 None
             }

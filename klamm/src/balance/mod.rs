@@ -152,7 +152,10 @@ pub async fn carry_out(
         {
             tokio::time::sleep(pause).await;
             pause = (pause * 3 / 2).min(PAUSES.1);
-            let bytes = done.bytes + copied(&admin.log_dirs().await?, wave);
+            let dirs = admin.log_dirs().await?;
+            // A move to a broker that has stopped would be waited for without end.
+            check_targets(wave, |id| dirs.contains_key(&id))?;
+            let bytes = done.bytes + copied(&dirs, wave);
             if tell(Progress { bytes, ..done }).is_break() {
                 return Ok(());
             }

@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn three_brokers_keep_what_they_have_acknowledged() {
+    fn a_cluster_keeps_what_it_has_acknowledged() {
         let mut read_nearby = 0;
         for seed in 0..6 {
             let options = Options {
