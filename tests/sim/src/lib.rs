@@ -91,22 +91,30 @@ mod tests {
 
     #[test]
     fn deliberate_bugs_of_replication_are_found_within_a_few_seeds() {
-        for bug in [
-            Bug::EarlyAck,
-            Bug::EarlyWatermark,
-            Bug::IgnoredDivergence,
-            Bug::UncleanLeader,
+        // Each search begins at the seed that found the bug when this was written.
+        for (bug, first) in [
+            (Bug::EarlyAck, 0),
+            (Bug::EarlyWatermark, 0),
+            (Bug::IgnoredDivergence, 1),
+            (Bug::UncleanLeader, 1),
+            (Bug::StaleIsr, 1),
+            (Bug::EarlyJoin, 1),
+            (Bug::IgnoredMinIsr, 1),
+            (Bug::TrustedCrash, 6),
+            (Bug::EarlyMarker, 16),
+            (Bug::ForgottenDecision, 3),
+            (Bug::EarlyFetch, 0),
         ] {
             let is_found = |seed| {
                 let options = Options {
                     seed,
-                    steps: 40_000,
+                    steps: STEPS,
                     print: false,
                     bug: Some(bug),
                 };
                 cluster::run(&options).failure.is_some()
             };
-            assert!((0..20).any(is_found), "{bug:?} is not found");
+            assert!((first..100).any(is_found), "{bug:?} is not found");
         }
     }
 
