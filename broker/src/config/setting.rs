@@ -72,6 +72,8 @@ pub enum Allowed {
     WordsAnyCase(&'static [&'static str]),
     /// `*`, or a list of `partition:broker`.
     Replicas,
+    /// A list of node ids.
+    NodeIds,
 }
 
 /// How a setting can change while the broker runs.
@@ -211,6 +213,11 @@ impl Setting {
         self
     }
 
+    pub(super) const fn node_ids(mut self) -> Setting {
+        self.allowed = Allowed::NodeIds;
+        self
+    }
+
     pub(super) const fn per_broker(mut self) -> Setting {
         self.dynamic = Dynamic::PerBroker;
         self
@@ -319,6 +326,7 @@ impl Setting {
     fn list_fits(&self, value: &str) -> bool {
         match self.allowed {
             Allowed::Words(words) => split_list(value).all(|item| words.contains(&item)),
+            Allowed::NodeIds => split_list(value).all(|id| id.parse::<i32>().is_ok_and(|id| id >= 0)),
             Allowed::Replicas => {
                 value == "*"
                     || split_list(value).all(|item| {
@@ -370,6 +378,7 @@ impl Setting {
                 format!("one of: {}", words.join(", "))
             }
             (_, Allowed::Replicas) => "*, or a list like 0:1,1:2 (partition:broker)".into(),
+            (_, Allowed::NodeIds) => "node ids between commas".into(),
             (Kind::List, _) => "words between commas".into(),
             _ => "any text".into(),
         }
@@ -417,6 +426,8 @@ mod tests {
                 Some("a whole number of at least 1"),
             ),
             (int("a", "1").at_least(1), "1", None),
+            (list("a", "").node_ids(), "1, 2", None),
+            (list("a", "").node_ids(), "1,x", Some("node ids between commas")),
             (int("a", "1"), "4294967296", Some("a whole number of 32 bits")),
             (short("a", "1"), "40000", Some("a whole number of 16 bits")),
             (long("a", "1"), "4294967296", None),

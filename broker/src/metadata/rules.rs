@@ -1,6 +1,5 @@
 //! The rules for settings that the controller applies, from the one table of settings.
 
-use klamm_consensus::controller::DRAINED_BROKERS;
 use klamm_consensus::image::Configs;
 use klamm_consensus::{ConfigResource, ConfigRules, Refusal};
 use klamm_protocol::ErrorCode;
@@ -78,13 +77,6 @@ impl ConfigRules for Rules {
                 let refuse = |message| Refusal::new(ErrorCode::INVALID_REQUEST, message);
                 for (name, value) in configs.iter().filter(|(name, _)| changed.contains(&&***name)) {
                     check_broker_config(name, value, broker.is_some()).map_err(refuse)?;
-                }
-                let drained = configs
-                    .get(DRAINED_BROKERS)
-                    .filter(|_| changed.contains(&DRAINED_BROKERS));
-                let is_id = |id: &str| id.is_empty() || id.trim().parse::<i32>().is_ok_and(|id| id >= 0);
-                if drained.is_some_and(|ids| !ids.split(',').all(is_id)) {
-                    return Err(refuse(format!("{DRAINED_BROKERS} takes node ids between commas")));
                 }
                 match broker {
                     Some(_) => self.config.check_own(&overrides(), changed).map_err(refuse),

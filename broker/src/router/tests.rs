@@ -60,6 +60,7 @@ const MAY_REPEAT: &[&str] = &[
     "AlterClientQuotas",
     "DescribeUserScramCredentials",
     "AlterUserScramCredentials",
+    "UpdateFeatures",
 ];
 
 /// Who does not read such answers would hold any amount of memory that nobody counts.

@@ -35,7 +35,7 @@ fn values_around(setting: &Setting) -> BTreeSet<String> {
             values.extend(words.iter().map(|word| (*word).to_owned()));
             values.insert(words.join(","));
         }
-        Allowed::Anything | Allowed::NotZero | Allowed::Replicas => {}
+        Allowed::Anything | Allowed::NotZero | Allowed::Replicas | Allowed::NodeIds => {}
     }
     let around = edges.into_iter().flat_map(|edge| [edge - 1, edge, edge + 1]);
     values.extend(around.map(|number| number.to_string()));

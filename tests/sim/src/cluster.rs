@@ -15,8 +15,6 @@ use crate::run::{Options, Outcome, Program, Run, panic_text};
 use crate::settings::Layout;
 use crate::world::Shared;
 
-/// The default number of events in the phase with faults.
-pub const STEPS: u64 = 60_000;
 /// The calm phase must be done within this time.
 const CALM_MAX_US: u64 = 240_000_000;
 

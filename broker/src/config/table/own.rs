@@ -24,7 +24,7 @@ pub(super) const SETTINGS: &[Setting] = &[
         .between(1_000, 86_400_000)
         .cluster_wide()
         .doc("How often the balance is checked, in milliseconds."),
-    list("klamm.drained.brokers", "").cluster_wide().doc(
+    list("klamm.drained.brokers", "").node_ids().cluster_wide().doc(
         "Ids of brokers that get no new replicas, and that balancing empties. `klamm cluster drain` adds to it. Only the \
          value that is set for all brokers while they run counts.",
     ),
