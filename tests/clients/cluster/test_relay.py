@@ -76,10 +76,10 @@ def spread(cluster, topic):
     return topic
 
 
-def produce(settings, topic):
+def produce(settings, topic, partitions=PARTITIONS):
     """Writes its number to each partition, and gives the error codes."""
     producer, errors = Producer(settings), []
-    for partition in PARTITIONS:
+    for partition in partitions:
         producer.produce(topic, str(partition), partition=partition, on_delivery=lambda error, _: errors.append(error and error.code()))
     assert producer.flush(PATIENCE) == 0
     return errors
@@ -162,7 +162,10 @@ def test_other_brokers_apply_the_rights_of_the_client_and_not_those_of_the_relay
         for topic, operation in [("hers", AclOperation.WRITE), ("visible", AclOperation.DESCRIBE)]
     ]))
     assert produce(login(cluster, "alice"), spread(cluster, "hers")) == [None] * 3
-    assert produce(login(cluster, "alice"), spread(cluster, "visible")) == [KafkaError.TOPIC_AUTHORIZATION_FAILED] * 3
+    topic = spread(cluster, "visible")
+    # A producer for each leader: after one refusal, librdkafka fails the topic's other records without asking.
+    for partition in PARTITIONS:
+        assert produce(login(cluster, "alice"), topic, [partition]) == [KafkaError.TOPIC_AUTHORIZATION_FAILED]
 
 
 def test_only_a_broker_on_the_listener_of_brokers_may_act_for_a_client(cluster):
