@@ -360,11 +360,18 @@ impl LogDir {
     }
 
     fn try_take_reserve(&self, held: u64, bytes: u64) -> io::Result<()> {
+        let needed = bytes.saturating_sub(held) + bytes / 4;
+        // A trial that fails takes all the room for a moment, and writes of other threads fail with it. So it is not made
+        // if the file system knows the result. Some file systems report no size.
+        let space = self.fs.space(&self.path);
+        if space.is_ok_and(|space| space.total > 0 && space.usable < needed) {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
         let trial = self.path.join(format!("{RESERVE_FILE}.tmp"));
         let tried = self.fs.open(&trial, Mode::Truncate).and_then(|file| {
             // Some file systems reserve nothing: there only a write shows whether there is room.
             file.write_at(0, &[Bytes::from_static(&[0; TRIAL_BYTES])])?;
-            file.reserve(0, bytes.saturating_sub(held) + bytes / 4)
+            file.reserve(0, needed)
         });
         absent_is_fine(self.fs.remove(&trial))?;
         tried?;
@@ -621,6 +628,17 @@ mod tests {
             let fs = fs.power_cut(seed);
             assert!(fs.exists(Path::new("/data")).unwrap(), "seed {seed}");
         }
+    }
+
+    #[test]
+    fn looking_for_room_on_a_nearly_full_disk_takes_none_of_the_rest() {
+        let fs = MemoryFs::new();
+        let dir = LogDir::open(&fs.shared(), Path::new("/data"), &identity()).unwrap();
+        fs.set_capacity(fs.used() + (1 << 20));
+        let before = fs.calls();
+        assert!(!dir.take_reserve(0, 1 << 20).unwrap());
+        assert_eq!(fs.calls() - before, 1, "only the free space is asked for");
+        assert!(dir.take_reserve(0, 1 << 19).unwrap());
     }
 
     #[test]

@@ -37,6 +37,7 @@ def full(tmp_path):
         assert "panicked" not in broker.log.read_text(errors="replace")
     finally:
         if broker:
+            print(broker.log.read_text(errors="replace")[-6000:])
             broker.remove()
         disk.remove()
 
