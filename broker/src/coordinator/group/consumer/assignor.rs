@@ -2,7 +2,7 @@
 //!
 //! Both assign each partition of a subscribed topic to exactly one subscriber. `range` depends only on subscriptions.
 //! `uniform` gives members equal numbers of partitions, and moves as few as possible.
-//! `UniformAssignor`.
+//! Kafka: `RangeAssignor`, `UniformAssignor`.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
@@ -66,13 +66,23 @@ impl Task<'_> {
         match assignor {
             _ if self.candidates.is_empty() => Vec::new(),
             Assignor::Range => self.range(),
-            Assignor::Uniform if self.subscriptions.len() == 1 => self.uniform_alike(),
+            Assignor::Uniform if self.are_alike() => self.uniform_alike(),
             Assignor::Uniform => Mixed::new(self).assign(),
         }
     }
 
+    /// Whether all members subscribe to the same existing topics, even if they name them in different ways.
+    fn are_alike(&self) -> bool {
+        let used: BTreeSet<usize> = self.candidates.iter().map(|one| one.subscription).collect();
+        let mut subscriptions = used.iter().map(|number| &self.subscriptions[*number]);
+        let first = subscriptions.next();
+        subscriptions.all(|other| Some(other) == first)
+    }
+
+    /// The partitions that the first member subscribes to.
     fn places(&self) -> impl Iterator<Item = Place> {
-        let topics = self.partitions.iter();
+        let topics = &self.subscriptions[self.candidates[0].subscription];
+        let topics = self.partitions.iter().filter(|(topic, _)| topics.contains(topic));
         topics.flat_map(|(topic, count)| (0..*count).map(|number| (*topic, number)))
     }
 
@@ -142,11 +152,7 @@ impl Task<'_> {
     /// more now keep it if possible.
     fn uniform_alike(&self) -> Vec<BTreeSet<Place>> {
         let members = self.candidates.len();
-        let total: usize = self
-            .partitions
-            .values()
-            .map(|count| usize::try_from(*count).unwrap_or(0))
-            .sum();
+        let total = self.places().count();
         let (least, mut extras) = (total / members, total % members);
         let mut taken = BTreeSet::new();
         let mut surplus = Vec::new();
@@ -185,8 +191,12 @@ impl Task<'_> {
     }
 }
 
-/// How much a member has, its number, and that of its subscription; the least comes first.
-type First = Reverse<(usize, usize, usize)>;
+/// How many partitions a member has, how many it had before the current topic's turn, and its number. This order breaks
+/// ties as Kafka does.
+type Rank = (usize, usize, usize);
+
+/// The rank of a member, and the number of its subscription; the least comes first.
+type First = Reverse<(Rank, usize)>;
 
 /// State of `uniform` for members with different subscriptions.
 struct Mixed<'a> {
@@ -194,7 +204,9 @@ struct Mixed<'a> {
     given: Vec<BTreeSet<Place>>,
     owners: BTreeMap<Place, usize>,
     /// Members by their number of partitions, for each subscription.
-    loads: Vec<BTreeSet<(usize, usize)>>,
+    loads: Vec<BTreeSet<Rank>>,
+    /// The members that have changed in the current topic's turn, with their numbers of partitions before it.
+    before: BTreeMap<usize, usize>,
     /// The subscriptions that have each topic.
     subscribing: BTreeMap<Uuid, Vec<usize>>,
 }
@@ -212,13 +224,14 @@ impl<'a> Mixed<'a> {
                     given[index].insert(*place);
                 }
             }
-            loads[candidate.subscription].insert((given[index].len(), index));
+            loads[candidate.subscription].insert((given[index].len(), given[index].len(), index));
         }
         Mixed {
             task,
             given,
             owners,
             loads,
+            before: BTreeMap::new(),
             subscribing: task.subscribing(),
         }
     }
@@ -245,7 +258,7 @@ impl<'a> Mixed<'a> {
                 .then(one.cmp(other))
         });
         for (topic, count, _) in &topics {
-            let mut queue = self.queue(topic);
+            let mut queue = self.begin_turn(topic);
             for place in (0..*count).map(|number| (*topic, number)) {
                 if !self.owners.contains_key(&place)
                     && let Some((_, index)) = self.least_loaded(&mut queue)
@@ -270,22 +283,27 @@ impl<'a> Mixed<'a> {
     fn first(&self, subscription: usize) -> Option<First> {
         #[cfg(test)]
         tests::LOOKS.set(tests::LOOKS.get() + 1);
-        let (load, index) = self.loads[subscription].first()?;
-        Some(Reverse((*load, *index, subscription)))
+        Some(Reverse((*self.loads[subscription].first()?, subscription)))
     }
 
-    /// The members with the least of all subscriptions that have the topic.
-    fn queue(&self, topic: &Uuid) -> BinaryHeap<First> {
+    /// Begins a topic's turn. Returns the member with the least of each subscription that has the topic.
+    fn begin_turn(&mut self, topic: &Uuid) -> BinaryHeap<First> {
+        for (index, before) in std::mem::take(&mut self.before) {
+            let load = self.given[index].len();
+            let loads = &mut self.loads[self.task.candidates[index].subscription];
+            loads.remove(&(load, before, index));
+            loads.insert((load, load, index));
+        }
         let subscriptions = self.subscribing.get(topic).into_iter().flatten();
         subscriptions.filter_map(|number| self.first(*number)).collect()
     }
 
     /// The subscriber that has the least, and how much. A subscription may stand in the queue with less than its members have by
-    /// now, and never with more: then it finds its place when it comes up.
+    /// now: then it finds its place when it comes up.
     fn least_loaded(&self, queue: &mut BinaryHeap<First>) -> Option<(usize, usize)> {
         loop {
             let mut next = queue.peek_mut()?;
-            let Reverse((load, index, subscription)) = *next;
+            let Reverse(((load, _, index), subscription)) = *next;
             let now = self.first(subscription)?;
             if now == *next {
                 return Some((load, index));
@@ -303,21 +321,19 @@ impl<'a> Mixed<'a> {
                 owned.entry(*index).or_default().push(number);
             }
         }
-        let givers = owned.keys();
-        let mut givers: BinaryHeap<(usize, Reverse<usize>)> = givers
-            .map(|index| (self.given[*index].len(), Reverse(*index)))
-            .collect();
+        let givers = owned.keys().map(|index| (self.given[*index].len(), *index));
+        let mut givers: BinaryHeap<Rank> = givers.map(|(load, index)| (load, load, index)).collect();
         let mut has_moved = false;
-        let mut queue = self.queue(topic);
-        // A member that gets one has never so many that it would give again: its place among the givers may stay as it is.
-        while let (Some((most, Reverse(from))), Some((least, to))) =
+        let mut queue = self.begin_turn(topic);
+        // A member that gets one never has so many that it would give again, and one that gives never has so few that it
+        // would get one. So their places among the givers and in the queue may stay as they are.
+        while let (Some((most, before, from)), Some((least, to))) =
             (givers.pop(), self.least_loaded(&mut queue))
             && most > least + 1
         {
             if let Some(number) = owned.get_mut(&from).and_then(Vec::pop) {
                 self.give((*topic, number), to);
-                givers.push((most - 1, Reverse(from)));
-                queue.extend(self.first(self.task.candidates[from].subscription));
+                givers.push((most - 1, before, from));
                 has_moved = true;
             }
         }
@@ -333,9 +349,10 @@ impl<'a> Mixed<'a> {
 
     fn reload(&mut self, index: usize, change: impl FnOnce(&mut BTreeSet<Place>) -> bool) {
         let loads = &mut self.loads[self.task.candidates[index].subscription];
-        loads.remove(&(self.given[index].len(), index));
+        let before = *self.before.entry(index).or_insert(self.given[index].len());
+        loads.remove(&(self.given[index].len(), before, index));
         change(&mut self.given[index]);
-        loads.insert((self.given[index].len(), index));
+        loads.insert((self.given[index].len(), before, index));
     }
 }
 

@@ -121,7 +121,7 @@ pub(super) struct ConsumerGroup {
     /// Who holds each partition; of no use in a share group, where several may. Invariant: it is assigned to one member at
     /// most, or that has yet to give it up.
     owners: BTreeMap<Place, Str>,
-    /// The different subscriptions, with their numbers of members.
+    /// The different subscriptions, with their numbers of members. Invariant: each member points to one of these keys.
     subscriptions: BTreeMap<Arc<Subscription>, usize>,
     /// Topics that these name.
     topics: Index,

@@ -28,7 +28,7 @@ use klamm_protocol::{DecodeError, Decoder, Message, Str};
 
 use super::super::context::Context;
 use super::reconcile::{Holding, MemberState, Place, Places};
-use super::{ClassicSide, ConsumerGroup, Names, Profile, Resolved, Subscription, by_topic};
+use super::{ClassicSide, ConsumerGroup, Names, Profile, Resolved, Subscription, by_topic, less_one};
 use crate::coordinator::encoding::{Written, read_value, write};
 
 const GROUP: i16 = 3;
@@ -375,9 +375,20 @@ impl ConsumerGroup {
                 self.assignment_epoch = value.assignment_epoch;
                 self.assigned_at_ms = value.assignment_timestamp;
             }
-            ConsumerRecord::Member(member_id, None) => drop(self.members.remove(&member_id)),
+            ConsumerRecord::Member(member_id, None) => {
+                if let Some(member) = self.members.remove(&member_id) {
+                    less_one(&mut self.subscriptions, &member.profile.subscription);
+                }
+            }
             ConsumerRecord::Member(member_id, Some(value)) => {
-                self.members.entry(member_id).or_default().profile = value.into();
+                // Each record repeats its names. They are shared at once, or a group could be too large to be loaded.
+                let mut profile = Profile::from(value);
+                let alike = self.subscriptions.entry(profile.subscription);
+                profile.subscription = alike.key().clone();
+                *alike.or_default() += 1;
+                let member = self.members.entry(member_id).or_default();
+                let before = std::mem::replace(&mut member.profile, profile);
+                less_one(&mut self.subscriptions, &before.subscription);
             }
             ConsumerRecord::Target(member_id, Some(value)) => {
                 let topics = value.topic_partitions.into_iter();

@@ -35,6 +35,7 @@ impl ConsumerGroup {
             Kind::Consumer => cx.config.consumer.times,
             Kind::Share => cx.config.share.times,
         };
+        self.subscriptions.clear();
         // A member without a record of its fields has left, or never joined.
         let members = std::mem::take(&mut self.members);
         for (member_id, member) in members {

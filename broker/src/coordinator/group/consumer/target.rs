@@ -73,8 +73,9 @@ impl ConsumerGroup {
     /// The target assignments that differ from the current ones, and those of new members.
     fn new_targets(&self, topics: &dyn Topics, cx: &Context<'_>) -> Vec<(Str, BTreeSet<Place>)> {
         let mut partitions = BTreeMap::new();
-        let numbers: BTreeMap<&Subscription, usize> =
-            self.subscriptions.keys().map(|one| &**one).zip(0..).collect();
+        // By address, since members share their subscriptions. Comparing the names would read them all for each member.
+        let numbers: BTreeMap<*const Subscription, usize> =
+            self.subscriptions.keys().map(Arc::as_ptr).zip(0..).collect();
         let subscriptions = self.subscriptions.keys();
         let task = Task {
             subscriptions: subscriptions
@@ -86,7 +87,7 @@ impl ConsumerGroup {
                 .map(|(member_id, member)| Candidate {
                     member_id,
                     instance_id: member.profile.instance_id.as_ref(),
-                    subscription: numbers[&*member.profile.subscription],
+                    subscription: numbers[&Arc::as_ptr(&member.profile.subscription)],
                     current: &member.target,
                 })
                 .collect(),

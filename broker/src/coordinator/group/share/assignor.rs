@@ -4,6 +4,7 @@
 //! one at most, and as few partitions as possible move.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use klamm_protocol::{Str, Uuid};
 
@@ -17,12 +18,20 @@ pub(super) const SIMPLE: &str = "simple";
 /// The target assignments that differ from the current ones, and those of new members.
 pub(super) fn new_targets(group: &ConsumerGroup, topics: &Readable<'_>) -> Vec<(Str, BTreeSet<Place>)> {
     let members: Vec<_> = group.members.iter().collect();
-    let topics_of = members.iter().map(|(_, member)| {
-        let names = member.profile.subscription.names.iter();
-        names.filter_map(|name| topics.id_of(name)).collect()
-    });
-    let topics_of: Vec<BTreeSet<Uuid>> = topics_of.collect();
-    let wanted: BTreeSet<&Uuid> = topics_of.iter().flatten().collect();
+    // Members share their subscriptions, and the names of each are looked up once.
+    let mut subscribed: BTreeMap<_, BTreeSet<Uuid>> = BTreeMap::new();
+    for (_, member) in &members {
+        let subscription = &member.profile.subscription;
+        let ids = subscription.names.iter().filter_map(|name| topics.id_of(name));
+        subscribed
+            .entry(Arc::as_ptr(subscription))
+            .or_insert_with(|| ids.collect());
+    }
+    let topics_of = members
+        .iter()
+        .map(|(_, member)| &subscribed[&Arc::as_ptr(&member.profile.subscription)]);
+    let topics_of: Vec<_> = topics_of.collect();
+    let wanted: BTreeSet<&Uuid> = subscribed.values().flatten().collect();
     let partitions = topics
         .states
         .readable()
@@ -43,7 +52,7 @@ pub(super) fn new_targets(group: &ConsumerGroup, topics: &Readable<'_>) -> Vec<(
 /// The partitions of each member, from its subscribed topics and its current partitions.
 fn assign(
     partitions: &BTreeMap<Uuid, &BTreeSet<i32>>,
-    topics_of: &[BTreeSet<Uuid>],
+    topics_of: &[&BTreeSet<Uuid>],
     current: &[&BTreeSet<Place>],
 ) -> Vec<BTreeSet<Place>> {
     let places_of = |topic: &Uuid| {
@@ -145,7 +154,8 @@ mod tests {
             for _ in 0..4 {
                 let members = 1 + random.next() as usize % 12;
                 given.resize(members, BTreeSet::new());
-                let wanted = vec![partitions.keys().copied().collect(); members];
+                let all = partitions.keys().copied().collect();
+                let wanted = vec![&all; members];
                 let current: Vec<_> = given.iter().collect();
                 let next = assign(&partitions, &wanted, &current);
                 let again = assign(&partitions, &wanted, &next.iter().collect::<Vec<_>>());
@@ -164,7 +174,7 @@ mod tests {
     fn members_get_what_they_want_and_nothing_else() {
         let (one, two) = ((0..2).collect(), (0..2).collect());
         let partitions = [(topic(1), &one), (topic(2), &two)].into();
-        let wanted = [[topic(1)].into(), [topic(1), topic(2)].into()];
+        let wanted = [&[topic(1)].into(), &[topic(1), topic(2)].into()];
         let nothing = BTreeSet::new();
         let given = assign(&partitions, &wanted, &[&nothing, &nothing]);
         assert!(given[0].iter().all(|place| place.0 == topic(1)) && !given[0].is_empty());

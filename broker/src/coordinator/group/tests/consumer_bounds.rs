@@ -1,11 +1,15 @@
 //! The limits for a single client in a consumer group.
 
+use std::sync::Arc;
+
 use klamm_protocol::messages::consumer_group_describe::ConsumerGroupDescribeRequest;
 use klamm_protocol::messages::consumer_group_heartbeat::ConsumerGroupHeartbeatRequest;
+use klamm_protocol::messages::share_group_heartbeat::ShareGroupHeartbeatRequest;
 use klamm_protocol::{ErrorCode, Str};
 
-use super::world::World;
-use crate::coordinator::group::consumer::ConsumerGroup;
+use super::world::{LOOKUPS, World};
+use crate::coordinator::group::consumer::{ConsumerGroup, Portion};
+use crate::coordinator::group::stored::Stored;
 use crate::coordinator::group::{CoordinatorConfig, GroupRequest, GroupResponse};
 
 fn joining(member: &str) -> ConsumerGroupHeartbeatRequest {
@@ -73,6 +77,44 @@ fn members_subscribe_to_so_many_topics_together() {
     };
     assert_eq!(beat(&mut world, request), ErrorCode::INVALID_REQUEST);
     assert_eq!(world.records().len(), written);
+}
+
+#[test]
+fn members_share_their_subscription_also_while_their_group_is_loaded() {
+    let mut world = World::new(CoordinatorConfig::default(), 1);
+    for member in ["a", "b"] {
+        let request = ConsumerGroupHeartbeatRequest {
+            subscribed_topic_names: Some(vec!["t".into()]),
+            ..joining(member)
+        };
+        assert_eq!(beat(&mut world, request), ErrorCode::NONE);
+    }
+    let mut loading = ConsumerGroup::new("g".into(), Portion::default());
+    for record in world.records() {
+        if let Stored::Consumer(_, record) = record {
+            loading.replay(record);
+        }
+    }
+    let [a, b] = ["a", "b"].map(|member| &loading.members[member].profile.subscription);
+    assert!(Arc::ptr_eq(a, b));
+}
+
+#[test]
+fn an_assignment_of_a_share_group_looks_up_a_subscription_once_for_all_its_members() {
+    let mut world = World::new(CoordinatorConfig::default(), 1);
+    let names: Vec<Str> = (0..100).map(|number| Str::from(format!("{number}"))).collect();
+    for member in 0..50 {
+        let request = ShareGroupHeartbeatRequest {
+            group_id: "g".into(),
+            member_id: member.to_string().into(),
+            subscribed_topic_names: Some(names.clone()),
+            ..Default::default()
+        };
+        world.advance(if member == 49 { 2_000 } else { 0 });
+        LOOKUPS.set(0);
+        world.ask("c", 1, GroupRequest::ShareGroupHeartbeat(request));
+    }
+    assert!((100..1_000).contains(&LOOKUPS.get()), "{}", LOOKUPS.get());
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! A coordinator with a log under it that the test holds in its hands.
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use klamm_protocol::record::{Batch, INFLATE_LIMIT_BYTES};
@@ -20,6 +21,11 @@ use crate::{ConnectionId, Now, RequestId};
 /// When the tests' clocks begin, in milliseconds of the epoch.
 pub const START_UNIX_MS: i64 = 1_000_000;
 
+thread_local! {
+    /// How often a topic was looked up by its name.
+    pub static LOOKUPS: Cell<usize> = const { Cell::new(0) };
+}
+
 /// Topics and how many partitions they have: three, where nobody changes that. Ids are made of the first letter of the name.
 pub struct TestTopics(pub BTreeMap<String, i32>, GroupTimes, pub StreamsRules);
 
@@ -31,6 +37,7 @@ impl TestTopics {
 
 impl Topics for TestTopics {
     fn id_of(&self, name: &str) -> Option<Uuid> {
+        LOOKUPS.set(LOOKUPS.get() + 1);
         self.0.contains_key(name).then(|| TestTopics::id(name))
     }
 

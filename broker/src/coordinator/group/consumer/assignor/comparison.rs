@@ -106,7 +106,6 @@ fn groups_are_assigned_as_by_kafkas_own_classes() {
     };
     let mut random = Random::new(11);
     let mut below = |bound: u64| (random.next() % bound) as usize;
-    let (mut ours, mut theirs) = ([(0, 0); 2], [(0, 0); 2]);
     for round in 0..GROUPS {
         let topics: Vec<i32> = (0..1 + below(6)).map(|_| 1 + below(9) as i32).collect();
         let mut group = Group::alike(&[], &topics);
@@ -142,25 +141,14 @@ fn groups_are_assigned_as_by_kafkas_own_classes() {
             }
             group.assign(Assignor::Uniform);
             let own = || group.members.iter().map(|member| &member.current);
-            let kind = usize::from(group.subscriptions.len() > 1);
-            let (even, theirs_even) = (unevenness(own()), unevenness(uniform.iter()));
+            let our = (unevenness(own()), moved(&before, own()));
+            let their = (unevenness(uniform.iter()), moved(&before, uniform.iter()));
             assert!(
-                kind == 1 || even == theirs_even,
-                "uniform, group {round}, step {step}"
+                our.0 <= their.0 && our.1 <= their.1,
+                "uniform, group {round}, step {step}: {our:?} beside {their:?}"
             );
-            ours[kind].0 += even;
-            ours[kind].1 += moved(&before, own());
-            theirs[kind].0 += theirs_even;
-            theirs[kind].1 += moved(&before, uniform.iter());
         }
     }
-    assert!(ours[0].1 <= theirs[0].1, "{ours:?} {theirs:?}");
-    // Where subscriptions differ, neither finds the best in every group: all together are as good, but for one in a hundred.
-    let is_as_good = |ours: usize, theirs: usize| ours * 100 <= theirs * 101;
-    assert!(
-        is_as_good(ours[1].0, theirs[1].0) && is_as_good(ours[1].1, theirs[1].1),
-        "{ours:?} {theirs:?}"
-    );
     kafka.process.kill().unwrap();
     kafka.process.wait().unwrap();
 }

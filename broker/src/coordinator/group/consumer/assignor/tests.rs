@@ -141,6 +141,16 @@ fn uniform_moves_no_more_than_it_takes() {
     assert_eq!(group.shown(), "b: 1-0 1-2, c: 1-1 1-3 1-4");
 }
 
+#[test]
+fn subscriptions_that_come_to_the_same_topics_count_as_one() {
+    let mut group = Group::alike(&["a", "c"], &[4, 4]);
+    group.assign(Assignor::Uniform);
+    group.subscriptions.push(group.subscriptions[0].clone());
+    group.members.insert(1, Someone::new("b", 1));
+    group.assign(Assignor::Uniform);
+    assert_eq!(group.shown(), "a: 1-0 1-1 1-2, b: 1-3 2-3, c: 2-0 2-1 2-2");
+}
+
 /// Everybody else waits for it.
 #[test]
 fn a_thousand_different_subscriptions_are_not_looked_through_for_each_partition() {
@@ -163,6 +173,20 @@ fn a_thousand_different_subscriptions_are_not_looked_through_for_each_partition(
         assert!(LOOKS.get() < 100_000, "{} looks", LOOKS.get());
     }
     assert!(group.loads().iter().all(|load| (3..=4).contains(load)));
+}
+
+#[test]
+fn the_work_of_an_assignment_grows_with_the_partitions_that_move_and_not_with_their_square() {
+    let mut group = Group::alike(&["first"], &[3_000, 1]);
+    group.assign(Assignor::Uniform);
+    group.subscriptions.push([topic(1)].into());
+    let joining = (0..1_000).map(|member| Someone::new(&member.to_string(), member % 2));
+    group.members.extend(joining);
+    LOOKS.set(0);
+    group.assign(Assignor::Uniform);
+    group.check();
+    assert!(LOOKS.get() < 30_000, "{} looks", LOOKS.get());
+    assert!(group.loads().iter().all(|load| (2..=3).contains(load)));
 }
 
 #[test]
