@@ -41,6 +41,8 @@ pub(crate) struct Context {
     /// When this broker's session with the controller ends, as far as it knows. After that, other brokers may lead its
     /// partitions without its knowledge.
     pub session_ends_ms: u64,
+    /// When a session that had ended was last renewed. The metadata may still lack what happened in between.
+    pub session_regained_ms: Option<u64>,
     pub random: Random,
     /// The levels of the log.
     pub loggers: Loggers,
@@ -113,6 +115,7 @@ impl Context {
             metadata_index: 0,
             broker_epoch: -1,
             session_ends_ms: u64::MAX,
+            session_regained_ms: None,
             random,
             loggers: Loggers::default(),
             audit: Audit::default(),

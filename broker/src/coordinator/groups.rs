@@ -10,6 +10,7 @@ use crate::connection::Caller;
 use crate::context::Context;
 use crate::coordinator::group::{self, Coordinator, CoordinatorConfig, GroupRequest, GroupResponse, Topics};
 use crate::coordinator::host::{Host, Hosted};
+use crate::metadata::cluster::is_alone;
 use crate::metadata::internal_topics::CONSUMER_OFFSETS;
 use crate::router::Response;
 
@@ -46,7 +47,13 @@ impl Groups {
             client_id: caller.client_id.clone().unwrap_or_default(),
             client_host: format!("/{}", caller.connection.peer.ip().to_canonical()).into(),
         };
-        self.tell().request(cx.now, from, request, &Catalogue(cx));
+        let has_no_session = cx.session_ends_ms < cx.now.elapsed_ms && !is_alone(cx);
+        let coordinator = self.tell();
+        coordinator.lacked_session_ms = match has_no_session {
+            true => Some(cx.now.elapsed_ms),
+            false => cx.session_regained_ms,
+        };
+        coordinator.request(cx.now, from, request, &Catalogue(cx));
     }
 }
 

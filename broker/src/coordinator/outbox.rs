@@ -139,6 +139,11 @@ impl<R> Outbox<R> {
         self.produced
     }
 
+    /// Whether there are records that no batch has taken yet.
+    pub fn has_fresh(&self) -> bool {
+        !self.fresh.is_empty()
+    }
+
     /// Adds an answer that leaves once all records so far are committed.
     pub fn reply(&mut self, reply: R) {
         self.replies.push_back((self.produced, reply));

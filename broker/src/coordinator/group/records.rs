@@ -126,6 +126,11 @@ pub(super) fn offset_record(
     })
 }
 
+/// A record that changes nothing and that every reader of the topic understands: it deletes an offset that cannot exist.
+pub(super) fn no_change(timestamp_ms: i64) -> Written {
+    offset_record(timestamp_ms, &Str::EMPTY, &Str::EMPTY, -1, None)
+}
+
 fn group_key(group: &Str) -> Result<Bytes, EncodeError> {
     encode(&GroupMetadataKey { group: group.clone() }, GROUP_KEY, 0)
 }

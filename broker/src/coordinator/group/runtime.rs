@@ -61,6 +61,8 @@ use crate::{Now, RequestId};
 /// ```
 #[derive(Debug)]
 pub struct Coordinator {
+    /// The latest time at which this broker had no session with the controller. The caller keeps it up to date.
+    pub lacked_session_ms: Option<u64>,
     config: Arc<CoordinatorConfig>,
     random: Random,
     shards: Shards<GroupShard>,
@@ -79,6 +81,7 @@ impl Coordinator {
     /// A coordinator without any partition. Member ids come from `seed`.
     pub fn new(config: CoordinatorConfig, seed: u64) -> Coordinator {
         Coordinator {
+            lacked_session_ms: None,
             config: Arc::new(config),
             random: Random::new(seed),
             shards: Shards::new(),
@@ -461,13 +464,14 @@ impl Coordinator {
     }
 
     fn fetch(&mut self, call: &Call, request: OffsetFetchRequest, topics: &dyn Topics) {
-        let require_stable = request.require_stable;
+        let (require_stable, lacked_session_ms) = (request.require_stable, self.lacked_session_ms);
         let groups = groups_of_fetch(call.version, request);
         self.gather(call, Kind::Fetch, groups.len());
         for (slot, group) in groups.into_iter().enumerate() {
             let refused = Part::Fetched(nothing_fetched(&group));
             let group_id = group.group_id.clone();
             self.ask_part(call, slot, &group_id, refused, |shard| {
+                shard.confirm_leadership(call.now, lacked_session_ms);
                 shard.fetch(call, slot, group, require_stable, topics)
             });
         }

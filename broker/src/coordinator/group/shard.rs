@@ -16,6 +16,7 @@ use super::consumer::records::{ConsumerRecord, Kind};
 use super::consumer::{ConsumerGroup, Kept};
 use super::context::Context;
 use super::interface::{GroupResponse, Reply, refused_join};
+use super::records::no_change;
 use super::share::ShareGroup;
 use super::state::{Group, Members};
 use super::stored::{self, Stored};
@@ -37,6 +38,8 @@ pub(crate) struct GroupShard {
     producers: Producers,
     commits: u64,
     kept: Kept,
+    /// When it was loaded, or last began to confirm that this broker leads its partition.
+    confirmed_ms: u64,
 }
 
 /// Groups by producer id.
@@ -54,6 +57,7 @@ impl GroupShard {
             producers: Producers::new(),
             commits: 0,
             kept,
+            confirmed_ms: 0,
         }
     }
 
@@ -84,6 +88,20 @@ impl GroupShard {
             kept: &self.kept,
         };
         (&mut self.groups, cx, &mut self.producers)
+    }
+
+    /// Makes the next answers wait for a write, if another broker may have taken over while this one had no session.
+    ///
+    /// Every successor comes from the ISR and no longer fetches from this broker. So the write is committed only if there is
+    /// none, and otherwise the answers become NOT_COORDINATOR. The controller is not needed: groups go on without it.
+    pub(super) fn confirm_leadership(&mut self, now: Now, lacked_session_ms: Option<u64>) {
+        if lacked_session_ms.is_none_or(|lacked_ms| lacked_ms < self.confirmed_ms) {
+            return;
+        }
+        self.confirmed_ms = now.elapsed_ms;
+        if !self.outbox.has_fresh() {
+            self.outbox.record_or_fail(no_change(now.unix_ms));
+        }
     }
 
     /// Writes the marker that ends a producer's transaction. `token` is reported once it is committed.
@@ -292,6 +310,7 @@ impl Shard for GroupShard {
     fn start(&mut self, now: Now, log: Source) {
         // If the last offsets of a group were deleted one by one, a compacted log may have nothing of it.
         self.outbox = Outbox::after_loading(log.end_offset);
+        self.confirmed_ms = now.elapsed_ms;
         let interval_ms = self.config.offsets_retention_check_interval_ms;
         let (groups, mut cx, _) = self.parts(now);
         cx.timers

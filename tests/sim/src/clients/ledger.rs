@@ -410,8 +410,9 @@ async fn commit_offset(
         .map(drop)
 }
 
-/// Whether the client's broker can commit a record of the group. A coordinator that was replaced behind a cut cannot, and
-/// would answer OffsetFetch with old offsets. For the member of a group, joining is that proof.
+/// Whether the client's broker can commit a record of the group. A coordinator that an operator has replaced cannot, and
+/// answers OffsetFetch with old offsets until it hears of that or its session ends.
+/// For the member of a group, joining is that proof.
 async fn is_coordinator(client: &mut Client, name: &'static str) -> bool {
     let partition = OffsetCommitRequestPartition {
         partition_index: 1,

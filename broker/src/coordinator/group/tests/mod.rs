@@ -11,11 +11,13 @@ mod streams_history;
 mod world;
 
 use bytes::Bytes;
+use klamm_protocol::ErrorCode;
 use klamm_protocol::messages::join_group::{JoinGroupRequest, JoinGroupRequestProtocol};
+use klamm_protocol::messages::offset_fetch::{OffsetFetchRequest, OffsetFetchRequestGroup};
 use klamm_protocol::messages::sync_group::{SyncGroupRequest, SyncGroupRequestAssignment};
 use klamm_protocol::record::Batch;
 
-use crate::coordinator::group::{Coordinator, CoordinatorConfig, GroupRequest};
+use crate::coordinator::group::{Coordinator, CoordinatorConfig, GroupRequest, GroupResponse};
 use crate::coordinator::shards::{Sharded, Source};
 
 /// Runs 150 random histories, or that of `GROUP_SEED=n` alone.
@@ -93,6 +95,52 @@ fn what_is_written_for_a_member_that_comes_back_is_no_more_than_it_sends() {
             .to_record()
     });
     assert_eq!(now, later);
+}
+
+#[test]
+fn offsets_wait_for_a_write_if_the_broker_was_without_a_session_since_the_last_one() {
+    let mut world = world::World::new(CoordinatorConfig::default(), 1);
+    let fetch = |world: &mut world::World| {
+        let group = OffsetFetchRequestGroup {
+            group_id: "g".into(),
+            ..Default::default()
+        };
+        let request = OffsetFetchRequest {
+            groups: vec![group; 3],
+            ..Default::default()
+        };
+        world.ask("c", 8, GroupRequest::OffsetFetch(request));
+        (world.unanswered.len(), world.records().len())
+    };
+    world.held = true;
+    assert_eq!(fetch(&mut world), (0, 0), "a session is proof enough");
+
+    // Only the controller is gone: the followers still fetch.
+    world.advance(10);
+    world.coordinator.lacked_session_ms = Some(10);
+    assert_eq!(fetch(&mut world), (1, 1), "one record for all groups");
+    world.release();
+    assert!(world.unanswered.is_empty());
+
+    // The session is back. The metadata may not be, so the first request still writes.
+    world.advance(10);
+    world.coordinator.lacked_session_ms = Some(20);
+    world.advance(10);
+    assert_eq!([fetch(&mut world), fetch(&mut world)], [(0, 2); 2]);
+
+    // The broker is cut off, and later learns of its successor.
+    world.held = true;
+    world.advance(10);
+    world.coordinator.lacked_session_ms = Some(40);
+    assert_eq!(fetch(&mut world), (1, 3));
+    let partition = world.coordinator.partition_of("g");
+    world.coordinator.unloaded(partition);
+    world.settle();
+    let Some((_, GroupResponse::OffsetFetch(answer))) = world.answers.pop() else {
+        panic!("no answer");
+    };
+    assert_eq!(answer.groups[0].error_code, ErrorCode::NOT_COORDINATOR);
+    assert_eq!(world.reloaded().coordinator.groups().count(), 0);
 }
 
 #[test]
