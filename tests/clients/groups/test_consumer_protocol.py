@@ -1,11 +1,13 @@
 """Groups of the consumer protocol (KIP-848) beyond what every client line can do: static members, patterns, settings of a
 group, Kafka's own tools, and what lies in the log."""
 
+import json
 import re
 import subprocess
+import time
 
 import pytest
-from broker import kafka_launcher
+from broker import kafka_launcher, klamm_binary
 from client import Record, eventually, load
 from conftest import create
 from confluent_kafka import Consumer
@@ -81,6 +83,27 @@ def test_a_pattern_takes_in_topics_that_come_later(client, fresh, join):
     create(client, f"{prefix}-two", 1)
     create(client, fresh("other"), 1)
     eventually(lambda: member.has() == {(f"{prefix}-one", 0), (f"{prefix}-two", 0)}, "the one that came later")
+
+
+def test_klamm_group_tells_of_such_a_group_and_moves_it(broker, client, topic, join):
+    def klamm(*words):
+        command = [klamm_binary(), "group", *words, "--bootstrap-server", broker.bootstrap, "--format", "json"]
+        return json.loads(subprocess.run(command, check=True, capture_output=True, timeout=60).stdout)
+
+    client.produce(topic, [Record(0, b"old", timestamp=int(time.time() - 3600) * 1000), Record(0, b"new")])
+    member = join([topic], client_id="reader", enable_auto_commit=False)
+    eventually(lambda: len(member.has()) == 3, "all three")
+    described = klamm("describe", join.group)
+    assert (described["type"], described["assignor"]) == ("consumer", "uniform")
+    assert [(one["client"], len(one["partitions"])) for one in described["members"]] == [("reader", 3)]
+    member.close()
+    eventually(lambda: klamm("describe", join.group)["state"] == "Empty", "an empty group")
+    assert {row["group"]: row["type"] for row in klamm("list")}[join.group] == "consumer"
+    klamm("reset-offsets", join.group, "--topic", topic, "--to-earliest", "--execute")
+    (behind,) = [row for row in klamm("lag", join.group) if row["lag"]]
+    assert behind["lag"] == 2 and behind["lag_seconds"] >= 3600
+    klamm("delete", join.group, "--execute")
+    assert join.group not in [row["group"] for row in klamm("list")]
 
 
 @needs_kafka

@@ -57,10 +57,10 @@ def configure(broker, group, **settings):
         altered.result(DEADLINE)
 
 
-def produce(broker, topic, values):
+def produce(broker, topic, values, **fields):
     producer = Producer({"bootstrap.servers": broker.bootstrap})
     for value in values:
-        producer.produce(topic, str(value).encode())
+        producer.produce(topic, str(value).encode(), **fields)
     assert producer.flush(DEADLINE) == 0
 
 
@@ -184,7 +184,7 @@ def test_klamm_group_tells_of_a_share_group_and_moves_it(broker, topic):
         return sum(row["lag"] for row in json.loads(klamm("lag", group)))
 
     configure(broker, group)
-    produce(broker, topic, range(10))
+    produce(broker, topic, range(10), timestamp=int(time.time() - 3600) * 1000)
     member = consumer(broker, group, topic)
     read([member], range(10))
     member.commit_sync()
@@ -193,6 +193,7 @@ def test_klamm_group_tells_of_a_share_group_and_moves_it(broker, topic):
     assert lag() == 0
     klamm("reset-offsets", group, "--all-topics", "--to-earliest", "--execute")
     assert lag() == 10
+    assert max(row["lag_seconds"] for row in json.loads(klamm("lag", group))) >= 3600
     klamm("delete", group, "--execute")
     assert group not in klamm("list")
 
