@@ -143,8 +143,9 @@ fn groups_are_assigned_as_by_kafkas_own_classes() {
             let own = || group.members.iter().map(|member| &member.current);
             let our = (unevenness(own()), moved(&before, own()));
             let their = (unevenness(uniform.iter()), moved(&before, uniform.iter()));
+            // Kafka may stop before a group with different subscriptions is even. Only then may ours move more.
             assert!(
-                our.0 <= their.0 && our.1 <= their.1,
+                our <= their,
                 "uniform, group {round}, step {step}: {our:?} beside {their:?}"
             );
         }
