@@ -3,7 +3,7 @@
 //! ```text
 //! meta.properties                     version=1, node.id, cluster.id, directory.id, klamm.format=1
 //! .lock                               held while a process uses the directory
-//! .kafka_cleanshutdown                {"version":0,"brokerEpoch":N}; there only after a clean shutdown
+//! .kafka_cleanshutdown                {"version":0,"brokerEpoch":N}; from a clean shutdown until a log is opened
 //! recovery-point-offset-checkpoint    up to where each log is durable            (see `checkpoint`)
 //! log-start-offset-checkpoint         where each log starts, if behind its first segment's base
 //! replication-offset-checkpoint       each log's high watermark
@@ -19,6 +19,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use klamm_protocol::Uuid;
@@ -39,7 +40,7 @@ pub const FORMAT: u32 = 1;
 pub const META_FILE: &str = "meta.properties";
 /// Locked while a process uses the directory.
 pub const LOCK_FILE: &str = ".lock";
-/// Exists only after a clean shutdown.
+/// Exists from a clean shutdown until a log is opened again.
 pub const CLEAN_FILE: &str = ".kafka_cleanshutdown";
 /// Reserved space for a full disk.
 pub const RESERVE_FILE: &str = "klamm.reserve";
@@ -138,6 +139,8 @@ pub struct LogDir {
     path: PathBuf,
     identity: Identity,
     clean_epoch: Option<i64>,
+    /// Whether the marker of a clean shutdown is durably gone.
+    is_unmarked: AtomicBool,
     _lock: Box<dyn FileLock>,
 }
 
@@ -145,8 +148,7 @@ impl LogDir {
     /// Takes a directory into use: creates it if missing, locks it, and reads its identity, or writes `fresh` if it
     /// has none yet.
     ///
-    /// Removes the marker of a clean shutdown (see [`LogDir::clean_epoch`]), so that a crash from now on is
-    /// recognised. Removes the directories of deleted logs.
+    /// Removes the directories of deleted logs. The marker of a clean shutdown stays until [`LogDir::mark_in_use`].
     ///
     /// # Errors
     /// Any [`LogDirError`].
@@ -189,12 +191,13 @@ impl LogDir {
                 fresh.clone()
             }
         };
-        let clean_epoch = take_clean_marker(&**fs, path).map_err(io)?;
+        let clean_epoch = read_clean_marker(&**fs, path).map_err(io)?;
         let dir = LogDir {
             fs: Arc::clone(fs),
             path: path.to_owned(),
             identity,
             clean_epoch,
+            is_unmarked: AtomicBool::new(false),
             _lock: lock,
         };
         dir.remove_deleted().map_err(io)?;
@@ -322,8 +325,21 @@ impl LogDir {
         self.fs.sync_all(&self.path)
     }
 
+    /// Removes the marker of a clean shutdown, so that a crash from now on is recognised. Call it before a log is opened.
+    /// A start that is refused does not get that far, and its logs need no recovery.
+    pub fn mark_in_use(&self) -> io::Result<()> {
+        if !self.is_unmarked.load(Ordering::Acquire) {
+            absent_is_fine(self.fs.remove(&self.path.join(CLEAN_FILE)))?;
+            // Also if it was absent: another thread, or a process that was killed, may not have synced its removal.
+            self.fs.sync_dir(&self.path)?;
+            self.is_unmarked.store(true, Ordering::Release);
+        }
+        Ok(())
+    }
+
     /// Leaves the marker of a clean shutdown. Call it after every log is closed and all checkpoints are written.
     pub fn mark_clean(&self, broker_epoch: i64) -> io::Result<()> {
+        self.is_unmarked.store(false, Ordering::Release);
         let text = format!("{{\"version\":0,\"brokerEpoch\":{broker_epoch}}}");
         sys::replace(&*self.fs, &self.path.join(CLEAN_FILE), text.into())
     }
@@ -469,20 +485,8 @@ fn parse_name(name: &str) -> Option<(&str, i32)> {
     Some((topic, partition.parse().ok()?)).filter(|(topic, _)| plain && !topic.is_empty())
 }
 
-/// Removes the marker durably. Returns its broker epoch, -1 if it has none; a damaged marker counts as missing.
-fn take_clean_marker(fs: &dyn Fs, path: &Path) -> io::Result<Option<i64>> {
-    let file = path.join(CLEAN_FILE);
-    if !fs.exists(&file)? {
-        return Ok(None);
-    }
-    let epoch = read_clean_marker(fs, path)?;
-    fs.remove(&file)?;
-    fs.sync_dir(path)?;
-    Ok(epoch)
-}
-
-/// The broker epoch under which a directory was last shut down cleanly, -1 if it is unknown. `None` after a crash, and
-/// while the directory is in use.
+/// The broker epoch under which a directory was last shut down cleanly, -1 if it is unknown. `None` after a crash,
+/// while logs are open, and if the marker is damaged.
 ///
 /// # Errors
 /// I/O errors.
@@ -725,7 +729,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clean_shutdown_is_believed_once() {
+    fn a_clean_shutdown_is_believed_until_the_directory_is_in_use() {
         let fs = MemoryFs::new();
         let open = || LogDir::open(&fs.shared(), Path::new("/data"), &identity()).unwrap();
         assert_eq!(open().clean_epoch(), None);
@@ -733,6 +737,8 @@ mod tests {
         let marker = sys::read_all(&fs, Path::new("/data/.kafka_cleanshutdown"), 100).unwrap();
         assert_eq!(marker, b"{\"version\":0,\"brokerEpoch\":11}");
         assert_eq!(open().clean_epoch(), Some(11));
+        assert_eq!(open().clean_epoch(), Some(11));
+        open().mark_in_use().unwrap();
         assert_eq!(open().clean_epoch(), None);
     }
 

@@ -654,6 +654,10 @@ impl Job {
 impl OpenLog {
     /// Opens or creates the log. If the directory of its name belongs to a deleted topic, that is put aside first.
     fn open(&self, fs: &Arc<dyn Fs>) -> Result<Log, OpenError> {
+        self.dir.mark_in_use().map_err(|error| OpenError::Io {
+            path: self.dir.path().to_owned(),
+            error,
+        })?;
         let (path, owner) = match Log::open(fs, self.options.clone()) {
             Err(OpenError::OtherTopic { path, found }) => (path, found),
             result => return result,

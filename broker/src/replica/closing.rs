@@ -54,6 +54,15 @@ impl Replicas {
         (was_clean || self.has_begun) && !self.partitions.iter().any(|(_, slot)| waits(slot))
     }
 
+    /// The broker epoch for the marker. A broker that has not registered is still known by its previous one.
+    fn last_epoch(&self, cx: &Context, lane: LaneId) -> i64 {
+        let dir = self.dirs.get(lane).and_then(|disk| disk.dir.as_ref());
+        let previous = dir.and_then(|dir| dir.clean_epoch());
+        previous
+            .filter(|_| cx.broker_epoch < 0)
+            .unwrap_or(cx.broker_epoch)
+    }
+
     pub(super) fn close_log(&mut self, cx: &mut Context, key: LogKey) {
         let synced = !matches!(self.closing, Closing::Logs { synced: false, .. });
         if let Some(Slot::Online(partition)) = self.partitions.get_mut(&key) {
@@ -92,7 +101,7 @@ impl Replicas {
                 for lane in self.dirs.idle() {
                     // Without the marker, the next start recovers the logs that this run did not.
                     let ending = match self.is_recovered(lane) {
-                        true => Ending::Clean(cx.broker_epoch),
+                        true => Ending::Clean(self.last_epoch(cx, lane)),
                         false => Ending::Unclean,
                     };
                     self.write_checkpoints(cx, lane, ending);

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use klamm_protocol::ErrorCode;
 use klamm_protocol::messages::fetch::FetchRequest;
+use klamm_storage::log_dir::read_clean_marker;
 use klamm_storage::sys::memory::{Fault, MemoryFs};
 use klamm_storage::sys::{self, Fs, Mode};
 
@@ -78,6 +79,21 @@ fn a_broker_that_was_alone_does_not_become_one_of_several_nor_the_other_way_roun
         "{message}"
     );
     assert!(Harness::try_open(MemoryFs::new(), several.into(), None).is_ok());
+}
+
+#[test]
+fn a_start_that_is_refused_keeps_the_mark_of_a_clean_shutdown() {
+    let disk = images().0[0].disk();
+    let marks = || ["/a", "/b"].map(|dir| read_clean_marker(&disk, Path::new(dir)).expect("it is sound"));
+    let before = marks();
+    assert!(before.iter().all(Option::is_some));
+    let several = [
+        ("controller.quorum.voters", "1@a:1,2@b:1,3@c:1"),
+        ("listeners", "PLAINTEXT://:9092,CONTROLLER://:9093"),
+    ];
+    let several = several.map(|(name, value)| (name.to_owned(), value.to_owned()));
+    assert!(Harness::try_open(disk.clone(), several.into(), None).is_err());
+    assert_eq!(marks(), before);
 }
 
 /// The disks that a broker with records leaves after a clean shutdown and after a kill, and the records.
