@@ -101,11 +101,25 @@ pub(crate) struct Core {
 }
 
 /// A node that follows the committed log, as known from its requests.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Follower {
     pub(crate) index: u64,
-    /// The tick of its last request.
-    heard: u64,
+    pub(crate) heard: Heard,
+}
+
+/// When a leader has heard from another node, in ticks.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Heard {
+    pub(crate) last: u64,
+    /// The last time that the node had all committed entries.
+    pub(crate) caught_up: Option<u64>,
+}
+
+impl Heard {
+    fn again(&mut self, now: u64, is_caught_up: bool) {
+        self.last = now;
+        self.caught_up = is_caught_up.then_some(now).or(self.caught_up);
+    }
 }
 
 /// The state of a leader, for one term.
@@ -114,6 +128,8 @@ struct Leading {
     /// The image with all proposals applied.
     decided: MetadataImage,
     sessions: Sessions,
+    /// The other members, by Raft id.
+    heard: BTreeMap<u64, Heard>,
     waiting: VecDeque<Waiting>,
     waiting_bytes: usize,
 }
@@ -276,7 +292,7 @@ impl Core {
         self.ticks += 1;
         let (now, leads) = (self.ticks, self.quorum.is_leader());
         self.followers
-            .retain(|_, follower| leads && now - follower.heard < FOLLOWER_TICKS);
+            .retain(|_, follower| leads && now - follower.heard.last < FOLLOWER_TICKS);
         self.quorum.tick();
         self.work();
         self.offers.tick();
@@ -359,6 +375,12 @@ impl Core {
             self.quorum.step(message);
         }
         self.follow_quorum();
+        if let Some(leading) = &mut self.leading
+            && let Some(index) = self.quorum.matched_index(messages.from_raft_id)
+        {
+            let heard = leading.heard.entry(messages.from_raft_id).or_default();
+            heard.again(self.ticks, index >= self.quorum.committed_index());
+        }
         Ok(())
     }
 
@@ -539,6 +561,7 @@ impl Core {
             term,
             decided,
             sessions,
+            heard: BTreeMap::new(),
             waiting: VecDeque::new(),
             waiting_bytes: 0,
         });
@@ -657,13 +680,9 @@ impl Core {
         let news = if !self.quorum.is_leader() {
             LogNews::AskLeader
         } else if let Some(entries) = self.quorum.committed_after(after, FOLLOW_BYTES) {
-            let now = self.ticks;
-            let follower = self.followers.entry(asker).or_insert(Follower {
-                index: after,
-                heard: now,
-            });
+            let follower = self.followers.entry(asker).or_default();
             follower.index = after;
-            follower.heard = now;
+            follower.heard.again(self.ticks, entries.is_empty());
             LogNews::Entries(entries)
         } else {
             LogNews::Snapshot
@@ -675,10 +694,23 @@ impl Core {
         }
     }
 
-    /// The nodes that follow the committed log but are not members, each with the index that it has reached.
-    pub(crate) fn followers(&self) -> impl Iterator<Item = (BrokerId, Uuid, u64)> + '_ {
+    /// The nodes that follow the committed log but are not members.
+    pub(crate) fn followers(&self) -> impl Iterator<Item = (BrokerId, Uuid, Follower)> + '_ {
         let followers = self.followers.iter();
-        followers.map(|((node, directory), follower)| (*node, *directory, follower.index))
+        followers.map(|((node, directory), follower)| (*node, *directory, *follower))
+    }
+
+    /// When this node has heard from a member, while it leads. A leader is always caught up.
+    pub(crate) fn heard(&self, raft_id: u64) -> Option<Heard> {
+        let leading = self.leading.as_ref()?;
+        let own = Heard {
+            last: self.ticks,
+            caught_up: Some(self.ticks),
+        };
+        match raft_id == self.formation.raft_id {
+            true => Some(own),
+            false => leading.heard.get(&raft_id).copied(),
+        }
     }
 
     /// Whether the image comes from a snapshot that is not durable yet. Until it is, the log is not written.

@@ -24,7 +24,7 @@ use klamm_storage::{LaneDone, LaneError, LaneJob, Log, LogKey};
 
 use crate::applied::MetadataFailure;
 use crate::controller::{ConfigRules, TopicDefaults};
-use crate::core::Core;
+use crate::core::{Core, Heard};
 use crate::download::SnapshotQuestion;
 use crate::follower::LogAnswer;
 use crate::image::{MetadataImage, Voter};
@@ -113,6 +113,10 @@ pub struct QuorumReplica {
     pub directory_id: Uuid,
     /// Its log end offset, if this node knows it.
     pub log_end_offset: Option<i64>,
+    /// How long ago the leader last heard from it. Only the leader knows that.
+    pub heard_ms_ago: Option<u64>,
+    /// How long ago it last had all committed entries. Only the leader knows that.
+    pub caught_up_ms_ago: Option<u64>,
 }
 
 /// This node's part in the metadata quorum: log, Raft, controller and image.
@@ -284,25 +288,29 @@ impl MetadataNode {
         let voters = &self.core.image().voters;
         let (leader, term) = quorum.leader();
         let leader = voters.iter().find(|voter| leader == Some(voter.raft_id));
-        let replica = |voter: &Voter| QuorumReplica {
-            node_id: voter.node_id,
-            directory_id: voter.directory_id,
-            log_end_offset: match voter.node_id == self.node_id {
-                true => Some(self.log.log_end_offset()),
-                false => quorum
-                    .matched_index(voter.raft_id)
-                    .map(|index| offset_of(index) + 1),
-            },
+        let ms_ago = |tick: u64| (self.core.ticks - tick) * TICK_MS;
+        let heard_of = |node_id, directory_id, index: Option<u64>, heard: Option<Heard>| QuorumReplica {
+            node_id,
+            directory_id,
+            log_end_offset: index.map(|index| offset_of(index) + 1),
+            heard_ms_ago: heard.map(|heard| ms_ago(heard.last)),
+            caught_up_ms_ago: heard.and_then(|heard| heard.caught_up).map(ms_ago),
+        };
+        let replica = |voter: &Voter| {
+            let (index, heard) = (
+                quorum.matched_index(voter.raft_id),
+                self.core.heard(voter.raft_id),
+            );
+            let mut replica = heard_of(voter.node_id, voter.directory_id, index, heard);
+            if voter.node_id == self.node_id {
+                replica.log_end_offset = Some(self.log.log_end_offset());
+            }
+            replica
         };
         let with_vote = |vote: bool| voters.iter().filter(move |voter| voter.is_learner != vote);
-        let others = self
-            .core
-            .followers()
-            .map(|(node_id, directory_id, index)| QuorumReplica {
-                node_id,
-                directory_id,
-                log_end_offset: Some(offset_of(index) + 1),
-            });
+        let others = self.core.followers().map(|(node_id, directory_id, follower)| {
+            heard_of(node_id, directory_id, Some(follower.index), Some(follower.heard))
+        });
         QuorumState {
             leader: leader.map(|voter| voter.node_id),
             leader_epoch: i32::try_from(term).expect("2^31 elections never happen"),

@@ -143,7 +143,10 @@ pub(crate) fn delete(cx: &mut Context, id: RequestId, request: &DeleteAclsReques
             Ok(filter) => {
                 filters.push(filter);
                 places.push(place);
-                DeleteAclsFilterResult::default()
+                DeleteAclsFilterResult {
+                    error_message: None,
+                    ..DeleteAclsFilterResult::default()
+                }
             }
             Err(wrong) => refused(wrong.code, wrong.message),
         });
@@ -209,6 +212,8 @@ fn refused(error_code: ErrorCode, error_message: Option<Str>) -> DeleteAclsFilte
 
 fn matching(acl: &Acl) -> DeleteAclsMatchingAcl {
     DeleteAclsMatchingAcl {
+        // Kafka sends null here, though the field's default is the empty string.
+        error_message: None,
         resource_type: acl.resource_type.number(),
         resource_name: (&*acl.name).into(),
         pattern_type: acl.pattern.number(),

@@ -1,5 +1,7 @@
 //! AlterConfigs (key 33) and IncrementalAlterConfigs (key 44): the controller decides, and brokers follow the metadata
-//! that it publishes.
+//! that it publishes. Only a broker knows its own listeners, so it checks its own settings first ([`check_own`]).
+
+use std::collections::BTreeMap;
 
 use klamm_consensus::{
     ConfigEdit, ConfigEdits, ConfigOp, ConfigResource, ControllerRequest, ControllerResponse, Refusal,
@@ -9,10 +11,12 @@ use klamm_protocol::{ErrorCode, Str};
 
 use crate::RequestId;
 use crate::api::next::Next;
+use crate::config::check_broker_config;
 use crate::context::Context;
+use crate::gate::Passage;
 use crate::ids::Waiter;
 use crate::metadata::refusal;
-use crate::router::Response;
+use crate::router::{Request, Response};
 
 /// How long the controller may take. The request has no timeout of its own (Kafka: `request.timeout.ms`).
 const TIMEOUT_MS: u64 = 30_000;
@@ -46,6 +50,79 @@ pub(crate) struct Undecided {
     resources: Vec<ConfigResource>,
     /// Resources that were refused before the controller was asked.
     altered: Vec<Altered>,
+}
+
+/// Takes this broker out of a request if its new settings contradict each other, and adds the refusal to the answer.
+pub(crate) fn check_own(cx: &Context, mut request: Request) -> Passage {
+    let own = ConfigResource::Broker(Some(cx.broker()));
+    let is_own = |kind, name: &Str| ConfigResource::from_parts(kind, name).as_ref() == Some(&own);
+    let mut take_out = || match &mut request {
+        Request::AlterConfigs(request) => {
+            let mut resources = request.resources.iter();
+            let at = resources.position(|one| is_own(one.resource_type, &one.resource_name))?;
+            let configs = request.resources[at].configs.iter();
+            let message = contradiction(
+                cx,
+                BTreeMap::new(),
+                configs.map(|one| (&one.name, one.value.as_ref())),
+            )?;
+            Some((request.resources.remove(at).resource_name, message))
+        }
+        Request::IncrementalAlterConfigs(request) => {
+            let mut resources = request.resources.iter();
+            let at = resources.position(|one| is_own(one.resource_type, &one.resource_name))?;
+            let configs = request.resources[at].configs.iter();
+            let steps = configs.filter_map(|one| match ConfigOp::from_number(one.config_operation)? {
+                ConfigOp::Set => Some((&one.name, one.value.as_ref())),
+                ConfigOp::Delete => Some((&one.name, None)),
+                ConfigOp::Append | ConfigOp::Subtract => None,
+            });
+            let message = contradiction(cx, cx.overrides(&own), steps)?;
+            Some((request.resources.remove(at).resource_name, message))
+        }
+        _ => None,
+    };
+    let Some((name, message)) = take_out() else {
+        return Passage::Open(request);
+    };
+    let refused = vec![Altered {
+        resource_type: own.resource_type(),
+        name,
+        refusal: Some(Refusal::new(ErrorCode::INVALID_REQUEST, message)),
+    }];
+    let finish = move |_: &Context, response: &mut Response| match response {
+        Response::AlterConfigs(answer) => answer
+            .responses
+            .extend(refused.into_iter().map(Altered::replaced)),
+        Response::IncrementalAlterConfigs(answer) => {
+            answer.responses.extend(refused.into_iter().map(Altered::edited))
+        }
+        _ => {}
+    };
+    Passage::Watched(request, Box::new(finish))
+}
+
+/// Why this broker's settings would not fit together after these steps; a step without a value deletes a setting.
+/// Invalid names and values are left to the controller.
+fn contradiction<'a>(
+    cx: &Context,
+    mut own: BTreeMap<String, String>,
+    steps: impl Iterator<Item = (&'a Str, Option<&'a Str>)>,
+) -> Option<String> {
+    let mut changed = Vec::new();
+    for (name, value) in steps {
+        let before = match value {
+            Some(value) => {
+                check_broker_config(name, value, true).ok()?;
+                own.insert(name.to_string(), value.to_string())
+            }
+            None => own.remove(&**name),
+        };
+        if before.as_deref() != value.map(|value| &**value) {
+            changed.push(&**name);
+        }
+    }
+    cx.config.check_own(&own, &changed).err()
 }
 
 /// Handles AlterConfigs.
@@ -174,29 +251,15 @@ fn describe(kind: Kind, altered: Vec<Altered>) -> Response {
     let altered = altered.into_iter();
     match kind {
         Kind::Replace => {
-            let responses = altered.map(|resource| alter_configs::AlterConfigsResourceResponse {
-                error_code: resource.code(),
-                error_message: resource.message(),
-                resource_type: resource.resource_type,
-                resource_name: resource.name,
-            });
             let response = alter_configs::AlterConfigsResponse {
-                responses: responses.collect(),
+                responses: altered.map(Altered::replaced).collect(),
                 ..Default::default()
             };
             response.into()
         }
         Kind::Incremental => {
-            let responses = altered.map(
-                |resource| incremental_alter_configs::AlterConfigsResourceResponse {
-                    error_code: resource.code(),
-                    error_message: resource.message(),
-                    resource_type: resource.resource_type,
-                    resource_name: resource.name,
-                },
-            );
             let response = incremental_alter_configs::IncrementalAlterConfigsResponse {
-                responses: responses.collect(),
+                responses: altered.map(Altered::edited).collect(),
                 ..Default::default()
             };
             response.into()
@@ -205,6 +268,24 @@ fn describe(kind: Kind, altered: Vec<Altered>) -> Response {
 }
 
 impl Altered {
+    fn replaced(self) -> alter_configs::AlterConfigsResourceResponse {
+        alter_configs::AlterConfigsResourceResponse {
+            error_code: self.code(),
+            error_message: self.message(),
+            resource_type: self.resource_type,
+            resource_name: self.name,
+        }
+    }
+
+    fn edited(self) -> incremental_alter_configs::AlterConfigsResourceResponse {
+        incremental_alter_configs::AlterConfigsResourceResponse {
+            error_code: self.code(),
+            error_message: self.message(),
+            resource_type: self.resource_type,
+            resource_name: self.name,
+        }
+    }
+
     fn code(&self) -> ErrorCode {
         self.refusal
             .as_ref()

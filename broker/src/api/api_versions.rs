@@ -7,7 +7,7 @@ use klamm_protocol::messages::api_versions::{
 use klamm_protocol::{ErrorCode, Str};
 
 use crate::coordinator::transaction::EPOCH_BUMP;
-use crate::router::nodes::BETWEEN_NODES;
+use crate::router::nodes::{BETWEEN_NODES, FOR_TOOLS};
 use crate::router::{SERVED, Served};
 
 /// The feature that tells clients how transactions end (KIP-890). From level 2 on, each transaction has its own epoch.
@@ -84,7 +84,7 @@ pub fn unsupported() -> ApiVersionsResponse {
     response
 }
 
-/// The answer of this node. `for_nodes`: the request came from another node, on a controller's listener.
+/// The answer of this node. `for_nodes`: the request came to a controller's listener.
 pub fn answer(
     request: &ApiVersionsRequest,
     version: i16,
@@ -116,7 +116,10 @@ pub fn answer(
     });
     ApiVersionsResponse {
         api_keys: match for_nodes {
-            true => table(BETWEEN_NODES).collect(),
+            true => {
+                let for_tools = SERVED.iter().filter(|row| FOR_TOOLS.contains(&row.name));
+                table(for_tools.chain(BETWEEN_NODES)).collect()
+            }
             false => table(SERVED)
                 .filter(|api| api.api_key < OWN_SINCE || *request.client_software_name == *OWN_CLIENT)
                 .collect(),
@@ -142,8 +145,8 @@ fn refused(error_code: ErrorCode) -> ApiVersionsResponse {
     }
 }
 
-fn table(rows: &[Served]) -> impl Iterator<Item = ApiVersion> {
-    rows.iter().map(|row| ApiVersion {
+fn table(rows: impl IntoIterator<Item = &'static Served>) -> impl Iterator<Item = ApiVersion> {
+    rows.into_iter().map(|row| ApiVersion {
         api_key: row.key,
         min_version: row.min,
         max_version: row.max,

@@ -9,7 +9,8 @@ use crate::ConnectionInfo;
 use crate::api::metadata::{CLUSTER_OPERATIONS, OPERATIONS_NOT_ASKED};
 use crate::connection::old_clients::OldClients;
 use crate::context::Context;
-use crate::metadata::brokers::reachable;
+use crate::metadata::brokers::registered;
+use crate::metadata::cluster::{Cluster, controller_at};
 
 /// The kinds of endpoints: those that clients use, and those of the controllers.
 const BROKERS: i8 = 1;
@@ -18,35 +19,41 @@ const CONTROLLERS: i8 = 2;
 /// Answers a request.
 pub(crate) fn answer(
     cx: &Context,
+    cluster: &Cluster,
     old_clients: &OldClients,
     connection: &ConnectionInfo,
     request: &DescribeClusterRequest,
 ) -> DescribeClusterResponse {
+    let (endpoint_type, owner) = match cx.config.cluster.is_for_nodes(&connection.listener) {
+        true => (CONTROLLERS, "This listener belongs to a controller."),
+        false => (BROKERS, "This listener belongs to a broker."),
+    };
     let mut response = DescribeClusterResponse {
-        endpoint_type: BROKERS,
+        endpoint_type,
         cluster_authorized_operations: OPERATIONS_NOT_ASKED,
         ..DescribeClusterResponse::default()
     };
-    if request.endpoint_type != BROKERS {
+    if request.endpoint_type != endpoint_type {
+        // Version 0 has no field for the kind.
+        response.endpoint_type = BROKERS;
         response.error_code = match request.endpoint_type {
-            CONTROLLERS => ErrorCode::MISMATCHED_ENDPOINT_TYPE,
+            BROKERS | CONTROLLERS => ErrorCode::MISMATCHED_ENDPOINT_TYPE,
             _ => ErrorCode::UNSUPPORTED_ENDPOINT_TYPE,
         };
-        response.error_message = Some(Str::from("This listener belongs to a broker."));
+        response.error_message = Some(Str::from(owner));
         return response;
     }
     response.cluster_id = cx.image.cluster_id.clone();
-    response.controller_id = cx.config.node_id;
-    let brokers = reachable(cx, connection).into_iter();
-    response.brokers = brokers
-        .map(|broker| DescribeClusterBroker {
-            broker_id: broker.id,
-            host: broker.host,
-            port: broker.port,
-            rack: broker.rack,
-            ..DescribeClusterBroker::default()
-        })
-        .collect();
+    (response.controller_id, response.brokers) = match endpoint_type {
+        BROKERS => (
+            cx.config.node_id,
+            brokers(cx, connection, request.include_fenced_brokers),
+        ),
+        _ => (
+            cluster.controller().map_or(-1, |id| id.0),
+            controllers(cx, connection),
+        ),
+    };
     if request.include_cluster_authorized_operations {
         response.cluster_authorized_operations = CLUSTER_OPERATIONS;
     }
@@ -54,4 +61,36 @@ pub(crate) fn answer(
         response.old_clients = Some(old_clients.listing());
     }
     response
+}
+
+fn brokers(cx: &Context, connection: &ConnectionInfo, with_fenced: bool) -> Vec<DescribeClusterBroker> {
+    let brokers = registered(cx, connection, with_fenced).into_iter();
+    let brokers = brokers.map(|broker| DescribeClusterBroker {
+        broker_id: broker.id,
+        host: broker.host,
+        port: broker.port,
+        rack: broker.rack,
+        is_fenced: broker.is_fenced,
+    });
+    brokers.collect()
+}
+
+fn controllers(cx: &Context, connection: &ConnectionInfo) -> Vec<DescribeClusterBroker> {
+    let controllers = cx.image.voters.iter().map(|voter| {
+        let (host, port) = match controller_at(cx, voter.node_id) {
+            Some(peer) => (peer.host, peer.port),
+            // A node that runs alone need not know its address.
+            None => (
+                connection.local.ip().to_canonical().to_string().into(),
+                connection.local.port(),
+            ),
+        };
+        DescribeClusterBroker {
+            broker_id: voter.node_id.0,
+            host,
+            port: i32::from(port),
+            ..DescribeClusterBroker::default()
+        }
+    });
+    controllers.collect()
 }

@@ -31,9 +31,7 @@ pub(crate) fn answer(cx: &Context, version: i16, request: DescribeConfigsRequest
                 loggers
             }),
             _ => describe(cx, &resource).map(|settings| {
-                let settings = settings
-                    .into_iter()
-                    .filter(|described| asked(described.setting.name));
+                let settings = settings.into_iter().filter(|described| asked(&described.name));
                 settings
                     .map(|described| result(described, version, synonyms, documentation))
                     .collect()
@@ -108,7 +106,7 @@ fn result(
     let setting = described.setting;
     let synonyms = if synonyms { described.synonyms } else { Vec::new() };
     DescribeConfigsResourceResult {
-        name: setting.name.into(),
+        name: described.name,
         value: described.value.map(Str::from),
         read_only: described.read_only,
         // Version 0 has no field for the source, only this one.

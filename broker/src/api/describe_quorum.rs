@@ -5,12 +5,13 @@
 use klamm_consensus::QuorumReplica;
 use klamm_protocol::ErrorCode;
 use klamm_protocol::messages::describe_quorum::{
-    DescribeQuorumRequest, DescribeQuorumResponse, Node as VoterNode, QuorumPartitionData, QuorumTopicData,
-    ReplicaState,
+    DescribeQuorumRequest, DescribeQuorumResponse, Listener, Node as VoterNode, QuorumPartitionData,
+    QuorumTopicData, ReplicaState,
 };
 
 use crate::context::Context;
-use crate::metadata::cluster::Cluster;
+use crate::metadata::cluster::{Cluster, controller_at};
+use crate::peers::Peer;
 
 /// Kafka's name for the topic of the metadata log. Its only partition is 0.
 const CLUSTER_METADATA: &str = "__cluster_metadata";
@@ -43,12 +44,19 @@ pub(crate) fn answer(
         ..DescribeQuorumResponse::default()
     };
     if version >= NODES_SINCE && is_known {
-        // Voters have no listeners for clients, apart from those of the brokers.
+        let listener = |peer: Peer| Listener {
+            name: cx.config.cluster.to_controllers.name.as_str().into(),
+            host: peer.host,
+            port: peer.port,
+        };
         let voters = cx.image.voters.iter();
         response.nodes = voters
             .map(|voter| VoterNode {
                 node_id: voter.node_id.0,
-                listeners: Vec::new(),
+                listeners: controller_at(cx, voter.node_id)
+                    .map(listener)
+                    .into_iter()
+                    .collect(),
             })
             .collect();
     }
@@ -58,17 +66,14 @@ pub(crate) fn answer(
 fn quorum(cx: &Context, cluster: &Cluster) -> QuorumPartitionData {
     let state = cluster.quorum();
     let replica = |replica: QuorumReplica| {
-        // The leader of the quorum is always caught up. For other nodes, that time is not recorded.
-        let at_ms = match state.leader == Some(replica.node_id) {
-            true => cx.now.unix_ms,
-            false => -1,
-        };
+        let at_ms =
+            |ago_ms: Option<u64>| ago_ms.map_or(-1, |ago_ms| cx.now.unix_ms.saturating_sub_unsigned(ago_ms));
         ReplicaState {
             replica_id: replica.node_id.0,
             replica_directory_id: replica.directory_id,
             log_end_offset: replica.log_end_offset.unwrap_or(-1),
-            last_fetch_timestamp: at_ms,
-            last_caught_up_timestamp: at_ms,
+            last_fetch_timestamp: at_ms(replica.heard_ms_ago),
+            last_caught_up_timestamp: at_ms(replica.caught_up_ms_ago),
         }
     };
     let error_code = match state.leader {

@@ -425,7 +425,9 @@ impl BrokerConfig {
             return Ok(());
         };
         let mut before = own.clone();
-        before.retain(|name, _| !changed.contains(&name.as_str()));
+        for name in changed {
+            before.remove(*name);
+        }
         match check(before) {
             Ok(_) => Err(format!("{}: {}", error.property, error.problem)),
             Err(_) => Ok(()),

@@ -1,6 +1,8 @@
 //! The answers to DescribeConfigs, taken from the table and the layers of values.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+
+use klamm_protocol::Str;
 
 use super::setting::{Dynamic, Setting};
 use super::table;
@@ -10,6 +12,8 @@ use super::values::{Source, Values};
 /// A setting, its value, and the source of the value.
 #[derive(Clone, Debug)]
 pub struct Described {
+    /// The name of the setting, which may be that for a single listener.
+    pub name: Str,
     /// The row of the table: name, type, documentation, whether it is sensitive.
     pub setting: &'static Setting,
     /// The value in use; always `None` for a sensitive setting.
@@ -63,6 +67,7 @@ pub fn describe_broker(values: &Values) -> Vec<Described> {
         .map(|setting| {
             let synonyms = synonyms(setting.name, values, setting.is_sensitive());
             Described {
+                name: setting.name.into(),
                 setting,
                 value: values
                     .find(setting.name)
@@ -75,8 +80,29 @@ pub fn describe_broker(values: &Values) -> Vec<Described> {
             }
         })
         .collect();
-    described.sort_by_key(|described| described.setting.name);
+    let changed: BTreeSet<&String> = values.own.keys().chain(values.cluster.keys()).collect();
+    described.extend(changed.into_iter().filter_map(|name| of_listener(name, values)));
+    described.sort_by(|one, other| one.name.cmp(&other.name));
     described
+}
+
+/// A setting for a single listener, if that is what `name` is.
+fn of_listener(name: &str, values: &Values) -> Option<Described> {
+    let setting = table::scoped_setting(name).filter(|_| name.starts_with("listener.name."))?;
+    let (value, source) = values.set(name)?;
+    let value = (!setting.is_sensitive()).then(|| value.to_owned());
+    Some(Described {
+        name: name.to_owned().into(),
+        setting,
+        value: value.clone(),
+        source,
+        read_only: false,
+        synonyms: vec![Synonym {
+            name: name.to_owned(),
+            value,
+            source,
+        }],
+    })
 }
 
 /// The settings of a topic whose own settings are `overrides`, by name.
@@ -130,6 +156,7 @@ fn describe_overridden(
                 None => inherited(setting, values).0,
             };
             Described {
+                name: setting.name.into(),
                 setting,
                 value,
                 source: considered.first().map_or(Source::Default, |first| first.source),

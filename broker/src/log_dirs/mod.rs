@@ -152,8 +152,8 @@ impl LogDirs {
         self.some_are_missing = false;
     }
 
-    /// The broker is registered, so it knows all its topics now. Logs that no topic owns are put aside.
-    pub fn on_registered(&mut self, cx: &mut Context) {
+    /// Writes the cluster's id into the directories that lack it.
+    pub fn identify(&self, cx: &mut Context) {
         let cluster_id = cx.image.cluster_id.to_string();
         for disk in &self.disks {
             if let Some(dir) = &disk.dir
@@ -162,6 +162,11 @@ impl LogDirs {
                 cx.job(Job::Identify(disk.lane, dir.clone(), cluster_id.clone()));
             }
         }
+    }
+
+    /// The broker is registered, so it knows all its topics now. Logs that no topic owns are put aside.
+    pub fn on_registered(&mut self, cx: &mut Context) {
+        self.identify(cx);
         let unknown = std::mem::take(&mut self.found).into_values();
         let doubles = std::mem::take(&mut self.doubles).into_values().flatten();
         for stray in doubles.chain(unknown) {

@@ -15,11 +15,17 @@ pub(crate) struct Reachable {
     pub host: Str,
     pub port: i32,
     pub rack: Option<Str>,
+    pub is_fenced: bool,
 }
 
 /// The brokers that a client of this connection can reach: those with a listener of the same name as the one it uses.
 pub(crate) fn reachable(cx: &Context, connection: &ConnectionInfo) -> Vec<Reachable> {
-    let brokers = cx.image.brokers().filter(|broker| !broker.fenced);
+    registered(cx, connection, false)
+}
+
+/// The same, and `with_fenced` also the brokers that are registered and do not serve.
+pub(crate) fn registered(cx: &Context, connection: &ConnectionInfo, with_fenced: bool) -> Vec<Reachable> {
+    let brokers = cx.image.brokers().filter(|broker| with_fenced || !broker.fenced);
     let is_tunnelled = cx.config.cluster.is_tunnelled(connection);
     let reachable = brokers.filter_map(|broker| {
         let (host, port) = if is_tunnelled {
@@ -39,6 +45,7 @@ pub(crate) fn reachable(cx: &Context, connection: &ConnectionInfo) -> Vec<Reacha
             host,
             port: i32::from(port),
             rack: broker.rack.clone(),
+            is_fenced: broker.fenced,
         })
     });
     reachable.collect()

@@ -109,6 +109,8 @@ impl Cluster {
                         node_id: voter.node_id,
                         directory_id: voter.directory_id,
                         log_end_offset: None,
+                        heard_ms_ago: None,
+                        caught_up_ms_ago: None,
                     });
                 QuorumState {
                     leader,

@@ -78,10 +78,7 @@ impl ConfigRules for Rules {
                 for (name, value) in configs.iter().filter(|(name, _)| changed.contains(&&***name)) {
                     check_broker_config(name, value, broker.is_some()).map_err(refuse)?;
                 }
-                match broker {
-                    Some(_) => self.config.check_own(&overrides(), changed).map_err(refuse),
-                    None => Ok(()),
-                }
+                Ok(())
             }
         }
     }

@@ -66,6 +66,10 @@ impl Node {
         let Some(request) = self.pass(&caller, passage) else {
             return;
         };
+        let passage = alter_configs::check_own(&self.cx, request);
+        let Some(request) = self.pass(&caller, passage) else {
+            return;
+        };
         let Some((caller, request)) = self.forward(caller, request) else {
             return;
         };
@@ -252,7 +256,13 @@ impl Node {
             }
             Request::DescribeCluster(request) => {
                 let (clients, connection) = (&self.old_clients, &caller.connection);
-                Next::answer(describe_cluster::answer(cx, clients, connection, &request))
+                Next::answer(describe_cluster::answer(
+                    cx,
+                    &self.cluster,
+                    clients,
+                    connection,
+                    &request,
+                ))
             }
             Request::DescribeProducers(request) => {
                 Next::answer(describe_producers::answer(cx, replicas, request))

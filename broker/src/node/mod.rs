@@ -489,8 +489,12 @@ impl Node {
     }
 
     /// Checks whether the metadata has this broker's registration. Then it also has every partition that the broker
-    /// holds.
+    /// holds. A node that is only a controller has no registration, and waits for the cluster's id.
     fn catch_up(&mut self) {
+        if !self.cx.config.cluster.is_broker && self.stage != Stage::Registered && self.is_registered() {
+            self.stage = Stage::Registered;
+            self.replicas.dirs().identify(&mut self.cx);
+        }
         let own = self.cx.image.broker(self.cx.broker());
         let knows_itself = own.is_some_and(|own| own.epoch == self.cx.broker_epoch);
         if self.stage == Stage::Registered || !knows_itself {

@@ -235,6 +235,7 @@ impl Node {
             node.stage = Stage::Following;
             node.follow_from_start();
         }
+        node.catch_up();
         Ok(node)
     }
 

@@ -1,5 +1,5 @@
 //! Requests between nodes of a cluster, on a controller's listener. ApiVersions does not list them for clients, and
-//! other listeners refuse them.
+//! other listeners refuse them. A controller's listener also serves the APIs of administrators' tools (KIP-919).
 
 use bytes::Bytes;
 use klamm_protocol::frame::{self, RequestHeader};
@@ -61,14 +61,34 @@ between_nodes! {
     20004 JoinQuorum 0..=0 nodes::JoinQuorumRequest => nodes::JoinQuorumResponse,
 }
 
-/// Reads a frame (without its length) from a controller's listener. ApiVersions is served there too.
+/// The APIs of clients that a controller's listener serves too. None of them needs a partition or a coordinator.
+pub const FOR_TOOLS: &[&str] = &[
+    "ApiVersions",
+    "DescribeAcls",
+    "CreateAcls",
+    "DeleteAcls",
+    "DescribeConfigs",
+    "AlterConfigs",
+    "ElectLeaders",
+    "IncrementalAlterConfigs",
+    "AlterPartitionReassignments",
+    "ListPartitionReassignments",
+    "DescribeQuorum",
+    "UpdateFeatures",
+    "DescribeCluster",
+    "UnregisterBroker",
+    "AddRaftVoter",
+    "RemoveRaftVoter",
+];
+
+/// Reads a frame (without its length) from a controller's listener.
 ///
 /// # Errors
 /// Anything but a complete request of a served API in a served version.
 pub fn decode(frame: Bytes) -> Result<Inbound, Refusal> {
     let (key, version) = super::key_of(&frame);
     let row = BETWEEN_NODES.iter().find(|row| row.key == key);
-    if row.is_none() && key == super::API_VERSIONS {
+    if super::served(key).is_some_and(|row| FOR_TOOLS.contains(&row.name)) {
         return super::decode(frame);
     }
     let mut input = Decoder::new(frame);
