@@ -136,7 +136,7 @@ calls! {
         AlterUserScramCredentialsResponse;
     55 "DescribeQuorum" 2..=2 describe_quorum DescribeQuorumRequest DescribeQuorumResponse;
     56 "AlterPartition" 3..=3 alter_partition AlterPartitionRequest AlterPartitionResponse;
-    60 "DescribeCluster" 0..=1 describe_cluster DescribeClusterRequest DescribeClusterResponse;
+    60 "DescribeCluster" 0..=2 describe_cluster DescribeClusterRequest DescribeClusterResponse;
     62 "BrokerRegistration" 4..=4 broker_registration BrokerRegistrationRequest BrokerRegistrationResponse;
     64 "UnregisterBroker" 0..=0 unregister_broker UnregisterBrokerRequest UnregisterBrokerResponse;
     67 "AllocateProducerIds" 0..=0 allocate_producer_ids AllocateProducerIdsRequest AllocateProducerIdsResponse;

@@ -124,6 +124,8 @@ fn sizes(dirs: &LogDirs) -> BTreeMap<(i32, &str, i32), u64> {
 pub struct Progress {
     /// Partitions that have arrived.
     pub partitions: usize,
+    /// Partitions that were deleted, or that another client has moved or stopped, since the plan was made.
+    pub skipped: usize,
     /// Bytes that were copied.
     pub bytes: u64,
 }
@@ -167,8 +169,17 @@ pub async fn carry_out(
                     .collect(),
             )
             .await?;
-        done.partitions += wave.len();
-        done.bytes += wave.iter().map(Move::bytes).sum::<u64>();
+        let metadata = admin.cluster().refresh(Some(&topics), false).await?;
+        for one in wave {
+            let topic = metadata.topics.get(&one.partition.topic);
+            let now = topic.and_then(|topic| topic.partitions.get(&one.partition.index));
+            if now.is_some_and(|now| now.replicas == one.to) {
+                done.partitions += 1;
+                done.bytes += one.bytes();
+            } else {
+                done.skipped += 1;
+            }
+        }
     }
     Ok(())
 }

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use klamm_client::Admin;
-use klamm_protocol::messages::{api, describe_cluster::OldClients};
+use klamm_protocol::Str;
+use klamm_protocol::messages::api;
+use klamm_protocol::messages::describe_cluster::{DescribeClusterRequest, OldClients};
 use serde_json::json;
 
 use super::moves::{self, Wish};
@@ -109,14 +111,25 @@ async fn show(admin: &Admin, format: Format) -> Result<(), Failure> {
     if let Some(placement) = &placement {
         sheet.fact("balance", moves::verdict(admin, placement).await.ok());
     }
-    let mut brokers = Table::new(&["broker", "address", "rack", "replicas", "leaders", "drained"]);
+    let mut listed = fenced_brokers(admin).await;
     for (id, broker) in &metadata.brokers {
+        listed.insert(*id, (broker.address.clone(), broker.rack.clone()));
+    }
+    let mut brokers = Table::new(&[
+        "broker", "address", "rack", "state", "replicas", "leaders", "drained",
+    ]);
+    for (id, (address, rack)) in &listed {
         let placement = placement.as_ref();
         let leaders = placement.map(|all| all.partitions.iter().filter(|one| one.leader == *id).count());
         brokers.row([
             json!(id),
-            json!(broker.address),
-            json!(broker.rack.as_deref()),
+            json!(address),
+            json!(rack.as_deref()),
+            json!(if metadata.brokers.contains_key(id) {
+                "up"
+            } else {
+                "down"
+            }),
             json!(placement.map(|all| moves::replicas_on(all, *id))),
             json!(leaders),
             json!(placement.map(|all| all.drained.contains(id))),
@@ -153,6 +166,25 @@ async fn show(admin: &Admin, format: Format) -> Result<(), Failure> {
     sheet.table("log_dirs", dirs);
     show_old_clients(&mut sheet, &admin.old_clients().await?, format);
     Ok(sheet.show(format)?)
+}
+
+/// The address and rack of each broker that is registered and does not serve. Metadata leaves these out, and brokers
+/// before Kafka 4.0 do not tell of them.
+async fn fenced_brokers(admin: &Admin) -> BTreeMap<i32, (String, Option<Str>)> {
+    let request = DescribeClusterRequest {
+        include_fenced_brokers: true,
+        ..DescribeClusterRequest::default()
+    };
+    let answer = admin.cluster().ask_any(&request).await;
+    let brokers = answer.into_iter().flat_map(|answer| answer.brokers);
+    let fenced = brokers.filter(|broker| broker.is_fenced).map(|broker| {
+        let address = match broker.host.contains(':') {
+            true => format!("[{}]:{}", broker.host, broker.port),
+            false => format!("{}:{}", broker.host, broker.port),
+        };
+        (broker.broker_id, (address, broker.rack))
+    });
+    fenced.collect()
 }
 
 /// Shows nothing if no broker counts old clients; Kafka's do not.

@@ -232,5 +232,12 @@ async fn carry_out(admin: &Admin, moves: &[Move]) -> Result<(), Failure> {
         }
         ControlFlow::Continue(())
     };
-    Ok(balance::carry_out(admin, moves, tell).await?)
+    balance::carry_out(admin, moves, tell).await?;
+    if told.skipped > 0 {
+        eprintln!(
+            "klamm: {} partitions were skipped, since they were deleted or changed meanwhile; the same command plans anew",
+            told.skipped
+        );
+    }
+    Ok(())
 }

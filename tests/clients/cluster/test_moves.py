@@ -2,6 +2,7 @@
 
 import json
 import os
+import signal
 import subprocess
 import time
 from pathlib import Path
@@ -11,6 +12,7 @@ import pytest
 from client import eventually
 from confluent_kafka import Producer
 from confluent_kafka.admin import AdminClient, NewTopic
+from credentials import Authority
 from nodes import Cluster
 from numbered import Writer, audit
 
@@ -27,8 +29,8 @@ def start():
     """Starts nodes; `voters` has the port of each controller."""
     started = []
 
-    def start(node, roles, voters):
-        started.append(brokers.Klamm(**settings(node, roles, voters, brokers.quiet_port())))
+    def start(node, roles, voters, **more):
+        started.append(brokers.Klamm(**settings(node, roles, voters, brokers.quiet_port()) | more))
         return started[-1]
 
     yield start
@@ -62,7 +64,7 @@ def shown(node, table):
 
 
 def replicas(node):
-    return {row["broker"]: row["replicas"] for row in shown(node, "brokers")}
+    return {row["broker"]: row["replicas"] for row in shown(node, "brokers") if row["state"] == "up"}
 
 
 def writes_on(writer):
@@ -118,7 +120,10 @@ def test_brokers_of_a_separate_controller_are_added_drained_removed_and_balanced
     assert "stop it first" in klamm(first, "cluster remove 2", status=1).stderr
     second.stop()
     eventually(lambda: set(replicas(first)) == {1, 3}, "the second broker is gone")
+    stopped = shown(first, "brokers")[1]
+    assert (stopped["address"], stopped["state"], stopped["drained"]) == (second.bootstrap, "down", True)
     klamm(first, "cluster remove 2")
+    assert [row["broker"] for row in shown(first, "brokers")] == [1, 3]
 
     controller.stop()
     assert controller.process.returncode == 0
@@ -144,6 +149,52 @@ def test_a_move_is_no_faster_than_its_rate(start):
     klamm(first, "cluster drain 1 --execute")
     # The last megabyte is not waited for.
     assert time.monotonic() - began > 2
+
+
+@pytest.mark.parametrize("trouble", ["deleted", "stopped"])
+def test_a_move_whose_topic_is_deleted_or_whose_target_stops_does_not_count_as_done(start, trouble):
+    voters = {1: brokers.quiet_port()}
+    first = start(1, "broker,controller", voters)
+    klamm(first, "config set --all-brokers klamm.move.rate=10000")
+    producer = Producer({"bootstrap.servers": first.bootstrap})
+    for _ in range(60):
+        producer.produce("large", bytes(100_000))
+    assert producer.flush(60) == 0
+    second = start(2, "broker", voters)
+    eventually(lambda: 2 in replicas(first), "the second broker")
+    command = [brokers.klamm_binary(), "cluster", "balance", "--replication-factor", "2", "--execute"]
+    with subprocess.Popen([*command, "--bootstrap", first.bootstrap], stderr=subprocess.PIPE, text=True) as moving:
+        try:
+            eventually(lambda: replicas(first).get(2) == 1, "the move has begun")
+            if trouble == "deleted":
+                admin = AdminClient({"bootstrap.servers": first.bootstrap})
+                admin.delete_topics(["large"])["large"].result(30)
+            else:
+                # The command finds the broker fenced, and not in the middle of its end.
+                moving.send_signal(signal.SIGSTOP)
+                second.stop()
+                eventually(lambda: set(replicas(first)) == {1}, "the second broker is gone")
+                moving.send_signal(signal.SIGCONT)
+            said = moving.communicate(timeout=120)[1]
+        finally:
+            moving.kill()
+    assert "1 of 1 partitions moved" not in said
+    status, words = {"deleted": (0, "1 partitions were skipped"), "stopped": (1, "broker 2")}[trouble]
+    assert moving.returncode == status and words in said, said
+
+
+def test_a_separate_controller_records_its_cluster_and_leaves_a_brokers_keys_to_the_broker(start, tmp_path):
+    voters = {9: brokers.quiet_port()}
+    controller = start(9, "controller", voters)
+    listeners = f"PLAINTEXT://127.0.0.1:{brokers.quiet_port()},SSL://127.0.0.1:{brokers.quiet_port()}"
+    authority = Authority(tmp_path)
+    broker = start(1, "broker", voters, listeners=listeners, **authority.broker_settings())
+    line = f"cluster.id={eventually(lambda: shown(broker, 'cluster_id'), 'the cluster')}\n"
+    eventually(lambda: line in (controller.log_dir / "meta.properties").read_text(), "the controller's cluster id")
+    second_key = klamm(broker, "config set --broker 1 listener.name.ssl.ssl.keystore.key=another", status=1)
+    assert "ssl.keystore" in second_key.stderr
+    renewed = authority.issue("renewed")
+    assert str(renewed) in klamm(broker, f"config set --broker 1 listener.name.ssl.ssl.keystore.location={renewed}").stdout
 
 
 @pytest.mark.skipif(not os.environ.get("KLAMM_BIN_BEFORE"), reason="KLAMM_BIN_BEFORE names no earlier release")

@@ -4,12 +4,13 @@ import json
 import os
 import shutil
 import subprocess
+import time
 
 import broker as brokers
 import pytest
 from client import eventually
 from confluent_kafka.admin import AdminClient, NewTopic
-from nodes import Cluster
+from nodes import Cluster, needs_kafka
 
 pytestmark = pytest.mark.skipif(
     bool(os.environ.get("KLAMM_BOOTSTRAP") or os.environ.get("KLAMM_AGAINST")), reason="it needs brokers of its own"
@@ -85,3 +86,18 @@ def test_voters_are_added():
         cluster.remove()
         for node in added.values():
             node.remove()
+
+
+@needs_kafka
+def test_kafkas_tools_learn_from_a_controller_when_each_voter_was_last_heard_from():
+    cluster = Cluster()
+    try:
+        controller = cluster.nodes[1].settings["listeners"].split("CONTROLLER://")[1]
+        command = [brokers.kafka_launcher(), "tool", "kafka-metadata-quorum", "--bootstrap-controller", controller]
+        began_ms = time.time() * 1000
+        said = subprocess.run([*command, "describe", "--replication"], check=True, capture_output=True, text=True, timeout=120)
+        rows = [line.split() for line in said.stdout.splitlines()[1:]]
+        assert sorted(row[6] for row in rows) == ["Follower", "Follower", "Leader"]
+        assert all(began_ms - 10_000 < int(at_ms) <= time.time() * 1000 for row in rows for at_ms in row[4:6]), rows
+    finally:
+        cluster.remove()
