@@ -75,9 +75,13 @@ pub fn load(arguments: &Written, container: &Container) -> Result<Loaded, String
         .all(|set| !matches!(set.name.as_str(), "listeners" | "advertised.listeners"));
     // Kafka advertises the machine's name. Without any configured listeners, clients should rather connect to the
     // address that they already used; for a container with only a published port, that is the container's host.
+    // Other nodes have used no address yet, so a node of a cluster always needs the name.
+    let has_voters = assignments
+        .iter()
+        .any(|set| set.name == "controller.quorum.voters");
     let host = match &container.advertised_host {
         Some(host) if nobody_wrote_listeners => Some(host.clone()),
-        _ => file_or_environment.then(hostname).flatten(),
+        _ => (file_or_environment || has_voters).then(hostname).flatten(),
     };
     let mut loaded = config::load(&assignments, host.as_deref()).map_err(|errors| {
         errors
@@ -190,6 +194,23 @@ mod tests {
             !container.is_one(),
             "a setting in the environment opens no HTTP port"
         );
+    }
+
+    #[test]
+    fn a_node_of_a_cluster_advertises_its_machines_name() {
+        let container = Container {
+            settings: Vec::new(),
+            advertised_host: None,
+            cluster_id: None,
+            takes_over: false,
+        };
+        let overrides = ["process.roles=broker", "controller.quorum.voters=9@a:9093"];
+        let arguments = Written {
+            overrides: overrides.map(str::to_owned).into(),
+            ..Written::in_file(None)
+        };
+        let config = load(&arguments, &container).unwrap().config;
+        assert_eq!(config.listeners[0].advertised_host, hostname());
     }
 
     #[test]
