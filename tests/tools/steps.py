@@ -22,6 +22,10 @@ class Step:
     needed: bool = False
     # A pattern for the output: in later commands, {NAME} stands for what its group NAME has matched.
     learns: str = ""
+    # The name of a method of the brokers that is called first.
+    before: str = ""
+    # A pattern for the output: the tool is repeated until it matches, for what a cluster does in its own time.
+    until: str = ""
 
 
 def tool(name, line, program, **more):
