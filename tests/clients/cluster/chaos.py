@@ -11,10 +11,15 @@ import os
 import random
 import signal
 import subprocess
+import sys
 import tempfile
 import threading
 import time
-from contextlib import ExitStack, contextmanager
+import traceback
+from contextlib import ExitStack, closing, contextmanager
+from email.utils import parsedate_to_datetime
+from functools import partial
+from http.client import HTTPConnection
 from pathlib import Path
 
 import broker as brokers
@@ -24,6 +29,8 @@ from confluent_kafka.admin import AdminClient, NewTopic
 from numbered import Writer, audit
 
 QUIET = {"log_level": 0, "reconnect.backoff.max.ms": 500}
+HOUR = 3600
+FAKETIME = next(Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1"), None)
 
 
 def run(words, enter=()):
@@ -51,15 +58,35 @@ class Machine:
             "listeners": f"PLAINTEXT://{self.address}:9092,CONTROLLER://{self.address}:9093",
             "controller.quorum.voters": ",".join(f"{node}@10.0.0.{node}:9093" for node in range(1, nodes + 1)),
             "log.dirs": self.disk / "data",
+            "klamm.admin.listeners": f"http://{self.address}:9644",
             "min.insync.replicas": 2,
+            # By default, a broker whose clock is more than an hour behind refuses records.
+            "log.message.timestamp.after.max.ms": 10 * HOUR * 1000,
             "replica.lag.time.max.ms": 3000,
             "offsets.topic.replication.factor": 3,
             "transaction.state.log.replication.factor": 3,
             "transaction.state.log.min.isr": 2,
         }
-        self.broker = brokers.Klamm(enter=self.enter, **settings)
+        self.clock = Path(stack.enter_context(tempfile.TemporaryDirectory())) / "offset"
+        self.set_clock(0)
+        # Setting a machine's clock leaves its monotonic clock alone.
+        faked = [f"FAKETIME_TIMESTAMP_FILE={self.clock}", "FAKETIME_CACHE_DURATION=1", "FAKETIME_DONT_FAKE_MONOTONIC=1"]
+        faked = ["env", f"LD_PRELOAD={FAKETIME}", *faked] if FAKETIME else []
+        self.broker = brokers.Klamm(enter=[*self.enter, *faked], **settings)
         stack.callback(self.broker.remove)
         stack.callback(self.broker.kill9)
+
+    def set_clock(self, seconds):
+        """Lets the broker's clock be off by so much, within a second."""
+        written = self.clock.with_suffix(".new")
+        written.write_text(f"{seconds:+}\n")
+        written.replace(self.clock)
+
+    def clock_error(self):
+        """How many seconds the broker's clock is ahead, by the header `Date` of its admin port."""
+        with closing(HTTPConnection(self.address, 9644, timeout=30)) as admin:
+            admin.request("GET", "/health")
+            return parsedate_to_datetime(admin.getresponse().headers["Date"]).timestamp() - time.time()
 
     def records(self, topic, partition):
         return b"".join(file.read_bytes() for file in sorted((self.disk / f"data/{topic}-{partition}").glob("*.log")))
@@ -95,21 +122,48 @@ def cut(ways):
 
 
 @contextmanager
-def flapping_link(machines):
-    """The link loses all packets for parts of each second, so that TCP delivers them late. Not every kernel has netem."""
+def alternate(begin, end, lasts, rests):
+    """A fault that comes and goes. `lasts` and `rests` are ranges of seconds."""
     ends = threading.Event()
 
-    def flap():
-        while not ends.wait(random.uniform(0.05, 0.3)):
-            run(f"ip link set port{machines[0].number} nomaster")
-            ends.wait(random.uniform(0.05, 0.3))
-            run(f"ip link set port{machines[0].number} master bridge0")
+    def repeat():
+        while not ends.wait(random.uniform(*rests)):
+            begin()
+            ends.wait(random.uniform(*lasts))
+            end()
 
-    thread = threading.Thread(target=flap, daemon=True)
+    thread = threading.Thread(target=repeat, daemon=True)
     thread.start()
     yield
     ends.set()
     thread.join()
+
+
+def flapping_link(machines):
+    """The link loses all packets for parts of each second, so that TCP delivers them late. Not every kernel has netem."""
+    port = f"ip link set port{machines[0].number}"
+    return alternate(lambda: run(f"{port} nomaster"), lambda: run(f"{port} master bridge0"), (0.05, 0.3), (0.05, 0.3))
+
+
+def slow_cpu(machines):
+    """The broker runs for a twentieth of the time, as under a quota."""
+    send = partial(os.kill, machines[0].broker.pid)
+    return alternate(lambda: send(signal.SIGSTOP), lambda: send(signal.SIGCONT), (0.09, 0.1), (0.004, 0.006))
+
+
+@contextmanager
+def clock_jump(machines):
+    """The clock is off by an hour or two in either direction, and then jumps back."""
+    machine, seconds = machines[0], random.choice((-1, 1)) * random.randrange(HOUR, 2 * HOUR)
+    machine.set_clock(seconds)
+    # A binary that is linked statically does not load the library.
+    eventually(lambda: abs(machine.clock_error() - seconds) < 60, "the broker's clock has jumped")
+    yield
+    machine.set_clock(0)
+
+
+def clock_strobe(machines):
+    return alternate(lambda: machines[0].set_clock(HOUR), lambda: machines[0].set_clock(0), (0.5, 1.5), (0.5, 1.5))
 
 
 @contextmanager
@@ -137,7 +191,10 @@ FAULTS = {
     "flapping link": flapping_link,
     "slow link": slow_link,
     "full disk": full_disk,
+    "slow cpu": slow_cpu,
 }
+CLOCK_FAULTS = {"clock jump": clock_jump, "clock strobe": clock_strobe}
+FAULTS |= CLOCK_FAULTS if FAKETIME else {}
 
 
 def process(bootstrap, name, ends):
@@ -210,7 +267,7 @@ def are_replicas_equal(admin, machines):
     return True
 
 
-def campaign(machines, seconds, chance):
+def campaign(machines, seconds, names, chance):
     bootstrap = ",".join(machine.broker.bootstrap for machine in machines)
     admin = AdminClient({"bootstrap.servers": bootstrap, **QUIET})
     eventually(lambda: len(admin.list_topics(timeout=30).brokers) == len(machines), "all brokers")
@@ -223,7 +280,7 @@ def campaign(machines, seconds, chance):
     deadline, faults = time.monotonic() + seconds, 0
     while time.monotonic() < deadline:
         time.sleep(chance.uniform(0.1, 4))
-        name, order = chance.choice(list(FAULTS)), chance.sample(machines, len(machines))
+        name, order = chance.choice(names), chance.sample(machines, len(machines))
         print(f"{name}: broker {order[0].number}; {len(writer.acked)} records so far", flush=True)
         with FAULTS[name](order):
             time.sleep(chance.uniform(0.1, 5))
@@ -232,7 +289,10 @@ def campaign(machines, seconds, chance):
     audit_copies(bootstrap, len(writer.end()))
     ends.set()
     for processor in processors:
-        processor.join()
+        processor.join(60)
+        # The other processor has done its work, so the audit goes on.
+        if processor.is_alive():
+            print("a processor hangs in", *traceback.format_stack(sys._current_frames()[processor.ident]), sep="\n", flush=True)
     eventually(lambda: are_replicas_equal(admin, machines), "the same bytes in all replicas", 60)
     audit(bootstrap, writer)
     print(f"{len(writer.acked)} records and their copies are there once, after {faults} faults")
@@ -243,15 +303,16 @@ def main():
     parser.add_argument("--nodes", type=int, default=3, choices=range(3, 6))
     parser.add_argument("--seconds", type=int, default=120)
     parser.add_argument("--seed", type=int, default=random.randrange(1 << 32), help="repeats the faults, not their timing")
+    parser.add_argument("--fault", action="append", choices=FAULTS, help="only this kind; may be repeated")
     options = parser.parse_args()
-    print(f"seed {options.seed}")
+    print(f"seed {options.seed}" + ("" if FAKETIME else "; no clock jumps, since libfaketime is not installed"))
     # A bridge without an address of its own takes that of a port, and changes it when the port leaves.
     run("ip link add name bridge0 address 02:00:00:00:00:01 up type bridge")
     run("ip address add 10.0.0.254/24 dev bridge0")
     with ExitStack() as stack:
         machines = [Machine(number, options.nodes, stack) for number in range(1, options.nodes + 1)]
         try:
-            campaign(machines, options.seconds, random.Random(options.seed))
+            campaign(machines, options.seconds, options.fault or list(FAULTS), random.Random(options.seed))
         except Exception:
             faulthandler.dump_traceback()
             for machine in machines:

@@ -11,7 +11,7 @@ import pytest
 import broker as brokers
 from client import eventually
 from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
-from confluent_kafka.admin import AdminClient, NewTopic
+from confluent_kafka.admin import AdminClient, NewPartitions, NewTopic
 from nodes import Cluster, needs_kafka, tool
 from numbered import Writer, audit, read_all
 
@@ -183,6 +183,36 @@ def test_a_group_goes_on_where_it_was_when_its_coordinator_dies(cluster, admin, 
     read(consumer, 300)
     consumer.close()
     assert sorted(seen) == list(range(300)), "each record once"
+
+
+@pytest.mark.parametrize("protocol", ["classic", "consumer"])
+def test_a_running_group_reads_partitions_that_are_added(cluster, admin, topic, protocol):
+    at = {"bootstrap.servers": cluster.bootstrap, "topic.metadata.refresh.interval.ms": 500}
+    group = {"group.id": f"group-{topic}", "group.protocol": protocol, "auto.offset.reset": "earliest"}
+    beats = {"heartbeat.interval.ms": 500} if protocol == "classic" else {}
+    members, seen = [Consumer(at | group | beats) for _ in range(2)], []
+
+    def has_read(count):
+        messages = [message for member in members for message in member.consume(100, 0.05) if not message.error()]
+        seen.extend(message.partition() for message in messages)
+        return len(seen) >= count and [len(member.assignment()) for member in members].count(0) == 0
+
+    try:
+        for member in members:
+            member.subscribe([topic])
+        eventually(lambda: has_read(0), "both members have partitions", 60)
+        admin.create_partitions([NewPartitions(topic, 6)], operation_timeout=20)[topic].result(30)
+        producer = Producer(at)
+        eventually(lambda: len(producer.list_topics(topic, timeout=10).topics[topic].partitions) == 6, "six partitions")
+        for partition in range(6):
+            producer.produce(topic, b"", partition=partition)
+        assert producer.flush(30) == 0
+        eventually(lambda: has_read(6) and len(set(seen)) == 6, "a record of each partition", 60)
+        owned = lambda: sorted(each.partition for member in members for each in member.assignment())
+        eventually(lambda: has_read(6) and owned() == [*range(6)], "one owner for each partition", 60)
+    finally:
+        for member in members:
+            member.close()
 
 
 def test_a_transaction_spans_partitions_of_several_brokers(cluster, admin, topic):

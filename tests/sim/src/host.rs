@@ -158,10 +158,10 @@ impl Host {
         self.running.as_ref().is_some_and(serves) && !self.is_doomed && !self.full
     }
 
-    /// Whether the disk has this file.
+    /// The broker epoch in the first log directory's marker of a clean shutdown.
     #[cfg(test)]
-    pub fn has_file(&self, path: &str) -> bool {
-        self.fs.shared().exists(path.as_ref()).unwrap()
+    pub fn clean_epoch(&self) -> Option<i64> {
+        klamm_storage::log_dir::read_clean_marker(&self.fs, "/data".as_ref()).unwrap()
     }
 
     /// Gives the next boot other settings.

@@ -9,15 +9,21 @@ use klamm_protocol::ErrorCode;
 use klamm_protocol::messages::delete_records::{
     DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsResponse, DeleteRecordsTopic,
 };
+use klamm_protocol::messages::incremental_alter_configs::{
+    AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse,
+};
 use klamm_protocol::messages::list_offsets::{
     ListOffsetsPartition, ListOffsetsRequest, ListOffsetsResponse, ListOffsetsTopic,
 };
+
+use klamm_protocol::record::{BatchBuilder, Compression};
+use klamm_storage::LogKey;
 
 use crate::clients::{Client, operator, replicated};
 use crate::cluster;
 use crate::event::Event;
 use crate::host::{End, Host};
-use crate::ids::HostId;
+use crate::ids::{ActorId, HostId};
 use crate::run::Run;
 use crate::settings::{self, BROKERS, Layout};
 use crate::world::Shared;
@@ -26,6 +32,15 @@ use crate::world::Shared;
 fn begin(seed: u64) -> Run {
     begin_on(&Layout::THREE, seed)
 }
+
+/// The first client of a run creates the topics, and the second one writes.
+const WRITER: ActorId = 1;
+
+/// Three brokers, and a controller on a fourth machine.
+const SEPARATE: Layout = Layout {
+    brokers: 3,
+    voters: 3..4,
+};
 
 fn begin_on(layout: &Layout, seed: u64) -> Run {
     let shared = Shared::new(seed, std::env::var("SHOW").is_ok());
@@ -54,6 +69,227 @@ fn step_until(run: &mut Run, seconds: u64, is_done: impl Fn(&Run) -> bool) {
     }
 }
 
+fn pass_ms(run: &mut Run, ms: u64) {
+    let until_us = run.shared.borrow().now_us + ms * 1000;
+    step_until(run, ms / 1000 + 10, |run| run.shared.borrow().now_us > until_us);
+}
+
+/// Waits for more acknowledgements. The writer repeats each batch, so all partitions have to take records.
+#[track_caller]
+fn writes_on(run: &mut Run) {
+    let before = acked(run);
+    step_until(run, 20, |run| acked(run) > before + 50);
+}
+
+fn is_whole(run: &Run) -> bool {
+    run.inspector.as_ref().unwrap().is_whole(&run.hosts)
+}
+
+/// Ends all faults. Every acknowledged record has to be found, and all replicas have to be the same.
+#[track_caller]
+fn audit(run: &mut Run, writer: ActorId) {
+    cluster::find_all(run, &[writer], |client| Box::pin(replicated::audit(client)));
+    assert_eq!(run.shared.borrow().checker.failure(), None);
+}
+
+/// The leader and the ISR of partition 0, as the last machine knows them.
+fn first_partition(run: &Run) -> (HostId, usize) {
+    let image = run.hosts.last().and_then(Host::node).unwrap().image();
+    let partition = &image.topic_by_name(replicated::TOPIC).unwrap().partitions[0];
+    (partition.leader.0 as HostId, partition.isr.len())
+}
+
+fn cut(run: &mut Run, one: HostId, other: HostId) {
+    let mut world = run.shared.borrow();
+    world.set_cut(one, other, true);
+    world.set_cut(other, one, true);
+}
+
+#[test]
+fn a_leader_that_reaches_only_its_followers_is_replaced() {
+    let mut run = begin_on(&SEPARATE, 1);
+    let (leader, _) = first_partition(&run);
+    cut(&mut run, leader, 3);
+    step_until(&mut run, 5, |run| first_partition(run).0 != leader);
+    writes_on(&mut run);
+    audit(&mut run, WRITER);
+}
+
+#[test]
+fn a_leader_that_reaches_only_the_controller_acknowledges_nothing_alone() {
+    let mut run = begin_on(&SEPARATE, 1);
+    let (leader, _) = first_partition(&run);
+    for follower in (0..BROKERS).filter(|host| *host != leader) {
+        cut(&mut run, leader, follower);
+    }
+    step_until(&mut run, 20, |run| first_partition(run) == (leader, 1));
+    // By now the writer has come to this partition, and repeats its batch.
+    pass_ms(&mut run, 10_000);
+    let before = acked(&run);
+    pass_ms(&mut run, 3_000);
+    assert_eq!(acked(&run), before);
+    audit(&mut run, WRITER);
+}
+
+#[test]
+fn a_new_leader_knows_the_repetition_of_a_batch_that_it_has_copied_as_a_follower() {
+    let mut run = begin(1);
+    let is_written = Rc::new(Cell::new(false));
+    let told = Rc::clone(&is_written);
+    let producer = run.spawn("repeater", |client| Box::pin(write_twice(client, told)));
+    step_until(&mut run, 10, |_| is_written.get());
+    let (leader, _) = first_partition(&run);
+    run.hosts[leader].end(End::Kill);
+    step_until(&mut run, 30, |run| run.is_done(producer));
+    audit(&mut run, WRITER);
+}
+
+/// Writes a batch to partition 0, tells of that, and writes it again once another broker leads.
+async fn write_twice(mut client: Client, is_written: Rc<Cell<bool>>) {
+    let (id, epoch) = replicated::new_identity(&mut client).await.unwrap();
+    let value = client.shared().borrow().checker.replicated.next(true);
+    let mut batch = BatchBuilder::new(Compression::None);
+    batch.producer(id, epoch, 0);
+    batch.append(
+        client.shared().borrow().unix_ms(),
+        None,
+        Some(&value.to_be_bytes()),
+    );
+    let batch = batch.finish();
+    assert!(replicated::see_through(&mut client, 0, &batch, &[value]).await);
+    let first = replicated::leader_of(&mut client, replicated::TOPIC, 0)
+        .await
+        .unwrap();
+    is_written.set(true);
+    while replicated::leader_of(&mut client, replicated::TOPIC, 0)
+        .await
+        .is_none_or(|now| now == first)
+    {
+        client.pause(10, 100).await;
+    }
+    assert!(replicated::see_through(&mut client, 0, &batch, &[value]).await);
+}
+
+/// A quota of CPU time lets a process run at the beginning of each period.
+#[test]
+fn a_broker_with_hardly_any_cpu_is_fenced_only_if_it_misses_its_session() {
+    let mut run = begin_on(&SEPARATE, 1);
+    for (period_ms, periods, is_fenced) in [(100, 60, false), (2_500, 4, true)] {
+        let (before, mut fewest) = (acked(&run), BROKERS);
+        for _ in 0..periods {
+            run.hosts[0].paused = Some(Vec::new());
+            pass_ms(&mut run, period_ms - period_ms / 20);
+            fewest = fewest.min(active(&run));
+            run.happen(Event::Resume(0));
+            pass_ms(&mut run, period_ms / 20);
+        }
+        assert_eq!(fewest < BROKERS, is_fenced, "periods of {period_ms} ms");
+        assert!(acked(&run) > before, "periods of {period_ms} ms");
+    }
+    audit(&mut run, WRITER);
+}
+
+#[test]
+fn after_a_power_cut_of_all_replicas_they_agree_on_what_is_left() {
+    let mut lost = 0;
+    for seed in 0..3 {
+        let mut run = begin(seed);
+        run.shared.borrow().calm = true;
+        step_until(&mut run, 10, |run| run.is_done(WRITER));
+        let before = records(&run);
+        run.hosts.iter_mut().for_each(|host| host.end(End::PowerCut));
+        // Earlier promises are void. Those from here on hold again.
+        run.inspector = None;
+        step_until(&mut run, 30, |run| run.hosts.iter().all(Host::is_sound));
+        run.inspector = Some(Default::default());
+        pass_ms(&mut run, 100);
+        step_until(&mut run, 30, is_whole);
+        lost += before - records(&run);
+        run.shared.borrow().checker.replicated = Default::default();
+        run.shared.borrow().calm = false;
+        let writer = run.spawn("writer", |client| Box::pin(replicated::write(client, false)));
+        writes_on(&mut run);
+        audit(&mut run, writer);
+    }
+    assert!(lost > 0, "no power cut took a record");
+}
+
+/// The records that the first broker has of the replicated topic.
+fn records(run: &Run) -> i64 {
+    let node = run.hosts[0].node().unwrap();
+    let topic_id = node.image().topic_by_name(replicated::TOPIC).unwrap().id;
+    let logs =
+        (0..replicated::PARTITIONS).filter_map(|partition| node.replica(&LogKey { topic_id, partition }));
+    logs.map(|(log, _)| log.log_end_offset()).sum()
+}
+
+#[test]
+fn settings_that_change_during_a_rolling_restart_reach_every_broker() {
+    const SETTING: &str = "message.max.bytes";
+    let mut run = begin(1);
+    for (host, value) in ["500000", "600000", "700000"].into_iter().enumerate() {
+        run.hosts[host].restart();
+        step_until(&mut run, 10, |run| !run.hosts[host].is_up());
+        run.hosts[host].paused = Some(Vec::new());
+        let operator = run.spawn("operator", |client| {
+            Box::pin(set_everywhere(client, (host + 1) % BROKERS, SETTING, value))
+        });
+        step_until(&mut run, 30, |run| run.is_done(operator));
+        run.happen(Event::Resume(host));
+        step_until(&mut run, 30, |run| run.hosts[host].is_listening());
+        let config = run.hosts[host].node().unwrap().config();
+        assert_eq!(
+            config.values.find(SETTING).0,
+            Some(value),
+            "before it serves a client"
+        );
+        step_until(&mut run, 30, is_whole);
+        for node in run.hosts.iter().filter_map(Host::node) {
+            assert_eq!(node.config().values.find(SETTING).0, Some(value));
+        }
+    }
+    audit(&mut run, WRITER);
+}
+
+/// Asks one broker to change a setting of all.
+async fn set_everywhere(mut client: Client, asked: HostId, name: &'static str, value: &'static str) {
+    let request = IncrementalAlterConfigsRequest {
+        resources: vec![AlterConfigsResource {
+            resource_type: 4,
+            resource_name: "".into(),
+            configs: vec![AlterableConfig {
+                name: name.into(),
+                config_operation: 0,
+                value: Some(value.into()),
+            }],
+        }],
+        validate_only: false,
+    };
+    loop {
+        client.go_to(asked);
+        let answer = client
+            .call::<_, IncrementalAlterConfigsResponse>(1, &request)
+            .await;
+        if answer.is_ok_and(|answer| answer.responses[0].error_code == ErrorCode::NONE) {
+            return;
+        }
+        client.pause(10, 100).await;
+    }
+}
+
+#[test]
+fn a_broker_that_stops_again_before_it_has_registered_keeps_the_epoch_of_its_clean_shutdown() {
+    let mut run = begin(1);
+    let mut epochs = Vec::new();
+    for _ in 0..2 {
+        step_until(&mut run, 10, |run| run.hosts[0].is_up());
+        run.hosts[0].restart();
+        step_until(&mut run, 10, |run| !run.hosts[0].is_up());
+        epochs.push(run.hosts[0].clean_epoch());
+    }
+    assert!(epochs[0] > Some(0) && epochs[0] == epochs[1], "{epochs:?}");
+}
+
 #[test]
 fn a_leader_whose_disk_is_full_hands_over() {
     let mut run = begin(1);
@@ -72,13 +308,7 @@ fn a_leader_whose_disk_is_full_hands_over() {
 
 #[test]
 fn a_last_leader_that_comes_back_with_an_empty_disk_does_not_empty_the_other_replicas() {
-    let mut run = begin_on(
-        &Layout {
-            brokers: 3,
-            voters: 3..4,
-        },
-        1,
-    );
+    let mut run = begin_on(&SEPARATE, 1);
     for (host, left) in [(1, 2), (2, 1)] {
         run.hosts[host].paused = Some(Vec::new());
         step_until(&mut run, 10, |run| active(run) == left);
@@ -95,8 +325,7 @@ fn a_last_leader_that_comes_back_with_an_empty_disk_does_not_empty_the_other_rep
         step_until(&mut run, 10, |run| active(run) == count);
     }
     // The inspector fails a step if a leader lacks committed records.
-    let until_us = run.shared.borrow().now_us + 3_000_000;
-    step_until(&mut run, 10, |run| run.shared.borrow().now_us > until_us);
+    pass_ms(&mut run, 3_000);
 }
 
 /// The number of brokers that are not fenced, as the last machine knows it.
@@ -112,11 +341,11 @@ fn a_broker_that_stops_before_it_has_registered_leaves_its_logs_to_be_recovered(
     step_until(&mut run, 10, |run| run.hosts[0].is_up());
     run.hosts[0].restart();
     step_until(&mut run, 10, |run| !run.hosts[0].is_up());
-    assert!(!run.hosts[0].has_file("/data/.kafka_cleanshutdown"));
+    assert!(run.hosts[0].clean_epoch().is_none());
     step_until(&mut run, 10, |run| run.hosts[0].is_sound());
     run.hosts[0].restart();
     step_until(&mut run, 10, |run| !run.hosts[0].is_up());
-    assert!(run.hosts[0].has_file("/data/.kafka_cleanshutdown"));
+    assert!(run.hosts[0].clean_epoch().is_some());
 }
 
 #[test]

@@ -131,7 +131,8 @@ pub async fn write(mut client: Client, idempotent: bool) {
     }
 }
 
-async fn new_identity(client: &mut Client) -> Option<(i64, i16)> {
+/// A producer id and its epoch.
+pub async fn new_identity(client: &mut Client) -> Option<(i64, i16)> {
     client.go_anywhere();
     let request = InitProducerIdRequest {
         transactional_id: None,
@@ -150,7 +151,7 @@ async fn new_identity(client: &mut Client) -> Option<(i64, i16)> {
 }
 
 /// Repeats a batch until it is acknowledged; returns whether the producer can continue.
-async fn see_through(client: &mut Client, partition: i32, batch: &Batch, values: &[Value]) -> bool {
+pub async fn see_through(client: &mut Client, partition: i32, batch: &Batch, values: &[Value]) -> bool {
     loop {
         let Some((topic_id, leader)) = leader_of(client, TOPIC, partition).await else {
             client.pause(20, 200).await;
