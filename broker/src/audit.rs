@@ -1,4 +1,4 @@
-//! What the access rules answered lately, and how many denials were written down.
+//! A cache of recent authorization decisions, and the rate limit for logging denials.
 
 use std::cell::{Cell, RefCell};
 use std::net::IpAddr;

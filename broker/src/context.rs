@@ -1,8 +1,8 @@
 //! What every room is given for one event: the time, the settings, the metadata, random numbers, and a way to return
 //! effects.
 //!
-//! Calls go down: a room asks the rooms below it and gets its answer. What happens below is [`News`] to those above: it
-//! is queued here, and `Node::hear` says which room hears of what.
+//! Calls go down: a room asks the rooms below it and gets its answer. A room reports to the rooms above it
+//! with [`News`]: it queues them here, and `Node::hear` passes each kind to the rooms that need it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -44,7 +44,7 @@ pub(crate) struct Context {
     pub random: Random,
     /// The levels of the log.
     pub loggers: Loggers,
-    /// What the access rules answered lately, and how much of it was written down.
+    /// Recent authorization decisions, and the rate limit for logging denials.
     pub audit: Audit,
     /// What clients have used of their quotas.
     pub quotas: Quotas,
@@ -59,10 +59,10 @@ pub(crate) struct Context {
     next_call: u64,
 }
 
-/// What a room has found out and the rooms above it have to know.
+/// A notification from a room to the rooms above it.
 #[derive(Debug)]
 pub(crate) enum News {
-    /// A wait for partitions is over. The partitions listed did not get as far as the waiter wanted.
+    /// A wait for partitions is over. The partitions listed did not reach the awaited offsets.
     Settled(Waiter, Vec<(LogKey, ErrorCode)>),
     /// A Fetch waits no longer: enough bytes arrived, or one of its partitions is gone.
     Readable(RequestId),
@@ -70,7 +70,7 @@ pub(crate) enum News {
     Answered(RequestId, Box<Response>),
     /// The transaction coordinator's answer: which partitions of a Produce are not in its transaction.
     Enlisted(RequestId, Result<BTreeMap<Str, BTreeSet<i32>>, ErrorCode>),
-    /// A topic of the broker's own is needed and not there.
+    /// An internal topic is needed and does not exist.
     TopicWanted(&'static str),
     /// This topic is needed for dead letters.
     TopicNeeded(Box<NewTopic>),
@@ -212,7 +212,7 @@ impl Context {
         });
     }
 
-    /// Sends a request to another broker. `about` says who handles the reply.
+    /// Sends a request to another broker. `about` says which room handles the reply.
     pub fn send(
         &mut self,
         (to, channel): (Peer, Channel),

@@ -1,4 +1,4 @@
-//! What happens to a node, and what it wants done: everything that passes between the core and its driver.
+//! Events and effects: everything that passes between the core and its driver.
 
 use klamm_storage::{LaneDone, LaneJob};
 
@@ -14,9 +14,10 @@ use crate::{CloseReason, ConnectionId, ConnectionInfo, LaneId, RequestId};
     reason = "most events are requests, and each is moved a few times only"
 )]
 pub enum Event {
-    /// A client connected. A second one names the client for which another broker has opened the connection.
+    /// A client connected. A second event for the same connection names the client for which another broker
+    /// has opened the connection.
     Connected(ConnectionId, ConnectionInfo),
-    /// A connection is gone; nothing more is answered to it.
+    /// A connection is gone; it gets no more answers.
     Disconnected(ConnectionId),
     /// A client sent a request.
     Request(RequestId, Inbound),
@@ -24,11 +25,11 @@ pub enum Event {
     Lane(LaneId, Vec<LaneDone>),
     /// A job has ended.
     Job(JobDone),
-    /// What came of an [`Effect::Send`].
+    /// The result of an [`Effect::Send`].
     Reply(PeerReply),
     /// [`Node::next_deadline_ms`](crate::Node::next_deadline_ms) has passed.
     Tick,
-    /// The broker shall stop in good order. [`Effect::Stopped`] reports when it has.
+    /// The broker has to shut down cleanly. [`Effect::Stopped`] reports when it has.
     Shutdown,
 }
 
@@ -49,7 +50,7 @@ pub enum Effect {
     Lane(LaneId, Vec<LaneJob>),
     /// Run this on a thread that may block, and return its result as [`Event::Job`].
     Job(Job),
-    /// Send a request to another broker, and return what came of it as [`Event::Reply`].
+    /// Send a request to another broker, and return its result as [`Event::Reply`].
     Send(Box<PeerCall>),
     /// Log at these levels from now on.
     Loggers(Loggers),

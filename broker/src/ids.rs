@@ -10,9 +10,9 @@ use klamm_storage::LogKey;
 /// The current time. The driver passes it in.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Now {
-    /// Monotonic milliseconds since the process began: what deadlines are measured in.
+    /// Monotonic milliseconds since the process began: deadlines use this clock.
     pub elapsed_ms: u64,
-    /// Milliseconds since the Unix epoch: what is written into records. It may jump.
+    /// Milliseconds since the Unix epoch: timestamps in records use this clock. It may jump.
     pub unix_ms: i64,
 }
 
@@ -31,7 +31,7 @@ pub struct ConnectionInfo {
     pub local: SocketAddr,
     /// The client's principal.
     pub identity: Identity,
-    /// Name and version of the client's library, if the login has told them.
+    /// Name and version of the client's library, if it sent them during the login.
     pub software: Option<(Str, Str)>,
 }
 
@@ -44,8 +44,8 @@ pub struct RequestId {
     pub sequence: u64,
 }
 
-/// Who gets the result of something asynchronous: an answer of the controller, the result of a job, an offset that is
-/// reached. The rooms below know a waiter by this value alone.
+/// The receiver of an asynchronous result: an answer of the controller, the result of a job, an offset that
+/// is reached. The rooms below know a waiter by this value alone.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Waiter {
     /// A request of a client.
@@ -66,9 +66,9 @@ pub(crate) enum Waiter {
     ProducerIds,
     /// The creation of a new cluster's first users. This broker becomes active in this epoch afterwards.
     FirstUsers(i64),
-    /// No one: the controller removes expired delegation tokens.
+    /// No receiver: the controller removes expired delegation tokens.
     Nobody,
-    /// No one: a Metadata request has named a topic that is created automatically.
+    /// No receiver: a Metadata request has named a topic that is created automatically.
     NewTopic(Str),
 }
 

@@ -1,8 +1,8 @@
 //! The broker as a library: requests in, answers out, and everything that decides in between.
 //!
 //! The core is [`Node`]: a state machine that takes [`Event`]s and returns [`Effect`]s. It holds no clock,
-//! thread, socket or file; time is an argument, and whatever touches the world is an effect that its driver carries
-//! out: the server for real, the simulator in tests.
+//! thread, socket or file; time is an argument, and all I/O is an effect that its driver carries out. The
+//! driver is the server in production and the simulator in tests.
 //!
 //! Read on in [`router`] (which APIs are served), [`node`] (the loop) and `api/` (one file per API).
 

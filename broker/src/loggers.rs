@@ -1,6 +1,6 @@
 //! The loggers of the broker's log, and their levels (KIP-412).
 //!
-//! A logger is for all places in the code whose names begin with its own: `klamm_broker` is also for
+//! A logger covers all modules whose names begin with its own: `klamm_broker` also covers
 //! `klamm_broker::server`. The logger with the longest name that has a level decides. The core only keeps the levels; the
 //! shell applies them. They are not stored: a broker starts with those of its environment.
 
@@ -33,11 +33,11 @@ const NAMES: [&str; 15] = [
 pub enum LogLevel {
     /// The broker has no such lines, so a logger at this level writes nothing.
     Fatal,
-    /// What needs an operator.
+    /// Problems that need an operator.
     Error,
-    /// What may need one.
+    /// Problems that may need an operator.
     Warn,
-    /// What happens in normal operation.
+    /// Events of normal operation.
     Info,
     /// Single requests and connections.
     Debug,
@@ -74,7 +74,7 @@ impl LogLevel {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Loggers {
     root: LogLevel,
-    /// Those that have a level of their own.
+    /// The loggers that have a level of their own.
     levels: BTreeMap<String, LogLevel>,
     /// All but the root.
     names: BTreeSet<String>,

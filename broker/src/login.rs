@@ -23,7 +23,7 @@ const RENEWAL_PAUSE_MS: u64 = 1000;
 /// From this version of SaslHandshake on, tokens come in SaslAuthenticate requests; before, as bare bytes.
 const WRAPPED_SINCE: i16 = 1;
 
-/// What a listener asks of logins.
+/// A listener's rules for logins.
 #[derive(Clone, Debug)]
 pub struct Terms {
     /// The mechanisms that it offers.
@@ -32,7 +32,7 @@ pub struct Terms {
     pub max_ms: u64,
 }
 
-/// What a frame is judged by.
+/// The inputs for checking a frame.
 pub struct Judge<'a> {
     /// The users.
     pub accounts: &'a dyn Accounts,

@@ -13,8 +13,9 @@ use crate::connection::Caller;
 /// The longest wait for a request beyond `request_percentage` (Kafka: one window).
 const REQUEST_WAIT_MS_MAX: u64 = 1000;
 
-/// The longest wait for any other quota. A client waits as it is told, also after the quota was raised or removed, so a
-/// mistyped quota would stop it for days. What it has used beyond the quota still counts afterwards.
+/// The longest wait for any other quota. A client waits for the whole time in the answer, even after the
+/// quota was raised or removed, so a mistyped quota would stop it for days. What it has used beyond the quota
+/// still counts afterwards.
 const WAIT_MS_MAX: u64 = 300_000;
 
 /// How often clients were throttled, and for how long in total.

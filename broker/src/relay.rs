@@ -37,12 +37,12 @@ pub(crate) struct Routes {
 }
 
 impl Routes {
-    /// The brokers that have to answer a request. Empty if any broker can, be it with an error.
+    /// The brokers that have to answer a request. Empty if any broker can, if only with an error.
     pub fn brokers(&mut self, image: &MetadataImage, request: &Request) -> Vec<BrokerId> {
         let running = image.brokers().filter(|broker| !broker.fenced);
         let running = running.map(|broker| broker.id);
         let meant = match request {
-            // These name nothing, and the client wants to hear of the whole cluster.
+            // These name no resource, and the client wants an answer for the whole cluster.
             Request::ListGroups(_) | Request::ListTransactions(_) => return running.collect(),
             Request::ShareFetch(fetch) if fetch.share_session_epoch == 0 => {
                 self.share_session = leader(image, request);

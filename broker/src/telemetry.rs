@@ -1,5 +1,5 @@
-//! What clients report about themselves (KIP-714): what each is asked for, how often it may report, and its latest
-//! values.
+//! What clients report about themselves (KIP-714): which metrics each has to report, how often it may report,
+//! and its latest values.
 //!
 //! A client is known as long as its connection, so there are no more of them than connections. The values of at most
 //! [`SHOWN_MAX`] clients are kept, those that came first; reports of others are not even decompressed.
@@ -24,7 +24,7 @@ pub const SHOWN_MAX: usize = 100;
 /// A client without a subscription asks again after this time.
 const INTERVAL_MS: u32 = 300_000;
 
-/// Values are forgotten after so many intervals without a report.
+/// Values are forgotten after this many intervals without a report.
 const MISSED_MAX: u64 = 3;
 
 /// Stands for all metrics.
@@ -52,7 +52,7 @@ struct Subscription {
     matches: Vec<(ClientTrait, Pattern)>,
 }
 
-/// What a client is asked for.
+/// The metrics that a client has to report.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Wanted {
     /// Identifies it. Every broker with the same subscriptions gives it the same number.
@@ -75,14 +75,14 @@ struct Client {
     /// The version of all subscriptions that it was last compared with.
     version: u64,
     instance: Uuid,
-    /// Identifies what it is asked for.
+    /// The id of its subscription.
     subscription: i32,
     interval_ms: u32,
     asked_ms: Option<u64>,
     reported_ms: Option<u64>,
     /// Whether it has announced its last report.
     is_leaving: bool,
-    /// Whether it may ask at once: it was told that what it knows is outdated.
+    /// Whether it may ask at once, because it got an error that its subscription is outdated.
     may_ask: bool,
 }
 
@@ -119,7 +119,7 @@ impl Telemetry {
     ///
     /// # Errors
     /// Those of Kafka: INVALID_REQUEST after its last report, THROTTLING_QUOTA_EXCEEDED too soon after the one before,
-    /// UNKNOWN_SUBSCRIPTION_ID if it is asked for something else by now.
+    /// UNKNOWN_SUBSCRIPTION_ID if its subscription has changed.
     pub fn report(
         &mut self,
         cx: &Context,
@@ -154,7 +154,7 @@ impl Telemetry {
         Ok(is_kept)
     }
 
-    /// A client was told that its compression is unknown: it may ask for the known ones at once.
+    /// A client got the error that its compression is unknown: it may ask for the known ones at once.
     pub fn let_ask(&mut self, connection: ConnectionId) {
         if let Some(client) = self.clients.get_mut(&connection) {
             client.may_ask = true;
@@ -197,7 +197,7 @@ impl Telemetry {
         (latest.collect(), self.left_out.len())
     }
 
-    /// The client of a connection. It is asked for what the present subscriptions say.
+    /// The client of a connection. Its metrics follow the current subscriptions.
     fn client(&mut self, cx: &Context, reporter: &Reporter<'_>) -> &mut Client {
         self.follow(cx);
         let known = self.clients.get(&reporter.connection);
@@ -277,7 +277,7 @@ impl Client {
     }
 }
 
-/// Reads a subscription; `None` if its settings do not fit any more, as an older version has let them in.
+/// Reads a subscription; `None` if an older version has accepted settings that are invalid now.
 fn subscription(name: &str, configs: &Configs) -> Option<Subscription> {
     let read = || -> Result<Subscription, String> {
         let overrides = configs.iter();

@@ -506,7 +506,7 @@ impl Core {
             self.formation.wants_vote = false;
         }
         if !was_formed && !self.applied.image().cluster_id.is_empty() {
-            // The log does not say who the members were before this entry, so a later member needs a snapshot.
+            // The log does not list the members before this entry, so a later member needs a snapshot.
             self.quorum.forget_up_to(self.applied.at().index);
         }
         if self.leading.is_none() && self.quorum.is_leader() {

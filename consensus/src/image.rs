@@ -218,7 +218,7 @@ pub enum ConfigResource {
     Broker(Option<BrokerId>),
     /// A group, by name; it need not exist.
     Group(Str),
-    /// What clients report about themselves: one subscription, by name (KIP-714).
+    /// One subscription to client metrics, by name (KIP-714).
     ClientMetrics(Str),
 }
 

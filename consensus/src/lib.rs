@@ -4,8 +4,8 @@
 //! the records into its log. `replay` applies them once they are committed. The new [`image`] is published, with the
 //! difference to the one before. Nothing else changes an image.
 //!
-//! This crate knows no clock, thread, socket or client; chance comes from one seeded source ([`random`]). The `raft`
-//! crate is an implementation detail: no public signature has its types.
+//! This crate knows no clock, thread, socket or client; random numbers come from one seeded source
+//! ([`random`]). The `raft` crate is an implementation detail: no public signature has its types.
 
 pub mod controller;
 pub mod image;

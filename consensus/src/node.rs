@@ -72,7 +72,8 @@ pub struct MetadataOptions {
     pub defaults: TopicDefaults,
     /// `broker.session.timeout.ms`: a broker is fenced after this time without a heartbeat.
     pub session_ms: u64,
-    /// The seed for all chance: ids, placement. A real node takes a new one from the operating system at each start.
+    /// The seed for all random numbers: ids, placement. A real node takes a new one from the operating system
+    /// at each start.
     pub seed: u64,
     /// Milliseconds since 1970.
     pub now_ms: i64,

@@ -1,4 +1,4 @@
-//! The seeded source of all chance, so that a seed replays a run.
+//! The seeded source of all random numbers, so that a seed replays a run.
 
 use klamm_protocol::Uuid;
 

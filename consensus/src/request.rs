@@ -14,7 +14,7 @@ use crate::security::{SecurityRequest, SecurityResponse};
 pub enum ControllerRequest {
     /// Register a broker, when its process has started.
     RegisterBroker(BrokerRegistration),
-    /// A broker's heartbeat, with its wish to be unfenced or to shut down.
+    /// A broker's heartbeat, with its request to be unfenced or to shut down.
     Heartbeat(BrokerHeartbeat),
     /// Remove a broker from the cluster.
     UnregisterBroker {

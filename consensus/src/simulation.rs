@@ -1,5 +1,6 @@
 //! Several metadata nodes on one thread: a network that loses, doubles, delays and partitions, disks that lose
-//! unsynced writes, crashes at any time. All chance follows from one seed; `KLAMM_SEED=n` runs that seed alone.
+//! unsynced writes, crashes at any time. All random choices follow from one seed; `KLAMM_SEED=n` runs that
+//! seed alone.
 //!
 //! Checked at every step: a term has at most one leader; a committed entry stays at its index on every node; images
 //! are equal at equal indexes; an answer stays true; a request gets one answer.
@@ -760,7 +761,7 @@ fn voters_come_and_go_while_the_quorum_works() {
 fn a_voter_with_another_disk_votes_again_once_the_old_one_is_given_up() {
     let mut world = World::new(3, 3);
     world.heal();
-    // The second time, the settings name voters that no longer are; and one node loses its disk again.
+    // The second time, the settings name former voters, and one node loses its disk again.
     for (lost, directory) in [(1, 7), (2, 8), (1, 9)] {
         world.crash(lost);
         let old = world.removal(lost);

@@ -76,7 +76,7 @@ pub struct FileError {
 pub(crate) const STATE_FILE: &str = "quorum-state";
 pub(crate) const IMAGE_FILE: &str = "image";
 
-/// Encodes `quorum-state`.
+/// The contents of `quorum-state`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SavedState {
     /// The Raft id of the node.

@@ -21,7 +21,7 @@ pub enum Bug {
     EarlyPublish,
     /// A read below the log start is given the log's first records instead of an error.
     SkippedStart,
-    /// Compaction takes the last record of a key too.
+    /// Compaction removes the last record of a key too.
     LostKey,
     /// A failed sync counts as a successful one.
     IgnoredSync,

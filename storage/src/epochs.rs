@@ -1,4 +1,4 @@
-//! Which leader epoch began at which offset (KIP-101): how replicas find where their logs part ways.
+//! Which leader epoch began at which offset (KIP-101): how replicas find where their logs diverge.
 
 /// The leader epochs of one log, ascending in epoch and in start offset.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

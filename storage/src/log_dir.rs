@@ -438,7 +438,8 @@ pub fn mark_compacted(fs: &dyn Fs, path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// `TOPIC.ID-SUFFIX`, where the id is hexadecimal and tells deleted namesakes apart. Names are at most 255 bytes.
+/// `TOPIC.ID-SUFFIX`, where the id is hexadecimal and distinguishes deleted logs of the same name. Names are
+/// at most 255 bytes.
 fn doomed_name(topic: &str, key: LogKey, suffix: &str) -> String {
     let id: String = key
         .topic_id

@@ -251,7 +251,7 @@ impl Producers {
         seen.map(|seen| seen.last_offset).collect()
     }
 
-    /// The producers without a remembered batch, with their epochs: only markers tell of them.
+    /// The producers without a remembered batch, with their epochs: the log has only their markers.
     pub(crate) fn marked(&self) -> BTreeMap<i64, i16> {
         let marked = self
             .entries

@@ -494,8 +494,8 @@ impl Recovery<'_> {
         Ok(())
     }
 
-    /// After a clean shutdown the heads of the last segment are walked from its last index entry to its end. Returns
-    /// whether they are sound.
+    /// After a clean shutdown, reads the batch headers of the last segment from its last index entry to its
+    /// end. Returns whether they are sound.
     fn clean_end(&self, extent: &Extent, walk: &mut Walk) -> Result<bool, Failure> {
         let log = extent.segment.log.open(self.fs, Mode::Write)?;
         let start = start_position(self.fs, &extent.segment, &*log, extent.size, i64::MAX)?;

@@ -34,7 +34,8 @@ pub(crate) struct Scanner<'a> {
 }
 
 impl<'a> Scanner<'a> {
-    /// `read_ahead` bytes are read at a time: a few thousand to look at heads, more to look at everything.
+    /// `read_ahead` bytes are read at a time: a few thousand to read headers only, more to read whole
+    /// batches.
     pub(crate) fn new(file: &'a dyn File, position: u64, end: u64, read_ahead: usize) -> Scanner<'a> {
         let read_ahead = read_ahead.max(BatchHeader::SIZE);
         Scanner {

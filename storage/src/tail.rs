@@ -349,7 +349,7 @@ mod tests {
         assert_eq!(tail.held_bytes.load(Ordering::Relaxed), 0);
     }
 
-    /// Whatever was truncated in between, and written again.
+    /// Also if batches were truncated and written again in between.
     #[test]
     fn short_batches_are_moved_together_and_stay_the_same() {
         let tail = Tail::new(1 << 20);

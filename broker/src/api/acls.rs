@@ -1,6 +1,5 @@
 //! DescribeAcls, CreateAcls and DeleteAcls (keys 29 to 31): the access rules. Without an authorizer there are none, and
-//! Without an authorizer there are none, and clients get SECURITY_DISABLED (KIP-140). The gate has already checked the
-//! client's rights.
+//! clients get SECURITY_DISABLED (KIP-140). The gate has already checked the client's rights.
 
 use std::sync::Arc;
 
@@ -224,7 +223,7 @@ fn text(text: &Str) -> Arc<str> {
     Arc::from(&**text)
 }
 
-/// The rule that a request wants, or what is wrong with it.
+/// The rule that a request asks for, or why it is invalid.
 fn read_acl(creation: &AclCreation) -> Result<Acl, String> {
     let unknown = |what: &str| format!("The {what} of an ACL to create has to be a definite one");
     let acl = Acl {

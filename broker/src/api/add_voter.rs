@@ -1,8 +1,8 @@
 //! AddRaftVoter (key 80): a controller that follows the metadata log gets a vote (KIP-853).
 //!
-//! The controller has joined the quorum without a vote by itself, and has told its address (`api/nodes`). It gets its vote
-//! once it has nearly the whole log, and no other change of the quorum is under way. Otherwise the answer is
-//! REQUEST_TIMED_OUT, and the client asks again.
+//! The controller has joined the quorum without a vote by itself, and has reported its address (`api/nodes`).
+//! It gets its vote once it has nearly the whole log, and no other change of the quorum is under way.
+//! Otherwise the answer is REQUEST_TIMED_OUT, and the client asks again.
 
 use klamm_consensus::{ControllerRequest, ControllerResponse, NewMember, Refusal, Voter};
 use klamm_protocol::ErrorCode;
@@ -38,7 +38,7 @@ pub(crate) fn begin(cx: &mut Context, id: RequestId, request: &AddRaftVoterReque
     Next::Wait(Undecided)
 }
 
-/// The member without a vote that the client means.
+/// The non-voting member that the request names.
 fn find(cx: &Context, request: &AddRaftVoterRequest) -> Result<Voter, Refusal> {
     let named = request.cluster_id.as_ref();
     if named.is_some_and(|named| *named != cx.image.cluster_id) {

@@ -1,4 +1,5 @@
-//! ApiVersions (key 18): the APIs and versions that this broker serves. THE TABLE alone decides.
+//! ApiVersions (key 18): the APIs and versions that this broker serves. The API table in `router` alone
+//! decides.
 
 use klamm_consensus::MetadataImage;
 use klamm_protocol::messages::api_versions::{
@@ -24,7 +25,8 @@ const STREAMS_VERSION: &str = "streams.version";
 
 const API_VERSIONS: i16 = 18;
 
-/// APIs from this key on are Klamm's own. Only its own client is told of them: kafka-python 3.0 fails on unknown keys.
+/// APIs from this key on are Klamm's own. ApiVersions lists them only to Klamm's own client: kafka-python 3.0
+/// fails on unknown keys.
 const OWN_SINCE: i16 = 20_000;
 
 /// The name that `klamm_client` gives itself.
@@ -150,7 +152,8 @@ fn table(rows: &[Served]) -> impl Iterator<Item = ApiVersion> {
     })
 }
 
-/// Letters, digits, `-` and `.`, neither of the last two first or last (Kafka: `ApiVersionsRequest`).
+/// Letters, digits, `-` and `.`; the first and last character is a letter or digit (Kafka:
+/// `ApiVersionsRequest`).
 pub(crate) fn is_software_name(name: &str) -> bool {
     let alphanumeric = |byte: Option<&u8>| byte.is_some_and(u8::is_ascii_alphanumeric);
     let bytes = name.as_bytes();

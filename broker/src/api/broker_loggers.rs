@@ -55,7 +55,7 @@ fn check_id(cx: &Context, id: &str) -> Result<(), Refusal> {
     }))
 }
 
-/// Changes levels as a request asks for it. What is left of the request is for the controller.
+/// Changes the levels that a request names. The rest of the request is for the controller.
 pub(crate) fn alter(cx: &mut Context, request: Request) -> Passage {
     let Request::IncrementalAlterConfigs(mut request) = request else {
         return Passage::Open(request);

@@ -91,7 +91,7 @@ impl Deleting {
     }
 }
 
-/// Deletes records of one partition here. Returns the offset before which they go, and the low watermark.
+/// Deletes records of one partition here. Returns the offset before which it deletes, and the low watermark.
 fn delete(
     cx: &mut Context,
     replicas: &mut Replicas,

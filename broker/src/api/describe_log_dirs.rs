@@ -50,7 +50,8 @@ impl Measuring {
         }
     }
 
-    /// The requested partitions that this broker has. Those that are named are looked up, not searched for.
+    /// The requested partitions that this broker has. Named partitions are looked up directly, without a
+    /// scan.
     fn chosen<'a>(
         &'a self,
         cx: &'a Context,

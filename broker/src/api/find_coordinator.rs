@@ -12,13 +12,13 @@ use crate::coordinator::group::partition_of_key;
 use crate::metadata::brokers::reachable;
 use crate::metadata::internal_topics::{AutoCreation, CONSUMER_OFFSETS, SHARE_STATE, TRANSACTION_STATE};
 
-/// What a key names (Kafka: `FindCoordinatorRequest.CoordinatorType`). Share groups themselves are groups like others; the third
-/// kind is what is kept of them for a partition, `group:topic id:partition`.
+/// Key types (Kafka: `FindCoordinatorRequest.CoordinatorType`). A share group has the type of any other
+/// group. The third type is for its state in one partition: `group:topic id:partition`.
 const GROUP: i8 = 0;
 const TRANSACTION: i8 = 1;
 const SHARE: i8 = 2;
 
-/// From this version on, there is the third.
+/// The first version with the third key type.
 const SHARE_SINCE: i16 = 6;
 
 /// The first version whose requests can have several keys.

@@ -24,7 +24,7 @@ const TIMEOUT_MS: u64 = 30_000;
 #[derive(Debug)]
 pub(crate) struct Mirroring {
     key: LogKey,
-    /// The first offset that the other cluster still has.
+    /// The first offset that the source cluster still has.
     start: i64,
 }
 
@@ -71,7 +71,7 @@ impl Mirroring {
         if let Some((_, code)) = failed.first() {
             return refusal(replicas, key, (*code).into());
         }
-        // Only now: nothing is deleted that is not committed.
+        // Deletes only now, so that no uncommitted record is deleted.
         if let Err(code) = replicas.start_mirror_at(cx, key, start) {
             return refusal(replicas, key, code.into());
         }

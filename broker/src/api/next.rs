@@ -16,8 +16,7 @@ pub(crate) enum Next<T> {
     NoAnswer,
     /// The request failed, but has no answer that could say so: close its connection.
     Close(CloseReason),
-    /// Keep this state until the result arrives that the handler has asked for under its
-    /// [`Waiter`](crate::ids::Waiter).
+    /// Keep this state until the awaited result arrives for the handler's [`Waiter`](crate::ids::Waiter).
     Wait(T),
 }
 

@@ -46,8 +46,9 @@ const ABORTABLE_SINCE: i16 = 11;
 /// The first version whose answers name the right leader to a client that asked another broker (KIP-951).
 const HINTS_SINCE: i16 = 10;
 
-/// Least time that a write gets, whatever the request says. Kafka starts its timeout after its own log has the batches,
-/// so a timeout of 0 works there for a topic with one replica. It has to work here too.
+/// The shortest timeout for a write, even if the request asks for less. Kafka starts its timeout after its
+/// own log has the batches, so a timeout of 0 works there for a topic with one replica. It has to work here
+/// too.
 const WRITE_MS_MIN: u64 = 1_000;
 
 /// Partitions by the name of their topic.

@@ -25,7 +25,7 @@ const COMPRESSIONS: [Compression; 4] = [
     Compression::Snappy,
 ];
 
-/// Ids that are no client's: none, and the one of Kafka's metadata topic.
+/// Reserved ids that no client can have: zero, and the id of Kafka's metadata topic.
 fn is_reserved(instance: Uuid) -> bool {
     u128::from_be_bytes(instance.0) <= 1
 }
@@ -59,7 +59,7 @@ pub(crate) fn subscribe(
             accepted_compression_types: COMPRESSIONS.map(|codec| codec.id().cast_signed()).into(),
             push_interval_ms: wanted.interval_ms.cast_signed(),
             telemetry_max_bytes: i32::try_from(cx.config.telemetry_max_bytes).unwrap_or(i32::MAX),
-            // Sums since the client's start are what Prometheus expects.
+            // Prometheus expects sums since the client's start.
             delta_temporality: false,
             requested_metrics: wanted.metrics,
             ..GetTelemetrySubscriptionsResponse::default()
@@ -116,7 +116,7 @@ pub(crate) fn push(
     Next::Wait(())
 }
 
-/// A report was read, or could not be.
+/// A job has read a report, or failed to.
 pub(crate) fn pushed(
     cx: &Context,
     telemetry: &mut Telemetry,

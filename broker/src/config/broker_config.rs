@@ -70,11 +70,11 @@ pub struct BrokerConfig {
     pub telemetry_max_bytes: usize,
     /// Spans of requests.
     pub traces: TraceConfig,
-    /// Whether every record of a compressed batch is looked at before it is stored.
+    /// Whether the broker checks every record of a compressed batch before it stores the batch.
     pub validate_compressed: bool,
     /// How long an idle idempotent producer is remembered.
     pub producer_id_expiration_ms: u64,
-    /// The work on all logs.
+    /// Periodic work on logs: retention, compaction, checkpoints.
     pub log: LogConfig,
     /// The settings of a topic that has none of its own.
     pub topic_defaults: TopicConfig,
@@ -84,7 +84,7 @@ pub struct BrokerConfig {
     pub offsets: OffsetsConfig,
     /// Transactions.
     pub transactions: TransactionConfig,
-    /// Where the state of share groups lies.
+    /// The topic that stores the state of share groups.
     pub share: ShareStateConfig,
 }
 
@@ -129,7 +129,7 @@ pub struct NetworkConfig {
     pub max_connections_per_ip_overrides: BTreeMap<String, usize>,
 }
 
-/// The work on all logs of the broker.
+/// Settings for periodic work on logs: retention, compaction, checkpoints.
 #[derive(Clone, Debug)]
 pub struct LogConfig {
     /// How often retention runs.
@@ -193,7 +193,7 @@ pub struct ShareGroupConfig {
     pub rules: ShareRules,
     /// Whether dead letter topics are created automatically.
     pub creates_dead_letter_topics: bool,
-    /// The beginning of the names of dead letter topics.
+    /// The prefix of the names of dead letter topics.
     pub dead_letter_prefix: String,
     /// Most members of a group.
     pub max_size: usize,
@@ -212,16 +212,16 @@ pub struct StreamsGroupConfig {
     pub rules: StreamsRules,
     /// Most members of a group.
     pub max_size: usize,
-    /// How far a state may be behind for its task to run there at once.
+    /// The largest lag of a state store with which its task may run there at once.
     pub acceptable_recovery_lag: i64,
-    /// How often members send how far their states are.
+    /// How often members report the offsets of their state stores.
     pub task_offset_interval_ms: i32,
 }
 
-/// The state of share groups and the topic it lies in.
+/// The state of share groups and the topic that stores it.
 #[derive(Clone, Debug)]
 pub struct ShareStateConfig {
-    /// After so many changes, a state is written as a whole.
+    /// The number of updates after which the coordinator writes a snapshot of a state.
     pub updates_per_snapshot: i32,
     /// How often old records are deleted.
     pub prune_interval_ms: u64,
@@ -229,13 +229,13 @@ pub struct ShareStateConfig {
     pub topic_num_partitions: i32,
     /// Replicas of `__share_group_state`.
     pub topic_replication_factor: i16,
-    /// Least replicas in sync of `__share_group_state`.
+    /// The smallest ISR for writes to `__share_group_state`.
     pub topic_min_isr: i32,
     /// Segment size of `__share_group_state`.
     pub topic_segment_bytes: u32,
 }
 
-/// Committed offsets and the topic they lie in.
+/// Committed offsets and the topic that stores them.
 #[derive(Clone, Debug)]
 pub struct OffsetsConfig {
     /// Longest metadata text of an offset.
@@ -252,7 +252,7 @@ pub struct OffsetsConfig {
     pub topic_segment_bytes: u32,
 }
 
-/// Transactions and the topic they lie in.
+/// Transactions and the topic that stores them.
 #[derive(Clone, Debug)]
 pub struct TransactionConfig {
     /// Longest timeout of a transaction.
@@ -293,8 +293,8 @@ impl BrokerConfig {
         Ok(BrokerConfig::read(values, listeners.clients, cluster, security))
     }
 
-    /// The only place that reads settings, at the start and after each AlterConfigs: a setting whose row says that it
-    /// is dynamic needs no further code.
+    /// Reads the settings, at the start and after each AlterConfigs, so a dynamic setting needs no further
+    /// code. `listeners` and `cluster` are read only at the start.
     fn read(
         values: Values,
         listeners: Vec<Listener>,

@@ -1,4 +1,4 @@
-//! What clients are asked to report about themselves, as an operator has set it (KIP-714).
+//! The metrics that an operator has asked clients to report (KIP-714).
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use super::setting::split_list;
 use super::table;
 use super::topic_config::{check_value, unknown};
 
-/// What a subscription can choose clients by.
+/// The properties by which a subscription selects clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ClientTrait {
     /// The id of the client's instance.
@@ -39,10 +39,10 @@ impl ClientTrait {
     }
 }
 
-/// What some clients report.
+/// One subscription: which clients report which metrics.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClientMetricsConfig {
-    /// Beginnings of metrics' names; `*` for all.
+    /// Prefixes of metric names; `*` for all.
     pub metrics: Vec<String>,
     /// How often to report.
     pub interval_ms: u32,

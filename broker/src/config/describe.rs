@@ -41,7 +41,7 @@ const FAMILIES: &[&[&str]] = &[
     &["log.retention.ms", "log.retention.minutes", "log.retention.hours"],
 ];
 
-/// Settings that apply to all brokers, by name, and no others. Values of this broker alone do not hide them.
+/// The cluster-wide settings only, by name. Values set for this broker do not override them here.
 pub fn describe_all_brokers(values: &Values) -> Vec<Described> {
     let of_all = Values {
         cluster: values.cluster.clone(),
@@ -93,7 +93,7 @@ pub fn describe_group(values: &Values, overrides: &BTreeMap<String, String>) -> 
 
 /// The settings of client metrics whose own settings are `overrides`, by name.
 pub fn describe_client_metrics(overrides: &BTreeMap<String, String>) -> Vec<Described> {
-    // No setting of the broker has an influence on them.
+    // No broker setting affects them.
     let values = Values::default();
     let mut described = describe_overridden(table::CLIENT_METRICS, Source::ClientMetrics, &values, overrides);
     described.sort_by_key(|described| described.setting.name);

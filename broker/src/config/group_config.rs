@@ -6,14 +6,14 @@ use super::table;
 use super::topic_config::{check_value, is_valid_name, unknown};
 use super::values::Values;
 
-/// Kinds of groups with settings of their own, as these begin.
+/// Kinds of groups with settings of their own, as the prefixes of those settings.
 pub const CONSUMER: &str = "consumer";
 #[allow(missing_docs, reason = "the same")]
 pub const SHARE: &str = "share";
 #[allow(missing_docs, reason = "the same")]
 pub const STREAMS: &str = "streams";
 
-/// How long things take in a group whose members the coordinator looks after.
+/// Timeouts and intervals of a consumer, share or streams group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct GroupTimes {
     /// How long a member may send no heartbeat.
@@ -25,7 +25,7 @@ pub struct GroupTimes {
 }
 
 impl GroupTimes {
-    /// Those of a group of this kind that sets `overrides` itself.
+    /// The times of a group of this kind whose own settings are `overrides`.
     pub fn resolve(kind: &str, values: &Values, overrides: &BTreeMap<String, String>) -> GroupTimes {
         let time = |name: &str| number(&format!("{kind}.{name}"), values, overrides);
         GroupTimes {
@@ -41,12 +41,12 @@ impl GroupTimes {
 pub struct StreamsRules {
     /// How long the first assignment waits for more members.
     pub initial_delay_ms: u64,
-    /// Copies of each state.
+    /// Standby copies of each state store.
     pub standbys: usize,
 }
 
 impl StreamsRules {
-    /// Those of a group that sets `overrides` itself.
+    /// The rules of a group whose own settings are `overrides`.
     pub fn resolve(values: &Values, overrides: &BTreeMap<String, String>) -> StreamsRules {
         let number = |name: &str| number(name, values, overrides);
         StreamsRules {
@@ -59,11 +59,11 @@ impl StreamsRules {
 /// Where a share group begins in a partition that it has not read yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ShareReset {
-    /// With what comes from now on.
+    /// At the end of the log.
     Latest,
-    /// With what is there.
+    /// At the start of the log.
     Earliest,
-    /// With what came in the last so many milliseconds.
+    /// At the first record that is at most this many milliseconds old.
     Since(i64),
 }
 
@@ -109,24 +109,24 @@ fn duration_ms(text: &str) -> Option<i64> {
             return None;
         }
     }
-    // A hundred years are as good as all of it.
+    // A hundred years cover the whole log.
     Some(total_ms.min(3.2e12) as i64)
 }
 
 /// How a share group reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ShareRules {
-    /// How long a member may have a record.
+    /// How long a member may keep a record locked.
     pub lock_ms: u64,
-    /// How often a record is delivered.
+    /// Most deliveries of one record.
     pub deliveries_max: i16,
-    /// How many records of a partition may be on their way at a time.
+    /// Most records of a partition that are in flight at a time.
     pub records_max: i64,
-    /// Whether a member may have more time.
+    /// Whether a member may renew its locks.
     pub renews: bool,
-    /// Whether records of transactions count only once these are committed.
+    /// Whether the group reads only committed records of transactions.
     pub reads_committed: bool,
-    /// Where it begins.
+    /// Where the group starts in a new partition.
     pub reset: ShareReset,
     /// Whether it has a topic for dead letters.
     pub has_dead_letters: bool,
@@ -155,12 +155,12 @@ impl ShareHolds {
 pub struct DeadLetterRules {
     /// Their topic.
     pub topic: String,
-    /// Whether they have the contents of their records.
+    /// Whether they include the contents of their records.
     pub copies: bool,
 }
 
 impl DeadLetterRules {
-    /// Those of a group that sets `overrides` itself; `None` if it has no dead letters.
+    /// The rules of a group whose own settings are `overrides`; `None` if it has no dead letters.
     pub fn resolve(overrides: &BTreeMap<String, String>) -> Option<DeadLetterRules> {
         let text = |name: &str| overrides.get(name).map(|value| value.trim());
         let topic = text(DEAD_LETTER_TOPIC).filter(|topic| !topic.is_empty())?;
@@ -175,7 +175,7 @@ impl DeadLetterRules {
 const DEAD_LETTER_TOPIC: &str = "errors.deadletterqueue.topic.name";
 
 impl ShareRules {
-    /// Those of a group that sets `overrides` itself.
+    /// The rules of a group whose own settings are `overrides`.
     pub fn resolve(values: &Values, overrides: &BTreeMap<String, String>) -> ShareRules {
         let number = |name: &str| number(name, values, overrides);
         let text = |name: &str| overrides.get(name).map(|value| value.trim());
@@ -198,7 +198,7 @@ impl ShareRules {
     }
 }
 
-/// A number that a group may set: one that is outside of the broker's bounds by now counts as the nearest that is not.
+/// A numeric setting of a group. If the broker's bounds have changed since it was set, it is clamped to them.
 fn number(name: &str, values: &Values, overrides: &BTreeMap<String, String>) -> i32 {
     let own = overrides.get(name).and_then(|value| value.trim().parse().ok());
     let (low, high) = bounds(values, name);
@@ -208,7 +208,7 @@ fn number(name: &str, values: &Values, overrides: &BTreeMap<String, String>) -> 
     )
 }
 
-/// What the broker allows a group to set, as in `group.consumer.min.…` and `group.consumer.max.…`.
+/// The broker's bounds for a group's setting, as in `group.consumer.min.…` and `group.consumer.max.…`.
 fn bounds(values: &Values, name: &str) -> (i32, i32) {
     match name {
         "streams.initial.rebalance.delay.ms" => return (0, i32::MAX),
@@ -261,7 +261,7 @@ pub fn check_group_configs(values: &Values, overrides: &BTreeMap<String, String>
     Ok(())
 }
 
-/// Kafka refuses only names that begin with `__`. With any other name that is not possible, its dead letters get lost.
+/// Kafka refuses only names that begin with `__`. With any other invalid name, it loses the dead letters.
 fn check_dead_letter_topic(values: &Values, topic: &str) -> Result<(), String> {
     let prefix = values.text("errors.deadletterqueue.topic.name.prefix");
     let prefix = prefix.unwrap_or_default();

@@ -1,4 +1,4 @@
-//! A request's sender, and what it takes to answer it.
+//! A request's sender, and the details that its answer needs.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ pub(crate) struct Caller {
     /// The client id.
     pub client_id: Option<Str>,
     pub connection: Arc<ConnectionInfo>,
-    /// Until when a quota holds the client up, as far as that is known before the answer; 0 if it does not.
+    /// Until when a quota throttles the client, as far as that is known before the answer; 0 if it does not.
     pub held_until_ms: u64,
     /// Set if Kafka 4.0 would refuse the request: the use it was counted as.
     pub old_use: Option<Arc<Use>>,

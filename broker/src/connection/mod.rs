@@ -1,5 +1,6 @@
 //! What the broker knows of a connection without its socket: in which order its requests begin and its answers leave,
-//! who sends them, and whether that client is older than Kafka 4.0. It knows neither topics nor logs.
+//! which client sends them, and whether that client is older than Kafka 4.0. It knows neither topics nor
+//! logs.
 
 mod caller;
 pub mod old_clients;

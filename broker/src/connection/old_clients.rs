@@ -80,7 +80,7 @@ impl Conversion {
     }
 }
 
-/// Name and version of a client's library, shortened; empty if the client did not tell them.
+/// Name and version of a client's library, shortened; empty if the client did not send them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Software {
     /// Its name.
@@ -128,7 +128,7 @@ pub struct OldClients {
     uses: BTreeMap<Arc<Use>, Usage>,
     /// Requests of uses that are no longer counted separately.
     rest: u64,
-    /// The libraries of the connected clients, as these told them.
+    /// The libraries that the connected clients have reported.
     software: BTreeMap<ConnectionId, Software>,
     /// When a client was last named in the log.
     told_ms: BTreeMap<Str, u64>,
@@ -139,7 +139,7 @@ pub struct OldClients {
 }
 
 impl OldClients {
-    /// A client has told its library.
+    /// A client has reported its library.
     pub(crate) fn introduce(&mut self, connection: ConnectionId, name: &Str, version: &Str) {
         let software = Software {
             name: shortened(name),
@@ -150,7 +150,7 @@ impl OldClients {
         }
     }
 
-    /// Name and version of a client's library, shortened; empty if it has not told them.
+    /// Name and version of a client's library, shortened; empty if it has not reported them.
     pub(crate) fn software(&self, connection: ConnectionId) -> (&str, &str) {
         let software = self.software.get(&connection);
         software.map_or(("", ""), |software| (&software.name, &software.version))
@@ -336,8 +336,8 @@ mod tests {
         assert!(OLDEST_IN_KAFKA_4.is_sorted_by_key(|row| row.0));
     }
 
-    /// Kafka 3.9 serves every API from version 0 on. Those that 4.0 begins later are in the list. Version 0 of share groups was
-    /// for trying them out, and no release has it switched on.
+    /// Kafka 3.9 serves every API from version 0 on. The list has the APIs whose lowest version is higher in
+    /// 4.0. Version 0 of share groups was for trying them out, and no release has it switched on.
     #[test]
     fn what_kafka_4_removed_is_served_of_every_api_that_is_served_at_all() {
         for row in SERVED.iter().filter(|row| !(76..=79).contains(&row.key)) {

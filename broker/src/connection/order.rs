@@ -71,7 +71,7 @@ impl Connection {
         frames.sum()
     }
 
-    /// Whether a request has begun that nothing may overlap: all later requests wait for its answer.
+    /// Whether a request other than a Produce has begun: all later requests wait for its answer.
     pub fn is_blocked(&self) -> bool {
         self.requests
             .range(..self.begun)
@@ -121,7 +121,7 @@ impl Connection {
         self.begun += 1;
         match std::mem::replace(&mut self.requests[next].state, State::Begun(None)) {
             State::Waiting(frame) => Some((self.first + next as u64, frame)),
-            // Invariant: what lies behind `begun` waits.
+            // Invariant: all requests from index `begun` on are waiting.
             _ => unreachable!("a request begins once"),
         }
     }

@@ -1,5 +1,5 @@
-//! Connects a coordinator with the partitions of its internal topic: appends its records, and reports to it what became
-//! of them.
+//! Connects a coordinator with the partitions of its internal topic: appends its records, and reports the
+//! results to it.
 //!
 //! A shard is loaded by reading its partition once the log is open. Until then, from the moment this broker leads the
 //! partition, requests get COORDINATOR_LOAD_IN_PROGRESS. After a failed append, the shard is loaded again.
@@ -178,7 +178,7 @@ impl<C: Hosted> Host<C> {
         }
     }
 
-    /// Deletes records that nobody needs any more.
+    /// Deletes obsolete records.
     pub fn prune(&mut self, cx: &mut Context, replicas: &mut Replicas, partition: i32, offset: i64) {
         let Some(topic_id) = self.topic else { return };
         if let Err(code) = replicas.delete_records(cx, LogKey { topic_id, partition }, offset) {

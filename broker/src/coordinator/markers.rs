@@ -137,7 +137,8 @@ impl Deliveries {
         let Some(decision) = self.decisions.get_mut(&number) else {
             return;
         };
-        // The other broker may have older or newer metadata than this one, so its word is not enough.
+        // The other broker may have older or newer metadata than this one, so its error code alone is not
+        // enough.
         let is_gone = code == ErrorCode::UNKNOWN_TOPIC_OR_PARTITION
             && cx.image.topic_by_name(&partition.0).is_none_or(|topic| {
                 let index = usize::try_from(partition.1);

@@ -1,9 +1,9 @@
-//! What this broker coordinates: groups, transactions, and how far share groups are.
+//! What this broker coordinates: groups, transactions, and the progress of share groups.
 //!
 //! [`group`], [`transaction`] and [`share`] are pure state machines with a shard for each partition of their topic; they know
-//! neither the log nor connections nor clocks. [`Coordinators`] lets them work: it loads them from their topics and appends
-//! their records (`host`), brings them requests (`groups`, `transactions`), and brings the ends of transactions to the
-//! partitions (`markers`). It knows partitions, and no connection: answers are news.
+//! neither the log nor connections nor clocks. [`Coordinators`] runs them: it loads them from their topics
+//! and appends their records (`host`), passes them requests (`groups`, `transactions`), and writes
+//! transaction markers to partitions (`markers`). It knows partitions, and no connection: answers are news.
 //!
 //! Invariant: a shard changes its state as soon as it produces a record, but nothing about that leaves the shard before
 //! the record is committed. If the append fails, the shard is dropped and loaded again from the log.
@@ -144,12 +144,12 @@ impl Coordinators {
         self.states.ask(cx, replicas, Asker::Leader(number), vec![state]);
     }
 
-    /// What the share coordinator has answered leaders, by the numbers of their questions.
+    /// Takes the share coordinator's answers for leaders, by the numbers of their requests.
     pub fn take_share_states(&mut self) -> Vec<(u64, StateAnswer)> {
         self.states.take_for_leaders()
     }
 
-    /// What other brokers ask the share coordinator (keys 83 to 87).
+    /// Handles requests of other brokers to the share coordinator (keys 83 to 87).
     pub fn serve_share_states(
         &mut self,
         cx: &mut Context,

@@ -43,7 +43,7 @@ pub(crate) struct LoadId {
 pub(crate) struct Source {
     pub end_offset: i64,
     pub leader_epoch: i32,
-    /// The broker did not stop in good order before: its end may be missing, if the power went.
+    /// The previous shutdown was unclean: after a power cut, the log's end may be missing.
     pub may_lack: bool,
 }
 
@@ -95,7 +95,7 @@ pub(crate) struct Shards<S> {
     touched: BTreeSet<i32>,
     /// The shards' next deadlines, as of the last [`drain`](Self::drain).
     deadlines: BTreeSet<(u64, i32)>,
-    /// How many serve.
+    /// The number of shards that handle requests.
     serving: usize,
     next_load: u64,
 }
@@ -116,7 +116,7 @@ impl<S: Shard> Shards<S> {
         self.by_partition.len()
     }
 
-    /// How many serve.
+    /// The number of shards that handle requests.
     pub(super) fn serving(&self) -> usize {
         self.serving
     }

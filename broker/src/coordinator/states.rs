@@ -48,7 +48,7 @@ impl Hosted for ShareCoordinator {
     }
 }
 
-/// The sender of requests, who gets the answers.
+/// The sender of requests, which gets the answers.
 #[derive(Debug)]
 pub(crate) enum Asker {
     /// The leader of a partition, with its own number for the request.

@@ -232,8 +232,8 @@ impl Transactions {
         token: u64,
         mut enlisted: Enlisted,
     ) {
-        // After a pause or behind a cut, this broker may have asked a coordinator that was replaced, and that does not
-        // know the producer's epoch. Its refusal would end the producer for good.
+        // After a pause or behind a network partition, this broker may have asked a coordinator that was
+        // replaced, and that does not know the producer's epoch. Its refusal would end the producer for good.
         let is_refused = !enlisted.result.as_ref().is_ok_and(BTreeMap::is_empty);
         if is_refused && cx.session_ends_ms < cx.now.elapsed_ms && !is_alone(cx) {
             enlisted.result = Err(ErrorCode::NOT_COORDINATOR);

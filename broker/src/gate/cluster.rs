@@ -543,7 +543,7 @@ pub(super) fn alter_credentials(
     mut request: AlterUserScramCredentialsRequest,
 ) -> Passage {
     let may_alter = visitor.cluster(Operation::Alter);
-    // Only super users may do this for a super user: whoever sets its password can log in as that user.
+    // Only super users may do this for a super user: a client that sets its password can log in as that user.
     let mut denied: BTreeSet<Str> = BTreeSet::new();
     let mut is_denied = |name: &Str| {
         let is_denied = !may_alter || !visitor.may_become(name);

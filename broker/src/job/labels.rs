@@ -4,7 +4,7 @@
 //! | header | as text | the record is due |
 //! |---|---|---|
 //! | `klamm.deliver.at` | milliseconds since 1970, or a time of RFC 3339 | at that time |
-//! | `klamm.deliver.after.ms` | milliseconds | so long after its timestamp |
+//! | `klamm.deliver.after.ms` | milliseconds | this long after its timestamp |
 //!
 //! Of several headers the latest time counts. A header with any other value is ignored.
 
@@ -17,10 +17,10 @@ use klamm_protocol::record::{Batches, INFLATE_LIMIT_BYTES, Record};
 use crate::RequestId;
 use crate::config::ShareHolds;
 
-/// Most offsets that one job looks at. Their labels are taken over under the one lock.
+/// Most offsets that one job looks at. The core stores their labels while it holds its lock.
 const OFFSETS_MAX: i64 = 2_000;
 
-/// A job begins no further batch once it has seen so many bytes of records.
+/// A job begins no further batch once it has seen this many bytes of records.
 const INFLATED_BYTES_MAX: usize = 16 << 20;
 
 /// What a record may have to wait for.
@@ -47,14 +47,14 @@ pub(crate) struct Labels {
     /// The settings by which they were read.
     pub holds: ShareHolds,
     pub offsets: Range<i64>,
-    /// By offset, in order. Records that cannot have to wait are left out.
+    /// By offset, in order. Records that never wait are left out.
     pub labels: Vec<(i64, Label)>,
 }
 
 /// See [`Job::ReadLabels`](super::Job::ReadLabels).
 pub struct ReadLabels {
     pub(crate) id: RequestId,
-    /// For each partition: what is needed, and its log from there or from an earlier offset on.
+    /// For each partition: the labels that are needed, and its records from that offset or an earlier one.
     pub(crate) parts: Vec<(Unlabelled, Records)>,
 }
 

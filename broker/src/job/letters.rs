@@ -106,7 +106,8 @@ impl WriteLetters {
         if batch.written.is_empty()
             && let Some((offset, letters)) = self.offsets().next()
         {
-            // Its record cannot be read. Without this letter there would be none.
+            // The record cannot be read. Its letter is written without contents, or the record would get
+            // none.
             batch.put(offset, letters, None);
         }
         let inspected = Inspection::new(batch.builder.finish()).and_then(Inspection::run);

@@ -124,7 +124,7 @@ pub(crate) struct Reserve {
 pub struct Looked {
     /// Whether the reserve was allocated, if that was asked for.
     pub(crate) taken: Option<bool>,
-    /// The free space; `None` if the operating system does not tell.
+    /// The free space; `None` if the operating system does not report it.
     pub(crate) space: Option<Space>,
 }
 
@@ -243,7 +243,7 @@ pub enum JobDone {
     LookedAfter(LaneId, io::Result<Looked>),
     /// Part of a reserve was freed.
     ReserveGiven(LaneId, io::Result<()>),
-    /// A job that nothing waits for is done, or has failed.
+    /// A job whose result nothing waits for has finished or failed.
     Done(LaneId, io::Result<()>),
 }
 
@@ -273,7 +273,7 @@ pub struct ConvertDone {
 }
 
 impl PrepareDone {
-    /// What was converted from old formats, and how long the job took if that was measured.
+    /// The amount converted from old formats, and how long the job took if that was measured.
     pub(crate) fn price(&self) -> Conversion {
         price(self.took_us, self.prepared.iter().map(|one| one.converted))
     }
@@ -286,7 +286,7 @@ impl PrepareDone {
     }
 
     /// Refuses batches whose schemas the registry does not have: for each of [`Self::schemas`], in the same order, the
-    /// reason or `None`. An error means that the registry could not tell: the producer will try again.
+    /// reason or `None`. An error means that the registry gave no answer: the producer will try again.
     pub fn judge(&mut self, verdicts: Result<Vec<Option<String>>, String>) {
         let (verdicts, failure) = match verdicts {
             Ok(verdicts) => (verdicts, None),
@@ -310,7 +310,7 @@ impl PrepareDone {
 }
 
 impl ConvertDone {
-    /// What was converted to old formats, and how long the job took if that was measured.
+    /// The amount converted to old formats, and how long the job took if that was measured.
     pub(crate) fn price(&self) -> Conversion {
         price(self.took_us, self.results.iter().map(|(_, one)| one.price))
     }
@@ -343,12 +343,12 @@ pub enum JobKind {
     Disk(LaneId),
     /// Jobs that read from a log directory and convert the records, which takes memory and a whole processor.
     Convert(LaneId),
-    /// Those that look for times in a log directory, which may inflate batches to a thousand times their size. Logs that are to
-    /// be opened do not wait for them.
+    /// Jobs that look up timestamps in a log directory, which may inflate batches to a thousand times their
+    /// size. Logs that are to be opened do not wait for them.
     LookUp(LaneId),
     /// Jobs that only compute. Each may need some hundred MiB.
     Compute,
-    /// Those that match expressions with the names of all topics. Producers do not wait for them.
+    /// Jobs that match expressions with the names of all topics. Producers do not wait for them.
     Match,
 }
 
@@ -358,7 +358,7 @@ pub struct Opened {
     pub(crate) name: LogName,
     pub(crate) lane: LaneId,
     pub(crate) result: Result<Log, OpenError>,
-    /// The job, where it can be done later because something was short.
+    /// The job, if it has to be retried because disk space or file descriptors ran out.
     pub(crate) postponed: Option<OpenLog>,
 }
 

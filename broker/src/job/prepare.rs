@@ -22,7 +22,7 @@ const INFLATED_BYTES_MAX: usize = 1 << 30;
 /// Bytes that are inflated before other jobs get their turn: some milliseconds.
 const STEP_BYTES: usize = 2 << 20;
 
-/// What a topic requires of a batch, as far as it takes long.
+/// The requirements of a topic that take long to check or apply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct TopicRules {
     /// The codec to compress the batch with, if it has another one.
@@ -115,7 +115,7 @@ struct Current {
     converted: Conversion,
 }
 
-/// What is being done with it.
+/// The current step of that work.
 enum Work {
     /// Its records are checked.
     Inspection(Box<Inspection>),

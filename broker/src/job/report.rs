@@ -64,7 +64,7 @@ impl ReadReport {
     }
 }
 
-/// The values in a `MetricsData`; `None` if it is none.
+/// The values in a `MetricsData`; `None` if it is malformed.
 fn samples(message: &[u8]) -> Option<Samples> {
     let mut samples = Samples::new();
     for resource in Fields(message).messages(1) {
@@ -85,7 +85,7 @@ fn read_metric(metric: &[u8], samples: &mut Samples) -> Option<()> {
             (5, Value::Bytes(gauge)) => points = Some(gauge),
             (7, Value::Bytes(sum)) => {
                 is_counter = number(sum, 3)? == 1;
-                // The client was asked for sums since its start. Without the ones before, a difference says nothing.
+                // The client was asked for sums since its start. A delta is useless without the earlier ones.
                 points = (number(sum, 2)? == 2).then_some(sum);
             }
             _ => {}

@@ -42,11 +42,11 @@ pub(crate) struct Disk {
     pub(super) held: Vec<OpenLog>,
     /// Whether a job is checking the directory.
     pub(super) looking: bool,
-    /// The process had no descriptor for something here since the last look.
+    /// An operation here has failed for lack of file descriptors since the last check.
     pub(super) starved: bool,
-    /// Logs that have something to do that something was short for.
+    /// Logs with work to retry because disk space or file descriptors ran out.
     pub(super) waiting: BTreeSet<LogKey>,
-    /// Logs that could not be opened because something was short.
+    /// Logs that could not be opened because disk space or file descriptors ran out.
     pub(super) postponed: Vec<OpenLog>,
 }
 

@@ -48,7 +48,7 @@ pub(crate) struct LogDirs {
     removing: BTreeMap<LogKey, Removing>,
     /// When to check the directories next.
     look_ms: u64,
-    /// When it may be said again that the process has no descriptors.
+    /// When the lack of file descriptors may be logged again.
     starvation_told_ms: u64,
     /// Keeps the lock on the directory of the metadata log if that is not one of the log directories.
     _metadata_dir: Option<LogDir>,
@@ -123,7 +123,7 @@ impl LogDirs {
         full.filter_map(Disk::id).collect()
     }
 
-    /// Whether the broker did not stop in good order before this start: then the ends of logs may be missing.
+    /// Whether the previous shutdown was unclean: then the ends of logs may be missing.
     pub fn was_left(&self, lane: LaneId) -> bool {
         let dir = self.get(lane).and_then(|disk| disk.dir.as_ref());
         dir.is_some_and(|dir| dir.clean_epoch().is_none())
@@ -174,8 +174,9 @@ impl LogDirs {
 
     // ---- places of logs
 
-    /// Finds the log of a partition, or a place for a new one. One that `is_in_sync` had a log before the broker started:
-    /// when it is not found, it may lie in a directory that is missing, and is not made anew.
+    /// Finds the log of a partition, or a place for a new one. A partition that `is_in_sync` had a log before
+    /// the broker started. If that log is not found, it may be in a missing directory, so no new one is
+    /// created.
     ///
     /// # Errors
     /// The lane of its directory if that has failed, or the metadata's lane if no directory can take it.
@@ -202,7 +203,8 @@ impl LogDirs {
         Ok(Place { lane, points })
     }
 
-    /// The log of a partition that was found at the start. Of several, the one that belongs to the topic and has most.
+    /// The log of a partition that was found at the start. If there are several, the one that belongs to the
+    /// topic and has the most data.
     fn take_found(&mut self, topic_id: TopicId, name: &LogName) -> Option<Found> {
         let mut best = self.found.remove(name)?;
         let Some(mut doubles) = self.doubles.remove(name) else {

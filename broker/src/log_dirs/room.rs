@@ -25,14 +25,14 @@ const SHORT_INTERVAL_MS: u64 = 1_000;
 /// How often any other disk is checked.
 const INTERVAL_MS: u64 = 5_000;
 
-/// How often it is said that the process has no descriptors.
+/// How often the lack of file descriptors is logged.
 const TOLD_INTERVAL_MS: u64 = 60_000;
 
 const NO_DESCRIPTORS: &str = "the process has no file descriptor or memory left: logs that have to be opened wait for one. Raise \
                               its limit of open files";
 
 impl LogDirs {
-    /// Something was short for what had to be done in a log directory.
+    /// An operation in a log directory has run out of disk space or file descriptors.
     pub fn on_shortage(&mut self, cx: &mut Context, lane: LaneId, shortage: Shortage) {
         match shortage {
             Shortage::Room => self.on_no_room(cx, lane),
@@ -40,8 +40,8 @@ impl LogDirs {
         }
     }
 
-    /// The process has no file descriptor left, or no memory. The disk is as it was: records go on into logs that are open, and
-    /// the reserve stays. What could not be done is done again soon.
+    /// The process has no file descriptor left, or no memory. The disk is fine: open logs still take records,
+    /// and the reserve stays. The failed operation is retried soon.
     fn on_no_descriptors(&mut self, cx: &mut Context, lane: LaneId) {
         let now_ms = cx.now.elapsed_ms;
         self.disk(lane).starved = true;
@@ -76,13 +76,13 @@ impl LogDirs {
         }
     }
 
-    /// A log has something to do that something was short for.
+    /// Notes that a log has work to retry once the shortage is over.
     pub fn put_off(&mut self, cx: &mut Context, lane: LaneId, key: LogKey, shortage: Shortage) {
         self.disk(lane).waiting.insert(key);
         self.on_shortage(cx, lane, shortage);
     }
 
-    /// A log could not be opened for want of something. Gives whether it is the first one.
+    /// Notes a log that a shortage kept from being opened. Returns whether it is the first one.
     pub fn postpone(&mut self, lane: LaneId, job: OpenLog) -> bool {
         let postponed = &mut self.disk(lane).postponed;
         postponed.push(job);
@@ -103,8 +103,8 @@ impl LogDirs {
         self.look_ms
     }
 
-    /// Looks whether directories are there, and whether those that had no room have some. Gives those where something was short:
-    /// what had to be done there is to be tried again.
+    /// Checks that the directories still exist, and whether full ones have room again. Returns the
+    /// directories that had a shortage: their failed work has to be retried.
     pub fn look_after(&mut self, cx: &mut Context) -> Vec<LaneId> {
         let reserve = cx.config.log.reserve_bytes;
         let mut short = false;
@@ -148,8 +148,8 @@ impl LogDirs {
         }
     }
 
-    /// A directory was looked after: it has room or not, or it is not what it was. `Some` if it has some again, and whether
-    /// groups and transactions had stopped.
+    /// Handles the result of a directory's check: it has room, is full, or has failed. Returns `Some` if it
+    /// has room again, with whether groups and transactions had stopped.
     pub fn on_looked_after(
         &mut self,
         cx: &mut Context,
@@ -182,7 +182,7 @@ impl LogDirs {
         Some(before == Room::Out)
     }
 
-    /// Does again what something was short for, of logs that are being removed; gives the others that have something to do.
+    /// Retries the failed work of logs that are being removed. Returns the other logs with work to retry.
     pub fn retry(&mut self, cx: &mut Context, lane: LaneId) -> Vec<LogKey> {
         let mut others = Vec::new();
         for key in std::mem::take(&mut self.disk(lane).waiting) {

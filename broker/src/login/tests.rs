@@ -1,4 +1,4 @@
-//! The table of states: which frame is answered, which closes the connection, and who gets in.
+//! The table of states: which frame is answered, which closes the connection, and which client is logged in.
 
 use klamm_protocol::frame::encode_request;
 use klamm_protocol::messages::api_versions::ApiVersionsRequest;
@@ -14,7 +14,8 @@ use super::*;
 
 const UNIX_MS: i64 = 1_000_000;
 
-/// alice has a password, and a token of an identity provider that ends after ten seconds; that of `eve` is hers.
+/// alice has a password, and an identity provider's token that expires after ten seconds. The token `eve`
+/// belongs to eve.
 struct Known;
 
 impl Accounts for Known {
@@ -76,7 +77,7 @@ fn versions(version: i16, software: &'static str) -> Bytes {
         client_software_version: "1".into(),
         ..ApiVersionsRequest::default()
     };
-    // A version that nobody knows has the form of the newest one, for all that its sender can tell.
+    // An unknown version is encoded like the newest one.
     let mut bytes = frame(18, version.min(4), &request).to_vec();
     bytes[2..4].copy_from_slice(&version.to_be_bytes());
     bytes.into()
@@ -96,7 +97,7 @@ fn authenticate(token: &[u8]) -> Bytes {
     frame(36, 2, &request)
 }
 
-/// What a sequence of frames comes to: the codes of its answers, and how it ended.
+/// The result of a sequence of frames: the codes of the answers, and how the login ended.
 fn run(frames: &[Bytes]) -> String {
     let image = MetadataImage::default();
     let mut login = Login::new(terms(0));
@@ -161,7 +162,7 @@ fn each_frame_is_answered_or_closes_the_connection_as_in_kafka() {
             ],
             "0 0 bytes User:alice",
         ),
-        // Among bare tokens there is no way to tell an error.
+        // Bare tokens have no way to report an error.
         (
             &[handshake_for(0, "PLAIN"), plain::message("alice", "x").into()],
             "0 later",
@@ -192,7 +193,7 @@ fn a_login_holds_as_long_as_its_token_and_the_configuration() {
     assert_eq!(log_in(0, "alice:10000").unwrap().0, 10_000);
     assert_eq!(log_in(5000, "alice:10000").unwrap().0, 5000);
     assert_eq!(log_in(20_000, "alice:10000").unwrap().0, 10_000);
-    // Kafka lets it in and cuts its first request off.
+    // Kafka accepts the login and closes the connection at the first request.
     assert!(log_in(0, "alice:0").unwrap_err().to_string().contains("expired"));
 }
 
@@ -238,7 +239,7 @@ fn a_login_is_renewed_by_the_same_user_and_mechanism_or_ends() {
     );
     assert_eq!(renew(&mut renewal, token("eve:20000"), 12_000), "Some(58) closed");
 
-    // The client connects again, and is not told that its login is wrong.
+    // The client reconnects, and gets no authentication error.
     let mut member = log_in(0, "alice:10000:ops dev").unwrap().1;
     assert_eq!(renew(&mut member, handshake(), 5000), "0");
     assert_eq!(renew(&mut member, token("alice:20000:dev ops"), 5000), "0");

@@ -40,7 +40,7 @@ const FOLLOWERS_MAX: usize = 1_000;
 pub(crate) struct Cluster {
     part: Part,
     next_token: u64,
-    /// Who waits for answers of the controller, and until when, by token.
+    /// The waiters for answers of the controller, with their deadlines, by token.
     asked: BTreeMap<u64, (Waiter, u64)>,
     by_deadline: BTreeSet<(u64, u64)>,
     /// Answers from controllers on other nodes.
@@ -249,7 +249,7 @@ impl Cluster {
         self.has_news = true;
     }
 
-    /// This node is about to stop: another voter shall lead.
+    /// This node is about to stop: another voter has to lead.
     pub fn resign(&mut self) {
         if let Part::Voter(node) = &mut self.part {
             node.resign();

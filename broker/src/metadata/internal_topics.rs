@@ -15,7 +15,7 @@ pub(crate) const CONSUMER_OFFSETS: &str = "__consumer_offsets";
 /// The topic that stores transactional ids.
 pub(crate) const TRANSACTION_STATE: &str = "__transaction_state";
 
-/// The topic that keeps how far share groups are.
+/// The topic that stores the progress of share groups.
 pub(crate) const SHARE_STATE: &str = "__share_group_state";
 
 /// The topics that belong to the broker (Kafka: `Topic.INTERNAL_TOPICS`).
@@ -125,7 +125,7 @@ fn transactions_topic(cx: &Context) -> NewTopic {
     )
 }
 
-/// Kafka: `ShareCoordinatorService.shareGroupStateTopicConfigs`. Its shards delete what is old.
+/// Kafka: `ShareCoordinatorService.shareGroupStateTopicConfigs`. Its shards delete old records themselves.
 fn share_topic(cx: &Context) -> NewTopic {
     let share = &cx.config.share;
     let segment_bytes = share.topic_segment_bytes.to_string();

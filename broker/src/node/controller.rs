@@ -103,7 +103,7 @@ impl Node {
             return;
         }
         if !self.connections.contains_key(&id.connection) {
-            // Only the result was still of interest, and nobody can tell it.
+            // The client is gone, and the result for the audit log is unknown.
             return self.requests.forget(id);
         }
         self.requests.waiting.insert(id, (caller, waiting));

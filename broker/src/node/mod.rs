@@ -289,7 +289,7 @@ impl Node {
         self.replicas.tick(&mut self.cx);
     }
 
-    /// The broker shall stop. In a cluster, other brokers take over its partitions first.
+    /// The broker has to stop. In a cluster, other brokers take over its partitions first.
     fn on_shutdown(&mut self) {
         if self.registration.stops {
             return;
@@ -306,7 +306,7 @@ impl Node {
         self.registration.hurry();
     }
 
-    /// Stops in good order: answers waiting Fetches, stops the coordinators, and closes the logs.
+    /// Shuts down cleanly: answers waiting Fetches, stops the coordinators, and closes the logs.
     fn close(&mut self) {
         self.stop_by_ms = None;
         self.cluster.resign();
@@ -565,7 +565,7 @@ impl Node {
     }
 }
 
-/// For tests to look into.
+/// Accessors for tests.
 #[cfg(test)]
 impl Node {
     pub(crate) fn topic_id(&self, name: &str) -> klamm_protocol::ids::TopicId {

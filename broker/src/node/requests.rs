@@ -27,7 +27,8 @@ pub(super) struct Requests {
     pub(super) produced: BTreeSet<RequestId>,
     /// Functions of the gate that complete answers before they leave.
     pub(super) finishing: BTreeMap<RequestId, Vec<gate::Finish>>,
-    /// Requests that change something. They go on when their client is gone: the audit log tells what came of them.
+    /// Requests that change something. They go on when their client is gone: the audit log records their
+    /// result.
     pub(super) changing: BTreeSet<RequestId>,
     /// Requests that wait until there is a controller.
     pub(super) unsent: Vec<RequestId>,

@@ -263,7 +263,7 @@ impl Survey {
         }
     }
 
-    /// When the oldest transaction began that a coordinator or a partition of this broker knows.
+    /// The start of the oldest transaction that a coordinator or a partition of this broker knows.
     pub fn oldest_transaction_ms(&self) -> Option<i64> {
         let held_ms = self.held_back.as_ref().map(|held| held.since_ms);
         self.transactions.oldest_ms.into_iter().chain(held_ms).min()

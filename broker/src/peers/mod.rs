@@ -61,7 +61,7 @@ pub(crate) enum About {
     Marker(u64),
     /// Whether partitions are part of a transaction, by the question's token.
     Enlisting(u64),
-    /// How far a share group is, by the number of the question.
+    /// A request to the share coordinator, by its number.
     ShareState(u64),
     /// Dead letters of a share group, by the number of their batch.
     Letters(u64),
@@ -82,7 +82,7 @@ pub struct PeerCall {
     pub request: PeerRequest,
 }
 
-/// What came of a [`PeerCall`].
+/// The result of a [`PeerCall`].
 #[derive(Clone, Debug)]
 pub struct PeerReply {
     /// The broker that got the request.
@@ -161,7 +161,7 @@ macro_rules! asked {
     };
 }
 
-// A request needs a line in the table of `klamm_client::Call` too, with the versions that this broker means.
+// A request needs a line in the table of `klamm_client::Call` too, with the versions that this broker sends.
 asked! {
     AddPartitionsToTxn add_partitions_to_txn::AddPartitionsToTxnRequest,
     WriteTxnMarkers write_txn_markers::WriteTxnMarkersRequest,

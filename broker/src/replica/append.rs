@@ -194,7 +194,7 @@ impl Replicas {
     }
 }
 
-/// A producer has to wait until the other cluster has nothing more to say.
+/// The error for a producer while the topic is still a mirror.
 fn not_yet() -> Rejected {
     Rejected {
         message: Some(

@@ -79,7 +79,7 @@ impl Replicas {
 
     // ---- a full disk, or no descriptors
 
-    /// Does again what something was short for in a directory.
+    /// Retries the work that a shortage has interrupted in a directory.
     pub(super) fn retry(&mut self, cx: &mut Context, lane: LaneId) {
         for key in self.dirs.retry(cx, lane) {
             if let Some(Slot::Online(partition)) = self.partitions.get_mut(&key) {

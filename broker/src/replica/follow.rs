@@ -90,7 +90,7 @@ impl Replicas {
             // it would make the others delete their records too.
             let is_in_sync = holders.isr.contains(&cx.broker()) || holders.last_leader() == Some(cx.broker());
             if !is_in_sync && self.partitions.is_missing(&key) {
-                // Other replicas have all of it. This one begins anew in another directory.
+                // Other replicas have all records. This one starts empty in another directory.
                 self.partitions.remove(&key);
             }
             match self.partitions.get_mut(&key) {

@@ -378,7 +378,7 @@ mod tests {
             followers.wanted_isr((BrokerId(1), 5), 100, 100, 0, at(1_002)),
             None
         );
-        // It has all of the last time by now, though more has come since.
+        // The follower has everything that existed at its previous fetch, though more has arrived since.
         fetches(&mut followers, (3, 8), 100, 120, 1_010);
         fetches(&mut followers, (2, 7), 120, 120, 1_010);
         assert_eq!(followers.least_end(120, at(1_010)), 100, "it is about to join");

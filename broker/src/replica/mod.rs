@@ -156,7 +156,7 @@ impl Replicas {
         self.partitions.online(key).map_err(Absent::code)
     }
 
-    /// Transactions that were open when the log of a partition was opened; each is given once.
+    /// Transactions that were open when the log of a partition was opened; each is returned once.
     pub fn take_left_open(&mut self, key: LogKey) -> Vec<ProducerState> {
         let partition = self.leader_mut(&key);
         partition.map_or_else(
@@ -174,7 +174,7 @@ impl Replicas {
         }
     }
 
-    /// The state of a partition of this broker, whoever leads it.
+    /// The state of a partition of this broker, as leader or follower.
     pub fn get(&self, key: &LogKey) -> Option<&Slot> {
         self.partitions.get(key)
     }

@@ -61,7 +61,8 @@ pub(crate) struct Partition {
     pub is_deletion_awaited: bool,
     /// Whether a sync is scheduled (`flush.ms`).
     pub flush_scheduled: bool,
-    /// Transactions that were open when the log was opened. Of several replicas another one may know of their end.
+    /// Transactions that were open when the log was opened. With several replicas, another one may have their
+    /// markers.
     pub left_open: Vec<ProducerState>,
     /// Producers whose transactions are about to begin here, with their coordinator's consent or waiting for it.
     beginning: BTreeMap<i64, Beginning>,
@@ -131,7 +132,7 @@ pub(crate) enum Followed {
 pub(crate) struct Changed {
     /// Appends from this offset on have failed. Later records will get the same offsets.
     pub lost_from: Option<i64>,
-    /// What was short for something that is to be done again.
+    /// The resource that ran out, if work has to be retried.
     pub short: Option<Shortage>,
     /// The log directory failed, for this reason.
     pub offline: Option<String>,
@@ -594,7 +595,7 @@ impl Partition {
             return None;
         }
         let written = self.log.acknowledged_end();
-        // With fewer of them, another leader could take no more records than this one.
+        // With fewer in-sync replicas, another leader would refuse records too.
         if !(view.has_room)(own.0, self.directory)
             && let Some(successors) = self.followers.successors(written, view)
             && successors.len() >= self.in_sync_replicas_min()

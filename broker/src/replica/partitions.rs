@@ -122,7 +122,7 @@ impl Partitions {
         }
     }
 
-    /// Whether its log may lie in a directory that is not here.
+    /// Whether its log may be in a missing directory.
     pub fn is_missing(&self, key: &LogKey) -> bool {
         matches!(
             self.slots.get(key),

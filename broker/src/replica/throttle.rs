@@ -1,4 +1,4 @@
-//! Throttled replication (KIP-73): replicas that copy what they lack leave room for others on network and disks.
+//! Throttled replication (KIP-73): replicas that catch up leave network and disk capacity for other traffic.
 //!
 //! A topic names its throttled replicas, for leaders and for followers; each broker has a rate for each side. All bytes
 //! of these replicas count, also for those in sync. Once they exceed the rate, those that are not in sync have to wait.
@@ -12,13 +12,13 @@ pub(super) struct Copied {
     as_of_ms: u64,
 }
 
-/// A rate, and how much of it can be owed.
+/// A rate, and how far the copied bytes may exceed it.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Limit {
     /// Bytes per second.
     pub rate: u64,
-    /// A side never owes more than the bytes of this time. Replicas in sync may exceed the rate for long, and others
-    /// must not wait for all of that.
+    /// The excess is capped at the bytes that the rate allows in this time. Replicas in sync may exceed the
+    /// rate for long, and others must not wait for all of that.
     pub window_ms: u64,
 }
 

@@ -1,4 +1,5 @@
-//! When periodic work on logs is due, and how far it is. The work itself is in `sweep`, `opening` and `closing`.
+//! When periodic work on logs is due, and its progress. The work itself is in `sweep`, `opening` and
+//! `closing`.
 
 use std::collections::BTreeSet;
 
@@ -45,7 +46,7 @@ pub(super) struct Waking {
     pub told_ms: u64,
 }
 
-/// How far the shutdown is.
+/// The phase of the shutdown.
 pub(super) enum Closing {
     /// The broker is running.
     No,

@@ -1,7 +1,8 @@
 //! A MirrorRecords request as the core gets it: the connection's task has read and checked its batches.
 //!
 //! They come from another cluster, which may send anything. A follower trusts its leader, so every header is checked
-//! here for what a log relies on. Records are not read: a consumer that cannot read them is told so.
+//! here for what a log relies on. Records are not read: a consumer that cannot read them reports the error
+//! itself.
 
 use klamm_protocol::messages::mirror_records::MirrorRecordsRequest;
 use klamm_protocol::record::{Batch, BatchError, Batches};
@@ -13,10 +14,10 @@ use super::produced::Rejected;
 /// would keep the whole frame.
 const FRAME_FACTOR: usize = 8;
 
-/// Most batches of one request that are taken. Copying goes on behind them.
+/// Most batches that the broker accepts from one request. The sender goes on after them.
 const BATCHES_MAX: usize = 4_096;
 
-/// The first offset that no mirror gets. After the switch, producers need the ones behind it.
+/// A mirror's offsets stay below this one, so that producers have offsets left after the switch.
 const OFFSET_MAX: i64 = i64::MAX / 2;
 
 /// Records of another cluster for one partition.
@@ -83,7 +84,8 @@ fn rejected(error: &BatchError) -> Rejected {
     }
 }
 
-/// Checks what every batch in a log has, also after compaction, and also a transaction marker.
+/// Checks the header rules that hold for every batch in a log, including compacted batches and transaction
+/// markers.
 fn check_head(batch: Batch) -> Result<Batch, Rejected> {
     let header = batch.header();
     let is_counted = header.last_offset_delta >= 0

@@ -1,4 +1,4 @@
-//! THE TABLE: the APIs that are served, their versions and types. ApiVersions answers from it alone.
+//! The API table: the APIs that are served, their versions and types. ApiVersions answers from it alone.
 //!
 //! [`decode`] and [`encode`] are pure and run in the connection's task, so that connections parse and check their bytes
 //! in parallel; the decoded request goes to the one [`crate::Node`]. ApiVersions does not list an API that is not in
@@ -275,8 +275,8 @@ pub struct Outbound {
 }
 
 impl Outbound {
-    /// Bytes of records that are slices of a log's memory. The answer itself takes no memory for them. Small batches are no such
-    /// slices: they are copied into the answer. So are the records of a ShareFetch.
+    /// Bytes of records that are slices of a log's memory. The answer itself takes no memory for them. Small
+    /// batches and the records of a ShareFetch do not count: they are copied into the answer.
     pub(crate) fn lent_bytes(&self) -> usize {
         let Response::Fetch(answer) = &self.response else {
             return 0;

@@ -237,7 +237,7 @@ macro_rules! plain {
 
 plain! { i8 i32 i64 Str }
 
-/// Acknowledgements follow each other, and those that overlap are an error that their handler tells.
+/// Acknowledgements are concatenated, and their handler reports overlapping ones as an error.
 macro_rules! acknowledged {
     ($($module:ident)*) => {$(
         impl Named for $module::AcknowledgementBatch {

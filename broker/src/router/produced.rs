@@ -40,18 +40,18 @@ pub struct ProduceCall {
     pub topics: Vec<ProduceTopic>,
 }
 
-/// What goes to one topic.
+/// The batches for one topic.
 #[derive(Clone, Debug)]
 pub struct ProduceTopic {
     /// The name, up to version 12.
     pub name: Str,
     /// The id, from version 13 on.
     pub id: TopicId,
-    /// What goes to each partition.
+    /// The batch for each partition.
     pub partitions: Vec<ProducePartition>,
 }
 
-/// What goes to one partition.
+/// The batch for one partition.
 #[derive(Clone, Debug)]
 pub struct ProducePartition {
     /// The partition.

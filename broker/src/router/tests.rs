@@ -1,4 +1,4 @@
-//! What the door does to requests of every API, by their schemas.
+//! How the router treats requests of every API, generated from their schemas.
 
 use bytes::Bytes;
 use klamm_protocol::messages::api;
@@ -63,7 +63,7 @@ const MAY_REPEAT: &[&str] = &[
     "UpdateFeatures",
 ];
 
-/// Who does not read such answers would hold any amount of memory that nobody counts.
+/// Otherwise a client that does not read its answers could hold any amount of uncounted memory.
 #[test]
 fn small_batches_are_copied_into_an_answer_and_count_as_its_memory() {
     let of = |batches: usize, bytes: usize| {

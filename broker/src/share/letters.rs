@@ -1,13 +1,14 @@
 //! Dead letters at the leader of a partition: records that a group has given up are written to its dead letter topic
 //! (KIP-1191; `job/letters` has their format).
 //!
-//! 1. The share coordinator stores the records as *archiving*. From then on nobody gets them, whichever broker leads.
+//! 1. The share coordinator stores the records as *archiving*. From then on no member gets them, whichever
+//!    broker leads.
 //! 2. A job writes a batch of letters ([`Shares::write_letters`]).
 //! 3. The batch is appended to the topic, here or at the leader of its partition ([`Shares::send_letters`]).
 //! 4. When it is committed, the records are *archived* ([`Shares::on_letters`]).
 //!
-//! A window does this for one batch at a time. Whatever may pass is tried again for as long as the group has the topic. A
-//! leader that crashes after step 3 leaves a letter that the next one writes again.
+//! A window does this for one batch at a time. It retries temporary failures for as long as the group has the
+//! topic. A leader that crashes after step 3 leaves a letter that the next one writes again.
 
 use klamm_client::connection::ConnectionError;
 use klamm_consensus::{ConfigResource, NewTopic};
@@ -53,7 +54,7 @@ pub(super) struct Outgoing {
 }
 
 impl Outgoing {
-    /// When there is something to do, apart from what is being done.
+    /// When the next retry is due.
     pub fn deadline_ms(&self) -> Option<u64> {
         self.retry_ms
     }
@@ -85,7 +86,7 @@ struct Destination {
 
 /// Why dead letters cannot be written.
 enum Obstacle {
-    /// For now.
+    /// A temporary reason.
     Passing,
     /// The group no longer has a topic for them.
     NotWanted,

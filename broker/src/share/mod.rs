@@ -38,11 +38,12 @@ use crate::{ConnectionId, RequestId};
 /// The pause before a state that could not be loaded is requested again. Until then, members get the error.
 const REST_MS: u64 = 1_000;
 
-/// The longest time for which a window with delayed records does not look at the clock, which may jump.
+/// The longest time for which a window with delayed records does not check the clock, which may jump.
 const CLOCK_MS: i64 = 60_000;
 
 /// Most runs of all windows together, at some 100 bytes each. Beyond that, windows with many runs get only
-/// released records until they have fewer. So only groups wait whose members acknowledge records in a scattered order.
+/// released records until they have fewer. This delays only groups whose members acknowledge records in a
+/// scattered order.
 const RUNS_MAX: usize = 2_000_000;
 const RUNS_OF_WINDOW: usize = 50;
 
@@ -356,7 +357,7 @@ impl Shares {
         unlabelled.filter(|next| open.may_grow(self.runs) || next.first < open.window.end())
     }
 
-    /// Takes over the labels of records among those that were read from an offset on.
+    /// Stores the labels of records that were read from an offset on.
     pub fn label(&mut self, cx: &mut Context, key: &ShareKey, read: (i64, &[Found]), labels: &Labels) {
         let unix_ms = cx.now.unix_ms;
         self.change(cx, key, |window, rules| {
@@ -653,7 +654,7 @@ impl Open {
         }
     }
 
-    /// Whether the window may take new records while all windows together have so many runs.
+    /// Whether the window may take new records while all windows together have this many runs.
     fn may_grow(&self, all_runs: usize) -> bool {
         self.runs <= RUNS_OF_WINDOW || all_runs <= RUNS_MAX
     }

@@ -44,7 +44,7 @@ pub(crate) struct Sessions {
     partitions: usize,
 }
 
-/// Sessions of one connection. Clients have one; a proxy may bring some together.
+/// Sessions of one connection. Clients have one; a proxy may combine several.
 const OF_CONNECTION_MAX: usize = 100;
 
 /// Partitions in a session that this broker need not know. It may learn of a topic later than the client.

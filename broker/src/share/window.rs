@@ -1,4 +1,5 @@
-//! The records of a partition as one share group sees them: available, acquired by a member, or done with (KIP-932).
+//! The records of a partition as one share group sees them: available, acquired by a member, or finished
+//! (KIP-932).
 //!
 //! A window covers a part of the log. All records before it are finished, and none after it was ever acquired. Adjacent
 //! records in the same state form one run, so that a window needs little memory. It is a pure state machine without
@@ -435,8 +436,8 @@ impl Window {
 
     // ---- dead letters
 
-    /// The records whose dead letters can be written, at most those of so many runs. This is right only while no change
-    /// is being stored: a new leader has to know of them first, or it could deliver them again.
+    /// The records whose dead letters can be written, from at most this many runs. This is right only while
+    /// no change is being stored: a new leader has to know of them first, or it could deliver them again.
     pub fn letters(&self, most: usize) -> Vec<Letters> {
         let runs = self.runs.iter().filter(|(_, run)| !run.is_unsaved);
         let letters = runs.filter_map(|(first, run)| match run.state {
@@ -568,12 +569,12 @@ impl Window {
 
 #[cfg(test)]
 impl Window {
-    /// Everything before is done with.
+    /// All earlier records are finished.
     pub fn start(&self) -> i64 {
         self.start
     }
 
-    /// What always holds.
+    /// Checks the invariants.
     pub fn check(&self) {
         let mut at = self.start;
         for (first, run) in &self.runs {
@@ -607,7 +608,7 @@ impl Run {
         self.is_unsaved = true;
     }
 
-    /// Nobody has it any more. If it was delivered for the last time, nobody will.
+    /// Releases a record. If that was its last delivery, the group gives it up.
     fn give_back(&mut self, rules: &ShareRules) {
         self.state = match self.deliveries >= rules.deliveries_max {
             true => given_up(Cause::TooManyDeliveries, rules),
@@ -625,9 +626,9 @@ fn given_up(cause: Cause, rules: &ShareRules) -> State {
     }
 }
 
-/// How many of so many neighbours are given out that nobody could use several times. One of them may be what makes members
-/// fail: so they get fewer each time and nothing else beside them, and at last each is alone. `None`: there is no such
-/// suspicion.
+/// How many of these adjacent records to deliver together after several failed deliveries. One of them may be
+/// what makes members fail. So members get fewer each time, without any other records, and finally one at a
+/// time. `None`: the records have not failed that often.
 fn allowed_again(count: i64, deliveries: i16, deliveries_max: i16) -> Option<i64> {
     let suspicious = ((deliveries_max + 1) / 2).max(2);
     if deliveries < suspicious {

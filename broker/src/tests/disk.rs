@@ -585,7 +585,7 @@ fn a_disk_that_cannot_be_read_takes_its_directory() {
 #[test]
 fn logs_of_a_directory_that_is_not_there_are_not_made_anew_and_empty() {
     let harness = with_durable_records();
-    // Not mounted: something else lies there.
+    // The disk is not mounted: the path has other contents.
     harness
         .disk
         .rename(Path::new("/b"), Path::new("/elsewhere"))

@@ -104,7 +104,7 @@ fn a_commit_is_answered_when_it_is_written_and_survives_a_crash() {
     assert_eq!(committed(&mut harness), 42);
 }
 
-/// The coordinator hears of topics that are deleted only while it serves.
+/// The coordinator learns of deleted topics only once it is loaded.
 #[test]
 fn offsets_are_not_those_of_a_topic_that_was_deleted_while_the_coordinator_was_loading() {
     let mut harness = Harness::new(&[]);
@@ -155,7 +155,7 @@ fn a_coordinator_loads_its_log_in_short_steps() {
     assert_eq!(committed(&mut harness), 9);
 }
 
-/// All other requests wait while a list is compared with everything that there is.
+/// All other requests wait while a filter is compared with every group.
 #[test]
 #[allow(clippy::disallowed_types, reason = "what it takes is what matters here")]
 fn long_filters_of_groups_cost_no_more_for_each_group() {

@@ -1,4 +1,4 @@
-//! What an operator asks about: disks, the quorum, users.
+//! Requests of operators about disks, the quorum and users.
 
 use klamm_protocol::ErrorCode;
 use klamm_protocol::messages::alter_replica_log_dirs::{

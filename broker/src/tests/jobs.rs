@@ -1,4 +1,4 @@
-//! Whose turn each job takes.
+//! The kind of each job, which decides the limit that it counts against.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -20,7 +20,7 @@ fn kinds(harness: &mut Harness, ask: impl FnOnce(&mut Harness)) -> BTreeSet<JobK
     std::mem::take(&mut harness.job_kinds)
 }
 
-/// A batch may inflate to a thousand times its size until its time is found. Logs are opened meanwhile.
+/// A batch may inflate to a thousand times its size before the timestamp is found. Logs are opened meanwhile.
 #[test]
 fn looking_for_a_time_takes_no_turn_of_other_jobs_of_the_disk() {
     let mut harness = Harness::new(&[("log.dirs", "/a")]);
@@ -86,7 +86,7 @@ fn steps<M: Message>(harness: &mut Harness, version: i16, request: &M) -> Vec<Jo
     kinds
 }
 
-/// A directory that stalls holds up what needs it, and uses no thread of another one.
+/// A stalled directory delays only the requests that need it, and uses no thread of another directory.
 #[test]
 fn a_request_to_several_log_directories_takes_a_turn_of_each() {
     let mut harness = Harness::new(&[("log.dirs", "/a,/b,/c")]);
@@ -134,7 +134,7 @@ fn a_request_to_several_log_directories_takes_a_turn_of_each() {
     assert_eq!(steps(&mut harness, 7, &times), lanes.map(JobKind::LookUp));
 }
 
-/// What came in while a disk was read is read too, as long as there is time.
+/// Records that arrive during a disk read are read too, as long as there is time.
 #[test]
 fn a_fetch_from_the_disk_ends_in_its_time_while_records_come_in() {
     let mut harness = Harness::new(&[]);

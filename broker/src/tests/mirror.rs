@@ -1,4 +1,4 @@
-//! Mirrors: records of another cluster keep their offsets, and nobody else writes until the switch.
+//! Mirrors: records of another cluster keep their offsets, and no producer writes until the switch.
 
 use klamm_protocol::messages::incremental_alter_configs::{
     AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,

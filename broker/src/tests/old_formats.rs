@@ -99,7 +99,7 @@ fn a_consumer_is_not_stuck_before_records_that_it_is_not_shown() {
             );
         }
     }
-    // Behind them there is nothing: who may wait does, and what comes is found.
+    // No records follow them: a consumer that may wait does so, and gets the next records.
     append(&mut harness, &["c"]);
     let waiting = harness.send(3, &fetch(6, 60_000, 1));
     append(&mut harness, &["d"]);

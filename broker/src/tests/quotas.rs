@@ -1,4 +1,4 @@
-//! Quotas: who may set them, and how clients beyond them are throttled.
+//! Quotas: which clients may set them, and how clients beyond them are throttled.
 
 use klamm_protocol::ErrorCode;
 use klamm_protocol::messages::alter_client_quotas::{

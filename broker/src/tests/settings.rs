@@ -1,5 +1,5 @@
 //! Every setting of the table, with values at, below and above its bounds: at the start, while the broker runs, and
-//! as a stored value that an older table let in. Nothing panics, and what is refused changes nothing.
+//! as a stored value that an older table accepted. Nothing panics, and a refused value changes nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -133,7 +133,7 @@ fn a_node_runs_with_every_number_that_its_settings_take() {
         is_number && setting.support == Support::Served
     });
     for setting in numbers {
-        // Somebody who asks for two billion partitions gets them refused when the topic is made, not here.
+        // Two billion partitions are refused when the topic is created, not here.
         let wanted = values_around(setting);
         let wanted = wanted.iter().filter(|value| setting.check(value).is_ok());
         for value in wanted.filter(|value| load(&[assignment(setting.name, value)], None).is_ok()) {

@@ -1,4 +1,5 @@
-//! Share groups on a whole node: members get records, acknowledge them, and a crash takes nothing back.
+//! Share groups on a whole node: members get records, acknowledge them, and a crash undoes no
+//! acknowledgement.
 
 mod holding;
 
@@ -117,7 +118,7 @@ fn produce_records(harness: &mut Harness, records: Records) {
     );
 }
 
-/// First and last offset, and what the member says.
+/// First and last offset, and the member's acknowledgement.
 type Said = (i64, i64, i8);
 
 fn fetch_request(harness: &Harness, member: &'static str, epoch: i32, said: &[Said]) -> ShareFetchRequest {
@@ -223,7 +224,7 @@ fn members_share_a_partition_and_each_record_goes_to_one_of_them() {
         acknowledge(&mut harness, "one", 1, (0, 0, ACCEPT)),
         ErrorCode::NONE
     );
-    // The second member waits, and has what the first gives back at once.
+    // The second member waits, and gets the records as soon as the first releases them.
     let waiting = fetch_request(&harness, "two", 2, &[]);
     let waiting = harness.send(1, &waiting);
     assert!(harness.answer(waiting).is_none());
@@ -233,7 +234,7 @@ fn members_share_a_partition_and_each_record_goes_to_one_of_them() {
     );
     let answer = harness.answer(waiting).expect("there is something for it");
     assert_eq!(acquired(answered!(ShareFetch, answer)), [(1, 1, 2)]);
-    // What comes in is given to it as well.
+    // It gets new records as well.
     let waiting = fetch_request(&harness, "two", 3, &[(1, 1, ACCEPT)]);
     let waiting = harness.send(1, &waiting);
     produce(&mut harness, &["d"]);
@@ -256,7 +257,7 @@ fn what_is_acknowledged_is_not_delivered_again_after_a_crash_and_all_else_is() {
         ErrorCode::SHARE_SESSION_NOT_FOUND
     );
     let mut epoch = 0;
-    // What a member had is not stored: it counts as if it had never been delivered.
+    // Acquired records are not stored: after a crash they count as never delivered.
     let mut got = Vec::new();
     while got.is_empty() {
         got = acquired(fetch(&mut harness, "one", epoch, &[]));

@@ -134,7 +134,7 @@ fn a_client_is_asked_for_what_all_subscriptions_that_match_it_say() {
         .map(|one| &*one.resource_name)
         .collect();
     assert_eq!(names, ["all", "apps"]);
-    // A subscription without settings is none.
+    // A subscription without settings does not exist.
     subscribe(&mut harness, "all", &[("metrics", None)]);
     let listed = answered!(
         ListConfigResources,
@@ -229,7 +229,7 @@ fn what_comes_too_soon_too_large_or_broken_gets_kafkas_error() {
         harness.pass_ms(MINUTE_MS);
         assert_eq!(client.push(&mut harness, change), code);
     }
-    // It was told that its subscription is outdated, so it may ask at once.
+    // The error said that its subscription is outdated, so it may ask at once.
     assert_eq!(client.ask(&mut harness).error_code, ErrorCode::NONE);
     assert_eq!(
         client.push(&mut harness, |push| push.terminating = true),

@@ -774,7 +774,7 @@ fn log_of(harness: &Harness, partition: &str) -> String {
     format!("{dir}/{partition}/00000000000000000000.log")
 }
 
-/// Runs `act` and takes away what it has written to a log, as a power cut may.
+/// Runs `act` and removes what it has written to a log, as a power cut may.
 fn without<R>(harness: &mut Harness, partition: &str, act: impl FnOnce(&mut Harness) -> R) -> R {
     let log = log_of(harness, partition);
     let written = harness.file_len(&log);
@@ -850,7 +850,8 @@ fn a_transaction_whose_marker_is_lost_holds_nobody_up() {
             ErrorCode::NONE
         );
         end(&mut harness, client, producer, true);
-        // Of an old client's transactions one looks like the next: what is not sure is not shown.
+        // All transactions of an old client have the same epoch. If the outcome is uncertain, the records
+        // stay hidden.
         let committed = match client.end {
             5 => vec!["lost", "next"],
             _ => vec!["next"],

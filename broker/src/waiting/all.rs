@@ -1,5 +1,5 @@
-//! Waiters that need *all* their partitions to get somewhere: Produce, transaction markers, requests whose logs are
-//! being opened.
+//! Waiters that need *all* their partitions to reach a level: Produce, transaction markers, requests whose
+//! logs are being opened.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -103,7 +103,8 @@ impl WaitForAll {
         self.settle(key, (Level::Deleted(i64::MIN), Level::Deleted(offset)), None)
     }
 
-    /// `key` will not get any further (deleted, failed, led elsewhere). Returns the waiters that wait for nothing else.
+    /// `key` will never reach the awaited levels (deleted, failed, or led by another broker). Returns the
+    /// waiters that wait for nothing else.
     pub fn fail(&mut self, key: LogKey, code: ErrorCode) -> Vec<Settled> {
         self.settle(key, Level::ALL, Some(code))
     }

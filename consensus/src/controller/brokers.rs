@@ -156,8 +156,8 @@ impl Draft<'_> {
         }
     }
 
-    /// Handles a broker's heartbeat. The broker's present state and its wishes give the next state (Kafka:
-    /// `BrokerHeartbeatManager.calculateNextBrokerState`).
+    /// Handles a broker's heartbeat. The broker's present state and the flags in its heartbeat give the next
+    /// state (Kafka: `BrokerHeartbeatManager.calculateNextBrokerState`).
     pub(super) fn heartbeat(&mut self, request: BrokerHeartbeat) -> ControllerResponse {
         let broker = match self.registered(request.broker_id, request.broker_epoch) {
             Ok(broker) => broker,

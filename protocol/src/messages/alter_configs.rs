@@ -1,4 +1,4 @@
-//! AlterConfigs: replaces all settings of a resource. IncrementalAlterConfigs is the way since Kafka 2.3.
+//! AlterConfigs: replaces all settings of a resource. IncrementalAlterConfigs replaces it since Kafka 2.3.
 
 use crate::derive::{Message, Struct};
 use crate::{ErrorCode, Str};

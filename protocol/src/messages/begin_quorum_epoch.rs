@@ -1,4 +1,4 @@
-//! BeginQuorumEpoch: a new KRaft leader makes itself known (KIP-595). Spoken between Kafka's controllers only.
+//! BeginQuorumEpoch: a new KRaft leader announces itself (KIP-595). Spoken between Kafka's controllers only.
 
 use crate::derive::{Message, Struct};
 use crate::{ErrorCode, Str, Uuid};

@@ -1,4 +1,4 @@
-//! BrokerRegistration: a broker makes itself known to the controller (KIP-631).
+//! BrokerRegistration: a broker registers with the controller (KIP-631).
 
 use crate::derive::{Message, Struct};
 use crate::{ErrorCode, Str, Uuid};

@@ -1,4 +1,4 @@
-//! ControllerRegistration: a KRaft controller makes itself known to the active one (KIP-919).
+//! ControllerRegistration: a KRaft controller registers with the active one (KIP-919).
 
 use crate::derive::{Message, Struct};
 use crate::{ErrorCode, Str, Uuid};

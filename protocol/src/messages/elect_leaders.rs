@@ -1,4 +1,4 @@
-//! ElectLeaders: has partitions led by their preferred replica, or by any (KIP-183, KIP-460).
+//! ElectLeaders: elects the preferred replica of partitions as leader, or any replica (KIP-183, KIP-460).
 
 use crate::derive::{Message, Struct};
 use crate::{ErrorCode, Str};

@@ -1,4 +1,4 @@
-//! ExpireDelegationToken: lets a token live less long (KIP-48).
+//! ExpireDelegationToken: shortens the lifetime of a token (KIP-48).
 
 use bytes::Bytes;
 

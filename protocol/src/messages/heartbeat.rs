@@ -1,4 +1,4 @@
-//! Heartbeat: a member of a classic group is alive, and hears whether to join again.
+//! Heartbeat: a member of a classic group is alive, and learns whether to join again.
 
 use crate::derive::Message;
 use crate::{ErrorCode, Str};

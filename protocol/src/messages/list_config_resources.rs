@@ -1,5 +1,5 @@
-//! ListConfigResources: the names of all that has settings (KIP-1142). Version 0 is ListClientMetricsResources
-//! of KIP-714 and lists these only.
+//! ListConfigResources: the names of all resources that have settings (KIP-1142). Version 0 is
+//! ListClientMetricsResources of KIP-714 and lists these only.
 
 use crate::derive::{Message, Struct};
 use crate::{ErrorCode, Str};

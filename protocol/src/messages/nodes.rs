@@ -4,7 +4,7 @@
 //! | key | API | |
 //! |---|---|---|
 //! | 20000 | QuorumMessages | between voters: elections and the log |
-//! | 20001 | FollowMetadata | a node without a vote asks the leader what is new in the committed log |
+//! | 20001 | FollowMetadata | a node without a vote asks the leader for new committed entries |
 //! | 20002 | FetchImage | a node that is far behind gets the metadata piece by piece |
 //! | 20003 | Forward | a client's request that only the controller can answer |
 //! | 20004 | JoinQuorum | a controller outside the quorum wants to follow its log, or to vote |

@@ -1,4 +1,5 @@
-//! OffsetForLeaderEpoch: where leader epochs end, to find the point at which two logs part (KIP-101, KIP-320).
+//! OffsetForLeaderEpoch: where leader epochs end, to find the point at which two logs diverge (KIP-101,
+//! KIP-320).
 
 use crate::derive::{Message, Struct};
 use crate::{ErrorCode, Str};

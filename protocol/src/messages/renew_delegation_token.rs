@@ -1,4 +1,4 @@
-//! RenewDelegationToken: lets a token live longer (KIP-48).
+//! RenewDelegationToken: extends the lifetime of a token (KIP-48).
 
 use bytes::Bytes;
 

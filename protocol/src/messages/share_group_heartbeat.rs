@@ -1,4 +1,4 @@
-//! ShareGroupHeartbeat: a member of a share group is alive, and hears what to read (KIP-932).
+//! ShareGroupHeartbeat: a member of a share group is alive, and gets its assignment (KIP-932).
 //!
 //! Version 0 of the share groups' APIs was Kafka 3.9's and 4.0's early access; 4.1 begins with version 1.
 

@@ -1,4 +1,4 @@
-//! UpdateFeatures: raises and lowers what the cluster may use (KIP-584).
+//! UpdateFeatures: raises and lowers the feature levels of the cluster (KIP-584).
 
 use crate::derive::{Message, Struct};
 use crate::{ErrorCode, Str};

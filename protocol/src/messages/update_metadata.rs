@@ -1,4 +1,4 @@
-//! UpdateMetadata: a ZooKeeper controller tells brokers what they are to answer to Metadata.
+//! UpdateMetadata: a ZooKeeper controller tells brokers how to answer Metadata requests.
 //!
 //! Removed in Kafka 4.0. Declared to recognise such requests.
 

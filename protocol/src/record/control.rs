@@ -34,7 +34,7 @@ pub enum ControlError {
     /// The record cannot be read.
     #[error(transparent)]
     Records(#[from] RecordsError),
-    /// The batch has not exactly one record, or is no control batch.
+    /// The batch does not have exactly one record, or is not a control batch.
     #[error("a control batch holds one control record")]
     NotOne,
     /// Key or value is too short, or has a negative version.

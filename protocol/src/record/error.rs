@@ -60,7 +60,7 @@ pub enum RecordsError {
     /// The data ends before the header's record count is reached.
     #[error("{found} records instead of the {declared} that the head declares")]
     Missing {
-        /// The head's record count.
+        /// The header's record count.
         declared: i32,
         /// The number of records found.
         found: i32,
@@ -78,7 +78,7 @@ pub enum RecordsError {
     /// There are bytes behind the last record.
     #[error("data goes on after the {declared} records that the head declares")]
     Trailing {
-        /// The head's record count.
+        /// The header's record count.
         declared: i32,
     },
 }

@@ -229,7 +229,7 @@ struct Walk {
     long: Option<Long>,
 }
 
-/// What the records were like so far.
+/// The state of the check after the records so far.
 struct Records {
     base_timestamp_ms: i64,
     declared: i32,

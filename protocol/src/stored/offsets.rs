@@ -1,7 +1,7 @@
 //! `__consumer_offsets`: committed offsets and classic groups.
 //!
 //! A key begins with an int16 that says what it is (the schema's `key`), a value with an int16 that is its
-//! version. A record without a value says that what the key names is gone. The schemas of the other group types
+//! version. A record without a value is a tombstone. The schemas of the other group types
 //! are in `consumer_group`, `share_group` and `streams_group`. (Kafka: `GroupCoordinatorRecordHelpers`.)
 
 use bytes::Bytes;

@@ -1,4 +1,5 @@
-//! `__share_group_state`: how far share groups are in each partition (KIP-932). `offsets` describes the framing.
+//! `__share_group_state`: the progress of share groups in each partition (KIP-932). `offsets` describes the
+//! framing.
 
 use crate::derive::{Message, Struct};
 use crate::{Str, Uuid};

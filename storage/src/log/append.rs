@@ -1,4 +1,4 @@
-//! Taking batches in: offsets, index entries, segments, and the jobs that write them to disk.
+//! Appending batches: offsets, index entries, segments, and the jobs that write them to disk.
 
 use std::sync::Arc;
 

@@ -1,10 +1,10 @@
-//! Random work on a log, a fault at every single call to the file system, and then the check: is everything there
-//! that was promised?
+//! Random work on a log, a fault at every single call to the file system, and then the check: the log has
+//! every record that it has acknowledged.
 //!
 //! One schedule is one seed: appends, transactions, cuts, flushes, checkpoints, restarts, with the lane's two queues
-//! running whenever chance says. The model is a list of batches. After the fault the process is killed, or the machine,
-//! and the log is opened again. Then it must hold a prefix of what was appended, with all that was acknowledged
-//! (after a power cut: all that was synced), and every sidecar must agree with the batches.
+//! running at random times. The model is a list of batches. After the fault the process is killed, or the
+//! machine, and the log is opened again. Then it must hold a prefix of what was appended, with all that was
+//! acknowledged (after a power cut: all that was synced), and every sidecar must agree with the batches.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -454,7 +454,7 @@ fn torn(seed: u64, left: Left) -> Schedule {
             }
         }
     }
-    // What the power cut has taken was never promised.
+    // The records that the power cut has lost were never acknowledged as durable.
     schedule.acknowledged = schedule.synced;
     schedule
 }

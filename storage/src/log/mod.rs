@@ -231,7 +231,7 @@ struct Flush {
 
 /// A cut of the log's end in progress. Batches that follow it wait here.
 struct Truncation {
-    /// Where the log shall end; with `reset`, where it shall begin anew.
+    /// The new end of the log; with `reset`, its new start.
     offset: i64,
     reset: bool,
     held: Vec<Batch>,

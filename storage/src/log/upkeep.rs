@@ -1,4 +1,4 @@
-//! What a log does beside taking batches in: flush, retention, truncation, and its end.
+//! A log's work besides appending: flush, retention, truncation, closing and deletion.
 
 use std::path::PathBuf;
 use std::sync::Arc;

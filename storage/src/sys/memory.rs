@@ -8,7 +8,7 @@
 //!
 //! Faults: [`MemoryFs::fail_call`] makes the n-th call fail or stops the world there, and [`MemoryFs::set_capacity`]
 //! fills the disk. As on Linux, a failed sync loses the changes: the process still sees them and the next sync
-//! succeeds, but a power cut shows the loss. All chance comes from the seed.
+//! succeeds, but a power cut shows the loss. All random choices follow from the seed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

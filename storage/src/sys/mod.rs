@@ -1,4 +1,4 @@
-//! Every touch of a disk goes through the two traits here: [`Fs`] names things, [`File`] holds bytes.
+//! Every disk access goes through the two traits here: [`Fs`] names things, [`File`] holds bytes.
 //!
 //! [`RealFs`] is the operating system. [`memory::MemoryFs`] keeps a live image (what the process sees) and a durable
 //! one (what a power cut leaves), and can fail or stop at any call: the simulator and the crash tests of this crate

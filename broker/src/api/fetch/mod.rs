@@ -191,7 +191,8 @@ impl Handler<'_> {
         self.read(call)
     }
 
-    /// The fetch offset of a follower is what it has, unless its log has diverged. Noted once for each request.
+    /// Notes a follower's fetch offset, once for each request. It is the end of the follower's log, unless
+    /// that log has diverged.
     fn note_follower(&mut self, call: &Call, wanted: &[Wanted]) {
         let Some((follower, broker_epoch)) = call.follower else {
             return;
@@ -384,7 +385,7 @@ impl Handler<'_> {
                 }
             }
         }
-        // Records that arrived during the disk read have woken no one: read again.
+        // Records that arrived during the disk read did not wake this request: read again.
         let is_stale = |(outcome, wanted): (&Outcome, &Wanted)| {
             outcome.key.is_some_and(|key| {
                 let now = self.source(&key, wanted.leader_epoch, &call.near);

@@ -52,8 +52,8 @@ impl Handler<'_> {
         }
         let holders = self.cx.holders(key.topic_id, key.partition);
         let is_in_sync = holders.is_some_and(|holders| holders.isr.contains(&self.cx.broker()));
-        // Without an epoch, the consumer may not know yet that this broker leads no longer. And with an old replica it
-        // would not notice that there are newer records.
+        // Without an epoch, the consumer may not know yet that this broker no longer leads. On a stale
+        // replica it would not notice newer records.
         let is_meant = believed >= 0 || self.cx.config.cluster.reads_near;
         match is_in_sync && is_meant {
             true => Ok(partition),

@@ -1,5 +1,5 @@
-//! Throttled replication on the leader's side (KIP-73): followers that are not in sync wait for records of the partitions
-//! that their topics name, while this broker has sent too many of them.
+//! Throttled replication on the leader's side (KIP-73). While this broker is over its rate, out-of-sync
+//! followers get no records of the partitions that a topic lists as throttled.
 
 use klamm_storage::LogKey;
 
@@ -12,7 +12,7 @@ impl Handler<'_> {
         call.follower.is_some() && self.replicas.is_throttled(self.cx)
     }
 
-    /// Whether that concerns a partition.
+    /// Whether the throttle applies to a partition.
     pub(super) fn has_to_wait(&self, partition: &Partition, key: LogKey, call: &Call) -> bool {
         let is_in_sync = call
             .follower
@@ -25,7 +25,7 @@ impl Handler<'_> {
         throttled.has(key.partition, self.cx.config.node_id)
     }
 
-    /// Counts what an answer has of throttled partitions.
+    /// Counts an answer's bytes from throttled partitions.
     pub(super) fn count_copied(&mut self, call: &Call, outcomes: &[Outcome]) {
         if call.follower.is_none() || !self.cx.config.replication.limits_leader() {
             return;

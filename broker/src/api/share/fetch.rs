@@ -33,7 +33,8 @@ use crate::share::{Acquired, Closed, Found, MemberKey, Step, Want};
 /// With this mode, a member gets no more records than it asks for (KIP-1206).
 const RECORD_LIMIT: i8 = 1;
 
-/// Most bytes read from a partition for one request, if its first batch is not larger. They are copied under the one lock.
+/// Most bytes read from a partition for one request, if its first batch is not larger. They are copied under
+/// the core's lock.
 const READ_BYTES_MAX: usize = 1 << 20;
 
 /// As large as a batch may be by default (`message.max.bytes`).
@@ -232,8 +233,8 @@ impl Handler<'_> {
     /// starts.
     fn read(&mut self, mut call: Call) -> Next<ShareFetch> {
         let share_bytes = (call.max_bytes / call.partitions.len().max(1)).min(READ_BYTES_MAX);
-        // So many partitions may answer a batch that is larger than their share. The next request begins with others.
-        // A request for no bytes gets none, as in Kafka.
+        // This many partitions may return a batch that is larger than their share of the bytes. The next
+        // request begins with others. A request for no bytes gets none, as in Kafka.
         let mut generous = (call.max_bytes / LARGE_BATCH_BYTES).max(1).min(call.max_bytes);
         let (mut lookups, mut undecided) = (Vec::new(), Vec::new());
         let (mut jobs, mut places): (Vec<(LaneId, ReadJob)>, _) = (Vec::new(), Vec::new());
@@ -260,7 +261,7 @@ impl Handler<'_> {
                         Read::Ready(extents) => extents,
                         Read::Job(job) => {
                             places.push(parts.len());
-                            // Their heads are looked at here, under the one lock.
+                            // The broker reads their headers here, under the core's lock.
                             jobs.push((lane, job.copied()));
                             Extents::default()
                         }
@@ -489,7 +490,7 @@ impl Handler<'_> {
             }
             let acquired = self.shares.acquire(self.cx, &key, &want, part.from, &found);
             if acquired.is_empty() {
-                // All records belonged to aborted transactions, have to wait, or other members have them. There may be
+                // Every record was aborted, has to wait, or is locked by another member. There may be
                 // more after them.
                 goes_on |= !found.is_empty() && self.shares.has_moved(self.cx, &key, part.from);
                 continue;
@@ -622,7 +623,8 @@ fn said(request: &ShareFetchRequest) -> Vec<Said> {
     all
 }
 
-/// The first batches that were read, and their places in the bytes: enough for so many records, and some that others have.
+/// The first batches that were read, with their byte ranges: enough for the requested number of records, plus
+/// some that other members have acquired.
 fn batches(records: &Bytes, records_max: i64) -> Vec<(BatchHeader, Range<usize>)> {
     let most = usize::try_from(records_max).unwrap_or(0).saturating_add(1_000);
     let mut found = Vec::new();

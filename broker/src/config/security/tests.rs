@@ -1,4 +1,4 @@
-//! What people write, and what the broker says when something is missing.
+//! Settings as users write them, and the broker's messages about missing ones.
 
 use super::super::load::load;
 use super::super::values::{Assignment, Origin};
@@ -56,7 +56,7 @@ fn a_listener_has_its_own_settings_or_those_of_all() {
         (file("SSL"), file("OUTSIDE")),
         ("/keys/a.jks".into(), "/keys/b.p12".into())
     );
-    // Whoever logs in shows a certificate only where that very listener wants one.
+    // A client that logs in needs a certificate only if its own listener requires one.
     assert_eq!(config.tls["SSL"].client_auth, ClientAuth::Required);
     assert_eq!(config.tls["OUTSIDE"].client_auth, ClientAuth::None);
     let sasl = &config.sasl["OUTSIDE"];

@@ -1,4 +1,4 @@
-//! Topics and what is read of them.
+//! Creating, deleting and fetching from topics.
 
 use super::reason;
 use crate::config::setting::{Setting, boolean, class_or_null, int, long};

@@ -64,7 +64,7 @@ impl GroupShard {
             && let Some(share) = group.share_mut()
             && share.has_states()
         {
-            // What the share coordinator keeps of it goes first.
+            // The share coordinator deletes the group's state first.
             return share.forget_all(StateTask::DeleteGroup(call.id, slot), &mut cx);
         }
         let error_code = match groups.get(&group_id).map(Group::is_empty) {

@@ -43,14 +43,14 @@ pub struct CoordinatorConfig {
 pub struct StreamsConfig {
     /// Whether such groups are allowed. `group.coordinator.rebalance.protocols`.
     pub is_on: bool,
-    /// As of groups of the consumer protocol. `group.streams.session.timeout.ms` and others.
+    /// Timeouts and intervals, as for consumer groups. `group.streams.session.timeout.ms` and others.
     pub times: GroupTimes,
     /// The most members that a group may have. `group.streams.max.size`.
     pub size_max: usize,
-    /// How far a state may be behind for its task to run there at once. Members are told.
+    /// The largest lag of a state store with which its task may run there at once. Members get this value.
     /// `group.streams.acceptable.recovery.lag`.
     pub acceptable_recovery_lag: i64,
-    /// How often members send how far their states are. `group.streams.task.offset.interval.ms`.
+    /// How often members report the offsets of their state stores. `group.streams.task.offset.interval.ms`.
     pub task_offset_interval_ms: i32,
 }
 
@@ -69,7 +69,7 @@ impl Default for StreamsConfig {
 /// Settings of share groups.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ShareConfig {
-    /// As of groups of the consumer protocol. `group.share.session.timeout.ms` and others.
+    /// Timeouts and intervals, as for consumer groups. `group.share.session.timeout.ms` and others.
     pub times: GroupTimes,
     /// The most members that a group may have. `group.share.max.size`.
     pub size_max: usize,

@@ -1,4 +1,4 @@
-//! What a group may use of its shard.
+//! The parts of its shard that a group may use.
 
 use klamm_protocol::messages::join_group::JoinGroupResponse;
 use klamm_protocol::messages::sync_group::SyncGroupResponse;
@@ -18,7 +18,7 @@ pub(super) struct Context<'a> {
     pub outbox: &'a mut Outbox<Reply>,
     /// The number of offset commits so far, in the order of the log.
     pub commits: &'a mut u64,
-    /// What all groups keep of the topics that members subscribe to.
+    /// The memory that all groups use for subscribed topic names.
     pub kept: &'a Kept,
 }
 
@@ -75,7 +75,7 @@ impl Context<'_> {
         );
     }
 
-    /// Starts the time limit in which a member has to give up what others are to have, or ends it.
+    /// Starts or cancels the time limit in which a member has to give up partitions or tasks.
     pub fn time_revocation(&mut self, group: &Str, member: &Str, timeout_ms: Option<i32>) {
         let (group, member) = (group.clone(), member.clone());
         let timer = Timer::Revocation { group, member };

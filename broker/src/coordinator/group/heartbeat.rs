@@ -1,4 +1,5 @@
-//! What heartbeats of the newer kinds of groups have in common: who sends one, and why it is refused.
+//! Code that consumer, share and streams heartbeats have in common: finding the sender, and reasons for
+//! refusal.
 
 use klamm_protocol::{ErrorCode, Str};
 
@@ -7,8 +8,8 @@ pub(super) const JOINING: i32 = 0;
 pub(super) const LEAVING: i32 = -1;
 pub(super) const AWAY: i32 = -2;
 
-/// The heartbeat interval of a member that still has to get something, as topics are being created or the next
-/// assignment is due, in milliseconds. In Kafka it waits for the normal interval of five seconds.
+/// The heartbeat interval in milliseconds for a member that waits for its assignment, because topics are
+/// being created or the next assignment is due. Kafka uses the normal interval of five seconds here.
 pub(super) const SOON_MS: i32 = 500;
 
 /// Most bytes of a group id and a member id together. Every record of the member has both, and an assignment writes
@@ -30,7 +31,7 @@ pub(super) fn invalid(message: impl Into<String>) -> Refusal {
     Refusal(ErrorCode::INVALID_REQUEST, Some(message.into()))
 }
 
-/// A member sends another epoch than the one that it is in.
+/// A member sends an epoch other than its current one.
 pub(super) fn wrong_epoch(present: i32, sent: i32) -> Refusal {
     let message = format!("The member is in epoch {present}, not {sent}.");
     Refusal(ErrorCode::FENCED_MEMBER_EPOCH, Some(message))
@@ -49,8 +50,9 @@ pub(super) enum Sender {
 impl Sender {
     /// Finds the sender in its group.
     ///
-    /// `is_known`: whether the group has a member with this id. `instance`: the name of a static member, and the member
-    /// that has it now. `may_be_taken`: whether another may have that member's name.
+    /// `is_known`: whether the group has a member with this id. `instance`: the instance id of a static
+    /// member, and the member that has it now. `may_be_taken`: whether the sender may take over that instance
+    /// id.
     pub fn find(
         member_id: &Str,
         joins: bool,
@@ -60,7 +62,7 @@ impl Sender {
     ) -> Result<Sender, Refusal> {
         let Some((name, Some(owner))) = instance else {
             return match (is_known, joins) {
-                // A member that has no name yet may join with one.
+                // A member without an instance id may join again with one.
                 (true, _) if joins || instance.is_none() => Ok(Sender::Known),
                 (_, true) => Ok(Sender::New),
                 _ => Err(ErrorCode::UNKNOWN_MEMBER_ID.into()),
@@ -85,8 +87,9 @@ impl Sender {
 
 /// Whether a member may stay with the epoch that it sends.
 ///
-/// `epochs`: the one that it is in, and the one before. `is_lost`: the broker has forgotten what the member has, and the
-/// member does not say that this is nothing. `has_no_more`: whether it has only what it got in the epoch before.
+/// `epochs`: the member's current and previous epoch. `is_lost`: the broker no longer knows the member's
+/// assignment, and the member does not report an empty one. `has_no_more`: the member reports only what it
+/// got in the previous epoch.
 pub(super) fn check_sent(
     epochs: [i32; 2],
     sent: i32,

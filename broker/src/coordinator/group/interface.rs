@@ -148,7 +148,7 @@ pub trait Topics {
     /// The number of partitions of a topic; 0 if it does not exist.
     fn partition_count(&self, name: &str) -> i32;
 
-    /// How long things take in a group of this kind: [`CONSUMER`](crate::config::CONSUMER),
+    /// The timeouts and intervals of a group of this kind: [`CONSUMER`](crate::config::CONSUMER),
     /// [`SHARE`](crate::config::SHARE) or [`STREAMS`](crate::config::STREAMS).
     fn times_of(&self, kind: &str, group: &Str) -> GroupTimes;
 
@@ -397,11 +397,11 @@ pub(super) fn refused_join(member_id: Str, error: ErrorCode) -> JoinGroupRespons
 /// Replaces what the version of the request does not know.
 pub(super) fn fit_version(response: &mut GroupResponse, version: i16) {
     match response {
-        // Versions before 7 cannot say that there is no protocol, and say it with an empty one.
+        // Versions before 7 have no null protocol, and use an empty one instead.
         GroupResponse::JoinGroup(response) if version < 7 => {
             response.protocol_name.get_or_insert_default();
         }
-        // Versions before 3 know of one member, which the response as a whole is about.
+        // Versions before 3 are about one member, whose error is that of the whole response.
         GroupResponse::LeaveGroup(response) if version < 3 => {
             let member = response.members.drain(..).next();
             if response.error_code == ErrorCode::NONE {

@@ -2,9 +2,10 @@
 //!
 //! Pure state machines. A [`Coordinator`] holds one shard for each partition of `__consumer_offsets` that this
 //! broker leads; requests and time go in, batches to append and answers come out. It knows neither the log
-//! nor connections nor clocks. In a group of the `classic` protocol its members agree among each other, in one of `consumer` the
-//! coordinator decides (KIP-848), members of a `share` group read the same partitions together (KIP-932), and those of a `streams`
-//! group share the tasks of an application (KIP-1071). Lists and deletion are the same for all.
+//! nor connections nor clocks. In a `classic` group, one member assigns the partitions. In a `consumer`
+//! group, the coordinator does (KIP-848). Members of a `share` group read the same partitions together
+//! (KIP-932). Members of a `streams` group share the tasks of an application (KIP-1071). Lists and deletion
+//! are the same for all.
 //!
 //! [`super::outbox`] explains when answers leave, and `records` the format in the log.
 

@@ -6,10 +6,10 @@
 //! | 2: group | `GroupMetadataValue`; written in version 3 |
 //! | 20002: group, instance id | the same, with one member and no assignment: a static one that has come back since the group was written |
 //!
-//! The last is Klamm's own, and Kafka passes it over. A group may be large, and its members come back one by one: what each
-//! of them has the broker write is its own part. Types 3 to 8 and 16 belong to groups of the consumer protocol, 10 to 14 to
-//! share groups (`consumer/records`), 17 to 23 to streams groups (`streams/records`), and 15 says what the share coordinator
-//! keeps of a group.
+//! The last is Klamm's own, and Kafka ignores it. A group may be large and its members come back one by one,
+//! so the broker writes only the returning member. Types 3 to 8 and 16 belong to groups of the consumer
+//! protocol, 10 to 14 to share groups (`consumer/records`), 17 to 23 to streams groups (`streams/records`),
+//! and 15 lists a group's partitions at the share coordinator.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use klamm_protocol::stored::offsets::{
@@ -55,7 +55,7 @@ pub(super) fn group_tombstone(timestamp_ms: i64, group: &Str) -> Written {
     })
 }
 
-/// Writes what the share coordinator keeps of a group; with no value, that there is nothing any more.
+/// The record that lists a group's partitions at the share coordinator; without a value it deletes the list.
 pub(super) fn share_states_record(
     timestamp_ms: i64,
     group: &Str,

@@ -65,7 +65,7 @@ pub struct Coordinator {
     random: Random,
     shards: Shards<GroupShard>,
     topic_changes: TopicChanges,
-    /// What groups keep of the topics that members subscribe to.
+    /// The memory that all groups use for subscribed topic names.
     kept: Kept,
     /// Topics of streams applications that could not be created.
     refused_topics: RefusedTopics,
@@ -175,7 +175,7 @@ impl Coordinator {
                 let refused = GroupResponse::Heartbeat(HeartbeatResponse::default());
                 let check = check_group(&request.group_id);
                 if check.is_ok() && self.is_loading(&request.group_id) {
-                    // Nothing is known yet that speaks against it.
+                    // No error is known yet.
                     return self.emit(Reply::Whole(call.waiter(), refused));
                 }
                 self.ask_group(call, &request.group_id, check, refused, |shard| {

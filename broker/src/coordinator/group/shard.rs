@@ -201,7 +201,8 @@ impl GroupShard {
         Ok(())
     }
 
-    /// A record with a value makes the group one of its kind; one without changes no other.
+    /// A record with a value turns the group into its kind. A tombstone does not affect a group of another
+    /// kind.
     fn replay_members(&mut self, kind: Kind, id: Str, record: ConsumerRecord) {
         if record.is_tombstone() {
             let Some(group) = self.groups.get_mut(&id) else {

@@ -120,7 +120,7 @@ impl Group {
         }
     }
 
-    /// Its members, where the coordinator looks after them and it is of this kind.
+    /// Its members, if it is a consumer or share group of this kind.
     pub fn members_of(&mut self, kind: Kind) -> Option<&mut ConsumerGroup> {
         match (&mut self.members, kind) {
             (Members::Consumer(group), Kind::Consumer) => Some(group),
@@ -174,7 +174,8 @@ impl Group {
             Members::Classic(group) => group.members.is_empty() && group.pending_joins.is_empty(),
             Members::Consumer(group) => group.members.is_empty(),
             Members::Streams(group) => group.members.is_empty(),
-            // How far it is, is kept elsewhere: it lasts until somebody deletes it.
+            // The share coordinator stores its progress, so the group stays until an administrator deletes
+            // it.
             Members::Share(_) => false,
         };
         nobody_comes && self.offsets.is_empty() && self.pending.is_empty()

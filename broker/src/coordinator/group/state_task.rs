@@ -9,7 +9,7 @@ use klamm_protocol::{ErrorCode, Str};
 use super::interface::{GroupResponse, Part, Reply, Waiter};
 use crate::RequestId;
 
-/// The purpose of a request to the share coordinator, and who gets the result.
+/// The purpose of a request to the share coordinator, and the request that gets the result.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum StateTask {
     /// Initialize partitions that members subscribe to.

@@ -40,7 +40,7 @@ pub(super) enum Stored {
     Share(Str, ConsumerRecord),
     /// The same of a streams group.
     Streams(Str, StreamsRecord),
-    /// What the share coordinator keeps of a share group.
+    /// A share group's partitions at the share coordinator.
     ShareStates(Str, Option<ShareGroupStatePartitionMetadataValue>),
     /// A record that the group coordinator does not use.
     Other,

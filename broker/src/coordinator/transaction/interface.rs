@@ -65,12 +65,12 @@ pub(crate) struct Enlisted {
     pub result: Result<Partitions, ErrorCode>,
 }
 
-/// What a transaction has come to.
+/// The outcome of a transaction, as its coordinator knows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fate {
-    /// The coordinator will end it, and bring each partition its marker.
+    /// The coordinator will end it, and send each partition its marker.
     Pending,
-    /// It was decided, and the coordinator will not bring this partition its marker.
+    /// It was decided, and the coordinator will not send this partition its marker.
     Ended { commit: bool },
     /// It is open without this partition: the record that added the partition is lost.
     Torn,
@@ -149,7 +149,7 @@ pub(crate) enum Part {
 }
 
 impl Reply {
-    /// The same reply with an error; `None` if there is no one to get it.
+    /// The same reply with an error; `None` if no request waits for it.
     pub fn refused(mut self, error: ErrorCode) -> Option<Reply> {
         match &mut self {
             Reply::Whole(_, response) => response.refuse(error),

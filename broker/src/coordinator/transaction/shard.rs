@@ -39,7 +39,7 @@ pub(crate) struct TransactionShard {
     pub(super) transactions: BTreeMap<Str, Transaction>,
     outbox: Outbox<Reply>,
     coordinator_epoch: i32,
-    /// What the log said of transactions when it was read, by producer id and the epoch of their records.
+    /// The transactions that the log had when it was loaded, by producer id and the epoch of their records.
     at_start: BTreeMap<(i64, i16), Known>,
     /// While the log is read: how its last transactions ended, oldest first.
     decisions: VecDeque<((i64, i16), bool)>,
@@ -48,7 +48,8 @@ pub(crate) struct TransactionShard {
     expire_ms: u64,
 }
 
-/// Ended transactions that a shard remembers from its log. A marker that a power cut took was written seconds before.
+/// Most ended transactions that a shard remembers from its log. A power cut only loses markers of the last
+/// seconds.
 const DECISIONS_MAX: usize = 10_000;
 
 /// What a coordinator's log says of a transaction.
@@ -367,7 +368,8 @@ impl TransactionShard {
         }
     }
 
-    /// What a transaction has come to that was open in a partition when the broker started; `None` if nothing is known of it.
+    /// The outcome of a transaction that was open in a partition when the broker started; `None` if the
+    /// coordinator does not know it.
     pub(super) fn end_of(&self, open: &ProducerState, topic: &str, partition: i32) -> Option<Fate> {
         Some(
             match self.at_start.get(&(open.producer_id, open.producer_epoch))? {

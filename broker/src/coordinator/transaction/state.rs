@@ -71,8 +71,8 @@ pub(super) struct Transaction {
     pub timeout_ms: i32,
     pub state: State,
     pub partitions: Partitions,
-    /// A power cut may have taken what came after this: partitions may know higher epochs of the producer, with records that
-    /// would be taken for those of the next one. Not in the log.
+    /// A power cut may have lost later records of this id. Partitions may then have records in higher epochs
+    /// of the producer, which would be mistaken for records of the next producer. Not in the log.
     pub may_lack_epochs: bool,
     /// Milliseconds since 1970.
     pub updated_ms: i64,
@@ -127,8 +127,9 @@ impl Transaction {
         }
     }
 
-    /// Producer id and epoch of the records in it. The decision may have raised the epoch; where it has not, the next
-    /// transaction has the same, and those of one that has ended can be told from nothing.
+    /// Producer id and epoch of the transaction's records. The decision may have raised the epoch. If it has
+    /// not, the next transaction has the same epoch, so the records of an ended one cannot be told apart from
+    /// it.
     pub fn records(&self) -> Option<(i64, i16)> {
         let is_raised = self.state != State::Ongoing && self.version >= EPOCH_BUMP;
         let epoch = self.producer_epoch - i16::from(is_raised);

@@ -16,8 +16,8 @@ use crate::coordinator::share::StateBatch;
 use crate::job::labels::{Labels, Unlabelled};
 use crate::share::schedule::{Freed, Schedule};
 
-/// The window does not grow while it has so many unfinished records. The share coordinator stores the finished ones
-/// between them in one record, at 20 bytes for each range.
+/// The window does not grow while it has this many unfinished records. The share coordinator stores the
+/// finished ones between them in one record, at 20 bytes for each range.
 const UNFINISHED_MAX: i64 = 10_000;
 
 /// What a window needs to hold records back. It stays empty in other windows.
@@ -59,7 +59,7 @@ impl Window {
         (count > 0).then_some(Unlabelled { holds, first, count })
     }
 
-    /// Takes over the labels of records among those that were read from `from` on.
+    /// Stores the labels of records that were read from `from` on.
     pub fn label(
         &mut self,
         rules: &ShareRules,

@@ -65,7 +65,8 @@ fn ends(batch: &Batch) -> Option<bool> {
     }
 }
 
-/// What a consumer with `read_committed` is to see of these batches, and from which offset on a transaction is open.
+/// The records of these batches that a `read_committed` consumer has to see, and from which offset on a
+/// transaction is open.
 fn committed(batches: &[Batch]) -> (Vec<&Batch>, Option<i64>) {
     let (mut ended, mut open) = (BTreeMap::new(), BTreeMap::new());
     let mut seen = Vec::new();

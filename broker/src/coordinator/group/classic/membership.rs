@@ -21,7 +21,7 @@ use crate::random::{Random, random_uuid};
 
 /// From this version of JoinGroup on, a new member first gets an id and joins again with it (KIP-394).
 const FIRST_VERSION_WITH_REQUIRED_ID: i16 = 4;
-/// From this version of JoinGroup on, a leader can be told to keep the assignment (KIP-814).
+/// From this version of JoinGroup on, the answer can tell a leader to keep the assignment (KIP-814).
 const FIRST_VERSION_WITH_SKIP_ASSIGNMENT: i16 = 9;
 
 /// Whether a new member has to join again with the id that it gets.

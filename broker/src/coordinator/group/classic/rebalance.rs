@@ -1,10 +1,10 @@
 //! Moves a group from state to state. Kafka: `GroupMetadataManager`, its classic half.
 //!
 //! ```text
-//!          first member joins            everybody has joined, or time is up
+//!          first member joins            all members joined, or time is up
 //!  Empty ────────────────────► Preparing ────────────────────────► Completing ──► Stable
 //!    ▲                         Rebalance ◄─────────────────────── Rebalance       │
-//!    │  nobody is left            │   ▲     somebody joins, leaves or fails       │
+//!    │  no member is left         │   ▲     a member joins, leaves or fails       │
 //!    └────────────────────────────┘   └───────────────────────────────────────────┘
 //! ```
 //! The step from Completing to Stable is the leader's SyncGroup with the assignment.

@@ -10,7 +10,7 @@ use klamm_protocol::Str;
 /// | 2 | version, 0 or more |
 /// | 4 | number of topics |
 /// | 2 + n, each | length and name of a topic |
-/// | rest | depends on the version, and is nothing to us |
+/// | rest | depends on the version, and is ignored |
 pub(super) fn topics(subscription: &Bytes) -> Option<Vec<Str>> {
     let mut rest = subscription.clone();
     let version = rest.try_get_i16().ok()?;

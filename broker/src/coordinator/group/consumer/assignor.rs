@@ -1,8 +1,8 @@
 //! The assignors `range` and `uniform`, as pure functions.
 //!
 //! Both assign each partition of a subscribed topic to exactly one subscriber. `range` depends only on subscriptions.
-//! `uniform` gives members equal numbers of partitions, and moves as few as possible.
-//! `UniformAssignor`.
+//! `uniform` gives members equal numbers of partitions, and moves as few as possible (Kafka:
+//! `UniformAssignor`).
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
@@ -117,8 +117,8 @@ impl Task<'_> {
             let members: usize = subscriptions.iter().map(|number| queues[*number].len()).sum();
             let members = i32::try_from(members).unwrap_or(i32::MAX).max(1);
             let (least, mut extras) = (count / members, count % members);
-            // The first of each subscription's members that have not got theirs. Most topics have fewer partitions than a large
-            // group has members, so not all of these are looked at.
+            // For each subscription, the first member that has no partitions of this topic yet. Most topics
+            // have fewer partitions than a large group has members, so the loop does not visit every member.
             let first = subscriptions
                 .iter()
                 .map(|number| Reverse((queues[*number][0], *number, 0)));
@@ -167,7 +167,7 @@ impl Task<'_> {
                 }
             }
             if quota > 0 && holds_extra && members - index > extras {
-                // Somebody who comes later may have it already.
+                // A later member may already have it.
                 quota -= 1;
                 holds_extra = false;
             }
@@ -185,7 +185,7 @@ impl Task<'_> {
     }
 }
 
-/// How much a member has, its number, and that of its subscription; the least comes first.
+/// A member's number of partitions, its index, and its subscription's index. The least loaded sorts first.
 type First = Reverse<(usize, usize, usize)>;
 
 /// State of `uniform` for members with different subscriptions.
@@ -266,7 +266,7 @@ impl<'a> Mixed<'a> {
         self.given
     }
 
-    /// The member of a subscription that has the least.
+    /// The least loaded member of a subscription.
     fn first(&self, subscription: usize) -> Option<First> {
         #[cfg(test)]
         tests::LOOKS.set(tests::LOOKS.get() + 1);
@@ -274,14 +274,14 @@ impl<'a> Mixed<'a> {
         Some(Reverse((*load, *index, subscription)))
     }
 
-    /// The members with the least of all subscriptions that have the topic.
+    /// The least loaded member of each subscription that has the topic.
     fn queue(&self, topic: &Uuid) -> BinaryHeap<First> {
         let subscriptions = self.subscribing.get(topic).into_iter().flatten();
         subscriptions.filter_map(|number| self.first(*number)).collect()
     }
 
-    /// The subscriber that has the least, and how much. A subscription may stand in the queue with less than its members have by
-    /// now, and never with more: then it finds its place when it comes up.
+    /// The least loaded subscriber, and its load. A queue entry may show a lower load than the current one,
+    /// never a higher one. Such an entry is queued again when it reaches the front.
     fn least_loaded(&self, queue: &mut BinaryHeap<First>) -> Option<(usize, usize)> {
         loop {
             let mut next = queue.peek_mut()?;
@@ -309,7 +309,8 @@ impl<'a> Mixed<'a> {
             .collect();
         let mut has_moved = false;
         let mut queue = self.queue(topic);
-        // A member that gets one has never so many that it would give again: its place among the givers may stay as it is.
+        // A member that gets a partition never has enough to give one away, so the order of the givers stays
+        // valid.
         while let (Some((most, Reverse(from))), Some((least, to))) =
             (givers.pop(), self.least_loaded(&mut queue))
             && most > least + 1

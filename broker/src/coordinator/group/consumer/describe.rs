@@ -19,8 +19,8 @@ const ALL_OPERATIONS: i32 = super::super::administration::ALL_GROUP_OPERATIONS;
 const CLASSIC: i8 = 0;
 const CONSUMER: i8 = 1;
 
-/// So many topics may the members of a group name together, each counted for every member that does: all of them stand in the
-/// answer.
+/// Most topics that the members of a group may name together. A topic counts once for each member that names
+/// it, since the answer repeats it.
 pub(in crate::coordinator::group) const TOLD_TOPICS_MAX: usize = 1_000_000;
 
 /// The error message beyond that.

@@ -1,4 +1,4 @@
-//! What the regular expressions of a group match, and how far that is known.
+//! The topics that a group's regular expressions match, and the state of the jobs that match them.
 
 use super::names::Names;
 

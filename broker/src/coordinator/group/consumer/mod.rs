@@ -118,14 +118,14 @@ pub(super) struct ConsumerGroup {
     // The fields below are derived from those above.
     /// Static members: instance id to member id.
     static_members: BTreeMap<Str, Str>,
-    /// Who holds each partition; of no use in a share group, where several may. Invariant: it is assigned to one member at
-    /// most, or that has yet to give it up.
+    /// The owner of each partition; unused in a share group, where a partition may have several. Invariant:
+    /// at most one member has the partition assigned or still has to give it up.
     owners: BTreeMap<Place, Str>,
     /// The different subscriptions, with their numbers of members.
     subscriptions: BTreeMap<Arc<Subscription>, usize>,
     /// Topics that these name.
     topics: Index,
-    /// What all names take, those that expressions match too.
+    /// The memory of all topic names, including those that expressions match.
     kept: Portion,
     /// The regular expressions of members, with their numbers of members.
     expressions: BTreeMap<Str, usize>,
@@ -239,7 +239,7 @@ impl ConsumerGroup {
         }
     }
 
-    /// Something has changed that the next heartbeat has to look at.
+    /// Makes the next heartbeat check all topics of the group.
     pub fn look_again(&mut self) {
         self.topics_seen = None;
     }

@@ -148,7 +148,7 @@ impl Portion {
         self.change(names.kept_bytes(), 0);
     }
 
-    /// Something that took `before` bytes takes `after` bytes from now on.
+    /// Notes that an entry has changed its size from `before` to `after` bytes.
     pub fn change(&mut self, before: usize, after: usize) {
         self.bytes = self.bytes - before + after;
         self.all.0.fetch_add(after, Ordering::Relaxed);
@@ -160,7 +160,7 @@ impl Portion {
         self.has_room(names.kept_bytes())
     }
 
-    /// Whether so many bytes more fit into the limit for all groups.
+    /// Whether this many more bytes fit into the limit for all groups.
     pub fn has_room(&self, bytes: usize) -> bool {
         self.all.0.load(Ordering::Relaxed) + bytes <= KEPT_BYTES_MAX
     }
@@ -182,7 +182,7 @@ impl Drop for Portion {
     }
 }
 
-/// Goes on with a hash, or begins one: FNV-1a, of 64 bits.
+/// Continues or begins a 64-bit FNV-1a hash.
 pub(in crate::coordinator::group) fn hash_on(hash: Option<u64>, bytes: impl Iterator<Item = u8>) -> u64 {
     bytes.fold(hash.unwrap_or(0xcbf2_9ce4_8422_2325), |hash, byte| {
         (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3)

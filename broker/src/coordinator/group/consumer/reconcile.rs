@@ -4,7 +4,7 @@
 //! ```text
 //!            target has less                 it has given up
 //!  Stable ───────────────────► Unrevoked ─────────────────────► Stable, or Unreleased while others
-//!    └─────────────────────────────────────────────────────────► still hold what it is to get
+//!    └─────────────────────────────────────────────────────────► still hold its new partitions
 //!            target has no less
 //! ```
 //! Kafka: `CurrentAssignmentBuilder`.
@@ -162,7 +162,7 @@ mod tests {
         }
     }
 
-    /// What becomes of a holding when the target of epoch 3 is `target` and others hold `taken`.
+    /// The next state of a member when its target in epoch 3 is `target` and other members hold `taken`.
     #[track_caller]
     fn check(from: &Holding, target: &[i32], owned: Option<&[i32]>, taken: &[i32], expected: &str) {
         let (target, owned, taken) = (places(target), owned.map(places), places(taken));
@@ -189,7 +189,7 @@ mod tests {
         check(&unrevoked, &[1, 2], None, &[], "-");
         check(&unrevoked, &[1, 2], Some(&[0, 1]), &[], "-");
         check(&unrevoked, &[1, 2], Some(&[1]), &[], "3 Stable [1, 2] []");
-        // What it has not any more, it need not be asked for.
+        // The member need not give up partitions that it no longer has.
         check(&stable, &[1, 2], Some(&[1]), &[], "3 Stable [1, 2] []");
     }
 

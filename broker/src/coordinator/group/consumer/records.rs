@@ -3,11 +3,11 @@
 //! | key | of | value |
 //! |---|---|---|
 //! | 3 | a group | its epoch, and a hash that stands for its topics |
-//! | 4 | a group | its topics, as written before Kafka 4.1: passed over |
-//! | 5 | a member | what it says of itself |
+//! | 4 | a group | its topics, as written before Kafka 4.1: ignored |
+//! | 5 | a member | the fields that it sends |
 //! | 6 | a group | the epoch of its assignment, and when that was made |
-//! | 7 | a member | what it is to have |
-//! | 8 | a member | what it has |
+//! | 7 | a member | its target assignment |
+//! | 8 | a member | its current partitions |
 //! | 16 | an expression | the topics that it matches |
 //!
 //! Share groups have the same under other keys, [`Kind::key`].
@@ -45,7 +45,7 @@ const SHARE_ASSIGNMENT: i16 = 12;
 const SHARE_TARGET: i16 = 13;
 const SHARE_CURRENT: i16 = 14;
 
-/// Kinds of groups whose members and assignments lie in the log.
+/// Kinds of groups whose members and assignments are stored in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::coordinator::group) enum Kind {
     Consumer,
@@ -92,7 +92,7 @@ impl ConsumerRecord {
     }
 }
 
-/// Reads a record whose key, after its type, is this; `None` if it is none of such a group.
+/// Reads a record from the rest of its key, after the type; `None` if it belongs to another kind of group.
 ///
 /// # Errors
 /// The value does not have the format that the type says.
@@ -132,7 +132,7 @@ pub(in crate::coordinator::group) fn read(
             });
             (text()?, ConsumerRecord::Group(value))
         }
-        // What members are to have is written alike.
+        // Target assignments have the same format in both kinds of groups.
         SHARE_ASSIGNMENT => (text()?, ConsumerRecord::Assignment(read(value)?)),
         SHARE_TARGET => (text()?, ConsumerRecord::Target(text()?, read(value)?)),
         SHARE_CURRENT => {

@@ -25,7 +25,7 @@ impl ConsumerGroup {
         self.assign_by(|group, cx| group.new_targets(topics, cx), cx)
     }
 
-    /// The same with an assignor of the caller's, which gives the targets that are others than before.
+    /// The same with the caller's assignor, which returns the targets that have changed.
     pub fn assign_by(
         &mut self,
         new_targets: impl FnOnce(&ConsumerGroup, &Context<'_>) -> Vec<(Str, BTreeSet<Place>)>,

@@ -120,7 +120,7 @@ impl ShareGroup {
         }
     }
 
-    /// Writes that the group is gone, with all that belongs to it.
+    /// Writes the tombstones for the group and all its records.
     pub fn write_tombstones(&self, cx: &mut Context<'_>) {
         self.core.write_tombstones(cx);
         let record = super::records::share_states_record(cx.now.unix_ms, &self.core.id, None);

@@ -92,12 +92,12 @@ impl States {
         all.filter_map(move |topics| topics.get(&topic).map(|(_, partitions)| partitions))
     }
 
-    /// Whether any partition of a topic was begun.
+    /// Whether the initialization of any partition of a topic has begun.
     fn knows(&self, topic: Uuid) -> bool {
         self.partitions(topic).next().is_some()
     }
 
-    /// Whether a partition was begun.
+    /// Whether the initialization of a partition has begun.
     fn has(&self, topic: Uuid, partition: i32) -> bool {
         self.partitions(topic)
             .any(|partitions| partitions.contains(&partition))
@@ -251,7 +251,7 @@ impl ShareGroup {
         }
         let is_fenced = |answer: &StateAnswer| answer.error == ErrorCode::FENCED_STATE_EPOCH;
         if answers.iter().any(|(_, answer)| is_fenced(answer)) {
-            // A power cut has taken later epochs of the group, and the share coordinator still has them.
+            // A power cut has lost the group's later epochs, but the share coordinator still has them.
             self.core.raise_epoch(cx);
         }
         self.write_states(cx);

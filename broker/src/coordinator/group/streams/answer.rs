@@ -26,7 +26,7 @@ const ASSIGNMENT_DELAYED: i8 = 5;
 /// From this version on, a lag may have more than 32 bits.
 const FIRST_VERSION_WITH_LONG_LAG: i16 = 1;
 
-/// Most topics that one heartbeat has created. The next one goes on.
+/// Most topics that one heartbeat asks the broker to create. The next heartbeat asks for the rest.
 const CREATED_MAX: usize = 100;
 
 impl StreamsGroup {

@@ -36,7 +36,7 @@ pub(super) struct Candidate<'a> {
     pub process_id: &'a str,
     /// Its current target assignment.
     pub current: &'a Roles,
-    /// How far the states are that it has on its disk. It may have them from an earlier life.
+    /// The offsets of the state stores on its disk, which may be left from an earlier run.
     pub offsets: &'a BTreeMap<Task, i64>,
 }
 
@@ -119,7 +119,7 @@ impl<'a> Draft<'a> {
         let all = tasks.len() + self.given.iter().map(Roles::len).sum::<usize>();
         let least = all / self.given.len();
         let above = self.given.iter().filter(|given| given.len() > least).count();
-        // So many members may still get one task more than the others.
+        // This many members may still get one task more than the others.
         let mut extra = all % self.given.len() - above;
         let (mut surplus, mut left) = (Vec::new(), Vec::new());
         for task in tasks {

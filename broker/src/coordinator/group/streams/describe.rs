@@ -22,7 +22,7 @@ use super::{Member, StreamsGroup, Topology};
 /// Kafka has them only with a plugin.
 const NO_DESCRIPTION: i8 = 1;
 
-/// What an administrator wants to know.
+/// The options of an administrator's request.
 #[derive(Clone, Copy)]
 pub(in crate::coordinator::group) struct Wish {
     pub with_operations: bool,

@@ -158,7 +158,7 @@ fn follow(
     let joins = request.member_epoch == JOINING;
     let present = groups.get(&request.group_id);
     let known = present.and_then(Group::streams);
-    // A group without members may have offsets from an earlier life of the application.
+    // A group without members may have offsets from an earlier run of the application.
     let may_become = present.is_none_or(|group| group.classic().is_some_and(ClassicGroup::is_empty));
     if known.is_none() && !(joins && may_become) {
         return Err(ErrorCode::GROUP_ID_NOT_FOUND.into());
@@ -351,7 +351,7 @@ impl StreamsGroup {
         let mut others = self.members.keys().filter(|id| **id != request.member_id);
         match present {
             Some(present) if *present == sent => Ok(None),
-            // The member runs an older application. It is told so, and gets tasks all the same.
+            // The member runs an older application. The answer says so, but still assigns it tasks.
             Some(present) if present.epoch > sent.epoch && others.next().is_some() => Ok(None),
             Some(_) if others.next().is_some() => Err(invalid(
                 "The topology differs from that of the group's other members.",
@@ -386,7 +386,7 @@ impl StreamsGroup {
         self.put(member_id, member);
     }
 
-    /// Keeps how far the states of a member are.
+    /// Keeps the offsets of a member's state stores.
     fn note_progress(&mut self, member_id: &Str, request: &StreamsGroupHeartbeatRequest) {
         if request.task_offsets.is_none() && request.task_end_offsets.is_none() {
             return;

@@ -54,7 +54,8 @@ pub(super) struct Profile {
 /// Approximate memory of an offset in a [`StateOffsets`].
 const OFFSET_BYTES: usize = 100;
 
-/// How far the states on a member's disk are. It is not stored: members send it again from time to time.
+/// The offsets of the state stores on a member's disk. They are not in the log: members send them again from
+/// time to time.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct StateOffsets {
     pub offsets: BTreeMap<Task, i64>,
@@ -106,7 +107,7 @@ pub(super) struct StreamsGroup {
     delayed_until_ms: u64,
     /// The member that wants the whole application to stop.
     stopped_by: Option<Str>,
-    /// Rises when there is another answer to the question which process has which state.
+    /// Rises whenever state stores move between processes.
     endpoint_epoch: i32,
     /// Static members: instance id to member id.
     static_members: BTreeMap<Str, Str>,

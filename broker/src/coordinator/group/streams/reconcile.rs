@@ -1,8 +1,8 @@
 //! Moves a member from its current tasks to its target assignment, like `consumer::reconcile`, but each task has a role:
 //! a member runs it, or keeps a copy of its state. Kafka: `CurrentAssignmentBuilder` of streams groups.
 //!
-//! A member that runs a task and is to keep a copy of it instead gets the copy at once, and gives up running it. One
-//! that is to run a task of which it has a copy keeps the copy until the task is free.
+//! An active task that becomes a standby: the member gets the standby at once, and gives up the active task.
+//! A standby that becomes active: the member keeps the standby until the task is free.
 
 use std::collections::BTreeMap;
 
@@ -57,7 +57,7 @@ impl Holding {
         held.into_iter().flatten().any(|held| held.role == Role::Active)
     }
 
-    /// The member's next tasks and state; `None` if nothing changes. `is_free`: no other member is in the way of this
+    /// The member's next tasks and state; `None` if nothing changes. `is_free`: no other member blocks this
     /// task in this role.
     pub(super) fn next(&self, aim: &Aim<'_>, is_free: impl Fn(&Task, Role) -> bool) -> Option<Holding> {
         let waits = match self.state {
@@ -170,7 +170,7 @@ mod tests {
         }
     }
 
-    /// What becomes of a holding when the target of epoch 3 is `target`, and others are in the way of `taken`.
+    /// The next state of a member when its target in epoch 3 is `target` and other members block `taken`.
     #[track_caller]
     fn check(from: &Holding, target: &str, owned: Option<&str>, taken: &str, expected: &str) {
         let (target, owned, taken) = (roles(target), owned.map(roles), roles(taken));

@@ -3,7 +3,7 @@
 //! | key | of | value |
 //! |---|---|---|
 //! | 17 | a group | its epoch, and what its assignment depends on apart from the members |
-//! | 19 | a member | what it says of itself |
+//! | 19 | a member | the fields that it sends |
 //! | 20 | a group | the epoch of its assignment, and when that was made |
 //! | 21 | a member | its target assignment |
 //! | 22 | a member | its current tasks |
@@ -61,7 +61,7 @@ impl StreamsRecord {
     }
 }
 
-/// Reads a record whose key, after its type, is this; `None` if it is none of such a group.
+/// Reads a record from the rest of its key, after the type; `None` if it belongs to another kind of group.
 ///
 /// # Errors
 /// The value does not have the format that the type says.
@@ -172,7 +172,7 @@ pub(super) fn current(now_ms: i64, group: &Str, member_id: &Str, holding: Option
         by_part(held.map(|(task, _)| task), |subtopology_id, partitions| {
             let since = |number: &i32| tasks[&(subtopology_id.clone(), *number)].since;
             TaskIds {
-                // Only those who run tasks commit offsets.
+                // Members commit offsets only for active tasks.
                 assignment_epochs: (role == Role::Active).then(|| partitions.iter().map(since).collect()),
                 subtopology_id,
                 partitions,

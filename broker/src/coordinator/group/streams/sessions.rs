@@ -101,8 +101,8 @@ impl StreamsGroup {
     }
 }
 
-/// The first epoch of endpoints after loading. It is another than members may have from before, since it begins with the
-/// time in seconds.
+/// The first epoch of endpoints after loading. It starts from the time in seconds, so it differs from any
+/// epoch that members still have.
 fn first_endpoint_epoch(cx: &Context<'_>) -> i32 {
     i32::try_from(cx.now.unix_ms / 1_000 % i64::from(i32::MAX)).unwrap_or(0)
 }

@@ -81,7 +81,7 @@ impl StreamsGroup {
     }
 
     /// The target assignments that differ from the current ones, and those of new members. While topics are missing,
-    /// nobody has tasks.
+    /// no member has tasks.
     fn new_targets(&self) -> Vec<(Str, Roles)> {
         let parts = self.plan.as_ref().and_then(|plan| plan.as_ref().ok());
         let candidates = self.members.values().map(|member| Candidate {

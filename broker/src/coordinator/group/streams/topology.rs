@@ -60,7 +60,7 @@ pub(super) struct Part {
 pub(super) struct Unready {
     /// Kafka's number for the reason.
     pub status: i8,
-    /// The reason for people.
+    /// The reason as text.
     pub detail: String,
     /// Topics that the broker has to create.
     pub missing: Vec<NewTopic>,
@@ -159,7 +159,7 @@ fn inputs(part: &Subtopology) -> impl Iterator<Item = &Str> {
     part.source_topics.iter().chain(repartitioned)
 }
 
-/// Some of these names, for people.
+/// Some of these names, for a message.
 fn told<'a>(names: impl Iterator<Item = &'a str>) -> String {
     let mut names: Vec<&str> = names.take(TOLD_MAX + 1).collect();
     if names.len() > TOLD_MAX {
@@ -362,7 +362,7 @@ fn sort(parts: &mut [Subtopology]) {
     parts.sort_by(|one, other| one.subtopology_id.cmp(&other.subtopology_id));
 }
 
-/// What is wrong with a topology, whatever topics exist.
+/// Why a topology is invalid, regardless of which topics exist.
 fn complaint(parts: &[Subtopology]) -> Option<String> {
     if names(parts) > NAMES_MAX {
         return Some(format!(
@@ -491,7 +491,7 @@ mod tests {
         }
     }
 
-    /// What a topology says of topics such as `a=3 b=4`.
+    /// The plan of a topology for topics such as `a=3 b=4`.
     #[track_caller]
     fn check(subtopologies: Vec<sent::Subtopology>, topics: &str, expected: &str) {
         let counts: BTreeMap<&str, i32> = topics

@@ -59,7 +59,7 @@ fn members_subscribe_to_so_many_topics_together() {
         assert_eq!(beat(&mut world, subscribing(member, member)), ErrorCode::NONE);
     }
     assert_eq!(beat(&mut world, subscribing(4, 4)), ErrorCode::INVALID_REQUEST);
-    // The same as others have it costs nothing more.
+    // A subscription that other members already have costs no more memory.
     assert_eq!(beat(&mut world, subscribing(4, 3)), ErrorCode::NONE);
     assert_eq!(group(&world).unwrap().members.len(), 5);
 
@@ -126,7 +126,7 @@ fn all_groups_together_subscribe_to_so_much() {
         beat(&mut world, subscribing(taken)),
         ErrorCode::GROUP_MAX_SIZE_REACHED
     );
-    // Others are served, and a group that goes makes room.
+    // Other groups still work, and deleting a group frees its memory.
     let small = ConsumerGroupHeartbeatRequest {
         group_id: "small".into(),
         ..joining("m")
@@ -142,7 +142,7 @@ fn all_groups_together_subscribe_to_so_much() {
     assert_eq!(beat(&mut world, subscribing(taken)), ErrorCode::NONE);
 }
 
-/// All of them stand in the answer, for every member.
+/// The answer repeats the topics for every member.
 #[test]
 fn a_group_whose_members_name_too_many_topics_together_is_not_described() {
     let mut world = World::new(CoordinatorConfig::default(), 1);

@@ -1,8 +1,8 @@
 //! Members of the consumer protocol in scripts.
 //!
-//! `beat a` sends a heartbeat of a client, in the epoch that it was last told; its first one joins, for the topic `t`. Words
-//! change the request: `topics=t,u`, `regex=t.*`, `owned=t-0,t-1`, `epoch=-1`, `instance=i`, `assignor=range`. What comes of
-//! it is the epoch, and the partitions where the answer names them.
+//! `beat a` sends a heartbeat of a client, in the epoch of its last answer; its first one joins, for the
+//! topic `t`. Words change the request: `topics=t,u`, `regex=t.*`, `owned=t-0,t-1`, `epoch=-1`, `instance=i`,
+//! `assignor=range`. The output is the epoch, and the partitions if the answer has any.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +21,7 @@ use crate::coordinator::encoding::encode;
 use crate::coordinator::encoding::read_value;
 use crate::coordinator::group::consumer::records::ConsumerRecord;
 
-/// What a consumer of the classic protocol says: the topics that it subscribes to and, from version 1 on, what it has.
+/// The subscription of a classic consumer: its topics and, from version 1 on, its current partitions.
 pub fn subscription(topics: &[&str], owned: &[&str]) -> Bytes {
     let version = i16::from(!owned.is_empty());
     let subscription = ConsumerProtocolSubscription {
@@ -32,7 +32,7 @@ pub fn subscription(topics: &[&str], owned: &[&str]) -> Bytes {
     encode(&subscription, version, version).unwrap()
 }
 
-/// What a leader gives to a member: places such as `t-0,t-1`, or any other text.
+/// A leader's assignment for a member: partitions such as `t-0,t-1`, or any other text.
 pub fn assignment(text: &str) -> Bytes {
     if !text.contains('-') {
         return Bytes::copy_from_slice(text.as_bytes());

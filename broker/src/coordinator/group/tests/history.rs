@@ -1,5 +1,5 @@
 //! Random histories: clients that join, work, restart and fall silent, over a log that is slow, fails and
-//! crashes. What must hold is checked at every answer and at the end.
+//! crashes. The test checks the invariants at every answer and at the end.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! The coordinator as a whole, through its door: scripts to read, and random histories.
+//! The coordinator as a whole, through its public interface: readable scripts, and random histories.
 
 mod consumer_bounds;
 mod consumer_history;

@@ -1,8 +1,8 @@
-//! Scripts: what clients do, and beneath it, indented, what comes of it.
+//! Scripts: each line is a client's action, with its output indented beneath it.
 //!
 //! `join a` lets a client called `a` join; it remembers the member id that it is given, which is printed as
-//! `a#1`, its next one as `a#2`. Words after that, `name=value`, change the request. What each command does
-//! stands at its place below. With `UPDATE_SCRIPTS=1` the test writes what comes of it into the files.
+//! `a#1`, its next one as `a#2`. Words after that, `name=value`, change the request. Each command is
+//! explained where it is handled below. With `UPDATE_SCRIPTS=1` the test writes the output into the files.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -102,7 +102,7 @@ struct Stage {
     clients: BTreeMap<String, Client>,
     /// Member ids as they are printed.
     names: BTreeMap<Str, String>,
-    /// Who waits for what.
+    /// The client of each unanswered request.
     asked: BTreeMap<RequestId, (String, String)>,
 }
 
@@ -236,7 +236,7 @@ impl Stage {
             }
             "refuse-topics" => self.world.refuses_topics = true,
             "accept-topics" => self.world.refuses_topics = false,
-            // The topic comes, or grows: `topic t 5`.
+            // Creates or enlarges a topic: `topic t 5`.
             "topic" => self.world.set_topic(rest[0], rest[1].parse().unwrap()),
             "log" => {
                 return self
@@ -315,8 +315,7 @@ impl Stage {
             "set-share-offsets" => (0, shares::alter_offsets(words.group(), words.partitions(rest))),
             "delete-share-offsets" => (0, shares::delete_offsets(words.group(), &words.plain)),
             "describe-streams" => (1, streams::describe(words.group())),
-            // A member of the consumer protocol says that it is there: see `consumers`. One of a share group: see `shares`. One
-            // of a streams group: see `streams`.
+            // Heartbeats of consumer, share and streams groups: see `consumers`, `shares` and `streams`.
             "beat" | "share" | "stream" => {
                 let client = self.clients.get_mut(name).unwrap();
                 if client.member_id.is_empty() {

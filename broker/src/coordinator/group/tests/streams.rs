@@ -1,9 +1,10 @@
 //! Streams groups in scripts.
 //!
-//! `stream a` sends a heartbeat of a client, in the epoch that it was last told. Its first one joins, with an application
-//! that reads `t`, repartitions it by `r`, and has a table with the changelog `s`. Words change the request: `reads=u`,
-//! `topology=1` for the epoch of the topology, `owned=0_1,1_0s` for tasks that it runs and copies that it has,
-//! `process=p`, `endpoint=h`, `offsets=1_0`, `instance=i`, `epoch=-1`, `stop=yes`.
+//! `stream a` sends a heartbeat of a client, in the epoch of its last answer. Its first one joins, with an
+//! application that reads `t`, repartitions it by `r`, and has a table with the changelog `s`. Words change
+//! the request: `reads=u`, `topology=1` for the epoch of the topology, `owned=0_1,1_0s` for tasks that it
+//! runs and copies that it has, `process=p`, `endpoint=h`, `offsets=1_0`, `instance=i`, `epoch=-1`,
+//! `stop=yes`.
 
 use std::collections::BTreeMap;
 
@@ -262,7 +263,7 @@ pub fn show_record(group: &Str, record: &StreamsRecord, name: impl Fn(&Str) -> S
     format!("{group} (streams) {text}")
 }
 
-/// A small request must not have the coordinator keep much.
+/// A small request must not make the coordinator keep much memory.
 #[test]
 fn a_member_cannot_say_more_about_itself_than_the_coordinator_keeps() {
     let mut world = World::new(CoordinatorConfig::default(), 1);

@@ -1,4 +1,4 @@
-//! A coordinator with a log under it that the test holds in its hands.
+//! A coordinator on top of a log that the test controls.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +20,7 @@ use crate::{ConnectionId, Now, RequestId};
 /// When the tests' clocks begin, in milliseconds of the epoch.
 pub const START_UNIX_MS: i64 = 1_000_000;
 
-/// Topics and how many partitions they have: three, where nobody changes that. Ids are made of the first letter of the name.
+/// Topics and their numbers of partitions, three by default. Ids are made of the first letter of the name.
 pub struct TestTopics(pub BTreeMap<String, i32>, GroupTimes, pub StreamsRules);
 
 impl TestTopics {
@@ -70,7 +70,7 @@ pub struct World {
     pub held: bool,
     /// The next append fails.
     pub fails: bool,
-    /// The share coordinator, and what it does not answer yet.
+    /// The share coordinator, and the requests that it has not answered yet.
     pub states: TestStates,
     pub holds_states: bool,
     held_states: Vec<HeldTask>,
@@ -138,7 +138,7 @@ impl World {
         id
     }
 
-    /// Lets time pass, and everything in it happen when it is due.
+    /// Advances the clock, and fires each timer when it is due.
     pub fn advance(&mut self, ms: u64) {
         let end_ms = self.now.elapsed_ms + ms;
         while let Some(due_ms) = self
@@ -213,7 +213,7 @@ impl World {
         other
     }
 
-    /// Carries out what the coordinator wants, until it wants nothing.
+    /// Handles the coordinator's output until there is none.
     pub fn settle(&mut self) {
         loop {
             if !self.holds_states {
@@ -277,7 +277,7 @@ impl World {
             .matched(self.now, &search.group, search.since_ms, found);
     }
 
-    /// A topic is there, has more partitions, or with none is gone.
+    /// Creates or enlarges a topic; 0 partitions delete it.
     pub fn set_topic(&mut self, name: &str, partitions: i32) {
         match partitions {
             0 => drop(self.topics.0.remove(name)),

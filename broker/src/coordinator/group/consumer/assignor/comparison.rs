@@ -16,7 +16,7 @@ use crate::random::Random;
 const GROUPS: u64 = 1_500;
 const STEPS: u64 = 7;
 
-/// `Assign.java`, at work.
+/// A running `Assign.java`.
 struct Kafka {
     process: Child,
     groups: ChildStdin,
@@ -82,12 +82,12 @@ impl Kafka {
     }
 }
 
-/// The squares of what everybody has: the smaller, the more even.
+/// The sum of the squares of the members' partition counts: the smaller, the more even.
 fn unevenness<'a>(assignment: impl Iterator<Item = &'a BTreeSet<Place>>) -> usize {
     assignment.map(|places| places.len() * places.len()).sum()
 }
 
-/// How much members have that others had before.
+/// The number of partitions that have changed their owner.
 fn moved<'a>(before: &[BTreeSet<Place>], after: impl Iterator<Item = &'a BTreeSet<Place>>) -> usize {
     let had: BTreeSet<&Place> = before.iter().flatten().collect();
     let gains = before.iter().zip(after);
@@ -155,7 +155,8 @@ fn groups_are_assigned_as_by_kafkas_own_classes() {
         }
     }
     assert!(ours[0].1 <= theirs[0].1, "{ours:?} {theirs:?}");
-    // Where subscriptions differ, neither finds the best in every group: all together are as good, but for one in a hundred.
+    // With different subscriptions, neither assignor finds the best result for every group. Summed over all
+    // groups, ours is as good as Kafka's, within one percent.
     let is_as_good = |ours: usize, theirs: usize| ours * 100 <= theirs * 101;
     assert!(
         is_as_good(ours[1].0, theirs[1].0) && is_as_good(ours[1].1, theirs[1].1),

@@ -10,7 +10,7 @@ use super::{Assignor, Candidate, Task};
 use crate::random::Random;
 
 thread_local! {
-    /// How often a subscription was asked for its member that has the least.
+    /// How often the least loaded member of a subscription was looked up.
     pub(super) static LOOKS: Cell<usize> = const { Cell::new(0) };
 }
 
@@ -18,7 +18,7 @@ fn topic(number: u8) -> Uuid {
     Uuid([number; 16])
 }
 
-/// A member with a name, what it subscribes to by the number of its subscription, and what it has.
+/// A member: its name, the index of its subscription, and its current partitions.
 pub(super) struct Someone {
     pub name: Str,
     pub instance: Option<Str>,
@@ -33,7 +33,7 @@ pub(super) struct Group {
 }
 
 impl Group {
-    /// Members that all subscribe to topics of so many partitions.
+    /// Members that all subscribe to topics with these numbers of partitions.
     pub fn alike(names: &[&'static str], partitions: &[i32]) -> Group {
         let partitions: BTreeMap<Uuid, i32> = (1..).map(topic).zip(partitions.iter().copied()).collect();
         let members = names.iter().map(|name| Someone::new(name, 0));
@@ -66,7 +66,7 @@ impl Group {
         }
     }
 
-    /// Each partition that somebody subscribes to has one owner, who subscribes to it.
+    /// Each subscribed partition has one owner, and that owner subscribes to it.
     fn check(&self) {
         let mut left: BTreeSet<Place> = BTreeSet::new();
         for member in &self.members {
@@ -121,7 +121,7 @@ fn range_cuts_each_topic_into_blocks_static_members_first() {
     group.members[2].instance = Some("z".into());
     group.assign(Assignor::Range);
     assert_eq!(group.shown(), "a: 1-2 1-3 2-1, b: 1-4, c: 1-0 1-1 2-0");
-    // Who does not subscribe to a topic is not counted for it.
+    // A member does not count for a topic that it does not subscribe to.
     group.subscriptions.push([topic(2)].into());
     group.members[2].subscription = 1;
     group.assign(Assignor::Range);
@@ -141,13 +141,13 @@ fn uniform_moves_no_more_than_it_takes() {
     assert_eq!(group.shown(), "b: 1-0 1-2, c: 1-1 1-3 1-4");
 }
 
-/// Everybody else waits for it.
+/// All other requests wait while the assignor runs.
 #[test]
 fn a_thousand_different_subscriptions_are_not_looked_through_for_each_partition() {
     let mut group = Group::alike(&[], &[3_000, 1]);
     let all = group.subscriptions[0].clone();
     for member in 0..1_000 {
-        // Each has a topic of its own beside.
+        // Each member also has a topic of its own.
         let mut own = [0; 16];
         own[..8].copy_from_slice(&(1_000_u64 + member).to_be_bytes());
         group.partitions.insert(Uuid(own), 0);
@@ -204,7 +204,7 @@ fn random_groups_are_assigned_whole_and_evenly() {
                     loads.iter().max().unwrap() - loads.iter().min().unwrap() <= 1,
                     "{loads:?}"
                 );
-                // A member gives something up only down to its share.
+                // A member gives up partitions only until it has its fair share.
                 for (member, before) in group.members.iter().zip(&before) {
                     let lost = before.difference(&member.current).count();
                     assert!(lost == 0 || member.current.is_subset(before), "{}", group.shown());
