@@ -204,7 +204,7 @@ impl LogDirs {
     }
 
     /// The log of a partition that was found at the start. If there are several, the one that belongs to the
-    /// topic and has the most data.
+    /// topic and has the highest high watermark.
     fn take_found(&mut self, topic_id: TopicId, name: &LogName) -> Option<Found> {
         let mut best = self.found.remove(name)?;
         let Some(mut doubles) = self.doubles.remove(name) else {

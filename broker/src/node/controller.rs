@@ -103,7 +103,7 @@ impl Node {
             return;
         }
         if !self.connections.contains_key(&id.connection) {
-            // The client is gone, and the result for the audit log is unknown.
+            // The client is gone. Only the audit log still needed the result, which is unknown.
             return self.requests.forget(id);
         }
         self.requests.waiting.insert(id, (caller, waiting));

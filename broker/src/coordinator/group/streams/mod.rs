@@ -107,7 +107,7 @@ pub(super) struct StreamsGroup {
     delayed_until_ms: u64,
     /// The member that wants the whole application to stop.
     stopped_by: Option<Str>,
-    /// Rises whenever state stores move between processes.
+    /// Rises when the endpoint of a member changes, or the tasks of a member with an endpoint.
     endpoint_epoch: i32,
     /// Static members: instance id to member id.
     static_members: BTreeMap<Str, Str>,
