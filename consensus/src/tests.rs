@@ -386,7 +386,7 @@ fn run(seed: u64) -> Vec<LogEntry> {
 }
 
 #[test]
-fn what_was_answered_survives_and_every_way_to_an_image_gives_the_same() {
+fn answered_changes_survive_and_every_replay_gives_the_same_image() {
     for seed in seeds(100) {
         assert_eq!(run(seed), run(seed), "seed {seed} is not deterministic");
     }

@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn clients_repeat_what_may_pass() {
+    fn temporary_errors_are_retriable() {
         assert!(ErrorCode::NOT_LEADER_OR_FOLLOWER.retriable());
         assert!(!ErrorCode::OFFSET_OUT_OF_RANGE.retriable());
     }

@@ -726,7 +726,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clean_shutdown_is_believed_once() {
+    fn the_clean_shutdown_marker_counts_only_once() {
         let fs = MemoryFs::new();
         let open = || LogDir::open(&fs.shared(), Path::new("/data"), &identity()).unwrap();
         assert_eq!(open().clean_epoch(), None);

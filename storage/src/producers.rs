@@ -685,7 +685,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_remembers_only_so_many_producers_and_those_that_wrote_last() {
+    fn a_log_remembers_a_bounded_number_of_the_latest_producers() {
         let mut producers = Producers::default();
         let one = batch(0, 0, 0, 1, 0);
         let at = |producer_id, base_offset| BatchHeader {

@@ -330,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn readers_that_hold_on_to_what_they_have_get_no_more_from_memory() {
+    fn readers_that_hold_too_many_batches_get_no_more_from_memory() {
         let tail = Tail::new(10_000);
         let log = LogTail::new(&tail);
         let mut held = Vec::new();

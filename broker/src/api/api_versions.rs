@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn every_row_of_the_table_is_told_with_its_true_range() {
+    fn every_served_api_is_listed_with_its_version_range() {
         let told = |client| {
             let answer = ask(&request(client), 3);
             assert_eq!(answer.error_code, ErrorCode::NONE);
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_version_is_told_error_35_with_the_range_of_key_18_alone() {
+    fn an_unknown_version_gets_unsupported_version_and_only_the_range_of_api_versions() {
         let answer = unsupported();
         assert_eq!(answer.error_code, ErrorCode::UNSUPPORTED_VERSION);
         let told: Vec<_> = answer
@@ -231,7 +231,7 @@ mod tests {
 
     /// What Kafka 4.4.0 answers.
     #[test]
-    fn whom_a_client_believes_to_reach_is_checked_in_version_5() {
+    fn version_5_checks_the_cluster_and_node_that_the_client_expects() {
         use ErrorCode as E;
         let code = |cluster: Option<&'static str>, node_id| {
             let request = ApiVersionsRequest {
@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn features_of_the_cluster_are_told_with_an_epoch() {
+    fn finalized_features_are_listed_with_an_epoch() {
         let answer = ask(&request("kcat"), 4);
         let told: Vec<_> = answer
             .finalized_features

@@ -646,7 +646,7 @@ mod tests {
     }
 
     #[test]
-    fn a_dynamic_setting_changes_nothing_about_the_descriptors_there_are() {
+    fn a_dynamic_setting_does_not_change_the_descriptor_limits() {
         let mut config = BrokerConfig::default();
         config.share_descriptors(1_000, 0);
         let changed = config.with_dynamic(&map(&[("log.retention.ms", "7")]), &BTreeMap::new());

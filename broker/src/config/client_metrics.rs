@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn a_subscription_is_read_and_what_makes_no_sense_gets_kafkas_error() {
+    fn a_subscription_is_parsed_and_an_invalid_one_gets_kafkas_error() {
         let read_well = read(&[
             (
                 "metrics",

@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_a_cluster_is_told_before_it_starts() {
+    fn invalid_cluster_settings_are_reported_before_the_start() {
         type Pairs<'a> = &'a [(&'a str, &'a str)];
         let cases: &[(Pairs, &str)] = &[
             (&[THREE, BOTH, ("node.id", "4")], "a controller has to be one"),

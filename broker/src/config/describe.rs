@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn of_all_brokers_only_what_was_set_for_all_of_them_is_told() {
+    fn the_description_of_all_brokers_has_only_cluster_wide_settings() {
         let fixed = BTreeMap::from([("log.retention.ms".to_owned(), "5".to_owned())]);
         let cluster = BTreeMap::from([("log.retention.ms".to_owned(), "6".to_owned())]);
         let own = BTreeMap::from([("log.retention.ms".to_owned(), "7".to_owned())]);

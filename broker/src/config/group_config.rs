@@ -319,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_broker_does_not_allow_any_more_is_cut_to_its_bounds() {
+    fn a_group_setting_outside_the_brokers_bounds_is_clamped() {
         let own = map(&[
             ("consumer.session.timeout.ms", "90000"),
             ("consumer.heartbeat.interval.ms", "6000"),
@@ -391,7 +391,7 @@ mod tests {
     }
 
     #[test]
-    fn a_share_group_goes_by_the_broker_where_it_sets_nothing() {
+    fn a_share_group_inherits_unset_settings_from_the_broker() {
         let rules = ShareRules::resolve(&Values::default(), &map(&[("share.delivery.count.limit", "3")]));
         assert_eq!(
             (rules.lock_ms, rules.deliveries_max, rules.records_max),

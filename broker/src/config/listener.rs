@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn a_connection_is_told_the_address_it_came_in_by_where_nobody_wrote_one() {
+    fn without_an_advertised_address_a_client_gets_the_one_that_it_connected_to() {
         let listeners = resolve(&[], None).unwrap();
         assert_eq!(listeners.len(), 1);
         assert_eq!(

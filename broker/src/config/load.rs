@@ -341,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn every_mistake_is_told_with_its_line_and_what_is_allowed() {
+    fn every_mistake_is_reported_with_its_line_and_the_allowed_values() {
         let lines = [
             line(3, "num.partitions", "many"),
             line(7, "log.cleanup.policy", "wipe"),
@@ -362,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn security_that_is_asked_for_and_not_there_keeps_the_broker_from_starting() {
+    fn unsupported_security_settings_keep_the_broker_from_starting() {
         let cases = [
             ("authorizer.class.name", "com.example.Authorizer"),
             ("sasl.kerberos.service.name", "kafka"),
@@ -389,7 +389,7 @@ mod tests {
     }
 
     #[test]
-    fn what_changes_nothing_is_said_once_and_unknown_names_are_no_error() {
+    fn inert_settings_are_reported_once_and_unknown_names_are_no_error() {
         let lines = [
             line(1, "num.io.threads", "16"),
             line(2, "num.network.threads", "3"),

@@ -418,7 +418,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_value_out_of_bounds_is_told_the_bounds() {
+    fn the_error_for_a_value_out_of_bounds_names_the_bounds() {
         let cases = [
             (
                 int("a", "1").at_least(1),

@@ -361,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_makes_up_names_fills_neither_the_memory_nor_the_log_nor_an_answer() {
+    fn made_up_client_ids_fill_neither_the_memory_nor_the_log_nor_an_answer() {
         let mut old = OldClients::default();
         let told = (0..5_000).filter(|n| {
             let client = Str::from(format!("{n}{}", "x".repeat(30_000)));
@@ -386,7 +386,7 @@ mod tests {
     }
 
     #[test]
-    fn a_use_tells_the_software_when_it_was_seen_and_what_it_cost() {
+    fn a_use_records_its_software_its_times_and_its_conversion_cost() {
         let mut old = OldClients::default();
         let client = Str::from("c");
         old.introduce(SOMEBODY, &"lib".into(), &"1.2".into());

@@ -285,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_request_has_pieces_until_the_core_has_the_last() {
+    fn a_long_request_is_handed_to_the_core_piece_by_piece() {
         let topic = |number: usize| MetadataRequestTopic {
             name: Some(number.to_string().into()),
             ..Default::default()

@@ -300,7 +300,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn what_inflates_to_more_than_the_limit_or_is_broken_gets_its_code() {
+    fn an_oversized_or_broken_report_gets_its_error_code() {
         let read = |metrics: Vec<u8>, bytes_max| {
             let job = ReadReport {
                 id: RequestId {

@@ -268,7 +268,7 @@ fn bare_tokens_carry_their_length_alone() {
 
 proptest! {
     #[test]
-    fn whatever_comes_is_answered_or_closes_and_nobody_gets_in_without_the_password(
+    fn any_frame_is_answered_or_closes_the_connection_and_no_login_succeeds_without_the_password(
         choices in prop::collection::vec((0u8..8, prop::collection::vec(any::<u8>(), 0..40)), 1..8),
     ) {
         let frames: Vec<Bytes> = choices

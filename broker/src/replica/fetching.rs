@@ -527,7 +527,7 @@ mod tests {
 
     /// Without partitions to fetch, nothing would notice that the leader is back, and it would count as lost for ever.
     #[test]
-    fn a_leader_is_lost_only_as_long_as_something_is_copied_from_it() {
+    fn a_leader_counts_as_lost_only_while_partitions_are_fetched_from_it() {
         let key = LogKey {
             topic_id: TopicId(Uuid([7; 16])),
             partition: 0,

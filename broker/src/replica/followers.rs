@@ -421,7 +421,7 @@ mod tests {
     }
 
     #[test]
-    fn a_consumer_is_sent_to_the_near_follower_in_sync_that_has_most() {
+    fn a_consumer_is_sent_to_the_near_in_sync_follower_with_the_most_records() {
         let (mut followers, _) = led_by_1(&[1, 2, 3]);
         let anywhere = |_: BrokerId| true;
         assert_eq!(
@@ -452,7 +452,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_without_room_hands_over_to_those_that_have_some_and_all_records() {
+    fn a_full_leader_hands_over_to_followers_with_room_and_all_records() {
         let (mut followers, _) = led_by_1(&[1, 2, 3]);
         fetches(&mut followers, (2, 7), 50, 50, 1_001);
         fetches(&mut followers, (3, 8), 40, 50, 1_001);
@@ -512,7 +512,7 @@ mod tests {
     }
 
     #[test]
-    fn a_broker_that_is_fenced_neither_joins_nor_holds_anybody() {
+    fn a_fenced_broker_neither_joins_the_isr_nor_holds_back_the_high_watermark() {
         let (mut followers, _) = led_by_1(&[1, 2]);
         fetches(&mut followers, (2, 7), 100, 100, 1_001);
         fetches(&mut followers, (3, 8), 100, 100, 1_001);

@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whoever_wants_one_log_does_not_wait_for_those_of_others() {
+    fn a_request_for_one_log_does_not_wait_for_all_logs_of_another_request() {
         let key = |partition| LogKey {
             topic_id: TopicId::default(),
             partition,

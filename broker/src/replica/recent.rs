@@ -67,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_change_is_told_once_to_each_that_asks_however_often_it_happened() {
+    fn each_reader_sees_a_changed_partition_once_however_often_it_changed() {
         let key = |partition| LogKey {
             topic_id: TopicId(Uuid::ZERO),
             partition,
@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn partitions_that_are_gone_are_told_and_take_no_room_for_ever() {
+    fn removed_partitions_are_reported_and_their_entries_are_bounded() {
         let key = |partition| LogKey {
             topic_id: TopicId(Uuid::ZERO),
             partition,

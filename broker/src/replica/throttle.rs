@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_exceeds_the_rate_is_waited_for_but_not_for_longer_than_the_window() {
+    fn bytes_beyond_the_rate_cause_a_wait_of_at_most_the_window() {
         let limit = Limit {
             rate: 1_000,
             window_ms: 10_000,

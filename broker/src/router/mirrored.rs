@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn what_no_log_has_is_refused() {
+    fn batches_that_no_log_could_hold_are_refused() {
         let refused = |change: &dyn Fn(&mut BatchBuilder)| {
             let mut batch = batch();
             change(&mut batch);

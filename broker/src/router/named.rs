@@ -341,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_named_again_is_joined_where_it_was_named_first_and_the_last_word_counts() {
+    fn a_repeated_element_is_merged_into_the_first_and_its_last_value_wins() {
         let mut topics = vec![
             topic("b", &[(1, 0), (0, 0), (1, 7)]),
             topic("a", &[(0, 0)]),
@@ -356,7 +356,7 @@ mod tests {
     }
 
     #[test]
-    fn all_and_some_are_all() {
+    fn a_null_list_merged_with_any_list_still_means_all() {
         let group = |topics: Option<&str>| OffsetFetchRequestGroup {
             group_id: "g".into(),
             topics: topics.map(|name| {

@@ -91,7 +91,7 @@ fn small_batches_are_copied_into_an_answer_and_count_as_its_memory() {
 }
 
 #[test]
-fn whatever_a_request_names_again_and_again_is_asked_once() {
+fn repeated_names_in_a_request_are_handled_once() {
     for row in SERVED.iter().filter(|row| !MAY_REPEAT.contains(&row.name)) {
         let schema = api(row.key).unwrap().request;
         for version in row.min..=row.max {
@@ -120,7 +120,7 @@ fn whatever_a_request_names_again_and_again_is_asked_once() {
 }
 
 #[test]
-fn a_request_that_names_more_than_anybody_needs_is_refused() {
+fn a_request_with_too_many_elements_is_refused() {
     let request = |count: i32| ListOffsetsRequest {
         topics: vec![ListOffsetsTopic {
             name: "t".into(),
@@ -200,7 +200,7 @@ fn the_answers_to_the_pieces_of_a_request_are_the_answer_to_all_of_it() {
 }
 
 #[test]
-fn the_table_is_sorted_by_key_and_each_range_is_one() {
+fn the_table_is_sorted_by_key_and_each_version_range_is_valid() {
     assert!(SERVED.windows(2).all(|pair| pair[0].key < pair[1].key));
     assert!(SERVED.iter().all(|row| row.min <= row.max));
 }

@@ -365,7 +365,7 @@ impl Model {
 }
 
 #[test]
-fn every_record_is_done_with_once_or_delivered_as_often_as_it_may_be() {
+fn every_record_is_finished_once_or_reaches_its_delivery_limit() {
     play(0..200, ShareHolds::default());
 }
 
@@ -437,7 +437,7 @@ fn records_that_fail_again_and_again_are_given_out_by_themselves() {
 }
 
 #[test]
-fn a_window_that_is_full_gives_out_no_more_until_something_is_done_with() {
+fn a_full_window_delivers_no_more_until_records_are_finished() {
     let mut window = Window::begin(0);
     let found = [Found {
         first: 0,

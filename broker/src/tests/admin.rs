@@ -27,7 +27,7 @@ fn metadata(harness: &mut Harness, version: i16, names: Option<&[&'static str]>)
 }
 
 #[test]
-fn version_0_has_an_empty_list_ask_for_all_and_later_ones_have_null() {
+fn metadata_asks_for_all_topics_with_an_empty_list_in_version_0_and_with_null_later() {
     let mut harness = Harness::new(&[]);
     harness.create_topic("t", 2, &[]);
     assert_eq!(metadata(&mut harness, 0, Some(&[])).topics.len(), 1);
@@ -59,7 +59,7 @@ fn naming_a_topic_creates_it_where_that_is_allowed() {
 }
 
 #[test]
-fn one_request_creates_only_so_many_topics_and_the_next_one_goes_on() {
+fn auto_creation_is_bounded_and_the_next_request_creates_the_rest() {
     let mut harness = Harness::new(&[]);
     let names: Vec<String> = (0..250).map(|n| format!("t{n}")).collect();
     let topic = |name: &String| MetadataRequestTopic {
@@ -81,7 +81,7 @@ fn one_request_creates_only_so_many_topics_and_the_next_one_goes_on() {
 }
 
 #[test]
-fn what_may_be_done_is_told_to_those_who_ask() {
+fn authorized_operations_are_listed_only_on_request() {
     let mut harness = Harness::new(&[]);
     harness.create_topic("t", 1, &[]);
     let request = MetadataRequest {

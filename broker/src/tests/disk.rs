@@ -224,7 +224,7 @@ fn a_topic_whose_logs_find_no_room_at_first_has_them_later() {
 }
 
 #[test]
-fn a_sync_that_fails_takes_its_directory_and_acknowledges_nothing() {
+fn a_failed_sync_takes_its_directory_offline_and_acknowledges_nothing() {
     let calls = {
         let mut harness = harness();
         let before = harness.disk.calls();
@@ -264,7 +264,7 @@ fn without_the_directory_of_the_metadata_log_the_process_ends() {
 
 /// The broker's own connections, or another process, may have used up all descriptors.
 #[test]
-fn want_of_descriptors_is_never_taken_for_a_broken_disk() {
+fn a_lack_of_descriptors_never_counts_as_a_disk_failure() {
     let mut harness = with_durable_records();
     harness.create_topic("__consumer_offsets", 1, &[("cleanup.policy", "compact")]);
     let mut harness = harness.restart();
@@ -364,7 +364,7 @@ fn deleted_records_stay_deleted_after_a_clean_stop_and_soon_after_a_kill() {
 }
 
 #[test]
-fn a_directory_that_is_taken_away_is_noticed_and_the_other_serves_on() {
+fn a_removed_directory_is_noticed_and_the_other_keeps_working() {
     let mut harness = harness();
     append(&mut harness, 1, "b");
     harness.disk.remove_dir_all(Path::new("/b")).unwrap();
@@ -478,7 +478,7 @@ fn a_damaged_partition_has_no_leader_and_an_offline_replica_and_still_lies_in_it
 }
 
 #[test]
-fn a_partition_that_waits_for_room_is_told_as_offline_until_it_has_some() {
+fn a_partition_that_waits_for_room_is_reported_offline_until_it_has_some() {
     let mut harness = with_durable_records().restart_slowly();
     let of_partition_1 = harness.unopened.as_mut().expect("none is open").split_off(1);
     harness.open_logs();
@@ -574,7 +574,7 @@ fn damage_that_a_reader_meets_takes_its_partition_out_of_service() {
 }
 
 #[test]
-fn a_disk_that_cannot_be_read_takes_its_directory() {
+fn a_failed_read_takes_its_directory_offline() {
     let mut harness = with_durable_records().restart();
     harness.disk.fail_call(harness.disk.calls(), Fault::Io);
     assert_eq!(read(&mut harness, 1), Err(STORAGE));

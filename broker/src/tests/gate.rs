@@ -574,7 +574,7 @@ fn nothing_of_a_topic_that_may_not_be_seen_is_in_any_answer() {
 }
 
 #[test]
-fn what_a_client_may_do_is_told_bit_by_bit() {
+fn authorized_operations_are_reported_as_a_bit_field() {
     let mut harness = guarded();
     allow(&mut harness, (Operation::Read, ResourceType::Topic, "t"));
     let request = metadata::MetadataRequest {
@@ -596,7 +596,7 @@ fn what_a_client_may_do_is_told_bit_by_bit() {
 }
 
 #[test]
-fn a_rule_bites_on_the_very_next_request() {
+fn a_new_rule_applies_to_the_very_next_request() {
     let mut harness = guarded();
     let ask_for_t = |harness: &mut Harness| {
         ask(
@@ -628,7 +628,7 @@ fn a_rule_bites_on_the_very_next_request() {
 }
 
 #[test]
-fn who_claims_to_be_a_replica_has_to_be_a_broker() {
+fn a_client_that_claims_to_be_a_replica_needs_the_rights_of_a_broker() {
     // CVE-2018-1288.
     let mut harness = guarded();
     allow(&mut harness, (Operation::Read, ResourceType::Topic, "t"));
@@ -697,7 +697,7 @@ fn only_super_users_change_the_passwords_of_super_users() {
 
 /// Of a batch that inflates to much, the gate sees only the header.
 #[test]
-fn a_transaction_takes_its_right_however_large_its_batches_are() {
+fn a_transactional_produce_needs_its_right_however_large_its_batches_are() {
     let mut harness = guarded();
     allow(&mut harness, (Operation::Write, ResourceType::Topic, "t"));
     let mut large = BatchBuilder::new(Compression::Gzip);

@@ -21,7 +21,7 @@ fn log_dirs(harness: &mut Harness, version: i16) -> Vec<DescribeLogDirsResult> {
 }
 
 #[test]
-fn the_room_on_each_disk_is_told_from_version_4_on() {
+fn disk_space_is_reported_from_version_4_on() {
     let mut harness = Harness::new(&[]);
     harness.create_topic("t", 2, &[]);
     harness.disk.set_capacity(100 << 20);
@@ -38,7 +38,7 @@ fn the_room_on_each_disk_is_told_from_version_4_on() {
 }
 
 #[test]
-fn what_nobody_has_is_told_from_what_is_not_said() {
+fn an_empty_result_is_distinguished_from_an_invalid_request() {
     let mut harness = Harness::new(&[]);
     harness.create_topic("t", 1, &[]);
     let mut quotas = |kind: &'static str, match_type| {
@@ -85,7 +85,7 @@ fn what_nobody_has_is_told_from_what_is_not_said() {
 }
 
 #[test]
-fn a_partition_stays_in_its_directory_and_nothing_is_said_to_have_moved() {
+fn a_partition_stays_in_its_directory_and_no_move_is_reported() {
     let mut harness = Harness::new(&[]);
     harness.create_topic("t", 1, &[]);
     let dirs = log_dirs(&mut harness, 4);
@@ -147,7 +147,7 @@ fn the_quorum_of_one_is_led_by_this_node_and_moves_with_what_is_decided() {
 }
 
 #[test]
-fn a_group_that_is_not_there_has_settings_and_other_holders_are_refused() {
+fn a_missing_group_has_settings_and_invalid_resources_are_refused() {
     let mut harness = Harness::new(&[]);
     let mut describe = |resource_type, name: &'static str| {
         let resource = DescribeConfigsResource {
@@ -169,7 +169,7 @@ fn a_group_that_is_not_there_has_settings_and_other_holders_are_refused() {
 }
 
 #[test]
-fn nobody_has_credentials_and_who_is_named_twice_is_told() {
+fn a_new_cluster_has_no_credentials_and_a_user_named_twice_is_an_error() {
     let mut harness = Harness::new(&[]);
     let mut ask = |names: &[&'static str]| {
         let user = |name: &&'static str| UserName { name: (*name).into() };

@@ -22,7 +22,7 @@ fn kinds(harness: &mut Harness, ask: impl FnOnce(&mut Harness)) -> BTreeSet<JobK
 
 /// A batch may inflate to a thousand times its size before the timestamp is found. Logs are opened meanwhile.
 #[test]
-fn looking_for_a_time_takes_no_turn_of_other_jobs_of_the_disk() {
+fn timestamp_lookups_do_not_delay_other_disk_jobs() {
     let mut harness = Harness::new(&[("log.dirs", "/a")]);
     harness.create_topic("t", 1, &[]);
     append(&mut harness, &["a"]);
@@ -47,7 +47,7 @@ fn looking_for_a_time_takes_no_turn_of_other_jobs_of_the_disk() {
 
 /// There may be many names, and a hundred expressions of a group.
 #[test]
-fn matching_names_takes_no_turn_of_what_producers_send() {
+fn matching_topic_names_does_not_delay_jobs_of_producers() {
     let mut harness = Harness::new(&[]);
     harness.create_topic("__consumer_offsets", 1, &[("cleanup.policy", "compact")]);
     let kinds = kinds(&mut harness, |harness| {
@@ -88,7 +88,7 @@ fn steps<M: Message>(harness: &mut Harness, version: i16, request: &M) -> Vec<Jo
 
 /// A stalled directory delays only the requests that need it, and uses no thread of another directory.
 #[test]
-fn a_request_to_several_log_directories_takes_a_turn_of_each() {
+fn a_request_to_several_log_directories_runs_one_step_in_each() {
     let mut harness = Harness::new(&[("log.dirs", "/a,/b,/c")]);
     harness.create_topic("t", 3, &[]);
     for partition in 0..3 {

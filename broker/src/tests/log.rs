@@ -150,7 +150,7 @@ fn produces_wait_for_a_log_that_is_being_opened_and_are_appended_in_their_order(
 }
 
 #[test]
-fn a_produce_that_is_not_written_in_time_is_told_so() {
+fn a_produce_that_is_not_written_in_time_times_out() {
     let mut harness = Harness::new(&[]);
     harness.create_topic("t", 2, &[]);
     harness.stall_lanes();
@@ -167,7 +167,7 @@ fn a_produce_that_is_not_written_in_time_is_told_so() {
 }
 
 #[test]
-fn a_timeout_of_nothing_is_time_enough_for_the_write_itself() {
+fn a_timeout_of_0_still_leaves_time_for_the_write() {
     let mut harness = Harness::new(&[]);
     harness.create_topic("t", 1, &[]);
     for timeout_ms in [0, -1] {
@@ -285,7 +285,7 @@ fn a_topics_settings_bound_what_is_appended() {
 }
 
 #[test]
-fn no_more_replicas_are_asked_for_than_there_are() {
+fn min_insync_replicas_is_capped_at_the_number_of_replicas() {
     let mut harness = Harness::new(&[]);
     harness.create_topic("t", 1, &[("min.insync.replicas", "2")]);
     let answer = partitions_of(harness.ask(9, &produce(-1, &[(0, batch(&["a"]))])));
@@ -393,7 +393,7 @@ fn a_client_that_is_gone_leaves_nothing_that_waits() {
 }
 
 #[test]
-fn a_session_tells_news_and_only_news() {
+fn a_fetch_session_answers_with_exactly_the_changed_partitions() {
     let mut harness = Harness::new(&[]);
     harness.create_topic("t", 1, &[]);
     let full = FetchRequest {
@@ -429,7 +429,7 @@ fn a_killed_broker_has_what_it_acknowledged() {
 }
 
 #[test]
-fn a_broker_that_stops_in_order_leaves_clean_logs_and_offsets_are_kept() {
+fn a_clean_shutdown_leaves_clean_logs_and_keeps_offsets() {
     let mut harness = Harness::new(&[]);
     harness.create_topic("t", 3, &[]);
     append(&mut harness, &["a", "b"]);
@@ -484,7 +484,7 @@ fn offsets_are_found_by_their_time_and_at_both_ends() {
 
 /// Kafka: `UnifiedLog.legacyFetchOffsetsBefore`.
 #[test]
-fn version_0_is_told_where_segments_begin_by_when_they_were_written() {
+fn list_offsets_0_returns_segment_starts_by_their_write_time() {
     let mut harness = Harness::new(&[]);
     harness.create_topic("t", 1, &[("segment.bytes", "1048576")]);
     let began_ms = harness.now.unix_ms;
@@ -528,7 +528,7 @@ fn version_0_is_told_where_segments_begin_by_when_they_were_written() {
 }
 
 #[test]
-fn a_failed_disk_takes_its_partitions_and_nothing_else() {
+fn a_failed_disk_takes_only_its_own_partitions_offline() {
     let mut harness = Harness::new(&[]);
     harness.create_topic("t", 2, &[]);
     harness.stall_lanes();
@@ -588,7 +588,7 @@ fn a_batch_that_nobody_can_inflate_is_refused_unless_producers_are_trusted() {
 
 /// As in Kafka, readable bytes count, not only those that fit into the answer.
 #[test]
-fn a_fetch_does_not_wait_for_more_where_more_is_there_than_it_may_be_given() {
+fn a_fetch_does_not_wait_if_more_bytes_are_readable_than_fit_into_its_answer() {
     let mut harness = Harness::new(&[]);
     harness.create_topic("t", 1, &[]);
     for _ in 0..10 {
@@ -702,7 +702,7 @@ fn records_are_synced_when_flush_ms_is_over() {
 }
 
 #[test]
-fn what_a_coordinator_remembers_is_synced_in_time_too() {
+fn records_of_coordinators_are_synced_in_time_too() {
     let mut harness = Harness::new(&[
         ("log.flush.interval.ms", "500"),
         ("offsets.topic.num.partitions", "1"),
@@ -801,7 +801,7 @@ fn of_a_compacted_topic_the_newest_record_of_a_key_stays() {
 }
 
 #[test]
-fn a_topic_gets_its_log_also_where_a_strangers_directory_had_the_name() {
+fn a_topic_gets_its_log_even_if_a_stray_directory_had_the_name() {
     let harness = Harness::new(&[]);
     for dir in ["/a/t-0", "/b/t-0"] {
         harness.make_dir(dir);
@@ -827,7 +827,7 @@ fn idle(harness: &Harness) -> usize {
 }
 
 #[test]
-fn after_a_clean_shutdown_a_log_is_opened_when_somebody_needs_it_and_later_anyway() {
+fn after_a_clean_shutdown_a_log_is_opened_on_demand_or_later_in_the_background() {
     let mut harness = many_logs();
     harness.event(Event::Shutdown);
     assert!(harness.stopped);

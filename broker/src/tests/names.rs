@@ -33,7 +33,7 @@ fn join(group: &Str, instance: Option<Str>, protocol_type: Str) -> JoinGroupRequ
 }
 
 #[test]
-fn the_longest_names_are_stored_and_told() {
+fn the_longest_names_are_stored_and_returned() {
     let mut node = broker();
     let init = InitProducerIdRequest {
         transactional_id: Some(longest()),

@@ -134,7 +134,7 @@ fn zstd_stops_an_old_consumer_where_it_begins() {
 
 /// If the disk fails under a memory-mapped file, the process that reads it ends. So records from files are copied.
 #[test]
-fn what_is_converted_is_copied_from_the_disk_and_not_lent() {
+fn records_to_convert_are_copied_from_the_disk_and_not_mapped() {
     let mut harness = Harness::new(&[]);
     harness.create_topic("t", 1, &[]);
     append(&mut harness, &["a"]);
@@ -154,7 +154,7 @@ fn what_is_converted_is_copied_from_the_disk_and_not_lent() {
 
 /// With any number of old consumers: the job that converts records also reads them.
 #[test]
-fn what_waits_to_be_converted_takes_no_memory_and_comes_from_one_log_directory_at_a_time() {
+fn waiting_conversions_take_no_memory_and_read_one_log_directory_at_a_time() {
     let mut harness = Harness::new(&[]);
     harness.create_topic("t", 2, &[]);
     for partition in 0..2 {
@@ -264,7 +264,7 @@ fn sets_that_grow_are_refused_one_by_one() {
 
 /// Only `klamm cluster` asks for it. Every other client gets exactly Kafka's bytes.
 #[test]
-fn old_clients_are_told_to_who_asks_and_nobody_else_sees_a_difference() {
+fn old_clients_are_listed_only_on_request_and_other_answers_are_unchanged() {
     let mut harness = Harness::new(&[]);
     harness.create_topic("t", 1, &[]);
     append(&mut harness, &["a"]);

@@ -144,7 +144,7 @@ fn entities_and_values_that_make_no_sense_are_refused() {
 }
 
 #[test]
-fn a_producer_over_its_quota_is_answered_at_once_told_to_wait_and_not_read() {
+fn a_producer_over_its_quota_is_answered_at_once_and_then_throttled() {
     let mut harness = Harness::new(&[]);
     harness.create_topic("t", 1, &[]);
     set(&mut harness, EVERY_CLIENT, &[("producer_byte_rate", 1000.0)]);
@@ -292,7 +292,7 @@ fn changes_of_partitions_beyond_the_quota_are_refused_or_held_up() {
 }
 
 #[test]
-fn whom_no_quota_is_for_does_not_wait() {
+fn a_client_without_a_quota_is_not_throttled() {
     let mut harness = Harness::new(&[]);
     harness.create_topic("t", 1, &[]);
     set(

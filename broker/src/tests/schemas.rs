@@ -79,7 +79,7 @@ fn a_batch_is_stored_only_if_the_registry_has_every_schema_that_it_names() {
 }
 
 #[test]
-fn a_record_without_a_schema_is_refused_and_nobody_is_asked() {
+fn a_record_without_a_schema_is_refused_without_asking_the_registry() {
     let mut harness = Harness::new(&[]);
     harness.create_topic("t", 1, OF_VALUES);
     for wrong in [
@@ -157,7 +157,7 @@ fn a_batch_with_very_many_schemas_is_refused() {
 
 /// A host without a registry must not let unchecked records pass.
 #[test]
-fn records_whose_schemas_nobody_looks_up_are_refused() {
+fn records_are_refused_if_no_registry_checks_their_schemas() {
     let mut harness = Harness::new(&[]);
     harness.create_topic("t", 1, OF_VALUES);
     let mut batch = BatchBuilder::new(Compression::None);

@@ -192,7 +192,7 @@ fn a_running_broker_takes_a_value_or_refuses_it_and_starts_again_with_what_it_to
 }
 
 #[test]
-fn a_stored_value_that_does_not_fit_any_more_is_told_and_the_default_holds() {
+fn an_invalid_stored_value_is_reported_and_the_default_applies() {
     let config = BrokerConfig::default();
     for setting in table::broker_settings() {
         for value in values_around(setting) {
@@ -226,7 +226,7 @@ fn a_stored_value_that_does_not_fit_any_more_is_told_and_the_default_holds() {
 
 /// A topic inherits a broker's setting, so the topic's bounds have to allow every value of the broker's.
 #[test]
-fn what_a_broker_takes_fits_the_topics_that_inherit_it() {
+fn every_valid_broker_value_is_valid_for_topics_that_inherit_it() {
     for topic in table::TOPIC {
         for name in topic.broker_names {
             let broker = table::broker_setting(name).unwrap();

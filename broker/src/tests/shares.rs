@@ -293,7 +293,7 @@ fn records_come_back_when_their_time_is_over_or_their_member_is_gone() {
 }
 
 #[test]
-fn a_group_begins_where_it_says_and_goes_on_there() {
+fn a_group_starts_at_its_configured_offset_and_continues_from_there() {
     let mut harness = harness();
     set(&mut harness, "share.auto.offset.reset", "latest");
     produce(&mut harness, &["old"]);
@@ -353,7 +353,7 @@ fn the_state_topic_does_not_grow_for_ever() {
 }
 
 #[test]
-fn nobody_reads_for_a_group_that_does_not_read_the_topic() {
+fn a_share_fetch_gets_no_records_for_a_group_that_does_not_subscribe_to_the_topic() {
     let mut harness = harness();
     produce(&mut harness, &["a"]);
     let nobody: Str = "nobody".into();

@@ -71,7 +71,7 @@ fn records_at(ms: i64, values: &[&str]) -> Records {
 }
 
 #[test]
-fn a_group_is_as_late_as_the_first_record_that_it_has_not_read() {
+fn the_lag_of_a_group_is_the_age_of_its_first_unread_record() {
     let mut harness = transactions::broker();
     append(&mut harness, records_at(0, &["a", "b"]));
     append(&mut harness, records_at(60_000, &["c"]));
@@ -117,7 +117,7 @@ fn a_transaction_that_no_coordinator_knows_is_seen_in_its_partition() {
 
 /// A transaction marker takes an offset, and consumers commit the offset before it.
 #[test]
-fn the_end_of_a_transaction_is_nothing_that_a_group_is_late_for() {
+fn a_transaction_marker_does_not_count_as_lag() {
     let mut harness = transactions::broker();
     let producer = transactions::init(&mut harness);
     assert_eq!(transactions::add(&mut harness, producer, &[0]), ErrorCode::NONE);
@@ -139,7 +139,7 @@ fn the_end_of_a_transaction_is_nothing_that_a_group_is_late_for() {
 }
 
 #[test]
-fn topics_tell_what_was_written_and_read_also_after_they_are_gone() {
+fn traffic_of_deleted_topics_stays_in_the_totals() {
     let mut harness = Harness::new(&[]);
     harness.create_topic("t", 3, &[]);
     let records = batch(&["a", "b"]);

@@ -180,7 +180,7 @@ fn a_report_is_shown_until_its_client_goes_or_falls_silent() {
 }
 
 #[test]
-fn what_comes_too_soon_too_large_or_broken_gets_kafkas_error() {
+fn an_early_oversized_or_broken_report_gets_kafkas_error() {
     let mut harness = Harness::new(&[("telemetry.max.bytes", "1000")]);
     subscribe(
         &mut harness,
@@ -240,7 +240,7 @@ fn what_comes_too_soon_too_large_or_broken_gets_kafkas_error() {
 }
 
 #[test]
-fn more_clients_than_have_a_place_report_for_nothing_until_one_leaves() {
+fn reports_beyond_the_client_limit_are_dropped_until_a_client_leaves() {
     let mut harness = Harness::new(&[]);
     subscribe(&mut harness, "all", &[("metrics", Some("*"))]);
     let clients: Vec<Client> = (0..=SHOWN_MAX as u64)

@@ -318,7 +318,7 @@ fn a_committed_transaction_is_read_whole_and_an_aborted_one_not_at_all() {
 }
 
 #[test]
-fn a_disk_that_fails_a_reader_of_committed_records_takes_its_directory() {
+fn a_failed_read_of_committed_records_takes_its_directory_offline() {
     let prepared = || {
         let mut harness = broker();
         let producer = init(&mut harness);
@@ -451,7 +451,7 @@ fn a_transactional_batch_without_transaction_fails_the_whole_request() {
 }
 
 #[test]
-fn offsets_for_what_is_not_there_are_refused_as_that_also_from_a_stranger() {
+fn offsets_of_a_missing_partition_keep_their_own_error_if_the_producer_is_unknown() {
     let mut harness = broker();
     let stranger = Producer { id: 77, epoch: 0 };
     let mut request = offset_commit(stranger, 1);
@@ -826,7 +826,7 @@ fn a_transaction_that_has_lost_a_partition_is_aborted_as_a_whole() {
 }
 
 #[test]
-fn a_transaction_whose_marker_is_lost_holds_nobody_up() {
+fn a_transaction_whose_marker_is_lost_blocks_no_consumer() {
     for client in [OLD, NEW] {
         let mut harness = broker();
         let producer = init(&mut harness);

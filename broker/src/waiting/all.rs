@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_here_is_not_committed_yet() {
+    fn a_written_level_does_not_complete_a_committed_level() {
         let mut waiting = WaitForAll::default();
         waiting.park(Waiter::Marker(1), [(key(0), Level::Written(5))], FOREVER);
         waiting.park(Waiter::Marker(2), [(key(0), Level::Committed(5))], FOREVER);

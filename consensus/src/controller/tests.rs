@@ -244,7 +244,7 @@ fn a_fence_moves_the_leader_within_the_isr_and_its_return_does_not() {
 }
 
 #[test]
-fn the_last_in_sync_stays_eligible_and_leads_again() {
+fn the_last_in_sync_replica_stays_eligible_and_leads_again() {
     let mut world = World::new(3);
     world.create("t", &[1, 2], &[]);
     world.fence(1);
@@ -262,7 +262,7 @@ fn the_last_in_sync_stays_eligible_and_leads_again() {
 }
 
 #[test]
-fn below_min_isr_those_that_leave_are_eligible() {
+fn replicas_that_leave_below_min_isr_stay_eligible() {
     let mut world = World::new(3);
     world.create("t", &[1, 2, 3], &[("min.insync.replicas", "2")]);
     world.fence(1);
@@ -344,7 +344,7 @@ fn a_leader_that_cannot_serve_resigns_and_is_not_eligible() {
 }
 
 #[test]
-fn a_leader_is_told_why_its_isr_is_refused() {
+fn a_refused_isr_change_has_the_right_error_code() {
     let mut world = World::new(4);
     world.create("t", &[1, 2, 3], &[]);
     assert_eq!(world.alter("t", 1, &[1, 2]), 0);
@@ -398,7 +398,7 @@ fn a_broker_stops_once_it_leads_nothing_and_all_others_know() {
 }
 
 #[test]
-fn a_broker_that_is_silent_is_overdue_and_one_that_was_suspected_is_sooner() {
+fn a_silent_broker_is_fenced_and_a_suspected_one_sooner() {
     let mut world = World::new(3);
     for _ in 0..29 {
         world.sessions.tick();
@@ -419,7 +419,7 @@ fn a_broker_that_is_silent_is_overdue_and_one_that_was_suspected_is_sooner() {
 }
 
 #[test]
-fn a_reassignment_ends_when_those_that_come_are_in_sync() {
+fn a_reassignment_ends_when_the_new_replicas_are_in_sync() {
     let mut world = World::new(5);
     world.create("t", &[1, 2], &[]);
     assert_eq!(world.reassign("t", Some(&[3, 4])), 0);

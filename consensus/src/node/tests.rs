@@ -118,7 +118,7 @@ fn the_operator_may_name_the_cluster_but_not_rename_it() {
 }
 
 #[test]
-fn a_directory_of_somebody_else_is_refused() {
+fn a_directory_with_another_identity_is_refused() {
     let fs = MemoryFs::new();
     drop(with_topic(&fs));
     let other_node = MetadataOptions {
@@ -135,7 +135,7 @@ fn a_directory_of_somebody_else_is_refused() {
 }
 
 #[test]
-fn a_directory_of_kafka_is_refused_with_a_word_on_what_to_do() {
+fn a_directory_of_kafka_is_refused_with_advice() {
     let fs = MemoryFs::new();
     fs.create_dir(Path::new("/data/__cluster_metadata-0")).unwrap();
     fs.create_dir(Path::new("/data/t-0")).unwrap();
@@ -286,7 +286,7 @@ fn a_full_disk_delays_answers_until_there_is_room() {
 }
 
 #[test]
-fn a_failing_disk_ends_the_node_and_everyone_is_told() {
+fn a_failing_disk_ends_the_node_and_fails_all_waiting_requests() {
     let fs = MemoryFs::new();
     let mut node = with_topic(&fs);
     fs.fail_call(fs.calls(), Fault::Io);
@@ -383,7 +383,7 @@ fn a_flipped_bit_beside_the_log_takes_no_metadata_away() {
 }
 
 #[test]
-fn the_real_file_system_will_do() {
+fn the_node_works_on_the_real_file_system() {
     let dir = tempfile::tempdir().unwrap();
     let fs: Arc<dyn Fs> = Arc::new(RealFs);
     let on_disk = |seed| MetadataOptions {

@@ -83,7 +83,7 @@ fn credential(hash: ScramHash) -> ScramCredential {
 }
 
 #[test]
-fn all_of_it_comes_out_of_a_snapshot() {
+fn security_metadata_survives_a_snapshot() {
     let mut log = Log::default();
     log.done(SecurityRequest::CreateAcls(
         (0..1500).map(|n| acl(&n.to_string(), "a")).collect(),
@@ -143,7 +143,7 @@ fn a_rule_that_is_there_is_no_error_and_costs_no_record() {
 }
 
 #[test]
-fn each_filter_is_told_what_it_removed_and_too_many_remove_nothing() {
+fn each_filter_lists_its_removed_rules_and_too_many_remove_nothing() {
     let mut log = Log::default();
     log.done(SecurityRequest::CreateAcls(vec![
         acl("x", "a"),
@@ -177,7 +177,7 @@ fn each_filter_is_told_what_it_removed_and_too_many_remove_nothing() {
 }
 
 #[test]
-fn credentials_quotas_and_tokens_go_as_they_came() {
+fn credentials_quotas_and_tokens_can_be_added_and_removed() {
     let mut log = Log::default();
     let empty = MetadataImage::default();
     let scram = |credential| {

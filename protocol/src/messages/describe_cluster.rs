@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_our_own_is_tagged_so_that_kafka_skips_it_and_is_not_there_unless_asked() {
+    fn our_own_fields_are_tagged_and_absent_unless_requested() {
         for version in 0..=2 {
             let plain = DescribeClusterRequest::default();
             let asking = DescribeClusterRequest {

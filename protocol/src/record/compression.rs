@@ -368,7 +368,7 @@ mod tests {
 
     /// Frames in the format before 2013 have no header, so a reader would have to expect blocks of 8 MiB.
     #[test]
-    fn lz4_of_the_legacy_kind_is_no_lz4() {
+    fn legacy_lz4_frames_are_refused() {
         let legacy = 0x184C_2102_u32.to_le_bytes();
         let frame = [&legacy[..], &[4, 0, 0, 0, 0x30, b'a', b'b', b'c']].concat();
         let opened = Inflate::new(Compression::Lz4, frame.into(), 1000);

@@ -546,7 +546,7 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_looks_at_is_as_its_head_says() {
+    fn a_trusted_batch_takes_its_facts_from_its_header() {
         let mut batch = BatchBuilder::new(Compression::Gzip);
         batch
             .append(5, None, None)

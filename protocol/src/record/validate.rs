@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn a_head_that_no_client_may_send_is_refused_by_name() {
+    fn each_invalid_batch_header_gets_its_own_error() {
         use Compression::None;
         let refuse = |change: fn(&mut BatchHeader)| refuse(with_head(None, change));
         assert_eq!(

@@ -344,7 +344,7 @@ fn keyed(key: &[u8], value: Option<&[u8]>) -> Batch {
 
 /// The tail keeps batches for as long as there is memory.
 #[test]
-fn what_was_aborted_is_not_read_from_memory_once_its_name_is_gone() {
+fn aborted_records_are_not_read_from_memory_once_their_index_entry_is_gone() {
     let config = LogConfig {
         producer_expiration_ms: 1,
         ..compacted()
@@ -689,7 +689,7 @@ fn a_crash_at_any_call_of_a_compaction_loses_no_newest_record_and_shows_no_abort
 }
 
 #[test]
-fn what_is_aborted_far_behind_does_not_take_the_place_of_what_was_committed() {
+fn a_record_aborted_by_a_much_later_marker_does_not_replace_a_committed_one() {
     let mut random = Random(5);
     let mut bench = Bench::open(machine(), &compacted(), |_| {});
     let write = |producer_id, value: &[u8]| {

@@ -582,7 +582,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_client_has_to_its_end_is_looked_at_once_it_changes() {
+    fn a_partition_that_was_read_to_its_end_is_checked_again_only_after_a_change() {
         let key = |partition| LogKey {
             topic_id: TopicId(klamm_protocol::Uuid([7; 16])),
             partition,
@@ -685,7 +685,7 @@ mod tests {
     }
 
     #[test]
-    fn a_follower_gets_the_session_of_a_client_and_not_of_another_follower() {
+    fn a_follower_evicts_the_session_of_a_consumer_and_not_of_another_follower() {
         let mut sessions = FetchSessions::new(1);
         begun(&mut sessions, &["a"]);
         let follower = || SessionRequest {

@@ -69,7 +69,7 @@ fn a_listener_has_its_own_settings_or_those_of_all() {
 }
 
 #[test]
-fn what_is_missing_is_named_with_what_to_write() {
+fn a_missing_security_setting_is_reported_with_its_remedy() {
     let keys = ("ssl.keystore.location", "/k");
     let scram = ("sasl.enabled.mechanisms", "SCRAM-SHA-256");
     let plain = ("sasl.enabled.mechanisms", "PLAIN");
@@ -108,7 +108,7 @@ fn what_is_missing_is_named_with_what_to_write() {
 }
 
 #[test]
-fn users_stand_in_settings_and_in_the_file_that_java_was_given() {
+fn plain_users_come_from_settings_and_from_the_jaas_file() {
     let file = "KafkaServer { a.PlainLoginModule required user_b=\"builder\"; };";
     let plain = ("sasl.enabled.mechanisms", "PLAIN");
     let config = configure(&[SASL, plain, ("klamm.jaas.file.content", file)]).unwrap();
@@ -137,7 +137,7 @@ fn super_users_may_have_commas_in_their_names_and_old_authorizers_are_ours() {
 }
 
 #[test]
-fn unsigned_tokens_take_a_loud_switch() {
+fn unsigned_tokens_need_an_explicit_setting() {
     let oauth = ("sasl.enabled.mechanisms", "OAUTHBEARER");
     let config = configure(&[SASL, oauth, ("klamm.oauthbearer.unsigned", "true")]).unwrap();
     assert_eq!(

@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn a_group_lies_where_kafka_looks_for_it() {
+    fn a_group_is_stored_in_the_same_partition_as_in_kafka() {
         // Read off a running Kafka 4.4 with 50 partitions. The hash of "simple" is below zero.
         for (group, partition) in [("g", 3), ("j", 6), ("", 0), ("simple", 26)] {
             assert_eq!(partition_of_key(group, 50), partition, "{group:?}");

@@ -51,8 +51,7 @@ impl Sender {
     /// Finds the sender in its group.
     ///
     /// `is_known`: whether the group has a member with this id. `instance`: the instance id of a static
-    /// member, and the member that has it now. `may_be_taken`: whether the sender may take over that instance
-    /// id.
+    /// member, and the member that has it now. `may_be_taken`: whether the sender may replace that member.
     pub fn find(
         member_id: &Str,
         joins: bool,

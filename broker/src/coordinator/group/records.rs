@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn offsets_lie_as_kafka_lays_them() {
+    fn offset_records_have_kafkas_bytes() {
         for (value, bytes) in [
             (
                 Some(offset(None)),
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn groups_lie_as_kafka_lays_them() {
+    fn group_records_have_kafkas_bytes() {
         let member_id = Str::from("probe-14e72495-7455-4ec0-a784-46e31efb94d4");
         let member = MemberMetadata {
             member_id: member_id.clone(),
@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_came_back_lies_beside_its_group() {
+    fn a_returning_static_member_has_its_own_record() {
         for value in [Some(GroupMetadataValue::default()), None] {
             let record = returned_record(0, &"j".into(), &"one".into(), value.as_ref()).unwrap();
             assert_eq!(record.key, unhex("4e22 0001 6a 0003 6f6e65"));

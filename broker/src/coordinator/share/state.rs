@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn of_two_words_about_a_record_the_later_one_counts_whichever_came_first() {
+    fn the_more_advanced_state_of_a_record_wins_in_any_order() {
         let (released, accepted) = ([(0, 9, 0, 1)], [(3, 5, 2, 1)]);
         let both = [(0, 2, 0, 1), (3, 5, 2, 1), (6, 9, 0, 1)];
         check(&change(0, &released), &change(0, &accepted), &both);
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_done_with_is_forgotten_and_the_start_never_falls() {
+    fn finished_records_are_dropped_and_the_start_offset_never_falls() {
         check(&change(0, &[(0, 9, 0, 1)]), &change(5, &[]), &[(5, 9, 0, 1)]);
         check(&change(5, &[]), &change(3, &[(3, 9, 0, 1)]), &[(5, 9, 0, 1)]);
         check(

@@ -215,7 +215,7 @@ fn plain_messages_before_the_asked_offset_are_left_out() {
 }
 
 #[test]
-fn zstd_is_for_no_old_consumer() {
+fn zstd_batches_are_not_converted_for_old_consumers() {
     let batch = build(Compression::Zstd, 0, &[(1, None, None)]);
     let refused = down_convert([batch], &how(Magic::V1));
     assert_eq!(
@@ -282,7 +282,7 @@ fn put_at(timestamp_ms: i64) -> Vec<u8> {
 
 /// The cases that Kafka's `LogValidator` refuses.
 #[test]
-fn what_no_old_producer_may_send_is_refused_by_name() {
+fn each_invalid_message_set_gets_its_own_error() {
     let message = |attributes, key: Option<&'static [u8]>, value: Option<Bytes>| {
         let key = key.map(Bytes::from_static);
         let record = Record {

@@ -41,7 +41,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_subscription_has_no_topics() {
+    fn malformed_subscriptions_have_no_topics() {
         for bytes in [
             &b""[..],
             b"\0",

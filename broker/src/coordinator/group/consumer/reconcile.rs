@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_happens_to_a_member_that_is_there() {
+    fn a_member_that_has_its_target_assignment_does_not_change() {
         check(&holding(3, MemberState::Stable, &[0], &[]), &[0], None, &[], "-");
         check(
             &holding(3, MemberState::Stable, &[0], &[]),
@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_subscribed_to_any_more_goes_at_once() {
+    fn partitions_of_unsubscribed_topics_are_removed_at_once() {
         let stable = holding(3, MemberState::Stable, &[0, 1], &[]);
         let (target, owned) = (places(&[1]), places(&[0, 1]));
         let aim = Aim {

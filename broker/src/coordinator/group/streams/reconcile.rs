@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_happens_to_a_member_that_is_there() {
+    fn a_member_that_has_its_target_assignment_does_not_change() {
         check(
             &holding(3, MemberState::Stable, "0", ""),
             "0",

@@ -46,7 +46,7 @@ fn long_names_are_refused_and_leave_nothing_behind() {
 }
 
 #[test]
-fn members_subscribe_to_so_many_topics_together() {
+fn the_subscribed_topics_of_a_group_are_bounded() {
     let mut world = World::new(CoordinatorConfig::default(), 1);
     let subscribing = |member: usize, first: usize| {
         let names = (first..first + 60_000).map(|number| Str::from(format!("{number}")));
@@ -76,7 +76,7 @@ fn members_subscribe_to_so_many_topics_together() {
 }
 
 #[test]
-fn expressions_are_few_and_match_so_many_topics_together() {
+fn the_expressions_of_a_group_and_their_matches_are_bounded() {
     let mut world = World::new(CoordinatorConfig::default(), 1);
     for number in 0..2_600 {
         world.topics.0.insert(format!("t{number}"), 1);
@@ -108,7 +108,7 @@ fn expressions_are_few_and_match_so_many_topics_together() {
 
 /// One bound holds for the groups of all shards.
 #[test]
-fn all_groups_together_subscribe_to_so_much() {
+fn the_subscription_memory_of_all_groups_is_bounded() {
     let mut world = World::new(CoordinatorConfig::default(), 1);
     let long = "x".repeat(200);
     let subscribing = |group: usize| {

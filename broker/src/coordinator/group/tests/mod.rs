@@ -36,7 +36,7 @@ fn written_bytes(world: &world::World) -> usize {
 
 /// A group may be large, and its members come back one by one.
 #[test]
-fn what_is_written_for_a_member_that_comes_back_is_no_more_than_it_sends() {
+fn a_returning_member_causes_no_larger_write_than_its_request() {
     let config = CoordinatorConfig {
         initial_rebalance_delay_ms: 0,
         ..CoordinatorConfig::default()
@@ -96,7 +96,7 @@ fn what_is_written_for_a_member_that_comes_back_is_no_more_than_it_sends() {
 }
 
 #[test]
-fn a_load_that_was_overtaken_has_no_say() {
+fn a_superseded_load_is_ignored() {
     let mut world = world::World::new(CoordinatorConfig::default(), 1);
     let coordinator: &mut Coordinator = &mut world.coordinator;
     let early = coordinator.start_loading(3);

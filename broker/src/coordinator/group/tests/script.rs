@@ -34,7 +34,7 @@ use crate::RequestId;
 use crate::coordinator::group::{CoordinatorConfig, GroupRequest, GroupResponse};
 
 #[test]
-fn scripts_come_out_as_they_say() {
+fn scripts_give_their_expected_output() {
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/coordinator/group/tests/scripts");
     let mut files: Vec<PathBuf> = std::fs::read_dir(directory)
         .unwrap()

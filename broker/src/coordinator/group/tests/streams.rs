@@ -265,7 +265,7 @@ pub fn show_record(group: &Str, record: &StreamsRecord, name: impl Fn(&Str) -> S
 
 /// A small request must not make the coordinator keep much memory.
 #[test]
-fn a_member_cannot_say_more_about_itself_than_the_coordinator_keeps() {
+fn the_fields_of_a_streams_member_are_bounded() {
     let mut world = World::new(CoordinatorConfig::default(), 1);
     let mut ask = |change: &dyn Fn(&mut StreamsGroupHeartbeatRequest)| {
         let mut request = beat("g".into(), "m".into(), 0, &BTreeMap::new());
