@@ -330,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn readers_that_hold_on_to_what_they_have_get_no_more_from_memory() {
+    fn readers_that_hold_too_many_batches_get_no_more_from_memory() {
         let tail = Tail::new(10_000);
         let log = LogTail::new(&tail);
         let mut held = Vec::new();
@@ -349,7 +349,7 @@ mod tests {
         assert_eq!(tail.held_bytes.load(Ordering::Relaxed), 0);
     }
 
-    /// Whatever was truncated in between, and written again.
+    /// Also if batches were truncated and written again in between.
     #[test]
     fn short_batches_are_moved_together_and_stay_the_same() {
         let tail = Tail::new(1 << 20);

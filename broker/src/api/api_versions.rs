@@ -1,4 +1,5 @@
-//! ApiVersions (key 18): the APIs and versions that this broker serves. THE TABLE alone decides.
+//! ApiVersions (key 18): the APIs and versions that this broker serves. The API table in `router` alone
+//! decides.
 
 use klamm_consensus::MetadataImage;
 use klamm_protocol::messages::api_versions::{
@@ -24,7 +25,8 @@ const STREAMS_VERSION: &str = "streams.version";
 
 const API_VERSIONS: i16 = 18;
 
-/// APIs from this key on are Klamm's own. Only its own client is told of them: kafka-python 3.0 fails on unknown keys.
+/// APIs from this key on are Klamm's own. ApiVersions lists them only to Klamm's own client: kafka-python 3.0
+/// fails on unknown keys.
 const OWN_SINCE: i16 = 20_000;
 
 /// The name that `klamm_client` gives itself.
@@ -153,7 +155,8 @@ fn table(rows: impl IntoIterator<Item = &'static Served>) -> impl Iterator<Item 
     })
 }
 
-/// Letters, digits, `-` and `.`, neither of the last two first or last (Kafka: `ApiVersionsRequest`).
+/// Letters, digits, `-` and `.`; the first and last character is a letter or digit (Kafka:
+/// `ApiVersionsRequest`).
 pub(crate) fn is_software_name(name: &str) -> bool {
     let alphanumeric = |byte: Option<&u8>| byte.is_some_and(u8::is_ascii_alphanumeric);
     let bytes = name.as_bytes();
@@ -191,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn every_row_of_the_table_is_told_with_its_true_range() {
+    fn every_served_api_is_listed_with_its_version_range() {
         let told = |client| {
             let answer = ask(&request(client), 3);
             assert_eq!(answer.error_code, ErrorCode::NONE);
@@ -206,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_version_is_told_error_35_with_the_range_of_key_18_alone() {
+    fn an_unknown_version_gets_unsupported_version_and_only_the_range_of_api_versions() {
         let answer = unsupported();
         assert_eq!(answer.error_code, ErrorCode::UNSUPPORTED_VERSION);
         let told: Vec<_> = answer
@@ -231,7 +234,7 @@ mod tests {
 
     /// What Kafka 4.4.0 answers.
     #[test]
-    fn whom_a_client_believes_to_reach_is_checked_in_version_5() {
+    fn version_5_checks_the_cluster_and_node_that_the_client_expects() {
         use ErrorCode as E;
         let code = |cluster: Option<&'static str>, node_id| {
             let request = ApiVersionsRequest {
@@ -254,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn features_of_the_cluster_are_told_with_an_epoch() {
+    fn finalized_features_are_listed_with_an_epoch() {
         let answer = ask(&request("kcat"), 4);
         let told: Vec<_> = answer
             .finalized_features

@@ -64,7 +64,7 @@ impl ReadReport {
     }
 }
 
-/// The values in a `MetricsData`; `None` if it is none.
+/// The values in a `MetricsData`; `None` if it is malformed.
 fn samples(message: &[u8]) -> Option<Samples> {
     let mut samples = Samples::new();
     for resource in Fields(message).messages(1) {
@@ -85,7 +85,7 @@ fn read_metric(metric: &[u8], samples: &mut Samples) -> Option<()> {
             (5, Value::Bytes(gauge)) => points = Some(gauge),
             (7, Value::Bytes(sum)) => {
                 is_counter = number(sum, 3)? == 1;
-                // The client was asked for sums since its start. Without the ones before, a difference says nothing.
+                // The client was asked for sums since its start. A delta is useless without the earlier ones.
                 points = (number(sum, 2)? == 2).then_some(sum);
             }
             _ => {}
@@ -300,7 +300,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn what_inflates_to_more_than_the_limit_or_is_broken_gets_its_code() {
+    fn an_oversized_or_broken_report_gets_its_error_code() {
         let read = |metrics: Vec<u8>, bytes_max| {
             let job = ReadReport {
                 id: RequestId {

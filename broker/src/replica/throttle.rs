@@ -1,4 +1,4 @@
-//! Throttled replication (KIP-73): replicas that copy what they lack leave room for others on network and disks.
+//! Throttled replication (KIP-73): replicas that catch up leave network and disk capacity for other traffic.
 //!
 //! A topic names its throttled replicas, for leaders and for followers; each broker has a rate for each side. All bytes
 //! of these replicas count, also for those in sync. Once they exceed the rate, those that are not in sync have to wait.
@@ -12,13 +12,13 @@ pub(super) struct Copied {
     as_of_ms: u64,
 }
 
-/// A rate, and how much of it can be owed.
+/// A rate, and how far the copied bytes may exceed it.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Limit {
     /// Bytes per second.
     pub rate: u64,
-    /// A side never owes more than the bytes of this time. Replicas in sync may exceed the rate for long, and others
-    /// must not wait for all of that.
+    /// The excess is capped at the bytes that the rate allows in this time. Replicas in sync may exceed the
+    /// rate for long, and others must not wait for all of that.
     pub window_ms: u64,
 }
 
@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_exceeds_the_rate_is_waited_for_but_not_for_longer_than_the_window() {
+    fn bytes_beyond_the_rate_cause_a_wait_of_at_most_the_window() {
         let limit = Limit {
             rate: 1_000,
             window_ms: 10_000,

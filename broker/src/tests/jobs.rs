@@ -1,4 +1,4 @@
-//! Whose turn each job takes.
+//! The kind of each job, which decides the limit that it counts against.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -20,9 +20,9 @@ fn kinds(harness: &mut Harness, ask: impl FnOnce(&mut Harness)) -> BTreeSet<JobK
     std::mem::take(&mut harness.job_kinds)
 }
 
-/// A batch may inflate to a thousand times its size until its time is found. Logs are opened meanwhile.
+/// A batch may inflate to a thousand times its size before the timestamp is found. Logs are opened meanwhile.
 #[test]
-fn looking_for_a_time_takes_no_turn_of_other_jobs_of_the_disk() {
+fn timestamp_lookups_do_not_delay_other_disk_jobs() {
     let mut harness = Harness::new(&[("log.dirs", "/a")]);
     harness.create_topic("t", 1, &[]);
     append(&mut harness, &["a"]);
@@ -47,7 +47,7 @@ fn looking_for_a_time_takes_no_turn_of_other_jobs_of_the_disk() {
 
 /// There may be many names, and a hundred expressions of a group.
 #[test]
-fn matching_names_takes_no_turn_of_what_producers_send() {
+fn matching_topic_names_does_not_delay_jobs_of_producers() {
     let mut harness = Harness::new(&[]);
     harness.create_topic("__consumer_offsets", 1, &[("cleanup.policy", "compact")]);
     let kinds = kinds(&mut harness, |harness| {
@@ -86,9 +86,9 @@ fn steps<M: Message>(harness: &mut Harness, version: i16, request: &M) -> Vec<Jo
     kinds
 }
 
-/// A directory that stalls holds up what needs it, and uses no thread of another one.
+/// A stalled directory delays only the requests that need it, and uses no thread of another directory.
 #[test]
-fn a_request_to_several_log_directories_takes_a_turn_of_each() {
+fn a_request_to_several_log_directories_runs_one_step_in_each() {
     let mut harness = Harness::new(&[("log.dirs", "/a,/b,/c")]);
     harness.create_topic("t", 3, &[]);
     for partition in 0..3 {
@@ -134,7 +134,7 @@ fn a_request_to_several_log_directories_takes_a_turn_of_each() {
     assert_eq!(steps(&mut harness, 7, &times), lanes.map(JobKind::LookUp));
 }
 
-/// What came in while a disk was read is read too, as long as there is time.
+/// Records that arrive during a disk read are read too, as long as there is time.
 #[test]
 fn a_fetch_from_the_disk_ends_in_its_time_while_records_come_in() {
     let mut harness = Harness::new(&[]);

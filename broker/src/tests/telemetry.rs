@@ -134,7 +134,7 @@ fn a_client_is_asked_for_what_all_subscriptions_that_match_it_say() {
         .map(|one| &*one.resource_name)
         .collect();
     assert_eq!(names, ["all", "apps"]);
-    // A subscription without settings is none.
+    // A subscription without settings does not exist.
     subscribe(&mut harness, "all", &[("metrics", None)]);
     let listed = answered!(
         ListConfigResources,
@@ -180,7 +180,7 @@ fn a_report_is_shown_until_its_client_goes_or_falls_silent() {
 }
 
 #[test]
-fn what_comes_too_soon_too_large_or_broken_gets_kafkas_error() {
+fn an_early_oversized_or_broken_report_gets_kafkas_error() {
     let mut harness = Harness::new(&[("telemetry.max.bytes", "1000")]);
     subscribe(
         &mut harness,
@@ -229,7 +229,7 @@ fn what_comes_too_soon_too_large_or_broken_gets_kafkas_error() {
         harness.pass_ms(MINUTE_MS);
         assert_eq!(client.push(&mut harness, change), code);
     }
-    // It was told that its subscription is outdated, so it may ask at once.
+    // The error said that its subscription is outdated, so it may ask at once.
     assert_eq!(client.ask(&mut harness).error_code, ErrorCode::NONE);
     assert_eq!(
         client.push(&mut harness, |push| push.terminating = true),
@@ -240,7 +240,7 @@ fn what_comes_too_soon_too_large_or_broken_gets_kafkas_error() {
 }
 
 #[test]
-fn more_clients_than_have_a_place_report_for_nothing_until_one_leaves() {
+fn reports_beyond_the_client_limit_are_dropped_until_a_client_leaves() {
     let mut harness = Harness::new(&[]);
     subscribe(&mut harness, "all", &[("metrics", Some("*"))]);
     let clients: Vec<Client> = (0..=SHOWN_MAX as u64)

@@ -6,10 +6,10 @@
 //! | 2: group | `GroupMetadataValue`; written in version 3 |
 //! | 20002: group, instance id | the same, with one member and no assignment: a static one that has come back since the group was written |
 //!
-//! The last is Klamm's own, and Kafka passes it over. A group may be large, and its members come back one by one: what each
-//! of them has the broker write is its own part. Types 3 to 8 and 16 belong to groups of the consumer protocol, 10 to 14 to
-//! share groups (`consumer/records`), 17 to 23 to streams groups (`streams/records`), and 15 says what the share coordinator
-//! keeps of a group.
+//! The last is Klamm's own, and Kafka ignores it. A group may be large and its members come back one by one,
+//! so the broker writes only the returning member. Types 3 to 8 and 16 belong to groups of the consumer
+//! protocol, 10 to 14 to share groups (`consumer/records`), 17 to 23 to streams groups (`streams/records`),
+//! and 15 lists a group's partitions at the share coordinator.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use klamm_protocol::stored::offsets::{
@@ -55,7 +55,7 @@ pub(super) fn group_tombstone(timestamp_ms: i64, group: &Str) -> Written {
     })
 }
 
-/// Writes what the share coordinator keeps of a group; with no value, that there is nothing any more.
+/// The record that lists a group's partitions at the share coordinator; without a value it deletes the list.
 pub(super) fn share_states_record(
     timestamp_ms: i64,
     group: &Str,
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn offsets_lie_as_kafka_lays_them() {
+    fn offset_records_have_kafkas_bytes() {
         for (value, bytes) in [
             (
                 Some(offset(None)),
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn groups_lie_as_kafka_lays_them() {
+    fn group_records_have_kafkas_bytes() {
         let member_id = Str::from("probe-14e72495-7455-4ec0-a784-46e31efb94d4");
         let member = MemberMetadata {
             member_id: member_id.clone(),
@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_came_back_lies_beside_its_group() {
+    fn a_returning_static_member_has_its_own_record() {
         for value in [Some(GroupMetadataValue::default()), None] {
             let record = returned_record(0, &"j".into(), &"one".into(), value.as_ref()).unwrap();
             assert_eq!(record.key, unhex("4e22 0001 6a 0003 6f6e65"));

@@ -127,8 +127,8 @@ impl Task<'_> {
             let members: usize = subscriptions.iter().map(|number| queues[*number].len()).sum();
             let members = i32::try_from(members).unwrap_or(i32::MAX).max(1);
             let (least, mut extras) = (count / members, count % members);
-            // The first of each subscription's members that have not got theirs. Most topics have fewer partitions than a large
-            // group has members, so not all of these are looked at.
+            // For each subscription, the first member that has no partitions of this topic yet. Most topics
+            // have fewer partitions than a large group has members, so the loop does not visit every member.
             let first = subscriptions
                 .iter()
                 .map(|number| Reverse((queues[*number][0], *number, 0)));
@@ -173,7 +173,7 @@ impl Task<'_> {
                 }
             }
             if quota > 0 && holds_extra && members - index > extras {
-                // Somebody who comes later may have it already.
+                // A later member may already have it.
                 quota -= 1;
                 holds_extra = false;
             }
@@ -279,7 +279,7 @@ impl<'a> Mixed<'a> {
         self.given
     }
 
-    /// The member of a subscription that has the least.
+    /// The least loaded member of a subscription.
     fn first(&self, subscription: usize) -> Option<First> {
         #[cfg(test)]
         tests::LOOKS.set(tests::LOOKS.get() + 1);

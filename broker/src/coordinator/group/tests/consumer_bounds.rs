@@ -50,7 +50,7 @@ fn long_names_are_refused_and_leave_nothing_behind() {
 }
 
 #[test]
-fn members_subscribe_to_so_many_topics_together() {
+fn the_subscribed_topics_of_a_group_are_bounded() {
     let mut world = World::new(CoordinatorConfig::default(), 1);
     let subscribing = |member: usize, first: usize| {
         let names = (first..first + 60_000).map(|number| Str::from(format!("{number}")));
@@ -63,7 +63,7 @@ fn members_subscribe_to_so_many_topics_together() {
         assert_eq!(beat(&mut world, subscribing(member, member)), ErrorCode::NONE);
     }
     assert_eq!(beat(&mut world, subscribing(4, 4)), ErrorCode::INVALID_REQUEST);
-    // The same as others have it costs nothing more.
+    // A subscription that other members already have costs no more memory.
     assert_eq!(beat(&mut world, subscribing(4, 3)), ErrorCode::NONE);
     assert_eq!(group(&world).unwrap().members.len(), 5);
 
@@ -150,7 +150,7 @@ fn expressions_are_few_and_match_so_many_topics_together() {
 
 /// One bound holds for the groups of all shards.
 #[test]
-fn all_groups_together_subscribe_to_so_much() {
+fn the_subscription_memory_of_all_groups_is_bounded() {
     let mut world = World::new(CoordinatorConfig::default(), 1);
     let long = "x".repeat(200);
     let subscribing = |group: usize| {
@@ -168,7 +168,7 @@ fn all_groups_together_subscribe_to_so_much() {
         beat(&mut world, subscribing(taken)),
         ErrorCode::GROUP_MAX_SIZE_REACHED
     );
-    // Others are served, and a group that goes makes room.
+    // Other groups still work, and deleting a group frees its memory.
     let small = ConsumerGroupHeartbeatRequest {
         group_id: "small".into(),
         ..joining("m")
@@ -184,7 +184,7 @@ fn all_groups_together_subscribe_to_so_much() {
     assert_eq!(beat(&mut world, subscribing(taken)), ErrorCode::NONE);
 }
 
-/// All of them stand in the answer, for every member.
+/// The answer repeats the topics for every member.
 #[test]
 fn a_group_whose_members_name_too_many_topics_together_is_not_described() {
     let mut world = World::new(CoordinatorConfig::default(), 1);

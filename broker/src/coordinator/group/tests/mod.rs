@@ -1,4 +1,4 @@
-//! The coordinator as a whole, through its door: scripts to read, and random histories.
+//! The coordinator as a whole, through its public interface: readable scripts, and random histories.
 
 mod consumer_bounds;
 mod consumer_history;
@@ -38,7 +38,7 @@ fn written_bytes(world: &world::World) -> usize {
 
 /// A group may be large, and its members come back one by one.
 #[test]
-fn what_is_written_for_a_member_that_comes_back_is_no_more_than_it_sends() {
+fn a_returning_member_causes_no_larger_write_than_its_request() {
     let config = CoordinatorConfig {
         initial_rebalance_delay_ms: 0,
         ..CoordinatorConfig::default()

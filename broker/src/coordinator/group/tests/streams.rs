@@ -1,9 +1,10 @@
 //! Streams groups in scripts.
 //!
-//! `stream a` sends a heartbeat of a client, in the epoch that it was last told. Its first one joins, with an application
-//! that reads `t`, repartitions it by `r`, and has a table with the changelog `s`. Words change the request: `reads=u`,
-//! `topology=1` for the epoch of the topology, `owned=0_1,1_0s` for tasks that it runs and copies that it has,
-//! `process=p`, `endpoint=h`, `offsets=1_0`, `instance=i`, `epoch=-1`, `stop=yes`.
+//! `stream a` sends a heartbeat of a client, in the epoch of its last answer. Its first one joins, with an
+//! application that reads `t`, repartitions it by `r`, and has a table with the changelog `s`. Words change
+//! the request: `reads=u`, `topology=1` for the epoch of the topology, `owned=0_1,1_0s` for tasks that it
+//! runs and copies that it has, `process=p`, `endpoint=h`, `offsets=1_0`, `instance=i`, `epoch=-1`,
+//! `stop=yes`.
 
 use std::collections::BTreeMap;
 
@@ -262,9 +263,9 @@ pub fn show_record(group: &Str, record: &StreamsRecord, name: impl Fn(&Str) -> S
     format!("{group} (streams) {text}")
 }
 
-/// A small request must not have the coordinator keep much.
+/// A small request must not make the coordinator keep much memory.
 #[test]
-fn a_member_cannot_say_more_about_itself_than_the_coordinator_keeps() {
+fn the_fields_of_a_streams_member_are_bounded() {
     let mut world = World::new(CoordinatorConfig::default(), 1);
     let mut ask = |change: &dyn Fn(&mut StreamsGroupHeartbeatRequest)| {
         let mut request = beat("g".into(), "m".into(), 0, &BTreeMap::new());

@@ -16,7 +16,7 @@ use crate::random::Random;
 const GROUPS: u64 = 1_500;
 const STEPS: u64 = 7;
 
-/// `Assign.java`, at work.
+/// A running `Assign.java`.
 struct Kafka {
     process: Child,
     groups: ChildStdin,
@@ -82,12 +82,12 @@ impl Kafka {
     }
 }
 
-/// The squares of what everybody has: the smaller, the more even.
+/// The sum of the squares of the members' partition counts: the smaller, the more even.
 fn unevenness<'a>(assignment: impl Iterator<Item = &'a BTreeSet<Place>>) -> usize {
     assignment.map(|places| places.len() * places.len()).sum()
 }
 
-/// How much members have that others had before.
+/// The number of partitions that have changed their owner.
 fn moved<'a>(before: &[BTreeSet<Place>], after: impl Iterator<Item = &'a BTreeSet<Place>>) -> usize {
     let had: BTreeSet<&Place> = before.iter().flatten().collect();
     let gains = before.iter().zip(after);
