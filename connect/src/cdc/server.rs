@@ -10,6 +10,7 @@ use super::gap::{History, Publication, Slot};
 use super::mapping::Column;
 use super::pgoutput::RelationColumn;
 use super::position::{Lineage, Visible};
+use super::signal::Signal;
 use crate::ConnectError;
 use crate::jdbc::{Table as Named, quoted};
 use crate::postgres::{Address, Connection, PgError, literal};
@@ -32,12 +33,8 @@ impl Wanted {
     /// [`ConnectError::Config`] for an invalid pattern.
     pub fn of(settings: &Settings) -> Result<Wanted, ConnectError> {
         let patterns = |name: String| {
-            let compiled = settings
-                .list(&name)
-                .into_iter()
-                .map(crate::pattern::whole_in_any_case);
-            let compiled: Result<Vec<Regex>, _> = compiled.collect();
-            compiled.map_err(|error| ConnectError::Config(format!("{name}: {error}")))
+            crate::pattern::whole_in_any_case(&settings.list(&name))
+                .map_err(|error| ConnectError::Config(format!("{name}: {error}")))
         };
         let both = |what: &str| {
             let (included, excluded) = (
@@ -92,6 +89,12 @@ impl Wanted {
             .iter()
             .all(|(included, excluded)| included.is_empty() && excluded.is_empty())
     }
+}
+
+/// Parses a signal on another thread: its patterns may take a second, and this thread may serve a broker's connections.
+pub async fn parse_signal(signal: serde_json::Value) -> Result<Signal, String> {
+    let parsed = tokio::task::spawn_blocking(move || Signal::of(&signal)).await;
+    parsed.map_err(|error| error.to_string())?
 }
 
 /// The existing tables that are wanted, with their object ids.

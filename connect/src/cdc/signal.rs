@@ -14,13 +14,6 @@ const PROGRESS_BYTES_MAX: usize = 256 << 10;
 /// How many patterns a list in a signal may have.
 const PATTERNS_MAX: usize = 1000;
 
-/// The longest pattern. Parsing can take thousands of times its length, before any other limit applies.
-const PATTERN_BYTES_MAX: usize = 1000;
-
-/// The memory of a compiled pattern, and of all patterns of a list.
-const COMPILED_BYTES_MAX: usize = 256 << 10;
-const COMPILED_LIST_BYTES_MAX: usize = 16 << 20;
-
 /// A request to the connector.
 #[derive(Debug)]
 pub enum Signal {
@@ -43,17 +36,13 @@ impl Signal {
         Signal::parse(signal["type"].as_str().unwrap_or_default(), &signal["data"])
     }
 
-    pub fn parse(kind: &str, data: &Json) -> Result<Signal, String> {
+    fn parse(kind: &str, data: &Json) -> Result<Signal, String> {
         let list = |name: &str| match &data[name] {
             Json::Null => Ok(&[][..]),
             Json::Array(list) if list.len() <= PATTERNS_MAX => Ok(&list[..]),
             _ => Err(format!("{name} has to be a list of at most {PATTERNS_MAX}")),
         };
-        let texts = list("data-collections")?;
-        let tables = texts
-            .iter()
-            .map(|text| pattern(text, texts.len()))
-            .collect::<Result<Vec<_>, _>>()?;
+        let tables = patterns(list("data-collections")?.iter())?;
         if data["type"]
             .as_str()
             .is_some_and(|kind| !kind.eq_ignore_ascii_case("incremental"))
@@ -70,10 +59,9 @@ impl Signal {
             "execute-snapshot" if tables.is_empty() => Err("data-collections names no table".to_owned()),
             "execute-snapshot" => {
                 let conditions = list("additional-conditions")?;
-                let filters = conditions
-                    .iter()
-                    .map(|condition| filter(condition, conditions.len()))
-                    .collect::<Result<_, _>>()?;
+                let meant = patterns(conditions.iter().map(|condition| &condition["data-collection"]))?;
+                let filters: Result<Vec<_>, _> = conditions.iter().map(filter).collect();
+                let filters = meant.into_iter().zip(filters?).collect();
                 Ok(Signal::Execute { tables, filters })
             }
             "stop-snapshot" => Ok(Signal::Stop(tables)),
@@ -88,28 +76,18 @@ impl Signal {
     }
 }
 
-/// Compiles one of the `count` patterns of a list.
-fn pattern(text: &Json, count: usize) -> Result<Regex, String> {
-    let text = text
-        .as_str()
-        .ok_or("a data collection is a pattern for SCHEMA.TABLE")?;
-    if text.len() > PATTERN_BYTES_MAX {
-        return Err(format!("a pattern has more than {PATTERN_BYTES_MAX} bytes"));
-    }
-    let mut pattern = regex::RegexBuilder::new(&format!("(?i)^(?:{})$", text.replace('"', "")));
-    pattern
-        .size_limit(COMPILED_BYTES_MAX.min(COMPILED_LIST_BYTES_MAX / count))
-        .build()
-        .map_err(|error| error.to_string())
+fn patterns<'a>(texts: impl Iterator<Item = &'a Json>) -> Result<Vec<Regex>, String> {
+    let texts: Option<Vec<_>> = texts.map(|text| Some(text.as_str()?.replace('"', ""))).collect();
+    crate::pattern::whole_in_any_case(&texts.ok_or("a data collection is a pattern for SCHEMA.TABLE")?)
 }
 
-fn filter(condition: &Json, count: usize) -> Result<(Regex, String), String> {
+fn filter(condition: &Json) -> Result<String, String> {
     // A second statement could end the transaction that may only read.
     let filter = condition["filter"]
         .as_str()
         .filter(|filter| !filter.contains([';', '\0']));
     let filter = filter.ok_or("a filter is a condition in SQL, without a semicolon")?;
-    Ok((pattern(&condition["data-collection"], count)?, filter.to_owned()))
+    Ok(filter.to_owned())
 }
 
 /// A table that is to be copied.
@@ -239,7 +217,7 @@ mod tests {
         };
         for bad in [
             json!(7),
-            json!({"data-collections": ["s.b", "x".repeat(PATTERN_BYTES_MAX + 1)]}),
+            json!({"data-collections": ["s.b", r"[\s\S]{0}".repeat(100)]}),
             json!({"data-collections": ["("]}),
             json!({"data-collections": ["s.other"]}),
             json!({"data-collections": ["s.b"], "type": "blocking"}),

@@ -6,7 +6,7 @@ use super::gap::{self, Gap, Publication, Slot};
 use super::options::Options;
 use super::position::Position;
 use super::server;
-use super::signal::{Progress, Signal};
+use super::signal::Progress;
 use crate::ConnectError;
 use crate::connector::Positions;
 use crate::jdbc::Table as Named;
@@ -82,7 +82,7 @@ pub async fn prepare(
             )
         }
     };
-    apply(options, positions, tables, &mut position.progress);
+    apply(options, positions, tables, &mut position.progress).await;
     let mut noted = Positions::default();
     noted.set(options.publication_partition(), publication.to_json());
     for (partition, _) in positions.signals() {
@@ -118,13 +118,14 @@ fn accept(
 }
 
 /// Brings the list of incremental snapshots up to date with the settings and the signals.
-fn apply(options: &Options, positions: &Positions, tables: &[(u32, Named)], progress: &mut Progress) {
+async fn apply(options: &Options, positions: &Positions, tables: &[(u32, Named)], progress: &mut Progress) {
     progress
         .tables
         .retain(|table| options.wanted.table(&table.schema, &table.name));
     // One at a time: the patterns of each may take megabytes.
     for (_, signal) in positions.signals() {
-        if let Err(problem) = Signal::of(signal).and_then(|signal| progress.apply(&signal, tables)) {
+        let signal = server::parse_signal(signal.clone()).await;
+        if let Err(problem) = signal.and_then(|signal| progress.apply(&signal, tables)) {
             tracing::error!("a signal is ignored: {problem}");
         }
     }

@@ -15,7 +15,6 @@ use super::incremental::Incremental;
 use super::options::Options;
 use super::pgoutput::{Cell, Message, Relation, Row, decode};
 use super::position::Position;
-use super::signal::Signal;
 use super::table::{Origin, Table, heartbeat};
 use super::{server, start};
 use crate::ConnectError;
@@ -297,8 +296,10 @@ impl Stream {
             return Ok(());
         }
         let tables = server::tables(&mut self.catalog, &options.wanted).await?;
-        let data = serde_json::from_str(&data).map_err(|error| format!("its data is no JSON: {error}"));
-        let signal = data.and_then(|data| Signal::parse(&kind, &data));
+        let signal = match serde_json::from_str::<serde_json::Value>(&data) {
+            Ok(data) => server::parse_signal(serde_json::json!({"type": kind, "data": data})).await,
+            Err(error) => Err(format!("its data is no JSON: {error}")),
+        };
         match signal.and_then(|signal| self.position.progress.apply(&signal, &tables)) {
             // A chunk that waits may be of a table that is no longer the first.
             Ok(()) => self.incremental = Incremental::default(),

@@ -318,12 +318,8 @@ fn chosen(settings: &Settings, tables: Vec<Table>) -> Result<Vec<Table>, Connect
         names.iter().any(is_it)
     };
     let patterns = |name: &str| {
-        let compiled = settings
-            .list(name)
-            .into_iter()
-            .map(crate::pattern::whole_in_any_case);
-        let compiled: Result<Vec<Regex>, _> = compiled.collect();
-        compiled.map_err(|error| ConnectError::Config(format!("{name}: {error}")))
+        crate::pattern::whole_in_any_case(&settings.list(name))
+            .map_err(|error| ConnectError::Config(format!("{name}: {error}")))
     };
     let (only, never) = (settings.list("table.whitelist"), settings.list("table.blacklist"));
     if !only.is_empty() && !never.is_empty() {

@@ -68,7 +68,7 @@ impl Options {
     pub fn pattern(&self, name: &str) -> Result<Regex, ConnectError> {
         // Like in Java, the pattern must match the whole text.
         let pattern = crate::pattern::whole(self.required(name)?);
-        pattern.map_err(|error| self.fault(name, &error.to_string()))
+        pattern.map_err(|error| self.fault(name, &error))
     }
 
     /// The class name without its package, and without `$Key` or `$Value`.
