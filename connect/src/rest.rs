@@ -392,7 +392,7 @@ async fn plugins(State(rest): RestState) -> Answer {
 async fn definitions(State(rest): RestState, Path(class): Named) -> Answer {
     let plugin = rest.plugins.find(&class);
     let plugin = plugin.ok_or_else(|| Failure::new(404, format!("Unknown plugin {class}.")))?;
-    let settings = (1..).zip(plugin.tables.iter().copied().flatten());
+    let settings = (1..).zip(crate::settings::rows(plugin.tables));
     answer(
         settings
             .map(|(order, setting)| settings::definition(setting, order))

@@ -143,6 +143,18 @@ impl Setting {
 /// The tables that apply to one connector.
 pub type Tables = &'static [&'static [Setting]];
 
+/// The settings of the tables, each once. A later table may repeat a setting, to give it other bounds.
+pub fn rows(tables: Tables) -> Vec<&'static Setting> {
+    let mut rows: Vec<&Setting> = Vec::new();
+    for setting in tables.iter().copied().flatten() {
+        match rows.iter_mut().find(|known| known.name == setting.name) {
+            Some(known) => *known = setting,
+            None => rows.push(setting),
+        }
+    }
+    rows
+}
+
 /// Settings that were checked against their tables.
 #[derive(Clone, Debug)]
 pub struct Settings {
@@ -173,7 +185,7 @@ impl Settings {
 
     fn find(&self, name: &str) -> Option<&'static Setting> {
         let mut known = self.tables.iter().copied().flatten();
-        known.find(|setting| setting.name == name)
+        known.rfind(|setting| setting.name == name)
     }
 
     /// Whether a table has the setting.
@@ -237,8 +249,8 @@ pub fn faults(tables: Tables, given: &Given) -> BTreeMap<&'static str, Vec<Strin
             setting.name
         )),
     };
-    let settings = tables.iter().copied().flatten();
-    settings
+    rows(tables)
+        .into_iter()
         .map(|setting| (setting.name, fault(setting).into_iter().collect()))
         .collect()
 }
@@ -249,7 +261,7 @@ pub fn validation(class: &str, tables: Tables, given: &Given, more: &BTreeMap<St
     let faults = faults(tables, given);
     let mut configs = Vec::new();
     let mut count = 0;
-    for (order, setting) in (1..).zip(tables.iter().copied().flatten()) {
+    for (order, setting) in (1..).zip(rows(tables)) {
         let mut errors = faults.get(setting.name).cloned().unwrap_or_default();
         errors.extend(more.get(setting.name).into_iter().flatten().cloned());
         count += usize::from(!errors.is_empty());

@@ -10,8 +10,9 @@ use std::process::Command;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use serde_json::{Value as Json, json};
+use tokio::sync::Semaphore;
 
-use self::process::Process;
+use self::process::{Limit, Process};
 use crate::ConnectError;
 use crate::connector::{Batch, Batching, Plan, Polled, Positions, Sink, Source};
 use crate::convert::json::{JsonConverter, free_value, to_json};
@@ -25,13 +26,31 @@ const SETTINGS: &[Setting] = &[
         "The name of a file in the worker's directory CONNECT_PROGRAM_PATH.",
     ),
     Setting::new(
+        "program.start.timeout.ms",
+        Type::Number,
+        "10000",
+        "The time limit for the first answer of the program.",
+    )
+    .at_least(1),
+    Setting::new(
         "program.timeout.ms",
         Type::Number,
         "60000",
-        "The time limit for each answer of the program.",
+        "The time limit for each later answer of the program.",
     )
     .at_least(1),
+    Setting::new(
+        "tasks.max",
+        Type::Number,
+        "1",
+        "The number of tasks, each of which is a process.",
+    )
+    .at_least(1)
+    .at_most(32),
 ];
+
+/// The programs that may still be started in this process, for all connectors.
+static FREE: Semaphore = Semaphore::const_new(100);
 
 /// The version of the messages.
 const VERSION: u32 = 1;
@@ -134,17 +153,17 @@ fn listed(positions: &Positions) -> Json {
 
 async fn launch(settings: &Settings, positions: &Positions) -> Result<(Process, Started), ConnectError> {
     let name = settings.text("program");
-    let process = Process::start(
-        name,
-        Command::new(process::find(name)?),
-        settings.millis("program.timeout.ms"),
-    );
-    let mut process = process
-        .map_err(|error| ConnectError::Config(format!("the program {name} cannot be started: {error}")))?;
+    let limit = |setting| Limit {
+        within: settings.millis(setting),
+        setting,
+    };
+    let command = Command::new(process::find(name)?);
+    let mut process = Process::start(name, command, limit("program.start.timeout.ms"), &FREE)?;
     let request = json!({
         "type": "start", "version": VERSION, "settings": settings.given(), "positions": listed(positions),
     });
     let started = process.ask(&request).await?;
+    process.limit = limit("program.timeout.ms");
     Ok((process, started))
 }
 

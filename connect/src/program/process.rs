@@ -11,6 +11,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::unix::pipe::{Receiver, Sender};
+use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
@@ -57,12 +58,19 @@ struct Fault {
     message: String,
 }
 
+/// The time limit for an answer, and the setting that gives it.
+#[derive(Clone, Copy)]
+pub struct Limit {
+    pub within: Duration,
+    pub setting: &'static str,
+}
+
 /// A running program. Dropping it kills the program and its children.
 pub struct Process {
     name: String,
-    within: Duration,
+    pub limit: Limit,
     /// `None` once it was killed.
-    child: Option<Child>,
+    child: Option<(Child, SemaphorePermit<'static>)>,
     requests: Sender,
     answers: BufReader<Receiver>,
     /// Logs standard error, and returns its last lines.
@@ -70,8 +78,31 @@ pub struct Process {
 }
 
 impl Process {
-    /// Starts a program that has `within` for each answer.
-    pub fn start(name: &str, mut command: Command, within: Duration) -> std::io::Result<Process> {
+    /// Starts a program, which holds a permit of `free` until it is killed.
+    ///
+    /// # Errors
+    /// [`ConnectError::Unavailable`] if there is no permit; [`ConnectError::Config`] if the system refuses the program.
+    pub fn start(
+        name: &str,
+        command: Command,
+        limit: Limit,
+        free: &'static Semaphore,
+    ) -> Result<Process, ConnectError> {
+        let permit = free.try_acquire().map_err(|_| {
+            ConnectError::Unavailable(format!(
+                "the program {name} has to wait: this worker runs as many programs as it may"
+            ))
+        })?;
+        Process::spawn(name, command, limit, permit)
+            .map_err(|error| ConnectError::Config(format!("the program {name} cannot be started: {error}")))
+    }
+
+    fn spawn(
+        name: &str,
+        mut command: Command,
+        limit: Limit,
+        permit: SemaphorePermit<'static>,
+    ) -> std::io::Result<Process> {
         let ((input, requests), (answers, output), (log, errors)) =
             (std::io::pipe()?, std::io::pipe()?, std::io::pipe()?);
         let inherited = INHERITED
@@ -82,11 +113,14 @@ impl Process {
         logger.spawn(log_lines(name.to_owned(), Receiver::from_owned_fd(log.into())?));
         Ok(Process {
             name: name.to_owned(),
-            within,
+            limit,
             requests: Sender::from_owned_fd(requests.into())?,
             answers: BufReader::new(Receiver::from_owned_fd(answers.into())?),
             logger,
-            child: Some(command.stdin(input).stdout(output).stderr(errors).spawn()?),
+            child: Some((
+                command.stdin(input).stdout(output).stderr(errors).spawn()?,
+                permit,
+            )),
         })
     }
 
@@ -112,7 +146,8 @@ impl Process {
                 .read_until(b'\n', &mut line)
                 .await
         };
-        let problem = match timeout(self.within, exchange).await {
+        let Limit { within, setting } = self.limit;
+        let problem = match timeout(within, exchange).await {
             Ok(_) if line.ends_with(b"\n") => return understood(&self.name, &line),
             Ok(_) if line.len() as u64 == ANSWER_BYTES_MAX => {
                 let name = &self.name;
@@ -121,7 +156,7 @@ impl Process {
                 )));
             }
             Ok(_) => "has ended".to_owned(),
-            Err(_) => format!("gives no answer within {:?} (program.timeout.ms)", self.within),
+            Err(_) => format!("gives no answer within {within:?} ({setting})"),
         };
         self.kill();
         let last_lines = match timeout(Duration::from_secs(1), self.logger.join_next()).await {
@@ -135,7 +170,7 @@ impl Process {
     }
 
     fn kill(&mut self) {
-        let Some(mut child) = self.child.take() else {
+        let Some((mut child, _permit)) = self.child.take() else {
             return;
         };
         // The id cannot belong to another process before `wait`. Errors mean that the program has ended.
@@ -203,8 +238,29 @@ async fn log_lines(program: String, errors: Receiver) -> String {
 mod tests {
     use super::*;
 
+    fn shell(script: &str, within_ms: u64, free: &'static Semaphore) -> Result<Process, ConnectError> {
+        let mut command = Command::new("sh");
+        command.args(["-c", script]);
+        let limit = Limit {
+            within: Duration::from_millis(within_ms),
+            setting: "s",
+        };
+        Process::start("p", command, limit, free)
+    }
+
+    #[tokio::test]
+    async fn a_program_waits_while_too_many_run() {
+        static FREE: Semaphore = Semaphore::const_new(1);
+        let mut silent = shell("read a; read b", 10, &FREE).unwrap();
+        assert!(shell("read a", 10, &FREE).is_err_and(|error| error.is_passing()));
+        silent.ask::<serde_json::Value>(&1).await.unwrap_err();
+        drop(shell("read a", 10, &FREE).unwrap());
+        assert_eq!(FREE.available_permits(), 1);
+    }
+
     #[tokio::test]
     async fn a_program_that_misbehaves_gets_an_error_that_says_how() {
+        static FREE: Semaphore = Semaphore::const_new(1);
         for (script, within_ms, words, passes) in [
             ("exit 3", 60_000, "has ended", true),
             ("read a; read b", 10, "no answer within 10ms", true),
@@ -217,9 +273,7 @@ mod tests {
                 true,
             ),
         ] {
-            let mut command = Command::new("sh");
-            command.args(["-c", script]);
-            let mut process = Process::start("p", command, Duration::from_millis(within_ms)).unwrap();
+            let mut process = shell(script, within_ms, &FREE).unwrap();
             let error = process.ask::<serde_json::Value>(&1).await.unwrap_err();
             assert!(
                 error.to_string().contains(words) && error.is_passing() == passes,

@@ -171,6 +171,7 @@ async fn work(shared: Arc<Shared>, plugins: &Plugins, unit: Unit, duty: Duty, st
                 settings: duty.settings,
                 stopping,
                 tables: plugin.tables,
+                is_working: Arc::default(),
             };
             supervise(plugin.run, context).await;
         }

@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep};
 
 use super::batches::{Batches, announcement};
 use super::pipeline::Pipeline;
-use super::task::Context;
+use super::task::{Context, PATIENCE};
 use crate::ConnectError;
 use crate::clock::unix_us;
 use crate::connector::{Batch, Batching, Sink};
@@ -211,7 +211,7 @@ struct Writing<'a, 'b, S> {
 impl<S: Sink> Destination for Writing<'_, '_, S> {
     async fn put(&mut self, records: &[Record], part: Range<usize>) -> Result<(), ConnectError> {
         if self.sink.batching().is_none() {
-            return put(self.sink, &records[part], None).await;
+            return put(self.reading.context, self.sink, &records[part], None).await;
         }
         // Each half of a refused batch is a batch of its own. Otherwise the accepted halves would be written again
         // as part of the whole, once the other system accepts that.
@@ -227,7 +227,7 @@ impl<S: Sink> Destination for Writing<'_, '_, S> {
             .consumer
             .commit_offsets(&announcement(&batch))
             .await?;
-        put(self.sink, &records[part], Some(&batch)).await
+        put(self.reading.context, self.sink, &records[part], Some(&batch)).await
     }
 
     async fn refused(&mut self, at: usize, error: ConnectError) -> Result<(), ConnectError> {
@@ -236,19 +236,35 @@ impl<S: Sink> Destination for Writing<'_, '_, S> {
 }
 
 /// Retries while the other system is unavailable. Heartbeats keep the membership in the group meanwhile.
-async fn put<S: Sink>(sink: &mut S, records: &[Record], batch: Option<&Batch>) -> Result<(), ConnectError> {
-    let mut pause = Duration::from_millis(200);
-    for _ in 0..RETRIES {
-        match sink.put(records, batch).await {
-            Err(error) if error.is_passing() => {
-                tracing::warn!("records wait, and are written again in {pause:?}: {error}");
-                sleep(pause).await;
-                pause *= 3;
+async fn put<S: Sink>(
+    context: &Context,
+    sink: &mut S,
+    records: &[Record],
+    batch: Option<&Batch>,
+) -> Result<(), ConnectError> {
+    let (began, mut pause) = (Instant::now(), Duration::from_millis(200));
+    let (mut retries, mut is_reported) = (0, false);
+    loop {
+        let error = match sink.put(records, batch).await {
+            Err(error) if error.is_passing() => error,
+            result => {
+                if is_reported {
+                    context.works().await;
+                }
+                return result;
             }
-            result => return result,
+        };
+        if began.elapsed() >= PATIENCE {
+            context.waits(&error).await;
+            is_reported = true;
         }
+        if retries == RETRIES {
+            return Err(error);
+        }
+        tracing::warn!("records wait, and are written again in {pause:?}: {error}");
+        sleep(pause).await;
+        (retries, pause) = (retries + 1, pause * 3);
     }
-    sink.put(records, batch).await
 }
 
 impl Reading<'_> {

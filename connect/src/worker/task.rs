@@ -1,6 +1,7 @@
 //! The context of a task, and its supervision after errors.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -14,6 +15,9 @@ use crate::settings::{Given, Settings, Tables};
 
 /// After running for this long, a task's earlier failures no longer count.
 const SOUND: Duration = Duration::from_secs(60);
+
+/// A failure after this much waiting is reported at once. With long timeouts, further attempts would take minutes.
+pub const PATIENCE: Duration = Duration::from_secs(10);
 
 /// A signal to stop, sent by dropping the sender.
 #[derive(Clone, Debug)]
@@ -39,6 +43,8 @@ pub struct Context {
     pub(crate) stopping: Stopping,
     /// All settings that it may have.
     pub(crate) tables: Tables,
+    /// Whether its last report in this attempt says that it works.
+    pub(crate) is_working: Arc<AtomicBool>,
 }
 
 impl Context {
@@ -56,7 +62,16 @@ impl Context {
 
     /// Reports that the task is running.
     pub async fn works(&self) {
+        self.is_working.store(true, Ordering::Relaxed);
         self.shared.report(&self.unit(), "RUNNING", None).await;
+    }
+
+    /// Reports that the task waits for another system, until [`Context::works`] is called.
+    pub async fn waits(&self, error: &ConnectError) {
+        self.is_working.store(false, Ordering::Relaxed);
+        let trace = describe(&self.connector, Some(self.task), error);
+        let trace = format!("{trace}\nIt is tried again.");
+        self.shared.report(&self.unit(), "FAILED", Some(trace)).await;
     }
 
     /// The connector's committed positions.
@@ -109,7 +124,7 @@ impl Retries {
 }
 
 /// Runs a task until it is stopped. While another system is unavailable, retries with growing pauses, and reports
-/// that in the status after some attempts. After any other error, the task is FAILED until its settings change or it
+/// that in the status after some attempts or a slow one. After any other error, the task is FAILED until its settings change or it
 /// is restarted.
 pub async fn supervise(run: Run, context: Context) {
     let unit = context.unit();
@@ -124,7 +139,9 @@ pub async fn supervise(run: Run, context: Context) {
             Err(error) => Err(error.clone()),
         };
         let Err(error) = ran else { return };
-        if failures == 0 || began.elapsed() > SOUND {
+        // An attempt that only waited for its timeout was not sound, however long it took.
+        let has_worked = context.is_working.swap(false, Ordering::Relaxed);
+        if failures == 0 || has_worked && began.elapsed() > SOUND {
             (failures, failing_since) = (0, Instant::now());
         }
         failures += 1;
@@ -145,7 +162,7 @@ pub async fn supervise(run: Run, context: Context) {
         };
         let pause = retries.pause(failures);
         tracing::warn!(connector, task, failures, "again in {pause:?}: {error}");
-        if i64::from(failures) == retries.attempts {
+        if i64::from(failures) >= retries.attempts || !has_worked && began.elapsed() >= PATIENCE {
             let trace = format!(
                 "{trace}\nIt is tried again, at the latest every {:?}.",
                 retries.pause_max

@@ -2,22 +2,30 @@
 
 import gzip
 import json
+import shutil
 import sqlite3
+import subprocess
 from pathlib import Path
 from urllib.parse import unquote
 
+import broker as brokers
 import pytest
 from databases import Redis
 from test_connect import PLAIN, beside_connect, produce
 from unanswered import Proxy, check_once, serve, wait_for_offset
-from worker import read
+from worker import Refused, read
 
 PROGRAMS = Path(__file__).resolve().parents[3] / "connect/examples/programs"
 
 
 @pytest.fixture(scope="module")
-def pair():
-    klamm, connect = beside_connect(enter=["env", f"CONNECT_PROGRAM_PATH={PROGRAMS}"])
+def programs(tmp_path_factory):
+    return shutil.copytree(PROGRAMS, tmp_path_factory.mktemp("programs"), dirs_exist_ok=True)
+
+
+@pytest.fixture(scope="module")
+def pair(programs):
+    klamm, connect = beside_connect(enter=["env", f"CONNECT_PROGRAM_PATH={programs}"])
     yield klamm, connect
     klamm.remove()
 
@@ -48,6 +56,52 @@ def test_a_redis_stream_gets_each_record_once_and_a_refused_batch_is_not_lost(pa
         assert numbers() == [12, 13]
     finally:
         redis.remove()
+
+
+def test_a_batch_that_redis_refuses_halfway_goes_on_where_it_stopped(pair):
+    klamm, connect = pair
+    redis = Redis()
+    try:
+        # A batch of one record has two commands. Redis runs the first, and refuses the second.
+        redis.ask("ACL", "SETUSER", "default", "-expire")
+        produce(klamm.bootstrap, "halfway", [(None, {"n": 1})])
+        settings = {"connector.class": "com.redis.kafka.connect.RedisSinkConnector", "redis.host": "127.0.0.1", "topics": "halfway",
+                    "redis.port": redis.port, "redis.exactly.once": True, "redis.key.ttl": 3600, **PLAIN}
+        connect.ask("PUT", "/connectors/halfway/config", settings)
+        connect.wait_for("halfway", "FAILED", trace="halfway-0 at offset 0")
+        assert (redis.ask("XLEN", "halfway"), redis.ask("TTL", "halfway")) == ("1", "-1")
+        redis.ask("ACL", "SETUSER", "default", "+expire")
+        connect.ask("POST", "/connectors/halfway/tasks/0/restart")
+        wait_for_offset(connect, "halfway", 1)
+        assert redis.ask("XLEN", "halfway") == "1" and int(redis.ask("TTL", "halfway")) > 0
+    finally:
+        redis.remove()
+
+
+def test_the_workers_keys_go_only_to_its_own_store_whose_certificate_is_checked(tmp_path):
+    subprocess.run([brokers.klamm_binary(), "tls", "new", "--dir", tmp_path], check=True, capture_output=True)
+    own, foreign = [], []
+    store = lambda requests: lambda *request: (requests.append(request), (200, b""))[1]
+    url = f"https://127.0.0.1:{serve(store(own), tmp_path / 'broker.pem')}"
+    klamm, connect = beside_connect(enter=["env", "AWS_ACCESS_KEY_ID=key", "AWS_SECRET_ACCESS_KEY=secret", f"AWS_ENDPOINT_URL={url}"])
+    try:
+        produce(klamm.bootstrap, "secret", [(None, {"n": 1})])
+        keyless = {name: value for name, value in s3(serve(store(foreign))).items() if not name.startswith("aws.")}
+        settings = {**keyless, **PLAIN, "topics": "secret", "errors.retry.timeout": 0}
+        for name, change, words in [
+            ("foreign", {}, "AWS_ENDPOINT_URL to the same address"),
+            ("region", {"store.url": "", "s3.region": "x.compute-1"}, "s3.region: a name"),
+            ("untrusted", {"store.url": url}, "certificate"),
+        ]:
+            connect.ask("PUT", f"/connectors/{name}/config", {**settings, **change})
+            connect.wait_for(name, "FAILED", trace=words)
+        assert own == foreign == []
+        trusting = {**settings, "store.url": url, "s3.ssl.truststore.location": str(tmp_path / "ca.pem")}
+        connect.ask("PUT", "/connectors/trusting/config", trusting)
+        wait_for_offset(connect, "trusting", 1)
+        assert [(method, body) for method, _, body in own] == [("GET", b""), ("PUT", b'{"n":1}\n')]
+    finally:
+        klamm.remove()
 
 
 def test_objects_have_each_record_once_even_if_the_wall_clock_names_them(pair):
@@ -92,3 +146,23 @@ def test_the_example_programs_copy_a_file_into_sqlite(pair, tmp_path):
     ]:
         connect.ask("PUT", f"/connectors/{name}/config", settings)
         connect.wait_for(name, "FAILED", trace=words)
+
+
+def test_a_silent_program_is_reported_after_its_first_timeout(pair, programs, tmp_path):
+    klamm, connect = pair
+    awake = tmp_path / "awake"
+    for name, script in [("mute", "cat > /dev/null"), ("deaf", f"read a; echo {{}}; while read a; do [ -e {awake} ] && echo {{}}; done")]:
+        (programs / name).write_text(f"#!/bin/sh\n{script}\n")
+        (programs / name).chmod(0o755)
+    produce(klamm.bootstrap, "deaf", [(None, {"n": 1})])
+    mute = {"connector.class": "ProgramSource", "program": "mute"}
+    deaf = {"connector.class": "ProgramSink", "program": "deaf", "topics": "deaf", "program.timeout.ms": 10000, **PLAIN}
+    connect.ask("PUT", "/connectors/mute/config", mute)
+    connect.ask("PUT", "/connectors/deaf/config", deaf)
+    connect.wait_for("mute", "FAILED", trace="no answer within 10s (program.start.timeout.ms)")
+    connect.wait_for("deaf", "FAILED", trace="no answer within 10s (program.timeout.ms)")
+    awake.touch()
+    connect.wait_for("deaf")
+    wait_for_offset(connect, "deaf", 1)
+    with pytest.raises(Refused, match="400.*tasks.max: Value must be no more than 32"):
+        connect.ask("PUT", "/connectors/mute/config", {**mute, "tasks.max": 1000})

@@ -2,6 +2,7 @@
 
 import contextlib
 import socket
+import ssl
 import threading
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
@@ -64,8 +65,8 @@ def wait_for_offset(connect, name, offset):
     eventually(lambda: sum(entry["offset"]["kafka_offset"] for entry in offsets()), offset)
 
 
-def serve(handle):
-    """The port of an HTTP server; `handle(method, path, body)` gives status and body."""
+def serve(handle, certificate=None):
+    """The port of an HTTP server; `handle(method, path, body)` gives status and body. With a certificate, it speaks TLS."""
 
     class Handler(BaseHTTPRequestHandler):
         protocol_version = "HTTP/1.1"
@@ -80,5 +81,9 @@ def serve(handle):
         do_PUT = do_POST = do_GET
 
     server = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
+    if certificate:
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        context.load_cert_chain(certificate)
+        server.socket = context.wrap_socket(server.socket, server_side=True)
     threading.Thread(target=server.serve_forever, daemon=True).start()
     return server.server_port

@@ -35,7 +35,17 @@ pub struct Bucket {
 impl Bucket {
     pub fn of(settings: &Settings) -> Result<Bucket, ConnectError> {
         let name = settings.text("s3.bucket.name").to_owned();
-        let amazon = format!("https://s3.{}.amazonaws.com", settings.text("s3.region"));
+        let region = settings.text("s3.region");
+        // It is part of the name of the host that gets the worker's keys.
+        if !region
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
+        {
+            return Err(ConnectError::Config(
+                "s3.region: a name such as eu-central-1 is wanted".to_owned(),
+            ));
+        }
+        let amazon = format!("https://s3.{region}.amazonaws.com");
         let url = settings.optional("store.url").unwrap_or(&amazon);
         let (is_secure, host) = match url.trim_end_matches('/').split_once("://") {
             Some((scheme @ ("http" | "https"), host)) if !host.contains(['/', '@']) => {
