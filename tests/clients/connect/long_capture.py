@@ -1,5 +1,6 @@
 """Change data capture under load, and through failures of PostgreSQL: `tests/clients/run connect-long`."""
 
+import contextlib
 import json
 import os
 import random
@@ -9,12 +10,27 @@ import subprocess
 
 import broker as brokers
 import pytest
-from databases import Postgres
+from databases import Postgres, Server
 from originals import Original, debezium
 from test_capture import capture, changes, pause
 from test_connect import change_capture, connect, eventually, klamm, pair  # noqa: F401 (fixtures)
 from test_originals import differences, told
-from worker import PATIENCE, read
+from worker import PATIENCE, Connect, read
+
+
+class Worker(Server):
+    """`klamm connect`, alone."""
+
+    def __init__(self, klamm):
+        self.klamm = klamm
+        super().__init__()
+        self.connect = Connect(f"http://127.0.0.1:{self.port}")
+
+    def command(self):
+        return [self.klamm.binary, "connect", "--bootstrap-server", self.klamm.bootstrap, "--listen", f"http://127.0.0.1:{self.port}"]
+
+    def answers(self):
+        return "connect: listening on" in (self.dir / "log").read_text()
 
 
 @pytest.fixture
@@ -56,6 +72,43 @@ def test_an_incremental_snapshot_under_load_has_each_row_once_through_kills(klam
             last[id] = n
     assert (last, copied) == (rows, sorted(rows))
     connect.ask("DELETE", "/connectors/load")
+
+
+def test_all_tables_of_pgbench_are_equal_row_by_row_after_kills_of_worker_broker_and_database(postgres):
+    quiet = {"env": postgres.environment(), "stdout": subprocess.DEVNULL, "stderr": subprocess.DEVNULL}
+    subprocess.run(["pgbench", "-i", "-q", "-I", "dtGp"], check=True, **quiet)
+    postgres.sql("DELETE FROM pgbench_accounts WHERE aid > 2000; ALTER TABLE pgbench_history ADD id serial PRIMARY KEY")
+    columns = {"accounts": ["aid", "abalance"], "tellers": ["tid", "tbalance"], "branches": ["bid", "bbalance"],
+               "history": ["id", "aid", "tid", "delta"]}
+    with contextlib.ExitStack() as stack:
+        klamm = brokers.Klamm(brokers.quiet_port(), **{"klamm.connect.listeners": ""})
+        stack.callback(klamm.remove)
+        worker = Worker(klamm)
+        stack.callback(worker.remove)
+        settings = change_capture(postgres, "all", **{"table.include.list": "public.pgbench_.*"})
+        worker.connect.ask("PUT", "/connectors/all/config", settings)
+        # An unfinished first copy would be repeated. The history is empty, so its first record comes after that copy.
+        worker.connect.wait_for("all")
+        subprocess.run(["pgbench", "-n", "-t", "1"], check=True, **quiet)
+        read(klamm.bootstrap, "all.public.pgbench_history", 1)
+        count = lambda: int(postgres.sql("SELECT count(*) FROM pgbench_history")[0][0])
+        for server in (worker, klamm, postgres):
+            before, load = count(), subprocess.Popen(["pgbench", "-n", "-c", "2", "-R", "200", "-T", "600"], **quiet)
+            stack.callback(load.kill)
+            read(klamm.bootstrap, "all.public.pgbench_history", before + 100, more=0)
+            server.kill9()
+            server.start()
+            load.kill()
+            load.wait()
+        eventually(lambda: postgres.sql("SELECT count(*) FROM pg_stat_activity WHERE application_name = 'pgbench'"), [["0"]])
+        [[accounts]] = postgres.sql("SELECT count(*) FROM pgbench_history WHERE aid <= 2000")
+        records = {"accounts": 2000 + int(accounts), "tellers": 10 + count(), "branches": 1 + count(), "history": count()}
+        for table, names in columns.items():
+            messages = read(klamm.bootstrap, f"all.public.pgbench_{table}", records[table], more=1)
+            assert len(messages) == records[table], table
+            rows = [json.loads(message.value())["after"] for message in messages]
+            last = {row[names[0]]: [str(row[name]) for name in names] for row in rows}
+            assert sorted(last.values()) == sorted(postgres.sql(f"SELECT {', '.join(names)} FROM pgbench_{table}")), table
 
 
 def test_an_incremental_snapshot_is_recorded_as_by_debezium(klamm, connect, postgres):
