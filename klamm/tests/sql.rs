@@ -50,7 +50,7 @@ impl Sql {
         answer
     }
 
-    /// Starts a push query; returns the connection with its answer.
+    /// Starts a query; returns the connection with its answer.
     fn pushed(&self, query: &str) -> TcpStream {
         let mut stream = TcpStream::connect(&self.address).unwrap();
         stream.set_read_timeout(Some(PATIENCE)).unwrap();
@@ -58,7 +58,7 @@ impl Sql {
         let length = body.len();
         write!(
             stream,
-            "POST /query HTTP/1.1\r\nHost: sql\r\nContent-Length: {length}\r\n\r\n{body}"
+            "POST /query HTTP/1.1\r\nHost: sql\r\nConnection: close\r\nContent-Length: {length}\r\n\r\n{body}"
         )
         .unwrap();
         let mut head = String::new();
@@ -377,6 +377,26 @@ fn a_stream_meets_a_table_of_many_fetches_as_it_was_at_its_time() {
         replaced.contains(r#"["59"]"#) && !replaced.contains(r#"["k"]"#),
         "{replaced}"
     );
+}
+
+/// The query cannot finish before the late record is written: its answer is too large for the buffers on its way.
+#[test]
+fn a_pull_query_ends_with_the_records_that_existed_when_it_began() {
+    let broker = Broker::start(SETTINGS);
+    let sql = Sql::of(&broker);
+    sql.done("CREATE STREAM s (v VARCHAR) WITH (KAFKA_TOPIC='s', VALUE_FORMAT='KAFKA', PARTITIONS=1);");
+    klamm(
+        &broker,
+        "produce s",
+        &format!("{}\n", "x".repeat(10_000)).repeat(1500),
+    );
+    let mut stream = sql.pushed("SELECT * FROM s;");
+    stream.read_exact(&mut [0; 5000]).unwrap();
+    klamm(&broker, "produce s", "late\n");
+    let mut rest = String::new();
+    stream.read_to_string(&mut rest).unwrap();
+    assert_eq!(rest.matches("x\"]").count(), 1500);
+    assert!(!rest.contains("late"));
 }
 
 #[test]

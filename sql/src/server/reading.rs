@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use klamm_client::admin::{Target, TimeSpec};
-use klamm_client::consumer::Start;
+use klamm_client::consumer::{Consumer, Start};
 use klamm_client::{Admin, Cluster};
 use klamm_protocol::Str;
 use tokio::sync::{mpsc, oneshot};
@@ -39,7 +39,7 @@ pub enum Extent {
     New,
     /// Those that exist, and those that arrive.
     All,
-    /// Those that exist: a pull query.
+    /// Those that exist when it begins: a pull query.
     Present,
     /// Those at so many last offsets of each partition: a dry run.
     Sample(u32),
@@ -161,22 +161,23 @@ impl Reader {
 
     async fn read(&mut self, means: &Means, extent: Extent) -> Result<(), Failure> {
         let cluster = Cluster::connect(means.options.clone()).await?;
-        let starts = starts(&Admin::new(cluster.clone()), &self.topology, extent).await?;
+        let admin = Admin::new(cluster.clone());
+        let starts = starts(&admin, &self.topology, extent).await?;
         let places: Vec<Place> = starts.iter().map(|(place, _)| place.clone()).collect();
         let mut inbox = Inbox::new(places.clone());
         let mut consumer = inbox::consumer(&cluster, starts);
         let mut table = Table::new(&means.budget);
         let is_table =
             extent == Extent::Present && self.topology.inputs.iter().any(|input| input.from.is_table());
-        let ends = matches!(extent, Extent::Present | Extent::Sample(_));
-        while !(self.is_over() || ends && inbox.lag() == Some(0)) {
-            inbox.hold(&mut consumer);
-            consumer
-                .poll(IDLE)
-                .await?
-                .into_iter()
-                .for_each(|record| inbox.push(record));
-            inbox.set_unfetched(|place| consumer.lag(place));
+        let is_finite = matches!(extent, Extent::Present | Extent::Sample(_));
+        // The ends are fixed first: a topic may be written faster than this query reads it.
+        let mut ends = BTreeMap::new();
+        if is_finite {
+            let all = places.iter().cloned().collect();
+            ends = admin.targets(&all, Target::Time(TimeSpec::Latest)).await?;
+        }
+        while !(self.is_over() || is_finite && inbox.lag() == Some(0)) {
+            fill(&mut inbox, &mut consumer, &ends).await?;
             while !self.is_over()
                 && let Some((at, mut record)) = inbox.pop()
             {
@@ -264,6 +265,32 @@ impl Reader {
         self.share.hold(self.state.bytes()).map_err(Failure::Said)?;
         Ok(rows)
     }
+}
+
+/// Fetches more records. Of a partition in `ends`, only those before that offset count.
+async fn fill(
+    inbox: &mut Inbox,
+    consumer: &mut Consumer,
+    ends: &BTreeMap<Place, i64>,
+) -> Result<(), Failure> {
+    let end_of = |place: &Place| ends.get(place).copied().unwrap_or(i64::MAX);
+    inbox.hold(consumer);
+    for (place, next) in consumer.positions() {
+        if next >= end_of(&place) && consumer.lag(&place).is_some() {
+            consumer.hold(&place, true);
+        }
+    }
+    for record in consumer.poll(IDLE).await? {
+        if record.offset < end_of(&(record.topic.clone(), record.partition)) {
+            inbox.push(record);
+        }
+    }
+    let positions = consumer.positions();
+    inbox.set_unfetched(|place| {
+        let left = end_of(place).saturating_sub(*positions.get(place)?);
+        Some(consumer.lag(place)?.min(left.max(0)))
+    });
+    Ok(())
 }
 
 /// The partitions of a query's sources, those of tables first, and where to begin in them.
