@@ -22,7 +22,7 @@ mod topology;
 mod work;
 mod write;
 
-pub use event::{Event, Output, Record};
+pub use event::{Event, Headers, Output, Record};
 pub use state::{Memory, State};
 #[cfg(test)]
 pub use topology::Input;
@@ -103,6 +103,7 @@ impl Task {
             context: &self.context,
             outputs: &mut done.outputs,
             faults: &mut done.faults,
+            made_bytes: 0,
         };
         let topology = &self.topology;
         match topology.inputs[input].read(record) {
@@ -157,6 +158,12 @@ impl State for Counting<'_> {
     }
 }
 
+fn is_too_large(key: &[Value]) -> bool {
+    // A key that is small in memory need not be encoded to know.
+    let mut room = KEY_BYTES_MAX / 2;
+    !key.iter().all(|value| value.fits(&mut room)) && state::key_bytes(key, None).len() > KEY_BYTES_MAX
+}
+
 fn progress_key(step: usize) -> Vec<u8> {
     vec![u8::MAX, u8::try_from(step).unwrap_or(u8::MAX)]
 }
@@ -170,8 +177,7 @@ impl Topology {
         };
         let step = &self.steps[at];
         let at = step.slot;
-        let is_too_large = |key: &Row| state::key_bytes(key, None).len() > KEY_BYTES_MAX;
-        if step.action.has_state() && event.key.as_ref().is_some_and(is_too_large) {
+        if step.action.has_state() && event.key.as_ref().is_some_and(|key| is_too_large(key)) {
             work.faults.push(format!(
                 "Skipping a record whose key has more than {KEY_BYTES_MAX} bytes"
             ));
@@ -179,22 +185,22 @@ impl Topology {
         }
         let mut made = Vec::new();
         match &step.action {
-            Action::Filter(code) => made.extend(filtered(event, code, work)),
-            Action::Select(codes) => {
-                let (row, before) = {
-                    let mut select = |row: &Row| selected(row, codes, work);
-                    let row = event.row.as_ref().map(&mut select);
-                    (
-                        row,
-                        event
-                            .before
-                            .as_ref()
-                            .map(|before| before.as_ref().map(&mut select)),
-                    )
-                };
-                made.push(Event { row, before, ..event });
+            Action::Filter(code) => {
+                if let Some(event) = filtered(event, code, work) {
+                    self.pass(step.to, event, work);
+                }
             }
-            Action::Explode(calls) => exploded(&event, calls, work, &mut made),
+            Action::Select(codes) => {
+                let mut select = |row: &Row| selected(row, codes, work);
+                let row = event.row.as_ref().map(&mut select);
+                // Only later steps need the row before.
+                let before = event.before.as_ref().filter(|_| step.to.is_some());
+                let before = before.map(|before| before.as_ref().map(&mut select));
+                self.pass(step.to, Event { row, before, ..event }, work);
+            }
+            Action::Explode(calls) => {
+                exploded(&event, calls, work, |event, work| self.pass(step.to, event, work))
+            }
             Action::Rekey(codes) => rekeyed(event, codes, work, &mut made),
             Action::Through(writer) => {
                 writer.through(&event, work.outputs);

@@ -9,6 +9,9 @@ use crate::value::{Row, Value};
 /// The largest row that a SELECT may make, in bytes.
 const ROW_BYTES_MAX: usize = 64 << 20;
 
+/// Table functions make no more rows once the steps have made so many bytes of rows for one record.
+const MADE_BYTES_MAX: usize = 256 << 20;
+
 fn frame<'a>(row: &'a [Value], context: &'a Context) -> Frame<'a> {
     Frame {
         row,
@@ -50,29 +53,65 @@ pub fn selected(row: &Row, codes: &[Code], work: &mut Work<'_>) -> Row {
         work.faults.push(fault);
         Value::Null
     };
-    codes.iter().map(one).collect()
+    let row: Row = codes.iter().map(one).collect();
+    work.made_bytes += (ROW_BYTES_MAX - room).max(size_of_val(&row[..]));
+    row
 }
 
-pub fn exploded(event: &Event, calls: &[table::Call], work: &mut Work<'_>, made: &mut Vec<Event>) {
+/// Gives each row of the table functions to `pass`, until the record has made too much.
+pub fn exploded(
+    event: &Event,
+    calls: &[table::Call],
+    work: &mut Work<'_>,
+    mut pass: impl FnMut(Event, &mut Work<'_>),
+) {
     let Some(row) = &event.row else { return };
+    let has_room = |work: &mut Work<'_>| {
+        let has_room = work.made_bytes <= MADE_BYTES_MAX;
+        if !has_room {
+            let mib = MADE_BYTES_MAX >> 20;
+            work.faults.push(format!(
+                "Skipping rows: those of one record have more than {mib} MiB"
+            ));
+        }
+        has_room
+    };
     let mut columns = Vec::new();
     for call in calls {
         let arguments = selected(row, &call.arguments, work);
-        columns.push((call.form.run)(&arguments).unwrap_or_else(|fault| {
+        if !has_room(work) {
+            return;
+        }
+        let column = (call.form.run)(&arguments).unwrap_or_else(|fault| {
             work.faults.push(fault);
             Vec::new()
-        }));
+        });
+        // CUBE_EXPLODE makes thousands of arrays from a short one.
+        let inner = |value: &Value| match value {
+            Value::Array(elements) => size_of_val(&**elements),
+            _ => 0,
+        };
+        work.made_bytes += column.iter().map(inner).sum::<usize>();
+        columns.push(column);
     }
     let longest = columns.iter().map(Vec::len).max().unwrap_or(0);
     for at in 0..longest {
+        if !has_room(work) {
+            return;
+        }
         let more = columns
             .iter()
             .map(|column| column.get(at).cloned().unwrap_or_default());
-        let row = row.iter().cloned().chain(more).collect();
-        made.push(Event {
+        let row: Row = row.iter().cloned().chain(more).collect();
+        work.made_bytes += size_of_val(&row[..]);
+        let event = Event {
+            key: event.key.clone(),
             row: Some(row),
-            ..event.clone()
-        });
+            before: event.before.clone(),
+            headers: event.headers.clone(),
+            ..*event
+        };
+        pass(event, work);
     }
 }
 

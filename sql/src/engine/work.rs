@@ -22,6 +22,8 @@ pub struct Work<'a> {
     pub context: &'a Context,
     pub outputs: &'a mut Vec<Output>,
     pub faults: &'a mut Vec<Fault>,
+    /// The size of all rows that steps have made for this record.
+    pub made_bytes: usize,
 }
 
 impl Progress {

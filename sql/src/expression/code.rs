@@ -13,6 +13,12 @@ use crate::language::{Arithmetic, Comparison};
 use crate::types::Type;
 use crate::value::{Value, cast, decimal_from_double, rounded};
 
+/// Steps of an operation with decimals.
+const DECIMAL_STEPS: usize = 2000;
+
+/// The largest result of one, which has some 2,500 digits. REDUCE could double them for each element.
+const DECIMAL_BYTES_MAX: usize = 8 << 10;
+
 /// The data for running an expression.
 #[derive(Clone, Copy, Debug)]
 pub struct Frame<'a> {
@@ -106,10 +112,15 @@ impl Code {
                 _ => Value::Null,
             },
             Code::Negate(inner) => negated(&*inner.run(frame)?)?,
-            Code::Arithmetic(operator, ty, a, b) => made(
-                arithmetic(*operator, ty, &*a.run(frame)?, &*b.run(frame)?)?,
-                frame,
-            )?,
+            Code::Arithmetic(operator, ty, a, b) => {
+                if matches!(ty, Type::Decimal(_)) {
+                    frame.context.work(DECIMAL_STEPS)?;
+                }
+                made(
+                    arithmetic(*operator, ty, &*a.run(frame)?, &*b.run(frame)?)?,
+                    frame,
+                )?
+            }
             Code::Compare(comparison, a, b) => {
                 let (a, b) = (a.run(frame)?, b.run(frame)?);
                 frame.context.look(&a)?;
@@ -382,7 +393,11 @@ fn arithmetic(operator: Arithmetic, ty: &Type, a: &Value, b: &Value) -> Result<V
                 Arithmetic::Divide => a / b,
                 Arithmetic::Modulus => a % b,
             };
-            Value::decimal(rounded(&result, digits.scale))
+            let result = Value::decimal(rounded(&result, digits.scale));
+            if !result.fits(&mut { DECIMAL_BYTES_MAX }) {
+                return Err("a decimal has too many digits".to_owned());
+            }
+            result
         }
         (_, Value::Text(a), Value::Text(b)) => Value::text(format!("{a}{b}")),
         _ => Value::Null,

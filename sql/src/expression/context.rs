@@ -5,16 +5,12 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use regex::Regex;
-
+use super::regex::Compiled;
 use crate::time::Pattern;
 use crate::value::Value;
 
 /// How many patterns of each kind are kept.
 const PATTERNS_MAX: usize = 16;
-
-/// The sizes that a compiled regular expression may have, in bytes. The smallest one that suffices tells its cost.
-const REGEX_BYTES: [usize; 4] = [16 << 10, 64 << 10, 256 << 10, 1 << 20];
 
 /// The work that all expressions together may do for one record of an input, in steps of about a nanosecond: functions
 /// in lambdas multiply it without end.
@@ -44,14 +40,6 @@ pub struct Context {
     faults: RefCell<Vec<Fault>>,
 }
 
-/// A regular expression.
-#[derive(Debug)]
-pub struct Compiled {
-    pub regex: Regex,
-    /// The worst number of steps for a byte of text.
-    steps: usize,
-}
-
 impl Context {
     pub fn new(seed: u64) -> Context {
         Context {
@@ -69,7 +57,8 @@ impl Context {
     pub fn note(&self, fault: Fault) {
         let mut faults = self.faults.borrow_mut();
         if faults.len() < FAULTS_MAX {
-            faults.push(fault);
+            // It may quote a value of any size.
+            faults.push(format!("{fault:.1000}"));
         }
     }
 
@@ -135,28 +124,10 @@ impl Context {
         kept(&self.patterns, text, || Pattern::new(text))
     }
 
-    /// The regular expression, to be used once with this text.
-    pub fn regex(&self, pattern: &str, text: &str) -> Result<Rc<Compiled>, Fault> {
-        let compiled = kept(&self.regexes, pattern, || self.compile(pattern))?;
-        self.work(text.len().saturating_mul(compiled.steps))?;
-        Ok(compiled)
-    }
-
-    fn compile(&self, pattern: &str) -> Result<Compiled, Fault> {
-        let mut failure = String::new();
-        for bytes in REGEX_BYTES {
-            self.work(32 * bytes)?;
-            match regex::RegexBuilder::new(pattern).size_limit(bytes).build() {
-                Ok(regex) => {
-                    let steps = bytes / 128;
-                    return Ok(Compiled { regex, steps });
-                }
-                Err(error) => failure = error.to_string(),
-            }
-        }
-        Err(format!(
-            "Invalid regular expression pattern: {pattern}: {failure}"
-        ))
+    pub fn regex(&self, pattern: &str) -> Result<Rc<Compiled>, Fault> {
+        kept(&self.regexes, pattern, || {
+            Compiled::new(pattern, &|steps| self.work(steps))
+        })
     }
 }
 

@@ -6,6 +6,7 @@ mod code;
 mod coerce;
 mod context;
 mod later;
+mod regex;
 
 pub use check::{Checked, Checker, Refused, Scope, ScopeColumn, resolve_type};
 pub use code::{Code, Frame};

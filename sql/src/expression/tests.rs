@@ -251,6 +251,14 @@ fn work_that_is_multiplied_for_a_record_ends() {
         format!("REDUCE({series}, '', (s, x) => s + '{}')", "a".repeat(1_000)),
         format!("FILTER({series}, x => {series} = {series})"),
         format!("TRANSFORM({series}, x => REGEXP_EXTRACT('(a|b|ab)*c', {text}))"),
+        "REGEXP_EXTRACT_ALL('.*b|a', LPAD('', 10000, 'a'))".to_owned(),
+        "REGEXP_REPLACE(LPAD('', 10000, 'a'), '.*b|a', '')".to_owned(),
+        "REGEXP_SPLIT_TO_ARRAY(LPAD('', 10000, 'a'), '.*b|a')".to_owned(),
+        format!("REGEXP_EXTRACT('(?i){}', T)", r"[\s\S]{0}".repeat(1000)),
+        format!("INSTR({text}, LPAD('b', 500000, 'a'))"),
+        format!("SPLIT(TO_BYTES({text}, 'utf8'), TO_BYTES(LPAD('b', 500000, 'a'), 'utf8'))"),
+        "EXTRACTJSONFIELD(LPAD('', 50000, '[') + LPAD('', 50000, ']'), '$' + LPAD('', 90000, '[0]'))"
+            .to_owned(),
         format!("TRANSFORM({series}, x => {text} LIKE '%{}b')", "a".repeat(1_000)),
     ] {
         let context = Context::new(1);
@@ -260,6 +268,44 @@ fn work_that_is_multiplied_for_a_record_ends() {
         assert_eq!(error, "the record needs too much computation", "{expression}");
         context.begin(0);
         assert_eq!(run_in(&context, "1 + 1"), Ok("2".to_owned()), "the next record");
+    }
+}
+
+#[test]
+fn long_values_take_time_in_proportion_or_are_refused() {
+    let (low, high) = ("GENERATE_SERIES(1, 50000)", "GENERATE_SERIES(50000, 100000)");
+    let object =
+        format!("'{{' + ARRAY_JOIN(TRANSFORM({low}, x => '\"' + CAST(x AS STRING) + '\":1')) + '}}'");
+    check(&[
+        (&format!("ARRAY_INTERSECT({low}, {high})"), "[50000]"),
+        (&format!("ARRAY_LENGTH(ARRAY_EXCEPT({low}, {high}))"), "49999"),
+        (
+            &format!("ARRAY_LENGTH(JSON_KEYS(JSON_CONCAT({object}, '{{\"7\":2}}')))"),
+            "50000",
+        ),
+        (
+            r"LEN(REGEXP_REPLACE(LPAD('', 30000, 'ab '), '\w+', 'x'))",
+            "20000",
+        ),
+        (
+            r"LEN(REGEXP_REPLACE(LPAD('', 3000, 'éb '), '\b\w+', 'x'))",
+            "2000",
+        ),
+    ]);
+    for (expression, words) in [
+        (
+            "REDUCE(GENERATE_SERIES(1, 100), 2.5, (s, x) => s * s)",
+            "too many digits",
+        ),
+        (
+            "REGEXP_EXTRACT(LPAD('', 100000, 'a'), T)",
+            "more than 16384 bytes",
+        ),
+        ("REGEXP_EXTRACT(LPAD('', 4000, '()'), T)", "too many groups"),
+        ("SPLIT(LPAD('', 1000000, 'a'), '')", "more than 16 MiB"),
+    ] {
+        let error = run(expression).expect_err(expression);
+        assert!(error.contains(words), "{expression}: {error}");
     }
 }
 

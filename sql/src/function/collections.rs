@@ -1,9 +1,8 @@
 //! Arrays and maps, lambdas over them, and functions that choose one of several values.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::collections::BTreeSet;
 
-use super::{Definition, Outcome, Room, Run, elements, entries, string, whole};
+use super::{Definition, Outcome, Room, Run, array, elements, entries, map, string, whole};
 use crate::expression::Context;
 use crate::value::Value;
 
@@ -56,13 +55,7 @@ pub(super) const ALL: &[Definition] = &[
         about: "Each element once that is not in the second array",
         forms: &[(
             "ARRAY<T>, ARRAY<T> -> ARRAY<T>",
-            Run::Strict(|a, _| {
-                Ok(distinct(
-                    elements(a, 0)
-                        .iter()
-                        .filter(|value| !elements(a, 1).contains(value)),
-                ))
-            }),
+            Run::Strict(|a, _| Ok(compared(a, false))),
         )],
     },
     Definition {
@@ -70,13 +63,7 @@ pub(super) const ALL: &[Definition] = &[
         about: "Each element once that is in both arrays",
         forms: &[(
             "ARRAY<T>, ARRAY<T> -> ARRAY<T>",
-            Run::Strict(|a, _| {
-                Ok(distinct(
-                    elements(a, 0)
-                        .iter()
-                        .filter(|value| elements(a, 1).contains(value)),
-                ))
-            }),
+            Run::Strict(|a, _| Ok(compared(a, true))),
         )],
     },
     Definition {
@@ -197,8 +184,18 @@ fn coalesce(a: &[Value], _: &Context) -> Outcome {
 }
 
 fn distinct<'a>(values: impl Iterator<Item = &'a Value>) -> Value {
-    let mut seen = std::collections::BTreeSet::new();
+    let mut seen = BTreeSet::new();
     Value::array(values.filter(|value| seen.insert(*value)).cloned())
+}
+
+/// The distinct elements of the first array that are in the second one, or those that are not.
+fn compared(a: &[Value], is_in_second: bool) -> Value {
+    let second: BTreeSet<_> = elements(a, 1).iter().collect();
+    distinct(
+        elements(a, 0)
+            .iter()
+            .filter(|value| second.contains(value) == is_in_second),
+    )
 }
 
 fn known(a: &[Value]) -> impl Iterator<Item = &Value> {
@@ -261,15 +258,8 @@ fn slice(a: &[Value], _: &Context) -> Outcome {
     }
 }
 
-fn map(entries: impl IntoIterator<Item = (Value, Value)>) -> Value {
-    Value::Map(Arc::new(entries.into_iter().collect::<BTreeMap<_, _>>()))
-}
-
 fn as_map(a: &[Value], _: &Context) -> Outcome {
-    Ok(map(elements(a, 0)
-        .iter()
-        .cloned()
-        .zip(elements(a, 1).iter().cloned())))
+    map(elements(a, 0).iter().cloned().zip(elements(a, 1).iter().cloned()))
 }
 
 fn map_entries(a: &[Value], _: &Context) -> Outcome {
@@ -284,7 +274,7 @@ fn map_union(a: &[Value], _: &Context) -> Outcome {
     }
     let (first, second) = (entries(a, 0), entries(a, 1));
     let both = first.iter().chain(&*second);
-    Ok(map(both.map(|(key, value)| (key.clone(), value.clone()))))
+    map(both.map(|(key, value)| (key.clone(), value.clone())))
 }
 
 fn filter(a: &[Value], lambda: Lambda<'_>) -> Outcome {
@@ -305,28 +295,26 @@ fn filter(a: &[Value], lambda: Lambda<'_>) -> Outcome {
                     kept.push((key.clone(), value.clone()));
                 }
             }
-            Ok(map(kept))
+            map(kept)
         }
         _ => Ok(Value::Null),
     }
 }
 
 fn transform(a: &[Value], lambda: Lambda<'_>) -> Outcome {
-    let mut room = Room::new();
     match &a[0] {
-        Value::Array(elements) => {
-            let made = elements
+        Value::Array(elements) => array(
+            elements
                 .iter()
-                .map(|element| room.take(lambda(1, std::slice::from_ref(element))?));
-            Ok(Value::Array(made.collect::<Result<_, _>>()?))
-        }
+                .map(|element| lambda(1, std::slice::from_ref(element))),
+        ),
         Value::Map(entries) => {
-            let mut made = Vec::new();
+            let (mut made, mut room) = (Vec::new(), Room::new());
             for (key, value) in &**entries {
                 let entry = [key.clone(), value.clone()];
                 made.push((room.take(lambda(1, &entry)?)?, room.take(lambda(2, &entry)?)?));
             }
-            Ok(map(made))
+            map(made)
         }
         _ => Ok(Value::Null),
     }

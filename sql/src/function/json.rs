@@ -1,9 +1,8 @@
 //! Functions for text columns with JSON.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
-use super::{Definition, Outcome, Run, some_text, string};
+use super::{Definition, Outcome, Run, array, map, some_text, string};
 use crate::expression::Context;
 use crate::format;
 use crate::json;
@@ -61,7 +60,10 @@ pub(super) const ALL: &[Definition] = &[
     },
 ];
 
-fn extract(a: &[Value], _: &Context) -> Outcome {
+fn extract(a: &[Value], context: &Context) -> Outcome {
+    // Each part of the path parses what is left of the text.
+    let parts = string(a, 1).matches(['.', '[']).count();
+    context.work(parts.saturating_mul(string(a, 0).len()))?;
     // Text behind the first value is ignored, as in ksqlDB.
     let first =
         serde_json::Deserializer::from_str(string(a, 0)).into_iter::<Box<serde_json::value::RawValue>>();
@@ -107,8 +109,10 @@ fn concat(a: &[Value], _: &Context) -> Outcome {
     let objects: Option<Vec<_>> = texts.iter().map(|text| json::members(text)).collect();
     if let Some(objects) = objects {
         let mut members: Vec<(_, &str)> = Vec::new();
+        let mut places = BTreeMap::new();
         for (name, value) in objects.into_iter().flatten() {
-            match members.iter_mut().find(|(known, _)| *known == name) {
+            let at = *places.entry(name.clone()).or_insert(members.len());
+            match members.get_mut(at) {
                 Some(known) => known.1 = value,
                 None => members.push((name, value)),
             }
@@ -136,20 +140,20 @@ fn concat(a: &[Value], _: &Context) -> Outcome {
 
 fn items(a: &[Value], _: &Context) -> Outcome {
     let elements = json::elements(string(a, 0));
-    Ok(elements.map_or(Value::Null, |elements| {
-        Value::array(
+    elements.map_or(Ok(Value::Null), |elements| {
+        array(
             elements
                 .into_iter()
-                .map(|element| Value::text(json::compact(element))),
+                .map(|element| Ok(Value::text(json::compact(element)))),
         )
-    }))
+    })
 }
 
 fn keys(a: &[Value], _: &Context) -> Outcome {
     let members = json::members(string(a, 0));
-    Ok(members.map_or(Value::Null, |members| {
-        Value::array(members.into_iter().map(|(name, _)| Value::text(name)))
-    }))
+    members.map_or(Ok(Value::Null), |members| {
+        array(members.into_iter().map(|(name, _)| Ok(Value::text(name))))
+    })
 }
 
 fn records(a: &[Value], _: &Context) -> Outcome {
@@ -158,9 +162,7 @@ fn records(a: &[Value], _: &Context) -> Outcome {
     };
     let text = |value| json::string(value).map_or_else(|| json::compact(value), std::borrow::Cow::into_owned);
     let entry = |(name, value)| (Value::text(name), Value::text(text(value)));
-    Ok(Value::Map(Arc::new(
-        members.into_iter().map(entry).collect::<BTreeMap<_, _>>(),
-    )))
+    map(members.into_iter().map(entry))
 }
 
 fn to_json(a: &[Value], types: &[Type], _: &Context) -> Outcome {

@@ -66,6 +66,22 @@ impl Room {
     }
 }
 
+/// Collects elements, and stops once they are too large: a value takes many times the memory of a short text.
+fn array(elements: impl Iterator<Item = Outcome>) -> Outcome {
+    let mut room = Room::new();
+    let elements = elements.map(|element| room.take(element?));
+    Ok(Value::Array(elements.collect::<Result<_, _>>()?))
+}
+
+/// The same for entries. Of those with the same key, the last one counts.
+fn map(entries: impl IntoIterator<Item = (Value, Value)>) -> Outcome {
+    let mut room = Room::new();
+    let entries = entries
+        .into_iter()
+        .map(|(key, value)| Ok((room.take(key)?, room.take(value)?)));
+    Ok(Value::Map(Arc::new(entries.collect::<Result<_, Fault>>()?)))
+}
+
 /// The result of a call.
 pub type Outcome = Result<Value, Fault>;
 

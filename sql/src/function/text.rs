@@ -1,9 +1,10 @@
 //! Text functions. Positions are counted in characters, from 1.
 
-use regex::Regex;
-
-use super::{Definition, LENGTH_MAX, Outcome, Run, check_length, elements, octets, some_text, string, whole};
-use crate::expression::{Context, Fault};
+use super::{
+    Definition, LENGTH_MAX, Outcome, Run, array, check_length, elements, map, octets, some_text, string,
+    whole,
+};
+use crate::expression::Context;
 use crate::types::Type;
 use crate::value::{self, Value};
 
@@ -353,7 +354,7 @@ fn substring(a: &[Value], _: &Context) -> Outcome {
     })
 }
 
-fn instr(a: &[Value], _: &Context) -> Outcome {
+fn instr(a: &[Value], context: &Context) -> Outcome {
     if a.iter().any(Value::is_null) {
         return Ok(Value::Integer(0));
     }
@@ -364,6 +365,7 @@ fn instr(a: &[Value], _: &Context) -> Outcome {
     let Some(last) = text.len().checked_sub(wanted.len()) else {
         return Ok(Value::Integer(0));
     };
+    context.work(last.saturating_mul(wanted.len()) / 4)?;
     let found = (0..=last).filter(|&at| text[at..].starts_with(&wanted));
     let nth = usize::try_from(occurrence - 1).unwrap_or(usize::MAX);
     let at = if position < 0 {
@@ -436,37 +438,33 @@ fn split_to_map(a: &[Value], _: &Context) -> Outcome {
         let mut parts = entry.split(behind_key);
         Some((Value::text(parts.next()?), Value::text(parts.next()?)))
     };
-    let entries = string(a, 0).split(between).filter_map(entry);
-    Ok(Value::Map(std::sync::Arc::new(entries.collect())))
+    map(string(a, 0).split(between).filter_map(entry))
 }
 
-fn split(a: &[Value], _: &Context) -> Outcome {
+fn split(a: &[Value], context: &Context) -> Outcome {
     if let (Value::Bytes(bytes), Value::Bytes(delimiter)) = (&a[0], &a[1]) {
-        let mut parts: Vec<Value> = Vec::new();
         if delimiter.is_empty() && !bytes.is_empty() {
-            parts.extend(bytes.iter().map(|byte| Value::Bytes([*byte].into())));
-            return Ok(Value::Array(parts.into()));
+            return array(bytes.iter().map(|byte| Ok(Value::Bytes([*byte].into()))));
         }
-        let mut rest = &bytes[..];
-        let next = |rest: &[u8]| {
-            rest.windows(delimiter.len().max(1))
-                .position(|window| window == &**delimiter)
-        };
-        while let Some(at) = next(rest).filter(|_| !delimiter.is_empty()) {
-            parts.push(Value::Bytes(rest[..at].into()));
-            rest = &rest[at + delimiter.len()..];
-        }
-        parts.push(Value::Bytes(rest.into()));
-        return Ok(Value::Array(parts.into()));
+        context.work(bytes.len().saturating_mul(delimiter.len()) / 16)?;
+        let mut rest = Some(&bytes[..]);
+        return array(std::iter::from_fn(|| {
+            let all = rest?;
+            let at = all
+                .windows(delimiter.len().max(1))
+                .position(|window| window == &**delimiter);
+            rest = at.map(|at| &all[at + delimiter.len()..]);
+            Some(Ok(Value::Bytes(all[..at.unwrap_or(all.len())].into())))
+        }));
     }
     let (text, delimiter) = (string(a, 0), string(a, 1));
     if delimiter.is_empty() && !text.is_empty() {
-        return Ok(Value::array(text.chars().map(|c| Value::text(c.to_string()))));
+        return array(text.chars().map(|c| Ok(Value::text(c.to_string()))));
     }
     if delimiter.is_empty() {
         return Ok(Value::array([Value::text("")]));
     }
-    Ok(Value::array(text.split(delimiter).map(Value::text)))
+    array(text.split(delimiter).map(|part| Ok(Value::text(part))))
 }
 
 fn chr(a: &[Value], _: &Context) -> Outcome {
@@ -538,41 +536,35 @@ fn masked_by(a: &[Value], hidden: fn(usize, usize, usize) -> bool) -> Outcome {
     mask(a, 2, |at, all| hidden(at, all, count))
 }
 
-fn group(a: &[Value], regex: &Regex) -> Result<Option<usize>, Fault> {
+fn group(a: &[Value], groups: usize) -> Option<usize> {
     let group = if a.len() > 2 { whole(a, 2) } else { 0 };
-    Ok(usize::try_from(group)
-        .ok()
-        .filter(|&group| group < regex.captures_len()))
+    usize::try_from(group).ok().filter(|&group| group < groups)
 }
 
 fn extract(a: &[Value], context: &Context) -> Outcome {
-    let compiled = context.regex(string(a, 0), string(a, 1))?;
-    let regex = &compiled.regex;
-    let Some(group) = group(a, regex)? else {
+    let (regex, charge) = (context.regex(string(a, 0))?, |steps| context.work(steps));
+    let Some(group) = group(a, regex.groups()) else {
         return Ok(Value::Null);
     };
-    let found = regex
-        .captures(string(a, 1))
-        .and_then(|captures| captures.get(group));
-    some_text(found.map(|found| found.as_str()))
+    let captures = regex.matches(string(a, 1), &charge).next().transpose()?;
+    some_text(
+        captures
+            .and_then(|captures| captures.get(group))
+            .map(|found| found.as_str()),
+    )
 }
 
 fn extract_all(a: &[Value], context: &Context) -> Outcome {
-    let compiled = context.regex(string(a, 0), string(a, 1))?;
-    let regex = &compiled.regex;
-    let Some(group) = group(a, regex)? else {
+    let (regex, charge) = (context.regex(string(a, 0))?, |steps| context.work(steps));
+    let Some(group) = group(a, regex.groups()) else {
         return Ok(Value::Null);
     };
-    let found = regex.captures_iter(string(a, 1));
-    Ok(Value::array(found.map(|captures| match captures.get(group) {
-        Some(found) => Value::text(found.as_str()),
-        None => Value::Null,
-    })))
+    let found = regex.matches(string(a, 1), &charge);
+    array(found.map(|captures| some_text(captures?.get(group).map(|found| found.as_str()))))
 }
 
 fn regexp_replace(a: &[Value], context: &Context) -> Outcome {
-    let compiled = context.regex(string(a, 1), string(a, 0))?;
-    let regex = &compiled.regex;
+    let (regex, charge) = (context.regex(string(a, 1))?, |steps| context.work(steps));
     // Like Java, `$1x` is group 1 and an x.
     let mut replacement = String::new();
     let mut chars = string(a, 2).chars().peekable();
@@ -589,12 +581,14 @@ fn regexp_replace(a: &[Value], context: &Context) -> Outcome {
     let text = string(a, 0);
     let groups = replacement.matches("${").count();
     let (mut replaced, mut end) = (String::new(), 0);
-    for captures in regex.captures_iter(text) {
+    for captures in regex.matches(text, &charge) {
+        let captures = captures?;
         let Some(found) = captures.get(0) else { continue };
         replaced.push_str(&text[end..found.start()]);
         end = found.end();
         // No group is longer than the whole match.
         check_length(replaced.len() + replacement.len() + groups.saturating_mul(found.len()))?;
+        context.work(replacement.len())?;
         captures.expand(&replacement, &mut replaced);
     }
     replaced.push_str(&text[end..]);
@@ -605,9 +599,21 @@ fn regexp_split(a: &[Value], context: &Context) -> Outcome {
     if string(a, 1).is_empty() {
         return split(a, context);
     }
-    let compiled = context.regex(string(a, 1), string(a, 0))?;
-    let regex = &compiled.regex;
-    Ok(Value::array(regex.split(string(a, 0)).map(Value::text)))
+    let (regex, charge) = (context.regex(string(a, 1))?, |steps| context.work(steps));
+    let (text, mut from) = (string(a, 0), 0);
+    let found = regex
+        .matches(text, &charge)
+        .map(|captures| Ok(captures?.get_match().range()));
+    array(
+        found
+            .chain([Ok::<_, String>(text.len()..text.len())])
+            .map(|found| {
+                let found = found?;
+                Ok(Value::text(
+                    &text[std::mem::replace(&mut from, found.end)..found.start],
+                ))
+            }),
+    )
 }
 
 fn uuid_text(bytes: u128) -> Value {

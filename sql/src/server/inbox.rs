@@ -11,7 +11,7 @@ use klamm_client::admin::TimeSpec;
 use klamm_client::consumer::{ConsumedRecord, Consumer, ConsumerOptions, Start};
 use klamm_protocol::Str;
 
-use crate::engine::Record;
+use crate::engine::{Headers, Record};
 
 /// A topic, and one of its partitions.
 pub type Place = (Str, i32);
@@ -47,6 +47,8 @@ pub fn located(topic: &Str, record: &Record, fault: &str) -> String {
 /// See the module.
 pub struct Inbox {
     queues: Vec<Queue>,
+    /// For all records without headers. The default one is shared by all threads, which would fight for its counter.
+    no_headers: Headers,
 }
 
 struct Queue {
@@ -66,6 +68,7 @@ impl Inbox {
         };
         Inbox {
             queues: places.into_iter().map(queue).collect(),
+            no_headers: Vec::new().into(),
         }
     }
 
@@ -85,9 +88,8 @@ impl Inbox {
             timestamp: record.timestamp_ms,
             key: record.key,
             value: record.value,
-            // An empty list needs no allocation this way.
             headers: if record.headers.is_empty() {
-                Default::default()
+                self.no_headers.clone()
             } else {
                 record.headers.into()
             },
@@ -121,7 +123,7 @@ impl Inbox {
     pub fn hold(&mut self, consumer: &mut Consumer) {
         for queue in &mut self.queues {
             consumer.hold(&queue.place, !queue.records.is_empty());
-            if queue.records.is_empty() {
+            if queue.records.is_empty() && queue.unfetched == Some(0) {
                 queue.records = VecDeque::new();
             }
         }

@@ -1,6 +1,7 @@
 //! What a short statement may ask for.
 
 use super::driver::Driver;
+use crate::engine::{Memory, Record, Task, Topology};
 
 fn driver() -> Driver {
     let mut driver = Driver::default();
@@ -59,4 +60,26 @@ fn a_key_too_large_for_a_store_costs_only_its_record() {
         driver.faults,
         ["Skipping a record whose key has more than 32000 bytes"]
     );
+}
+
+#[test]
+fn a_table_function_stops_when_the_rows_of_a_record_are_too_large() {
+    let mut driver = Driver::default();
+    let create = "CREATE STREAM s (n INT, text VARCHAR) WITH (KAFKA_TOPIC='s', VALUE_FORMAT='DELIMITED');
+                  CREATE STREAM e AS SELECT text, EXPLODE(GENERATE_SERIES(1, n)) AS e FROM s;";
+    driver.run(create).unwrap();
+    let topology = Topology::new(&driver.world.queries.values().next().unwrap().plan.root);
+    let mut state = Memory::default();
+    let mut task = Task::new(topology.into(), 1, &mut state);
+    let mut explode = |count: usize| {
+        let record = Record {
+            value: Some(format!("{count},{}", "x".repeat(1 << 20)).into()),
+            ..Record::default()
+        };
+        let done = task.process(0, &record, 0, &mut state);
+        (done.outputs.len(), done.faults)
+    };
+    let fault = "Skipping rows: those of one record have more than 256 MiB".to_owned();
+    assert_eq!(explode(10_000), (256, vec![fault]));
+    assert_eq!(explode(200), (200, vec![]));
 }

@@ -23,10 +23,19 @@ const DEPTH_MAX: usize = 64;
 
 /// Encodes a row.
 pub fn encode_row(row: &[Value]) -> Vec<u8> {
-    let mut out = Vec::with_capacity(16 + row.len() * 8);
+    encode_parts(&[], row)
+}
+
+/// Encodes the row that consists of two parts.
+pub fn encode_parts(first: &[Value], second: &[Value]) -> Vec<u8> {
+    let length = first.len() + second.len();
+    let mut out = Vec::with_capacity(16 + length * 8);
     out.push(VERSION);
-    count(&mut out, row.len());
-    row.iter().for_each(|value| encode(&mut out, value));
+    count(&mut out, length);
+    first
+        .iter()
+        .chain(second)
+        .for_each(|value| encode(&mut out, value));
     out
 }
 

@@ -12,7 +12,7 @@ mod codec;
 mod number;
 
 pub use cast::{cast, text};
-pub use codec::{decode_row, encode_row};
+pub use codec::{decode_row, encode_parts, encode_row};
 pub use number::{decimal_from_double, decimal_from_text, double_text, rounded, to_digits};
 
 /// A value. Its type is that of the column or expression; the variants only determine the storage.
@@ -64,6 +64,11 @@ impl Value {
         let content = match self {
             Value::Text(text) => text.len(),
             Value::Bytes(bytes) => bytes.len(),
+            // No less than the length of its text.
+            Value::Decimal(number) => {
+                let (digits, scale) = number.as_bigint_and_scale();
+                usize::try_from(digits.bits() + scale.unsigned_abs()).unwrap_or(usize::MAX / 2)
+            }
             _ => 0,
         };
         let Some(left) = room.checked_sub(content + size_of::<Value>()) else {

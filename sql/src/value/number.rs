@@ -36,9 +36,11 @@ pub fn decimal_from_double(number: f64) -> Option<BigDecimal> {
 /// digits.
 pub fn decimal_from_text(text: &str) -> Option<BigDecimal> {
     let plain = text.bytes().all(|b| b.is_ascii_digit() || b"+-.eE".contains(&b));
-    let found = BigDecimal::from_str(text)
-        .ok()
-        .filter(|_| plain && !text.is_empty())?;
+    // Parsing takes quadratic time.
+    if !plain || text.is_empty() || text.len() > 3 * PRECISION_MAX as usize {
+        return None;
+    }
+    let found = BigDecimal::from_str(text).ok()?;
     let (_, scale) = found.as_bigint_and_exponent();
     let bound = i64::from(PRECISION_MAX);
     (-bound..=bound).contains(&scale).then_some(found)
@@ -96,6 +98,7 @@ mod tests {
         assert!(decimal_from_text("1e100000000").is_none());
         assert!(decimal_from_text("1e-100000000").is_none());
         assert!(decimal_from_text("1_0").is_none());
+        assert!(decimal_from_text(&"1".repeat(10_000)).is_none());
         assert_eq!(decimal_from_text("-1.50").unwrap().to_plain_string(), "-1.50");
     }
 
