@@ -7,9 +7,8 @@ use std::fmt::{self, Formatter};
 use serde::de::{Deserialize, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::value::RawValue;
 
-/// The members of an object, in order.
-#[derive(Debug)]
-pub struct Members<'a>(pub Vec<(Cow<'a, str>, &'a str)>);
+/// Calls a function for each member of an object.
+struct EachMember<F>(F);
 
 /// The elements of an array.
 #[derive(Debug)]
@@ -42,25 +41,18 @@ impl<'de> Deserialize<'de> for Borrowed<'de> {
     }
 }
 
-impl<'de> Visitor<'de> for Visit<Members<'de>> {
-    type Value = Members<'de>;
+impl<'de, F: FnMut(Cow<'de, str>, &'de str)> Visitor<'de> for EachMember<F> {
+    type Value = ();
 
     fn expecting(&self, out: &mut Formatter<'_>) -> fmt::Result {
         out.write_str("an object")
     }
 
-    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
-        let mut members = Vec::with_capacity(8);
+    fn visit_map<A: MapAccess<'de>>(mut self, mut map: A) -> Result<(), A::Error> {
         while let Some((name, value)) = map.next_entry::<Borrowed<'de>, &'de RawValue>()? {
-            members.push((name.0, value.get()));
+            self.0(name.0, value.get());
         }
-        Ok(Members(members))
-    }
-}
-
-impl<'de> Deserialize<'de> for Members<'de> {
-    fn deserialize<D: Deserializer<'de>>(input: D) -> Result<Self, D::Error> {
-        input.deserialize_map(Visit::<Members<'de>>(std::marker::PhantomData))
+        Ok(())
     }
 }
 
@@ -86,10 +78,17 @@ impl<'de> Deserialize<'de> for Elements<'de> {
     }
 }
 
+/// Visits the members of an object in order; `None` if the text turns out to be no object.
+pub fn each_member<'a>(text: &'a str, visit: impl FnMut(Cow<'a, str>, &'a str)) -> Option<()> {
+    let mut parser = serde_json::Deserializer::from_str(text);
+    parser.deserialize_map(EachMember(visit)).ok()?;
+    parser.end().ok()
+}
+
 pub fn members(text: &str) -> Option<Vec<(Cow<'_, str>, &str)>> {
-    serde_json::from_str::<Members<'_>>(text)
-        .ok()
-        .map(|members| members.0)
+    let mut members = Vec::new();
+    each_member(text, |name, value| members.push((name, value)))?;
+    Some(members)
 }
 
 pub fn elements(text: &str) -> Option<Vec<&str>> {

@@ -90,15 +90,11 @@ fn add(
 pub(super) fn step(
     at: usize,
     aggregation: &Aggregation,
-    event: Event,
+    mut event: Event,
     work: &mut Work<'_>,
     made: &mut Vec<Event>,
 ) {
-    let known = event
-        .key
-        .as_ref()
-        .filter(|key| !key.iter().any(Value::is_null))
-        .cloned();
+    let known = event.key.take().filter(|key| !key.iter().any(Value::is_null));
     let Some(key) = known else { return };
     if aggregation.from_table {
         return table(at, aggregation, key, event, work, made);

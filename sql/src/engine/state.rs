@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use super::event::Bounds;
-use crate::value::{Value, encode_row};
+use crate::value::{Value, encode_parts, encode_row};
 
 /// An ordered map of bytes. Each task has its own.
 pub trait State {
@@ -102,10 +102,7 @@ pub fn key_bytes(key: &[Value], window: Option<Bounds>) -> Vec<u8> {
 
 /// A row behind its time.
 pub fn timed(timestamp: i64, row: &[Value]) -> Vec<u8> {
-    let mut all = Vec::with_capacity(row.len() + 1);
-    all.push(Value::BigInt(timestamp));
-    all.extend_from_slice(row);
-    encode_row(&all)
+    encode_parts(&[Value::BigInt(timestamp)], row)
 }
 
 /// The first key behind all keys with this prefix.

@@ -62,8 +62,12 @@ impl Writer {
     pub fn write(&self, event: Event) -> Result<Written, Fault> {
         let mut key = None;
         if let Some(values) = event.key.as_ref().filter(|_| !self.key_order.is_empty()) {
-            let ordered: Vec<Value> = self.key_order.iter().map(|&at| values[at].clone()).collect();
-            key = self.key.write(&ordered)?;
+            key = match self.key_order[..] {
+                [at] => self.key.write(&values[at..=at])?,
+                ref order => self
+                    .key
+                    .write(&order.iter().map(|&at| values[at].clone()).collect::<Vec<_>>())?,
+            };
         }
         if let (Some(bytes), Some((start, end)), Some(kind)) = (&mut key, event.window, self.window) {
             if kind == WindowKind::Session {

@@ -48,18 +48,34 @@ pub fn read_special_row(
         }
         return Ok(vec![read(text.trim(), &columns[0].ty, special, 0)?]);
     }
-    let members = json::members(text).ok_or("no JSON object")?;
-    let mut row = vec![Value::Null; columns.len()];
-    for (name, value) in members {
-        let same = |column: &Column| column.name.eq_ignore_ascii_case(&name);
-        // A name in the exact case takes precedence.
-        let at = columns.iter().position(|column| column.name == *name);
-        if let Some(at) = at.or_else(|| columns.iter().position(same)) {
-            row[at] = read(value, &columns[at].ty, special, 0)
-                .map_err(|error| format!("{error}, path: $.{}", columns[at].name))?;
+    let (mut row, mut fault) = (vec![Value::Null; columns.len()], None);
+    json::each_member(text, |name, value| {
+        let names = columns.iter().map(|column| &*column.name);
+        let Some(at) = place_of(&name, names).filter(|_| fault.is_none()) else {
+            return;
+        };
+        match read(value, &columns[at].ty, special, 0) {
+            Ok(value) => row[at] = value,
+            Err(error) => fault = Some(format!("{error}, path: $.{}", columns[at].name)),
         }
+    })
+    .ok_or("no JSON object")?;
+    fault.map_or(Ok(row), Err)
+}
+
+/// The index of a member's name in any case. A name in the exact case takes precedence.
+fn place_of<'a>(name: &str, names: impl Iterator<Item = &'a str>) -> Option<usize> {
+    let mut first = None;
+    for (at, known) in names
+        .enumerate()
+        .filter(|(_, known)| known.eq_ignore_ascii_case(name))
+    {
+        if known == name {
+            return Some(at);
+        }
+        first = first.or(Some(at));
     }
-    Ok(row)
+    first
 }
 
 /// Converts valid JSON to a type. Equivalent values of other types are converted.
@@ -110,13 +126,7 @@ fn read(text: &str, ty: &Type, special: Special, depth: usize) -> Result<Value, 
         Type::Struct(fields) => {
             let mut values = vec![Value::Null; fields.len()];
             for (name, text) in json::members(text).ok_or_else(wrong)? {
-                let exact = fields.iter().position(|field| field.name == *name);
-                let at = exact.or_else(|| {
-                    fields
-                        .iter()
-                        .position(|field| field.name.eq_ignore_ascii_case(&name))
-                });
-                if let Some(at) = at {
+                if let Some(at) = place_of(&name, fields.iter().map(|field| &*field.name)) {
                     values[at] = read(text, &fields[at].ty, special, depth + 1)?;
                 }
             }
@@ -169,7 +179,7 @@ fn scalar(text: &str, ty: &Type) -> Option<Value> {
 }
 
 pub fn write_row(row: &[Value], columns: &[Column], alone: bool) -> Vec<u8> {
-    let mut out = Vec::with_capacity(16 * columns.len());
+    let mut out = Vec::with_capacity(24 * columns.len());
     if alone {
         write(&mut out, &row[0], &columns[0].ty, Times::Numbers);
         return out;
@@ -193,8 +203,9 @@ pub fn write(out: &mut Vec<u8>, value: &Value, ty: &Type, times: Times) {
     let _ = match (value, ty) {
         (Value::Null, _) => out.write_all(b"null"),
         (Value::Boolean(value), _) => write!(out, "{value}"),
-        (Value::Integer(number), _) => write!(out, "{number}"),
-        (Value::BigInt(number), _) => write!(out, "{number}"),
+        // Several times as fast as `write!`.
+        (Value::Integer(number), _) => serde_json::to_writer(out, number).map_err(Into::into),
+        (Value::BigInt(number), _) => serde_json::to_writer(out, number).map_err(Into::into),
         (Value::Double(number), _) if number.is_finite() => write!(out, "{}", double_text(*number)),
         (Value::Double(number), _) => write!(out, "\"{}\"", double_text(*number)),
         (Value::Decimal(number), _) => write!(out, "{}", number.to_plain_string()),

@@ -69,8 +69,8 @@ struct Checkpoint {
 struct Recent {
     /// `None` hides an entry of the tree.
     value: Option<Slice>,
-    /// Whether its key is in `Store::changed`.
-    is_changed: bool,
+    /// Its place in `Store::changed`, if that place has its key. So a commit need not visit the entries.
+    change: usize,
 }
 
 /// See the module. A store whose transaction fails must be dropped, as it cannot undo changes.
@@ -79,8 +79,8 @@ pub struct Store {
     tree: AnyTree,
     recent: BTreeMap<Slice, Recent>,
     recent_bytes: usize,
-    /// The keys that were written in the open transaction.
-    changed: Vec<Slice>,
+    /// The entries that were written in the open transaction, with their last values.
+    changed: Vec<(Slice, Option<Slice>)>,
     changed_bytes: usize,
     at: Checkpoint,
     saved_ms: i64,
@@ -182,17 +182,7 @@ impl Store {
     pub fn take_changes(&mut self) -> io::Result<Vec<(Slice, Option<Slice>)>> {
         self.check()?;
         self.changed_bytes = 0;
-        let change = |key: Slice| {
-            let value = self.recent.get_mut(&key).and_then(|recent| {
-                recent.is_changed = false;
-                recent.value.clone()
-            });
-            (key, value)
-        };
-        Ok(std::mem::take(&mut self.changed)
-            .into_iter()
-            .map(change)
-            .collect())
+        Ok(std::mem::take(&mut self.changed))
     }
 
     /// Whether it is time for a checkpoint. An idle store has a few a day, so that it does not count as stale.
@@ -265,25 +255,30 @@ impl Store {
         let size = |value: Option<&[u8]>| ENTRY_BYTES + key.len() + value.map_or(0, <[u8]>::len);
         // A session is replaced with each of its rows. Scans would be slow if all those deletions were kept.
         let is_needed = value.is_some() || self.on_disk(key).is_some();
-        let recent = Recent {
-            value: value.map(Slice::from),
-            is_changed,
-        };
-        let owned = Slice::from(key);
-        let before = match self.recent.entry(owned.clone()) {
-            Entry::Occupied(mut entry) if is_needed => Some(entry.insert(recent)),
-            Entry::Occupied(entry) => Some(entry.remove()),
-            Entry::Vacant(entry) if is_needed => {
-                entry.insert(recent);
-                None
+        let (owned, value) = (Slice::from(key), value.map(Slice::from));
+        let entry = self.recent.entry(owned.clone());
+        let mut change = usize::MAX;
+        if let Entry::Occupied(before) = &entry {
+            self.recent_bytes -= size(before.get().value.as_deref());
+            change = before.get().change;
+        } else if !is_needed {
+            return;
+        }
+        match self.changed.get_mut(change).filter(|(known, _)| *known == owned) {
+            Some((_, last)) => last.clone_from(&value),
+            None if is_changed => {
+                change = self.changed.len();
+                self.changed_bytes += 2 * size_of::<Slice>() + key.len();
+                self.changed.push((owned, value.clone()));
             }
-            Entry::Vacant(_) => return,
-        };
-        self.recent_bytes += if is_needed { size(value) } else { 0 };
-        self.recent_bytes -= before.as_ref().map_or(0, |before| size(before.value.as_deref()));
-        if is_changed && !before.is_some_and(|before| before.is_changed) {
-            self.changed_bytes += size_of::<Slice>() + key.len();
-            self.changed.push(owned);
+            None => {}
+        }
+        match entry {
+            Entry::Occupied(entry) if !is_needed => drop(entry.remove()),
+            entry => {
+                self.recent_bytes += size(value.as_deref());
+                entry.insert_entry(Recent { value, change });
+            }
         }
     }
 }
