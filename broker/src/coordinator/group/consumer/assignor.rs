@@ -298,8 +298,8 @@ impl<'a> Mixed<'a> {
         subscriptions.filter_map(|number| self.first(*number)).collect()
     }
 
-    /// The subscriber that has the least, and how much. A subscription may stand in the queue with less than its members have by
-    /// now: then it finds its place when it comes up.
+    /// The least loaded subscriber, and its load. A queue entry may show a lower load than the current one. Such an entry
+    /// is queued again when it reaches the front.
     fn least_loaded(&self, queue: &mut BinaryHeap<First>) -> Option<(usize, usize)> {
         loop {
             let mut next = queue.peek_mut()?;
