@@ -325,7 +325,15 @@ pub(super) async fn accept(listener: TcpListener, name: String, driver: Arc<Driv
     }
     loop {
         match listener.accept().await {
-            Ok((stream, peer)) => admit(stream, peer, &name, &driver, &gate),
+            Ok((stream, peer)) => {
+                admit(stream, peer, &name, &driver, &gate);
+                // Unfinished logins get half of the places, but one displaces another only when their tasks run. A flood
+                // that is accepted faster than that would take all places.
+                let (left, most) = gate.places(&driver.config());
+                if left < most / 2 {
+                    tokio::task::yield_now().await;
+                }
+            }
             Err(error) if is_of_the_client(&error) => {}
             Err(error) => {
                 tracing::warn!("cannot accept connections for now: {error}");
