@@ -1,7 +1,7 @@
 //! `klamm config`: configurations of topics, brokers and groups, changed while they are in use.
 
 use clap::Subcommand;
-use klamm_client::admin::{ConfigChange, Resource};
+use klamm_client::admin::{ConfigChange, ConfigEntry, Resource};
 use klamm_protocol::Str;
 use serde_json::json;
 
@@ -108,7 +108,19 @@ pub async fn run(arguments: Config) -> Result<(), Failure> {
         Verb::Get { of, names, own } => {
             let names: Vec<Str> = names.into_iter().map(Str::from).collect();
             let asked = (!names.is_empty()).then_some(&*names);
-            return show(&admin, &of.resource(), asked, own, format).await;
+            let resource = of.resource();
+            let mut entries = admin.configs(&resource, asked, false).await?;
+            // Brokers leave unknown names out of the answer.
+            let unknown = names
+                .iter()
+                .find(|name| !own && entries.iter().all(|entry| entry.name != **name));
+            if let Some(name) = unknown.filter(|_| !matches!(resource, Resource::AllBrokers)) {
+                return Err(Failure::Said(format!(
+                    "there is no configuration {name} here\n`klamm config get` without a name shows all of them"
+                )));
+            }
+            entries.retain(|entry| !own || entry.source.is_own());
+            return show(entries, format);
         }
         Verb::Set { of, configs } => {
             let set = |(name, value): (String, String)| ConfigChange::Set(name.into(), value.into());
@@ -128,29 +140,11 @@ pub async fn run(arguments: Config) -> Result<(), Failure> {
             ConfigChange::Append(name, _) | ConfigChange::Subtract(name, _) => name,
         })
         .collect();
-    show(&admin, &resource, Some(&names), false, format).await
+    show(admin.configs(&resource, Some(&names), false).await?, format)
 }
 
-async fn show(
-    admin: &klamm_client::Admin,
-    resource: &Resource,
-    names: Option<&[Str]>,
-    own: bool,
-    format: Format,
-) -> Result<(), Failure> {
-    let mut entries = admin.configs(resource, names, false).await?;
-    entries.retain(|entry| !own || entry.source.is_own());
+fn show(mut entries: Vec<ConfigEntry>, format: Format) -> Result<(), Failure> {
     entries.sort_by(|a, b| a.name.cmp(&b.name));
-    // Brokers leave unknown names out of the answer.
-    let unknown = names
-        .into_iter()
-        .flatten()
-        .find(|name| !own && entries.iter().all(|entry| entry.name != **name));
-    if let Some(name) = unknown.filter(|_| !matches!(resource, Resource::AllBrokers)) {
-        return Err(Failure::Said(format!(
-            "there is no configuration {name} here\n`klamm config get` without a name shows all of them"
-        )));
-    }
     let mut table = Table::new(&["name", "value", "from"]);
     for entry in entries {
         let value = if entry.is_sensitive {
