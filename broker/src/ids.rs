@@ -92,6 +92,8 @@ impl LaneId {
 pub enum CloseReason {
     /// A request with `acks=0` failed: there is no answer that could say so (Kafka does the same).
     UnacknowledgedProduceFailed,
+    /// A client without CLUSTER_ACTION sent a request that only nodes may send.
+    NoNode,
     /// Another broker did not answer a request that this one relayed.
     RelayFailed,
     /// The broker shuts down.

@@ -15,6 +15,7 @@ use klamm_security::acl::{CLUSTER, Operation, ResourceType};
 
 use super::passage::{Passage, finish};
 use super::visitor::{OPERATIONS_NOT_ASKED, Visitor};
+use crate::CloseReason;
 use crate::router::mirrored::MirrorCall;
 use crate::router::nodes::NodeRequest;
 use crate::router::{Request, Response};
@@ -53,7 +54,7 @@ pub(super) fn fill_operations(visitor: &Visitor<'_>, operations: &mut i32) {
 pub(super) fn between_nodes(visitor: &Visitor<'_>, request: Box<NodeRequest>) -> Passage {
     match visitor.cluster(Operation::ClusterAction) {
         true => Passage::Open(Request::Node(request)),
-        false => Passage::Cut,
+        false => Passage::Cut(CloseReason::NoNode),
     }
 }
 

@@ -1,5 +1,6 @@
 //! What the gate does with a request, and with its answer.
 
+use crate::CloseReason;
 use crate::context::Context;
 use crate::router::{Request, Response};
 
@@ -15,7 +16,7 @@ pub(crate) enum Passage {
     /// This is the answer; no handler is called.
     Closed(Box<Response>),
     /// It is denied, and there is no answer that could say so: the connection is closed.
-    Cut,
+    Cut(CloseReason),
 }
 
 impl Passage {

@@ -17,6 +17,7 @@ use klamm_security::acl::{Operation, ResourceType};
 
 use super::passage::{Passage, finish};
 use super::visitor::{OPERATIONS_NOT_ASKED, Visitor};
+use crate::CloseReason;
 use crate::metadata::internal_topics::is_internal;
 use crate::router::Request;
 use crate::router::produced::{ProduceCall, ProducePartition, ProduceTopic};
@@ -56,7 +57,7 @@ pub(super) fn produce(visitor: &Visitor<'_>, mut call: ProduceCall) -> Passage {
         )
     {
         if call.acks == 0 {
-            return Passage::Cut;
+            return Passage::Cut(CloseReason::UnacknowledgedProduceFailed);
         }
         let responses = refuse(call.topics, ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED);
         return Passage::closed(klamm_protocol::messages::produce::ProduceResponse {
@@ -71,7 +72,7 @@ pub(super) fn produce(visitor: &Visitor<'_>, mut call: ProduceCall) -> Passage {
         return Passage::Open(Request::Produce(call));
     }
     if call.acks == 0 {
-        return Passage::Cut;
+        return Passage::Cut(CloseReason::UnacknowledgedProduceFailed);
     }
     let denied = refuse(denied, DENIED);
     Passage::Watched(

@@ -31,7 +31,7 @@ use crate::node::Node;
 use crate::node::requests::Waiting;
 use crate::replica::OPEN_TIMEOUT_MS;
 use crate::router::{Inbound, Request, served};
-use crate::{CloseReason, ConnectionId, ConnectionInfo, RequestId};
+use crate::{ConnectionId, ConnectionInfo, RequestId};
 
 impl Node {
     /// A client has sent a request.
@@ -91,10 +91,7 @@ impl Node {
                 return Some(request);
             }
             Passage::Closed(response) => self.answer(caller, *response),
-            Passage::Cut => {
-                let reason = CloseReason::UnacknowledgedProduceFailed;
-                self.cx.push(Effect::Close(caller.id.connection, reason));
-            }
+            Passage::Cut(reason) => self.cx.push(Effect::Close(caller.id.connection, reason)),
         }
         None
     }

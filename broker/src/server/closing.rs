@@ -87,6 +87,10 @@ pub(super) enum Ending {
     NoDescriptors,
     #[error("a produce request with acks=0 failed")]
     UnacknowledgedProduceFailed,
+    #[error(
+        "only nodes may send this request, and its user lacks CLUSTER_ACTION: add a node's user to super.users"
+    )]
+    NoNode,
     #[error("another broker did not answer a relayed request")]
     RelayFailed,
     #[error("a partition of a relayed share session has another leader")]
@@ -104,7 +108,7 @@ pub(super) enum Ending {
 }
 
 /// Names of the counters, by [`Ending::kind`].
-const KINDS: [&str; 18] = [
+const KINDS: [&str; 19] = [
     "by_client",
     "truncated",
     "bad_length",
@@ -123,6 +127,7 @@ const KINDS: [&str; 18] = [
     "login",
     "too_often",
     "relay",
+    "no_node",
 ];
 
 impl Ending {
@@ -147,6 +152,7 @@ impl Ending {
             Ending::Login(_) | Ending::LoginTime | Ending::TooManyLogins => 15,
             Ending::TooOften => 16,
             Ending::RelayFailed | Ending::RelayAstray => 17,
+            Ending::NoNode => 18,
         }
     }
 
@@ -174,6 +180,7 @@ impl From<CloseReason> for Ending {
     fn from(reason: CloseReason) -> Ending {
         match reason {
             CloseReason::UnacknowledgedProduceFailed => Ending::UnacknowledgedProduceFailed,
+            CloseReason::NoNode => Ending::NoNode,
             CloseReason::RelayFailed => Ending::RelayFailed,
             CloseReason::Shutdown => Ending::Shutdown,
         }
