@@ -178,6 +178,61 @@ fn a_producer_over_its_quota_is_answered_at_once_told_to_wait_and_not_read() {
     assert_eq!(harness.held.len(), 1);
 }
 
+/// Eight clients send requests for ten seconds, and wait only as long as they are told. `request` returns the bytes that
+/// it moved, and the wait.
+fn eight_clients_get_their_rate(quota: &'static str, request: fn(&mut Harness, Client) -> (usize, i32)) {
+    const RATE: usize = 100_000;
+    let mut harness = Harness::new(&[]);
+    harness.create_topic("t", 1, &[]);
+    for _ in 0..50 {
+        append(&mut harness, &[&"x".repeat(RECORD_BYTES)]);
+    }
+    set(&mut harness, EVERY_CLIENT, &[(quota, RATE as f64)]);
+    let ids = (10..).map(ConnectionId);
+    let clients: Vec<Client> = ids.zip(["a", "b", "c", "d", "e", "f", "g", "h"]).collect();
+    clients.iter().for_each(|(id, _)| harness.connect(*id));
+    let (mut moved, mut next_ms) = ([0; 8], [0; 8]);
+    for now_ms in 0..10_000 {
+        for (at, client) in clients.iter().enumerate() {
+            if next_ms[at] > now_ms {
+                continue;
+            }
+            let (bytes, told_ms) = request(&mut harness, *client);
+            assert!(bytes > 0, "{client:?} has waited as told, and got nothing");
+            let held_ms: u64 = harness.held.drain(..).map(|(_, ms)| ms).sum();
+            assert_eq!(held_ms, u64::try_from(told_ms).unwrap());
+            moved[at] += bytes;
+            next_ms[at] = now_ms + told_ms;
+        }
+        harness.pass_ms(1);
+    }
+    let within = 9 * RATE..=11 * RATE;
+    assert!(moved.iter().all(|bytes| within.contains(bytes)), "{moved:?}");
+}
+
+type Client = (ConnectionId, &'static str);
+
+const RECORD_BYTES: usize = 5_000;
+
+#[test]
+fn eight_producers_get_their_quota_within_a_tenth_and_wait_no_longer_than_told() {
+    eight_clients_get_their_rate("producer_byte_rate", |harness, (id, name)| {
+        let request = produce(-1, &[(0, batch(&[&"x".repeat(RECORD_BYTES)]))]);
+        let asked = harness.send_as(id, name, 9, &request);
+        let answer = answered!(Produce, harness.answer(asked).expect("answered at once"));
+        (RECORD_BYTES, answer.throttle_time_ms)
+    });
+}
+
+#[test]
+fn eight_consumers_get_their_quota_within_a_tenth_and_wait_no_longer_than_told() {
+    eight_clients_get_their_rate("consumer_byte_rate", |harness, (id, name)| {
+        let asked = harness.send_as(id, name, 11, &fetch(0, 500, 1));
+        let answer = fetched(harness.answer(asked).expect("answered at once"));
+        (values(&answer).len() * RECORD_BYTES, answer.throttle_time_ms)
+    });
+}
+
 #[test]
 fn a_tiny_quota_stops_a_client_for_five_minutes_at_a_time() {
     let mut harness = Harness::new(&[]);
