@@ -225,12 +225,16 @@ fn top_shows_what_is_behind_and_what_is_busy() {
         "consume events --group readers --from-beginning --max-messages 1",
         "",
     );
+    // Nothing listens on port 1.
+    let url = url + ",http://127.0.0.1:1";
     let once = [
         "top", "--admin", &url, "--every", "1", "--looks", "1", "--format", "json",
     ];
     let (code, said) = output(&once);
     assert_eq!(code, Some(0));
     let shown: Value = serde_json::from_str(&said).unwrap();
+    let states = [0, 1].map(|row| &shown["brokers"][row]["state"]);
+    assert_eq!(states, ["no answer", "ok"]);
     let group = &shown["groups"][0];
     assert_eq!(
         (&group["group"], &group["records_behind"]),

@@ -84,24 +84,29 @@ pub async fn run(arguments: Top) -> Result<(), Failure> {
 struct Look {
     at: Instant,
     brokers: BTreeMap<String, Series>,
+    /// The brokers that did not answer.
+    silent: Vec<String>,
 }
 
 /// Values by the name of the metric and its labels.
 type Series = BTreeMap<(String, Labels), f64>;
 type Labels = BTreeMap<String, String>;
 
-/// Reads the metrics. Skips brokers that do not answer, unless there is only one.
+/// Reads the metrics. Fails only if no broker answers.
 async fn look(admin: &[String], user: Option<&(String, Secret)>) -> Result<Look, Failure> {
     let mut brokers = BTreeMap::new();
-    let mut failed = None;
+    let (mut silent, mut failed) = (Vec::new(), None);
     for url in admin {
         let address = url.trim_end_matches('/');
+        let name = address.split("://").last().unwrap_or(address).to_owned();
         match web::ask_as(user, &format!("{address}/metrics"), None, None).await {
             Ok(text) => {
-                let name = address.split("://").last().unwrap_or(address);
-                brokers.insert(name.to_owned(), parse(&String::from_utf8_lossy(&text)));
+                brokers.insert(name, parse(&String::from_utf8_lossy(&text)));
             }
-            Err(error) => failed = Some(format!("{url}: {error}")),
+            Err(error) => {
+                silent.push(name);
+                failed = Some(format!("{url}: {error}"));
+            }
         }
     }
     match failed {
@@ -111,6 +116,7 @@ async fn look(admin: &[String], user: Option<&(String, Secret)>) -> Result<Look,
         _ => Ok(Look {
             at: Instant::now(),
             brokers,
+            silent,
         }),
     }
 }
@@ -148,36 +154,12 @@ fn parse_line(line: &str) -> Option<((String, Labels), f64)> {
 fn sheet(before: &Look, now: &Look, rows: usize) -> Sheet {
     let seconds = now.at.duration_since(before.at).as_secs_f64();
     let mut sheet = Sheet::default();
-    let mut brokers = Table::new(&[
-        "broker",
-        "records_in_per_s",
-        "mb_in_per_s",
-        "mb_out_per_s",
-        "requests_per_s",
-        "connections",
-        "cpu_percent",
-        "memory_mb",
-        "partitions_out_of_service",
-    ]);
     let mut topics: BTreeMap<String, Topic> = BTreeMap::new();
     let mut lags: BTreeMap<(String, String), Behind> = BTreeMap::new();
     let mut clients: BTreeMap<String, Client> = BTreeMap::new();
     for (name, series) in &now.brokers {
         let nothing = Series::new();
         let earlier = before.brokers.get(name).unwrap_or(&nothing);
-        // A new or restarted broker has no rate yet.
-        let rate = |metric: &str| (sum(series, metric) - sum(earlier, metric)).max(0.0) / seconds;
-        brokers.row([
-            json!(name),
-            rounded(rate("klamm_produced_records_total")),
-            rounded(rate("klamm_produced_bytes_total") / 1e6),
-            rounded(rate("klamm_fetched_bytes_total") / 1e6),
-            rounded(rate("klamm_request_seconds_count")),
-            rounded(sum(series, "klamm_connections")),
-            rounded(rate("process_cpu_seconds_total") * 100.0),
-            rounded(sum(series, "process_resident_memory_bytes") / 1e6),
-            rounded(sum(series, "klamm_partitions_out_of_service")),
-        ]);
         for ((metric, labels), value) in series {
             let label = |name| labels.get(name).cloned().unwrap_or_default();
             let passed = || {
@@ -214,7 +196,7 @@ fn sheet(before: &Look, now: &Look, rows: usize) -> Sheet {
             }
         }
     }
-    sheet.table("brokers", brokers);
+    sheet.table("brokers", brokers(before, now, seconds));
 
     let mut behind: Vec<_> = lags.into_iter().collect();
     behind.sort_by_key(|(_, lag)| Reverse((lag.seconds.to_bits(), lag.records.to_bits())));
@@ -284,6 +266,62 @@ fn sheet(before: &Look, now: &Look, rows: usize) -> Sheet {
     }
     sheet.table("clients", clients);
     sheet
+}
+
+/// Brokers that do not answer come first, then those with partitions in trouble.
+fn brokers(before: &Look, now: &Look, seconds: f64) -> Table {
+    let mut table = Table::new(&[
+        "broker",
+        "state",
+        "records_in_per_s",
+        "mb_in_per_s",
+        "mb_out_per_s",
+        "requests_per_s",
+        "connections",
+        "cpu_percent",
+        "memory_mb",
+        "partitions_out_of_service",
+    ]);
+    for name in &now.silent {
+        let mut row = [const { Value::Null }; 10];
+        (row[0], row[1]) = (json!(name), json!("no answer"));
+        table.row(row);
+    }
+    let mut answering: Vec<_> = now.brokers.iter().collect();
+    answering.sort_by_key(|(_, series)| trouble(series));
+    for (name, series) in answering {
+        // A broker that has just appeared has no rate yet.
+        let earlier = before.brokers.get(name).unwrap_or(series);
+        let rate = |metric: &str| (sum(series, metric) - sum(earlier, metric)).max(0.0) / seconds;
+        table.row([
+            json!(name),
+            json!(TROUBLES.get(trouble(series)).map_or("ok", |(_, state)| state)),
+            rounded(rate("klamm_produced_records_total")),
+            rounded(rate("klamm_produced_bytes_total") / 1e6),
+            rounded(rate("klamm_fetched_bytes_total") / 1e6),
+            rounded(rate("klamm_request_seconds_count")),
+            rounded(sum(series, "klamm_connections")),
+            rounded(rate("process_cpu_seconds_total") * 100.0),
+            rounded(sum(series, "process_resident_memory_bytes") / 1e6),
+            rounded(sum(series, "klamm_partitions_out_of_service")),
+        ]);
+    }
+    table
+}
+
+/// Metrics that are 0 on a healthy broker, the worst first, with the state that they mean.
+const TROUBLES: [(&str, &str); 5] = [
+    ("klamm_log_dir_failed", "disk failed"),
+    ("klamm_log_dir_full", "disk full"),
+    ("klamm_partitions_out_of_service", "out of service"),
+    ("klamm_partitions_under_min_isr", "under min ISR"),
+    ("klamm_partitions_under_replicated", "under-replicated"),
+];
+
+/// The index of a broker's worst trouble; beyond the last one if it has none.
+fn trouble(series: &Series) -> usize {
+    let worst = TROUBLES.iter().position(|(metric, _)| sum(series, metric) > 0.0);
+    worst.unwrap_or(TROUBLES.len())
 }
 
 /// A client id, summed over all brokers.
