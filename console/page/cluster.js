@@ -73,8 +73,10 @@ export async function disks({ query: asked, signal, go }) {
 
 export async function quorum({ signal }) {
   const told = await ask("/api/v1/quorum", { signal });
+  const isController = (one) => !one.is_broker && told.voters.includes(one);
+  const leader = told.voters.find((one) => one.id === told.leader);
   const row = (one) => [
-    [brokerLink(one.id), " ", one.id === told.leader && h("span.tag.good", t`active controller`)],
+    [isController(one) ? h("span.name.keep", t`Controller ${one.id}`) : brokerLink(one.id), " ", one.id === told.leader && h("span.tag.good", t`active controller`)],
     number(one.end), one.behind > 1000 ? h("span.tag.warn", number(one.behind)) : number(one.behind),
     one.caught_up_ms === null ? "–" : soon(one.caught_up_ms),
   ];
@@ -84,7 +86,7 @@ export async function quorum({ signal }) {
     head(t`Quorum`, { under: t`The controllers keep the metadata: topics, leaders, settings, users and access rules` }),
     views("quorum"),
     h(".panel.figures",
-      figure(t`Active controller`, told.leader < 0 ? t`none` : t`Broker ${told.leader}`, told.leader < 0 ? null : `/brokers/${told.leader}`),
+      figure(t`Active controller`, !leader ? t`none` : leader.is_broker ? t`Broker ${leader.id}` : t`Controller ${leader.id}`, leader?.is_broker && `/brokers/${leader.id}`),
       figure(t`Epoch`, number(told.epoch)),
       figure(t`Records`, number(told.high_watermark))),
     panel(t`Voters`, h("p.inside.quiet.small", t`Changes need ${count(needed, t`voter`, t`voters`)} of ${number(told.voters.length)}.`), table(columns, told.voters.map(row))),

@@ -1,6 +1,6 @@
 // Connect: what brings records in from other systems, and out to them.
 import { h, ask, dialog, empty, exact, field, figure, head, named, panel, say, select, table } from "./dom.js";
-import { t } from "./texts.js";
+import { t, translator } from "./texts.js";
 
 const KINDS = { RUNNING: "good", FAILED: "bad", UNASSIGNED: "warn", RESTARTING: "warn" };
 
@@ -50,11 +50,21 @@ export async function connector({ names: [name], signal, go, again, visitor }) {
     head(name, { crumb: [t`Connectors`, "/connectors"], actions }),
     h(".panel.figures",
       figure(t`State`, overall(told)), figure(t`Type`, TYPES[told.type] ?? told.type), figure(t`Tasks`, String(told.tasks.length))),
-    [told, ...told.tasks].filter((one) => one.problem).map((one) => h(".news.bad", h("pre", one.problem))),
+    await problems([told, ...told.tasks]),
     told.topics?.length > 0 && panel(t`Topics`, h(".inside.row", told.topics.map((topic) => h("a.button", { href: named("/topics/", topic) }, topic)))),
     told.tasks.length > 0 && panel(t`Tasks`, table([[t`Task`], [t`State`], [t`Worker`, "wide"]], told.tasks.map((task, at) => [at, state(task.state), h("span.mono", task.worker)]))),
     panel(t`Settings`, table([[t`Name`], [t`Value`]], settings)),
   ];
+}
+
+/** Connect's interface puts the name of a Java class before each reason, for programs. People get the reason. */
+async function problems(units) {
+  const traces = units.map((one) => one.problem).filter(Boolean);
+  const translated = traces.length > 0 && (await translator());
+  return traces.map((trace) => {
+    const [reason, ...more] = translated(trace.replace(/^org\.apache\.kafka\.[\w.]+: /, "").replaceAll("\n\t", "\n")).split("\n");
+    return h(".news.bad", h("p", h("b", reason)), more.map((line) => h("p", line)));
+  });
 }
 
 const write = (settings) => JSON.stringify(settings, null, 2);
@@ -79,14 +89,14 @@ function edit(name, settings, done) {
 async function make(go) {
   const { plugins } = await ask("/api/v1/connector-plugins").catch((error) => { say(error.message); return { plugins: [] }; });
   if (!plugins.length) return;
-  const title = (plugin) => [plugin.class, `${plugin.class.split(".").at(-1)} (${plugin.type})`];
+  const title = (plugin) => [plugin.class, `${plugin.class.split(".").at(-1)} (${TYPES[plugin.type] ?? plugin.type})`];
   const settings = h("textarea.high", { ...exact, name: "settings" });
   const meanings = h("dl.facts.small");
   const show = async (kind) => {
-    const { settings: all } = await ask(named("/api/v1/connector-plugins/", kind));
+    const [{ settings: all }, translated] = await Promise.all([ask(named("/api/v1/connector-plugins/", kind)), translator()]);
     const needed = all.filter((one) => one.is_required && !["name", "connector.class"].includes(one.name));
     settings.value = write({ "connector.class": kind, ...Object.fromEntries(needed.map((one) => [one.name, ""])) });
-    meanings.replaceChildren(...all.flatMap((one) => [h("dt.mono", one.name), h("dd", h("span", { lang: "en" }, one.meaning), one.default && h("span.quiet", " ", t`Default: ${one.default}.`))]));
+    meanings.replaceChildren(...all.flatMap((one) => [h("dt.mono", one.name), h("dd", translated(one.meaning), one.default && h("span.quiet", " ", t`Default: ${one.default}.`))]));
   };
   const kinds = select({ onchange: ({ target }) => show(target.value) }, plugins.map(title));
   dialog(t`Create a connector`, [

@@ -12,6 +12,7 @@ export default {
   "every listener of the broker requires a client certificate, which a browser cannot send to it": "tous les listeners du broker exigent un certificat client, qu’un navigateur ne peut pas lui transmettre",
   "sign in to change something: without it you can only look": "connectez-vous pour faire des modifications : vous êtes en lecture seule",
   "you can only look. To change something, start the broker with klamm.http.users=NAME:PASSWORD, or make a listener where users log in (docs/security.md)": "vous êtes en lecture seule. Pour faire des modifications, démarrez le broker avec klamm.http.users=NOM:MOT_DE_PASSE, ou créez un listener avec authentification (docs/security.md)",
+  "this node is only a controller, and has no topics or groups to show: open the console of a broker": "ce nœud n’est qu’un contrôleur, sans topics ni groupes à montrer : ouvrez la console d’un broker",
   "it takes a name and a password": "il faut un nom et un mot de passe",
   "the broker has no user of this name and password": "le nom ou le mot de passe est incorrect",
   "the broker has no listener where users log in: docs/security.md says how to make one": "le broker n’a aucun listener avec authentification : docs/security.md explique comment en créer un",
@@ -90,6 +91,8 @@ export default {
   // Problems of a broker, and what to do about them.
   "The broker is not registered with its cluster yet, so that no client is let in.": "Le broker n’est pas encore inscrit dans son cluster : il n’accepte aucun client.",
   "This takes moments after a start. If it lasts, the log says what the controller answers.": "Cela prend quelques instants au démarrage. Si cela dure, les logs donnent la réponse du contrôleur.",
+  "The controller has not found its cluster yet.": "Le contrôleur n’a pas encore trouvé son cluster.",
+  "More than half of the controllers have to run and reach each other by controller.quorum.voters.": "Plus de la moitié des contrôleurs doivent tourner et pouvoir se joindre par controller.quorum.voters.",
   "The log directory {0} failed: its {1} partitions do not serve.": "Le répertoire de données {0} est en panne : ses {1} partitions sont hors service.",
   "The log has the reason. Replace the disk and start the broker again.": "Les logs en donnent la raison. Remplacez le disque et redémarrez le broker.",
   "The log directory {0} has no room: producers are refused there.": "Le répertoire de données {0} est plein : les producteurs y sont refusés.",

@@ -1,6 +1,6 @@
 // The shell: places, addresses, the visitor. A page is a function from its address to elements.
 import { h, ask, empty, exact, field, head, kept } from "./dom.js";
-import { overview, broker } from "./overview.js";
+import { overview, broker, controller } from "./overview.js";
 import { disks, quorum, replicas } from "./cluster.js";
 import { topics, topic } from "./topics.js";
 import { groups, group } from "./groups.js";
@@ -19,10 +19,10 @@ const PAGES = {
 
 /** Places in the rail. Where a third word is, the visitor has to have it. */
 const PLACES = [["", t`Overview`], ["topics", t`Topics`], ["groups", t`Groups`], ["schemas", t`Schemas`], ["connectors", t`Connectors`, "has_connect"], ["sql", "SQL", "has_sql"], ["access", t`Access`]];
-const places = () => PLACES.filter(([, , needed]) => !needed || visitor[needed]);
+const places = () => (visitor.is_controller ? PLACES.slice(0, 1) : PLACES.filter(([, , needed]) => !needed || visitor[needed]));
 
 /** Pages that show themselves again while nobody is busy with them, so that one can watch. */
-const LIVING = [overview, replicas, quorum, groups, group, connectors, connector];
+const LIVING = [overview, controller, replicas, quorum, groups, group, connectors, connector];
 
 const main = document.getElementById("main");
 let visitor = {};
@@ -51,7 +51,7 @@ async function show({ isSame, isQuiet } = {}) {
     main.setAttribute("aria-busy", "true");
     rail(place);
   }
-  const make = names.length && one ? one : list;
+  const make = visitor.is_controller ? controller : names.length && one ? one : list;
   let content;
   try {
     content = await make(page);
@@ -172,7 +172,7 @@ function rail(place) {
   const link = ([name, title]) => h("a", { href: "/" + name, "aria-current": name === here && "page" }, title);
   document.getElementById("rail").replaceChildren(
     h("a.brand", { href: "/", "aria-label": "Klamm" }, h("img", { src: "/page/icon.svg", alt: "" }), h("span", "Klamm")),
-    h("button.jumps", { onclick: () => jump(places(), go), "aria-label": t`Go to a topic or group` }, h("span", t`Go to`), h("kbd", "Ctrl K")),
+    ...kept(!visitor.is_controller && h("button.jumps", { onclick: () => jump(places(), go), "aria-label": t`Go to a topic or group` }, h("span", t`Go to`), h("kbd", "Ctrl K"))),
     h("nav", { "aria-label": t`Places` }, places().map(link)),
     h(".foot",
       visitor.user && h("span.who.small.quiet", { title: visitor.user }, visitor.user),

@@ -1,5 +1,5 @@
 // The cluster at a glance, and one broker with its settings.
-import { h, ask, figure, head, panel, table } from "./dom.js";
+import { h, ask, empty, figure, head, panel, table } from "./dom.js";
 import { bytes, count, number } from "./words.js";
 import { brokerLink, disk, views } from "./cluster.js";
 import { settings } from "./settings.js";
@@ -25,6 +25,17 @@ export async function overview({ signal, visitor }) {
   ];
 }
 
+/** All that a node without the role of a broker has to show. */
+export async function controller({ signal, visitor }) {
+  const { problems: told } = await ask("/health", { signal });
+  const translated = await translator();
+  return [
+    head(t`Controller`, { under: t`The controllers keep the metadata: topics, leaders, settings, users and access rules` }),
+    told.length ? told.map(({ problem, advice }) => h(".news.warn", h("p", h("b", translated(problem))), h("p", translated(advice)))) : h("p.well", t`The controller is in its quorum, and all brokers are active.`),
+    h(".panel", empty(t`Topics and groups are at the brokers`, visitor.advice, h("a.button", { href: "/metrics" }, t`Metrics`))),
+  ];
+}
+
 /** What this broker does: others are asked at their own consoles. */
 function charts(samples, hasOthers) {
   const pace = (value) => `${bytes(value)}/s`;
@@ -47,8 +58,11 @@ const DETAILS = {
 async function problems(cluster, told) {
   const translated = told.length > 0 && (await translator());
   const link = ([href, title] = []) => href && [" ", h("a.keep", { href }, title, " →")];
-  const found = told.filter(({ name }) => !COUNTED.includes(name))
-    .map(({ name, problem, advice }) => ["warn", translated(problem), [translated(advice), link(DETAILS[name])]]);
+  // Problems of one kind share their advice.
+  const found = [...new Set(told.map(({ name }) => name))].filter((name) => !COUNTED.includes(name)).map((name) => {
+    const all = told.filter((one) => one.name === name);
+    return ["warn", all.map(({ problem }) => translated(problem)).join("\n"), [translated(all[0].advice), link(DETAILS[name])]];
+  });
   if (cluster.under_replicated) {
     found.unshift(["warn", t`${count(cluster.under_replicated, t`partition`, t`partitions`)} with replicas that are behind`, t`They catch up by themselves when their brokers run.`]);
   }

@@ -2,7 +2,7 @@
 import { h, ask, dialog, empty, exact, field, figure, head, named, pager, panel, query, say, search, select, table } from "./dom.js";
 import { number } from "./words.js";
 import { pretty } from "./json.js";
-import { t } from "./texts.js";
+import { t, translator } from "./texts.js";
 
 export const LANGUAGES = { AVRO: "Avro", JSON: "JSON Schema", PROTOBUF: "Protobuf" };
 
@@ -66,10 +66,17 @@ function register(go, draft) {
   ], t`Register`, async (form) => {
     const subject = draft?.subject ?? form.get("subject").trim();
     const body = { schema: form.get("schema").replaceAll("\r\n", "\n"), language: form.get("language") };
-    const made = await ask(named("/api/v1/schemas/", subject), { method: "POST", body });
+    const made = await ask(named("/api/v1/schemas/", subject), { method: "POST", body }).catch(explain);
     say(t`It is version ${made.version}, with the id ${made.id}.`);
     go(named("/schemas/", subject));
   });
+}
+
+/** The registry's refusal quotes the whole earlier schema, for programs. People get the reasons. */
+async function explain(error) {
+  const reasons = [...error.message.matchAll(/description:['"](.*?)['"], additionalInfo:/g)].map(([, reason]) => reason);
+  if (!reasons.length) throw error;
+  throw new Error([t`This schema is incompatible with an earlier version:`, ...reasons.map(await translator())].join("\n"));
 }
 
 /** The text of a schema on lines of its own. */

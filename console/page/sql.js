@@ -2,7 +2,7 @@
 import { h, Failure, ask, empty, exact, head, named, panel, refusal, query, table } from "./dom.js";
 import { count } from "./words.js";
 import { pretty } from "./json.js";
-import { t } from "./texts.js";
+import { t, translator } from "./texts.js";
 
 /** Rows that are shown; the oldest make room. */
 const ROWS_MAX = 500;
@@ -61,7 +61,8 @@ function editor(text, signal, again) {
       if (/^(\s|--.*\n)*select\b/i.test(input.value)) await rows(body, result, mine.signal);
       else {
         const entities = await ask("/api/v1/sql", { method: "POST", body, signal: mine.signal });
-        result.replaceChildren(...entities.map(entity));
+        const translated = await translator();
+        result.replaceChildren(...entities.map((one) => entity(one, translated)));
         await again();
       }
     } catch (error) {
@@ -81,6 +82,7 @@ function editor(text, signal, again) {
 async function rows(body, result, signal) {
   const answer = await fetch("/api/v1/sql/rows", { method: "POST", signal, headers: { "content-type": "application/json" }, body: JSON.stringify(body) });
   if (!answer.ok) throw await refusal(answer);
+  const translated = await translator();
   const list = h("tbody");
   const foot = h("p.inside.small.quiet.live", t`Waiting for rows`);
   let [shown, rest] = [0, ""];
@@ -93,7 +95,7 @@ async function rows(body, result, signal) {
     } else if (told.columnNames) {
       const titles = told.columnNames.map((name, at) => h("th", { scope: "col", title: told.columnTypes[at] }, name));
       result.replaceChildren(h("section.panel", { "aria-label": t`Rows` }, h(".table", h("table", h("thead", h("tr", titles)), list)), foot));
-    } else if (told.message) throw new Failure(500, told.message);
+    } else if (told.message) throw new Failure(500, translated(told.message));
   };
   try {
     for await (const part of answer.body.pipeThrough(new TextDecoderStream())) {
@@ -109,9 +111,9 @@ async function rows(body, result, signal) {
 }
 
 /** What came of one statement: a sentence, a list of things, or all that was told. */
-function entity(told) {
+function entity(told, translated) {
   const sentence = told.commandStatus?.message ?? told.message;
-  if (sentence) return h("p.news", sentence);
+  if (sentence) return h("p.news", translated(sentence));
   const list = Object.values(told).find((value) => Array.isArray(value) && value.length && typeof value[0] === "object");
   if (!list) return panel(null, h(".inside", h("pre", pretty(JSON.stringify(told)))));
   const names = Object.keys(list[0]);

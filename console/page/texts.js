@@ -22,15 +22,17 @@ export function t(parts, ...values) {
   return (texts[text] ?? text).replace(/\{(\d)\}/g, (_, at) => values[at]);
 }
 
-/** A longer sentence quotes much of a request, and stays as it is. */
+/** A longer line quotes much of a request, and stays as it is. */
 const SENTENCE_MAX = 1000;
 
-/** A function that puts the broker's sentences into this language, as far as it knows them. Few pages need these, so they are loaded late. */
+/** A function that puts the sentences of the broker and its parts into this language, line by line, as far as it knows them.
+ * Few pages need these, so they are loaded late. */
 export async function translator() {
-  const loaded = language === "fr" ? await import("./fr-broker.js").catch(() => null) : null;
-  const known = new Map(Object.entries(loaded?.default ?? {}));
+  const loaded = language === "fr" ? await Promise.all([import("./fr-broker.js"), import("./fr-parts.js")]).catch(() => []) : [];
+  const known = new Map(loaded.flatMap((file) => Object.entries(file.default)));
   const patterns = [...known].map(([english, text]) => [english.split(/\{\d\}/), text]).filter(([fixed]) => fixed.length > 1);
   return function translated(sentence) {
+    if (sentence?.includes("\n")) return sentence.split("\n").map(translated).join("\n");
     if (!sentence || sentence.length > SENTENCE_MAX) return sentence;
     if (known.has(sentence)) return known.get(sentence);
     // Kafka's name of an error is what people search for.

@@ -59,6 +59,7 @@ pub const FILES: &[(&str, &str, &str)] = &files! {
 /// Files that a browser loads when it needs them.
 const LATE_FILES: &[(&str, &str, &str)] = &files! {
     "fr-broker.js" JAVASCRIPT;
+    "fr-parts.js" JAVASCRIPT;
 };
 
 /// The only page; its script displays the view that the URL names.

@@ -62,7 +62,7 @@ async fn overview(admin: &Admin) -> Result<Value, Failure> {
         "without_leader": partitions().filter(|partition| partition.leader < 0).count(),
         "under_replicated": behind.count(),
         // Other Kafka versions may have none, or the visitor may not see it.
-        "quorum": admin.quorum().await.ok().flatten().map(|quorum| described(&quorum)),
+        "quorum": admin.quorum().await.ok().flatten().map(|quorum| described(&quorum, admin)),
     }))
 }
 
@@ -78,20 +78,22 @@ pub fn dir(dir: &DescribeLogDirsResult) -> Value {
 /// The metadata quorum: its leader, and how far the log of each member is.
 pub async fn quorum(visitor: Visitor) -> Result<Json<Value>, Failure> {
     match visitor.admin.quorum().await? {
-        Some(quorum) => Ok(Json(described(&quorum))),
+        Some(quorum) => Ok(Json(described(&quorum, &visitor.admin))),
         None => Err(Failure::missing(
             "these brokers have no quorum, or do not describe it",
         )),
     }
 }
 
-fn described(quorum: &QuorumPartitionData) -> Value {
+fn described(quorum: &QuorumPartitionData, admin: &Admin) -> Value {
+    let metadata = admin.cluster().metadata();
     let end = quorum
         .current_voters
         .iter()
         .map(|voter| voter.log_end_offset)
         .max();
-    let members = |all: &[ReplicaState]| -> Vec<Value> { all.iter().map(|one| member(one, end)).collect() };
+    let member = |one: &ReplicaState| member(one, end, metadata.brokers.contains_key(&one.replica_id));
+    let members = |all: &[ReplicaState]| -> Vec<Value> { all.iter().map(member).collect() };
     json!({
         "leader": quorum.leader_id,
         "epoch": quorum.leader_epoch,
@@ -102,11 +104,12 @@ fn described(quorum: &QuorumPartitionData) -> Value {
 }
 
 /// A member of the quorum, and by how many records it is behind the longest log.
-fn member(one: &ReplicaState, end: Option<i64>) -> Value {
+fn member(one: &ReplicaState, end: Option<i64>, is_broker: bool) -> Value {
     let known = |value: i64| (value >= 0).then_some(value);
     let log_end = known(one.log_end_offset);
     json!({
         "id": one.replica_id,
+        "is_broker": is_broker,
         "end": log_end,
         "behind": end.zip(log_end).map(|(end, own)| (end - own).max(0)),
         "fetched_ms": known(one.last_fetch_timestamp),

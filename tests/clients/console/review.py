@@ -3,7 +3,7 @@
     KLAMM_SCREENSHOTS=DIRECTORY tests/clients/run console -- -o python_files=review.py
 
 Takes a picture of every page in three sizes, light in English and dark in French. Then lists the meanings of settings that
-`console/page/fr-broker.js` lacks.
+`console/page/fr-broker.js` and `fr-parts.js` lack.
 """
 
 import json
@@ -62,8 +62,10 @@ def test_every_setting_has_its_meaning_in_french(console, open_page):
     page = open_page(console.url, locale="fr-FR")
     lacking = """async (whose) => {
       const translated = await (await import("/page/texts.js")).translator();
-      const { settings } = await (await fetch(`/api/v1/${whose}/settings`)).json();
+      const { settings } = await (await fetch(`/api/v1/${whose}`)).json();
       return settings.map((one) => one.meaning).filter((meaning) => meaning && translated(meaning) === meaning);
     }"""
-    english = page.evaluate(lacking, "brokers/1") + page.evaluate(lacking, "topics/settled")
+    plugins = page.request.get(f"{console.url}/api/v1/connector-plugins").json()["plugins"]
+    places = ["brokers/1/settings", "topics/settled/settings", *(f"connector-plugins/{one['class']}" for one in plugins)]
+    english = {meaning for place in places for meaning in page.evaluate(lacking, place)}
     assert not english, "\n".join(english)

@@ -1,6 +1,7 @@
 """The console in a browser, used as by a visitor."""
 
 import json
+import subprocess
 from base64 import b64encode
 
 import broker as brokers
@@ -186,6 +187,47 @@ def test_errors_and_meanings_of_settings_are_french_too(console, open_page):
     expect(page.get_by_role("alert")).to_contain_text("le topic « commandes » existe déjà (TOPIC_ALREADY_EXISTS)")
     page.goto(f"{console.url}/groups/personne")
     expect(page.get_by_role("alert")).to_contain_text("le groupe personne n’existe pas")
+
+
+def test_sql_connect_and_the_registry_answer_in_french(console, open_page):
+    page = open_page(f"{console.url}/sql", locale="fr-FR")
+    for statement, answer in [
+        ("CREATE STREAM ventes (prix INT) WITH (KAFKA_TOPIC='ventes', VALUE_FORMAT='JSON', PARTITIONS=1);", "Stream créé"),
+        ("SELECT taxe FROM ventes EMIT CHANGES;", "la colonne « TAXE » de SELECT n’existe pas"),
+        ("SELECT prix ventes;", "erreur de syntaxe"),
+    ]:
+        page.get_by_label("SQL").fill(statement)
+        page.keyboard.press("Control+Enter")
+        expect(page.locator(".news")).to_contain_text(answer)
+
+    assert page.request.post(f"{console.url}/api/v1/schemas/prix-value", data={"schema": '"int"'}).ok
+    page.goto(f"{console.url}/schemas/prix-value")
+    window = choose(page, "Nouvelle version")
+    window.get_by_role("textbox").fill('"string"')
+    window.locator("button.main").click()
+    expect(window.get_by_role("alert")).to_contain_text("Le type d’un champ a changé")
+
+    page.goto(f"{console.url}/connectors")
+    window = choose(page, "Créer un connecteur", Nom="vide")
+    expect(window.locator("dl")).to_contain_text("Son mot de passe.")
+    window.locator("textarea").fill('{"connector.class": "JdbcSinkConnector"}')
+    window.locator("button.main").click()
+    expect(window.get_by_role("alert")).to_contain_text("Il manque le réglage")
+
+
+def test_a_node_that_is_only_a_controller_is_not_called_a_broker(open_page):
+    port = brokers.quiet_port()
+    voters = {"controller.quorum.voters": f"9@127.0.0.1:{port}", "controller.listener.names": "CONTROLLER"}
+    alone = {"node.id": 9, "process.roles": "controller", "listeners": f"CONTROLLER://127.0.0.1:{port}"}
+    with started(**voters, **alone) as controller, started(**voters, **{"process.roles": "broker"}) as broker:
+        page = open_page(f"{controller.url}/topics")
+        expect(page.get_by_role("heading", name="Controller", exact=True)).to_be_visible()
+        expect(page.locator("main")).to_contain_text("open the console of a broker")
+        page.goto(f"{broker.url}/quorum")
+        expect(figure(page, "Active controller")).to_have_text("Controller 9")
+        settings = [f"--override={name}={value}" for name, value in [("klamm.admin.listeners", controller.url), ("klamm.http.users", "ops:secret")]]
+        doctor = subprocess.run([broker.broker.binary, "doctor", *settings], capture_output=True, text=True, timeout=60)
+        assert doctor.stdout.startswith("A controller runs here.")
 
 
 def test_a_topic_gets_more_partitions(console, open_page):
