@@ -148,6 +148,19 @@ pub async fn admit(State(access): State<Access>, request: Request, next: Next) -
     never_kept(next.run(Request::from_parts(head, body)).await)
 }
 
+/// The user of the brokers that a visitor has signed in as; a request extension.
+#[derive(Clone, Debug)]
+pub struct SignedIn(pub Arc<str>);
+
+/// Adds [`SignedIn`] to the request of a visitor with a session.
+pub async fn introduce(State(access): State<Access>, request: Request, next: Next) -> Response {
+    let (mut head, body) = request.into_parts();
+    if let Some(user) = access.session(&head).and_then(|(_, known)| known.user) {
+        head.extensions.insert(SignedIn(user));
+    }
+    next.run(Request::from_parts(head, body)).await
+}
+
 /// Caches must not store a visitor's answers.
 fn never_kept(mut answer: Response) -> Response {
     let never = HeaderValue::from_static("no-store");
@@ -264,6 +277,9 @@ impl Access {
 
     fn how_to_come_in(&self, trust: Trust) -> &'static str {
         match (trust, &self.0.ways.users) {
+            _ if self.0.ways.is_controller => {
+                "this node is only a controller, and has no topics or groups to show: open the console of a broker"
+            }
             (Trust::Nothing, Some(_)) => {
                 "sign in: only at the machine of the broker, as http://localhost, there is something to see without it"
             }
@@ -373,6 +389,7 @@ async fn tell(State(access): State<Access>, head: Parts) -> Result<Response, Fai
         "user": session.and_then(|(_, known)| known.user).as_deref(),
         "may_look": trust != Trust::Nothing,
         "may_change": trust == Trust::All,
+        "is_controller": access.0.ways.is_controller,
         "has_users": access.0.ways.users.is_some(),
         "has_connect": access.0.ways.parts.connect.is_some(),
         "has_sql": access.0.ways.parts.sql.is_some(),

@@ -16,17 +16,21 @@ use axum::Router;
 use axum::middleware::{from_fn_with_state, map_response};
 use klamm_registry::Schemas;
 
+pub use access::SignedIn;
 pub use ways::{Parts, Way, Ways};
 
 /// The routes for `/` and `/api/v1`. Creating them costs almost nothing: the work begins with the first visitor.
-pub fn router(ways: Ways) -> Router {
+/// The routes of `beside` are served too, and learn who has signed in ([`SignedIn`]).
+pub fn router(ways: Ways, beside: Router) -> Router {
     let schemas = ways.registry.clone().map(Schemas::of);
     let parts = ways.parts.clone();
     let access = access::Access::new(ways);
     let api = api::router(schemas, parts).layer(from_fn_with_state(access.clone(), access::admit));
+    let beside = beside.layer(from_fn_with_state(access.clone(), access::introduce));
     Router::new()
         .merge(api)
         .merge(access::router().with_state(access))
         .merge(files::router())
         .layer(map_response(files::guard))
+        .merge(beside)
 }

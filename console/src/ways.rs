@@ -17,6 +17,8 @@ pub struct Ways {
     pub anonymous: Option<Way>,
     /// With a name and a password, to a listener with SASL.
     pub users: Option<Way>,
+    /// Whether this node is only a controller, and so has neither way.
+    pub is_controller: bool,
     /// For the schema registry, which reads the topic with the schemas once for all visitors.
     pub registry: Option<Options>,
     /// The other parts on this broker.

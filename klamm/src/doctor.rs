@@ -16,7 +16,7 @@ use rustix::fs::{Access, access};
 use serde::Deserialize;
 use serde_json::json;
 
-use crate::admin::LISTENERS;
+use crate::admin::{LISTENERS, role};
 use crate::cli::{Failure, Format, Shown};
 use crate::parts;
 use crate::traces::Exporter;
@@ -47,6 +47,8 @@ struct Problem {
 
 #[derive(Debug, Deserialize)]
 struct Health {
+    /// `broker` or `controller`.
+    role: Option<String>,
     problems: Vec<Problem>,
 }
 
@@ -77,10 +79,10 @@ pub async fn run(arguments: Doctor) -> Result<(), Failure> {
                 findings.add(
                     "Settings",
                     line,
-                    "The broker does not start before this is put right.",
+                    "The node does not start before this is put right.",
                 );
             }
-            "No broker can start with these settings.".to_owned()
+            "No node can start with these settings.".to_owned()
         }
         Ok(loaded) => {
             for warning in &loaded.warnings {
@@ -90,22 +92,23 @@ pub async fn run(arguments: Doctor) -> Result<(), Failure> {
                     "`klamm settings NAME` shows what a setting means.",
                 );
             }
+            let role = role(loaded.config.cluster.is_broker);
             match ask(&loaded.config.values).await {
                 Ok(Some(health)) => {
                     findings.0.extend(health.problems);
-                    "A broker runs here.".to_owned()
+                    format!("A {} runs here.", health.role.as_deref().unwrap_or(role))
                 }
                 Ok(None) => {
                     findings.add(
                         "Login",
-                        "The broker that runs here has other users than these settings name.",
+                        format!("The {role} that runs here has other users than these settings name."),
                         "Name its own settings, which have klamm.http.users: `klamm doctor FILE`.",
                     );
-                    "A broker runs here, and does not say how it is.".to_owned()
+                    format!("A {role} runs here, and does not say how it is.")
                 }
                 Err(why) => {
                     look_around(&loaded.config, container.is_one(), &mut findings);
-                    format!("No broker answers here: {why}.")
+                    format!("No {role} answers here: {why}.")
                 }
             }
         }
@@ -176,11 +179,11 @@ fn look_around(config: &BrokerConfig, in_container: bool, findings: &mut Finding
         findings.add(
             "Settings",
             problem,
-            "The broker does not start before this is put right.",
+            "The node does not start before this is put right.",
         );
     }
     if let Err(error) = Bound::bind(config) {
-        let advice = "If that is this broker, its admin port is off or elsewhere; else `listeners` chooses another port.";
+        let advice = "If that is this node, its admin port is off or elsewhere; else `listeners` chooses another port.";
         findings.add("Listeners", format!("{error}."), advice);
     }
     for dir in &config.log_dirs {
@@ -209,7 +212,7 @@ fn look_at_dir(dir: &Path, findings: &mut Findings) {
         findings.add(
             "LogDir",
             format!("This user may not write to {}: {error}.", there.display()),
-            "Give the directory to the user that runs the broker, or choose another with `log.dirs`.",
+            "Give the directory to the user that runs Klamm, or choose another with `log.dirs`.",
         );
     }
     if let Ok(space) = RealFs.space(there)

@@ -33,6 +33,8 @@ pub type Times = BTreeMap<(LogKey, i64), i64>;
 pub struct Survey {
     /// Whether the broker accepts clients.
     pub is_registered: bool,
+    /// Whether this node is a controller and no broker: it has neither clients nor partitions.
+    pub is_only_controller: bool,
     /// Whether this broker is the active controller.
     pub is_controller: bool,
     /// Whether it knows the active controller.
@@ -88,7 +90,7 @@ pub struct Survey {
 /// The part of a topic that this broker has.
 #[derive(Clone, Debug, Default)]
 pub struct Topic {
-    /// Its name.
+    /// Its name; empty if the topic is being deleted, and after [`Survey::forget_names`].
     pub name: Str,
     /// Its partitions on this broker.
     pub partitions: usize,
@@ -180,7 +182,7 @@ pub struct Elsewhere {
 /// for them.
 #[derive(Clone, Debug)]
 pub struct Lag {
-    /// The topic's name.
+    /// The topic's name; empty after [`Survey::forget_names`].
     pub topic: Str,
     /// Records below the high watermark that the group has not committed.
     pub records: u64,
@@ -267,6 +269,20 @@ impl Survey {
     pub fn oldest_transaction_ms(&self) -> Option<i64> {
         let held_ms = self.held_back.as_ref().map(|held| held.since_ms);
         self.transactions.oldest_ms.into_iter().chain(held_ms).min()
+    }
+
+    /// Removes the names of topics and groups, and what clients have reported. All sums stay as they are.
+    pub fn forget_names(&mut self) {
+        for topic in &mut self.topics {
+            topic.name = Str::default();
+        }
+        for group in &mut self.groups {
+            group.id = Str::default();
+            group.lags.iter_mut().for_each(|lag| lag.topic = Str::default());
+        }
+        self.transactions.oldest_ms = self.oldest_transaction_ms();
+        self.held_back = None;
+        self.reports_left_out += std::mem::take(&mut self.reports).len();
     }
 
     /// Adds a start offset of the share group at this index. The offsets of one topic have to follow each other.
@@ -365,6 +381,7 @@ impl Node {
 
     fn survey_facts(&self, survey: &mut Survey) {
         survey.is_registered = self.is_registered();
+        survey.is_only_controller = !self.cx.config.cluster.is_broker;
         survey.is_controller = self.cluster.controller() == Some(self.cx.broker());
         survey.has_controller = self.cluster.controller().is_some();
         survey.image = Some(Arc::clone(&self.cx.image));
@@ -407,9 +424,13 @@ impl Node {
         for (key, slot) in self.replicas.iter_after(after).take(STEP) {
             if last.is_none_or(|last| last.topic_id != key.topic_id) {
                 known = self.cx.image.topic(key.topic_id);
-                survey.topics.push(self.topic_seen(key.topic_id));
                 let moved = self.replicas.moved(key.topic_id);
                 survey.moved.add(moved);
+                survey.topics.push(Topic {
+                    name: known.map(|topic| topic.name.clone()).unwrap_or_default(),
+                    moved,
+                    ..Topic::default()
+                });
             }
             last = Some(*key);
             any = last;
@@ -420,11 +441,13 @@ impl Node {
             if let Some(holders) = known.and_then(|known| known.partitions.get(at)) {
                 let leads = holders.leader == self.cx.broker();
                 topic.leading += usize::from(leads);
-                let lags = |id: &BrokerId| !holders.isr.contains(id) && !holders.adding().contains(id);
-                topic.under_replicated += usize::from(leads && holders.replicas.iter().any(lags));
-                let is_arriving = holders.adding().contains(&self.cx.broker());
-                let follows = !leads && holders.leader != NO_LEADER && !is_arriving;
-                topic.behind += usize::from(follows && !holders.isr.contains(&self.cx.broker()));
+                // Reading the two lists costs two cache misses for each partition; their lengths cost none.
+                if holders.isr.len() < holders.replicas.len() {
+                    let lags = |id: &BrokerId| !holders.isr.contains(id) && !holders.adding().contains(id);
+                    topic.under_replicated += usize::from(leads && holders.replicas.iter().any(lags));
+                    let follows = !leads && holders.leader != NO_LEADER;
+                    topic.behind += usize::from(follows && lags(&self.cx.broker()));
+                }
             }
             if let Slot::Online(partition) = slot {
                 topic.log_bytes += partition.log.size_bytes();
@@ -451,15 +474,6 @@ impl Node {
             }
         }
         any
-    }
-
-    fn topic_seen(&self, id: TopicId) -> Topic {
-        let known = self.cx.image.topic(id);
-        Topic {
-            name: known.map(|topic| topic.name.clone()).unwrap_or_default(),
-            moved: self.replicas.moved(id),
-            ..Topic::default()
-        }
     }
 
     fn note_group(&self, survey: &mut Survey, group: Progress) {

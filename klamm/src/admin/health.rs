@@ -56,11 +56,17 @@ pub fn problems(figures: &Figures, work: &[Work]) -> Vec<Problem> {
     };
     let survey = &figures.survey;
     if !survey.is_registered {
-        tell(
-            "KlammNotRegistered",
-            "The broker is not registered with its cluster yet, so that no client is let in.".to_owned(),
-            "This takes moments after a start. If it lasts, the log says what the controller answers.",
-        );
+        let (what, advice) = match survey.is_only_controller {
+            true => (
+                "The controller has not found its cluster yet.",
+                "More than half of the controllers have to run and reach each other by controller.quorum.voters.",
+            ),
+            false => (
+                "The broker is not registered with its cluster yet, so that no client is let in.",
+                "This takes moments after a start. If it lasts, the log says what the controller answers.",
+            ),
+        };
+        tell("KlammNotRegistered", what.to_owned(), advice);
     }
     of_disks(survey, &mut tell);
     of_cluster(survey, &mut tell);
@@ -214,6 +220,7 @@ fn of_clients(figures: &Figures, tell: Tell<'_>) {
     }
     let lags = survey.groups.iter().filter(|group| group.members > 0);
     let lags = lags.flat_map(|group| group.lags.iter().map(move |lag| (group, lag)));
+    let lags = lags.filter(|(_, lag)| !lag.topic.is_empty());
     let oldest = lags.filter_map(|(group, lag)| Some((lag.oldest_ms?, group, lag)));
     if let Some((written_ms, group, lag)) = oldest.min_by_key(|(written_ms, ..)| *written_ms)
         && figures.now_ms - written_ms > LAG_MS_MAX
@@ -261,7 +268,7 @@ fn of_work(work: &[Work], tell: Tell<'_>) {
 mod tests {
     use std::path::PathBuf;
 
-    use klamm_broker::node::survey::{Dir, Group, Lag};
+    use klamm_broker::node::survey::{Dir, Group, HeldBack, Lag};
 
     use super::*;
 
@@ -417,6 +424,20 @@ mod tests {
                 .iter()
                 .any(|problem| problem.keeps_clients_out)
         );
+    }
+
+    #[test]
+    fn no_problem_has_a_name_that_the_survey_has_forgotten() {
+        let mut figures = healthy();
+        figures.survey.groups = vec![group(1, 360_000)];
+        figures.survey.held_back = Some(HeldBack {
+            topic: "hidden".into(),
+            partition: 0,
+            since_ms: NOW_MS - 961_000,
+        });
+        figures.survey.forget_names();
+        assert_eq!(names(&figures), ["KlammTransactionStuck"]);
+        assert!(!problems(&figures, &[])[0].what.contains("hidden"));
     }
 
     /// A separate alert reports it, after a longer time.

@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use axum::extract::{Query, State};
+use axum::http::request::Parts;
 use axum::response::Json;
 use klamm_broker::server::Figures;
 use klamm_protocol::Str;
@@ -127,12 +128,14 @@ pub struct Which {
 pub async fn tell(
     State((history, sight)): State<(History, Sight)>,
     Query(which): Query<Which>,
+    head: Parts,
 ) -> Json<Value> {
     history.wake(&sight);
     let inner = history.inner();
     Json(match which.group {
         Some(group) => {
-            let samples = inner.lags.get(&Str::from(group));
+            let is_seen = sight.viewers.sees_group(&head, &group);
+            let samples = inner.lags.get(&Str::from(group)).filter(|_| is_seen);
             json!({ "columns": ["time", "lag_records"], "samples": samples })
         }
         None => {

@@ -78,9 +78,10 @@ impl Collector for Exposed {
     }
 }
 
-/// The topics, and the lags of groups, that have series of their own.
+/// The topics, and the lags of groups, that have series of their own. Those without a name have none.
 pub fn topics_and_lags(figures: &Figures) -> (Vec<&Topic>, Vec<(&Group, &Lag)>) {
     let mut topics: Vec<&Topic> = figures.survey.topics.iter().collect();
+    topics.retain(|topic| !topic.name.is_empty());
     if topics.len() > SERIES_MAX {
         let weight = |topic: &&Topic| {
             let traffic = topic.moved.produced_bytes + topic.moved.fetched_bytes;
@@ -91,7 +92,7 @@ pub fn topics_and_lags(figures: &Figures) -> (Vec<&Topic>, Vec<(&Group, &Lag)>) 
     }
     let groups = figures.survey.groups.iter();
     let lags = groups.flat_map(|group| group.lags.iter().map(move |lag| (group, lag)));
-    let mut lags: Vec<(&Group, &Lag)> = lags.collect();
+    let mut lags: Vec<(&Group, &Lag)> = lags.filter(|(_, lag)| !lag.topic.is_empty()).collect();
     if lags.len() > SERIES_MAX {
         let weight = |(_, lag): &(_, &Lag)| (lag.oldest_ms.unwrap_or(i64::MAX), Reverse(lag.records));
         lags.select_nth_unstable_by_key(SERIES_MAX, weight);
@@ -430,7 +431,7 @@ impl Out<'_> {
             .map(|(reason, count)| ([("reason", *reason)], *count));
         self.counters(
             "klamm_connections_ended",
-            "Connections that ended, by reason.",
+            "Connections that ended, by reason. `tls` and `login` count failed handshakes and logins.",
             ended,
         )?;
         let help = "Bytes of requests that were received.";

@@ -2,7 +2,7 @@
 //!
 //! `/metrics` (`metrics`) is for Prometheus, `/health/live` and `/health/ready` are for the orchestrator and the load
 //! balancer, `/health/in-sync` is for rolling restarts, `/health` (`health`) for people, `/history` (`history`) for
-//! charts. No request changes anything.
+//! charts. No request changes anything. `viewer` decides which visitors see names.
 
 mod elsewhere;
 mod health;
@@ -10,22 +10,25 @@ mod history;
 mod kafka_names;
 mod metrics;
 mod process;
+mod viewer;
 
 use std::convert::Infallible;
 use std::sync::Arc;
 
 use axum::Router;
 use axum::extract::State;
+use axum::http::request::Parts;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Json, Response};
 use axum::routing::get;
-use klamm_broker::server::{Figures, Observer};
+use klamm_broker::server::{Figures, Observer, Rights};
 use klamm_client::Options;
 use klamm_http::{Kept, ListWork, Part, Work};
 use serde_json::{Value, json};
 
 use elsewhere::OtherBrokers;
 use history::History;
+use viewer::Viewers;
 
 /// The setting with the listeners.
 pub const LISTENERS: &str = "klamm.admin.listeners";
@@ -36,14 +39,16 @@ struct Sight {
     observer: Observer,
     parts: Arc<[ListWork]>,
     others: OtherBrokers,
+    viewers: Viewers,
 }
 
 /// The admin port of this broker; `options` connect to all brokers of its cluster.
-pub fn part(observer: Observer, parts: Arc<[ListWork]>, options: Options) -> Part {
+pub fn part(observer: Observer, rights: Rights, parts: Arc<[ListWork]>, options: Options) -> Part {
     let sight = Sight {
         observer,
         parts,
         others: OtherBrokers::new(options),
+        viewers: Viewers::new(rights),
     };
     let history = History::default();
     let charts = Router::new()
@@ -51,7 +56,7 @@ pub fn part(observer: Observer, parts: Arc<[ListWork]>, options: Options) -> Par
         .with_state((history.clone(), sight.clone()));
     let health = Router::new()
         .route("/health", get(tell_health))
-        .with_state((Kept::default(), sight.clone()));
+        .with_state((Default::default(), sight.clone()));
     let router = Router::new()
         .route("/metrics", get(tell_metrics))
         .route("/metrics/kafka", get(tell_kafka_metrics))
@@ -75,8 +80,24 @@ pub fn with_metrics(mut part: Part) -> Part {
 }
 
 impl Sight {
-    fn work(&self) -> Vec<Work> {
-        self.parts.iter().flat_map(|list| list()).collect()
+    /// These figures and the work of the parts, with or without what has a name.
+    fn show(&self, mut figures: Figures, with_names: bool) -> (Figures, Vec<Work>) {
+        if with_names {
+            return (figures, self.parts.iter().flat_map(|list| list()).collect());
+        }
+        figures.survey.forget_names();
+        // Client ids, connectors and queries are often named after their topics.
+        figures.clients.clear();
+        (figures, Vec::new())
+    }
+
+    /// What a scrape gets.
+    async fn scrape(&self, head: &Parts) -> (Figures, Vec<Work>) {
+        let with_names = self.viewers.sees_names(head);
+        if !with_names {
+            self.viewers.warn_once();
+        }
+        self.show(self.look_far().await, with_names)
     }
 
     async fn look_far(&self) -> Figures {
@@ -90,13 +111,14 @@ fn refuse(status: StatusCode, sentence: &str) -> Response {
     (status, Json(json!({ "error": sentence }))).into_response()
 }
 
-async fn tell_metrics(State(sight): State<Sight>) -> Response {
-    in_text(metrics::text(Some(sight.look_far().await), sight.work()))
+async fn tell_metrics(State(sight): State<Sight>, head: Parts) -> Response {
+    let (figures, work) = sight.scrape(&head).await;
+    in_text(metrics::text(Some(figures), work))
 }
 
 /// For dashboards that were made for Kafka.
-async fn tell_kafka_metrics(State(sight): State<Sight>) -> Response {
-    in_text(metrics::kafka_text(sight.look_far().await))
+async fn tell_kafka_metrics(State(sight): State<Sight>, head: Parts) -> Response {
+    in_text(metrics::kafka_text(sight.scrape(&head).await.0))
 }
 
 fn in_text(text: String) -> Response {
@@ -109,9 +131,10 @@ async fn tell_life(State(sight): State<Sight>) -> Response {
     Json(json!({ "live": true })).into_response()
 }
 
-async fn tell_readiness(State(sight): State<Sight>) -> Response {
+async fn tell_readiness(State(sight): State<Sight>, head: Parts) -> Response {
     // Readiness must not wait for other brokers.
-    let (is_ready, health) = tell(&sight.observer.look().await, &sight.work());
+    let figures = sight.observer.look().await;
+    let (is_ready, health) = tell(sight.show(figures, sight.viewers.sees_names(&head)));
     let status = if is_ready {
         StatusCode::OK
     } else {
@@ -132,19 +155,27 @@ async fn tell_whether_in_sync(State(sight): State<Sight>) -> Response {
     (status, Json(answer)).into_response()
 }
 
-/// The same problems, but with status 200 in any case.
-async fn tell_health(State((kept, sight)): State<(Kept<Value>, Sight)>) -> Json<Value> {
-    let look = async { Ok(tell(&sight.look_far().await, &sight.work()).1.0) };
-    let Ok(health) = kept.get::<Infallible>(look).await;
+/// The same problems, but with status 200 in any case. One answer is kept without names, and one with them.
+async fn tell_health(State((kept, sight)): State<([Kept<Value>; 2], Sight)>, head: Parts) -> Json<Value> {
+    let with_names = sight.viewers.sees_names(&head);
+    let look = async { Ok(tell(sight.show(sight.look_far().await, with_names)).1.0) };
+    let Ok(health) = kept[usize::from(with_names)].get::<Infallible>(look).await;
     Json(health)
 }
 
-fn tell(figures: &Figures, work: &[Work]) -> (bool, Json<Value>) {
-    let problems = health::problems(figures, work);
+fn tell((figures, work): (Figures, Vec<Work>)) -> (bool, Json<Value>) {
+    let problems = health::problems(&figures, &work);
     let is_ready = problems.iter().all(|problem| !problem.keeps_clients_out);
     let problems: Vec<_> = problems
         .iter()
         .map(|problem| json!({ "name": problem.name, "problem": problem.what, "advice": problem.advice }))
         .collect();
-    (is_ready, Json(json!({ "ready": is_ready, "problems": problems })))
+    let role = role(!figures.survey.is_only_controller);
+    let health = json!({ "ready": is_ready, "role": role, "problems": problems });
+    (is_ready, Json(health))
+}
+
+/// What a node is called in words for people. A broker that is a controller too is a broker.
+pub fn role(is_broker: bool) -> &'static str {
+    if is_broker { "broker" } else { "controller" }
 }

@@ -168,12 +168,15 @@ impl Planned {
         };
         let parts: Vec<(Settings, Part, &str)> = self.parts.into_iter().map(start).collect();
         let work = parts.iter().map(|(_, part, _)| Arc::clone(&part.work)).collect();
-        let admin = admin::part(server.observer(), work, way(&pipe, "klamm-admin"));
+        let admin = admin::part(
+            server.observer(),
+            server.rights(),
+            work,
+            way(&pipe, "klamm-admin"),
+        );
         #[cfg(feature = "console")]
         let admin = Part {
-            router: admin
-                .router
-                .merge(klamm_console::router(console_ways(server, &parts))),
+            router: klamm_console::router(console_ways(server, &parts), admin.router),
             ..admin
         };
         let mut doors = Vec::from_iter(open(self.admin, admin, connections, admin::LISTENERS).await);
@@ -198,6 +201,7 @@ fn console_ways(server: &Server, parts: &[(Settings, Part, &str)]) -> klamm_cons
     klamm_console::Ways {
         anonymous: visits.anonymous.map(for_visitors),
         users: visits.users.map(for_visitors),
+        is_controller: !server.observer().standing().0.cluster.is_broker,
         registry: Some(way(&server.pipe(), "klamm-console")),
         parts: klamm_console::Parts {
             connect: router("klamm.connect.listeners"),

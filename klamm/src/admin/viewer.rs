@@ -1,0 +1,68 @@
+//! Which visitors of the admin port see the names of topics, groups, clients, connectors and queries.
+//!
+//! Access rules hide topics from clients, so metrics and health must not name them to everybody who reaches the port.
+//!
+//! | visitor | sees |
+//! |---|---|
+//! | one of `klamm.http.users` | all names |
+//! | signed in to the console | all names if that user may describe the cluster, which shows them in Kafka too |
+//! | on this machine | all names |
+//! | any other | all names if `User:ANONYMOUS` may describe the cluster from that address |
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use axum::http::request::Parts;
+use klamm_broker::server::Rights;
+use klamm_http::{Peer, User, origin};
+use klamm_security::acl::{CLUSTER, Operation, ResourceType};
+
+/// Decides by the access rules; without an authorizer, every visitor sees everything.
+#[derive(Clone)]
+pub struct Viewers {
+    rights: Rights,
+    has_warned: Arc<AtomicBool>,
+}
+
+impl Viewers {
+    pub fn new(rights: Rights) -> Viewers {
+        Viewers {
+            rights,
+            has_warned: Arc::default(),
+        }
+    }
+
+    pub fn sees_names(&self, head: &Parts) -> bool {
+        self.describes(head, (ResourceType::Cluster, CLUSTER))
+    }
+
+    pub fn sees_group(&self, head: &Parts, group: &str) -> bool {
+        self.sees_names(head) || self.describes(head, (ResourceType::Group, group))
+    }
+
+    /// An alert about lag is silent without its series, so the log says why they are missing.
+    pub fn warn_once(&self) {
+        if !self.has_warned.swap(true, Ordering::Relaxed) {
+            tracing::warn!(
+                "a scrape from another machine gets no series of topics, groups and clients, as it has no right to \
+                 their names: set klamm.http.users, or run `klamm acl allow ANONYMOUS describe --cluster --host ADDRESS`"
+            );
+        }
+    }
+
+    fn describes(&self, head: &Parts, resource: (ResourceType, &str)) -> bool {
+        if head.extensions.get::<User>().is_some() {
+            return true;
+        }
+        let Some(peer) = head.extensions.get::<Peer>() else {
+            return false;
+        };
+        let from = peer.address.ip().to_canonical();
+        let may = |user| self.rights.allow(user, from, Operation::Describe, resource);
+        #[cfg(feature = "console")]
+        if let Some(klamm_console::SignedIn(user)) = head.extensions.get() {
+            return may(user);
+        }
+        origin::is_local(from, &head.uri, &head.headers) || may("ANONYMOUS")
+    }
+}
