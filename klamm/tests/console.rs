@@ -4,6 +4,7 @@
 #![cfg(feature = "console")]
 #![allow(clippy::unwrap_used, reason = "a test may fail")]
 
+mod described;
 mod running;
 
 use std::io::{Read, Write};
@@ -55,11 +56,13 @@ impl Console {
         let mut answer = String::new();
         stream.read_to_string(&mut answer).unwrap();
         let (head, body) = answer.split_once("\r\n\r\n").unwrap();
-        Answer {
+        let answer = Answer {
             status: head.split(' ').nth(1).unwrap().parse().unwrap(),
             head: head.to_lowercase(),
             body: serde_json::from_str(body).unwrap_or_else(|_| body.into()),
-        }
+        };
+        described::check(line, answer.status, &answer.body);
+        answer
     }
 
     fn get(&self, path: &str) -> Answer {
@@ -447,4 +450,93 @@ fn users_and_rules_are_made_and_deleted() {
     let same = "DELETE /api/v1/rules?principal=User:bob&operation=read&resource=topic&name=a%20b";
     assert_eq!(console.ask(same, OPS, &Value::Null).status, 200);
     assert_eq!(rules(), json!([]));
+}
+
+#[test]
+fn metrics_and_health_name_no_topic_or_group_to_a_visitor_without_the_right() {
+    let broker = Broker::start(&[
+        PORT,
+        "listeners=PLAINTEXT://127.0.0.1:0,SASL_PLAINTEXT://127.0.0.1:0",
+        "sasl.enabled.mechanisms=SCRAM-SHA-512",
+        "klamm.users=SCRAM-SHA-512=[name=alice,password=wonderland]",
+        "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer",
+        "allow.everyone.if.no.acl.found=true",
+        "group.initial.rebalance.delay.ms=0",
+    ]);
+    let console = Console::of(&broker);
+    klamm(&broker, "produce hidden-topic", "a\nb\n");
+    let consume = "consume hidden-topic --group hidden-group --from-beginning --max-messages 1";
+    klamm(&broker, consume, "");
+    let alice = console.sign_in("alice", "wonderland").ok().unwrap();
+    let text = |path: &str, headers: &str| {
+        let answer = console.ask(&format!("GET {path}"), headers, &Value::Null);
+        assert_eq!(answer.status, 200);
+        answer.body.to_string()
+    };
+    let has_names =
+        |headers: &str| ["/metrics", "/metrics/kafka"].map(|path| text(path, headers).contains("hidden-"));
+    let has_chart = |headers: &str| !text("/history?group=hidden-group", headers).contains("null");
+    // A request through a proxy counts as one from another machine.
+    let remote = "X-Forwarded-For: 192.0.2.1\r\n";
+    assert_eq!(has_names(remote), [true; 2], "no rule says otherwise yet");
+    let began = std::time::Instant::now();
+    while !has_chart("") {
+        assert!(began.elapsed() < PATIENCE, "the first sample is taken");
+    }
+
+    klamm(&broker, "acl allow ANONYMOUS all --cluster", "");
+    assert_eq!((has_names(remote), has_names(&alice)), ([true; 2], [false; 2]));
+    klamm(&broker, "acl allow bob describe --group hidden-group", "");
+    assert!(!has_chart(&alice));
+    klamm(&broker, "acl allow alice describe --group hidden-group", "");
+    assert!(has_chart(&alice));
+
+    let deny = json!({ "permission": "deny", "principal": "ANONYMOUS", "operation": "describe", "resource": "cluster" });
+    klamm(&broker, "acl allow alice alter --cluster", "");
+    assert!(console.ask("POST /api/v1/rules", &alice, &deny).status < 300);
+    assert_eq!((has_names(remote), has_names("")), ([false; 2], [true; 2]));
+    assert!(!has_chart(remote));
+    assert!(text("/metrics", remote).contains("klamm_produced_records_total"));
+    broker.next_line_with("a scrape from another machine gets no series");
+}
+
+/// [`Console::ask`] compares each answer with the description; the other tests do that for changes.
+#[test]
+fn every_answer_to_a_get_is_as_openapi_describes_it() {
+    let broker = Broker::start(&[
+        PORT,
+        "klamm.http.users=ops:secret",
+        "klamm.sql.listeners=http://127.0.0.1:0",
+        "klamm.connect.listeners=http://127.0.0.1:0",
+        "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer",
+        "super.users=User:ANONYMOUS",
+        "group.initial.rebalance.delay.ms=0",
+    ]);
+    let console = Console::of(&broker);
+    klamm(&broker, "produce x --header a=b", "a\n");
+    klamm(&broker, "consume x --group x --from-beginning --until-end", "");
+    klamm(&broker, "acl allow x read --topic x", "");
+    let stream = "CREATE STREAM a (b INT) WITH (KAFKA_TOPIC='x', VALUE_FORMAT='JSON'); CREATE STREAM c AS SELECT * FROM a;";
+    let sink = json!({ "connector.class": "JdbcSinkConnector", "connection.url": "jdbc:postgresql://127.0.0.1:1/x", "connection.user": "x", "topics": "x" });
+    for (line, body) in [
+        ("PUT /api/v1/users/x", json!({ "password": "x" })),
+        ("POST /api/v1/schemas/x", json!({ "schema": "\"string\"" })),
+        ("POST /api/v1/sql", json!({ "sql": stream })),
+        ("PUT /api/v1/connectors/x", sink),
+    ] {
+        let answer = console.ask(line, OPS, &body);
+        assert!(answer.status < 300, "{line}: {}", answer.body);
+    }
+    for path in described::paths_to_get() {
+        let step = |step| match step {
+            "{id}" => "1",
+            "{class}" => "JdbcSinkConnector",
+            "reset" => "reset?to=start",
+            name if name.starts_with('{') => "x",
+            word => word,
+        };
+        let path = path.split('/').map(step).collect::<Vec<_>>().join("/");
+        let answer = console.ask(&format!("GET {path}"), OPS, &Value::Null);
+        assert_eq!(answer.status, 200, "{path}: {}", answer.body);
+    }
 }
