@@ -54,9 +54,13 @@ impl Layout<'_> {
             .filter_map(|entrance| entrance.chosen_address(sight))
             .collect();
         let settings = checksum(&json!([self.common(), addresses]));
-        let pools = self.declared.pools.iter().zip(&self.first_ids);
-        let made = pools.filter_map(|(pool, first)| {
-            Object::new(Kind::StatefulSet, self.pods(sight, pool, *first, &settings))
+        let mut pools: Vec<_> = self.declared.pools.iter().cloned().zip(&self.first_ids).collect();
+        if let Some(alone) = self.growing_alone(sight) {
+            pools.retain(|(_, first)| alone.json["spec"]["ordinals"]["start"] == **first);
+            pools.iter_mut().for_each(|(pool, _)| pool.replicas = 1);
+        }
+        let made = pools.iter().filter_map(|(pool, first)| {
+            Object::new(Kind::StatefulSet, self.pods(sight, pool, **first, &settings))
         });
         let keep_disks = |mut object: Object| {
             // What a StatefulSet says of disks holds for new ones alone, and cannot be changed.
@@ -140,6 +144,7 @@ impl Layout<'_> {
         set("log.dirs", "/var/lib/kafka/data".to_owned());
         let voters: Vec<&Node> = self.nodes.iter().filter(|node| node.votes).collect();
         if voters.len() > 1 {
+            set("klamm.cluster.grow", "true".to_owned());
             let voters = voters
                 .iter()
                 .map(|node| format!("{}@{}:{CONTROLLER_PORT}", node.id, self.host(&node.pod)));
@@ -299,13 +304,7 @@ impl Layout<'_> {
             }
         }
         let mut metadata = self.metadata(&name);
-        let voters: Vec<String> = self
-            .nodes
-            .iter()
-            .filter(|node| node.votes)
-            .map(|node| node.id.to_string())
-            .collect();
-        metadata["annotations"] = json!({ (VOTERS): voters.join(",") });
+        metadata["annotations"] = json!({ (VOTERS): self.voters() });
         json!({ "apiVersion": "apps/v1", "kind": "StatefulSet", "metadata": metadata, "spec": spec })
     }
 

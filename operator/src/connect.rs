@@ -12,7 +12,7 @@ use crate::declared::not_applied;
 use crate::object::{CLUSTER, Id, Kind, MANAGED_BY, OPERATOR, Object, as_texts};
 use crate::plan::{Plan, Sight};
 use crate::secrets::secret;
-use crate::status::Ready;
+use crate::status::{Ready, Warning};
 use crate::{pods, policies};
 
 const PORT: u16 = 8083;
@@ -147,7 +147,9 @@ pub fn plan(plan: &mut Plan, sight: &Sight, connect: &Object, image: &str) {
         }
         .plan(plan, sight)
     });
-    let warnings = not_applied(connect, NOT_APPLIED);
+    let warnings: Vec<Warning> = not_applied(connect, NOT_APPLIED)
+        .map(Warning::not_applied)
+        .collect();
     plan.tell(sight, connect, ready.unwrap_or_else(Ready::No), &warnings, more);
 }
 

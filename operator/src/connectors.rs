@@ -6,9 +6,10 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::connect::USES_CONNECTORS;
+use crate::declared::not_applied;
 use crate::object::{Kind, Object, as_texts};
 use crate::plan::{Change, Plan, SeenConnector, Sight};
-use crate::status::Ready;
+use crate::status::{Ready, Warning};
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
@@ -19,6 +20,22 @@ struct Spec {
     state: Option<String>,
     pause: bool,
 }
+
+/// Fields that have no effect, and what to do instead.
+const NOT_APPLIED: &[(&str, &str)] = &[
+    (
+        "/spec/autoRestart",
+        "autoRestart is not served: restart a failed task through Connect's REST interface",
+    ),
+    (
+        "/metadata/annotations/strimzi.io~1restart",
+        "the annotation strimzi.io/restart is not served: use Connect's REST interface",
+    ),
+    (
+        "/metadata/annotations/strimzi.io~1connector-offsets",
+        "the annotation strimzi.io/connector-offsets is not served: use Connect's REST interface",
+    ),
+];
 
 /// The object whose workers run the connectors: the `KafkaConnect` of the name in their label, or else the `Kafka`.
 ///
@@ -60,7 +77,10 @@ pub fn plan(plan: &mut Plan, sight: &Sight) {
             (Ok(_), None) => (Ready::Soon("Connect does not answer yet".to_owned()), Value::Null),
             (Ok(_), Some(there)) => one(plan, connector, there),
         };
-        plan.tell(sight, connector, ready, &[], more);
+        let warnings: Vec<Warning> = not_applied(connector, NOT_APPLIED)
+            .map(Warning::not_applied)
+            .collect();
+        plan.tell(sight, connector, ready, &warnings, more);
     }
 }
 

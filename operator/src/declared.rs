@@ -229,6 +229,18 @@ const NOT_APPLIED: &[(&str, &str)] = &[
     ),
     ("/spec/cruiseControl", "cruiseControl is not served yet"),
     ("/spec/jmxTrans", "jmxTrans: there is no JVM"),
+    (
+        "/spec/kafka/quotas",
+        "kafka.quotas is not served: quotas are those of each KafkaUser",
+    ),
+    (
+        "/spec/maintenanceTimeWindows",
+        "maintenanceTimeWindows: renewed certificates need no restart",
+    ),
+    (
+        "/metadata/annotations/strimzi.io~1pause-reconciliation",
+        "the annotation strimzi.io/pause-reconciliation is not served: changes are applied",
+    ),
 ];
 
 /// Settings that follow from the rest of the object, by how they begin. Strimzi refuses the same.
@@ -253,10 +265,10 @@ const OWN_SETTINGS: &[&str] = &[
 ];
 
 /// The sentences of a table of JSON pointers, for the fields that an object has.
-pub(crate) fn not_applied(object: &Object, table: &[(&str, &str)]) -> Vec<String> {
-    let has = |pointer: &str| object.json.pointer(pointer).is_some_and(|value| !value.is_null());
-    let found = table.iter().filter(|(pointer, _)| has(pointer));
-    found.map(|(_, sentence)| (*sentence).to_owned()).collect()
+pub(crate) fn not_applied(object: &Object, table: &[(&str, &str)]) -> impl Iterator<Item = String> {
+    let has = move |pointer: &str| object.json.pointer(pointer).is_some_and(|value| !value.is_null());
+    let found = table.iter().filter(move |(pointer, _)| has(pointer));
+    found.map(|(_, sentence)| (*sentence).to_owned())
 }
 
 impl Declared {
@@ -267,7 +279,7 @@ impl Declared {
     pub fn read(kafka: &Object, pools: &[&Object]) -> Result<Declared, String> {
         let spec: KafkaSpec = kafka.spec()?;
         let brokers = spec.kafka;
-        let mut warnings = not_applied(kafka, NOT_APPLIED);
+        let mut warnings: Vec<String> = not_applied(kafka, NOT_APPLIED).collect();
         let settings = as_texts(&brokers.config).into_iter().filter(|(name, _)| {
             let is_own = OWN_SETTINGS.iter().any(|own| name.starts_with(own));
             if is_own {

@@ -6,8 +6,8 @@ use serde_json::{Value, json};
 
 use crate::declared::{Declared, Pool};
 use crate::object::{CLUSTER, Id, Kind, MANAGED_BY, OPERATOR, Object};
-use crate::placement;
 use crate::plan::{Plan, Sight};
+use crate::{placement, pods};
 
 /// Between controllers, and between brokers: both want a certificate of the cluster's own authority.
 pub const CONTROLLER_PORT: u16 = 9090;
@@ -21,8 +21,12 @@ pub const HTTP_PORTS: [(&str, u16); 4] = [
     ("admin", 9644),
 ];
 
-/// Who keeps the metadata is settled when a cluster begins: node ids, separated by commas.
+/// The annotation with the ids of the voters, separated by commas. They are settled once a cluster has several brokers.
 pub const VOTERS: &str = "klamm/voters";
+const VOTERS_MAX: usize = 3;
+
+/// The distance between the first node ids of two pools.
+const POOL_IDS: i32 = 100;
 
 /// The user that brokers are for each other, and the one that this operator is.
 pub const NODE_USER: &str = "klamm-broker";
@@ -83,7 +87,9 @@ impl<'a> Layout<'a> {
         let first_id = |pool: &Pool| number(pool, "/spec/ordinals/start");
         // A new pool gets the first hundred ids that no other has, wherever its name stands among theirs.
         let taken: Vec<i32> = declared.pools.iter().filter_map(first_id).collect();
-        let mut free = (0..).step_by(100).filter(|first| !taken.contains(first));
+        let mut free = (0..)
+            .map(|at| at * POOL_IDS)
+            .filter(|first| !taken.contains(first));
         let firsts = declared
             .pools
             .iter()
@@ -96,50 +102,45 @@ impl<'a> Layout<'a> {
                 .flat_map(|(pool, first)| *first..*first + pool.replicas)
                 .collect()
         };
-        let settled = declared
+        // While a single broker becomes one of several, some StatefulSets may still name it alone.
+        let named = declared
             .pools
             .iter()
-            .find_map(|pool| running(pool)?.annotation(VOTERS));
-        let voters: Vec<i32> = match settled {
+            .filter_map(|pool| running(pool)?.annotation(VOTERS));
+        let mut voters: Vec<i32> = match named.max_by_key(|named| named.len()) {
             Some(settled) => settled.split(',').filter_map(|id| id.parse().ok()).collect(),
-            None => ids(&declared.pools, true).into_iter().take(3).collect(),
+            None => ids(&declared.pools, true).into_iter().take(VOTERS_MAX).collect(),
         };
-        if let [alone] = voters[..]
-            && ids(&declared.pools, false).len() > 1
-        {
-            let warning = "a cluster that began with one broker stays alone".to_owned();
-            declared.warnings.push(warning);
-            for (pool, first) in declared.pools.iter_mut().zip(&first_ids) {
-                pool.replicas = i32::from(*first == alone);
+        if voters.len() == 1 {
+            for id in [ids(&declared.pools, true), ids(&declared.pools, false)].concat() {
+                if voters.len() < VOTERS_MAX && !voters.contains(&id) {
+                    voters.push(id);
+                }
             }
         }
-        let mut leaving = Vec::new();
+        let (mut leaving, mut sizes) = (BTreeSet::new(), Vec::new());
         for (pool, first) in declared.pools.iter_mut().zip(&first_ids) {
-            let there = number(pool, "/spec/replicas").unwrap_or(0);
-            let own = voters.iter().filter(|id| (*first..*first + there).contains(id));
+            let own = voters
+                .iter()
+                .filter(|id| (*first..*first + POOL_IDS).contains(id));
             let needed = own.max().map_or(0, |last| last - first + 1);
             if pool.replicas < needed {
                 let warning = format!("{}: {needed} brokers stay, as they keep the metadata", pool.name);
                 declared.warnings.push(warning);
                 pool.replicas = needed;
             }
-            leaving.push(there.max(pool.replicas));
+            let there = number(pool, "/spec/replicas").unwrap_or(0);
+            leaving.extend(first + pool.replicas..first + there);
+            sizes.push(there.max(pool.replicas));
         }
         let brokers: BTreeSet<i32> = ids(&declared.pools, false).into_iter().collect();
-        let mut waits_for = None;
-        let is_smaller = declared
-            .pools
-            .iter()
-            .zip(&leaving)
-            .any(|(pool, there)| pool.replicas < *there);
-        if is_smaller {
-            let inside = sight.inside.as_ref();
-            if !inside.is_some_and(|inside| placement::clear(plan, &kafka.id, inside, &brokers)) {
-                waits_for = Some("partitions move to the brokers that stay".to_owned());
-                for (pool, there) in declared.pools.iter_mut().zip(leaving) {
-                    pool.replicas = there;
-                }
+        let mut waits_for = placement::drain(plan, sight, &kafka.id, &brokers, &leaving);
+        if waits_for.is_some() {
+            for (pool, size) in declared.pools.iter_mut().zip(sizes) {
+                pool.replicas = size;
             }
+        } else if leaving.is_empty() {
+            waits_for = placement::unregister(plan, sight, &kafka.id);
         }
         let mut nodes = Vec::new();
         for (pool, first) in declared.pools.iter().zip(&first_ids) {
@@ -159,6 +160,23 @@ impl<'a> Layout<'a> {
             waits_for,
             first_ids,
         }
+    }
+
+    /// The value of the annotation [`VOTERS`].
+    pub fn voters(&self) -> String {
+        let voters = self.nodes.iter().filter(|node| node.votes);
+        let ids: Vec<String> = voters.map(|node| node.id.to_string()).collect();
+        ids.join(",")
+    }
+
+    /// The StatefulSet of a broker that runs alone, until it has restarted as one of several voters. New pods have to
+    /// wait for that: they are not ready before, and a StatefulSet restarts no pod while another is not ready.
+    pub fn growing_alone<'s>(&self, sight: &'s Sight) -> Option<&'s Object> {
+        let pools = sight.of(Kind::StatefulSet).filter(|pods| pods.is_of_brokers());
+        let running: Vec<&Object> = pools.filter(|pods| pods.json["spec"]["replicas"] != 0).collect();
+        let [only] = running[..] else { return None };
+        let has_restarted = only.annotation(VOTERS) == Some(&self.voters()) && !pods::is_rolling(only);
+        (only.json["spec"]["replicas"] == 1 && self.nodes.len() > 1 && !has_restarted).then_some(only)
     }
 
     /// The name that other objects begin with.

@@ -1,71 +1,88 @@
-//! On which brokers partitions lie: before a broker goes, what it has moves to others, and a topic gets as many copies as it is to have.
+//! Moves of replicas: away from brokers that leave, and for a topic that gets another number of replicas.
+//!
+//! `klamm_balance` plans them, as it does for `klamm cluster`. A broker leaves in four steps, each once the previous one
+//! shows in the cluster:
+//!
+//! 1. It is marked as drained, so that it gets no new replicas.
+//! 2. Its replicas move.
+//! 3. Its pod is removed.
+//! 4. It is unregistered, and loses the mark. Until then, the mark tells a restarted operator what is left to do.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::object::Id;
-use crate::plan::{Change, Inside, Plan, SeenTopic};
+use klamm_balance::Goal;
 
-/// Plans moves after which each partition of a topic has `copies` (as many as it has, with `None`), and none on a broker that is not in
-/// `brokers`. Gives whether everything lies so already.
-pub fn plan(
-    plan: &mut Plan,
-    behalf: &Id,
-    name: &str,
-    topic: &SeenTopic,
-    copies: Option<usize>,
-    brokers: &BTreeSet<i32>,
-) -> bool {
-    let wanted = |there: &[i32]| copies.unwrap_or(there.len()).min(brokers.len());
-    let is_placed = |there: &Vec<i32>| {
-        there.len() == wanted(there) && there.iter().all(|broker| brokers.contains(broker))
-    };
-    // While a partition moves, it lies on its old and its new brokers.
-    if topic.is_moving {
-        return false;
+use crate::object::{Id, Kind};
+use crate::plan::{Change, Inside, Plan, Sight, Step};
+
+/// Begins the next moves towards a goal, unless others are under way.
+///
+/// # Errors
+/// Why nothing can move now.
+pub fn begin(plan: &mut Plan, behalf: &Id, inside: &Inside, goal: Goal) -> Result<(), String> {
+    // A partition that moves lists its old and its new replicas, and two plans would count on the same free space.
+    let is_move = |(_, step): &(Id, Step)| matches!(step, Step::Change(Change::Move { .. }));
+    if inside.topics.values().any(|topic| topic.is_moving) || plan.steps.iter().any(is_move) {
+        return Ok(());
     }
-    if topic.placement.iter().all(is_placed) {
-        return true;
+    if let Some(problem) = &inside.unmeasured {
+        return Err(problem.clone());
     }
-    let mut load: BTreeMap<i32, usize> = brokers.iter().map(|broker| (*broker, 0)).collect();
-    topic.placement.iter().flatten().for_each(|broker| {
-        load.entry(*broker).and_modify(|load| *load += 1);
-    });
-    let mut moves = BTreeMap::new();
-    for (partition, there) in (0..).zip(&topic.placement) {
-        if is_placed(there) {
-            continue;
-        }
-        let mut replicas: Vec<i32> = there
-            .iter()
-            .filter(|broker| brokers.contains(broker))
-            .copied()
-            .collect();
-        replicas.truncate(wanted(there));
-        while replicas.len() < wanted(there) {
-            let others = load.iter_mut().filter(|(broker, _)| !replicas.contains(broker));
-            let Some((broker, load)) = others.min_by_key(|(_, load)| **load) else {
-                break;
-            };
-            *load += 1;
-            replicas.push(*broker);
-        }
-        moves.insert(partition, replicas);
+    let moves = klamm_balance::plan(&inside.placement, goal)?;
+    let mut topics: BTreeMap<String, BTreeMap<i32, Vec<i32>>> = BTreeMap::new();
+    for one in moves.iter().take(klamm_balance::wave_length(&moves)) {
+        let topic = topics.entry(one.partition.topic.to_string()).or_default();
+        topic.insert(one.partition.index, one.to.clone());
     }
-    plan.change(
-        behalf,
-        Change::Move {
-            name: name.to_owned(),
-            replicas: moves,
-        },
-    );
-    false
+    for (name, replicas) in topics {
+        plan.change(behalf, Change::Move { name, replicas });
+    }
+    Ok(())
 }
 
-/// Plans moves away from all brokers but these. Gives whether nothing is left there.
-pub fn clear(plan: &mut Plan, behalf: &Id, inside: &Inside, brokers: &BTreeSet<i32>) -> bool {
-    let mut is_clear = true;
-    for (name, topic) in &inside.topics {
-        is_clear &= self::plan(plan, behalf, name, topic, None, brokers);
+/// Empties the brokers that are not `staying`. `leaving` are those of them that still have a pod. Returns what their
+/// pods wait for; `None` if they can be removed.
+pub fn drain(
+    plan: &mut Plan,
+    sight: &Sight,
+    behalf: &Id,
+    staying: &BTreeSet<i32>,
+    leaving: &BTreeSet<i32>,
+) -> Option<String> {
+    let Some(inside) = &sight.inside else {
+        return (!leaving.is_empty()).then(|| "the cluster does not answer yet".to_owned());
+    };
+    let drained = &inside.placement.drained;
+    let marks = leaving.difference(drained).map(|id| Change::Drain(*id));
+    let marks: Vec<Change> = marks
+        .chain(drained.intersection(staying).map(|id| Change::Undrain(*id)))
+        .collect();
+    if !marks.is_empty() {
+        marks.into_iter().for_each(|mark| plan.change(behalf, mark));
+        return Some("the list of drained brokers changes".to_owned());
     }
-    is_clear
+    let mut holders = inside.placement.partitions.iter().flat_map(|each| &each.replicas);
+    let id = holders.find(|id| drained.contains(id))?;
+    Some(match begin(plan, behalf, inside, Goal::Drain) {
+        Ok(()) => "partitions move to the brokers that stay".to_owned(),
+        Err(problem) => format!("broker {id} cannot leave yet: {problem}"),
+    })
+}
+
+/// Unregisters the drained brokers, which have to be empty, once their pods are gone. Returns what is waited for.
+pub fn unregister(plan: &mut Plan, sight: &Sight, behalf: &Id) -> Option<String> {
+    let placement = &sight.inside.as_ref()?.placement;
+    // A broker that is only down for a moment would register again.
+    let mut pools = sight.of(Kind::StatefulSet).filter(|pods| pods.is_of_brokers());
+    let are_pods_gone = pools.all(|pods| {
+        let (wanted, status) = (&pods.json["spec"]["replicas"], &pods.json["status"]);
+        status["observedGeneration"] == pods.generation() && status["replicas"].as_i64() <= wanted.as_i64()
+    });
+    for id in &placement.drained {
+        if are_pods_gone && !placement.brokers.contains_key(id) {
+            plan.change(behalf, Change::Unregister(*id));
+        }
+    }
+    let id = placement.drained.first()?;
+    Some(format!("broker {id} is being removed"))
 }

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use klamm_balance::Placement;
 use klamm_security::acl::Acl;
 use serde_json::Value;
 
@@ -25,12 +26,16 @@ pub struct Sight {
 }
 
 /// What brokers know.
-#[derive(Clone, Debug, Default, PartialEq)]
+#[derive(Clone, Debug, Default)]
 pub struct Inside {
     /// Their cluster's id.
     pub cluster_id: String,
     /// Topics.
     pub topics: BTreeMap<String, SeenTopic>,
+    /// Brokers, their free space and their replicas.
+    pub placement: Placement,
+    /// Why `placement` has no sizes, if it has none.
+    pub unmeasured: Option<String>,
     /// Users with a password for SCRAM-SHA-512, and which version of which Secret it was set from, as far as this process did it.
     pub passwords: BTreeMap<String, Option<String>>,
     /// Access rules.
@@ -122,6 +127,12 @@ pub enum Change {
         /// The brokers, by partition.
         replicas: BTreeMap<i32, Vec<i32>>,
     },
+    /// Marks a broker as drained: it gets no new replicas.
+    Drain(i32),
+    /// Removes that mark.
+    Undrain(i32),
+    /// Unregisters a broker, and then removes its mark.
+    Unregister(i32),
     /// A topic less.
     DeleteTopic(String),
     /// A password for SCRAM-SHA-512.
@@ -180,6 +191,48 @@ pub struct Plan {
     pub steps: Vec<(Id, Step)>,
 }
 
+impl Step {
+    /// For the log: names, and no passwords or settings. `None` for an event, which is a message itself.
+    pub fn in_words(&self) -> Option<String> {
+        Some(match self {
+            Step::Create(object) | Step::Apply(object) => format!("wrote {}", object.id),
+            Step::Delete(id) => format!("deleted {id}"),
+            Step::Status(_) => "wrote its status".to_owned(),
+            Step::Event(_) => return None,
+            Step::Patch(id, _) => format!("changed {id}"),
+            Step::Change(change) => change.in_words(),
+        })
+    }
+}
+
+impl Change {
+    fn in_words(&self) -> String {
+        match self {
+            Change::CreateTopic { name, .. } => format!("created topic {name}"),
+            Change::AddPartitions { name, partitions } => {
+                format!("gave topic {name} {partitions} partitions")
+            }
+            Change::Configure { name, .. } => format!("configured topic {name}"),
+            Change::Move { name, replicas } => {
+                format!("began to move {} partitions of {name}", replicas.len())
+            }
+            Change::Drain(id) => format!("marked broker {id} as drained"),
+            Change::Undrain(id) => format!("marked broker {id} as no longer drained"),
+            Change::Unregister(id) => format!("unregistered broker {id}"),
+            Change::DeleteTopic(name) => format!("deleted topic {name}"),
+            Change::SetPassword { user, .. } => format!("set the password of {user}"),
+            Change::DeletePassword(user) => format!("deleted the password of {user}"),
+            Change::Allow(acls) => format!("added {} access rules", acls.len()),
+            Change::Revoke(acls) => format!("removed {} access rules", acls.len()),
+            Change::SetQuotas { user, .. } => format!("set the quotas of {user}"),
+            Change::CreateConnector { name, .. } => format!("created connector {name}"),
+            Change::PutConnector { name, .. } => format!("configured connector {name}"),
+            Change::Steer { name, verb } => format!("told connector {name} to {verb}"),
+            Change::DeleteConnector(name) => format!("deleted connector {name}"),
+        }
+    }
+}
+
 impl Plan {
     /// One more step.
     pub fn add(&mut self, behalf: &Id, step: Step) {
@@ -194,6 +247,10 @@ impl Plan {
         let there = sight.objects.get(&wanted.id);
         let is_applied = there.is_some_and(|there| there.annotation(WANTED) == wanted.annotation(WANTED));
         if there.is_none_or(|there| !covers(&there.json, &wanted.json)) {
+            // A number of pods that was decided from an outdated one could remove a broker that was not drained.
+            if let Some(there) = there.filter(|there| there.id.kind == Kind::StatefulSet) {
+                wanted.json["metadata"]["resourceVersion"] = there.version().into();
+            }
             self.add(behalf, Step::Apply(wanted));
         }
         is_applied

@@ -5,7 +5,7 @@ use std::fmt::Write;
 
 use serde_json::{Value, json};
 
-use crate::object::Id;
+use crate::object::{Id, Object};
 use crate::plan::Sight;
 
 /// The fields of `template.pod` that are applied.
@@ -69,6 +69,12 @@ pub fn budget(metadata: &Value, selector: &Value) -> Value {
     })
 }
 
+/// Whether a StatefulSet may still restart pods for its latest change.
+pub fn is_rolling(pods: &Object) -> bool {
+    let status = &pods.json["status"];
+    status["observedGeneration"] != pods.generation() || status["currentRevision"] != status["updateRevision"]
+}
+
 /// What a StatefulSet still has to do.
 pub fn unready(sight: &Sight, id: &Id) -> Option<String> {
     let Some(pods) = sight.objects.get(id) else {
@@ -79,9 +85,7 @@ pub fn unready(sight: &Sight, id: &Id) -> Option<String> {
     if number("/status/observedGeneration") < pods.generation() || ready < wanted {
         return Some(format!("{ready} of {wanted} pods of {} are ready", id.name));
     }
-    let revision = |name: &str| &pods.json["status"][name];
-    (revision("currentRevision") != revision("updateRevision"))
-        .then(|| format!("{} is being restarted, one pod after the other", id.name))
+    is_rolling(pods).then(|| format!("{} is being restarted, one pod after the other", id.name))
 }
 
 /// In the format of `server.properties`.

@@ -4,16 +4,17 @@
 
 use std::collections::BTreeSet;
 
+use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::addresses::written;
 use crate::authorities::Authority;
-use crate::declared::Declared;
+use crate::declared::{Declared, Exposure, Login};
 use crate::layout::Layout;
 use crate::object::{Kind, Object};
 use crate::plan::{Plan, Sight, Step};
 use crate::secrets::Mint;
-use crate::status::Ready;
+use crate::status::{NO_AUTHENTICATION, Ready, Warning};
 use crate::{certificates, connect, connectors, hikube, pods, topics, users};
 
 /// What is to be done for the cluster of this name. `image` is what its brokers run.
@@ -64,11 +65,7 @@ fn hikube(plan: &mut Plan, sight: &Sight, kafka: &Object) {
             .and_then(Value::as_array);
         let conditions: Vec<&Value> = conditions.into_iter().flatten().collect();
         let said = |kind: &'static str| conditions.iter().filter(move |each| each["type"] == kind);
-        warnings.extend(
-            said("Warning")
-                .filter_map(|each| each["message"].as_str())
-                .map(str::to_owned),
-        );
+        warnings.extend(said("Warning").filter_map(|each| Warning::deserialize(*each).ok()));
         if !said("Ready").any(|ready| ready["status"] == "True") {
             let why = said("Ready")
                 .find_map(|ready| ready["message"].as_str())
@@ -129,7 +126,7 @@ fn cluster(
     if let Some(inside) = &sight.inside {
         more["clusterId"] = json!(inside.cluster_id);
     }
-    plan.tell(sight, kafka, ready, &layout.declared.warnings, more);
+    plan.tell(sight, kafka, ready, &warnings(&layout.declared), more);
     for pool in pools {
         let nodes = layout.nodes.iter().filter(|node| node.pool == pool.id.name);
         let ids: Vec<i32> = nodes.map(|node| node.id).collect();
@@ -137,6 +134,31 @@ fn cluster(
         plan.tell(sight, pool, Ready::Yes, &[], more);
     }
     layout.brokers
+}
+
+/// The warnings of a cluster. Listeners that are open to the outside come first.
+fn warnings(declared: &Declared) -> Vec<Warning> {
+    let open = declared.listeners.iter().filter(|each| each.login == Login::None);
+    let open = open.filter_map(|listener| {
+        let door = match listener.exposure {
+            Exposure::LoadBalancer => "load balancers",
+            Exposure::NodePort => "node ports",
+            Exposure::Internal | Exposure::ClusterIp => return None,
+        };
+        let rights = match declared.authorization {
+            Some(_) => "has the rights of User:ANONYMOUS",
+            None => "can read, write and delete every topic",
+        };
+        let name = &listener.name;
+        Some(Warning {
+            reason: NO_AUTHENTICATION.to_owned(),
+            message: format!(
+                "listener {name} asks for no login: any client that reaches its {door} {rights}"
+            ),
+        })
+    });
+    open.chain(declared.warnings.iter().cloned().map(Warning::not_applied))
+        .collect()
 }
 
 /// Refuses a cluster that has brokers of a pool that is gone. They would lose their settings.
@@ -180,17 +202,33 @@ fn objects(plan: &mut Plan, sight: &Sight, layout: &Layout, has_certificates: bo
         return Some("the settings and certificates of the brokers are being written".to_owned());
     }
     let mut waits_for = layout.waits_for.clone();
+    // Pools take turns. Otherwise each would restart a broker at the same time, and two may have the same partition.
+    let mut pools = sight.of(Kind::StatefulSet).filter(|pods| pods.is_of_brokers());
+    let mut is_any_rolling = pools.any(pods::is_rolling);
     for pods in layout.stateful_sets(sight) {
         let id = pods.id.clone();
-        waits_for = match plan.want(sight, behalf, pods) {
+        wanted.insert(id.clone());
+        if is_any_rolling
+            && sight
+                .objects
+                .get(&id)
+                .is_some_and(|there| !pods::is_rolling(there))
+        {
+            continue;
+        }
+        let is_applied = plan.want(sight, behalf, pods);
+        is_any_rolling |= !is_applied;
+        waits_for = match is_applied {
             true => pods::unready(sight, &id).or(waits_for),
             false => Some(format!("{} is being changed", id.name)),
         };
-        wanted.insert(id);
+    }
+    if layout.growing_alone(sight).is_some() {
+        return Some("the first broker restarts before others join it".to_owned());
     }
     // These have no pods: see `check_pools`.
     sight.remove_others(plan, layout.kafka, &[Kind::StatefulSet], &wanted);
-    waits_for
+    waits_for.or_else(|| is_any_rolling.then(|| "a pool is being changed".to_owned()))
 }
 
 /// `status.listeners`: where clients begin, and what they trust.

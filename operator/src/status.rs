@@ -1,6 +1,7 @@
 //! How an object is, in the conditions that users of Strimzi and Hikube read.
 
 use k8s_openapi::jiff::Timestamp;
+use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::object::{OPERATOR, Object};
@@ -17,9 +18,32 @@ pub enum Ready {
     No(String),
 }
 
+/// A condition of the type `Warning`.
+#[derive(Clone, Debug, Deserialize)]
+pub struct Warning {
+    /// Its kind, in one word.
+    pub reason: String,
+    /// The same in a sentence.
+    pub message: String,
+}
+
+/// The reason of the warning about a listener that clients outside of Kubernetes can use without a login.
+pub const NO_AUTHENTICATION: &str = "NoAuthentication";
+
+/// The reason of warnings that change nothing for clients. They give no event.
+const NOT_APPLIED: &str = "NotApplied";
+
+impl Warning {
+    /// A warning about a field that has no effect.
+    pub fn not_applied(message: String) -> Warning {
+        let reason = NOT_APPLIED.to_owned();
+        Warning { reason, message }
+    }
+}
+
 impl Plan {
     /// Says how an object is, unless it says so already. `more` are further fields of its status.
-    pub fn tell(&mut self, sight: &Sight, object: &Object, ready: Ready, warnings: &[String], more: Value) {
+    pub fn tell(&mut self, sight: &Sight, object: &Object, ready: Ready, warnings: &[Warning], more: Value) {
         // What could not be done is told until it is done.
         let ready = match (ready, sight.problems.get(&object.id)) {
             (Ready::Yes | Ready::Soon(_), Some(problem)) => Ready::No(problem.clone()),
@@ -35,7 +59,7 @@ impl Plan {
         };
         let mut conditions: Vec<Value> = warnings
             .iter()
-            .map(|warning| condition("Warning", true, Some("NotApplied"), Some(warning)))
+            .map(|warning| condition("Warning", true, Some(&warning.reason), Some(&warning.message)))
             .collect();
         conditions.push(match &ready {
             Ready::Yes => condition("Ready", true, None, None),
@@ -46,7 +70,7 @@ impl Plan {
         let now = Timestamp::from_millisecond(sight.now_ms).unwrap_or_default();
         let now = json!(now.strftime("%Y-%m-%dT%H:%M:%SZ").to_string());
         // The time of a condition is that of its last change.
-        for condition in &mut conditions {
+        for (at, condition) in conditions.iter_mut().enumerate() {
             let before = told["conditions"].as_array().into_iter().flatten();
             let mut same = before.filter(|before| {
                 ["type", "status", "reason", "message"]
@@ -55,12 +79,13 @@ impl Plan {
             });
             condition["lastTransitionTime"] = match same.next() {
                 Some(same) => same["lastTransitionTime"].clone(),
-                None => now.clone(),
+                None => {
+                    if condition["reason"] != NOT_APPLIED {
+                        self.add(&object.id, Step::Event(event(object, at, condition, &now)));
+                    }
+                    now.clone()
+                }
             };
-        }
-        let (before, after) = (object.readiness(), conditions.last().unwrap_or(&Value::Null));
-        if before["status"] != after["status"] || before["message"] != after["message"] {
-            self.add(&object.id, Step::Event(event(object, &ready, &now)));
         }
         let mut status = match more {
             Value::Object(more) => Value::Object(more),
@@ -106,19 +131,20 @@ impl Plan {
     }
 }
 
-/// The event for a change of the condition `Ready`, as `kubectl describe` shows it.
-fn event(object: &Object, ready: &Ready, now: &Value) -> Value {
-    let (kind, reason, message) = match ready {
-        Ready::Yes => ("Normal", "Ready", "it is as declared"),
-        Ready::Soon(what) => ("Normal", "Creating", what.as_str()),
-        Ready::No(what) => ("Warning", "NotServed", what.as_str()),
+/// The event for a new condition, as `kubectl describe` shows it. `at` is its place among the conditions.
+fn event(object: &Object, at: usize, condition: &Value, now: &Value) -> Value {
+    let reason = condition["reason"].as_str().unwrap_or("Ready");
+    let message = condition["message"].as_str().unwrap_or("it is as declared");
+    let kind = match reason {
+        "Ready" | "Creating" => "Normal",
+        _ => "Warning",
     };
     let id = &object.id;
     json!({
         "apiVersion": "v1",
         "kind": "Event",
         // A round that is repeated gives the same name, and so no second event.
-        "metadata": { "name": format!("{}.{}", id.name, object.version()), "namespace": id.namespace },
+        "metadata": { "name": format!("{}.{}.{at}", id.name, object.version()), "namespace": id.namespace },
         "involvedObject": {
             "apiVersion": object.json["apiVersion"], "kind": id.kind.api().kind,
             "namespace": id.namespace, "name": id.name, "uid": object.json["metadata"]["uid"],

@@ -2,12 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use klamm_balance::Goal;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::object::{Kind, Object, as_texts};
 use crate::placement;
-use crate::plan::{Change, Plan, SeenTopic, Sight};
+use crate::plan::{Change, Inside, Plan, SeenTopic, Sight};
 use crate::status::Ready;
 
 #[derive(Default, Deserialize)]
@@ -99,7 +100,7 @@ fn one(plan: &mut Plan, sight: &Sight, topic: &Object, brokers: Option<&BTreeSet
         return (Ready::Soon("it is being made".to_owned()), told);
     };
     let told = json!({ "topicName": name, "topicId": there.id });
-    if let Some(ready) = resize(plan, topic, name, &spec, there, brokers) {
+    if let Some(ready) = resize(plan, topic, &spec, inside, there, brokers) {
         return (ready, told);
     }
     let wanted = config
@@ -131,11 +132,12 @@ fn one(plan: &mut Plan, sight: &Sight, topic: &Object, brokers: Option<&BTreeSet
 fn resize(
     plan: &mut Plan,
     topic: &Object,
-    name: &str,
     spec: &Spec,
+    inside: &Inside,
     there: &SeenTopic,
     brokers: &BTreeSet<i32>,
 ) -> Option<Ready> {
+    let name = name_of(topic);
     let partitions = spec.partitions.unwrap_or(there.partitions());
     if partitions > there.partitions() {
         let name = name.to_owned();
@@ -148,7 +150,9 @@ fn resize(
             there.partitions()
         )));
     }
-    let copies = usize::try_from(spec.replicas?).ok()?;
+    let copies = usize::try_from(spec.replicas?)
+        .ok()
+        .filter(|copies| *copies > 0)?;
     if copies > brokers.len() {
         let problem = format!(
             "{copies} replicas need as many brokers, and there are {}",
@@ -156,6 +160,12 @@ fn resize(
         );
         return Some(Ready::No(problem));
     }
-    let is_placed = placement::plan(plan, &topic.id, name, there, Some(copies), brokers);
-    (!is_placed).then(|| Ready::Soon("its replicas move".to_owned()))
+    if !there.is_moving && there.placement.iter().all(|replicas| replicas.len() == copies) {
+        return None;
+    }
+    let begun = placement::begin(plan, &topic.id, inside, Goal::Replicas(name, copies));
+    Some(Ready::Soon(match begun {
+        Ok(()) => "its replicas move".to_owned(),
+        Err(problem) => format!("its replicas cannot move yet: {problem}"),
+    }))
 }

@@ -10,7 +10,10 @@ use klamm_operator::plan::Step;
 use place::Place;
 use serde_json::{Value, json};
 
-const SEEDS: u64 = 20;
+/// `KLAMM_SEEDS` asks for more.
+fn seeds() -> u64 {
+    std::env::var("KLAMM_SEEDS").map_or(20, |seeds| seeds.parse().unwrap())
+}
 
 fn kafka(pods: i32, settings: Value) -> Value {
     json!({
@@ -113,6 +116,8 @@ fn acts() -> Vec<Act> {
         delete(Kind::User, "bob"),
         apply(Kind::Topic, of_cluster("mine", "a", json!({ "replicas": 2 }))),
         apply(Kind::Kafka, kafka(3, json!({ "num.partitions": 5 }))),
+        apply(Kind::Kafka, kafka(5, json!({ "num.partitions": 5 }))),
+        apply(Kind::Kafka, kafka(3, json!({ "num.partitions": 6 }))),
     ]
 }
 
@@ -134,14 +139,21 @@ const CLUSTERS: [&str; 2] = ["mine", "kafka-app"];
 fn run(seed: u64) -> Place {
     let mut place = Place::new(seed);
     let mut acts = acts().into_iter().peekable();
-    while acts.peek().is_some() {
+    // Failures go on for a while after the last act.
+    let mut more = 0..60;
+    while acts.peek().is_some() || more.next().is_some() {
         let before = settled(&place);
         match place.random.below(6) {
-            0 => acts.next().unwrap()(&mut place),
+            0 => acts.next().into_iter().for_each(|act| act(&mut place)),
             1 => place.control(),
             2 => place.hear(false),
             at => {
                 let plan = place.plan(CLUSTERS[at % 2]);
+                // Clients do not wait for the operator.
+                if place.random.below(8) == 0 {
+                    let name = format!("~{}", place.random.below(1000));
+                    place.create_topic(&name, 2);
+                }
                 place.carry_out(plan, true);
             }
         }
@@ -150,14 +162,11 @@ fn run(seed: u64) -> Place {
             before.iter().all(|each| after.contains(each)),
             "seed {seed}: {before:?} became {after:?}"
         );
-        let brokers = i32::try_from(place.brokers()).unwrap();
-        let mut placed = place
-            .inside
-            .topics
-            .values()
-            .flat_map(|topic| topic.placement.iter().flatten());
+        let (pods, brokers) = (place.pods("mine"), place.clusters.get("mine"));
+        let topics = brokers.iter().flat_map(|brokers| brokers.inside.topics.values());
+        let mut placed = topics.flat_map(|topic| topic.placement.iter().flatten());
         assert!(
-            placed.all(|broker| *broker < brokers),
+            placed.all(|broker| pods.contains(broker)),
             "seed {seed}: a broker went with its partitions"
         );
     }
@@ -188,34 +197,36 @@ fn settle(place: &mut Place) {
 
 #[test]
 fn any_order_of_events_and_failures_ends_in_the_declared_state() {
-    for seed in 0..SEEDS {
+    for seed in 0..seeds() {
         let place = run(seed);
-        let topics: Vec<(&str, i32)> = place
-            .inside
+        let (inside, registered) = (&place.clusters["mine"].inside, &place.clusters["mine"].registered);
+        assert!(registered.iter().eq(&[0, 1, 2]), "seed {seed}: {registered:?}");
+        assert!(inside.placement.drained.is_empty(), "seed {seed}");
+        let topics = inside
             .topics
             .iter()
+            .chain(&place.clusters["kafka-app"].inside.topics);
+        let topics: Vec<(&str, i32)> = topics
+            .filter(|(name, _)| !name.starts_with('~'))
             .map(|(name, topic)| (name.as_str(), topic.partitions()))
             .collect();
         assert_eq!(topics, [("a", 6), ("testOrders", 4)], "seed {seed}");
-        assert_eq!(
-            place.inside.topics["a"].config["retention.ms"], "2000",
-            "seed {seed}"
-        );
+        assert_eq!(inside.topics["a"].config["retention.ms"], "2000", "seed {seed}");
         assert!(
-            place.inside.topics["a"]
+            inside.topics["a"]
                 .placement
                 .iter()
                 .all(|brokers| brokers.len() == 2),
             "seed {seed}"
         );
-        let acls: Vec<String> = place.inside.acls.iter().map(ToString::to_string).collect();
+        let acls: Vec<String> = inside.acls.iter().map(ToString::to_string).collect();
         assert_eq!(
             acls,
             ["ALLOW User:alice WRITE from * on TOPIC:LITERAL:a"],
             "seed {seed}"
         );
         assert!(
-            place.inside.passwords.keys().eq(["alice"]) && place.inside.quotas.is_empty(),
+            inside.passwords.keys().eq(["alice"]) && inside.quotas.is_empty(),
             "seed {seed}"
         );
         assert_eq!(
@@ -281,7 +292,7 @@ fn an_operator_that_is_killed_after_every_step_still_gets_there() {
 
 #[test]
 fn nothing_is_left_of_a_cluster_that_is_deleted() {
-    for seed in 0..SEEDS / 4 {
+    for seed in 0..seeds() / 4 {
         let mut place = run(seed);
         place.delete(&Id::new(Kind::Kafka, "default", "mine"));
         place.delete(&Id::new(Kind::Connect, "default", "mine"));

@@ -225,6 +225,38 @@ class Cluster:
         """The process of the operator, if there is one."""
         return (pod := self.pod("klamm-operator")) and pod.process
 
+    @contextlib.contextmanager
+    def killing_the_operator(self):
+        """Kills the operator whenever its log tells of a step, so that another process has to take the next one.
+
+        Every new process sets the passwords again. So it survives that step, and a repetition of the last deadly one.
+        """
+        pod, stop, deadly = self.pod("klamm-operator"), threading.Event(), []
+
+        def kill():
+            with pod.log.open("rb") as log:
+                while not stop.wait(0.003):
+                    steps = re.findall(rb"operator: for (.*)", log.read())
+                    if steps := [step for step in steps if b"set the password" not in step and [step] != deadly[-1:]]:
+                        pod.process.kill()
+                        deadly.append(steps[-1])
+
+        killer = threading.Thread(target=kill, daemon=True)
+        killer.start()
+        try:
+            yield
+        finally:
+            stop.set()
+            killer.join()
+        steps = pod.log.read_text().count("operator: for ")
+        print(f"the operator took {steps} steps, and was killed {len(deadly)} times")
+        assert deadly, "the operator's log tells of no steps"
+
+    def registered(self, pod):
+        """How many brokers are registered, as the metrics of a pod tell."""
+        with urllib.request.urlopen(f"http://{self.pod(pod).address}:9644/metrics", timeout=PATIENCE_S) as answer:
+            return int(re.search(rb"^klamm_brokers (\d+)", answer.read(), re.MULTILINE)[1])
+
     def within(self, pod):
         """Runs a command at the localhost of a pod, where `kubectl port-forward` enters it."""
         return ["ip", "netns", "exec", self.pod(pod).address]

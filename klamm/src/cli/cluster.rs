@@ -9,7 +9,6 @@ use serde_json::json;
 use super::moves::{self, Wish};
 use super::when::ago;
 use super::{At, Failure, Format, Look, Sheet, Shown, Table};
-use crate::balance;
 
 /// Arguments of `klamm cluster`.
 #[derive(Debug, clap::Args)]
@@ -97,7 +96,7 @@ pub async fn run(arguments: Cluster) -> Result<(), Failure> {
 async fn show(admin: &Admin, format: Format) -> Result<(), Failure> {
     let (quorum, log_dirs) = (admin.quorum().await?, admin.log_dirs().await?);
     // A user who may describe the cluster need not have the right to read its settings.
-    let placement = balance::look(admin, &log_dirs).await.ok();
+    let placement = klamm_balance::look(admin, &log_dirs).await.ok();
     let metadata = admin.cluster().metadata();
     let mut sheet = Sheet::default();
     sheet.fact("cluster_id", metadata.cluster_id.as_deref());

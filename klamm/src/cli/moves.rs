@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::time::Duration;
 
+use klamm_balance::{self as balance, DRAINED, Goal, LogDirs, Move, Placement, Progress};
 use klamm_client::Admin;
 use klamm_client::admin::{ConfigChange, Resource};
 use serde_json::json;
 
 use super::{Failure, Format, Look, Sheet, Table};
-use crate::balance::{self, DRAINED, Goal, LogDirs, Move, Placement, Progress};
 
 /// What an operator asks for.
 #[derive(Clone, Copy, Debug)]

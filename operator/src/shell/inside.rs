@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use klamm_balance::DRAINED;
 use klamm_client::admin::{ConfigChange, ConfigSource, NewTopic, Resource};
 use klamm_client::{Admin, Cluster, Error, Options, Secured, web};
-use klamm_protocol::Str;
 use klamm_protocol::messages::alter_client_quotas::{EntityData, OpData};
+use klamm_protocol::{ErrorCode, Str};
 use klamm_security::Secret;
 use klamm_security::sasl::ScramHash;
 use serde_json::{Value, json};
@@ -133,8 +134,15 @@ impl Way {
                 ..Inside::default()
             };
             let declared: Vec<&str> = sight.of(Kind::Topic).map(topics::name_of).collect();
-            let moving = admin.moving_topics().await?;
-            for (name, topic) in admin.topics().await? {
+            // One broker that does not answer holds up moves, and nothing else.
+            let dirs = admin.log_dirs().await;
+            inside.unmeasured = dirs.as_ref().err().map(ToString::to_string);
+            // Asked twice, as a move may begin or end while the metadata is read.
+            let mut moving = admin.moving_topics().await?;
+            inside.placement = klamm_balance::look(&admin, &dirs.unwrap_or_default()).await?;
+            let topics = admin.cluster().metadata().topics.clone();
+            moving.extend(admin.moving_topics().await?);
+            for (name, topic) in topics {
                 let mut seen = SeenTopic {
                     id: topic.id.to_string(),
                     placement: topic
@@ -174,11 +182,7 @@ impl Way {
                 }
                 // Without access rules there is no one to ask for them.
                 inside.acls = match admin.acls().await {
-                    Err(Error::Refused { code, .. })
-                        if code == klamm_protocol::ErrorCode::SECURITY_DISABLED =>
-                    {
-                        Vec::new()
-                    }
+                    Err(Error::Refused { code, .. }) if code == ErrorCode::SECURITY_DISABLED => Vec::new(),
                     acls => acls?,
                 };
                 for entry in admin.quotas().await? {
@@ -286,6 +290,12 @@ impl Way {
     }
 }
 
+/// Changes the list of drained brokers.
+async fn mark(admin: &Admin, change: fn(Str, Str) -> ConfigChange, id: i32) -> Result<(), Error> {
+    let change = change(DRAINED, id.to_string().into());
+    admin.alter_configs(&Resource::AllBrokers, &[change]).await
+}
+
 async fn change_brokers(admin: &Admin, change: Change) -> Result<(), Error> {
     let hash = ScramHash::Sha512;
     match change {
@@ -322,6 +332,17 @@ async fn change_brokers(admin: &Admin, change: Change) -> Result<(), Error> {
                 .await
         }
         Change::Move { name, replicas } => admin.move_replicas(&name.into(), &replicas).await,
+        Change::Drain(id) => mark(admin, ConfigChange::Append, id).await,
+        Change::Undrain(id) => mark(admin, ConfigChange::Subtract, id).await,
+        Change::Unregister(id) => match admin.unregister_broker(id).await {
+            // An earlier operator may have ended between the two requests.
+            Ok(())
+            | Err(Error::Refused {
+                code: ErrorCode::BROKER_ID_NOT_REGISTERED,
+                ..
+            }) => mark(admin, ConfigChange::Subtract, id).await,
+            failed => failed,
+        },
         Change::DeleteTopic(name) => admin
             .delete_topics(&[name.into()])
             .await?

@@ -91,6 +91,7 @@ impl Worker {
         let plan = reconcile(&sight, &self.key.1, &self.image, &mut Real);
         let mut goes_on = !std::mem::take(&mut self.problems).is_empty();
         for (behalf, step) in plan.steps {
+            let words = step.in_words();
             let done = match step {
                 Step::Change(change) => {
                     // No watch tells of changes inside a cluster.
@@ -102,6 +103,8 @@ impl Worker {
             if let Err(problem) = done {
                 tracing::warn!("operator: {behalf}: {problem}");
                 self.problems.insert(behalf, problem);
+            } else if let Some(words) = words {
+                tracing::info!("operator: for {behalf}: {words}");
             }
         }
         let mut topics = sight.inside.iter().flat_map(|inside| inside.topics.values());

@@ -1,7 +1,8 @@
 //! A Kubernetes cluster with brokers inside, as far as the operator can tell: objects, controllers and a Kafka, moved on by a seed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use klamm_balance::{Broker, Partition};
 use klamm_operator::object::{Id, Kind, Object};
 use klamm_operator::plan::{Change, Inside, Plan, SeenConnector, SeenTopic, Sight, Step};
 use klamm_operator::reconcile;
@@ -64,14 +65,61 @@ impl Mint for Counting {
     }
 }
 
+/// The brokers of one cluster.
+#[derive(Default)]
+pub struct Brokers {
+    /// What they know. Its `placement` has the brokers that run and the marks, and no partitions.
+    pub inside: Inside,
+    /// Brokers that have run, and were not unregistered since.
+    pub registered: BTreeSet<i32>,
+    /// Moves under way: topic, partition, and its brokers afterwards.
+    moves: Vec<(String, usize, Vec<i32>)>,
+}
+
+impl Brokers {
+    /// What they tell the operator.
+    fn tell(&self) -> Inside {
+        let mut told = self.inside.clone();
+        for (name, topic) in &mut told.topics {
+            topic.is_moving = self.moves.iter().any(|(moving, ..)| moving == name);
+            let partitions = (0..).zip(&topic.placement).map(|(index, replicas)| Partition {
+                topic: name.clone().into(),
+                index,
+                replicas: replicas.clone(),
+                leader: replicas[0],
+                bytes: 0,
+            });
+            told.placement.partitions.extend(partitions);
+        }
+        told
+    }
+
+    /// These brokers run from now on, and the moves under way arrive.
+    fn run(&mut self, ids: &[i32]) {
+        let broker = Broker {
+            rack: None,
+            room: u64::MAX,
+        };
+        self.inside.placement.brokers = ids.iter().map(|id| (*id, broker.clone())).collect();
+        self.registered.extend(ids);
+        for (name, partition, to) in self.moves.drain(..) {
+            self.inside.topics.get_mut(&name).unwrap().placement[partition] = to;
+        }
+    }
+}
+
 /// All of it.
 pub struct Place {
     /// What the API server has.
     pub objects: BTreeMap<Id, Object>,
     /// What the operator has heard of that.
     heard: BTreeMap<Id, Object>,
-    /// What the brokers know.
-    pub inside: Inside,
+    /// The brokers of each cluster.
+    pub clusters: BTreeMap<String, Brokers>,
+    /// The cluster of the latest plan.
+    planned: String,
+    /// The events that were recorded.
+    pub events: Vec<Value>,
     /// What Connect knows.
     pub connectors: BTreeMap<String, SeenConnector>,
     /// What went wrong in the last round, by the object that it was for.
@@ -94,10 +142,9 @@ impl Place {
         Place {
             objects: BTreeMap::new(),
             heard: BTreeMap::new(),
-            inside: Inside {
-                cluster_id: "id".to_owned(),
-                ..Inside::default()
-            },
+            clusters: BTreeMap::new(),
+            planned: String::new(),
+            events: Vec::new(),
             connectors: BTreeMap::new(),
             problems: BTreeMap::new(),
             image: "klamm",
@@ -181,7 +228,7 @@ impl Place {
             } else if object.id.kind == Kind::StatefulSet {
                 let status = json!({
                     "observedGeneration": object.generation(), "readyReplicas": object.json["spec"]["replicas"],
-                    "currentRevision": "1", "updateRevision": "1",
+                    "replicas": object.json["spec"]["replicas"], "currentRevision": "1", "updateRevision": "1",
                 });
                 if object.json["status"] != status {
                     self.apply(
@@ -190,6 +237,13 @@ impl Place {
                     );
                 }
             }
+        }
+        let names = objects
+            .iter()
+            .filter(|object| object.id.kind == Kind::StatefulSet);
+        for name in names.filter_map(Object::cluster) {
+            let ids = self.pods(&name);
+            self.clusters.entry(name).or_default().run(&ids);
         }
     }
 
@@ -216,9 +270,10 @@ impl Place {
         let runs = objects
             .values()
             .any(|object| object.json["status"]["readyReplicas"].as_i64() > Some(0));
+        cluster.clone_into(&mut self.planned);
         let sight = Sight {
             objects,
-            inside: runs.then(|| self.inside.clone()),
+            inside: self.clusters.get(cluster).filter(|_| runs).map(Brokers::tell),
             connectors: runs.then(|| self.connectors.clone()),
             problems: self.problems.clone(),
             now_ms: self.now_ms,
@@ -234,9 +289,9 @@ impl Place {
             if trouble && self.random.below(20) == 0 {
                 // A new process hears of everything first.
                 self.problems.clear();
-                self.inside
-                    .passwords
+                self.clusters
                     .values_mut()
+                    .flat_map(|brokers| brokers.inside.passwords.values_mut())
                     .for_each(|version| *version = None);
                 return self.hear(true);
             }
@@ -250,6 +305,7 @@ impl Place {
     fn take(&mut self, behalf: &Id, step: Step) {
         match step {
             Step::Create(object) if self.objects.contains_key(&object.id) => {}
+            Step::Apply(object) if self.is_outdated(&object) => {}
             Step::Create(object) | Step::Apply(object) => self.apply(object.id.kind, object.json),
             Step::Delete(id) => self.delete(&id),
             Step::Status(status) if self.objects.contains_key(behalf) => {
@@ -269,23 +325,51 @@ impl Place {
                     self.apply(id.kind, change);
                 }
             }
-            Step::Status(_) | Step::Event(_) => {}
-            Step::Change(change) => self.change(change),
+            Step::Status(_) => {}
+            Step::Event(event) => self.events.push(event),
+            Step::Change(change) => self.change(&self.planned.clone(), change),
         }
     }
 
-    /// How many brokers there are in the cluster that changes its size.
-    pub fn brokers(&self) -> usize {
-        let pods = self
-            .objects
-            .get(&Id::new(Kind::StatefulSet, "default", "mine-kafka"));
-        let brokers = pods.and_then(|pods| pods.json["spec"]["replicas"].as_u64());
-        usize::try_from(brokers.unwrap_or(3)).unwrap()
+    /// Whether a change names a version that its object no longer has.
+    fn is_outdated(&self, change: &Object) -> bool {
+        let there = self.objects.get(&change.id).map(Object::version);
+        !change.version().is_empty() && there != Some(change.version())
     }
 
-    fn change(&mut self, change: Change) {
-        let brokers = self.brokers();
-        let inside = &mut self.inside;
+    /// The brokers of a cluster whose pods are to run.
+    pub fn pods(&self, cluster: &str) -> Vec<i32> {
+        let pools = self.objects.values().filter(|object| {
+            object.id.kind == Kind::StatefulSet
+                && object.is_of_brokers()
+                && object.cluster().as_deref() == Some(cluster)
+        });
+        let ids = pools.flat_map(|pods| {
+            let number = |value: &Value| i32::try_from(value.as_i64().unwrap()).unwrap();
+            let first = number(&pods.json["spec"]["ordinals"]["start"]);
+            first..first + number(&pods.json["spec"]["replicas"])
+        });
+        ids.collect()
+    }
+
+    /// A client creates a topic with a partition for every broker, without the operator.
+    pub fn create_topic(&mut self, name: &str, replicas: i32) {
+        let create = Change::CreateTopic {
+            name: name.to_owned(),
+            partitions: Some(5),
+            replicas: Some(replicas),
+            config: BTreeMap::new(),
+        };
+        self.change("mine", create);
+    }
+
+    fn change(&mut self, cluster: &str, change: Change) {
+        let brokers = self.clusters.entry(cluster.to_owned()).or_default();
+        let inside = &mut brokers.inside;
+        let running = inside.placement.brokers.keys().copied();
+        let targets: Vec<i32> = running
+            .filter(|id| !inside.placement.drained.contains(id))
+            .collect();
         match change {
             Change::CreateTopic {
                 name,
@@ -295,9 +379,12 @@ impl Place {
             } => {
                 self.version += 1;
                 let copies = usize::try_from(replicas.unwrap_or(3)).unwrap();
+                if copies > targets.len() {
+                    return;
+                }
                 let topic = SeenTopic {
                     id: self.version.to_string(),
-                    placement: spread(0..partitions.unwrap_or(1), copies, brokers),
+                    placement: spread(0..partitions.unwrap_or(1), copies, &targets),
                     is_moving: false,
                     config,
                 };
@@ -307,15 +394,19 @@ impl Place {
                 let Some(topic) = inside.topics.get_mut(&name) else {
                     return;
                 };
-                let more = spread(topic.partitions()..partitions, topic.placement[0].len(), brokers);
+                let more = spread(topic.partitions()..partitions, topic.placement[0].len(), &targets);
                 topic.placement.extend(more);
             }
             Change::Move { name, replicas } => {
                 let Some(topic) = inside.topics.get_mut(&name) else {
                     return;
                 };
-                for (partition, replicas) in replicas {
-                    topic.placement[usize::try_from(partition).unwrap()] = replicas;
+                for (partition, to) in replicas {
+                    let partition = usize::try_from(partition).unwrap();
+                    let there = &mut topic.placement[partition];
+                    let added: Vec<i32> = to.iter().copied().filter(|id| !there.contains(id)).collect();
+                    there.extend(added);
+                    brokers.moves.push((name.clone(), partition, to));
                 }
             }
             Change::Configure { name, config } => {
@@ -329,7 +420,21 @@ impl Place {
                     }
                 }
             }
-            Change::DeleteTopic(name) => _ = inside.topics.remove(&name),
+            Change::DeleteTopic(name) => {
+                inside.topics.remove(&name);
+                brokers.moves.retain(|(moving, ..)| *moving != name);
+            }
+            Change::Drain(id) => _ = inside.placement.drained.insert(id),
+            Change::Undrain(id) => _ = inside.placement.drained.remove(&id),
+            Change::Unregister(id) => {
+                assert!(
+                    !inside.placement.brokers.contains_key(&id),
+                    "seed {}: broker {id} runs",
+                    self.seed
+                );
+                brokers.registered.remove(&id);
+                inside.placement.drained.remove(&id);
+            }
             Change::SetPassword { user, version, .. } => _ = inside.passwords.insert(user, Some(version)),
             Change::DeletePassword(user) => _ = inside.passwords.remove(&user),
             Change::Allow(acls) => {
@@ -374,8 +479,8 @@ impl Place {
 }
 
 /// Brokers of new partitions.
-fn spread(partitions: std::ops::Range<i32>, copies: usize, brokers: usize) -> Vec<Vec<i32>> {
-    let broker = |at: usize| i32::try_from(at % brokers).unwrap();
+fn spread(partitions: std::ops::Range<i32>, copies: usize, brokers: &[i32]) -> Vec<Vec<i32>> {
+    let broker = |at: usize| brokers[at % brokers.len()];
     let partitions = partitions.map(|partition| usize::try_from(partition).unwrap());
     partitions
         .map(|first| (first..first + copies).map(broker).collect())

@@ -1,12 +1,12 @@
 //! Rules for single changes: renewals, addresses, pools and Connect.
 
 use klamm_operator::object::{Id, Kind, Object};
-use klamm_operator::plan::Step;
+use klamm_operator::plan::{Change, Step};
 use klamm_operator::secrets::DAY_MS;
 use serde_json::{Value, json};
 
 use crate::place::Place;
-use crate::{connect, kafka, of_cluster, settle};
+use crate::{connect, hikube, kafka, of_cluster, settle};
 
 fn get<'a>(place: &'a Place, kind: Kind, name: &str) -> &'a Object {
     &place.objects[&Id::new(kind, "default", name)]
@@ -192,6 +192,129 @@ fn a_new_pool_gets_free_ids_and_goes_only_once_it_is_empty() {
     declare(&mut place, "extra", 0);
     delete(&mut place);
     assert!(place.objects.keys().all(|id| !id.name.contains("extra")));
+}
+
+fn scale(place: &mut Place, replicas: i32) {
+    change(place, &json!({ "kafka": { "replicas": replicas } }));
+}
+
+#[test]
+fn a_broker_is_drained_and_emptied_before_its_pod_goes_and_unregistered_afterwards() {
+    let mut place = running(0, &json!({ "kafka": { "replicas": 4 } }));
+    place.create_topic("t", 3);
+    place.apply(Kind::Kafka, kafka(3, json!({})));
+    let mut seen = Vec::new();
+    for _ in 0..10 {
+        place.hear(true);
+        let plan = place.plan("mine");
+        seen.extend(plan.steps.iter().filter_map(|(_, step)| match step {
+            Step::Change(Change::Drain(3)) => Some("drain"),
+            Step::Change(Change::Move { .. }) => Some("move"),
+            Step::Apply(made) if made.id.kind == Kind::StatefulSet => Some("stop"),
+            Step::Change(Change::Unregister(3)) => Some("unregister"),
+            _ => None,
+        }));
+        place.carry_out(plan, false);
+        place.control();
+    }
+    assert_eq!(seen, ["drain", "move", "stop", "unregister"]);
+}
+
+#[test]
+fn a_broker_stays_if_a_topic_would_lose_a_replica_and_is_no_longer_drained_once_it_is_declared_again() {
+    let mut place = running(0, &json!({ "kafka": { "replicas": 4 } }));
+    place.create_topic("wide", 4);
+    scale(&mut place, 3);
+    let said = get(&place, Kind::Kafka, "mine").readiness().to_string();
+    assert!(
+        said.contains("broker 3 cannot leave yet: wide-0 needs 4 brokers"),
+        "{said}"
+    );
+    assert_eq!(place.pods("mine"), [0, 1, 2, 3]);
+    scale(&mut place, 4);
+    assert!(place.clusters["mine"].inside.placement.drained.is_empty());
+    scale(&mut place, 3);
+    place.apply(Kind::Topic, of_cluster("mine", "wide", json!({ "replicas": 3 })));
+    settle(&mut place);
+    assert_eq!(place.pods("mine"), [0, 1, 2]);
+}
+
+#[test]
+fn an_outdated_stateful_set_removes_no_broker() {
+    let mut place = running(0, &json!({}));
+    place.image = "klamm:next";
+    let late = place.plan("mine");
+    scale(&mut place, 4);
+    place.carry_out(late, false);
+    assert_eq!(place.pods("mine"), [0, 1, 2, 3]);
+}
+
+#[test]
+fn a_single_broker_restarts_as_one_of_three_voters_before_the_others_start() {
+    let mut place = Place::new(0);
+    place.apply(Kind::Kafka, kafka(1, json!({})));
+    settle(&mut place);
+    place.apply(Kind::Kafka, kafka(3, json!({})));
+    let mut seen = Vec::new();
+    for _ in 0..10 {
+        place.control();
+        place.hear(true);
+        let plan = place.plan("mine");
+        place.carry_out(plan, false);
+        let voters = get(&place, Kind::StatefulSet, "mine-kafka").annotation("klamm/voters");
+        seen.push(format!("{} of {}", place.pods("mine").len(), voters.unwrap()));
+    }
+    seen.dedup();
+    assert_eq!(seen, ["1 of 0", "1 of 0,1,2", "3 of 0,1,2"]);
+}
+
+#[test]
+fn pools_restart_one_after_the_other() {
+    let mut place = running(0, &json!({}));
+    for name in ["kafka", "extra"] {
+        let spec = json!({ "replicas": 3, "roles": ["broker"], "storage": { "type": "ephemeral" } });
+        place.apply(Kind::NodePool, of_cluster("mine", name, spec));
+        settle(&mut place);
+    }
+    place.image = "klamm:next";
+    for changed in [1, 2] {
+        for _ in 0..3 {
+            place.hear(true);
+            let plan = place.plan("mine");
+            place.carry_out(plan, false);
+        }
+        let objects = place.objects.values();
+        assert_eq!(
+            objects
+                .filter(|each| each.json.to_string().contains("klamm:next"))
+                .count(),
+            changed
+        );
+        assert_eq!(get(&place, Kind::Kafka, "mine").readiness()["status"], "False");
+        place.control();
+    }
+}
+
+#[test]
+fn a_load_balancer_without_a_login_is_told_in_the_status_and_in_one_event() {
+    let mut place = Place::new(0);
+    for external in [true, false] {
+        let mut asked = hikube(json!([]));
+        asked["spec"]["external"] = json!(external);
+        place.apply(Kind::HikubeKafka, asked);
+        settle(&mut place);
+        let first = &get(&place, Kind::HikubeKafka, "app").json["status"]["conditions"][0];
+        assert_eq!(first["reason"] == "NoAuthentication", external, "{first}");
+    }
+    let mut told = place
+        .events
+        .iter()
+        .filter(|event| event["involvedObject"]["name"] == "app" && event["type"] == "Warning");
+    assert_eq!(
+        told.next().unwrap()["message"],
+        "listener external asks for no login: any client that reaches its load balancers can read, write and delete every topic"
+    );
+    assert_eq!(told.next(), None);
 }
 
 #[test]

@@ -74,6 +74,12 @@ const ROOMS: &[Room] = &[
         never: &[],
     },
     Room {
+        folder: "balance",
+        ours: &["klamm-protocol", "klamm-client"],
+        tokio: Tokio::Anywhere,
+        never: &[],
+    },
+    Room {
         folder: "http",
         ours: &[],
         tokio: Tokio::Anywhere,
@@ -99,7 +105,12 @@ const ROOMS: &[Room] = &[
     },
     Room {
         folder: "operator",
-        ours: &["klamm-protocol", "klamm-client", "klamm-security"],
+        ours: &[
+            "klamm-protocol",
+            "klamm-client",
+            "klamm-security",
+            "klamm-balance",
+        ],
         tokio: Tokio::Under("shell"),
         never: &[],
     },

@@ -57,11 +57,13 @@ pub struct Partition {
 
 /// What a plan is for.
 #[derive(Clone, Copy, Debug)]
-pub enum Goal {
+pub enum Goal<'a> {
     /// Only the replicas of drained brokers move.
     Drain,
     /// All goals, with at least this number of replicas for each partition.
     Balance(usize),
+    /// Only this topic changes: it leaves drained brokers, and each partition gets exactly this number of replicas.
+    Replicas(&'a str, usize),
 }
 
 /// A partition that gets other brokers, or another preferred leader.
@@ -97,7 +99,15 @@ impl Move {
 pub fn plan(placement: &Placement, goal: Goal) -> Result<Vec<Move>, String> {
     let mut draft = Draft::of(placement)?;
     for at in 0..draft.moves.len() {
-        draft.drain(at)?;
+        match goal {
+            Goal::Drain | Goal::Balance(_) => draft.drain(at)?,
+            Goal::Replicas(topic, wanted) if *draft.moves[at].partition.topic == *topic => {
+                draft.remove_replicas(at, wanted);
+                draft.drain(at)?;
+                draft.add_replicas(at, wanted)?;
+            }
+            Goal::Replicas(..) => {}
+        }
     }
     if let Goal::Balance(replicas_min) = goal {
         for at in 0..draft.moves.len() {
@@ -254,6 +264,20 @@ impl<'a> Draft<'a> {
         Ok(())
     }
 
+    /// Removes those on drained brokers first, and the leader last. In between, racks and then loads decide.
+    fn remove_replicas(&mut self, at: usize, wanted: usize) {
+        while self.moves[at].to.len() > wanted.max(1) {
+            let mut to = self.moves[at].to.clone();
+            let spare = to.iter().copied().max_by_key(|id| {
+                let load = self.targets.get(id).map(|target| target.load);
+                let follows = *id != self.moves[at].partition.leader;
+                (load.is_none(), follows, self.neighbours(at, *id, Some(*id)), load)
+            });
+            to.retain(|id| Some(*id) != spare);
+            self.assign(at, to, "replicas");
+        }
+    }
+
     /// Applies a rule to every partition, until it changes none.
     fn repeat(&mut self, rule: fn(&mut Self, usize) -> bool) {
         for _ in 0..PASSES_MAX {
@@ -372,6 +396,18 @@ mod tests {
             [9; 4]
         );
         assert_eq!(sums(&placement, |one, id| (one.leader == id).into()), [3; 4]);
+    }
+
+    #[test]
+    fn one_topic_gets_fewer_or_more_replicas_and_keeps_its_leaders() {
+        let mut placement = cluster(&["a", "a", "b", "c"], [(vec![0, 1, 2, 3], 1), (vec![1, 3], 1)]);
+        placement.partitions[1].topic = "other".into();
+        placement.drained.insert(3);
+        for (wanted, copied, replicas) in [(2, 0, &[0, 2][..]), (1, 0, &[0]), (3, 2, &[0, 2, 1])] {
+            assert_eq!(apply(&mut placement, Goal::Replicas("t", wanted)), copied);
+            assert_eq!(placement.partitions[0].replicas, replicas);
+            assert_eq!(placement.partitions[1].replicas, [1, 3]);
+        }
     }
 
     #[test]

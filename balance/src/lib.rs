@@ -1,25 +1,23 @@
 //! Balancing: looks at a cluster, has `plan` decide what moves, and carries that out by ordinary reassignments.
 //!
-//! `klamm cluster` uses it on request. With `klamm.balance.enable`, one broker of the cluster does so periodically. It
+//! `klamm cluster`, the periodic balancing of a broker and the operator for Kubernetes use it. It is an admin client and
 //! keeps no state: after an interruption the moves under way finish, and the next plan starts from there.
 
 mod plan;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use klamm_broker::server::Observer;
 use klamm_client::admin::Resource;
-use klamm_client::{Admin, Cluster, Error, Options};
+use klamm_client::{Admin, Error};
 use klamm_protocol::messages::describe_log_dirs::DescribeLogDirsResult;
 use klamm_protocol::{ErrorCode, Str};
 
-use plan::{Broker, Partition};
-pub use plan::{Goal, Move, Placement, plan};
+pub use plan::{Broker, Goal, Move, Partition, Placement, plan};
 
 /// The cluster-wide setting with the ids of the drained brokers.
-pub const DRAINED: Str = Str::from_static(klamm_consensus::controller::DRAINED_BROKERS);
+pub const DRAINED: Str = Str::from_static("klamm.drained.brokers");
 
 /// Most partitions that move at the same time, and most of their bytes. A larger partition moves alone.
 const WAVE_PARTITIONS: usize = 100;
@@ -31,9 +29,6 @@ const RESERVE: u64 = 10;
 /// The first and the longest pause between two looks at moves under way.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
 
-/// How often a broker looks whether it has to balance its cluster.
-const WAKE: Duration = Duration::from_secs(1);
-
 /// The log directories of each broker, by its id.
 pub type LogDirs = BTreeMap<i32, Vec<DescribeLogDirsResult>>;
 
@@ -42,11 +37,12 @@ pub type LogDirs = BTreeMap<i32, Vec<DescribeLogDirsResult>>;
 /// # Errors
 /// If a broker does not answer, or refuses to.
 pub async fn look(admin: &Admin, dirs: &LogDirs) -> Result<Placement, Error> {
-    let metadata = admin.cluster().refresh(None, false).await?;
+    // The marks come first: the metadata then has every partition that a broker got before it was drained.
     let mut placement = Placement {
         drained: drained(admin).await?,
         ..Placement::default()
     };
+    let metadata = admin.cluster().refresh(None, false).await?;
     for (id, broker) in &metadata.brokers {
         let working = dirs
             .get(id)
@@ -174,7 +170,7 @@ pub async fn carry_out(
 }
 
 /// How many of the first moves run at the same time.
-fn wave_length(moves: &[Move]) -> usize {
+pub fn wave_length(moves: &[Move]) -> usize {
     let mut bytes = 0;
     let fits = |one: &&Move| {
         bytes += one.bytes();
@@ -236,57 +232,4 @@ fn copied(dirs: &LogDirs, wave: &[Move]) -> u64 {
             .sum::<u64>()
     };
     wave.iter().map(of_move).sum()
-}
-
-/// Balances the cluster periodically, while that is enabled and this broker has the lowest id of the active ones.
-pub async fn keep(observer: Observer, options: Options) {
-    let interval = || {
-        let (config, is_first) = observer.standing();
-        config
-            .replication
-            .balance_ms
-            .filter(|_| is_first)
-            .map(Duration::from_millis)
-    };
-    let mut since = Instant::now();
-    loop {
-        tokio::time::sleep(WAKE).await;
-        match interval() {
-            Some(interval) if since.elapsed() < interval => continue,
-            Some(_) => {
-                if let Err(reason) = balance(options.clone(), || interval().is_some()).await {
-                    tracing::info!("balancing waits: {reason}");
-                }
-            }
-            None => {}
-        }
-        since = Instant::now();
-    }
-}
-
-async fn balance(
-    options: Options,
-    may_go_on: impl Fn() -> bool,
-) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
-    let admin = Admin::new(Cluster::connect(options).await?);
-    if let Some(topic) = admin.moving_topics().await?.first() {
-        return Err(format!("replicas of {topic} are moving").into());
-    }
-    let placement = look(&admin, &admin.log_dirs().await?).await?;
-    // With very many partitions, planning would hold up the connections of this thread.
-    let moves = tokio::task::spawn_blocking(move || plan(&placement, Goal::Balance(1))).await??;
-    if !moves.is_empty() {
-        let bytes: u64 = moves.iter().map(Move::bytes).sum();
-        tracing::info!(partitions = moves.len(), bytes, "balancing begins");
-        carry_out(&admin, &moves, |_| {
-            if may_go_on() {
-                ControlFlow::Continue(())
-            } else {
-                ControlFlow::Break(())
-            }
-        })
-        .await?;
-        tracing::info!("balancing has ended");
-    }
-    Ok(())
 }
