@@ -13,7 +13,7 @@ use bytes::{Buf, Bytes};
 use klamm_client::{Dial, Stream};
 use klamm_protocol::frame::{self, RequestHeader};
 use klamm_protocol::ids::BrokerId;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
@@ -33,12 +33,65 @@ const OPENING: Duration = Duration::from_secs(10);
 /// Longest wait for an answer. A JoinGroup may take five minutes with the clients' defaults.
 const ANSWERING: Duration = Duration::from_secs(600);
 
-/// Bytes of all frames that wait for other brokers. These brokers may throttle a client for minutes, so the frames must not
+/// Longest time that an answer waits for memory.
+const CROWDED: Duration = Duration::from_secs(30);
+
+/// For all requests that wait for other brokers. These brokers may throttle a client for minutes, so the frames must not
 /// stay in the budget that other clients need.
-static ROOM: Semaphore = Semaphore::const_new(128 << 20);
+static REQUESTS: Room = Room::new(128 << 20);
+
+/// For all answers, from their first byte until their clients have read them. It holds the longest one.
+static ANSWERS: Room = Room::new(128 << 20);
 
 /// The first bytes of each frame do not count, so that heartbeats pass while records fill the room.
 const FREE_BYTES: usize = 1 << 10;
+
+/// A budget for frames. A frame counts until the last slice of it is dropped.
+struct Room(Semaphore);
+
+/// A frame with its part of a [`Room`].
+struct Counted {
+    frame: Bytes,
+    _part: SemaphorePermit<'static>,
+}
+
+impl AsRef<[u8]> for Counted {
+    fn as_ref(&self) -> &[u8] {
+        &self.frame
+    }
+}
+
+impl Room {
+    const fn new(bytes: usize) -> Room {
+        Room(Semaphore::const_new(bytes))
+    }
+
+    /// Counts a request; `None` if there is too little room. It is in memory already, so it cannot wait.
+    fn keep(&'static self, frame: Bytes) -> Option<Bytes> {
+        let _part = self.0.try_acquire_many(counted(frame.len())).ok()?;
+        Some(Bytes::from_owner(Counted { frame, _part }))
+    }
+
+    /// Reads an answer, with its length. It stays in the socket until there is room for all of it.
+    async fn read(&'static self, stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Bytes> {
+        let length = stream.read_u32().await?;
+        if length as usize > ANSWER_BYTES_MAX {
+            return Err(io::Error::other(format!("its answer has {length} bytes")));
+        }
+        let part = timeout(CROWDED, self.0.acquire_many(counted(length as usize))).await?;
+        let _part = part.map_err(io::Error::other)?;
+        let mut answer = length.to_be_bytes().to_vec();
+        let body = answer.len();
+        answer.resize(body + length as usize, 0);
+        stream.read_exact(&mut answer[body..]).await?;
+        let frame = answer.into();
+        Ok(Bytes::from_owner(Counted { frame, _part }))
+    }
+}
+
+fn counted(bytes: usize) -> u32 {
+    u32::try_from(bytes.saturating_sub(FREE_BYTES)).unwrap_or(u32::MAX)
+}
 
 /// The relay of one connection. Dropping it closes the connections to other brokers.
 pub(super) struct Relay {
@@ -51,9 +104,8 @@ pub(super) struct Relay {
 struct Errand {
     sequence: u64,
     header: RequestHeader,
-    frame: Bytes,
-    /// The frame's part of [`ROOM`]; `None` if there was too little, or once the frame is sent.
-    room: Option<SemaphorePermit<'static>>,
+    /// `None` if [`REQUESTS`] had no room for it, or once it is being sent.
+    frame: Option<Bytes>,
     brokers: Vec<BrokerId>,
     answer: Answer,
 }
@@ -109,15 +161,13 @@ impl Relay {
             client_id: None,
             ..inbound.header
         };
-        let counted = u32::try_from(frame.len().saturating_sub(FREE_BYTES)).unwrap_or(u32::MAX);
-        let room = ROOM.try_acquire_many(counted).ok();
+        let frame = REQUESTS.keep(frame);
         drop(charge.take());
         // The queue holds all requests that a connection may have. If the task has ended, it has closed the connection.
         let _ = self.errands.try_send(Errand {
             sequence,
             header,
-            frame: if room.is_some() { frame } else { Bytes::new() },
-            room,
+            frame,
             brokers,
             answer,
         });
@@ -152,11 +202,9 @@ impl Carrier {
     }
 
     async fn carry(&mut self, errand: &mut Errand) -> io::Result<Option<Outbound>> {
-        if errand.room.is_none() {
-            return Err(io::ErrorKind::OutOfMemory.into());
-        }
+        let mut frame = errand.frame.take().ok_or(io::ErrorKind::OutOfMemory)?;
         let (key, version) = (errand.header.api_key, errand.header.api_version);
-        let length = u32::try_from(errand.frame.len())
+        let length = u32::try_from(frame.len())
             .map_err(io::Error::other)?
             .to_be_bytes();
         let mut responses = Vec::new();
@@ -168,19 +216,18 @@ impl Carrier {
                 }
             };
             stream
-                .write_all_buf(&mut Buf::chain(&length[..], &errand.frame[..]))
+                .write_all_buf(&mut Buf::chain(&length[..], &frame[..]))
                 .await?;
             stream.flush().await?;
             if errand.brokers.last() == Some(broker) {
                 // The client chooses how long an answer takes, and other clients may wait for this memory.
-                errand.frame = Bytes::new();
-                errand.room = None;
+                frame = Bytes::new();
             }
             responses.push(match errand.answer {
                 Answer::None => continue,
-                Answer::Passed => Response::Joined(Ok(vec![read(stream).await?])),
+                Answer::Passed => Response::Joined(Ok(vec![ANSWERS.read(stream).await?])),
                 Answer::Read => {
-                    let answer = read(stream).await?.slice(length.len()..);
+                    let answer = ANSWERS.read(stream).await?.slice(length.len()..);
                     Response::decode(key, version, answer).map_err(io::Error::other)?
                 }
             });
@@ -211,15 +258,62 @@ async fn open(driver: &Driver, client: &ConnectionInfo, broker: BrokerId) -> io:
     Ok(stream)
 }
 
-/// Reads an answer, with its length.
-async fn read(stream: &mut Box<dyn Stream>) -> io::Result<Bytes> {
-    let length = stream.read_u32().await?;
-    if length as usize > ANSWER_BYTES_MAX {
-        return Err(io::Error::other(format!("its answer has {length} bytes")));
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+    use std::task::{Context, Waker};
+
+    use super::*;
+
+    /// A frame with its length, of which so many bytes count.
+    fn frame(counted: usize) -> Vec<u8> {
+        let length = FREE_BYTES + counted;
+        [
+            &u32::try_from(length).unwrap().to_be_bytes()[..],
+            &vec![7; length],
+        ]
+        .concat()
     }
-    let mut answer = length.to_be_bytes().to_vec();
-    let body = answer.len();
-    answer.resize(body + length as usize, 0);
-    stream.read_exact(&mut answer[body..]).await?;
-    Ok(answer.into())
+
+    #[test]
+    fn a_request_without_room_is_refused_and_a_heartbeat_still_passes() {
+        static ROOM: Room = Room::new(100);
+        let keep = |counted| ROOM.keep(Bytes::from(frame(counted)).slice(4..));
+        let first = keep(60).unwrap();
+        assert!(keep(41).is_none());
+        let _second = keep(40).unwrap();
+        assert!(keep(1).is_none() && keep(0).is_some());
+        drop(first);
+        assert!(keep(60).is_some());
+    }
+
+    #[tokio::test]
+    async fn an_answer_waits_until_earlier_ones_have_left_and_a_heartbeat_does_not() {
+        static ROOM: Room = Room::new(100);
+        let (large, small) = (frame(60), frame(0));
+        let unsent = ROOM.read(&mut &large[..]).await.unwrap().slice(10..20);
+        let mut stream = &large[..];
+        let mut second = pin!(ROOM.read(&mut stream));
+        assert!(
+            second
+                .as_mut()
+                .poll(&mut Context::from_waker(Waker::noop()))
+                .is_pending()
+        );
+        assert_eq!(ROOM.read(&mut &small[..]).await.unwrap(), small);
+        drop(unsent);
+        assert_eq!(second.await.unwrap(), large);
+    }
+
+    #[tokio::test]
+    async fn an_answer_that_breaks_off_gives_its_room_back() {
+        static ROOM: Room = Room::new(100);
+        assert!(ROOM.read(&mut &frame(100)[..50]).await.is_err());
+        assert_eq!(ROOM.0.available_permits(), 100);
+    }
+
+    #[test]
+    fn the_longest_answer_has_room() {
+        assert!(ANSWER_BYTES_MAX <= ANSWERS.0.available_permits());
+    }
 }
