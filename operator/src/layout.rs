@@ -118,7 +118,7 @@ impl<'a> Layout<'a> {
                 }
             }
         }
-        let (mut leaving, mut sizes) = (BTreeSet::new(), Vec::new());
+        let (mut staying, mut leaving, mut sizes) = (BTreeSet::new(), BTreeSet::new(), Vec::new());
         for (pool, first) in declared.pools.iter_mut().zip(&first_ids) {
             let own = voters
                 .iter()
@@ -130,11 +130,12 @@ impl<'a> Layout<'a> {
                 pool.replicas = needed;
             }
             let there = number(pool, "/spec/replicas").unwrap_or(0);
+            staying.extend(*first..first + there.min(pool.replicas));
             leaving.extend(first + pool.replicas..first + there);
             sizes.push(there.max(pool.replicas));
         }
         let brokers: BTreeSet<i32> = ids(&declared.pools, false).into_iter().collect();
-        let mut waits_for = placement::drain(plan, sight, &kafka.id, &brokers, &leaving);
+        let mut waits_for = placement::drain(plan, sight, &kafka.id, &staying, &leaving);
         if waits_for.is_some() {
             for (pool, size) in declared.pools.iter_mut().zip(sizes) {
                 pool.replicas = size;

@@ -40,8 +40,10 @@ pub fn begin(plan: &mut Plan, behalf: &Id, inside: &Inside, goal: Goal) -> Resul
     Ok(())
 }
 
-/// Empties the brokers that are not `staying`. `leaving` are those of them that still have a pod. Returns what their
-/// pods wait for; `None` if they can be removed.
+/// Empties the brokers that are `leaving`. Returns what their pods wait for; `None` if they can be removed.
+///
+/// Both sets have only brokers with a pod. A broker without one keeps its mark even if it is declared again: otherwise
+/// nothing would unregister it if that is taken back before its pod is made.
 pub fn drain(
     plan: &mut Plan,
     sight: &Sight,

@@ -240,6 +240,22 @@ fn a_broker_stays_if_a_topic_would_lose_a_replica_and_is_no_longer_drained_once_
 }
 
 #[test]
+fn a_removed_broker_that_is_declared_again_for_a_moment_is_still_unregistered() {
+    let mut place = running(0, &json!({ "kafka": { "replicas": 4 } }));
+    let round = |place: &mut Place, replicas| {
+        place.apply(Kind::Kafka, kafka(replicas, json!({})));
+        place.hear(true);
+        let plan = place.plan("mine");
+        place.carry_out(plan, false);
+    };
+    (0..5).for_each(|_| round(&mut place, 3));
+    assert_eq!(place.pods("mine"), [0, 1, 2]);
+    round(&mut place, 4);
+    scale(&mut place, 3);
+    assert!(place.clusters["mine"].registered.iter().eq(&[0, 1, 2]));
+}
+
+#[test]
 fn an_outdated_stateful_set_removes_no_broker() {
     let mut place = running(0, &json!({}));
     place.image = "klamm:next";
