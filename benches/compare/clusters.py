@@ -8,8 +8,12 @@ from collections import namedtuple
 
 import broker as brokers
 
-# The address without TLS, the one that is measured, the processes, and how long they took to start.
-Cluster = namedtuple("Cluster", "plain bootstrap pids start_seconds")
+
+# The address without TLS, the one that is measured, the brokers, and how long they took to start.
+class Cluster(namedtuple("Cluster", "plain bootstrap brokers start_seconds")):
+    @property
+    def pids(self):
+        return [pid for broker in self.brokers for pid in getattr(broker, "pids", [broker.pid])]
 
 
 def port_stem(nodes):
@@ -27,6 +31,8 @@ def started(kind, nodes, authority):
     """With a certificate authority, both clients and replicas use TLS."""
     listeners, stem = "PLAINTEXT://127.0.0.1:{port}", port_stem(nodes)
     settings = {"min.insync.replicas": nodes // 2 + 1}
+    # Retention and compaction have to run within the seconds of a measurement.
+    settings |= {"log.retention.check.interval.ms": 1000, "log.cleaner.backoff.ms": 1000}
     if authority:
         listeners += f",SSL://127.0.0.1:{stem}{{node}}"
         settings |= {**authority.broker_settings(), "inter.broker.listener.name": "SSL"}
@@ -38,15 +44,15 @@ def started(kind, nodes, authority):
     }
     with contextlib.ExitStack() as ends:
         begun = time.monotonic()
-        plain, pids = {"klamm": start_klamm, "kafka": start_kafka}[kind](nodes, settings, ends)
-        yield Cluster(plain, f"127.0.0.1:{stem}1" if authority else plain, pids, time.monotonic() - begun)
+        plain, running = {"klamm": start_klamm, "kafka": start_kafka}[kind](nodes, settings, ends)
+        yield Cluster(plain, f"127.0.0.1:{stem}1" if authority else plain, running, time.monotonic() - begun)
 
 
 def start_kafka(nodes, settings, ends):
     kafka = brokers.Kafka(nodes=nodes, **settings)
     ends.callback(kafka.remove)
     ends.callback(kafka.kill9)
-    return kafka.bootstrap.split(",")[0], kafka.pids
+    return kafka.bootstrap.split(",")[0], [kafka]
 
 
 def start_klamm(nodes, settings, ends):
@@ -61,4 +67,4 @@ def start_klamm(nodes, settings, ends):
         # In a clean stop, the last node would wait for others to take over.
         ends.callback(klamm.kill9)
         running.append(klamm)
-    return running[0].bootstrap, [klamm.pid for klamm in running]
+    return running[0].bootstrap, running

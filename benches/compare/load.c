@@ -1,13 +1,14 @@
 // One librdkafka client for every broker that is compared. Each command prints one JSON object.
 //
 //   load BOOTSTRAP TOPIC PARTITIONS produce COUNT SIZE zeros|random CODEC     as fast as it goes
+//   load BOOTSTRAP TOPIC PARTITIONS spread                                    one record to each partition
 //   load BOOTSTRAP TOPIC PARTITIONS consume COUNT                             everything from the beginning
-//   load BOOTSTRAP TOPIC PARTITIONS paced RATE SECONDS SIZE                   latency from due time to consumer
+//   load BOOTSTRAP TOPIC PARTITIONS paced RATE SECONDS SIZE [KEYS]            latency from due time to consumer
 //
 // The producer is idempotent with acks=all, 64 KiB batches and 5 ms of linger; in `paced` it lingers for 1 ms, and
 // a record's latency counts from the moment when it was due, so that a producer held up by the broker does not
-// look fast. The first two seconds of `paced` are left out. With LOAD_AUTHORITY in the environment, the client speaks
-// TLS and trusts that file.
+// look fast. Every latency is kept, so the percentiles are exact. The first two seconds of `paced` are left out. With
+// LOAD_AUTHORITY in the environment, the client speaks TLS and trusts that file.
 
 #include <librdkafka/rdkafka.h>
 #include <pthread.h>
@@ -19,6 +20,8 @@
 
 #define WARM_UP_SECONDS 2
 #define STALLED_SECONDS 60
+// The curve of latencies has a point for each halving of the share of slower records, down to one in 16,384.
+#define HALVINGS 14
 
 static const char *bootstrap, *topic;
 static int partitions;
@@ -72,11 +75,13 @@ static rd_kafka_t *producer(const char *codec, const char *linger_ms) {
     return client(RD_KAFKA_PRODUCER, conf);
 }
 
-static void send_one(rd_kafka_t *rk, const void *value, size_t size) {
+static void send_one(rd_kafka_t *rk, int32_t partition, const int64_t *key, const void *value, size_t size) {
+    static rd_kafka_topic_t *to;
+    if (!to) to = rd_kafka_topic_new(rk, topic, NULL);
+    size_t key_size = key ? sizeof *key : 0;
     for (;;) {
-        rd_kafka_resp_err_t error = rd_kafka_producev(rk, RD_KAFKA_V_TOPIC(topic), RD_KAFKA_V_VALUE((void *)value, size),
-                                                      RD_KAFKA_V_MSGFLAGS(RD_KAFKA_MSG_F_COPY), RD_KAFKA_V_END);
-        if (!error) return;
+        if (!rd_kafka_produce(to, partition, RD_KAFKA_MSG_F_COPY, (void *)value, size, key, key_size, NULL)) return;
+        rd_kafka_resp_err_t error = rd_kafka_last_error();
         if (error != RD_KAFKA_RESP_ERR__QUEUE_FULL) die("produce", rd_kafka_err2str(error));
         rd_kafka_poll(rk, 10);
     }
@@ -85,7 +90,6 @@ static void send_one(rd_kafka_t *rk, const void *value, size_t size) {
 static void finish(rd_kafka_t *rk) {
     if (rd_kafka_flush(rk, STALLED_SECONDS * 1000)) die("flush", "records are left");
     if (failed) die("produce", "records were not delivered");
-    rd_kafka_destroy(rk);
 }
 
 // Bytes that do not compress: a window that moves over a megabyte of them.
@@ -104,7 +108,7 @@ static void produce(int64_t count, size_t size, int random, const char *codec) {
     char *bytes = random ? noise(size) : calloc(1, (1 << 20) + size);
     int64_t start = now_ns();
     for (int64_t n = 0; n < count; n++) {
-        send_one(rk, bytes + (n * 997 & ((1 << 20) - 1)), size);
+        send_one(rk, RD_KAFKA_PARTITION_UA, NULL, bytes + (n * 997 & ((1 << 20) - 1)), size);
         if (!(n & 255)) rd_kafka_poll(rk, 0);
     }
     finish(rk);
@@ -112,11 +116,20 @@ static void produce(int64_t count, size_t size, int random, const char *codec) {
     printf("{\"records\": %lld, \"seconds\": %.3f}\n", (long long)count, seconds);
 }
 
+static void spread(void) {
+    rd_kafka_t *rk = producer("none", "5");
+    for (int p = 0; p < partitions; p++) send_one(rk, p, NULL, "x", 1);
+    finish(rk);
+    printf("{\"records\": %d}\n", partitions);
+}
+
 static rd_kafka_t *consumer(void) {
     rd_kafka_conf_t *conf = rd_kafka_conf_new();
     set(conf, "group.id", "load");
     set(conf, "enable.auto.commit", "false");
-    set(conf, "queued.min.messages", "1000000");
+    // With a full queue, librdkafka pauses for a second. That would be all that is measured.
+    set(conf, "queued.min.messages", "10000000");
+    set(conf, "queued.max.messages.kbytes", "2097151");
     rd_kafka_t *rk = client(RD_KAFKA_CONSUMER, conf);
     rd_kafka_poll_set_consumer(rk);
     rd_kafka_topic_partition_list_t *all = rd_kafka_topic_partition_list_new(partitions);
@@ -132,7 +145,9 @@ static void take(rd_kafka_t *rk, int64_t count, int64_t *latencies) {
     rd_kafka_message_t *batch[1000];
     int64_t last = now_ns();
     for (int64_t got = 0; got < count;) {
-        ssize_t n = rd_kafka_consume_batch_queue(queue, 100, batch, latencies ? 100 : 1000);
+        // The call waits until its batch is full. So it waits for one record, and takes the rest without waiting.
+        ssize_t n = rd_kafka_consume_batch_queue(queue, 100, batch, 1);
+        if (n == 1) n += rd_kafka_consume_batch_queue(queue, 0, batch + 1, 999);
         int64_t now = now_ns();
         if (n > 0) last = now;
         if (now - last > STALLED_SECONDS * 1000000000LL) die("consume", "nothing comes any more");
@@ -147,9 +162,7 @@ static void take(rd_kafka_t *rk, int64_t count, int64_t *latencies) {
             rd_kafka_message_destroy(batch[i]);
         }
     }
-    rd_kafka_queue_destroy(queue);
-    rd_kafka_consumer_close(rk);
-    rd_kafka_destroy(rk);
+    // The consumer is not closed: that would wait for its last Fetch, and the process ends anyway.
 }
 
 static void consume(int64_t count) {
@@ -174,7 +187,7 @@ static int by_size(const void *a, const void *b) {
     return (x > y) - (x < y);
 }
 
-static void paced(int64_t rate, int64_t seconds, size_t size) {
+static void paced(int64_t rate, int64_t seconds, size_t size, int64_t keys) {
     int64_t count = rate * seconds, skip = rate * WARM_UP_SECONDS;
     struct listener l = {consumer(), count, calloc(count, sizeof(int64_t))};
     pthread_t thread;
@@ -188,7 +201,8 @@ static void paced(int64_t rate, int64_t seconds, size_t size) {
         for (; n < count && n <= due_count; n++) {
             int64_t due = start + n * 1000000000LL / rate;
             memcpy(value, &due, sizeof due);
-            send_one(rk, value, size);
+            int64_t key = keys ? n % keys : 0;
+            send_one(rk, RD_KAFKA_PARTITION_UA, keys ? &key : NULL, value, size);
         }
         rd_kafka_poll(rk, 0);
         struct timespec nap = {0, 200000};
@@ -198,22 +212,26 @@ static void paced(int64_t rate, int64_t seconds, size_t size) {
     pthread_join(thread, NULL);
     int64_t *kept = l.latencies + skip, of = count - skip;
     qsort(kept, of, sizeof *kept, by_size);
-    printf("{\"records\": %lld, \"p50_ms\": %.3f, \"p99_ms\": %.3f, \"p999_ms\": %.3f, \"max_ms\": %.3f}\n",
-           (long long)count, kept[of / 2] / 1e6, kept[of * 99 / 100] / 1e6, kept[of * 999 / 1000] / 1e6,
-           kept[of - 1] / 1e6);
+    printf("{\"records\": %lld, \"p50_ms\": %.3f, \"p99_ms\": %.3f, \"p999_ms\": %.3f, \"curve_ms\": [",
+           (long long)count, kept[of / 2] / 1e6, kept[of * 99 / 100] / 1e6, kept[of * 999 / 1000] / 1e6);
+    for (int halving = 1; halving <= HALVINGS; halving++)
+        printf("%.3f%s", kept[of - 1 - (of >> halving)] / 1e6, halving < HALVINGS ? ", " : "]}\n");
 }
 
 int main(int argc, char **argv) {
-    if (argc < 6) die("usage", "see the top of load.c");
+    if (argc < 5) die("usage", "see the top of load.c");
     bootstrap = argv[1], topic = argv[2], partitions = atoi(argv[3]);
     const char *command = argv[4];
     if (!strcmp(command, "produce") && argc == 9)
         produce(atoll(argv[5]), atoll(argv[6]), !strcmp(argv[7], "random"), argv[8]);
+    else if (!strcmp(command, "spread") && argc == 5)
+        spread();
     else if (!strcmp(command, "consume") && argc == 6)
         consume(atoll(argv[5]));
-    else if (!strcmp(command, "paced") && argc == 8 && atoll(argv[6]) > WARM_UP_SECONDS && atoll(argv[7]) >= 8)
-        paced(atoll(argv[5]), atoll(argv[6]), atoll(argv[7]));
+    else if (!strcmp(command, "paced") && (argc == 8 || argc == 9) && atoll(argv[6]) > WARM_UP_SECONDS && atoll(argv[7]) >= 8)
+        paced(atoll(argv[5]), atoll(argv[6]), atoll(argv[7]), argc == 9 ? atoll(argv[8]) : 0);
     else
         die("usage", "see the top of load.c");
-    return 0;
+    fflush(stdout);
+    _Exit(0); // librdkafka's threads still run
 }
