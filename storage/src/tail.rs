@@ -150,8 +150,9 @@ impl State {
         let loose = std::mem::take(&mut self.loose);
         let mut block = Vec::with_capacity(std::mem::take(&mut self.loose_bytes));
         for place in &loose {
-            let entry = self.entry(*place);
-            block.extend(entry.into_iter().flat_map(|entry| &entry.parts).flatten());
+            for part in self.entry(*place).into_iter().flat_map(|entry| &entry.parts) {
+                block.extend_from_slice(part);
+            }
         }
         let mut rest = Counted::count(block.into(), held_bytes);
         for place in loose {

@@ -31,7 +31,7 @@ impl Socket {
     /// Reads what has arrived; `WouldBlock` if nothing has.
     pub(super) fn try_read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         match self {
-            Socket::Tcp(stream) => stream.try_read(buffer),
+            Socket::Tcp(stream) => read_all_there_is(stream, buffer),
             Socket::Tls(socket) => socket.try_read(buffer),
             Socket::Pipe(stream) => stream.try_read(buffer),
         }
@@ -62,4 +62,17 @@ impl Socket {
             socket.close();
         }
     }
+}
+
+/// A read that does not fill the buffer has emptied the socket. Telling tokio so saves the read that would find nothing.
+fn read_all_there_is(stream: &TcpStream, buffer: &mut [u8]) -> io::Result<usize> {
+    let mut all = None;
+    let read = stream.try_io(Interest::READABLE, || match stream.try_read(buffer)? {
+        read if read > 0 && read < buffer.len() => {
+            all = Some(read);
+            Err(io::ErrorKind::WouldBlock.into())
+        }
+        read => Ok(read),
+    });
+    all.map_or(read, Ok)
 }

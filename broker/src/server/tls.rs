@@ -6,7 +6,7 @@
 use std::io::{self, BufRead, IoSlice, Read, Write};
 use std::sync::Arc;
 
-use bytes::BufMut;
+use bytes::{Buf, BufMut, Bytes};
 use rustls::{ServerConfig, ServerConnection};
 use tokio::io::Interest;
 use tokio::net::TcpStream;
@@ -17,12 +17,17 @@ use super::login_limits::Place;
 /// Most bytes that are encrypted before the socket has taken them.
 const PIECE: usize = 64 << 10;
 
+/// Most bytes that are read from the socket at once. rustls itself reads 4 KiB at a time.
+const READ_BYTES: usize = 32 << 10;
+
 /// A socket that speaks TLS.
 pub(super) struct TlsSocket {
     stream: TcpStream,
     tls: Box<ServerConnection>,
     /// Bytes that are encrypted but not all sent. The caller passes the same bytes again until they are.
     unsent: usize,
+    /// Bytes that were read from the socket, and that rustls has not taken yet.
+    unread: Bytes,
 }
 
 /// The socket under the TLS stream, as rustls uses it.
@@ -69,6 +74,7 @@ impl TlsSocket {
             stream,
             tls,
             unsent: 0,
+            unread: Bytes::new(),
         };
         while socket.tls.is_handshaking() {
             let is_sent = socket.send().map_err(Ending::Send)?;
@@ -134,7 +140,16 @@ impl TlsSocket {
                 Err(error) if is_for_later(&error) => {}
                 Err(error) => return Err(error),
             }
-            self.tls.read_tls(&mut Below(&self.stream))?;
+            if self.unread.is_empty() {
+                let mut read = Vec::with_capacity(READ_BYTES);
+                self.stream.try_read_buf(&mut read)?;
+                self.unread = read.into();
+            }
+            self.tls.read_tls(&mut (&mut self.unread).reader())?;
+            if self.unread.is_empty() {
+                // An idle connection keeps no buffer.
+                self.unread = Bytes::new();
+            }
             self.tls
                 .process_new_packets()
                 .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
