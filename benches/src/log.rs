@@ -84,7 +84,7 @@ impl Disk {
                 disk.on_done(dones);
             }
         };
-        let lane = Lane::start("bench", fs, QUEUE_BYTES, Box::new(report))?;
+        let lane = Lane::start("bench", fs, QUEUE_BYTES, Box::new(report), Box::new(|| ()))?;
         let _ = disk.lane.set(lane);
         Ok(disk)
     }

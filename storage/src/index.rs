@@ -36,6 +36,28 @@ impl TimestampOffset {
     pub(crate) const NONE: TimestampOffset = TimestampOffset { ms: -1, offset: -1 };
 }
 
+/// Entries for one of the indexes, and their position in its file.
+#[derive(Clone, Default)]
+pub(crate) struct IndexPart {
+    pub(crate) position: u64,
+    pub(crate) bytes: Vec<u8>,
+}
+
+impl IndexPart {
+    /// The position after the last entry.
+    pub(crate) fn end(&self) -> u64 {
+        self.position + self.bytes.len() as u64
+    }
+
+    /// Adds the entries that follow these.
+    pub(crate) fn extend(&mut self, next: &IndexPart) {
+        if self.bytes.is_empty() {
+            self.position = next.position;
+        }
+        self.bytes.extend_from_slice(&next.bytes);
+    }
+}
+
 /// One entry of the offset index, made absolute.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct OffsetEntry {

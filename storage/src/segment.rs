@@ -9,10 +9,11 @@
 //! ```
 
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use crate::files::{Directory, LazyFile};
+use crate::index::IndexPart;
 use crate::sys::{Fs, Mode};
 
 pub(crate) const LOG: &str = ".log";
@@ -63,6 +64,8 @@ pub(crate) struct Segment {
     pub(crate) index: LazyFile,
     pub(crate) time_index: LazyFile,
     pub(crate) txn_index: LazyFile,
+    /// Entries for the offset index and the time index that the lane has not written yet.
+    unwritten: Mutex<Option<Box<[IndexPart; 2]>>>,
     /// Space is reserved in the `.log` file up to here.
     pub(crate) reserved: AtomicU64,
     /// Whether the names of its files are durable.
@@ -82,10 +85,16 @@ impl Segment {
             index: file(INDEX),
             time_index: file(TIME_INDEX),
             txn_index: file(TXN_INDEX),
+            unwritten: Mutex::default(),
             reserved: AtomicU64::new(0),
             names_synced: AtomicBool::new(names_synced),
             version: AtomicU64::new(0),
         })
+    }
+
+    /// Only the lane uses this, for one job at a time.
+    pub(crate) fn unwritten(&self) -> MutexGuard<'_, Option<Box<[IndexPart; 2]>>> {
+        self.unwritten.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn version(&self) -> u64 {

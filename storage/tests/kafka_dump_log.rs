@@ -64,6 +64,7 @@ impl Running {
                     .extend(done);
                 report.1.notify_one();
             }),
+            Box::new(|| ()),
         );
         Running {
             log,

@@ -2,7 +2,7 @@
 //! out the effects afterwards.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -78,6 +78,9 @@ pub(super) struct Driver {
     lanes: OnceLock<Vec<Lane>>,
     /// Connections that wait until a lane has written.
     lane_waiters: Mutex<Vec<Arc<Notify>>>,
+    /// Notified when a lane has left a small write to [`Driver::write_as_guest`], and whether that is writing.
+    guest: Notify,
+    guest_writes: AtomicBool,
     fs: Arc<dyn Fs>,
     jobs: Mutex<BTreeMap<JobKind, JobQueue>>,
     runtime: tokio::runtime::Handle,
@@ -188,6 +191,8 @@ impl Driver {
             next_connection: AtomicU64::new(0),
             lanes: OnceLock::new(),
             lane_waiters: Mutex::default(),
+            guest: Notify::new(),
+            guest_writes: AtomicBool::new(false),
             fs,
             jobs: Mutex::default(),
             runtime: tokio::runtime::Handle::current(),
@@ -212,7 +217,10 @@ impl Driver {
                         driver.wake_lane_waiters();
                     }
                 };
-                Lane::start(&name, Arc::clone(&driver.fs), LANE_BYTES, Box::new(report))
+                // While the guest's thread is stuck, no other may be looking at the sockets. A new task wakes one.
+                let runtime = driver.runtime.clone();
+                let stuck = Box::new(move || drop(runtime.spawn(async {})));
+                Lane::start(&name, Arc::clone(&driver.fs), LANE_BYTES, Box::new(report), stuck)
             })
             .collect::<std::io::Result<Vec<_>>>()?;
         assert!(driver.lanes.set(lanes).is_ok(), "a driver starts once");
@@ -235,6 +243,10 @@ impl Driver {
     fn handle(self: &Arc<Self>, event: Event) -> (Option<u64>, Lanes) {
         let mut lanes = Lanes::default();
         let mut effects = Vec::new();
+        // Only these events come from the threads that the guest runs on.
+        let has_guest = matches!(event, Event::Request(..) | Event::Reply(_))
+            && !self.guest_writes.load(Ordering::Relaxed);
+        let mut is_left_to_guest = false;
         let (deadline, changed, is_registered) = {
             // After a panic the node's state may be wrong: acknowledging from it could lose records.
             let Ok(mut node) = self.node.lock() else {
@@ -246,7 +258,11 @@ impl Driver {
             effects.retain_mut(|effect| match effect {
                 Effect::Lane(lane, jobs) => {
                     lanes.add(*lane);
-                    self.lane(*lane).submit(std::mem::take(jobs));
+                    let (lane, jobs) = (self.lane(*lane), std::mem::take(jobs));
+                    match has_guest {
+                        true => is_left_to_guest |= lane.submit_for_guest(jobs),
+                        false => lane.submit(jobs),
+                    }
                     false
                 }
                 _ => true,
@@ -265,6 +281,9 @@ impl Driver {
         }
         for effect in effects {
             self.carry_out(effect);
+        }
+        if is_left_to_guest {
+            self.guest.notify_one();
         }
         (deadline, lanes)
     }
@@ -433,6 +452,21 @@ impl Driver {
         lock(&self.lane_waiters).push(Arc::clone(wake));
         // Checked again: a lane that wrote just before the push did not notify `wake`.
         full()
+    }
+
+    /// Does the small writes that lanes have left to it. Runs for ever.
+    ///
+    /// This task runs right after the connection that has woken it, on the same thread. It is one task for all lanes, so
+    /// disks that stall can hold only one of the threads that serve connections, and no connection with it.
+    pub(super) async fn write_as_guest(self: Arc<Self>) {
+        loop {
+            self.guest.notified().await;
+            for lane in self.lanes() {
+                self.guest_writes.store(true, Ordering::Relaxed);
+                lane.write_as_guest();
+                self.guest_writes.store(false, Ordering::Relaxed);
+            }
+        }
     }
 
     fn wake_lane_waiters(&self) {

@@ -12,6 +12,7 @@ use crate::LogKey;
 use crate::bug::Bug;
 use crate::compaction::COMPACTED_FILE;
 use crate::files::LazyFile;
+use crate::index::IndexPart;
 use crate::segment::Segment;
 use crate::sys::{Fs, Mode, shortage};
 
@@ -19,12 +20,10 @@ use crate::sys::{Fs, Mode, shortage};
 const RESERVE_MIN: u64 = 64 * 1024;
 const RESERVE_MAX: u64 = 16 * 1024 * 1024;
 
-/// Bytes for one of the indexes.
-#[derive(Default)]
-pub(crate) struct IndexPart {
-    pub(crate) position: u64,
-    pub(crate) bytes: Vec<u8>,
-}
+/// Index entries are written when the log has grown by this much. Written with their batches, they would triple the
+/// system calls of a small append. A reader walks over the batches behind the last entry, and recovery rebuilds the
+/// indexes of an active segment anyway.
+const INDEX_LAG_BYTES: u64 = 64 * 1024;
 
 /// Batches for the end of one segment.
 pub(crate) struct AppendJob {
@@ -50,6 +49,11 @@ impl AppendJob {
 
     pub(super) fn bytes(&self) -> usize {
         usize::try_from(self.size).unwrap_or(usize::MAX)
+    }
+
+    /// Whether it only adds bytes to files that exist, which does not wait for a healthy disk.
+    pub(super) fn is_plain(&self) -> bool {
+        self.position > 0 && !self.seals && !self.has_gap
     }
 
     fn end(&self) -> u64 {
@@ -129,17 +133,7 @@ fn write(fs: &dyn Fs, segment: &Segment, row: &mut [(u64, AppendJob)]) -> io::Re
     let result = (|| {
         reserve_ahead(segment, &*log, position, end)?;
         log.write_at(position, &parts)?;
-        append_index(fs, &segment.index, row.iter_mut().map(|(_, job)| &mut job.index))?;
-        append_index(
-            fs,
-            &segment.time_index,
-            row.iter_mut().map(|(_, job)| &mut job.time_index),
-        )?;
-        append_index(
-            fs,
-            &segment.txn_index,
-            row.iter_mut().map(|(_, job)| &mut job.txn_index),
-        )
+        append_indexes(fs, segment, row)
     })();
     match result {
         Ok(()) => {
@@ -157,10 +151,14 @@ fn write(fs: &dyn Fs, segment: &Segment, row: &mut [(u64, AppendJob)]) -> io::Re
             log.set_len(position)?;
             log.sync_data()?;
             // Left-over index entries are overwritten by the next append, or found wrong by the next start.
-            let job = &row[0].1;
+            let (job, unwritten) = (&row[0].1, segment.unwritten());
+            let before = unwritten.as_deref();
             for (file, index) in [
-                (&segment.index, &job.index),
-                (&segment.time_index, &job.time_index),
+                (&segment.index, before.map_or(&job.index, |before| &before[0])),
+                (
+                    &segment.time_index,
+                    before.map_or(&job.time_index, |before| &before[1]),
+                ),
                 (&segment.txn_index, &job.txn_index),
             ] {
                 if let Ok(file) = file.open(fs, Mode::Write) {
@@ -183,23 +181,42 @@ fn allow_gaps(fs: &dyn Fs, directory: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// The entries of all jobs are adjacent, so the position of the first is enough.
-fn append_index<'a>(
-    fs: &dyn Fs,
-    file: &LazyFile,
-    parts: impl Iterator<Item = &'a mut IndexPart>,
-) -> io::Result<()> {
-    let (mut position, mut bytes) = (0, Vec::new());
-    for part in parts.filter(|part| !part.bytes.is_empty()) {
-        if bytes.is_empty() {
-            position = part.position;
+/// Adds the entries of the jobs to the indexes, or keeps them for later. After an error, nothing of the jobs is kept.
+fn append_indexes(fs: &dyn Fs, segment: &Segment, row: &[(u64, AppendJob)]) -> io::Result<()> {
+    let (first, last) = (&row[0].1, &row[row.len() - 1].1);
+    let mut aborted = IndexPart::default();
+    row.iter().for_each(|(_, job)| aborted.extend(&job.txn_index));
+    write_index(fs, &segment.txn_index, &aborted)?;
+
+    let mut unwritten = segment.unwritten();
+    let add_to = |[index, time_index]: &mut [IndexPart; 2]| {
+        for (_, job) in row {
+            index.extend(&job.index);
+            time_index.extend(&job.time_index);
         }
-        bytes.append(&mut part.bytes);
+    };
+    // Recovery takes an empty index for a lost one, so the first entry does not wait.
+    let is_due = last.seals
+        || first.index.position == 0
+        || first.position / INDEX_LAG_BYTES != last.end() / INDEX_LAG_BYTES;
+    if is_due {
+        let mut entries = unwritten.as_deref().cloned().unwrap_or_default();
+        add_to(&mut entries);
+        write_index(fs, &segment.index, &entries[0])?;
+        write_index(fs, &segment.time_index, &entries[1])?;
+        *unwritten = None;
+    } else if last.index.end() > first.index.position {
+        add_to(unwritten.get_or_insert_default());
     }
-    if bytes.is_empty() {
+    Ok(())
+}
+
+fn write_index(fs: &dyn Fs, file: &LazyFile, entries: &IndexPart) -> io::Result<()> {
+    if entries.bytes.is_empty() {
         return Ok(());
     }
-    file.open(fs, Mode::Create)?.write_at(position, &[bytes.into()])
+    let bytes = Bytes::copy_from_slice(&entries.bytes);
+    file.open(fs, Mode::Create)?.write_at(entries.position, &[bytes])
 }
 
 fn reserve_ahead(segment: &Segment, log: &dyn crate::sys::File, position: u64, end: u64) -> io::Result<()> {

@@ -10,7 +10,7 @@ mod job;
 mod threads;
 mod upkeep;
 
-pub(crate) use append::{AppendJob, IndexPart};
+pub(crate) use append::AppendJob;
 pub use job::{LaneDone, LaneError, LaneJob, THREADS};
 pub(crate) use job::{Outcome, Task, Work};
 pub use threads::{Done, Lane};

@@ -1,4 +1,8 @@
 //! The real threads of a lane.
+//!
+//! Waking the writer, and being woken by it, costs more than a small write. So while small writes follow each other
+//! closely and are quick, a thread of the caller may do them as a *guest*. The writer watches meanwhile, and tells the
+//! caller if the guest is stuck in a write (`docs/decisions/guest-writes.md`).
 
 #![allow(clippy::disallowed_methods, reason = "this is the one place with threads")]
 
@@ -6,14 +10,27 @@ use std::io;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use super::job::{LaneDone, LaneJob, THREADS, Work};
 use super::run;
 use crate::sys::Fs;
 
-/// Called on the lane's threads with the results, in order for each log.
+/// Most bytes that a guest writes in one round.
+const GUEST_BYTES: usize = 128 << 10;
+
+/// A round that takes longer is slow. After it, the writer does so many quick rounds before a guest may write again.
+const QUICK: Duration = Duration::from_millis(2);
+const PROBATION_ROUNDS: u32 = 100;
+
+/// A guest that is stuck is noticed after this time, or twice as much at most.
+const WATCH: Duration = Duration::from_millis(5);
+
+/// Called on the lane's threads, or on a guest's, with the results, in order for each log.
 pub type Report = dyn Fn(Vec<LaneDone>) + Send + Sync;
+
+/// Called on the writer's thread when a guest is stuck in a write. It must not use the lane.
+pub type Stuck = dyn Fn() + Send + Sync;
 
 /// Work of one kind that a lane has done since its start.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -31,8 +48,8 @@ struct Counted {
 }
 
 impl Counted {
-    fn add(&self, began: Instant) {
-        let took_us = u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX);
+    fn add(&self, took: Duration) {
+        let took_us = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
         self.count.fetch_add(1, Ordering::Relaxed);
         self.took_us.fetch_add(took_us, Ordering::Relaxed);
     }
@@ -54,6 +71,7 @@ pub struct Lane {
 struct Shared {
     fs: Arc<dyn Fs>,
     report: Box<Report>,
+    stuck: Box<Stuck>,
     limit_bytes: usize,
     queued_bytes: AtomicUsize,
     queues: [Queue; THREADS],
@@ -73,6 +91,25 @@ struct Queue {
 struct QueueState {
     jobs: Vec<LaneJob>,
     closed: bool,
+    /// The queue's thread waits, and has not been woken yet.
+    is_asleep: bool,
+    /// The writer wakes every [`WATCH`] by itself. Only then may a guest write.
+    is_watched: bool,
+    /// A guest writes at the moment.
+    has_guest: bool,
+    /// Rounds that guests have begun.
+    guest_rounds: u64,
+    /// Rounds that the writer has to do itself, since a round was slow.
+    probation: u32,
+}
+
+impl QueueState {
+    fn note_round(&mut self, took: Duration) {
+        self.probation = match took > QUICK {
+            true => PROBATION_ROUNDS,
+            false => self.probation.saturating_sub(1),
+        };
+    }
 }
 
 impl Queue {
@@ -80,28 +117,44 @@ impl Queue {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn push(&self, jobs: Vec<LaneJob>) {
-        if jobs.is_empty() {
-            return;
+    /// Waking is a system call even if no thread waits.
+    fn wake(&self, mut state: MutexGuard<'_, QueueState>) {
+        if !state.has_guest && std::mem::take(&mut state.is_asleep) {
+            drop(state);
+            self.wake.notify_one();
         }
-        self.state().jobs.extend(jobs);
-        self.wake.notify_one();
     }
 
     fn close(&self) {
-        self.state().closed = true;
-        self.wake.notify_one();
+        let mut state = self.state();
+        state.closed = true;
+        self.wake(state);
     }
 
-    /// Waits for jobs and takes all of them; `None` when no more will come.
-    fn take(&self) -> Option<Vec<LaneJob>> {
+    /// Waits for jobs and takes all of them; `None` when no more will come. With `stuck`, it first watches guests, for as
+    /// long as they keep coming, and calls that when one of them takes long.
+    fn take(&self, mut stuck: Option<&Stuck>) -> Option<Vec<LaneJob>> {
         let mut state = self.state();
-        while state.jobs.is_empty() {
-            if state.closed {
+        while state.jobs.is_empty() || state.has_guest {
+            if state.closed && !state.has_guest {
                 return None;
             }
-            state = self.wake.wait(state).unwrap_or_else(PoisonError::into_inner);
+            (state.is_asleep, state.is_watched) = (true, stuck.is_some());
+            let Some(report) = stuck else {
+                state = self.wake.wait(state).unwrap_or_else(PoisonError::into_inner);
+                continue;
+            };
+            let rounds = state.guest_rounds;
+            let woken = self.wake.wait_timeout(state, WATCH);
+            (state, _) = woken.unwrap_or_else(PoisonError::into_inner);
+            if state.guest_rounds == rounds {
+                stuck = None;
+                if state.has_guest {
+                    report();
+                }
+            }
         }
+        (state.is_asleep, state.is_watched) = (false, false);
         Some(std::mem::take(&mut state.jobs))
     }
 }
@@ -113,10 +166,17 @@ impl Lane {
     ///
     /// # Errors
     /// When the operating system gives no thread.
-    pub fn start(name: &str, fs: Arc<dyn Fs>, limit_bytes: usize, report: Box<Report>) -> io::Result<Lane> {
+    pub fn start(
+        name: &str,
+        fs: Arc<dyn Fs>,
+        limit_bytes: usize,
+        report: Box<Report>,
+        stuck: Box<Stuck>,
+    ) -> io::Result<Lane> {
         let shared = Arc::new(Shared {
             fs,
             report,
+            stuck,
             limit_bytes,
             queued_bytes: AtomicUsize::new(0),
             queues: Default::default(),
@@ -138,14 +198,60 @@ impl Lane {
 
     /// Queues jobs; never waits. Check [`Lane::is_full`] before taking in more data.
     pub fn submit(&self, jobs: Vec<LaneJob>) {
+        self.queue(jobs, false);
+    }
+
+    /// [`Lane::submit`] for a caller that has a thread to write as a guest. Returns `true` if the writer was left asleep:
+    /// then call [`Lane::write_as_guest`] soon.
+    pub fn submit_for_guest(&self, jobs: Vec<LaneJob>) -> bool {
+        self.queue(jobs, true)
+    }
+
+    fn queue(&self, mut jobs: Vec<LaneJob>, has_guest: bool) -> bool {
         let bytes = jobs.iter().map(LaneJob::bytes).sum();
-        self.shared.queued_bytes.fetch_add(bytes, Ordering::Relaxed);
+        let queued_bytes = self.shared.queued_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
         let mut queued: [Vec<LaneJob>; THREADS] = Default::default();
-        for job in jobs {
+        for job in jobs.extract_if(.., |job| job.thread() > 0) {
             queued[job.thread()].push(job);
         }
-        for (queue, jobs) in self.shared.queues.iter().zip(queued) {
-            queue.push(jobs);
+        let is_plain = |job: &LaneJob| matches!(&job.work, Work::Append(job) if job.is_plain());
+        let suits_guest = has_guest && queued_bytes <= GUEST_BYTES && jobs.iter().all(is_plain);
+        queued[0] = jobs;
+        let mut is_left = false;
+        for (queue, mut jobs) in self.shared.queues.iter().zip(queued) {
+            if jobs.is_empty() {
+                continue;
+            }
+            let mut state = queue.state();
+            state.jobs.append(&mut jobs);
+            if suits_guest && state.is_asleep && state.is_watched && state.probation == 0 {
+                is_left = true;
+            } else {
+                state.is_watched = false;
+                queue.wake(state);
+            }
+        }
+        is_left
+    }
+
+    /// Writes what [`Lane::submit_for_guest`] has left, and reports it, on the calling thread.
+    pub fn write_as_guest(&self) {
+        let queue = &self.shared.queues[0];
+        let mut state = queue.state();
+        if state.jobs.is_empty() || !state.is_watched || state.has_guest {
+            return;
+        }
+        state.has_guest = true;
+        state.guest_rounds += 1;
+        let jobs = std::mem::take(&mut state.jobs);
+        drop(state);
+        let took = self.shared.write(jobs);
+        let mut state = queue.state();
+        state.has_guest = false;
+        state.note_round(took);
+        if !state.jobs.is_empty() || state.closed {
+            state.is_watched = false;
+            queue.wake(state);
         }
     }
 
@@ -185,28 +291,43 @@ impl Drop for Lane {
 
 impl Shared {
     fn work(&self, number: usize) {
-        while let Some(jobs) = self.queues[number].take() {
-            if number > 0 {
-                // Starts all syncs of a round, so that the disk works on them while the first is awaited.
-                if jobs.len() > 1 {
-                    jobs.iter().for_each(|job| job.start(&*self.fs));
-                }
-                // Each sync may take long: report it before the next begins.
-                for job in jobs {
-                    let began = matches!(job.work, Work::Flush(_)).then(Instant::now);
-                    let dones = run(&self.fs, vec![job]);
-                    if let Some(began) = began {
-                        self.syncs.add(began);
-                    }
-                    (self.report)(dones);
-                }
-                continue;
+        let queue = &self.queues[number];
+        let mut stuck = None;
+        while let Some(jobs) = queue.take(stuck) {
+            if number == 0 {
+                let took = self.write(jobs);
+                queue.state().note_round(took);
+                stuck = Some(&*self.stuck);
+            } else {
+                self.flush(jobs);
             }
-            let bytes: usize = jobs.iter().map(LaneJob::bytes).sum();
-            let began = Instant::now();
-            let dones = run(&self.fs, jobs);
-            self.writes.add(began);
-            self.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
+        }
+    }
+
+    /// Returns how long the disk took.
+    fn write(&self, jobs: Vec<LaneJob>) -> Duration {
+        let bytes: usize = jobs.iter().map(LaneJob::bytes).sum();
+        let began = Instant::now();
+        let dones = run(&self.fs, jobs);
+        let took = began.elapsed();
+        self.writes.add(took);
+        self.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
+        (self.report)(dones);
+        took
+    }
+
+    fn flush(&self, jobs: Vec<LaneJob>) {
+        // Starts all syncs of a round, so that the disk works on them while the first is awaited.
+        if jobs.len() > 1 {
+            jobs.iter().for_each(|job| job.start(&*self.fs));
+        }
+        // Each sync may take long: report it before the next begins.
+        for job in jobs {
+            let began = matches!(job.work, Work::Flush(_)).then(Instant::now);
+            let dones = run(&self.fs, vec![job]);
+            if let Some(began) = began {
+                self.syncs.add(began.elapsed());
+            }
             (self.report)(dones);
         }
     }

@@ -261,6 +261,8 @@ fn cut_segment(fs: &dyn Fs, segment: &Arc<Segment>, size: u64, offset: i64) -> i
     }
     drop(log);
     segment.reserved.store(0, Ordering::Relaxed);
+    // The indexes are sparse, so they are right without these entries.
+    *segment.unwritten() = None;
     let index = segment.index.open(fs, Mode::Create)?;
     let len = index::OffsetIndex::new(&*index, segment.base_offset)?.len_below(cut)?;
     cut_sidecar(&*index, len)?;

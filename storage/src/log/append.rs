@@ -7,7 +7,8 @@ use klamm_protocol::record::control::ControlRecord;
 use thiserror::Error;
 
 use super::{Log, LogConfig, Pending, Phase, SegmentState};
-use crate::lane::{AppendJob, IndexPart, LaneJob, Work};
+use crate::index::IndexPart;
+use crate::lane::{AppendJob, LaneJob, Work};
 use crate::segment::{SEGMENT_BYTES_MAX, Segment};
 use crate::transactions;
 
@@ -354,11 +355,5 @@ impl Draft {
             job,
             base_offset: state.segment.base_offset,
         }
-    }
-}
-
-impl IndexPart {
-    fn end(&self) -> u64 {
-        self.position + self.bytes.len() as u64
     }
 }

@@ -25,6 +25,8 @@ mod crash_tests;
 #[cfg(test)]
 mod idle_tests;
 #[cfg(test)]
+mod lane_tests;
+#[cfg(test)]
 mod recovery_tests;
 #[cfg(test)]
 mod tests;

@@ -1,0 +1,168 @@
+//! A log with the real threads of a lane, and the index entries that a lane keeps for later.
+
+use std::path::Path;
+use std::sync::mpsc::{self, Receiver};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use super::tests::{Bench, DIR, batch};
+use super::*;
+use crate::lane::{Lane, LaneDone};
+use crate::segment::{self, INDEX, TIME_INDEX};
+use crate::sys::memory::Fault;
+use crate::sys::{self, Fs};
+
+/// Only a test that fails waits this long.
+const PATIENCE: Duration = Duration::from_secs(120);
+
+struct Running {
+    bench: Bench,
+    lane: Lane,
+    dones: Receiver<LaneDone>,
+    stuck: Receiver<()>,
+    /// A round of writes does not end while the test holds this.
+    gate: Arc<Mutex<()>>,
+}
+
+impl Running {
+    fn start() -> Running {
+        let bench = Bench::new(&LogConfig::default());
+        let ((done, dones), (is_stuck, stuck)) = (mpsc::channel(), mpsc::channel());
+        let gate = Arc::new(Mutex::new(()));
+        let passed = Arc::clone(&gate);
+        let report = Box::new(move |dones: Vec<LaneDone>| {
+            drop(passed.lock());
+            dones.into_iter().for_each(|one| drop(done.send(one)));
+        });
+        let is_stuck = Box::new(move || is_stuck.send(()).unwrap_or_default());
+        let lane = Lane::start("test", Arc::clone(&bench.shared), 1 << 20, report, is_stuck).unwrap();
+        Running {
+            bench,
+            lane,
+            dones,
+            stuck,
+            gate,
+        }
+    }
+
+    /// Appends a batch. Returns whether the lane has left it to a guest.
+    fn offer(&mut self, value: &[u8]) -> bool {
+        self.bench.append(vec![batch(value, 1000)]);
+        self.lane.submit_for_guest(std::mem::take(&mut self.bench.jobs))
+    }
+
+    /// Waits until all batches are written. Their reports have to come in order.
+    fn settle(&mut self) {
+        let log = &mut self.bench.log;
+        while log.written_end() < log.log_end_offset() {
+            let (before, mut jobs) = (log.written_end(), Vec::new());
+            log.on_done(self.dones.recv_timeout(PATIENCE).unwrap(), &mut jobs);
+            assert!(
+                log.written_end() <= before + 1,
+                "a later batch was reported first"
+            );
+            self.lane.submit(jobs);
+        }
+    }
+
+    /// Appends until the lane leaves a batch to a guest.
+    fn until_left(&mut self) {
+        while !self.offer(b"small") {
+            self.settle();
+            std::thread::yield_now();
+        }
+    }
+}
+
+#[test]
+fn the_writer_writes_a_batch_whose_guest_never_comes() {
+    let mut running = Running::start();
+    running.until_left();
+    running.settle();
+}
+
+#[test]
+fn a_large_batch_is_never_left_to_a_guest() {
+    let mut running = Running::start();
+    running.until_left();
+    assert!(!running.offer(&[0; 200_000]));
+    running.settle();
+}
+
+#[test]
+fn a_guest_that_is_stuck_is_reported_and_later_batches_wait_for_it() {
+    let mut running = Running::start();
+    let gate = Arc::clone(&running.gate);
+    // On a busy machine, the writer may take the batch before the guest's thread runs.
+    let mut was_stuck = false;
+    while !was_stuck {
+        running.until_left();
+        let closed = gate.lock().unwrap();
+        let Running {
+            lane, bench, stuck, ..
+        } = &mut running;
+        let lane = &*lane;
+        std::thread::scope(|scope| {
+            let guest = scope.spawn(|| lane.write_as_guest());
+            while !was_stuck && !guest.is_finished() {
+                was_stuck = stuck.recv_timeout(Duration::from_millis(1)).is_ok();
+            }
+            bench.append(vec![batch(b"later", 1000)]);
+            lane.submit(std::mem::take(&mut bench.jobs));
+            drop(closed);
+        });
+        running.settle();
+    }
+}
+
+fn index_files(fs: &dyn Fs) -> [Vec<u8>; 2] {
+    [INDEX, TIME_INDEX].map(|suffix| {
+        let path = Path::new(DIR).join(segment::file_name(0, suffix));
+        sys::read_all(fs, &path, 1 << 20).unwrap()
+    })
+}
+
+/// The index files after 200 batches of 1 KB and a clean close. Before each batch, `meddle` gets its number.
+fn indexes_after(mut meddle: impl FnMut(&mut Bench, i64)) -> [Vec<u8>; 2] {
+    let mut bench = Bench::new(&LogConfig::default());
+    for number in 0..200 {
+        meddle(&mut bench, number);
+        bench.append(vec![batch(&[7; 1000], 1000 + number)]);
+        bench.settle();
+    }
+    bench.log.close(&mut bench.jobs);
+    bench.settle();
+    index_files(&*bench.shared)
+}
+
+#[test]
+fn index_entries_reach_their_files_once_for_each_64_kib_of_the_log() {
+    let mut lengths = Vec::new();
+    let [index, _] = indexes_after(|bench, number| {
+        if number > 0 {
+            lengths.push(index_files(&*bench.shared)[0].len());
+        }
+    });
+    lengths.dedup();
+    assert_eq!(lengths, [0, 8, 120, 240, 360]);
+    assert_eq!(index.len(), 49 * 8, "a close writes the rest");
+}
+
+#[test]
+fn an_append_that_finds_no_room_leaves_the_indexes_as_if_it_had_not_been_tried() {
+    let undisturbed = indexes_after(|_, _| {});
+    for call in 0..3 {
+        let disturbed = indexes_after(|bench, number| {
+            if number != 30 {
+                return;
+            }
+            let end = bench.log.log_end_offset();
+            bench.fs.fail_call(bench.fs.calls() + call, Fault::NoSpace);
+            // It crosses a multiple of 64 KiB, so that its round writes the log and both indexes.
+            bench.append(vec![batch(&[9; 70_000], 5000)]);
+            bench.settle();
+            assert_eq!(bench.log.log_end_offset(), end, "call {call} did not fail");
+        });
+        assert_eq!(disturbed, undisturbed, "call {call}");
+    }
+}
