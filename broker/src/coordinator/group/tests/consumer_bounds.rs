@@ -118,7 +118,7 @@ fn an_assignment_of_a_share_group_looks_up_a_subscription_once_for_all_its_membe
 }
 
 #[test]
-fn expressions_are_few_and_match_so_many_topics_together() {
+fn the_expressions_of_a_group_and_their_matches_are_bounded() {
     let mut world = World::new(CoordinatorConfig::default(), 1);
     for number in 0..2_600 {
         world.topics.0.insert(format!("t{number}"), 1);

@@ -144,7 +144,7 @@ fn offsets_wait_for_a_write_if_the_broker_was_without_a_session_since_the_last_o
 }
 
 #[test]
-fn a_load_that_was_overtaken_has_no_say() {
+fn a_superseded_load_is_ignored() {
     let mut world = world::World::new(CoordinatorConfig::default(), 1);
     let coordinator: &mut Coordinator = &mut world.coordinator;
     let early = coordinator.start_loading(3);
