@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use klamm_consensus::{ConfigResource, ControllerRequest, MetadataImage, NewTopic, Partition};
+use klamm_consensus::{ConfigResource, ControllerRequest, MetadataImage, NewTopic, PartitionState};
 use klamm_protocol::ids::{BrokerId, TopicId};
 use klamm_protocol::{ErrorCode, Str};
 use klamm_storage::{LaneJob, LogKey};
@@ -136,7 +136,7 @@ impl Context {
     }
 
     /// A partition in the metadata: its replicas and its leader.
-    pub fn holders(&self, topic: TopicId, partition: i32) -> Option<&Partition> {
+    pub fn holders(&self, topic: TopicId, partition: i32) -> Option<&PartitionState> {
         let topic = self.image.topic(topic)?;
         topic.partitions.get(usize::try_from(partition).ok()?)
     }

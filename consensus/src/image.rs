@@ -48,12 +48,12 @@ pub struct Topic {
     /// Unique among existing topics.
     pub name: Str,
     /// Partition `i` has index `i`; there is at least one.
-    pub partitions: Vec<Partition>,
+    pub partitions: Vec<PartitionState>,
 }
 
 /// A partition's replicas and leader.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Partition {
+pub struct PartitionState {
     /// The replicas, the preferred leader first. During a reassignment, those that stay come before those that go.
     pub replicas: Vec<BrokerId>,
     /// The in-sync replicas. Empty when no replica with all acknowledged records is alive.
@@ -80,10 +80,10 @@ pub(crate) struct Rare {
     pub(crate) directories: Vec<(BrokerId, Uuid)>,
 }
 
-impl Partition {
+impl PartitionState {
     /// A partition without any of the rare fields.
-    pub fn new(replicas: Vec<BrokerId>, isr: Vec<BrokerId>, leader: BrokerId) -> Partition {
-        Partition {
+    pub fn new(replicas: Vec<BrokerId>, isr: Vec<BrokerId>, leader: BrokerId) -> PartitionState {
+        PartitionState {
             replicas,
             isr,
             leader,

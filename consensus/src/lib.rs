@@ -35,7 +35,7 @@ pub use controller::{ConfigRules, PRODUCER_ID_REGION, TopicDefaults};
 pub use download::SnapshotQuestion;
 pub use follower::{LogAnswer, LogNews, MetadataFollower};
 pub use image::{
-    Broker, Change, ConfigResource, Endpoint, MetadataDelta, MetadataImage, NO_LEADER, Partition, Topic,
+    Broker, Change, ConfigResource, Endpoint, MetadataDelta, MetadataImage, NO_LEADER, PartitionState, Topic,
     Voter,
 };
 pub use node::{

@@ -8,8 +8,8 @@ use klamm_protocol::Str;
 use klamm_protocol::ids::{BrokerId, TopicId};
 
 use crate::image::{
-    Broker, ConfigResource, Configs, Endpoint, MetadataDelta, MetadataImage, Partition, Rare, Topic, Voter,
-    metric_name, note,
+    Broker, ConfigResource, Configs, Endpoint, MetadataDelta, MetadataImage, PartitionState, Rare, Topic,
+    Voter, metric_name, note,
 };
 use crate::record::{
     BrokerChanged, BrokerRegistered, ClusterFormed, ConfigRecord, ConfigsChanged, FeaturesChanged,
@@ -329,9 +329,9 @@ fn put_topic(image: &mut MetadataImage, delta: &mut MetadataDelta, before: Optio
     note(&mut delta.topics, topic.id, before, Some(topic));
 }
 
-fn partition(r: &PartitionRecord) -> Partition {
+fn partition(r: &PartitionRecord) -> PartitionState {
     let brokers = |ids: &[i32]| ids.iter().copied().map(BrokerId).collect();
-    let mut partition = Partition {
+    let mut partition = PartitionState {
         replicas: brokers(&r.replicas),
         isr: brokers(&r.isr),
         leader: BrokerId(r.leader),

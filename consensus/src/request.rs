@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use klamm_protocol::ids::{BrokerId, TopicId};
 use klamm_protocol::{ErrorCode, Str, Uuid};
 
-use crate::image::{ConfigResource, Configs, Endpoint, Partition};
+use crate::image::{ConfigResource, Configs, Endpoint, PartitionState};
 use crate::refusal::Refusal;
 use crate::security::{SecurityRequest, SecurityResponse};
 
@@ -303,7 +303,7 @@ pub enum ControllerResponse {
     /// The broker was unregistered.
     UnregisterBroker,
     /// The new state of each partition.
-    AlterIsr(Vec<(TopicId, i32, Result<Partition, ErrorCode>)>),
+    AlterIsr(Vec<(TopicId, i32, Result<PartitionState, ErrorCode>)>),
     /// The result for each replica.
     AssignDirectories(Vec<(Uuid, TopicId, i32, Result<(), ErrorCode>)>),
     /// The result for each partition of the request; if that was for all, only for those that needed an election.

@@ -18,7 +18,7 @@ use klamm_protocol::ids::{BrokerId, TopicId};
 use klamm_protocol::record::{BatchBuilder, Batches, Compression};
 use klamm_protocol::{Decoder, Encoder, Message, Str};
 
-use crate::image::{Broker, ConfigResource, MetadataDelta, MetadataImage, Partition, Topic, Voter};
+use crate::image::{Broker, ConfigResource, MetadataDelta, MetadataImage, PartitionState, Topic, Voter};
 use crate::quorum::{Origin, Vote};
 use crate::record::{
     BrokerRegistered, ClusterFormed, ConfigRecord, ConfigsChanged, EndpointRecord, FeatureRangeRecord,
@@ -374,7 +374,7 @@ fn created(image: &MetadataImage, topic: &Topic) -> TopicCreated {
     }
 }
 
-pub(crate) fn partition_record(partition: &Partition) -> PartitionRecord {
+pub(crate) fn partition_record(partition: &PartitionState) -> PartitionRecord {
     let ids = |brokers: &[BrokerId]| brokers.iter().map(|id| id.0).collect();
     let directories = partition.rare.iter().flat_map(|rare| &rare.directories);
     PartitionRecord {

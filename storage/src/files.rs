@@ -12,7 +12,7 @@ use crate::sys::{File, Fs, Mode};
 pub struct OpenFiles {
     limit: usize,
     clock: AtomicU64,
-    open: Mutex<Vec<Weak<Slot>>>,
+    open: Mutex<Vec<Weak<Handle>>>,
 }
 
 impl OpenFiles {
@@ -25,19 +25,19 @@ impl OpenFiles {
         }
     }
 
-    fn touch(&self, slot: &Slot) {
+    fn touch(&self, slot: &Handle) {
         slot.used
             .store(self.clock.fetch_add(1, Ordering::Relaxed), Ordering::Relaxed);
     }
 
     /// Lists an open file. When the list is full, closes the eighth of it that was least recently used.
-    fn opened(&self, slot: &Arc<Slot>) {
+    fn opened(&self, slot: &Arc<Handle>) {
         let mut open = lock(&self.open);
         open.push(Arc::downgrade(slot));
         if open.len() <= self.limit {
             return;
         }
-        let mut held: Vec<Arc<Slot>> = open.iter().filter_map(Weak::upgrade).collect();
+        let mut held: Vec<Arc<Handle>> = open.iter().filter_map(Weak::upgrade).collect();
         held.retain(|slot| lock(&slot.file).is_some());
         held.sort_by_key(|slot| slot.used.load(Ordering::Relaxed));
         let surplus = held.len().saturating_sub(self.limit - self.limit / 8);
@@ -111,7 +111,7 @@ impl Directory {
     }
 }
 
-struct Slot {
+struct Handle {
     file: Mutex<Option<Arc<dyn File>>>,
     used: AtomicU64,
 }
@@ -121,7 +121,7 @@ pub(crate) struct LazyFile {
     directory: Arc<Directory>,
     offset: i64,
     suffix: &'static str,
-    slot: OnceLock<Arc<Slot>>,
+    slot: OnceLock<Arc<Handle>>,
 }
 
 impl LazyFile {
@@ -147,7 +147,7 @@ impl LazyFile {
     /// readers and the writer share the handle.
     pub(crate) fn open(&self, fs: &dyn Fs, mode: Mode) -> io::Result<Arc<dyn File>> {
         let slot = self.slot.get_or_init(|| {
-            Arc::new(Slot {
+            Arc::new(Handle {
                 file: Mutex::new(None),
                 used: AtomicU64::new(0),
             })

@@ -18,7 +18,7 @@ use crate::context::Context;
 use crate::ids::Waiter;
 use crate::metadata::internal_topics::is_internal;
 use crate::replica::Replicas;
-use crate::waiting::{Level, Patience};
+use crate::waiting::{Level, WaitLimit};
 
 /// A request that waits for followers.
 #[derive(Debug)]
@@ -62,11 +62,11 @@ pub(crate) fn begin(
         return Next::answer(response);
     }
     let timeout_ms = u64::try_from(request.timeout_ms).unwrap_or(0);
-    let patience = Patience {
+    let wait_limit = WaitLimit {
         deadline_ms: Some(cx.now.elapsed_ms.saturating_add(timeout_ms)),
         connection: Some(id.connection),
     };
-    replicas.wait_for_deletion(Waiter::Request(id), levels, patience);
+    replicas.wait_for_deletion(Waiter::Request(id), levels, wait_limit);
     Next::Wait(Deleting { response, places })
 }
 

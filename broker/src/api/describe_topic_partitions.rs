@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use klamm_consensus::{Partition, Topic};
+use klamm_consensus::{PartitionState, Topic};
 use klamm_protocol::messages::describe_topic_partitions::{
     Cursor, DescribeTopicPartitionsRequest, DescribeTopicPartitionsResponse,
     DescribeTopicPartitionsResponsePartition, DescribeTopicPartitionsResponseTopic,
@@ -122,7 +122,7 @@ fn describe(
 }
 
 fn describe_partition(
-    partition: &Partition,
+    partition: &PartitionState,
     partition_index: i32,
     (leader_id, offline_replicas): (i32, Vec<i32>),
 ) -> DescribeTopicPartitionsResponsePartition {

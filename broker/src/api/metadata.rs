@@ -3,7 +3,7 @@
 //! A request for a missing topic creates it if `auto.create.topics.enable` is on and the client allows it. As in Kafka,
 //! that answer says UNKNOWN_TOPIC_OR_PARTITION, and the client asks again.
 
-use klamm_consensus::{NO_LEADER, Partition, Topic};
+use klamm_consensus::{NO_LEADER, PartitionState, Topic};
 use klamm_protocol::ids::{BrokerId, TopicId};
 use klamm_protocol::messages::metadata::{
     MetadataRequest, MetadataRequestTopic, MetadataResponse, MetadataResponseBroker,
@@ -163,7 +163,7 @@ impl Others {
 
     /// The leader of a partition, -1 for none, and its offline replicas. `own` is this broker if its own replica is
     /// offline.
-    pub fn serving(&self, partition: &Partition, own: Option<BrokerId>) -> (i32, Vec<i32>) {
+    pub fn serving(&self, partition: &PartitionState, own: Option<BrokerId>) -> (i32, Vec<i32>) {
         let is_absent = |id: BrokerId| !self.present.is_empty() && !self.present.contains(&id);
         let is_offline = |id: &BrokerId| own == Some(*id) || is_absent(*id);
         let leader = partition.leader;
@@ -198,7 +198,7 @@ fn describe(
 }
 
 fn describe_partition(
-    partition: &Partition,
+    partition: &PartitionState,
     index: i32,
     (leader_id, offline_replicas): (i32, Vec<i32>),
 ) -> MetadataResponsePartition {

@@ -15,7 +15,7 @@ use crate::ids::Waiter;
 use crate::replica::Replicas;
 use crate::router::mirrored::MirrorCall;
 use crate::router::produced::Rejected;
-use crate::waiting::Patience;
+use crate::waiting::WaitLimit;
 
 /// How long the replicas may take.
 const TIMEOUT_MS: u64 = 30_000;
@@ -51,11 +51,11 @@ pub(crate) fn begin(
     let Some(level) = level else {
         return Next::answer(mirroring.acknowledged(cx, replicas, &[]));
     };
-    let patience = Patience {
+    let wait_limit = WaitLimit {
         deadline_ms: Some(cx.now.elapsed_ms.saturating_add(TIMEOUT_MS)),
         connection: Some(caller.id.connection),
     };
-    replicas.wait(Waiter::Request(caller.id), vec![(key, level)], patience);
+    replicas.wait(Waiter::Request(caller.id), vec![(key, level)], wait_limit);
     Next::Wait(mirroring)
 }
 

@@ -183,7 +183,7 @@ impl Undecided {
 }
 
 fn altered(
-    (topic, index, result): (TopicId, i32, Result<klamm_consensus::Partition, ErrorCode>),
+    (topic, index, result): (TopicId, i32, Result<klamm_consensus::PartitionState, ErrorCode>),
 ) -> AlteredTopicData {
     let mut partition = AlteredPartitionData {
         partition_index: index,

@@ -35,7 +35,7 @@ use crate::job::prepare::{Prepared, TopicRules, Unprepared};
 use crate::metadata::internal_topics::is_internal;
 use crate::replica::{Appended, Replicas};
 use crate::router::produced::{BATCHES_SINCE, ProduceCall, ProducePartition, Produced, Rejected};
-use crate::waiting::{Level, Patience};
+use crate::waiting::{Level, WaitLimit};
 
 /// The first version that names topics by id (KIP-516).
 const TOPIC_IDS_SINCE: i16 = 13;
@@ -382,11 +382,11 @@ impl Handler<'_> {
         }
         let timeout_ms = u64::try_from(call.timeout_ms).unwrap_or(0).max(WRITE_MS_MIN);
         let id = self.caller.id;
-        let patience = Patience {
+        let wait_limit = WaitLimit {
             deadline_ms: Some(self.cx.now.elapsed_ms.saturating_add(timeout_ms)),
             connection: Some(id.connection),
         };
-        self.replicas.wait(Waiter::Request(id), levels, patience);
+        self.replicas.wait(Waiter::Request(id), levels, wait_limit);
         self.cx.push(Effect::Reached(id, Stage::Appended));
         Next::Wait(Produce::Appended(response, places))
     }

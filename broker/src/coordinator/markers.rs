@@ -22,7 +22,7 @@ use crate::coordinator::transaction::{EPOCH_BUMP, Markers};
 use crate::ids::Waiter;
 use crate::metadata::internal_topics::CONSUMER_OFFSETS;
 use crate::replica::{Marker, Replicas};
-use crate::waiting::Patience;
+use crate::waiting::WaitLimit;
 
 /// The pause before a marker is retried.
 const RETRY_MS: u64 = 100;
@@ -344,10 +344,10 @@ fn begin(
     let Some(committed) = replicas.append_marker(cx, key, marker)? else {
         return Ok(true);
     };
-    let patience = Patience {
+    let wait_limit = WaitLimit {
         deadline_ms: None,
         connection: None,
     };
-    replicas.wait(Waiter::Marker(number), vec![(key, committed)], patience);
+    replicas.wait(Waiter::Marker(number), vec![(key, committed)], wait_limit);
     Ok(false)
 }

@@ -18,7 +18,7 @@ use crate::coordinator::group::StateTask;
 use crate::coordinator::host::{Host, Hosted};
 use crate::coordinator::remote::leader_elsewhere;
 use crate::coordinator::share::{
-    Asked, ShareCoordinator, ShareCoordinatorConfig, ShareState, StateAnswer, StateKey, StateRequest,
+    ShareCoordinator, ShareCoordinatorConfig, ShareState, StateAnswer, StateApi, StateKey, StateRequest,
     StateRpc, answered, peer_answer, peer_request,
 };
 use crate::metadata::brokers::peer;
@@ -56,7 +56,7 @@ pub(crate) enum Asker {
     /// A group on this broker.
     Group(Str, Box<StateTask>),
     /// Another broker.
-    Broker(RequestId, Asked),
+    Broker(RequestId, StateApi),
 }
 
 /// The answers to all requests of one sender, in order.

@@ -3,8 +3,8 @@
 
 use bytes::Bytes;
 use klamm_consensus::{
-    ControllerRequest, ControllerResponse, CreatedTopic, HeartbeatAnswer, IsrChange, NewTopic, Partition,
-    ProducerIdBlock, Refusal,
+    ControllerRequest, ControllerResponse, CreatedTopic, HeartbeatAnswer, IsrChange, NewTopic,
+    PartitionState, ProducerIdBlock, Refusal,
 };
 use klamm_protocol::ids::{BrokerId, TopicId};
 use klamm_protocol::messages::allocate_producer_ids::AllocateProducerIdsRequest;
@@ -179,7 +179,7 @@ pub(super) fn response(answer: PeerResponse) -> Option<ControllerResponse> {
     })
 }
 
-type Altered = (TopicId, i32, Result<Partition, ErrorCode>);
+type Altered = (TopicId, i32, Result<PartitionState, ErrorCode>);
 
 fn altered(answer: AlterPartitionResponse) -> Vec<Altered> {
     let topics = answer.topics.into_iter().flat_map(|topic| {
@@ -190,7 +190,7 @@ fn altered(answer: AlterPartitionResponse) -> Vec<Altered> {
         let result = match partition.error_code {
             ErrorCode::NONE => {
                 let isr = partition.isr.into_iter().map(BrokerId).collect();
-                let mut now = Partition::new(Vec::new(), isr, BrokerId(partition.leader_id));
+                let mut now = PartitionState::new(Vec::new(), isr, BrokerId(partition.leader_id));
                 now.leader_epoch = partition.leader_epoch;
                 now.partition_epoch = partition.partition_epoch;
                 Ok(now)

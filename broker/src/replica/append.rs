@@ -12,7 +12,7 @@ use crate::replica::followers::viewed;
 use crate::replica::partition::{Marker, Placed};
 use crate::replica::{Absent, Replicas};
 use crate::router::produced::{Produced, Rejected};
-use crate::waiting::{Level, Patience};
+use crate::waiting::{Level, WaitLimit};
 
 /// The result of an append, and when a client may get it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -148,13 +148,13 @@ impl Replicas {
     }
 
     /// Makes `waiter` wait until no replica that is alive has records before the offsets of [`Level::Deleted`].
-    pub fn wait_for_deletion(&mut self, waiter: Waiter, levels: Vec<(LogKey, Level)>, patience: Patience) {
+    pub fn wait_for_deletion(&mut self, waiter: Waiter, levels: Vec<(LogKey, Level)>, wait_limit: WaitLimit) {
         for (key, _) in &levels {
             if let Ok(partition) = self.leader_mut(key) {
                 partition.is_deletion_awaited = true;
             }
         }
-        self.wait(waiter, levels, patience);
+        self.wait(waiter, levels, wait_limit);
     }
 
     /// Appends a transaction marker. Returns the level at which it is committed; `None` if it already is.

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use klamm_consensus::{Broker, ConfigResource, MetadataDelta, Partition, Topic};
+use klamm_consensus::{Broker, ConfigResource, MetadataDelta, PartitionState, Topic};
 use klamm_protocol::ErrorCode;
 use klamm_storage::{LogConfig, LogKey};
 
@@ -166,7 +166,7 @@ impl Replicas {
     }
 
     /// Starts what the role of an open partition requires: fetching from its leader, or tracking its followers.
-    pub(super) fn take_role(&mut self, cx: &mut Context, key: LogKey, holders: &Partition) {
+    pub(super) fn take_role(&mut self, cx: &mut Context, key: LogKey, holders: &PartitionState) {
         let leads = holders.leader == cx.broker();
         self.recent.note(key);
         self.isrs.leads(key, leads && holders.replicas.len() > 1);

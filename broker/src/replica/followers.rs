@@ -1,7 +1,7 @@
 //! What a leader knows about its followers: how far each has copied, and which of them hold back the high watermark
 //! (Kafka: `Replica`, `PartitionState`; KIP-497).
 
-use klamm_consensus::Partition as Holders;
+use klamm_consensus::PartitionState;
 use klamm_protocol::Uuid;
 use klamm_protocol::ids::BrokerId;
 use klamm_storage::bug::Bug;
@@ -108,7 +108,7 @@ impl Followers {
 
     /// Applies the metadata. In a new leader epoch nothing is known about the followers: members of the ISR count as
     /// caught up for now.
-    pub fn follow(&mut self, holders: &Holders, own: BrokerId, is_new_epoch: bool, now_ms: u64) {
+    pub fn follow(&mut self, holders: &PartitionState, own: BrokerId, is_new_epoch: bool, now_ms: u64) {
         let before = std::mem::take(&mut self.all);
         let known = |id: BrokerId| before.iter().find(|follower| follower.id == id && !is_new_epoch);
         let others = holders.replicas.iter().filter(|id| **id != own);
@@ -307,9 +307,9 @@ mod tests {
         ids.map(BrokerId).to_vec()
     }
 
-    fn led_by_1(isr: &[i32]) -> (Followers, Holders) {
+    fn led_by_1(isr: &[i32]) -> (Followers, PartitionState) {
         let isr = isr.iter().map(|id| BrokerId(*id)).collect();
-        let holders = Holders::new(ids([1, 2, 3]), isr, BrokerId(1));
+        let holders = PartitionState::new(ids([1, 2, 3]), isr, BrokerId(1));
         let mut followers = Followers::default();
         followers.follow(&holders, BrokerId(1), true, 1_000);
         (followers, holders)

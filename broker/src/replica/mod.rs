@@ -47,7 +47,7 @@ use crate::config::TopicConfig;
 use crate::context::{Context, News};
 use crate::ids::Waiter;
 use crate::log_dirs::LogDirs;
-use crate::waiting::{Level, Patience, Reader, WaitForAll, WaitForBytes, Watched};
+use crate::waiting::{Level, Reader, WaitForAll, WaitForBytes, WaitLimit, Watched};
 use crate::{ConnectionId, RequestId};
 use fetching::Fetching;
 use isr::Isrs;
@@ -229,8 +229,8 @@ impl Replicas {
 
     /// Makes `waiter` wait until partitions reach their levels, with one [`News::Settled`] at the end. None of `levels`
     /// may be reached already.
-    pub fn wait(&mut self, waiter: Waiter, levels: Vec<(LogKey, Level)>, patience: Patience) {
-        self.waiting.park(waiter, levels, patience);
+    pub fn wait(&mut self, waiter: Waiter, levels: Vec<(LogKey, Level)>, wait_limit: WaitLimit) {
+        self.waiting.park(waiter, levels, wait_limit);
     }
 
     /// Adds a partition to a fetch session, or removes it.
@@ -249,11 +249,11 @@ impl Replicas {
         reader: Reader,
         deadline_ms: u64,
     ) {
-        let patience = Patience {
+        let wait_limit = WaitLimit {
             deadline_ms: Some(deadline_ms),
             connection: Some(fetch.connection),
         };
-        if let Some(largest) = self.fetches.park(fetch, partitions, missing, reader, patience) {
+        if let Some(largest) = self.fetches.park(fetch, partitions, missing, reader, wait_limit) {
             cx.tell(News::Readable(largest));
         }
     }

@@ -19,7 +19,7 @@ use crate::replica::partition::{Partition, name};
 use crate::replica::sweep::STEP;
 use crate::replica::upkeep::{Closing, Waking};
 use crate::replica::{Replicas, Slot, Why};
-use crate::waiting::{Level, Patience};
+use crate::waiting::{Level, WaitLimit};
 
 /// Logged for the first of possibly many logs.
 const NO_ROOM_TO_OPEN: &str = "there is no room to open the log: its partition, and others like it, are out of service \
@@ -59,11 +59,11 @@ impl Replicas {
         }
         self.want_open(opening.iter().copied());
         let levels = opening.into_iter().map(|key| (key, Level::Open));
-        let patience = Patience {
+        let wait_limit = WaitLimit {
             deadline_ms: Some(cx.now.elapsed_ms.saturating_add(timeout_ms)),
             connection: None,
         };
-        self.waiting.park(waiter, levels, patience);
+        self.waiting.park(waiter, levels, wait_limit);
         true
     }
 

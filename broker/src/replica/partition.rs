@@ -158,7 +158,7 @@ impl Partition {
     pub fn new(
         topic: Str,
         (lane, directory): (LaneId, Uuid),
-        holders: &klamm_consensus::Partition,
+        holders: &klamm_consensus::PartitionState,
         (broker, now_ms): (BrokerId, u64),
         config: Arc<TopicConfig>,
         traffic: Arc<Traffic>,
@@ -216,7 +216,7 @@ impl Partition {
     /// Applies the metadata of the replicas. Returns whether the role of this broker (`broker`) has changed.
     pub fn follow_metadata(
         &mut self,
-        holders: &klamm_consensus::Partition,
+        holders: &klamm_consensus::PartitionState,
         broker: BrokerId,
         now_ms: u64,
     ) -> bool {

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use klamm_consensus::Partition;
+use klamm_consensus::PartitionState;
 use klamm_protocol::ids::TopicId;
 
 /// Records and bytes since the start. As in Kafka, the broker's own records do not count.
@@ -69,7 +69,7 @@ pub struct Changes {
 
 impl Changes {
     /// The metadata of a partition has changed.
-    pub(super) fn note(&mut self, before: &Partition, now: &Partition) {
+    pub(super) fn note(&mut self, before: &PartitionState, now: &PartitionState) {
         self.isr_shrinks += u64::from(now.isr.len() < before.isr.len());
         self.isr_expansions += u64::from(now.isr.len() > before.isr.len());
         self.elections += u64::from(now.leader != before.leader);

@@ -78,7 +78,7 @@ impl AnswerWriter {
         }
         match stream.try_write_vectored(&slices[..count]) {
             Ok(written) => {
-                self.advance(written);
+                self.note_sent(written);
                 Ok(written)
             }
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(0),
@@ -86,7 +86,7 @@ impl AnswerWriter {
         }
     }
 
-    fn advance(&mut self, mut written: usize) {
+    fn note_sent(&mut self, mut written: usize) {
         self.bytes -= written;
         while let Some(part) = self.parts.front_mut() {
             if written < part.bytes.len() {
@@ -214,11 +214,11 @@ mod tests {
         writer.push(vec![part(4), part(10), part(0)], 14);
         writer.push(vec![part(4), part(1000)], 4);
         assert_eq!((writer.waiting(), writer.own_bytes()), (1018, 18));
-        writer.advance(13);
+        writer.note_sent(13);
         assert_eq!((writer.waiting(), writer.own_bytes()), (1005, 18));
-        writer.advance(2);
+        writer.note_sent(2);
         assert_eq!((writer.waiting(), writer.own_bytes()), (1003, 4));
-        writer.advance(1003);
+        writer.note_sent(1003);
         assert_eq!((writer.waiting(), writer.own_bytes()), (0, 0));
     }
 

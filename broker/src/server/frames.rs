@@ -124,7 +124,7 @@ impl FrameReader {
     /// # Errors
     /// No further frame can come. After [`ReadError::Closed`], pending requests are still answered; after any other
     /// error the connection is closed at once.
-    pub(super) fn advance(
+    pub(super) fn read(
         &mut self,
         stream: &mut Socket,
         room: usize,
@@ -134,7 +134,7 @@ impl FrameReader {
             return Ok(Wants::Room);
         }
         if self.partial.is_some() {
-            return self.advance_partial(stream, frames);
+            return self.read_partial(stream, frames);
         }
         match self.stash.take() {
             // Fewer than four bytes are an incomplete length: read on.
@@ -142,11 +142,11 @@ impl FrameReader {
                 self.take_frames(&bytes, charge, room, frames)?;
                 Ok(Wants::Again)
             }
-            stash => self.advance_scratch(stream, stash, room, frames),
+            stash => self.read_scratch(stream, stash, room, frames),
         }
     }
 
-    fn advance_scratch(
+    fn read_scratch(
         &mut self,
         stream: &mut Socket,
         stash: Option<(Vec<u8>, Charge)>,
@@ -236,11 +236,7 @@ impl FrameReader {
         Ok(size)
     }
 
-    fn advance_partial(
-        &mut self,
-        stream: &mut Socket,
-        frames: &mut Vec<Received>,
-    ) -> Result<Wants, ReadError> {
+    fn read_partial(&mut self, stream: &mut Socket, frames: &mut Vec<Received>) -> Result<Wants, ReadError> {
         let Some(partial) = &mut self.partial else {
             return Ok(Wants::Again);
         };
@@ -319,7 +315,7 @@ mod tests {
         for bytes in [&[0, 0][..], &[0, 3], b"ab", b"c"] {
             client.write_all(bytes).await.unwrap();
             stream.ready(tokio::io::Interest::READABLE).await.unwrap();
-            while reader.advance(&mut stream, 9, &mut frames).unwrap() == Wants::Again {}
+            while reader.read(&mut stream, 9, &mut frames).unwrap() == Wants::Again {}
             arrived.push(reader.arrived());
         }
         assert_eq!(arrived, [2, 4, 6, 0]);

@@ -577,10 +577,7 @@ impl Session {
         }
         let arrived = self.reader.arrived();
         let mut frames = Vec::new();
-        let wants = match self
-            .reader
-            .advance(&mut self.stream, self.order.room(), &mut frames)
-        {
+        let wants = match self.reader.read(&mut self.stream, self.order.room(), &mut frames) {
             Ok(wants) => wants,
             Err(ReadError::Closed) => {
                 self.end(ReadError::Closed.into());

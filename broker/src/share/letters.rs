@@ -17,7 +17,7 @@ use klamm_protocol::record::Inspected;
 use klamm_protocol::{ErrorCode, Records, Str};
 use klamm_storage::LogKey;
 
-use super::{ShareKey, Shares, Slot, Window};
+use super::{ShareKey, Shares, Window, WindowState};
 use crate::config::{DeadLetterRules, TopicConfig};
 use crate::context::{Context, News};
 use crate::ids::Waiter;
@@ -27,7 +27,7 @@ use crate::metadata::brokers::peer;
 use crate::peers::{About, Channel, PeerRequest, PeerResponse};
 use crate::replica::Replicas;
 use crate::router::produced::Produced;
-use crate::waiting::Patience;
+use crate::waiting::WaitLimit;
 
 /// The pause after a first failure, and the longest one.
 const RETRY_MS: u64 = 100;
@@ -143,7 +143,7 @@ fn destination(cx: &mut Context, (log, group): &ShareKey) -> Result<Destination,
 impl Shares {
     /// Has a job write the dead letters that [`Outgoing::begin`] has taken.
     pub(super) fn write_letters(&mut self, cx: &mut Context, replicas: &mut Replicas, key: &ShareKey) {
-        let Some(Slot::Open(open)) = self.windows.get_mut(key) else {
+        let Some(WindowState::Open(open)) = self.windows.get_mut(key) else {
             return;
         };
         let Some(number) = open.outgoing.number else {
@@ -234,11 +234,11 @@ impl Shares {
         match replicas.append_produced(cx, to, Ok(Produced::Batch(batch)), -1, false) {
             Ok(appended) => match appended.acknowledged_at {
                 Some(level) => {
-                    let patience = Patience {
+                    let wait_limit = WaitLimit {
                         deadline_ms: None,
                         connection: None,
                     };
-                    replicas.wait(Waiter::Letters(number), vec![(to, level)], patience);
+                    replicas.wait(Waiter::Letters(number), vec![(to, level)], wait_limit);
                 }
                 None => self.on_letters(cx, number, ErrorCode::NONE),
             },
@@ -249,7 +249,7 @@ impl Shares {
     fn outgoing(&mut self, number: u64) -> Option<&mut Outgoing> {
         let key = self.outgoing_of.get(&number)?;
         match self.windows.get_mut(key) {
-            Some(Slot::Open(open)) if open.outgoing.number == Some(number) => Some(&mut open.outgoing),
+            Some(WindowState::Open(open)) if open.outgoing.number == Some(number) => Some(&mut open.outgoing),
             _ => None,
         }
     }
@@ -298,7 +298,7 @@ impl Shares {
     }
 
     fn retry_letters(&mut self, cx: &mut Context, key: &ShareKey) {
-        if let Some(Slot::Open(open)) = self.windows.get_mut(key) {
+        if let Some(WindowState::Open(open)) = self.windows.get_mut(key) {
             let outgoing = &mut open.outgoing;
             let pause_ms = RETRY_MS << outgoing.failures.min(20);
             outgoing.failures += 1;
@@ -310,7 +310,7 @@ impl Shares {
 
     /// The letters are written, or never will be.
     fn end_letters(&mut self, cx: &mut Context, key: &ShareKey, letters: &[Letters]) {
-        if let Some(Slot::Open(open)) = self.windows.get_mut(key) {
+        if let Some(WindowState::Open(open)) = self.windows.get_mut(key) {
             open.outgoing = Outgoing::default();
         }
         self.change(cx, key, |window, _| window.archive_letters(letters));

@@ -32,7 +32,7 @@ use crate::coordinator::Coordinators;
 use crate::coordinator::share::{StateAnswer, StateBatch, StateChange, StateKey, StateRequest};
 use crate::job::labels::{Labels, Unlabelled};
 use crate::replica::Replicas;
-use crate::waiting::{Patience, Reader, WaitForBytes, Watched};
+use crate::waiting::{Reader, WaitForBytes, WaitLimit, Watched};
 use crate::{ConnectionId, RequestId};
 
 /// The pause before a state that could not be loaded is requested again. Until then, members get the error.
@@ -52,7 +52,7 @@ pub(crate) type ShareKey = (LogKey, Str);
 
 /// See the module.
 pub(crate) struct Shares {
-    windows: BTreeMap<ShareKey, Slot>,
+    windows: BTreeMap<ShareKey, WindowState>,
     /// The same keys, ordered by group.
     by_group: BTreeSet<(Str, LogKey)>,
     pub sessions: Sessions,
@@ -76,7 +76,7 @@ pub(crate) struct Shares {
 }
 
 /// The state of a window.
-enum Slot {
+enum WindowState {
     /// It is being loaded from the share coordinator, with this request number, for the leader in this epoch.
     Loading(u64, i32),
     /// It is not decided yet where the group starts.
@@ -169,7 +169,7 @@ impl Shares {
     }
 
     /// Adds or replaces a window.
-    fn put(&mut self, key: &ShareKey, slot: Slot) {
+    fn put(&mut self, key: &ShareKey, slot: WindowState) {
         let (log, group) = (key.0, key.1.detached());
         self.by_group.insert((group.clone(), log));
         self.windows.insert((log, group), slot);
@@ -178,7 +178,7 @@ impl Shares {
     /// Drops a window. Requests that wait for it to be stored fail with `code`.
     fn forget(&mut self, cx: &mut Context, key: &ShareKey, code: ErrorCode) {
         self.by_group.remove(&(key.1.clone(), key.0));
-        let Some(Slot::Open(open)) = self.windows.remove(key) else {
+        let Some(WindowState::Open(open)) = self.windows.remove(key) else {
             return;
         };
         self.runs -= open.runs;
@@ -198,7 +198,7 @@ impl Shares {
         change: impl FnOnce(&mut Window, &ShareRules) -> T,
     ) -> Option<T> {
         let rules = self.rules(cx, &key.1);
-        let Some(Slot::Open(open)) = self.windows.get_mut(key) else {
+        let Some(WindowState::Open(open)) = self.windows.get_mut(key) else {
             return None;
         };
         let before = open.window.next_offset(&rules);
@@ -213,7 +213,7 @@ impl Shares {
 
     /// Stores the changes of a window. If a write is underway, they follow after it.
     fn follow(&mut self, cx: &mut Context, key: &ShareKey) {
-        let Some(Slot::Open(open)) = self.windows.get_mut(key) else {
+        let Some(WindowState::Open(open)) = self.windows.get_mut(key) else {
             return;
         };
         let mut settled = Vec::new();
@@ -292,22 +292,24 @@ impl Shares {
         let holds = self.rules(cx, &key.1).holds;
         let is_missing = match self.windows.get(key) {
             // With other reasons to hold records back, all labels have to be read again.
-            Some(Slot::Open(open)) => open.epochs.leader != leader_epoch || open.window.holds() != holds,
-            Some(Slot::Undecided(epochs)) => epochs.leader != leader_epoch,
-            Some(Slot::Failed(_, until_ms)) => *until_ms <= cx.now.elapsed_ms,
-            Some(Slot::Loading(_, epoch)) => *epoch != leader_epoch,
+            Some(WindowState::Open(open)) => {
+                open.epochs.leader != leader_epoch || open.window.holds() != holds
+            }
+            Some(WindowState::Undecided(epochs)) => epochs.leader != leader_epoch,
+            Some(WindowState::Failed(_, until_ms)) => *until_ms <= cx.now.elapsed_ms,
+            Some(WindowState::Loading(_, epoch)) => *epoch != leader_epoch,
             None => true,
         };
         if is_missing {
             self.forget(cx, key, ErrorCode::NOT_LEADER_OR_FOLLOWER);
             let number = self.ask(key, StateRequest::Read { leader_epoch });
-            self.put(key, Slot::Loading(number, leader_epoch));
+            self.put(key, WindowState::Loading(number, leader_epoch));
         }
         match self.windows.get_mut(key) {
-            Some(Slot::Open(open)) if !open.is_new => Ok(open),
-            Some(Slot::Undecided(_)) => Err(Closed::Undecided),
-            Some(Slot::Failed(code, _)) => Err(Closed::Failed(*code)),
-            Some(Slot::Open(_) | Slot::Loading(..)) | None => Err(Closed::Soon),
+            Some(WindowState::Open(open)) if !open.is_new => Ok(open),
+            Some(WindowState::Undecided(_)) => Err(Closed::Undecided),
+            Some(WindowState::Failed(code, _)) => Err(Closed::Failed(*code)),
+            Some(WindowState::Open(_) | WindowState::Loading(..)) | None => Err(Closed::Soon),
         }
     }
 
@@ -337,12 +339,12 @@ impl Shares {
     /// Sets the start offset of a group.
     pub fn begin(&mut self, cx: &mut Context, key: &ShareKey, offset: i64) {
         let holds = self.rules(cx, &key.1).holds;
-        if let Some(Slot::Undecided(epochs)) = self.windows.get(key) {
+        if let Some(WindowState::Undecided(epochs)) = self.windows.get(key) {
             let open = Open {
                 is_new: true,
                 ..Open::new(Window::begin(offset).holding(holds), *epochs)
             };
-            self.put(key, Slot::Open(Box::new(open)));
+            self.put(key, WindowState::Open(Box::new(open)));
             self.follow(cx, key);
         }
     }
@@ -350,7 +352,7 @@ impl Shares {
     /// The records whose labels a group needs before it can deliver them.
     pub fn unlabelled(&mut self, cx: &Context, key: &ShareKey) -> Option<Unlabelled> {
         let rules = self.rules(cx, &key.1);
-        let Some(Slot::Open(open)) = self.windows.get(key) else {
+        let Some(WindowState::Open(open)) = self.windows.get(key) else {
             return None;
         };
         let unlabelled = open.window.unlabelled(&rules);
@@ -375,7 +377,7 @@ impl Shares {
         found: &[Found],
     ) -> Vec<Acquired> {
         let rules = self.rules(cx, &key.1);
-        let Some(Slot::Open(open)) = self.windows.get_mut(key) else {
+        let Some(WindowState::Open(open)) = self.windows.get_mut(key) else {
             return Vec::new();
         };
         let acquired = open.window.acquire(want, &rules, from, found);
@@ -386,17 +388,17 @@ impl Shares {
     /// Whether the group's next offset is no longer this one.
     pub fn has_moved(&mut self, cx: &Context, key: &ShareKey, from: i64) -> bool {
         let rules = self.rules(cx, &key.1);
-        matches!(self.windows.get(key), Some(Slot::Open(open)) if open.window.next_offset(&rules) != Some(from))
+        matches!(self.windows.get(key), Some(WindowState::Open(open)) if open.window.next_offset(&rules) != Some(from))
     }
 
     /// Makes a request wait until there may be records for it in these partitions. One [`News::Readable`] follows.
     pub fn wait(&mut self, cx: &mut Context, id: RequestId, partitions: Vec<LogKey>, deadline_ms: u64) {
-        let patience = Patience {
+        let wait_limit = WaitLimit {
             deadline_ms: Some(deadline_ms),
             connection: Some(id.connection),
         };
         let partitions = Watched::Keys(partitions);
-        if let Some(largest) = self.readers.park(id, partitions, 1, Reader::Consumer, patience) {
+        if let Some(largest) = self.readers.park(id, partitions, 1, Reader::Consumer, wait_limit) {
             cx.tell(News::Readable(largest));
         }
     }
@@ -450,7 +452,7 @@ impl Shares {
             Closed::Soon | Closed::Undecided => ErrorCode::INVALID_RECORD_STATE,
             Closed::Failed(code) => code,
         })?;
-        if let Some(Slot::Open(open)) = self.windows.get_mut(key) {
+        if let Some(WindowState::Open(open)) = self.windows.get_mut(key) {
             open.unstored.push(id);
             self.storing.entry(id).or_default().missing += 1;
         }
@@ -498,7 +500,7 @@ impl Shares {
         for key in keys {
             let is_busy = matches!(
                 self.windows.get(&key),
-                Some(Slot::Open(open)) if open.storing.is_some() || open.outgoing.is_busy()
+                Some(WindowState::Open(open)) if open.storing.is_some() || open.outgoing.is_busy()
             );
             if !is_busy {
                 self.forget(cx, &key, ErrorCode::NOT_LEADER_OR_FOLLOWER);
@@ -537,14 +539,14 @@ impl Shares {
             && let Some((_, key)) = self.deadlines.pop_first()
         {
             match self.windows.get_mut(&key) {
-                Some(Slot::Open(open)) => {
+                Some(WindowState::Open(open)) => {
                     open.deadline_ms = None;
                     self.change(cx, &key, |window, rules| {
                         window.expire(now_ms, rules);
                         window.pass(unix_ms);
                     });
                 }
-                Some(Slot::Failed(_, until_ms)) if *until_ms <= now_ms => {
+                Some(WindowState::Failed(_, until_ms)) if *until_ms <= now_ms => {
                     self.forget(cx, &key, ErrorCode::NONE);
                 }
                 _ => {}
@@ -592,11 +594,13 @@ impl Shares {
             return;
         };
         match self.windows.get_mut(&key) {
-            Some(Slot::Loading(asked, epoch)) if *asked == number => {
+            Some(WindowState::Loading(asked, epoch)) if *asked == number => {
                 let epoch = *epoch;
                 self.on_loaded(cx, &key, epoch, answer);
             }
-            Some(Slot::Open(open)) if open.storing.as_ref().is_some_and(|(asked, _)| *asked == number) => {
+            Some(WindowState::Open(open))
+                if open.storing.as_ref().is_some_and(|(asked, _)| *asked == number) =>
+            {
                 if !answer.error.is_none() {
                     let (group, partition, code) = (&*key.1, key.0.partition, answer.error);
                     tracing::info!(group, partition, ?code, "a share group's state cannot be stored");
@@ -625,14 +629,14 @@ impl Shares {
         let slot = if !answer.error.is_none() {
             let until_ms = cx.now.elapsed_ms.saturating_add(REST_MS);
             self.deadlines.insert((until_ms, key.clone()));
-            Slot::Failed(told(answer.error), until_ms)
+            WindowState::Failed(told(answer.error), until_ms)
         } else if state.start_offset < 0 {
-            Slot::Undecided(epochs)
+            WindowState::Undecided(epochs)
         } else {
             let batches: Vec<StateBatch> = state.batches.into_values().collect();
             let rules = self.rules(cx, &key.1);
             let window = Window::restore(state.start_offset, &batches, &rules).holding(rules.holds);
-            Slot::Open(Box::new(Open::new(window, epochs)))
+            WindowState::Open(Box::new(Open::new(window, epochs)))
         };
         self.put(key, slot);
         self.follow(cx, key);

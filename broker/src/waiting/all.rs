@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use klamm_protocol::ErrorCode;
 use klamm_storage::LogKey;
 
-use super::{Index, Patience, WaitId};
+use super::{Index, WaitId, WaitLimit};
 use crate::ConnectionId;
 use crate::ids::{RequestId, Waiter};
 
@@ -33,7 +33,7 @@ struct Entry {
     /// Levels that are not reached yet.
     open: BTreeSet<(LogKey, Level)>,
     failed: Vec<(LogKey, ErrorCode)>,
-    patience: Patience,
+    wait_limit: WaitLimit,
 }
 
 /// A waiter that waits no longer, with the partitions that did not reach their level.
@@ -55,9 +55,9 @@ impl WaitForAll {
         &mut self,
         waiter: Waiter,
         levels: impl IntoIterator<Item = (LogKey, Level)>,
-        patience: Patience,
+        wait_limit: WaitLimit,
     ) {
-        let id = self.index.insert(patience);
+        let id = self.index.insert(wait_limit);
         let open: BTreeSet<(LogKey, Level)> = levels.into_iter().collect();
         assert!(!open.is_empty(), "a waiter without levels would wait for ever");
         self.by_level.extend(open.iter().map(|level| (*level, id)));
@@ -67,7 +67,7 @@ impl WaitForAll {
                 waiter,
                 open,
                 failed: Vec::new(),
-                patience,
+                wait_limit,
             },
         );
     }
@@ -159,7 +159,7 @@ impl WaitForAll {
 
     fn take(&mut self, id: WaitId) -> Option<Settled> {
         let mut entry = self.entries.remove(&id)?;
-        self.index.remove(id, entry.patience);
+        self.index.remove(id, entry.wait_limit);
         for level in entry.open {
             self.by_level.remove(&(level, id));
             entry.failed.push((level.0, ErrorCode::REQUEST_TIMED_OUT));
@@ -181,7 +181,7 @@ mod tests {
         }
     }
 
-    const FOREVER: Patience = Patience {
+    const FOREVER: WaitLimit = WaitLimit {
         deadline_ms: None,
         connection: None,
     };
@@ -230,11 +230,11 @@ mod tests {
     #[test]
     fn a_deadline_names_the_partitions_that_were_late() {
         let mut waiting = WaitForAll::default();
-        let patience = Patience {
+        let wait_limit = WaitLimit {
             deadline_ms: Some(10),
             connection: None,
         };
-        waiting.park(Waiter::Marker(1), both(5, 3), patience);
+        waiting.park(Waiter::Marker(1), both(5, 3), wait_limit);
         assert!(waiting.committed(key(0), 5).is_empty());
         assert_eq!(waiting.next_deadline_ms(), Some(10));
         assert!(waiting.expire(9).is_empty());
@@ -246,11 +246,11 @@ mod tests {
     #[test]
     fn nothing_is_left_behind_by_a_connection_that_goes_away() {
         let mut waiting = WaitForAll::default();
-        let patience = Patience {
+        let wait_limit = WaitLimit {
             deadline_ms: Some(10),
             connection: Some(ConnectionId(7)),
         };
-        waiting.park(Waiter::Marker(1), both(5, 3), patience);
+        waiting.park(Waiter::Marker(1), both(5, 3), wait_limit);
         waiting.disconnect(ConnectionId(7));
         assert!(waiting.entries.is_empty() && waiting.by_level.is_empty());
         assert!(waiting.index.by_deadline.is_empty() && waiting.index.by_connection.is_empty());

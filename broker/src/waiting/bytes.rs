@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use klamm_storage::LogKey;
 
-use super::{Index, Patience, WaitId};
+use super::{Index, WaitId, WaitLimit};
 use crate::ConnectionId;
 
 /// Most partitions that all entries together wait for, at some 200 bytes each. Beyond that, the entry with the most
@@ -65,7 +65,7 @@ struct Entry<T> {
     /// How many more bytes it waits for.
     missing: u64,
     reader: Reader,
-    patience: Patience,
+    wait_limit: WaitLimit,
 }
 
 /// The table. `T` is what the owner gets back.
@@ -110,9 +110,9 @@ impl<T> WaitForBytes<T> {
         partitions: Watched,
         missing: u64,
         reader: Reader,
-        patience: Patience,
+        wait_limit: WaitLimit,
     ) -> Option<T> {
-        let id = self.index.insert(patience);
+        let id = self.index.insert(wait_limit);
         let keys = partitions.keys();
         self.by_size.insert((keys.len(), id));
         self.keys += keys.len();
@@ -128,7 +128,7 @@ impl<T> WaitForBytes<T> {
                 partitions,
                 missing,
                 reader,
-                patience,
+                wait_limit,
             },
         );
         let largest = self.by_size.last().filter(|_| self.keys > KEYS_MAX);
@@ -201,7 +201,7 @@ impl<T> WaitForBytes<T> {
 
     fn take(&mut self, id: WaitId) -> Option<T> {
         let entry = self.entries.remove(&id)?;
-        self.index.remove(id, entry.patience);
+        self.index.remove(id, entry.wait_limit);
         let keys = entry.partitions.keys();
         self.by_size.remove(&(keys.len(), id));
         self.keys -= keys.len();
@@ -238,7 +238,7 @@ mod tests {
         }
     }
 
-    const FOREVER: Patience = Patience {
+    const FOREVER: WaitLimit = WaitLimit {
         deadline_ms: None,
         connection: None,
     };
@@ -283,12 +283,12 @@ mod tests {
             Watched::Keys(vec![key(0)]),
             1,
             Reader::Consumer,
-            Patience {
+            WaitLimit {
                 deadline_ms: Some(10),
                 connection: None,
             },
         );
-        let of_connection = Patience {
+        let of_connection = WaitLimit {
             deadline_ms: Some(20),
             connection: Some(ConnectionId(7)),
         };

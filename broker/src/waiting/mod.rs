@@ -24,7 +24,7 @@ impl WaitId {
 
 /// How long an entry waits, and for which connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Patience {
+pub(crate) struct WaitLimit {
     /// Monotonic time at which it gives up waiting; `None`: never.
     pub deadline_ms: Option<u64>,
     /// The entry is dropped when this connection ends.
@@ -40,21 +40,21 @@ struct Index {
 }
 
 impl Index {
-    fn insert(&mut self, patience: Patience) -> WaitId {
+    fn insert(&mut self, wait_limit: WaitLimit) -> WaitId {
         let id = WaitId(self.next);
         self.next += 1;
         self.by_deadline
-            .extend(patience.deadline_ms.map(|deadline| (deadline, id)));
+            .extend(wait_limit.deadline_ms.map(|deadline| (deadline, id)));
         self.by_connection
-            .extend(patience.connection.map(|connection| (connection, id)));
+            .extend(wait_limit.connection.map(|connection| (connection, id)));
         id
     }
 
-    fn remove(&mut self, id: WaitId, patience: Patience) {
-        if let Some(deadline) = patience.deadline_ms {
+    fn remove(&mut self, id: WaitId, wait_limit: WaitLimit) {
+        if let Some(deadline) = wait_limit.deadline_ms {
             self.by_deadline.remove(&(deadline, id));
         }
-        if let Some(connection) = patience.connection {
+        if let Some(connection) = wait_limit.connection {
             self.by_connection.remove(&(connection, id));
         }
     }

@@ -6,7 +6,7 @@ use klamm_storage::bug::Bug;
 
 use super::partition::Candidates;
 use super::{Draft, MIRROR_SOURCE, PRODUCER_ID_BLOCK, PRODUCER_ID_REGION, PRODUCER_ID_REGIONS};
-use crate::image::{Broker, Configs, MetadataDelta, NO_LEADER, Partition};
+use crate::image::{Broker, Configs, MetadataDelta, NO_LEADER, PartitionState};
 use crate::record::{
     BrokerChanged, BrokerRegistered, BrokerUnregistered, EndpointRecord, FeatureRangeRecord,
     ProducerIdsAllocated,
@@ -258,7 +258,7 @@ impl Draft<'_> {
         if is_ready && !has_crashed {
             return;
         }
-        let concerns = |partition: &Partition| {
+        let concerns = |partition: &PartitionState| {
             partition.leader == id
                 || partition.isr.contains(&id)
                 || (has_crashed && partition.elr().contains(&id))
@@ -274,7 +274,7 @@ impl Draft<'_> {
         let only = (broker.directory_ids.len() == 1).then(|| broker.directory_ids[0]);
         // If a follower's directory is not known, it leaves the ISR wherever other members remain; it returns by
         // itself if its replica was not lost. A leader knows which replicas it has lost, and resigns from those.
-        let is_lost = |partition: &Partition| match partition.directory_of(id).or(only) {
+        let is_lost = |partition: &PartitionState| match partition.directory_of(id).or(only) {
             Some(directory) => lost.contains(&directory),
             None => partition.leader != id && partition.isr.iter().any(|member| *member != id),
         };

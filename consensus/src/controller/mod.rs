@@ -23,7 +23,7 @@ use klamm_protocol::ErrorCode;
 use klamm_protocol::ids::{BrokerId, TopicId};
 use klamm_storage::bug::Bug;
 
-use crate::image::{ConfigResource, Configs, MetadataDelta, MetadataImage, Partition, Topic};
+use crate::image::{ConfigResource, Configs, MetadataDelta, MetadataImage, PartitionState, Topic};
 use crate::random::Random;
 use crate::record::{ChangedPartitionRecord, ChangedTopicRecord, MetadataRecord, PartitionsChanged};
 use crate::refusal::Refusal;
@@ -237,7 +237,7 @@ struct Draft<'a> {
     image: MetadataImage,
     /// Changed partitions. One record is written for all of them at the end, because applying a record copies each
     /// topic in it.
-    changed: BTreeMap<(TopicId, i32), Partition>,
+    changed: BTreeMap<(TopicId, i32), PartitionState>,
     records: Vec<MetadataRecord>,
     first_index: u64,
     sessions: &'a mut Sessions,
@@ -286,7 +286,7 @@ impl Draft<'_> {
     fn change_partitions(
         &mut self,
         assumed: Option<(BrokerId, bool)>,
-        mut concerns: impl FnMut(&Partition) -> bool,
+        mut concerns: impl FnMut(&PartitionState) -> bool,
         change: impl Fn(Change<'_>) -> Change<'_>,
     ) {
         let image = self.image.clone();
@@ -309,7 +309,7 @@ impl Draft<'_> {
     }
 
     /// A partition, with the changes that this request has made so far.
-    fn partition(&self, topic: &Topic, index: i32) -> Option<Partition> {
+    fn partition(&self, topic: &Topic, index: i32) -> Option<PartitionState> {
         let changed = self.changed.get(&(topic.id, index));
         let recorded = || topic.partitions.get(usize::try_from(index).ok()?);
         changed.or_else(recorded).cloned()
@@ -326,7 +326,7 @@ impl Draft<'_> {
     }
 
     /// Writes the changed partitions, which are ordered by topic.
-    fn record_partitions(&mut self, changed: &[(TopicId, i32, Partition)]) {
+    fn record_partitions(&mut self, changed: &[(TopicId, i32, PartitionState)]) {
         for some in changed.chunks(PARTITIONS_PER_RECORD) {
             let topics = some.chunk_by(|(a, _, _), (b, _, _)| a == b);
             let topics = topics.map(|partitions| ChangedTopicRecord {
@@ -376,7 +376,7 @@ impl ReplicaPolicy {
 
 /// Whether a broker can lead a partition, apart from the state of its replica: the broker is active, and has not lost
 /// the replica's directory.
-fn is_alive(image: &MetadataImage, partition: &Partition, id: BrokerId) -> bool {
+fn is_alive(image: &MetadataImage, partition: &PartitionState, id: BrokerId) -> bool {
     image.broker(id).is_some_and(|broker| {
         let only = (broker.directory_ids.len() == 1).then(|| broker.directory_ids[0]);
         let directory = partition.directory_of(id).or(only);

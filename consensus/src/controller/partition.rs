@@ -3,7 +3,7 @@
 
 use klamm_protocol::ids::BrokerId;
 
-use crate::image::{NO_LEADER, Partition, Rare};
+use crate::image::{NO_LEADER, PartitionState, Rare};
 
 /// Which replicas may lead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,7 +18,7 @@ pub(super) enum Candidates {
 
 /// A partition and the change that is wanted.
 pub(super) struct Change<'a> {
-    before: &'a Partition,
+    before: &'a PartitionState,
     /// `min.insync.replicas`.
     min_isr: usize,
     pub(super) candidates: Candidates,
@@ -41,7 +41,7 @@ enum Found {
 }
 
 impl<'a> Change<'a> {
-    pub(super) fn of(before: &'a Partition, min_isr: usize) -> Change<'a> {
+    pub(super) fn of(before: &'a PartitionState, min_isr: usize) -> Change<'a> {
         Change {
             before,
             min_isr,
@@ -68,12 +68,12 @@ impl<'a> Change<'a> {
 
     /// The changed partition; `None` when nothing changes. `is_alive` tells whether a broker could lead it, apart
     /// from the state of its replica.
-    pub(super) fn settle(mut self, is_alive: impl Fn(BrokerId) -> bool) -> Option<Partition> {
+    pub(super) fn settle(mut self, is_alive: impl Fn(BrokerId) -> bool) -> Option<PartitionState> {
         self.finish_reassignment();
         let elr = self.eligible();
         let chosen = self.elect(&elr, &is_alive);
         let mut rare = self.before.rare();
-        let mut after = Partition {
+        let mut after = PartitionState {
             leader: NO_LEADER,
             is_recovering: self.is_recovering,
             ..self.before.clone()

@@ -6,7 +6,7 @@ use klamm_protocol::ErrorCode;
 use klamm_protocol::ids::BrokerId;
 
 use super::{DRAINED_BROKERS, Draft};
-use crate::image::{ConfigResource, MetadataImage, Partition};
+use crate::image::{ConfigResource, MetadataImage, PartitionState};
 use crate::refusal::Refusal;
 
 /// A broker that can take replicas, and how many it has got so far.
@@ -27,7 +27,7 @@ impl Draft<'_> {
         &mut self,
         partitions: i32,
         replication_factor: i16,
-    ) -> Result<Vec<Partition>, Refusal> {
+    ) -> Result<Vec<PartitionState>, Refusal> {
         let refuse = |message: &str| {
             let message =
                 format!("Unable to replicate the partition {replication_factor} time(s): {message}");
@@ -67,7 +67,7 @@ impl Draft<'_> {
             let wanted = usize::try_from(wanted).unwrap_or(0);
             let mut places = places(&image);
             for place in &mut places {
-                let holds = |partition: &&Partition| partition.replicas.contains(&place.id);
+                let holds = |partition: &&PartitionState| partition.replicas.contains(&place.id);
                 place.replicas = topic.partitions.iter().filter(holds).count();
             }
             for (index, partition) in (0..).zip(&topic.partitions) {
@@ -136,7 +136,7 @@ fn next(places: &[Place<'_>], chosen: &[usize], may: impl Fn(&Place<'_>) -> bool
     free.min_by_key(key)
 }
 
-fn place_one(places: &mut [Place<'_>], copies: usize) -> Partition {
+fn place_one(places: &mut [Place<'_>], copies: usize) -> PartitionState {
     let active = (0..places.len()).filter(|at| !places[*at].fenced);
     let leader = active.min_by_key(|at| (places[*at].leaders, places[*at].replicas));
     let mut chosen = vec![leader.expect("some broker takes part")];
@@ -153,5 +153,5 @@ fn place_one(places: &mut [Place<'_>], copies: usize) -> Partition {
     };
     let (replicas, isr) = (ids(true), ids(false));
     let leader = isr[0];
-    Partition::new(replicas, isr, leader)
+    PartitionState::new(replicas, isr, leader)
 }

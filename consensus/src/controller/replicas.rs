@@ -6,7 +6,7 @@ use klamm_storage::bug::Bug;
 
 use super::partition::{Candidates, Change};
 use super::{Draft, is_alive};
-use crate::image::{NO_LEADER, Partition};
+use crate::image::{NO_LEADER, PartitionState};
 use crate::refusal::Refusal;
 use crate::request::{ControllerResponse, Election, IsrChange};
 
@@ -27,7 +27,7 @@ impl Draft<'_> {
         ControllerResponse::AlterIsr(changes.into_iter().map(answer).collect())
     }
 
-    fn alter_one_isr(&mut self, leader: BrokerId, change: &IsrChange) -> Result<Partition, ErrorCode> {
+    fn alter_one_isr(&mut self, leader: BrokerId, change: &IsrChange) -> Result<PartitionState, ErrorCode> {
         let topic = self
             .image
             .topic(change.topic_id)
@@ -55,7 +55,12 @@ impl Draft<'_> {
         }
     }
 
-    fn check_isr(&self, leader: BrokerId, before: &Partition, change: &IsrChange) -> Result<(), ErrorCode> {
+    fn check_isr(
+        &self,
+        leader: BrokerId,
+        before: &PartitionState,
+        change: &IsrChange,
+    ) -> Result<(), ErrorCode> {
         if !Bug::StaleIsr.is_on() {
             check_epochs(leader, before, change)?;
         }
@@ -292,7 +297,7 @@ impl Draft<'_> {
         Ok(())
     }
 
-    fn partition_by_name(&self, topic: &Str, index: i32) -> Result<(TopicId, Partition), Refusal> {
+    fn partition_by_name(&self, topic: &Str, index: i32) -> Result<(TopicId, PartitionState), Refusal> {
         let unknown = |message: String| Refusal::new(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, message);
         let found = self.image.topic_by_name(topic);
         let found = found.ok_or_else(|| unknown(format!("Unable to find a topic named {topic}.")))?;
@@ -304,7 +309,7 @@ impl Draft<'_> {
 }
 
 /// Checks that the present leader asks for a change, and that it knows the present state of the partition.
-fn check_epochs(leader: BrokerId, before: &Partition, change: &IsrChange) -> Result<(), ErrorCode> {
+fn check_epochs(leader: BrokerId, before: &PartitionState, change: &IsrChange) -> Result<(), ErrorCode> {
     if change.leader_epoch > before.leader_epoch || change.partition_epoch > before.partition_epoch {
         return Err(ErrorCode::NOT_CONTROLLER);
     }

@@ -126,7 +126,7 @@ impl World {
         results[0].1.as_ref().expect("nothing speaks against it");
     }
 
-    fn partition(&self, topic: &str) -> Partition {
+    fn partition(&self, topic: &str) -> PartitionState {
         self.image.topic_by_name(topic).expect("it is there").partitions[0].clone()
     }
 

@@ -6,7 +6,7 @@ use klamm_protocol::ids::{BrokerId, TopicId};
 use klamm_protocol::{ErrorCode, Str, Uuid};
 
 use super::{Draft, MAX_PARTITIONS_PER_REQUEST, invalid_request};
-use crate::image::{ConfigResource, Configs, MetadataImage, Partition};
+use crate::image::{ConfigResource, Configs, MetadataImage, PartitionState};
 use crate::record::{PartitionsAdded, TopicCreated, TopicDeleted};
 use crate::refusal::Refusal;
 use crate::request::{
@@ -117,7 +117,7 @@ impl Draft<'_> {
         Ok(configs)
     }
 
-    fn place_new_topic(&mut self, topic: &NewTopic) -> Result<Vec<Partition>, Refusal> {
+    fn place_new_topic(&mut self, topic: &NewTopic) -> Result<Vec<PartitionState>, Refusal> {
         if !topic.assignments.is_empty() {
             return self.assigned_partitions(topic);
         }
@@ -137,7 +137,7 @@ impl Draft<'_> {
     }
 
     /// The partitions that the client assigned itself.
-    fn assigned_partitions(&self, topic: &NewTopic) -> Result<Vec<Partition>, Refusal> {
+    fn assigned_partitions(&self, topic: &NewTopic) -> Result<Vec<PartitionState>, Refusal> {
         if topic.replication_factor != -1 {
             return Err(invalid_request(
                 "A manual partition assignment was specified, but replication factor was not set to -1.",
@@ -399,7 +399,11 @@ fn bad_assignment(message: impl Into<String>) -> Refusal {
 }
 
 /// A partition on checked brokers. The active ones form the ISR, and the first of them leads.
-fn assigned_partition(image: &MetadataImage, index: i32, brokers: &[BrokerId]) -> Result<Partition, Refusal> {
+fn assigned_partition(
+    image: &MetadataImage,
+    index: i32,
+    brokers: &[BrokerId],
+) -> Result<PartitionState, Refusal> {
     let active = |id: &&BrokerId| image.broker(**id).is_some_and(|b| b.is_active());
     let isr: Vec<BrokerId> = brokers.iter().filter(active).copied().collect();
     let Some(leader) = isr.first().copied() else {
@@ -408,7 +412,7 @@ fn assigned_partition(image: &MetadataImage, index: i32, brokers: &[BrokerId]) -
              controlled shutdown."
         )));
     };
-    Ok(Partition::new(brokers.to_vec(), isr, leader))
+    Ok(PartitionState::new(brokers.to_vec(), isr, leader))
 }
 
 fn replication_factor<T>(replicas: &[T]) -> i16 {

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use klamm_broker::Node;
-use klamm_consensus::{ConfigResource, MetadataImage, Partition, Topic};
+use klamm_consensus::{ConfigResource, MetadataImage, PartitionState, Topic};
 use klamm_protocol::ids::BrokerId;
 use klamm_protocol::record::Batches;
 use klamm_storage::{Log, LogKey, Read};
@@ -57,7 +57,12 @@ impl Inspector {
         Ok(())
     }
 
-    fn check_replicas(&mut self, hosts: &[Host], key: LogKey, partition: &Partition) -> Result<(), String> {
+    fn check_replicas(
+        &mut self,
+        hosts: &[Host],
+        key: LogKey,
+        partition: &PartitionState,
+    ) -> Result<(), String> {
         let committed = self.committed.entry(key).or_default();
         if let Some((log, high_watermark)) = replica(hosts, partition.leader, key)
             && high_watermark > committed.0
@@ -100,7 +105,7 @@ impl Inspector {
     /// A partition with a replica that is missing or not in sync.
     pub fn unsettled(&self) -> Option<String> {
         let is_settled =
-            |one: &Partition| one.isr.len() == one.replicas.len().max(2) && !one.is_reassigning();
+            |one: &PartitionState| one.isr.len() == one.replicas.len().max(2) && !one.is_reassigning();
         let (topic, key, partition) = partitions(&self.image).find(|(_, _, one)| !is_settled(one))?;
         Some(format!("{}-{}: {partition:?}", topic.name, key.partition))
     }
@@ -159,7 +164,7 @@ fn check_change(before: &MetadataImage, after: &MetadataImage, trace: &Trace) ->
     Ok(())
 }
 
-fn partitions(image: &MetadataImage) -> impl Iterator<Item = (&Topic, LogKey, &Partition)> {
+fn partitions(image: &MetadataImage) -> impl Iterator<Item = (&Topic, LogKey, &PartitionState)> {
     image.topics().flat_map(|topic| {
         let key = |partition| LogKey {
             topic_id: topic.id,

@@ -7,7 +7,7 @@ use klamm_protocol::{ErrorCode, Str};
 use super::super::outbox::{Outbox, StoredRecord};
 use super::config::CoordinatorConfig;
 use super::consumer::Kept;
-use super::interface::{GroupResponse, Reply, Waiter, refused_join};
+use super::interface::{GroupResponse, Reply, WaitingMember, refused_join};
 use super::timers::{Timer, Timers};
 use crate::Now;
 
@@ -30,19 +30,19 @@ impl Context<'_> {
             .filter(|record| record.fits(self.config.batch_bytes_max))
     }
 
-    pub fn answer(&mut self, to: Waiter, response: GroupResponse) {
+    pub fn answer(&mut self, to: WaitingMember, response: GroupResponse) {
         self.outbox.reply(Reply::Whole(to, response));
     }
 
-    pub fn answer_join(&mut self, to: Waiter, response: JoinGroupResponse) {
+    pub fn answer_join(&mut self, to: WaitingMember, response: JoinGroupResponse) {
         self.answer(to, GroupResponse::JoinGroup(response));
     }
 
-    pub fn refuse_join(&mut self, to: Waiter, member_id: Str, error: ErrorCode) {
+    pub fn refuse_join(&mut self, to: WaitingMember, member_id: Str, error: ErrorCode) {
         self.answer_join(to, refused_join(member_id, error));
     }
 
-    pub fn answer_sync(&mut self, to: Waiter, error_code: ErrorCode, response: SyncGroupResponse) {
+    pub fn answer_sync(&mut self, to: WaitingMember, error_code: ErrorCode, response: SyncGroupResponse) {
         self.answer(
             to,
             GroupResponse::SyncGroup(SyncGroupResponse {
@@ -52,7 +52,7 @@ impl Context<'_> {
         );
     }
 
-    pub fn refuse_sync(&mut self, to: Waiter, error: ErrorCode) {
+    pub fn refuse_sync(&mut self, to: WaitingMember, error: ErrorCode) {
         self.answer_sync(to, error, SyncGroupResponse::default());
     }
 

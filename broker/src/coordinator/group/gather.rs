@@ -12,7 +12,7 @@ use klamm_protocol::messages::offset_fetch::{
 use klamm_protocol::messages::share_group_describe::ShareGroupDescribeResponse;
 use klamm_protocol::messages::streams_group_describe::StreamsGroupDescribeResponse;
 
-use super::interface::{GroupResponse, Part, Reply, Waiter};
+use super::interface::{GroupResponse, Part, Reply, WaitingMember};
 
 /// The kind of answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,14 +30,14 @@ pub(super) enum Kind {
 /// An answer whose parts are not complete.
 #[derive(Debug)]
 pub(super) struct Gather {
-    waiter: Waiter,
+    waiter: WaitingMember,
     kind: Kind,
     parts: Vec<Option<Part>>,
     missing: usize,
 }
 
 impl Gather {
-    pub fn new(waiter: Waiter, kind: Kind, parts: usize) -> Gather {
+    pub fn new(waiter: WaitingMember, kind: Kind, parts: usize) -> Gather {
         Gather {
             waiter,
             kind,

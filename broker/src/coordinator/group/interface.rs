@@ -131,8 +131,8 @@ pub(super) struct Call {
 }
 
 impl Call {
-    pub fn waiter(&self) -> Waiter {
-        Waiter {
+    pub fn waiter(&self) -> WaitingMember {
+        WaitingMember {
             id: self.id,
             version: self.version,
         }
@@ -190,7 +190,7 @@ pub(crate) enum Output {
 
 /// A JoinGroup or SyncGroup that waits for its group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Waiter {
+pub(crate) struct WaitingMember {
     pub id: RequestId,
     pub version: i16,
 }
@@ -198,7 +198,7 @@ pub(crate) struct Waiter {
 /// An answer, or a part of one: some requests name several groups, which may be in different shards.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Reply {
-    Whole(Waiter, GroupResponse),
+    Whole(WaitingMember, GroupResponse),
     /// One part of an answer that several shards give, and its index.
     Part(RequestId, usize, Part),
     /// The marker with this token is committed, or has failed.

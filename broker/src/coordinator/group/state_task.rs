@@ -6,7 +6,7 @@ use klamm_protocol::messages::delete_share_group_offsets::DeleteShareGroupOffset
 use klamm_protocol::messages::describe_share_group_offsets::DescribeShareGroupOffsetsResponseGroup;
 use klamm_protocol::{ErrorCode, Str};
 
-use super::interface::{GroupResponse, Part, Reply, Waiter};
+use super::interface::{GroupResponse, Part, Reply, WaitingMember};
 use crate::RequestId;
 
 /// The purpose of a request to the share coordinator, and the request that gets the result.
@@ -17,9 +17,9 @@ pub(crate) enum StateTask {
     /// Delete the group, for this part of an answer.
     DeleteGroup(RequestId, usize),
     /// Delete the group's progress in topics.
-    DeleteOffsets(Waiter, DeleteShareGroupOffsetsResponse),
+    DeleteOffsets(WaitingMember, DeleteShareGroupOffsetsResponse),
     /// Set the group's offsets.
-    AlterOffsets(Waiter, AlterShareGroupOffsetsResponse),
+    AlterOffsets(WaitingMember, AlterShareGroupOffsetsResponse),
     /// Describe the group's offsets for an administrator.
     DescribeOffsets(RequestId, usize, DescribeShareGroupOffsetsResponseGroup),
 }

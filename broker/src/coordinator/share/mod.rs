@@ -19,7 +19,7 @@ use super::shards::{Sharded, Shards, ToAppend};
 use crate::Now;
 use crate::config::BrokerConfig;
 pub(crate) use question::{StateAnswer, StateKey, StateRequest};
-pub(crate) use rpc::{Asked, StateRpc, answered, peer_answer, peer_request};
+pub(crate) use rpc::{StateApi, StateRpc, answered, peer_answer, peer_request};
 use shard::{Reply, ShareShard};
 pub(crate) use state::{ShareState, StateBatch, StateChange};
 

@@ -29,7 +29,7 @@ pub(crate) enum StateRpc {
 
 /// The API of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Asked {
+pub(crate) enum StateApi {
     Initialize,
     Read,
     Write,
@@ -84,20 +84,20 @@ macro_rules! together {
 
 impl StateRpc {
     /// Splits the request into its states.
-    pub fn take_apart(self) -> (Asked, Vec<(StateKey, StateRequest)>) {
+    pub fn take_apart(self) -> (StateApi, Vec<(StateKey, StateRequest)>) {
         match self {
             StateRpc::Initialize(request) => {
                 let states = apart!(request, |partition| StateRequest::Initialize {
                     state_epoch: partition.state_epoch,
                     start_offset: partition.start_offset,
                 });
-                (Asked::Initialize, states)
+                (StateApi::Initialize, states)
             }
             StateRpc::Read(request) => {
                 let states = apart!(request, |partition| StateRequest::Read {
                     leader_epoch: partition.leader_epoch,
                 });
-                (Asked::Read, states)
+                (StateApi::Read, states)
             }
             StateRpc::Write(request) => {
                 let states = apart!(request, |partition| {
@@ -115,27 +115,33 @@ impl StateRpc {
                         batches: batches.collect(),
                     })
                 });
-                (Asked::Write, states)
+                (StateApi::Write, states)
             }
-            StateRpc::Delete(request) => (Asked::Delete, apart!(request, |partition| StateRequest::Delete)),
-            StateRpc::Summary(request) => {
-                (Asked::Summary, apart!(request, |partition| StateRequest::Summary))
-            }
+            StateRpc::Delete(request) => (
+                StateApi::Delete,
+                apart!(request, |partition| StateRequest::Delete),
+            ),
+            StateRpc::Summary(request) => (
+                StateApi::Summary,
+                apart!(request, |partition| StateRequest::Summary),
+            ),
         }
     }
 }
 
 /// Joins the answers for all states of a request, in its order.
-pub(crate) fn answered(asked: Asked, results: Vec<(StateKey, StateAnswer)>) -> Response {
+pub(crate) fn answered(asked: StateApi, results: Vec<(StateKey, StateAnswer)>) -> Response {
     match asked {
-        Asked::Initialize => {
+        StateApi::Initialize => {
             together!(results, initialize InitializeShareGroupStateResponse InitializeStateResult, |state| {})
         }
-        Asked::Write => together!(results, write WriteShareGroupStateResponse WriteStateResult, |state| {}),
-        Asked::Delete => {
+        StateApi::Write => {
+            together!(results, write WriteShareGroupStateResponse WriteStateResult, |state| {})
+        }
+        StateApi::Delete => {
             together!(results, delete DeleteShareGroupStateResponse DeleteStateResult, |state| {})
         }
-        Asked::Read => together!(results, read ReadShareGroupStateResponse ReadStateResult, |state| {
+        StateApi::Read => together!(results, read ReadShareGroupStateResponse ReadStateResult, |state| {
             state_epoch: state.state_epoch,
             start_offset: state.start_offset,
             state_batches: state.batches.values().map(|batch| read::StateBatch {
@@ -145,7 +151,7 @@ pub(crate) fn answered(asked: Asked, results: Vec<(StateKey, StateAnswer)>) -> R
                 delivery_count: batch.deliveries,
             }).collect(),
         }),
-        Asked::Summary => {
+        StateApi::Summary => {
             together!(results, summary ReadShareGroupStateSummaryResponse ReadStateSummaryResult, |state| {
                 state_epoch: state.state_epoch,
                 leader_epoch: state.leader_epoch,

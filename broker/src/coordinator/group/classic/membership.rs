@@ -13,7 +13,7 @@ use klamm_protocol::{ErrorCode, Str};
 
 use super::super::consumer::{View, classic_members};
 use super::super::context::Context;
-use super::super::interface::{Call, GroupResponse, Topics, Waiter};
+use super::super::interface::{Call, GroupResponse, Topics, WaitingMember};
 use super::super::shard::GroupShard;
 use super::super::state::{Group, Members};
 use super::{ClassicGroup, Member, State};
@@ -31,7 +31,7 @@ pub(in crate::coordinator::group) fn requires_id(version: i16, request: &JoinGro
 
 /// A JoinGroup request with its own copies of all texts, so that it does not keep the request's frame in memory.
 struct Join {
-    waiter: Waiter,
+    waiter: WaitingMember,
     member_id: Str,
     protocol_type: Str,
     member: Member,
@@ -375,7 +375,7 @@ impl ClassicGroup {
         }
     }
 
-    fn sync(&mut self, waiter: Waiter, request: SyncGroupRequest, cx: &mut Context<'_>) {
+    fn sync(&mut self, waiter: WaitingMember, request: SyncGroupRequest, cx: &mut Context<'_>) {
         let member_id = request.member_id.detached();
         if let Err(error) = self.check_sync(&request) {
             return cx.refuse_sync(waiter, error);

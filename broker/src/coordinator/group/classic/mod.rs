@@ -13,7 +13,7 @@ use bytes::Bytes;
 use klamm_protocol::stored::offsets::{GroupMetadataValue, MemberMetadata};
 use klamm_protocol::{ErrorCode, Str};
 
-use super::interface::Waiter;
+use super::interface::WaitingMember;
 
 /// The protocol type of consumers. The coordinator can read their subscriptions.
 pub(super) const CONSUMER_PROTOCOL_TYPE: &str = "consumer";
@@ -115,9 +115,9 @@ pub(super) struct ClassicGroup {
     /// Static members that have come back since the group was written. Each has its own record.
     pub returned: BTreeSet<Str>,
     /// JoinGroup requests that wait for the next generation, by member.
-    pub joins: BTreeMap<Str, Waiter>,
+    pub joins: BTreeMap<Str, WaitingMember>,
     /// SyncGroup requests that wait for the assignment, by member.
-    pub syncs: BTreeMap<Str, Waiter>,
+    pub syncs: BTreeMap<Str, WaitingMember>,
     /// Member ids that were given out but have not joined yet (KIP-394).
     pub pending_joins: BTreeSet<Str>,
     /// Members of this generation that have not asked for their assignment yet.
@@ -270,7 +270,7 @@ impl ClassicGroup {
 
     /// Removes a member, or an id that was given out, and returns its waiting requests. If it was the leader, the next
     /// member is.
-    pub fn remove(&mut self, member_id: &str) -> Vec<Waiter> {
+    pub fn remove(&mut self, member_id: &str) -> Vec<WaitingMember> {
         if let Some(member) = self.members.remove(member_id) {
             self.count_support(&member, false);
             if let Some(instance_id) = &member.instance_id {
@@ -290,7 +290,7 @@ impl ClassicGroup {
 
     /// Gives a static member a new member id, with the place of the old one (KIP-345). Returns the requests that wait
     /// under the old id.
-    pub fn replace_static(&mut self, old_id: &str, new_id: &Str) -> Vec<Waiter> {
+    pub fn replace_static(&mut self, old_id: &str, new_id: &Str) -> Vec<WaitingMember> {
         let Some(member) = self.members.remove(old_id) else {
             return Vec::new();
         };

@@ -9,7 +9,7 @@ use klamm_protocol::messages::describe_share_group_offsets::*;
 use klamm_protocol::{ErrorCode, Str, Uuid};
 
 use super::super::context::Context;
-use super::super::interface::{Call, GroupResponse, Part, Reply, Topics, Waiter};
+use super::super::interface::{Call, GroupResponse, Part, Reply, Topics, WaitingMember};
 use super::super::shard::GroupShard;
 use super::super::state::{Group, Members};
 use super::super::state_task::StateTask;
@@ -206,9 +206,9 @@ fn check_idle(group: &Group) -> Result<(), ErrorCode> {
 }
 
 fn refuse<T: Default>(
-    to: Waiter,
+    to: WaitingMember,
     group_id: &Str,
-    task: impl FnOnce(Waiter, T) -> StateTask,
+    task: impl FnOnce(WaitingMember, T) -> StateTask,
     error: ErrorCode,
     cx: &mut Context<'_>,
 ) {
@@ -248,7 +248,7 @@ pub(super) fn described(
 impl ShareGroup {
     pub(super) fn offsets_altered(
         &mut self,
-        to: Waiter,
+        to: WaitingMember,
         mut response: AlterShareGroupOffsetsResponse,
         answers: &Answers,
         cx: &mut Context<'_>,
@@ -269,7 +269,7 @@ impl ShareGroup {
 
     pub(super) fn offsets_deleted(
         &mut self,
-        to: Waiter,
+        to: WaitingMember,
         mut response: DeleteShareGroupOffsetsResponse,
         answers: &Answers,
         cx: &mut Context<'_>,
