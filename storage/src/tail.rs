@@ -24,6 +24,9 @@ const ENTRY_OVERHEAD_BYTES: usize = 400;
 /// that sooner than the core collects them one by one.
 const BATCHES_MAX: usize = 256;
 
+/// The queue of a log does not shrink while it has no more places than this.
+const QUEUE_MIN: usize = 4;
+
 /// Longer batches stay where they are.
 const SHORT_BYTES: usize = 8 << 10;
 
@@ -135,6 +138,10 @@ impl State {
             self.bytes -= oldest.cost;
             if let Some(entries) = self.logs.get_mut(&oldest.log) {
                 entries.pop_front_if(|entry| entry.base_offset == oldest.base_offset);
+                // Otherwise every log that once filled the tail with tiny batches would keep megabytes.
+                if entries.capacity() > QUEUE_MIN.max(4 * entries.len()) {
+                    entries.shrink_to(2 * entries.len());
+                }
             }
         }
     }
@@ -328,6 +335,17 @@ mod tests {
         drop(a);
         drop(b);
         assert_eq!(tail.bytes(), 0);
+    }
+
+    #[test]
+    fn a_log_whose_batches_have_left_the_tail_keeps_no_room_for_them() {
+        let tail = Tail::new(1 << 20);
+        let logs: Vec<LogTail> = (0..10).map(|_| LogTail::new(&tail)).collect();
+        for log in &logs {
+            (0..3000).for_each(|offset| log.push(&batch(offset, 1)));
+        }
+        let places: usize = tail.state().logs.values().map(VecDeque::capacity).sum();
+        assert!(places * size_of::<Entry>() < 1 << 19, "{places} places");
     }
 
     #[test]

@@ -169,6 +169,8 @@ async def measure(broker, elsewhere, options):
     with enemies(broker, half, options.frames):
         beside = await watch("hostile clients here", options.seconds)
         print(f"memory: {before // MIB} MiB before, {anonymous_bytes(broker.pid) // MIB} MiB meanwhile", flush=True)
+    # Some hostile requests are valid Produces. Their batches have to make way, so that both figures have the same ones.
+    await fill(address)
     for _ in range(120):
         left = anonymous_bytes(broker.pid) - before
         if left <= SLACK:
