@@ -78,9 +78,9 @@ pub(super) struct Driver {
     lanes: OnceLock<Vec<Lane>>,
     /// Connections that wait until a lane has written.
     lane_waiters: Mutex<Vec<Arc<Notify>>>,
-    /// Notified when a lane has left a small write to [`Driver::write_as_guest`], and whether that is writing.
-    guest: Notify,
-    guest_writes: AtomicBool,
+    /// Notified when a lane has left a small write to [`Driver::write_as_stand_in`], and whether that is writing.
+    stand_in: Notify,
+    stand_in_writes: AtomicBool,
     fs: Arc<dyn Fs>,
     jobs: Mutex<BTreeMap<JobKind, JobQueue>>,
     runtime: tokio::runtime::Handle,
@@ -191,8 +191,8 @@ impl Driver {
             next_connection: AtomicU64::new(0),
             lanes: OnceLock::new(),
             lane_waiters: Mutex::default(),
-            guest: Notify::new(),
-            guest_writes: AtomicBool::new(false),
+            stand_in: Notify::new(),
+            stand_in_writes: AtomicBool::new(false),
             fs,
             jobs: Mutex::default(),
             runtime: tokio::runtime::Handle::current(),
@@ -217,7 +217,7 @@ impl Driver {
                         driver.wake_lane_waiters();
                     }
                 };
-                // While the guest's thread is stuck, no other may be looking at the sockets. A new task wakes one.
+                // While the stand-in's thread is stuck, no other may be looking at the sockets. A new task wakes one.
                 let runtime = driver.runtime.clone();
                 let stuck = Box::new(move || drop(runtime.spawn(async {})));
                 Lane::start(&name, Arc::clone(&driver.fs), LANE_BYTES, Box::new(report), stuck)
@@ -243,10 +243,10 @@ impl Driver {
     fn handle(self: &Arc<Self>, event: Event) -> (Option<u64>, Lanes) {
         let mut lanes = Lanes::default();
         let mut effects = Vec::new();
-        // Only these events come from the threads that the guest runs on.
-        let has_guest = matches!(event, Event::Request(..) | Event::Reply(_))
-            && !self.guest_writes.load(Ordering::Relaxed);
-        let mut is_left_to_guest = false;
+        // Other events come from lanes and jobs, whose threads would have to wake another one anyway.
+        let offers_stand_in = matches!(event, Event::Request(..) | Event::Reply(_))
+            && !self.stand_in_writes.load(Ordering::Relaxed);
+        let mut is_left_to_stand_in = false;
         let (deadline, changed, is_registered) = {
             // After a panic the node's state may be wrong: acknowledging from it could lose records.
             let Ok(mut node) = self.node.lock() else {
@@ -259,8 +259,8 @@ impl Driver {
                 Effect::Lane(lane, jobs) => {
                     lanes.add(*lane);
                     let (lane, jobs) = (self.lane(*lane), std::mem::take(jobs));
-                    match has_guest {
-                        true => is_left_to_guest |= lane.submit_for_guest(jobs),
+                    match offers_stand_in {
+                        true => is_left_to_stand_in |= lane.submit_for_stand_in(jobs),
                         false => lane.submit(jobs),
                     }
                     false
@@ -282,8 +282,8 @@ impl Driver {
         for effect in effects {
             self.carry_out(effect);
         }
-        if is_left_to_guest {
-            self.guest.notify_one();
+        if is_left_to_stand_in {
+            self.stand_in.notify_one();
         }
         (deadline, lanes)
     }
@@ -458,13 +458,18 @@ impl Driver {
     ///
     /// This task runs right after the connection that has woken it, on the same thread. It is one task for all lanes, so
     /// disks that stall can hold only one of the threads that serve connections, and no connection with it.
-    pub(super) async fn write_as_guest(self: Arc<Self>) {
+    pub(super) async fn write_as_stand_in(self: Arc<Self>) {
         loop {
-            self.guest.notified().await;
+            self.stand_in.notified().await;
             for lane in self.lanes() {
-                self.guest_writes.store(true, Ordering::Relaxed);
-                lane.write_as_guest();
-                self.guest_writes.store(false, Ordering::Relaxed);
+                self.stand_in_writes.store(true, Ordering::Relaxed);
+                let has_written = lane.write_as_stand_in();
+                self.stand_in_writes.store(false, Ordering::Relaxed);
+                if has_written {
+                    // The connection that the report woke last can run only on this thread. It must not wait behind the
+                    // next write, which may stall.
+                    tokio::task::yield_now().await;
+                }
             }
         }
     }

@@ -111,7 +111,7 @@ impl Server {
         let gate = Arc::new(Gate::default());
         let mut tasks = JoinSet::new();
         tasks.spawn(Arc::clone(&driver).keep_time());
-        tasks.spawn(Arc::clone(&driver).write_as_guest());
+        tasks.spawn(Arc::clone(&driver).write_as_stand_in());
         tasks.spawn(Certificates::watch(Arc::clone(&driver)));
         tasks.spawn(Jwks::keep(Arc::clone(&driver)));
         for (name, listener) in listeners {

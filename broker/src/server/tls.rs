@@ -140,6 +140,7 @@ impl TlsSocket {
                 Err(error) if is_for_later(&error) => {}
                 Err(error) => return Err(error),
             }
+            // The session waits until the socket is readable. So only a read with nothing unread may tell tokio that it is not.
             if self.unread.is_empty() {
                 let mut read = Vec::with_capacity(READ_BYTES);
                 self.stream.try_read_buf(&mut read)?;

@@ -1,8 +1,8 @@
 //! The real threads of a lane.
 //!
 //! Waking the writer, and being woken by it, costs more than a small write. So while small writes follow each other
-//! closely and are quick, a thread of the caller may do them as a *guest*. The writer watches meanwhile, and tells the
-//! caller if the guest is stuck in a write (`docs/decisions/guest-writes.md`).
+//! closely and are quick, a thread of the caller may do them as a *stand-in*. The writer watches meanwhile, and tells the
+//! caller if the stand-in is stuck in a write (`docs/decisions/stand-in.md`).
 
 #![allow(clippy::disallowed_methods, reason = "this is the one place with threads")]
 
@@ -16,20 +16,20 @@ use super::job::{LaneDone, LaneJob, THREADS, Work};
 use super::run;
 use crate::sys::Fs;
 
-/// Most bytes that a guest writes in one round.
-const GUEST_BYTES: usize = 128 << 10;
+/// Most bytes that a stand-in writes in one round.
+const STAND_IN_BYTES: usize = 128 << 10;
 
-/// A round that takes longer is slow. After it, the writer does so many quick rounds before a guest may write again.
+/// A round that takes longer is slow. After it, the writer does so many quick rounds before a stand-in may write again.
 const QUICK: Duration = Duration::from_millis(2);
 const PROBATION_ROUNDS: u32 = 100;
 
-/// A guest that is stuck is noticed after this time, or twice as much at most.
+/// A stand-in that is stuck is noticed after this time, or twice as much at most.
 const WATCH: Duration = Duration::from_millis(5);
 
-/// Called on the lane's threads, or on a guest's, with the results, in order for each log.
+/// Called on the lane's threads, or on a stand-in's, with the results, in order for each log.
 pub type Report = dyn Fn(Vec<LaneDone>) + Send + Sync;
 
-/// Called on the writer's thread when a guest is stuck in a write. It must not use the lane.
+/// Called on the writer's thread when a stand-in is stuck in a write. It must not use the lane.
 pub type Stuck = dyn Fn() + Send + Sync;
 
 /// Work of one kind that a lane has done since its start.
@@ -93,12 +93,12 @@ struct QueueState {
     closed: bool,
     /// The queue's thread waits, and has not been woken yet.
     is_asleep: bool,
-    /// The writer wakes every [`WATCH`] by itself. Only then may a guest write.
+    /// The writer wakes every [`WATCH`] by itself. Only then may a stand-in write.
     is_watched: bool,
-    /// A guest writes at the moment.
-    has_guest: bool,
-    /// Rounds that guests have begun.
-    guest_rounds: u64,
+    /// A stand-in writes at the moment.
+    has_stand_in: bool,
+    /// Rounds that stand-ins have begun.
+    stand_in_rounds: u64,
     /// Rounds that the writer has to do itself, since a round was slow.
     probation: u32,
 }
@@ -119,7 +119,7 @@ impl Queue {
 
     /// Waking is a system call even if no thread waits.
     fn wake(&self, mut state: MutexGuard<'_, QueueState>) {
-        if !state.has_guest && std::mem::take(&mut state.is_asleep) {
+        if !state.has_stand_in && std::mem::take(&mut state.is_asleep) {
             drop(state);
             self.wake.notify_one();
         }
@@ -131,12 +131,12 @@ impl Queue {
         self.wake(state);
     }
 
-    /// Waits for jobs and takes all of them; `None` when no more will come. With `stuck`, it first watches guests, for as
+    /// Waits for jobs and takes all of them; `None` when no more will come. With `stuck`, it first watches stand-ins, for as
     /// long as they keep coming, and calls that when one of them takes long.
     fn take(&self, mut stuck: Option<&Stuck>) -> Option<Vec<LaneJob>> {
         let mut state = self.state();
-        while state.jobs.is_empty() || state.has_guest {
-            if state.closed && !state.has_guest {
+        while state.jobs.is_empty() || state.has_stand_in {
+            if state.closed && !state.has_stand_in {
                 return None;
             }
             (state.is_asleep, state.is_watched) = (true, stuck.is_some());
@@ -144,12 +144,12 @@ impl Queue {
                 state = self.wake.wait(state).unwrap_or_else(PoisonError::into_inner);
                 continue;
             };
-            let rounds = state.guest_rounds;
+            let rounds = state.stand_in_rounds;
             let woken = self.wake.wait_timeout(state, WATCH);
             (state, _) = woken.unwrap_or_else(PoisonError::into_inner);
-            if state.guest_rounds == rounds {
+            if state.stand_in_rounds == rounds {
                 stuck = None;
-                if state.has_guest {
+                if state.has_stand_in {
                     report();
                 }
             }
@@ -201,13 +201,13 @@ impl Lane {
         self.queue(jobs, false);
     }
 
-    /// [`Lane::submit`] for a caller that has a thread to write as a guest. Returns `true` if the writer was left asleep:
-    /// then call [`Lane::write_as_guest`] soon.
-    pub fn submit_for_guest(&self, jobs: Vec<LaneJob>) -> bool {
+    /// [`Lane::submit`] for a caller that has a thread to write as a stand-in. Returns `true` if the writer was left asleep:
+    /// then call [`Lane::write_as_stand_in`] soon.
+    pub fn submit_for_stand_in(&self, jobs: Vec<LaneJob>) -> bool {
         self.queue(jobs, true)
     }
 
-    fn queue(&self, mut jobs: Vec<LaneJob>, has_guest: bool) -> bool {
+    fn queue(&self, mut jobs: Vec<LaneJob>, is_offered: bool) -> bool {
         let bytes = jobs.iter().map(LaneJob::bytes).sum();
         let queued_bytes = self.shared.queued_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
         let mut queued: [Vec<LaneJob>; THREADS] = Default::default();
@@ -215,7 +215,7 @@ impl Lane {
             queued[job.thread()].push(job);
         }
         let is_plain = |job: &LaneJob| matches!(&job.work, Work::Append(job) if job.is_plain());
-        let suits_guest = has_guest && queued_bytes <= GUEST_BYTES && jobs.iter().all(is_plain);
+        let suits_stand_in = is_offered && queued_bytes <= STAND_IN_BYTES && jobs.iter().all(is_plain);
         queued[0] = jobs;
         let mut is_left = false;
         for (queue, mut jobs) in self.shared.queues.iter().zip(queued) {
@@ -224,7 +224,7 @@ impl Lane {
             }
             let mut state = queue.state();
             state.jobs.append(&mut jobs);
-            if suits_guest && state.is_asleep && state.is_watched && state.probation == 0 {
+            if suits_stand_in && state.is_asleep && state.is_watched && state.probation == 0 {
                 is_left = true;
             } else {
                 state.is_watched = false;
@@ -234,25 +234,27 @@ impl Lane {
         is_left
     }
 
-    /// Writes what [`Lane::submit_for_guest`] has left, and reports it, on the calling thread.
-    pub fn write_as_guest(&self) {
+    /// Writes what [`Lane::submit_for_stand_in`] has left, and reports it, on the calling thread. Returns whether there was
+    /// anything.
+    pub fn write_as_stand_in(&self) -> bool {
         let queue = &self.shared.queues[0];
         let mut state = queue.state();
-        if state.jobs.is_empty() || !state.is_watched || state.has_guest {
-            return;
+        if state.jobs.is_empty() || !state.is_watched || state.has_stand_in {
+            return false;
         }
-        state.has_guest = true;
-        state.guest_rounds += 1;
+        state.has_stand_in = true;
+        state.stand_in_rounds += 1;
         let jobs = std::mem::take(&mut state.jobs);
         drop(state);
         let took = self.shared.write(jobs);
         let mut state = queue.state();
-        state.has_guest = false;
+        state.has_stand_in = false;
         state.note_round(took);
         if !state.jobs.is_empty() || state.closed {
             state.is_watched = false;
             queue.wake(state);
         }
+        true
     }
 
     /// Bytes of record data waiting to be written.

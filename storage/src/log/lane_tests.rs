@@ -15,6 +15,9 @@ use crate::sys::{self, Fs};
 /// Only a test that fails waits this long.
 const PATIENCE: Duration = Duration::from_secs(120);
 
+/// The same for the number of appends.
+const BATCHES_MAX: i64 = 200_000;
+
 struct Running {
     bench: Bench,
     lane: Lane,
@@ -45,10 +48,11 @@ impl Running {
         }
     }
 
-    /// Appends a batch. Returns whether the lane has left it to a guest.
+    /// Appends a batch. Returns whether the lane has left it to a stand-in.
     fn offer(&mut self, value: &[u8]) -> bool {
         self.bench.append(vec![batch(value, 1000)]);
-        self.lane.submit_for_guest(std::mem::take(&mut self.bench.jobs))
+        self.lane
+            .submit_for_stand_in(std::mem::take(&mut self.bench.jobs))
     }
 
     /// Waits until all batches are written. Their reports have to come in order.
@@ -65,9 +69,13 @@ impl Running {
         }
     }
 
-    /// Appends until the lane leaves a batch to a guest.
+    /// Appends until the lane leaves a batch to a stand-in.
     fn until_left(&mut self) {
         while !self.offer(b"small") {
+            assert!(
+                self.bench.log.log_end_offset() < BATCHES_MAX,
+                "no stand-in may write"
+            );
             self.settle();
             std::thread::yield_now();
         }
@@ -75,14 +83,14 @@ impl Running {
 }
 
 #[test]
-fn the_writer_writes_a_batch_whose_guest_never_comes() {
+fn the_writer_writes_a_batch_whose_stand_in_never_comes() {
     let mut running = Running::start();
     running.until_left();
     running.settle();
 }
 
 #[test]
-fn a_large_batch_is_never_left_to_a_guest() {
+fn a_large_batch_is_never_left_to_a_stand_in() {
     let mut running = Running::start();
     running.until_left();
     assert!(!running.offer(&[0; 200_000]));
@@ -90,10 +98,10 @@ fn a_large_batch_is_never_left_to_a_guest() {
 }
 
 #[test]
-fn a_guest_that_is_stuck_is_reported_and_later_batches_wait_for_it() {
+fn a_stand_in_that_is_stuck_is_reported_and_later_batches_wait_for_it() {
     let mut running = Running::start();
     let gate = Arc::clone(&running.gate);
-    // On a busy machine, the writer may take the batch before the guest's thread runs.
+    // On a busy machine, the writer may take the batch before the stand-in's thread runs.
     let mut was_stuck = false;
     while !was_stuck {
         running.until_left();
@@ -103,13 +111,18 @@ fn a_guest_that_is_stuck_is_reported_and_later_batches_wait_for_it() {
         } = &mut running;
         let lane = &*lane;
         std::thread::scope(|scope| {
-            let guest = scope.spawn(|| lane.write_as_guest());
-            while !was_stuck && !guest.is_finished() {
+            let stand_in = scope.spawn(|| lane.write_as_stand_in());
+            for _ in 0..PATIENCE.as_millis() {
                 was_stuck = stuck.recv_timeout(Duration::from_millis(1)).is_ok();
+                if was_stuck || stand_in.is_finished() {
+                    break;
+                }
             }
+            let is_noticed = was_stuck || stand_in.is_finished();
             bench.append(vec![batch(b"later", 1000)]);
             lane.submit(std::mem::take(&mut bench.jobs));
             drop(closed);
+            assert!(is_noticed, "the writer does not watch");
         });
         running.settle();
     }
@@ -165,4 +178,28 @@ fn an_append_that_finds_no_room_leaves_the_indexes_as_if_it_had_not_been_tried()
         });
         assert_eq!(disturbed, undisturbed, "call {call}");
     }
+}
+
+#[test]
+fn after_a_cut_among_unwritten_index_entries_every_record_is_found_by_its_time() {
+    let mut bench = Bench::new(&LogConfig::default());
+    let fill = |bench: &mut Bench, until: i64, value: &[u8]| {
+        for offset in bench.log.log_end_offset()..until {
+            bench.append(vec![batch(value, 1000 + offset)]);
+            bench.settle();
+        }
+    };
+    fill(&mut bench, 50, &[7; 1000]);
+    bench.log.truncate_to(30, &mut bench.jobs);
+    bench.settle();
+    fill(&mut bench, 200, &[8; 700]);
+    for offset in 0..200 {
+        let found = bench.log.find_by_timestamp(1000 + offset, 200).unwrap().run();
+        assert_eq!(found.unwrap().map(|found| found.offset), Some(offset));
+    }
+    let [index, _] = index_files(&*bench.shared);
+    assert!(
+        index.chunks(8).is_sorted_by(|a, b| a < b),
+        "no entry of a cut batch is left"
+    );
 }
