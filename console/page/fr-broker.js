@@ -124,6 +124,8 @@ export default {
   "Its status in the console or in Connect's REST interface has the reason. Remove the cause, then restart it.": "Son état, dans la console ou l’interface REST de Connect, en donne la raison. Corrigez la cause, puis redémarrez-le.",
   "The query {0} has failed: its results are not up to date.": "La requête {0} a échoué : ses résultats ne sont plus à jour.",
   "The log has the reason. Remove the cause; if the query does not go on by itself, PAUSE and RESUME it.": "Les logs en donnent la raison. Corrigez la cause ; si la requête ne reprend pas d’elle-même, faites PAUSE puis RESUME.",
+  "Slow groups, failed connectors and failed queries are not reported: this visitor has no right to their names.": "Les groupes lents, les connecteurs et les requêtes en échec ne sont pas signalés : ce visiteur n’a pas le droit de voir leurs noms.",
+  "Log in as one of klamm.http.users, or as a user who may describe the cluster.": "Connectez-vous comme un utilisateur de klamm.http.users, ou comme un utilisateur autorisé à décrire le cluster.",
   // The meanings of settings.
   "What this process is: broker, controller, or both between commas.": "Rôle de ce processus : broker, controller, ou les deux séparés par une virgule.",
   "Number of this node in the cluster.": "Numéro de ce nœud dans le cluster.",

@@ -63,6 +63,8 @@ pub struct Part {
     pub refuse: fn(StatusCode, &str) -> Response,
     /// The limits for its clients.
     pub limits: Limits,
+    /// Paths that need no login: an orchestrator's probes have none. Their answers must give nothing away.
+    pub probes: &'static [&'static str],
     /// Its connectors or queries, for metrics and health.
     pub work: ListWork,
     /// Ends endless answers, before waiting for the others.
@@ -79,6 +81,7 @@ impl Part {
             router,
             refuse,
             limits: Limits::default(),
+            probes: &[],
             work: Arc::new(Vec::new),
             close: Box::new(|| ()),
             stop: Box::pin(std::future::ready(())),

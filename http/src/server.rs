@@ -124,6 +124,7 @@ impl HttpServer {
             name: part.name,
             refuse: part.refuse,
             limits: part.limits,
+            probes: part.probes,
             users: settings.users,
             local_only: settings.local_only,
             names,

@@ -37,6 +37,7 @@ pub struct Shared {
     pub router: Router,
     pub refuse: fn(StatusCode, &str) -> Response<Body>,
     pub limits: Limits,
+    pub probes: &'static [&'static str],
     pub users: Option<Users>,
     /// See [`Settings::local_only`](crate::Settings::local_only).
     pub local_only: bool,
@@ -200,7 +201,9 @@ impl Shared {
                 "pages of other sites may not send requests here",
             );
         }
-        if let Some(users) = &self.users {
+        if self.probes.contains(&parts.uri.path()) {
+            // Anybody may ask.
+        } else if let Some(users) = &self.users {
             let Some(user) = users.check(parts.headers.get(header::AUTHORIZATION)) else {
                 let mut answer = refuse(
                     StatusCode::UNAUTHORIZED,

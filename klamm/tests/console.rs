@@ -184,6 +184,21 @@ fn http_users_may_change_what_a_client_without_a_login_may() {
 }
 
 #[test]
+fn the_probes_of_kubernetes_need_no_login_and_everything_else_does() {
+    let broker = Broker::start(&[PORT, "klamm.http.users=ops:secret"]);
+    let console = Console::of(&broker);
+    let paths = [
+        "/health/live",
+        "/health/in-sync",
+        "/health/ready",
+        "/health",
+        "/metrics",
+    ];
+    let is_refused = paths.map(|path| console.get(path).status == 401);
+    assert_eq!(is_refused, [false, false, true, true, true]);
+}
+
+#[test]
 fn a_topic_gets_more_partitions_and_no_fewer() {
     let broker = Broker::start(&[PORT, "klamm.http.users=ops:secret"]);
     let console = Console::of(&broker);
@@ -497,6 +512,9 @@ fn metrics_and_health_name_no_topic_or_group_to_a_visitor_without_the_right() {
     assert_eq!((has_names(remote), has_names("")), ([false; 2], [true; 2]));
     assert!(!has_chart(remote));
     assert!(text("/metrics", remote).contains("klamm_produced_records_total"));
+    assert!(text("/metrics", remote).contains("klamm_names_hidden 1"));
+    assert!(text("/health/ready", remote).contains("KlammNamesHidden"));
+    assert!(!text("/health/ready", "").contains("KlammNamesHidden"));
     broker.next_line_with("a scrape from another machine gets no series");
 }
 

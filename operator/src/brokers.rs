@@ -8,12 +8,13 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 
 use crate::addresses::written;
-use crate::declared::{Listener, Login, Pool};
+use crate::declared::{Listener, Login, Pool, http_login};
 use crate::layout::{
     BROKERS_PORT, CONTROLLER_PORT, HTTP_PORTS, Layout, NODE_USER, Node, OPERATOR_USER, VOTERS,
 };
 use crate::object::{CLUSTER, Kind, Object, bytes_of, checksum};
 use crate::plan::Sight;
+use crate::secrets::secret;
 use crate::{connect, pods, policies};
 
 impl Layout<'_> {
@@ -25,6 +26,14 @@ impl Layout<'_> {
             (Kind::NetworkPolicy, policies::of_brokers(self)),
         ];
         if sight.has_pod_monitors {
+            let mut endpoint = json!({ "port": "admin", "path": "/metrics" });
+            if let Some((user, password)) = http_login(self.kafka) {
+                let name = format!("{}-kafka-metrics", self.name());
+                let key = |key| json!({ "name": name, "key": key });
+                endpoint["basicAuth"] = json!({ "username": key("username"), "password": key("password") });
+                let login = [("username", user.to_owned()), ("password", password.to_owned())];
+                made.extend(secret(self.metadata(&name), login).map(|secret| (Kind::Secret, secret.json)));
+            }
             let monitor = json!({
                 "apiVersion": "monitoring.coreos.com/v1",
                 "kind": "PodMonitor",
@@ -32,7 +41,7 @@ impl Layout<'_> {
                 "spec": {
                     "selector": { "matchLabels": selector },
                     "podTargetLabels": [CLUSTER],
-                    "podMetricsEndpoints": [{ "port": "admin", "path": "/metrics" }],
+                    "podMetricsEndpoints": [endpoint],
                 },
             });
             made.push((Kind::PodMonitor, monitor));

@@ -448,3 +448,9 @@ impl Pool {
         })
     }
 }
+
+/// The name and password of the first login that a cluster has for its HTTP ports.
+pub(crate) fn http_login(kafka: &Object) -> Option<(&str, &str)> {
+    let users = kafka.json["spec"]["kafka"]["config"]["klamm.http.users"].as_str()?;
+    users.split(',').next()?.trim().split_once(':')
+}

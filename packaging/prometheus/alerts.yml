@@ -160,6 +160,14 @@ groups:
           summary: "The connector {{ $labels.connector }} or one of its tasks has failed."
           advice: "Its status in the console or in Connect's REST interface has the reason. Remove the cause, then restart it."
 
+      - alert: KlammNamesHidden
+        expr: klamm_names_hidden == 1
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} gives Prometheus no series with names: alerts about lag, connectors and queries stay silent."
+          advice: "Scrape as one of klamm.http.users, or allow ANONYMOUS to describe the cluster from Prometheus's address."
+
       - alert: KlammQueryFailed
         # A query that fails again after each restart runs for moments in between.
         expr: avg_over_time(klamm_query_failed[2m]) > 0.5

@@ -35,6 +35,8 @@ pub struct Survey {
     pub is_registered: bool,
     /// Whether this node is a controller and no broker: it has neither clients nor partitions.
     pub is_only_controller: bool,
+    /// Whether [`Survey::forget_names`] was called.
+    pub lacks_names: bool,
     /// Whether this broker is the active controller.
     pub is_controller: bool,
     /// Whether it knows the active controller.
@@ -273,6 +275,7 @@ impl Survey {
 
     /// Removes the names of topics and groups, and what clients have reported. All sums stay as they are.
     pub fn forget_names(&mut self) {
+        self.lacks_names = true;
         for topic in &mut self.topics {
             topic.name = Str::default();
         }

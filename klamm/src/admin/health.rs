@@ -73,6 +73,13 @@ pub fn problems(figures: &Figures, work: &[Work]) -> Vec<Problem> {
     of_connections(figures, &mut tell);
     of_clients(figures, &mut tell);
     of_work(work, &mut tell);
+    if survey.lacks_names {
+        tell(
+            "KlammNamesHidden",
+            "Slow groups, failed connectors and failed queries are not reported: this visitor has no right to their names.".to_owned(),
+            "Log in as one of klamm.http.users, or as a user who may describe the cluster.",
+        );
+    }
     found
 }
 
@@ -347,10 +354,11 @@ mod tests {
             "KlammCertificateEnds",
         ];
         assert_eq!(found, expected);
-        for name in found
-            .iter()
-            .chain(&["KlammPartitionsOutOfService", "KlammFewDescriptors"])
-        {
+        for name in found.iter().chain(&[
+            "KlammPartitionsOutOfService",
+            "KlammFewDescriptors",
+            "KlammNamesHidden",
+        ]) {
             assert!(has_alert(name), "{name}");
         }
     }

@@ -234,6 +234,12 @@ impl Out<'_> {
         let help =
             "Topics without series of their own: only those with the most traffic since the start have them.";
         self.gauge("klamm_topics_left_out", help, topics.len() - told.len())?;
+        let help = "Whether this scrape lacks the series of topics, groups, clients, connectors and queries: it has no right to their names.";
+        self.gauge(
+            "klamm_names_hidden",
+            help,
+            usize::from(figures.survey.lacks_names),
+        )?;
         let rows = || told.iter().map(|topic| ([("topic", &*topic.name)], *topic));
         let help = "Partitions of a topic with a replica on this broker.";
         self.gauges(

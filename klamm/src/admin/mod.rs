@@ -67,6 +67,7 @@ pub fn part(observer: Observer, rights: Rights, parts: Arc<[ListWork]>, options:
         .merge(health)
         .merge(charts);
     let mut part = Part::new("admin", router, refuse);
+    part.probes = &["/health/live", "/health/in-sync"];
     part.stop = Box::pin(async move { history.stop() });
     part
 }

@@ -15,6 +15,7 @@ use serde_json::{Value, json};
 
 use super::mint::Real;
 use crate::authorities::Authority;
+use crate::declared::http_login;
 use crate::layout::{BROKERS_PORT, OPERATOR_USER};
 use crate::object::{Kind, Object, as_texts};
 use crate::plan::{Change, Inside, SeenConnector, SeenTopic, Sight};
@@ -23,13 +24,6 @@ use crate::{connect, connectors, topics};
 
 /// The number of SCRAM-SHA-512 on the wire.
 const SCRAM_SHA_512: i8 = 2;
-
-/// The first login that a cluster has for its HTTP ports.
-fn login(kafka: &Object) -> Option<(String, Secret)> {
-    let users = kafka.json["spec"]["kafka"]["config"]["klamm.http.users"].as_str()?;
-    let (name, password) = users.split(',').next()?.trim().split_once(':')?;
-    Some((name.to_owned(), Secret::new(password.to_owned())))
-}
 
 /// A way into one cluster.
 pub struct Way {
