@@ -395,6 +395,9 @@ impl BrokerConfig {
         };
         // If the new keys do not fit, a listener keeps the old ones.
         let security = SecurityConfig::from_values(&values, &self.listeners, &self.cluster);
+        if let Err(error) = &security {
+            tracing::error!("the changed security settings are not used, the earlier ones stay: {error}");
+        }
         BrokerConfig {
             // The process determines these at its start.
             cluster_id: self.cluster_id.clone(),

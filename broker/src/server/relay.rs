@@ -72,13 +72,13 @@ impl Room {
         Some(Bytes::from_owner(Counted { frame, _part }))
     }
 
-    /// Reads an answer, with its length. It stays in the socket until there is room for all of it.
-    async fn read(&'static self, stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Bytes> {
+    /// Reads an answer, with its length. It stays in the socket until there is room for all of it, at most for `wait`.
+    async fn read(&'static self, stream: &mut (impl AsyncRead + Unpin), wait: Duration) -> io::Result<Bytes> {
         let length = stream.read_u32().await?;
         if length as usize > ANSWER_BYTES_MAX {
             return Err(io::Error::other(format!("its answer has {length} bytes")));
         }
-        let part = timeout(CROWDED, self.0.acquire_many(counted(length as usize))).await?;
+        let part = timeout(wait, self.0.acquire_many(counted(length as usize))).await?;
         let _part = part.map_err(io::Error::other)?;
         let mut answer = length.to_be_bytes().to_vec();
         let body = answer.len();
@@ -223,11 +223,17 @@ impl Carrier {
                 // The client chooses how long an answer takes, and other clients may wait for this memory.
                 frame = Bytes::new();
             }
+            // A request that holds room must not wait for more: it might wait for itself, and all others behind it.
+            let wait = if responses.is_empty() {
+                CROWDED
+            } else {
+                Duration::ZERO
+            };
             responses.push(match errand.answer {
                 Answer::None => continue,
-                Answer::Passed => Response::Joined(Ok(vec![ANSWERS.read(stream).await?])),
+                Answer::Passed => Response::Joined(Ok(vec![ANSWERS.read(stream, wait).await?])),
                 Answer::Read => {
-                    let answer = ANSWERS.read(stream).await?.slice(length.len()..);
+                    let answer = ANSWERS.read(stream, wait).await?.slice(length.len()..);
                     Response::decode(key, version, answer).map_err(io::Error::other)?
                 }
             });
@@ -291,16 +297,16 @@ mod tests {
     async fn an_answer_waits_until_earlier_ones_have_left_and_a_heartbeat_does_not() {
         static ROOM: Room = Room::new(100);
         let (large, small) = (frame(60), frame(0));
-        let unsent = ROOM.read(&mut &large[..]).await.unwrap().slice(10..20);
+        let unsent = ROOM.read(&mut &large[..], CROWDED).await.unwrap().slice(10..20);
         let mut stream = &large[..];
-        let mut second = pin!(ROOM.read(&mut stream));
+        let mut second = pin!(ROOM.read(&mut stream, CROWDED));
         assert!(
             second
                 .as_mut()
                 .poll(&mut Context::from_waker(Waker::noop()))
                 .is_pending()
         );
-        assert_eq!(ROOM.read(&mut &small[..]).await.unwrap(), small);
+        assert_eq!(ROOM.read(&mut &small[..], CROWDED).await.unwrap(), small);
         drop(unsent);
         assert_eq!(second.await.unwrap(), large);
     }
@@ -308,7 +314,7 @@ mod tests {
     #[tokio::test]
     async fn an_answer_that_breaks_off_gives_its_room_back() {
         static ROOM: Room = Room::new(100);
-        assert!(ROOM.read(&mut &frame(100)[..50]).await.is_err());
+        assert!(ROOM.read(&mut &frame(100)[..50], CROWDED).await.is_err());
         assert_eq!(ROOM.0.available_permits(), 100);
     }
 
