@@ -315,3 +315,18 @@ fn nothing_is_left_of_a_cluster_that_is_deleted() {
         );
     }
 }
+
+#[test]
+fn the_monitor_logs_in_where_the_admin_port_asks_for_that() {
+    let mut place = Place::new(0);
+    let settings = json!({ "klamm.http.users": "ops:secret,other:one" });
+    place.apply(Kind::Kafka, kafka(1, settings));
+    settle(&mut place);
+    let object = |kind, name: &str| &place.objects[&Id::new(kind, "default", name)];
+    let login = &object(Kind::PodMonitor, "mine-kafka").json["spec"]["podMetricsEndpoints"][0]["basicAuth"];
+    let told = ["username", "password"].map(|part| {
+        let secret = object(Kind::Secret, login[part]["name"].as_str().unwrap());
+        secret.secret(login[part]["key"].as_str().unwrap()).unwrap()
+    });
+    assert_eq!(told, ["ops", "secret"]);
+}

@@ -73,7 +73,9 @@ impl Way {
             && sight.of(Kind::Connector).next().is_some()
             && let Ok(home) = connectors::home(sight)
         {
-            (self.connect_url, self.login) = (connect::url(&home.id), login(home));
+            self.connect_url = connect::url(&home.id);
+            self.login =
+                http_login(home).map(|(name, password)| (name.to_owned(), Secret::new(password.to_owned())));
             match self.ask_connect().await {
                 Ok(connectors) => sight.connectors = Some(connectors),
                 Err(problem) => tracing::info!(
