@@ -396,7 +396,11 @@ impl BrokerConfig {
         // If the new keys do not fit, a listener keeps the old ones.
         let security = SecurityConfig::from_values(&values, &self.listeners, &self.cluster);
         if let Err(error) = &security {
-            tracing::error!("the changed security settings are not used, the earlier ones stay: {error}");
+            tracing::error!(
+                "the changed security settings are not used, the earlier ones stay: {}: {}",
+                error.property,
+                error.problem
+            );
         }
         BrokerConfig {
             // The process determines these at its start.

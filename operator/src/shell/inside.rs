@@ -17,7 +17,7 @@ use super::mint::Real;
 use crate::authorities::Authority;
 use crate::declared::http_login;
 use crate::layout::{BROKERS_PORT, OPERATOR_USER};
-use crate::object::{Kind, Object, as_texts};
+use crate::object::{Kind, as_texts};
 use crate::plan::{Change, Inside, SeenConnector, SeenTopic, Sight};
 use crate::secrets::Mint;
 use crate::{connect, connectors, topics};
