@@ -84,7 +84,10 @@ impl Compiled {
         std::iter::from_fn(move || {
             let bytes = match std::mem::take(&mut is_first) {
                 true => text.len(),
-                false => self.reach(text, from),
+                // An empty match where the last one ended is dropped, and the search begins again one character on.
+                false => self
+                    .reach(text, from)
+                    .max(self.reach(text, text.ceil_char_boundary(from + 1))),
             };
             if let Err(fault) = charge(bytes.saturating_mul(self.steps)) {
                 return Some(Err(fault));
@@ -116,7 +119,7 @@ impl Compiled {
             Some(rest.len())
         };
         // The automaton gives up at `\b` beyond ASCII. The whole rest would refuse ordinary texts of a few pages.
-        walk().unwrap_or(1 + rest.len() / 64)
+        walk().unwrap_or(1 + rest.len() / 8)
     }
 }
 

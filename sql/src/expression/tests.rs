@@ -254,6 +254,7 @@ fn work_that_is_multiplied_for_a_record_ends() {
         "REGEXP_EXTRACT_ALL('.*b|a', LPAD('', 10000, 'a'))".to_owned(),
         "REGEXP_REPLACE(LPAD('', 10000, 'a'), '.*b|a', '')".to_owned(),
         "REGEXP_SPLIT_TO_ARRAY(LPAD('', 10000, 'a'), '.*b|a')".to_owned(),
+        "REGEXP_REPLACE(LPAD('', 20000, 'ab'), 'a.*z|a|', '')".to_owned(),
         format!("REGEXP_EXTRACT('(?i){}', T)", r"[\s\S]{0}".repeat(1000)),
         format!("INSTR({text}, LPAD('b', 500000, 'a'))"),
         format!("SPLIT(TO_BYTES({text}, 'utf8'), TO_BYTES(LPAD('b', 500000, 'a'), 'utf8'))"),
