@@ -56,33 +56,33 @@ pub(crate) struct Undecided {
 pub(crate) fn check_own(cx: &Context, mut request: Request) -> Passage {
     let own = ConfigResource::Broker(Some(cx.broker()));
     let is_own = |kind, name: &Str| ConfigResource::from_parts(kind, name).as_ref() == Some(&own);
-    let mut take_out = || match &mut request {
-        Request::AlterConfigs(request) => {
-            let mut resources = request.resources.iter();
-            let at = resources.position(|one| is_own(one.resource_type, &one.resource_name))?;
-            let configs = request.resources[at].configs.iter();
-            let message = contradiction(
-                cx,
-                BTreeMap::new(),
-                configs.map(|one| (&one.name, one.value.as_ref())),
-            )?;
-            Some((request.resources.remove(at).resource_name, message))
-        }
-        Request::IncrementalAlterConfigs(request) => {
-            let mut resources = request.resources.iter();
-            let at = resources.position(|one| is_own(one.resource_type, &one.resource_name))?;
-            let configs = request.resources[at].configs.iter();
-            let steps = configs.filter_map(|one| match ConfigOp::from_number(one.config_operation)? {
-                ConfigOp::Set => Some((&one.name, one.value.as_ref())),
-                ConfigOp::Delete => Some((&one.name, None)),
-                ConfigOp::Append | ConfigOp::Subtract => None,
-            });
-            let message = contradiction(cx, cx.overrides(&own), steps)?;
-            Some((request.resources.remove(at).resource_name, message))
-        }
+    let refusal = match &mut request {
+        Request::AlterConfigs(request) => take_out(
+            &mut request.resources,
+            |one| is_own(one.resource_type, &one.resource_name),
+            |one| {
+                let steps = one.configs.iter().map(|one| (&one.name, one.value.as_ref()));
+                contradiction(cx, BTreeMap::new(), steps)
+            },
+        )
+        .map(|(one, message)| (one.resource_name, message)),
+        Request::IncrementalAlterConfigs(request) => take_out(
+            &mut request.resources,
+            |one| is_own(one.resource_type, &one.resource_name),
+            |one| {
+                let configs = one.configs.iter();
+                let steps = configs.filter_map(|one| match ConfigOp::from_number(one.config_operation)? {
+                    ConfigOp::Set => Some((&one.name, one.value.as_ref())),
+                    ConfigOp::Delete => Some((&one.name, None)),
+                    ConfigOp::Append | ConfigOp::Subtract => None,
+                });
+                contradiction(cx, cx.overrides(&own), steps)
+            },
+        )
+        .map(|(one, message)| (one.resource_name, message)),
         _ => None,
     };
-    let Some((name, message)) = take_out() else {
+    let Some((name, message)) = refusal else {
         return Passage::Open(request);
     };
     let refused = vec![Altered {
@@ -100,6 +100,22 @@ pub(crate) fn check_own(cx: &Context, mut request: Request) -> Passage {
         _ => {}
     };
     Passage::Watched(request, Box::new(finish))
+}
+
+/// Removes this broker's resource if `check` refuses it. If it is there twice, all copies go: the controller must not
+/// get one that was not checked.
+fn take_out<R>(
+    resources: &mut Vec<R>,
+    is_own: impl Fn(&R) -> bool,
+    check: impl FnOnce(&R) -> Option<String>,
+) -> Option<(R, String)> {
+    let mut own = resources.iter().filter(|one| is_own(one));
+    let message = match (own.next()?, own.next()) {
+        (only, None) => check(only)?,
+        _ => "Each resource must appear at most once.".to_owned(),
+    };
+    let taken: Vec<R> = resources.extract_if(.., |one| is_own(one)).collect();
+    Some((taken.into_iter().next()?, message))
 }
 
 /// Why this broker's settings would not fit together after these steps; a step without a value deletes a setting.
@@ -294,5 +310,23 @@ impl Altered {
 
     fn message(&self) -> Option<Str> {
         self.refusal.as_ref().and_then(|refusal| refusal.message.clone())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_copy_of_the_brokers_own_resource_passes_unchecked() {
+        let left = |mut resources: Vec<&'static str>| {
+            let refuse_bad = |one: &&str| (*one == "own bad").then(String::new);
+            take_out(&mut resources, |one| one.starts_with("own"), refuse_bad);
+            resources
+        };
+        assert_eq!(left(vec!["topic", "own good"]), ["topic", "own good"]);
+        assert_eq!(left(vec!["own bad", "topic"]), ["topic"]);
+        assert_eq!(left(vec!["own bad", "topic", "own bad"]), ["topic"]);
+        assert_eq!(left(vec!["own good", "topic", "own bad"]), ["topic"]);
     }
 }

@@ -60,9 +60,16 @@ pub fn scoped_setting(name: &str) -> Option<&'static Setting> {
     let Some(scoped) = name.strip_prefix("listener.name.") else {
         return broker_setting(name);
     };
-    let behind_dot = |at| broker_setting(&scoped[at + 1..]);
-    let dots = scoped.match_indices('.').map(|(at, _)| at);
-    dots.filter_map(behind_dot).find(|setting| setting.is_scoped())
+    // One pass over the table, however many dots a client puts into the name.
+    let ends_it = |setting: &&Setting| {
+        scoped
+            .strip_suffix(setting.name)
+            .is_some_and(|scope| scope.ends_with('.'))
+    };
+    let candidates = broker_settings()
+        .filter(ends_it)
+        .filter(|setting| setting.is_scoped());
+    candidates.max_by_key(|setting| setting.name.len())
 }
 
 /// A topic's setting by its name.
@@ -94,6 +101,19 @@ mod tests {
             }
             assert!(setting.doc.ends_with('.'), "{} has no sentence", setting.name);
         }
+    }
+
+    #[test]
+    fn a_name_for_one_listener_ends_in_a_setting_whatever_comes_before() {
+        let found = |name: &str| scoped_setting(&format!("listener.name.{name}")).map(|setting| setting.name);
+        assert_eq!(found("in.plain.sasl.jaas.config"), Some("sasl.jaas.config"));
+        assert_eq!(found("ssl.keystore.type"), None, "it names no listener");
+        // A search for each dot would take minutes.
+        let dots = ".".repeat(5_000_000);
+        assert_eq!(
+            found(&format!("x{dots}ssl.keystore.type")),
+            Some("ssl.keystore.type")
+        );
     }
 
     #[test]
