@@ -106,10 +106,23 @@ pub async fn run(arguments: Doctor) -> Result<(), Failure> {
                     );
                     format!("A {role} runs here, and does not say how it is.")
                 }
-                Err(why) => {
-                    look_around(&loaded.config, container.is_one(), &mut findings);
-                    format!("No {role} answers here: {why}.")
-                }
+                Err(why) => match Failure::certificate_advice(&why) {
+                    // Something runs, so it is no problem that its ports are taken.
+                    Some(advice) => {
+                        findings.add(
+                            "Certificate",
+                            format!("The certificate of the admin port is not accepted: {why}."),
+                            &format!("{advice}."),
+                        );
+                        format!("The admin port answers, but the {role} cannot be asked how it is.")
+                    }
+                    None => {
+                        look_around(&loaded.config, container.is_one(), &mut findings);
+                        format!(
+                            "No {role} answers here: {why}. Start it, or name its settings: `klamm doctor FILE`."
+                        )
+                    }
+                },
             }
         }
     };

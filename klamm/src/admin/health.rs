@@ -444,7 +444,7 @@ mod tests {
             since_ms: NOW_MS - 961_000,
         });
         figures.survey.forget_names();
-        assert_eq!(names(&figures), ["KlammTransactionStuck"]);
+        assert_eq!(names(&figures), ["KlammTransactionStuck", "KlammNamesHidden"]);
         assert!(!problems(&figures, &[])[0].what.contains("hidden"));
     }
 

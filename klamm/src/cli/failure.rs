@@ -30,6 +30,21 @@ impl From<io::Error> for Failure {
 }
 
 impl Failure {
+    /// What an HTTP port means by 401.
+    pub const HTTP_LOGIN: &str = "it asks for a login: --user NAME:PASSWORD, one of klamm.http.users";
+
+    /// What may help if the certificate of an HTTP port is not accepted; `None` for other errors of a request.
+    pub fn certificate_advice(error: &str) -> Option<&'static str> {
+        if error.contains("UnknownIssuer") || error.contains("BadSignature") {
+            return Some(
+                "SSL_CERT_FILE names the authority of its certificate, as in SSL_CERT_FILE=tls/ca.pem",
+            );
+        }
+        error
+            .contains("invalid peer certificate")
+            .then_some("Its certificate has to be valid now, and for the host in this address")
+    }
+
     /// Whether the reader of standard output has closed it.
     pub fn is_closed_pipe(&self) -> bool {
         matches!(self, Failure::Stream(error) if error.kind() == io::ErrorKind::BrokenPipe)
@@ -38,6 +53,13 @@ impl Failure {
     /// The error, and in a second line what may help, if that is known.
     pub fn in_words(&self) -> String {
         match self {
+            // The broker has answered, so "no broker answers" would mislead.
+            Failure::Cluster(Error::Unreachable {
+                addresses,
+                reason: ConnectionError::Connect(error),
+            }) if error.to_string().starts_with("the broker refuses the login") => format!(
+                "{addresses}: {error}\ncheck the name and the password in the file of --command-config"
+            ),
             Failure::Cluster(error) => match advice(error) {
                 Some(advice) => format!("{error}\n{advice}"),
                 None => error.to_string(),
@@ -105,3 +127,21 @@ fn advice(error: &Error) -> Option<&'static str> {
 }
 
 const NO_TOPIC: &str = "`klamm topic list` shows which there are, `klamm topic create` makes one";
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+
+    #[test]
+    fn a_refused_login_is_not_called_a_missing_broker() {
+        let refusal = io::Error::other("the broker refuses the login: wrong");
+        let failure = Failure::Cluster(Error::Unreachable {
+            addresses: "a:1".to_owned(),
+            reason: ConnectionError::Connect(Arc::new(refusal)),
+        });
+        let said = failure.in_words();
+        assert!(said.starts_with("a:1: the broker refuses the login"), "{said}");
+    }
+}

@@ -70,7 +70,9 @@ pub struct Sql {
 /// The first statement that fails. In a shell, errors are only printed.
 pub async fn run(arguments: Sql) -> Result<(), Failure> {
     let place = arguments.server.trim_end_matches('/').strip_prefix("http://");
-    let place = place.ok_or_else(|| Failure::Said("--server: http://HOST:PORT is expected".to_owned()))?;
+    let place = place.ok_or_else(|| {
+        Failure::Said("--server: http://HOST:PORT is expected; this command has no TLS".to_owned())
+    })?;
     let mut session = Session {
         place: place.to_owned(),
         login: arguments
@@ -298,6 +300,13 @@ impl Session {
             return Ok(answer);
         }
         let status = answer.status();
+        if status == hyper::StatusCode::UNAUTHORIZED {
+            return Err(Failure::Said(format!(
+                "SQL at {}: {}",
+                self.place,
+                Failure::HTTP_LOGIN
+            )));
+        }
         let said = answer.into_body().collect().await.map_err(|error| away(&error))?;
         let said: Value = serde_json::from_slice(&said.to_bytes()).unwrap_or_default();
         let message = said["message"].as_str();

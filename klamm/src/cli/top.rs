@@ -105,20 +105,36 @@ async fn look(admin: &[String], user: Option<&(String, Secret)>) -> Result<Look,
             }
             Err(error) => {
                 silent.push(name);
-                failed = Some(format!("{url}: {error}"));
+                failed = Some(explained(url, &error));
             }
         }
     }
     match failed {
-        Some(error) if brokers.is_empty() => Err(Failure::Said(format!(
-            "{error}\n--admin says where the admin port of a broker is (klamm.admin.listeners)"
-        ))),
+        Some(error) if brokers.is_empty() => Err(Failure::Said(error)),
         _ => Ok(Look {
             at: Instant::now(),
             brokers,
             silent,
         }),
     }
+}
+
+/// Why a port gave no metrics, and what may help.
+fn explained(url: &str, error: &str) -> String {
+    if error == "it answers 401" {
+        return format!("{url}: {}", Failure::HTTP_LOGIN);
+    }
+    // A port with TLS sends an alert to clients without it, or hangs up.
+    let signs = ["invalid HTTP", "connection closed", "connection error"];
+    let advice = match url.strip_prefix("http://") {
+        Some(place) if signs.iter().any(|sign| error.contains(*sign)) => {
+            format!("it may speak TLS: --admin https://{place}")
+        }
+        _ => Failure::certificate_advice(error)
+            .unwrap_or("--admin says where the admin port of a broker is (klamm.admin.listeners)")
+            .to_owned(),
+    };
+    format!("{url}: {error}\n{advice}")
 }
 
 /// Parses Prometheus' text format; ignores invalid lines.
@@ -154,6 +170,19 @@ fn parse_line(line: &str) -> Option<((String, Labels), f64)> {
 fn sheet(before: &Look, now: &Look, rows: usize) -> Sheet {
     let seconds = now.at.duration_since(before.at).as_secs_f64();
     let mut sheet = Sheet::default();
+    if let Some(problem) = now.brokers.values().find_map(missing_brokers) {
+        sheet.fact("problem", problem);
+    }
+    if now
+        .brokers
+        .values()
+        .any(|series| sum(series, "klamm_names_hidden") > 0.0)
+    {
+        sheet.fact(
+            "hidden",
+            "topics, groups and clients: name a --user who may see their names (docs/metrics.md)",
+        );
+    }
     let mut topics: BTreeMap<String, Topic> = BTreeMap::new();
     let mut lags: BTreeMap<(String, String), Behind> = BTreeMap::new();
     let mut clients: BTreeMap<String, Client> = BTreeMap::new();
@@ -183,7 +212,9 @@ fn sheet(before: &Look, now: &Look, rows: usize) -> Sheet {
                 "klamm_topic_fetched_bytes_total" => topic(&mut topics, &|topic| topic.bytes_out += passed()),
                 "klamm_topic_log_bytes" => topic(&mut topics, &|topic| topic.log_bytes += value),
                 "klamm_group_lag_records" => lag(&mut lags, &|lag| lag.records += value),
-                "klamm_group_lag_seconds" => lag(&mut lags, &|lag| lag.seconds = lag.seconds.max(*value)),
+                "klamm_group_lag_seconds" => lag(&mut lags, &|lag| {
+                    lag.seconds = Some(lag.seconds.unwrap_or(0.0).max(*value));
+                }),
                 "klamm_client_connections" => client(&mut clients, &|client| client.connections += value),
                 "klamm_client_requests_total" => client(&mut clients, &|client| client.requests += passed()),
                 "klamm_client_received_bytes_total" => {
@@ -199,7 +230,7 @@ fn sheet(before: &Look, now: &Look, rows: usize) -> Sheet {
     sheet.table("brokers", brokers(before, now, seconds));
 
     let mut behind: Vec<_> = lags.into_iter().collect();
-    behind.sort_by_key(|(_, lag)| Reverse((lag.seconds.to_bits(), lag.records.to_bits())));
+    behind.sort_by_key(|(_, lag)| Reverse((lag.seconds.unwrap_or(0.0).to_bits(), lag.records.to_bits())));
     let mut groups = Table::new(&["group", "topic", "seconds_behind", "records_behind", "members"]);
     for ((group, topic), lag) in behind.into_iter().take(rows) {
         let of_group = |((metric, labels), value): (&(String, Labels), &f64)| {
@@ -209,7 +240,7 @@ fn sheet(before: &Look, now: &Look, rows: usize) -> Sheet {
         groups.row([
             json!(group),
             json!(topic),
-            rounded(lag.seconds),
+            lag.seconds.map_or(Value::Null, rounded),
             rounded(lag.records),
             members.map_or(Value::Null, rounded),
         ]);
@@ -295,7 +326,7 @@ fn brokers(before: &Look, now: &Look, seconds: f64) -> Table {
         let rate = |metric: &str| (sum(series, metric) - sum(earlier, metric)).max(0.0) / seconds;
         table.row([
             json!(name),
-            json!(TROUBLES.get(trouble(series)).map_or("ok", |(_, state)| state)),
+            json!(state(series)),
             rounded(rate("klamm_produced_records_total")),
             rounded(rate("klamm_produced_bytes_total") / 1e6),
             rounded(rate("klamm_fetched_bytes_total") / 1e6),
@@ -324,6 +355,22 @@ fn trouble(series: &Series) -> usize {
     worst.unwrap_or(TROUBLES.len())
 }
 
+/// What a broker says about itself, or else about its cluster.
+fn state(series: &Series) -> &'static str {
+    match TROUBLES.get(trouble(series)) {
+        Some(&(_, state)) => state,
+        None if missing_brokers(series).is_some() => "brokers missing",
+        None => "ok",
+    }
+}
+
+/// The problem, if a broker knows of registered brokers that are not active.
+fn missing_brokers(series: &Series) -> Option<String> {
+    let (active, all) = (sum(series, "klamm_brokers_active"), sum(series, "klamm_brokers"));
+    (active < all)
+        .then(|| format!("{active} of {all} brokers take part: `klamm cluster` lists the active ones"))
+}
+
 /// A client id, summed over all brokers.
 #[derive(Default)]
 struct Client {
@@ -346,7 +393,8 @@ struct Topic {
 #[derive(Default)]
 struct Behind {
     records: f64,
-    seconds: f64,
+    /// `None` while the broker does not know the age of the records.
+    seconds: Option<f64>,
 }
 
 /// The sum over all labels.
@@ -368,6 +416,30 @@ fn rounded(value: f64) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_missing_broker_is_not_ok() {
+        assert_eq!(state(&parse("klamm_brokers 3\nklamm_brokers_active 3\n")), "ok");
+        let series = parse("klamm_brokers 3\nklamm_brokers_active 2\n");
+        assert_eq!(state(&series), "brokers missing");
+    }
+
+    #[test]
+    fn errors_say_what_may_help() {
+        for (url, error, advice) in [
+            ("http://a:1", "it answers 401", "--user NAME:PASSWORD"),
+            ("http://a:1", "invalid HTTP version parsed", "--admin https://a:1"),
+            (
+                "https://a:1",
+                "invalid peer certificate: UnknownIssuer",
+                "SSL_CERT_FILE",
+            ),
+            ("http://a:1", "Connection refused", "klamm.admin.listeners"),
+        ] {
+            let said = explained(url, error);
+            assert!(said.contains(advice), "{said}");
+        }
+    }
 
     #[test]
     fn metrics_are_read_as_they_are_written() {

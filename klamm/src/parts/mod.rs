@@ -147,8 +147,21 @@ impl Planned {
         self.connections = (all / doors.max(1)).max(1);
     }
 
+    /// Whether there is a key store for HTTP, but only listeners without TLS.
+    fn has_unused_keystore(&self) -> bool {
+        let of_parts = self.parts.iter().flat_map(|(_, settings)| &settings.listeners);
+        let mut listeners = self.admin.listeners.iter().chain(of_parts);
+        self.admin.tls.is_some() && !listeners.any(|listener| listener.tls)
+    }
+
     /// Opens the listeners. If one fails, that is logged, and the others and the broker continue.
     pub async fn start(self, server: &Server) -> Parts {
+        if self.has_unused_keystore() {
+            tracing::warn!(
+                "klamm.http.keystore.location is set, but no HTTP port uses TLS: its listener has to say https, \
+                 as in klamm.admin.listeners=https://:9644"
+            );
+        }
         let pipe = server.pipe();
         let connections = self.connections;
         // The broker asks the same registry that clients reach over HTTP, so the schemas are in memory once.
