@@ -12,7 +12,7 @@ use crate::LogKey;
 use crate::bug::Bug;
 use crate::compaction::COMPACTED_FILE;
 use crate::files::LazyFile;
-use crate::index::IndexPart;
+use crate::index::{IndexPart, OFFSET_ENTRY};
 use crate::segment::Segment;
 use crate::sys::{Fs, Mode, shortage};
 
@@ -20,10 +20,10 @@ use crate::sys::{Fs, Mode, shortage};
 const RESERVE_MIN: u64 = 64 * 1024;
 const RESERVE_MAX: u64 = 16 * 1024 * 1024;
 
-/// Index entries are written when the log has grown by this much. Written with their batches, they would triple the
-/// system calls of a small append. A reader walks over the batches behind the last entry, and recovery rebuilds the
-/// indexes of an active segment anyway.
-const INDEX_LAG_BYTES: u64 = 64 * 1024;
+/// The offset index is written in pieces of this size, and the time index with it. Written with their batches, the
+/// entries would triple the system calls of an append. A reader walks over the batches behind the last entry, and
+/// recovery rebuilds the indexes of an active segment anyway.
+const INDEX_PIECE_BYTES: u64 = 16 * OFFSET_ENTRY;
 
 /// Batches for the end of one segment.
 pub(crate) struct AppendJob {
@@ -198,7 +198,7 @@ fn append_indexes(fs: &dyn Fs, segment: &Segment, row: &[(u64, AppendJob)]) -> i
     // Recovery takes an empty index for a lost one, so the first entry does not wait.
     let is_due = last.seals
         || first.index.position == 0
-        || first.position / INDEX_LAG_BYTES != last.end() / INDEX_LAG_BYTES;
+        || first.index.position / INDEX_PIECE_BYTES != last.index.end() / INDEX_PIECE_BYTES;
     if is_due {
         let mut entries = unwritten.as_deref().cloned().unwrap_or_default();
         add_to(&mut entries);

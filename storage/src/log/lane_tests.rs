@@ -149,7 +149,7 @@ fn indexes_after(mut meddle: impl FnMut(&mut Bench, i64)) -> [Vec<u8>; 2] {
 }
 
 #[test]
-fn index_entries_reach_their_files_once_for_each_64_kib_of_the_log() {
+fn index_entries_reach_their_files_sixteen_at_a_time() {
     let mut lengths = Vec::new();
     let [index, _] = indexes_after(|bench, number| {
         if number > 0 {
@@ -157,7 +157,7 @@ fn index_entries_reach_their_files_once_for_each_64_kib_of_the_log() {
         }
     });
     lengths.dedup();
-    assert_eq!(lengths, [0, 8, 120, 240, 360]);
+    assert_eq!(lengths, [0, 8, 128, 256, 384]);
     assert_eq!(index.len(), 49 * 8, "a close writes the rest");
 }
 
@@ -166,13 +166,13 @@ fn an_append_that_finds_no_room_leaves_the_indexes_as_if_it_had_not_been_tried()
     let undisturbed = indexes_after(|_, _| {});
     for call in 0..3 {
         let disturbed = indexes_after(|bench, number| {
-            if number != 30 {
+            if number != 64 {
                 return;
             }
             let end = bench.log.log_end_offset();
             bench.fs.fail_call(bench.fs.calls() + call, Fault::NoSpace);
-            // It crosses a multiple of 64 KiB, so that its round writes the log and both indexes.
-            bench.append(vec![batch(&[9; 70_000], 5000)]);
+            // It gets the sixteenth entry, so that its round writes the log and both indexes.
+            bench.append(vec![batch(&[9; 1000], 5000)]);
             bench.settle();
             assert_eq!(bench.log.log_end_offset(), end, "call {call} did not fail");
         });

@@ -113,6 +113,20 @@ fn a_last_write_that_is_torn_at_any_byte_leaves_the_batches_before_it() {
         schedule.open(false).unwrap();
         schedule.append();
         schedule.append_batches(vec![transactional(5)]);
+        // The next entry completes a piece of the index, so that the lane writes it.
+        while schedule
+            .bench
+            .as_ref()
+            .expect("open")
+            .log
+            .active()
+            .1
+            .shape
+            .index_len
+            < 15 * 8
+        {
+            schedule.append_batches(vec![crate::log::tests::batch(b"filler", 1000)]);
+        }
         schedule.settle();
         let before = schedule.content.len();
         schedule.append();
