@@ -592,6 +592,9 @@ impl Session {
             self.frame_progress = Instant::now();
         }
         let received = !frames.is_empty();
+        if wants == Wants::Readable && self.reader.is_amid_frame() {
+            self.stream.acknowledge();
+        }
         for received in frames {
             self.driver.meters.received(received.frame.len());
             self.underway.push_back(Underway {

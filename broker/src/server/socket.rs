@@ -56,6 +56,19 @@ impl Socket {
         }
     }
 
+    /// Sends TCP's acknowledgement of what was read at once. The kernel would wait up to 40 ms for an answer to carry it,
+    /// while a client with Nagle's algorithm holds the rest of its request back until it comes.
+    pub(super) fn acknowledge(&self) {
+        let stream = match self {
+            Socket::Tcp(stream) => stream,
+            Socket::Tls(socket) => socket.stream(),
+            Socket::Pipe(_) => return,
+        };
+        // If the connection is broken, the next read says so.
+        #[cfg(target_os = "linux")]
+        let _ = stream.set_quickack(true);
+    }
+
     /// Announces the end of the stream where its protocol has a message for that. Dropping the socket closes it.
     pub(super) fn close(&mut self) {
         if let Socket::Tls(socket) = self {
