@@ -27,7 +27,8 @@ WORKLOADS = {
 PLAIN = "1 KiB random plain"
 PACED_RATE = 20_000
 IDLE_CONNECTIONS = 5_000
-CRASHED_PARTITIONS = 20_000
+CRASHED_PARTITIONS = 30_000
+TOPIC_PARTITIONS_MAX = 10_000
 # A broker sustains a rate if the p99 stays below this. The search begins at twice the paced rate.
 SUSTAINED_MS = 200
 RATE_STEP = 1.5
@@ -221,8 +222,8 @@ class Round:
         if others or not isinstance(broker, brokers.Klamm):
             return
         most_mib, topic = self.most_mib, self.topic("after-crash")
-        crashed = self.topic("crashed", CRASHED_PARTITIONS)
-        self.load(crashed, "spread", partitions=CRASHED_PARTITIONS)
+        for number in range(CRASHED_PARTITIONS // TOPIC_PARTITIONS_MAX):
+            self.load(self.topic(f"crashed-{number}", TOPIC_PARTITIONS_MAX), "spread", partitions=TOPIC_PARTITIONS_MAX)
         broker.kill9()
         broker.start()
         self.paced(f"while {CRASHED_PARTITIONS:,} logs are recovered", topic)
