@@ -22,6 +22,8 @@ pytestmark = pytest.mark.skipif(kafka_launcher() is None, reason="KLAMM_KAFKA na
 
 KINDS = [".log", ".index", ".timeindex", ".txnindex", ".snapshot"]
 INDEX_INTERVAL_BYTES = 4096
+# So many of the newest entries of an active segment may not be in its file yet (docs/formats.md).
+UNWRITTEN_ENTRIES = 15
 
 # Said of the first record of every .log file but that with offset 0 (Kafka 4.3): it means nothing.
 FIRST_IN_FILE = re.compile(r"Non-consecutive offsets in .*\n  -1 is followed by \d+\n(?!  )")
@@ -53,8 +55,10 @@ class Look:
     name where it is not the tool's own.
     """
 
-    def __init__(self, directory, bases=None, torn=False):
-        """Looks at the segments with these base offsets, or all. `torn`: the last one may end inside a batch."""
+    def __init__(self, directory, bases=None, torn=False, active=False):
+        """Looks at the segments with these base offsets, or all. `torn`: the last one may end inside a batch. `active`:
+        the last one was not closed."""
+        self.active = active
         paths = sorted(path for path in directory.iterdir() if path.suffix in KINDS)
         self.paths = [path for path in paths if bases is None or path.stem in bases]
         self.sizes = {path.name: path.stat().st_size for path in self.paths}
@@ -108,8 +112,12 @@ class Look:
         self._expect(base + ".index", found, sorted(set(found) & places), "entries that name batches, ascending")
         end = sum(batch["size"] for batch in batches)
         stops = [0, *(position for _, position in found), end]
-        widest = max(after - before for before, after in zip(stops, stops[1:]))
-        if widest > INDEX_INTERVAL_BYTES + max((batch["size"] for batch in batches), default=0):
+        gaps = [after - before for before, after in zip(stops, stops[1:])]
+        allowed = INDEX_INTERVAL_BYTES + max((batch["size"] for batch in batches), default=0)
+        if self.active and not sealed:
+            gaps[-1] -= UNWRITTEN_ENTRIES * allowed
+        widest = max(gaps)
+        if widest > allowed:
             self.complaints.append(f"{base}.index: {widest} bytes without an entry")
 
         times = {(batch["CreateTime"], batch["lastOffset"]) for batch in batches}
@@ -251,7 +259,7 @@ def test_kafka_reads_every_file_of_a_broker_that_runs_is_killed_and_comes_back(o
     assert len(segments()) >= 3, "several segments"
     for base in segments()[1:]:
         eventually((directory / f"{base}.snapshot").exists, f"the producers at {base}")
-    running = Look(directory)
+    running = Look(directory, active=True)
     assert running.complaints == []
     assert work.acknowledged == running.records
     assert {path.suffix for path in running.paths if running.rows(path.name)} == set(KINDS)
@@ -263,7 +271,7 @@ def test_kafka_reads_every_file_of_a_broker_that_runs_is_killed_and_comes_back(o
         eventually(lambda: len(work.acknowledged) >= enough, "the producers go on")
         own_broker.kill9()
         work.stopping = True
-    killed = Look(directory, torn=True)
+    killed = Look(directory, torn=True, active=True)
     assert killed.complaints == [], "as the kill left them"
     assert work.acknowledged.items() <= killed.records.items()
 
