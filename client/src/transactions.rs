@@ -177,7 +177,7 @@ impl TransactionalProducer {
             return Err(error);
         }
         let next = self.end(true).await?;
-        self.began_anew(next.unwrap_or(self.identity)).await
+        self.began_anew(next.unwrap_or(self.identity))
     }
 
     /// Aborts the transaction.
@@ -189,10 +189,10 @@ impl TransactionalProducer {
         if !self.begun {
             return Ok(());
         }
-        self.producer.give_up().await?;
+        self.producer.give_up()?;
         self.producer.settle().await?;
         match self.end(false).await {
-            Ok(Some(next)) => self.began_anew(next).await,
+            Ok(Some(next)) => self.began_anew(next),
             Ok(None) => self.take_identity().await,
             // The coordinator knows no open transaction: none was begun there, or it timed out.
             Err(error) if error.code() == Some(ErrorCode::INVALID_TXN_STATE) => self.take_identity().await,
@@ -220,15 +220,15 @@ impl TransactionalProducer {
             id: answer.producer_id,
             epoch: answer.producer_epoch,
         };
-        self.began_anew(identity).await
+        self.began_anew(identity)
     }
 
-    async fn began_anew(&mut self, identity: Identity) -> Result<(), Error> {
+    fn began_anew(&mut self, identity: Identity) -> Result<(), Error> {
         self.identity = identity;
         self.begun = false;
         self.partitions.clear();
         self.groups.clear();
-        self.producer.identify(identity).await
+        self.producer.identify(identity)
     }
 
     /// Ends the transaction; returns the identity for the next one, if the answer has it.

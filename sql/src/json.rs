@@ -107,6 +107,12 @@ pub fn string(text: &str) -> Option<Cow<'_, str>> {
     if !text.trim_ascii_start().starts_with('"') {
         return None;
     }
+    // Most strings have no escapes, and need no parser.
+    let inner = text.strip_prefix('"').and_then(|rest| rest.strip_suffix('"'));
+    let is_plain = |inner: &&str| !inner.bytes().any(|byte| matches!(byte, ..b' ' | b'"' | b'\\'));
+    if let Some(inner) = inner.filter(is_plain) {
+        return Some(Cow::Borrowed(inner));
+    }
     serde_json::from_str::<Borrowed<'_>>(text).ok().map(|text| text.0)
 }
 

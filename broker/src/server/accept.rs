@@ -198,10 +198,10 @@ pub(super) struct Gate {
 
 #[derive(Default)]
 struct Inside {
-    all: usize,
-    /// Connections from inside the process.
+    clients: usize,
+    nodes: usize,
     pipes: usize,
-    by_ip: BTreeMap<IpAddr, usize>,
+    by_origin: BTreeMap<Origin, usize>,
     /// Connections beyond the limits, the oldest first.
     guests: VecDeque<AbortHandle>,
     /// How many connections addresses with a quota have opened lately.
@@ -218,42 +218,78 @@ const GUESTS_MAX: usize = 8;
 /// once.
 const HELD_MAX: usize = 100;
 
+/// Connections of other nodes that are accepted even if clients have taken all descriptors for connections. They come
+/// from the broker's own descriptors.
+const NODES_RESERVED: usize = 16;
+
+/// Most connections on a controller's listeners. One address gets half of them, so that it cannot keep the nodes out.
+const NODES_MAX: usize = 4096;
+
+/// Where a connection comes from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Origin {
+    /// A listener for clients.
+    Client(IpAddr),
+    /// A controller's listener.
+    Node(IpAddr),
+    /// This process.
+    Pipe,
+}
+
+impl Inside {
+    /// The counter of all connections of this kind.
+    fn count(&mut self, origin: Origin) -> &mut usize {
+        match origin {
+            Origin::Client(_) => &mut self.clients,
+            Origin::Node(_) => &mut self.nodes,
+            Origin::Pipe => &mut self.pipes,
+        }
+    }
+
+    /// The descriptors that are left for connections of clients, open ones included.
+    fn descriptors(&self, config: &BrokerConfig) -> usize {
+        let others = self.pipes + self.nodes.saturating_sub(NODES_RESERVED);
+        config.connections_possible.saturating_sub(others)
+    }
+}
+
 impl Gate {
-    /// Counts a connection, unless there are too many. Those from inside the process have no address and take no place
-    /// from clients; only the limit of descriptors applies to them.
-    fn enter(self: &Arc<Self>, ip: Option<IpAddr>, config: &BrokerConfig) -> Result<Pass, Ending> {
+    /// Counts a connection, unless there are too many. `max.connections` applies to clients alone.
+    fn enter(self: &Arc<Self>, origin: Origin, config: &BrokerConfig) -> Result<Pass, Ending> {
         let limits = &config.network;
         let mut inside = self.inside();
-        if inside.all + inside.pipes >= config.connections_possible {
+        let is_reserved = matches!(origin, Origin::Node(_)) && inside.nodes < NODES_RESERVED;
+        if inside.clients >= inside.descriptors(config) && !is_reserved {
             return Err(Ending::NoDescriptors);
         }
-        let Some(ip) = ip else {
-            inside.pipes += 1;
-            let gate = Arc::clone(self);
-            return Ok(Pass { gate, ip });
-        };
-        if inside.all >= limits.max_connections {
-            return Err(Ending::TooMany);
+        let of_origin = inside.by_origin.get(&origin).copied().unwrap_or(0);
+        match origin {
+            Origin::Client(_) if inside.clients >= limits.max_connections => return Err(Ending::TooMany),
+            Origin::Client(ip) => {
+                let special = limits.max_connections_per_ip_overrides.get(&ip.to_string());
+                if of_origin >= special.copied().unwrap_or(limits.max_connections_per_ip) {
+                    return Err(Ending::TooManyOfIp);
+                }
+            }
+            Origin::Node(_) => {
+                let most = (config.connections_possible / 4).clamp(2 * NODES_RESERVED, NODES_MAX);
+                if inside.nodes >= most || of_origin >= most / 2 {
+                    return Err(Ending::TooManyNodes);
+                }
+            }
+            Origin::Pipe => {}
         }
-        let special = limits.max_connections_per_ip_overrides.get(&ip.to_string());
-        let limit = special.copied().unwrap_or(limits.max_connections_per_ip);
-        if inside.by_ip.get(&ip).copied().unwrap_or(0) >= limit {
-            return Err(Ending::TooManyOfIp);
-        }
-        *inside.by_ip.entry(ip).or_default() += 1;
-        inside.all += 1;
-        Ok(Pass {
-            gate: Arc::clone(self),
-            ip: Some(ip),
-        })
+        inside.by_origin.insert(origin, of_origin + 1);
+        *inside.count(origin) += 1;
+        let gate = Arc::clone(self);
+        Ok(Pass { gate, origin })
     }
 
     /// How many further connections of clients would be accepted, and how many in all.
     pub(super) fn places(&self, config: &BrokerConfig) -> (usize, usize) {
         let inside = self.inside();
-        let most = config.connections_possible.saturating_sub(inside.pipes);
-        let most = most.min(config.network.max_connections);
-        (most.saturating_sub(inside.all), most)
+        let most = inside.descriptors(config).min(config.network.max_connections);
+        (most.saturating_sub(inside.clients), most)
     }
 
     /// How long an address that opens connections faster than its quota allows has to wait (KIP-612); 0 if it need not.
@@ -296,21 +332,17 @@ fn add(tasks: &mut VecDeque<AbortHandle>, most: usize, task: AbortHandle) {
 /// One counted connection; dropping it frees the place.
 struct Pass {
     gate: Arc<Gate>,
-    ip: Option<IpAddr>,
+    origin: Origin,
 }
 
 impl Drop for Pass {
     fn drop(&mut self) {
         let mut inside = self.gate.inside();
-        let Some(ip) = self.ip else {
-            inside.pipes -= 1;
-            return;
-        };
-        inside.all -= 1;
-        if let Some(of_ip) = inside.by_ip.get_mut(&ip) {
-            *of_ip -= 1;
-            if *of_ip == 0 {
-                inside.by_ip.remove(&ip);
+        *inside.count(self.origin) -= 1;
+        if let Some(count) = inside.by_origin.get_mut(&self.origin) {
+            *count -= 1;
+            if *count == 0 {
+                inside.by_origin.remove(&self.origin);
             }
         }
     }
@@ -358,10 +390,11 @@ fn admit(stream: TcpStream, peer: SocketAddr, name: &Arc<str>, driver: &Arc<Driv
     if stream.set_nodelay(true).is_err() {
         return;
     }
-    // Connections of other nodes are not counted among those of clients.
-    let is_client = !driver.config().cluster.is_for_nodes(name);
-    let ip = is_client.then(|| peer.ip().to_canonical());
-    let wait_ms = ip.map_or(0, |ip| gate.wait_ms(ip, driver));
+    let ip = peer.ip().to_canonical();
+    let (origin, wait_ms) = match driver.config().cluster.is_for_nodes(name) {
+        true => (Origin::Node(ip), 0),
+        false => (Origin::Client(ip), gate.wait_ms(ip, driver)),
+    };
     if wait_ms > 0 {
         let (address, software) = (peer, None);
         driver
@@ -376,10 +409,10 @@ fn admit(stream: TcpStream, peer: SocketAddr, name: &Arc<str>, driver: &Arc<Driv
     let arrival = Arrival::Network {
         stream,
         listener: Arc::clone(name),
-        peer: SocketAddr::new(peer.ip().to_canonical(), peer.port()),
+        peer: SocketAddr::new(ip, peer.port()),
         local,
     };
-    enter(ip, arrival, driver, gate);
+    enter(origin, arrival, driver, gate);
 }
 
 /// A connection whose client is not known yet.
@@ -442,8 +475,8 @@ impl Arrival {
 }
 
 /// Serves a connection in a task of its own; as a guest if there are too many.
-fn enter(ip: Option<IpAddr>, arrival: Arrival, driver: &Arc<Driver>, gate: &Arc<Gate>) {
-    let (pass, beyond) = match gate.enter(ip, &driver.config()) {
+fn enter(origin: Origin, arrival: Arrival, driver: &Arc<Driver>, gate: &Arc<Gate>) {
+    let (pass, beyond) = match gate.enter(origin, &driver.config()) {
         Ok(pass) => (Some(pass), None),
         Err(ending) => (None, Some(ending)),
     };
@@ -577,7 +610,7 @@ impl Pipe {
             info: Box::new(info),
             logs_in: self.logs_in,
         };
-        enter(None, arrival, &self.driver, &self.gate);
+        enter(Origin::Pipe, arrival, &self.driver, &self.gate);
         Ok(ours)
     }
 }
@@ -596,19 +629,40 @@ mod tests {
             .network
             .max_connections_per_ip_overrides
             .insert("192.0.2.2".into(), 2);
-        let [one, two, three] = [1, 2, 3].map(|last| Some(IpAddr::from([192, 0, 2, last])));
+        let [one, two, three] = [1, 2, 3].map(|last| Origin::Client([192, 0, 2, last].into()));
         let first = gate.enter(one, &limits).unwrap();
         assert!(matches!(gate.enter(one, &limits), Err(Ending::TooManyOfIp)));
         let _second = gate.enter(two, &limits).unwrap();
         let _third = gate.enter(two, &limits).unwrap();
         assert!(matches!(gate.enter(three, &limits), Err(Ending::TooMany)));
-        let pipe = gate.enter(None, &limits);
+        let pipe = gate.enter(Origin::Pipe, &limits);
         assert!(pipe.is_ok(), "what comes from inside takes no place from clients");
         drop(pipe);
         limits.connections_possible = 3;
         assert!(matches!(gate.enter(three, &limits), Err(Ending::NoDescriptors)));
         drop(first);
         assert!(gate.enter(three, &limits).is_ok());
+    }
+
+    #[test]
+    fn a_flood_on_one_port_keeps_neither_nodes_nor_clients_out() {
+        let limits = BrokerConfig {
+            connections_possible: 400,
+            ..BrokerConfig::default()
+        };
+        let [hostile, honest] = [1, 2].map(|last| IpAddr::from([192, 0, 2, last]));
+        for (flood, passes, other) in [
+            (Origin::Node(hostile), 50, Origin::Node(honest)),
+            (Origin::Node(hostile), 50, Origin::Client(honest)),
+            (Origin::Client(hostile), 400, Origin::Node(honest)),
+        ] {
+            let gate = Arc::new(Gate::default());
+            let held: Vec<_> = (0..1000)
+                .filter_map(|_| gate.enter(flood, &limits).ok())
+                .collect();
+            assert_eq!(held.len(), passes);
+            assert!(gate.enter(other, &limits).is_ok(), "{other:?} beside {flood:?}");
+        }
     }
 
     #[tokio::test]

@@ -79,6 +79,8 @@ pub(super) enum Ending {
     TooMany,
     #[error("there are already max.connections.per.ip connections from this address")]
     TooManyOfIp,
+    #[error("the controller's listener has too many connections, in all or from this address")]
+    TooManyNodes,
     #[error("this address opens connections faster than its quota of connection_creation_rate")]
     TooOften,
     #[error(
@@ -145,7 +147,7 @@ impl Ending {
             Ending::HalfFrame => 8,
             Ending::SlowSender => 9,
             Ending::SlowReader | Ending::Unread => 10,
-            Ending::TooMany | Ending::TooManyOfIp | Ending::NoDescriptors => 11,
+            Ending::TooMany | Ending::TooManyOfIp | Ending::TooManyNodes | Ending::NoDescriptors => 11,
             Ending::UnacknowledgedProduceFailed => 12,
             Ending::Shutdown => 13,
             Ending::Tls(_) => 14,

@@ -27,7 +27,7 @@ use super::spans::Spans;
 use crate::config::{BrokerConfig, NetworkConfig};
 use crate::job::JobKind;
 use crate::loggers::Loggers;
-use crate::router::Outbound;
+use crate::router::{Outbound, served};
 use crate::{CloseReason, ConnectionId, ConnectionInfo, Effect, Event, Job, LaneId, Node, Now, Stage};
 
 /// Jobs of one log directory that run at the same time: a directory that stalls must not use up the threads that others
@@ -45,6 +45,24 @@ const MATCH_JOBS: usize = 1;
 
 /// Jobs without disk access that run at the same time. Each may need some hundred MiB and a whole processor.
 const COMPUTE_JOBS: usize = 2;
+
+/// Events that take this long are logged at the level debug: all other clients wait for them.
+const LONG_EVENT_MS: u64 = 5;
+
+/// What an event is called in the log.
+fn kind_of(event: &Event) -> &'static str {
+    match event {
+        Event::Request(_, inbound) => {
+            served(inbound.header.api_key).map_or("a node's request", |api| api.name)
+        }
+        Event::Connected(..) | Event::Disconnected(_) => "a connection's start or end",
+        Event::Lane(..) => "a lane's report",
+        Event::Job(_) => "a job's result",
+        Event::Reply(_) => "another node's answer",
+        Event::Tick => "a deadline",
+        Event::Shutdown => "the shutdown",
+    }
+}
 
 /// Threads that jobs take at most, with so many log directories.
 pub(super) fn job_threads(log_dirs: usize) -> usize {
@@ -252,7 +270,13 @@ impl Driver {
             let Ok(mut node) = self.node.lock() else {
                 std::process::abort()
             };
-            node.handle(self.now(), event, &mut effects);
+            let (now, kind) = (self.now(), kind_of(&event));
+            node.handle(now, event, &mut effects);
+            if tracing::enabled!(tracing::Level::DEBUG)
+                && let took_ms @ LONG_EVENT_MS.. = self.elapsed_ms() - now.elapsed_ms
+            {
+                tracing::debug!("{kind} held the lock around the core for {took_ms} ms");
+            }
             self.note_stages(&effects);
             // Submitted under the lock, so that a lane gets its work in the order in which the core decided it.
             effects.retain_mut(|effect| match effect {

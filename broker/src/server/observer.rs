@@ -19,6 +19,9 @@ use crate::node::survey::{Survey, Times, Unread};
 /// How long to wait for the disk to tell the age of lags. What comes later is part of the next look.
 const READING: Duration = Duration::from_millis(200);
 
+/// How long a survey keeps its thread. Giving it up wakes another thread, which costs as much as a step.
+const TURN: Duration = Duration::from_micros(300);
+
 /// Looks at a running broker from inside its process.
 #[derive(Clone)]
 pub struct Observer {
@@ -118,8 +121,12 @@ impl Observer {
         let mut reading = self.times.lock().await;
         reading.gather().await;
         let mut survey = Survey::new(std::mem::take(&mut reading.known));
+        let mut turn = Instant::now();
         while driver.look(|node| node.survey(&mut survey)) {
-            tokio::task::yield_now().await;
+            if turn.elapsed() >= TURN {
+                tokio::task::yield_now().await;
+                turn = Instant::now();
+            }
         }
         survey.count_leaderless();
         let unread = survey.take_unread();

@@ -9,16 +9,8 @@ use klamm_protocol::{Records, Str};
 
 use super::ConsumedRecord;
 
-/// The result for one partition.
-#[derive(Debug, Default)]
-pub(super) struct Fetched {
-    /// In order of their offsets.
-    pub records: Vec<ConsumedRecord>,
-    /// Where to continue; `None` if there was no record.
-    pub next_offset: Option<i64>,
-}
-
-/// Decodes the records from `offset` on.
+/// Decodes the records from `offset` on, and adds them to `records`. Returns where to continue; `None` if there was no
+/// batch.
 ///
 /// Skips earlier records: an answer begins with the whole batch that holds the offset. It may end in the middle of a
 /// batch. Skips the records of the `aborted` transactions, each up to its marker (KIP-98), and all control records.
@@ -30,19 +22,20 @@ pub(super) fn read(
     topic: &Str,
     partition: i32,
     offset: i64,
-    records: &Records,
+    batches: &Records,
     aborted: &[AbortedTransaction],
-) -> Result<Fetched, String> {
+    records: &mut Vec<ConsumedRecord>,
+) -> Result<Option<i64>, String> {
     let mut aborted: Vec<(i64, i64)> = aborted.iter().map(|a| (a.first_offset, a.producer_id)).collect();
     aborted.sort_unstable();
     let mut upcoming = aborted.into_iter().peekable();
     let mut aborting = BTreeSet::new();
-    let mut fetched = Fetched::default();
-    for batch in Batches::new(records.to_bytes()) {
+    let mut next_offset = None;
+    for batch in Batches::new(batches.to_bytes()) {
         let batch = match batch {
             Ok(batch) => batch,
-            Err(BatchError::Truncated { .. }) if fetched.next_offset.is_some() => break,
-            Err(error) if fetched.next_offset.is_none() => return Err(error.to_string()),
+            Err(BatchError::Truncated { .. }) if next_offset.is_some() => break,
+            Err(error) if next_offset.is_none() => return Err(error.to_string()),
             Err(_) => break,
         };
         let header = batch.header();
@@ -54,25 +47,25 @@ pub(super) fn read(
                 aborting.remove(&header.producer_id);
             }
         } else if !(header.is_transactional() && aborting.contains(&header.producer_id)) {
-            match records_of(topic, partition, offset, &batch) {
-                Ok(records) => fetched.records.extend(records),
-                Err(error) if fetched.next_offset.is_none() => return Err(error),
-                Err(_) => break,
+            let before = records.len();
+            if let Err(error) = add_records(topic, partition, offset, &batch, records) {
+                records.truncate(before);
+                return next_offset.map(Some).ok_or(error);
             }
         }
-        fetched.next_offset = Some(header.last_offset().saturating_add(1).max(offset));
+        next_offset = Some(header.last_offset().saturating_add(1).max(offset));
     }
-    Ok(fetched)
+    Ok(next_offset)
 }
 
-fn records_of(
+fn add_records(
     topic: &Str,
     partition: i32,
     offset: i64,
     batch: &Batch,
-) -> Result<Vec<ConsumedRecord>, String> {
+    records: &mut Vec<ConsumedRecord>,
+) -> Result<(), String> {
     let base_offset = batch.header().base_offset;
-    let mut records = Vec::new();
     for record in batch
         .records(INFLATE_LIMIT_BYTES)
         .map_err(|error| error.to_string())?
@@ -92,7 +85,7 @@ fn records_of(
             headers: record.headers,
         });
     }
-    Ok(records)
+    Ok(())
 }
 
 #[cfg(test)]
@@ -129,14 +122,15 @@ mod tests {
                 first_offset,
             })
             .collect();
-        let fetched = read(&"t".into(), 0, offset, &records, &aborted).unwrap();
+        let mut fetched = Vec::new();
+        let next_offset = read(&"t".into(), 0, offset, &records, &aborted, &mut fetched).unwrap();
         let value = |record: &ConsumedRecord| {
             let value = String::from_utf8(record.value.clone().unwrap().to_vec()).unwrap();
             format!("{}{value}", record.offset)
         };
         (
-            fetched.records.iter().map(value).collect::<Vec<_>>().join(" "),
-            fetched.next_offset,
+            fetched.iter().map(value).collect::<Vec<_>>().join(" "),
+            next_offset,
         )
     }
 
@@ -172,7 +166,8 @@ mod tests {
             reads(0, &[batch(0, None, &["a"]), bad.clone()], &[]),
             ("0a".into(), Some(1))
         );
-        let error = read(&"t".into(), 0, 1, &Records::from_parts(vec![bad]), &[]).unwrap_err();
+        let bad = Records::from_parts(vec![bad]);
+        let error = read(&"t".into(), 0, 1, &bad, &[], &mut Vec::new()).unwrap_err();
         assert!(error.contains("CRC"), "{error}");
     }
 }

@@ -699,9 +699,10 @@ impl Consumer {
                     asked,
                     &data.records.unwrap_or_default(),
                     &aborted,
+                    &mut records,
                 );
-                let read = match read {
-                    Ok(read) => read,
+                let next_offset = match read {
+                    Ok(next_offset) => next_offset,
                     Err(reason) => {
                         position.not_before = Instant::now() + BACKOFF;
                         self.failed.get_or_insert(Error::Records {
@@ -713,16 +714,15 @@ impl Consumer {
                         continue;
                     }
                 };
-                if read.next_offset.is_some() {
+                if next_offset.is_some() {
                     position.served = Some(Instant::now());
                 }
-                position.next = Ok(read.next_offset.unwrap_or(asked));
+                position.next = Ok(next_offset.unwrap_or(asked));
                 position.readable_end = if self.options.read_committed {
                     data.last_stable_offset
                 } else {
                     data.high_watermark
                 };
-                records.extend(read.records);
             }
         }
         Ok(records)

@@ -53,18 +53,19 @@ pub enum Outcome {
     Refused(Error),
 }
 
-/// The result for a record's sender: its offset, or an error. `W` identifies the sender.
+/// The result of a batch: its first offset (-1 if that is unknown), or an error. `W` stands for the senders of its records.
 pub type Told<W> = (W, Result<i64, Error>);
 
 struct Forming<W> {
     builder: BatchBuilder,
-    waiting: Vec<W>,
+    records: i32,
+    waiting: W,
     since: Duration,
 }
 
 struct Sending<W> {
     batch: Batch,
-    waiting: Vec<W>,
+    waiting: W,
     since: Duration,
     on_its_way: bool,
     not_before: Duration,
@@ -109,20 +110,24 @@ impl<W> Batches<W> {
         }
     }
 
-    /// Adds a record to the batch of its partition.
-    pub fn add(&mut self, place: Place, record: &ProducerRecord, unix_ms: i64, waiting: W, now: Duration) {
-        let Limits {
-            batch_bytes,
-            compression,
-            ..
-        } = self.limits;
+    /// Adds a record to the last batch of its partition. If it needs a new batch, `begin` gives that its `W` and its time.
+    /// Returns the batch's `W`, and the record's number in the batch.
+    pub fn add(
+        &mut self,
+        place: Place,
+        record: &ProducerRecord,
+        timestamp_ms: i64,
+        begin: impl FnOnce() -> (W, Duration),
+    ) -> (&mut W, i32) {
         let queue = self.queues.entry(place).or_default();
-        let full = |batch: &&mut Forming<W>| batch.builder.size() + record.size_bytes() <= batch_bytes;
-        if queue.forming.back_mut().filter(full).is_none() {
+        let fits = |batch: &Forming<W>| batch.builder.size() + record.size_bytes() <= self.limits.batch_bytes;
+        if !queue.forming.back().is_some_and(fits) {
+            let (waiting, since) = begin();
             queue.forming.push_back(Forming {
-                builder: BatchBuilder::new(compression),
-                waiting: Vec::new(),
-                since: now,
+                builder: BatchBuilder::new(self.limits.compression),
+                records: 0,
+                waiting,
+                since,
             });
         }
         let batch = queue.forming.back_mut().expect("one was put there");
@@ -131,12 +136,12 @@ impl<W> Batches<W> {
             .iter()
             .map(|(name, value)| (&**name, value.as_deref()))
             .collect();
-        let timestamp_ms = record.timestamp_ms.unwrap_or(unix_ms);
         let (key, value) = (record.key.as_deref(), record.value.as_deref());
         batch
             .builder
             .append_with_headers(timestamp_ms, key, value, &headers);
-        batch.waiting.push(waiting);
+        batch.records += 1;
+        (&mut batch.waiting, batch.records - 1)
     }
 
     /// Whether batches could be sent, but lack an identity.
@@ -163,9 +168,9 @@ impl<W> Batches<W> {
         let mut waiting = Vec::new();
         for queue in self.queues.values_mut() {
             if let Some(sending) = queue.sending.take_if(|sending| !sending.on_its_way) {
-                waiting.extend(sending.waiting);
+                waiting.push(sending.waiting);
             }
-            waiting.extend(queue.forming.drain(..).flat_map(|batch| batch.waiting));
+            waiting.extend(queue.forming.drain(..).map(|batch| batch.waiting));
         }
         waiting
             .into_iter()
@@ -182,11 +187,12 @@ impl<W> Batches<W> {
         ready.map(|(place, _)| place.clone()).collect()
     }
 
-    /// When the next batch can be sent.
-    pub fn next_due(&self, hurry: bool) -> Option<Duration> {
+    /// When the next batch can be sent, of those that cannot be sent now.
+    pub fn next_due(&self, now: Duration, hurry: bool) -> Option<Duration> {
         self.queues
             .values()
             .filter_map(|queue| self.due(queue, hurry))
+            .filter(|due| *due > now)
             .min()
     }
 
@@ -196,7 +202,7 @@ impl<W> Batches<W> {
             Some(sending) => Some(sending.not_before),
             None => {
                 let first = queue.forming.front()?;
-                let closed = queue.forming.len() > 1 || first.builder.size() >= self.limits.batch_bytes;
+                let closed = queue.forming.len() > 1;
                 let linger = if closed || hurry {
                     Duration::ZERO
                 } else {
@@ -237,28 +243,20 @@ impl<W> Batches<W> {
         Some(sending.batch.clone())
     }
 
-    /// Takes the result of the batch in flight; returns the results for its records.
-    pub fn done(&mut self, place: &Place, outcome: Outcome, now: Duration) -> Vec<Told<W>> {
-        let Some(queue) = self.queues.get_mut(place) else {
-            return Vec::new();
-        };
-        let Some(mut sending) = queue.sending.take() else {
-            return Vec::new();
-        };
+    /// Takes the result of the batch in flight. Returns `None` if the batch is to be sent again.
+    pub fn done(&mut self, place: &Place, outcome: Outcome, now: Duration) -> Option<Told<W>> {
+        let queue = self.queues.get_mut(place)?;
+        let mut sending = queue.sending.take()?;
         let error = match outcome {
             Outcome::Written(base_offset) => {
                 if let Some((_, sequence)) = &mut queue.sequence {
                     *sequence = add_sequence(*sequence, sending.batch.header().record_count);
                 }
-                let offset = |i: i64| if base_offset < 0 { -1 } else { base_offset + i };
                 if queue.forming.is_empty() {
                     // Only the sequence has to be kept.
                     queue.forming.shrink_to_fit();
                 }
-                return (0..)
-                    .zip(sending.waiting)
-                    .map(|(i, waiting)| (waiting, Ok(offset(i))))
-                    .collect();
+                return Some((sending.waiting, Ok(base_offset)));
             }
             Outcome::Again(error) => {
                 let after = now.saturating_sub(sending.since);
@@ -266,7 +264,7 @@ impl<W> Batches<W> {
                     sending.on_its_way = false;
                     sending.not_before = now + self.limits.backoff;
                     queue.sending = Some(sending);
-                    return Vec::new();
+                    return None;
                 }
                 // It is unknown whether the batch was written, so its sequence cannot be given to another one.
                 self.identity = None;
@@ -284,11 +282,7 @@ impl<W> Batches<W> {
                 error
             }
         };
-        sending
-            .waiting
-            .into_iter()
-            .map(|waiting| (waiting, Err(error.clone())))
-            .collect()
+        Some((sending.waiting, Err(error)))
     }
 
     /// Drops batches that have waited too long for an identity.
@@ -299,12 +293,7 @@ impl<W> Batches<W> {
                 .forming
                 .pop_front_if(|batch| now.saturating_sub(batch.since) >= self.limits.delivery_timeout)
             {
-                told.extend(
-                    batch
-                        .waiting
-                        .into_iter()
-                        .map(|waiting| (waiting, Err(error.clone()))),
-                );
+                told.push((batch.waiting, Err(error.clone())));
             }
         }
         told
@@ -365,6 +354,12 @@ mod tests {
         }
     }
 
+    /// Adds a record; a batch that begins with it is called `name`. Returns the record's batch and its number there.
+    fn add(batches: &mut Batches<u32>, place: Place, size: usize, name: u32, now: Duration) -> (u32, i32) {
+        let (name, number) = batches.add(place, &record(size), 0, || (name, now));
+        (*name, number)
+    }
+
     fn lost() -> Error {
         Error::NoLeader {
             topic: "t".into(),
@@ -379,12 +374,12 @@ mod tests {
     #[test]
     fn a_batch_leaves_when_its_linger_is_over_or_another_one_has_begun_or_in_a_hurry() {
         let mut batches = batches();
-        batches.add(place(), &record(10), 0, 1, ms(0));
+        add(&mut batches, place(), 10, 1, ms(0));
         assert!(batches.ready(ms(4), false).is_empty());
-        assert_eq!(batches.next_due(false), Some(ms(5)));
+        assert_eq!(batches.next_due(ms(4), false), Some(ms(5)));
         assert_eq!(batches.ready(ms(5), false), [place()]);
         assert_eq!(batches.ready(ms(0), true), [place()]);
-        batches.add(place(), &record(150), 0, 2, ms(1));
+        add(&mut batches, place(), 150, 2, ms(1));
         assert_eq!(batches.ready(ms(1), false), [place()]);
         assert_eq!(batches.take(&place()).unwrap().header().record_count, 1);
     }
@@ -392,16 +387,16 @@ mod tests {
     #[test]
     fn one_batch_of_a_partition_is_on_its_way_and_it_is_sent_again_with_the_same_sequence() {
         let mut batches = batches();
-        batches.add(place(), &record(10), 0, 1, ms(0));
-        batches.add(place(), &record(10), 0, 2, ms(0));
+        add(&mut batches, place(), 10, 1, ms(0));
+        assert_eq!(add(&mut batches, place(), 10, 2, ms(0)), (1, 1));
         let first = batches.take(&place()).unwrap();
         assert_eq!((first.header().producer_id, first.header().base_sequence), (7, 0));
-        batches.add(place(), &record(10), 0, 3, ms(6));
+        add(&mut batches, place(), 10, 3, ms(6));
         assert!(
             batches.ready(ms(99), true).is_empty(),
             "the first one is on its way"
         );
-        assert!(batches.done(&place(), Outcome::Again(lost()), ms(100)).is_empty());
+        assert!(batches.done(&place(), Outcome::Again(lost()), ms(100)).is_none());
         assert!(
             batches.ready(ms(199), true).is_empty(),
             "it waits before it is sent again"
@@ -409,34 +404,22 @@ mod tests {
         assert_eq!(batches.ready(ms(200), true), [place()]);
         assert_eq!(batches.take(&place()).unwrap().to_bytes(), first.to_bytes());
         let told = batches.done(&place(), Outcome::Written(40), ms(210));
-        let told: Vec<_> = told
-            .into_iter()
-            .map(|(who, offset)| (who, offset.unwrap()))
-            .collect();
-        assert_eq!(told, [(1, 40), (2, 41)]);
+        assert!(matches!(told, Some((1, Ok(40)))));
         assert_eq!(batches.take(&place()).unwrap().header().base_sequence, 2);
         assert!(!batches.is_empty());
-        assert_eq!(
-            batches.done(&place(), Outcome::Written(-1), ms(220))[0]
-                .1
-                .as_ref()
-                .unwrap(),
-            &-1
-        );
+        let told = batches.done(&place(), Outcome::Written(-1), ms(220));
+        assert!(matches!(told, Some((3, Ok(-1)))));
         assert!(batches.is_empty());
     }
 
     #[test]
     fn a_sequence_is_free_again_when_the_batch_was_refused_for_its_content() {
         let mut batches = batches();
-        batches.add(place(), &record(10), 0, 1, ms(0));
+        add(&mut batches, place(), 10, 1, ms(0));
         batches.take(&place()).unwrap();
-        assert!(
-            batches.done(&place(), refused(ErrorCode::MESSAGE_TOO_LARGE), ms(1))[0]
-                .1
-                .is_err()
-        );
-        batches.add(place(), &record(10), 0, 2, ms(1));
+        let told = batches.done(&place(), refused(ErrorCode::MESSAGE_TOO_LARGE), ms(1));
+        assert!(matches!(told, Some((1, Err(_)))));
+        add(&mut batches, place(), 10, 2, ms(1));
         assert_eq!(batches.take(&place()).unwrap().header().base_sequence, 0);
     }
 
@@ -447,10 +430,10 @@ mod tests {
             (refused(ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER), ms(1)),
         ] {
             let mut batches = batches();
-            batches.add(place(), &record(10), 0, 1, ms(0));
+            add(&mut batches, place(), 10, 1, ms(0));
             batches.take(&place()).unwrap();
-            assert_eq!(batches.done(&place(), outcome, at).len(), 1);
-            batches.add(place(), &record(10), 0, 2, at);
+            assert!(batches.done(&place(), outcome, at).is_some());
+            add(&mut batches, place(), 10, 2, at);
             assert!(batches.needs_identity() && batches.take(&place()).is_none());
             batches.identify(Identity { id: 8, epoch: 0 });
             let next = batches.take(&place()).unwrap();
@@ -461,17 +444,17 @@ mod tests {
     #[test]
     fn what_is_given_up_is_told_at_once_but_for_what_is_on_its_way_and_that_is_not_sent_again() {
         let mut batches = batches();
-        batches.add(place(), &record(10), 0, 1, ms(0));
+        add(&mut batches, place(), 10, 1, ms(0));
         batches.take(&place()).unwrap();
-        batches.add(place(), &record(10), 0, 2, ms(0));
-        batches.add(("u".into(), 0), &record(10), 0, 3, ms(0));
+        add(&mut batches, place(), 10, 2, ms(0));
+        add(&mut batches, ("u".into(), 0), 10, 3, ms(0));
         let told: Vec<u32> = batches.give_up(&lost()).into_iter().map(|(who, _)| who).collect();
         assert_eq!(told, [2, 3]);
         assert!(batches.given_up().is_some() && !batches.is_empty());
         let told = batches.done(&place(), Outcome::Again(lost()), ms(1));
-        assert!(told[0].0 == 1 && told[0].1.is_err() && batches.is_empty());
+        assert!(matches!(told, Some((1, Err(_)))) && batches.is_empty());
         batches.identify(Identity { id: 7, epoch: 1 });
-        batches.add(place(), &record(10), 0, 4, ms(1));
+        add(&mut batches, place(), 10, 4, ms(1));
         assert!(batches.given_up().is_none());
         assert_eq!(batches.take(&place()).unwrap().header().base_sequence, 0);
     }
@@ -479,7 +462,7 @@ mod tests {
     #[test]
     fn what_never_left_is_given_up_after_its_time() {
         let mut batches = batches();
-        batches.add(place(), &record(10), 0, 1, ms(0));
+        add(&mut batches, place(), 10, 1, ms(0));
         assert!(batches.expire(&lost(), ms(999)).is_empty());
         assert_eq!(batches.expire(&lost(), ms(1000)).len(), 1);
         assert!(batches.is_empty());

@@ -1,6 +1,7 @@
 //! A producer's task: sends batches to the brokers, and reports the results.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use klamm_protocol::messages::init_producer_id::InitProducerIdRequest;
@@ -9,19 +10,16 @@ use klamm_protocol::messages::produce::{
 };
 use klamm_protocol::record::Batch;
 use klamm_protocol::{ErrorCode, Records, Str};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{Notify, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
+use super::Waiting;
 use super::batches::{Batches, Identity, Limits, Outcome, Place, Told};
-use super::{Command, Waiting};
 use crate::{Cluster, Error};
 
 /// The size of a request, which has at least one batch.
 const REQUEST_BYTES_MAX: usize = 8 << 20;
-
-/// How many commands are taken at once.
-const COMMANDS_MAX: usize = 256;
 
 /// A request for one broker.
 #[derive(Default)]
@@ -36,101 +34,102 @@ enum Finished {
     Identity(Result<Identity, Error>),
 }
 
+/// What a producer shares with its task. Senders add their records to the batches themselves, so the task works once for
+/// each batch and not for each record.
+pub(super) struct Shared {
+    began: Instant,
+    state: Mutex<State>,
+    /// Wakes the task when it has more to do.
+    pub changed: Notify,
+}
+
+pub(super) struct State {
+    pub batches: Batches<Waiting>,
+    /// Each waits until nothing is in flight, and then gets the error that stopped sending, if there is one.
+    pub flushing: Vec<oneshot::Sender<Option<Error>>>,
+}
+
+impl Shared {
+    pub fn new(limits: Limits) -> Shared {
+        Shared {
+            began: Instant::now(),
+            state: Mutex::new(State {
+                batches: Batches::new(limits),
+                flushing: Vec::new(),
+            }),
+            changed: Notify::new(),
+        }
+    }
+
+    /// The time since the producer's start.
+    pub fn now(&self) -> Duration {
+        self.began.elapsed()
+    }
+
+    pub fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
 struct Delivering {
     cluster: Cluster,
     /// If set, the coordinator gives the identity, and one failed record makes all others fail.
     transactional_id: Option<Str>,
-    began: Instant,
-    batches: Batches<Waiting>,
     jobs: JoinSet<Finished>,
     /// Brokers with a request in flight. Each gets only one at a time; meanwhile the next one fills up.
     busy: BTreeSet<Option<i32>>,
     asking: bool,
     /// No request for an identity before this time, after an error.
     ask_after: Duration,
-    flushing: Vec<oneshot::Sender<Option<Error>>>,
 }
 
-/// Runs until the producer is dropped.
-pub(super) async fn run(
-    cluster: Cluster,
-    transactional_id: Option<Str>,
-    limits: Limits,
-    mut commands: mpsc::Receiver<Command>,
-) {
+/// Runs until the producer is dropped, which aborts it.
+pub(super) async fn run(cluster: Cluster, transactional_id: Option<Str>, shared: Arc<Shared>) {
     let mut delivering = Delivering {
         cluster,
         transactional_id,
-        began: Instant::now(),
-        batches: Batches::new(limits),
         jobs: JoinSet::new(),
         busy: BTreeSet::new(),
         asking: false,
         ask_after: Duration::ZERO,
-        flushing: Vec::new(),
     };
-    let mut received = Vec::new();
     loop {
-        delivering.send();
-        let wake = delivering.wake();
+        let wake = delivering.send(&mut shared.state(), shared.now());
         tokio::select! {
-            count = commands.recv_many(&mut received, COMMANDS_MAX) => {
-                if count == 0 {
-                    return;
-                }
-                received.drain(..).for_each(|command| delivering.take(command));
-            }
+            () = shared.changed.notified() => {}
             Some(finished) = delivering.jobs.join_next() => match finished {
-                Ok(finished) => delivering.finish(finished),
+                Ok(finished) => delivering.finish(finished, &mut shared.state().batches, shared.now()),
                 Err(error) => std::panic::resume_unwind(error.into_panic()),
             },
-            () = sleep_until(wake.unwrap_or_else(Instant::now)), if wake.is_some() => {}
+            () = sleep_until(shared.began + wake.unwrap_or_default()), if wake.is_some() => {}
         }
     }
 }
 
 impl Delivering {
-    fn now(&self) -> Duration {
-        self.began.elapsed()
-    }
-
-    fn take(&mut self, command: Command) {
-        let now = self.now();
-        match command {
-            Command::Add(place, record, unix_ms, waiting) => match self.batches.given_up() {
-                Some(error) => tell(vec![(waiting, Err(error.clone()))]),
-                None => self.batches.add(place, &record, unix_ms, waiting, now),
-            },
-            Command::Flush(done) => self.flushing.push(done),
-            Command::Identify(identity) => self.batches.identify(identity),
-            Command::GiveUp => tell(self.batches.give_up(&Error::Aborted)),
-        }
-    }
-
-    /// The next time at which work is due without a command or an answer.
-    fn wake(&self) -> Option<Instant> {
-        let due = self.batches.next_due(!self.flushing.is_empty())?;
-        // Something is due, but waits for a broker or for the identity: the answer will wake the task.
-        let now = self.now();
-        let due = if due > now { due } else { self.ask_after.max(now) };
-        (due > now).then(|| self.began + due)
-    }
-
-    fn send(&mut self) {
-        if self.batches.is_empty() {
-            for done in self.flushing.drain(..) {
+    /// Sends the batches that are due. Returns the next time at which work is due without a new batch or an answer.
+    fn send(&mut self, State { batches, flushing }: &mut State, now: Duration) -> Option<Duration> {
+        if batches.is_empty() {
+            for done in flushing.drain(..) {
                 // The caller may have stopped waiting.
-                let _ = done.send(self.batches.given_up().cloned());
+                let _ = done.send(batches.given_up().cloned());
             }
-            return;
+            return None;
         }
-        let ready = self.batches.ready(self.now(), !self.flushing.is_empty());
-        if ready.is_empty() {
-            return;
+        let hurry = !flushing.is_empty();
+        let ready = batches.ready(now, hurry);
+        if !ready.is_empty() {
+            if batches.needs_identity() && self.transactional_id.is_none() {
+                self.ask_for_identity(now);
+            }
+            self.start_requests(ready, batches);
         }
-        if self.batches.needs_identity() && self.transactional_id.is_none() {
-            self.ask_for_identity();
-        }
+        // Batches that are due and still here wait for a broker or for the identity: the answer wakes the task.
+        let next_ask = Some(self.ask_after).filter(|at| *at > now);
+        batches.next_due(now, hurry).into_iter().chain(next_ask).min()
+    }
+
+    fn start_requests(&mut self, ready: Vec<Place>, batches: &mut Batches<Waiting>) {
         let metadata = self.cluster.metadata();
         let mut requests: BTreeMap<Option<i32>, Request> = BTreeMap::new();
         for place in ready {
@@ -139,7 +138,7 @@ impl Delivering {
             if self.busy.contains(&leader) || request.bytes >= REQUEST_BYTES_MAX {
                 continue;
             }
-            if let Some(batch) = self.batches.take(&place) {
+            if let Some(batch) = batches.take(&place) {
                 request.bytes += batch.size();
                 request.batches.push((place, batch));
             }
@@ -157,8 +156,8 @@ impl Delivering {
         }
     }
 
-    fn ask_for_identity(&mut self) {
-        if self.asking || self.ask_after > self.now() {
+    fn ask_for_identity(&mut self, now: Duration) {
+        if self.asking || self.ask_after > now {
             return;
         }
         self.asking = true;
@@ -167,38 +166,37 @@ impl Delivering {
             .spawn(async move { Finished::Identity(identity(&cluster).await) });
     }
 
-    fn finish(&mut self, finished: Finished) {
-        let now = self.now();
+    fn finish(&mut self, finished: Finished, batches: &mut Batches<Waiting>, now: Duration) {
         match finished {
             Finished::Identity(Ok(identity)) => {
                 self.asking = false;
-                self.batches.identify(identity);
+                batches.identify(identity);
             }
             Finished::Identity(Err(error)) => {
                 self.asking = false;
                 self.ask_after = now + Duration::from_millis(100);
-                let told = self.batches.expire(&error, now);
-                tell(told);
+                tell(batches.expire(&error, now));
             }
             Finished::Sent(broker, outcomes) => {
                 self.busy.remove(&broker);
                 for (place, outcome) in outcomes {
-                    let told = self.batches.done(&place, outcome, now);
-                    let failed = told.iter().find_map(|(_, result)| result.clone().err());
-                    tell(told);
-                    if let Some(error) = failed.filter(|_| self.transactional_id.is_some()) {
-                        tell(self.batches.give_up(&error));
+                    let told = batches.done(&place, outcome, now);
+                    if let Some((_, Err(error))) = &told
+                        && self.transactional_id.is_some()
+                    {
+                        tell(batches.give_up(error));
                     }
+                    tell(told);
                 }
             }
         }
     }
 }
 
-fn tell(told: Vec<Told<Waiting>>) {
+/// Gives batches' results to the senders of their records.
+pub(super) fn tell(told: impl IntoIterator<Item = Told<Waiting>>) {
     for (waiting, result) in told {
-        // Waiting for a delivery is optional.
-        let _ = waiting.teller.send(result);
+        waiting.result.send_replace(Some(result));
     }
 }
 

@@ -10,23 +10,22 @@ mod record;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use klamm_protocol::Str;
 use klamm_protocol::record::{BatchHeader, Compression};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch};
+use tokio::task::AbortHandle;
 
 pub(crate) use self::batches::Identity;
-use self::batches::{Limits, Place};
+use self::batches::Limits;
 pub use self::claim::{Claim, KeyValue, is_lost};
+use self::delivery::{Shared, State};
 pub use self::partitioner::{murmur2, partition_of_key};
 pub use self::record::ProducerRecord;
 use crate::cluster::known_topic;
 use crate::{Cluster, Error};
-
-/// How many records may wait for the producer's task.
-const QUEUE_MAX: usize = 1024;
 
 /// A producer's options.
 #[derive(Clone, Debug)]
@@ -72,37 +71,36 @@ pub struct Written {
 #[derive(Debug)]
 pub struct Delivery {
     partition: i32,
-    told: oneshot::Receiver<Result<i64, Error>>,
+    /// The record's number in its batch.
+    number: i32,
+    batch: watch::Receiver<BatchResult>,
 }
+
+/// The first offset of a batch, or its error; `None` while it is not known.
+type BatchResult = Option<Result<i64, Error>>;
 
 impl Delivery {
     /// Waits until the record is acknowledged by every in-sync replica.
     ///
     /// # Errors
     /// [`Error::Refused`], [`Error::TimedOut`], [`Error::Closed`] if the producer was dropped.
-    pub async fn written(self) -> Result<Written, Error> {
+    pub async fn written(mut self) -> Result<Written, Error> {
+        let result = self.batch.wait_for(Option::is_some).await;
+        let result = result.ok().and_then(|result| result.clone());
+        let offset = match result.ok_or(Error::Closed)?? {
+            ..0 => -1,
+            first => first.saturating_add(self.number.into()),
+        };
         let partition = self.partition;
-        let offset = self.told.await.map_err(|_| Error::Closed)??;
         Ok(Written { partition, offset })
     }
 }
 
-/// The sender of a record, and the buffer space that the record takes.
+/// The way to the senders of a batch's records, and the buffer space that the records take.
 #[derive(Debug)]
 struct Waiting {
-    teller: oneshot::Sender<Result<i64, Error>>,
-    _room: OwnedSemaphorePermit,
-}
-
-#[derive(Debug)]
-enum Command {
-    Add(Place, Box<ProducerRecord>, i64, Waiting),
-    /// Waits until nothing is in flight; then returns the error that stopped sending, if there is one.
-    Flush(oneshot::Sender<Option<Error>>),
-    /// For transactions: later records belong to this identity.
-    Identify(Identity),
-    /// For transactions: send nothing until there is a new identity.
-    GiveUp,
+    result: watch::Sender<BatchResult>,
+    room: Option<OwnedSemaphorePermit>,
 }
 
 /// Writes records. The records that one task sends to a partition keep their order.
@@ -110,7 +108,9 @@ enum Command {
 pub struct Producer {
     cluster: Cluster,
     options: ProducerOptions,
-    commands: mpsc::Sender<Command>,
+    /// The task owns it: if the task ends, all deliveries fail.
+    shared: Weak<Shared>,
+    task: AbortHandle,
     room: Arc<Semaphore>,
     /// For records without a key: each topic's present partition, and how many bytes went there.
     spread: Mutex<BTreeMap<Str, (usize, usize)>>,
@@ -129,7 +129,6 @@ impl Producer {
     }
 
     fn begin(cluster: Cluster, options: ProducerOptions, transactional_id: Option<Str>) -> Producer {
-        let (commands, received) = mpsc::channel(QUEUE_MAX);
         let limits = Limits {
             compression: options.compression,
             batch_bytes: options.batch_bytes,
@@ -138,14 +137,15 @@ impl Producer {
             backoff: Duration::from_millis(100),
             transactional: transactional_id.is_some(),
         };
-        tokio::spawn(delivery::run(cluster.clone(), transactional_id, limits, received));
+        let shared = Arc::new(Shared::new(limits));
         Producer {
+            shared: Arc::downgrade(&shared),
+            task: tokio::spawn(delivery::run(cluster.clone(), transactional_id, shared)).abort_handle(),
             room: Arc::new(Semaphore::new(
                 usize::try_from(options.buffer_bytes).unwrap_or(usize::MAX),
             )),
             cluster,
             options,
-            commands,
             spread: Mutex::default(),
             seed: AtomicU32::new(0),
         }
@@ -155,7 +155,7 @@ impl Producer {
     ///
     /// # Errors
     /// [`Error::RecordTooLarge`], [`Error::NoTopic`], [`Error::NoPartition`], and those of `Cluster::ask` for the topic.
-    pub async fn send(&self, record: ProducerRecord) -> Result<Delivery, Error> {
+    pub async fn send(&self, mut record: ProducerRecord) -> Result<Delivery, Error> {
         let size = record.size_bytes();
         let limit_bytes = self.options.batch_bytes.saturating_sub(BatchHeader::SIZE);
         let room = u32::try_from(size)
@@ -172,12 +172,33 @@ impl Producer {
             .acquire_many_owned(room)
             .await
             .map_err(|_| Error::Closed)?;
-        let (teller, told) = oneshot::channel();
-        let place = (record.topic.clone(), partition);
-        let waiting = Waiting { teller, _room: room };
-        let command = Command::Add(place, Box::new(record), unix_ms(), waiting);
-        self.command(command).await?;
-        Ok(Delivery { partition, told })
+        let timestamp_ms = record.timestamp_ms.unwrap_or_else(unix_ms);
+        let place = (std::mem::take(&mut record.topic), partition);
+        let shared = self.shared.upgrade().ok_or(Error::Closed)?;
+        let mut state = shared.state();
+        if let Some(error) = state.batches.given_up() {
+            let (_, batch) = watch::channel(Some(Err(error.clone())));
+            return Ok(Delivery {
+                partition,
+                number: 0,
+                batch,
+            });
+        }
+        let (waiting, number) = state.batches.add(place, &record, timestamp_ms, || {
+            shared.changed.notify_one();
+            let result = watch::Sender::new(None);
+            (Waiting { result, room: None }, shared.now())
+        });
+        match &mut waiting.room {
+            Some(taken) => taken.merge(room),
+            None => waiting.room = Some(room),
+        }
+        let batch = waiting.result.subscribe();
+        Ok(Delivery {
+            partition,
+            number,
+            batch,
+        })
     }
 
     /// Waits until no record is in flight, without lingering. The deliveries have the errors.
@@ -192,20 +213,25 @@ impl Producer {
     /// one.
     pub(crate) async fn settle(&self) -> Result<Option<Error>, Error> {
         let (done, waiting) = oneshot::channel();
-        self.command(Command::Flush(done)).await?;
+        self.change(|state| state.flushing.push(done))?;
         waiting.await.map_err(|_| Error::Closed)
     }
 
-    pub(crate) async fn identify(&self, identity: Identity) -> Result<(), Error> {
-        self.command(Command::Identify(identity)).await
+    /// For transactions: later batches belong to this identity.
+    pub(crate) fn identify(&self, identity: Identity) -> Result<(), Error> {
+        self.change(|state| state.batches.identify(identity))
     }
 
-    pub(crate) async fn give_up(&self) -> Result<(), Error> {
-        self.command(Command::GiveUp).await
+    /// For transactions: sends nothing until there is a new identity.
+    pub(crate) fn give_up(&self) -> Result<(), Error> {
+        self.change(|state| delivery::tell(state.batches.give_up(&Error::Aborted)))
     }
 
-    async fn command(&self, command: Command) -> Result<(), Error> {
-        self.commands.send(command).await.map_err(|_| Error::Closed)
+    fn change(&self, change: impl FnOnce(&mut State)) -> Result<(), Error> {
+        let shared = self.shared.upgrade().ok_or(Error::Closed)?;
+        change(&mut shared.state());
+        shared.changed.notify_one();
+        Ok(())
     }
 
     /// Chooses a record's partition. For a record without a key, each call may give another one.
@@ -282,6 +308,12 @@ impl Producer {
         }
         *bytes += size;
         partitions[*at % partitions.len()]
+    }
+}
+
+impl Drop for Producer {
+    fn drop(&mut self) {
+        self.task.abort();
     }
 }
 

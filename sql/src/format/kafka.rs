@@ -21,7 +21,8 @@ pub fn read(bytes: &[u8], columns: &[Column]) -> Result<Row, Fault> {
         Type::BigInt => Value::BigInt(i64::from_be_bytes(bytes.try_into().map_err(|_| size(8))?)),
         Type::Double => Value::Double(f64::from_be_bytes(bytes.try_into().map_err(|_| size(8))?)),
         Type::Bytes => Value::Bytes(bytes.into()),
-        _ => Value::text(String::from_utf8_lossy(bytes)),
+        // The check alone is several times as fast as the repair.
+        _ => str::from_utf8(bytes).map_or_else(|_| Value::text(String::from_utf8_lossy(bytes)), Value::text),
     }])
 }
 

@@ -229,6 +229,7 @@ impl Log {
         shape.txn_index_len = job.txn_index.end();
         shape.first_timestamp_ms.get_or_insert(header.max_timestamp_ms);
         state.modified_ms = now_ms;
+        self.size_bytes += batch.size() as u64;
         self.pending.push_back(Pending {
             end_offset: job.end_offset,
             base_offset,

@@ -195,6 +195,7 @@ impl Log {
             let state = SegmentState::from_facts(facts, first.created_ms);
             self.segments.insert(base_offset, state);
         }
+        self.count_size();
     }
 
     /// Makes the next compaction take the whole log as new.

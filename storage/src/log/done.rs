@@ -148,6 +148,7 @@ impl Log {
             if let Some(state) = self.segments.get_mut(&first.base_offset) {
                 state.shape = first.before;
             }
+            self.count_size();
         }
         self.pending.clear();
         self.snapshots.retain(|(offset, _)| *offset <= end);
@@ -189,6 +190,7 @@ impl Log {
         last.segment.settled();
         self.segments
             .insert(base_offset, SegmentState::from_facts(last, self.now_ms));
+        self.count_size();
         self.producers = producers;
         self.written_end = end_offset;
         self.synced_end = self.synced_end.min(end_offset);

@@ -145,6 +145,8 @@ pub struct Log {
     /// By base offset; the last one is appended to. Never empty. Boxed, since most logs have one segment, and a node
     /// of the map has room for eleven.
     segments: BTreeMap<i64, Box<SegmentState>>,
+    /// The sum of their sizes. Metrics ask every log for it, and a log may have thousands of segments.
+    size_bytes: u64,
     log_start_offset: i64,
     log_end_offset: i64,
     written_end: i64,
@@ -198,6 +200,10 @@ struct SegmentState {
     appends_in_flight: usize,
     created_ms: i64,
     modified_ms: i64,
+}
+
+fn size_of_all(segments: &BTreeMap<i64, Box<SegmentState>>) -> u64 {
+    segments.values().map(|segment| segment.shape.size).sum()
 }
 
 /// What a failed append has to restore.
@@ -378,6 +384,7 @@ impl Log {
             directory,
             config: options.config,
             tail: LogTail::new(&options.tail),
+            size_bytes: size_of_all(&segments),
             segments,
             log_start_offset,
             log_end_offset,
@@ -490,7 +497,13 @@ impl Log {
 
     /// Bytes of all segments, jobs in flight included.
     pub fn size_bytes(&self) -> u64 {
-        self.segments.values().map(|segment| segment.shape.size).sum()
+        debug_assert_eq!(self.size_bytes, size_of_all(&self.segments));
+        self.size_bytes
+    }
+
+    /// Call when segments were cut, replaced or removed.
+    fn count_size(&mut self) {
+        self.size_bytes = size_of_all(&self.segments);
     }
 
     /// Where each segment begins and when it was last appended to (milliseconds since 1970), oldest first.

@@ -168,6 +168,7 @@ impl Log {
             self.segments
                 .insert(offset, SegmentState::empty(Arc::clone(fresh), self.now_ms));
         }
+        self.count_size();
         self.epochs_changed = false;
         // An earlier cut may have set a lower bound, and the checkpoint may not have been written since.
         let bound = self.bound.map_or(offset, |bound| bound.min(offset));
@@ -395,6 +396,7 @@ impl Log {
         let mut segments = Vec::with_capacity(count);
         for _ in 0..count {
             let (_, state) = self.segments.pop_first().expect("one more than that are there");
+            self.size_bytes -= state.shape.size;
             segments.push(state.segment);
         }
         let (first, state) = self
