@@ -13,7 +13,7 @@ use crate::RequestId;
 use crate::api::next::Next;
 use crate::config::check_broker_config;
 use crate::context::Context;
-use crate::gate::Passage;
+use crate::gate::{Finish, Passage, TakenOut};
 use crate::ids::Waiter;
 use crate::metadata::refusal;
 use crate::router::{Request, Response};
@@ -85,21 +85,16 @@ pub(crate) fn check_own(cx: &Context, mut request: Request) -> Passage {
     let Some((name, message)) = refusal else {
         return Passage::Open(request);
     };
-    let refused = vec![Altered {
+    let refused = Altered {
         resource_type: own.resource_type(),
         name,
         refusal: Some(Refusal::new(ErrorCode::INVALID_REQUEST, message)),
-    }];
-    let finish = move |_: &Context, response: &mut Response| match response {
-        Response::AlterConfigs(answer) => answer
-            .responses
-            .extend(refused.into_iter().map(Altered::replaced)),
-        Response::IncrementalAlterConfigs(answer) => {
-            answer.responses.extend(refused.into_iter().map(Altered::edited))
-        }
-        _ => {}
     };
-    Passage::Watched(request, Box::new(finish))
+    let taken_out = match request {
+        Request::AlterConfigs(_) => TakenOut::AlterConfigs(vec![refused.replaced()]),
+        _ => TakenOut::IncrementalAlterConfigs(vec![refused.edited()]),
+    };
+    Passage::Watched(request, Finish::Add(taken_out))
 }
 
 /// Removes this broker's resource if `check` refuses it. If it is there twice, all copies go: the controller must not

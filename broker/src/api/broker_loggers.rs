@@ -12,9 +12,9 @@ use klamm_protocol::{ErrorCode, Str};
 
 use crate::context::Context;
 use crate::event::Effect;
-use crate::gate::Passage;
+use crate::gate::{Finish, Passage, TakenOut};
 use crate::loggers::{LogLevel, Loggers, ROOT};
-use crate::router::{Request, Response};
+use crate::router::Request;
 
 /// Kafka's number for this type of resource.
 pub(crate) const BROKER_LOGGER: i8 = 8;
@@ -97,12 +97,8 @@ pub(crate) fn alter(cx: &mut Context, request: Request) -> Passage {
         };
         return Passage::Closed(Box::new(response.into()));
     }
-    let finish = move |_: &Context, response: &mut Response| {
-        if let Response::IncrementalAlterConfigs(answer) = response {
-            answer.responses.extend(altered);
-        }
-    };
-    Passage::Watched(Request::IncrementalAlterConfigs(request), Box::new(finish))
+    let finish = Finish::Add(TakenOut::IncrementalAlterConfigs(altered));
+    Passage::Watched(Request::IncrementalAlterConfigs(request), finish)
 }
 
 fn named_twice(resources: &[AlterConfigsResource]) -> BTreeSet<Str> {

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use klamm_security::acl::Answer;
+use klamm_security::acl::{AclRules, Answer, Operation, ResourceType};
 use klamm_security::jwt::JwtRules;
 use klamm_security::name_rules::NameRules;
 use klamm_security::quota::QuotaKey;
@@ -23,6 +23,7 @@ pub use nodes::{ClientSettings, NodeWays};
 use super::cluster::ClusterConfig;
 use super::listener::{Listener, ListenerError, SecurityProtocol, error};
 use super::values::Values;
+use crate::ConnectionInfo;
 
 /// Kafka's authorizer, and its earlier class names.
 const AUTHORIZER: &str = "org.apache.kafka.metadata.authorizer.StandardAuthorizer";
@@ -116,6 +117,19 @@ impl AuthorizerConfig {
             Answer::Denied(_) | Answer::NotAllowed => false,
             Answer::Uncovered => self.allow_everyone,
         }
+    }
+
+    /// Whether a client may do this with a resource. Nothing is cached or logged.
+    pub(crate) fn permits(
+        &self,
+        rules: &AclRules,
+        client: &ConnectionInfo,
+        operation: Operation,
+        (resource_type, name): (ResourceType, &str),
+    ) -> bool {
+        let (principals, host) = (client.identity.principals(), client.peer.ip());
+        self.is_super(&client.identity)
+            || self.allows(&rules.ask(principals, host, operation, resource_type, name))
     }
 }
 

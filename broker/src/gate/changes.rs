@@ -9,7 +9,6 @@ use klamm_protocol::messages::create_acls::AclCreation;
 use klamm_protocol::messages::delete_acls::DeleteAclsMatchingAcl;
 use klamm_security::acl::{Operation, PatternType, Permission, ResourceType};
 
-use super::passage::Finish;
 use crate::ConnectionInfo;
 use crate::connection::Caller;
 use crate::router::{self, Request, Response};
@@ -23,27 +22,41 @@ const REFUSED_MAX: usize = 100;
 /// Bytes of a name in a line.
 const NAME_MAX: usize = 250;
 
-/// Logs the changes of a request once it is answered; `None` if the request changes nothing.
-pub(crate) fn watch(caller: &Caller, request: &Request) -> Option<Finish> {
-    let asked = asked(request)?;
-    let mut teller = Teller {
-        connection: Arc::clone(&caller.connection),
-        client_id: short(caller.client_id.as_deref().unwrap_or_default()).to_owned(),
-        request: router::name_of(request),
-        told: 0,
-        refused: 0,
-        others: 0,
-    };
-    Some(Box::new(move |_, response| {
+/// The changes that a request asks for, until it is answered.
+#[derive(Debug)]
+pub(crate) struct Audited {
+    teller: Teller,
+    asked: Vec<String>,
+}
+
+impl Audited {
+    /// `None` if the request changes nothing.
+    pub(crate) fn new(caller: &Caller, request: &Request) -> Option<Audited> {
+        let asked = asked(request)?;
+        let teller = Teller {
+            connection: Arc::clone(&caller.connection),
+            client_id: short(caller.client_id.as_deref().unwrap_or_default()).to_owned(),
+            request: router::name_of(request),
+            told: 0,
+            refused: 0,
+            others: 0,
+        };
+        Some(Audited { teller, asked })
+    }
+
+    /// Logs each change with its result.
+    pub(super) fn log(self, response: &Response) {
+        let Audited { mut teller, asked } = self;
         tell(&mut teller, response, asked);
         if teller.others > 0 {
             let others = teller.others;
             tracing::info!(target: "klamm.audit", request = teller.request, others, "one request asked for more");
         }
-    }))
+    }
 }
 
 /// Writes the lines of one request.
+#[derive(Debug)]
 struct Teller {
     connection: Arc<ConnectionInfo>,
     client_id: String,

@@ -3,17 +3,32 @@
 use std::collections::BTreeSet;
 
 use klamm_protocol::messages::{
-    add_raft_voter::*, alter_client_quotas, alter_configs, alter_partition_reassignments::*,
-    alter_replica_log_dirs::*, alter_user_scram_credentials::*, create_acls::*, delete_acls::*,
-    describe_acls::*, describe_client_quotas, describe_cluster::DescribeClusterRequest, describe_configs::*,
-    describe_log_dirs::*, describe_quorum::*, describe_user_scram_credentials::*, elect_leaders::*,
-    incremental_alter_configs, list_config_resources, list_partition_reassignments::*,
-    mirror_records::MirrorRecordsResponse, remove_raft_voter::*, unregister_broker::*, update_features::*,
+    add_raft_voter::*,
+    alter_client_quotas, alter_configs,
+    alter_partition_reassignments::*,
+    alter_replica_log_dirs::*,
+    alter_user_scram_credentials::*,
+    create_acls::*,
+    delete_acls::*,
+    describe_acls::*,
+    describe_client_quotas,
+    describe_cluster::{DescribeClusterRequest, DescribeClusterResponse},
+    describe_configs::*,
+    describe_log_dirs::*,
+    describe_quorum::*,
+    describe_user_scram_credentials::*,
+    elect_leaders::*,
+    incremental_alter_configs, list_config_resources,
+    list_partition_reassignments::*,
+    mirror_records::MirrorRecordsResponse,
+    remove_raft_voter::*,
+    unregister_broker::*,
+    update_features::*,
 };
 use klamm_protocol::{ErrorCode, Str};
 use klamm_security::acl::{CLUSTER, Operation, ResourceType};
 
-use super::passage::{Passage, finish};
+use super::passage::{Finish, Passage, TakenOut};
 use super::visitor::{OPERATIONS_NOT_ASKED, Visitor};
 use crate::CloseReason;
 use crate::router::mirrored::MirrorCall;
@@ -59,18 +74,17 @@ pub(super) fn between_nodes(visitor: &Visitor<'_>, request: Box<NodeRequest>) ->
 }
 
 pub(super) fn describe(visitor: &Visitor<'_>, request: DescribeClusterRequest) -> Passage {
-    let gone = visitor.leave();
-    let finish = finish!(
-        DescribeCluster,
-        |cx, answer| if let Some(visitor) = gone.back(cx) {
-            fill_operations(&visitor, &mut answer.cluster_authorized_operations);
-            // The list of old clients has their names and what they do.
-            if !visitor.cluster_quietly(Operation::Describe) {
-                answer.old_clients = None;
-            }
-        }
-    );
+    let finish = Finish::Hide(visitor.keep(), TakenOut::Nothing);
     Passage::Watched(Request::DescribeCluster(request), finish)
+}
+
+/// Fills in the client's rights, and leaves out what needs the right to describe the cluster.
+pub(super) fn hide_cluster(visitor: &Visitor<'_>, answer: &mut DescribeClusterResponse) {
+    fill_operations(visitor, &mut answer.cluster_authorized_operations);
+    // The list of old clients has their names and what they do.
+    if !visitor.cluster_quietly(Operation::Describe) {
+        answer.old_clients = None;
+    }
 }
 
 pub(super) fn describe_quorum(visitor: &Visitor<'_>, request: DescribeQuorumRequest) -> Passage {
@@ -348,7 +362,7 @@ pub(super) fn describe_configs(visitor: &Visitor<'_>, mut request: DescribeConfi
             ..DescribeConfigsResult::default()
         },
     );
-    let finish = finish!(DescribeConfigs, |_, answer| answer.results.extend(denied));
+    let finish = Finish::Add(TakenOut::DescribeConfigs(denied));
     Passage::Watched(Request::DescribeConfigs(request), finish)
 }
 
@@ -369,7 +383,7 @@ pub(super) fn alter_configs(
             resource_name,
         },
     );
-    let finish = finish!(AlterConfigs, |_, answer| answer.responses.extend(denied));
+    let finish = Finish::Add(TakenOut::AlterConfigs(denied));
     Passage::Watched(Request::AlterConfigs(request), finish)
 }
 
@@ -391,9 +405,7 @@ pub(super) fn edit_configs(
             }
         },
     );
-    let finish = finish!(IncrementalAlterConfigs, |_, answer| {
-        answer.responses.extend(denied);
-    });
+    let finish = Finish::Add(TakenOut::IncrementalAlterConfigs(denied));
     Passage::Watched(Request::IncrementalAlterConfigs(request), finish)
 }
 
@@ -569,8 +581,6 @@ pub(super) fn alter_credentials(
             ..AlterUserScramCredentialsResponse::default()
         });
     }
-    let finish = finish!(AlterUserScramCredentials, |_, answer| answer
-        .results
-        .extend(denied));
+    let finish = Finish::Add(TakenOut::AlterUserScramCredentials(denied));
     Passage::Watched(Request::AlterUserScramCredentials(request), finish)
 }

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use klamm_protocol::ids::TopicId;
 use klamm_protocol::messages::{
     consumer_group_describe::{self, ConsumerGroupDescribeRequest},
     consumer_group_heartbeat::{ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse},
@@ -20,7 +21,7 @@ use klamm_protocol::messages::{
 use klamm_protocol::{ErrorCode, Str};
 use klamm_security::acl::{Operation, ResourceType};
 
-use super::passage::{Passage, finish};
+use super::passage::{DeniedOffsets, Finish, Passage, TakenOut};
 use super::visitor::{OPERATIONS_NOT_ASKED, Visitor};
 use crate::router::Request;
 
@@ -73,7 +74,7 @@ pub(super) fn commit(visitor: &Visitor<'_>, mut request: OffsetCommitRequest) ->
     }
     Passage::Watched(
         Request::OffsetCommit(request),
-        finish!(OffsetCommit, |_, answer| answer.topics.extend(denied)),
+        Finish::Add(TakenOut::OffsetCommit(denied)),
     )
 }
 
@@ -93,8 +94,6 @@ pub(super) fn fetch(visitor: &Visitor<'_>, mut request: OffsetFetchRequest) -> P
         .extract_if(.., is_denied)
         .map(|group| refused(group.group_id, DENIED))
         .collect();
-    // The denied topics of each group, in order; `None` if the request was for all topics, and the answer leaves out
-    // the denied ones.
     let mut parts = Vec::new();
     for group in &mut request.groups {
         let is_denied = |topic: &mut OffsetFetchRequestTopics| {
@@ -117,31 +116,34 @@ pub(super) fn fetch(visitor: &Visitor<'_>, mut request: OffsetFetchRequest) -> P
             });
         parts.push((group.group_id.clone(), denied));
     }
-    let gone = visitor.leave();
-    let finish = finish!(OffsetFetch, |cx, answer| {
-        for (group_id, denied) in parts {
-            let Some(group) = answer.groups.iter_mut().find(|group| group.group_id == group_id) else {
-                continue;
-            };
-            match (denied, gone.back(cx)) {
-                (Some(denied), _) => group.topics.extend(denied),
-                (None, Some(visitor)) => group.topics.retain(|topic| {
-                    let name = match visitor
-                        .cx
-                        .image
-                        .topic(klamm_protocol::ids::TopicId(topic.topic_id))
-                    {
-                        Some(known) => &known.name,
-                        None => &topic.name,
-                    };
-                    visitor.topic_quietly(Operation::Describe, name)
-                }),
-                (None, None) => {}
-            }
-        }
-        answer.groups.extend(denied);
-    });
+    let finish = Finish::OffsetFetch {
+        visitor: visitor.keep(),
+        parts,
+        denied,
+    };
     Passage::Watched(Request::OffsetFetch(request), finish)
+}
+
+/// Adds the denied topics to each group, or leaves them out if the group was asked for all topics.
+pub(super) fn finish_fetch(
+    visitor: Option<&Visitor<'_>>,
+    answer: &mut OffsetFetchResponse,
+    parts: Vec<DeniedOffsets>,
+) {
+    for (group_id, denied) in parts {
+        let Some(group) = answer.groups.iter_mut().find(|group| group.group_id == group_id) else {
+            continue;
+        };
+        match (denied, visitor) {
+            (Some(denied), _) => group.topics.extend(denied),
+            (None, Some(visitor)) => group.topics.retain(|topic| {
+                let known = visitor.cx.image.topic(TopicId(topic.topic_id));
+                let name = known.map_or(&topic.name, |known| &known.name);
+                visitor.topic_quietly(Operation::Describe, name)
+            }),
+            (None, None) => {}
+        }
+    }
 }
 
 fn nothing(partition_index: i32) -> OffsetFetchResponsePartitions {
@@ -194,17 +196,17 @@ fn fetch_one(visitor: &Visitor<'_>, mut request: OffsetFetchRequest) -> Passage 
             .map(|topic| refuse(topic, TOPIC_DENIED))
             .collect()
     });
-    let gone = visitor.leave();
-    let finish = finish!(OffsetFetch, |cx, answer| match (denied, gone.back(cx)) {
-        (Some(denied), _) => answer.topics.extend(denied),
-        (None, Some(visitor)) => {
-            answer
-                .topics
-                .retain(|topic| visitor.topic_quietly(Operation::Describe, &topic.name));
-        }
-        (None, None) => {}
-    });
+    let finish = match denied {
+        Some(denied) => Finish::Add(TakenOut::OffsetFetch(denied)),
+        None => Finish::Hide(visitor.keep(), TakenOut::Nothing),
+    };
     Passage::Watched(Request::OffsetFetch(request), finish)
+}
+
+/// Leaves out the topics that the client may not see, from an answer with all topics of one group.
+pub(super) fn hide_offsets(visitor: &Visitor<'_>, answer: &mut OffsetFetchResponse) {
+    let may_see = |topic: &OffsetFetchResponseTopic| visitor.topic_quietly(Operation::Describe, &topic.name);
+    answer.topics.retain(may_see);
 }
 
 pub(super) fn delete_offsets(visitor: &Visitor<'_>, mut request: OffsetDeleteRequest) -> Passage {
@@ -230,13 +232,7 @@ pub(super) fn delete_offsets(visitor: &Visitor<'_>, mut request: OffsetDeleteReq
                 .collect(),
         })
         .collect();
-    let finish = finish!(OffsetDelete, |_, answer| {
-        // A failed request has no topics.
-        if answer.error_code.is_none() {
-            answer.topics.extend(denied);
-        }
-    });
-    Passage::Watched(Request::OffsetDelete(request), finish)
+    Passage::Watched(Request::OffsetDelete(request), Finish::OffsetDelete(denied))
 }
 
 pub(super) fn find_coordinator(visitor: &Visitor<'_>, mut request: FindCoordinatorRequest) -> Passage {
@@ -273,7 +269,7 @@ pub(super) fn find_coordinator(visitor: &Visitor<'_>, mut request: FindCoordinat
             false
         }
     });
-    let finish = finish!(FindCoordinator, |_, answer| answer.coordinators.extend(denied));
+    let finish = Finish::Add(TakenOut::FindCoordinator(denied));
     Passage::Watched(Request::FindCoordinator(request), finish)
 }
 
@@ -331,32 +327,32 @@ pub(super) fn describe(visitor: &Visitor<'_>, mut request: DescribeGroupsRequest
             ..DescribedGroup::default()
         })
         .collect();
-    let gone = visitor.leave();
-    let finish = finish!(DescribeGroups, |cx, answer| {
-        if let Some(visitor) = gone.back(cx) {
-            for group in &mut answer.groups {
-                if group.authorized_operations != OPERATIONS_NOT_ASKED {
-                    group.authorized_operations = visitor.operations(ResourceType::Group, &group.group_id);
-                }
-            }
-        }
-        answer.groups.extend(denied);
-    });
+    let finish = Finish::Hide(visitor.keep(), TakenOut::DescribeGroups(denied));
     Passage::Watched(Request::DescribeGroups(request), finish)
+}
+
+/// Fills in the client's rights for each group.
+pub(super) fn fill_operations(visitor: &Visitor<'_>, answer: &mut DescribeGroupsResponse) {
+    for group in &mut answer.groups {
+        if group.authorized_operations != OPERATIONS_NOT_ASKED {
+            group.authorized_operations = visitor.operations(ResourceType::Group, &group.group_id);
+        }
+    }
 }
 
 pub(super) fn list(visitor: &Visitor<'_>, request: ListGroupsRequest) -> Passage {
     if visitor.cluster_quietly(Operation::Describe) {
         return Passage::Open(Request::ListGroups(request));
     }
-    let gone = visitor.leave();
-    let finish = finish!(ListGroups, |cx, answer| if let Some(visitor) = gone.back(cx) {
-        let may_see = |group: &ListedGroup| {
-            visitor.may_quietly(Operation::Describe, ResourceType::Group, &group.group_id)
-        };
-        answer.groups.retain(may_see);
-    });
+    let finish = Finish::Hide(visitor.keep(), TakenOut::Nothing);
     Passage::Watched(Request::ListGroups(request), finish)
+}
+
+/// Leaves out the groups that the client may not see.
+pub(super) fn hide_listed(visitor: &Visitor<'_>, answer: &mut ListGroupsResponse) {
+    let may_see =
+        |group: &ListedGroup| visitor.may_quietly(Operation::Describe, ResourceType::Group, &group.group_id);
+    answer.groups.retain(may_see);
 }
 
 pub(super) fn delete(visitor: &Visitor<'_>, mut request: DeleteGroupsRequest) -> Passage {
@@ -371,7 +367,7 @@ pub(super) fn delete(visitor: &Visitor<'_>, mut request: DeleteGroupsRequest) ->
         .collect();
     Passage::Watched(
         Request::DeleteGroups(request),
-        finish!(DeleteGroups, |_, answer| answer.results.extend(denied)),
+        Finish::Add(TakenOut::DeleteGroups(denied)),
     )
 }
 
@@ -391,58 +387,66 @@ pub(super) fn consumer_heartbeat(visitor: &Visitor<'_>, request: ConsumerGroupHe
     })
 }
 
-/// A client does not see a group if it may not describe each of its topics.
+fn refuse_consumers(
+    group_id: Str,
+    error_code: ErrorCode,
+    error_message: Option<Str>,
+) -> consumer_group_describe::DescribedGroup {
+    consumer_group_describe::DescribedGroup {
+        group_id,
+        error_code,
+        error_message,
+        ..Default::default()
+    }
+}
+
 pub(super) fn describe_consumers(
     visitor: &Visitor<'_>,
     mut request: ConsumerGroupDescribeRequest,
 ) -> Passage {
-    let refuse = |group_id, error_code, message| consumer_group_describe::DescribedGroup {
-        group_id,
-        error_code,
-        error_message: message,
-        ..Default::default()
-    };
     let denied: Vec<_> = request
         .group_ids
         .extract_if(.., |group| !visitor.group(Operation::Describe, group))
-        .map(|group_id| refuse(group_id, DENIED, sentence()))
+        .map(|group_id| refuse_consumers(group_id, DENIED, sentence()))
         .collect();
-    let gone = visitor.leave();
-    let finish = finish!(ConsumerGroupDescribe, |cx, answer| {
-        if let Some(visitor) = gone.back(cx) {
-            for group in &mut answer.groups {
-                if group.authorized_operations != OPERATIONS_NOT_ASKED {
-                    group.authorized_operations = visitor.operations(ResourceType::Group, &group.group_id);
-                }
-                hide_subscriptions(
-                    &visitor,
-                    group
-                        .members
-                        .iter_mut()
-                        .map(|member| &mut member.subscribed_topic_names),
-                );
-                let members = group.members.iter();
-                let assigned = members.flat_map(|member| [&member.assignment, &member.target_assignment]);
-                let topics: BTreeSet<&Str> = assigned
-                    .flat_map(|assignment| &assignment.topic_partitions)
-                    .map(|topic| &topic.topic_name)
-                    .collect();
-                if !topics
-                    .into_iter()
-                    .all(|name| visitor.topic_quietly(Operation::Describe, name))
-                {
-                    let message = "The group has topics that the client is not authorized to describe.";
-                    *group = refuse(
-                        group.group_id.clone(),
-                        TOPIC_DENIED,
-                        Some(Str::from_static(message)),
-                    );
-                }
-            }
-        }
-        answer.groups.extend(denied);
-    });
+    let finish = Finish::Hide(visitor.keep(), TakenOut::ConsumerGroupDescribe(denied));
     Passage::Watched(Request::ConsumerGroupDescribe(request), finish)
+}
+
+/// Fills in the client's rights. A client does not see a group if it may not describe each of its topics.
+pub(super) fn hide_consumers(
+    visitor: &Visitor<'_>,
+    answer: &mut consumer_group_describe::ConsumerGroupDescribeResponse,
+) {
+    for group in &mut answer.groups {
+        if group.authorized_operations != OPERATIONS_NOT_ASKED {
+            group.authorized_operations = visitor.operations(ResourceType::Group, &group.group_id);
+        }
+        hide_subscriptions(
+            visitor,
+            group
+                .members
+                .iter_mut()
+                .map(|member| &mut member.subscribed_topic_names),
+        );
+        let members = group.members.iter();
+        let assigned = members.flat_map(|member| [&member.assignment, &member.target_assignment]);
+        let topics: BTreeSet<&Str> = assigned
+            .flat_map(|assignment| &assignment.topic_partitions)
+            .map(|topic| &topic.topic_name)
+            .collect();
+        if !topics
+            .into_iter()
+            .all(|name| visitor.topic_quietly(Operation::Describe, name))
+        {
+            let message = "The group has topics that the client is not authorized to describe.";
+            *group = refuse_consumers(
+                group.group_id.clone(),
+                TOPIC_DENIED,
+                Some(Str::from_static(message)),
+            );
+        }
+    }
 }
 
 /// Removes the topics that the client may not describe from the subscriptions of a group's members. The check of their

@@ -7,8 +7,9 @@
 //!
 //! Without an authorizer, none of this runs. Changes beyond a client's quota are removed in the same way ([`quota`]).
 
-pub(crate) mod changes;
+mod changes;
 mod cluster;
+mod finish;
 mod groups;
 mod passage;
 pub(crate) mod quota;
@@ -18,10 +19,9 @@ mod topics;
 mod transactions;
 mod visitor;
 
-pub(crate) use passage::{Finish, Passage};
-pub(crate) use visitor::{
-    CLUSTER_OPERATIONS, OPERATIONS_NOT_ASKED, TOPIC_OPERATIONS, Visitor, may_create, sight,
-};
+pub(crate) use changes::Audited;
+pub(crate) use passage::{Finish, Passage, TakenOut};
+pub(crate) use visitor::{CLUSTER_OPERATIONS, OPERATIONS_NOT_ASKED, TOPIC_OPERATIONS, Visitor, may_create};
 
 use crate::connection::Caller;
 use crate::context::Context;

@@ -7,7 +7,7 @@ use klamm_protocol::messages::{create_partitions::*, create_topics::*, delete_to
 use klamm_protocol::{ErrorCode, Str, Uuid};
 use klamm_security::quota::QuotaKey;
 
-use super::passage::{Finish, finish};
+use super::passage::{Finish, TakenOut};
 use crate::connection::Caller;
 use crate::context::Context;
 use crate::router::{Cost, Request};
@@ -52,8 +52,7 @@ pub(crate) fn charge(cx: &mut Context, caller: &Caller, request: &Request, cost:
     of_bytes.max(of_time)
 }
 
-/// Removes the partition changes beyond the client's quota from a request. The returned function adds them to the
-/// answer.
+/// Removes the partition changes beyond the client's quota from a request. The result adds them to the answer.
 pub(crate) fn limit_changes(cx: &mut Context, caller: &Caller, request: &mut Request) -> Option<Finish> {
     if !cx.image.security.quotas.has(QuotaKey::Mutation) {
         return None;
@@ -139,11 +138,7 @@ fn create_topics(mut changes: Changes<'_>, request: &mut CreateTopicsRequest) ->
             ..CreatableTopicResult::default()
         })
         .collect();
-    let told_ms = changes.told_ms();
-    finish!(CreateTopics, |_, answer| {
-        answer.throttle_time_ms = told_ms;
-        answer.topics.extend(refused);
-    })
+    Finish::Throttle(changes.told_ms(), TakenOut::CreateTopics(refused))
 }
 
 fn delete_topics(mut changes: Changes<'_>, request: &mut DeleteTopicsRequest) -> Finish {
@@ -166,11 +161,7 @@ fn delete_topics(mut changes: Changes<'_>, request: &mut DeleteTopicsRequest) ->
         .topics
         .extract_if(.., |topic| is_refused(topic.name.as_deref(), topic.topic_id));
     refused.extend(states.map(|topic| refuse(topic.name, topic.topic_id)));
-    let told_ms = changes.told_ms();
-    finish!(DeleteTopics, |_, answer| {
-        answer.throttle_time_ms = told_ms;
-        answer.responses.extend(refused);
-    })
+    Finish::Throttle(changes.told_ms(), TakenOut::DeleteTopics(refused))
 }
 
 fn create_partitions(mut changes: Changes<'_>, request: &mut CreatePartitionsRequest) -> Finish {
@@ -188,9 +179,5 @@ fn create_partitions(mut changes: Changes<'_>, request: &mut CreatePartitionsReq
             error_message: sentence(),
         })
         .collect();
-    let told_ms = changes.told_ms();
-    finish!(CreatePartitions, |_, answer| {
-        answer.throttle_time_ms = told_ms;
-        answer.results.extend(refused);
-    })
+    Finish::Throttle(changes.told_ms(), TakenOut::CreatePartitions(refused))
 }

@@ -11,7 +11,7 @@ use klamm_security::acl::{Operation, ResourceType};
 
 use super::Visitor;
 use super::groups::{hide_subscriptions, sentence};
-use super::passage::{Passage, finish};
+use super::passage::{Finish, Passage, TakenOut};
 use crate::coordinator::share::{StateRpc, answered};
 use crate::gate::OPERATIONS_NOT_ASKED;
 use crate::router::{Request, Response};
@@ -35,49 +35,50 @@ pub(super) fn heartbeat(visitor: &Visitor<'_>, request: ShareGroupHeartbeatReque
     })
 }
 
-/// A client does not see a group if it may not describe each of its topics.
-pub(super) fn describe(visitor: &Visitor<'_>, mut request: ShareGroupDescribeRequest) -> Passage {
-    let refuse = |group_id, error_code, message| DescribedGroup {
+fn refuse_group(group_id: Str, error_code: ErrorCode, error_message: Option<Str>) -> DescribedGroup {
+    DescribedGroup {
         group_id,
         error_code,
-        error_message: message,
+        error_message,
         ..Default::default()
-    };
+    }
+}
+
+pub(super) fn describe(visitor: &Visitor<'_>, mut request: ShareGroupDescribeRequest) -> Passage {
     let denied: Vec<_> = request
         .group_ids
         .extract_if(.., |group| !visitor.group(Operation::Describe, group))
-        .map(|group_id| refuse(group_id, DENIED, sentence()))
+        .map(|group_id| refuse_group(group_id, DENIED, sentence()))
         .collect();
-    let gone = visitor.leave();
-    let finish = finish!(ShareGroupDescribe, |cx, answer| {
-        if let Some(visitor) = gone.back(cx) {
-            for group in &mut answer.groups {
-                if group.authorized_operations != OPERATIONS_NOT_ASKED {
-                    group.authorized_operations = visitor.operations(ResourceType::Group, &group.group_id);
-                }
-                hide_subscriptions(
-                    &visitor,
-                    group
-                        .members
-                        .iter_mut()
-                        .map(|member| &mut member.subscribed_topic_names),
-                );
-                let assigned = group.members.iter().map(|member| &member.assignment);
-                let topics: BTreeSet<&Str> = assigned
-                    .flat_map(|assignment| &assignment.topic_partitions)
-                    .map(|topic| &topic.topic_name)
-                    .collect();
-                let may_see = |name: &Str| visitor.topic_quietly(Operation::Describe, name);
-                if !topics.into_iter().all(may_see) {
-                    let message = "The group has topics that the client is not authorized to describe.";
-                    let message = Some(Str::from_static(message));
-                    *group = refuse(group.group_id.clone(), TOPIC_DENIED, message);
-                }
-            }
-        }
-        answer.groups.extend(denied);
-    });
+    let finish = Finish::Hide(visitor.keep(), TakenOut::ShareGroupDescribe(denied));
     Passage::Watched(Request::ShareGroupDescribe(request), finish)
+}
+
+/// Fills in the client's rights. A client does not see a group if it may not describe each of its topics.
+pub(super) fn hide_groups(visitor: &Visitor<'_>, answer: &mut ShareGroupDescribeResponse) {
+    for group in &mut answer.groups {
+        if group.authorized_operations != OPERATIONS_NOT_ASKED {
+            group.authorized_operations = visitor.operations(ResourceType::Group, &group.group_id);
+        }
+        hide_subscriptions(
+            visitor,
+            group
+                .members
+                .iter_mut()
+                .map(|member| &mut member.subscribed_topic_names),
+        );
+        let assigned = group.members.iter().map(|member| &member.assignment);
+        let topics: BTreeSet<&Str> = assigned
+            .flat_map(|assignment| &assignment.topic_partitions)
+            .map(|topic| &topic.topic_name)
+            .collect();
+        let may_see = |name: &Str| visitor.topic_quietly(Operation::Describe, name);
+        if !topics.into_iter().all(may_see) {
+            let message = "The group has topics that the client is not authorized to describe.";
+            let message = Some(Str::from_static(message));
+            *group = refuse_group(group.group_id.clone(), TOPIC_DENIED, message);
+        }
+    }
 }
 
 pub(super) fn fetch(visitor: &Visitor<'_>, request: ShareFetchRequest) -> Passage {
@@ -138,37 +139,44 @@ pub(super) fn describe_offsets(
         .collect();
     let for_all = request.groups.iter().filter(|group| group.topics.is_none());
     let for_all: BTreeSet<Str> = for_all.map(|group| group.group_id.clone()).collect();
-    let gone = visitor.leave();
-    let finish = finish!(DescribeShareGroupOffsets, |cx, answer| {
-        if let Some(visitor) = gone.back(cx) {
-            // A denied topic gets an error only if the client has named it.
-            for group in answer
-                .groups
-                .iter_mut()
-                .filter(|group| for_all.contains(&group.group_id))
-            {
-                group
-                    .topics
-                    .retain(|topic| visitor.topic_quietly(Operation::Describe, &topic.topic_name));
-            }
-            for topic in answer.groups.iter_mut().flat_map(|group| &mut group.topics) {
-                if !visitor.topic_quietly(Operation::Describe, &topic.topic_name) {
-                    topic.topic_id = klamm_protocol::Uuid::ZERO;
-                    for partition in &mut topic.partitions {
-                        *partition = DescribeShareGroupOffsetsResponsePartition {
-                            partition_index: partition.partition_index,
-                            start_offset: -1,
-                            lag: -1,
-                            error_code: TOPIC_DENIED,
-                            ..Default::default()
-                        };
-                    }
-                }
+    let finish = Finish::ShareOffsets {
+        visitor: visitor.keep(),
+        for_all,
+        denied,
+    };
+    Passage::Watched(Request::DescribeShareGroupOffsets(request), finish)
+}
+
+/// Hides the offsets of topics that the client may not see. `for_all` has the groups that were asked for all topics.
+pub(super) fn hide_offsets(
+    visitor: &Visitor<'_>,
+    answer: &mut DescribeShareGroupOffsetsResponse,
+    for_all: &BTreeSet<Str>,
+) {
+    // A denied topic gets an error only if the client has named it.
+    for group in answer
+        .groups
+        .iter_mut()
+        .filter(|group| for_all.contains(&group.group_id))
+    {
+        group
+            .topics
+            .retain(|topic| visitor.topic_quietly(Operation::Describe, &topic.topic_name));
+    }
+    for topic in answer.groups.iter_mut().flat_map(|group| &mut group.topics) {
+        if !visitor.topic_quietly(Operation::Describe, &topic.topic_name) {
+            topic.topic_id = klamm_protocol::Uuid::ZERO;
+            for partition in &mut topic.partitions {
+                *partition = DescribeShareGroupOffsetsResponsePartition {
+                    partition_index: partition.partition_index,
+                    start_offset: -1,
+                    lag: -1,
+                    error_code: TOPIC_DENIED,
+                    ..Default::default()
+                };
             }
         }
-        answer.groups.extend(denied);
-    });
-    Passage::Watched(Request::DescribeShareGroupOffsets(request), finish)
+    }
 }
 
 pub(super) fn alter_offsets(visitor: &Visitor<'_>, mut request: AlterShareGroupOffsetsRequest) -> Passage {
@@ -195,9 +203,7 @@ pub(super) fn alter_offsets(visitor: &Visitor<'_>, mut request: AlterShareGroupO
             ..Default::default()
         })
         .collect();
-    let finish = finish!(AlterShareGroupOffsets, |_, answer| answer
-        .responses
-        .extend(denied));
+    let finish = Finish::Add(TakenOut::AlterShareGroupOffsets(denied));
     Passage::Watched(Request::AlterShareGroupOffsets(request), finish)
 }
 
@@ -217,8 +223,6 @@ pub(super) fn delete_offsets(visitor: &Visitor<'_>, mut request: DeleteShareGrou
             ..Default::default()
         })
         .collect();
-    let finish = finish!(DeleteShareGroupOffsets, |_, answer| answer
-        .responses
-        .extend(denied));
+    let finish = Finish::Add(TakenOut::DeleteShareGroupOffsets(denied));
     Passage::Watched(Request::DeleteShareGroupOffsets(request), finish)
 }

@@ -8,7 +8,7 @@ use klamm_security::acl::{Operation, ResourceType};
 
 use super::Visitor;
 use super::groups::sentence;
-use super::passage::{Passage, finish};
+use super::passage::{Finish, Passage, TakenOut};
 use crate::gate::OPERATIONS_NOT_ASKED;
 use crate::router::Request;
 use streams_group_heartbeat::{StreamsGroupHeartbeatRequest, StreamsGroupHeartbeatResponse};
@@ -45,45 +45,46 @@ pub(super) fn heartbeat(visitor: &Visitor<'_>, request: StreamsGroupHeartbeatReq
     })
 }
 
-/// A client does not see a group if it may not describe each of its topics.
-pub(super) fn describe(visitor: &Visitor<'_>, mut request: StreamsGroupDescribeRequest) -> Passage {
-    let refuse = |group_id, error_code, message| DescribedGroup {
+fn refuse_group(group_id: Str, error_code: ErrorCode, error_message: Option<Str>) -> DescribedGroup {
+    DescribedGroup {
         group_id,
         error_code,
-        error_message: message,
+        error_message,
         ..Default::default()
-    };
+    }
+}
+
+pub(super) fn describe(visitor: &Visitor<'_>, mut request: StreamsGroupDescribeRequest) -> Passage {
     let denied: Vec<_> = request
         .group_ids
         .extract_if(.., |group| !visitor.group(Operation::Describe, group))
-        .map(|group_id| refuse(group_id, DENIED, sentence()))
+        .map(|group_id| refuse_group(group_id, DENIED, sentence()))
         .collect();
-    let gone = visitor.leave();
-    let finish = finish!(StreamsGroupDescribe, |cx, answer| {
-        if let Some(visitor) = gone.back(cx) {
-            for group in &mut answer.groups {
-                if group.authorized_operations != OPERATIONS_NOT_ASKED {
-                    group.authorized_operations = visitor.operations(ResourceType::Group, &group.group_id);
-                }
-                let topology = group.topology.iter();
-                let parts = topology.flat_map(|topology| topology.subtopologies.iter().flatten());
-                let topics = parts.flat_map(|part| {
-                    let internal = part
-                        .repartition_source_topics
-                        .iter()
-                        .chain(&part.state_changelog_topics);
-                    part.source_topics.iter().chain(internal.map(|topic| &topic.name))
-                });
-                let topics: BTreeSet<&Str> = topics.collect();
-                let may_see = |name: &Str| visitor.topic_quietly(Operation::Describe, name);
-                if !topics.into_iter().all(may_see) {
-                    let message = "The group has topics that the client is not authorized to describe.";
-                    let message = Some(Str::from_static(message));
-                    *group = refuse(group.group_id.clone(), TOPIC_DENIED, message);
-                }
-            }
-        }
-        answer.groups.extend(denied);
-    });
+    let finish = Finish::Hide(visitor.keep(), TakenOut::StreamsGroupDescribe(denied));
     Passage::Watched(Request::StreamsGroupDescribe(request), finish)
+}
+
+/// Fills in the client's rights. A client does not see a group if it may not describe each of its topics.
+pub(super) fn hide_groups(visitor: &Visitor<'_>, answer: &mut StreamsGroupDescribeResponse) {
+    for group in &mut answer.groups {
+        if group.authorized_operations != OPERATIONS_NOT_ASKED {
+            group.authorized_operations = visitor.operations(ResourceType::Group, &group.group_id);
+        }
+        let topology = group.topology.iter();
+        let parts = topology.flat_map(|topology| topology.subtopologies.iter().flatten());
+        let topics = parts.flat_map(|part| {
+            let internal = part
+                .repartition_source_topics
+                .iter()
+                .chain(&part.state_changelog_topics);
+            part.source_topics.iter().chain(internal.map(|topic| &topic.name))
+        });
+        let topics: BTreeSet<&Str> = topics.collect();
+        let may_see = |name: &Str| visitor.topic_quietly(Operation::Describe, name);
+        if !topics.into_iter().all(may_see) {
+            let message = "The group has topics that the client is not authorized to describe.";
+            let message = Some(Str::from_static(message));
+            *group = refuse_group(group.group_id.clone(), TOPIC_DENIED, message);
+        }
+    }
 }

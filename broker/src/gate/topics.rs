@@ -15,7 +15,7 @@ use klamm_protocol::messages::{
 use klamm_protocol::{ErrorCode, Str};
 use klamm_security::acl::{Operation, ResourceType};
 
-use super::passage::{Passage, finish};
+use super::passage::{Finish, NamedTopics, Passage, TakenOut};
 use super::visitor::{OPERATIONS_NOT_ASKED, Visitor};
 use crate::CloseReason;
 use crate::metadata::internal_topics::is_internal;
@@ -75,10 +75,7 @@ pub(super) fn produce(visitor: &Visitor<'_>, mut call: ProduceCall) -> Passage {
         return Passage::Cut(CloseReason::UnacknowledgedProduceFailed);
     }
     let denied = refuse(denied, DENIED);
-    Passage::Watched(
-        Request::Produce(call),
-        finish!(Produce, |_, answer| answer.responses.extend(denied)),
-    )
+    Passage::Watched(Request::Produce(call), Finish::Add(TakenOut::Produce(denied)))
 }
 
 pub(super) fn list_offsets(visitor: &Visitor<'_>, mut request: ListOffsetsRequest) -> Passage {
@@ -101,7 +98,7 @@ pub(super) fn list_offsets(visitor: &Visitor<'_>, mut request: ListOffsetsReques
         .collect();
     Passage::Watched(
         Request::ListOffsets(request),
-        finish!(ListOffsets, |_, answer| answer.topics.extend(denied)),
+        Finish::Add(TakenOut::ListOffsets(denied)),
     )
 }
 
@@ -137,31 +134,38 @@ pub(super) fn metadata(visitor: &Visitor<'_>, mut request: MetadataRequest) -> P
             ..MetadataResponseTopic::default()
         })
         .collect();
-    // In version 0 an empty list means all topics, so the handler must not get one.
-    let only_denied =
-        !asks_for_all && request.topics.as_ref().is_some_and(Vec::is_empty) && visitor.version == 0;
-    let gone = visitor.leave();
-    let finish = finish!(Metadata, |cx, answer| {
-        if let Some(visitor) = gone.back(cx) {
-            if only_denied {
-                answer.topics.clear();
-            }
-            let may_see = |topic: &MetadataResponseTopic| {
-                let name = topic.name.as_deref().unwrap_or_default();
-                !asks_for_all || visitor.topic_quietly(Operation::Describe, name)
-            };
-            answer.topics.retain(may_see);
-            for topic in &mut answer.topics {
-                if topic.topic_authorized_operations != OPERATIONS_NOT_ASKED {
-                    let name = topic.name.as_deref().unwrap_or_default();
-                    topic.topic_authorized_operations = visitor.operations(ResourceType::Topic, name);
-                }
-            }
-            super::cluster::fill_operations(&visitor, &mut answer.cluster_authorized_operations);
-        }
-        answer.topics.extend(denied);
-    });
+    // In version 0 an empty list means all topics, so the handler answers with all of them.
+    let only_denied = request.topics.as_ref().is_some_and(Vec::is_empty) && visitor.version == 0;
+    let named = match (asks_for_all, only_denied) {
+        (true, _) => NamedTopics::All,
+        (false, true) => NamedTopics::OnlyDenied,
+        (false, false) => NamedTopics::Some,
+    };
+    let finish = Finish::Metadata {
+        visitor: visitor.keep(),
+        named,
+        denied,
+    };
     Passage::Watched(Request::Metadata(request), finish)
+}
+
+/// Leaves out the topics that the client may not see, and fills in its rights.
+pub(super) fn hide_metadata(visitor: &Visitor<'_>, answer: &mut MetadataResponse, named: NamedTopics) {
+    let may_see = |topic: &MetadataResponseTopic| {
+        visitor.topic_quietly(Operation::Describe, topic.name.as_deref().unwrap_or_default())
+    };
+    match named {
+        NamedTopics::All => answer.topics.retain(may_see),
+        NamedTopics::OnlyDenied => answer.topics.clear(),
+        NamedTopics::Some => {}
+    }
+    for topic in &mut answer.topics {
+        if topic.topic_authorized_operations != OPERATIONS_NOT_ASKED {
+            let name = topic.name.as_deref().unwrap_or_default();
+            topic.topic_authorized_operations = visitor.operations(ResourceType::Topic, name);
+        }
+    }
+    super::cluster::fill_operations(visitor, &mut answer.cluster_authorized_operations);
 }
 
 pub(super) fn create_topics(visitor: &Visitor<'_>, mut request: CreateTopicsRequest) -> Passage {
@@ -177,21 +181,20 @@ pub(super) fn create_topics(visitor: &Visitor<'_>, mut request: CreateTopicsRequ
         let is_denied = |topic: &mut CreatableTopic| !visitor.topic(Operation::Create, &topic.name);
         request.topics.extract_if(.., is_denied).map(refuse).collect()
     };
-    let gone = visitor.leave();
-    let finish = finish!(CreateTopics, |cx, answer| {
-        if let Some(visitor) = gone.back(cx) {
-            let hides = |topic: &&mut CreatableTopicResult| {
-                topic.error_code.is_none() && !visitor.topic_quietly(Operation::DescribeConfigs, &topic.name)
-            };
-            for topic in answer.topics.iter_mut().filter(hides) {
-                topic.topic_config_error_code = DENIED;
-                (topic.num_partitions, topic.replication_factor) = (-1, -1);
-                topic.configs = Some(Vec::new());
-            }
-        }
-        answer.topics.extend(denied);
-    });
+    let finish = Finish::Hide(visitor.keep(), TakenOut::CreateTopics(denied));
     Passage::Watched(Request::CreateTopics(request), finish)
+}
+
+/// The right to create a topic does not include the right to read its settings.
+pub(super) fn hide_settings(visitor: &Visitor<'_>, answer: &mut CreateTopicsResponse) {
+    let hides = |topic: &&mut CreatableTopicResult| {
+        topic.error_code.is_none() && !visitor.topic_quietly(Operation::DescribeConfigs, &topic.name)
+    };
+    for topic in answer.topics.iter_mut().filter(hides) {
+        topic.topic_config_error_code = DENIED;
+        (topic.num_partitions, topic.replication_factor) = (-1, -1);
+        topic.configs = Some(Vec::new());
+    }
 }
 
 pub(super) fn delete_topics(visitor: &Visitor<'_>, mut request: DeleteTopicsRequest) -> Passage {
@@ -232,7 +235,7 @@ pub(super) fn delete_topics(visitor: &Visitor<'_>, mut request: DeleteTopicsRequ
     denied.extend(states);
     Passage::Watched(
         Request::DeleteTopics(request),
-        finish!(DeleteTopics, |_, answer| answer.responses.extend(denied)),
+        Finish::Add(TakenOut::DeleteTopics(denied)),
     )
 }
 
@@ -256,7 +259,7 @@ pub(super) fn delete_records(visitor: &Visitor<'_>, mut request: DeleteRecordsRe
         .collect();
     Passage::Watched(
         Request::DeleteRecords(request),
-        finish!(DeleteRecords, |_, answer| answer.topics.extend(denied)),
+        Finish::Add(TakenOut::DeleteRecords(denied)),
     )
 }
 
@@ -271,7 +274,7 @@ pub(super) fn create_partitions(visitor: &Visitor<'_>, mut request: CreatePartit
             error_message: sentence(),
         })
         .collect();
-    let finish = finish!(CreatePartitions, |_, answer| answer.results.extend(denied));
+    let finish = Finish::Add(TakenOut::CreatePartitions(denied));
     Passage::Watched(Request::CreatePartitions(request), finish)
 }
 
@@ -296,7 +299,7 @@ pub(super) fn leader_epochs(visitor: &Visitor<'_>, mut request: OffsetForLeaderE
                 .collect(),
         })
         .collect();
-    let finish = finish!(OffsetForLeaderEpoch, |_, answer| answer.topics.extend(denied));
+    let finish = Finish::Add(TakenOut::OffsetForLeaderEpoch(denied));
     Passage::Watched(Request::OffsetForLeaderEpoch(request), finish)
 }
 
@@ -320,7 +323,7 @@ pub(super) fn describe_producers(visitor: &Visitor<'_>, mut request: DescribePro
                 .collect(),
         })
         .collect();
-    let finish = finish!(DescribeProducers, |_, answer| answer.topics.extend(denied));
+    let finish = Finish::Add(TakenOut::DescribeProducers(denied));
     Passage::Watched(Request::DescribeProducers(request), finish)
 }
 
@@ -371,15 +374,14 @@ pub(super) fn describe_partitions(
             ..DescribeTopicPartitionsResponse::default()
         });
     }
-    let gone = visitor.leave();
-    let finish = finish!(DescribeTopicPartitions, |cx, answer| {
-        if let Some(visitor) = gone.back(cx) {
-            for topic in &mut answer.topics {
-                let name = topic.name.as_deref().unwrap_or_default();
-                topic.topic_authorized_operations = visitor.operations(ResourceType::Topic, name);
-            }
-        }
-        answer.topics.extend(denied);
-    });
+    let finish = Finish::Hide(visitor.keep(), TakenOut::DescribeTopicPartitions(denied));
     Passage::Watched(Request::DescribeTopicPartitions(request), finish)
+}
+
+/// Fills in the client's rights for each topic.
+pub(super) fn fill_operations(visitor: &Visitor<'_>, answer: &mut DescribeTopicPartitionsResponse) {
+    for topic in &mut answer.topics {
+        let name = topic.name.as_deref().unwrap_or_default();
+        topic.topic_authorized_operations = visitor.operations(ResourceType::Topic, name);
+    }
 }

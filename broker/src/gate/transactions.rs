@@ -8,7 +8,7 @@ use klamm_protocol::messages::{
 };
 use klamm_security::acl::{Operation, ResourceType};
 
-use super::passage::{Passage, finish};
+use super::passage::{Finish, Passage, TakenOut};
 use super::visitor::Visitor;
 use crate::metadata::internal_topics::is_internal;
 use crate::router::Request;
@@ -181,7 +181,7 @@ pub(super) fn commit_offsets(visitor: &Visitor<'_>, mut request: TxnOffsetCommit
             ..TxnOffsetCommitResponse::default()
         });
     }
-    let finish = finish!(TxnOffsetCommit, |_, answer| answer.topics.extend(denied));
+    let finish = Finish::Add(TakenOut::TxnOffsetCommit(denied));
     Passage::Watched(Request::TxnOffsetCommit(request), finish)
 }
 
@@ -195,34 +195,32 @@ pub(super) fn describe(visitor: &Visitor<'_>, mut request: DescribeTransactionsR
             ..TransactionState::default()
         })
         .collect();
-    let gone = visitor.leave();
-    let finish = finish!(DescribeTransactions, |cx, answer| {
-        if let Some(visitor) = gone.back(cx) {
-            for state in &mut answer.transaction_states {
-                state
-                    .topics
-                    .retain(|topic| visitor.topic_quietly(Operation::Describe, &topic.topic));
-            }
-        }
-        answer.transaction_states.extend(denied);
-    });
+    let finish = Finish::Hide(visitor.keep(), TakenOut::DescribeTransactions(denied));
     Passage::Watched(Request::DescribeTransactions(request), finish)
 }
 
+/// Leaves out the topics that the client may not see.
+pub(super) fn hide_topics(visitor: &Visitor<'_>, answer: &mut DescribeTransactionsResponse) {
+    for state in &mut answer.transaction_states {
+        state
+            .topics
+            .retain(|topic| visitor.topic_quietly(Operation::Describe, &topic.topic));
+    }
+}
+
 pub(super) fn list(visitor: &Visitor<'_>, request: ListTransactionsRequest) -> Passage {
-    let gone = visitor.leave();
-    let finish = finish!(
-        ListTransactions,
-        |cx, answer| if let Some(visitor) = gone.back(cx) {
-            let may_see = |state: &list_transactions::TransactionState| {
-                visitor.may_quietly(
-                    Operation::Describe,
-                    ResourceType::TransactionalId,
-                    &state.transactional_id,
-                )
-            };
-            answer.transaction_states.retain(may_see);
-        }
-    );
+    let finish = Finish::Hide(visitor.keep(), TakenOut::Nothing);
     Passage::Watched(Request::ListTransactions(request), finish)
+}
+
+/// Leaves out the transactions that the client may not see.
+pub(super) fn hide_listed(visitor: &Visitor<'_>, answer: &mut list_transactions::ListTransactionsResponse) {
+    let may_see = |state: &list_transactions::TransactionState| {
+        visitor.may_quietly(
+            Operation::Describe,
+            ResourceType::TransactionalId,
+            &state.transactional_id,
+        )
+    };
+    answer.transaction_states.retain(may_see);
 }

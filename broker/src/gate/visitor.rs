@@ -12,7 +12,6 @@ use crate::audit::Question;
 use crate::config::AuthorizerConfig;
 use crate::connection::Caller;
 use crate::context::Context;
-use crate::job::pattern::Sight;
 use crate::router::{self, Request};
 
 /// A client at the gate.
@@ -29,17 +28,17 @@ pub(crate) struct Visitor<'a> {
 }
 
 /// The client of a request that is being handled, kept to complete the answer.
-#[derive(Clone)]
-pub(super) struct Gone {
+#[derive(Debug)]
+pub(crate) struct KeptVisitor {
     identity: Identity,
     host: IpAddr,
     version: i16,
     request: &'static str,
 }
 
-impl Gone {
+impl KeptVisitor {
     /// The same client with the current rules; `None` if there is no authorizer any more.
-    pub(super) fn back<'a>(&self, cx: &'a Context) -> Option<Visitor<'a>> {
+    pub(super) fn resume<'a>(&self, cx: &'a Context) -> Option<Visitor<'a>> {
         Some(Visitor {
             cx,
             version: self.version,
@@ -71,8 +70,8 @@ impl<'a> Visitor<'a> {
         self
     }
 
-    pub(super) fn leave(&self) -> Gone {
-        Gone {
+    pub(super) fn keep(&self) -> KeptVisitor {
+        KeptVisitor {
             identity: self.identity.clone(),
             host: self.host,
             version: self.version,
@@ -221,45 +220,14 @@ impl<'a> Visitor<'a> {
     }
 }
 
-/// The topics that a client may describe, as a function for a job that matches all of them.
-pub(crate) fn sight(cx: &Context, client: &ConnectionInfo) -> Sight {
-    let (config, image) = (cx.config.clone(), cx.image.clone());
-    let (identity, host) = (client.identity.clone(), client.peer.ip());
-    Box::new(move |name| {
-        let Some(authorizer) = &config.security.authorizer else {
-            return true;
-        };
-        let rules = &image.security.acls;
-        let ask = || {
-            rules.ask(
-                identity.principals(),
-                host,
-                Operation::Describe,
-                ResourceType::Topic,
-                name,
-            )
-        };
-        authorizer.is_super(&identity) || authorizer.allows(&ask())
-    })
-}
-
 /// Whether a client may create this topic.
 pub(crate) fn may_create(cx: &Context, client: &ConnectionInfo, name: &str) -> bool {
     let Some(authorizer) = &cx.config.security.authorizer else {
         return true;
     };
-    let (identity, host, rules) = (&client.identity, client.peer.ip(), &cx.image.security.acls);
-    let may = |resource_type, name: &str| {
-        let answer = rules.ask(
-            identity.principals(),
-            host,
-            Operation::Create,
-            resource_type,
-            name,
-        );
-        authorizer.allows(&answer)
-    };
-    authorizer.is_super(identity) || may(ResourceType::Cluster, CLUSTER) || may(ResourceType::Topic, name)
+    let rules = &cx.image.security.acls;
+    let may = |resource| authorizer.permits(rules, client, Operation::Create, resource);
+    may((ResourceType::Cluster, CLUSTER)) || may((ResourceType::Topic, name))
 }
 
 /// The operations on a topic without any denial, as a bit field by operation number (KIP-430): READ, WRITE, CREATE,

@@ -8,8 +8,10 @@ use std::sync::Arc;
 
 use klamm_consensus::MetadataImage;
 use klamm_protocol::Str;
+use klamm_security::acl::{Operation, ResourceType};
 
-use crate::RequestId;
+use crate::config::BrokerConfig;
+use crate::{ConnectionInfo, RequestId};
 
 /// Most memory for a parsed pattern.
 const PATTERN_BYTES_MAX: usize = 256 << 10;
@@ -96,13 +98,11 @@ pub type Matched = (Str, Vec<Str>);
 pub struct MatchTopics {
     pub(crate) search: TopicSearch,
     pub(crate) image: Arc<MetadataImage>,
-    /// Whether the group may see a topic.
-    pub(crate) may_see: Sight,
+    pub(crate) config: Arc<BrokerConfig>,
+    /// The client whose rights count for the group.
+    pub(crate) client: Arc<ConnectionInfo>,
     pub(crate) found: Vec<Matched>,
 }
-
-/// Returns whether a client may see a topic name.
-pub(crate) type Sight = Box<dyn Fn(&str) -> bool + Send>;
 
 impl MatchTopics {
     /// Matches one expression with all topics. Returns whether it was the last.
@@ -124,12 +124,19 @@ impl MatchTopics {
         let mut pattern = Pattern::new(text)?;
         let mut topics = Vec::new();
         for topic in self.image.topics() {
-            if pattern.matches(&topic.name)? && (self.may_see)(&topic.name) {
+            if pattern.matches(&topic.name)? && self.may_see(&topic.name) {
                 topics.push(topic.name.clone());
             }
         }
         topics.sort_unstable();
         Ok(topics)
+    }
+
+    fn may_see(&self, topic: &str) -> bool {
+        let (rules, topic) = (&self.image.security.acls, (ResourceType::Topic, topic));
+        let authorizer = self.config.security.authorizer.as_ref();
+        authorizer
+            .is_none_or(|authorizer| authorizer.permits(rules, &self.client, Operation::Describe, topic))
     }
 }
 

@@ -25,7 +25,7 @@ use crate::coordinator::group::GroupRequest;
 use crate::coordinator::share::StateRpc;
 use crate::coordinator::transaction::{TransactionRequest, no_producer_id};
 use crate::event::Effect;
-use crate::gate::{self, Passage, quota};
+use crate::gate::{self, Audited, Finish, Passage, quota};
 use crate::ids::Waiter;
 use crate::node::Node;
 use crate::node::requests::Waiting;
@@ -54,8 +54,8 @@ impl Node {
             caller.held_until_ms = self.cx.now.elapsed_ms.saturating_add(wait_ms);
             self.cx.push(Effect::HoldUp(id.connection, caller.held_until_ms));
         }
-        if let Some(told) = gate::changes::watch(&caller, &inbound.request) {
-            self.requests.finishing.insert(id, vec![told]);
+        if let Some(audited) = Audited::new(&caller, &inbound.request) {
+            self.requests.finishing.insert(id, vec![Finish::Audit(audited)]);
             self.requests.changing.insert(id);
         }
         let passage = gate::check(&self.cx, &caller, inbound.request);

@@ -413,7 +413,8 @@ impl Node {
             return self.coordinators.on_matched(&self.cx, nothing);
         };
         let job = MatchTopics {
-            may_see: gate::sight(&self.cx, asker),
+            client: Arc::clone(asker),
+            config: self.cx.config.clone(),
             image: self.cx.image.clone(),
             search,
             found: Vec::new(),

@@ -25,7 +25,7 @@ pub(super) struct Requests {
     pub(super) waiting: BTreeMap<RequestId, (Caller, Waiting)>,
     /// Produce requests that are not appended yet. Those of one connection are appended in their order.
     pub(super) produced: BTreeSet<RequestId>,
-    /// Functions of the gate that complete answers before they leave.
+    /// What the gate does with answers before they leave.
     pub(super) finishing: BTreeMap<RequestId, Vec<gate::Finish>>,
     /// Requests that change something. They go on when their client is gone: the audit log records their
     /// result.

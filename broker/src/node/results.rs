@@ -37,11 +37,11 @@ impl Node {
     }
 
     pub(super) fn answer(&mut self, caller: &Caller, mut response: Response) {
-        // In reverse order: the first function, which writes the audit log, has to see the complete answer.
+        // In reverse order: the first step, which writes the audit log, has to see the complete answer.
         let finishing = self.requests.finishing.remove(&caller.id).unwrap_or_default();
         self.requests.changing.remove(&caller.id);
         for finish in finishing.into_iter().rev() {
-            finish(&self.cx, &mut response);
+            finish.apply(&self.cx, &mut response);
         }
         let for_other = self.requests.for_others.remove(&caller.id);
         if for_other.is_none() {
