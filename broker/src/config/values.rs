@@ -109,6 +109,8 @@ impl Values {
 
     /// The value of a setting if it was set.
     pub fn set(&self, name: &str) -> Option<(&str, Source)> {
+        #[cfg(test)]
+        READ.with_borrow_mut(|names| names.as_mut().map(|names| names.insert(name.to_owned())));
         let layers = [
             (&self.own, Source::Broker),
             (&self.cluster, Source::BrokerDefault),
@@ -174,4 +176,19 @@ impl Values {
 
 fn row(name: &str) -> &'static Setting {
     table::broker_setting(name).expect("the table has every setting that the code reads")
+}
+
+#[cfg(test)]
+thread_local! {
+    static READ: std::cell::RefCell<Option<std::collections::BTreeSet<String>>> = const { std::cell::RefCell::new(None) };
+}
+
+#[cfg(test)]
+impl Values {
+    /// The names of all settings that `read` looks up.
+    pub(crate) fn names_read_by<T>(read: impl FnOnce() -> T) -> std::collections::BTreeSet<String> {
+        READ.set(Some(Default::default()));
+        read();
+        READ.take().unwrap_or_default()
+    }
 }

@@ -1,5 +1,6 @@
 //! Every setting of the table, with values at, below and above its bounds: at the start, while the broker runs, and
-//! as a stored value that an older table accepted. Nothing panics, and a refused value changes nothing.
+//! as a stored value that an older table accepted. Nothing panics, and a refused value changes nothing. Code reads
+//! every setting that is served.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +12,10 @@ use klamm_protocol::messages::produce::{PartitionProduceData, ProduceRequest, To
 
 use super::{Harness, answered, batch};
 use crate::config::setting::{Allowed, Dynamic, Kind, Setting, Support};
-use crate::config::{Assignment, BrokerConfig, Origin, TopicConfig, load, misfits, table};
+use crate::config::{
+    Assignment, BrokerConfig, CONSUMER, ClientMetricsConfig, DeadLetterRules, GroupTimes, Origin, SHARE,
+    STREAMS, ShareRules, StreamsRules, TopicConfig, Values, load, misfits, table,
+};
 use crate::coordinator::group::CoordinatorConfig;
 
 const TOPIC: i8 = 2;
@@ -251,4 +255,135 @@ fn every_valid_broker_value_is_valid_for_topics_that_inherit_it() {
             }
         }
     }
+}
+
+/// Served settings that [`BrokerConfig`] does not read.
+const NOT_IN_BROKER_CONFIG: &[&str] = &[
+    // The controller reads these from the metadata.
+    "klamm.drained.brokers",
+    "unclean.leader.election.enable",
+    // The binary reads these at its start.
+    "klamm.admin.listeners",
+    "klamm.audit.file",
+    "klamm.audit.file.bytes",
+    "klamm.audit.topic",
+    "klamm.connect.listeners",
+    "klamm.http.keystore.location",
+    "klamm.http.truststore.location",
+    "klamm.http.users",
+    "klamm.registry.listeners",
+    "klamm.sql.listeners",
+    "klamm.traces.headers",
+    // Their rows allow only what the broker does anyway.
+    "group.share.assignors",
+    "group.streams.assignors",
+    "sasl.server.callback.handler.class",
+    // The content of the file shows its format.
+    "ssl.keystore.type",
+    "ssl.truststore.type",
+];
+
+/// Settings without which the broker does not look at some others.
+const EVERYTHING_ON: &[(&str, &str)] = &[
+    ("listeners", "SASL_SSL://:9092,SSL://:9093,CONTROLLER://:9094"),
+    ("advertised.listeners", "SASL_SSL://:9092"),
+    (
+        "listener.security.protocol.map",
+        "SASL_SSL:SASL_SSL,SSL:SSL,CONTROLLER:SASL_SSL",
+    ),
+    ("controller.listener.names", "CONTROLLER"),
+    ("controller.quorum.voters", "1@one:9094,2@two:9094"),
+    ("ssl.keystore.location", "/key.pem"),
+    ("ssl.truststore.location", "/trusted.pem"),
+    ("sasl.enabled.mechanisms", "OAUTHBEARER"),
+    ("sasl.mechanism.controller.protocol", "OAUTHBEARER"),
+    ("sasl.mechanism.inter.broker.protocol", "OAUTHBEARER"),
+    ("sasl.oauthbearer.jwks.endpoint.url", "https://provider/keys"),
+    ("sasl.oauthbearer.allow.unverified.audience", "true"),
+    ("sasl.oauthbearer.allow.unverified.issuer", "true"),
+    (
+        "authorizer.class.name",
+        "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
+    ),
+    ("delegation.token.secret.key", "secret"),
+    ("klamm.balance.enable", "true"),
+];
+
+#[test]
+fn a_served_setting_of_the_broker_is_read_at_the_start_and_a_dynamic_one_after_each_change() {
+    let assignments = EVERYTHING_ON.iter().map(|(name, value)| assignment(name, value));
+    let config = load(&assignments.collect::<Vec<_>>(), None).unwrap().config;
+    let at_start = Values::names_read_by(|| BrokerConfig::from_values(config.values.clone(), None));
+    let after_change = Values::names_read_by(|| config.with_dynamic(&BTreeMap::new(), &BTreeMap::new()));
+    let is_read = |setting: &Setting| match setting.dynamic {
+        Dynamic::ReadOnly => at_start.contains(setting.name),
+        Dynamic::PerBroker | Dynamic::ClusterWide => after_change.contains(setting.name),
+    };
+    let unread: BTreeSet<&str> = table::broker_settings()
+        .filter(|setting| setting.support == Support::Served && !is_read(setting))
+        .map(|setting| setting.name)
+        .collect();
+    let known: BTreeSet<&str> = NOT_IN_BROKER_CONFIG.iter().copied().collect();
+    let (forgotten, outdated) = (&unread - &known, &known - &unread);
+    assert!(
+        forgotten.is_empty(),
+        "BrokerConfig::read has no line for {forgotten:?}"
+    );
+    assert!(
+        outdated.is_empty(),
+        "remove from NOT_IN_BROKER_CONFIG: {outdated:?}"
+    );
+}
+
+/// The served settings of a table for which no value changes what `resolve` makes of `others`.
+fn without_effect<T: PartialEq>(
+    settings: &[Setting],
+    others: &[(&str, &str)],
+    resolve: impl Fn(&BTreeMap<String, String>) -> T,
+) -> Vec<&'static str> {
+    let others: BTreeMap<_, _> = others.iter().flat_map(|(name, value)| one(name, value)).collect();
+    let before = resolve(&others);
+    let has_effect = |setting: &Setting| {
+        let mut values = values_around(setting);
+        values.extend(["false", "*", "earliest"].map(str::to_owned));
+        values.retain(|value| setting.check(value).is_ok());
+        values.into_iter().any(|value| {
+            let mut changed = others.clone();
+            changed.insert(setting.name.to_owned(), value);
+            resolve(&changed) != before
+        })
+    };
+    let served = settings
+        .iter()
+        .filter(|setting| setting.support == Support::Served);
+    served
+        .filter(|setting| !has_effect(setting))
+        .map(|setting| setting.name)
+        .collect()
+}
+
+#[test]
+fn a_served_setting_of_a_topic_a_group_or_client_metrics_has_an_effect() {
+    let values = Values::default();
+    let schemas = [
+        ("confluent.key.schema.validation", "true"),
+        ("confluent.value.schema.validation", "true"),
+    ];
+    let of_topic = without_effect(table::TOPIC, &schemas, |own| TopicConfig::resolve(&values, own));
+    // The controller reads that one from the metadata.
+    assert_eq!(of_topic, ["unclean.leader.election.enable"]);
+
+    let dead_letters = [("errors.deadletterqueue.topic.name", "dlq.orders")];
+    let of_group = without_effect(table::GROUP, &dead_letters, |own| {
+        (
+            [CONSUMER, SHARE, STREAMS].map(|kind| GroupTimes::resolve(kind, &values, own)),
+            ShareRules::resolve(&values, own),
+            StreamsRules::resolve(&values, own),
+            DeadLetterRules::resolve(own),
+        )
+    });
+    assert!(of_group.is_empty(), "{of_group:?}");
+
+    let of_metrics = without_effect(table::CLIENT_METRICS, &[], ClientMetricsConfig::read);
+    assert!(of_metrics.is_empty(), "{of_metrics:?}");
 }
