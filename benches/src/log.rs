@@ -81,7 +81,7 @@ impl Disk {
         let weak: Weak<Disk> = Arc::downgrade(&disk);
         let report = move |dones| {
             if let Some(disk) = weak.upgrade() {
-                disk.on_done(dones);
+                disk.take_reports(dones);
             }
         };
         let lane = Lane::start("bench", fs, QUEUE_BYTES, Box::new(report), Box::new(|| ()))?;
@@ -112,7 +112,7 @@ impl Disk {
         Ok(())
     }
 
-    fn on_done(&self, dones: Vec<LaneDone>) {
+    fn take_reports(&self, dones: Vec<LaneDone>) {
         let mut jobs: Vec<LaneJob> = Vec::new();
         let mut state = self.state();
         let State {

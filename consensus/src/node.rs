@@ -226,7 +226,7 @@ impl MetadataNode {
     }
 
     /// Takes the report of a job for [`METADATA_LOG`].
-    pub fn on_done(&mut self, done: LaneDone) {
+    pub fn on_lane_done(&mut self, done: LaneDone) {
         if let Some(saved) = done.saved() {
             self.on_saved(saved);
         } else {

@@ -400,7 +400,7 @@ impl World {
         let jobs: Vec<LaneJob> = host.lane.drain(..count).collect();
         for done in lane::run(&host.fs.shared(), jobs) {
             if let Some(node) = &mut self.hosts[number].node {
-                node.on_done(done);
+                node.on_lane_done(done);
             }
         }
         if count > 0 {

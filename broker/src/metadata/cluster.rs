@@ -244,9 +244,10 @@ impl Cluster {
         self.has_news = true;
     }
 
-    pub fn on_done(&mut self, done: LaneDone) {
+    /// The lane of the metadata log has done a job.
+    pub fn on_disk(&mut self, done: LaneDone) {
         if let Part::Voter(node) = &mut self.part {
-            node.on_done(done);
+            node.on_lane_done(done);
         }
         self.has_news = true;
     }

@@ -207,7 +207,7 @@ impl Node {
                 .dirs_mut()
                 .on_shortage(&mut self.cx, lane, *shortage);
         }
-        self.cluster.on_done(done);
+        self.cluster.on_disk(done);
     }
 
     fn on_job(&mut self, done: JobDone) {

@@ -504,7 +504,7 @@ impl Partition {
     }
 
     /// Handles a lane's report.
-    pub fn on_done(&mut self, done: LaneDone, jobs: &mut Vec<LaneJob>) -> Changed {
+    pub fn on_log_done(&mut self, done: LaneDone, jobs: &mut Vec<LaneJob>) -> Changed {
         let Progress {
             lost_from,
             offline,

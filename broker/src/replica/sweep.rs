@@ -77,7 +77,7 @@ impl Replicas {
         };
         let durable = partition.log.recovery_point();
         let written_before = partition.written();
-        let changed = partition.on_done(done, cx.lane(lane));
+        let changed = partition.on_log_done(done, cx.lane(lane));
         if !partition.leads() && changed.lost_from.is_some() {
             self.fetching.failed(key, cx.now.elapsed_ms);
         } else if !partition.leads() && partition.log.acknowledged_end() == partition.log.log_end_offset() {

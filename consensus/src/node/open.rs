@@ -373,7 +373,7 @@ impl Opening<'_> {
         node.write();
         while !node.jobs.is_empty() {
             self.run(std::mem::take(&mut node.jobs), |done, jobs| {
-                node.on_done(done);
+                node.on_lane_done(done);
                 jobs.append(&mut node.jobs);
             })?;
         }
@@ -387,14 +387,14 @@ impl Opening<'_> {
     fn run(
         &self,
         mut jobs: Vec<LaneJob>,
-        mut on_done: impl FnMut(LaneDone, &mut Vec<LaneJob>),
+        mut report: impl FnMut(LaneDone, &mut Vec<LaneJob>),
     ) -> Result<(), OpenError> {
         while !jobs.is_empty() {
             for done in lane::run(self.fs, std::mem::take(&mut jobs)) {
                 if let Some(error) = done.error() {
                     return Err(MetadataFailure::Log(error.to_string()).into());
                 }
-                on_done(done, &mut jobs);
+                report(done, &mut jobs);
             }
         }
         Ok(())

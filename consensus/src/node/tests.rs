@@ -60,7 +60,7 @@ fn run_jobs(fs: &MemoryFs, node: &mut MetadataNode) -> MetadataOutput {
             return said;
         }
         for done in lane::run(&fs.shared(), output.jobs) {
-            node.on_done(done);
+            node.on_lane_done(done);
         }
     }
 }

@@ -110,7 +110,7 @@ fn an_assignment_of_a_share_group_looks_up_a_subscription_once_for_all_its_membe
             subscribed_topic_names: Some(names.clone()),
             ..Default::default()
         };
-        world.advance(if member == 49 { 2_000 } else { 0 });
+        world.pass_ms(if member == 49 { 2_000 } else { 0 });
         LOOKUPS.set(0);
         world.ask("c", 1, GroupRequest::ShareGroupHeartbeat(request));
     }
@@ -132,7 +132,7 @@ fn the_expressions_of_a_group_and_their_matches_are_bounded() {
     }
     assert_eq!(beat(&mut world, subscribing(100)), ErrorCode::INVALID_REQUEST);
 
-    world.advance(10_000);
+    world.pass_ms(10_000);
     let request = ConsumerGroupHeartbeatRequest {
         member_epoch: group(&world).unwrap().members["0"].holding.epoch,
         ..joining("0")

@@ -80,7 +80,7 @@ impl History {
                 self.beat(client, false);
                 self.check();
             }
-            self.advance(5_000);
+            self.pass_ms(5_000);
         }
         self.check_end();
         self.check_reload();
@@ -104,7 +104,7 @@ impl History {
             4..=6 => self.world.release(),
             7..=14 => {
                 let ms = [1, 500, 3_000, 9_000][self.below(4)];
-                self.advance(ms);
+                self.pass_ms(ms);
             }
             15 => {
                 let (topic, more) = (["t", "u"][self.below(2)], self.below(3) as i32);
@@ -126,14 +126,14 @@ impl History {
         self.hear();
     }
 
-    fn advance(&mut self, ms: u64) {
+    fn pass_ms(&mut self, ms: u64) {
         let end_ms = self.world.now.elapsed_ms + ms;
         for client in &mut self.clients {
             if end_ms - client.heard_ms > SESSION_MS {
                 client.begin_anew();
             }
         }
-        self.world.advance(ms);
+        self.world.pass_ms(ms);
         self.hear();
     }
 

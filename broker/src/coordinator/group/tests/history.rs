@@ -108,7 +108,7 @@ impl History {
         self.world.release();
         self.check_answers();
         // Sessions and rebalances end, so no request waits for ever.
-        self.world.advance(2_000_000);
+        self.world.pass_ms(2_000_000);
         self.check_answers();
         assert!(self.world.unanswered.is_empty(), "every request is answered");
         self.check_reload();
@@ -130,7 +130,7 @@ impl History {
             4 | 5 => self.world.release(),
             6..=13 => {
                 let ms = [1, 500, 3_000, 9_000][self.below(4)];
-                self.world.advance(ms);
+                self.world.pass_ms(ms);
             }
             14 => self.clients[client].member_id = Str::EMPTY,
             15 => self.leave(client),

@@ -58,7 +58,7 @@ fn a_returning_member_causes_no_larger_write_than_its_request() {
         ..Default::default()
     };
     world.ask("c", 9, GroupRequest::JoinGroup(join.clone()));
-    world.advance(0);
+    world.pass_ms(0);
     let group = world.coordinator.groups().next().expect("it was joined");
     let group = group.classic().unwrap();
     let (generation_id, member_id) = (group.generation, group.leader.clone().unwrap());
@@ -116,21 +116,21 @@ fn offsets_wait_for_a_write_if_the_broker_was_without_a_session_since_the_last_o
     assert_eq!(fetch(&mut world), (0, 0), "a session is proof enough");
 
     // Only the controller is gone: the followers still fetch.
-    world.advance(10);
+    world.pass_ms(10);
     world.coordinator.lacked_session_ms = Some(10);
     assert_eq!(fetch(&mut world), (1, 1), "one record for all groups");
     world.release();
     assert!(world.unanswered.is_empty());
 
     // The session is back. The metadata may not be, so the first request still writes.
-    world.advance(10);
+    world.pass_ms(10);
     world.coordinator.lacked_session_ms = Some(20);
-    world.advance(10);
+    world.pass_ms(10);
     assert_eq!([fetch(&mut world), fetch(&mut world)], [(0, 2); 2]);
 
     // The broker is cut off, and later learns of its successor.
     world.held = true;
-    world.advance(10);
+    world.pass_ms(10);
     world.coordinator.lacked_session_ms = Some(40);
     assert_eq!(fetch(&mut world), (1, 3));
     let partition = world.coordinator.partition_of("g");

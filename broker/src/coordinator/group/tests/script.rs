@@ -205,7 +205,7 @@ impl Stage {
                 *self = Stage::new(config.clone());
             }
             // Milliseconds pass.
-            "advance" => self.world.advance(rest[0].parse().unwrap()),
+            "advance" => self.world.pass_ms(rest[0].parse().unwrap()),
             // The client starts again and knows nothing of its member id.
             "restart" => self.clients.entry(name).or_default().member_id = Str::EMPTY,
             // Appends are not committed until `release`; the next append fails; the log is loaded again.

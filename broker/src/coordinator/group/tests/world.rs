@@ -146,7 +146,7 @@ impl World {
     }
 
     /// Advances the clock, and fires each timer when it is due.
-    pub fn advance(&mut self, ms: u64) {
+    pub fn pass_ms(&mut self, ms: u64) {
         let end_ms = self.now.elapsed_ms + ms;
         while let Some(due_ms) = self
             .coordinator
