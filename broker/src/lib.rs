@@ -12,6 +12,7 @@ pub mod config;
 pub mod connection;
 mod context;
 pub mod coordinator;
+mod deadlines;
 mod event;
 mod gate;
 mod ids;

@@ -19,6 +19,7 @@ use crate::context::{Context, News};
 use crate::coordinator::groups::Groups;
 use crate::coordinator::remote::{leader_elsewhere, send_marker};
 use crate::coordinator::transaction::{EPOCH_BUMP, Markers};
+use crate::deadlines::Deadlines;
 use crate::ids::Waiter;
 use crate::metadata::internal_topics::CONSUMER_OFFSETS;
 use crate::replica::{Marker, Replicas};
@@ -39,7 +40,7 @@ pub(super) struct Deliveries {
     by_id: BTreeMap<Str, u64>,
     next: u64,
     /// Markers to retry: time, number of the decision, and partition.
-    retries: BTreeSet<(u64, u64, TopicPartition)>,
+    retries: Deadlines<(u64, TopicPartition)>,
     /// Markers that are being written, by number.
     writing: BTreeMap<u64, Cause>,
     /// WriteTxnMarkers requests with markers that are not written yet.
@@ -70,7 +71,7 @@ enum Cause {
 
 impl Deliveries {
     pub fn next_deadline_ms(&self) -> Option<u64> {
-        self.retries.first().map(|(deadline_ms, ..)| *deadline_ms)
+        self.retries.first_ms()
     }
 
     /// Takes the decisions that have reached every partition.
@@ -160,7 +161,7 @@ impl Deliveries {
             }
             _ => {
                 let deadline_ms = cx.now.elapsed_ms.saturating_add(RETRY_MS);
-                self.retries.insert((deadline_ms, number, partition));
+                self.retries.insert(deadline_ms, (number, partition));
                 return;
             }
         }
@@ -182,10 +183,7 @@ impl Deliveries {
 
     /// Retries the markers that are due.
     pub fn tick(&mut self, cx: &mut Context, replicas: &mut Replicas, groups: &mut Groups) {
-        while let Some((deadline_ms, ..)) = self.retries.first()
-            && *deadline_ms <= cx.now.elapsed_ms
-            && let Some((_, number, partition)) = self.retries.pop_first()
-        {
+        while let Some((number, partition)) = self.retries.pop_due(cx.now.elapsed_ms) {
             self.deliver_one(cx, replicas, groups, number, partition);
         }
     }

@@ -38,6 +38,7 @@ use klamm_storage::{Extents, LogKey, ProducerState};
 use crate::config::BrokerConfig;
 use crate::connection::Caller;
 use crate::context::{Context, News};
+use crate::deadlines::earliest;
 use crate::job::{MatchDone, ReadFailure};
 use crate::peers::PeerResponse;
 use crate::replica::Replicas;
@@ -375,15 +376,12 @@ impl Coordinators {
 
     /// The earliest deadline of a coordinator.
     pub fn next_deadline_ms(&self) -> Option<u64> {
-        [
+        earliest([
             self.groups.next_deadline_ms(),
             self.transactions.host.next_deadline_ms(),
             self.deliveries.next_deadline_ms(),
             self.states.next_deadline_ms(),
-        ]
-        .into_iter()
-        .flatten()
-        .min()
+        ])
     }
 
     /// Does everything that is due.

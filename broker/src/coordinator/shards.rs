@@ -8,6 +8,7 @@ use klamm_protocol::{DecodeError, EncodeError, ErrorCode};
 
 use super::outbox::Outbox;
 use crate::Now;
+use crate::deadlines::Deadlines;
 
 /// Why a partition of a coordinator's topic cannot be loaded.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
@@ -94,7 +95,7 @@ pub(crate) struct Shards<S> {
     /// Shards that may have new output since the last [`drain`](Self::drain).
     touched: BTreeSet<i32>,
     /// The shards' next deadlines, as of the last [`drain`](Self::drain).
-    deadlines: BTreeSet<(u64, i32)>,
+    deadlines: Deadlines<i32>,
     /// The number of shards that handle requests.
     serving: usize,
     next_load: u64,
@@ -105,7 +106,7 @@ impl<S: Shard> Shards<S> {
         Shards {
             by_partition: BTreeMap::new(),
             touched: BTreeSet::new(),
-            deadlines: BTreeSet::new(),
+            deadlines: Deadlines::default(),
             serving: 0,
             next_load: 0,
         }
@@ -165,8 +166,12 @@ impl<S: Shard> Shards<S> {
             let due_ms = shard.next_deadline_ms();
             let known_ms = std::mem::replace(deadline_ms, due_ms);
             if due_ms != known_ms {
-                known_ms.map(|known_ms| self.deadlines.remove(&(known_ms, partition)));
-                self.deadlines.extend(due_ms.map(|due_ms| (due_ms, partition)));
+                if let Some(known_ms) = known_ms {
+                    self.deadlines.remove(known_ms, partition);
+                }
+                if let Some(due_ms) = due_ms {
+                    self.deadlines.insert(due_ms, partition);
+                }
             }
             let outbox = shard.outbox();
             if let Some(error) = outbox.failure() {
@@ -190,7 +195,9 @@ impl<S: Shard> Shards<S> {
     fn remove(&mut self, partition: i32) -> Option<S> {
         match self.by_partition.remove(&partition)? {
             ShardState::Active(shard, deadline_ms) => {
-                deadline_ms.map(|deadline_ms| self.deadlines.remove(&(deadline_ms, partition)));
+                if let Some(deadline_ms) = deadline_ms {
+                    self.deadlines.remove(deadline_ms, partition);
+                }
                 self.serving -= 1;
                 Some(shard)
             }
@@ -311,8 +318,7 @@ pub(crate) trait Sharded {
     /// Does everything that is due. Has to be called at [`next_deadline_ms`](Self::next_deadline_ms) or soon after.
     fn tick(&mut self, now: Now) {
         let shards = self.shards();
-        let later = shards.deadlines.split_off(&(now.elapsed_ms + 1, i32::MIN));
-        for (_, partition) in std::mem::replace(&mut shards.deadlines, later) {
+        while let Some(partition) = shards.deadlines.pop_due(now.elapsed_ms) {
             if let Some(ShardState::Active(shard, deadline_ms)) = shards.by_partition.get_mut(&partition) {
                 *deadline_ms = None;
                 shard.tick(now);
@@ -323,10 +329,7 @@ pub(crate) trait Sharded {
 
     /// When [`tick`](Self::tick) has something to do, in [`Now::elapsed_ms`]. Up to date after each drain.
     fn next_deadline_ms(&self) -> Option<u64> {
-        self.get_shards()
-            .deadlines
-            .first()
-            .map(|(deadline_ms, _)| *deadline_ms)
+        self.get_shards().deadlines.first_ms()
     }
 }
 

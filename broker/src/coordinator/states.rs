@@ -21,6 +21,7 @@ use crate::coordinator::share::{
     ShareCoordinator, ShareCoordinatorConfig, ShareState, StateAnswer, StateApi, StateKey, StateRequest,
     StateRpc, answered, peer_answer, peer_request,
 };
+use crate::deadlines::{Deadlines, earliest};
 use crate::metadata::brokers::peer;
 use crate::metadata::internal_topics::SHARE_STATE;
 use crate::peers::{About, Channel, PeerResponse};
@@ -68,7 +69,7 @@ pub(super) struct ShareStates {
     /// Senders with requests that are not answered, by the number of their first request.
     askers: BTreeMap<u64, Waiting>,
     questions: BTreeMap<u64, Question>,
-    retries: BTreeSet<(u64, u64)>,
+    retries: Deadlines<u64>,
     next: u64,
     /// Senders that may send more requests.
     going_on: BTreeSet<u64>,
@@ -101,7 +102,7 @@ impl ShareStates {
             host: Host::new(config, partitions),
             askers: BTreeMap::new(),
             questions: BTreeMap::new(),
-            retries: BTreeSet::new(),
+            retries: Deadlines::default(),
             next: 0,
             going_on: BTreeSet::new(),
             for_leaders: Vec::new(),
@@ -274,7 +275,7 @@ impl ShareStates {
         );
         let retry_ms = cx.now.elapsed_ms.saturating_add(RETRY_MS);
         if is_passing && !self.is_for_broker(question) && retry_ms < question.deadline_ms {
-            self.retries.insert((retry_ms, number));
+            self.retries.insert(retry_ms, number);
             return;
         }
         let Some(Question { asker, place, .. }) = self.questions.remove(&number) else {
@@ -318,16 +319,12 @@ impl ShareStates {
     }
 
     pub fn next_deadline_ms(&self) -> Option<u64> {
-        let retry_ms = self.retries.first().map(|(retry_ms, _)| *retry_ms);
-        retry_ms.into_iter().chain(self.host.next_deadline_ms()).min()
+        earliest([self.retries.first_ms(), self.host.next_deadline_ms()])
     }
 
     pub fn tick(&mut self, cx: &mut Context, replicas: &mut Replicas) {
         self.host.tick(cx);
-        while let Some((retry_ms, number)) = self.retries.first().copied()
-            && retry_ms <= cx.now.elapsed_ms
-        {
-            self.retries.pop_first();
+        while let Some(number) = self.retries.pop_due(cx.now.elapsed_ms) {
             self.send(cx, replicas, number);
         }
     }

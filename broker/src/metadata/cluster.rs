@@ -3,7 +3,7 @@
 //!
 //! A voter has the metadata log itself. Any other node follows the log and has the metadata only in memory.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use klamm_client::connection::ConnectionError;
@@ -21,6 +21,7 @@ use klamm_protocol::{ErrorCode, Str, Uuid};
 use klamm_storage::LaneDone;
 
 use crate::context::{Context, ToController};
+use crate::deadlines::Deadlines;
 use crate::ids::Waiter;
 use crate::metadata::remote;
 use crate::peers::{About, Channel, Peer, PeerRequest, PeerResponse};
@@ -42,7 +43,7 @@ pub(crate) struct Cluster {
     next_token: u64,
     /// The waiters for answers of the controller, with their deadlines, by token.
     asked: BTreeMap<u64, (Waiter, u64)>,
-    by_deadline: BTreeSet<(u64, u64)>,
+    by_deadline: Deadlines<u64>,
     /// Answers from controllers on other nodes.
     answers: Vec<(u64, ControllerResponse)>,
     /// Fetches of other nodes that have everything and wait for new records.
@@ -87,7 +88,7 @@ impl Cluster {
             part,
             next_token: 0,
             asked: BTreeMap::new(),
-            by_deadline: BTreeSet::new(),
+            by_deadline: Deadlines::default(),
             answers: Vec::new(),
             followers: Vec::new(),
             brokers: BTreeMap::new(),
@@ -154,7 +155,7 @@ impl Cluster {
         let token = self.next_token;
         self.next_token += 1;
         self.asked.insert(token, (asked.waiter, asked.deadline_ms));
-        self.by_deadline.insert((asked.deadline_ms, token));
+        self.by_deadline.insert(asked.deadline_ms, token);
         self.has_news = true;
         let controller = self.controller();
         if let Part::Voter(node) = &mut self.part
@@ -192,19 +193,18 @@ impl Cluster {
     /// Takes the waiter for the answer to `token`; `None` if its time was over.
     pub fn answered(&mut self, token: u64) -> Option<Waiter> {
         let (waiter, deadline_ms) = self.asked.remove(&token)?;
-        self.by_deadline.remove(&(deadline_ms, token));
+        self.by_deadline.remove(deadline_ms, token);
         Some(waiter)
     }
 
     /// Takes the waiters whose deadline has passed.
     pub fn expire(&mut self, now_ms: u64) -> Vec<Waiter> {
-        let due = self.by_deadline.range(..=(now_ms, u64::MAX));
-        let due: Vec<u64> = due.map(|(_, token)| *token).collect();
+        let due: Vec<u64> = self.by_deadline.due(now_ms).copied().collect();
         due.into_iter().filter_map(|token| self.answered(token)).collect()
     }
 
     pub fn next_deadline_ms(&self) -> Option<u64> {
-        self.by_deadline.first().map(|(deadline, _)| *deadline)
+        self.by_deadline.first_ms()
     }
 
     // ---- other brokers

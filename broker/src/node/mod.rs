@@ -32,6 +32,7 @@ use crate::config::BrokerConfig;
 use crate::connection::old_clients::OldClients;
 use crate::context::{Context, News};
 use crate::coordinator::Coordinators;
+use crate::deadlines::earliest;
 use crate::event::{Effect, Event};
 use crate::gate;
 use crate::ids::Waiter;
@@ -186,16 +187,13 @@ impl Node {
 
     /// The next time at which an [`Event::Tick`] is needed, in [`Now::elapsed_ms`].
     pub fn next_deadline_ms(&self) -> Option<u64> {
-        [
+        earliest([
             Some(self.raft_tick_ms),
             self.cluster.next_deadline_ms(),
             self.replicas.next_deadline_ms(),
             self.coordinators.next_deadline_ms(),
             self.shares.next_deadline_ms(),
-        ]
-        .into_iter()
-        .flatten()
-        .min()
+        ])
     }
 
     fn on_metadata_lane(&mut self, done: LaneDone) {

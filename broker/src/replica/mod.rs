@@ -45,6 +45,7 @@ pub use traffic::{Changes, Moved};
 
 use crate::config::TopicConfig;
 use crate::context::{Context, News};
+use crate::deadlines::earliest;
 use crate::ids::Waiter;
 use crate::log_dirs::LogDirs;
 use crate::waiting::{Level, Reader, WaitForAll, WaitForBytes, WaitLimit, Watched};
@@ -287,17 +288,14 @@ impl Replicas {
     }
 
     pub fn next_deadline_ms(&self) -> Option<u64> {
-        [
+        earliest([
             self.waiting.next_deadline_ms(),
             self.fetches.next_deadline_ms(),
             self.fetching.next_deadline_ms(),
             self.isrs.next_deadline_ms(),
             Some(self.upkeep.next_deadline_ms()),
             Some(self.dirs.next_look_ms()),
-        ]
-        .into_iter()
-        .flatten()
-        .min()
+        ])
     }
 
     /// A partition will not get any further: fails everything that waits for it with `code`.

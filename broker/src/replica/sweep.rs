@@ -33,10 +33,7 @@ impl Replicas {
     /// Does everything that is due.
     pub fn tick(&mut self, cx: &mut Context) {
         let now_ms = cx.now.elapsed_ms;
-        while let Some(&(deadline_ms, key)) = self.upkeep.flushes.first()
-            && deadline_ms <= now_ms
-        {
-            self.upkeep.flushes.pop_first();
+        while let Some(key) = self.upkeep.flushes.pop_due(now_ms) {
             if let Ok(partition) = self.partitions.online_mut(&key) {
                 partition.flush_scheduled = false;
                 partition.log.flush(cx.lane(partition.lane));

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use klamm_storage::LogKey;
 
+use crate::deadlines::Deadlines;
 use crate::replica::partition::Partition;
 
 /// Checkpoints are written at most this long after a sync.
@@ -28,7 +29,7 @@ pub(super) struct Upkeep {
     /// Whether the sweep has passed logs with compaction while another log was being compacted.
     pub passed_by: bool,
     /// When partitions have to be synced.
-    pub flushes: BTreeSet<(u64, LogKey)>,
+    pub flushes: Deadlines<LogKey>,
 }
 
 /// The progress of opening idle logs.
@@ -78,12 +79,12 @@ impl Upkeep {
             },
             compacting: None,
             passed_by: false,
-            flushes: BTreeSet::new(),
+            flushes: Deadlines::default(),
         }
     }
 
     pub fn next_deadline_ms(&self) -> u64 {
-        let flush_ms = self.flushes.first().map_or(u64::MAX, |(deadline, _)| *deadline);
+        let flush_ms = self.flushes.first_ms().unwrap_or(u64::MAX);
         self.sweep_ms
             .min(self.checkpoint_ms)
             .min(self.waking.at_ms)
@@ -113,7 +114,7 @@ impl Upkeep {
 
     fn flush_at(&mut self, deadline_ms: u64, key: LogKey, partition: &mut Partition) {
         if !std::mem::replace(&mut partition.flush_scheduled, true) {
-            self.flushes.insert((deadline_ms, key));
+            self.flushes.insert(deadline_ms, key);
         }
     }
 }

@@ -30,6 +30,7 @@ use crate::config::ShareRules;
 use crate::context::{Context, News};
 use crate::coordinator::Coordinators;
 use crate::coordinator::share::{StateAnswer, StateBatch, StateChange, StateKey, StateRequest};
+use crate::deadlines::{Deadlines, earliest};
 use crate::job::labels::{Labels, Unlabelled};
 use crate::replica::Replicas;
 use crate::waiting::{Reader, WaitForBytes, WaitLimit, Watched};
@@ -68,7 +69,7 @@ pub(crate) struct Shares {
     outgoing_of: BTreeMap<u64, ShareKey>,
     with_letters: BTreeSet<ShareKey>,
     /// When windows have something to do.
-    deadlines: BTreeSet<(u64, ShareKey)>,
+    deadlines: Deadlines<ShareKey>,
     /// The number of runs in all windows.
     runs: usize,
     /// Settings of groups as of this index of the metadata. A ShareFetch needs them for each of its partitions.
@@ -149,7 +150,7 @@ impl Shares {
             next_question: 0,
             outgoing_of: BTreeMap::new(),
             with_letters: BTreeSet::new(),
-            deadlines: BTreeSet::new(),
+            deadlines: Deadlines::default(),
             runs: 0,
             rules: (0, BTreeMap::new()),
         }
@@ -183,7 +184,7 @@ impl Shares {
         };
         self.runs -= open.runs;
         if let Some(deadline_ms) = open.deadline_ms {
-            self.deadlines.remove(&(deadline_ms, key.clone()));
+            self.deadlines.remove(deadline_ms, key.clone());
         }
         let mut waiting = open.unstored;
         waiting.extend(open.storing.into_iter().flat_map(|(_, waiting)| waiting));
@@ -259,9 +260,12 @@ impl Shares {
         let deadline_ms = deadlines.into_iter().flatten().min();
         let known_ms = std::mem::replace(&mut open.deadline_ms, deadline_ms);
         if known_ms != deadline_ms {
-            known_ms.map(|known_ms| self.deadlines.remove(&(known_ms, key.clone())));
-            self.deadlines
-                .extend(deadline_ms.map(|deadline_ms| (deadline_ms, key.clone())));
+            if let Some(known_ms) = known_ms {
+                self.deadlines.remove(known_ms, key.clone());
+            }
+            if let Some(deadline_ms) = deadline_ms {
+                self.deadlines.insert(deadline_ms, key.clone());
+            }
         }
         if let Some(write) = write {
             self.ask(key, write);
@@ -524,20 +528,13 @@ impl Shares {
     // ---- time
 
     pub fn next_deadline_ms(&self) -> Option<u64> {
-        let deadline_ms = self.deadlines.first().map(|(deadline_ms, _)| *deadline_ms);
-        deadline_ms
-            .into_iter()
-            .chain(self.readers.next_deadline_ms())
-            .min()
+        earliest([self.deadlines.first_ms(), self.readers.next_deadline_ms()])
     }
 
     /// Releases records whose locks have expired or that are due, and ends waits whose deadline has passed.
     pub fn tick(&mut self, cx: &mut Context) {
         let (now_ms, unix_ms) = (cx.now.elapsed_ms, cx.now.unix_ms);
-        while let Some((deadline_ms, _)) = self.deadlines.first()
-            && *deadline_ms <= now_ms
-            && let Some((_, key)) = self.deadlines.pop_first()
-        {
+        while let Some(key) = self.deadlines.pop_due(now_ms) {
             match self.windows.get_mut(&key) {
                 Some(WindowState::Open(open)) => {
                     open.deadline_ms = None;
@@ -628,7 +625,7 @@ impl Shares {
         };
         let slot = if !answer.error.is_none() {
             let until_ms = cx.now.elapsed_ms.saturating_add(REST_MS);
-            self.deadlines.insert((until_ms, key.clone()));
+            self.deadlines.insert(until_ms, key.clone());
             WindowState::Failed(told(answer.error), until_ms)
         } else if state.start_offset < 0 {
             WindowState::Undecided(epochs)

@@ -253,6 +253,6 @@ mod tests {
         waiting.park(Waiter::Marker(1), both(5, 3), wait_limit);
         waiting.disconnect(ConnectionId(7));
         assert!(waiting.entries.is_empty() && waiting.by_level.is_empty());
-        assert!(waiting.index.by_deadline.is_empty() && waiting.index.by_connection.is_empty());
+        assert!(waiting.index.by_deadline.first_ms().is_none() && waiting.index.by_connection.is_empty());
     }
 }

@@ -304,7 +304,7 @@ mod tests {
         assert_eq!(waiting.expire(10), ["late"]);
         waiting.disconnect(ConnectionId(7));
         assert!(waiting.entries.is_empty() && waiting.by_key.is_empty());
-        assert!(waiting.index.by_deadline.is_empty() && waiting.index.by_connection.is_empty());
+        assert!(waiting.index.by_deadline.first_ms().is_none() && waiting.index.by_connection.is_empty());
     }
 
     #[test]

@@ -12,6 +12,7 @@ pub(crate) use all::{Level, Settled, WaitForAll};
 pub(crate) use bytes::{Credit, Reader, WaitForBytes, Watched};
 
 use crate::ConnectionId;
+use crate::deadlines::Deadlines;
 
 /// Identifies an entry of a table; never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -35,7 +36,7 @@ pub(crate) struct WaitLimit {
 #[derive(Default)]
 struct Index {
     next: u64,
-    by_deadline: BTreeSet<(u64, WaitId)>,
+    by_deadline: Deadlines<WaitId>,
     by_connection: BTreeSet<(ConnectionId, WaitId)>,
 }
 
@@ -43,8 +44,9 @@ impl Index {
     fn insert(&mut self, wait_limit: WaitLimit) -> WaitId {
         let id = WaitId(self.next);
         self.next += 1;
-        self.by_deadline
-            .extend(wait_limit.deadline_ms.map(|deadline| (deadline, id)));
+        if let Some(deadline) = wait_limit.deadline_ms {
+            self.by_deadline.insert(deadline, id);
+        }
         self.by_connection
             .extend(wait_limit.connection.map(|connection| (connection, id)));
         id
@@ -52,7 +54,7 @@ impl Index {
 
     fn remove(&mut self, id: WaitId, wait_limit: WaitLimit) {
         if let Some(deadline) = wait_limit.deadline_ms {
-            self.by_deadline.remove(&(deadline, id));
+            self.by_deadline.remove(deadline, id);
         }
         if let Some(connection) = wait_limit.connection {
             self.by_connection.remove(&(connection, id));
@@ -60,10 +62,7 @@ impl Index {
     }
 
     fn due(&self, now_ms: u64) -> Vec<WaitId> {
-        self.by_deadline
-            .range(..=(now_ms, WaitId::MAX))
-            .map(|(_, id)| *id)
-            .collect()
+        self.by_deadline.due(now_ms).copied().collect()
     }
 
     fn of_connection(&self, connection: ConnectionId) -> Vec<WaitId> {
@@ -72,6 +71,6 @@ impl Index {
     }
 
     fn next_deadline_ms(&self) -> Option<u64> {
-        self.by_deadline.first().map(|(deadline, _)| *deadline)
+        self.by_deadline.first_ms()
     }
 }

@@ -7,7 +7,7 @@ use crate::{Source, code_lines};
 const BROKER: &str = "broker/src/";
 
 /// The rooms from top to bottom. A room is a directory or file in `broker/src`.
-pub const ORDER: [&str; 25] = [
+pub const ORDER: [&str; 26] = [
     "server",
     "node",
     "login",
@@ -31,6 +31,7 @@ pub const ORDER: [&str; 25] = [
     "audit",
     "loggers",
     "config",
+    "deadlines",
     "random",
     "ids",
 ];

@@ -1,8 +1,10 @@
 //! Timers as data: what is due when. Nothing here reads a clock.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use klamm_protocol::Str;
+
+use crate::deadlines::Deadlines;
 
 /// What a timer is for. There is at most one of each.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -35,21 +37,21 @@ pub(super) enum Timer {
 pub(super) struct Timers {
     deadlines: BTreeMap<Timer, u64>,
     /// The same timers, soonest first.
-    order: BTreeSet<(u64, Timer)>,
+    order: Deadlines<Timer>,
 }
 
 impl Timers {
     /// Sets a timer, or changes its time.
     pub fn set(&mut self, timer: Timer, deadline_ms: u64) {
         self.cancel(&timer);
-        self.order.insert((deadline_ms, timer.clone()));
+        self.order.insert(deadline_ms, timer.clone());
         self.deadlines.insert(timer, deadline_ms);
     }
 
     /// Cancels a timer, if it is set.
     pub fn cancel(&mut self, timer: &Timer) {
         if let Some((timer, deadline_ms)) = self.deadlines.remove_entry(timer) {
-            self.order.remove(&(deadline_ms, timer));
+            self.order.remove(deadline_ms, timer);
         }
     }
 
@@ -60,15 +62,12 @@ impl Timers {
 
     /// When the soonest is due.
     pub fn next_deadline_ms(&self) -> Option<u64> {
-        self.order.first().map(|(deadline_ms, _)| *deadline_ms)
+        self.order.first_ms()
     }
 
     /// Takes the next timer that is due.
     pub fn take_due(&mut self, elapsed_ms: u64) -> Option<Timer> {
-        if self.next_deadline_ms()? > elapsed_ms {
-            return None;
-        }
-        let (_, timer) = self.order.pop_first()?;
+        let timer = self.order.pop_due(elapsed_ms)?;
         self.deadlines.remove(&timer);
         Some(timer)
     }
