@@ -27,7 +27,7 @@ use klamm_protocol::record::{
 use crate::bug::Bug;
 use crate::files::Directory;
 use crate::index::Indexer;
-use crate::producers::EndedTransaction;
+use crate::producers::{EndedTransaction, ProducerMap};
 use crate::replay::Damaged;
 use crate::scan::{ScanError, Scanner};
 use crate::segment::{
@@ -68,11 +68,8 @@ pub struct CompactJob {
     pub(crate) first_dirty: i64,
     /// The offset behind the last segment.
     pub(crate) end: i64,
-    /// The last offset of each batch that its producer may send again, and that must then be recognised as a
-    /// duplicate.
-    pub(crate) remembered: BTreeSet<i64>,
-    /// Producers, with their epochs, of which the log may have nothing but a marker.
-    pub(crate) marked: BTreeMap<i64, i16>,
+    /// The log's producers when the job began.
+    pub(crate) producers: ProducerMap,
     pub(crate) now_ms: i64,
     pub(crate) delete_retention_ms: i64,
     pub(crate) index_interval_bytes: u64,
@@ -112,6 +109,9 @@ struct Pass<'a> {
     job: &'a CompactJob,
     newest: Newest,
     aborted: Aborted,
+    /// The last offset of each batch that its producer may send again, and that must then be recognised as a
+    /// duplicate.
+    remembered: BTreeSet<i64>,
     /// Producers with batches in a transaction whose marker is still to come.
     in_transaction: BTreeSet<i64>,
     /// A batch was too large to be looked into. From there on tombstones stay: one of them may delete a key in that
@@ -143,6 +143,7 @@ impl CompactJob {
             job: self,
             newest,
             aborted,
+            remembered: self.producers.remembered(),
             in_transaction: BTreeSet::new(),
             passed_large: false,
         };
@@ -295,10 +296,11 @@ impl Pass<'_> {
             job,
             newest,
             aborted,
+            remembered,
             passed_large,
             ..
         } = self;
-        let is_remembered = header.has_producer_id() && job.remembered.contains(&header.last_offset());
+        let is_remembered = header.has_producer_id() && remembered.contains(&header.last_offset());
         if header.record_count == 0 {
             return Ok(if is_remembered {
                 Verdict::Keep
@@ -358,7 +360,9 @@ impl Pass<'_> {
     ) -> io::Result<Verdict> {
         let ends_something = self.in_transaction.remove(&header.producer_id);
         let job = self.job;
-        let tells_of_producer = job.marked.get(&header.producer_id) == Some(&header.producer_epoch);
+        let tells_of_producer = job
+            .producers
+            .has_only_markers(header.producer_id, header.producer_epoch);
         if ends_something || tells_of_producer || !header.is_transactional() {
             return Ok(Verdict::Keep);
         }

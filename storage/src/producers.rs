@@ -24,6 +24,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use klamm_protocol::record::control::ControlRecord;
 use klamm_protocol::record::{BatchHeader, NO_PRODUCER_EPOCH, NO_SEQUENCE};
+use rpds::RedBlackTreeMapSync;
 use thiserror::Error;
 
 /// How many batches of a producer are remembered to recognise a retry: as many as it may have in flight.
@@ -225,10 +226,94 @@ const MOST_EXPECTED: usize = 1000;
 /// all of them. Beyond this number, the log forgets the least recently active ones, a tenth at a time.
 const PRODUCERS_MAX: usize = 100_000;
 
+/// Producers by id. A clone shares all of them, and a later change copies one path of the tree. So a log can hand its
+/// producers to a lane or a job, which walks them outside the broker's lock.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct ProducerMap(RedBlackTreeMapSync<i64, Producer>);
+
+#[cfg(test)]
+thread_local! {
+    /// How many producers this thread has walked over.
+    pub(crate) static WALKED: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
+}
+
+impl ProducerMap {
+    fn iter(&self) -> impl Iterator<Item = (i64, &Producer)> {
+        self.iter_from(i64::MIN)
+    }
+
+    /// Every walk goes through here, so that tests can count.
+    fn iter_from(&self, first_id: i64) -> impl Iterator<Item = (i64, &Producer)> {
+        self.0.range(first_id..).map(|(id, producer)| {
+            #[cfg(test)]
+            WALKED.set(WALKED.get() + 1);
+            (*id, producer)
+        })
+    }
+
+    fn get(&self, id: i64) -> Option<&Producer> {
+        self.0.get(&id)
+    }
+
+    /// A producer, which is added if it is unknown.
+    fn entry(&mut self, id: i64) -> &mut Producer {
+        if !self.0.contains_key(&id) {
+            self.0.insert_mut(id, Producer::UNKNOWN);
+        }
+        self.0.get_mut(&id).expect("it is there")
+    }
+
+    fn remove(&mut self, id: i64) {
+        self.0.remove_mut(&id);
+    }
+
+    fn len(&self) -> usize {
+        self.0.size()
+    }
+
+    /// The last offset of each remembered batch.
+    pub(crate) fn remembered(&self) -> BTreeSet<i64> {
+        let seen = self.iter().flat_map(|(_, producer)| producer.seen());
+        seen.map(|seen| seen.last_offset).collect()
+    }
+
+    /// Whether the log has only markers of this producer in this epoch, and no remembered batch.
+    pub(crate) fn has_only_markers(&self, id: i64, epoch: i16) -> bool {
+        self.get(id)
+            .is_some_and(|producer| producer.seen_count == 0 && producer.epoch == epoch)
+    }
+
+    /// The content of a snapshot file.
+    pub(crate) fn encode(&self) -> Bytes {
+        let count: usize = self.iter().map(|(_, producer)| producer.seen_count.max(1)).sum();
+        let mut out = BytesMut::with_capacity(ENTRIES_AT + 4 + count * ENTRY_BYTES);
+        out.put_i16(SNAPSHOT_VERSION);
+        out.put_u32(0);
+        out.put_i32(i32::try_from(count).expect("fewer than 2^31 batches fit into memory"));
+        for (id, producer) in self.iter() {
+            for seen in producer.window() {
+                out.put_i64(id);
+                out.put_i16(producer.epoch);
+                out.put_i32(seen.last_sequence);
+                out.put_i64(seen.last_offset);
+                out.put_i32(seen.offset_delta);
+                out.put_i64(seen.timestamp_ms);
+                out.put_i32(producer.coordinator_epoch);
+                out.put_i64(producer.transaction_start.unwrap_or(-1));
+            }
+        }
+        let crc = crc32c::crc32c(&out[ENTRIES_AT..]);
+        out[CRC_AT..ENTRIES_AT].copy_from_slice(&crc.to_be_bytes());
+        out.freeze()
+    }
+}
+
 /// All producers of one log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Producers {
-    entries: BTreeMap<i64, Producer>,
+    entries: ProducerMap,
+    /// Where [`Producers::expire`] goes on.
+    expires_from: Option<i64>,
     /// The first batch to accept from producers that are not known. A log accepts any first sequence of a new
     /// producer, so a later batch could overtake the one that found no room, and that one would then be refused for
     /// ever.
@@ -242,22 +327,7 @@ pub(crate) struct Producers {
 impl Producers {
     /// Every producer, by id.
     pub(crate) fn iter(&self) -> impl Iterator<Item = ProducerState> {
-        self.entries.iter().map(|(id, producer)| producer.state(*id))
-    }
-
-    /// The last offset of each remembered batch.
-    pub(crate) fn remembered(&self) -> BTreeSet<i64> {
-        let seen = self.entries.values().flat_map(Producer::seen);
-        seen.map(|seen| seen.last_offset).collect()
-    }
-
-    /// The producers without a remembered batch, with their epochs: the log has only their markers.
-    pub(crate) fn marked(&self) -> BTreeMap<i64, i16> {
-        let marked = self
-            .entries
-            .iter()
-            .filter(|(_, producer)| producer.seen_count == 0);
-        marked.map(|(id, producer)| (*id, producer.epoch)).collect()
+        self.entries.iter().map(|(id, producer)| producer.state(id))
     }
 
     /// How many producer ids are known.
@@ -271,7 +341,7 @@ impl Producers {
             return Ok(ProducerCheck::New);
         }
         let (first, last) = (header.base_sequence, header.last_sequence());
-        let Some(known) = self.entries.get(&header.producer_id) else {
+        let Some(known) = self.entries.get(header.producer_id) else {
             return match self.expected.get(&header.producer_id) {
                 Some((epoch, expected)) if *epoch == header.producer_epoch && *expected != first => {
                     Err(ProducerError::OutOfOrderSequence {
@@ -332,7 +402,7 @@ impl Producers {
         coordinator_epoch: i32,
         epoch_bumped: bool,
     ) -> Result<(), ProducerError> {
-        let Some(known) = self.entries.get(&producer_id) else {
+        let Some(known) = self.entries.get(producer_id) else {
             return Ok(());
         };
         let is_late = producer_epoch < known.epoch
@@ -354,14 +424,14 @@ impl Producers {
 
     /// The state of one producer.
     pub(crate) fn get(&self, producer_id: i64) -> Option<ProducerState> {
-        let producer = self.entries.get(&producer_id)?;
+        let producer = self.entries.get(producer_id)?;
         Some(producer.state(producer_id))
     }
 
     /// The state before a batch is appended, to restore it if that fails.
     pub(crate) fn undo_for(&self, header: &BatchHeader) -> Undo {
         let id = header.producer_id;
-        let known = self.entries.get(&id).copied();
+        let known = self.entries.get(id).copied();
         header
             .has_producer_id()
             .then(|| (id, known.ok_or((header.producer_epoch, header.base_sequence))))
@@ -369,7 +439,7 @@ impl Producers {
 
     /// Notes a refused batch that will be sent again.
     pub(crate) fn refused(&mut self, header: &BatchHeader) {
-        if header.has_producer_id() && !self.entries.contains_key(&header.producer_id) {
+        if header.has_producer_id() && self.entries.get(header.producer_id).is_none() {
             self.expect(header.producer_id, (header.producer_epoch, header.base_sequence));
         }
     }
@@ -405,10 +475,7 @@ impl Producers {
             };
         }
         let known = self.entries.len();
-        let producer = self
-            .entries
-            .entry(header.producer_id)
-            .or_insert(Producer::UNKNOWN);
+        let producer = self.entries.entry(header.producer_id);
         self.expected.remove(&header.producer_id);
         producer.enter_epoch(header.producer_epoch);
         producer.remember(Seen {
@@ -433,10 +500,7 @@ impl Producers {
         commit: bool,
         coordinator_epoch: i32,
     ) -> Option<EndedTransaction> {
-        let producer = self
-            .entries
-            .entry(header.producer_id)
-            .or_insert(Producer::UNKNOWN);
+        let producer = self.entries.entry(header.producer_id);
         producer.enter_epoch(header.producer_epoch);
         producer.coordinator_epoch = coordinator_epoch;
         producer.last_timestamp_ms = header.max_timestamp_ms;
@@ -459,12 +523,20 @@ impl Producers {
     /// Restores the producers to their state before appends that failed, the newest first.
     pub(crate) fn undo(&mut self, undos: impl Iterator<Item = Undo>, end_offset: i64) {
         for (id, before) in undos.flatten() {
+            if let Some(start) = self
+                .entries
+                .get(id)
+                .and_then(|producer| producer.transaction_start)
+            {
+                self.open.remove(&start);
+            }
             match before {
                 Ok(producer) => {
-                    self.entries.insert(id, producer);
+                    *self.entries.entry(id) = producer;
+                    self.open.extend(producer.transaction_start);
                 }
                 Err(batch) => {
-                    self.entries.remove(&id);
+                    self.entries.remove(id);
                     // A marker has no sequence.
                     if batch.1 != NO_SEQUENCE {
                         self.expect(id, batch);
@@ -473,11 +545,6 @@ impl Producers {
             }
         }
         self.unreplicated.retain(|_, marker| *marker < end_offset);
-        self.open = self
-            .entries
-            .values()
-            .filter_map(|producer| producer.transaction_start)
-            .collect();
     }
 
     /// The start of the first transaction that is open, or that ended at or beyond the high watermark. Everything
@@ -502,10 +569,11 @@ impl Producers {
 
     /// Keeps only the open transactions of these producers.
     pub(crate) fn keep_open(&mut self, producer_ids: &BTreeSet<i64>) {
-        for (id, producer) in &mut self.entries {
-            if !producer_ids.contains(id)
-                && let Some(start) = producer.transaction_start.take()
+        for (id, producer) in self.snapshot().iter() {
+            if !producer_ids.contains(&id)
+                && let Some(start) = producer.transaction_start
             {
+                self.entries.entry(id).transaction_start = None;
                 self.open.remove(&start);
             }
         }
@@ -518,53 +586,44 @@ impl Producers {
         if self.entries.len() <= PRODUCERS_MAX || self.entries.len() % TENTH != 1 {
             return;
         }
-        let last_offset = |producer: &Producer| match producer.transaction_start {
-            None => producer.seen().last().map(|seen| seen.last_offset),
+        let by_last_offset = |(id, producer): (i64, &Producer)| match producer.transaction_start {
+            None => producer.seen().last().map(|seen| (seen.last_offset, id)),
             Some(_) => None,
         };
-        let mut offsets: Vec<i64> = self.entries.values().filter_map(last_offset).collect();
-        if let Some(last) = offsets.len().checked_sub(1) {
-            let (_, newest, _) = offsets.select_nth_unstable(last.min(TENTH));
-            let newest = *newest;
-            self.entries
-                .retain(|_, producer| last_offset(producer).is_none_or(|offset| offset > newest));
+        let mut idle: Vec<(i64, i64)> = self.entries.iter().filter_map(by_last_offset).collect();
+        if idle.len() > TENTH {
+            idle.select_nth_unstable(TENTH);
+        }
+        for (_, id) in idle.into_iter().take(TENTH + 1) {
+            self.entries.remove(id);
         }
     }
 
-    /// Forgets producers that wrote nothing for `expiration_ms` and have no transaction open.
-    pub(crate) fn expire(&mut self, now_ms: i64, expiration_ms: i64) {
-        self.entries.retain(|_, producer| {
-            producer.transaction_start.is_some()
-                || now_ms.saturating_sub(producer.last_timestamp_ms) < expiration_ms
-        });
-    }
-
-    /// The content of a snapshot file.
-    pub(crate) fn snapshot(&self) -> Bytes {
-        let count: usize = self
-            .entries
-            .values()
-            .map(|producer| producer.seen_count.max(1))
-            .sum();
-        let mut out = BytesMut::with_capacity(ENTRIES_AT + 4 + count * ENTRY_BYTES);
-        out.put_i16(SNAPSHOT_VERSION);
-        out.put_u32(0);
-        out.put_i32(i32::try_from(count).expect("fewer than 2^31 batches fit into memory"));
-        for (id, producer) in &self.entries {
-            for seen in producer.window() {
-                out.put_i64(*id);
-                out.put_i16(producer.epoch);
-                out.put_i32(seen.last_sequence);
-                out.put_i64(seen.last_offset);
-                out.put_i32(seen.offset_delta);
-                out.put_i64(seen.timestamp_ms);
-                out.put_i32(producer.coordinator_epoch);
-                out.put_i64(producer.transaction_start.unwrap_or(-1));
+    /// Forgets producers that wrote nothing for `expiration_ms` and have no transaction open. Each producer that it
+    /// looks at uses one of `budget`. Returns whether it has reached the last one; if not, the next call goes on.
+    pub(crate) fn expire(&mut self, now_ms: i64, expiration_ms: i64, budget: &mut usize) -> bool {
+        let first_id = self.expires_from.take().unwrap_or(i64::MIN);
+        let mut expired = Vec::new();
+        for (id, producer) in self.entries.iter_from(first_id) {
+            if *budget == 0 {
+                self.expires_from = Some(id);
+                break;
+            }
+            *budget -= 1;
+            let idle_ms = now_ms.saturating_sub(producer.last_timestamp_ms);
+            if producer.transaction_start.is_none() && idle_ms >= expiration_ms {
+                expired.push(id);
             }
         }
-        let crc = crc32c::crc32c(&out[ENTRIES_AT..]);
-        out[CRC_AT..ENTRIES_AT].copy_from_slice(&crc.to_be_bytes());
-        out.freeze()
+        for id in expired {
+            self.entries.remove(id);
+        }
+        self.expires_from.is_none()
+    }
+
+    /// The producers as they are now. Nothing is copied.
+    pub(crate) fn snapshot(&self) -> ProducerMap {
+        self.entries.clone()
     }
 
     /// Reads a snapshot file; `None` when it is damaged.
@@ -582,7 +641,7 @@ impl Producers {
         let mut producers = Producers::default();
         while bytes.has_remaining() {
             let id = bytes.get_i64();
-            let producer = producers.entries.entry(id).or_insert(Producer::UNKNOWN);
+            let producer = producers.entries.entry(id);
             producer.enter_epoch(bytes.get_i16());
             let seen = Seen {
                 last_sequence: bytes.get_i32(),
@@ -677,9 +736,9 @@ mod tests {
         let header = batch(1, 3, 40, 1, 0);
         assert_eq!(producers.check(&header), Ok(ProducerCheck::New));
         producers.appended(&header, None);
-        producers.expire(999, 1000);
+        assert!(producers.expire(999, 1000, &mut 1));
         assert_eq!(producers.len(), 1);
-        producers.expire(2000, 1000);
+        assert!(producers.expire(2000, 1000, &mut 1));
         assert_eq!(producers.len(), 0);
         assert_eq!(producers.check(&batch(1, 3, 77, 1, 0)), Ok(ProducerCheck::New));
     }
@@ -795,7 +854,7 @@ mod tests {
         for n in 0..6 {
             producers.appended(&batch(3, 2, 10 + n, 1, 300 + i64::from(n)), None);
         }
-        let bytes = producers.snapshot();
+        let bytes = producers.snapshot().encode();
         assert_eq!(bytes.len(), 10 + (19 + WINDOW) * ENTRY_BYTES);
         let back = Producers::from_snapshot(&bytes).unwrap();
         assert_eq!(back, producers);

@@ -23,6 +23,9 @@ use crate::waiting::Credit;
 /// Partitions in one step of a sweep.
 pub(super) const STEP: usize = 128;
 
+/// Producers that one step of a sweep checks for expiry. A single log may have 100,000.
+const STEP_PRODUCERS: usize = 1_000;
+
 /// The time between two steps of a sweep.
 const SWEEP_PAUSE_MS: u64 = 2;
 
@@ -160,11 +163,19 @@ impl Replicas {
         };
         self.upkeep.sweep_ms = now_ms + pause_ms;
         self.upkeep.swept = if done { None } else { keys.last().copied() };
+        let mut producers = STEP_PRODUCERS;
         for key in keys {
             let Some(Slot::Online(partition)) = self.partitions.get_mut(&key) else {
                 continue;
             };
             if self.upkeep.retaining {
+                if !partition.log.expire_producers(cx.now.unix_ms, &mut producers) {
+                    // The next step begins with this partition.
+                    let partition = key.partition - 1;
+                    self.upkeep.swept = Some(LogKey { partition, ..key });
+                    self.upkeep.sweep_ms = now_ms + SWEEP_PAUSE_MS;
+                    return;
+                }
                 let before = partition.log.log_start_offset();
                 partition.retain(cx.now.unix_ms, cx.lane(partition.lane));
                 if partition.log.log_start_offset() > before {

@@ -878,3 +878,37 @@ fn a_deleted_topics_log_is_put_aside_where_its_namesake_needs_the_directory() {
     let names = [harness.names("/a"), harness.names("/b")].concat();
     assert!(names.iter().any(|name| name.ends_with("-stray")), "{names:?}");
 }
+
+#[test]
+fn one_event_expires_few_producers_and_a_sweep_expires_all() {
+    let mut node = Harness::new(&[
+        ("producer.id.expiration.ms", "1"),
+        ("log.retention.check.interval.ms", "1000"),
+    ]);
+    node.create_topic("t", 2, &[]);
+    for id in 0..1_200 {
+        let mut builder = BatchBuilder::new(Compression::None);
+        builder
+            .producer(id, 0, 0)
+            .append(1_700_000_000_000, None, Some(b"x"));
+        let records = Records::from(builder.finish().to_bytes());
+        node.ask(9, &produce(1, &[(0, records.clone()), (1, records)]));
+    }
+    let topic_id = node.node.topic_id("t");
+    let known = |node: &Harness| -> usize {
+        let log = |partition| {
+            node.node
+                .replica(&klamm_storage::LogKey { topic_id, partition })
+                .unwrap()
+                .0
+        };
+        log(0).producer_count() + log(1).producer_count()
+    };
+    let mut counts = vec![known(&node)];
+    for _ in 0..1_100 {
+        node.pass_ms(1);
+        counts.push(known(&node));
+    }
+    counts.dedup();
+    assert_eq!(counts, [2_400, 1_400, 400, 0]);
+}

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use super::job::{LaneError, Outcome, Task, Work};
 use crate::bug::Bug;
 use crate::files::Directory;
-use crate::producers::Producers;
+use crate::producers::{ProducerMap, Producers};
 use crate::replay;
 use crate::scan::{ScanError, Scanner};
 use crate::segment::{self, BELOW_START, SNAPSHOT, Segment, absent_is_fine};
@@ -27,7 +27,7 @@ pub(crate) struct FlushJob {
     /// The leader epochs, when they changed since the last flush.
     pub(crate) epochs: Option<Bytes>,
     /// Producer snapshots and the offsets they hold up to.
-    pub(crate) snapshots: Vec<(i64, Bytes)>,
+    pub(crate) snapshots: Vec<(i64, ProducerMap)>,
     /// Files are written but not synced: the caller closes very many logs and syncs the file system once.
     pub(crate) sync_follows: bool,
 }
@@ -74,7 +74,7 @@ impl FlushJob {
         let mut snapshots_to = None;
         for (offset, snapshot) in &self.snapshots {
             let path = directory.join(segment::file_name(*offset, SNAPSHOT));
-            match sys::put(fs, &path, snapshot.clone(), !self.sync_follows) {
+            match sys::put(fs, &path, snapshot.encode(), !self.sync_follows) {
                 // The next start takes the snapshot before and replays more batches.
                 Err(error) if shortage(&error).is_some() => break,
                 put => put?,
@@ -317,7 +317,7 @@ pub(crate) struct DeleteJob {
     pub(crate) left: Arc<Segment>,
     /// A snapshot of the producers at the beginning of that segment, unless it is on the disk already: the batches
     /// that would tell are removed.
-    pub(crate) snapshot: Option<Bytes>,
+    pub(crate) snapshot: Option<ProducerMap>,
 }
 
 impl DeleteJob {
@@ -325,7 +325,7 @@ impl DeleteJob {
         let directory = self.directory.path();
         if let Some(snapshot) = &self.snapshot {
             let path = directory.join(segment::file_name(self.left.base_offset, SNAPSHOT));
-            sys::put(fs, &path, snapshot.clone(), true)?;
+            sys::put(fs, &path, snapshot.encode(), true)?;
             fs.sync_dir(&directory)?;
         }
         if !self.left.names_synced.load(Ordering::Relaxed) {

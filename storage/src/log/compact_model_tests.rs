@@ -88,9 +88,7 @@ impl Model {
                 25..30 => self.compact(),
                 30 => self.delete_records(),
                 31 => {
-                    self.bench
-                        .log
-                        .retain(self.now_ms, self.bench.log.written_end(), &mut self.bench.jobs);
+                    self.bench.sweep(self.now_ms, self.bench.log.written_end());
                 }
                 32 => self.restart(),
                 33 => self.now_ms += RETENTION_MS,

@@ -302,7 +302,7 @@ fn a_marker_goes_when_nothing_is_left_of_its_transaction_and_its_horizon_has_pas
     };
     // Three producers may retry their last batch; of the fourth, only the marker is known.
     assert_eq!(round(&mut bench, 2_900), (vec![1, 3, 5, 6], 1));
-    bench.log.retain(3_001, 0, &mut bench.jobs);
+    bench.sweep(3_001, 0);
     assert_eq!(bench.log.producer_count(), 0);
     // This compaction still finds their batches and removes them. For the last marker the retention time begins.
     assert_eq!(round(&mut bench, 3_001), (vec![1, 3, 5, 6], 1));
@@ -357,7 +357,7 @@ fn aborted_records_are_not_read_from_memory_once_their_index_entry_is_gone() {
         fill(&mut bench, &mut random, 60);
         let end = bench.log.log_end_offset();
         bench.log.on_high_watermark(end);
-        bench.log.retain(now_ms, 0, &mut bench.jobs);
+        bench.sweep(now_ms, 0);
         assert!(compact(&mut bench, now_ms, MEMORY));
     }
     let end = bench.log.log_end_offset();
@@ -453,7 +453,7 @@ fn a_transaction_of_which_nothing_is_left_is_not_open_after_a_restart() {
         fill(&mut bench, &mut random, 60);
         let end = bench.log.log_end_offset();
         bench.log.on_high_watermark(end);
-        bench.log.retain(now_ms, 0, &mut bench.jobs);
+        bench.sweep(now_ms, 0);
         if now_ms == 5000 {
             let mut bases = bench.log.segment_times().map(|(base_offset, _)| base_offset);
             let first = bases.find(|base_offset| *base_offset > start).unwrap();
@@ -549,7 +549,7 @@ fn retention_waits_while_compacted_segments_are_put_in_place() {
     assert!(bench.jobs.is_empty(), "no segment goes");
     bench.jobs = swap;
     bench.settle();
-    bench.log.retain(5000, end, &mut bench.jobs);
+    bench.sweep(5000, end);
     bench.settle();
     let found = records(&mut bench);
     assert!(found.iter().all(|record| record.0 >= second));
@@ -629,7 +629,7 @@ fn a_crash_at_any_call_of_a_compaction_loses_no_newest_record_and_shows_no_abort
         }
         for now_ms in [5000, 5001, 6002] {
             // The last compaction finds nothing of the producers; they expire before the second.
-            bench.log.retain(now_ms, 0, &mut bench.jobs);
+            bench.sweep(now_ms, 0);
             compact(&mut bench, now_ms, MEMORY / 2);
             bench.log.forget_compactions();
         }
@@ -682,7 +682,7 @@ fn a_crash_at_any_call_of_a_compaction_loses_no_newest_record_and_shows_no_abort
         let path = Path::new(DIR).join("partition.metadata");
         assert!(reopened.fs.open(&path, Mode::Read).is_ok(), "{context}");
         // Compaction goes on from there.
-        reopened.log.retain(9000, 0, &mut reopened.jobs);
+        reopened.sweep(9000, 0);
         compact(&mut reopened, 9000, MEMORY);
         check(&mut reopened);
     }

@@ -107,7 +107,7 @@ fn a_forgotten_producer_does_not_come_back_with_an_old_sequence() {
     let mut bench = close(&mut bench);
     bench.append(vec![idempotent(7, 0, 1, 1)]);
     bench.settle();
-    bench.log.retain(i64::MAX / 2, 0, &mut bench.jobs);
+    bench.sweep(i64::MAX / 2, 0);
     bench.settle();
     assert_eq!(bench.log.producer_count(), 0, "its time is over");
     let bench = close(&mut bench);

@@ -27,6 +27,8 @@ mod idle_tests;
 #[cfg(test)]
 mod lane_tests;
 #[cfg(test)]
+mod producer_tests;
+#[cfg(test)]
 mod recovery_tests;
 #[cfg(test)]
 mod tests;
@@ -35,7 +37,6 @@ use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use klamm_protocol::record::{Batch, BatchHeader};
 
 use crate::LogKey;
@@ -43,7 +44,7 @@ use crate::bug::Bug;
 use crate::epochs::LeaderEpochs;
 use crate::files::{Directory, OpenFiles};
 use crate::lane::{LaneJob, Work};
-use crate::producers::{ProducerCheck, ProducerError, ProducerState, Producers, Undo};
+use crate::producers::{ProducerCheck, ProducerError, ProducerMap, ProducerState, Producers, Undo};
 use crate::recovery::{self, OpenError, Recovered};
 use crate::segment::Segment;
 use crate::sidecars::{Extent, SegmentFacts, Shape};
@@ -159,7 +160,7 @@ pub struct Log {
     /// A producer wrote to the log, or has a snapshot: closing the log writes a snapshot.
     had_producers: bool,
     /// Snapshots that are not on the disk yet, with the offsets they hold up to. The next flush writes them.
-    snapshots: Vec<(i64, Bytes)>,
+    snapshots: Vec<(i64, ProducerMap)>,
     /// Goes up when appends are given up: reports about older ones no longer count.
     generation: u64,
     outbox: Outbox,

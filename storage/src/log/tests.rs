@@ -104,6 +104,12 @@ impl Bench {
         self.log.append(batches, 0, 1000, &mut self.jobs).unwrap()
     }
 
+    /// The periodic work, as the broker does it.
+    pub(super) fn sweep(&mut self, now_ms: i64, high_watermark: i64) {
+        while !self.log.expire_producers(now_ms, &mut 2) {}
+        self.log.retain(now_ms, high_watermark, &mut self.jobs);
+    }
+
     /// Runs the lane until nothing is left to do.
     pub(super) fn settle(&mut self) {
         while !self.jobs.is_empty() {
@@ -591,7 +597,7 @@ fn producers_of_deleted_records_are_known_as_they_were_or_not_at_all() {
     let mut before = Producers::default();
     before.appended(idempotent(7, 0, 0, 1).header(), None);
     let path = Path::new(DIR).join(segment::file_name(1, SNAPSHOT));
-    crate::sys::put(&reopened.fs, &path, before.snapshot(), true).unwrap();
+    crate::sys::put(&reopened.fs, &path, before.snapshot().encode(), true).unwrap();
     let reopened = reopen(reopened.fs.kill());
     let unknown = reopened.log.check_producer(idempotent(7, 0, 30, 1).header());
     assert_eq!(unknown, Ok(ProducerCheck::New));

@@ -23,14 +23,24 @@ impl Log {
         self.flush_if_due(jobs);
     }
 
-    /// Does the periodic work: removes segments by retention, expires producers, keeps `flush.ms`. Call it regularly
+    /// Forgets producers that wrote nothing for `producer.id.expiration.ms`, in steps: it looks at no more than `budget`
+    /// of them, and subtracts those. Returns whether it is done; if not, the next call goes on. Call it before
+    /// [`Log::retain`].
+    pub fn expire_producers(&mut self, now_ms: i64, budget: &mut usize) -> bool {
+        if self.phase != Phase::Open || self.truncation.is_some() {
+            return true;
+        }
+        self.producers
+            .expire(now_ms, self.config.producer_expiration_ms, budget)
+    }
+
+    /// Does the periodic work: removes segments by retention, and keeps `flush.ms`. Call it regularly
     /// (Kafka: every `log.retention.check.interval.ms`). Returns how many segments are removed.
     pub fn retain(&mut self, now_ms: i64, high_watermark: i64, jobs: &mut Vec<LaneJob>) -> usize {
         self.now_ms = now_ms;
         if self.phase != Phase::Open || self.truncation.is_some() {
             return 0;
         }
-        self.producers.expire(now_ms, self.config.producer_expiration_ms);
         let flush_ms = self.config.flush_ms.unwrap_or(i64::MAX);
         if self.epochs_changed || self.now_ms.saturating_sub(self.last_flush_ms) >= flush_ms {
             self.emit_flush(jobs);
