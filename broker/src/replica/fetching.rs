@@ -18,6 +18,7 @@ use klamm_storage::LogKey;
 use klamm_storage::bug::Bug;
 
 use crate::context::Context;
+use crate::deadlines::Deadlines;
 use crate::metadata::brokers::peer;
 use crate::peers::{About, Channel, PeerRequest, PeerResponse};
 use crate::replica::followers::viewed;
@@ -61,8 +62,10 @@ struct Fetcher {
     /// Partitions with records that are not written yet, and how long to wait for them.
     writing: BTreeSet<LogKey>,
     writing_by_ms: u64,
-    /// Partitions that pause after an error, and until when.
-    resting: BTreeSet<(u64, LogKey)>,
+    /// Partitions that pause after an error, and until when. When a leader hands over, all of them pause at once.
+    resting: BTreeSet<(LogKey, u64)>,
+    /// The same pauses, by their ends.
+    rests: Deadlines<(LogKey, u64)>,
     /// Whether the connection to the leader broke and it has not answered since. Only valid while there are partitions
     /// to fetch from it: otherwise no request would notice that the leader is back.
     is_lost: bool,
@@ -145,7 +148,9 @@ impl Fetcher {
         }
         self.stale.remove(&key);
         self.writing.remove(&key);
-        self.resting.retain(|(_, resting)| *resting != key);
+        for (_, until_ms) in self.resting.extract_if((key, 0)..=(key, u64::MAX), |_| true) {
+            self.rests.remove(until_ms, (key, until_ms));
+        }
     }
 
     fn next_deadline_ms(&self) -> Option<u64> {
@@ -161,7 +166,7 @@ impl Fetcher {
 
     /// When the next pause of a partition ends.
     fn rested_ms(&self) -> u64 {
-        self.resting.first().map_or(u64::MAX, |(at_ms, _)| *at_ms)
+        self.rests.first_ms().unwrap_or(u64::MAX)
     }
 
     /// The session or the connection has failed: the next request is a full one.
@@ -173,7 +178,7 @@ impl Fetcher {
         for key in &self.writing {
             self.stale.remove(key);
         }
-        for (_, key) in &self.resting {
+        for (key, _) in &self.resting {
             self.stale.remove(key);
         }
     }
@@ -197,16 +202,15 @@ impl Fetcher {
                 self.gone.insert(key);
             }
             self.stale.remove(&key);
-            self.resting.insert((until_ms, key));
+            self.resting.insert((key, until_ms));
+            self.rests.insert(until_ms, (key, until_ms));
         }
     }
 
     /// Whether a request can be sent now.
     fn is_ready(&mut self, now_ms: u64) -> bool {
-        while let Some((at_ms, key)) = self.resting.first().copied()
-            && at_ms <= now_ms
-        {
-            self.resting.pop_first();
+        while let Some((key, until_ms)) = self.rests.pop_due(now_ms) {
+            self.resting.remove(&(key, until_ms));
             self.stale.insert(key);
         }
         if self.asked || self.copies.is_empty() || now_ms < self.retry_ms {
@@ -541,5 +545,24 @@ mod tests {
         assert!(!fetching.has_lost(lost), "nothing is asked of it any more");
         fetching.follow(key, lost, 3);
         assert!(!fetching.has_lost(lost), "it leads again and was not asked yet");
+    }
+
+    #[test]
+    fn a_partition_with_a_new_leader_ends_its_own_pauses_and_no_others() {
+        let key = |partition| LogKey {
+            topic_id: TopicId(Uuid([7; 16])),
+            partition,
+        };
+        let mut fetching = Fetching::default();
+        for (partition, now_ms) in [(1, 10), (1, 20), (0, 30), (2, 40)] {
+            fetching.follow(key(partition), BrokerId(2), 1);
+            fetching.failed(key(partition), now_ms);
+        }
+        fetching.follow(key(1), BrokerId(3), 2);
+        let fetcher = fetching.leaders.get_mut(&BrokerId(2)).unwrap();
+        assert_eq!(fetcher.rested_ms(), 30 + FAILED_REST_MS);
+        fetcher.is_ready(40 + FAILED_REST_MS);
+        assert_eq!(fetcher.stale, [key(0), key(2)].into());
+        assert!(fetcher.resting.is_empty());
     }
 }
