@@ -32,6 +32,7 @@ use crate::config::BrokerConfig;
 use crate::connection::old_clients::OldClients;
 use crate::context::{Context, News};
 use crate::coordinator::Coordinators;
+use crate::deadlines::earliest;
 use crate::event::{Effect, Event};
 use crate::gate;
 use crate::ids::Waiter;
@@ -186,16 +187,13 @@ impl Node {
 
     /// The next time at which an [`Event::Tick`] is needed, in [`Now::elapsed_ms`].
     pub fn next_deadline_ms(&self) -> Option<u64> {
-        [
+        earliest([
             Some(self.raft_tick_ms),
             self.cluster.next_deadline_ms(),
             self.replicas.next_deadline_ms(),
             self.coordinators.next_deadline_ms(),
             self.shares.next_deadline_ms(),
-        ]
-        .into_iter()
-        .flatten()
-        .min()
+        ])
     }
 
     fn on_metadata_lane(&mut self, done: LaneDone) {
@@ -207,7 +205,7 @@ impl Node {
                 .dirs_mut()
                 .on_shortage(&mut self.cx, lane, *shortage);
         }
-        self.cluster.on_done(done);
+        self.cluster.on_disk(done);
     }
 
     fn on_job(&mut self, done: JobDone) {
@@ -413,7 +411,8 @@ impl Node {
             return self.coordinators.on_matched(&self.cx, nothing);
         };
         let job = MatchTopics {
-            may_see: gate::sight(&self.cx, asker),
+            client: Arc::clone(asker),
+            config: self.cx.config.clone(),
             image: self.cx.image.clone(),
             search,
             found: Vec::new(),

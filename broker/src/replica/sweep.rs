@@ -23,6 +23,9 @@ use crate::waiting::Credit;
 /// Partitions in one step of a sweep.
 pub(super) const STEP: usize = 128;
 
+/// Producers that one step of a sweep checks for expiry. A single log may have 100,000.
+const STEP_PRODUCERS: usize = 1_000;
+
 /// The time between two steps of a sweep.
 const SWEEP_PAUSE_MS: u64 = 2;
 
@@ -33,10 +36,7 @@ impl Replicas {
     /// Does everything that is due.
     pub fn tick(&mut self, cx: &mut Context) {
         let now_ms = cx.now.elapsed_ms;
-        while let Some(&(deadline_ms, key)) = self.upkeep.flushes.first()
-            && deadline_ms <= now_ms
-        {
-            self.upkeep.flushes.pop_first();
+        while let Some(key) = self.upkeep.flushes.pop_due(now_ms) {
             if let Ok(partition) = self.partitions.online_mut(&key) {
                 partition.flush_scheduled = false;
                 partition.log.flush(cx.lane(partition.lane));
@@ -77,7 +77,7 @@ impl Replicas {
         };
         let durable = partition.log.recovery_point();
         let written_before = partition.written();
-        let changed = partition.on_done(done, cx.lane(lane));
+        let changed = partition.on_log_done(done, cx.lane(lane));
         if !partition.leads() && changed.lost_from.is_some() {
             self.fetching.failed(key, cx.now.elapsed_ms);
         } else if !partition.leads() && partition.log.acknowledged_end() == partition.log.log_end_offset() {
@@ -163,11 +163,19 @@ impl Replicas {
         };
         self.upkeep.sweep_ms = now_ms + pause_ms;
         self.upkeep.swept = if done { None } else { keys.last().copied() };
+        let mut producers = STEP_PRODUCERS;
         for key in keys {
             let Some(Slot::Online(partition)) = self.partitions.get_mut(&key) else {
                 continue;
             };
             if self.upkeep.retaining {
+                if !partition.log.expire_producers(cx.now.unix_ms, &mut producers) {
+                    // The next step begins with this partition.
+                    let partition = key.partition - 1;
+                    self.upkeep.swept = Some(LogKey { partition, ..key });
+                    self.upkeep.sweep_ms = now_ms + SWEEP_PAUSE_MS;
+                    return;
+                }
                 let before = partition.log.log_start_offset();
                 partition.retain(cx.now.unix_ms, cx.lane(partition.lane));
                 if partition.log.log_start_offset() > before {
