@@ -1,7 +1,7 @@
 //! Deliberate bugs. The simulator switches one on and has to find it: a simulator that finds none proves nothing.
 //!
-//! They exist in the simulator's build alone (feature `sim`). In a broker that is shipped, [`Bug::is_on`] is `false`
-//! to the compiler, and nothing is left of the hooks.
+//! They exist in the simulator's build alone (feature `sim`). In the shipped broker, [`Bug::is_on`] is the
+//! constant `false`, so the compiler removes the hooks.
 
 #[cfg(feature = "sim")]
 use std::cell::Cell;
@@ -19,7 +19,7 @@ pub enum Bug {
     EarlyCommit,
     /// Records count as acknowledged, and can be read, as soon as the records before them are written.
     EarlyPublish,
-    /// A read below the log start is given the log's first records instead of an error.
+    /// A read below the log start returns the log's first records instead of an error.
     SkippedStart,
     /// Compaction removes the last record of a key too.
     LostKey,
@@ -35,7 +35,7 @@ pub enum Bug {
     IgnoredDivergence,
     /// Any replica may become leader, also one that lacks records.
     UncleanLeader,
-    /// The controller changes an ISR without a look at the leader and the epochs of the request.
+    /// The controller changes an ISR without checking the leader and the epochs of the request.
     StaleIsr,
     /// A follower joins the ISR before it has the committed records.
     EarlyJoin,
@@ -52,7 +52,7 @@ pub enum Bug {
 }
 
 impl Bug {
-    /// Every bug, and what it is called on the command line.
+    /// Every bug, with its name on the command line.
     pub const ALL: [(&'static str, Bug); 20] = [
         ("early-ack", Bug::EarlyAck),
         ("torn-batch", Bug::TornBatch),

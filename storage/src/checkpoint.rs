@@ -38,7 +38,7 @@ pub type Offsets = BTreeMap<(String, i32), i64>;
 /// Reads one of a log directory's offset checkpoints; a missing file holds nothing.
 ///
 /// # Errors
-/// [`CheckpointError`]. No checkpoint is essential; the caller decides how to go on without it.
+/// [`CheckpointError`]. No checkpoint is essential; the caller decides how to continue without it.
 pub fn read_offsets(fs: &dyn Fs, path: &Path) -> Result<Offsets, CheckpointError> {
     let Some(content) = read(fs, path)? else {
         return Ok(Offsets::new());

@@ -6,12 +6,13 @@
 //! neighbours that fit into one segment become one. The lane puts the files in place. Offsets never change, and
 //! neither does any record that stays.
 //!
-//! Batches that their producers may send again stay too, emptied if need be (Kafka keeps the last one of each
-//! producer). Records of aborted transactions go. So do records without a key, from before the topic was compacted:
-//! nothing would ever replace them. A tombstone stays for `delete.retention.ms` after the first compaction that sees
-//! it, which writes the delete horizon into the batch's header (KIP-534). A transaction marker stays as long after
-//! the first compaction that finds no other batch of its transaction; from then on the index of aborted transactions
-//! omits that transaction too. An index entry must not outlive the marker: a consumer skips an aborted transaction's
+//! Batches that a producer may still retry stay too, emptied if necessary (Kafka keeps the last one of each
+//! producer). Compaction removes the records of aborted transactions. It also removes records without a key,
+//! written before the topic was compacted, because nothing would ever replace them. A tombstone stays for
+//! `delete.retention.ms` after the first compaction that sees it, which writes the delete horizon into the
+//! batch's header (KIP-534). A transaction marker stays for the same time after the first compaction that
+//! finds no other batch of its transaction; from then on the index of aborted transactions omits that
+//! transaction too. An index entry must not outlive the marker: a consumer skips an aborted transaction's
 //! records until it meets the marker.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,19 +39,19 @@ use crate::sidecars::{Extent, Shape};
 use crate::sys::{File, Fs, Mode, shortage};
 use crate::transactions;
 
-/// What a key costs in memory beside its bytes.
+/// The memory that a key needs in addition to its bytes.
 const KEY_OVERHEAD_BYTES: usize = 80;
 /// Batches are read, and collected for writing, in pieces of about this size.
 const PIECE_BYTES: usize = 256 * 1024;
 
 /// The records of one batch take at most this much memory, however small each of them is.
 const RECORDS_BYTES_MAX: usize = if cfg!(test) { 64 << 10 } else { 512 << 20 };
-/// What a record and a header cost in memory beside their bytes.
+/// The memory that a record and a header need in addition to their bytes.
 const RECORD_OVERHEAD_BYTES: usize = 200;
 const HEADER_OVERHEAD_BYTES: usize = 80;
 
-/// Our own empty file beside a log that was compacted at some time: offsets without a record are possible there,
-/// whatever the topic's configuration says now.
+/// Klamm's own empty marker file in a log that has ever been compacted. Such a log may have offsets without a
+/// record, whatever the topic's current configuration.
 pub(crate) const COMPACTED_FILE: &str = "compacted";
 
 /// A compaction of one log's sealed segments.
@@ -59,10 +60,10 @@ pub struct CompactJob {
     pub(crate) directory: Arc<Directory>,
     /// The log's generation when the job began.
     pub(crate) generation: u64,
-    /// All segments from the beginning of the log up to the end of what may be compacted. Those that fit into one
-    /// segment are together.
+    /// All segments from the beginning of the log to the end of the cleanable range, in groups that each fit
+    /// into one segment.
     pub(crate) groups: Vec<Vec<Extent>>,
-    /// All segments whose index has aborted transactions: the marker may lie far behind the records.
+    /// All segments whose index has aborted transactions: the marker may lie far after the records.
     pub(crate) aborted_in: Vec<Extent>,
     /// The first offset that no compaction has seen.
     pub(crate) first_dirty: i64,
@@ -71,7 +72,7 @@ pub struct CompactJob {
     /// The last offset of each batch that its producer may send again, and that must then be recognised as a
     /// duplicate.
     pub(crate) remembered: BTreeSet<i64>,
-    /// Producers, with their epochs, of which the log may have nothing but a marker.
+    /// The ids and epochs of producers for which the log may hold only a transaction marker.
     pub(crate) marked: BTreeMap<i64, i16>,
     pub(crate) now_ms: i64,
     pub(crate) delete_retention_ms: i64,
@@ -80,7 +81,7 @@ pub struct CompactJob {
     pub(crate) memory_bytes: usize,
 }
 
-/// What a compaction has made: for [`Log::on_compacted`](crate::Log::on_compacted).
+/// The result of a compaction, for [`Log::on_compacted`](crate::Log::on_compacted).
 pub struct Compacted {
     pub(crate) generation: u64,
     pub(crate) merged: Vec<Merged>,
@@ -93,34 +94,34 @@ pub struct Compacted {
 pub(crate) struct Merged {
     pub(crate) segments: Vec<Arc<Segment>>,
     pub(crate) shape: Shape,
-    /// The new files count: the first rename is done.
+    /// The first rename is done, so the new files have replaced the old ones.
     begun: bool,
 }
 
 /// The newest offset of each key, as far as keys fit into memory.
 struct Newest {
     offsets: BTreeMap<Box<[u8]>, i64>,
-    /// The offsets have all keys from the first dirty offset up to this one.
+    /// The map covers all keys from the first dirty offset up to this one.
     end: i64,
 }
 
 /// Aborted transactions by producer id and offset of the marker.
 type Aborted = BTreeMap<(i64, i64), EndedTransaction>;
 
-/// What a compaction knows while it goes through the log from its beginning.
+/// The state of one compaction pass over the log, from its beginning.
 struct Pass<'a> {
     job: &'a CompactJob,
     newest: Newest,
     aborted: Aborted,
     /// Producers with batches in a transaction whose marker is still to come.
     in_transaction: BTreeSet<i64>,
-    /// A batch was too large to be looked into. From there on tombstones stay: one of them may delete a key in that
-    /// batch.
+    /// A batch was too large to decode. From there on tombstones stay, because one of them may delete a key
+    /// in that batch.
     passed_large: bool,
 }
 
 impl CompactJob {
-    /// Reads and writes for as long as it takes. Does not change the log.
+    /// Runs the compaction, which may take long. Does not change the log.
     ///
     /// # Errors
     /// Errors of the disk. `InvalidData` when the log is damaged: trying again is useless. `NotFound` and
@@ -164,7 +165,7 @@ impl CompactJob {
         if !merged.is_empty() {
             let directory = self.directory.path();
             self.fs.open(&directory.join(COMPACTED_FILE), Mode::Create)?;
-            // A start that finishes a swap needs all of these names.
+            // After a crash, recovery needs all of these names to finish the swap.
             self.fs.sync_dir(&directory)?;
         }
         Ok(Compacted {
@@ -414,7 +415,7 @@ fn rebuild(header: &BatchHeader, records: &[Record], delete_horizon_ms: Option<i
 }
 
 fn is_aborted(header: &BatchHeader, aborted: &Aborted) -> bool {
-    // Transactions of one producer follow each other.
+    // A producer's transactions never overlap.
     let from = (header.producer_id, header.base_offset);
     let next = aborted.range(from..=(header.producer_id, i64::MAX)).next();
     header.is_transactional() && next.is_some_and(|(_, ended)| ended.first_offset <= header.base_offset)
@@ -439,10 +440,11 @@ fn in_file(error: io::Error, extent: &Extent) -> io::Error {
     }
 }
 
-/// What is in a batch.
+/// The decoded content of a batch.
 enum Content {
     Records(Vec<Record>),
-    /// The checksum is right, but the records cannot be decoded. This is what the producer sent, and no damage.
+    /// The checksum is right, but the records cannot be decoded. The producer sent them like this; the log is
+    /// not damaged.
     Unreadable,
     /// Consumers can read it, but it needs more memory than a compaction may take.
     TooLarge,
@@ -588,7 +590,7 @@ fn cleaned(segment: &Segment, suffix: &str) -> PathBuf {
     segment.directory.path().join(format!("{name}{CLEANED}"))
 }
 
-/// Puts the new files of segments in place of the old ones.
+/// Replaces the files of segments with the compacted ones.
 pub(crate) struct SwapJob {
     pub(crate) directory: Arc<Directory>,
     pub(crate) merged: Vec<Merged>,
@@ -630,16 +632,16 @@ impl Merged {
         self.segments.first().expect("a group is not empty")
     }
 
-    /// This rename makes the new log count. A crash before it leaves the old files in force. After a crash behind it,
-    /// the next start finishes the swap and rebuilds the indexes, except that of aborted transactions, which is
-    /// there.
+    /// This rename commits the swap. After a crash before it, the old files remain valid. After a later
+    /// crash, the next start finishes the swap and rebuilds the indexes, except the index of aborted
+    /// transactions, which already exists.
     fn begin(&self, fs: &dyn Fs) -> io::Result<()> {
         let log = &self.first().log;
         let swap = log.path().with_file_name(format!("{}{SWAP}", log.name()));
         fs.rename(&cleaned(self.first(), LOG), &swap)
     }
 
-    /// Can be repeated: a step that was done before finds nothing to do.
+    /// Idempotent: a step that is already done does nothing.
     fn finish(&self, fs: &dyn Fs) -> io::Result<()> {
         let (first, others) = (self.first(), &self.segments[1..]);
         let directory = first.directory.path();
@@ -698,9 +700,9 @@ fn remove_cleaned<'a>(fs: &dyn Fs, segments: impl Iterator<Item = &'a Arc<Segmen
 
 /// Finishes the swaps that a crash has interrupted. Recovery rebuilds the indexes afterwards.
 ///
-/// A merged segment is recognised by its base offset: it lies within the offsets of the new one. If compaction
-/// removed everything at the end of the group, a segment behind the last offset may stay as it was; the next
-/// compaction takes it again.
+/// A merged segment is recognised by its base offset: it lies within the offsets of the new one. If
+/// compaction removed everything at the end of the group, a segment after the last offset may stay as it was;
+/// the next compaction takes it again.
 pub(crate) fn finish_swaps(fs: &dyn Fs, directory: &Path) -> io::Result<()> {
     let entries = fs.list_dir(directory)?;
     let swaps = entries.iter().filter_map(|entry| entry.name.strip_suffix(SWAP));

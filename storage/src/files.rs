@@ -30,7 +30,7 @@ impl OpenFiles {
             .store(self.clock.fetch_add(1, Ordering::Relaxed), Ordering::Relaxed);
     }
 
-    /// Lists an open file. When the list is full, closes the eighth of it that was least recently used.
+    /// Registers an open file. When the list is full, closes the least recently used eighth of the files.
     fn opened(&self, slot: &Arc<Handle>) {
         let mut open = lock(&self.open);
         open.push(Arc::downgrade(slot));
@@ -53,9 +53,9 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Our own empty file beside a log: the disk has failed under it. After a failed sync, the page cache may hold bytes
-/// that no later sync brings to the disk, so the next start of the log writes them again. A power cut may lose this
-/// file, but then the page cache is lost too.
+/// Klamm's own empty marker file: the disk failed while this log was open. After a failed sync, the page
+/// cache may hold bytes that no later sync brings to the disk, so the next start of the log writes them
+/// again. A power cut may lose this file, but then the page cache is lost too.
 pub(crate) const DOUBT_FILE: &str = "disk-failed";
 
 /// The directory of one log. All its files are named through it, so a rename changes one place.
@@ -95,7 +95,7 @@ impl Directory {
         *self.path.write().unwrap_or_else(PoisonError::into_inner) = path;
     }
 
-    /// Marks that the disk failed under this log: see [`DOUBT_FILE`].
+    /// Records that the disk failed while this log was open: see [`DOUBT_FILE`].
     pub(crate) fn cast_doubt(&self, fs: &dyn Fs) {
         // If this cannot be written, the log cannot be opened either.
         let _ = fs.open(&self.path().join(DOUBT_FILE), Mode::Create);
@@ -143,8 +143,8 @@ impl LazyFile {
         self.directory.path().join(self.name())
     }
 
-    /// The open file; `mode` says what happens when it has to be opened. `Mode::Read` is widened to writing, as
-    /// readers and the writer share the handle.
+    /// Returns the file, opening it with `mode` if necessary. `Mode::Read` is widened to writing, as readers
+    /// and the writer share the handle.
     pub(crate) fn open(&self, fs: &dyn Fs, mode: Mode) -> io::Result<Arc<dyn File>> {
         let slot = self.slot.get_or_init(|| {
             Arc::new(Handle {
@@ -165,7 +165,7 @@ impl LazyFile {
         Ok(opened)
     }
 
-    /// Closes the handle. The next use opens the file that has the name then.
+    /// Closes the handle. The next use opens the file by its name again.
     pub(crate) fn close(&self) {
         if let Some(slot) = self.slot.get() {
             *lock(&slot.file) = None;

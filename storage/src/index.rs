@@ -216,7 +216,7 @@ impl<'a> OffsetIndex<'a> {
         found.checked_sub(1).map(|number| self.entry(number)).transpose()
     }
 
-    /// Bytes of the entries that point below `position`: what remains of the index when the log is cut there.
+    /// The size of the entries that point below `position`, which remain when the log is truncated there.
     pub(crate) fn len_below(&self, position: u64) -> io::Result<u64> {
         let found = partition_point(self.entries, |n| Ok(self.entry(n)?.position < position))?;
         Ok(found * OFFSET_ENTRY)
@@ -256,21 +256,21 @@ impl<'a> TimeIndex<'a> {
             .transpose()
     }
 
-    /// The last entry with a timestamp below `ms`. All records up to its offset are older than `ms`, so a search may
-    /// begin behind them.
+    /// The last entry with a timestamp below `ms`. All records up to its offset are older than `ms`, so a
+    /// search may begin after them.
     pub(crate) fn last_below(&self, ms: i64) -> io::Result<Option<TimestampOffset>> {
         let found = partition_point(self.entries, |n| Ok(self.entry(n)?.ms < ms))?;
         found.checked_sub(1).map(|number| self.entry(number)).transpose()
     }
 
-    /// Bytes of the entries with an offset below `offset`: what remains when the log is cut there.
+    /// The size of the entries with an offset below `offset`, which remain when the log is truncated there.
     pub(crate) fn len_below(&self, offset: i64) -> io::Result<u64> {
         let found = partition_point(self.entries, |n| Ok(self.entry(n)?.offset < offset))?;
         Ok(found * TIME_ENTRY)
     }
 }
 
-/// The number of leading entries for which `holds`.
+/// The number of leading entries for which `holds` is true.
 fn partition_point(entries: u64, holds: impl Fn(u64) -> io::Result<bool>) -> io::Result<u64> {
     let (mut low, mut high) = (0, entries);
     while low < high {

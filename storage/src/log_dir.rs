@@ -44,7 +44,7 @@ pub const LOCK_FILE: &str = ".lock";
 pub const CLEAN_FILE: &str = ".kafka_cleanshutdown";
 /// Reserved space for a full disk.
 pub const RESERVE_FILE: &str = "klamm.reserve";
-/// The cluster's metadata. Kafka does not start if a directory of this name exists.
+/// The cluster's metadata. Kafka refuses to start if a directory of this name exists.
 pub const METADATA_DIR: &str = "klamm-metadata";
 /// Kafka's metadata. Without [`METADATA_DIR`] beside it, the log directory is Kafka's.
 pub const KAFKA_METADATA_DIR: &str = "__cluster_metadata-0";
@@ -111,7 +111,7 @@ pub enum LogDirError {
     Meta {
         /// The file.
         path: PathBuf,
-        /// What is wrong.
+        /// The cause of the error.
         reason: String,
     },
     /// The directory belongs to Kafka.
@@ -145,8 +145,8 @@ pub struct LogDir {
 }
 
 impl LogDir {
-    /// Takes a directory into use: creates it if missing, locks it, and reads its identity, or writes `fresh` if it
-    /// has none yet.
+    /// Opens a log directory: creates it if missing, locks it, and reads its identity, or writes `fresh` if
+    /// it has none yet.
     ///
     /// Removes the directories of deleted logs. The marker of a clean shutdown stays until [`LogDir::mark_in_use`].
     ///
@@ -160,7 +160,8 @@ impl LogDir {
         if !fs.exists(path).map_err(io)? {
             fs.create_dir(path).map_err(io)?;
         }
-        // Done on every start, as one that was killed may have left a name that is not durable yet.
+        // Sync on every start: a process that was killed may have created the directory without syncing its
+        // name.
         if let Some(parent) = path.parent() {
             fs.sync_dir(parent).map_err(io)?;
         }
@@ -228,8 +229,8 @@ impl LogDir {
         write_identity(&*self.fs, &self.path, &identity)
     }
 
-    /// The logs in this directory; other names are ignored. There may be very many, so no log is looked into:
-    /// [`LogDir::topic_id`] and opening it tell which topic it belongs to.
+    /// The logs in this directory; other names are ignored. There may be very many, so this reads no log's
+    /// files: call [`LogDir::topic_id`], or open the log, to learn its topic.
     pub fn logs(&self) -> io::Result<Vec<FoundLog>> {
         let names = self.fs.list_names(&self.path)?;
         let logs = names
@@ -264,7 +265,7 @@ impl LogDir {
         self.path.join(doomed_name(topic, key, "-delete"))
     }
 
-    /// Puts a log aside that belongs to no topic of the cluster. Returns its new path.
+    /// Renames a stray log, which belongs to no topic of the cluster. Returns its new path.
     pub fn set_stray(&self, log: &FoundLog) -> io::Result<PathBuf> {
         let key = LogKey {
             topic_id: self.topic_id(log)?.unwrap_or_default(),
@@ -325,19 +326,21 @@ impl LogDir {
         self.fs.sync_all(&self.path)
     }
 
-    /// Removes the marker of a clean shutdown, so that a crash from now on is recognised. Call it before a log is opened.
-    /// A start that is refused does not get that far, and its logs need no recovery.
+    /// Removes the marker of a clean shutdown, so that a crash from now on is recognised. Call it before a
+    /// log is opened. A start that fails earlier leaves the marker, so its logs need no recovery.
     pub fn mark_in_use(&self) -> io::Result<()> {
         if !self.is_unmarked.load(Ordering::Acquire) {
             absent_is_fine(self.fs.remove(&self.path.join(CLEAN_FILE)))?;
-            // Also if it was absent: another thread, or a process that was killed, may not have synced its removal.
+            // Sync even if the marker was absent: another thread, or a process that was killed, may not have
+            // synced its removal.
             self.fs.sync_dir(&self.path)?;
             self.is_unmarked.store(true, Ordering::Release);
         }
         Ok(())
     }
 
-    /// Leaves the marker of a clean shutdown. Call it after every log is closed and all checkpoints are written.
+    /// Writes the marker of a clean shutdown. Call it after every log is closed and all checkpoints are
+    /// written.
     pub fn mark_clean(&self, broker_epoch: i64) -> io::Result<()> {
         self.is_unmarked.store(false, Ordering::Release);
         let text = format!("{{\"version\":0,\"brokerEpoch\":{broker_epoch}}}");
@@ -356,8 +359,9 @@ impl LogDir {
         Err(io::Error::new(io::ErrorKind::NotFound, what))
     }
 
-    /// Reserves `bytes` of the disk, of which `held` are reserved already, until [`LogDir::reduce_reserve`]: a full
-    /// disk can be cleared up with them. Returns whether there is room, which means a quarter more than that.
+    /// Reserves `bytes` of the disk, of which `held` are reserved already, until [`LogDir::reduce_reserve`].
+    /// The reserve gives the broker space to clean up a full disk. Returns whether there is room for the
+    /// reserve plus a quarter.
     ///
     /// # Errors
     /// Errors of the disk, other than a lack of room.
@@ -369,7 +373,7 @@ impl LogDir {
         }
     }
 
-    /// Whether an earlier process took the reserve and did not give it back.
+    /// Whether an earlier process took the reserve and did not release it.
     pub fn holds_reserve(&self, bytes: u64) -> bool {
         let file = self.fs.open(&self.path.join(RESERVE_FILE), Mode::Write);
         file.is_ok_and(|file| bytes > 0 && file.reserve(0, bytes).is_ok())
@@ -377,8 +381,8 @@ impl LogDir {
 
     fn try_take_reserve(&self, held: u64, bytes: u64) -> io::Result<()> {
         let needed = bytes.saturating_sub(held) + bytes / 4;
-        // A trial that fails takes all the room for a moment, and writes of other threads fail with it. So it is not made
-        // if the file system knows the result. Some file systems report no size.
+        // A failing trial briefly fills the disk, which makes writes of other threads fail too. So skip it if
+        // the reported free space already gives the result. Some file systems report no size.
         let space = self.fs.space(&self.path);
         if space.is_ok_and(|space| space.total > 0 && space.usable < needed) {
             return Err(io::ErrorKind::StorageFull.into());
@@ -399,7 +403,7 @@ impl LogDir {
         }
     }
 
-    /// Gives back the reserve except for `bytes` of it.
+    /// Releases the reserve except for `bytes` of it.
     pub fn reduce_reserve(&self, bytes: u64) -> io::Result<()> {
         let file = match self.fs.open(&self.path.join(RESERVE_FILE), Mode::Write) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -469,7 +473,7 @@ fn doomed_name(topic: &str, key: LogKey, suffix: &str) -> String {
     format!("{topic}{tail}")
 }
 
-/// Whether a name is one of [`LogDir::delete_path`], or Kafka's, which has the same form.
+/// Whether [`LogDir::delete_path`] or Kafka, which uses the same form, made this name.
 fn is_doomed(name: &str) -> bool {
     let id_before = |name: &str| {
         let (log, id) = name.rsplit_once('.')?;
@@ -597,7 +601,7 @@ impl PartitionMetadata {
         }))
     }
 
-    /// Whether this is the wanted id with one character changed: a flipped bit, and no other topic.
+    /// Whether this is the wanted id with one character changed: a flipped bit, not another topic.
     pub(crate) fn is_damaged(&self, wanted: TopicId) -> bool {
         let (found, wanted) = (self.topic_id.to_string(), wanted.to_string());
         let pairs = found.bytes().zip(wanted.bytes());

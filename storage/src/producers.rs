@@ -1,5 +1,5 @@
-//! A log's producers: the last five batches of each, to recognise a retry (KIP-98), and where
-//! transactions are open (Kafka: `ProducerStateManager`).
+//! A log's producers: the last five batches of each, to recognise a retry (KIP-98), and the open transactions
+//! (Kafka: `ProducerStateManager`).
 //!
 //! The file is `NNN.snapshot` beside the log, with the state up to offset NNN; the format is Kafka's, big-endian.
 //! Kafka writes one entry per producer, its last batch, and so cannot recognise a retry of an earlier one after a
@@ -33,7 +33,7 @@ const CRC_AT: usize = 2;
 const ENTRIES_AT: usize = 6;
 const ENTRY_BYTES: usize = 46;
 
-/// What to do with a producer's batch.
+/// The result of checking a producer's batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProducerCheck {
     /// Append it.
@@ -71,7 +71,7 @@ pub enum ProducerError {
     /// `INVALID_TXN_STATE`: a transaction is open and the batch is not part of it.
     #[error("a transaction of this producer is open")]
     TransactionOpen,
-    /// `TRANSACTION_COORDINATOR_FENCED`: a marker of a coordinator that was replaced.
+    /// `TRANSACTION_COORDINATOR_FENCED`: the marker comes from a coordinator that was replaced.
     #[error("coordinator epoch {got} is older than {current}")]
     CoordinatorFenced {
         /// The newest coordinator epoch in the log.
@@ -79,7 +79,7 @@ pub enum ProducerError {
         /// The epoch in the marker.
         got: i32,
     },
-    /// The log is being cut, and its producers are unknown until that is done; try again.
+    /// The log is being truncated, and its producers are unknown until that is done; try again.
     #[error("the log is being truncated")]
     Truncating,
 }
@@ -107,7 +107,7 @@ impl Seen {
     }
 }
 
-/// What is known of one producer id.
+/// The state of one producer id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Producer {
     epoch: i16,
@@ -132,8 +132,8 @@ impl Producer {
         &self.seen[..self.seen_count]
     }
 
-    /// The batches that a snapshot keeps: the remembered ones, or one placeholder without any. The last one carries
-    /// the time of the producer's last write, which may be a marker.
+    /// The batches that a snapshot keeps: the remembered ones, or a placeholder if there are none. The last
+    /// one carries the time of the producer's last write, which may be a marker.
     fn window(&self) -> impl Iterator<Item = Seen> {
         let (older, last) = match self.seen().split_last() {
             Some((last, older)) => (older, *last),
@@ -175,8 +175,8 @@ impl Producer {
         }
         self.seen[self.seen_count] = seen;
         self.seen_count += 1;
-        // A batch that compaction has emptied has no timestamp. With it, the producer would expire at once, and come
-        // back with an older sequence when the batch is gone and the log is opened again.
+        // A batch that compaction has emptied has no timestamp. If that counted, the producer would expire at
+        // once, and come back with an older sequence when the batch is gone and the log is opened again.
         if seen.timestamp_ms >= 0 {
             self.last_timestamp_ms = seen.timestamp_ms;
         }
@@ -195,7 +195,7 @@ pub(crate) struct EndedTransaction {
     pub(crate) last_stable_offset: i64,
 }
 
-/// What a log knows of one producer.
+/// A log's view of one producer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ProducerState {
     /// The producer.
@@ -212,26 +212,28 @@ pub struct ProducerState {
     pub transaction_start: Option<i64>,
 }
 
-/// What a failed append has to restore: the producer's state, or the sequence to expect if it was not known.
+/// The state to restore after a failed append: the producer's state or, for an unknown producer, the sequence
+/// to expect.
 pub(crate) type Undo = Option<(i64, Result<Producer, Expected>)>;
 
 /// Epoch and sequence of a batch that was refused and will be sent again.
 pub(crate) type Expected = (i16, i32);
 
-/// For how many producers a refused batch is remembered.
+/// The maximum number of producers whose refused batch the log remembers.
 const MOST_EXPECTED: usize = 1000;
 
-/// The most producers that a log remembers. Every idempotent client leaves one behind for a day, and a snapshot has
-/// all of them. Beyond this number, the log forgets the least recently active ones, a tenth at a time.
+/// The maximum number of producers that a log remembers. Every idempotent client leaves one behind for a day,
+/// and a snapshot has all of them. Beyond this number, the log forgets the least recently active ones, a
+/// tenth at a time.
 const PRODUCERS_MAX: usize = 100_000;
 
 /// All producers of one log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Producers {
     entries: BTreeMap<i64, Producer>,
-    /// The first batch to accept from producers that are not known. A log accepts any first sequence of a new
-    /// producer, so a later batch could overtake the one that found no room, and that one would then be refused for
-    /// ever.
+    /// The first batch to accept from each unknown producer. A log accepts any first sequence from a new
+    /// producer. Without this map, a later batch could overtake one that failed on a full disk, and the log
+    /// would refuse its retry for ever.
     expected: BTreeMap<i64, Expected>,
     /// First offsets of open transactions.
     open: BTreeSet<i64>,
@@ -778,7 +780,7 @@ mod tests {
         assert!(producers.check_marker(1, 4, 0, true).is_err());
         assert!(producers.check_marker(1, 3, 0, false).is_err());
         assert!(producers.check_marker(1, 5, 0, true).is_ok());
-        // Without a bump of the epoch, the two cannot be told apart.
+        // Without a bump of the epoch, the log cannot distinguish the two.
         assert!(producers.check_marker(1, 4, 0, false).is_ok());
         let marker = end_transaction(2, 1, 5, true, 0);
         producers.appended(marker.header(), ControlRecord::of(&marker).ok());

@@ -1,9 +1,9 @@
-//! Opening a log: checks the files in its directory, cuts off what is damaged, and rebuilds the sidecars.
+//! Opening a log: checks the files in its directory, truncates a damaged end, and rebuilds the sidecars.
 //!
-//! Below the recovery point everything was synced: a damaged batch there is no torn write, and the log is refused
-//! ([`OpenError::Corrupt`]) so that an operator can decide. At and beyond it every batch is checked (CRC, offsets
-//! without a gap, leader epochs that never fall), and the log ends before the first bad one. Sidecars (indexes,
-//! leader epochs, producer snapshots) can all be rebuilt from the batches.
+//! Below the recovery point everything was synced: a damaged batch there cannot be a torn write, so recovery
+//! refuses the log ([`OpenError::Corrupt`]) so that an operator can decide. At and beyond it every batch is
+//! checked (CRC, offsets without a gap, leader epochs that never decrease), and the log ends before the first
+//! bad one. Sidecars (indexes, leader epochs, producer snapshots) can all be rebuilt from the batches.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -62,13 +62,13 @@ pub enum OpenError {
         file: PathBuf,
         /// The offset of the damage.
         offset: i64,
-        /// What is wrong with it, and where in the file.
+        /// The kind of damage, and its position in the file.
         reason: String,
     },
 }
 
 impl OpenError {
-    /// The shortage, if it is the only error: the log can be opened once it has ended.
+    /// The shortage, if that is the only error. The log can be opened once the shortage has ended.
     pub fn shortage(&self) -> Option<Shortage> {
         match self {
             OpenError::Io { error, .. } => sys::shortage(error),
@@ -109,7 +109,7 @@ pub(crate) fn open(
         error,
     };
     let exists = |name: &str| fs.exists(&path.join(name)).map_err(in_path);
-    // After a crash during a cut, as after a failed sync, the disk may differ from the page cache.
+    // After a crash during a truncation, as after a failed sync, the disk may differ from the page cache.
     let bound = recovery_bound(fs, &path).map_err(in_path)?;
     let amid_cut = !options.clean && bound.is_some_and(|bound| bound > 0);
     let in_doubt = exists(DOUBT_FILE)? || amid_cut;
@@ -169,11 +169,12 @@ struct Recovery<'a> {
     path: &'a Path,
     options: &'a OpenOptions,
     interval: u64,
-    /// Offsets may be missing between batches, which is no damage then.
+    /// Offsets may be missing between batches; that does not count as damage.
     gaps: bool,
-    /// The log was closed cleanly: leave out the checks.
+    /// The log was closed cleanly: skip the checks.
     clean: bool,
-    /// Everything from the recovery point on is written again: see [`DOUBT_FILE`], or the log was being cut.
+    /// Recovery rewrites everything from the recovery point on, because the disk failed (see [`DOUBT_FILE`])
+    /// or a truncation was in progress.
     in_doubt: bool,
 }
 
@@ -198,8 +199,8 @@ impl Recovery<'_> {
         self.check_topic()?;
         let mut segments = self.sweep()?;
         let bound = recovery_bound(self.fs, self.path)?;
-        // The checkpoints may be older than a cut, or belong to a deleted log of this name, so they count only up to
-        // the bound. Those of a clean shutdown are up to date and count fully.
+        // The checkpoints may predate a truncation, or belong to a deleted log of this name, so they are
+        // valid only up to the bound. Those of a clean shutdown are up to date and fully valid.
         let limit = bound.filter(|_| !self.options.clean).unwrap_or(i64::MAX);
         let believed = |offset: i64| offset.min(limit).max(0);
         if segments.is_empty() {
@@ -222,7 +223,7 @@ impl Recovery<'_> {
         let first_base = checked.kept[0].segment.base_offset;
         let mut log_start_offset = believed(self.options.log_start_offset).max(first_base);
         if log_start_offset > end {
-            // A crash during a cut can leave checkpoints from before it.
+            // A crash during a truncation can leave checkpoints from before it.
             if bound.is_none() {
                 return Err(Failure::Corrupt {
                     file: self.path.to_owned(),
@@ -319,8 +320,8 @@ impl Recovery<'_> {
             Some(Err(reason)) => Err(damaged(reason)),
             // A crash interrupted the creation of the log.
             None => {
-                // The bound was created before any segment. If it is missing while there are segments, this is no new
-                // log.
+                // The bound was created before any segment. If it is missing while there are segments, the
+                // log is not new.
                 if !self
                     .fs
                     .list_dir(self.path)?
@@ -334,7 +335,7 @@ impl Recovery<'_> {
         }
     }
 
-    /// Removes what a crash left half done. Returns the segments, oldest first.
+    /// Removes the files of operations that a crash interrupted. Returns the segments, oldest first.
     fn sweep(&self) -> io::Result<Vec<Extent>> {
         compaction::finish_swaps(self.fs, self.path)?;
         self.finish_delete()?;
@@ -381,8 +382,9 @@ impl Recovery<'_> {
         Ok(segments)
     }
 
-    /// Removes the segments before one that was marked as below the log start; see [`crate::lane::DeleteJob`]. The marks
-    /// go last, and after a sync: a power cut here leaves the same work to the next start.
+    /// Removes the segments before one that was marked as below the log start; see
+    /// [`crate::lane::DeleteJob`]. Removes the marked files last, after a sync, so a power cut here leaves
+    /// the same work to the next start.
     fn finish_delete(&self) -> io::Result<()> {
         let entries = self.fs.list_dir(self.path)?;
         let is_marked = |entry: &&DirEntry| entry.name.ends_with(BELOW_START);
@@ -403,7 +405,7 @@ impl Recovery<'_> {
         Ok(())
     }
 
-    /// Everything is durable up to `end`. The bound is removed once the checkpoints cannot mislead any more.
+    /// Everything is durable up to `end`. The bound is removed once the checkpoints can no longer be stale.
     fn settle_bound(&self, bound: Option<i64>, end: i64) -> io::Result<Option<i64>> {
         let Some(bound) = bound else { return Ok(None) };
         let path = self.path.join(RECOVERY_BOUND_FILE);
@@ -555,9 +557,9 @@ impl Recovery<'_> {
         Ok(())
     }
 
-    /// Rebuilds the indexes. Checks the batches from `trusted` on, or all of them if an index did not `fit`; below
-    /// that, only headers. Refuses damage below `trusted`; cuts the segment at damage beyond it. Returns whether
-    /// nothing was cut.
+    /// Rebuilds the indexes. Checks the batches from `trusted` on, or all of them if an index did not `fit`;
+    /// below that, only headers. Damage below `trusted` is an error; damage beyond it truncates the segment.
+    /// Returns whether the segment stayed whole.
     fn check_batches(
         &self,
         extent: &mut Extent,
@@ -755,9 +757,9 @@ impl Recovery<'_> {
         Ok(i64::MAX)
     }
 
-    /// Replays the batches behind the snapshot at `from`. With `rebuild`, also rebuilds their part of the indexes of
-    /// aborted transactions: up to a snapshot these are durable, but behind it the index of the active segment was
-    /// not synced.
+    /// Replays the batches after the snapshot at `from`. With `rebuild`, also rebuilds their part of the
+    /// indexes of aborted transactions: up to a snapshot these are durable, but after it the index of the
+    /// active segment was not synced.
     fn replay_transactions(
         &self,
         kept: &[Extent],
@@ -780,7 +782,7 @@ impl Recovery<'_> {
         Ok(())
     }
 
-    /// Replaces the whole file: a half-written one could not be told from a right one.
+    /// Replaces the whole file, because a half-written one would look valid.
     fn rebuild_transactions(&self, segment: &Segment, from: i64, entries: &[u8]) -> io::Result<()> {
         let file = match segment.txn_index.open(self.fs, Mode::Write) {
             Ok(file) => file,
@@ -806,7 +808,7 @@ impl Recovery<'_> {
     }
 }
 
-/// The offset up to which the checkpoints count, if a truncation or the creation of the log has set one.
+/// The offset up to which the checkpoints are valid, if a truncation or the creation of the log has set one.
 fn recovery_bound(fs: &dyn Fs, directory: &Path) -> io::Result<Option<i64>> {
     let content = match sys::read_all(fs, &directory.join(RECOVERY_BOUND_FILE), 100) {
         Ok(content) => content,
@@ -836,7 +838,7 @@ fn write_again(log: &dyn File, start: u64, end: u64) -> io::Result<()> {
     log.set_len(end)
 }
 
-/// What the next batch must follow.
+/// The end offset and leader epoch that the next batch must follow.
 #[derive(Clone, Copy)]
 struct Walk {
     end: i64,

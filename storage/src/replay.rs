@@ -28,7 +28,7 @@ pub(crate) struct Damaged {
     pub(crate) reason: String,
 }
 
-/// The producers at `end_offset`: the newest undamaged snapshot, and the batches behind it.
+/// The producers at `end_offset`: the newest undamaged snapshot, and the batches after it.
 pub(crate) fn load_producers(
     fs: &dyn Fs,
     directory: &Path,
@@ -47,8 +47,9 @@ pub(crate) fn load_producers(
 /// The newest snapshot at or below `limit`, and the offset at which to begin replaying batches.
 /// Damaged ones are removed.
 ///
-/// A snapshot from before the first segment is useless: its producers may have written batches since that are gone.
-/// The one at the beginning of the first segment may always be used, as every batch behind it is there.
+/// A snapshot from before the first segment is useless: its producers may have written batches since that are
+/// gone. The one at the beginning of the first segment may always be used, as every batch after it still
+/// exists.
 pub(crate) fn newest_snapshot(
     fs: &dyn Fs,
     directory: &Path,

@@ -48,8 +48,8 @@ impl<'a> Scanner<'a> {
         }
     }
 
-    /// The header of the next batch, and its position; then moves behind the batch. The whole batch lies below the
-    /// end, but its CRC is not checked.
+    /// The header of the next batch, and its position; then moves past the batch. The whole batch lies below
+    /// the end, but its CRC is not checked.
     pub(crate) fn next_header(&mut self) -> Result<Option<(u64, BatchHeader)>, ScanError> {
         let at = self.position;
         if at >= self.end {

@@ -23,7 +23,7 @@ pub(crate) const TXN_INDEX: &str = ".txnindex";
 pub(crate) const SNAPSHOT: &str = ".snapshot";
 /// Added to the name of a file that is about to be removed.
 pub(crate) const DELETED: &str = ".deleted";
-/// The same for a segment below the log start. All segments before it go with it: see [`DeleteJob`].
+/// The same for a segment below the log start. All segments before it are removed with it: see [`DeleteJob`].
 ///
 /// [`DeleteJob`]: crate::lane::DeleteJob
 pub(crate) const BELOW_START: &str = ".below-start";
@@ -70,8 +70,9 @@ pub(crate) struct Segment {
     pub(crate) reserved: AtomicU64,
     /// Whether the names of its files are durable.
     pub(crate) names_synced: AtomicBool,
-    /// Counts changes other than appends. Odd while the lane changes the files and the core does not know it yet. If
-    /// a reader finds something wrong, and the version has changed or is odd, the disk is not to blame.
+    /// Counts changes other than appends. Odd while the lane has changes to the files that the core has not
+    /// seen yet. If a read finds bad data and the version has changed or is odd, the cause is that change,
+    /// not the disk.
     version: AtomicU64,
 }
 
@@ -101,7 +102,7 @@ impl Segment {
         self.version.load(Ordering::Acquire)
     }
 
-    /// Call before the files are cut, replaced or removed.
+    /// Call before the files are truncated, replaced or removed.
     pub(crate) fn changes(&self) {
         self.version.fetch_or(1, Ordering::AcqRel);
     }
@@ -146,7 +147,8 @@ impl Segment {
         Ok(())
     }
 
-    /// Removes the files that [`Segment::mark_deleted`] marked. A reader that has one open can go on with it.
+    /// Removes the files that [`Segment::mark_deleted`] marked. A reader that has one open can continue to
+    /// read it.
     pub(crate) fn remove_deleted(&self, fs: &dyn Fs) -> io::Result<()> {
         self.remove_marked(fs, DELETED)
     }

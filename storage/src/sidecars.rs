@@ -1,6 +1,6 @@
 //! The indexes beside a segment, for recovery: checking, reading and rebuilding them.
 //!
-//! An index entry counts only if its batch confirms it.
+//! An index entry is used only if it matches its batch.
 
 use std::io;
 use std::sync::Arc;
@@ -26,7 +26,7 @@ pub(crate) struct Extent {
     pub(crate) version: u64,
 }
 
-/// What the core needs to know of a segment.
+/// The properties of a segment that the core needs.
 pub(crate) struct SegmentFacts {
     pub(crate) segment: Arc<Segment>,
     pub(crate) shape: Shape,
@@ -34,7 +34,7 @@ pub(crate) struct SegmentFacts {
     pub(crate) modified_ms: i64,
 }
 
-/// The sizes of a segment's files, and what the next append needs to know.
+/// The sizes of a segment's files, and the state that the next append needs.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Shape {
     pub(crate) size: u64,
@@ -86,7 +86,7 @@ impl Rebuilt {
             .batch(header, position, interval, &mut self.index, &mut self.time_index);
     }
 
-    /// Replaces whole files: a half-written one could not be told from a right one. The caller syncs their names.
+    /// Replaces whole files, because a half-written one would look valid. The caller syncs their names.
     pub(crate) fn write(mut self, fs: &dyn Fs, segment: &Segment, sealed: bool) -> io::Result<()> {
         if sealed {
             self.indexer.seal(&mut self.time_index);
@@ -152,7 +152,7 @@ fn head_at(log: &dyn File, position: u64, size: u64) -> io::Result<Option<BatchH
     }
 }
 
-/// Whether the batch that a time index entry names confirms it.
+/// Whether a time index entry matches the batch that it names.
 pub(crate) fn is_time_of(
     fs: &dyn Fs,
     segment: &Segment,
@@ -174,8 +174,8 @@ pub(crate) fn is_time_of(
     }
 }
 
-/// Where to begin reading to meet the batch that holds `offset`. The batch that the index names is checked, and if
-/// anything is odd the answer is the start of the segment.
+/// The position from which a scan reaches the batch that holds `offset`. Checks the batch that the index
+/// names, and returns the start of the segment if it does not match.
 pub(crate) fn start_position(
     fs: &dyn Fs,
     segment: &Segment,
@@ -197,7 +197,8 @@ pub(crate) fn start_position(
     }
 }
 
-/// The facts of a segment. Reads the batches behind the last entry of the time index, as that does not cover them.
+/// The facts of a segment. Reads the batches after the last entry of the time index, as that does not cover
+/// them.
 pub(crate) fn facts(fs: &dyn Fs, extent: &Extent) -> io::Result<SegmentFacts> {
     let (segment, size, base_offset) = (&extent.segment, extent.size, extent.segment.base_offset);
     let mut shape = Shape::empty(base_offset);

@@ -4,8 +4,8 @@
 //! Readers may hold a batch long after the tail has dropped it. When readers hold as much memory as the tail's own
 //! limit, the tail gives them nothing more, and they read from the files, which takes no memory.
 //!
-//! Short batches are moved together into blocks. Where a producer's requests have left them, each would keep a page of
-//! memory from being returned to the system.
+//! Short batches are copied together into blocks. Left in the buffers of their requests, each would keep a
+//! page of memory from being returned to the system.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -20,11 +20,11 @@ use crate::write_time::{MARKERS_MAX, written_at};
 /// until it is in a block, the counters of its parts and the rest of the request that its bytes lie in.
 const ENTRY_OVERHEAD_BYTES: usize = 400;
 
-/// Most batches that one read takes from memory. More of them are tiny, and the file has them in one piece: a job reads
-/// that sooner than the core collects them one by one.
+/// The maximum number of batches that one read takes from memory. If a read needs more, they are tiny: a job
+/// reads them from the file in one piece faster than the core collects them one by one.
 const BATCHES_MAX: usize = 256;
 
-/// The queue of a log does not shrink while it has no more places than this.
+/// The queue of a log does not shrink below this capacity.
 const QUEUE_MIN: usize = 4;
 
 /// Longer batches stay where they are.
@@ -74,8 +74,8 @@ struct State {
     /// The cost of everything in `order`.
     bytes: usize,
     logs: BTreeMap<u64, VecDeque<Entry>>,
-    /// Each entry ever put, oldest first. It counts until it is the oldest, even if its log has dropped it before: its
-    /// block lasts as long as the others in it.
+    /// All inserted entries, oldest first. An entry counts against the limit until it is evicted here, even
+    /// if its log has dropped it: its block lasts as long as the others in it.
     order: VecDeque<Put>,
     /// Short entries that are in no block yet, by log and base offset, and their bytes.
     loose: Vec<(u64, i64)>,
@@ -120,7 +120,7 @@ impl Tail {
         self.state().bytes
     }
 
-    /// Whether readers hold so much that the tail gives no more.
+    /// Whether readers hold so much memory that the tail serves no more reads.
     fn is_lent_out(&self) -> bool {
         self.held_bytes.load(Ordering::Relaxed) > 2 * self.limit_bytes
     }
@@ -152,7 +152,7 @@ impl State {
         entries.get_mut(at.ok()?)
     }
 
-    /// Moves the loose entries into a block, as far as they are still there.
+    /// Moves the loose entries that still exist into a block.
     fn pack(&mut self, held_bytes: &Arc<AtomicUsize>) {
         let loose = std::mem::take(&mut self.loose);
         let mut block = Vec::with_capacity(std::mem::take(&mut self.loose_bytes));
@@ -178,7 +178,7 @@ pub(crate) struct LogTail {
 
 /// The result of a read from the tail.
 pub(crate) enum TailRead {
-    /// The requested offset is not in memory, or too many batches are.
+    /// The requested offset is not in memory, or the read would take too many batches.
     Miss,
     /// Whole batches, as many as fit; perhaps none.
     Hit {
@@ -272,8 +272,8 @@ impl LogTail {
         TailRead::Hit { parts, next_offset }
     }
 
-    /// When the first record at `from` or behind it was written, below `bound`; `None` when it is not in memory. The rest is
-    /// as for [`Log::written_since`](crate::Log::written_since).
+    /// When the first record at or after `from` was written, below `bound`; `None` when it is not in memory.
+    /// The rest is as for [`Log::written_since`](crate::Log::written_since).
     pub(crate) fn written_since(&self, from: i64, bound: i64) -> Option<Option<i64>> {
         let state = self.tail.state();
         let entries = state.logs.get(&self.log)?;

@@ -68,7 +68,8 @@ pub(crate) fn read_all(file: &dyn File, into: &mut Vec<EndedTransaction>) -> io:
     })
 }
 
-/// Whether the entries can be those of a segment with these offsets: whole, and with markers inside it that ascend.
+/// Whether the entries can belong to a segment with these offsets: they are complete, and their markers
+/// ascend within the segment.
 pub(crate) fn fit(file: &dyn File, offsets: Range<i64>) -> io::Result<bool> {
     let mut fit = file.len()?.is_multiple_of(TXN_ENTRY);
     let mut marker = -1;
@@ -120,7 +121,7 @@ pub(crate) fn collect_aborted(
     Ok(is_over)
 }
 
-/// Bytes of the entries whose marker lies below `offset`: what remains when the log is cut there.
+/// The size of the entries whose marker lies below `offset`, which remain when the log is truncated there.
 pub(crate) fn len_below(file: &dyn File, offset: i64) -> io::Result<u64> {
     let mut len = 0;
     walk(file, |_, ended| {

@@ -16,13 +16,14 @@ use crate::index::{IndexPart, OFFSET_ENTRY};
 use crate::segment::Segment;
 use crate::sys::{Fs, Mode, shortage};
 
-/// A file grows in steps of a quarter of its size, within these bounds; a step below the first is not taken.
+/// A file grows in steps of a quarter of its size, within these bounds; no space is reserved while a step
+/// would be below the minimum.
 const RESERVE_MIN: u64 = 64 * 1024;
 const RESERVE_MAX: u64 = 16 * 1024 * 1024;
 
-/// The offset index is written in pieces of this size, and the time index with it. Written with their batches, the
-/// entries would triple the system calls of an append. A reader walks over the batches behind the last entry, and
-/// recovery rebuilds the indexes of an active segment anyway.
+/// The offset index is written in pieces of this size, and the time index with it. Written with their
+/// batches, the entries would triple the system calls of an append. A reader walks over the batches after the
+/// last entry, and recovery rebuilds the indexes of an active segment anyway.
 const INDEX_PIECE_BYTES: u64 = 16 * OFFSET_ENTRY;
 
 /// Batches for the end of one segment.
@@ -51,7 +52,7 @@ impl AppendJob {
         usize::try_from(self.size).unwrap_or(usize::MAX)
     }
 
-    /// Whether it only adds bytes to files that exist, which does not wait for a healthy disk.
+    /// Whether the job only appends to existing files, which does not block on a healthy disk.
     pub(super) fn is_plain(&self) -> bool {
         self.position > 0 && !self.seals && !self.has_gap
     }
@@ -61,7 +62,7 @@ impl AppendJob {
     }
 }
 
-/// Writes the appends of one segment: one `pwritev` for all that are whole and in a row.
+/// Writes the appends of one segment, with one `pwritev` for each run of consecutive appends.
 pub(super) fn run(fs: &dyn Fs, key: LogKey, jobs: Vec<(u64, AppendJob)>, dones: &mut Vec<LaneDone>) {
     let mut row: Vec<(u64, AppendJob)> = Vec::with_capacity(jobs.len());
     for (generation, job) in jobs {
@@ -137,7 +138,7 @@ fn write(fs: &dyn Fs, segment: &Segment, row: &mut [(u64, AppendJob)]) -> io::Re
     })();
     match result {
         Ok(()) => {
-            // Gives back the space reserved beyond the end; no harm if that fails.
+            // Releases the space reserved beyond the end; a failure is harmless.
             if seals && segment.reserved.load(Ordering::Relaxed) > end {
                 let _ = log.set_len(end);
             }
@@ -146,11 +147,11 @@ fn write(fs: &dyn Fs, segment: &Segment, row: &mut [(u64, AppendJob)]) -> io::Re
         Err(_) if Bug::IgnoredNoRoom.is_on() => Ok(()),
         Err(error) => {
             segment.reserved.store(0, Ordering::Relaxed);
-            // The producer is about to hear that its records were not written. So the files must look as before the
-            // attempt, even after a power cut.
+            // The producer will get an error for these records. So the files must return to their state
+            // before the attempt, durably.
             log.set_len(position)?;
             log.sync_data()?;
-            // Left-over index entries are overwritten by the next append, or found wrong by the next start.
+            // The next append overwrites left-over index entries, or the next start rejects them.
             let (job, unwritten) = (&row[0].1, segment.unwritten());
             let before = unwritten.as_deref();
             for (file, index) in [
@@ -170,8 +171,8 @@ fn write(fs: &dyn Fs, segment: &Segment, row: &mut [(u64, AppendJob)]) -> io::Re
     }
 }
 
-/// Another replica has compacted its log. Without this mark, the next start after a crash would cut the log off at the
-/// gap, unless its topic is still compacted.
+/// Another replica has compacted its log. Without this mark, the next start after a crash would truncate the
+/// log at the gap, unless its topic is still compacted.
 fn allow_gaps(fs: &dyn Fs, directory: &Path) -> io::Result<()> {
     let mark = directory.join(COMPACTED_FILE);
     if !fs.exists(&mark)? {
@@ -181,7 +182,8 @@ fn allow_gaps(fs: &dyn Fs, directory: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Adds the entries of the jobs to the indexes, or keeps them for later. After an error, nothing of the jobs is kept.
+/// Adds the entries of the jobs to the indexes, or keeps them for later. After an error, it keeps none of
+/// them.
 fn append_indexes(fs: &dyn Fs, segment: &Segment, row: &[(u64, AppendJob)]) -> io::Result<()> {
     let (first, last) = (&row[0].1, &row[row.len() - 1].1);
     let mut aborted = IndexPart::default();
@@ -195,7 +197,7 @@ fn append_indexes(fs: &dyn Fs, segment: &Segment, row: &[(u64, AppendJob)]) -> i
             time_index.extend(&job.time_index);
         }
     };
-    // Recovery takes an empty index for a lost one, so the first entry does not wait.
+    // Recovery treats an empty index as lost, so the first entry is written at once.
     let is_due = last.seals
         || first.index.position == 0
         || first.index.position / INDEX_PIECE_BYTES != last.index.end() / INDEX_PIECE_BYTES;
@@ -230,7 +232,7 @@ fn reserve_ahead(segment: &Segment, log: &dyn crate::sys::File, position: u64, e
             segment.reserved.store(wanted, Ordering::Relaxed);
             Ok(())
         }
-        // No room for the whole step. There may be room for the bytes themselves; the write will show.
+        // The disk has no room for the whole step. The bytes themselves may still fit, so try the write.
         Err(error) if shortage(&error).is_some() => Ok(()),
         Err(error) => Err(error),
     }

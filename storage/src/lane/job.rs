@@ -14,8 +14,8 @@ use crate::compaction::{Merged, SwapJob};
 use crate::files::Directory;
 use crate::sys::{Fs, Shortage, shortage};
 
-/// Flushers of a lane. A disk that syncs many files at the same time makes each wait little longer than alone:
-/// `docs/performance.md` has figures.
+/// The number of flusher threads in a lane. Concurrent syncs of many files each take little longer than a
+/// single sync: `docs/performance.md` has figures.
 const FLUSHERS: usize = 8;
 
 /// Threads of a lane: a writer and the flushers.
@@ -35,7 +35,7 @@ pub(crate) enum Work {
     Delete(DeleteJob),
     Remove(RemoveJob),
     Swap(SwapJob),
-    /// Removes the bound that a truncation has set: the recovery point on disk is right again.
+    /// Removes the bound that a truncation has set, because the checkpointed recovery point is valid again.
     Unbind(Arc<Directory>),
     Save(SaveJob),
 }
@@ -62,7 +62,7 @@ impl LaneJob {
         self.key
     }
 
-    /// Bytes of record data that it holds in memory.
+    /// Bytes of record data that the job holds in memory.
     pub fn bytes(&self) -> usize {
         match &self.work {
             Work::Append(job) => job.bytes(),
@@ -70,8 +70,8 @@ impl LaneJob {
         }
     }
 
-    /// The thread of the lane that does it, below [`THREADS`]: the writer (0) or, for a job that may wait long for
-    /// the disk, the log's flusher.
+    /// The lane's thread that runs the job, below [`THREADS`]: the writer (0) or, for a job that may block
+    /// for long, the log's flusher.
     pub fn thread(&self) -> usize {
         if matches!(self.work, Work::Append(_)) {
             return 0;
@@ -82,16 +82,15 @@ impl LaneJob {
         1 + (topic + partition) % FLUSHERS
     }
 
-    /// Tells the disk to begin a flush; [`run`] waits for it later.
+    /// Starts the writeback for a flush; [`run`] waits for it later.
     pub(crate) fn start(&self, fs: &dyn Fs) {
         if let Work::Flush(job) = &self.work {
             job.start(fs);
         }
     }
 
-    /// Whether the job runs alone: after everything of its log that came before it, and before everything that
-    /// follows. A swap need not run alone: it comes between other work of the flusher, and appends do not touch its
-    /// segments.
+    /// Whether the job runs alone: after all earlier jobs of its log, and before all later ones. A swap need
+    /// not run alone: the flusher runs it between its other jobs, and appends do not touch its segments.
     pub(crate) fn is_barrier(&self) -> bool {
         matches!(self.work, Work::Truncate(_) | Work::Remove(_))
     }
@@ -121,7 +120,7 @@ pub(crate) enum Outcome {
     },
     Truncated(Box<Truncated>),
     Deleted,
-    /// Compacted segments are in place, and whether all of them are.
+    /// The compacted segments that are now in place, and whether the swap completed for all of them.
     Swapped(Vec<Merged>, bool),
     Removed,
     Unbound,
@@ -197,7 +196,7 @@ pub enum LaneError {
     /// An append before this one failed.
     #[error("an append before this one failed")]
     Predecessor,
-    /// The disk has failed. Whatever was not synced may be lost; nothing is tried again.
+    /// The disk has failed. Unsynced data may be lost, and no job is retried.
     #[error("disk error: {0}")]
     Disk(String),
 }

@@ -25,7 +25,8 @@ use self::job::SaveJob;
 use crate::LogKey;
 use crate::sys::{self, Fs};
 
-/// Executes jobs in order, one answer for each, in order for each log. Appends to one file become one write.
+/// Executes jobs and returns one result for each, in order for each log. Appends to one file become one
+/// write.
 pub fn run(fs: &Arc<dyn Fs>, jobs: Vec<LaneJob>) -> Vec<LaneDone> {
     let fs = &**fs;
     let mut dones = Vec::with_capacity(jobs.len());

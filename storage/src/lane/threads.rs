@@ -1,8 +1,8 @@
 //! The real threads of a lane.
 //!
-//! Waking the writer, and being woken by it, costs more than a small write. So while small writes follow each other
-//! closely and are quick, a thread of the caller may do them as a *stand-in*. The writer watches meanwhile, and tells the
-//! caller if the stand-in is stuck in a write (`docs/decisions/stand-in.md`).
+//! Waking the writer, and being woken by it, costs more than a small write. So while small writes follow each
+//! other closely and are quick, a thread of the caller may do them as a *stand-in*. The writer watches
+//! meanwhile, and notifies the caller if the stand-in is stuck in a write (`docs/decisions/stand-in.md`).
 
 #![allow(clippy::disallowed_methods, reason = "this is the one place with threads")]
 
@@ -16,23 +16,24 @@ use super::job::{LaneDone, LaneJob, THREADS, Work};
 use super::run;
 use crate::sys::Fs;
 
-/// Most bytes that a stand-in writes in one round.
+/// The maximum number of bytes that a stand-in writes in one round.
 const STAND_IN_BYTES: usize = 128 << 10;
 
-/// A round that takes longer is slow. After it, the writer does so many quick rounds before a stand-in may write again.
+/// A longer round counts as slow. The writer must then do `PROBATION_ROUNDS` quick rounds before a stand-in
+/// may write again.
 const QUICK: Duration = Duration::from_millis(2);
 const PROBATION_ROUNDS: u32 = 100;
 
-/// A stand-in that is stuck is noticed after this time, or twice as much at most.
+/// The writer notices a stuck stand-in after one to two times this interval.
 const WATCH: Duration = Duration::from_millis(5);
 
-/// Called on the lane's threads, or on a stand-in's, with the results, in order for each log.
+/// Receives the results, in order for each log. Called on the lane's threads or on a stand-in's.
 pub type Report = dyn Fn(Vec<LaneDone>) + Send + Sync;
 
 /// Called on the writer's thread when a stand-in is stuck in a write. It must not use the lane.
 pub type Stuck = dyn Fn() + Send + Sync;
 
-/// Work of one kind that a lane has done since its start.
+/// Counters for one kind of work since the lane started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Done {
     /// How often.
@@ -62,7 +63,7 @@ impl Counted {
     }
 }
 
-/// The writer and the flushers of one log directory. Dropping it finishes what is queued.
+/// The writer and the flushers of one log directory. Dropping it finishes the queued jobs.
 pub struct Lane {
     shared: Arc<Shared>,
     threads: Vec<JoinHandle<()>>,
@@ -99,7 +100,7 @@ struct QueueState {
     has_stand_in: bool,
     /// Rounds that stand-ins have begun.
     stand_in_rounds: u64,
-    /// Rounds that the writer has to do itself, since a round was slow.
+    /// After a slow round: the number of rounds that the writer must still do itself.
     probation: u32,
 }
 
@@ -117,7 +118,7 @@ impl Queue {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Waking is a system call even if no thread waits.
+    /// Wakes the queue's thread only if it sleeps: a notification is a system call even if no thread waits.
     fn wake(&self, mut state: MutexGuard<'_, QueueState>) {
         if !state.has_stand_in && std::mem::take(&mut state.is_asleep) {
             drop(state);
@@ -131,8 +132,8 @@ impl Queue {
         self.wake(state);
     }
 
-    /// Waits for jobs and takes all of them; `None` when no more will come. With `stuck`, it first watches stand-ins, for as
-    /// long as they keep coming, and calls that when one of them takes long.
+    /// Waits for jobs and takes all of them; `None` when no more will come. With `stuck`, it watches
+    /// stand-ins while they stay active, and calls `stuck` if one of them blocks.
     fn take(&self, mut stuck: Option<&Stuck>) -> Option<Vec<LaneJob>> {
         let mut state = self.state();
         while state.jobs.is_empty() || state.has_stand_in {
@@ -162,7 +163,7 @@ impl Queue {
 impl Lane {
     /// Starts the threads, named `write-NAME` and `flush-NAME`.
     ///
-    /// `report` is called without a lock of the lane and may submit jobs.
+    /// The lane calls `report` without holding a lock, so `report` may submit jobs.
     ///
     /// # Errors
     /// When the operating system gives no thread.
@@ -234,8 +235,8 @@ impl Lane {
         is_left
     }
 
-    /// Writes what [`Lane::submit_for_stand_in`] has left, and reports it, on the calling thread. Returns whether there was
-    /// anything.
+    /// Writes the jobs that [`Lane::submit_for_stand_in`] has queued, and reports their results, on the
+    /// calling thread. Returns whether it wrote any.
     pub fn write_as_stand_in(&self) -> bool {
         let queue = &self.shared.queues[0];
         let mut state = queue.state();
@@ -272,7 +273,7 @@ impl Lane {
         self.shared.syncs.get()
     }
 
-    /// Whether the queue has reached its limit: take in no more data.
+    /// Whether the queue has reached its limit. If so, the caller must accept no more data.
     pub fn is_full(&self) -> bool {
         self.queued_bytes() >= self.shared.limit_bytes
     }
@@ -282,8 +283,8 @@ impl Drop for Lane {
     fn drop(&mut self) {
         self.shared.queues.iter().for_each(Queue::close);
         for thread in self.threads.drain(..) {
-            // A panic of the thread was reported already. And the callback may drop the lane on the lane's own
-            // thread, which cannot join itself.
+            // A panic of the thread is already reported. The callback may drop the lane on one of the lane's
+            // own threads, which cannot join itself.
             if thread.thread().id() != std::thread::current().id() {
                 let _ = thread.join();
             }
@@ -319,7 +320,7 @@ impl Shared {
     }
 
     fn flush(&self, jobs: Vec<LaneJob>) {
-        // Starts all syncs of a round, so that the disk works on them while the first is awaited.
+        // Starts all syncs of a round, so that the disk works on them while this thread waits for the first.
         if jobs.len() > 1 {
             jobs.iter().for_each(|job| job.start(&*self.fs));
         }

@@ -1,4 +1,4 @@
-//! What the flusher does for a log: sync, cut, delete.
+//! The flusher's jobs for a log: sync, truncate, delete.
 
 use std::io;
 use std::path::PathBuf;
@@ -21,12 +21,12 @@ use crate::{index, transactions};
 /// Makes segments durable, with the small files that must be durable with them.
 pub(crate) struct FlushJob {
     pub(crate) directory: Arc<Directory>,
-    /// Each with whether it is sealed; a sealed segment has its indexes synced too.
+    /// Each segment, and whether it is sealed. The job also syncs the indexes of a sealed segment.
     pub(crate) segments: Vec<(Arc<Segment>, bool)>,
     pub(crate) end_offset: i64,
     /// The leader epochs, when they changed since the last flush.
     pub(crate) epochs: Option<Bytes>,
-    /// Producer snapshots and the offsets they hold up to.
+    /// Producer snapshots, each with the offset up to which it is valid.
     pub(crate) snapshots: Vec<(i64, Bytes)>,
     /// Files are written but not synced: the caller closes very many logs and syncs the file system once.
     pub(crate) sync_follows: bool,
@@ -75,7 +75,7 @@ impl FlushJob {
         for (offset, snapshot) in &self.snapshots {
             let path = directory.join(segment::file_name(*offset, SNAPSHOT));
             match sys::put(fs, &path, snapshot.clone(), !self.sync_follows) {
-                // The next start takes the snapshot before and replays more batches.
+                // The next start loads the previous snapshot and replays more batches.
                 Err(error) if shortage(&error).is_some() => break,
                 put => put?,
             }
@@ -96,10 +96,11 @@ impl FlushJob {
 /// Kafka's name for the file with the leader epochs.
 pub(crate) const EPOCHS_FILE: &str = "leader-epoch-checkpoint";
 
-/// Our own file beside a log that is new or was cut. The log directory's checkpoints count for this log only up to
-/// the offset in here, until they have been written again. Otherwise an old recovery point, from before a cut or from
-/// a deleted log of the same name, would exempt later records from the check although they were never synced; an old
-/// log start would hide records. An empty file, as a new log has it, means 0.
+/// Klamm's own file in a log that is new or was truncated. The log directory's checkpoints are valid for this
+/// log only up to the offset in this file, until they have been written again. Otherwise an old recovery
+/// point, from before a truncation or from a deleted log of the same name, would exempt later records from
+/// the check although they were never synced; an old log start would hide records. An empty file, as a new
+/// log has it, means 0.
 ///
 /// ```text
 /// 0        version
@@ -107,7 +108,7 @@ pub(crate) const EPOCHS_FILE: &str = "leader-epoch-checkpoint";
 /// ```
 pub(crate) const RECOVERY_BOUND_FILE: &str = "recovery-bound";
 
-/// Does the jobs that can be done again after they found no room.
+/// Runs the jobs that can be retried after the disk was full.
 pub(super) fn run(fs: &dyn Fs, mut work: Work) -> Outcome {
     let (result, directory) = match &mut work {
         Work::Flush(job) => {
@@ -159,8 +160,8 @@ pub(crate) struct TruncateJob {
     pub(crate) directory: Arc<Directory>,
     /// Where the log shall end.
     pub(crate) offset: i64,
-    /// The segments that remain, oldest first, with their sizes; the last one is cut. Empty when there is a `fresh`
-    /// one.
+    /// The segments that remain, oldest first, with their sizes; the last one is truncated. Empty when there
+    /// is a `fresh` one.
     pub(crate) kept: Vec<Extent>,
     /// The segment to begin with when all others are removed.
     pub(crate) fresh: Option<Arc<Segment>>,
@@ -168,12 +169,12 @@ pub(crate) struct TruncateJob {
     pub(crate) doomed: Vec<Arc<Segment>>,
     /// The leader epochs that remain.
     pub(crate) epochs: Bytes,
-    /// The checkpointed recovery point counts only up to here from now on.
+    /// From now on, the checkpointed recovery point is valid only up to this offset.
     pub(crate) bound: i64,
     pub(crate) now_ms: i64,
 }
 
-/// What a log is after a cut.
+/// The state of a log after a truncation.
 #[derive(Debug)]
 pub(crate) struct Truncated {
     /// The log end: below the requested offset when that lay inside a batch.
@@ -183,8 +184,9 @@ pub(crate) struct Truncated {
 }
 
 impl TruncateJob {
-    /// The order matters. The bound is written first: after a crash at any later step, recovery checks everything
-    /// from the cut on. Whole segments are removed from the newest down, so that a crash leaves a log without a gap.
+    /// The order matters. The bound is written first: after a crash at any later step, recovery checks
+    /// everything from the truncation point on. Whole segments are removed from the newest down, so that a
+    /// crash leaves a log without a gap.
     fn cut(&mut self, fs: &dyn Fs) -> io::Result<Truncated> {
         let directory = self.directory.path();
         let bound = Bytes::from(format!("0\n{}\n", self.bound));
@@ -234,7 +236,7 @@ impl TruncateJob {
     }
 }
 
-/// Cuts a segment before the batch that holds `offset`; returns the remaining end offset and size.
+/// Truncates a segment before the batch that holds `offset`; returns the remaining end offset and size.
 fn cut_segment(fs: &dyn Fs, segment: &Arc<Segment>, size: u64, offset: i64) -> io::Result<(i64, u64)> {
     segment.changes();
     let mut log = segment.log.open(fs, Mode::Create)?;
@@ -281,7 +283,8 @@ fn cut_sidecar(file: &dyn File, len: u64) -> io::Result<()> {
     file.sync_data()
 }
 
-/// Readers still use bytes beyond the cut: the segment gets a file of its own, and they keep the old one.
+/// Readers still use bytes beyond the truncation point, so the segment gets a new file and the readers keep
+/// the old one.
 fn replace_by_prefix(fs: &dyn Fs, segment: &Segment, log: &dyn File, len: u64) -> io::Result<Arc<dyn File>> {
     const STEP: u64 = 1024 * 1024;
     let path = segment.log.path();
@@ -305,9 +308,9 @@ fn replace_by_prefix(fs: &dyn Fs, segment: &Segment, log: &dyn File, len: u64) -
 
 /// Removes whole segments from the beginning of the log.
 ///
-/// A disk may keep the new names of some files and lose those of others when the power fails. Then segment 1 can be there
-/// while segment 2 is gone: a gap, which recovery would take for damage. So the files are marked first, and removed only
-/// when all marks are durable. A start that finds one marked segment removes all segments before it.
+/// A power cut may keep some changes of a directory and lose others. Then segment 1 may still exist while
+/// segment 2 is gone: a gap, which recovery would treat as damage. So the files are marked first, and removed
+/// only when all marks are durable. A start that finds one marked segment removes all segments before it.
 pub(crate) struct DeleteJob {
     pub(crate) directory: Arc<Directory>,
     /// Oldest first.
@@ -315,8 +318,8 @@ pub(crate) struct DeleteJob {
     /// The segment that becomes the first. It is made durable before the others are removed: a directory without any
     /// segment would start again at a lower offset.
     pub(crate) left: Arc<Segment>,
-    /// A snapshot of the producers at the beginning of that segment, unless it is on the disk already: the batches
-    /// that would tell are removed.
+    /// A snapshot of the producers at the beginning of that segment, unless it is on disk already. The
+    /// deletion removes the batches from which recovery could rebuild it.
     pub(crate) snapshot: Option<Bytes>,
 }
 
@@ -361,8 +364,8 @@ impl RemoveJob {
         self.directory.set_path(self.target.clone());
         fs.sync_dir(parent)?;
         match fs.remove_dir_all(&self.target) {
-            // A compaction in progress has put a file back. The next start removes it, as the directory has a deleted
-            // log's name.
+            // A compaction in progress has created another file. The next start removes it, as the directory
+            // has a deleted log's name.
             Err(error) if error.kind() == io::ErrorKind::DirectoryNotEmpty => Ok(()),
             result => absent_is_fine(result),
         }

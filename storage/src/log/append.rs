@@ -12,9 +12,9 @@ use crate::lane::{AppendJob, LaneJob, Work};
 use crate::segment::{SEGMENT_BYTES_MAX, Segment};
 use crate::transactions;
 
-/// While this many sealed segments wait for their sync, a segment is rolled only when it is full. Each of them costs
-/// four syncs and keeps a snapshot of the producers in memory. With `segment.ms=1`, a producer could otherwise leave
-/// the disk minutes behind, and a stop would have to wait for that.
+/// While this many sealed segments wait for their sync, a segment is rolled only when it is full. Each of
+/// them costs four syncs and keeps a snapshot of the producers in memory. With `segment.ms=1`, a producer
+/// could otherwise queue minutes of syncs, and a shutdown would have to wait for them.
 pub(super) const UNSYNCED_SEGMENTS_MAX: usize = 32;
 
 /// The offsets that batches were given.
@@ -35,7 +35,7 @@ pub enum AppendError {
     /// [`Log::close`] or [`Log::delete`] was called.
     #[error("the log is closed")]
     Closed,
-    /// `RECORD_LIST_TOO_LARGE`: the batch is larger than a segment may be.
+    /// `RECORD_LIST_TOO_LARGE`: the batch is larger than `segment.bytes`.
     #[error("a batch of {size} bytes is larger than a segment of {limit}")]
     TooLarge {
         /// Bytes of the batch.
@@ -74,8 +74,8 @@ impl Log {
     /// Appends batches as the leader: gives them offsets and the leader epoch. Nothing is copied. Call
     /// [`Log::check_producer`] first, which finds retries and gaps.
     ///
-    /// The batches may be acknowledged once [`Log::acknowledged_end`] has passed them. Until then an append can still
-    /// fail; [`Progress::lost_from`](crate::Progress::lost_from) says so.
+    /// The batches may be acknowledged once [`Log::acknowledged_end`] has passed them. Until then an append
+    /// can still fail, which [`Progress::lost_from`](crate::Progress::lost_from) reports.
     ///
     /// # Errors
     /// [`AppendError`]; none of the batches is appended then.
@@ -178,7 +178,7 @@ impl Log {
         })
     }
 
-    /// Appends batches that were held back by a truncation.
+    /// Appends the batches that waited for a truncation to finish.
     pub(super) fn place_held(&mut self, batches: &[Batch], jobs: &mut Vec<LaneJob>) {
         let mut draft = None;
         for batch in batches {

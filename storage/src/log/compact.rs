@@ -1,4 +1,4 @@
-//! When a log is compacted, and what is done with the result; the work itself is in [`crate::compaction`].
+//! Decides when to compact a log, and applies the result; the work itself is in [`crate::compaction`].
 
 use std::sync::Arc;
 
@@ -48,8 +48,9 @@ impl Group {
 }
 
 impl Log {
-    /// Returns a compaction if one is due, for a thread that may block for long. `memory_bytes` bounds the keys it
-    /// holds. No other begins before [`Log::on_compacted`] or [`Log::on_compaction_failed`].
+    /// Returns a compaction if one is due, for a thread that may block for long. `memory_bytes` bounds the
+    /// keys it holds. No other compaction begins before [`Log::on_compacted`] or
+    /// [`Log::on_compaction_failed`].
     ///
     /// Compaction covers sealed and synced segments below the high watermark and below every open transaction, older
     /// than `min.compaction.lag.ms`. It is due when the share of new bytes reaches `min.cleanable.dirty.ratio`, or
@@ -117,8 +118,9 @@ impl Log {
         })
     }
 
-    /// Puts the result of a compaction in place, unless the log was cut or opened again since it began. All of it or
-    /// nothing: a tombstone may lie in one segment, and the record that it deletes in another.
+    /// Swaps in the result of a compaction, unless the log was truncated or reopened since it began. It swaps
+    /// all segments or none, because a tombstone may lie in one segment and the record that it deletes in
+    /// another.
     pub fn on_compacted(&mut self, compacted: Compacted, jobs: &mut Vec<LaneJob>) {
         self.compacting = false;
         if self.phase != Phase::Open || self.truncation.is_some() {
@@ -170,11 +172,12 @@ impl Log {
         self.uncleanable |= damaged;
     }
 
-    /// The segments have their new files. Readers that still use the old ones notice by the batches.
+    /// The segments now have their new files. Readers that still use the old files detect that when they
+    /// check the batches.
     pub(super) fn swapped(&mut self, merged: Vec<Merged>, all: bool) {
         self.compacting = false;
         self.swapping = false;
-        // If a part did not get into place, the next compaction begins at the log start.
+        // If the swap was incomplete, the next compaction begins at the log start.
         let next = self.compacted_next.take();
         self.compacted_to = if all { next.unwrap_or(self.compacted_to) } else { 0 };
         for Merged { segments, shape, .. } in merged {
@@ -197,7 +200,7 @@ impl Log {
         }
     }
 
-    /// Makes the next compaction take the whole log as new.
+    /// Makes the next compaction treat the whole log as dirty.
     #[cfg(test)]
     pub(super) fn forget_compactions(&mut self) {
         self.compacted_to = 0;

@@ -1,10 +1,10 @@
 //! Compaction and retention against a model, at random: keys, tombstones, transactions, DeleteRecords, retention,
 //! crashes and restarts, while readers begin anywhere. One schedule is one seed (`KLAMM_SEED`, `KLAMM_SEEDS`).
 //!
-//! The model holds everything that was ever appended. A reader may miss a record only where a rule says so: it lies
-//! below the log start, a later committed record of a compacted offset has its key, it is a tombstone whose horizon
-//! has passed, or its transaction was aborted. Nothing else is missing, made up, moved or changed. A `read_committed`
-//! consumer gets all of the committed ones that are there, and no aborted one.
+//! The model holds everything that was ever appended. A reader may miss a record only where a rule says so:
+//! it lies below the log start, a later committed record of a compacted offset has its key, it is a tombstone
+//! whose horizon has passed, or its transaction was aborted. Nothing else is missing, made up, moved or
+//! changed. A `read_committed` consumer gets every committed record that remains, and no aborted one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -21,7 +21,7 @@ use crate::sys::memory::Random;
 const RETENTION_MS: i64 = 5_000;
 const MIN_LAG_MS: i64 = 300;
 
-/// What was appended at an offset.
+/// The record that was appended at an offset.
 #[derive(Debug)]
 struct Appended {
     key: u8,
@@ -225,7 +225,7 @@ impl Model {
         self.checkpoint = (log.recovery_point(), log.log_start_offset(), log.compacted_to());
     }
 
-    /// Restarts with what the checkpoint says, after a clean stop or a kill.
+    /// Restarts from the checkpoint, after a clean stop or a kill.
     fn restart(&mut self) {
         let clean = self.random.below(2) == 0;
         if clean {
@@ -428,7 +428,7 @@ fn records_older_than_the_greatest_lag_are_compacted_however_few_they_are() {
     bench.log.on_compacted(made, &mut bench.jobs);
     bench.settle();
     assert_eq!(bench.log.compacted_to(), 2);
-    // Few new bytes beside many old ones: not enough to compact, until they are old.
+    // The dirty ratio is too low for a compaction, until the new bytes exceed the maximum lag.
     append(&mut bench, 3_200);
     let end = bench.log.log_end_offset();
     assert!(bench.log.compact(3_050, end, 1 << 20).is_none());

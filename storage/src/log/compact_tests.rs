@@ -47,7 +47,7 @@ fn records_of(batches: &[Batch]) -> Records {
     records
 }
 
-/// Appends batches of up to three records with few keys; gives all of them.
+/// Appends batches of up to three records with few keys; returns all records.
 fn fill(bench: &mut Bench, random: &mut Random, batches: usize) -> Records {
     let mut appended = Vec::new();
     for _ in 0..batches {
@@ -260,7 +260,7 @@ fn aborted_records_go_and_producers_are_remembered() {
     }
 }
 
-/// Offsets of the markers and how many aborted transactions the log names.
+/// The offsets of the markers, and the number of aborted transactions that the log reports.
 fn markers(bench: &Bench) -> (Vec<i64>, usize) {
     let end = bench.log.log_end_offset();
     let batches = bench.read_all(bench.log.log_start_offset(), end, 1000).unwrap();
@@ -472,7 +472,8 @@ fn a_transaction_of_which_nothing_is_left_is_not_open_after_a_restart() {
     assert_eq!(reopened.log.last_stable_offset(end), end);
 }
 
-/// Damage is only a checksum that does not match: the producer may have been trusted (`klamm.validate.compressed`).
+/// Only a checksum mismatch counts as damage: the broker may have accepted the batch without validating it
+/// (`klamm.validate.compressed`).
 #[test]
 fn a_batch_that_nobody_can_read_is_no_damage() {
     let mut bench = Bench::open(machine(), &compacted(), |_| {});
@@ -556,7 +557,7 @@ fn retention_waits_while_compacted_segments_are_put_in_place() {
     assert!(found.len() > 3, "{found:?}");
 }
 
-/// The log after a crash that leaves only the batches themselves to learn the producers from.
+/// The log after a crash that lost all snapshots, so recovery rebuilds the producers from the batches.
 fn without_snapshots(bench: &Bench) -> Bench {
     let fs = bench.fs.kill();
     for entry in fs.list_dir(Path::new(DIR)).unwrap() {

@@ -29,7 +29,7 @@ mod flipped;
 
 use checks::check_sidecars;
 
-/// How a schedule ends, and what the log must hold then.
+/// How a schedule ends, which determines the records that the log must hold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum End {
     Kill,
@@ -44,9 +44,9 @@ struct Schedule {
     bench: Option<Bench>,
     writes: Vec<LaneJob>,
     flushes: Vec<LaneJob>,
-    /// What the log holds, from its first base offset on.
+    /// The batches of the log, from its first base offset on.
     content: Vec<Batch>,
-    /// What it held before a cut that is not finished yet.
+    /// The batches before a truncation that has not finished yet.
     before_cut: Option<Vec<Batch>>,
     acknowledged: i64,
     synced: i64,
@@ -174,8 +174,8 @@ impl Schedule {
                 builder.append(ms, None, Some(value.as_bytes()));
             }
             let batch = builder.finish();
-            // Appends only what a leader would append: a producer whose records were deleted may begin again at 0,
-            // while the log still knows it.
+            // Appends only batches that a leader would append: a producer whose records were deleted may
+            // begin again at 0, while the log still knows it.
             if self.log().check_producer(batch.header()) == Ok(ProducerCheck::New) {
                 batches.push(batch);
             }
@@ -234,7 +234,7 @@ impl Schedule {
         self.forget_sequences();
     }
 
-    /// Producers go on from the sequences that the log knows.
+    /// Producers continue from the sequences that the log knows.
     fn forget_sequences(&mut self) {
         self.sequences.clear();
         for batch in &self.content {
@@ -402,7 +402,7 @@ fn calls_of(seed: u64, steps: usize) -> u64 {
     schedule.fs.calls()
 }
 
-/// What a start finds beside the segments.
+/// The files that a start finds beside the segments.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Left {
     Nothing,

@@ -1,18 +1,18 @@
-//! What the lane reports: written, synced, cut, or failed.
+//! Handles the lane's results: written, synced, truncated, or failed.
 
 use super::{Log, Phase, SegmentState, Truncation};
 use crate::lane::{LaneDone, LaneError, LaneJob, Outcome, Task, Truncated};
 use crate::sys::Shortage;
 
-/// What a report has changed.
+/// The changes that one result of the lane caused.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Progress {
-    /// [`Log::acknowledged_end`] has moved on: answers may be due.
+    /// [`Log::acknowledged_end`] has advanced, so responses may be due.
     pub acknowledged: bool,
     /// Records at or beyond this offset are gone from the log: their appends failed. No consumer has seen them, and
     /// their offsets will be given to other records.
     pub lost_from: Option<i64>,
-    /// This report took the log offline; see [`Log::is_offline`].
+    /// This result took the log offline; see [`Log::is_offline`].
     pub offline: bool,
     /// The shortage, if there is one: the append has failed; any other job waits for [`Log::retry`].
     pub short: Option<Shortage>,
@@ -26,7 +26,7 @@ fn shortage_of(error: &LaneError) -> Option<Shortage> {
 }
 
 impl Log {
-    /// Takes the report of one job. May hand out more.
+    /// Handles the result of one job. May add further jobs to `jobs`.
     pub fn on_done(&mut self, done: LaneDone, jobs: &mut Vec<LaneJob>) -> Progress {
         debug_assert_eq!(done.key, self.key, "a report of another log");
         let (acknowledged_before, was_offline) = (self.acknowledged_end(), self.is_offline());
@@ -119,7 +119,7 @@ impl Log {
         }
     }
 
-    /// Returns the offset from which on appends were given up.
+    /// Returns the first offset of the discarded appends, if any.
     fn failed(&mut self, task: Task, error: LaneError, current: bool) -> Option<i64> {
         if let Task::Append { base_offset } = task {
             self.append_finished(base_offset);
@@ -137,7 +137,7 @@ impl Log {
         }
     }
 
-    /// Appends failed: the log now ends where it is written.
+    /// Discards the pending appends after a failure: the log now ends at its written end.
     fn give_up_pending(&mut self) -> i64 {
         let end = self.written_end;
         self.generation += 1;
@@ -152,7 +152,7 @@ impl Log {
         self.pending.clear();
         self.snapshots.retain(|(offset, _)| *offset <= end);
         match &mut self.truncation {
-            // All failed appends lie behind the cut anyway.
+            // All failed appends lie beyond the truncation point anyway.
             Some(truncation) if truncation.reset || truncation.offset <= end => return self.log_end_offset,
             Some(truncation) => {
                 truncation.offset = end;
@@ -171,8 +171,8 @@ impl Log {
         self.log_end_offset = end;
     }
 
-    /// The cut is done. Returns the offset from which on waiting batches were given up, which happens only when the
-    /// cut was asked for inside a batch.
+    /// Completes a truncation. Returns the first offset of the waiting batches if it had to discard them,
+    /// which happens only when the requested offset lay inside a batch.
     fn truncated(&mut self, truncated: Truncated, jobs: &mut Vec<LaneJob>) -> Option<i64> {
         let Truncation {
             offset,

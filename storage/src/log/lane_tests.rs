@@ -1,4 +1,4 @@
-//! A log with the real threads of a lane, and the index entries that a lane keeps for later.
+//! A log with the real threads of a lane, and the index entries that a lane buffers.
 
 use std::path::Path;
 use std::sync::mpsc::{self, Receiver};

@@ -1,13 +1,14 @@
 //! One partition's log: a core that decides and never touches the disk.
 //!
-//! `append` gives batches their place and hands out jobs; `on_done` takes the results; `read` answers from memory or
-//! with a job. Jobs go to the log directory's [lane](crate::lane), reads to any thread that may block. Only
-//! [`Log::open`] works on the disk itself.
+//! `append` assigns positions to batches and emits jobs; `on_done` handles their results; `read` answers from
+//! memory or with a job. Jobs go to the log directory's [lane](crate::lane), reads to any thread that may
+//! block. Only [`Log::open`] works on the disk itself.
 //!
 //! Invariant: log start offset <= recovery point <= written end <= log end offset. One exception:
 //! [`Log::delete_records_before`] may move the log start up to the written end.
 //!
-//! Read on in `append`, `done` (what comes back), `upkeep` (flush, retention, truncation, end), `compact` and `read`.
+//! Read on in `append`, `done` (the lane's results), `upkeep` (flush, retention, truncation, end), `compact`
+//! and `read`.
 
 pub(crate) mod append;
 mod compact;
@@ -50,7 +51,7 @@ use crate::sidecars::{Extent, SegmentFacts, Shape};
 use crate::sys::Fs;
 use crate::tail::{LogTail, Tail};
 
-/// A topic's configuration, as far as its logs need it. Kafka's names and defaults.
+/// The topic settings that a log needs, with Kafka's names and defaults.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogConfig {
     /// `segment.bytes`: a segment is never larger.
@@ -83,7 +84,7 @@ pub struct LogConfig {
     pub max_compaction_lag_ms: i64,
     /// `delete.retention.ms`: a tombstone stays this long after the first compaction that sees it.
     pub delete_retention_ms: i64,
-    /// A record counts as acknowledged once it is synced, not already when it is in the page cache.
+    /// A record can be acknowledged only once it is synced, not as soon as it is in the page cache.
     pub fsync_acknowledged: bool,
 }
 
@@ -113,7 +114,7 @@ impl Default for LogConfig {
 /// The arguments of [`Log::open`].
 #[derive(Clone)]
 pub struct OpenOptions {
-    /// Which log it is. A directory of another topic id is refused.
+    /// Identifies the log. Opening fails if the directory has another topic id.
     pub key: LogKey,
     /// Its directory; created if it does not exist.
     pub directory: PathBuf,
@@ -123,13 +124,14 @@ pub struct OpenOptions {
     pub tail: Arc<Tail>,
     /// The bound on open files, shared by all logs.
     pub open_files: Arc<OpenFiles>,
-    /// The log is durable up to here, by the log directory's checkpoint; 0 without an entry.
+    /// The log is durable up to here, according to the log directory's checkpoint; 0 without an entry.
     pub recovery_point: i64,
-    /// The log starts here, by the log directory's checkpoint; 0 without an entry. A log that is created begins here.
+    /// The log starts here, according to the log directory's checkpoint; 0 without an entry. A new log begins
+    /// here.
     pub log_start_offset: i64,
-    /// The log is compacted up to here, by the log directory's checkpoint; 0 without an entry.
+    /// The log is compacted up to here, according to the log directory's checkpoint; 0 without an entry.
     pub compacted_to: i64,
-    /// The log directory was shut down cleanly, so most checks can be left out.
+    /// The log directory was shut down cleanly, so recovery can skip most checks.
     pub clean: bool,
     /// Milliseconds since 1970.
     pub now_ms: i64,
@@ -156,18 +158,19 @@ pub struct Log {
     /// The newest leader epoch has no records yet. It need not be stored, as every start assigns it again.
     epoch_is_empty: bool,
     producers: Producers,
-    /// A producer wrote to the log, or has a snapshot: closing the log writes a snapshot.
+    /// The log has had producers or a producer snapshot, so closing the log writes a snapshot.
     had_producers: bool,
-    /// Snapshots that are not on the disk yet, with the offsets they hold up to. The next flush writes them.
+    /// Snapshots that are not on the disk yet, each with the offset up to which it is valid. The next flush
+    /// writes them.
     snapshots: Vec<(i64, Bytes)>,
-    /// Goes up when appends are given up: reports about older ones no longer count.
+    /// Incremented when appends are discarded, so that the log ignores results of older ones.
     generation: u64,
     outbox: Outbox,
-    /// Work that found no room on the disk, for [`Log::retry`].
+    /// Jobs that failed because the disk was full, for [`Log::retry`].
     put_off: Vec<Work>,
     flush: Flush,
     truncation: Option<Truncation>,
-    /// A file bounds the recovery point in the log directory's checkpoint, which may be older than a cut.
+    /// The limit, stored in a file, on the checkpointed recovery point, which may predate a truncation.
     bound: Option<i64>,
     /// The log is compacted up to here.
     compacted_to: i64,
@@ -181,7 +184,7 @@ pub struct Log {
     /// A compaction found damage.
     uncleanable: bool,
     phase: Phase,
-    /// When the log was opened, the disk was as [`Log::close`] leaves it.
+    /// When the log was opened, its files were as [`Log::close`] leaves them.
     was_settled: bool,
     /// See [`Log::close_unsynced`].
     sync_follows: bool,
@@ -189,7 +192,7 @@ pub struct Log {
     now_ms: i64,
 }
 
-/// A segment as the core knows it: what it has handed to the lane.
+/// The core's view of a segment, which includes the jobs that the lane has not finished.
 struct SegmentState {
     segment: Arc<Segment>,
     shape: Shape,
@@ -200,7 +203,7 @@ struct SegmentState {
     modified_ms: i64,
 }
 
-/// What a failed append has to restore.
+/// The state to restore if an append fails.
 struct Pending {
     end_offset: i64,
     base_offset: i64,
@@ -208,7 +211,7 @@ struct Pending {
     producer: Undo,
 }
 
-/// The jobs of this log that the lane has, and those held back until a job that runs alone is done.
+/// This log's jobs in the lane, and those that wait for a barrier job to finish.
 #[derive(Default)]
 struct Outbox {
     in_flight: usize,
@@ -231,15 +234,15 @@ struct Flush {
     wanted_to: i64,
 }
 
-/// A cut of the log's end in progress. Batches that follow it wait here.
+/// A truncation in progress. Later batches wait here.
 struct Truncation {
     /// The new end of the log; with `reset`, its new start.
     offset: i64,
     reset: bool,
     held: Vec<Batch>,
-    /// The lane has the job. It gets it when all jobs in flight are done.
+    /// The lane has the job. The log submits it only when all jobs in flight are done.
     running: bool,
-    /// Another cut was requested meanwhile: its offset, and whether it is a reset.
+    /// Another truncation was requested meanwhile: its offset, and whether it is a reset.
     again: Option<(i64, bool)>,
 }
 
@@ -428,7 +431,7 @@ impl Log {
         self.log_end_offset
     }
 
-    /// The offset behind the last record that is in the page cache. No read goes beyond it.
+    /// The offset after the last record that is in the page cache. No read goes beyond it.
     pub fn written_end(&self) -> i64 {
         if Bug::EarlyPublish.is_on() {
             return self.log_end_offset;
@@ -436,13 +439,13 @@ impl Log {
         self.below_cut(self.written_end)
     }
 
-    /// The offset behind the last durable record; for the log directory's checkpoint.
+    /// The offset after the last durable record; for the log directory's checkpoint.
     pub fn recovery_point(&self) -> i64 {
         self.below_cut(self.synced_end)
     }
 
-    /// The log start for the log directory's checkpoint; 0 where the first segment's base offset says the same. Never
-    /// above [`Log::recovery_point`] at the same time: a log that ends before it starts counts as damaged.
+    /// The log start for the log directory's checkpoint; 0 if it equals the first segment's base offset.
+    /// Never above the current [`Log::recovery_point`]: a log that ends before it starts counts as damaged.
     pub fn checkpointed_start(&self) -> i64 {
         let first = self.segments.keys().next().copied();
         let start = self.log_start_offset.min(self.recovery_point());
@@ -453,7 +456,7 @@ impl Log {
         }
     }
 
-    /// The offset behind the last record that may be acknowledged: the written end, or the recovery point where
+    /// The offset after the last record that may be acknowledged: the written end, or the recovery point if
     /// the topic asks for fsync. This is a replica's position.
     pub fn acknowledged_end(&self) -> i64 {
         if self.config.fsync_acknowledged {
@@ -468,7 +471,7 @@ impl Log {
         self.bound.is_some()
     }
 
-    /// Whether the disk has failed under this log. It takes no appends and gives no reads until it is opened again.
+    /// Whether the log's disk has failed. The log refuses appends and reads until it is opened again.
     pub fn is_offline(&self) -> bool {
         matches!(self.phase, Phase::Offline(_))
     }
@@ -481,7 +484,7 @@ impl Log {
         }
     }
 
-    /// Takes the log offline, as when another log's job found the disk failing.
+    /// Takes the log offline, for example after another log's job hit a disk error.
     pub fn set_offline(&mut self, reason: &str) {
         if !matches!(self.phase, Phase::Offline(_) | Phase::Closed | Phase::Deleted) {
             self.phase = Phase::Offline(reason.to_owned());
@@ -555,8 +558,8 @@ impl Log {
         self.producers.check(header)
     }
 
-    /// Notes a batch that was refused and will be sent again. Until it comes, later batches of its producer must not
-    /// overtake it.
+    /// Notes a refused batch that the producer will retry. Until the retry arrives, later batches of that
+    /// producer must not overtake it.
     pub fn refused(&mut self, header: &BatchHeader) {
         self.producers.refused(header);
     }
@@ -600,8 +603,8 @@ impl Log {
         self.producers.len()
     }
 
-    /// The offset below which no transaction is open, given the high watermark: where a `read_committed` consumer's
-    /// view ends.
+    /// The last stable offset for this high watermark: no transaction is open below it, and `read_committed`
+    /// consumers read up to it.
     pub fn last_stable_offset(&self, high_watermark: i64) -> i64 {
         self.producers
             .first_unstable_offset()
@@ -613,7 +616,7 @@ impl Log {
         self.producers.replicated(high_watermark);
     }
 
-    /// While the log is being cut, nothing beyond the cut counts any more.
+    /// During a truncation, offsets beyond the truncation point no longer count.
     fn below_cut(&self, offset: i64) -> i64 {
         match &self.truncation {
             Some(truncation) if truncation.reset => offset.min(self.log_start_offset),

@@ -20,8 +20,8 @@ use crate::sys::{File, Fs, Mode, in_file, read_exact_at};
 use crate::tail::TailRead;
 use crate::transactions::{self, AbortedTransaction};
 
-/// At most this much of a batch is inflated to find a record by its time. Of a larger batch, the first offset is the
-/// answer.
+/// At most this much of a batch is inflated to find a record by its time. For a larger batch, the look-up
+/// returns the batch's first offset.
 const LOOKUP_INFLATE_BYTES: usize = 16 << 20;
 
 /// Whole batches. The first may begin before the requested offset; consumers skip the records before it.
@@ -29,11 +29,11 @@ const LOOKUP_INFLATE_BYTES: usize = 16 << 20;
 pub struct Extents {
     /// The bytes, shared with the tail or with a mapping of the segment.
     pub records: Records,
-    /// The offset to continue at: behind the last batch, or the requested one when there is none.
+    /// The offset to continue at: after the last batch, or the requested one when there is none.
     pub next_offset: i64,
 }
 
-/// What [`Log::read`] gives.
+/// The result of [`Log::read`].
 pub enum Read {
     /// The batches, from memory.
     Ready(Extents),
@@ -47,7 +47,7 @@ pub enum ReadError {
     /// `OFFSET_OUT_OF_RANGE`.
     #[error("offset {offset} is not in [{start}, {end}]")]
     OutOfRange {
-        /// What was asked for.
+        /// The requested offset.
         offset: i64,
         /// The log start offset.
         start: i64,
@@ -57,7 +57,7 @@ pub enum ReadError {
     /// The disk has failed; see [`Log::is_offline`].
     #[error("the log is offline: {0}")]
     Offline(String),
-    /// The segment was deleted or cut meanwhile: call [`Log::read`] again.
+    /// The segment was deleted or truncated meanwhile: call [`Log::read`] again.
     #[error("the log has changed under the read")]
     Gone,
     /// There is no valid batch at this place: bytes have changed since they were written. This concerns only this
@@ -68,7 +68,7 @@ pub enum ReadError {
         file: PathBuf,
         /// An offset at or before the damage.
         offset: i64,
-        /// What is wrong, and where in the file.
+        /// The kind of damage, and its position in the file.
         reason: String,
     },
     /// The disk failed to read. This concerns the whole log directory.
@@ -101,8 +101,8 @@ impl From<ScanError> for Trouble {
 }
 
 impl Trouble {
-    /// The error for a reader at `offset`. Files that were cut, replaced or removed during the read are not damaged,
-    /// but gone.
+    /// The error for a reader at `offset`. Files that were truncated, replaced or removed during the read are
+    /// not damaged, but gone.
     pub(super) fn at(self, extent: &Extent, offset: i64) -> ReadError {
         let segment = &extent.segment;
         if !segment.is_still(extent.version) || segment.directory.is_going() {
@@ -124,7 +124,7 @@ impl Log {
     /// `at_least_one`, the first whatever its size), none with an offset at or beyond `bound`. The bound is the high
     /// watermark, the last stable offset or, for a follower, the log end offset. No read goes beyond the written end.
     ///
-    /// One answer never spans two segments, so that it never skips an offset.
+    /// One read never spans two segments, so that it never skips an offset.
     ///
     /// # Errors
     /// [`ReadError::OutOfRange`] and [`ReadError::Offline`]; jobs return the others.
@@ -171,7 +171,7 @@ impl Log {
         }))
     }
 
-    /// Looks up an offset by time. Gives a job, as the indexes and batches have to be read.
+    /// Looks up an offset by time. Returns a job, as the indexes and batches have to be read.
     ///
     /// # Errors
     /// [`ReadError::Offline`].
@@ -182,7 +182,7 @@ impl Log {
         let with_time = states.map(|state| (state.extent(), state.shape.indexer.max_timestamp()));
         let extents: Vec<(Extent, TimestampOffset)> = match what {
             Lookup::AtOrAfter(ms) => with_time.filter(|(_, max)| max.ms >= ms).collect(),
-            // The first segment with the largest timestamp has its first record.
+            // The wanted record is in the first segment that has the largest timestamp.
             Lookup::MaxTimestamp => with_time
                 .filter(|(_, max)| max.offset < bound && max.offset >= self.log_start_offset)
                 .reduce(|a, b| if b.1.ms > a.1.ms { b } else { a })
@@ -244,8 +244,8 @@ pub struct ReadJob {
 }
 
 impl ReadJob {
-    /// The same read, but into memory of its own instead of a mapping of the file: for callers that look into the
-    /// bytes. If the kernel has dropped a mapped page and the disk fails, touching the page kills the process;
+    /// The same read, but into a buffer instead of a mapping of the file: for callers that access the bytes.
+    /// If the kernel has dropped a mapped page and the disk fails, touching the page kills the process;
     /// handing it to a socket does not.
     #[must_use]
     pub fn copied(self) -> ReadJob {
@@ -257,7 +257,7 @@ impl ReadJob {
         self.key
     }
 
-    /// The read gives at most this many bytes, unless the first batch is larger.
+    /// The read returns at most this many bytes, unless the first batch is larger.
     pub fn max_bytes(&self) -> usize {
         self.max_bytes
     }
@@ -344,8 +344,8 @@ impl ReadJob {
         }))
     }
 
-    /// The end of the last indexed batch that ends at or below `limit`, and the offset behind it. Saves a large read
-    /// from walking over all batches.
+    /// The end of the last indexed batch that ends at or below `limit`, and the offset after it. Saves a
+    /// large read from walking over all batches.
     fn boundary_before(&self, extent: &Extent, log: &dyn File, limit: u64) -> io::Result<Option<(u64, i64)>> {
         let segment = &extent.segment;
         let index = match segment.index.open(&*self.fs, Mode::Read) {
@@ -377,12 +377,12 @@ impl ReadJob {
     }
 }
 
-/// What [`Log::find`] looks for.
+/// The record that [`Log::find`] looks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lookup {
     /// The first record with this timestamp or a later one, milliseconds since 1970.
     AtOrAfter(i64),
-    /// The record with the largest timestamp, the first of them (KIP-734).
+    /// The first record with the largest timestamp (KIP-734).
     MaxTimestamp,
 }
 
@@ -439,7 +439,7 @@ impl LookupJob {
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             Err(error) => return Err(error.into()),
         };
-        // An entry counts only if its batch confirms it.
+        // An index entry is used only if it matches its batch.
         let older = match older {
             Some(entry) => is_time_of(fs, segment, &*log, extent.size, entry)?.then_some(entry),
             None => None,
@@ -456,8 +456,8 @@ impl LookupJob {
             let bytes = scanner.whole(position, &header)?;
             let batch = Batch::parse(bytes).map_err(|error| damaged(error.to_string()))?;
             let leader_epoch = header.leader_epoch;
-            // The checksum is right, so the batch is as the producer sent it, and not damaged. If its records cannot
-            // be decoded, or only with much memory, the whole batch is the answer.
+            // The checksum is right, so the batch is as the producer sent it, and not damaged. If its records
+            // cannot be decoded, or only with much memory, the look-up returns the batch's first offset.
             let unreadable = || Found {
                 offset: header.base_offset.max(self.start),
                 timestamp_ms: header.max_timestamp_ms,
@@ -515,8 +515,8 @@ impl Log {
             .range(..=from)
             .next_back()
             .map_or(from, |(base_offset, _)| *base_offset);
-        // An index whose first entry still waits for the lane has no file yet. No reader needs that entry: its
-        // transaction holds the last stable offset until the marker is written.
+        // An index whose first entry still waits for the lane has no file yet. No reader needs that entry:
+        // its transaction holds back the last stable offset until the marker is written.
         let with_entries = self.segments.range(first..).filter(|(base_offset, state)| {
             let first_pending = self
                 .pending

@@ -1,4 +1,4 @@
-//! What a start does with the files it finds, case by case.
+//! Recovery from the files that a start may find, case by case.
 
 use std::path::Path;
 
@@ -160,7 +160,8 @@ fn a_damaged_index_of_aborted_transactions_is_made_again() {
             assert_eq!(made, right, "{what}");
         }
     }
-    // A missing index is noticed only by the others, as most segments have none.
+    // Recovery notices a missing index of aborted transactions only if other indexes are missing too, as most
+    // segments have none.
     let bench = whole();
     let fs = bench.fs.kill();
     fs.remove(&path).unwrap();
@@ -202,7 +203,7 @@ fn a_log_that_ends_before_it_starts_is_refused_as_it_is() {
         });
         assert!(matches!(opened, Err(OpenError::Corrupt { offset: 40, .. })));
         assert_eq!(content(&fs), before);
-        // While the log is being cut, the checkpoints may still describe the log before the cut.
+        // During a truncation, the checkpoints may still describe the log before it.
         let bound = Path::new(DIR).join(lane::RECOVERY_BOUND_FILE);
         crate::sys::replace(&fs, &bound, "0\n60\n".into()).unwrap();
         let bench = Bench::open(fs, &small(), |options| {

@@ -19,8 +19,8 @@ pub enum Since {
 }
 
 impl Log {
-    /// When the first record at or behind `from` was written, below `bound`. Gives the time of the first record of
-    /// its batch, or of the whole batch under `LogAppendTime`.
+    /// When the first record at or after `from` was written, below `bound`. Returns the time of the first
+    /// record of its batch, or of the whole batch under `LogAppendTime`.
     ///
     /// # Errors
     /// [`ReadError::Offline`] and [`ReadError::Gone`].

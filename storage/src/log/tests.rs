@@ -1,4 +1,4 @@
-//! A log over a file system in memory; its lane runs when the test says so.
+//! A log over a file system in memory; its lane runs only when the test calls it.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -114,8 +114,8 @@ impl Bench {
         }
     }
 
-    /// What a `read_committed` consumer gets from `from` on. It skips the records of an aborted transaction from its
-    /// first offset up to its marker.
+    /// The batches that a `read_committed` consumer gets from `from` on. It skips the records of an aborted
+    /// transaction from its first offset up to its marker.
     pub(super) fn read_committed(&self, from: i64, bound: i64) -> Vec<Batch> {
         let aborted = self.log.aborted_transactions(from, bound).unwrap().run().unwrap();
         let mut aborted = aborted.into_iter().peekable();

@@ -9,11 +9,11 @@ use crate::lane::{DeleteJob, FlushJob, LaneJob, RemoveJob, TruncateJob, Work};
 use crate::segment::Segment;
 use crate::sidecars::Extent;
 
-/// At most this many bytes of a log are not durable, even without any request to flush. A start after a crash has to
-/// check them, and many small syncs spare the disk one large one.
+/// At most this many bytes of a log are not durable, even without any request to flush. This bounds the bytes
+/// that recovery must check after a crash, and replaces one large sync by many small ones.
 const FLUSH_BYTES: u64 = 64 << 20;
 
-/// A log that never had a producer and is no longer than this gets no snapshot when it is closed.
+/// A log that never had a producer and is at most this large gets no snapshot when it is closed.
 const SHORT_BYTES: u64 = 64 << 10;
 
 impl Log {
@@ -23,8 +23,8 @@ impl Log {
         self.flush_if_due(jobs);
     }
 
-    /// Does the periodic work: removes segments by retention, expires producers, keeps `flush.ms`. Call it regularly
-    /// (Kafka: every `log.retention.check.interval.ms`). Returns how many segments are removed.
+    /// Does the periodic work: removes segments by retention, expires producers, enforces `flush.ms`. Call it
+    /// regularly (Kafka: every `log.retention.check.interval.ms`). Returns how many segments are removed.
     pub fn retain(&mut self, now_ms: i64, high_watermark: i64, jobs: &mut Vec<LaneJob>) -> usize {
         self.now_ms = now_ms;
         if self.phase != Phase::Open || self.truncation.is_some() {
@@ -52,8 +52,8 @@ impl Log {
         self.log_start_offset
     }
 
-    /// Cuts off everything at or beyond `offset`, and the whole batch that holds it. Readers and the next append see
-    /// the cut at once. On disk it is done before any later append.
+    /// Removes everything at or beyond `offset`, and the whole batch that holds it. Readers and the next
+    /// append see the truncation at once. On disk it completes before any later append.
     ///
     /// Until then [`Log::check_producer`] knows no producers, and appended batches wait in memory.
     pub fn truncate_to(&mut self, offset: i64, jobs: &mut Vec<LaneJob>) {
@@ -62,8 +62,9 @@ impl Log {
         }
     }
 
-    /// Removes everything and starts anew at `offset`: for a follower whose leader has nothing older, or a Raft log
-    /// that is replaced by a snapshot. A crash in between leaves the old log, a beginning of it, or an empty one.
+    /// Removes everything and starts anew at `offset`: for a follower whose leader has nothing older, or a
+    /// Raft log that is replaced by a snapshot. A crash in between leaves the old log, a prefix of it, or an
+    /// empty one.
     pub fn truncate_fully_and_start_at(&mut self, offset: i64, jobs: &mut Vec<LaneJob>) {
         self.cut(offset, true, jobs);
     }
@@ -116,8 +117,8 @@ impl Log {
         self.start_truncation(jobs);
     }
 
-    /// Hands the cut to the lane, once no other job of this log is in flight and no swap is half done for want of
-    /// room.
+    /// Submits the truncation to the lane, once no other job of this log is in flight and no half-done swap
+    /// waits for disk space.
     pub(super) fn start_truncation(&mut self, jobs: &mut Vec<LaneJob>) {
         let idle = self.outbox.is_idle() && !self.swapping;
         let Some(truncation) = self
@@ -134,8 +135,8 @@ impl Log {
         self.compacted_to = self.compacted_to.min(offset);
         let first_doomed = if reset { i64::MIN } else { offset + 1 };
         let mut doomed = self.segments.split_off(&first_doomed);
-        // A flush that waits for room is about records that are cut off. A reset also takes over the segments of
-        // deletions that wait for room.
+        // Any flush that waits for disk space covers records that the truncation removes. A reset also takes
+        // over the segments of deletions that wait for disk space.
         let mut already_doomed = Vec::new();
         self.put_off.retain_mut(|work| match work {
             Work::Flush(_) => {
@@ -149,7 +150,7 @@ impl Log {
             _ => true,
         });
         if self.segments.is_empty() && !reset {
-            // The cut is before the first segment, which can only be empty then.
+            // The truncation point is before the first segment, which must then be empty.
             let (base_offset, first) = doomed.pop_first().expect("there is always a segment");
             self.segments.insert(base_offset, first);
         }
@@ -164,12 +165,13 @@ impl Log {
         let kept: Vec<Extent> = kept.collect();
         let fresh = reset.then(|| Segment::new(&self.directory, offset, false));
         if let Some(fresh) = &fresh {
-            // Stands in for the segment until the lane has created it.
+            // A placeholder until the lane has created the segment.
             self.segments
                 .insert(offset, SegmentState::empty(Arc::clone(fresh), self.now_ms));
         }
         self.epochs_changed = false;
-        // An earlier cut may have set a lower bound, and the checkpoint may not have been written since.
+        // An earlier truncation may have set a lower bound, and the checkpoint may not have been written
+        // since.
         let bound = self.bound.map_or(offset, |bound| bound.min(offset));
         self.bound = Some(bound);
         let job = TruncateJob {
@@ -188,7 +190,7 @@ impl Log {
         self.emit(Work::Truncate(Box::new(job)), jobs);
     }
 
-    /// Call when the log directory's checkpoint durably says `recovery_point` for this log.
+    /// Call when the log directory's checkpoint durably holds `recovery_point` for this log.
     pub fn on_checkpointed(&mut self, recovery_point: i64, jobs: &mut Vec<LaneJob>) {
         let right = self.bound.is_some() && self.truncation.is_none() && recovery_point <= self.synced_end;
         if right && self.phase == Phase::Open {
@@ -196,16 +198,16 @@ impl Log {
         }
     }
 
-    /// Repeats the jobs that failed for a shortage, after [`Progress::short`](crate::Progress::short) has reported
-    /// it.
+    /// Retries the jobs that failed because of a shortage, after [`Progress::short`](crate::Progress::short)
+    /// has reported it.
     pub fn retry(&mut self, jobs: &mut Vec<LaneJob>) {
         for work in std::mem::take(&mut self.put_off) {
             self.emit(work, jobs);
         }
     }
 
-    /// Syncs everything, with a snapshot of the producers, so that the next start can leave out the checks. The log
-    /// takes no more appends; it is closed when [`Log::is_closed`] says so.
+    /// Syncs everything, with a snapshot of the producers, so that the next start can skip the checks. The
+    /// log takes no more appends; it is closed once [`Log::is_closed`] is true.
     pub fn close(&mut self, jobs: &mut Vec<LaneJob>) {
         if self.phase == Phase::Open && self.was_settled && !self.outbox.was_used && !self.epochs_changed {
             self.phase = Phase::Closed;
@@ -224,7 +226,7 @@ impl Log {
         self.close(jobs);
     }
 
-    /// Whether [`Log::close`] is done, or can never be because the disk failed.
+    /// Whether [`Log::close`] is done, or can never finish because the disk failed.
     pub fn is_closed(&self) -> bool {
         matches!(self.phase, Phase::Closed | Phase::Offline(_) | Phase::Deleted)
     }
@@ -292,7 +294,7 @@ impl Log {
                 let sealed = (*base_offset < active || closing) && state.is_written();
                 segments.push((Arc::clone(&state.segment), sealed));
             }
-            // Everything up to here is complete, so the next flush begins behind it.
+            // Everything up to here is complete, so the next flush begins after it.
             complete &= *base_offset < active && state.is_written();
             if complete {
                 let next = self.segments.range(base_offset + 1..).next();
@@ -381,7 +383,7 @@ impl Log {
     }
 
     /// Deletes up to `count` of the oldest segments, but none that has appends in flight, and none during a
-    /// compaction: that may be moving records of the next segment into the files of this one.
+    /// compaction: it may be moving records of the next segment into the files of this one.
     fn delete_first_segments(&mut self, count: usize, jobs: &mut Vec<LaneJob>) -> usize {
         let complete = self
             .segments

@@ -20,7 +20,7 @@ use bytes::Bytes;
 
 use super::{DirEntry, File, FileLock, Fs, Mode, Space, sync_error};
 
-/// What happens at the call chosen by [`MemoryFs::fail_call`].
+/// The fault at the call chosen by [`MemoryFs::fail_call`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
     /// The call and all later ones fail, as for a process that was killed; only the first `torn` bytes of a write
@@ -218,7 +218,7 @@ impl MemoryFs {
         }
     }
 
-    /// Ends the machine: the seed decides which unsynced changes arrived.
+    /// Simulates a power cut: the seed decides which unsynced changes arrived.
     pub fn power_cut(&self, seed: u64) -> MemoryFs {
         let mut random = Random(seed);
         let mut state = self.state();
@@ -500,7 +500,7 @@ impl Content {
     }
 }
 
-/// What a power cut leaves of a write over `old` bytes: a part from its beginning, or its whole length with sectors
+/// Tears a write over `old` bytes as a power cut does: keeps a prefix, or its whole length with sectors
 /// missing.
 fn tear(bytes: &mut Vec<u8>, old: &[u8], random: &mut Random) {
     if random.below(2) == 0 {

@@ -24,9 +24,9 @@ pub enum Mode {
     Read,
     /// The file must exist; it is read and written.
     Write,
-    /// The file is created where it is missing, and kept as it is where not; read and written.
+    /// Opens for reading and writing; creates a missing file, and keeps the content of an existing one.
     Create,
-    /// The file is created, or emptied; read and written.
+    /// Opens for reading and writing; creates a missing file, and empties an existing one.
     Truncate,
 }
 
@@ -52,7 +52,7 @@ pub struct Space {
     pub usable: u64,
 }
 
-/// An exclusive lock on a file; dropping it (or the end of the process) gives it back.
+/// An exclusive lock on a file; dropping it (or the end of the process) releases it.
 pub trait FileLock: Send + Sync {}
 
 /// A file system. Directories are durable only after [`Fs::sync_dir`].
@@ -66,13 +66,14 @@ pub trait Fs: Send + Sync {
     /// The names in a directory, sorted.
     fn list_dir(&self, path: &Path) -> io::Result<Vec<DirEntry>>;
 
-    /// The names in a directory and whether each is a directory, sorted: [`Fs::list_dir`] without a look at each.
+    /// The names in a directory and whether each is a directory, sorted: [`Fs::list_dir`] without the
+    /// metadata of each entry.
     fn list_names(&self, path: &Path) -> io::Result<Vec<(String, bool)>> {
         let entries = self.list_dir(path)?.into_iter();
         Ok(entries.map(|entry| (entry.name, entry.is_dir)).collect())
     }
 
-    /// Creates a directory and those above it; nothing happens when it exists.
+    /// Creates a directory and its parents; does nothing if it exists.
     fn create_dir(&self, path: &Path) -> io::Result<()>;
 
     /// Gives a file or a directory another name; a file that has that name is replaced at once.
@@ -94,7 +95,7 @@ pub trait Fs: Send + Sync {
     /// Whether a file or directory of that name exists.
     fn exists(&self, path: &Path) -> io::Result<bool>;
 
-    /// How much room there is where a directory lies.
+    /// The size and free space of the file system that holds `path`.
     fn space(&self, path: &Path) -> io::Result<Space>;
 
     /// Locks a file (creating it) against every other process.
@@ -117,24 +118,24 @@ pub trait File: Send + Sync {
     /// Reads until `into` is full or the file ends; returns the number of bytes read.
     fn read_at(&self, position: u64, into: &mut [u8]) -> io::Result<usize>;
 
-    /// Writes all parts, one behind the other, from `position` on (`pwritev`).
+    /// Writes all parts, one after the other, from `position` on (`pwritev`).
     ///
     /// # Errors
     /// Any error may leave a part of the bytes written.
     fn write_at(&self, position: u64, parts: &[Bytes]) -> io::Result<()>;
 
-    /// Cuts or lengthens (with zeros) the file, and releases space reserved beyond its end.
+    /// Truncates or extends (with zeros) the file, and releases space reserved beyond its end.
     ///
     /// # Errors
     /// `ResourceBusy` when [`File::map`] has lent bytes beyond the new end: nothing is changed then.
     fn set_len(&self, len: u64) -> io::Result<()>;
 
-    /// Makes all bytes written so far durable, and the length (`fdatasync`). After an error they may be lost for
-    /// good, and a later sync may succeed all the same, so never try again. `StorageFull` would invite that, so it is
-    /// never the error.
+    /// Makes all bytes written so far durable, and the length (`fdatasync`). After an error they may be lost
+    /// for good, and a later sync may succeed anyway, so never retry. The error is never `StorageFull`,
+    /// because callers retry after that.
     fn sync_data(&self) -> io::Result<()>;
 
-    /// Tells the disk to begin with the work of a sync. Promises nothing and does not wait.
+    /// Starts the writeback for a later sync. Guarantees nothing and does not wait.
     fn start_sync(&self) {}
 
     /// Reserves space for `len` bytes from `position` on, without moving the end of the file. `len` may be 0.
@@ -143,7 +144,8 @@ pub trait File: Send + Sync {
     /// `StorageFull` when there is no room. On a file system that cannot reserve, this does nothing.
     fn reserve(&self, position: u64, len: u64) -> io::Result<()>;
 
-    /// Lends bytes, without copying where that pays. They do not change while they are held.
+    /// Returns a range of the file, mapped instead of copied where that is cheaper. The bytes do not change
+    /// while they are held.
     ///
     /// # Errors
     /// `UnexpectedEof` when the file ends before `position + len`.
@@ -195,8 +197,8 @@ pub fn in_file(error: io::Error, path: PathBuf) -> io::Error {
     io::Error::new(error.kind(), InFile { path, error })
 }
 
-/// The error of a failed sync. Some file systems look for room only during the sync, and report `ENOSPC`: the bytes
-/// are lost all the same, so this is never "no room".
+/// The error of a failed sync. Some file systems allocate space only during the sync, and report `ENOSPC`:
+/// the bytes are lost anyway, so this never counts as a shortage.
 fn sync_error(error: &io::Error) -> io::Error {
     io::Error::other(format!("sync failed: {error}"))
 }

@@ -143,7 +143,7 @@ impl FileLock for RealLock {}
 
 struct RealFile {
     fd: OwnedFd,
-    /// Also locked while the file is cut, so that nothing is lent meanwhile.
+    /// Also locked while the file is truncated, so that nothing is lent meanwhile.
     mappings: Mutex<Mappings>,
 }
 
@@ -162,7 +162,7 @@ impl Mappings {
         self.older.extend(self.newest.take().as_ref().map(Arc::downgrade));
     }
 
-    /// Where the last piece ends that may still be held; 0 when nothing is lent.
+    /// The end of the last piece that a reader may still hold; 0 when nothing is lent.
     fn lent_end(&self) -> u64 {
         let newest = self
             .newest
@@ -183,7 +183,7 @@ struct Mapping {
     lent_end: AtomicU64,
 }
 
-/// A piece of a mapping; what `Bytes` holds on to.
+/// A piece of a mapping: the owner behind a `Bytes`.
 struct Lent {
     mapping: Arc<Mapping>,
     start: usize,

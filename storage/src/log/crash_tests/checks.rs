@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// Indexes, leader epochs and producers say what the batches say.
+/// Indexes, leader epochs and producers agree with the batches.
 pub(super) fn check_sidecars(bench: &Bench, found: &[Batch], context: &str) {
     check_answers(bench, found, context);
     check_committed(bench, found, context);
@@ -65,8 +65,8 @@ fn ends(batch: &Batch) -> Option<bool> {
     }
 }
 
-/// The records of these batches that a `read_committed` consumer has to see, and from which offset on a
-/// transaction is open.
+/// The records of these batches that a `read_committed` consumer has to see, and the first offset of an open
+/// transaction.
 fn committed(batches: &[Batch]) -> (Vec<&Batch>, Option<i64>) {
     let (mut ended, mut open) = (BTreeMap::new(), BTreeMap::new());
     let mut seen = Vec::new();

@@ -96,7 +96,7 @@ fn a_flipped_bit_never_gives_a_record_that_was_not_written() {
             let path = Path::new(DIR).join(&file.name);
             let is_log = file.name.ends_with(LOG);
             if is_log && is_bounded {
-                // The checkpoint does not say what of it was durable.
+                // The checkpoint does not record how much of it was durable.
                 continue;
             }
             if schedule.fs.flip_bit(&path, bit).is_err() {
@@ -113,7 +113,7 @@ fn a_flipped_bit_never_gives_a_record_that_was_not_written() {
                             let is_known =
                                 |batch: &Batch| content.iter().any(|known| known.body() == batch.body());
                             assert!(found.iter().all(is_known), "{context}: an invented batch");
-                            // Below the recovery point, nothing compares what lies outside the CRC.
+                            // Below the recovery point, recovery does not check the bytes outside the CRC.
                             assert!(
                                 found.len() >= durable.len()
                                     || (is_log && !is_in_crc(&file.name, bit, &content)),
@@ -125,7 +125,7 @@ fn a_flipped_bit_never_gives_a_record_that_was_not_written() {
                                 check_answers(bench, &found, &context);
                                 assert_eq!(bench.log.log_end_offset(), schedule.synced, "{context}");
                             }
-                            // An entry that could be right is accepted, whatever transaction it names.
+                            // Recovery accepts a plausible entry, whatever transaction it names.
                             if !is_log && (!file.name.ends_with(TXN_INDEX) || bit % (34 * 8) < 16) {
                                 check_committed(bench, &found, &context);
                             }
@@ -160,7 +160,8 @@ fn missing_sidecars_are_made_again() {
         schedule.take_checkpoint();
         schedule.note_progress();
         let files = schedule.fs.list_dir(Path::new(DIR)).unwrap();
-        // Most segments have no index of aborted transactions, so recovery notices a missing one only by the others.
+        // Most segments have no index of aborted transactions, so recovery notices a missing one only if
+        // other indexes are missing too.
         let is_told = |name: &str| !name.ends_with(LOG) && !name.ends_with(TXN_INDEX);
         for file in files.iter().filter(|file| is_told(&file.name)) {
             schedule.fs = schedule.fs.kill();
