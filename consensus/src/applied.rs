@@ -1,5 +1,5 @@
-//! The image made from the committed entries, and its publication. Every node applies the same entries, so the images
-//! of two nodes are equal at the same index.
+//! Builds the image from the committed entries, and publishes it. Every node applies the same entries, so the
+//! images of two nodes are equal at the same index.
 
 use std::sync::Arc;
 
@@ -9,18 +9,18 @@ use crate::record::{MetadataRecord, RecordError};
 use crate::replay::replay;
 use crate::replay_error::ReplayError;
 
-/// A committed image, and its difference to the one published before.
+/// A committed image, and its delta from the previously published one.
 #[derive(Clone, Debug)]
 pub struct Published {
     /// The image.
     pub image: Arc<MetadataImage>,
-    /// What changed.
+    /// The changes since the previous image.
     pub delta: MetadataDelta,
     /// The Raft index of the last record in it.
     pub index: u64,
 }
 
-/// Why this node cannot go on. It must stop: its image could differ from the others'.
+/// Why this node cannot continue. It must stop: its image could differ from the others'.
 #[derive(Debug, thiserror::Error)]
 pub enum MetadataFailure {
     /// A committed record that this node cannot read.
@@ -28,7 +28,7 @@ pub enum MetadataFailure {
     Record {
         /// The entry's index.
         index: u64,
-        /// What is wrong with it.
+        /// Why the record cannot be read.
         cause: RecordError,
     },
     /// A committed record that contradicts those before it.
@@ -36,13 +36,13 @@ pub enum MetadataFailure {
     Replay {
         /// The entry's index.
         index: u64,
-        /// What is wrong with it.
+        /// The contradiction.
         cause: ReplayError,
     },
     /// The metadata log can no longer be written.
     #[error("metadata log: {0}")]
     Log(String),
-    /// The disk lacks votes or entries that this voter has confirmed to the others.
+    /// The disk lacks votes or entries that this voter has acknowledged to the others.
     #[error("this node does not have what the metadata quorum knows of it: {0}")]
     Forgotten(String),
 }

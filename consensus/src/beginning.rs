@@ -27,7 +27,7 @@ pub struct Beginning {
     pub features: Vec<(Str, i16)>,
     /// All other metadata, as records that are applied one after the other.
     pub records: Vec<MetadataRecord>,
-    /// The index of the last entry before this log. Epochs of brokers count on from it, since they must only
+    /// The index of the last entry before this log. Broker epochs continue from it, since they must only
     /// increase.
     pub index: u64,
     /// The last term before this log; the first leader gets a later one.

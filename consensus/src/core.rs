@@ -29,16 +29,17 @@ use crate::snapshot::{SnapshotPiece, voter_record};
 /// The time between two ticks, in milliseconds.
 pub const TICK_MS: u64 = 50;
 
-/// The most requests that may wait for their records to be committed; then the same in bytes.
+/// The maximum number of requests that may wait for their records to be committed. The next constant limits
+/// their bytes.
 const MAX_WAITING: usize = 10_000;
 const MAX_WAITING_BYTES: usize = 64 * 1024 * 1024;
-/// A node that follows the log is forgotten after this many ticks without a request (Kafka: five minutes).
+/// The leader forgets an observer after this many ticks without a request (Kafka: five minutes).
 const FOLLOWER_TICKS: u64 = 6_000;
 /// Ticks between two rounds of unclean elections (Kafka: `unclean.leader.election.interval.ms`, five minutes).
 const UNCLEAN_TICKS: u64 = 6_000;
 /// Ticks between two checks whether internal topics have all their replicas.
 const GROW_TICKS: u64 = 200;
-/// Bytes of entries in one answer to such a node.
+/// Bytes of entries in one response to an observer.
 const FOLLOW_BYTES: usize = 1024 * 1024;
 
 /// How to form the cluster, if that was not done yet.
@@ -51,7 +52,7 @@ pub(crate) struct Formation {
     pub(crate) directory_id: Uuid,
     /// Where other voters reach this node; `None` if they cannot.
     pub(crate) address: Option<(Str, u16)>,
-    /// The node has joined the quorum to vote, and asks for its vote until it gets one.
+    /// The node has joined the quorum to become a voter, and repeats that request until it is one.
     pub(crate) wants_vote: bool,
     /// The first voters of the cluster, in their first incarnation.
     pub(crate) voters: Vec<Voter>,
@@ -84,7 +85,7 @@ pub(crate) struct Core {
     leading: Option<Leading>,
     offers: Offers,
     download: Option<Download>,
-    /// Nodes that follow the committed log but are not members of the quorum.
+    /// Observers: nodes that follow the committed log but are not members of the quorum.
     followers: BTreeMap<(BrokerId, Uuid), Follower>,
     /// The last leader other than this node.
     led_before: Option<BrokerId>,
@@ -100,14 +101,14 @@ pub(crate) struct Core {
     failed: bool,
 }
 
-/// A node that follows the committed log, as known from its requests.
+/// An observer, as the leader knows it from its requests.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Follower {
     pub(crate) index: u64,
     pub(crate) heard: Heard,
 }
 
-/// When a leader has heard from another node, in ticks.
+/// When a leader last heard from another node, in ticks.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Heard {
     pub(crate) last: u64,
@@ -199,7 +200,8 @@ impl Core {
 
     /// Takes a request; the answer carries `token`.
     pub(crate) fn request(&mut self, token: u64, request: ControllerRequest) {
-        // This heartbeat may wait for a busy controller, so count it now: the broker must not be fenced for that.
+        // This heartbeat may wait for a busy controller, so count it now: the broker must not be fenced
+        // because of that wait.
         if let (ControllerRequest::Heartbeat(heartbeat), Some(leading)) = (&request, &mut self.leading)
             && let Some(broker) = leading.decided.broker(heartbeat.broker_id)
             && broker.epoch == heartbeat.broker_epoch
@@ -271,8 +273,9 @@ impl Core {
         self.wait(token, values.iter().map(|value| value.len()).sum(), response);
     }
 
-    /// Holds an answer back until every proposal that it is based on is committed. This applies to answers without
-    /// records too: "exists" must not be said of a topic that a crash may still remove.
+    /// Holds an answer back until every proposal that it is based on is committed. This applies to answers
+    /// without records too: the controller must not report that a topic exists while a crash may still remove
+    /// it.
     pub(crate) fn wait(&mut self, token: u64, bytes: usize, response: ControllerResponse) {
         let Some(leading) = &mut self.leading else {
             let response = ControllerResponse::Refused(Refusal::code(ErrorCode::NOT_CONTROLLER));
@@ -312,8 +315,9 @@ impl Core {
             return;
         };
         leading.sessions.tick();
-        // A single broker runs with its controller in one process, and sends no heartbeats. One that names other
-        // voters does send them, and after a crash it cannot register before its old session has ended.
+        // A single broker runs with its controller in one process, and sends no heartbeats. A broker whose
+        // settings name other voters does send them, and after a crash it cannot register before its old
+        // session has ended.
         if self.formation.voters.len() == 1 && leading.decided.brokers().nth(1).is_none() {
             leading.sessions.heard_from(self.formation.node_id);
         }
@@ -384,8 +388,8 @@ impl Core {
         Ok(())
     }
 
-    /// Checks that sender and receiver are the members that are meant. A node with a wiped disk has another directory
-    /// id. It has lost its vote, so it must neither vote nor be counted.
+    /// Checks that sender and receiver are the expected members. A node with a wiped disk has another
+    /// directory id. It has lost its vote, so it must neither vote nor be counted.
     fn check_identity(&mut self, messages: &QuorumMessages) -> Result<(), Rejection> {
         let (ours, theirs) = (self.cluster_id(), &messages.cluster_id);
         if !ours.is_empty() && !theirs.is_empty() && ours != theirs {
@@ -404,7 +408,7 @@ impl Core {
         let is_formed = !self.applied.image().cluster_id.is_empty();
         let voters = &self.applied.image().voters;
         match voters.iter().find(|voter| voter.raft_id == sender) {
-            // The sender was a member without a vote, so it cannot have forgotten one: it may join again with its new
+            // The sender was a learner, so it cannot have forgotten a vote: it may join again with its new
             // disk.
             Some(known) if known.directory_id != directory && known.is_learner => {
                 return Err(Rejection::NoMember);
@@ -451,8 +455,8 @@ impl Core {
                 self.fail(MetadataFailure::Forgotten(reason));
             }
             Rejection::NoMember => self.is_disowned = true,
-            // This node knows only the first voters, from its settings, and the quorum has changed since. The leader
-            // will say how.
+            // This node knows only the first voters, from its settings, and the quorum has changed since. The
+            // leader will send the changes.
             Rejection::OtherReceiver if self.applied.image().cluster_id.is_empty() => self.is_disowned = true,
             _ => {
                 tracing::warn!(node = %by, reason = %rejection, "messages to a voter of the quorum are refused")
@@ -621,8 +625,8 @@ impl Core {
         }
     }
 
-    /// Stops the node: nothing is decided or applied any more, and all waiting requests are answered with an error
-    /// that leaves their outcome open.
+    /// Stops the node: it decides and applies nothing more, and answers all waiting requests with an error
+    /// that means "outcome unknown".
     pub(crate) fn fail(&mut self, failure: MetadataFailure) {
         if self.failed {
             return;
@@ -649,7 +653,7 @@ impl Core {
         Some((to, Question::Join(member)))
     }
 
-    /// Takes a piece of the snapshot that this node is fetching.
+    /// Handles a piece of the snapshot that this node is fetching.
     pub(crate) fn take_piece(&mut self, piece: &SnapshotPiece) {
         let Some(download) = self.download.as_mut().filter(|_| !self.failed && !self.installed) else {
             return;
@@ -674,7 +678,7 @@ impl Core {
             .piece(question, (self.applied.image(), self.applied.at()))
     }
 
-    /// The answer to a node that follows the committed log: the entries behind `after`.
+    /// The response to an observer: the committed entries after `after`.
     pub(crate) fn tell(&mut self, asker: (BrokerId, Uuid), after: u64) -> LogAnswer {
         let (leader, term) = self.quorum.leader();
         let news = if !self.quorum.is_leader() {
@@ -694,13 +698,13 @@ impl Core {
         }
     }
 
-    /// The nodes that follow the committed log but are not members.
+    /// The observers: nodes that follow the committed log but are not members.
     pub(crate) fn followers(&self) -> impl Iterator<Item = (BrokerId, Uuid, Follower)> + '_ {
         let followers = self.followers.iter();
         followers.map(|((node, directory), follower)| (*node, *directory, *follower))
     }
 
-    /// When this node has heard from a member, while it leads. A leader is always caught up.
+    /// When this leader last heard from a member. The leader itself is always caught up.
     pub(crate) fn heard(&self, raft_id: u64) -> Option<Heard> {
         let leading = self.leading.as_ref()?;
         let own = Heard {
@@ -731,7 +735,7 @@ impl Core {
         members_of(&self.applied.image().voters)
     }
 
-    /// Whether this node has a vote, as of the last applied entry.
+    /// Whether this node is a voter, as of the last applied entry.
     fn votes(&self) -> bool {
         let mut voters = self.applied.image().voters.iter();
         voters.any(|voter| voter.raft_id == self.formation.raft_id && !voter.is_learner)

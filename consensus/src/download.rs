@@ -12,7 +12,7 @@ use crate::snapshot::{SnapshotPiece, piece_after};
 
 /// A piece is requested again after this many ticks.
 const PATIENCE_TICKS: u32 = 10;
-/// How many images are held for nodes that fetch them, and for how many ticks after the last request.
+/// How many images this node keeps for nodes that fetch them, and for how many ticks after the last request.
 const OFFERS: usize = 4;
 const OFFER_TICKS: u32 = 600;
 
@@ -31,7 +31,7 @@ pub(crate) struct Download {
     at: Origin,
     image: MetadataImage,
     after: Option<TopicId>,
-    /// Ticks since the open request, then since the last answer.
+    /// Ticks since the pending request was sent. `silence` counts those since the last answer.
     asked: Option<u32>,
     silence: u32,
 }
@@ -75,7 +75,8 @@ impl Download {
         self.silence
     }
 
-    /// Takes a piece; returns whether the image is complete. A piece of another image starts that one.
+    /// Adds a piece; returns whether the image is complete. A piece of another image restarts the download
+    /// with that image.
     ///
     /// # Errors
     /// When this node cannot read the records.

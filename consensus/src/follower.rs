@@ -1,5 +1,5 @@
-//! A node outside the quorum: it fetches the committed log from the leader, and keeps the image only in memory.
-//! Committed entries never change, so it never has to undo any.
+//! An observer, which is a node outside the quorum. It fetches the committed log from the leader, and keeps
+//! the image only in memory. Committed entries never change, so it never has to undo any.
 
 use std::sync::Arc;
 
@@ -50,7 +50,7 @@ pub struct MetadataFollower {
     download: Option<Download>,
     /// Whether a request is open.
     asked: bool,
-    /// Ticks until the open request counts as lost, or until the next one.
+    /// Ticks until the pending request counts as lost, or until the next one.
     wait: u32,
     failure: Option<MetadataFailure>,
 }
@@ -102,7 +102,7 @@ impl MetadataFollower {
         }
     }
 
-    /// The open request will get no answer: the other node cannot be reached.
+    /// Call when the pending request will get no answer, because the other node cannot be reached.
     pub fn unanswered(&mut self) {
         self.leader = None;
         self.download = None;
@@ -132,7 +132,7 @@ impl MetadataFollower {
             }
             LogNews::Entries(entries) => {
                 self.leader = answer.leader;
-                // This may be a late answer to a request that was given up. Skip the entries that are known.
+                // This may be a late answer to an abandoned request. Skip the entries that are known.
                 let known = self.applied.at().index;
                 let entries: Vec<LogEntry> =
                     entries.into_iter().filter(|entry| entry.index > known).collect();

@@ -28,7 +28,7 @@ pub struct MetadataImage {
     pub voters: Arc<Vec<Voter>>,
     /// Features and the levels they are finalized at.
     pub features: Arc<BTreeMap<Str, i16>>,
-    /// The first producer id that was not given out yet.
+    /// The first producer id that is not allocated yet.
     pub next_producer_id: i64,
     /// Access rules, credentials, quotas and tokens.
     pub security: SecurityImage,
@@ -43,7 +43,7 @@ pub struct MetadataImage {
 /// A topic with all its partitions.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Topic {
-    /// Identifies the topic, also after another one got its name.
+    /// Identifies the topic, even after another topic reuses its name.
     pub id: TopicId,
     /// Unique among existing topics.
     pub name: Str,
@@ -60,7 +60,7 @@ pub struct PartitionState {
     pub isr: Vec<BrokerId>,
     /// The leader, or [`NO_LEADER`].
     pub leader: BrokerId,
-    /// Rises when the leader changes, also to none, and when a replica leaves the assignment.
+    /// Increases when the leader changes, even to no leader, and when a replica leaves the assignment.
     pub leader_epoch: i32,
     /// Rises with every change of any field.
     pub partition_epoch: i32,
@@ -119,8 +119,8 @@ impl PartitionState {
         !self.adding().is_empty() || !self.removing().is_empty()
     }
 
-    /// The log directory of a broker's replica, if the broker has reported it. A broker with a single directory need
-    /// not.
+    /// The log directory of a broker's replica, if the broker has reported it. A broker with a single
+    /// directory need not report it.
     pub fn directory_of(&self, broker: BrokerId) -> Option<Uuid> {
         let directories = &self.rare.as_ref()?.directories;
         let own = directories.iter().find(|(id, _)| *id == broker);
@@ -151,7 +151,7 @@ pub struct Broker {
     pub rack: Option<Str>,
     /// Its log directories.
     pub directory_ids: Vec<Uuid>,
-    /// Log directories that it has lost. Their replicas are offline until the broker restarts.
+    /// Log directories that have failed on this broker. Their replicas are offline until the broker restarts.
     pub lost_directory_ids: Vec<Uuid>,
     /// Log directories without room for records.
     pub full_directory_ids: Vec<Uuid>,
@@ -233,7 +233,7 @@ impl ConfigResource {
         }
     }
 
-    /// Its name as requests have it: empty for every broker.
+    /// Its name in requests; empty for the cluster-wide broker default.
     pub fn name(&self) -> Str {
         match self {
             ConfigResource::Topic(name)
@@ -244,7 +244,7 @@ impl ConfigResource {
         }
     }
 
-    /// The resource with this type and name; `None` for an unknown type, or a broker whose name is no id.
+    /// The resource with this type and name; `None` for an unknown type, or a broker whose name is not an id.
     pub fn from_parts(resource_type: i8, name: &Str) -> Option<ConfigResource> {
         match resource_type {
             2 => Some(ConfigResource::Topic(name.clone())),
@@ -331,12 +331,12 @@ pub struct Change<T> {
     pub after: Option<Arc<T>>,
 }
 
-/// The difference between two images. A topic that was created and deleted in between is left out.
+/// The delta between two images. A topic that was created and deleted in between is left out.
 #[derive(Clone, Debug, PartialEq, Default)]
 pub struct MetadataDelta {
     /// The cluster was formed.
     pub formed: bool,
-    /// Topics, by id. If a name went to another topic, that is one change for each of the two.
+    /// Topics, by id. A topic that was deleted and created again with the same name gives two changes.
     pub topics: BTreeMap<TopicId, Change<Topic>>,
     /// Brokers.
     pub brokers: BTreeMap<BrokerId, Change<Broker>>,
@@ -405,7 +405,7 @@ fn differences<K: Ord + Clone, T: PartialEq>(
     changes.collect()
 }
 
-/// Adds a change to those noted before. An item that is back at its first value is no change.
+/// Adds a change to those noted before. An item that is back at its first value counts as unchanged.
 pub(crate) fn note<K: Ord, T: PartialEq>(
     changes: &mut BTreeMap<K, Change<T>>,
     key: K,

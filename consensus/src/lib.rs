@@ -1,8 +1,8 @@
 //! The cluster's metadata: topics, partitions, brokers and settings.
 //!
-//! The way of a request: [`controller`] decides it against the image and gives [`record`]s and an answer. Raft puts
-//! the records into its log. `replay` applies them once they are committed. The new [`image`] is published, with the
-//! difference to the one before. Nothing else changes an image.
+//! The path of a request: [`controller`] decides it against the image and returns [`record`]s and an answer.
+//! Raft puts the records into its log. `replay` applies them once they are committed. The new [`image`] is
+//! published, with its delta from the previous one. Nothing else changes an image.
 //!
 //! This crate knows no clock, thread, socket or client; random numbers come from one seeded source
 //! ([`random`]). The `raft` crate is an implementation detail: no public signature has its types.

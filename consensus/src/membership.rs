@@ -1,5 +1,5 @@
-//! Changes of the quorum's members while it works: one member at a time, and a new member follows the log before it
-//! votes.
+//! Changes the quorum's members while it runs: one member at a time. A new member follows the log as a
+//! learner before it votes.
 //!
 //! Every member that joins gets a new Raft id, made from the index of its record in the log. So a node with a wiped
 //! disk, or one that was removed while it was down, cannot vote twice in a term.
@@ -21,7 +21,7 @@ use crate::snapshot::voter_record;
 const ASK_TICKS: u64 = 20;
 
 impl Core {
-    /// Adds a node without a vote, or gives a member its vote.
+    /// Adds a node as a learner, or promotes a learner to voter.
     pub(crate) fn join_quorum(&mut self, token: u64, member: &NewMember) {
         let members = &self.decided().voters;
         let is_same =
@@ -73,7 +73,7 @@ impl Core {
         self.change_members(token, change, response);
     }
 
-    /// Removes a voter. If its node is alive, it goes on following the log.
+    /// Removes a voter. If its node is alive, it continues as an observer.
     pub(crate) fn remove_voter(&mut self, token: u64, node: BrokerId, directory: klamm_protocol::Uuid) {
         let voters: Vec<Voter> = self
             .decided()
@@ -95,8 +95,8 @@ impl Core {
                 "The last voter cannot be removed.",
             )),
             Some(own) if own.raft_id == self.quorum.raft_id() => {
-                // The leader cannot remove its own vote, as it could not commit anything after that. The next leader
-                // does it.
+                // The leader cannot remove itself, as it could not commit anything after that. The next
+                // leader does it.
                 self.quorum.resign();
                 Err(Refusal::code(ErrorCode::NOT_CONTROLLER))
             }
@@ -156,8 +156,8 @@ impl Core {
             .find(|voter| voter.raft_id == own)
             .map(|voter| voter.is_learner);
         let wants_vote = self.formation.wants_vote;
-        // A node that was removed while it was away hears from no leader again. So every node asks, except a voter that
-        // has a leader. The request changes nothing if the node is still a member.
+        // No leader contacts a node that was removed while it was down. So every node asks to join, except a
+        // voter that has a leader. The request changes nothing if the node is still a member.
         let is_due = self.is_disowned
             || match is_learner {
                 Some(is_learner) => is_learner || self.quorum.leader().0.is_none(),

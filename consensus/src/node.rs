@@ -68,11 +68,11 @@ pub struct MetadataOptions {
     pub features: Vec<(Str, i16)>,
     /// Which settings topics and brokers may have.
     pub rules: Arc<dyn ConfigRules>,
-    /// Defaults for topics whose creator leaves them open.
+    /// Defaults for topics whose request does not specify them.
     pub defaults: TopicDefaults,
     /// `broker.session.timeout.ms`: a broker is fenced after this time without a heartbeat.
     pub session_ms: u64,
-    /// The seed for all random numbers: ids, placement. A real node takes a new one from the operating system
+    /// The seed for all random numbers: ids, placement. A real node gets a new one from the operating system
     /// at each start.
     pub seed: u64,
     /// Milliseconds since 1970.
@@ -136,7 +136,7 @@ pub struct MetadataNode {
     image_index: u64,
     /// The disk is full. The next tick tries again.
     is_full: bool,
-    /// How often entries were replaced by another leader's.
+    /// How often another leader's entries have replaced entries of this log.
     #[cfg(test)]
     pub(crate) cuts: u64,
 }
@@ -150,8 +150,8 @@ enum Saving {
 }
 
 impl MetadataNode {
-    /// Takes a request. [`MetadataNode::drain`] gives the answer with the same `token`, once everything that it is
-    /// based on is committed and applied. Every request gets exactly one answer.
+    /// Submits a request. [`MetadataNode::drain`] returns the answer with the same `token`, once everything
+    /// that it is based on is committed and applied. Every request gets exactly one answer.
     pub fn request(&mut self, token: u64, request: ControllerRequest, now_ms: i64) {
         self.now_ms = self.now_ms.max(now_ms);
         self.core.request(token, request);
@@ -197,14 +197,14 @@ impl MetadataNode {
         self.core.give_piece(asker, question)
     }
 
-    /// Takes the answer to [`Question::Snapshot`](crate::Question::Snapshot).
+    /// Handles the answer to [`Question::Snapshot`](crate::Question::Snapshot).
     pub fn take_piece(&mut self, piece: &SnapshotPiece) {
         self.core.take_piece(piece);
         self.write();
     }
 
-    /// The committed entries behind an index, for a node outside the quorum. `asker` has its id and that of its log
-    /// directory, zero if it has none of its own.
+    /// The committed entries after an index, for an observer. `asker` has the observer's node id and the id
+    /// of its log directory, which is zero if it has none.
     pub fn tell(&mut self, asker: (BrokerId, Uuid), after: u64) -> LogAnswer {
         self.core.tell(asker, after)
     }
@@ -225,7 +225,7 @@ impl MetadataNode {
         self.write();
     }
 
-    /// Takes the report of a job for [`METADATA_LOG`].
+    /// Handles the lane's result of a job for [`METADATA_LOG`].
     pub fn on_done(&mut self, done: LaneDone) {
         if let Some(saved) = done.saved() {
             self.on_saved(saved);
@@ -255,8 +255,8 @@ impl MetadataNode {
             }
             (Ok(()), Saving::Image { index, installed }) => {
                 self.image_index = index;
-                // Write `quorum-state` at once. Until it says that the log was durable up to here, recovery could
-                // take damage in it for a torn write.
+                // Write `quorum-state` at once. Until it records that the log was durable up to here,
+                // recovery could mistake damage in the log for a torn write.
                 self.saved.1 = STATE_TICKS;
                 let end = offset_of(index) + 1;
                 if installed {
@@ -342,7 +342,7 @@ impl MetadataNode {
         std::mem::take(&mut self.core.applied.entries)
     }
 
-    /// Writes what Raft needs on disk.
+    /// Writes the state that Raft needs on disk.
     fn write(&mut self) {
         if self.core.has_failed() {
             return;
@@ -423,8 +423,8 @@ fn offset_of(index: u64) -> i64 {
     i64::try_from(index).expect("2^63 entries are never written") - 1
 }
 
-/// An entry as a batch of its own: a log can only be cut between batches, and any entry may be the first to be
-/// replaced.
+/// An entry as a batch of its own: a log can only be truncated between batches, and any entry may be the
+/// first to be replaced.
 fn batch(entry: &LogEntry, now_ms: i64) -> Batch {
     let mut batch = BatchBuilder::new(Compression::None);
     let term = i32::try_from(entry.term).expect("2^31 elections never happen");

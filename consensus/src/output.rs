@@ -9,8 +9,8 @@ use crate::download::SnapshotQuestion;
 use crate::peers::QuorumMessages;
 use crate::request::{ControllerResponse, NewMember};
 
-/// The node's effects since the last call. Publish the images before sending the answers: a client may look at once
-/// for what its answer says.
+/// The node's effects since the last call. Publish the images before sending the answers: a client may expect
+/// its change in the metadata at once.
 #[derive(Default)]
 pub struct MetadataOutput {
     /// Jobs for the lane of [`MetadataOptions::dir`](crate::MetadataOptions::dir).
@@ -30,7 +30,8 @@ pub struct MetadataOutput {
 /// A question of one metadata node to another.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Question {
-    /// Committed entries behind this index: [`MetadataNode::tell`] answers, [`MetadataFollower::take_news`] takes it.
+    /// Committed entries after this index: [`MetadataNode::tell`] answers, [`MetadataFollower::take_news`]
+    /// takes it.
     ///
     /// [`MetadataNode::tell`]: crate::MetadataNode::tell
     /// [`MetadataFollower::take_news`]: crate::MetadataFollower::take_news

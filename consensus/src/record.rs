@@ -87,7 +87,7 @@ pub struct BrokerRegistered {
     pub broker_id: i32,
     /// Identifies one run of its process.
     pub incarnation: Uuid,
-    /// Rises with every registration: the Raft index of this record.
+    /// Increases with every registration: the Raft index of this record.
     pub epoch: i64,
     /// Where clients and other brokers reach it.
     pub endpoints: Vec<EndpointRecord>,
@@ -128,7 +128,8 @@ pub struct FeatureRangeRecord {
     pub max: i16,
 }
 
-/// A registered broker was fenced or unfenced, is shutting down, or has other log directories lost or full.
+/// A registered broker was fenced or unfenced, is shutting down, or reported a change of its failed or full
+/// log directories.
 #[derive(Clone, Debug, PartialEq, Message)]
 #[message(kind = "data", versions = "0", flexible = "0+")]
 pub struct BrokerChanged {
@@ -339,7 +340,7 @@ pub enum RecordError {
     Body {
         /// The type.
         record_type: i16,
-        /// What is wrong with it.
+        /// Why the record cannot be decoded.
         cause: DecodeError,
     },
     /// There are bytes behind the record's end.

@@ -1,4 +1,4 @@
-//! Requests to the controller and its answers, as plain types without the wire format.
+//! Requests to the controller and its responses, as plain types without the wire format.
 
 use std::collections::BTreeMap;
 
@@ -27,7 +27,7 @@ pub enum ControllerRequest {
         broker_id: BrokerId,
         /// Its broker epoch.
         broker_epoch: i64,
-        /// The partitions; each succeeds or fails by itself.
+        /// The partitions; each succeeds or fails independently.
         changes: Vec<IsrChange>,
     },
     /// Record the log directories of a broker's replicas.
@@ -53,7 +53,7 @@ pub enum ControllerRequest {
         /// Partitions by topic name, with their new replicas; `None` cancels.
         partitions: Vec<(Str, i32, Option<Vec<BrokerId>>)>,
     },
-    /// Add a controller to the quorum, and perhaps give it a vote (Kafka: AddRaftVoter).
+    /// Add a controller to the quorum, as a learner or voter (Kafka: AddRaftVoter).
     JoinQuorum(NewMember),
     /// Remove a voter (Kafka: RemoveRaftVoter).
     RemoveVoter {
@@ -69,26 +69,26 @@ pub enum ControllerRequest {
         /// Only validate the request.
         validate_only: bool,
     },
-    /// Create topics; each succeeds or fails by itself.
+    /// Create topics; each succeeds or fails independently.
     CreateTopics {
         /// The topics.
         topics: Vec<NewTopic>,
         /// Only validate the request.
         validate_only: bool,
     },
-    /// Delete topics; each succeeds or fails by itself.
+    /// Delete topics; each succeeds or fails independently.
     DeleteTopics {
         /// The topics.
         topics: Vec<TopicRef>,
     },
-    /// Add partitions to topics; each topic succeeds or fails by itself.
+    /// Add partitions to topics; each topic succeeds or fails independently.
     CreatePartitions {
         /// The topics.
         topics: Vec<NewPartitions>,
         /// Only validate the request.
         validate_only: bool,
     },
-    /// Change settings; each resource succeeds or fails by itself.
+    /// Change settings; each resource succeeds or fails independently.
     AlterConfigs {
         /// The resources.
         edits: Vec<ConfigEdits>,
@@ -117,7 +117,8 @@ pub struct NewMember {
     pub host: Str,
     /// The port there.
     pub port: u16,
-    /// Whether it wants a vote. It gets one only when it has the log; until then, repeat the request.
+    /// Whether it wants to become a voter. That succeeds only once it has caught up with the log; until then,
+    /// repeat the request.
     pub wants_vote: bool,
 }
 
@@ -141,9 +142,9 @@ pub struct BrokerHeartbeat {
     pub metadata_index: u64,
     /// It wants to be fenced.
     pub wants_fence: bool,
-    /// It wants to shut down, once it leads nothing.
+    /// It wants to shut down, once it leads no partition.
     pub wants_stop: bool,
-    /// Directories that it has lost since it started.
+    /// Log directories that have failed since the broker started.
     pub lost_directory_ids: Vec<Uuid>,
     /// Directories that have no room for records now.
     pub full_directory_ids: Vec<Uuid>,
@@ -292,8 +293,8 @@ impl ConfigOp {
     }
 }
 
-/// What the controller answers. Lists are in the order of the request; an item that occurs twice there is answered
-/// once.
+/// The controller's response. Lists are in the order of the request; an item that occurs twice there is
+/// answered once.
 #[derive(Clone, Debug, PartialEq)]
 pub enum ControllerResponse {
     /// The registration's broker epoch.
@@ -310,7 +311,7 @@ pub enum ControllerResponse {
     ElectLeaders(Vec<(Str, i32, Result<(), Refusal>)>),
     /// The result for each partition.
     Reassign(Vec<(Str, i32, Result<(), Refusal>)>),
-    /// The node is a member of the quorum, with the vote that it wanted.
+    /// The node is a member of the quorum, in the role that it asked for.
     JoinQuorum,
     /// The node has no vote any more.
     RemoveVoter,

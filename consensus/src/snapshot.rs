@@ -29,7 +29,7 @@ use crate::replay::replay;
 
 /// The size of a snapshot's batches, and of the pieces that are sent. Small in tests, so that there are several.
 const BATCH_BYTES: usize = if cfg!(test) { 1024 } else { 1024 * 1024 };
-/// The largest batch, in bytes: the largest record behind an almost full batch.
+/// The largest batch, in bytes: the largest record after an almost full batch.
 pub(crate) const MAX_BATCH_BYTES: usize = 2 * MAX_RECORD_BYTES;
 const VERSION: i16 = 0;
 
@@ -43,8 +43,8 @@ pub(crate) struct QuorumState {
     pub(crate) term: i64,
     /// The candidate that got the vote in it; 0 for none.
     pub(crate) candidate: i64,
-    /// Entries up to this index were committed and durable when this was written. If one of them is missing or
-    /// damaged, the node must not start.
+    /// Entries up to this index were committed and durable when this file was written. If one of them is
+    /// missing or damaged, the node must not start.
     pub(crate) durable_index: i64,
     /// Whether the node is joining the quorum, and has no vote yet.
     #[field(versions = "0+", tag = 0, tagged = "0+", default = "false")]
@@ -69,7 +69,7 @@ pub(crate) struct SnapshotHeader {
 pub struct FileError {
     /// The file's name.
     pub file: &'static str,
-    /// What is wrong with it.
+    /// The kind of damage.
     pub reason: String,
 }
 
@@ -166,7 +166,7 @@ pub struct SnapshotPiece {
     pub next: Option<TopicId>,
 }
 
-/// The piece behind a topic, or the first one. Costs little, however large the image is.
+/// The piece after a topic, or the first one. Costs little, however large the image is.
 pub(crate) fn piece_after(image: &MetadataImage, at: Origin, after: Option<TopicId>) -> SnapshotPiece {
     let mut piece = SnapshotPiece {
         at: (at.index, at.term),

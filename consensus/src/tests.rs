@@ -1,5 +1,5 @@
-//! Random requests against a disk in memory that crashes. An answered change is never lost. An image is the same
-//! whether it was published, replayed from the log, or replayed from a snapshot and the log behind it.
+//! Random requests against a disk in memory that crashes. An answered change is never lost. An image is the
+//! same whether it was published, replayed from the log, or replayed from a snapshot and the log after it.
 //!
 //! `KLAMM_SEED=n` runs that seed alone, `KLAMM_SEED=n..m` a range of seeds.
 
@@ -230,7 +230,7 @@ fn alone(features: Vec<(Str, i16)>) -> Formation {
     }
 }
 
-/// What is durable, and what a crash may remove.
+/// The durable state, and the writes that a crash may lose.
 #[derive(Default)]
 struct Disk {
     vote: Vote,
@@ -281,7 +281,7 @@ impl Disk {
         }
     }
 
-    /// Loses all or some of what was not synced.
+    /// Loses some or all unsynced writes.
     fn crash(&mut self, random: &mut Random) {
         let undurable = (self.entries.len() - self.durable) as u64;
         self.durable += usize::try_from(random.below(undurable + 1)).unwrap();
@@ -304,7 +304,7 @@ fn appends(core: &mut Core) -> Vec<LogEntry> {
     core.quorum.take_unwritten(from)
 }
 
-/// Applies the published differences, like a broker.
+/// Applies the published deltas, like a broker.
 fn follow(known: &mut Arc<MetadataImage>, published: Vec<Published>) {
     for Published { image, delta, .. } in published {
         let mut topics: Vec<_> = known.topics().cloned().collect();

@@ -17,14 +17,14 @@ use crate::request::{
     BrokerHeartbeat, BrokerRegistration, ControllerResponse, HeartbeatAnswer, ProducerIdBlock, repeated,
 };
 
-/// Directory ids below this one have a meaning of their own (Kafka: `DirectoryId`, 0 to 99).
+/// Directory ids below this one are reserved (Kafka: `DirectoryId`, 0 to 99).
 const FIRST_DIRECTORY_ID: u128 = 100;
 /// How many directories of a broker the controller remembers. A broker whose disk is deleted with its container has a
 /// new directory at each start.
 const MAX_DIRECTORIES: usize = 100;
 
 impl Draft<'_> {
-    /// Registers a broker. A new incarnation is fenced until a heartbeat asks for the opposite.
+    /// Registers a broker. A new incarnation is fenced until a heartbeat asks to unfence it.
     ///
     /// The records about its partitions come first, and its registration last. If the controller crashes in between,
     /// the broker is not registered: it registers again, and the controller repeats the rest.
@@ -43,7 +43,7 @@ impl Draft<'_> {
             let is_clean = before.epoch == request.previous_epoch;
             self.take_out(id, !is_clean, request.is_ready);
         }
-        // The epoch is the index of the record, so it only rises.
+        // The epoch is the index of the record, so it only increases.
         let epoch = same.map_or(self.next_index().cast_signed(), |broker| broker.epoch);
         let endpoints = request.endpoints.iter().map(|e| EndpointRecord {
             name: e.name.detached(),
@@ -179,7 +179,7 @@ impl Draft<'_> {
         if lost.len() > broker.lost_directory_ids.len() {
             self.lose_directories(&broker, lost);
         }
-        // The leaders do the rest: they give up partitions, and ask for other ISRs.
+        // The leaders do the rest: they resign from partitions, and request ISR changes.
         let mut full = request.full_directory_ids;
         full.retain(|id| broker.directory_ids.contains(id));
         self.change_broker(id, |record| record.full_directory_ids = full);
@@ -208,7 +208,7 @@ impl Draft<'_> {
         ControllerResponse::Heartbeat(answer)
     }
 
-    /// Gives a broker's partitions other leaders; returns whether it may stop.
+    /// Moves the leadership of a broker's partitions to other brokers; returns whether it may shut down.
     fn stop(&mut self, broker: &Broker) -> bool {
         let id = broker.id;
         if !broker.stopping {
@@ -352,8 +352,9 @@ impl Draft<'_> {
         })
     }
 
-    /// Moves on to producer ids that no other cluster gives out, once this one has a mirror. Records of a mirror keep the
-    /// ids of their cluster. After the switch, its log would take a new producer with the same id for the old one.
+    /// Once the cluster has a mirror topic, switches to a random region of producer ids, to avoid those of
+    /// other clusters. Mirrored records keep the producer ids of their source cluster. After a failover, the
+    /// mirror's log would otherwise mistake a new producer with the same id for the old one.
     pub(super) fn part_producer_ids(&mut self, topic: &Configs) {
         if !topic.contains_key(MIRROR_SOURCE) || self.image.next_producer_id >= PRODUCER_ID_REGION {
             return;
@@ -366,7 +367,7 @@ impl Draft<'_> {
         });
     }
 
-    /// Gives partitions back to their preferred leaders, a bounded number at a time.
+    /// Elects the preferred leaders, for a bounded number of partitions at a time.
     pub(super) fn balance(&mut self) {
         let mut left = BALANCED_AT_ONCE;
         let image = self.image.clone();

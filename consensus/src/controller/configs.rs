@@ -12,7 +12,7 @@ use crate::refusal::Refusal;
 use crate::replay::apply_edits;
 use crate::request::{ConfigEdit, ConfigEdits, ConfigOp, ControllerResponse, repeated};
 
-/// A setting, what to do with it, and the value.
+/// A setting's name, the operation, and the value.
 type Step<'a> = (&'a Str, ConfigOp, Option<&'a Str>);
 
 impl Draft<'_> {

@@ -1,8 +1,9 @@
-//! The controller: makes records and an answer from a request and the image. Error codes and messages are Kafka's
-//! (`ReplicationControlManager`, `ConfigurationControlManager`, `ControllerApis` of 4.4).
+//! The controller: turns a request and the image into records and a response. Error codes and messages are
+//! Kafka's (`ReplicationControlManager`, `ConfigurationControlManager`, `ControllerApis` of 4.4).
 //!
-//! Nothing is changed here. A decision carries the image as it will be once its records are applied, so the next
-//! decision can build on records that are not committed yet. The broker has checked the client's permission before.
+//! The controller changes no state. A decision carries the image as it will be once its records are applied,
+//! so the next decision can build on records that are not committed yet. The broker has checked the client's
+//! permission before.
 
 mod brokers;
 mod configs;
@@ -51,9 +52,9 @@ const PARTITIONS_PER_RECORD: usize = 5_000;
 /// The longest value of a setting, in bytes.
 pub const MAX_CONFIG_VALUE_BYTES: usize = 32_767;
 
-/// The broker's table of settings, as far as it concerns topics and brokers.
+/// The broker's table of settings, restricted to topics and brokers.
 pub trait ConfigRules: Send + Sync {
-    /// Whether the setting is a list: only to those can a client append, or subtract from them.
+    /// Whether the setting is a list. Clients can append to and subtract from lists only.
     fn is_list(&self, resource: &ConfigResource, name: &str) -> bool;
 
     /// The setting's value where the resource has none of its own, as text; `None` for a setting without a default.
@@ -62,7 +63,7 @@ pub trait ConfigRules: Send + Sync {
     /// Checks whether the resource may have these settings. `changed` names those that differ from before.
     ///
     /// # Errors
-    /// The answer for the client: INVALID_CONFIG for a topic, INVALID_REQUEST for a broker.
+    /// The error for the client: INVALID_CONFIG for a topic, INVALID_REQUEST for a broker.
     fn check(&self, resource: &ConfigResource, configs: &Configs, changed: &[&str]) -> Result<(), Refusal>;
 
     /// The internal topics, each with its intended number of replicas.
@@ -76,7 +77,7 @@ pub trait ConfigRules: Send + Sync {
     }
 }
 
-/// Defaults for topics whose creator leaves them open.
+/// Defaults for topics whose request does not specify them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TopicDefaults {
     /// `num.partitions`.
@@ -228,7 +229,7 @@ pub(crate) enum Task {
     Balance,
     /// Give internal topics their missing replicas.
     Grow,
-    /// Where topics allow it, elect leaders that lack records for partitions that have none.
+    /// Run unclean elections for leaderless partitions whose topics allow them.
     ElectUncleanly,
 }
 
@@ -281,8 +282,8 @@ impl Draft<'_> {
         self.first_index + self.records.len() as u64
     }
 
-    /// Changes every partition that `concerns` selects, and elects leaders where needed. `assumed` overrides for one
-    /// broker whether it counts as alive.
+    /// Changes every partition that `concerns` selects, and elects leaders where needed. `assumed` overrides
+    /// the liveness of one broker.
     fn change_partitions(
         &mut self,
         assumed: Option<(BrokerId, bool)>,

@@ -1,5 +1,5 @@
-//! The one way in which a partition changes: a wanted change goes in, and its consequences are derived: a completed
-//! reassignment, eligible replicas (KIP-966), an election, epochs.
+//! Every change of a partition goes through this module. It takes the requested change and derives the
+//! consequences: a completed reassignment, eligible replicas (KIP-966), an election, epochs.
 
 use klamm_protocol::ids::BrokerId;
 
@@ -8,9 +8,10 @@ use crate::image::{NO_LEADER, PartitionState, Rare};
 /// Which replicas may lead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Candidates {
-    /// Replicas that have all acknowledged records; the first of the assignment comes before the present leader.
+    /// Replicas that have all acknowledged records; the preferred replica takes priority over the current
+    /// leader.
     PreferredFirst,
-    /// Replicas that have all acknowledged records; the present leader comes first.
+    /// Replicas that have all acknowledged records; the current leader takes priority.
     InSync,
     /// The same; if there is none, any replica that is alive.
     Any,
@@ -66,8 +67,8 @@ impl<'a> Change<'a> {
         self
     }
 
-    /// The changed partition; `None` when nothing changes. `is_alive` tells whether a broker could lead it, apart
-    /// from the state of its replica.
+    /// The changed partition; `None` when nothing changes. `is_alive` returns whether a broker could lead it,
+    /// apart from the state of its replica.
     pub(super) fn settle(mut self, is_alive: impl Fn(BrokerId) -> bool) -> Option<PartitionState> {
         self.finish_reassignment();
         let elr = self.eligible();

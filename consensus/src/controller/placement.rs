@@ -1,4 +1,4 @@
-//! Which brokers get the replicas of new partitions.
+//! Chooses the brokers for the replicas of new partitions.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use super::{DRAINED_BROKERS, Draft};
 use crate::image::{ConfigResource, MetadataImage, PartitionState};
 use crate::refusal::Refusal;
 
-/// A broker that can take replicas, and how many it has got so far.
+/// A broker that can take replicas, and the number assigned to it so far.
 struct Place<'a> {
     id: BrokerId,
     rack: Option<&'a str>,

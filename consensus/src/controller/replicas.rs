@@ -236,7 +236,7 @@ impl Draft<'_> {
     ) -> Result<(), Refusal> {
         let (id, before) = self.partition_by_name(topic, index)?;
         self.check_assignment(target, None)?;
-        // During a reassignment, its target counts as the present number.
+        // During a reassignment, the size of its target counts as the current replication factor.
         let present = before
             .replicas
             .iter()
@@ -308,7 +308,8 @@ impl Draft<'_> {
     }
 }
 
-/// Checks that the present leader asks for a change, and that it knows the present state of the partition.
+/// Checks that the request comes from the current leader, and that the leader knows the partition's current
+/// state.
 fn check_epochs(leader: BrokerId, before: &PartitionState, change: &IsrChange) -> Result<(), ErrorCode> {
     if change.leader_epoch > before.leader_epoch || change.partition_epoch > before.partition_epoch {
         return Err(ErrorCode::NOT_CONTROLLER);

@@ -1,8 +1,8 @@
-//! Which brokers are alive. None of this is in the log: a new controller gives every broker a whole session, and
-//! learns the rest from heartbeats.
+//! Tracks which brokers are alive. None of this is in the log: a new controller gives every broker a full
+//! session timeout, and learns the rest from heartbeats.
 //!
-//! Time is counted in the controller's own ticks. These stop while its process is paused, so after a pause the
-//! controller does not take all brokers for dead.
+//! Time is counted in the controller's own ticks. These stop while its process is paused, so after a pause
+//! the controller does not consider all brokers dead.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ use crate::image::MetadataImage;
 /// the quorum.
 const SUSPICION_TICKS: u64 = 6;
 
-/// The state of each broker since this controller leads.
+/// The state of each broker since this controller became active.
 pub struct Sessions {
     now: u64,
     session_ticks: u64,
@@ -27,12 +27,12 @@ struct Session {
     ends: u64,
     /// The broker has read the metadata log up to this index.
     metadata_index: u64,
-    /// The broker may stop once all others have read up to this index.
+    /// The broker may shut down once all others have read up to this index.
     stop_index: Option<u64>,
 }
 
 impl Sessions {
-    /// Starts a whole session for every active broker.
+    /// Starts a session with the full timeout for every active broker.
     pub fn new(image: &MetadataImage, session_ticks: u64) -> Sessions {
         let mut sessions = Sessions {
             now: 0,
@@ -84,7 +84,8 @@ impl Sessions {
         self.brokers.entry(broker).or_default().metadata_index = metadata_index;
     }
 
-    /// The broker wants to stop: `index` is the last entry that takes partitions from it. Only the first call counts.
+    /// Notes that the broker wants to shut down; `index` is the last entry that moves partitions away from
+    /// it. Only the first call counts.
     pub(super) fn stops_after(&mut self, broker: BrokerId, index: u64) {
         self.brokers
             .entry(broker)
@@ -93,7 +94,7 @@ impl Sessions {
             .get_or_insert(index);
     }
 
-    /// Whether every active broker knows that this one leads nothing any more.
+    /// Whether every active broker knows that this one no longer leads any partition.
     pub(super) fn is_released(&self, image: &MetadataImage, broker: BrokerId) -> bool {
         let read = |id: BrokerId| self.brokers.get(&id).map_or(0, |session| session.metadata_index);
         let stop = self.brokers.get(&broker).and_then(|session| session.stop_index);

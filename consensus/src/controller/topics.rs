@@ -14,7 +14,7 @@ use crate::request::{
 };
 use crate::snapshot::{config_records, partition_record};
 
-/// The longest topic name, in bytes: with the partition's number behind it, it must be a valid file name.
+/// The longest topic name, in bytes: with the partition's number appended, it must be a valid file name.
 const MAX_NAME_LENGTH: usize = 249;
 const KRAFT_TOPIC: &str = "__cluster_metadata";
 

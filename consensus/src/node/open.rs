@@ -66,7 +66,7 @@ pub enum OpenError {
     Damaged {
         /// The metadata log's directory.
         path: PathBuf,
-        /// What is missing.
+        /// The missing part.
         reason: String,
     },
     /// The directory belongs to another node, cluster or directory id.
@@ -169,7 +169,7 @@ impl MetadataNode {
         };
         opening.check_identity(&node)?;
         opening.settle(&mut node)?;
-        // The caller reads the image first, and gets differences from here on.
+        // The caller reads the image first, and gets deltas from here on.
         node.core.take_published();
         Ok(node)
     }
@@ -266,7 +266,7 @@ impl Opening<'_> {
     }
 
     fn open_log(&self, state: Option<SavedState>, origin: Origin) -> Result<Log, OpenError> {
-        // Not up to the snapshot's index: one from another node says nothing about this log.
+        // Do not use the snapshot's index: a snapshot from another node says nothing about this log.
         let durable = state.map_or(0, |state| state.durable_index);
         let config = LogConfig {
             segment_bytes: SEGMENT_BYTES,
@@ -297,8 +297,9 @@ impl Opening<'_> {
             return Err(self.damaged(format!("its log ends at entry {end}, and held {durable}")));
         }
         if end < origin.index || !agrees(&log, origin) {
-            // No entry behind the snapshot was committed here. The snapshot came from another node, and a crash came
-            // before the log was emptied. In every other case the log is damaged, and is left as it is.
+            // No entry after the snapshot was committed here. The snapshot came from another node, and a
+            // crash came before the log was emptied. In every other case the log is damaged, and is left as
+            // it is.
             if durable > origin.index {
                 return Err(self.damaged(format!("its entry {} is not that of the snapshot", origin.index)));
             }
@@ -383,7 +384,7 @@ impl Opening<'_> {
         }
     }
 
-    /// Runs jobs, and those that follow from their reports, until none is left.
+    /// Runs jobs, and those that follow from their results, until none is left.
     fn run(
         &self,
         mut jobs: Vec<LaneJob>,
@@ -421,7 +422,7 @@ impl Opening<'_> {
     }
 }
 
-/// Whether the log, if it still has the last entry of the snapshot, has the same one.
+/// Whether the log's entry at the snapshot's index, if it still exists, matches the snapshot.
 fn agrees(log: &Log, origin: Origin) -> bool {
     let epoch = log.leader_epochs().epoch_of(offset_of(origin.index));
     let is_same = |term| term == origin.term;

@@ -172,7 +172,7 @@ fn a_metadata_log_that_lost_something_is_refused() {
     let world = || {
         let fs = MemoryFs::new();
         drop(with_topic(&fs));
-        // The second start writes down that all of this was durable.
+        // The second start records that all of this was durable.
         drop(open(&fs, 2).expect("nothing is wrong"));
         fs
     };
@@ -196,8 +196,7 @@ fn a_metadata_log_that_lost_something_is_refused() {
     assert!(refusal(&fs.shared(), options(3)).contains("quorum-state: CRC"));
 }
 
-/// Sends the same requests again and again, others for each seed, until the disk stops. Remembers every answer with
-/// the image at that time.
+/// Repeats the seed's requests until the disk stops. Remembers every answer with the image at that time.
 fn work(fs: &MemoryFs, seed: u64) -> Option<Arc<MetadataImage>> {
     let mut random = Random::new(seed);
     let mut node = open(fs, random.draw()).ok()?;
@@ -366,7 +365,7 @@ fn a_flipped_bit_beside_the_log_takes_no_metadata_away() {
             node.request(token, request, 0);
         }
         run_jobs(&fs, &mut node);
-        // Behind the snapshot, and beyond the committed index in `quorum-state`.
+        // After the snapshot, and beyond the committed index in `quorum-state`.
         node.request(1, create("u"), 0);
         run_jobs(&fs, &mut node);
         fs.kill()

@@ -60,8 +60,8 @@ pub(super) fn change_of(change: &QuorumChanged) -> ConfChangeV2 {
 /// Whether [`log_entry`] and Raft can handle an entry from another voter.
 pub(super) fn is_sound(entry: &Entry) -> bool {
     match EntryType::try_from(entry.entry_type) {
-        // A new leader's first entry is empty. Records that cannot be read must stay out of the log, or no later
-        // start could get past them.
+        // A new leader's first entry is empty. Unreadable records must stay out of the log, or no later start
+        // could get past them.
         Ok(EntryType::EntryNormal) => {
             entry.data.is_empty() || MetadataRecord::decode(Bytes::copy_from_slice(&entry.data)).is_ok()
         }

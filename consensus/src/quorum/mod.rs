@@ -33,9 +33,9 @@ const MAX_MESSAGE_BYTES: u64 = 1024 * 1024;
 const MAX_COMMITTED_BYTES: u64 = 16 * 1024 * 1024;
 /// Messages with entries in flight to one voter.
 const MAX_IN_FLIGHT: usize = 16;
-/// A member may get a vote when it lacks at most this many entries.
+/// A learner may become a voter when it lacks at most this many entries.
 const CAUGHT_UP_ENTRIES: u64 = 64;
-/// A voter that is fetching a snapshot is asked to start again after this many ticks without a request for a piece.
+/// The leader restarts a voter's snapshot download after this many ticks without a request for a piece.
 const SNAPSHOT_TICKS: u32 = 60;
 
 /// The vote, which a node must keep across restarts: one that votes twice can elect two leaders.
@@ -93,7 +93,7 @@ pub(crate) fn node_of(raft_id: u64) -> BrokerId {
     BrokerId(low - 1)
 }
 
-/// Why Raft cannot start on what the disk holds.
+/// Why Raft cannot start from the state on disk.
 #[derive(Debug, thiserror::Error)]
 #[error("raft does not start: {0}")]
 pub struct QuorumError(String);
@@ -102,7 +102,7 @@ pub struct QuorumError(String);
 pub(crate) struct Start {
     pub(crate) raft_id: u64,
     pub(crate) vote: Vote,
-    /// How many votes were numbered before; the next one follows.
+    /// The number of the latest vote; the next vote gets the following number.
     pub(crate) votes: u64,
     /// Entries up to here are applied.
     pub(crate) applied: u64,
@@ -127,7 +127,7 @@ pub(crate) struct Quorum {
     unsettled: VecDeque<Unsettled>,
     ticks: u64,
     term_ceiling: terms::TermCeiling,
-    /// The newest vote, and the number of votes so far; then how many of them are durable.
+    /// The newest vote and its number. `durable_votes` is the number of the newest durable one.
     vote: (Vote, u64),
     durable_votes: u64,
     /// Entries from here on are not in the log yet, or replace those in it.
@@ -137,7 +137,7 @@ pub(crate) struct Quorum {
     messages: Vec<Message>,
     /// Ticks since the last request for a piece, for each voter that needs a snapshot.
     snapshots: BTreeMap<u64, u32>,
-    /// The leader's message that this node needs a snapshot.
+    /// The leader's message that offers this node a snapshot.
     offer: Option<Message>,
     has_forgotten: bool,
 }
@@ -243,7 +243,7 @@ impl Quorum {
         self.raw.raft.raft_log.committed
     }
 
-    /// Up to which index a member's log is known to agree with this one. Only a leader knows.
+    /// The last index at which a member's log is known to match this one. Only a leader knows it.
     pub(crate) fn matched_index(&self, raft_id: u64) -> Option<u64> {
         let progress = self.raw.raft.prs().get(raft_id).filter(|_| self.is_leader());
         progress.map(|progress| progress.matched)
@@ -423,7 +423,8 @@ impl Quorum {
         self.settle();
     }
 
-    /// The leader, when it has only a snapshot for this node. Fetch it from there; see [`Quorum::install`].
+    /// The leader, if it can catch this node up only with a snapshot. Fetch the snapshot from it; see
+    /// [`Quorum::install`].
     pub(crate) fn offered_by(&self) -> Option<BrokerId> {
         self.offer.as_ref().map(|offer| node_of(offer.from))
     }
@@ -492,7 +493,7 @@ impl Quorum {
         self.raw.store().from(index).map(log_entry).collect()
     }
 
-    /// Committed entries behind `index`, up to some bytes; `None` when they are no longer in memory.
+    /// Committed entries after `index`, up to about `bytes`; `None` when they are no longer in memory.
     pub(crate) fn committed_after(&self, index: u64, bytes: usize) -> Option<Vec<LogEntry>> {
         let store = self.raw.store();
         if index < store.origin().index {
@@ -631,7 +632,7 @@ impl Quorum {
         }
     }
 
-    /// Whether Raft can take the message without a panic.
+    /// Whether Raft can handle the message without a panic.
     fn is_sound(&mut self, message: &Message) -> bool {
         let raft = &self.raw.raft;
         let last_index = raft.raft_log.last_index();

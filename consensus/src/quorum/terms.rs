@@ -1,9 +1,9 @@
-//! The highest term that a node takes from a message.
+//! The highest term that a node accepts from a message.
 //!
-//! Terms are the log's leader epochs, which have 31 bits, and a term never goes back. After one message with the last
-//! term, no leader could be elected ever again. So only the lower half of the terms is taken at once. No cluster gets
-//! beyond it by itself; there the ceiling rises by one in a tick, which leaves elections possible for over a year even
-//! while such messages keep coming.
+//! Terms are the log's leader epochs, which have 31 bits, and a term never goes back. After one message with
+//! the last term, no leader could be elected ever again. So a node accepts only terms in the lower half of
+//! the range at once; no healthy cluster gets beyond it. In the upper half the ceiling rises by one per tick,
+//! which keeps elections possible for over a year even while such messages keep coming.
 
 const LAST: u64 = i32::MAX as u64;
 const TAKEN_AT_ONCE: u64 = LAST / 2;
@@ -14,7 +14,8 @@ const ROOM: u64 = 16;
 /// See the module.
 pub(super) struct TermCeiling {
     highest: u64,
-    /// Whether a term was too high since the latest tick. Its sender may be a voter whose ceiling has risen earlier.
+    /// Whether a message has exceeded the ceiling since the latest tick. Its sender may be a voter whose
+    /// ceiling rose earlier.
     was_exceeded: bool,
 }
 

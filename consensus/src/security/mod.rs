@@ -51,8 +51,8 @@ impl SecurityImage {
     }
 }
 
-/// Requests about security. The broker has checked the client's permission, and the rules and limits themselves,
-/// before.
+/// Requests about security. The broker has already checked the client's permission and validated the rules
+/// and limits.
 #[derive(Clone, Debug, PartialEq)]
 pub enum SecurityRequest {
     /// Add access rules. Adding an existing one is no error.
