@@ -54,7 +54,7 @@ pub enum BindError {
     UnknownHost {
         /// The host as it was written.
         host: String,
-        /// What the resolver said.
+        /// The resolver's error.
         error: io::Error,
     },
     /// The listener has no key that TLS can use.
@@ -68,7 +68,7 @@ pub enum BindError {
     Other {
         /// The address as it was written.
         address: String,
-        /// What the operating system said.
+        /// The operating system's error.
         error: io::Error,
     },
 }
@@ -91,7 +91,7 @@ impl Bound {
         let certificates = Certificates::load(&config.security, now_ms)?;
         let peers = Peers::new(&config.security.nodes)?;
         let mut listeners = Vec::with_capacity(config.listeners.len());
-        // Those for clients first: a pipe uses the first one.
+        // Bind the client listeners first: a pipe uses the first one.
         for listener in config
             .listeners
             .iter()
@@ -204,23 +204,24 @@ struct Inside {
     by_ip: BTreeMap<IpAddr, usize>,
     /// Connections beyond the limits, the oldest first.
     guests: VecDeque<AbortHandle>,
-    /// How many connections addresses with a quota have opened lately.
+    /// The recent connection rate of each address that has a quota.
     opened: Ledger,
     /// Connections beyond such a quota that wait to be closed, the oldest first.
     held: VecDeque<AbortHandle>,
 }
 
-/// Most connections that are accepted beyond the limits. They may only send what it takes to change a limit: without
-/// them, a limit that is too low would lock out the operator too. The oldest makes room for the next.
+/// The maximum number of guests: connections accepted beyond the limits. A guest may only send the requests
+/// that change a limit. Without guests, a limit that is too low would lock out the operator too. A new guest
+/// displaces the oldest.
 const GUESTS_MAX: usize = 8;
 
-/// Most connections beyond a quota that are kept open for a while: a client that is closed at once would reconnect at
-/// once.
+/// The maximum number of over-quota connections that stay open for a while. If the broker closed them at
+/// once, their clients would reconnect at once.
 const HELD_MAX: usize = 100;
 
 impl Gate {
-    /// Counts a connection, unless there are too many. Those from inside the process have no address and take no place
-    /// from clients; only the limit of descriptors applies to them.
+    /// Counts a connection, unless there are too many. In-process connections have no address and do not
+    /// count against the clients' limits; only the limit of descriptors applies to them.
     fn enter(self: &Arc<Self>, ip: Option<IpAddr>, config: &BrokerConfig) -> Result<Pass, Ending> {
         let limits = &config.network;
         let mut inside = self.inside();
@@ -248,7 +249,7 @@ impl Gate {
         })
     }
 
-    /// How many further connections of clients would be accepted, and how many in all.
+    /// The number of client connections that the broker would still accept, and their maximum.
     pub(super) fn places(&self, config: &BrokerConfig) -> (usize, usize) {
         let inside = self.inside();
         let most = config.connections_possible.saturating_sub(inside.pipes);
@@ -282,7 +283,7 @@ impl Gate {
     }
 }
 
-/// Adds a task. If there are `most` already, the oldest is aborted.
+/// Adds a task, and aborts the oldest if there are `most` already.
 fn add(tasks: &mut VecDeque<AbortHandle>, most: usize, task: AbortHandle) {
     tasks.retain(|task| !task.is_finished());
     if tasks.len() == most
@@ -293,7 +294,7 @@ fn add(tasks: &mut VecDeque<AbortHandle>, most: usize, task: AbortHandle) {
     tasks.push_back(task);
 }
 
-/// One counted connection; dropping it frees the place.
+/// One counted connection; dropping it frees its slot.
 struct Pass {
     gate: Arc<Gate>,
     ip: Option<IpAddr>,
@@ -316,8 +317,8 @@ impl Drop for Pass {
     }
 }
 
-/// Accepts connections of one listener, for ever. Clients wait in the backlog until the broker is registered. Other
-/// nodes do not wait: without them it would never be.
+/// Accepts connections of one listener, for ever. Clients wait in the backlog until the broker is registered.
+/// Other nodes do not wait: the broker cannot register without them.
 pub(super) async fn accept(listener: TcpListener, name: String, driver: Arc<Driver>, gate: Arc<Gate>) {
     let name: Arc<str> = name.into();
     if !driver.config().cluster.is_for_nodes(&name) {
@@ -327,8 +328,8 @@ pub(super) async fn accept(listener: TcpListener, name: String, driver: Arc<Driv
         match listener.accept().await {
             Ok((stream, peer)) => {
                 admit(stream, peer, &name, &driver, &gate);
-                // Unfinished logins get half of the places, but one displaces another only when their tasks run. A flood
-                // that is accepted faster than that would take all places.
+                // Unfinished logins may use half of the connections, but a login displaces another only when
+                // their tasks run. Without this yield, a flood of connections could take all slots first.
                 let (left, most) = gate.places(&driver.config());
                 if left < most / 2 {
                     tokio::task::yield_now().await;
@@ -384,7 +385,7 @@ fn admit(stream: TcpStream, peer: SocketAddr, name: &Arc<str>, driver: &Arc<Driv
 
 /// A connection whose client is not known yet.
 enum Arrival {
-    /// From the network: the listener may ask for a login.
+    /// From the network: the listener may require a login.
     Network {
         stream: TcpStream,
         listener: Arc<str>,
@@ -402,7 +403,7 @@ enum Arrival {
 type Entered = (Socket, ConnectionInfo, Option<(Terms, Box<Renewal>)>);
 
 impl Arrival {
-    /// Does the login, if there is one. `None` if it failed; the reason is logged.
+    /// Performs the login, if the listener requires one. Logs the reason and returns `None` if it fails.
     async fn log_in(self, driver: &Arc<Driver>) -> Option<Entered> {
         let note = |peer: SocketAddr, ending: &Ending| {
             let (address, software) = (peer, None);
@@ -539,8 +540,8 @@ impl Pipe {
         }
     }
 
-    /// The address of this broker that its answers give to clients of the pipe. A client that is sent there may open a
-    /// pipe instead.
+    /// This broker's address in its responses to clients of the pipe. A client that is directed to this
+    /// address may open a pipe instead.
     pub fn address(&self) -> String {
         let config = self.driver.config();
         let own = config

@@ -1,5 +1,5 @@
-//! Answers on their way out: parts of several answers leave in one vectored write. What a client has not read yet waits
-//! in memory, which [`Unsent`] bounds for all connections together.
+//! Outgoing responses: one vectored write sends parts of several responses. Bytes that a client has not read
+//! yet wait in memory, which [`Unsent`] bounds for all connections together.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, IoSlice};
@@ -16,13 +16,14 @@ use crate::ConnectionId;
 /// Most parts in one write.
 const PARTS: usize = 64;
 
-/// Most memory of answers that their clients have not read yet.
+/// The memory limit for responses that clients have not read yet.
 const UNSENT_BYTES_MAX: usize = 64 << 20;
 
-/// A client that would have read its answers within this time, at its pace so far, keeps its connection.
+/// A client that would have read its answers within this time, at its read rate so far, keeps its connection.
 const SOON: Duration = Duration::from_secs(1);
 
-/// Added to the bytes that a client has read: without it, a client that has just begun would have no pace.
+/// Added to the bytes that a client has read: without it, a client that has just begun would have a read rate
+/// of zero.
 const HEAD_START: usize = 64 << 10;
 
 /// Bytes that are not yet in the socket.
@@ -104,8 +105,8 @@ impl AnswerWriter {
 
 /// Bounds the memory of answers that clients have not read yet, over all connections.
 ///
-/// The size of an answer is known only once it exists, so an answer cannot wait for memory. When there is too much, the
-/// connections end that would take longest to read the rest, at their pace so far.
+/// The size of a response is known only once it exists, so a response cannot wait for memory. Over the limit,
+/// the broker closes the connections that would take longest to read the rest, at their read rate so far.
 #[derive(Default)]
 pub(super) struct Unsent {
     state: Mutex<State>,
@@ -128,8 +129,8 @@ struct Holder {
 }
 
 impl Unsent {
-    /// Notes that `bytes` of a connection's answers wait, and that its client has just read `taken`. Returns whether
-    /// the connection may go on; once it may not, `wake` is notified.
+    /// Notes that `bytes` of a connection's answers wait, and that its client has just read `taken`. Returns
+    /// whether the connection may stay open; notifies `wake` once it must close.
     pub(super) fn hold(
         &self,
         id: ConnectionId,
@@ -173,7 +174,7 @@ impl Unsent {
 }
 
 impl State {
-    /// Ends the slowest connections until the rest fit; never the one that has just got an answer.
+    /// Closes the slowest connections until the rest fit; never the one that has just got an answer.
     fn give_up_slowest(&mut self, newest: ConnectionId, now: Instant) {
         let holders = self.holders.iter_mut();
         let mut slow: Vec<(Duration, &mut Holder)> = holders
@@ -194,7 +195,7 @@ impl State {
 }
 
 impl Holder {
-    /// How long the client needs to read what waits, at its pace so far.
+    /// How long the client needs to read the waiting bytes, at its read rate so far.
     fn rest(&self, now: Instant) -> Duration {
         let share = self.bytes as f64 / (self.taken + HEAD_START) as f64;
         now.duration_since(self.since).mul_f64(share)
@@ -229,7 +230,7 @@ mod tests {
             let now = start + Duration::from_millis(ms);
             unsent.hold(ConnectionId(id), bytes, taken, &wake, now)
         };
-        // One that reads slowly but well, and others that do not read.
+        // One client reads slowly but steadily; the others do not read.
         assert!(hold(0, 20 * MIB, 0, 0));
         for id in 1..=11 {
             assert!(hold(id, 4 * MIB, 0, 0));

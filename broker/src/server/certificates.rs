@@ -18,7 +18,7 @@ use crate::config::{KeySource, SecurityConfig, StoreSource, TlsConfig};
 /// How often the files are checked for changes.
 const LOOK: Duration = Duration::from_secs(10);
 
-/// A certificate that expires within this time is logged once a day.
+/// The broker warns once a day about a certificate that expires within this time.
 const SOON_MS: i64 = 30 * DAY_MS;
 const DAY_MS: i64 = 24 * 3600 * 1000;
 
@@ -48,7 +48,7 @@ struct Held {
     told_ms: i64,
 }
 
-/// What tells that a file has changed. For a symbolic link it is that of the target.
+/// The attributes that reveal a change of a file. For a symbolic link, those of its target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct FileState {
     inode: u64,
@@ -86,7 +86,7 @@ impl Certificates {
             .map(|held| Arc::clone(&held.config))
     }
 
-    /// Reads again what has changed. If a new key does not fit, that is logged and the old one stays.
+    /// Reloads the keys that have changed. If a new key is unusable, logs that and keeps the old one.
     fn refresh(&self, security: &SecurityConfig, now_ms: i64) {
         for (listener, settings) in &security.tls {
             // Taken before the files are read: a change in between is noticed next time.
@@ -236,7 +236,7 @@ impl Held {
     }
 }
 
-/// The state of all files that TLS is made from; missing ones are left out.
+/// The state of all key and certificate files, except missing ones.
 fn states(settings: &TlsConfig) -> Vec<FileState> {
     let key = match &settings.key {
         KeySource::Store(source) => Some(source),
@@ -291,7 +291,7 @@ mod tests {
         let authority = Authority::new("ca", validity).unwrap();
         let write = |name: &str| {
             let issued = authority.issue(name, &["localhost".into()], validity).unwrap();
-            // Written beside and renamed, as Kubernetes and renewal programs do.
+            // Write a temporary file and rename it, as Kubernetes and renewal programs do.
             let beside = folder.path().join("beside");
             std::fs::write(&beside, format!("{}{}", issued.certificate, issued.key.reveal())).unwrap();
             std::fs::rename(beside, &file).unwrap();

@@ -69,7 +69,7 @@ impl Load {
     }
 }
 
-/// What is kept of an id.
+/// The part of a client id that the table keeps.
 fn shortened(id: Option<&Str>) -> &str {
     id.map_or("", |id| &id[..id.floor_char_boundary(ID_MAX)])
 }
@@ -86,7 +86,7 @@ impl Share {
         &self.id
     }
 
-    /// Whether this counts for a client with this id.
+    /// Whether these counters belong to this client id.
     pub(super) fn is_of(&self, id: Option<&Str>) -> bool {
         *self.id == *shortened(id)
     }

@@ -19,13 +19,13 @@ use crate::CloseReason;
 use crate::login::LoginFailure;
 use crate::router::{Refusal, Unsendable};
 
-/// Least time between two log lines about the same peer and API.
+/// The minimum time between two log lines about the same peer and API.
 const QUIET: Duration = Duration::from_secs(10);
 
-/// Most pairs of peer and API whose last line is remembered.
+/// The maximum number of pairs of peer and API whose last log line is remembered.
 const SUBJECTS_MAX: usize = 1024;
 
-/// The counter of requests whose API key Kafka does not have.
+/// The counter of requests with an API key that Kafka does not define.
 const UNKNOWN: &str = "unknown";
 
 /// Why no further frame can be read.
@@ -43,7 +43,7 @@ pub(super) enum ReadError {
     Io(#[from] io::Error),
 }
 
-/// What a client that sent this length probably speaks instead of Kafka's protocol.
+/// Guesses from a frame length which protocol the client speaks instead of Kafka's.
 fn hint(length: i32) -> &'static str {
     match length.to_be_bytes() {
         [0x16, 0x03, ..] => ": this looks like TLS, and the listener is plaintext",
@@ -202,7 +202,7 @@ pub(super) struct Endings {
     told: Mutex<BTreeMap<Subject, Told>>,
 }
 
-/// What a log line is about: a peer, and the API that is not served.
+/// The subject of a log line: a peer, and the unsupported API.
 type Subject = (IpAddr, Option<usize>);
 
 struct Told {
@@ -244,7 +244,8 @@ impl Endings {
         }
     }
 
-    /// Whether a line about this may be logged now; if so, how many were left out since the last one.
+    /// Whether this subject may be logged now; if so, returns how many lines were suppressed since the last
+    /// one.
     fn may_tell(&self, subject: Subject, now: Instant) -> Option<u64> {
         let mut subjects = self.told.lock().expect("nothing panics while it is held");
         if let Some(known) = subjects.get_mut(&subject) {

@@ -30,23 +30,24 @@ use crate::loggers::Loggers;
 use crate::router::Outbound;
 use crate::{CloseReason, ConnectionId, ConnectionInfo, Effect, Event, Job, LaneId, Node, Now, Stage};
 
-/// Jobs of one log directory that run at the same time: a directory that stalls must not use up the threads that others
-/// need.
+/// The maximum number of concurrent jobs for one log directory. A directory that stalls must not use up the
+/// threads that others need.
 const JOBS_PER_LANE: usize = 4;
 
-/// Conversions for old clients from one log directory that run at the same time.
+/// The maximum number of concurrent conversions for old clients, for one log directory.
 const CONVERSIONS_PER_LANE: usize = 1;
 
-/// Jobs that look for times in one log directory and run at the same time.
+/// The maximum number of concurrent timestamp look-ups in one log directory.
 const LOOKUPS_PER_LANE: usize = 2;
 
-/// Jobs that match expressions with the names of all topics and run at the same time.
+/// The maximum number of concurrent jobs that match regular expressions against all topic names.
 const MATCH_JOBS: usize = 1;
 
-/// Jobs without disk access that run at the same time. Each may need some hundred MiB and a whole processor.
+/// The maximum number of concurrent jobs without disk access. Each may need some hundred MiB and a whole
+/// processor.
 const COMPUTE_JOBS: usize = 2;
 
-/// Threads that jobs take at most, with so many log directories.
+/// The maximum number of threads that jobs use with `log_dirs` log directories.
 pub(super) fn job_threads(log_dirs: usize) -> usize {
     (JOBS_PER_LANE + CONVERSIONS_PER_LANE + LOOKUPS_PER_LANE) * log_dirs + COMPUTE_JOBS + MATCH_JOBS
 }
@@ -69,7 +70,7 @@ pub(super) struct Driver {
     pub(super) logins: Logins,
     /// Keys of identity providers.
     pub(super) jwks: Jwks,
-    /// The schemas for topics that accept only registered ones, once they can be asked for.
+    /// The schema registry, once it is available, for topics that accept only registered schemas.
     pub(super) schemas: OnceLock<Arc<dyn SchemaRegistry>>,
     /// The settings and metadata that connections read without locking the node.
     seen: Mutex<Seen>,
@@ -78,7 +79,8 @@ pub(super) struct Driver {
     lanes: OnceLock<Vec<Lane>>,
     /// Connections that wait until a lane has written.
     lane_waiters: Mutex<Vec<Arc<Notify>>>,
-    /// Notified when a lane has left a small write to [`Driver::write_as_stand_in`], and whether that is writing.
+    /// Notified when a lane has a small write for [`Driver::write_as_stand_in`]. `stand_in_writes` is set
+    /// while that task writes.
     stand_in: Notify,
     stand_in_writes: AtomicBool,
     fs: Arc<dyn Fs>,
@@ -92,7 +94,7 @@ pub(super) struct Driver {
     began: Instant,
     /// Whether this broker is registered and accepts clients.
     registered: watch::Sender<bool>,
-    /// How the core ended, once it has: in good order, or with this error.
+    /// How the core ended, once it has: cleanly, or with this error.
     end: watch::Sender<Option<Result<(), String>>>,
 }
 
@@ -108,20 +110,21 @@ struct JobQueue {
     waiting: VecDeque<Job>,
 }
 
-/// Where the core leaves the answers for one connection.
+/// Holds the core's responses for one connection.
 #[derive(Default)]
 pub(super) struct Mailbox {
     /// Notified for answers, free memory, lanes that have written, and the end.
     pub(super) wake: Arc<Notify>,
     letters: Mutex<Letters>,
-    /// Until when no further request is read, in [`Now::elapsed_ms`].
+    /// The connection reads no further request until this time, in [`Now::elapsed_ms`].
     held_until_ms: AtomicU64,
 }
 
 #[derive(Default)]
 struct Letters {
     answers: Vec<(u64, Option<Outbound>)>,
-    /// When requests reached a stage. The connection is not woken for these: it reads them with the next answer.
+    /// The times at which requests reached each stage. The connection is not woken for these: it reads them
+    /// with the next answer.
     stages: Vec<(u64, Stage, Instant)>,
     closing: Option<CloseReason>,
 }
@@ -217,7 +220,8 @@ impl Driver {
                         driver.wake_lane_waiters();
                     }
                 };
-                // While the stand-in's thread is stuck, no other may be looking at the sockets. A new task wakes one.
+                // While the stand-in's thread is stuck, it may be that no other thread polls the sockets.
+                // Spawning a task wakes one.
                 let runtime = driver.runtime.clone();
                 let stuck = Box::new(move || drop(runtime.spawn(async {})));
                 Lane::start(&name, Arc::clone(&driver.fs), LANE_BYTES, Box::new(report), stuck)
@@ -370,10 +374,10 @@ impl Driver {
         &self.runtime
     }
 
-    /// How long no further request of a connection is read.
+    /// How long a connection must still wait before it reads another request.
     pub(super) fn held_for(&self, mailbox: &Mailbox) -> Option<Duration> {
         let until_ms = mailbox.held_until_ms.load(Ordering::Relaxed);
-        // Few connections are held up, and the others need no clock.
+        // Few connections are throttled; the others need not read the clock.
         let left_ms = (until_ms > 0).then(|| until_ms.saturating_sub(self.elapsed_ms()));
         left_ms.filter(|left| *left > 0).map(Duration::from_millis)
     }
@@ -427,7 +431,7 @@ impl Driver {
         lock(&self.mailboxes).get(&id).cloned()
     }
 
-    /// Closes all connections once their pending answers have left.
+    /// Closes all connections once their pending answers are sent.
     pub(super) fn close_all(&self) {
         for mailbox in lock(&self.mailboxes).values() {
             mailbox.close(CloseReason::Shutdown);
@@ -439,8 +443,8 @@ impl Driver {
         lock(&self.mailboxes).len()
     }
 
-    /// Whether one of the lanes `used` has as much to write as it may have, or any lane twice as much. If so, `wake` is
-    /// notified once a lane has written.
+    /// Whether one of the lanes in `used` has reached its queue limit, or any lane twice that limit. If so,
+    /// the next lane that completes a write notifies `wake`.
     pub(super) fn must_wait_for_lanes(&self, used: Lanes, wake: &Arc<Notify>) -> bool {
         let full = || {
             let lanes = self.lanes.get();
@@ -454,10 +458,11 @@ impl Driver {
         full()
     }
 
-    /// Does the small writes that lanes have left to it. Runs for ever.
+    /// Performs the small writes that lanes leave to a stand-in. Runs for ever.
     ///
-    /// This task runs right after the connection that has woken it, on the same thread. It is one task for all lanes, so
-    /// disks that stall can hold only one of the threads that serve connections, and no connection with it.
+    /// This task runs right after the connection that has woken it, on the same thread. One task serves all
+    /// lanes, so stalled disks can block only one of the threads that serve connections, and no connection's
+    /// task.
     pub(super) async fn write_as_stand_in(self: Arc<Self>) {
         loop {
             self.stand_in.notified().await;
@@ -542,7 +547,7 @@ impl Driver {
 
     // ---- time
 
-    /// Brings [`Event::Tick`] whenever a deadline of the core has passed. Runs for ever.
+    /// Sends [`Event::Tick`] to the core whenever a deadline of the core has passed. Runs for ever.
     pub(super) async fn keep_time(self: Arc<Self>) {
         loop {
             let alarm_ms = self.alarm_ms.load(Ordering::Acquire);

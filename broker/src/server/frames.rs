@@ -1,8 +1,9 @@
 //! Reads frames from a socket: four bytes of length, then a request. Memory is allocated only for bytes that have
 //! arrived.
 //!
-//! Small frames are read into a buffer that each thread has, and copied out one by one. So no request keeps its
-//! neighbours in memory, and an idle connection has no buffer. Larger frames have a buffer that grows as bytes arrive.
+//! Small frames are read into a per-thread buffer, and copied out one by one. So no request keeps its
+//! neighbours in memory, and an idle connection has no buffer. Larger frames have a buffer that grows as
+//! bytes arrive.
 
 use std::cell::RefCell;
 use std::io;
@@ -24,10 +25,10 @@ const LENGTH_BYTES: usize = 4;
 /// First capacity for a frame that is not complete yet.
 const BEGUN_MIN: usize = 1 << 10;
 
-/// Fewest bytes of the budget that a read starts with.
+/// The minimum number of bytes that a read charges to the budget.
 const CHARGE_MIN: usize = 1 << 10;
 
-/// Most bytes of a large frame that are read before the connection does other work.
+/// The maximum number of bytes of a large frame that the connection reads before it does other work.
 const CHUNK: usize = 256 << 10;
 
 thread_local! {
@@ -40,7 +41,7 @@ pub(super) struct Received {
     pub(super) charge: Charge,
 }
 
-/// What the reader needs to go on.
+/// The condition that the reader waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Wants {
     /// Nothing: the socket may have more.
@@ -89,7 +90,7 @@ impl FrameReader {
         self.partial.is_some() || self.stash.is_some()
     }
 
-    /// Bytes of the incomplete frame, with those of its length.
+    /// Bytes of the incomplete frame, including its length field.
     pub(super) fn arrived(&self) -> usize {
         match (&self.partial, &self.stash) {
             (Some(partial), _) => LENGTH_BYTES + partial.bytes.len(),
@@ -103,7 +104,7 @@ impl FrameReader {
         self.partial.is_some()
     }
 
-    /// Whether the incomplete frame is longer than a small one.
+    /// Whether the incomplete frame is too long to count as small.
     pub(super) fn is_amid_large(&self) -> bool {
         self.partial.as_ref().is_some_and(|partial| partial.size > SMALL)
     }

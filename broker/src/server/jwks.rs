@@ -15,7 +15,7 @@ use tokio::sync::Notify;
 use super::driver::{Driver, lock};
 use crate::config::{OAuthConfig, SecurityConfig, StoreSource};
 
-/// Most unknown keys that are remembered, for a minute each.
+/// The maximum number of unknown keys that the broker remembers, for a minute each.
 const ASKED_MAX: usize = 16;
 const ASKED_MS: i64 = 60_000;
 
@@ -32,7 +32,7 @@ struct Provider {
     /// When its keys are fetched next.
     due_ms: i64,
     failures: u32,
-    /// Keys that tokens named and the provider did not have, and when.
+    /// Key ids that tokens named and the provider did not have, each with the time of the attempt.
     asked: BTreeMap<String, i64>,
 }
 

@@ -3,8 +3,8 @@
 
 use crate::LaneId;
 
-/// Record data that may wait for one lane, in bytes, before connections that write there are no longer read. At twice
-/// as much, all connections with a Produce wait.
+/// The bytes of record data that may wait for one lane before the broker stops reading the connections that
+/// write to it. At twice this amount, all connections with a Produce wait.
 pub(super) const LANE_BYTES: usize = 64 << 20;
 
 /// A set of lanes, one bit each. Lanes whose numbers differ by 64 share a bit.

@@ -1,4 +1,4 @@
-//! Establishes who the client of a connection is: TLS, then SASL, as far as its listener asks for them.
+//! Authenticates the client of a connection: TLS, then SASL, if its listener requires them.
 //!
 //! The core learns of a connection only afterwards. Time, memory and number of logins are limited, so that clients that
 //! never log in cost little.
@@ -25,7 +25,8 @@ use crate::login::{Judge, Login, LoginFailure, Next, Renewal, Terms};
 /// Most time for TLS and SASL together.
 const LOGIN_TIME: Duration = Duration::from_secs(30);
 
-/// Any connection may send login messages up to this size at any time; of larger ones, only some are read at once.
+/// Any connection may send login messages up to this size at any time; the broker reads only a few larger
+/// ones at a time.
 const SMALL: usize = 4 << 10;
 
 /// A connection whose client is known.
@@ -38,7 +39,7 @@ pub(super) struct Entered {
     pub(super) renewal: Option<(Terms, Box<Renewal>)>,
 }
 
-/// Does the handshake and login of a connection.
+/// Performs the handshake and login of a connection.
 pub(super) async fn enter(
     driver: &Arc<Driver>,
     stream: TcpStream,
@@ -98,7 +99,7 @@ fn take_place(driver: &Driver, peer: SocketAddr) -> Place<'_> {
     driver.logins.begin(peer.ip(), connections_max)
 }
 
-/// Takes the steps of a login, until its time is over or it loses its place.
+/// Runs the steps of a login until it times out or another login displaces it.
 async fn within_limits<T>(
     place: &Place<'_>,
     steps: impl Future<Output = Result<T, Ending>>,
@@ -110,7 +111,7 @@ async fn within_limits<T>(
     }
 }
 
-/// What a listener asks of a login; `None` if it asks for none.
+/// A listener's requirements for a login; `None` if it requires no login.
 fn terms(config: &BrokerConfig, listener: &str) -> Option<Terms> {
     let sasl = config.security.sasl.get(listener)?;
     Some(Terms {
@@ -119,7 +120,7 @@ fn terms(config: &BrokerConfig, listener: &str) -> Option<Terms> {
     })
 }
 
-/// Does the login of a client from inside the process. There is no TLS, as nothing leaves the process.
+/// Performs the login of a client from inside the process. There is no TLS, as nothing leaves the process.
 pub(super) async fn enter_inside(
     driver: &Arc<Driver>,
     stream: UnixStream,
@@ -127,7 +128,7 @@ pub(super) async fn enter_inside(
     peer: SocketAddr,
 ) -> Result<Entered, Ending> {
     let mut socket = Socket::Pipe(stream);
-    // The listener asked for logins when the pipe was made, and that does not change while the broker runs.
+    // The listener required logins when the pipe was made, and that does not change while the broker runs.
     let terms = terms(&driver.config(), listener).ok_or(Ending::LoginTime)?;
     let place = take_place(driver, peer);
     let steps = log_in(driver, &mut socket, listener, terms, &place);
@@ -193,7 +194,7 @@ async fn log_in(
     }
 }
 
-/// How long a failed login is answered late, which slows down guessing.
+/// The delay before the response to a failed login, which slows down password guessing.
 pub(super) fn failed_login_delay(driver: &Driver) -> Duration {
     Duration::from_millis(driver.config().security.failed_login_delay_ms)
 }

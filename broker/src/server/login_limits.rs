@@ -1,7 +1,7 @@
 //! Limits for the connections that are logging in.
 //!
-//! Anybody can begin a login, and all that the broker knows of such a client is its address. So each resource of logins
-//! is shared out by address: a flood from one address delays and displaces only logins from there.
+//! Any client can begin a login, and the broker knows only its address. So the broker divides each login
+//! resource by address: a flood from one address delays and displaces only logins from there.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -14,7 +14,7 @@ use tokio::sync::{Notify, Semaphore, SemaphorePermit};
 const UNFINISHED_MIN: usize = 64;
 const UNFINISHED_MAX: usize = 4096;
 
-/// Large login messages that are read at the same time: in all, and from one address.
+/// The maximum number of large login messages being read at once: in all, and from one address.
 const LARGE_AT_ONCE: usize = 64;
 const LARGE_OF_ADDRESS: usize = 4;
 
@@ -36,11 +36,11 @@ struct Unfinished {
 #[derive(Default)]
 struct Address {
     turns: Arc<Turns>,
-    /// By the number of each login: what tells it that it has lost its place.
+    /// The logins by number, each with the signal that it has lost its place.
     logins: BTreeMap<u64, Arc<Notify>>,
 }
 
-/// What the logins of one address take turns at.
+/// The resources that the logins of one address use in turns.
 struct Turns {
     handshake: Semaphore,
     large: Semaphore,
@@ -74,8 +74,8 @@ impl Default for Turns {
 }
 
 impl Logins {
-    /// Gives a login its place, on a broker that takes `connections_max` connections. If no place is free, the address
-    /// with the most unfinished logins loses its oldest one.
+    /// Gives a login its place, on a broker that accepts `connections_max` connections. If no place is free,
+    /// the address with the most unfinished logins loses its oldest one.
     pub(super) fn begin(&self, ip: IpAddr, connections_max: usize) -> Place<'_> {
         let mut unfinished = self.unfinished();
         if unfinished.count >= (connections_max / 2).clamp(UNFINISHED_MIN, UNFINISHED_MAX) {
@@ -131,7 +131,7 @@ impl Place<'_> {
         self.lost.notified().await;
     }
 
-    /// Waits for the address's turn to have signatures and keys computed.
+    /// Waits for the address's turn to compute a handshake's signatures and keys.
     pub(super) async fn handshake(&self) -> Option<SemaphorePermit<'_>> {
         self.turns.handshake.acquire().await.ok()
     }

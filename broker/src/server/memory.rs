@@ -1,11 +1,11 @@
 //! The memory of requests: one budget for all connections. Bytes are charged when they arrive, not when a length
 //! announces them.
 //!
-//! A frame of up to [`LARGE`] bytes is charged to the budget. Of a larger one, only the first bytes are. Then it queues
-//! for the one *large slot*, whose holder needs no budget, so that two half-read giants never wait for each other. A
-//! smaller frame that is stuck half-read because the budget is used up queues for the slot as well: one connection can
-//! always go on. The last part of the budget is for small frames alone, so that heartbeats arrive while produced data
-//! fills the rest.
+//! A frame of up to [`LARGE`] bytes is charged to the budget. Of a larger one, only the first bytes are. Then
+//! it queues for the one *large slot*, whose holder needs no budget, so that two half-read large frames never
+//! wait for each other. A smaller frame that is stuck half-read because the budget is used up queues for the
+//! slot as well: one connection can always make progress. The last part of the budget is for small frames
+//! alone, so that heartbeats arrive while produced data fills the rest.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -22,7 +22,7 @@ pub(super) const LARGE_HEAD: usize = 64 << 10;
 /// Frames up to this size may use all of the budget.
 pub(super) const SMALL: usize = 16 << 10;
 
-/// The part of the budget that is for small frames alone: one in this many.
+/// The part of the budget that is reserved for small frames, as a divisor.
 const SMALL_SHARE: usize = 16;
 
 /// The budget and the large slot.
@@ -82,7 +82,7 @@ impl Memory {
         })
     }
 
-    /// Enters the queue for the large slot. `wake` is notified when the place becomes the slot.
+    /// Enters the queue for the large slot. `wake` is notified when this connection gets the slot.
     pub(super) fn queue(self: &Arc<Self>, wake: &Arc<Notify>) -> Place {
         let mut state = self.state();
         let ticket = state.next_ticket;

@@ -94,7 +94,7 @@ impl Timing {
         self.answered_us = self.begun_us;
     }
 
-    /// A Produce has got this far. Of several batches, the one that is written last counts.
+    /// Notes that a Produce has reached a stage. With several batches, the one that is written last counts.
     pub(super) fn reach(&mut self, stage: Stage, now: Instant) {
         match stage {
             Stage::Appended => self.appended_us = self.since(now),
@@ -112,7 +112,7 @@ impl Timing {
         self.row.map_or("", |row| SERVED[usize::from(row)].name)
     }
 
-    /// Microseconds in each of the [`PARTS`], for an answer that leaves `now`.
+    /// Microseconds in each of the [`PARTS`], for an answer that is sent `now`.
     pub(super) fn parts_us(&self, now: Instant) -> [u32; PARTS.len()] {
         // A stage that the request has not passed takes no time.
         let written_us = self.written_us.min(self.answered_us);

@@ -67,7 +67,7 @@ pub use crate::job::schemas::{SchemaName, SchemaUse};
 /// Pipes for the clients of a platform part. Each client has the rights that it has over the network.
 #[derive(Clone, Debug)]
 pub struct Visits {
-    /// For clients without a login; `None` if every listener asks for one.
+    /// For clients without a login; `None` if every listener requires one.
     pub anonymous: Option<Pipe>,
     /// For clients that log in by SASL; `None` if no listener offers it.
     pub users: Option<Pipe>,
@@ -141,7 +141,8 @@ impl Server {
     /// Never: every broker has a listener.
     pub fn pipe(&self) -> Pipe {
         let config = self.driver.config();
-        // The pipe uses the listener between brokers: other brokers give this one's address there.
+        // The pipe uses the listener between brokers: other brokers return this broker's address for that
+        // listener.
         let between = &config.cluster.between_brokers.name;
         let meeting = self
             .addresses
@@ -191,12 +192,12 @@ impl Server {
         let _ = self.driver.schemas.set(registry);
     }
 
-    /// What users may do, for platform parts.
+    /// The access rules, for platform parts.
     pub fn rights(&self) -> Rights {
         Rights(Arc::clone(&self.driver))
     }
 
-    /// Reads figures of the broker for as long as it runs.
+    /// An observer that reads the broker's metrics for as long as it runs.
     pub fn observer(&self) -> Observer {
         Observer::new(Arc::clone(&self.driver), Arc::clone(&self.gate))
     }
@@ -221,12 +222,13 @@ impl Server {
         self.driver.endings.counts()
     }
 
-    /// How many requests were not served, by the name of their API; `unknown` where the key is none of Kafka's.
+    /// How many requests were not served, by the name of their API; `unknown` where the key is not one of
+    /// Kafka's.
     pub fn refused_requests(&self) -> Vec<(&'static str, u64)> {
         self.driver.endings.refused()
     }
 
-    /// Waits until the broker cannot go on, and says why.
+    /// Waits until the broker has failed, and returns the reason.
     pub async fn failed(&self) -> String {
         match self.driver.ended().await {
             Err(why) => why,
@@ -235,10 +237,10 @@ impl Server {
         }
     }
 
-    /// Stops in good order: answers waiting requests, syncs and closes logs, ends connections.
+    /// Shuts down cleanly: answers waiting requests, syncs and closes logs, closes connections.
     ///
     /// # Errors
-    /// Why it did not stop in good order. The next start recovers the logs that were not closed.
+    /// Why the shutdown was not clean. The next start recovers the logs that were not closed.
     pub async fn stop(mut self) -> Result<(), String> {
         self.driver.stop();
         self.driver.ended().await?;

@@ -16,10 +16,11 @@ use super::meters::{Answered, Errors};
 use crate::config::BrokerConfig;
 use crate::node::survey::{Survey, Times, Unread};
 
-/// How long to wait for the disk to tell the age of lags. What comes later is part of the next look.
+/// How long an observation reads record timestamps from disk, for lags in time. The rest waits for the next
+/// observation.
 const READING: Duration = Duration::from_millis(200);
 
-/// Looks at a running broker from inside its process.
+/// Observes a running broker from inside its process.
 #[derive(Clone)]
 pub struct Observer {
     driver: Arc<Driver>,
@@ -39,7 +40,7 @@ struct Reading {
 /// How a broker is doing.
 #[derive(Default)]
 pub struct Figures {
-    /// What the core knows.
+    /// The core's part of the observation.
     pub survey: Survey,
     /// The time of the survey, in milliseconds since 1970.
     pub now_ms: i64,
@@ -47,13 +48,14 @@ pub struct Figures {
     pub answered: Vec<Answered>,
     /// Errors in their answers.
     pub errors: Vec<Errors>,
-    /// Requests that were not served, by the name of their API; `unknown` where the key is none of Kafka's.
+    /// Requests that were not served, by the name of their API; `unknown` where the key is not one of
+    /// Kafka's.
     pub refused: Vec<(&'static str, u64)>,
     /// The load of each client.
     pub clients: Vec<Client>,
     /// Open connections.
     pub connections: usize,
-    /// How many further connections would be accepted, and how many in all.
+    /// The number of connections that the broker would still accept, and their maximum.
     pub places: (usize, usize),
     /// Bytes of answers that their clients have not read yet.
     pub unsent_bytes: usize,
@@ -165,7 +167,7 @@ impl Observer {
 }
 
 impl Reading {
-    /// Takes over what the thread has read, if it finishes soon.
+    /// Collects the timestamps that the thread has read, if it finishes soon.
     async fn gather(&mut self) {
         let Some(more) = &mut self.more else { return };
         if let Ok(read) = timeout(2 * READING, more).await {

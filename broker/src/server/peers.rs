@@ -16,7 +16,7 @@ use crate::Event;
 use crate::config::NodeWays;
 use crate::peers::{Channel, PeerCall, PeerResponse};
 
-/// Most requests that wait for a connection. Further ones fail at once.
+/// The maximum number of requests that wait for a connection. Further ones fail at once.
 const WAITING_MAX: usize = 64;
 
 /// The broker's client id at other brokers.
@@ -29,11 +29,11 @@ const FRESH: Duration = Duration::from_secs(60);
 pub(super) struct Peers {
     lines: Mutex<BTreeMap<(BrokerId, Channel), mpsc::Sender<PeerCall>>>,
     doors: Mutex<Doors>,
-    /// Nodes that could not be reached, as the log already says.
+    /// Unreachable nodes that have already been logged.
     unreached: Mutex<BTreeSet<BrokerId>>,
 }
 
-/// How to secure streams to other nodes, by the settings and the files they name.
+/// How connections to other nodes are secured, from the settings and the files they name.
 #[derive(Clone)]
 struct Doors {
     ways: NodeWays,
@@ -54,7 +54,7 @@ impl Doors {
 }
 
 impl Peers {
-    /// Reads the keys and certificates that this node shows to others.
+    /// Reads the keys and certificates that this node presents to other nodes.
     ///
     /// # Errors
     /// The first invalid setting or file.
@@ -92,7 +92,8 @@ impl Peers {
         opened
     }
 
-    /// How to secure a stream now. If new keys do not fit, that is logged and the old ones stay in use.
+    /// The current security settings for a connection. If new keys are unusable, logs that and keeps the old
+    /// ones.
     pub(super) async fn door(&self, ways: &NodeWays, channel: Channel) -> Secured {
         let mut doors = lock(&self.doors).clone();
         if doors.ways != *ways || doors.read.elapsed() > FRESH {

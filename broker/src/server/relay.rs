@@ -36,14 +36,15 @@ const ANSWERING: Duration = Duration::from_secs(600);
 /// Longest time that an answer waits for memory.
 const CROWDED: Duration = Duration::from_secs(30);
 
-/// For all requests that wait for other brokers. These brokers may throttle a client for minutes, so the frames must not
-/// stay in the budget that other clients need.
+/// The budget for all requests that wait for other brokers. These brokers may throttle a client for minutes,
+/// so the frames must not stay in the budget that other clients need.
 static REQUESTS: Room = Room::new(128 << 20);
 
-/// For all answers, from their first byte until their clients have read them. It holds the longest one.
+/// The budget for all answers, from their first byte until their clients have read them. The largest possible
+/// answer fits.
 static ANSWERS: Room = Room::new(128 << 20);
 
-/// The first bytes of each frame do not count, so that heartbeats pass while records fill the room.
+/// The first bytes of each frame do not count, so that heartbeats pass while records fill the budget.
 const FREE_BYTES: usize = 1 << 10;
 
 /// A budget for frames. A frame counts until the last slice of it is dropped.
@@ -66,7 +67,8 @@ impl Room {
         Room(Semaphore::const_new(bytes))
     }
 
-    /// Counts a request; `None` if there is too little room. It is in memory already, so it cannot wait.
+    /// Charges a request to the budget; `None` if it does not fit. The request is in memory already, so it
+    /// cannot wait.
     fn keep(&'static self, frame: Bytes) -> Option<Bytes> {
         let _part = self.0.try_acquire_many(counted(frame.len())).ok()?;
         Some(Bytes::from_owner(Counted { frame, _part }))
@@ -110,7 +112,7 @@ struct Errand {
     answer: Answer,
 }
 
-/// What becomes of the answer to a request.
+/// How the relay handles the answer to a request.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Answer {
     /// There is none (acks=0).
@@ -223,7 +225,8 @@ impl Carrier {
                 // The client chooses how long an answer takes, and other clients may wait for this memory.
                 frame = Bytes::new();
             }
-            // A request that holds room must not wait for more: it might wait for itself, and all others behind it.
+            // A request that holds part of the budget must not wait for more: it might wait for itself, and
+            // block all later requests.
             let wait = if responses.is_empty() {
                 CROWDED
             } else {
@@ -271,7 +274,7 @@ mod tests {
 
     use super::*;
 
-    /// A frame with its length, of which so many bytes count.
+    /// A frame with its length field, of which `counted` bytes count against the budget.
     fn frame(counted: usize) -> Vec<u8> {
         let length = FREE_BYTES + counted;
         [

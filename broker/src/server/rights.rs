@@ -1,4 +1,4 @@
-//! [`Rights`]: what the access rules allow to users of platform parts, who have no connection of their own.
+//! [`Rights`]: the access rules for users of platform parts, which have no connection of their own.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use super::driver::Driver;
 pub struct Rights(pub(super) Arc<Driver>);
 
 impl Rights {
-    /// Whether a user may do this from an address. Without an authorizer, everybody may do everything.
+    /// Whether a user may do this from an address. Without an authorizer, every user may do everything.
     pub fn allow(
         &self,
         user: &str,

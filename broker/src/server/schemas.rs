@@ -13,19 +13,19 @@ use crate::{Event, JobDone};
 /// How long a producer waits for the registry: less than the 30 seconds after which clients give up.
 const WITHIN: Duration = Duration::from_secs(10);
 
-/// What a [`SchemaRegistry`] answers.
+/// The result of a [`SchemaRegistry`] check.
 pub type Verdicts<'a> = Pin<Box<dyn Future<Output = Result<Vec<Option<String>>, String>> + Send + 'a>>;
 
 /// Knows which schemas are registered. Called for every Produce to a topic that accepts only those.
 pub trait SchemaRegistry: Send + Sync {
-    /// For each use, in the same order: `None` if the schema is registered, otherwise what is wrong.
+    /// For each use, in the same order: `None` if the schema is registered, otherwise the error message.
     ///
     /// # Errors
     /// Why the schemas cannot be read at the moment.
     fn judge(&self, uses: Vec<SchemaUse>) -> Verdicts<'_>;
 }
 
-/// Brings the result of a job to the core, and asks the registry first if that is necessary.
+/// Passes the result of a job to the core, and asks the registry first if that is necessary.
 pub(super) fn bring(driver: &Arc<Driver>, done: JobDone) {
     let mut prepared = match done {
         JobDone::Prepared(prepared) => prepared,

@@ -40,17 +40,18 @@ const FRAME_PROGRESS: Duration = Duration::from_secs(30);
 /// Longest time in which a client may read nothing of its answers.
 const ANSWER_PROGRESS: Duration = Duration::from_secs(60);
 
-/// Slowest pace of a frame while others wait for memory or the slot that it holds, and the time before the pace counts.
+/// The minimum rate at which a frame must arrive while other connections wait for its memory or slot, and the
+/// grace period before that rate applies.
 const LARGE_PACE_PER_SECOND: f64 = 65536.0;
 const LARGE_GRACE: Duration = Duration::from_secs(1);
 
-/// Most bytes of requests that are read while an earlier one has to be answered first.
+/// The maximum bytes of requests that the connection reads while an earlier request must be answered first.
 const READ_AHEAD: usize = 64 << 10;
 
-/// Most bytes of answers that are gathered for one write. While more wait, no further request begins.
+/// The maximum bytes of answers in one write. While more wait, no further request begins.
 const GATHER: usize = 64 << 10;
 
-/// Turns of the loop before other tasks of the thread get theirs.
+/// The number of loop iterations before the task yields to other tasks.
 const TURNS: usize = 64;
 
 pub(super) struct Session {
@@ -75,35 +76,37 @@ pub(super) struct Session {
     is_for_nodes: bool,
     /// Set for a client that reaches other brokers only through this one.
     relay: Option<Box<Relay>>,
-    /// The other end, until its first request: it may be a broker that relays for a client.
+    /// The peer's connection details, until its first request shows whether it is a broker that relays for a
+    /// client.
     opener: Option<Box<ConnectionInfo>>,
     /// The counters of its client, once it has sent a request.
     client: Option<Share>,
-    /// Name and version of the client's library, once it has told them.
+    /// Name and version of the client's library, once it has sent them.
     software: Option<Box<str>>,
-    /// The core has just got a piece of a long request: other tasks get their turn now.
+    /// The core has just received a piece of a long request, so the task yields now.
     is_long: bool,
     /// The limit that the connection exceeds: it may only send [`GUEST_APIS`].
     beyond: Option<Ending>,
     /// Why the connection ends, once it does. No further request is read; those underway are answered first.
     ending: Option<Ending>,
     last_activity: Instant,
-    /// How long it has kept its thread busy since the previous request.
+    /// How long the connection has kept its thread busy since the previous request.
     busy: Duration,
     /// When the latest bytes of the incomplete frame arrived, or when `ending` was set.
     frame_progress: Instant,
     answer_progress: Instant,
     /// Some of its answers wait in [`Unsent`](super::answers::Unsent).
     holds_answers: bool,
-    /// Since when others wait for memory that the incomplete frame holds, and how much of it had arrived by then.
+    /// The time since which other connections have waited for the incomplete frame's memory, and the bytes
+    /// that had arrived by then.
     pace: Option<(Instant, usize)>,
 }
 
-/// A request whose answer has not left: the memory that it holds, and its times.
+/// A request whose answer is not sent yet: the memory that it holds, and its times.
 struct Underway {
     charge: Charge,
     timing: Timing,
-    /// What its span would say; `None` while traces are off.
+    /// The attributes for its span; `None` while traces are off.
     subject: Option<Box<Subject>>,
     /// It may take long: see [`SlowTurns`].
     is_slow: bool,
@@ -153,7 +156,7 @@ pub(super) async fn serve(
     }
     session.is_for_nodes = driver.config().cluster.is_for_nodes(&listener);
     (session.listener, session.renewal, session.software) = (listener, renewal, software.flatten());
-    // On drop, so that the core hears of the end even if the task is aborted or panics.
+    // On drop, so that the core learns of the disconnect even if the task is aborted or panics.
     let _goodbye = Goodbye {
         driver: Arc::clone(&driver),
         id,
@@ -247,7 +250,7 @@ impl Session {
         self.underway.iter().any(|underway| underway.is_slow)
     }
 
-    /// Takes up to so many turns, until there is nothing to do without waiting.
+    /// Runs up to `most` iterations, until nothing is possible without waiting.
     fn turns(&mut self, most: usize) -> Result<Wants, Ending> {
         let began = Instant::now();
         let (is_slow, mut wants) = (self.is_slow(), Ok(Wants::Again));
@@ -288,7 +291,7 @@ impl Session {
         if progress { Ok(Wants::Again) } else { self.read() }
     }
 
-    /// Counts the answers that the socket did not take in a budget of all connections.
+    /// Charges the answers that the socket did not accept to the budget of all connections.
     fn hold_answers(&mut self, written: usize) -> Result<(), Ending> {
         let unsent = &self.driver.unsent;
         if self.writer.waiting() == 0 {
@@ -311,7 +314,7 @@ impl Session {
         self.frame_progress = Instant::now();
     }
 
-    /// Whether everything is answered that has to be before the end.
+    /// Whether all requests that need an answer before the connection closes have one.
     fn is_done(&self) -> bool {
         match self.ending {
             // The client sends nothing more but still waits for its answers.
@@ -476,7 +479,8 @@ impl Session {
         progress
     }
 
-    /// Whether this is the first frame of a broker that relays. If so, the connection is its client's from now on.
+    /// Whether this is the first frame of a broker that relays. If so, the connection acts for the relayed
+    /// client from now on.
     fn take_introduction(&mut self, frame: &Bytes) -> bool {
         let (driver, opener) = (&self.driver, self.opener.take());
         let client =
@@ -551,14 +555,14 @@ impl Session {
         self.order.next_is_produce() && self.driver.must_wait_for_lanes(self.lanes, wake)
     }
 
-    /// Whether enough was read behind a request that may take long to answer (a Fetch): a client that pipelines must
-    /// not hold much memory for that time.
+    /// Whether the connection has read its limit of requests after one that may take long to answer (a
+    /// Fetch). A client that pipelines must not hold much memory for that time.
     fn has_read_ahead(&self) -> bool {
         self.order.is_blocked() && (self.order.waiting_bytes() >= READ_AHEAD || self.reader.is_amid_large())
     }
 
-    /// How long a quota stops the connection from being read. A frame that has begun is still read, and charged:
-    /// half-read, it would keep memory from others.
+    /// How long a quota mutes the connection. A frame that has begun is still read and charged, because a
+    /// half-read frame would keep memory from other connections.
     fn held_for(&self) -> Option<Duration> {
         match self.reader.has_begun() {
             true => None,
@@ -647,7 +651,7 @@ impl Session {
             deadline = deadline.min(self.frame_progress + FRAME_PROGRESS);
         } else if self.reader.is_amid_frame() && wants == Wants::Readable {
             deadline = deadline.min(self.frame_progress + FRAME_PROGRESS);
-            // Looks again soon: others may begin to wait for the memory that the frame holds.
+            // Checks again soon: other connections may begin to wait for the memory that the frame holds.
             let look = if self.pace.is_some() {
                 LARGE_GRACE / 4
             } else {
@@ -687,8 +691,8 @@ impl Session {
         Ok(())
     }
 
-    /// Ends the connection if its frame arrives too slowly while others wait for the memory it holds. While the broker
-    /// does not read, the pace does not count.
+    /// Closes the connection if its frame arrives too slowly while other connections wait for the memory it
+    /// holds. Time in which the broker does not read is not counted.
     fn check_pace(&mut self, wants: Wants, now: Instant) -> Result<(), Ending> {
         if wants != Wants::Readable || !self.reader.delays_others() {
             self.pace = None;

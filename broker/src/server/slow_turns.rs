@@ -1,15 +1,15 @@
-//! Large requests keep their thread busy for tens of milliseconds: to decode them, to handle them, to encode their
-//! answers. They do that away from the threads that serve all connections.
+//! Large requests keep their thread busy for tens of milliseconds: to decode them, to handle them, to encode
+//! their answers. The broker does that work outside the threads that serve all connections.
 //!
-//! Idle threads do not make up for a busy one: tokio's worker that has just asked the system which sockets are ready
-//! runs its task first, and until then no other worker asks again.
+//! Idle threads do not make up for a busy one: the tokio worker that has just polled the sockets runs its
+//! task first, and until it finishes no other worker polls them.
 
 use tokio::sync::Semaphore;
 
 use super::memory::{LARGE, SMALL};
 use crate::connection;
 
-/// Places for large requests: half as many as there are processors. Others wait for their turn, in order.
+/// Permits for large requests: half as many as there are processors. Further requests wait in order.
 pub(super) struct SlowTurns {
     places: Semaphore,
 }
@@ -27,8 +27,8 @@ impl SlowTurns {
         std::thread::available_parallelism().map_or(1, |processors| processors.get().div_ceil(2))
     }
 
-    /// Whether a request (its frame without the length) may take long. Bytes of records take little time, and one Produce
-    /// of more than [`LARGE`] bytes is read at a time.
+    /// Whether a request (its frame without the length) may take long. A Produce counts only above [`LARGE`]
+    /// bytes: record bytes take little time, and the broker reads only one such request at a time.
     pub fn are_for(frame: &[u8]) -> bool {
         match connection::is_produce(frame) {
             true => frame.len() > LARGE,
@@ -36,7 +36,8 @@ impl SlowTurns {
         }
     }
 
-    /// Waits for a place, then calls `turn`. Meanwhile another thread serves this thread's other connections.
+    /// Waits for a permit, then calls `turn`. Meanwhile another thread serves this thread's other
+    /// connections.
     pub async fn run<T>(&self, turn: impl FnOnce() -> T) -> T {
         // No error: the semaphore is never closed.
         let _place = self.places.acquire().await;

@@ -8,7 +8,7 @@ use tokio::net::{TcpStream, UnixStream};
 
 use super::tls::TlsSocket;
 
-/// A stream of bytes that says when it is ready and never blocks.
+/// A non-blocking byte stream that signals when it is ready.
 pub(super) enum Socket {
     /// From the network.
     Tcp(TcpStream),
@@ -46,8 +46,8 @@ impl Socket {
         }
     }
 
-    /// Writes as much as the stream takes; `WouldBlock` if it takes nothing, or not yet all bytes of the latest call.
-    /// Then the next call has to begin with the same bytes.
+    /// Writes as much as the stream accepts. Returns `WouldBlock` if it accepts nothing, or has not yet sent
+    /// all bytes of the previous call; the next call must then begin with the same bytes.
     pub(super) fn try_write_vectored(&mut self, parts: &[IoSlice<'_>]) -> io::Result<usize> {
         match self {
             Socket::Tcp(stream) => stream.try_write_vectored(parts),
@@ -56,15 +56,16 @@ impl Socket {
         }
     }
 
-    /// Sends TCP's acknowledgement of what was read at once. The kernel would wait up to 40 ms for an answer to carry it,
-    /// while a client with Nagle's algorithm holds the rest of its request back until it comes.
+    /// Acknowledges the received bytes at once (TCP_QUICKACK). Otherwise the kernel waits up to 40 ms for an
+    /// answer to carry the ACK, while a client with Nagle's algorithm holds back the rest of its request
+    /// until the ACK arrives.
     pub(super) fn acknowledge(&self) {
         let stream = match self {
             Socket::Tcp(stream) => stream,
             Socket::Tls(socket) => socket.stream(),
             Socket::Pipe(_) => return,
         };
-        // If the connection is broken, the next read says so.
+        // If the connection is broken, the next read reports it.
         #[cfg(target_os = "linux")]
         let _ = stream.set_quickack(true);
     }
@@ -77,7 +78,8 @@ impl Socket {
     }
 }
 
-/// A read that does not fill the buffer has emptied the socket. Telling tokio so saves the read that would find nothing.
+/// A read that does not fill the buffer has emptied the socket. Clearing tokio's readiness saves a read that
+/// would find nothing.
 fn read_all_there_is(stream: &TcpStream, buffer: &mut [u8]) -> io::Result<usize> {
     let mut all = None;
     let read = stream.try_io(Interest::READABLE, || match stream.try_read(buffer)? {

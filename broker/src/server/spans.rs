@@ -1,7 +1,8 @@
 //! Chooses the requests that are traced, and keeps their spans until an exporter takes them.
 //!
-//! The choice is made when the answer leaves, so that every slow request can have a span. No request waits for the
-//! exporter: a span that finds the queue full is counted and dropped. This module knows no format of traces.
+//! The broker chooses when it sends the answer, so that every slow request can have a span. No request waits
+//! for the exporter: a span that finds the queue full is counted and dropped. This module knows no format of
+//! traces.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -51,7 +52,7 @@ pub struct Spans {
 pub struct Span {
     /// Kafka's name of the API.
     pub api: &'static str,
-    /// What the request and its answer said.
+    /// The attributes from the request and its answer.
     pub subject: Subject,
     /// The client id, shortened.
     pub client_id: String,
@@ -67,7 +68,7 @@ pub struct Span {
     pub parts_us: [u32; PARTS.len()],
 }
 
-/// What a span has of a request and its answer. Keys, values and secrets are not part of it.
+/// A span's attributes from a request and its answer. Keys, values and secrets are not part of it.
 #[derive(Clone, Debug, Default)]
 pub struct Subject {
     /// The version of the API.
@@ -104,7 +105,7 @@ impl Spans {
         spans
     }
 
-    /// Takes over the settings that can change while the broker runs.
+    /// Applies the settings that can change while the broker runs.
     pub(super) fn configure(&self, config: &TraceConfig) {
         self.threshold
             .store((config.ratio * 2f64.powi(32)) as u64, Relaxed);
@@ -112,7 +113,7 @@ impl Spans {
         self.slow_us.store(slow_us, Relaxed);
     }
 
-    /// Reads what a span would need of a request; `None` while traces are off.
+    /// Extracts a span's attributes from a request; `None` while traces are off.
     pub(super) fn subject(&self, inbound: &Inbound) -> Option<Box<Subject>> {
         self.is_on.then(|| Box::new(Subject::of(inbound)))
     }

@@ -14,10 +14,10 @@ use tokio::net::TcpStream;
 use super::closing::Ending;
 use super::login_limits::Place;
 
-/// Most bytes that are encrypted before the socket has taken them.
+/// The maximum number of bytes that are encrypted before the socket accepts them.
 const PIECE: usize = 64 << 10;
 
-/// Most bytes that are read from the socket at once. rustls itself reads 4 KiB at a time.
+/// The maximum number of bytes read from the socket at once. rustls itself reads 4 KiB at a time.
 const READ_BYTES: usize = 32 << 10;
 
 /// A socket that speaks TLS.
@@ -140,7 +140,8 @@ impl TlsSocket {
                 Err(error) if is_for_later(&error) => {}
                 Err(error) => return Err(error),
             }
-            // The session waits until the socket is readable. So only a read with nothing unread may tell tokio that it is not.
+            // The session waits until the socket is readable. So read from the socket, which may clear
+            // tokio's readiness, only when no buffered bytes remain.
             if self.unread.is_empty() {
                 let mut read = Vec::with_capacity(READ_BYTES);
                 self.stream.try_read_buf(&mut read)?;
@@ -154,7 +155,8 @@ impl TlsSocket {
             self.tls
                 .process_new_packets()
                 .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
-            // rustls may have an answer of its own, as to a key update. It leaves now or with the next write.
+            // rustls may have a message of its own to send, such as the reply to a key update. It is sent now
+            // or with the next write.
             self.send()?;
         }
     }

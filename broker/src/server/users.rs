@@ -20,7 +20,7 @@ impl Accounts for Users<'_> {
     fn has_password(&self, name: &str, password: &str) -> bool {
         let users = self.config.sasl.get(self.listener).map(|sasl| &sasl.plain_users);
         let known = users.and_then(|users| users.get(name));
-        // Also compares for an unknown user, so that the time does not tell which users exist.
+        // Also compares for an unknown user, so that the timing does not reveal which users exist.
         let is_right = known.unwrap_or(&Secret::default()).is(password);
         is_right && known.is_some()
     }
