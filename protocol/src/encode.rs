@@ -108,7 +108,7 @@ impl Encoder {
         }
     }
 
-    /// Writes the length of everything behind the first four bytes into those, which were reserved for it.
+    /// Writes the frame's length into the four bytes reserved at its start.
     pub(crate) fn set_frame_length(&mut self) -> Result<(), EncodeError> {
         let length = self.len() - 4;
         let value = i32::try_from(length).map_err(|_| EncodeError::Length { length })?;

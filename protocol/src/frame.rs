@@ -34,7 +34,7 @@ impl RequestHeader {
     /// Decodes a header with a known API key.
     ///
     /// # Errors
-    /// [`DecodeError::Key`] if the API key is unknown: then the beginning of the body is unknown too.
+    /// [`DecodeError::Key`] if the API key is unknown: without it, the header's length is unknown.
     pub fn decode(input: &mut Decoder) -> Result<RequestHeader, DecodeError> {
         let mut peek = input.clone();
         let (key, version) = (peek.i16()?, peek.i16()?);

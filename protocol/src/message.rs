@@ -16,7 +16,7 @@ pub trait Message: Default + Sized {
     /// The message's schema, for documentation, checks and tools.
     const SCHEMA: &'static Schema;
 
-    /// Decodes the message in a version. Bytes behind it stay in the decoder.
+    /// Decodes the message in a version. Bytes after it stay in the decoder.
     ///
     /// # Errors
     /// If the bytes are invalid, or the message has no such version.

@@ -26,8 +26,8 @@ impl Str {
         Str(Bytes::from_static(text.as_bytes()))
     }
 
-    /// Makes text from bytes. Like in Java, invalid UTF-8 becomes `U+FFFD`, so that clients with Latin-1 names can be
-    /// served.
+    /// Makes text from bytes. As in Java, invalid UTF-8 becomes `U+FFFD`, so that clients with Latin-1 names
+    /// can be served.
     pub fn from_utf8_lossy(bytes: Bytes) -> Str {
         match String::from_utf8_lossy(&bytes) {
             std::borrow::Cow::Borrowed(_) => Str(bytes),

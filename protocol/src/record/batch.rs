@@ -98,7 +98,7 @@ impl Batch {
         whole.freeze()
     }
 
-    /// Copies the batch into memory of its own: a small batch must not keep the large frame that it arrived in.
+    /// Copies the batch into its own buffer: a small batch must not keep the large frame that it arrived in.
     pub fn detached(&self) -> Batch {
         let whole = self.to_bytes();
         Batch {

@@ -21,7 +21,7 @@ pub enum ControlRecord {
         /// The epoch of the transaction coordinator that wrote it; markers with older epochs are refused.
         coordinator_epoch: i32,
     },
-    /// A type without a meaning for a partition's log.
+    /// A type that has no meaning in a partition's log.
     Other {
         /// The type's number.
         kind: i16,

@@ -1,4 +1,4 @@
-//! Errors of batches, of their records, and of what producers send.
+//! Errors of batches, of their records, and of the data that producers send.
 
 use thiserror::Error;
 
@@ -54,7 +54,7 @@ pub enum RecordsError {
     Malformed {
         /// The index of the record in the batch.
         index: i32,
-        /// What is wrong with it.
+        /// A description of the defect.
         what: &'static str,
     },
     /// The data ends before the header's record count is reached.
@@ -86,7 +86,7 @@ pub enum RecordsError {
 /// Why a producer's data is refused. Kafka's error code is in brackets.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum ProducedError {
-    /// The data is no batch, or was damaged on its way (CORRUPT_MESSAGE).
+    /// The data is not a batch, or was damaged in transit (CORRUPT_MESSAGE).
     #[error(transparent)]
     Batch(#[from] BatchError),
     /// There are no records (INVALID_RECORD).

@@ -32,7 +32,7 @@ pub(super) struct Inflate {
     /// The size of all pieces so far.
     inflated_bytes: usize,
     decoder: Decoder,
-    /// The piece is in `buffer[at..end]`, without what was read of it.
+    /// The unread part of the piece is `buffer[at..end]`.
     buffer: Vec<u8>,
     at: usize,
     end: usize,
@@ -125,7 +125,7 @@ impl Inflate {
         }
     }
 
-    /// What was not read yet of the present piece.
+    /// The unread part of the current piece.
     pub(super) fn rest(&self) -> &[u8] {
         &self.buffer[self.at..self.end]
     }
@@ -151,7 +151,7 @@ impl Drop for Inflate {
     }
 }
 
-/// The first `length` bytes of a buffer, which grows if necessary. What it has already is not zeroed again.
+/// The first `length` bytes of a buffer, which grows if necessary. Existing bytes are not zeroed again.
 pub(super) fn grow(buffer: &mut Vec<u8>, length: usize) -> &mut [u8] {
     if buffer.len() < length {
         buffer.resize(length, 0);
@@ -231,7 +231,8 @@ impl SnappyBlocks {
             if claimed > left_bytes {
                 return Err(Refusal::TooLarge);
             }
-            // Three bytes copy at most 64, so a larger declared size is false. Check that before allocating memory.
+            // Three compressed bytes inflate to at most 64, so a larger declared size is wrong. Check that
+            // before allocating memory.
             if claimed / 32 > compressed.len() {
                 return Err("the block is too short for the length it claims".into());
             }

@@ -290,7 +290,7 @@ impl Walk {
         RecordsError::Malformed { index, what }
     }
 
-    /// Checks a record that goes beyond the present piece, or finds out what is wrong with it.
+    /// Checks a record that extends beyond the current piece, or finds its defect.
     fn next_record(&mut self) -> Result<(), ProducedError> {
         if !self.fill(1)? {
             let (declared, found) = (self.records.declared, self.records.index);

@@ -10,7 +10,8 @@ use super::inflate::Inflate;
 pub(super) enum Source {
     /// Uncompressed records in the batch.
     Plain { body: Bytes, at: usize },
-    /// Compressed records. They are read where they were inflated, except for one that goes beyond its piece.
+    /// Compressed records. They are read in the inflate buffer; only a record that extends beyond its piece
+    /// is copied.
     Inflated {
         inflate: Inflate,
         /// Bytes before the rest of the present piece; the part before `at` was read already.

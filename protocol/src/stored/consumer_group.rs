@@ -24,7 +24,8 @@ pub struct ConsumerGroupMetadataValue {
     pub metadata_hash: i64,
 }
 
-/// Names the topics of a group, as of Kafka 4.0; later ones write the hash instead and remove these.
+/// The key of a group's topic metadata in Kafka 4.0; later versions write the hash instead and remove these
+/// records.
 #[derive(Clone, Debug, PartialEq, Message)]
 #[message(kind = "data", key = 4, versions = "0")]
 pub struct ConsumerGroupPartitionMetadataKey {
@@ -139,7 +140,7 @@ pub struct ConsumerGroupTargetAssignmentMetadataValue {
     pub assignment_timestamp: i64,
 }
 
-/// Names what a member is to have.
+/// The key of a member's target assignment.
 #[derive(Clone, Debug, PartialEq, Message)]
 #[message(kind = "data", key = 7, versions = "0")]
 pub struct ConsumerGroupTargetAssignmentMemberKey {
@@ -149,7 +150,7 @@ pub struct ConsumerGroupTargetAssignmentMemberKey {
     pub member_id: Str,
 }
 
-/// What a member is to have.
+/// A member's target assignment.
 #[derive(Clone, Debug, PartialEq, Message)]
 #[message(kind = "data", key = 7, versions = "0", flexible = "0+")]
 pub struct ConsumerGroupTargetAssignmentMemberValue {
@@ -166,7 +167,7 @@ pub struct TopicPartition {
     pub partitions: Vec<i32>,
 }
 
-/// Names what a member has.
+/// The key of a member's current assignment.
 #[derive(Clone, Debug, PartialEq, Message)]
 #[message(kind = "data", key = 8, versions = "0")]
 pub struct ConsumerGroupCurrentMemberAssignmentKey {
@@ -176,13 +177,13 @@ pub struct ConsumerGroupCurrentMemberAssignmentKey {
     pub member_id: Str,
 }
 
-/// What a member has.
+/// A member's current assignment.
 #[derive(Clone, Debug, PartialEq, Message)]
 #[message(kind = "data", key = 8, versions = "0", flexible = "0+")]
 pub struct ConsumerGroupCurrentMemberAssignmentValue {
     /// The epoch that it is in.
     pub member_epoch: i32,
-    /// The epoch that it was in before, in case that the answer was lost.
+    /// Its previous epoch, in case the response with the current one was lost.
     pub previous_member_epoch: i32,
     /// 0 stable, 1 gives up partitions, 2 waits for others to give up theirs, 127 unknown.
     pub state: i8,
@@ -192,7 +193,7 @@ pub struct ConsumerGroupCurrentMemberAssignmentValue {
     pub partitions_pending_revocation: Vec<TopicPartitions>,
 }
 
-/// Partitions of a topic, with the epochs since when the member has them.
+/// Partitions of a topic, with the epochs in which the member got them.
 #[derive(Clone, Debug, PartialEq, Struct)]
 pub struct TopicPartitions {
     /// The topic.
@@ -214,7 +215,7 @@ pub struct ConsumerGroupRegularExpressionKey {
     pub regular_expression: Str,
 }
 
-/// What a regular expression matches.
+/// The topics that a regular expression matches.
 #[derive(Clone, Debug, PartialEq, Message)]
 #[message(kind = "data", key = 16, versions = "0", flexible = "0+")]
 pub struct ConsumerGroupRegularExpressionValue {

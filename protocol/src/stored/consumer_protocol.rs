@@ -7,7 +7,7 @@ use bytes::Bytes;
 use crate::Str;
 use crate::derive::{Message, Struct};
 
-/// What a consumer wants to read.
+/// A consumer's subscription.
 #[derive(Clone, Debug, PartialEq, Message)]
 #[message(kind = "data", versions = "0-3")]
 pub struct ConsumerProtocolSubscription {
@@ -16,10 +16,10 @@ pub struct ConsumerProtocolSubscription {
     /// Data of the assignor.
     #[field(nullable = "0+", default = "null")]
     pub user_data: Option<Bytes>,
-    /// What the consumer holds at present (KIP-429).
+    /// The partitions that the consumer currently owns (KIP-429).
     #[field(versions = "1+", ignorable)]
     pub owned_partitions: Vec<TopicPartition>,
-    /// Generation in which it got that, -1 when unknown (KIP-792).
+    /// The generation in which it got them, -1 when unknown (KIP-792).
     #[field(versions = "2+", default = "-1", ignorable)]
     pub generation_id: i32,
     /// Its rack (KIP-881).
@@ -27,7 +27,7 @@ pub struct ConsumerProtocolSubscription {
     pub rack_id: Option<Str>,
 }
 
-/// What a consumer is to read.
+/// A consumer's assignment.
 #[derive(Clone, Debug, PartialEq, Message)]
 #[message(kind = "data", versions = "0-3")]
 pub struct ConsumerProtocolAssignment {

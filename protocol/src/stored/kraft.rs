@@ -141,7 +141,7 @@ pub struct ConfigRecord {
     pub value: Option<Str>,
 }
 
-/// A partition was changed. What is null, or at its default, stays.
+/// A partition was changed. Fields that are null, or at their default, are unchanged.
 #[derive(Clone, Debug, PartialEq, Message)]
 #[message(kind = "data", key = 5, versions = "0-2", flexible = "0+")]
 pub struct PartitionChangeRecord {
@@ -237,9 +237,9 @@ pub struct UserScramCredentialRecord {
     pub mechanism: i8,
     /// Random bytes.
     pub salt: Bytes,
-    /// What a client's proof is checked against.
+    /// The key against which the server checks a client's proof.
     pub stored_key: Bytes,
-    /// What the server signs with.
+    /// The key with which the server signs.
     pub server_key: Bytes,
     /// Rounds of hashing.
     pub iterations: i32,
@@ -259,7 +259,7 @@ pub struct FeatureLevelRecord {
 #[derive(Clone, Debug, PartialEq, Message)]
 #[message(kind = "data", key = 14, versions = "0", flexible = "0+")]
 pub struct ClientQuotaRecord {
-    /// Whose quota: components such as a user and one of its client ids.
+    /// The quota's entity: components such as a user and one of its client ids.
     pub entity: Vec<EntityData>,
     /// Such as `producer_byte_rate`.
     pub key: Str,
@@ -292,7 +292,7 @@ pub struct ProducerIdsRecord {
     pub next_producer_id: i64,
 }
 
-/// A broker's state was changed. What is at its default stays.
+/// A broker's state was changed. Fields at their default are unchanged.
 #[derive(Clone, Debug, PartialEq, Message)]
 #[message(kind = "data", key = 17, versions = "0-3", flexible = "0+")]
 pub struct BrokerRegistrationChangeRecord {

@@ -1,15 +1,15 @@
 //! `__consumer_offsets`: committed offsets and classic groups.
 //!
-//! A key begins with an int16 that says what it is (the schema's `key`), a value with an int16 that is its
-//! version. A record without a value is a tombstone. The schemas of the other group types
-//! are in `consumer_group`, `share_group` and `streams_group`. (Kafka: `GroupCoordinatorRecordHelpers`.)
+//! A key begins with an int16 that is its type (the schema's `key`), a value with an int16 that is its
+//! version. A record without a value is a tombstone. The schemas of the other group types are in
+//! `consumer_group`, `share_group` and `streams_group`. (Kafka: `GroupCoordinatorRecordHelpers`.)
 
 use bytes::Bytes;
 
 use crate::derive::{Message, Struct};
 use crate::{Str, Uuid};
 
-/// Names a committed offset, in the first days of `__consumer_offsets`. Read, never written.
+/// The key of a committed offset, in the oldest format of `__consumer_offsets`. Read, never written.
 #[derive(Clone, Debug, PartialEq, Message)]
 #[message(kind = "data", key = 0, versions = "0")]
 pub struct LegacyOffsetCommitKey {
@@ -21,7 +21,7 @@ pub struct LegacyOffsetCommitKey {
     pub partition: i32,
 }
 
-/// A committed offset, in the first days of `__consumer_offsets`.
+/// A committed offset, in the oldest format of `__consumer_offsets`.
 #[derive(Clone, Debug, PartialEq, Message)]
 #[message(kind = "data", key = 0, versions = "0")]
 pub struct LegacyOffsetCommitValue {
@@ -62,7 +62,7 @@ pub struct OffsetCommitValue {
     /// When it expires, in milliseconds since 1970; -1 for the broker's retention.
     #[field(versions = "1", default = "-1", ignorable)]
     pub expire_timestamp: i64,
-    /// The topic's id, zero when unknown: an offset of a topic of the same name made anew is stale.
+    /// The topic's id, zero when unknown: the offset is stale if the topic was recreated under the same name.
     #[field(versions = "4+", tag = 0, tagged = "4+", ignorable)]
     pub topic_id: Uuid,
 }
@@ -83,13 +83,13 @@ pub struct GroupMetadataValue {
     pub protocol_type: Str,
     /// The generation.
     pub generation: i32,
-    /// The way of assigning; null for an empty group.
+    /// The chosen protocol (the assignor); null for an empty group.
     #[field(nullable = "0+")]
     pub protocol: Option<Str>,
     /// Member id of the leader; null for an empty group.
     #[field(nullable = "0+")]
     pub leader: Option<Str>,
-    /// Since when the group is in its state, in milliseconds since 1970; -1 when unknown.
+    /// When the group entered its state, in milliseconds since 1970; -1 when unknown.
     #[field(versions = "2+", default = "-1", ignorable)]
     pub current_state_timestamp: i64,
     /// The members; empty for an empty group.
@@ -115,6 +115,6 @@ pub struct MemberMetadata {
     pub session_timeout: i32,
     /// Its metadata from JoinGroup, for the chosen protocol.
     pub subscription: Bytes,
-    /// What it got with SyncGroup.
+    /// Its assignment from SyncGroup.
     pub assignment: Bytes,
 }

@@ -34,7 +34,8 @@ pub struct ProducerEntry {
     pub current_txn_first_offset: i64,
 }
 
-/// An entry of a `.txnindex` file, all of 34 bytes with the int16 version before it. (Kafka: `TransactionIndex`.)
+/// An entry of a `.txnindex` file, 34 bytes including the int16 version before it. (Kafka:
+/// `TransactionIndex`.)
 #[derive(Clone, Debug, PartialEq, Message)]
 #[message(kind = "data", versions = "0")]
 pub struct AbortedTxn {

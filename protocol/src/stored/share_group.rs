@@ -65,7 +65,7 @@ pub struct ShareGroupTargetAssignmentMetadataValue {
     pub assignment_timestamp: i64,
 }
 
-/// Names what a member is to read.
+/// The key of a member's target assignment.
 #[derive(Clone, Debug, PartialEq, Message)]
 #[message(kind = "data", key = 13, versions = "0")]
 pub struct ShareGroupTargetAssignmentMemberKey {
@@ -75,7 +75,7 @@ pub struct ShareGroupTargetAssignmentMemberKey {
     pub member_id: Str,
 }
 
-/// What a member is to read.
+/// A member's target assignment.
 #[derive(Clone, Debug, PartialEq, Message)]
 #[message(kind = "data", key = 13, versions = "0", flexible = "0+")]
 pub struct ShareGroupTargetAssignmentMemberValue {
@@ -92,7 +92,7 @@ pub struct TopicPartitions {
     pub partitions: Vec<i32>,
 }
 
-/// Names what a member reads.
+/// The key of a member's current assignment.
 #[derive(Clone, Debug, PartialEq, Message)]
 #[message(kind = "data", key = 14, versions = "0")]
 pub struct ShareGroupCurrentMemberAssignmentKey {
@@ -102,7 +102,7 @@ pub struct ShareGroupCurrentMemberAssignmentKey {
     pub member_id: Str,
 }
 
-/// What a member reads.
+/// A member's current assignment.
 #[derive(Clone, Debug, PartialEq, Message)]
 #[message(kind = "data", key = 14, versions = "0", flexible = "0+")]
 pub struct ShareGroupCurrentMemberAssignmentValue {
@@ -116,7 +116,7 @@ pub struct ShareGroupCurrentMemberAssignmentValue {
     pub assigned_partitions: Vec<TopicPartitions>,
 }
 
-/// Names what the share coordinator knows of a group.
+/// The key of a group's state partition metadata.
 #[derive(Clone, Debug, PartialEq, Message)]
 #[message(kind = "data", key = 15, versions = "0")]
 pub struct ShareGroupStatePartitionMetadataKey {
@@ -124,7 +124,7 @@ pub struct ShareGroupStatePartitionMetadataKey {
     pub group_id: Str,
 }
 
-/// What the share coordinator knows of a group.
+/// The partitions for which the share coordinator holds a group's state.
 #[derive(Clone, Debug, PartialEq, Message)]
 #[message(kind = "data", key = 15, versions = "0", flexible = "0+")]
 pub struct ShareGroupStatePartitionMetadataValue {
@@ -132,7 +132,7 @@ pub struct ShareGroupStatePartitionMetadataValue {
     pub initializing_topics: Vec<TopicPartitionsInfo>,
     /// Partitions that it keeps state of.
     pub initialized_topics: Vec<TopicPartitionsInfo>,
-    /// Topics that it is being told to forget.
+    /// Topics whose share state is being deleted.
     pub deleting_topics: Vec<TopicInfo>,
 }
 

@@ -28,7 +28,7 @@ pub struct ShareSnapshotValue {
     pub leader_epoch: i32,
     /// Everything before is done with.
     pub start_offset: i64,
-    /// How many offsets from the start offset on are done with, -1 when unknown.
+    /// How many offsets from the start offset on have completed delivery, -1 when unknown.
     #[field(tag = 0, tagged = "0+", default = "-1")]
     pub delivery_complete_count: i32,
     /// When the first snapshot was written, in milliseconds since 1970.
@@ -72,11 +72,11 @@ pub struct ShareUpdateValue {
     pub snapshot_epoch: i32,
     /// Epoch of the leader that wrote.
     pub leader_epoch: i32,
-    /// Everything before is done with; -1 while unchanged.
+    /// All earlier offsets have completed delivery; -1 while unchanged.
     pub start_offset: i64,
-    /// How many offsets from the start offset on are done with, -1 when unknown.
+    /// How many offsets from the start offset on have completed delivery, -1 when unknown.
     #[field(tag = 0, tagged = "0+", default = "-1")]
     pub delivery_complete_count: i32,
-    /// What changed.
+    /// The state batches that changed.
     pub state_batches: Vec<StateBatch>,
 }

@@ -76,7 +76,7 @@ pub struct StreamsGroupMemberMetadataValue {
     /// Where its state can be queried.
     #[field(nullable = "0+", default = "null")]
     pub user_endpoint: Option<Endpoint>,
-    /// What assignments that know racks go by.
+    /// Tags for rack-aware assignment.
     pub client_tags: Vec<KeyValue>,
 }
 
@@ -117,7 +117,7 @@ pub struct StreamsGroupTargetAssignmentMetadataValue {
     pub assignment_timestamp: i64,
 }
 
-/// Names what a member is to have.
+/// The key of a member's target assignment.
 #[derive(Clone, Debug, PartialEq, Message)]
 #[message(kind = "data", key = 21, versions = "0")]
 pub struct StreamsGroupTargetAssignmentMemberKey {
@@ -127,7 +127,7 @@ pub struct StreamsGroupTargetAssignmentMemberKey {
     pub member_id: Str,
 }
 
-/// What a member is to have.
+/// A member's target assignment.
 #[derive(Clone, Debug, PartialEq, Message)]
 #[message(kind = "data", key = 21, versions = "0", flexible = "0+")]
 pub struct StreamsGroupTargetAssignmentMemberValue {
@@ -148,7 +148,7 @@ pub struct TargetTaskIds {
     pub partitions: Vec<i32>,
 }
 
-/// Names what a member has.
+/// The key of a member's current assignment.
 #[derive(Clone, Debug, PartialEq, Message)]
 #[message(kind = "data", key = 22, versions = "0")]
 pub struct StreamsGroupCurrentMemberAssignmentKey {
@@ -158,7 +158,7 @@ pub struct StreamsGroupCurrentMemberAssignmentKey {
     pub member_id: Str,
 }
 
-/// What a member has.
+/// A member's current assignment.
 #[derive(Clone, Debug, PartialEq, Message)]
 #[message(kind = "data", key = 22, versions = "0", flexible = "0+")]
 pub struct StreamsGroupCurrentMemberAssignmentValue {
@@ -178,11 +178,11 @@ pub struct StreamsGroupCurrentMemberAssignmentValue {
     pub active_tasks_pending_revocation: Vec<TaskIds>,
     /// Copies that it has not given up yet.
     pub standby_tasks_pending_revocation: Vec<TaskIds>,
-    /// States being built up that it has not given up yet.
+    /// Warm-up tasks that it has not given up yet.
     pub warmup_tasks_pending_revocation: Vec<TaskIds>,
 }
 
-/// Tasks of a subtopology, with the epochs since when the member has them.
+/// Tasks of a subtopology, with the epochs in which the member got them.
 #[derive(Clone, Debug, PartialEq, Struct)]
 pub struct TaskIds {
     /// The subtopology.
@@ -194,7 +194,7 @@ pub struct TaskIds {
     pub assignment_epochs: Option<Vec<i32>>,
 }
 
-/// Names what a group computes.
+/// The key of a group's topology.
 #[derive(Clone, Debug, PartialEq, Message)]
 #[message(kind = "data", key = 23, versions = "0")]
 pub struct StreamsGroupTopologyKey {
@@ -202,7 +202,7 @@ pub struct StreamsGroupTopologyKey {
     pub group_id: Str,
 }
 
-/// What a group computes, as in StreamsGroupHeartbeat.
+/// A group's topology, as in StreamsGroupHeartbeat.
 #[derive(Clone, Debug, PartialEq, Message)]
 #[message(kind = "data", key = 23, versions = "0", flexible = "0+")]
 pub struct StreamsGroupTopologyValue {

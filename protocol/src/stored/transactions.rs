@@ -20,7 +20,7 @@ pub struct TransactionLogValue {
     /// The id that it had in the last transaction that it committed, -1 for none.
     #[field(versions = "1+", tag = 0, tagged = "1+", default = "-1")]
     pub previous_producer_id: i64,
-    /// The id that it will have, where epochs ran out; -1 for none.
+    /// The producer id that it will get because its epochs ran out; -1 for none.
     #[field(versions = "1+", tag = 1, tagged = "1+", default = "-1")]
     pub next_producer_id: i64,
     /// The producer's epoch.
@@ -39,7 +39,7 @@ pub struct TransactionLogValue {
     pub transaction_last_update_timestamp_ms: i64,
     /// When the transaction began, in milliseconds since 1970; -1 for none.
     pub transaction_start_timestamp_ms: i64,
-    /// Level of `transaction.version` that the client goes by.
+    /// Level of `transaction.version` that the client uses.
     #[field(versions = "1+", tag = 2, tagged = "1+", default = "0")]
     pub client_transaction_version: i16,
 }

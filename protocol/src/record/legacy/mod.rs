@@ -70,7 +70,7 @@ impl Magic {
     }
 }
 
-/// Why bytes are no message set, or none that a client may send. Kafka's error code is in brackets.
+/// Why bytes are not a message set that a client may send. Kafka's error code is in brackets.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum LegacyError {
     /// The bytes end inside a message (CORRUPT_MESSAGE).
@@ -138,8 +138,8 @@ pub struct Message {
     pub value: Option<Bytes>,
 }
 
-/// Whether a set begins with an uncompressed message. Then nothing in it has to be inflated: [`up_convert`] refuses a
-/// wrapper behind it.
+/// Whether a set begins with an uncompressed message. Then nothing in it has to be inflated: [`up_convert`]
+/// refuses a wrapper after it.
 pub fn is_plain(set: &[u8]) -> bool {
     let attributes = set.get(LOG_OVERHEAD + 5);
     attributes.is_none_or(|attributes| attributes.cast_signed() & CODEC_MASK == 0)
@@ -266,7 +266,7 @@ impl Entries {
     }
 }
 
-/// Parses the fields behind the size; `bytes` has at least the 14 bytes of the shortest message.
+/// Parses the fields after the size; `bytes` has at least the 14 bytes of the shortest message.
 fn read_entry(offset: i64, mut bytes: Bytes) -> Result<Entry, LegacyError> {
     let size = bytes.len();
     let stored = bytes.get_u32();
@@ -286,7 +286,7 @@ fn read_entry(offset: i64, mut bytes: Bytes) -> Result<Entry, LegacyError> {
         NO_TIMESTAMP
     };
     let key = take_nullable(&mut bytes)?;
-    // Like Kafka, ignore extra bytes behind the value.
+    // Like Kafka, ignore extra bytes after the value.
     let value = take_nullable(&mut bytes)?;
     let message = Message {
         offset,
@@ -304,7 +304,7 @@ fn read_entry(offset: i64, mut bytes: Bytes) -> Result<Entry, LegacyError> {
 
 fn take_nullable(bytes: &mut Bytes) -> Result<Option<Bytes>, LegacyError> {
     let length = bytes.try_get_i32().map_err(|_| LegacyError::Fields)?;
-    // Like in Kafka, any negative length means null.
+    // As in Kafka, any negative length means null.
     let Ok(length) = usize::try_from(length) else {
         return Ok(None);
     };

@@ -8,9 +8,10 @@ use crate::record::{BatchBuilder, Compression, Inspected, NO_TIMESTAMP, RecordFa
 
 /// Checks the records of a partition in Produce 0 to 2, and converts them to a batch with the same codec.
 ///
-/// Offsets from producers are ignored; only the order is kept. Every CRC is checked. Messages of format 0 have no
-/// timestamp, and neither have the records. A wrapper with log append time applies its own timestamp to its messages;
-/// elsewhere that flag is ignored. A wrapper may inflate to `limit_bytes`; the new batch takes about as much, once.
+/// Offsets from producers are ignored; only the order is kept. Every CRC is checked. Messages of format 0
+/// have no timestamp, and neither have the records. A wrapper with log append time applies its own timestamp
+/// to its messages; elsewhere that flag is ignored. A wrapper may inflate to `limit_bytes`; the new batch may
+/// take about as much memory again.
 ///
 /// # Errors
 /// All of [`LegacyError`].
