@@ -19,7 +19,7 @@ pub struct JaasEntry {
     pub options: BTreeMap<String, Secret>,
 }
 
-/// Why a text is no valid JAAS configuration. The message has only names, never values.
+/// Why a text is not a valid JAAS configuration. The message has only names, never values.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum JaasError {
     /// Something is missing, or wrong.

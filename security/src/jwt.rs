@@ -58,7 +58,7 @@ pub struct Claims {
     pub expires_ms: i64,
 }
 
-/// Why a token is refused. The message has nothing of the token except names that are safe to log.
+/// Why a token is refused. The message contains nothing from the token except names that are safe to log.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum JwtError {
     /// The text is no token.
@@ -110,7 +110,7 @@ impl JwtKeys {
     /// Parses a JWKS. Ignores keys for other purposes or of unknown types.
     ///
     /// # Errors
-    /// If it is no JWKS, or has no key for checking tokens.
+    /// If the text is not a JWKS, or has no key for checking tokens.
     pub fn parse(json: &[u8]) -> Result<JwtKeys, JwksError> {
         let set: Value = serde_json::from_slice(json).map_err(|_| JwksError::Malformed)?;
         let keys = set
@@ -175,7 +175,7 @@ impl Key {
                 _ => return None,
             },
             AlgorithmParameters::OctetKeyPair(key) if key.curve == EllipticCurve::Ed25519 => vec![EdDSA],
-            // Never accept a shared secret: anyone who can check with it can also sign.
+            // Never accept a shared secret: a key that verifies can also sign.
             _ => return None,
         };
         if let Some(only) = json.get("alg").and_then(Value::as_str) {
@@ -191,7 +191,7 @@ impl Key {
     }
 }
 
-/// Why a provider's keys cannot be used. The message has nothing of the answer.
+/// Why a provider's keys cannot be used. The message contains nothing from the provider's response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum JwksError {
     /// The text is no JWKS.
@@ -215,7 +215,7 @@ fn signature_alone(algorithm: Algorithm) -> Validation {
 /// Reads an unsigned token. Only for experiments: any client can claim to be any user.
 ///
 /// # Errors
-/// If the text is no token, is signed, or lacks a required claim.
+/// If the text is not a token, is signed, or lacks a required claim.
 pub fn check_unsigned(token: &str, rules: &JwtRules, now_ms: i64) -> Result<Claims, JwtError> {
     let parts: Vec<&str> = token.split('.').collect();
     let [header, claims, ""] = parts[..] else {

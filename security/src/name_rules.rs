@@ -52,7 +52,7 @@ pub enum NameRuleError {
     /// It is neither DEFAULT nor RULE:pattern/replacement/ with an optional L or U.
     #[error("{0:?} is no rule: write DEFAULT, or RULE:pattern/replacement/ with L or U behind it or nothing")]
     Form(String),
-    /// The pattern is no supported regular expression.
+    /// The pattern is not a supported regular expression.
     #[error(
         "the pattern of RULE:{pattern}/ cannot be used: {reason}. Look-around and back-references are not \
          supported, as they can take for ever on a name that a client chooses"
@@ -60,7 +60,7 @@ pub enum NameRuleError {
     Pattern {
         /// The pattern.
         pattern: String,
-        /// What is wrong with it.
+        /// Why the pattern is invalid.
         reason: String,
     },
 }
@@ -171,7 +171,8 @@ fn until_slash(text: &str) -> Option<(&str, &str)> {
     None
 }
 
-/// Parses a replacement. `$123` takes as many digits as there are groups for; with none, it is plain text.
+/// Parses a replacement. `$123` takes the most digits that still name an existing group; if none does, it is
+/// plain text.
 fn pieces(replacement: &str, groups: usize) -> Vec<Piece> {
     let mut pieces = Vec::new();
     let mut text = String::new();

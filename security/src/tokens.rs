@@ -33,7 +33,7 @@ pub struct Token {
 pub struct TokenTimes {
     /// In all (`delegation.token.max.lifetime.ms`).
     pub longest_ms: i64,
-    /// Without a renewal (`delegation.token.expiry.time.ms`).
+    /// A token's lifetime without a renewal (`delegation.token.expiry.time.ms`).
     pub period_ms: i64,
 }
 
@@ -47,8 +47,8 @@ pub enum TokenRefusal {
 }
 
 impl TokenTimes {
-    /// The expiry times of a new token: at the latest, and unless it is renewed. `longest_ms` comes from the request;
-    /// 0 or less means the configured value.
+    /// The expiry times of a new token: its maximum, and its expiry without a renewal. `longest_ms` comes
+    /// from the request; 0 or less means the configured value.
     pub fn ends(self, now_ms: i64, longest_ms: i64) -> (i64, i64) {
         let longest_ms = if longest_ms > 0 {
             longest_ms.min(self.longest_ms)

@@ -11,7 +11,7 @@ use super::host::HostRule;
 use super::patterns::Patterns;
 use super::words::{EVERYBODY, Operation, PatternType, Permission, ResourceType};
 
-/// The result of a check. The first that applies counts, in this order.
+/// The result of a check. The first variant that applies is the result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Answer<'a> {
     /// This rule denies the operation.

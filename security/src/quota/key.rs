@@ -1,6 +1,6 @@
 //! [`QuotaKey`]: what a quota limits.
 
-/// What a quota limits.
+/// The resource that a quota limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum QuotaKey {
     /// Bytes of Produce requests per second.

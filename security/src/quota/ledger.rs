@@ -1,4 +1,4 @@
-//! Measures what clients use, and how long they must wait.
+//! Measures the clients' usage, and how long they must wait.
 
 use std::collections::BTreeMap;
 
@@ -20,8 +20,8 @@ pub struct Ledger {
 }
 
 impl Ledger {
-    /// How long a client has to wait, in milliseconds; 0 for not at all. It may use the limit of `at_once_seconds`
-    /// seconds at once.
+    /// How long a client has to wait, in milliseconds; 0 for not at all. A burst may use `at_once_seconds`
+    /// seconds of quota.
     pub fn wait_ms(&mut self, key: QuotaKey, limit: &Limit, now_ms: u64, at_once_seconds: f64) -> u64 {
         let meter = self.meters.get_mut(&(key, limit.bucket.clone()));
         meter.map_or(0, |meter| {
@@ -50,8 +50,8 @@ impl Ledger {
         }
         self.swept_ms = now_ms;
         self.meters.retain(|_, meter| !meter.is_idle(now_ms));
-        // Remove a tenth more than necessary, or the next client would cause another search. Clients choose their
-        // client ids: one that uses ever new ids must not push out the meters of users.
+        // Remove a tenth more than necessary, or the next client would cause another search. Clients choose
+        // their client ids: one that uses a new id each time must not push out the meters of users.
         let mut excess = self.meters.len().saturating_sub(METERS_MAX / 10 * 9);
         for of_client_ids in [true, false] {
             self.meters.retain(|(_, bucket), _| {

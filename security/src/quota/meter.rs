@@ -24,8 +24,8 @@ impl Meter {
         self.had += amount;
     }
 
-    /// How long to wait, in milliseconds, under a limit per second, if the limit of `at_once_seconds` seconds may be
-    /// used at once. A limit that has changed since the last addition counts from now on.
+    /// How long to wait, in milliseconds, under a limit per second, if a burst may use `at_once_seconds`
+    /// seconds of quota. A limit that has changed since the last addition counts from now on.
     pub(super) fn wait_ms(&mut self, limit: f64, at_once_seconds: f64, now_ms: u64) -> f64 {
         self.drain(now_ms);
         self.limit = limit;

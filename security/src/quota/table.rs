@@ -43,7 +43,7 @@ pub enum QuotaError {
     /// A part has no name.
     #[error("Empty {0} not supported")]
     NoName(&'static str),
-    /// The text is no address. Kafka also accepts a host name, and resolves it.
+    /// The text is not an address. Kafka also accepts a host name, and resolves it.
     #[error("{0} is not a valid IP address.")]
     Ip(Arc<str>),
     /// Unknown limit, or not valid for this kind of entity.

@@ -1,4 +1,4 @@
-//! SASL authentication, as state machines without a socket, clock or chance of their own.
+//! SASL authentication, as state machines without a socket, clock or random source of their own.
 //!
 //! [`Exchange`] is the server's side of all mechanisms; it reads credentials through [`Accounts`]. [`ScramClient`] is
 //! the client's side of SCRAM; the other mechanisms need only one message ([`plain::message`],

@@ -57,7 +57,7 @@ impl ScramHash {
         digest::digest(self.algorithms().1, message).as_ref().to_vec()
     }
 
-    /// The client key of a salted password. Anyone who has it can log in.
+    /// The client key of a salted password. It is enough to log in.
     pub(super) fn client_key(self, salted: &[u8]) -> Vec<u8> {
         self.hmac(salted, b"Client Key")
     }
@@ -67,7 +67,7 @@ impl ScramHash {
     }
 }
 
-/// What a server stores for a password. It can check a login, but cannot be used to log in.
+/// The credential that a server stores for a password. It can check a login, but cannot be used to log in.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ScramCredential {
     /// The salt.

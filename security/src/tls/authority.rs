@@ -73,7 +73,8 @@ impl Authority {
     /// If the text is no key.
     pub fn renewed(name: &str, key: &Secret, validity: Validity) -> Result<Authority, rcgen::Error> {
         let mut params = params(name, validity);
-        // The default follows from the key, and two certificates of an issuer must differ in it.
+        // The default serial number derives from the key, but two certificates of one issuer must have
+        // different ones.
         params.serial_number = Some(validity.now_ms.unsigned_abs().into());
         Authority::signed(params, KeyPair::from_pem(key.reveal())?)
     }

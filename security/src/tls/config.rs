@@ -44,7 +44,7 @@ pub struct ServerTls {
     pub cipher_suites: Vec<String>,
 }
 
-/// What a client checks of the server's certificate.
+/// How a client verifies the server's certificate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ServerCheck {
     /// That a trusted authority issued it, and for this host name.
@@ -52,7 +52,7 @@ pub enum ServerCheck {
     AuthorityAndName,
     /// Only the authority (`ssl.endpoint.identification.algorithm=`).
     Authority,
-    /// Nothing: anybody in between can pretend to be the server.
+    /// Nothing: a man in the middle can impersonate the server.
     Nothing,
 }
 
@@ -63,7 +63,7 @@ pub struct ClientTls {
     pub key: Option<KeyAndChain>,
     /// Authorities for the server's certificate.
     pub trusted: Vec<CertificateDer<'static>>,
-    /// What is checked of the server's certificate.
+    /// How the client verifies the server's certificate.
     pub check: ServerCheck,
     /// `ssl.enabled.protocols`; empty for all safe ones.
     pub protocols: Vec<String>,
@@ -195,7 +195,7 @@ fn roots(trusted: &[CertificateDer<'static>]) -> Result<Arc<RootCertStore>, TlsE
         }
     }
     match problem {
-        // One unusable authority among many is no error.
+        // One unusable authority among many is not an error.
         Some(problem) if roots.is_empty() => Err(TlsError::Authorities(problem)),
         None if roots.is_empty() => Err(TlsError::NoAuthorities),
         _ => Ok(Arc::new(roots)),

@@ -17,7 +17,7 @@ pub struct KeyAndChain {
     pub chain: Vec<CertificateDer<'static>>,
 }
 
-/// Why a store cannot be used. The message has nothing of its content.
+/// Why a store cannot be used. The message contains nothing from the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StoreError {
     /// Unknown format.
@@ -98,7 +98,7 @@ pub fn key_of_pem(key: &str, chain: &str, password: Option<&Secret>) -> Result<K
     key_and_chain(key, certificates_of(chain)?)
 }
 
-/// Reads the certificates of a trust store: those without a key, but in PEM all.
+/// Reads the certificates of a trust store: those without a key or, for PEM, all of them.
 ///
 /// # Errors
 /// If there is none, or the store cannot be opened.

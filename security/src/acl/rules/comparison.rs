@@ -30,7 +30,7 @@ const HOSTS: [&str; 9] = [
     "some.host",
 ];
 
-/// A question: who, from where, what, of which type, and the name; `None` means any resource.
+/// A question: principal, host, operation, resource type and name; `None` means any resource.
 type Question = (
     &'static str,
     &'static str,
