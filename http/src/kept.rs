@@ -6,14 +6,14 @@ use std::time::Duration;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-/// A value is used for this many times the time that it took.
+/// A value stays cached for this many times the duration of its computation.
 const USED: u32 = 400;
 
 /// The longest time that a value is used.
 const USED_MAX: Duration = Duration::from_secs(15);
 
-/// A value that is made on demand, and used again for a time in proportion to its cost. However many clients ask, it
-/// takes at most 1/400 of a core, or what one value each 15 seconds takes. Clones share the value.
+/// A value that is computed on demand, and cached for a time in proportion to its cost. However many clients
+/// ask, that costs at most 1/400 of a core, or one computation every 15 seconds. Clones share the value.
 #[derive(Debug)]
 pub struct Kept<T>(Arc<Mutex<Option<Made<T>>>>);
 
@@ -36,7 +36,8 @@ impl<T> Default for Kept<T> {
 }
 
 impl<T: Clone> Kept<T> {
-    /// The value; runs `make` if it is not there or too old. Others who ask meanwhile wait for the same value.
+    /// Returns the value; runs `make` if it is missing or too old. Concurrent callers wait for the same
+    /// value.
     ///
     /// # Errors
     /// Those of `make`, which are not kept.

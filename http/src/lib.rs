@@ -1,9 +1,9 @@
 //! The HTTP server of all platform parts: the schema registry, Connect, SQL, metrics.
 //!
-//! A part brings an [`axum::Router`] ([`Part`]), and the user [`Settings`]. An [`HttpServer`] serves it over HTTP/1.1
-//! and HTTP/2 (by prior knowledge without TLS, by ALPN with TLS), authenticates clients (`users`), bounds what one
-//! client may cost (`limits`), and gives the router's own errors the part's format. An idle server has no timer and
-//! runs nothing.
+//! A [`Part`] provides an [`axum::Router`], and the user provides the [`Settings`]. An [`HttpServer`] serves
+//! it over HTTP/1.1 and HTTP/2 (by prior knowledge without TLS, by ALPN with TLS), authenticates clients
+//! (`users`), bounds the resources of each client (`limits`), and gives the router's own errors the part's
+//! format. An idle server has no timer and runs nothing.
 //!
 //! A part formats its own errors. Error answers in plain text, like those of axum's extractors, are converted here
 //! ([`Part::refuse`]).
@@ -63,18 +63,19 @@ pub struct Part {
     pub refuse: fn(StatusCode, &str) -> Response,
     /// The limits for its clients.
     pub limits: Limits,
-    /// Paths that need no login: an orchestrator's probes have none. Their answers must give nothing away.
+    /// Paths that need no login: an orchestrator's probes cannot log in. Their answers must reveal nothing
+    /// sensitive.
     pub probes: &'static [&'static str],
     /// Its connectors or queries, for metrics and health.
     pub work: ListWork,
-    /// Ends endless answers, before waiting for the others.
+    /// Ends streaming responses, before the server waits for the other responses.
     pub close: Box<dyn FnOnce() + Send>,
     /// Ends the part cleanly, after the last answer was sent.
     pub stop: Pin<Box<dyn Future<Output = ()> + Send>>,
 }
 
 impl Part {
-    /// A part with the default limits and nothing to end.
+    /// A part with the default limits and nothing to stop.
     pub fn new(name: &'static str, router: Router, refuse: fn(StatusCode, &str) -> Response) -> Part {
         Part {
             name,

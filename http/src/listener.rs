@@ -72,7 +72,7 @@ impl Listener {
     /// Binds the listener: `localhost` on all of its addresses, as clients try them in different orders.
     ///
     /// # Errors
-    /// The first address that cannot be bound; an unsupported IPv6 is no error.
+    /// The first address that cannot be bound; an unsupported IPv6 is not an error.
     pub(crate) async fn bind(&self) -> io::Result<Vec<TcpListener>> {
         if matches!(self.host.as_str(), "" | "0.0.0.0" | "::") {
             let everywhere = listen(SocketAddr::from((Ipv6Addr::UNSPECIFIED, self.port)));

@@ -1,9 +1,10 @@
 //! Checks the origin of a request: pure functions of its head.
 //!
-//! Any web page can make a browser send requests, with the visitor's cookies and from the visitor's machine. So every
-//! part refuses requests caused by pages of other origins ([`is_foreign`]). Where a port trusts this machine without a
-//! login, the URL must also have a name that no foreign name server can give ([`is_named_here`]): a page of such a name
-//! would have this port as its own origin once the name resolves to this address (DNS rebinding).
+//! Any web page can make a browser send requests, with the visitor's cookies and from the visitor's machine.
+//! So every part refuses requests caused by pages of other origins ([`is_foreign`]). Where a port trusts this
+//! machine without a login, the URL must also have a name that no foreign name server can resolve
+//! ([`is_named_here`]): otherwise a page could make this port its own origin by resolving its name to this
+//! address (DNS rebinding).
 
 use std::net::IpAddr;
 

@@ -29,7 +29,7 @@ const EXHAUSTED_PAUSE: Duration = Duration::from_millis(100);
 /// The time limit for a TLS handshake.
 const HANDSHAKE: Duration = Duration::from_secs(10);
 
-/// The time limit for open answers when a connection has to end.
+/// The time limit for pending answers when a connection has to end.
 const GOODBYE: Duration = Duration::from_secs(5);
 
 /// The largest head of a request, in bytes.
@@ -153,7 +153,7 @@ impl HttpServer {
         &self.listeners
     }
 
-    /// Accepts no more connections, waits a short time for open answers, and ends the part.
+    /// Accepts no more connections, waits a short time for pending answers, and stops the part.
     pub async fn stop(mut self) {
         self.stop.send_replace(true);
         (self.close)();

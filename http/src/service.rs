@@ -28,7 +28,8 @@ const REFUSAL_BYTES: usize = 16 << 10;
 /// Answers up to this size are always sent, so that health checks work under load.
 const SMALL_ANSWER_BYTES: u64 = 64 << 10;
 
-/// How long a client waits for a place before idle connections are closed; also the pause between two such attempts.
+/// How long a client waits for a connection slot before idle connections are closed; also the pause between
+/// two such attempts.
 const CROWDED: Duration = Duration::from_millis(100);
 
 /// State shared by all connections of a part.
@@ -49,7 +50,7 @@ pub struct Shared {
     pub leaving: Arc<Semaphore>,
     /// The places for further connections.
     pub places: Arc<Semaphore>,
-    /// Notifies all connections while a client waits for a place.
+    /// Notifies all connections while a client waits for a connection slot.
     pub crowded: Notify,
 }
 
@@ -170,7 +171,7 @@ impl Shared {
         ((self.refuse)(StatusCode::SERVICE_UNAVAILABLE, sentence), None)
     }
 
-    /// Waits for a place for one more connection. While there is none, idle connections are closed.
+    /// Waits for a free connection slot. Closes idle connections while there is none.
     pub async fn place(&self) -> Option<OwnedSemaphorePermit> {
         loop {
             match timeout(CROWDED, Arc::clone(&self.places).acquire_owned()).await {
@@ -180,8 +181,8 @@ impl Shared {
         }
     }
 
-    /// Returns when another client needs the place of a connection that is idle since `since`, and that has been idle
-    /// for the minimum time.
+    /// Returns when another client needs the slot of this connection, idle since `since`, and the minimum
+    /// idle time has passed.
     pub async fn makes_room(&self, since: Instant) {
         loop {
             self.crowded.notified().await;
@@ -202,7 +203,7 @@ impl Shared {
             );
         }
         if self.probes.contains(&parts.uri.path()) {
-            // Anybody may ask.
+            // This path needs no login.
         } else if let Some(users) = &self.users {
             let Some(user) = users.check(parts.headers.get(header::AUTHORIZATION)) else {
                 let mut answer = refuse(

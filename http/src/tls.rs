@@ -21,12 +21,12 @@ pub struct Tls {
 /// An error in the files.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
-    /// The file cannot be read, or lacks what it should have.
+    /// The file cannot be read, or lacks the expected content.
     #[error("{file}: no {what} can be read from it: {reason}")]
     File {
         /// The file.
         file: String,
-        /// What should be in it.
+        /// The expected content.
         what: &'static str,
         /// The reason.
         reason: String,

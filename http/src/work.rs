@@ -14,7 +14,8 @@ pub struct Work {
     pub name: String,
     /// Its running tasks; a query counts as one.
     pub running: usize,
-    /// Whether it or one of its tasks has failed. The reason may quote records, so only the part's own port tells it.
+    /// Whether it or one of its tasks has failed. The reason may quote records, so only the part's own port
+    /// reports it.
     pub has_failed: bool,
 }
 
