@@ -89,9 +89,9 @@ macro_rules! calls {
     };
 }
 
-// WriteTxnMarkers, 56 to 67, 83 to 87 and 20000 to 20003 are requests between nodes.
-// Produce, OffsetCommit and OffsetFetch end where topics begin to be named by their ids alone. OffsetFetch and
-// FindCoordinator end where one request asks for many groups.
+// WriteTxnMarkers, 56 to 67, 83 to 87 and 20000 to 20003 are requests between nodes. The ranges of Produce,
+// OffsetCommit and OffsetFetch stop before the versions that name topics only by id. Those of OffsetFetch and
+// FindCoordinator stop before the versions that batch several groups.
 calls! {
     0 "Produce" 3..=12 produce ProduceRequest ProduceResponse;
     2 "ListOffsets" 1..=10 list_offsets ListOffsetsRequest ListOffsetsResponse;

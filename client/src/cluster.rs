@@ -191,15 +191,15 @@ impl Cluster {
             self.call(address, &connection, request, within).await
         };
         let answer = answer.await;
-        // An error that no retry cures, such as a version that the broker does not serve, is no reason to look for other
-        // leaders.
+        // Look for new leaders only after a retriable error; it would not help with, say, an unsupported
+        // version.
         if answer.as_ref().is_err_and(Error::retriable) {
             self.forget(broker);
         }
         answer
     }
 
-    /// Forgets what a failed broker leads, so that the next request to a leader looks for the new one.
+    /// Forgets which partitions a failed broker leads, so that the next request looks up their new leaders.
     fn forget(&self, broker: i32) {
         let mut metadata = self.inner.metadata.lock().unwrap_or_else(PoisonError::into_inner);
         let leads = |topic: &TopicMetadata| {
@@ -219,7 +219,7 @@ impl Cluster {
         }
     }
 
-    /// The version that requests of this kind have for a broker.
+    /// The version that the client uses for this API with a broker.
     ///
     /// # Errors
     /// Those of [`Cluster::ask`].
@@ -301,7 +301,7 @@ impl Cluster {
     /// Repeats an attempt with growing pauses, while it may still succeed.
     ///
     /// # Errors
-    /// Errors that waiting cannot cure, at once; otherwise [`Error::TimedOut`] with the last error.
+    /// A non-retriable error, at once; otherwise [`Error::TimedOut`] with the last error.
     pub async fn retrying<T, A: Future<Output = Result<T, Error>>>(
         &self,
         attempt: impl Fn() -> A,

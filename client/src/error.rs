@@ -94,7 +94,7 @@ pub enum Error {
         partition: i32,
         /// The offset of the damage.
         offset: i64,
-        /// What is wrong.
+        /// A description of the defect.
         reason: String,
     },
     /// The record belongs to a transaction that was aborted.

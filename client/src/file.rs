@@ -13,8 +13,8 @@ pub const FILE_BYTES_MAX: u64 = 1 << 20;
 /// Reads a file that a setting names.
 ///
 /// # Errors
-/// If the file does not exist, is no regular file, or is larger than [`FILE_BYTES_MAX`]. The error's text is meant to
-/// follow the file's name.
+/// If the file does not exist, is not a regular file, or is larger than [`FILE_BYTES_MAX`]. The error's text
+/// is meant to follow the file's name.
 pub fn read_setting_file(path: impl AsRef<Path>) -> io::Result<Vec<u8>> {
     read(path.as_ref()).map_err(|error| match error.kind() {
         io::ErrorKind::NotFound => io::Error::new(error.kind(), "there is no such file"),

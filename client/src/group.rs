@@ -1,7 +1,7 @@
 //! [`Membership`]: a member of a group with the classic protocol: join, sync, heartbeat, commit, leave.
 //!
-//! A [`Role`] defines what the members exchange, and how their leader divides the work: consumers divide partitions,
-//! other groups other work.
+//! A [`Role`] defines the data that the members exchange, and how their leader divides the work: consumers
+//! divide partitions; other groups divide other work.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -471,7 +471,7 @@ async fn beat(
         sleep(interval).await;
         let code = match cluster.ask_coordinator(&request.group_id, &*request).await {
             Ok(answer) => answer.error_code,
-            // The coordinator may return before the session ends; if not, it will say so.
+            // The coordinator may return before the session ends; otherwise a later heartbeat gets the error.
             Err(_) => continue,
         };
         let now = match code {

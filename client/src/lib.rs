@@ -1,10 +1,11 @@
 //! A small Kafka client, used by the command line and by every platform part.
 //!
-//! Start with [`Cluster`]: it has the metadata of the brokers, and one [`Connection`] to each of them. [`Admin`]
-//! manages the cluster, [`Producer`] writes, [`TransactionalProducer`] writes all or nothing, [`Consumer`] reads,
-//! with assigned partitions or as a member of a group; a [`Membership`](group::Membership) divides other work. This
-//! crate does not depend on the broker: it works with any Kafka from 2.4 on. The deciding parts (matching answers,
-//! choice of versions, batching, partitioning, assignment) have no sockets or clocks.
+//! Start with [`Cluster`]: it has the metadata of the brokers, and one [`Connection`] to each of them.
+//! [`Admin`] manages the cluster, [`Producer`] writes, [`TransactionalProducer`] writes atomically,
+//! [`Consumer`] reads, with assigned partitions or as a member of a group; a
+//! [`Membership`](group::Membership) divides other work. This crate does not depend on the broker: it works
+//! with any Kafka from 2.4 on. The parts with logic (matching answers, choice of versions, batching,
+//! partitioning, assignment) have no sockets or clocks.
 //!
 //! [`Dial`] opens the streams: TCP by default; [`Secured`] adds TLS and a login.
 //!

@@ -59,8 +59,8 @@ pub struct PartitionMetadata {
 }
 
 impl Metadata {
-    /// Takes over an answer: replaces all brokers, and the topics in the answer. If it has all topics (`is_complete`),
-    /// the others are gone.
+    /// Applies a Metadata response: replaces all brokers, and the topics in the answer. If it has all topics
+    /// (`is_complete`), removes all other topics.
     ///
     /// The answer may come from a broker with old metadata. A partition never returns to an older leader epoch of the
     /// same topic (KIP-320), or the client would alternate between two leaders.

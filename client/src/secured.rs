@@ -81,7 +81,7 @@ struct Login {
 pub struct SettingError {
     /// Its name.
     pub setting: &'static str,
-    /// What is wrong, and how to correct it.
+    /// The problem, and how to correct it.
     pub problem: String,
 }
 
@@ -126,7 +126,7 @@ impl Secured {
         })
     }
 
-    /// TLS to any server, whatever its certificate says: against those who only listen.
+    /// TLS that accepts any server certificate, so it protects only against passive eavesdropping.
     ///
     /// # Errors
     /// If TLS cannot be configured.

@@ -183,7 +183,7 @@ impl TransactionalProducer {
     /// Aborts the transaction.
     ///
     /// # Errors
-    /// [`Error::Refused`]; if another producer has taken over the id, [`Error::is_fenced`] says so; those of
+    /// [`Error::Refused`]; [`Error::is_fenced`] is true if another producer has taken over the id; those of
     /// `Cluster::ask`.
     pub async fn abort(&mut self) -> Result<(), Error> {
         if !self.begun {

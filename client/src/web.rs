@@ -19,7 +19,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
-/// The time limit for an answer; then its largest size.
+/// The time limit for an answer. The next constant limits its size.
 const ANSWER_TIME: Duration = Duration::from_secs(10);
 const ANSWER_BYTES: usize = 4 << 20;
 
@@ -72,7 +72,8 @@ pub async fn ask_as(
         .map_err(|_| SILENT.to_owned())?
 }
 
-/// Sends a request with a body in JSON, or none, and gives status and body of the answer, whatever they are.
+/// Sends a request with an optional JSON body, and returns the answer's status and body, even for an error
+/// status.
 ///
 /// # Errors
 /// When there is no answer.
@@ -91,7 +92,7 @@ pub async fn send(
         .map_err(|_| SILENT.to_owned())?
 }
 
-/// Posts JSON with further headers, and gives the status of the answer.
+/// Posts JSON with further headers, and returns the status of the answer.
 ///
 /// # Errors
 /// When there is no answer.
@@ -106,7 +107,7 @@ pub async fn post(url: &str, headers: &header::HeaderMap, json: &str) -> Result<
     Ok(answer.map_err(|_| SILENT.to_owned())??.0)
 }
 
-/// A request with a name and a password, if there are some.
+/// A request with basic authentication, if there are credentials.
 fn by(client: Option<&(String, Secret)>) -> Builder {
     let Some((name, password)) = client else {
         return Request::builder();
@@ -133,7 +134,7 @@ async fn ask_server(
     }
 }
 
-/// Sends a request, and gives status and body of the answer.
+/// Sends a request, and returns the status and body of the answer.
 async fn exchange(
     request: Builder,
     url: &str,

@@ -13,8 +13,8 @@ use klamm_protocol::messages::incremental_alter_configs::{
 use super::Admin;
 use crate::Error;
 
-/// The setting of Klamm that makes a topic a mirror, and says of what: the ids of the other cluster and of the topic
-/// there.
+/// The Klamm setting that makes a topic a mirror. Its value names the source: the ids of the other cluster
+/// and of its topic.
 pub const MIRROR_SOURCE: Str = Str::from_static("klamm.mirror.source");
 
 /// Topics in one DescribeConfigs request: the answer has some kilobytes for each.
@@ -33,7 +33,7 @@ pub enum Resource {
     Group(Str),
     /// The levels of one broker's log.
     Loggers(i32),
-    /// What clients report about themselves: one subscription.
+    /// A subscription to client metrics (KIP-714).
     ClientMetrics(Str),
 }
 
@@ -50,7 +50,7 @@ impl Resource {
         }
     }
 
-    /// The broker that has to be asked; `None` if any can be.
+    /// The broker that must get the request; `None` if any broker can answer.
     fn broker(&self) -> Option<i32> {
         match self {
             // Only the broker itself knows its file, its command line and the levels of its log.
@@ -132,7 +132,7 @@ pub struct ConfigEntry {
     pub is_read_only: bool,
     /// Its value is secret.
     pub is_sensitive: bool,
-    /// What it means, if requested.
+    /// Its documentation, if requested.
     pub documentation: Option<Str>,
 }
 
@@ -150,7 +150,8 @@ pub enum ConfigChange {
 }
 
 impl Admin {
-    /// The resource's configurations: those with these names, or all. `document` requests their meaning too.
+    /// The resource's configurations: those with these names, or all. `document` requests their documentation
+    /// too.
     ///
     /// # Errors
     /// [`Error::Refused`], for instance for an unknown topic; those of `Cluster::ask`.

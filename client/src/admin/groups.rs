@@ -25,9 +25,9 @@ pub struct GroupListing {
     pub group: Str,
     /// `consumer` for consumers.
     pub protocol_type: Str,
-    /// Such as `Stable`; empty with brokers of before 2.6.
+    /// Such as `Stable`; empty from brokers before 2.6.
     pub state: Str,
-    /// Such as `classic`; empty with brokers of before 3.8.
+    /// Such as `classic`; empty from brokers before 3.8.
     pub kind: Str,
 }
 

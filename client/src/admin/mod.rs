@@ -1,7 +1,8 @@
 //! [`Admin`]: reads and changes the state of a cluster.
 //!
-//! Operations on several topics or groups return one result each, in the order of the arguments. Errors that may pass
-//! (a leader that moves, a coordinator that is loading) are retried up to [`Options::retry_timeout`](crate::Options).
+//! Operations on several topics or groups return one result each, in the order of the arguments. Retriable
+//! errors (a leader that moves, a coordinator that is loading) are retried up to
+//! [`Options::retry_timeout`](crate::Options).
 
 mod configs;
 mod group_description;
@@ -114,8 +115,8 @@ impl Admin {
         Ok(partition)
     }
 
-    /// Gives a controller a vote in the metadata quorum. It has to follow the metadata log already, and gets its vote once it
-    /// has caught up.
+    /// Adds a controller as a voter of the metadata quorum. It must already follow the metadata log, and
+    /// becomes a voter once it has caught up.
     ///
     /// # Errors
     /// Those of `Cluster::ask`; `DUPLICATE_VOTER` if the node votes already.
@@ -123,7 +124,7 @@ impl Admin {
         let mut tries = 0;
         loop {
             let quorum = self.quorum().await?.unwrap_or_default();
-            // Brokers that are no controllers follow the log too, without a directory of their own.
+            // Brokers that are not controllers follow the log too, without a directory of their own.
             let mut observers = quorum.observers.iter();
             let member = observers.find(|one| one.replica_id == node && !one.replica_directory_id.is_zero());
             let request = AddRaftVoterRequest {
@@ -146,7 +147,7 @@ impl Admin {
         }
     }
 
-    /// Removes a controller's vote in the metadata quorum. The active controller first hands over its leadership, so
+    /// Removes a voter from the metadata quorum. The active controller first hands over its leadership, so
     /// this may take a moment.
     ///
     /// # Errors
@@ -231,7 +232,7 @@ impl Admin {
     }
 }
 
-/// Partitions grouped by topic, as most requests have them.
+/// Partitions grouped by topic, as most requests list them.
 fn by_topic<P>(
     partitions: impl IntoIterator<Item = (klamm_protocol::Str, P)>,
 ) -> BTreeMap<klamm_protocol::Str, Vec<P>> {

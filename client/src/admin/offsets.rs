@@ -33,7 +33,7 @@ impl TimeSpec {
 /// The result of a look-up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Found {
-    /// `None` if no record is as late as the timestamp.
+    /// `None` if no record has this timestamp or a later one.
     pub offset: Option<i64>,
     /// The record's timestamp, -1 when no single record was looked up.
     pub timestamp_ms: i64,
@@ -42,7 +42,7 @@ pub struct Found {
 /// A new position for a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Target {
-    /// The first offset, the end, or the first record since a time; if no record is as late, the end.
+    /// The first offset, the end, or the first record since a time; the end if there is no such record.
     Time(TimeSpec),
     /// This offset, or the nearest one that exists.
     Offset(i64),

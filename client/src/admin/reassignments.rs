@@ -1,4 +1,4 @@
-//! Replicas that move from broker to broker (KIP-455).
+//! Partition reassignments (KIP-455).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +20,7 @@ impl Admin {
     /// Topics of which replicas are moving.
     ///
     /// # Errors
-    /// What the cluster refuses.
+    /// The cluster's error, if it refuses the request.
     pub async fn moving_topics(&self) -> Result<BTreeSet<Str>, Error> {
         let request = ListPartitionReassignmentsRequest {
             timeout_ms: BEGIN_TIMEOUT_MS,
@@ -32,7 +32,7 @@ impl Admin {
         Ok(answer.topics.into_iter().map(|topic| topic.name).collect())
     }
 
-    /// Lets the first replica of each of these partitions lead, where it is in sync.
+    /// Elects the preferred leader of each of these partitions, if that replica is in sync.
     ///
     /// # Errors
     /// If the cluster refuses the whole request.
@@ -51,7 +51,7 @@ impl Admin {
         Error::check(|| "electing leaders".to_owned(), answer.error_code, None)
     }
 
-    /// Makes the cluster forget a broker that has stopped for good.
+    /// Unregisters a broker that has stopped permanently.
     ///
     /// # Errors
     /// Those of `Cluster::ask`; `BROKER_ID_NOT_REGISTERED` if the cluster does not know it.
@@ -64,7 +64,8 @@ impl Admin {
         Error::check(what, answer.error_code, answer.error_message.as_ref())
     }
 
-    /// Begins to move replicas of a topic: the brokers of each partition named, the preferred leader first.
+    /// Starts a reassignment in a topic. Each partition comes with its new brokers, the preferred leader
+    /// first.
     ///
     /// # Errors
     /// The first that the cluster refuses.

@@ -55,7 +55,7 @@ impl Admin {
             }))
         };
         let mut group = self.cluster.retrying(ask).await?;
-        // A task reads the partition with its number of each topic, as far as the topic has so many.
+        // A task reads the partition with the task's number from each topic that has such a partition.
         for member in group.iter_mut().flat_map(|group| &mut group.members) {
             let places = member.partitions.iter().flat_map(|(topic, partitions)| {
                 let partitions = partitions.iter();

@@ -1,4 +1,4 @@
-//! The deciding part of a connection: chooses versions, and matches answers to requests.
+//! The I/O-free core of a connection: chooses versions, and matches answers to requests.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -12,9 +12,9 @@ use klamm_protocol::{Decoder, ErrorCode, Message, Str, Versions, frame};
 use super::ConnectionError;
 use crate::Call;
 
-/// The first versions of these APIs, by key, that imply an own epoch for each transaction (KIP-890). A broker serves
-/// them before its cluster has that feature level. A client that used them then would leave its partitions out of the
-/// transaction.
+/// The first versions of these APIs, by key, that imply a separate epoch for each transaction (KIP-890). A
+/// broker serves them before its cluster has that feature level. A client that used them then would leave its
+/// partitions out of the transaction.
 const EPOCH_PER_TRANSACTION_SINCE: [(i16, i16); 3] = [
     (ProduceRequest::KEY, 12),
     (EndTxnRequest::KEY, 5),
@@ -90,7 +90,7 @@ impl<T> Core<T> {
     /// The first request of every connection: ApiVersions (KIP-35).
     ///
     /// # Errors
-    /// [`ConnectionError::Encode`], which only a too long client id can cause.
+    /// [`ConnectionError::Encode`], which only an overlong client id can cause.
     pub fn greet(&mut self) -> Result<Vec<Bytes>, ConnectionError> {
         let body = ApiVersionsRequest {
             client_software_name: Str::from_static("klamm"),
@@ -107,7 +107,7 @@ impl<T> Core<T> {
         )?)
     }
 
-    /// Takes the answer to ApiVersions, without its length prefix.
+    /// Handles the answer to ApiVersions, without its length prefix.
     ///
     /// A broker that does not know the version answers UNSUPPORTED_VERSION in version 0, with the version that it
     /// does serve. The request is then repeated in that one (KIP-511).
@@ -159,8 +159,8 @@ impl<T> Core<T> {
         &self.served
     }
 
-    /// Encodes a request in the highest version that both sides support, and remembers `who` waits for the answer.
-    /// Returns the version too.
+    /// Encodes a request in the highest version that both sides support, and remembers the caller `who` for
+    /// the answer. Returns the version too.
     ///
     /// # Errors
     /// [`ConnectionError::NotServed`] and [`ConnectionError::Encode`]; no answer is expected then.
@@ -173,7 +173,7 @@ impl<T> Core<T> {
         Ok((version, bytes))
     }
 
-    /// The caller that waits for this answer, which is given without its length prefix.
+    /// Returns the caller that waits for this answer. `answer` has no length prefix.
     ///
     /// # Errors
     /// [`ConnectionError::Correlation`] if no request matches: the connection is useless then.

@@ -305,7 +305,7 @@ async fn write(shared: Arc<Shared>, mut writer: WriteHalf<Box<dyn Stream>>) {
             (std::mem::take(&mut state.unwritten), state.broken.is_some())
         };
         if broken {
-            // Tells the broker at once, even if clones of the connection remain.
+            // Signals the close to the broker at once, even if clones of the connection remain.
             let _ = writer.shutdown().await;
             return;
         }

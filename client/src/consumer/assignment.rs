@@ -107,7 +107,7 @@ pub fn range(members: &[Subscriber], counts: &BTreeMap<Str, i32>) -> BTreeMap<St
     assignment
 }
 
-/// A subscription or an assignment in version 0, behind that number.
+/// A subscription or an assignment in version 0, after its version number.
 ///
 /// # Panics
 /// If it has a field of a later version.

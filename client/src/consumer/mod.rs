@@ -39,7 +39,8 @@ const LOOK_INTERVAL_MISSING: Duration = Duration::from_secs(1);
 pub enum Start {
     /// At this offset.
     Offset(i64),
-    /// At the first offset, at the end, or at the first record since a time; if no record is as late, at the end.
+    /// At the first offset, at the end, or at the first record since a time; at the end if there is no such
+    /// record.
     Time(TimeSpec),
 }
 
@@ -172,7 +173,7 @@ pub struct Consumer {
     /// The topics of this group member, each with its number of partitions.
     topics: BTreeMap<Str, usize>,
     look_at: Instant,
-    /// Connections without Fetches, to check topics while records are awaited.
+    /// Separate connections without Fetches, to check topics while a Fetch waits for records.
     looking: Cluster,
     /// A subscription since the last poll.
     subscribed: Option<(Vec<Str>, GroupOptions)>,
@@ -180,7 +181,7 @@ pub struct Consumer {
     given: Option<Partitions>,
     committed: BTreeMap<Place, i64>,
     commit_at: Instant,
-    /// Topics of which a partition has changed its leader.
+    /// Topics in which a partition's leader has changed.
     moved: BTreeSet<Str>,
     /// The error of one partition, returned after the records of the others.
     failed: Option<Error>,
@@ -232,7 +233,8 @@ impl Consumer {
         self.failed = None;
     }
 
-    /// Reads these topics as a member of a group, instead of everything before. The next polls join the group.
+    /// Subscribes to these topics as a member of a group, replacing any earlier subscription or assignment.
+    /// The next polls join the group.
     pub fn subscribe(&mut self, topics: Vec<Str>, group: GroupOptions) {
         self.subscribed = Some((topics, group));
     }
@@ -334,7 +336,7 @@ impl Consumer {
         }
     }
 
-    /// The consumer's group metadata, to commit offsets in a transaction; `None` while it is no member.
+    /// The consumer's group metadata, to commit offsets in a transaction; `None` while it is not a member.
     pub fn group_metadata(&self) -> Option<GroupMetadata> {
         self.group.as_ref().map(Membership::metadata)
     }
@@ -345,7 +347,7 @@ impl Consumer {
         self.subscribed.is_some() || self.group.as_ref().is_none_or(Membership::must_join)
     }
 
-    /// Commits the offsets behind all returned records.
+    /// Commits the offsets that follow the returned records.
     ///
     /// # Errors
     /// [`Error::Refused`], for instance if the group has removed this member; those of `Cluster::ask`.
@@ -368,7 +370,7 @@ impl Consumer {
     /// Commits offsets that the caller chooses, each with its metadata.
     ///
     /// # Errors
-    /// Those of [`Consumer::commit`]; [`Error::Closed`] while the consumer is no member of a group.
+    /// Those of [`Consumer::commit`]; [`Error::Closed`] while the consumer is not a member of a group.
     pub async fn commit_offsets(&mut self, offsets: &BTreeMap<(Str, i32), (i64, Str)>) -> Result<(), Error> {
         let group = self.group.as_ref().ok_or(Error::Closed)?;
         group.commit_with_metadata(offsets).await?;

@@ -1,4 +1,4 @@
-//! The deciding part of a producer: forms batches, chooses the next ones to send, and handles their results.
+//! The I/O-free core of a producer: forms batches, chooses the next ones to send, and handles their results.
 //!
 //! Order is kept because each partition has at most one batch in flight. That one is repeated with the same sequence
 //! until the broker accepts or refuses it; only then does the next one get its sequence (KIP-98). So sequences have
@@ -34,7 +34,7 @@ pub struct Limits {
     pub batch_bytes: usize,
     /// How long a batch that is not full waits for more records.
     pub linger: Duration,
-    /// A batch is given up this long after its first record.
+    /// The producer fails a batch this long after its first record.
     pub delivery_timeout: Duration,
     /// Pause before a batch is sent again.
     pub backoff: Duration,
@@ -237,7 +237,7 @@ impl<W> Batches<W> {
         Some(sending.batch.clone())
     }
 
-    /// Takes the result of the batch in flight; returns the results for its records.
+    /// Handles the result of the batch in flight; returns the results for its records.
     pub fn done(&mut self, place: &Place, outcome: Outcome, now: Duration) -> Vec<Told<W>> {
         let Some(queue) = self.queues.get_mut(place) else {
             return Vec::new();

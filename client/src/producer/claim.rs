@@ -84,8 +84,8 @@ impl Claim {
     /// answer is lost, the request is repeated; the broker writes the records once.
     ///
     /// # Errors
-    /// [`is_lost`] tells whether another node holds the claim now. Make a new claim after every error, except when
-    /// the broker refuses the records themselves: it is unknown whether they were written.
+    /// [`is_lost`] returns whether another node holds the claim now. Make a new claim after every error,
+    /// except when the broker refuses the records themselves: it is unknown whether they were written.
     pub async fn write(&mut self, records: &[KeyValue], unix_ms: i64) -> Result<i64, Error> {
         let mut builder = BatchBuilder::new(Compression::None);
         for (key, value) in records {

@@ -38,7 +38,8 @@ enum Finished {
 
 struct Delivering {
     cluster: Cluster,
-    /// If set, the coordinator gives the identity, and one failed record makes all others fail.
+    /// If set, the coordinator assigns the producer id and epoch, and one failed record makes all others
+    /// fail.
     transactional_id: Option<Str>,
     began: Instant,
     batches: Batches<Waiting>,

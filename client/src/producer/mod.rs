@@ -40,7 +40,8 @@ pub struct ProducerOptions {
     pub linger: Duration,
     /// How long the producer tries to write a record.
     pub delivery_timeout: Duration,
-    /// The most bytes of records that are not delivered yet; [`Producer::send`] waits while there is no room.
+    /// The maximum bytes of records that are not delivered yet; [`Producer::send`] waits while there is no
+    /// room.
     pub buffer_bytes: u32,
     /// Whether writing to an unknown topic creates it, if the broker allows that.
     pub create_topics: bool,
@@ -245,7 +246,7 @@ impl Producer {
                 .refresh(Some(std::slice::from_ref(topic)), create)
                 .await?;
             match known_topic(&metadata, topic) {
-                // The topic is being created: the previous answer said so.
+                // The previous answer reported that the topic is being created.
                 Err(Error::NoTopic { .. }) if create => Error::check(
                     || format!("topic {topic}"),
                     klamm_protocol::ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
