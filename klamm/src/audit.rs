@@ -179,7 +179,7 @@ impl Pages {
             let mut before = self.path.clone().into_os_string();
             before.push(".1");
             match std::fs::rename(&self.path, before) {
-                // The file was moved or removed: begin a new one all the same.
+                // The file was moved or removed: begin a new one anyway.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 renamed => renamed?,
             }

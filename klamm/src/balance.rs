@@ -7,7 +7,7 @@ use klamm_balance::{Goal, Move, carry_out, look, plan};
 use klamm_broker::server::Observer;
 use klamm_client::{Admin, Cluster, Options};
 
-/// How often a broker looks whether it has to balance its cluster.
+/// How often a broker checks whether it has to balance its cluster.
 const WAKE: Duration = Duration::from_secs(1);
 
 /// Balances the cluster periodically, while that is enabled and this broker has the lowest id of the active ones.

@@ -20,7 +20,7 @@ use crate::{balance, handover, memory, parts};
 /// limits assume this size.
 const STACK_BYTES: usize = 2 << 20;
 
-/// How long the threads may go on after the broker has stopped.
+/// How long the threads may keep running after the broker has stopped.
 const LAST_WORK: std::time::Duration = std::time::Duration::from_secs(1);
 
 /// Threads for connections and the core. They never access a disk, so a few are enough.
@@ -54,7 +54,7 @@ pub fn run(arguments: &Run) -> Result<(), String> {
         tracing::info!("{notice}");
     }
     let mut config = loaded.config;
-    // Dropped last, so that it has everything that the broker did.
+    // Dropped last, so that it records everything that the broker did.
     let _audit_log = audit_log(&config.values)?;
     let mut planned = parts::plan(&config, container.is_one())?;
     if let Some(limit) = raise_descriptor_limit() {
@@ -78,7 +78,7 @@ pub fn run(arguments: &Run) -> Result<(), String> {
         .build()
         .map_err(|error| format!("cannot start threads: {error}"))?;
     let ended = runtime.block_on(serve(config, planned, container.is_one(), log));
-    // The broker is closed and synced by now. A query of a client that still computes must not keep the process.
+    // The broker is closed and synced by now. A client's query that is still running must not delay the exit.
     runtime.shutdown_timeout(LAST_WORK);
     ended
 }

@@ -1,7 +1,7 @@
-//! `klamm doctor`: finds problems of the broker on this machine, and what to do about them.
+//! `klamm doctor`: finds problems of the broker on this machine, and suggests remedies.
 //!
-//! A running broker is asked on its admin port (`admin/health`). If none is running, this checks for anything that
-//! would prevent a start with the present settings.
+//! The command asks a running broker on its admin port (`admin/health`). If none is running, this checks for
+//! anything that would prevent a start with the present settings.
 
 use std::io::Write;
 use std::path::Path;
@@ -107,7 +107,7 @@ pub async fn run(arguments: Doctor) -> Result<(), Failure> {
                     format!("A {role} runs here, and does not say how it is.")
                 }
                 Err(why) => match Failure::certificate_advice(&why) {
-                    // Something runs, so it is no problem that its ports are taken.
+                    // A broker is running, so it is no problem that its ports are in use.
                     Some(advice) => {
                         findings.add(
                             "Certificate",
@@ -157,7 +157,7 @@ fn show(who: &str, problems: &[Problem], format: Format) -> std::io::Result<()> 
 
 // ---- a running broker
 
-/// Asks the broker how it is; `None` if it refuses the login.
+/// Asks the broker for its health; `None` if it refuses the login.
 async fn ask(values: &Values) -> Result<Option<Health>, String> {
     let listeners = parse_listeners(values.find(LISTENERS).0.unwrap_or_default())?;
     let listener = listeners.first().ok_or("its admin port is off")?;

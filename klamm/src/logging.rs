@@ -19,7 +19,7 @@ use tracing_subscriber::{Layer, reload};
 
 use crate::audit;
 
-/// How many lines one place in the code may log at once, and how many more with each [`PAUSE`].
+/// The burst of lines that one call site may log, and how many more it gains with each [`PAUSE`].
 #[derive(Clone, Copy)]
 struct Pace {
     at_once: u32,
@@ -57,7 +57,7 @@ pub enum LogFormat {
     Json,
 }
 
-/// Starts logging. Returns the levels, and what changes them.
+/// Starts logging. Returns the levels, and a function that changes them.
 ///
 /// # Errors
 /// If `KLAMM_LOG` is invalid.
@@ -121,7 +121,7 @@ fn targets(loggers: &Loggers) -> Targets {
         .with_default(filter(loggers.root()))
 }
 
-/// How much each place in the code may still log, so that a client cannot fill the disk.
+/// The remaining log budget of each call site, so that a client cannot fill the disk.
 #[derive(Default)]
 struct Places(Mutex<BTreeMap<usize, Budget>>);
 
@@ -161,7 +161,7 @@ impl Places {
         true
     }
 
-    /// How many lines of a place were dropped since this was last asked.
+    /// How many lines of a call site were dropped since the last call.
     fn left_out(&self, place: usize) -> u64 {
         let mut places = self.budgets();
         places
@@ -170,12 +170,13 @@ impl Places {
     }
 }
 
-/// Each place has its own static description, whose address identifies it.
+/// Each call site has its own static description, whose address identifies it.
 fn place(event: &Metadata<'_>) -> usize {
     std::ptr::from_ref(event).addr()
 }
 
-/// Drops repeated lines before they are formatted: that costs more than most of what they tell about.
+/// Drops repeated lines before they are formatted, because formatting costs more than most of the logged
+/// events.
 struct Limit(Arc<Places>);
 
 impl<S> Filter<S> for Limit {
@@ -216,7 +217,7 @@ impl<'a> MakeWriter<'a> for Lines {
     }
 }
 
-/// One line, after so many that were dropped.
+/// One log line, with the number of lines that were dropped before it.
 struct Line {
     left_out: u64,
 }

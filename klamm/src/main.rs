@@ -1,10 +1,10 @@
 //! The binary: parses the command line, and runs a command.
 //!
-//! `settings` reads the file, environment and command line, and `written` combines them. `broker` runs the broker, `admin`
-//! serves its metrics and health, `parts` starts the platform parts, `doctor` finds problems, `handover` takes over Kafka's
-//! data directory, `memory` returns unused memory, `operator` runs clusters on Kubernetes, `print` shows settings, `cli` has
-//! the commands for running clusters, and `mistyped` answers command lines that do not exist. `klamm_broker::config`
-//! defines the settings.
+//! `settings` reads the file, environment and command line, and `written` combines them. `broker` runs the
+//! broker, `admin` serves its metrics and health, `parts` starts the platform parts, `doctor` finds problems,
+//! `handover` takes over Kafka's data directory, `memory` returns unused memory, `operator` runs clusters on
+//! Kubernetes, `print` shows settings, `cli` has the commands for running clusters, and `mistyped` suggests
+//! corrections for invalid command lines. `klamm_broker::config` defines the settings.
 
 mod admin;
 mod audit;

@@ -1,15 +1,15 @@
 //! Returns unused memory of the allocator to the operating system, and keeps all memory out of core dumps.
 //!
-//! glibc only returns memory at the end of a heap: after 10,000 connections have closed, one small block behind them
-//! can keep 20 MiB. So `malloc_trim` is called when that pays. Other allocators were no better: mimalloc takes 7 MiB
-//! more for an idle broker, and jemalloc returns no more.
+//! glibc only returns memory at the end of a heap: after 10,000 connections have closed, one small block
+//! after them can keep 20 MiB. So `malloc_trim` is called when that is worth its cost. Other allocators were
+//! no better: mimalloc takes 7 MiB more for an idle broker, and jemalloc returns no more.
 
 use std::time::Duration;
 
 /// The time between two checks.
 const INTERVAL: Duration = Duration::from_secs(2);
 
-/// For less than this, a walk through the heaps does not pay, in bytes.
+/// The minimum gain in bytes that is worth a walk through the heaps.
 const WORTH: usize = 4 << 20;
 
 /// The memory has keys, passwords and clients' records, and core dumps get collected and passed on. The filter also works
@@ -27,11 +27,13 @@ pub fn keep_out_of_core_dumps() {
     }
 }
 
-/// Limits the heaps ("arenas") of the allocator. By default there are up to eight for each core; small blocks that stay
-/// in each of them kept up to 160 MiB after a crowd of clients was gone. Fewer cost no time that could be measured.
+/// Limits the heaps ("arenas") of the allocator. By default there are up to eight for each core; small blocks
+/// that stay in each of them kept up to 160 MiB after a crowd of clients was gone. Fewer arenas had no
+/// measurable cost in time.
 ///
-/// Also limits the free memory at the end of each heap, which `malloc_trim` returns only for the main thread's. glibc
-/// keeps twice the largest block that was ever freed there, up to 64 MiB: one hostile request would set that for good.
+/// Also limits the free memory at the end of each heap, which `malloc_trim` returns only for the main
+/// thread's. glibc keeps twice the largest block that was ever freed there, up to 64 MiB: one hostile request
+/// would raise that permanently.
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 pub fn limit_heaps() {
     // Twice the largest request of a client with its default settings, so that ordinary load reuses its memory.

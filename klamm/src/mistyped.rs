@@ -1,4 +1,4 @@
-//! Answers command lines that do not exist with the one that was probably meant.
+//! Suggests the intended command line for an invalid one.
 
 use std::ffi::OsString;
 use std::path::Path;
@@ -52,7 +52,7 @@ fn arguments(all: impl Iterator<Item = OsString>) -> Vec<String> {
         .collect()
 }
 
-/// The message for arguments that start a broker elsewhere, such as `start --port 9093`.
+/// The message for arguments in the style of other servers, such as `start --port 9093`.
 fn other_broker(arguments: &[String]) -> Option<String> {
     let meant = translated(arguments);
     // The options of --cluster already choose ports and directories.

@@ -1,4 +1,4 @@
-//! `klamm operator`: looks after clusters on Kubernetes, from a pod there or with a kubeconfig.
+//! `klamm operator`: manages clusters on Kubernetes, from a pod there or with a kubeconfig.
 
 use klamm_operator::Options;
 
@@ -23,10 +23,10 @@ pub struct Operator {
     log_format: LogFormat,
 }
 
-/// Works until it is told to stop.
+/// Runs until a signal stops it.
 ///
 /// # Errors
-/// What keeps it from starting.
+/// The reason why it cannot start.
 pub async fn run(arguments: Operator) -> Result<(), Failure> {
     drop(start_logging(arguments.log_format).map_err(Failure::Said)?);
     let mut stops = Stops::listen()?;

@@ -76,7 +76,7 @@ fn print_setting(out: &mut impl Write, setting: &Setting) -> io::Result<()> {
     writeln!(out)
 }
 
-/// If the reader closes the pipe (`klamm settings | head`), that is no error.
+/// If the reader closes the pipe (`klamm settings | head`), that is not an error.
 fn ended(result: io::Result<()>) -> Result<(), String> {
     match result {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(format!("cannot write: {error}")),

@@ -122,7 +122,7 @@ pub fn from_environment(variables: impl Iterator<Item = (String, String)>) -> Ve
 /// The settings for `--cluster` and `--node`: node `node` of several with these client addresses.
 ///
 /// # Errors
-/// What is wrong with the options.
+/// A description of the invalid option.
 pub fn from_cluster(cluster: &str, node: usize) -> Result<Vec<Assignment>, String> {
     let parsed = cluster.split(',').map(|address| {
         let (host, port) = address.trim().rsplit_once(':')?;

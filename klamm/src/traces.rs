@@ -17,7 +17,7 @@ use tokio::time::timeout;
 /// The pause between two exports; also the time that the last one gets when the broker stops.
 const EVERY: Duration = Duration::from_secs(1);
 
-/// Most requests in one message. The thread that encodes it also serves clients.
+/// The maximum number of requests in one message. The thread that encodes it also serves clients.
 const MESSAGE_SPANS: usize = 64;
 
 /// OTLP's numbers for kinds of spans, and for the status of a failed one.
@@ -25,7 +25,7 @@ const KIND_INTERNAL: u8 = 1;
 const KIND_SERVER: u8 = 2;
 const STATUS_ERROR: u8 = 2;
 
-/// Where spans go, and what they say about this broker.
+/// The destination of spans, and the attributes that describe this broker.
 pub struct Exporter {
     url: String,
     headers: HeaderMap,
@@ -67,7 +67,7 @@ impl Exporter {
         });
         async move {
             drop(stop);
-            // A silent collector must not keep the process.
+            // A silent collector must not delay the exit.
             let _ = timeout(EVERY, exporting).await;
         }
     }

@@ -128,8 +128,9 @@ impl Container {
         container
     }
 
-    /// Whether the process runs in a container of ours, where the HTTP ports are open on every address: only published
-    /// ones can be reached. Settings in the environment do not tell, as any shell may have them.
+    /// Whether the process runs in Klamm's own container image, where the HTTP ports are open on every
+    /// address: only published ones can be reached. Settings in the environment are no evidence, as any shell
+    /// may have them.
     pub fn is_one(&self) -> bool {
         self.advertised_host.is_some()
     }

@@ -1,5 +1,5 @@
-//! The lag of groups in partitions that other brokers lead, which are asked through Kafka's protocol.
-//! Share groups are asked for in the same way, as their offsets are with the share coordinators.
+//! Computes the lag of groups in partitions that other brokers lead, by asking those brokers through Kafka's
+//! protocol. It queries share groups in the same way, because the share coordinators hold their offsets.
 //!
 //! A broker that does not answer in time is left out: the lag does not include its partitions then.
 
@@ -25,7 +25,7 @@ const PATIENCE: Duration = Duration::from_millis(500);
 /// How many batches are read from a broker at a time to find their timestamps. Known ones are not read again.
 const READS_MAX: usize = 20;
 
-/// How many share groups have a lag. Each costs a request.
+/// The maximum number of share groups whose lag is reported. Each costs a request.
 const SHARE_GROUPS_MAX: usize = 200;
 
 /// How many transaction markers are skipped to find a record.
@@ -34,7 +34,7 @@ const MARKERS_MAX: usize = 4;
 /// ListOffsets: the end offset.
 const LATEST: i64 = -1;
 
-/// The other brokers of the cluster. Clones share what they know.
+/// The other brokers of the cluster. Clones share their cache.
 #[derive(Clone)]
 pub struct OtherBrokers {
     options: Options,
@@ -214,7 +214,7 @@ async fn ends(
     Ok(ends)
 }
 
-/// When the first record at or behind the committed offset was written.
+/// When the first record at or after the committed offset was written.
 async fn written_since(cluster: &Cluster, leader: i32, place: &Elsewhere) -> Result<Option<i64>, Error> {
     let mut offset = place.offset;
     for _ in 0..MARKERS_MAX {

@@ -13,9 +13,9 @@ use super::process::Process;
 pub struct Problem {
     /// Its name, which is also that of its alert.
     pub name: &'static str,
-    /// What is wrong.
+    /// A description of the problem.
     pub what: String,
-    /// What to do about it.
+    /// The recommended action.
     pub advice: &'static str,
     /// Whether it prevents all clients from using this broker.
     pub keeps_clients_out: bool,
@@ -30,17 +30,17 @@ const FILES_PERCENT_MAX: u64 = 90;
 /// The accepted lag of a group, in milliseconds.
 const LAG_MS_MAX: i64 = 5 * 60_000;
 
-/// The coordinator aborts a transaction after the producer's timeout, and checks for that every few seconds. A
-/// transaction that is open this much longer than the longest timeout hangs.
+/// The coordinator aborts a transaction after the producer's timeout, and checks for that every few seconds.
+/// A transaction counts as hanging once it is open this much longer than the longest timeout.
 const TRANSACTION_GRACE_MS: i64 = 60_000;
 
-/// How long before its end a certificate should be renewed.
+/// How long before its expiry a certificate should be renewed.
 const CERTIFICATE_MS: i64 = 14 * 24 * 3_600_000;
 
 /// How many failed connectors and queries are named.
 const FAILED_MAX: usize = 20;
 
-/// Takes a problem: its name, what is wrong, and what to do.
+/// Receives a problem: its name, description and advice.
 type Tell<'a> = &'a mut dyn FnMut(&'static str, String, &'static str);
 
 /// All problems, the most important first.

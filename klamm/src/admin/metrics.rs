@@ -23,8 +23,8 @@ use super::process::Process;
 
 pub use prometheus_text::CONTENT_TYPE;
 
-/// How many topics have series of their own; then the same for pairs of a group and a topic, for connectors
-/// and for queries.
+/// How many topics have series of their own. The same limit applies to pairs of a group and a topic, for
+/// connectors and for queries.
 const SERIES_MAX: usize = 1_000;
 
 /// How many client ids have series of their own.
@@ -484,7 +484,8 @@ impl Out<'_> {
         )
     }
 
-    /// What clients report about themselves. Their names for metrics are labels, so that they cannot collide with others.
+    /// The metrics that clients report (KIP-714). Their metric names become labels, so that they cannot
+    /// collide with other metrics.
     fn reports(&mut self, figures: &Figures) -> fmt::Result {
         let survey = &figures.survey;
         let instances = survey.reports.iter().map(|report| report.instance.to_string());

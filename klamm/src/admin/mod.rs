@@ -81,7 +81,7 @@ pub fn with_metrics(mut part: Part) -> Part {
 }
 
 impl Sight {
-    /// These figures and the work of the parts, with or without what has a name.
+    /// These figures and the work of the parts, with or without the named entries.
     fn show(&self, mut figures: Figures, with_names: bool) -> (Figures, Vec<Work>) {
         if with_names {
             return (figures, self.parts.iter().flat_map(|list| list()).collect());
@@ -92,7 +92,7 @@ impl Sight {
         (figures, Vec::new())
     }
 
-    /// What a scrape gets.
+    /// The data for one scrape.
     async fn scrape(&self, head: &Parts) -> (Figures, Vec<Work>) {
         let with_names = self.viewers.sees_names(head);
         if !with_names {
@@ -126,7 +126,7 @@ fn in_text(text: String) -> Response {
     ([(header::CONTENT_TYPE, metrics::CONTENT_TYPE)], text).into_response()
 }
 
-/// The answer itself is the proof: it needs a running thread, and the lock around the core.
+/// Answering proves liveness: it needs a running thread and the lock around the core.
 async fn tell_life(State(sight): State<Sight>) -> Response {
     sight.observer.touch();
     Json(json!({ "live": true })).into_response()
@@ -156,7 +156,7 @@ async fn tell_whether_in_sync(State(sight): State<Sight>) -> Response {
     (status, Json(answer)).into_response()
 }
 
-/// The same problems, but with status 200 in any case. One answer is kept without names, and one with them.
+/// The same problems, but with status 200 in any case. Caches one answer without names, and one with them.
 async fn tell_health(State((kept, sight)): State<([Kept<Value>; 2], Sight)>, head: Parts) -> Json<Value> {
     let with_names = sight.viewers.sees_names(&head);
     let look = async { Ok(tell(sight.show(sight.look_far().await, with_names)).1.0) };
@@ -176,7 +176,7 @@ fn tell((figures, work): (Figures, Vec<Work>)) -> (bool, Json<Value>) {
     (is_ready, Json(health))
 }
 
-/// What a node is called in words for people. A broker that is a controller too is a broker.
+/// A node's role in messages for people. A broker that is also a controller is called a broker.
 pub fn role(is_broker: bool) -> &'static str {
     if is_broker { "broker" } else { "controller" }
 }

@@ -25,7 +25,7 @@ impl Process {
 
 fn cpu_seconds() -> Option<f64> {
     let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
-    // The name of the process may contain anything; the numbers behind it begin with field 3.
+    // The name of the process may contain anything; the numbers after it begin with field 3.
     let mut numbers = stat.rsplit(") ").next()?.split(' ').skip(11);
     let mut ticks = || numbers.next()?.parse::<u64>().ok();
     let ticks = ticks()? + ticks()?;

@@ -1,6 +1,7 @@
 //! Which visitors of the admin port see the names of topics, groups, clients, connectors and queries.
 //!
-//! Access rules hide topics from clients, so metrics and health must not name them to everybody who reaches the port.
+//! Access rules hide topics from clients, so metrics and health must not name them to every visitor of the
+//! port.
 //!
 //! | visitor | sees |
 //! |---|---|

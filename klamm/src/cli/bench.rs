@@ -1,7 +1,7 @@
 //! `klamm bench`: measures a cluster with records of its own, in a topic of its own.
 //!
-//! A record counts from the moment when it was due, not from when it was sent. So a cluster that holds the producer up
-//! does not look fast.
+//! A record's latency counts from when it was due, not from when it was sent. So a cluster that blocks the
+//! producer does not look fast.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -36,7 +36,7 @@ const BURST: u64 = 256;
 /// How long to wait for the next record, before the rest counts as lost.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// The bytes of a record's value that say when it was due.
+/// The bytes of a record's value that hold the time when it was due.
 const DUE_BYTES: usize = size_of::<u64>();
 
 /// The values are parts of this many random bytes, so that codecs find nothing to compress.
@@ -199,7 +199,8 @@ impl Tally {
     }
 }
 
-/// Writes and reads at the same time. Returns what was acknowledged, and what was read.
+/// Writes and reads at the same time. Returns the latencies of the acknowledged records and of the consumed
+/// ones.
 async fn measure(cluster: &Cluster, topic: &Str, arguments: &Bench) -> Result<(Tally, Tally), Failure> {
     let options = ProducerOptions {
         compression: arguments.compression,
@@ -274,10 +275,10 @@ struct Load {
 }
 
 impl Load {
-    /// Sends every record when it is due, also late. Returns how many there were.
+    /// Sends every record when it is due, or late if it falls behind. Returns how many there were.
     ///
     /// # Errors
-    /// If a record cannot be sent, or nobody waits for the result any more.
+    /// If a record cannot be sent, or the receiver of the results is gone.
     fn send(
         &self,
         producer: &Producer,

@@ -167,8 +167,8 @@ async fn show(admin: &Admin, format: Format) -> Result<(), Failure> {
     Ok(sheet.show(format)?)
 }
 
-/// The address and rack of each broker that is registered and does not serve. Metadata leaves these out, and brokers
-/// before Kafka 4.0 do not tell of them.
+/// The address and rack of each fenced broker. Metadata omits these, and brokers before Kafka 4.0 do not
+/// report them.
 async fn fenced_brokers(admin: &Admin) -> BTreeMap<i32, (String, Option<Str>)> {
     let request = DescribeClusterRequest {
         include_fenced_brokers: true,

@@ -30,10 +30,10 @@ impl From<io::Error> for Failure {
 }
 
 impl Failure {
-    /// What an HTTP port means by 401.
+    /// The explanation for a 401 from an HTTP port.
     pub const HTTP_LOGIN: &str = "it asks for a login: --user NAME:PASSWORD, one of klamm.http.users";
 
-    /// What may help if the certificate of an HTTP port is not accepted; `None` for other errors of a request.
+    /// Advice for when the certificate of an HTTP port is not accepted; `None` for other errors of a request.
     pub fn certificate_advice(error: &str) -> Option<&'static str> {
         if error.contains("UnknownIssuer") || error.contains("BadSignature") {
             return Some(
@@ -50,7 +50,7 @@ impl Failure {
         matches!(self, Failure::Stream(error) if error.kind() == io::ErrorKind::BrokenPipe)
     }
 
-    /// The error, and in a second line what may help, if that is known.
+    /// The error and, if there is any, advice on a second line.
     pub fn in_words(&self) -> String {
         match self {
             // The broker has answered, so "no broker answers" would mislead.

@@ -158,7 +158,7 @@ const LOGIN: &str = "it may ask for a login: name a file with security.protocol=
 /// Runs a command. If the reader closes the pipe (`| head`), that counts as success.
 ///
 /// # Errors
-/// The error, and what may help, one sentence per line.
+/// The error, and advice, one sentence per line.
 pub fn run(command: impl Future<Output = Result<(), Failure>>) -> Result<(), String> {
     // Boxed, so that the runtime and each command are compiled only once: this saves 0.7 MB of the binary.
     let command: Pin<Box<dyn Future<Output = Result<(), Failure>>>> = Box::pin(command);

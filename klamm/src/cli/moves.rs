@@ -11,10 +11,10 @@ use serde_json::json;
 
 use super::{Failure, Format, Look, Sheet, Table};
 
-/// What an operator asks for.
+/// The change that an operator requests.
 #[derive(Clone, Copy, Debug)]
 pub enum Wish {
-    /// This broker gets its share, also if it was drained.
+    /// This broker gets its share, even if it was drained.
     Add(i32),
     /// This broker gives up all its replicas.
     Drain(i32),
@@ -22,7 +22,7 @@ pub enum Wish {
     Balance(usize),
 }
 
-/// Shows the moves that fulfil a wish. With `--execute`, carries them out and shows their progress.
+/// Shows the moves for a requested change. With `--execute`, carries them out and shows their progress.
 pub async fn run(admin: &Admin, wish: Wish, look: &Look, format: Format) -> Result<(), Failure> {
     wait_for_others(admin, look).await?;
     let mut placement = placement(admin).await?;
@@ -86,7 +86,7 @@ pub async fn run(admin: &Admin, wish: Wish, look: &Look, format: Format) -> Resu
     Ok(())
 }
 
-/// Makes the cluster forget a broker that is empty and stopped.
+/// Unregisters a broker that is empty and stopped.
 pub async fn remove(admin: &Admin, id: i32) -> Result<(), Failure> {
     let placement = placement(admin).await?;
     check_empty(&placement, id)?;
@@ -137,8 +137,8 @@ fn undrain(id: i32) -> ConfigChange {
     ConfigChange::Subtract(DRAINED, id.to_string().into())
 }
 
-/// Through a tunnel, all brokers have one address, and one of them answers every DescribeLogDirs. A plan would take its
-/// free space for that of the others, and their partitions for empty.
+/// Through a tunnel, all brokers have one address, and one of them answers every DescribeLogDirs. A plan
+/// would assume that broker's free space for all others, and treat their partitions as empty.
 fn check_direct(admin: &Admin) -> Result<(), Failure> {
     let metadata = admin.cluster().metadata();
     let brokers = metadata.brokers.values();
@@ -177,7 +177,8 @@ fn check_visible(placement: &Placement, dirs: &LogDirs, id: i32) -> Result<(), F
     }
 }
 
-/// A partition that moves lists its old and its new replicas, so no plan can be made until it has arrived.
+/// A partition that is being reassigned lists its old and its new replicas, so planning must wait until the
+/// reassignment completes.
 async fn wait_for_others(admin: &Admin, look: &Look) -> Result<(), Failure> {
     let mut told = None;
     while let Some(topic) = admin.moving_topics().await?.pop_first() {

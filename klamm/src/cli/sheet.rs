@@ -34,7 +34,8 @@ impl Table {
         }
     }
 
-    /// A table whose column names come from others and are printed unchanged. Each row has a value for every column.
+    /// A table whose column names come from outside and are printed unchanged. Each row has a value for every
+    /// column.
     #[cfg(feature = "sql")]
     pub fn of(columns: Vec<String>, rows: Vec<Vec<Value>>) -> Table {
         Table {

@@ -36,7 +36,7 @@ const REMEMBERED_MAX: usize = 1000;
 /// How long the prompt waits for the names to complete.
 const NAMES_WITHIN: Duration = Duration::from_secs(5);
 
-/// What the shell says about itself.
+/// The shell's help text.
 const HELP: &str = "Statements end with a semicolon, for example: SHOW TOPICS; SHOW STREAMS; SHOW FUNCTIONS;
 Tab completes words. Ctrl-C drops an unfinished statement and ends a query; exit or Ctrl-D ends the shell.";
 

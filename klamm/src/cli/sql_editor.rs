@@ -78,7 +78,7 @@ pub fn pointing(message: &str, statement: &str) -> String {
             None => message.split_once("Line: ")?.1.split_once(", Col: ")?,
         };
         let index = |number: &str| number.parse::<usize>().ok()?.checked_sub(1);
-        // The server counts in the text with the values of variables.
+        // The server reports positions in the text after variable substitution.
         let line = statement
             .lines()
             .nth(index(line)?)

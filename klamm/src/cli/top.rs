@@ -119,7 +119,7 @@ async fn look(admin: &[String], user: Option<&(String, Secret)>) -> Result<Look,
     }
 }
 
-/// Why a port gave no metrics, and what may help.
+/// Why a port gave no metrics, with advice.
 fn explained(url: &str, error: &str) -> String {
     if error == "it answers 401" {
         return format!("{url}: {}", Failure::HTTP_LOGIN);
@@ -355,7 +355,7 @@ fn trouble(series: &Series) -> usize {
     worst.unwrap_or(TROUBLES.len())
 }
 
-/// What a broker says about itself, or else about its cluster.
+/// A broker's own state or, if that is healthy, the state of its cluster.
 fn state(series: &Series) -> &'static str {
     match TROUBLES.get(trouble(series)) {
         Some(&(_, state)) => state,

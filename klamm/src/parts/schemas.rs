@@ -1,5 +1,5 @@
-//! What the broker and the schema registry in the same process ask each other: which schemas are registered
-//! (`confluent.value.schema.validation`), and what users may do with a subject.
+//! The two interfaces between the broker and the schema registry in the same process: which schemas are
+//! registered (`confluent.value.schema.validation`), and which operations a user may perform on a subject.
 
 use std::net::IpAddr;
 
@@ -8,7 +8,7 @@ use klamm_broker::server::{SchemaName, SchemaRegistry, SchemaUse, Verdicts};
 use klamm_registry::{NamedSchemas, Refusal, SchemaKey};
 use klamm_security::acl::{CLUSTER, Operation, ResourceType};
 
-/// Lets users do with a subject what the access rules allow them for its topic. A subject that is named after a record
+/// Applies the access rules of a subject's topic to the subject. A subject that is named after a record
 /// counts as a topic of that name.
 pub struct OfTopics(pub klamm_broker::server::Rights);
 

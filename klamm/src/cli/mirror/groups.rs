@@ -1,4 +1,4 @@
-//! Copies what consumer groups have committed.
+//! Copies the committed offsets of consumer groups.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -7,13 +7,14 @@ use klamm_client::admin::{Committed, TimeSpec};
 use klamm_client::{Admin, Error};
 use klamm_protocol::{Str, Uuid};
 
-/// Offsets are committed again after this time, although they are the same: those of a group without members expire.
+/// The mirror commits even unchanged offsets again after this time, because those of a group without members
+/// expire.
 const REPEATED: Duration = Duration::from_secs(600);
 
 /// Groups whose members share records (KIP-932) commit no offsets.
 const SHARE: &str = "share";
 
-/// What groups have committed, by partition.
+/// A group's committed offsets, by partition.
 type Offsets = BTreeMap<(Str, i32), Committed>;
 
 /// The groups of the other cluster.
@@ -35,7 +36,7 @@ impl Groups {
         }
     }
 
-    /// Copies the offsets in mirrored topics. Returns what went wrong, by group.
+    /// Copies the offsets in mirrored topics. Returns the errors, by group.
     ///
     /// # Errors
     /// If one of the clusters does not answer.
@@ -46,7 +47,7 @@ impl Groups {
         let mut problems = BTreeMap::new();
         let groups = self.source.groups().await?.into_iter();
         for group in groups.filter(|group| &*group.kind != SHARE) {
-            // One whose coordinator is down holds up no others.
+            // A group whose coordinator is down must not block the others.
             if let Err(error) = self.copy_one(&group.group, mirrors).await {
                 problems.insert(group.group, error);
             }

@@ -163,7 +163,7 @@ impl Following {
                 count = self.topics.mirrors.len();
                 eprintln!("klamm: {} mirrored", counted(count));
             }
-            // With very many topics, a look takes long. One that has failed is soon repeated.
+            // With very many topics, a check takes long. A failed check is repeated soon.
             let pause = if has_looked {
                 LOOK.max(10 * began.elapsed())
             } else {

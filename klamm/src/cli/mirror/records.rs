@@ -1,8 +1,8 @@
-//! Copies records: reads them as a consumer of all records does, with the markers of transactions, and appends them to the
-//! mirrors as they are.
+//! Copies records: reads them as a `read_uncommitted` consumer does, including transaction markers, and
+//! appends them to the mirrors unchanged.
 //!
-//! The mirrors know how far they are, so nothing has to be remembered here: after any error, copying goes on at the end
-//! that a mirror has told.
+//! This module keeps no durable state: after any error, copying continues at the log end offset that the
+//! mirror reports.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,10 +15,10 @@ use klamm_protocol::{ErrorCode, Records, Str, Uuid};
 
 /// How long a Fetch waits for new records. The brokers of a cluster are read in rounds, so it is short.
 const WAIT_MS: i32 = 100;
-/// Most bytes of a Fetch, and of one partition in it.
+/// The maximum bytes of a Fetch, and of one partition in it.
 const FETCH_BYTES: i32 = 16 << 20;
 const PARTITION_BYTES: i32 = 1 << 20;
-/// How long a mirror may take: longer than its broker waits for replicas.
+/// The timeout of an append to a mirror: longer than its broker waits for replicas.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// A topic and a partition.
@@ -29,7 +29,7 @@ pub type Place = (Str, i32);
 pub struct Position {
     /// The mirror's id.
     pub topic_id: Uuid,
-    /// The end of the mirror's log; -1 until the mirror has told it.
+    /// The end of the mirror's log; -1 until the mirror has reported it.
     pub end: i64,
     /// The log start offset of the other cluster, as the mirror knows it.
     start: i64,
@@ -46,7 +46,7 @@ impl Position {
     }
 }
 
-/// What a round has achieved.
+/// The result of one round.
 pub struct Copied {
     /// Whether there was nothing left to copy.
     pub is_at_end: bool,
@@ -107,7 +107,7 @@ impl Copier {
         }
     }
 
-    /// Handles what a Fetch has returned for a partition.
+    /// Handles a partition's part of a Fetch response.
     async fn take(&self, place: &Place, position: &mut Position, data: PartitionData) -> Result<(), String> {
         if data.error_code == ErrorCode::OFFSET_OUT_OF_RANGE {
             return self.skip_deleted(place, position).await;
@@ -122,7 +122,7 @@ impl Copier {
         self.append(place, position, data.log_start_offset, records).await
     }
 
-    /// The other cluster has deleted the records that are next: goes on with the first ones that it has.
+    /// Continues at the other cluster's log start offset, because it has deleted the next records.
     async fn skip_deleted(&self, place: &Place, position: &mut Position) -> Result<(), String> {
         let wanted = [(place.clone(), TimeSpec::Earliest)].into();
         let found = Admin::new(self.source.clone()).offsets(&wanted).await;

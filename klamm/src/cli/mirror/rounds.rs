@@ -10,18 +10,18 @@ use tokio::task::JoinSet;
 use super::REST;
 use super::records::{Copier, Place, Position};
 
-/// A problem that passes sooner is not worth a line.
+/// A problem that ends sooner is not printed.
 const PATIENCE: Duration = Duration::from_secs(5);
 
 /// The ids of the mirrors, by name.
 type Mirrors = BTreeMap<Str, Uuid>;
 
-/// How far the partitions are copied, and what hinders some of them.
+/// The copy position of each partition, and the errors that block some of them.
 pub struct Rounds {
     copier: Copier,
     positions: BTreeMap<Place, Position>,
     troubles: BTreeMap<Place, Trouble>,
-    /// Whether it was printed that the mirrors have caught up.
+    /// Whether the message that the mirrors have caught up was printed.
     has_caught_up: bool,
 }
 
@@ -48,7 +48,7 @@ impl Rounds {
         ends.iter().all(|(place, end)| copied(place) >= *end)
     }
 
-    /// Why partitions have got no further for some time.
+    /// The errors of partitions that have made no progress for some time.
     pub fn lasting_troubles(&self) -> impl Iterator<Item = String> {
         let lasting = self
             .troubles
@@ -143,7 +143,7 @@ impl Rounds {
             eprintln!("klamm: the mirrors have caught up");
         }
         if !troubled.is_empty() {
-            // The leaders may be other brokers now. If a cluster does not answer, the next round tells.
+            // The leaders may be other brokers now. If a cluster does not answer, the next round reports it.
             let troubled: Vec<Str> = troubled.into_iter().collect();
             let _ = self.copier.source.refresh(Some(&troubled), false).await;
             let _ = self.copier.here.refresh(Some(&troubled), false).await;

@@ -1,5 +1,5 @@
-//! Which topics are mirrored: creates a mirror for each topic of the other cluster, gives it the settings that the topic
-//! has there, and opens mirrors for producers.
+//! Manages the mirror topics: creates a mirror for each topic of the other cluster, gives it the settings
+//! that the topic has there, and opens mirrors for producers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +16,7 @@ const NOT_COPIED: [&str; 5] = [
     "remote.",
 ];
 
-/// What DescribeConfigs says about a topic.
+/// A topic's result from DescribeConfigs.
 type Described = Result<Vec<ConfigEntry>, Error>;
 
 /// The mirrors of one cluster.
@@ -27,7 +27,8 @@ pub struct Topics {
     pub chosen: BTreeSet<Str>,
     /// The ids of the mirrors, by name.
     pub mirrors: BTreeMap<Str, Uuid>,
-    /// Topics of both clusters that are no mirrors: they were opened, or made by somebody else.
+    /// Topics that exist in both clusters but are not mirrors: they were opened for producers, or created
+    /// independently.
     pub ordinary: BTreeSet<Str>,
 }
 
@@ -40,8 +41,8 @@ struct Original {
 }
 
 impl Topics {
-    /// Finds the topics of the other cluster, creates missing mirrors and partitions, and copies changed settings.
-    /// Returns what went wrong, by topic.
+    /// Finds the topics of the other cluster, creates missing mirrors and partitions, and copies changed
+    /// settings. Returns the errors, by topic.
     ///
     /// # Errors
     /// If one of the clusters does not answer.
@@ -177,7 +178,7 @@ fn in_words(error: Error) -> String {
     error.to_string()
 }
 
-/// The settings that a topic has itself, as far as they make sense in another cluster.
+/// The topic's own settings, except those that make no sense in another cluster.
 fn settings(described: &[ConfigEntry]) -> BTreeMap<Str, Str> {
     let own = described.iter().filter(|entry| {
         let is_copied = !NOT_COPIED.iter().any(|prefix| entry.name.starts_with(prefix));
@@ -187,7 +188,7 @@ fn settings(described: &[ConfigEntry]) -> BTreeMap<Str, Str> {
         .collect()
 }
 
-/// What a topic is a mirror of; `None` if it is an ordinary one.
+/// The source of a mirror topic; `None` for an ordinary topic.
 fn mark(described: &[ConfigEntry]) -> Option<&Str> {
     let source = described.iter().find(|entry| entry.name == MIRROR_SOURCE)?;
     source.value.as_ref().filter(|mark| !mark.is_empty())
