@@ -1,4 +1,5 @@
-//! Runs with three to five nodes: replicated topics, transactions, an operator who moves replicas and voters, and faults.
+//! Runs with three to five nodes: replicated topics, transactions, an operator that moves replicas and
+//! voters, and faults.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -18,7 +19,8 @@ use crate::world::Shared;
 /// The calm phase must be done within this time.
 const CALM_MAX_US: u64 = 240_000_000;
 
-/// Runs a seed. Every second one syncs records before the acknowledgement; then any machine can lose its power at any time.
+/// Runs a seed. Every second seed syncs records before the acknowledgement; then any machine can lose its
+/// power at any time.
 pub fn run(options: &Options) -> Outcome {
     let layout = &Layout::ALL[options.seed as usize % Layout::ALL.len()];
     play_on(layout, options, options.seed % 2 == 1, all)

@@ -1,7 +1,7 @@
 //! The faults of a cluster: of processes, disks, the network and clocks.
 //!
-//! A cluster that syncs before it acknowledges has to survive all of them at once. Without syncs it has to survive that
-//! one broker at a time loses records, by a power cut or with its disk (KIP-966).
+//! A cluster that syncs before it acknowledges has to survive all of them at once. Without syncs it has to
+//! survive the loss of records on one broker at a time, by a power cut or with its disk (KIP-966).
 
 use crate::event::Event;
 use crate::host::End;
@@ -29,7 +29,7 @@ pub(crate) fn strike(run: &mut Run) {
     run.is_wounded &= !is_whole;
     match choice {
         0..15 if is_whole => lose_records(run, host),
-        // With a second crash, the controller could not tell which of the two brokers has all records.
+        // With a second crash, the controller could not know which of the two brokers has all records.
         0..52 if run.is_wounded => {}
         0..40 => end_process(run, host),
         40..52 => harm_disk(run, host),

@@ -1,5 +1,6 @@
-//! Runs with a cluster and four groups: a classic one, one of the consumer protocol, a streams group, and one whose
-//! members change between the first two protocols. Members come, go and stand still while the coordinators move.
+//! Runs with a cluster and four groups: a classic one, one of the consumer protocol, a streams group, and one
+//! whose members change between the first two protocols. Members come, go and pause while the coordinators
+//! move.
 
 use std::rc::Rc;
 
@@ -15,7 +16,7 @@ const GROUPS: [(&str, &[Protocol]); 4] = [
     ("migrating", &[Protocol::Classic, Protocol::Consumer]),
 ];
 
-/// Runs a seed. Every second one has power cuts, and syncs everything before it is acknowledged.
+/// Runs a seed. Every second seed has power cuts, and syncs everything before it is acknowledged.
 pub fn run(options: &Options) -> Outcome {
     let groups = GROUPS.map(|(name, protocols)| Rc::new(Group::new(name, protocols)));
     let mut outcome = play(options, options.seed % 2 == 1, |run, steps| {

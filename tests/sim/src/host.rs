@@ -95,7 +95,7 @@ struct LaneQueue {
 }
 
 impl Host {
-    /// A machine with an empty disk, whose broker is a cluster of its own.
+    /// A machine with an empty disk, whose broker is a single-node cluster.
     pub fn new(id: HostId, shared: Shared) -> Host {
         Host::with(id, shared, settings::broker(id, false))
     }
@@ -587,7 +587,7 @@ impl Host {
         }
         if self.running.as_ref().is_some_and(|running| running.stopped) {
             let power_too = self.shared.borrow().random.chance(30);
-            // After a failed or full disk, this was no clean shutdown.
+            // After a failed or full disk, the shutdown was not clean.
             self.end(match power_too {
                 true if !self.disk_failed() && !self.full => End::PowerCutAfterStop,
                 true if self.may_lose_power => End::PowerCut,

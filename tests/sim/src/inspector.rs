@@ -1,4 +1,4 @@
-//! Looks into the nodes of a cluster, for the invariants that no client can see.
+//! Inspects the nodes of a cluster, to check the invariants that no client can see.
 //!
 //! - Leader epochs only grow, and each has one leader. No fenced broker is in an ISR.
 //! - The high watermark is between the start and the end of its log.

@@ -7,8 +7,8 @@
 //!
 //! [`price`] uses the same node to measure the cost of arbitrary requests.
 //!
-//! Start with [`checker`] for the invariants, [`world`] for time and chance, [`host`] for the machine, and
-//! [`run`](mod@run) for the phases of a run.
+//! Start with [`checker`] for the invariants, [`world`] for time and randomness, [`host`] for the machine,
+//! and [`run`](mod@run) for the phases of a run.
 
 pub mod checker;
 pub mod clients;

@@ -1,5 +1,5 @@
-//! A broker's requests to other brokers, sent like in the server's shell: each channel to a broker is a line with its
-//! own connection, and one request in flight.
+//! A broker's requests to other brokers, sent as in the server's shell: each channel to a broker is a line
+//! with its own connection, and one request in flight.
 
 use std::collections::{BTreeMap, VecDeque};
 

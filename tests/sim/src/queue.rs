@@ -8,8 +8,8 @@ use crate::run::{Options, Outcome, Run};
 /// The members, each with the partition that it works on.
 const MEMBERS: [(&str, i32); 4] = [("member-0", 0), ("member-1", 1), ("member-2", 0), ("member-3", 1)];
 
-/// Runs a seed. Every second one has power cuts, and syncs everything before it is acknowledged. In two of four,
-/// the group delays records and keeps the order of keys.
+/// Runs a seed. Every second seed has power cuts, and syncs everything before it is acknowledged. In two of
+/// four seeds, the group delays records and keeps the order of keys.
 pub fn run(options: &Options) -> Outcome {
     let holds = options.seed % 4 >= 2;
     play(options, options.seed % 2 == 1, |run, steps| {

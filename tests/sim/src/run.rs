@@ -16,7 +16,7 @@ use crate::inspector::Inspector;
 use crate::network::Opener;
 use crate::world::Shared;
 
-/// What to run.
+/// The options of a run.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
     /// All chance follows from it.
@@ -74,8 +74,8 @@ pub fn run(options: &Options) -> Outcome {
     bug::plant(options.bug);
     let shared = Shared::new(options.seed, options.print);
     let with_transactions = options.seed % 4 == 3;
-    // After a power cut, unsynced markers and decisions may contradict each other. Then transactions only have to go
-    // on, and earlier ones may be incomplete.
+    // After a power cut, unsynced markers and decisions may contradict each other. Then transactions only
+    // have to make progress, and earlier ones may be incomplete.
     let is_durable = with_transactions && options.seed % 8 == 3;
     let host = match is_durable {
         true => Host::durable(0, shared.clone()),

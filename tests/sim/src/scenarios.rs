@@ -1,4 +1,5 @@
-//! Single faults in a cluster of three brokers, and what has to come of them. Random faults are in [`cluster`].
+//! Single faults in a cluster of three brokers, and their expected outcomes. Random faults are in
+//! [`cluster`].
 //!
 //! [`cluster`]: crate::cluster
 
@@ -56,7 +57,7 @@ fn acked(run: &Run) -> u64 {
     run.shared.borrow().checker.replicated.acked
 }
 
-/// Lets time pass until `is_done`, at most so many simulated seconds.
+/// Lets time pass until `is_done`, for at most `seconds` simulated seconds.
 #[track_caller]
 fn step_until(run: &mut Run, seconds: u64, is_done: impl Fn(&Run) -> bool) {
     let deadline_us = run.shared.borrow().now_us + seconds * 1_000_000;
@@ -144,7 +145,7 @@ fn a_new_leader_knows_the_repetition_of_a_batch_that_it_has_copied_as_a_follower
     audit(&mut run, WRITER);
 }
 
-/// Writes a batch to partition 0, tells of that, and writes it again once another broker leads.
+/// Writes a batch to partition 0, sets `is_written`, and writes it again once another broker leads.
 async fn write_twice(mut client: Client, is_written: Rc<Cell<bool>>) {
     let (id, epoch) = replicated::new_identity(&mut client).await.unwrap();
     let value = client.shared().borrow().checker.replicated.next(true);
@@ -198,7 +199,7 @@ fn after_a_power_cut_of_all_replicas_they_agree_on_what_is_left() {
         step_until(&mut run, 10, |run| run.is_done(WRITER));
         let before = records(&run);
         run.hosts.iter_mut().for_each(|host| host.end(End::PowerCut));
-        // Earlier promises are void. Those from here on hold again.
+        // Earlier guarantees no longer hold. A new inspector checks those from here on.
         run.inspector = None;
         step_until(&mut run, 30, |run| run.hosts.iter().all(Host::is_sound));
         run.inspector = Some(Default::default());
@@ -410,7 +411,7 @@ fn records_stay_deleted_when_their_leader_dies_after_the_answer() {
     }
 }
 
-/// Deletes all records of partition 0. Tells its leader, and the offset before which they are gone.
+/// Deletes all records of partition 0. Stores its leader and its new log start offset in `told`.
 async fn delete_all(mut client: Client, told: Rc<Cell<Option<(HostId, i64)>>>) {
     let request = DeleteRecordsRequest {
         topics: vec![DeleteRecordsTopic {
@@ -436,7 +437,7 @@ async fn delete_all(mut client: Client, told: Rc<Cell<Option<(HostId, i64)>>>) {
     }
 }
 
-/// Tells the log start offset of partition 0 once another broker than `before` leads it.
+/// Stores the log start offset of partition 0 in `told`, once another broker than `before` leads it.
 async fn find_start(mut client: Client, before: HostId, told: Rc<Cell<Option<i64>>>) {
     let request = ListOffsetsRequest {
         replica_id: -1,

@@ -79,8 +79,8 @@ pub fn host_at(port: u16) -> (HostId, bool) {
     (usize::from(place % FOR_NODES), place >= FOR_NODES)
 }
 
-/// The settings of a broker that is a cluster of its own. With `durable`, it syncs everything before it acknowledges
-/// it.
+/// The settings of a broker that is a single-node cluster. With `durable`, it syncs everything before it
+/// acknowledges it.
 pub fn broker(host: HostId, durable: bool) -> BrokerConfig {
     let listener = format!("PLAINTEXT://127.0.0.1:{}", port(host));
     let mut own = vec![

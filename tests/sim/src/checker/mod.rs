@@ -7,12 +7,12 @@
 //! - **Committed offsets stay**: a group's offset is the one committed last. Generations grow, and in each of them
 //!   a partition has one owner.
 //! - **Metadata stays**: a topic that was created exists until it is deleted, and then never again.
-//! - **The beginning stays**: the start of a log never goes back while the broker runs, and only offsets before it
-//!   are out of range.
-//! - **The last of a key stays**, where a topic is compacted.
+//! - **The log start stays**: the start of a log never goes back while the broker runs, and only offsets
+//!   before it are out of range.
+//! - **The last record of a key stays** in a compacted topic.
 //! - **All or nothing**: `read_committed` consumers see a committed transaction completely, in order and once, and
 //!   nothing of an open or aborted one. Runs with transactions have no power cuts.
-//! - **Each record of a share group has one end**: a member accepts it, or it becomes a dead letter.
+//! - **Each record of a share group has one outcome**: a member accepts it, or it becomes a dead letter.
 //! - A high watermark is never below records that were acknowledged before the request for it.
 //!
 //! Killing the process must not lose anything. A power cut may lose unsynced data, so after it, earlier records and

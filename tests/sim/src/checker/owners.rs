@@ -1,12 +1,13 @@
 //! Checks a group of any protocol on a cluster: a partition has one owner, and its committed offset never goes back.
 //!
-//! A broker that is cut off may go on answering as the coordinator from outdated state, as in Kafka, but it cannot
-//! commit. So an acknowledged commit is the proof that a member owned a partition. All offsets come from one counter,
-//! which also orders what the members do.
+//! A broker that is cut off may keep answering as the coordinator from outdated state, as in Kafka, but it
+//! cannot commit. So an acknowledged commit is the proof that a member owned a partition. All offsets come
+//! from one counter, which also orders the members' actions.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What the members of a group were told. A member is known by its seat, which it keeps when it joins with a new id.
+/// The answers that the members of a group received. A member is identified by its seat, which it keeps when
+/// it joins with a new id.
 #[derive(Default)]
 pub struct Owners {
     counter: i64,
@@ -64,8 +65,8 @@ impl Owners {
         self.refused.insert(commit.offset);
     }
 
-    /// The coordinator has shown the offset `fetched` and then acknowledged a commit, for a partition that the member
-    /// has had `since` that moment.
+    /// The coordinator returned the offset `fetched` and then acknowledged a commit, for a partition that the
+    /// member has owned since the moment `since`.
     ///
     /// # Errors
     /// Another member has committed in that time, or the fetched offset was outdated or refused.
@@ -97,7 +98,8 @@ impl Owners {
         Ok(())
     }
 
-    /// For how many partitions each member has made the latest commit, of those since a moment.
+    /// For each member, the number of partitions whose latest commit it made, counting only commits since a
+    /// moment.
     pub fn shares_since(&self, since: i64) -> BTreeMap<usize, usize> {
         let mut shares = BTreeMap::new();
         for (_, seat) in self.latest.values().filter(|(offset, _)| *offset > since) {

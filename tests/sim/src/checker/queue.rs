@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 /// A record, by partition and offset.
 pub type Place = (i32, i64);
 
-/// What members were told about each record.
+/// The answers that members received about each record.
 #[derive(Default)]
 pub struct Queue {
     records: BTreeMap<Place, Fate>,
@@ -18,7 +18,7 @@ pub struct Queue {
     pub dead_letters: u64,
 }
 
-/// What has become of a record.
+/// The outcome of a record.
 #[derive(Debug, Default)]
 struct Fate {
     /// Acceptances whose answer is missing: each may have counted.

@@ -38,7 +38,7 @@ impl Position {
         }
     }
 
-    /// Moves on to `offset`, as there are no records before it any more.
+    /// Advances to `offset`, as there are no records before it any more.
     fn pass_to(&mut self, offset: i64, since: Ticket) {
         if offset > self.offset {
             self.skipped.push(self.offset..offset);
@@ -164,7 +164,7 @@ pub async fn poll(client: &mut Client, topics: &[TopicInfo], positions: &mut Pos
     find_beginnings(client, topics, positions).await
 }
 
-/// What was known of a partition at the time of the request.
+/// The known state of a partition at the time of the request.
 struct Asked {
     acked_end: i64,
     least_start: LeastStart,

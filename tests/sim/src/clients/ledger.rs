@@ -244,7 +244,7 @@ async fn transaction(client: &mut Client, name: &'static str, identity: &mut Ide
     let request = (if identity.bumps { 5 } else { 4 }, &request);
     let code_of = |answer: &EndTxnResponse| answer.error_code;
     let ended = insist(client, identity, To::Transactions(name), request, code_of).await;
-    // It exceeded its timeout, by a clock that jumps, and was aborted.
+    // The transaction timed out because the clock jumped, and was aborted.
     if ended.as_ref().is_err_and(|anew| anew.is_refused) {
         turn(client, Fate::Aborted);
     }
@@ -410,9 +410,9 @@ async fn commit_offset(
         .map(drop)
 }
 
-/// Whether the client's broker can commit a record of the group. A coordinator that an operator has replaced cannot, and
-/// answers OffsetFetch with old offsets until it hears of that or its session ends.
-/// For the member of a group, joining is that proof.
+/// Whether the client's broker can commit a record of the group. A coordinator that an operator has replaced
+/// cannot, and answers OffsetFetch with old offsets until it learns of that or its session ends. For the
+/// member of a group, joining is that proof.
 async fn is_coordinator(client: &mut Client, name: &'static str) -> bool {
     let partition = OffsetCommitRequestPartition {
         partition_index: 1,

@@ -53,7 +53,8 @@ pub struct Client {
     next_correlation_id: i32,
     /// Requests without an answer yet, in the expected order of the answers.
     waiting: VecDeque<i32>,
-    /// The latest leader epoch that it knows of each partition. An isolated broker may answer with an older one.
+    /// The latest leader epoch that the client knows for each partition. An isolated broker may answer with
+    /// an older one.
     epochs: BTreeMap<(&'static str, i32), i32>,
 }
 

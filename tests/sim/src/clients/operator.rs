@@ -1,5 +1,5 @@
-//! An operator who never rests: moves replicas, cancels moves, elects leaders, and takes and gives the votes of controllers.
-//! The cluster may refuse any of it. None of it may break an invariant.
+//! A client that continuously reassigns replicas, cancels reassignments, elects leaders, and removes and adds
+//! voters. The cluster may refuse any of it. None of it may break an invariant.
 
 use klamm_protocol::messages::add_raft_voter::{AddRaftVoterRequest, AddRaftVoterResponse};
 use klamm_protocol::messages::alter_partition_reassignments::{
@@ -16,7 +16,7 @@ use super::ledger::LEDGER;
 use super::replicated::{SHORT, TOPIC};
 use super::{Client, Lost};
 
-/// The topics whose partitions move, with the number of these.
+/// The topics whose partitions move, each with its number of partitions.
 const TOPICS: [(&str, usize); 5] = [
     (TOPIC, 3),
     (LEDGER, 3),
@@ -96,7 +96,7 @@ async fn elect(client: &mut Client) -> Result<(), Lost> {
         .map(drop)
 }
 
-/// Gives a controller without a vote its vote back. If there is none, removes one of three or more voters.
+/// Adds a removed controller back as a voter. If there is none, removes one of three or more voters.
 async fn change_voters(client: &mut Client) -> Result<(), Lost> {
     let request = DescribeQuorumRequest {
         topics: vec![TopicData {

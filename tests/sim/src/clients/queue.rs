@@ -1,5 +1,5 @@
-//! A share group with a dead letter topic, on several brokers. Its members accept, release, reject and forget records,
-//! and leave without a word.
+//! A share group with a dead letter topic, on several brokers. Its members accept, release, reject and forget
+//! records, and leave without notice.
 
 use klamm_protocol::messages::create_topics::{
     CreatableTopic, CreatableTopicConfig, CreateTopicsRequest, CreateTopicsResponse,
@@ -263,7 +263,7 @@ async fn session(client: &mut Client, member: &'static str, log: (Uuid, i32)) ->
     Ok(())
 }
 
-/// Checks that the member's records are due, and tells the checker their keys.
+/// Checks that the member's records are due, and reports their keys to the checker.
 fn check_turns(client: &Client, partition: i32, held: &[i64], data: &PartitionData) {
     let records = records_of(data.records.as_ref()).into_iter();
     for (offset, record) in records.filter(|(offset, _)| held.contains(offset)) {
@@ -285,7 +285,7 @@ fn check_turns(client: &Client, partition: i32, held: &[i64], data: &PartitionDa
     }
 }
 
-/// What the member says about its records. It forgets some.
+/// The member's acknowledgements for its records. It omits some.
 fn judge(client: &Client, held: &[i64]) -> Vec<(i64, i8)> {
     let mut said = Vec::new();
     for offset in held {
@@ -344,8 +344,9 @@ async fn fetch(
     Ok(partition.unwrap_or_default())
 }
 
-/// Tells the checker how the broker has answered to acknowledgements. Unless they were `in_time`, others may have got the
-/// records in between. As in Kafka, the broker accepts what a member says about records that are done with.
+/// Reports the broker's answer to acknowledgements to the checker. Unless they were `in_time`, other members
+/// may have acquired the records in between. As in Kafka, the broker accepts acknowledgements for records
+/// that have completed delivery.
 fn settle(client: &Client, partition: i32, said: &[(i64, i8)], data: &PartitionData, in_time: bool) {
     for (offset, word) in said.iter().filter(|(_, word)| *word != RELEASE) {
         let (place, accepted) = ((partition, *offset), *word == ACCEPT);
@@ -367,7 +368,7 @@ fn settle(client: &Client, partition: i32, said: &[(i64, i8)], data: &PartitionD
     }
 }
 
-/// Reads the topic and the dead letters in the calm phase, until each record has its end.
+/// Reads the topic and the dead letters in the calm phase, until each record has its outcome.
 pub async fn audit(mut client: Client) {
     loop {
         if let Some((records, letters)) = read_all(&mut client).await {

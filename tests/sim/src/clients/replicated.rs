@@ -227,14 +227,14 @@ pub async fn overwrite(mut client: Client) {
     }
 }
 
-/// A consumer, and what it knows of each partition.
+/// A consumer, with its state for each partition.
 #[derive(Default)]
 struct Reader {
     /// Its rack, empty for none.
     rack: &'static str,
     /// Where it continues.
     positions: [i64; PARTITIONS as usize],
-    /// The follower in its rack that the leader has sent it to.
+    /// The preferred read replica in its rack, as the leader named it.
     nearer: [Option<usize>; PARTITIONS as usize],
 }
 

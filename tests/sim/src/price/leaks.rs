@@ -1,4 +1,4 @@
-//! Searches every byte of every answer for what a client may not know of a topic.
+//! Searches every byte of every answer for information about a topic that the client may not see.
 //!
 //! The client may do everything with all groups, transactions and other topics. The forbidden topic has records,
 //! committed offsets, an open transaction, and members in groups of every kind. The client knows either its name or its
@@ -27,10 +27,10 @@ const FORBIDDEN: &str = "classified";
 /// The value of its record, and the metadata of its committed offset.
 const CONTENTS: &str = "for-your-eyes-only";
 
-/// The user from whom the topic is hidden.
+/// The user that may not see the topic.
 pub const OUTSIDER: &str = "eve";
 
-/// A super user. The search has to find what this one is shown, or it would prove nothing.
+/// A super user. The search has to find the topic's data in this user's answers, or it would prove nothing.
 pub const INSIDER: &str = "ANONYMOUS";
 
 const SETTINGS: [(&str, &str); 2] = [
@@ -41,19 +41,20 @@ const SETTINGS: [(&str, &str); 2] = [
     ("super.users", "User:ANONYMOUS"),
 ];
 
-/// Sends `count` random requests of each API as this user, once with the topic's name and once with its id. Returns
-/// what the answers gave away, as in `Metadata: name`.
+/// Sends `count` random requests of each API as this user, once with the topic's name and once with its id.
+/// Returns the leaks in the answers, as in `Metadata: name`.
 pub fn search(seed: u64, user: &str, count: usize) -> BTreeSet<String> {
     let mut found = BTreeSet::new();
     for row in SERVED {
-        // A further API changes no request of the others.
+        // Each API has its own random sequence, so adding an API does not change the requests of the others.
         let mut random = Random::new((seed << 16) | u64::from(row.key.unsigned_abs()));
         for knows_name in [false, true] {
             // Random requests delete groups and end transactions, so each API gets a node of its own.
             let (mut broker, id) = guarded(random.draw(), user);
             let unknown = if knows_name {
                 broker.names.ids.retain(|known| *known != id);
-                // A client that may read a group can speak for its member, and is told the ids in its assignment.
+                // A client that may read a group can act as one of its members, and then receives the topic
+                // ids in that member's assignment.
                 broker.names.texts.retain(|text| text != "User");
                 broker.names.texts.extend([FORBIDDEN; 4].map(str::to_owned));
                 ("id", &id.0[..])

@@ -82,7 +82,7 @@ pub struct Finding {
     pub request: Bytes,
 }
 
-/// Sends a node `count` random requests from the seed; returns those for which `is_found` says yes.
+/// Sends a node `count` random requests from the seed; returns those for which `is_found` is true.
 pub fn look(seed: u64, count: u64, is_found: impl Fn(&Cost) -> bool) -> Vec<Finding> {
     let mut random = Random::new(seed);
     let mut findings = Vec::new();

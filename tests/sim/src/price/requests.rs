@@ -36,12 +36,13 @@ pub struct Names {
     records: Vec<Bytes>,
     /// The topic that the groups read, and its partitions.
     pub(super) read: (&'static str, i32),
-    /// Whether lists are short, and most numbers are such that a request is served.
+    /// Whether lists are short, and most numbers are valid, so that the node serves the request.
     is_modest: bool,
 }
 
 impl Names {
-    /// Names for small requests that mostly name what exists. The topic that the groups read is not among them.
+    /// Names for small requests that mostly refer to existing resources. The topic that the groups read is
+    /// not among them.
     pub(super) fn few(read: &'static str) -> Names {
         let texts = [
             "one",

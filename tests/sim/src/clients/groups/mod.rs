@@ -1,5 +1,6 @@
-//! Members of classic, consumer and streams groups on a cluster. They commit for the partitions that they believe to
-//! have, also after they stood still for longer than their session lasts. `protocols` has how they get these.
+//! Members of classic, consumer and streams groups on a cluster. They commit for the partitions that they
+//! believe they own, even after a pause longer than their session timeout. `protocols` implements how they
+//! get their partitions.
 
 mod protocols;
 
@@ -38,7 +39,7 @@ pub enum Protocol {
     Streams,
 }
 
-/// What the members of a group have in common.
+/// The state that the members of a group share.
 pub struct Group {
     /// Its id.
     pub name: &'static str,
@@ -68,7 +69,7 @@ struct Member<'a> {
     /// Its epoch or generation; 0 while it has to join.
     epoch: i32,
     topic_id: Uuid,
-    /// Its partitions, each with the moment since which it has it.
+    /// Its partitions, each with the moment at which it got the partition.
     owned: BTreeMap<i32, i64>,
 }
 
@@ -227,7 +228,7 @@ impl Member<'_> {
         }
     }
 
-    /// What an error code means for the member. Real clients end at a code that is not listed.
+    /// Maps an error code to its effect on the member. Real clients fail on a code that is not listed.
     fn check(&self, code: ErrorCode) -> Result<(), Setback> {
         if code.is_none() {
             return Ok(());
@@ -258,7 +259,7 @@ impl Member<'_> {
             {
                 Setback::Out
             }
-            // The group has become a classic one without it.
+            // The group has become a classic group while this member was out of it.
             ErrorCode::GROUP_ID_NOT_FOUND if self.group.protocols.len() > 1 && self.epoch != 0 => {
                 Setback::Out
             }

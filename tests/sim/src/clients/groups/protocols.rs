@@ -20,7 +20,7 @@ use super::{Member, PARTITIONS, Protocol, Setback, TOPIC};
 const SESSION_TIMEOUT_MS: i32 = 6_000;
 const REBALANCE_TIMEOUT_MS: i32 = 3_000;
 
-/// The epochs by which a member leaves for good, and a static one for a while.
+/// The member epochs that mean leaving: permanently or, for a static member, temporarily.
 const LEAVING: i32 = -1;
 const AWAY: i32 = -2;
 
@@ -39,7 +39,7 @@ impl Member<'_> {
         Ok(())
     }
 
-    /// Leaves the group. The process ends whether the coordinator hears of it or not.
+    /// Leaves the group. The process ends whether or not the request reaches the coordinator.
     pub(super) async fn leave(&mut self) -> Setback {
         self.client.note(format_args!("leaves"));
         self.epoch = if self.instance().is_some() { AWAY } else { LEAVING };
@@ -126,7 +126,7 @@ impl Member<'_> {
         self.check(answer.error_code)
     }
 
-    /// Each heartbeat has all fields, as that of a real client has after an error.
+    /// Each heartbeat has all fields, like a real client's heartbeat after an error.
     async fn consumer_heartbeat(&mut self) -> Result<(i32, Option<Vec<i32>>), Setback> {
         let owned = (!self.owned.is_empty()).then(|| TopicPartitions {
             topic_id: self.topic_id,
@@ -178,7 +178,7 @@ impl Member<'_> {
     }
 }
 
-/// One step with a state, whose changelog the coordinator has to create.
+/// One stateful subtopology, whose changelog topic the coordinator has to create.
 fn topology() -> Topology {
     Topology {
         epoch: 0,
