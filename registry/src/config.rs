@@ -123,12 +123,13 @@ impl Config {
         self.text("compatibilityPolicy") == Some("LENIENT")
     }
 
-    /// Default and override metadata, for below and above that of each schema.
+    /// Default and override metadata: the schema's own metadata takes precedence over the first, but not the
+    /// second.
     pub fn metadata(&self) -> [Option<Metadata>; 2] {
         ["defaultMetadata", "overrideMetadata"].map(|name| self.parsed(name))
     }
 
-    /// Default and override rules, for below and above those of each schema.
+    /// Default and override rules: the schema's own rules take precedence over the first, but not the second.
     pub fn rules(&self) -> [Option<RuleSet>; 2] {
         ["defaultRuleSet", "overrideRuleSet"].map(|name| self.parsed(name))
     }

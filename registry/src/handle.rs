@@ -61,13 +61,13 @@ impl Schemas {
         Schemas(Store::new(cluster))
     }
 
-    /// The registry's REST interface on the same state. With `rights`, its users may only do what they allow.
+    /// The registry's REST interface on the same state. With `rights`, it checks each user's permissions.
     pub fn part(&self, rights: Option<Arc<dyn Rights>>) -> Part {
         let router = rest::router(self.0.clone(), rights);
         Part::new("schema registry", router, rest::refuse)
     }
 
-    /// What a broker needs to check the schemas of records.
+    /// The interface with which a broker checks the schemas of records.
     pub fn named(&self) -> NamedSchemas {
         NamedSchemas::new(self.0.clone())
     }

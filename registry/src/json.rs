@@ -30,7 +30,7 @@ impl Json {
     /// Parses a text with exactly one value.
     ///
     /// # Errors
-    /// If the text is no JSON, or nested more than 128 levels deep.
+    /// If the text is not JSON, or nested more than 128 levels deep.
     pub fn parse(text: &str) -> Result<Json, serde_json::Error> {
         serde_json::from_str(text)
     }

@@ -219,7 +219,7 @@ impl RuleSet {
     /// Checks names, types and modes.
     ///
     /// # Errors
-    /// What is wrong with the first invalid rule.
+    /// The defect of the first invalid rule.
     pub fn check(&self) -> Result<(), String> {
         const DOMAIN: &[&str] = &["WRITE", "READ", "WRITEREAD"];
         let kinds = [

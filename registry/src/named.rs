@@ -43,7 +43,8 @@ impl SchemaKey {
     }
 }
 
-/// Makes the store look for a record that another node may have just written, before it says that there is none.
+/// Makes the store look for a record that another node may have just written, before it reports that there is
+/// none.
 fn missing() -> Refusal {
     Refusal::SchemaNotFound
 }

@@ -5,7 +5,7 @@ use thiserror::Error;
 /// Why a request is refused.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum Refusal {
-    /// No such path: an id in it is no number, for instance.
+    /// No such path: an id in it is not a number, for instance.
     #[error("HTTP 404 Not Found")]
     NoSuchPath,
     /// The subject has no versions, or only soft-deleted ones, which were not asked for.

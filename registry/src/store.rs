@@ -45,10 +45,10 @@ const ASLEEP_AFTER: Duration = Duration::from_secs(600);
 /// How often a decision is repeated because another node wrote first.
 const ATTEMPTS: usize = 20;
 
-/// A decision that took no longer than this is repeated while others wait.
+/// A decision that took no longer than this is repeated while holding the write lock.
 const QUICK: Duration = Duration::from_millis(50);
 
-/// After so many attempts, a slow one is too.
+/// After this many attempts, even a slow decision is repeated under the lock.
 const UNLOCKED_ATTEMPTS: usize = 5;
 
 /// The state, and the way to change it; clones share both.
@@ -169,7 +169,8 @@ impl Store {
         answered.map_err(|error| Refusal::Store(format!("answering failed: {error}")))?
     }
 
-    /// Asks, or judges if the answer has to parse schemas: those with their references may have many megabytes.
+    /// Calls `ask`, or `judge` if the answer has to parse schemas, which with their references may have many
+    /// megabytes.
     ///
     /// # Errors
     /// Those of [`Store::ask`].
@@ -184,14 +185,15 @@ impl Store {
         }
     }
 
-    /// Does work on another thread. In the broker's process, these threads also read disks: a few are left to schemas.
+    /// Runs work on a blocking thread. In the broker's process, these threads also read disks, so the
+    /// registry uses only a few.
     async fn away<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, JoinError> {
         // No error: the semaphore is never closed.
         let place = Arc::clone(&self.0.places).acquire_owned().await;
-        // The work goes on when its client has gone, and keeps its place.
+        // The work continues, and keeps its permit, even if its client disconnects.
         let work = move || {
             let _place = place;
             work()
@@ -269,8 +271,8 @@ impl Store {
 
     /// Decides and writes the decision's records, as one atomic step.
     ///
-    /// Comparing large schemas takes time. So a decision is made before the others have to wait, and made again only if
-    /// the state has changed since.
+    /// Comparing large schemas takes time. So the store decides before it takes the write lock, and decides
+    /// again only if the state has changed since.
     ///
     /// # Errors
     /// The decision's own error, or that of reading or writing the topic.
@@ -281,7 +283,7 @@ impl Store {
         self.change_for(None, decide).await
     }
 
-    /// The same for a request of so many bytes, whose records may copy more than that from the state.
+    /// The same for a request of a known size, whose records may copy more bytes than that from the state.
     ///
     /// # Errors
     /// Those of [`Store::change`] and of [`Allowance::charge`].
@@ -322,8 +324,8 @@ impl Store {
                 let mut allowance = self.0.allowance.lock().await;
                 allowance.charge(sent_bytes, stored_bytes, self.0.created.elapsed())?;
             }
-            // Take the claim out, so that a request that is cancelled during its write drops it. The broker would
-            // take later records with the same sequence number for a repetition, and not write them.
+            // Take the claim out, so that a request that is cancelled during its write drops it. The broker
+            // would treat later records with the same sequence number as duplicates, and not write them.
             let Some(mut claim) = writer.take() else { continue };
             match claim.write(&records, unix_ms()).await {
                 Ok(offset) => {
@@ -343,7 +345,7 @@ impl Store {
         Err(last.unwrap_or_else(|| Refusal::Store("other nodes write all the time".to_owned())))
     }
 
-    /// How far the topic is read. The state is the same as long as this is.
+    /// The read position in the topic. The state is unchanged as long as this is.
     fn place(&self) -> (u64, i64) {
         let position = self.0.position.borrow();
         (position.generation, position.offset)

@@ -21,7 +21,7 @@ pub struct Incompatibility {
     pub kind: &'static str,
     /// The location in the reader's schema.
     pub location: String,
-    /// What is missing or differs there.
+    /// The missing or different element at that location.
     pub message: String,
 }
 

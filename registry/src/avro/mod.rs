@@ -1,5 +1,5 @@
-//! Avro schemas, parsed, written and compared like in Avro's Java library, so that this registry agrees with others
-//! on which schemas are equal or compatible.
+//! Avro schemas, parsed, written and compared as in Avro's Java library, so that this registry agrees with
+//! others on which schemas are equal or compatible.
 //!
 //! A [`Schema`] is an arena of [`Node`]s, since schemas refer to themselves.
 

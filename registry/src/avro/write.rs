@@ -312,7 +312,8 @@ fn logical_type(node: &Node) -> Members {
     members
 }
 
-/// A name as written inside a namespace: without its own namespace if that is unambiguous and no primitive type.
+/// A name as written inside a namespace: without its own namespace if that is unambiguous and not the name of
+/// a primitive type.
 fn qualified(name: &Name, namespace: Option<&str>) -> String {
     let is_type = ["record", "enum", "array", "map", "union", "fixed"].contains(&name.simple.as_str())
         || Primitive::of(&name.simple).is_some();

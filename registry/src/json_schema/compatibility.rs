@@ -12,7 +12,7 @@ use regex::{Regex, RegexBuilder};
 use super::{ArrayRules, Criterion, Kind, NodeId, NumberRules, ObjectRules, Others, Schema, StringRules};
 use crate::json::Json;
 
-/// How much work one check may be, in steps that each take a microsecond at most: combinations, enumerations and
+/// The work limit of one check, in steps that each take a microsecond at most: combinations, enumerations and
 /// definitions that are used again and again could need any number.
 const STEPS_MAX: usize = 2_000_000;
 
@@ -32,7 +32,7 @@ const PASSES_MAX: usize = 16;
 /// How many changes a pair returns.
 const FOUND_MAX: usize = 1000;
 
-/// How many bytes of paths a pair returns, and one more path.
+/// The maximum bytes of paths that a pair returns; one last path may exceed it.
 const FOUND_BYTES_MAX: usize = 1 << 20;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -416,7 +416,7 @@ impl Check<'_> {
         Ok(())
     }
 
-    /// What an unnamed property may be.
+    /// The schema that applies to an unnamed property.
     fn content_model(&mut self, rules: &ObjectRules, name: &str) -> Result<Others, String> {
         for (pattern, schema) in &rules.patterns {
             self.spend(1 + name.len() / STEP_BYTES)?;
@@ -546,7 +546,7 @@ impl Check<'_> {
         Ok(())
     }
 
-    /// Compares what is allowed besides the named properties or items: less is a change.
+    /// Compares the rules for additional properties or items; a narrower rule is an incompatible change.
     fn others(
         &mut self,
         path: &str,

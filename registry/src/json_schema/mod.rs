@@ -37,7 +37,7 @@ impl Criterion {
     }
 }
 
-/// What is allowed besides the named properties or items.
+/// The rule for additional properties or items.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Others {
     /// Anything.
@@ -193,7 +193,7 @@ struct Loader<'a> {
     /// Targets of references, which are parsed last: each may lead to the next one, and recursion would use up the
     /// stack.
     waiting: Vec<(usize, &'a Json, NodeId)>,
-    /// The members of objects on the way of references, by name, as there may be many definitions and many
+    /// The members of objects on the paths of references, by name, as there may be many definitions and many
     /// references.
     members: BTreeMap<*const Json, BTreeMap<&'a str, &'a Json>>,
 }

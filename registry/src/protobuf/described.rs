@@ -9,8 +9,8 @@ use crate::json::Json;
 const PARTS_MAX: usize = 10_000;
 
 impl Messages {
-    /// The fields of the file's first message. Those that contain themselves, and decimals, are left out, as well as
-    /// those behind the first 10,000 parts.
+    /// The fields of the file's first message. Those that contain themselves, and decimals, are left out, as
+    /// well as those after the first 10,000 parts.
     pub fn json_schema(&self) -> Option<Json> {
         let mut way = Way {
             inside: Vec::new(),

@@ -1,4 +1,4 @@
-//! Reads requests: parameters, body, and what the client understands.
+//! Reads requests: parameters, body, and the client's capabilities.
 
 use axum::body::Bytes;
 use axum::extract::Query;

@@ -23,7 +23,7 @@ use self::answer::{Answer, MEDIA_TYPES};
 use self::rights::{Guard, Rights};
 use crate::store::Store;
 
-/// All paths. With `rights`, users may only do what they allow.
+/// All paths. With `rights`, they check each user's permissions.
 pub fn router(store: Store, rights: Option<Arc<dyn Rights>>) -> Router {
     let guard = rights.map(|rights| Guard {
         store: store.clone(),

@@ -1,4 +1,5 @@
-//! What users may do with subjects. Users without a name, who are on the broker's own machine, may do everything.
+//! The users' permissions on subjects. Anonymous users, which connect from the broker's own machine, may do
+//! everything.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
@@ -17,7 +18,7 @@ use crate::refusal::Refusal;
 use crate::state;
 use crate::store::Store;
 
-/// What a request does.
+/// The operation that a request performs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Operation {
     /// Reads schemas of a subject.
@@ -38,7 +39,7 @@ impl Operation {
     }
 }
 
-/// Decides what users may do.
+/// Checks the users' permissions.
 pub trait Rights: Send + Sync {
     /// Whether a user may do this with a subject; `None` is the registry as a whole.
     fn allow(&self, user: &str, from: IpAddr, operation: Operation, subject: Option<&str>) -> bool;
@@ -51,7 +52,7 @@ pub struct Guard {
     pub rights: Arc<dyn Rights>,
 }
 
-/// What a request is about.
+/// The resource that a request accesses.
 #[derive(Debug, PartialEq, Eq)]
 enum Asked {
     /// Nothing that has rights.
