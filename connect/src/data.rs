@@ -1,8 +1,8 @@
 //! Connect's data model: values with schemas, and records.
 //!
-//! A [`Value`] has only the data. Its [`Schema`] tells the width of a number, or whether 19,000 is a number or a
-//! date. Logical types are schemas with a name. Their values have the same form as in Kafka's converters: a `Decimal`
-//! is its unscaled bytes, a `Date` a number of days.
+//! A [`Value`] has only the data. Its [`Schema`] gives the width of a number, or whether 19,000 is a number
+//! or a date. Logical types are schemas with a name. Their values have the same form as in Kafka's
+//! converters: a `Decimal` is its unscaled bytes, a `Date` a number of days.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use klamm_protocol::Str;
 
 /// Names of Connect's logical types.
 pub mod logical {
-    /// Unscaled bytes, big-endian; the parameter `scale` has the number of digits behind the point.
+    /// Unscaled bytes, big-endian; the parameter `scale` has the number of digits after the point.
     pub const DECIMAL: &str = "org.apache.kafka.connect.data.Decimal";
     /// Days since 1970.
     pub const DATE: &str = "org.apache.kafka.connect.data.Date";
@@ -117,7 +117,7 @@ impl Schema {
         Schema::new(kind).named(name).versioned(1)
     }
 
-    /// Connect's Decimal, with `scale` digits behind the point.
+    /// Connect's Decimal, with `scale` digits after the point.
     pub fn decimal(scale: i32) -> Schema {
         Schema::logical(Kind::Bytes, logical::DECIMAL).with("scale", scale.to_string())
     }

@@ -6,8 +6,8 @@ use bytes::Bytes;
 /// How many digits a decimal may have; PostgreSQL's `numeric` has no more.
 const DIGITS_MAX: usize = 150_000;
 
-/// Converts text to unscaled bytes with `scale` digits behind the point. `None` if that would lose digits, or the
-/// text is no decimal.
+/// Converts text to unscaled bytes with `scale` digits after the point. `None` if that would lose digits, or
+/// the text is not a decimal.
 pub fn from_text(text: &str, scale: i32) -> Option<Bytes> {
     let (negative, text) = match text.strip_prefix('-') {
         Some(rest) => (true, rest),
@@ -42,7 +42,7 @@ pub fn from_text(text: &str, scale: i32) -> Option<Bytes> {
     Some(signed_bytes(&digits, negative).into())
 }
 
-/// Converts unscaled bytes with `scale` digits behind the point to text.
+/// Converts unscaled bytes with `scale` digits after the point to text.
 pub fn to_text(unscaled: &[u8], scale: i32) -> String {
     let negative = unscaled.first().is_some_and(|&byte| byte & 0x80 != 0);
     let mut magnitude = unscaled.to_vec();

@@ -8,7 +8,7 @@ pub enum ConnectError {
     /// The settings are invalid, or do not fit the other system.
     #[error("{0}")]
     Config(String),
-    /// Another system does not answer, or cannot at the moment. A retry may succeed.
+    /// Another system does not answer, or is temporarily unavailable. A retry may succeed.
     #[error("{0}")]
     Unavailable(String),
     /// Another system refused a request, or sent an invalid answer.

@@ -46,7 +46,7 @@ impl Type {
 pub struct Setting {
     /// The name, as in Kafka or in the original connector.
     pub name: &'static str,
-    /// What it holds.
+    /// The type of its value.
     pub kind: Type,
     /// The default; `None` if a value is required. Empty text means no value.
     pub default: Option<&'static str>,
@@ -56,7 +56,7 @@ pub struct Setting {
     pub least: i64,
     /// The highest number allowed.
     pub most: i64,
-    /// What it does.
+    /// Its documentation.
     pub doc: &'static str,
 }
 

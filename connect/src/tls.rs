@@ -6,8 +6,8 @@ use klamm_client::{Dial, Secured};
 
 use crate::ConnectError;
 
-/// Opens streams with TLS, by the `ssl.` settings of Kafka's clients. Without a trust store, the operating system's authorities
-/// count. `prefix` stands before the names of the settings in errors.
+/// Opens streams with TLS, by the `ssl.` settings of Kafka's clients. Without a trust store, the operating
+/// system's authorities count. `prefix` precedes the names of the settings in errors.
 ///
 /// # Errors
 /// [`ConnectError::Config`] for an invalid setting or file.

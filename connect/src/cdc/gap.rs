@@ -14,7 +14,7 @@ use super::position::{Lineage, Position};
 pub enum Slot {
     /// It does not exist.
     Missing,
-    /// PostgreSQL has deleted the log that it needs.
+    /// PostgreSQL has deleted the log that the slot needs.
     Lost,
     /// It has the changes from this position on.
     Ready(u64),
@@ -64,7 +64,7 @@ impl Gap {
     }
 }
 
-/// The position at which to go on with this server.
+/// The position at which to resume with this server.
 pub fn resume(mut position: Position, history: &History, slot: Slot) -> Result<Position, Gap> {
     let before = position.lineage.replace(history.lineage.clone());
     let failed_over = before.as_ref().is_some_and(|before| *before != history.lineage);
@@ -117,7 +117,7 @@ impl Publication {
         json!({"id": self.id, "tables": json!(self.tables).to_string()})
     }
 
-    /// The tables that have been out of it since then, if only for a moment.
+    /// The tables that have been removed from the publication since `before`, even briefly.
     pub fn removed_since(&self, before: &Publication) -> BTreeSet<u32> {
         let changed = before
             .tables

@@ -1,4 +1,4 @@
-//! Incremental snapshots: copies a table in chunks by its primary key, while changes go on.
+//! Incremental snapshots: copies a table in chunks by its primary key, while changes keep streaming.
 //!
 //! A row from a chunk must never follow a change that is newer than it. Two rules ensure that:
 //!
@@ -49,7 +49,7 @@ struct Chunk {
     visible: Visible,
     /// The end of the durable log when they were read.
     flushed_lsn: u64,
-    /// The state of the copy behind them; `None` if they are the last.
+    /// The state of the copy after them; `None` if they are the last.
     rest: Option<Copying>,
 }
 

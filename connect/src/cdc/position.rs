@@ -1,4 +1,4 @@
-//! The position of change data capture, and what the server may delete. Pure.
+//! The position of change data capture, and the part of its log that the server may delete. Pure.
 
 use serde_json::{Value as Json, json};
 
@@ -10,7 +10,7 @@ pub struct Visible {
     first_running: u64,
     first_unborn: u64,
     running: Vec<u64>,
-    /// The snapshot contains no transaction that was committed behind this position, whatever its id.
+    /// The snapshot contains no transaction that was committed after this position, whatever its id.
     pub until_lsn: u64,
 }
 

@@ -72,7 +72,7 @@ impl Wanted {
         self.signals.split_once('.') == Some((schema, table))
     }
 
-    /// The place of a table's pattern in `table.include.list`, which is the order of the first copy.
+    /// The index of a table's pattern in `table.include.list`, which is the order of the first copy.
     fn rank(&self, schema: &str, table: &str) -> Option<usize> {
         let name = format!("{schema}.{table}");
         self.tables.0.iter().position(|pattern| pattern.is_match(&name))
@@ -243,7 +243,7 @@ pub async fn history(address: &Address) -> Result<History, PgError> {
     })
 }
 
-/// The publication, as far as it concerns these tables.
+/// The publication, restricted to these tables.
 pub async fn publication(
     connection: &mut Connection,
     name: &str,

@@ -20,7 +20,7 @@ pub struct Snapshot {
     current: Option<Table>,
     /// The next row, held back to know whether another one follows.
     held: Option<Row>,
-    /// Whether no row of the current table was read yet; then whether none at all was.
+    /// Whether no row of the current table was read yet. The next field says the same for all tables.
     first_of_table: bool,
     first: bool,
     origin: Origin,

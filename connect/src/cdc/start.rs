@@ -140,7 +140,7 @@ pub async fn check_publication(
     let mut tables = server::tables(connection, &options.wanted).await?;
     let found = server::publication(connection, &options.publication, &tables).await?;
     if found.as_ref() != Some(before) {
-        // A table that was dropped between the two queries is no gap.
+        // A table that was dropped between the two queries does not count as a gap.
         tables = server::tables(connection, &options.wanted).await?;
     }
     let problem = match removed(options, Some(before), found.as_ref(), &tables) {

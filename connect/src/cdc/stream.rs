@@ -166,7 +166,8 @@ impl Stream {
                 self.incremental
                     .read(options, &mut self.catalog, progress)
                     .await?;
-                // In a quiet database, only the answer tells that the chunk's place is reached.
+                // In a quiet database, only the server's answer shows that the stream has reached the chunk's
+                // position.
                 self.tell(self.incremental.waits()).await?;
                 continue;
             }
@@ -193,7 +194,8 @@ impl Stream {
         Ok(polled)
     }
 
-    /// Tells the server what it may delete. With `asks`, the server answers how far it has read its log.
+    /// Confirms the position up to which the server may delete its log. With `asks`, the server answers how
+    /// far it has read its log.
     async fn tell(&mut self, asks: bool) -> Result<(), ConnectError> {
         let mut status = Vec::with_capacity(34);
         status.put_u8(b'r');

@@ -81,7 +81,7 @@ impl JsonConverter {
     /// Decodes a value.
     ///
     /// # Errors
-    /// If it is no JSON, or lacks the schema that `schemas.enable` requires.
+    /// If it is not JSON, or lacks the schema that `schemas.enable` requires.
     pub fn read(&self, bytes: Option<&[u8]>) -> Result<Data, String> {
         let Some(bytes) = bytes.filter(|bytes| !bytes.is_empty()) else {
             return Ok(Data::default());

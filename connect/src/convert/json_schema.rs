@@ -1,6 +1,7 @@
 //! `io.confluent.connect.json.JsonSchemaConverter`: JSON, with its schemas in a schema registry.
 //!
-//! Schemas are mapped as in that converter: what JSON Schema does not have is in properties that begin with `connect.`.
+//! Schemas are mapped as in that converter: details that JSON Schema cannot express go into properties that
+//! begin with `connect.`.
 
 use std::sync::Arc;
 
@@ -237,8 +238,8 @@ fn connect_type(json: &Json, depth: usize) -> Result<Schema, String> {
     Ok(schema)
 }
 
-/// The fields of an object, in the order that Connect gave them. In a schema that others wrote, what is not required may be
-/// missing.
+/// The fields of an object, in the order that Connect gave them. In a schema that others wrote, fields that
+/// are not required may be missing.
 fn fields(json: &Json, depth: usize) -> Result<Vec<Field>, String> {
     let properties = json.get("properties").and_then(Json::members).unwrap_or_default();
     let required = json.get("required").and_then(Json::elements).unwrap_or_default();

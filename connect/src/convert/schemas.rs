@@ -40,13 +40,13 @@ pub trait Language: Debug {
     /// Parses a schema, and converts it to Connect's form.
     ///
     /// # Errors
-    /// What is wrong, or has no form in Connect.
+    /// The part that is invalid, or has no form in Connect.
     fn read(&self, text: &str, imports: &Imports) -> Result<(Self::Parsed, Schema), String>;
 
     /// Converts a schema from Connect's form; returns its text too.
     ///
     /// # Errors
-    /// What has no form in this language.
+    /// The part that has no form in this language.
     fn write(&self, schema: &Schema) -> Result<(Self::Parsed, String), String>;
 }
 
@@ -98,7 +98,7 @@ impl<L: Language> Schemas<L> {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The schema that encoded bytes name, and the value behind its id.
+    /// The schema that encoded bytes name, and the value after its id.
     ///
     /// # Errors
     /// [`ConnectError::Record`] if there is no such schema; errors of the registry.

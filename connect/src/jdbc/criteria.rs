@@ -66,7 +66,7 @@ impl Position {
     /// Parses an offset in the format of the original connector.
     pub fn from_json(offset: &Json) -> Position {
         let timestamp_us = offset["timestamp"].as_i64().map(|ms| {
-            // These are the nanoseconds of the whole second, not only those behind the milliseconds.
+            // These are the nanoseconds of the whole second, not only those below the milliseconds.
             match offset["timestamp_nanos"].as_i64() {
                 Some(nanos) => ms.div_euclid(1000) * 1_000_000 + nanos / 1000,
                 None => ms.saturating_mul(1000),
@@ -109,7 +109,7 @@ impl Criteria {
         self.incrementing.is_none() && self.timestamps.is_empty()
     }
 
-    /// The query for the rows behind a position. Their order allows reading to stop anywhere.
+    /// The query for the rows after a position. Their order allows reading to stop anywhere.
     ///
     /// With both columns, a row is new if its time is later, or equal with a higher number. The time finds updated
     /// rows, and the number distinguishes rows with the same time.

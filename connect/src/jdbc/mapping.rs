@@ -42,7 +42,8 @@ pub struct Mapping {
     pub timestamps: Option<Unit>,
 }
 
-/// The digits behind the point of a column without a declared scale. The original connector has the same number.
+/// The digits after the point of a column without a declared scale. The original connector has the same
+/// number.
 const SCALE_UNDECLARED: i32 = 127;
 
 /// How many digits surely fit into 64 bits.

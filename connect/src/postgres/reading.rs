@@ -90,7 +90,7 @@ pub enum Reading {
     Bytes,
     /// Bits, such as `0101`, as bytes; the first bit is the lowest.
     Bits,
-    /// Unscaled bytes, with this many digits behind the point.
+    /// Unscaled bytes, with this many digits after the point.
     Decimal(i32),
     /// A struct of scale and unscaled bytes, for columns without a declared scale.
     VariableDecimal,

@@ -313,7 +313,7 @@ fn refusal(status: u16, answer: &str) -> ConnectError {
     match code {
         // Errors of a single value: parsing, types, ranges, dates.
         Some(6 | 26 | 27 | 38 | 41 | 53 | 69 | 70 | 72 | 117 | 131 | 349) => ConnectError::Record(reason),
-        // Errors that pass: too busy, too many parts, no memory, read-only, no keeper.
+        // Transient errors: too busy, too many parts, no memory, read-only, no keeper.
         Some(3 | 159 | 164 | 201 | 202 | 209 | 210 | 225 | 236 | 241 | 242 | 252 | 285 | 319 | 425 | 999) => {
             ConnectError::Unavailable(reason)
         }

@@ -107,7 +107,7 @@ enum KeyFrom {
     RecordValue,
 }
 
-/// What happens to a row whose key exists or not (`insert.mode`).
+/// How a row is written, depending on whether its key exists (`insert.mode`).
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Mode {
     Insert,
@@ -329,7 +329,7 @@ impl Form {
             KeyFrom::RecordValue => &record.value,
             KeyFrom::RecordKey => &record.key,
         };
-        // A key that is no struct is the value of the single key column.
+        // A key that is not a struct is the value of the single key column.
         if let (KeyFrom::RecordKey, [name], false) = (
             self.key_from,
             &self.key_fields[..],

@@ -265,7 +265,7 @@ impl Writer {
         self.client = Some(client);
         match answers.into_iter().find_map(Result::err) {
             None => Ok(()),
-            // Loading, read-only, out of memory: these errors pass, or an operator ends them.
+            // Loading, read-only, out of memory: these errors are transient, or an operator fixes them.
             Some(reason)
                 if ["LOADING", "READONLY", "OOM", "BUSY", "MASTERDOWN"]
                     .iter()

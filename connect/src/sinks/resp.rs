@@ -21,9 +21,9 @@ const ANSWER_BYTES_MAX: usize = 1 << 20;
 /// The longest line of an answer: an error's text.
 const LINE_BYTES_MAX: usize = 64 << 10;
 
-/// Runs commands unless the list `KEYS[1]` has the id `ARGV[1]`. Each command is its number of words, then the words.
-/// MULTI cannot do this: it goes on after an error, and would note the id of a batch that was refused.
-/// Redis undoes nothing after an error, so the list then notes where the batch has to go on.
+/// Runs commands unless the list `KEYS[1]` has the id `ARGV[1]`. Each command is its number of words, then
+/// the words. MULTI cannot do this: it continues after an error, and would note the id of a batch that was
+/// refused. Redis undoes nothing after an error, so the list then notes where the batch has to resume.
 const ONCE: &str = "\
 if redis.call('LPOS', KEYS[1], ARGV[1]) then return 0 end
 local begun = redis.call('LPOS', KEYS[1], ARGV[1] .. '+')
@@ -267,7 +267,7 @@ impl Client {
     }
 }
 
-/// Writes a part of the bytes, or sends what a stream with TLS still holds when there are none.
+/// Writes a part of the bytes, or flushes a TLS stream if there are none.
 async fn send(writer: &mut (impl AsyncWrite + Unpin), unsent: &[u8]) -> std::io::Result<usize> {
     match unsent.is_empty() {
         true => writer.flush().await.map(|()| 0),

@@ -66,7 +66,7 @@ impl Options {
     }
 
     pub fn pattern(&self, name: &str) -> Result<Regex, ConnectError> {
-        // Like in Java, the pattern must match the whole text.
+        // As in Java, the pattern must match the whole text.
         let pattern = crate::pattern::whole(self.required(name)?);
         pattern.map_err(|error| self.fault(name, &error))
     }

@@ -10,11 +10,11 @@ use crate::data::{Data, Field, Kind, Record, Schema, Value};
 /// How to handle a deletion.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Deletion {
-    /// Drop the event; keep the tombstone behind it only with `tombstones`.
+    /// Drop the event; keep the tombstone after it only with `tombstones`.
     Drop { tombstones: bool },
-    /// Replace the event by a tombstone, and drop the one behind it.
+    /// Replace the event by a tombstone, and drop the one after it.
     Tombstone,
-    /// Keep the last row with the field `__deleted`; keep the tombstone behind it only with `tombstones`.
+    /// Keep the last row with the field `__deleted`; keep the tombstone after it only with `tombstones`.
     Rewrite { tombstones: bool },
 }
 
@@ -133,7 +133,7 @@ impl Transform for ExtractNewRecordState {
         }
         let envelope = std::mem::take(&mut record.value);
         let Some(op) = envelope.field("op") else {
-            // No change event: a heartbeat, or a record of another source.
+            // Not a change event: a heartbeat, or a record of another source.
             record.value = envelope;
             return Ok(Some(record));
         };

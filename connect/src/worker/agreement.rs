@@ -85,7 +85,7 @@ impl Shared {
         }
     }
 
-    /// Writes the status of a unit. An error is only logged, as the unit can go on without it.
+    /// Writes the status of a unit. An error is only logged, as the unit can continue without it.
     pub async fn report(&self, unit: &Unit, state: &str, trace: Option<String>) {
         let status = json!({
             "state": state, "trace": trace, "worker_id": self.options.worker, "generation": 0,

@@ -46,7 +46,7 @@ fn announced(place: &Place, committed: &Committed) -> Option<Batch> {
 #[derive(Debug)]
 pub struct Due {
     pub records: Vec<ConsumedRecord>,
-    /// The batch as which an earlier task may have written them.
+    /// The announced batch, under which an earlier task may already have written them.
     pub announced: Option<Batch>,
 }
 
@@ -83,7 +83,7 @@ impl Batches {
         Batches { batching, partitions }
     }
 
-    /// Takes the records of a poll, and the consumer's positions behind them.
+    /// Takes the records of a poll, and the consumer's positions after them.
     pub fn add(&mut self, records: Vec<ConsumedRecord>, positions: BTreeMap<Place, i64>, now: Instant) {
         let lingers = self.batching.linger.is_none_or(|linger| !linger.is_zero());
         for mut record in records {

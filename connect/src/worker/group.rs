@@ -5,7 +5,7 @@ use klamm_client::group::{Introduced, Role};
 use klamm_client::{Cluster, Error};
 use klamm_protocol::Str;
 
-/// A worker as a member of its group. The leader sends the list of all members to everyone.
+/// A worker as a member of its group. The leader sends the list of all members to each of them.
 #[derive(Debug)]
 pub struct Colleague {
     /// A unique name.

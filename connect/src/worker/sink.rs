@@ -204,7 +204,7 @@ struct Writing<'a, 'b, S> {
     sink: &'a mut S,
     /// The records as they were read.
     sources: Vec<&'a ConsumedRecord>,
-    /// The batch as which an earlier task may have written all of them.
+    /// The announced batch, under which an earlier task may already have written all of them.
     announced: Option<Batch>,
 }
 

@@ -100,7 +100,7 @@ impl Walk {
     }
 }
 
-/// The only field of `google.protobuf.Int32Value` and its like.
+/// The only field of `google.protobuf.Int32Value` and similar wrappers.
 fn wrapped(kind: &MessageDescriptor) -> Option<FieldDescriptor> {
     let is_wrapper = kind.package_name() == "google.protobuf" && kind.fields().len() == 1;
     kind.get_field_by_name("value")

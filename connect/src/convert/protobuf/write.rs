@@ -121,7 +121,7 @@ impl File {
         Ok(name.to_owned())
     }
 
-    /// Confluent's option for what Protobuf's type does not say.
+    /// Confluent's option for the details that Protobuf's type cannot express.
     fn options(&mut self, schema: &Schema) -> String {
         let number = |key, name| Some((key, schema.parameter(name)?.parse::<i32>().ok()?.to_string()));
         let parameters = match schema.kind {

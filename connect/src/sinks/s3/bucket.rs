@@ -166,7 +166,8 @@ impl Signer {
         let own = |name| settings.optional(name).map(str::to_owned);
         let found = match own("aws.access.key.id") {
             Some(key) => [Some(key), own("aws.secret.access.key"), None],
-            // A user who may create a connector must not have the worker's token sent to a host of their choice.
+            // A user that may create a connector must not be able to send the worker's token to a host of
+            // their choice.
             None if own("store.url").is_some_and(|url| std::env::var("AWS_ENDPOINT_URL") != Ok(url)) => {
                 let wanted = "with store.url, set aws.access.key.id and aws.secret.access.key, or the worker's variable \
                               AWS_ENDPOINT_URL to the same address";

@@ -68,7 +68,7 @@ enum Repetition {
 /// Encodes rows that all have the schema of the first one.
 ///
 /// # Errors
-/// What has no form in Parquet, or does not fit the schema.
+/// The part that has no form in Parquet, or does not fit the schema.
 pub fn file(rows: &[Data], codec: Codec) -> Result<Vec<u8>, String> {
     let schema = rows.first().and_then(|row| row.schema.as_deref());
     let schema = schema.filter(|schema| !schema.fields().is_empty());
