@@ -12,10 +12,10 @@ use crate::layout::{Layout, Node};
 use crate::object::{Id, Kind, Object};
 use crate::plan::Sight;
 
-/// A host and a port. An empty host is the Kubernetes node on which the broker runs.
+/// A host and a port. An empty host means the Kubernetes node on which the broker runs.
 pub type Address = (String, u16);
 
-/// A listener of one broker, or without a broker its bootstrap address.
+/// A listener of one broker or, without a broker, the listener's bootstrap address.
 pub struct Entrance<'a> {
     layout: &'a Layout<'a>,
     listener: &'a Listener,
@@ -32,7 +32,7 @@ impl Layout<'_> {
         }
     }
 
-    /// The names that the certificate of a pod is good for.
+    /// The host names for which a pod's certificate must be valid.
     pub fn hosts(&self, sight: &Sight, node: &Node) -> Vec<String> {
         let services = [format!("{}-kafka-bootstrap", self.name()), self.name().to_owned()];
         let namespace = &self.kafka.id.namespace;
@@ -116,7 +116,7 @@ impl Entrance<'_> {
         spec["selector"] = self.layout.selector();
         if let Some(node) = self.node {
             spec["selector"]["statefulset.kubernetes.io/pod-name"] = json!(node.pod);
-            // A broker that is behind with some partitions is not ready, and still leads others.
+            // A broker that lags in some partitions is not ready, but still leads others.
             spec["publishNotReadyAddresses"] = json!(true);
         }
         let mut metadata = self.layout.metadata(&self.name());

@@ -1,8 +1,9 @@
 //! The two certificate authorities of a cluster, `cluster` and `clients`, and their renewal.
 //!
-//! The Secret `NAME-cluster-ca` holds an authority with its key; `NAME-cluster-ca-cert` holds what clients have to trust.
-//! A renewal keeps the key, unless the policy is `replace-key`. A key is replaced in three steps, with a third of
-//! `renewalDays` between them, in which brokers and clients get the new files:
+//! The Secret `NAME-cluster-ca` holds an authority with its key; `NAME-cluster-ca-cert` holds the
+//! certificates that clients have to trust. A renewal keeps the key, unless the policy is `replace-key`. A
+//! key is replaced in three steps, with a third of `renewalDays` between them, in which brokers and clients
+//! get the new files:
 //!
 //! 1. The new authority is trusted beside the old one (`next.crt`, `next.key`).
 //! 2. The new one signs. The old one is still trusted (`old.crt`).
@@ -16,28 +17,29 @@ use crate::object::{Id, Kind, Object};
 use crate::plan::{Plan, Sight, Step};
 use crate::secrets::{DAY_MS, Mint, Pair, encoded, secret};
 
-/// Days for which an authority and its certificates are valid, without `validityDays`.
+/// Days for which an authority and its certificates are valid, unless `validityDays` is set.
 const AUTHORITY_DAYS: u16 = 3650;
 const CERTIFICATE_DAYS: u16 = 365;
-/// Days before the end at which both are renewed, without `renewalDays`.
+/// Days before expiry at which both are renewed, unless `renewalDays` is set.
 const RENEWAL_DAYS: u16 = 30;
 
 /// When an authority last changed, in milliseconds since 1970.
 const CHANGED_AT: &str = "klamm/changed-at";
 
-/// Strimzi's users ask for a renewal with these: the first on the Secret for clients, the second on that with the key.
+/// Annotations with which Strimzi's users request a renewal: the first on the Secret for clients, the second
+/// on the Secret with the key.
 const FORCE_RENEW: &str = "strimzi.io/force-renew";
 const FORCE_REPLACE: &str = "strimzi.io/force-replace";
 
 /// An authority as its Secret has it.
 pub struct Authority {
-    /// What signs certificates.
+    /// The key and certificate that sign other certificates.
     pub signing: Pair,
     /// The certificates to trust, in PEM: two while the key is replaced.
     pub trusted: String,
     /// Days for which a new certificate is valid.
     pub days: i64,
-    /// Days before its end at which a certificate is renewed.
+    /// Days before its expiry at which a certificate is renewed.
     pub renewal_days: i64,
 }
 
@@ -86,10 +88,10 @@ impl Policy {
 }
 
 impl Authority {
-    /// An authority of the cluster in sight, once it exists.
+    /// One of the cluster's authorities, once it exists.
     pub fn of(sight: &Sight, which: &str) -> Option<Authority> {
         let kafka = sight.of(Kind::Kafka).next()?;
-        // The status of the cluster names an invalid policy. Its users and topics are still served.
+        // The status of the cluster reports an invalid policy. Its users and topics are still served.
         let policy = Policy::read(kafka, which).unwrap_or_default();
         let secret = sight.objects.get(&secret_id(kafka, which, "ca"))?;
         let trusted = ["ca.crt", "next.crt", "old.crt"].iter();

@@ -1,4 +1,4 @@
-//! The objects of Kubernetes that a cluster consists of.
+//! The Kubernetes objects that make up a cluster.
 //!
 //! Names, labels and ports are those that users of Strimzi and Hikube know. Each pool is a StatefulSet: it keeps disks and names, restarts
 //! one pod after the other, and waits until each is in sync.
@@ -57,7 +57,8 @@ impl Layout<'_> {
 
     /// The StatefulSet of each pool.
     pub fn stateful_sets(&self, sight: &Sight) -> Vec<Object> {
-        // Brokers read their settings at the start. With this in their template, a change restarts them.
+        // Brokers read their settings only at the start. These addresses are part of the pod template, so
+        // that a change restarts the brokers.
         let addresses: Vec<_> = self
             .entrances()
             .filter_map(|entrance| entrance.chosen_address(sight))
@@ -72,7 +73,7 @@ impl Layout<'_> {
             Object::new(Kind::StatefulSet, self.pods(sight, pool, **first, &settings))
         });
         let keep_disks = |mut object: Object| {
-            // What a StatefulSet says of disks holds for new ones alone, and cannot be changed.
+            // A StatefulSet's volume claim templates apply only to new disks, and cannot be changed.
             if let Some(there) = sight.objects.get(&object.id) {
                 object.json["spec"]["volumeClaimTemplates"] =
                     there.json["spec"]["volumeClaimTemplates"].clone();
@@ -216,7 +217,7 @@ impl Layout<'_> {
         let bootstrap: Vec<Value> = inner.iter().chain(&clients).cloned().collect();
         let mut brokers = bootstrap.clone();
         brokers.push(port("tcp-ctrlplane", CONTROLLER_PORT));
-        // The one name for everything that a cluster offers.
+        // The ports of the one Service that exposes everything a cluster offers.
         let mut all = clients;
         all.extend([port("registry", 8081), port("connect", 8083), port("sql", 8088)]);
         let service = |name: String, ports: Vec<Value>| {

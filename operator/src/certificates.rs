@@ -1,4 +1,5 @@
-//! The certificates of brokers, and when a certificate is made anew. `authorities` has what signs them.
+//! The brokers' certificates, and when to reissue a certificate. `authorities` has the authorities that sign
+//! them.
 //!
 //! Brokers read their files again when Kubernetes changes them, so a renewal restarts no pod.
 
@@ -10,13 +11,13 @@ use crate::object::{Id, Kind, checksum};
 use crate::plan::{Plan, Sight, Step};
 use crate::secrets::{DAY_MS, Mint, secret};
 
-/// When a certificate is to be made anew, in milliseconds since 1970.
+/// When a certificate must be reissued, in milliseconds since 1970.
 const RENEW_AT: &str = "klamm/renew-at";
-/// A checksum of what the certificates in a Secret were made from.
+/// A checksum of the inputs from which a Secret's certificates were made.
 const MADE_FROM: &str = "klamm/made-from";
 
-/// If a Secret needs new certificates, returns the annotations that it gets with them. It needs them when their time has
-/// come, and when the authority or anything in `more` has changed.
+/// If a Secret needs new certificates, returns the annotations to store with them. It needs new ones when the
+/// renewal time has passed, and when the authority or anything in `more` has changed.
 pub(crate) fn renewal(sight: &Sight, id: &Id, authority: &Authority, more: &Value) -> Option<Value> {
     let from = checksum(&json!([
         authority.trusted,
@@ -37,7 +38,7 @@ pub(crate) fn renewal(sight: &Sight, id: &Id, authority: &Authority, more: &Valu
 /// Plans the Secrets of a cluster. Returns whether all brokers have their certificates already.
 ///
 /// # Errors
-/// What keeps certificates from being made.
+/// The reason why certificates cannot be issued.
 pub(crate) fn plan(
     plan: &mut Plan,
     sight: &Sight,
@@ -46,7 +47,7 @@ pub(crate) fn plan(
 ) -> Result<bool, String> {
     let cluster = authorities::plan(plan, sight, layout, "cluster", mint)?;
     let clients = authorities::plan(plan, sight, layout, "clients", mint)?;
-    // Certificates are made in a later round, from authorities that are there.
+    // A later round issues the certificates, once the authorities exist.
     let (Some(cluster), Some(clients)) = (cluster, clients) else {
         return Ok(false);
     };

@@ -1,7 +1,8 @@
 //! `KafkaConnect`: pods that run `klamm connect`, for any Kafka. Names and labels are those of Strimzi.
 //!
-//! The operator copies certificates and the login from the Secrets that the object names into one file of client
-//! settings. The workers restart when that file changes. Their connectors are the subject of `connectors`.
+//! The operator copies certificates and the login from the Secrets that the object names into one file of
+//! client settings. The workers restart when that file changes. The module `connectors` manages their
+//! connectors.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +21,7 @@ const PORT: u16 = 8083;
 /// The annotation without which `KafkaConnector`s are not applied to a `KafkaConnect`.
 pub const USES_CONNECTORS: &str = "strimzi.io/use-connector-resources";
 
-/// A worker's group and topics: the setting, its field in `v1`, and how its default ends.
+/// A worker's group and topics: the setting, its field in `v1`, and the suffix of its default.
 const STORAGE: [(&str, &str, &str); 4] = [
     ("group.id", "groupId", ""),
     ("config.storage.topic", "configStorageTopic", "-configs"),
@@ -97,7 +98,7 @@ pub fn given_secrets(connect: &Object) -> Vec<String> {
         .collect()
 }
 
-/// Where the REST interface of a `KafkaConnect` is, or that of the workers in the brokers of a `Kafka`.
+/// The URL of the REST interface of a `KafkaConnect`, or of the workers inside the brokers of a `Kafka`.
 pub fn url(id: &Id) -> String {
     let ending = if id.kind == Kind::Connect {
         "-connect-api"
@@ -349,7 +350,8 @@ impl Workers<'_> {
             "podManagementPolicy": "Parallel",
             "selector": { "matchLabels": self.selector() },
             "template": {
-                // The version, because a checksum would tell readers of pods something about the password.
+                // Use the Secret's version: a checksum would leak information about the password to users
+                // that may read pods.
                 "metadata": { "labels": metadata["labels"], "annotations": { "klamm/settings": client.version() } },
                 "spec": pods::spec(container, &volumes, &self.selector(), &asked["template"]["pod"]),
             },

@@ -1,4 +1,5 @@
-//! `KafkaConnector`: connectors run as these say. Those without one are left alone.
+//! `KafkaConnector`: keeps connectors as these objects declare them. Connectors without such an object are
+//! left alone.
 
 use std::collections::BTreeMap;
 
@@ -55,7 +56,7 @@ pub fn home(sight: &Sight) -> Result<&Object, String> {
     }
 }
 
-/// Plans what is to be done about connectors.
+/// Plans the changes to connectors.
 pub fn plan(plan: &mut Plan, sight: &Sight) {
     let home = home(sight);
     let has_cluster = home.is_ok();

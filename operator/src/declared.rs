@@ -1,5 +1,5 @@
-//! What a `Kafka` and its `KafkaNodePool`s ask for, read once: the rest of the operator sees neither versions of the API nor
-//! fields that change nothing here.
+//! The desired state from a `Kafka` and its `KafkaNodePool`s, parsed once. The rest of the operator sees
+//! neither API versions nor fields that have no effect in Klamm.
 
 use std::collections::BTreeMap;
 
@@ -17,11 +17,11 @@ pub struct Declared {
     pub listeners: Vec<Listener>,
     /// Settings of the brokers.
     pub settings: BTreeMap<String, String>,
-    /// Whether access rules hold, and who may do everything all the same.
+    /// The super users if access rules are enabled; `None` if they are disabled.
     pub authorization: Option<Vec<String>>,
-    /// What is asked of the pods: `spec.kafka.template.pod`.
+    /// The pod template: `spec.kafka.template.pod`.
     pub pod: Value,
-    /// What was asked for and changes nothing, in words.
+    /// Messages about declared fields that have no effect.
     pub warnings: Vec<String>,
 }
 
@@ -32,9 +32,9 @@ pub struct Pool {
     pub name: String,
     /// How many.
     pub replicas: i32,
-    /// Whether they may keep the metadata of the cluster.
+    /// Whether its nodes may be controllers.
     pub controls: bool,
-    /// The size of a disk; `None` for one that goes with the pod.
+    /// The size of a disk; `None` for an ephemeral one.
     pub size: Option<String>,
     /// The class of the disks.
     pub class: Option<String>,
@@ -55,11 +55,11 @@ pub struct Listener {
     pub port: u16,
     /// Whether it speaks TLS.
     pub tls: bool,
-    /// How clients say who they are.
+    /// How clients authenticate.
     pub login: Login,
     /// How clients get to it.
     pub exposure: Exposure,
-    /// What is asked of its Services and addresses.
+    /// The declared options for its Services and addresses.
     pub configuration: Configuration,
     /// The only peers that its NetworkPolicy admits; empty for all.
     pub peers: Vec<Value>,
@@ -92,7 +92,7 @@ pub struct Configuration {
     pub others: BTreeMap<String, Value>,
 }
 
-/// What is asked of one Service and its address.
+/// The declared options for one Service and its address.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Wishes {
@@ -107,7 +107,7 @@ pub struct Wishes {
     pub(crate) labels: BTreeMap<String, String>,
 }
 
-/// How clients say who they are.
+/// How clients authenticate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Login {
     /// Not at all.
@@ -190,7 +190,7 @@ struct Authorization {
     super_users: Vec<String>,
 }
 
-/// What people write for Kafka and what changes nothing here, with the reason.
+/// Fields that apply to Kafka but have no effect in Klamm, each with the reason.
 const NOT_APPLIED: &[(&str, &str)] = &[
     (
         "/spec/zookeeper",
@@ -243,7 +243,8 @@ const NOT_APPLIED: &[(&str, &str)] = &[
     ),
 ];
 
-/// Settings that follow from the rest of the object, by how they begin. Strimzi refuses the same.
+/// Prefixes of the settings that the operator derives from the rest of the object. Strimzi refuses the same
+/// ones.
 const OWN_SETTINGS: &[&str] = &[
     "listeners",
     "advertised.",
@@ -264,7 +265,7 @@ const OWN_SETTINGS: &[&str] = &[
     "metadata.log.dir",
 ];
 
-/// The sentences of a table of JSON pointers, for the fields that an object has.
+/// The messages from a table of JSON pointers, for the fields that an object has.
 pub(crate) fn not_applied(object: &Object, table: &[(&str, &str)]) -> impl Iterator<Item = String> {
     let has = move |pointer: &str| object.json.pointer(pointer).is_some_and(|value| !value.is_null());
     let found = table.iter().filter(move |(pointer, _)| has(pointer));
@@ -275,7 +276,7 @@ impl Declared {
     /// Reads a cluster.
     ///
     /// # Errors
-    /// What cannot be served, in words. What concerns security is never left out in silence.
+    /// A message about the unsupported part. An unsupported security option is never ignored silently.
     pub fn read(kafka: &Object, pools: &[&Object]) -> Result<Declared, String> {
         let spec: KafkaSpec = kafka.spec()?;
         let brokers = spec.kafka;
@@ -329,7 +330,7 @@ impl Declared {
                         &mut warnings,
                     )?);
                 }
-                // Where others were to keep the metadata, the brokers do.
+                // If no pool with brokers has the controller role, all of them get it.
                 if !read.iter().any(|pool| pool.controls) {
                     read.iter_mut().for_each(|pool| pool.controls = true);
                 }
@@ -366,7 +367,8 @@ impl Declared {
 }
 
 impl ListenerSpec {
-    /// `None` for one that is not served, unless that would open something.
+    /// `None` for an unsupported type of listener. Unsupported authentication is an error: ignoring it would
+    /// leave the listener open.
     fn read(self, warnings: &mut Vec<String>) -> Result<Option<Listener>, String> {
         let name = self.name;
         let exposure = match self.r#type.as_str() {

@@ -1,5 +1,5 @@
-//! Hikube's `Kafka` (apps.cozystack.io): it stands for a `Kafka` of Strimzi's kind and a `KafkaTopic` for each topic, as Cozystack makes
-//! them. What is made of those is a matter of the other modules.
+//! Hikube's `Kafka` (apps.cozystack.io). The operator expands it to a Strimzi `Kafka` and a `KafkaTopic` for
+//! each topic, as Cozystack does. The other modules handle those objects.
 
 use std::collections::BTreeMap;
 
@@ -68,10 +68,10 @@ impl Default for Brokers {
     }
 }
 
-/// What it stands for.
+/// The Strimzi objects that a Hikube `Kafka` expands to.
 ///
 /// # Errors
-/// What is wrong with it, in words.
+/// A message about the invalid field.
 pub fn made_of(kafka: &Object) -> Result<Vec<Value>, String> {
     let spec: Spec = kafka.spec()?;
     let name = kafka.cluster().unwrap_or_default();
@@ -121,7 +121,7 @@ pub fn made_of(kafka: &Object) -> Result<Vec<Value>, String> {
         },
     });
     if !spec.zookeeper.is_null() {
-        // Told in the status of what is made, and from there in this one's.
+        // This causes a warning in the generated object's status, which is copied to this object's status.
         asked["zookeeper"] = json!({ "replicas": 1, "storage": { "type": "ephemeral" } });
     }
     let mut made = vec![json!({
@@ -148,7 +148,7 @@ pub fn made_of(kafka: &Object) -> Result<Vec<Value>, String> {
     Ok(made)
 }
 
-/// A topic's name as one of Kubernetes: `testOrders` is `test-orders`.
+/// Converts a topic's name to a Kubernetes name: `testOrders` becomes `test-orders`.
 fn kebab(name: &str) -> String {
     let mut kebab = String::new();
     for c in name.chars() {

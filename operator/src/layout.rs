@@ -1,4 +1,5 @@
-//! Which brokers a cluster has, and their ids, names, labels and ports. `brokers` makes objects of Kubernetes from this.
+//! Which brokers a cluster has, and their ids, names, labels and ports. `brokers` builds the Kubernetes
+//! objects from this.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +10,8 @@ use crate::object::{CLUSTER, Id, Kind, MANAGED_BY, OPERATOR, Object};
 use crate::plan::{Plan, Sight};
 use crate::{placement, pods};
 
-/// Between controllers, and between brokers: both want a certificate of the cluster's own authority.
+/// The ports between controllers and between brokers. Both require a certificate from the cluster's own
+/// authority.
 pub const CONTROLLER_PORT: u16 = 9090;
 /// Brokers, and this operator, come in here.
 pub const BROKERS_PORT: u16 = 9091;
@@ -21,14 +23,15 @@ pub const HTTP_PORTS: [(&str, u16); 4] = [
     ("admin", 9644),
 ];
 
-/// The annotation with the ids of the voters, separated by commas. They are settled once a cluster has several brokers.
+/// The annotation with the ids of the voters, separated by commas. They are fixed once a cluster has several
+/// brokers.
 pub const VOTERS: &str = "klamm/voters";
 const VOTERS_MAX: usize = 3;
 
 /// The distance between the first node ids of two pools.
 const POOL_IDS: i32 = 100;
 
-/// The user that brokers are for each other, and the one that this operator is.
+/// The user names under which brokers connect to each other, and under which the operator connects.
 pub const NODE_USER: &str = "klamm-broker";
 /// See above.
 pub const OPERATOR_USER: &str = "klamm-operator";
@@ -50,22 +53,23 @@ pub struct Node {
 pub struct Layout<'a> {
     /// The object that declares it.
     pub kafka: &'a Object,
-    /// What that asks for.
+    /// Its desired state.
     pub declared: Declared,
-    /// What runs the brokers.
+    /// The brokers' container image.
     pub image: &'a str,
     /// Its brokers.
     pub nodes: Vec<Node>,
     /// Those of them that stay.
     pub brokers: BTreeSet<i32>,
-    /// What has to happen before it is as declared.
+    /// The condition that the cluster waits for before it matches its declaration.
     pub waits_for: Option<String>,
     /// The first node id of each pool.
     pub first_ids: Vec<i32>,
 }
 
 impl<'a> Layout<'a> {
-    /// Lays a cluster out, so that what runs already stays where it is. Before brokers go, their partitions are moved to others.
+    /// Computes a cluster's layout, leaving running brokers where they are. Before brokers are removed, their
+    /// partitions move to other brokers.
     pub fn new(
         plan: &mut Plan,
         sight: &Sight,
@@ -85,7 +89,8 @@ impl<'a> Layout<'a> {
             i32::try_from(number).ok()
         };
         let first_id = |pool: &Pool| number(pool, "/spec/ordinals/start");
-        // A new pool gets the first hundred ids that no other has, wherever its name stands among theirs.
+        // A new pool gets the first hundred ids that no other pool has, regardless of the order of their
+        // names.
         let taken: Vec<i32> = declared.pools.iter().filter_map(first_id).collect();
         let mut free = (0..)
             .map(|at| at * POOL_IDS)
@@ -102,7 +107,7 @@ impl<'a> Layout<'a> {
                 .flat_map(|(pool, first)| *first..*first + pool.replicas)
                 .collect()
         };
-        // While a single broker becomes one of several, some StatefulSets may still name it alone.
+        // While a single broker grows into a cluster, some StatefulSets may still name it as the only voter.
         let named = declared
             .pools
             .iter()

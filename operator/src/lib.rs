@@ -1,11 +1,12 @@
-//! The operator: keeps clusters on Kubernetes as custom resources declare them, those of Strimzi and of Hikube.
+//! The operator: keeps clusters on Kubernetes as the custom resources of Strimzi and Hikube declare them.
 //!
-//! `reconcile` decides: it is given everything that is known of one cluster and answers with what is to be done. It calls one module for
-//! each kind of object: `brokers` with their `layout`, `addresses`, `authorities`, `certificates` and `policies`;
-//! `topics`, `users`, `connect`, `connectors`, the `placement` of partitions; and `hikube`, which stands for the others.
-//! `declared` reads what users write, `status` says how it went. `shell` watches, asks and does; nothing else here waits.
+//! `reconcile` decides: it takes the observed state of one cluster and returns the steps to take. It calls
+//! one module for each kind of object: `brokers` with their `layout`, `addresses`, `authorities`,
+//! `certificates` and `policies`; `topics`, `users`, `connect`, `connectors`, the `placement` of partitions;
+//! and `hikube`, which expands to the others. `declared` parses the users' objects, and `status` reports the
+//! outcome. `shell` watches, queries and executes the steps; no other module does I/O.
 //!
-//! It does not keep anything: what it has to know again lies in the objects.
+//! The operator stores no state of its own: everything that must survive a restart is in the objects.
 
 mod addresses;
 mod authorities;

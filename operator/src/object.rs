@@ -1,14 +1,14 @@
-//! Kubernetes objects as they travel, in JSON, and what is asked of all kinds alike.
+//! Kubernetes objects as JSON, and the accessors that all kinds share.
 
 use std::collections::BTreeMap;
 
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-/// The label that says to which cluster an object belongs, as Strimzi's users write it.
+/// The label that names an object's cluster, as Strimzi's users write it.
 pub const CLUSTER: &str = "strimzi.io/cluster";
 
-/// The label by which this operator knows what it has made.
+/// The label by which the operator recognises the objects that it created.
 pub const MANAGED_BY: &str = "app.kubernetes.io/managed-by";
 /// Its value.
 pub const OPERATOR: &str = "klamm-operator";
@@ -123,7 +123,7 @@ impl Kind {
         }
     }
 
-    /// Whether users write it, and the operator only reads it and says how it is.
+    /// Whether users write objects of this kind, while the operator only reads them and updates their status.
     pub fn is_declared(self) -> bool {
         self <= Kind::Connector
     }
@@ -199,21 +199,21 @@ impl Object {
         self.text("/metadata/resourceVersion").unwrap_or_default()
     }
 
-    /// Whether it was asked to go, and waits for its finalizers.
+    /// Whether the object is being deleted, and waits for its finalizers.
     pub fn is_leaving(&self) -> bool {
         !self.json["metadata"]["deletionTimestamp"].is_null()
     }
 
-    /// The operators that it waits for before it goes.
+    /// The finalizers that must be removed before the object is deleted.
     pub fn finalizers(&self) -> Vec<&str> {
         let list = self.json["metadata"]["finalizers"].as_array();
         list.into_iter().flatten().filter_map(Value::as_str).collect()
     }
 
-    /// What it asks for.
+    /// Parses the object's `spec`.
     ///
     /// # Errors
-    /// What is wrong with it, as a sentence.
+    /// A sentence about the invalid field.
     pub fn spec<T: DeserializeOwned>(&self) -> Result<T, String> {
         let spec = match &self.json["spec"] {
             Value::Null => json!({}),
@@ -222,7 +222,7 @@ impl Object {
         serde_json::from_value(spec).map_err(|error| format!("spec: {error}"))
     }
 
-    /// The entry of `metadata.ownerReferences` for what goes with this object.
+    /// The `metadata.ownerReferences` entry for objects that are deleted together with this one.
     pub fn as_owner(&self) -> Value {
         let api = self.id.kind.api();
         json!([{
@@ -244,7 +244,7 @@ impl Object {
         }
     }
 
-    /// Whether the operator has made it for brokers, and not for Connect or a user.
+    /// Whether the operator created it for brokers, and not for Connect or a user.
     pub fn is_of_brokers(&self) -> bool {
         self.label("strimzi.io/kind") == Some("Kafka")
     }
@@ -265,7 +265,7 @@ impl Object {
     }
 }
 
-/// Free-form settings as text: people write numbers and truth values with quotes and without.
+/// Free-form settings as text: users write numbers and booleans with or without quotes.
 pub fn as_texts(settings: &BTreeMap<String, Value>) -> BTreeMap<String, String> {
     let text = |value: &Value| match value {
         Value::String(text) => text.clone(),
@@ -282,7 +282,8 @@ pub fn checksum(value: &Value) -> String {
     format!("{:08x}", crc32c::crc32c(value.to_string().as_bytes()))
 }
 
-/// Whether everything that is wanted is there: what the API server and others have added does not count.
+/// Whether `there` contains everything in `wanted`. Ignores fields that the API server or other controllers
+/// have added.
 pub fn covers(there: &Value, wanted: &Value) -> bool {
     match (there, wanted) {
         (Value::Object(there), Value::Object(wanted)) => wanted
@@ -301,7 +302,7 @@ pub fn covers(there: &Value, wanted: &Value) -> bool {
     }
 }
 
-/// Bytes of a quantity as `10Gi` or `500M`; `None` for what is none.
+/// The bytes of a quantity such as `10Gi` or `500M`; `None` if the text is not a quantity.
 pub fn bytes_of(quantity: &str) -> Option<u128> {
     let digits = quantity
         .find(|c: char| !c.is_ascii_digit() && c != '.')

@@ -6,7 +6,8 @@
 //! 1. It is marked as drained, so that it gets no new replicas.
 //! 2. Its replicas move.
 //! 3. Its pod is removed.
-//! 4. It is unregistered, and loses the mark. Until then, the mark tells a restarted operator what is left to do.
+//! 4. It is unregistered, and loses the mark. Until then, the mark lets a restarted operator finish the
+//!    removal.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +21,8 @@ use crate::plan::{Change, Inside, Plan, Sight, Step};
 /// # Errors
 /// Why nothing can move now.
 pub fn begin(plan: &mut Plan, behalf: &Id, inside: &Inside, goal: Goal) -> Result<(), String> {
-    // A partition that moves lists its old and its new replicas, and two plans would count on the same free space.
+    // A partition that is being reassigned lists its old and its new replicas, and two plans would count on
+    // the same free space.
     let is_move = |(_, step): &(Id, Step)| matches!(step, Step::Change(Change::Move { .. }));
     if inside.topics.values().any(|topic| topic.is_moving) || plan.steps.iter().any(is_move) {
         return Ok(());
@@ -40,10 +42,11 @@ pub fn begin(plan: &mut Plan, behalf: &Id, inside: &Inside, goal: Goal) -> Resul
     Ok(())
 }
 
-/// Empties the brokers that are `leaving`. Returns what their pods wait for; `None` if they can be removed.
+/// Empties the brokers that are `leaving`. Returns the reason why their pods must stay; `None` if they can be
+/// removed.
 ///
-/// Both sets have only brokers with a pod. A broker without one keeps its mark even if it is declared again: otherwise
-/// nothing would unregister it if that is taken back before its pod is made.
+/// Both sets have only brokers with a pod. A broker without one keeps its mark even if it is declared again:
+/// otherwise nothing would unregister it if that declaration is withdrawn before its pod exists.
 pub fn drain(
     plan: &mut Plan,
     sight: &Sight,
@@ -71,7 +74,8 @@ pub fn drain(
     })
 }
 
-/// Unregisters the drained brokers, which have to be empty, once their pods are gone. Returns what is waited for.
+/// Unregisters the drained brokers, which have to be empty, once their pods are gone. Returns the reason to
+/// wait, if any.
 pub fn unregister(plan: &mut Plan, sight: &Sight, behalf: &Id) -> Option<String> {
     let placement = &sight.inside.as_ref()?.placement;
     // A broker that is only down for a moment would register again.

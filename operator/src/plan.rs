@@ -1,4 +1,4 @@
-//! What is there, and what is to be done about it.
+//! The observed state of a cluster, and the planned steps.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,11 +13,11 @@ use crate::object::{Id, Kind, MANAGED_BY, OPERATOR, Object, checksum, covers};
 pub struct Sight {
     /// Its objects.
     pub objects: BTreeMap<Id, Object>,
-    /// What its brokers say; `None` while nobody could ask them.
+    /// The state that its brokers report; `None` if the operator could not query them.
     pub inside: Option<Inside>,
-    /// What its Connect says, by the names of connectors; `None` while nobody could ask it.
+    /// The connectors that its Connect reports, by name; `None` if the operator could not query it.
     pub connectors: Option<BTreeMap<String, SeenConnector>>,
-    /// What went wrong when a step was taken on behalf of an object, and has not gone right since.
+    /// The error of a failed step, by the object that the step was for. It stays until a retry succeeds.
     pub problems: BTreeMap<Id, String>,
     /// Milliseconds since 1970.
     pub now_ms: i64,
@@ -25,7 +25,7 @@ pub struct Sight {
     pub has_pod_monitors: bool,
 }
 
-/// What brokers know.
+/// The state that the brokers report.
 #[derive(Clone, Debug, Default)]
 pub struct Inside {
     /// Their cluster's id.
@@ -36,7 +36,8 @@ pub struct Inside {
     pub placement: Placement,
     /// Why `placement` has no sizes, if it has none.
     pub unmeasured: Option<String>,
-    /// Users with a password for SCRAM-SHA-512, and which version of which Secret it was set from, as far as this process did it.
+    /// Users with a SCRAM-SHA-512 password. If this process set the password, the value is the version of its
+    /// Secret.
     pub passwords: BTreeMap<String, Option<String>>,
     /// Access rules.
     pub acls: Vec<Acl>,
@@ -53,7 +54,7 @@ pub struct SeenTopic {
     pub placement: Vec<Vec<i32>>,
     /// Whether replicas of it are on their way.
     pub is_moving: bool,
-    /// Configurations of its own; empty unless somebody declares the topic.
+    /// The topic's own configurations; empty unless a `KafkaTopic` declares the topic.
     pub config: BTreeMap<String, String>,
 }
 
@@ -69,14 +70,14 @@ impl SeenTopic {
 pub struct SeenConnector {
     /// Its settings.
     pub config: BTreeMap<String, String>,
-    /// Its status, as its REST interface tells it.
+    /// Its status, as its REST interface reports it.
     pub status: Value,
 }
 
 /// One thing to do.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Step {
-    /// Makes an object that holds something made by chance, unless there is one of its name.
+    /// Creates an object with randomly generated content, unless one of that name exists.
     Create(Object),
     /// Makes an object, or gives it these fields.
     Apply(Object),
@@ -84,7 +85,7 @@ pub enum Step {
     Delete(Id),
     /// Says how an object is.
     Status(Value),
-    /// Records an `Event`, unless there is one of its name.
+    /// Records an `Event`, unless one of that name exists.
     Event(Value),
     /// Changes an object by a JSON merge patch; refused if the object has another version than the patch names.
     Patch(Id, Value),
@@ -95,7 +96,7 @@ pub enum Step {
 /// A change inside the cluster.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Change {
-    /// A new topic; counts of `None` are the broker's.
+    /// A new topic; a count of `None` means the broker's default.
     CreateTopic {
         /// Its name.
         name: String,
@@ -141,10 +142,10 @@ pub enum Change {
         user: String,
         /// The password.
         password: klamm_security::Secret,
-        /// What it was read from.
+        /// The version of the Secret that the password came from.
         version: String,
     },
-    /// Nobody logs in by this name any more.
+    /// Deletes this user's password.
     DeletePassword(String),
     /// Access rules.
     Allow(Vec<Acl>),
@@ -163,7 +164,8 @@ pub enum Change {
         name: String,
         /// Its settings.
         config: BTreeMap<String, String>,
-        /// `RUNNING`, `PAUSED` or `STOPPED`: one that is not to run must not write a record first.
+        /// `RUNNING`, `PAUSED` or `STOPPED`. A connector that must not run is created in that state, so that
+        /// it writes no record first.
         state: &'static str,
     },
     /// Other settings for a connector.
@@ -177,14 +179,14 @@ pub enum Change {
     Steer {
         /// Its name.
         name: String,
-        /// What it is to do.
+        /// The action to request.
         verb: &'static str,
     },
     /// A connector less.
     DeleteConnector(String),
 }
 
-/// What to do, in this order, each on behalf of an object that a user wrote.
+/// The steps to take, in order, each on behalf of an object that a user wrote.
 #[derive(Clone, Debug, Default)]
 pub struct Plan {
     /// The steps.
@@ -239,15 +241,17 @@ impl Plan {
         self.steps.push((behalf.clone(), step));
     }
 
-    /// Brings an object to where it is wanted, unless it is there. Returns whether this wish was applied already.
+    /// Plans to apply an object, unless it already has the wanted content. Returns whether this content was
+    /// applied before.
     pub fn want(&mut self, sight: &Sight, behalf: &Id, mut wanted: Object) -> bool {
-        // What is no longer wanted of an object shows in this alone.
+        // Only this checksum reveals that a field was removed from the wanted object.
         const WANTED: &str = "klamm/wanted";
         wanted.json["metadata"]["annotations"][WANTED] = checksum(&wanted.json).into();
         let there = sight.objects.get(&wanted.id);
         let is_applied = there.is_some_and(|there| there.annotation(WANTED) == wanted.annotation(WANTED));
         if there.is_none_or(|there| !covers(&there.json, &wanted.json)) {
-            // A number of pods that was decided from an outdated one could remove a broker that was not drained.
+            // A replica count computed from an outdated StatefulSet could remove a broker that was not
+            // drained.
             if let Some(there) = there.filter(|there| there.id.kind == Kind::StatefulSet) {
                 wanted.json["metadata"]["resourceVersion"] = there.version().into();
             }
@@ -274,7 +278,7 @@ impl Sight {
         self.objects.values().filter(move |object| object.id.kind == kind)
     }
 
-    /// Removes what was made on behalf of an object and is not wanted any more.
+    /// Removes the objects that were created on behalf of an object and are no longer wanted.
     pub fn remove_others(&self, plan: &mut Plan, behalf: &Object, kinds: &[Kind], wanted: &BTreeSet<Id>) {
         let owner = &behalf.json["metadata"]["uid"];
         let others = self.objects.values().filter(|object| {

@@ -1,4 +1,4 @@
-//! What the pods of brokers and of Connect's workers have in common.
+//! The parts that the pods of brokers and of Connect's workers share.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -46,7 +46,7 @@ pub fn spec(mut container: Value, volumes: &[Value], selector: &Value, template:
     pod
 }
 
-/// A probe that fails after so many bad answers.
+/// A probe that fails after `patience` failed checks in a row.
 pub fn probe(port: &str, path: &str, patience: i32) -> Value {
     json!({
         "httpGet": { "path": path, "port": port, "scheme": "HTTP" },
@@ -59,7 +59,7 @@ pub fn field(name: &str, path: &str) -> Value {
     json!({ "name": name, "valueFrom": { "fieldRef": { "fieldPath": path } } })
 }
 
-/// A budget by which Kubernetes evicts one of the selected pods at a time.
+/// A PodDisruptionBudget under which Kubernetes evicts one of the selected pods at a time.
 pub fn budget(metadata: &Value, selector: &Value) -> Value {
     json!({
         "apiVersion": "policy/v1",
@@ -75,7 +75,7 @@ pub fn is_rolling(pods: &Object) -> bool {
     status["observedGeneration"] != pods.generation() || status["currentRevision"] != status["updateRevision"]
 }
 
-/// What a StatefulSet still has to do.
+/// Why a StatefulSet is not ready; `None` if it is.
 pub fn unready(sight: &Sight, id: &Id) -> Option<String> {
     let Some(pods) = sight.objects.get(id) else {
         return Some(format!("{} is being made", id.name));

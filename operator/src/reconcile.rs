@@ -1,6 +1,8 @@
-//! The one question of the operator: given what is there, what is to be done? The answer is empty when everything is as declared.
+//! Computes the steps that take a cluster from its observed state to its declared state. The plan is empty
+//! when the two agree.
 //!
-//! Nothing here waits, asks or remembers. So it does not matter in which order things happen, what fails, or how often the operator is killed.
+//! This module does no I/O and keeps no state. So the order of events, failed steps and restarts of the
+//! operator do not affect its result.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +19,7 @@ use crate::secrets::Mint;
 use crate::status::{NO_AUTHENTICATION, Ready, Warning};
 use crate::{certificates, connect, connectors, hikube, pods, topics, users};
 
-/// What is to be done for the cluster of this name. `image` is what its brokers run.
+/// Plans the steps for the cluster of this name. `image` is its brokers' container image.
 pub fn reconcile(sight: &Sight, name: &str, image: &str, mint: &mut dyn Mint) -> Plan {
     let mut plan = Plan::default();
     let named =
@@ -41,7 +43,7 @@ pub fn reconcile(sight: &Sight, name: &str, image: &str, mint: &mut dyn Mint) ->
     plan
 }
 
-/// The objects that Hikube's `Kafka` stands for.
+/// Plans the objects that Hikube's `Kafka` expands to.
 fn hikube(plan: &mut Plan, sight: &Sight, kafka: &Object) {
     let made = match hikube::made_of(kafka) {
         Ok(made) => made,
@@ -73,7 +75,7 @@ fn hikube(plan: &mut Plan, sight: &Sight, kafka: &Object) {
             waits_for.get_or_insert_with(|| format!("{}: {why}", object.id));
         }
         wanted.insert(object.id.clone());
-        // Until then, its conditions are those of what was declared before.
+        // Until its status reflects the current generation, its conditions describe the previous declaration.
         let is_observed =
             there.is_some_and(|there| there.json["status"]["observedGeneration"] == there.generation());
         let id = object.id.clone();
@@ -92,7 +94,7 @@ fn hikube(plan: &mut Plan, sight: &Sight, kafka: &Object) {
     );
 }
 
-/// The objects of a cluster. Gives the ids of its brokers, as far as they are known.
+/// Plans the objects of a cluster. Returns the ids of its brokers, if they are known.
 fn cluster(
     plan: &mut Plan,
     sight: &Sight,
@@ -176,7 +178,8 @@ fn check_pools(sight: &Sight, declared: &Declared) -> Result<(), String> {
     }
 }
 
-/// Plans the objects of a cluster, each after those that it depends on. Returns what the cluster waits for.
+/// Plans the objects of a cluster, each after those that it depends on. Returns the reason why the cluster is
+/// not ready yet, if any.
 fn objects(plan: &mut Plan, sight: &Sight, layout: &Layout, has_certificates: bool) -> Option<String> {
     let behalf = &layout.kafka.id;
     let mut wanted = BTreeSet::new();
@@ -231,7 +234,7 @@ fn objects(plan: &mut Plan, sight: &Sight, layout: &Layout, has_certificates: bo
     waits_for.or_else(|| is_any_rolling.then(|| "a pool is being changed".to_owned()))
 }
 
-/// `status.listeners`: where clients begin, and what they trust.
+/// `status.listeners`: the bootstrap addresses, and the certificates that clients must trust.
 fn listeners(sight: &Sight, layout: &Layout) -> Value {
     let authority = Authority::of(sight, "cluster");
     let listeners = layout.declared.listeners.iter().map(|listener| {

@@ -15,21 +15,22 @@ pub struct Pair {
     pub key: String,
 }
 
-/// What is made by chance.
+/// Generates everything random: keys, certificates and passwords.
 pub trait Mint {
-    /// An authority that holds for so many days. It has a new key unless one is given.
+    /// Creates an authority that is valid for the given number of days. It gets a new key unless one is
+    /// given.
     ///
     /// # Errors
     /// When the system gives no random numbers.
     fn authority(&mut self, name: &str, key: Option<&str>, now_ms: i64, days: i64) -> Result<Pair, String>;
 
-    /// When a certificate expires, in milliseconds since 1970; `None` if it is none.
+    /// When a certificate expires, in milliseconds since 1970; `None` if the certificate is invalid.
     fn ends_ms(&self, pair: &Pair) -> Option<i64>;
 
     /// A certificate of an authority.
     ///
     /// # Errors
-    /// When the authority is none, or a host cannot stand in a certificate.
+    /// If the authority is invalid, or a host is not valid in a certificate.
     fn issue(
         &mut self,
         authority: &Pair,

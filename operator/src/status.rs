@@ -1,4 +1,4 @@
-//! How an object is, in the conditions that users of Strimzi and Hikube read.
+//! The status of an object, as the conditions that users of Strimzi and Hikube expect.
 
 use k8s_openapi::jiff::Timestamp;
 use serde::Deserialize;
@@ -12,9 +12,9 @@ use crate::plan::{Plan, Sight, Step};
 pub enum Ready {
     /// It is as it was asked for.
     Yes,
-    /// Not yet; nobody has to do anything.
+    /// Not ready yet, but no user action is needed.
     Soon(String),
-    /// Not before somebody changes something.
+    /// Not ready until a user changes something.
     No(String),
 }
 
@@ -42,9 +42,10 @@ impl Warning {
 }
 
 impl Plan {
-    /// Says how an object is, unless it says so already. `more` are further fields of its status.
+    /// Plans an update of an object's status, unless it is unchanged. `more` has further fields of the
+    /// status.
     pub fn tell(&mut self, sight: &Sight, object: &Object, ready: Ready, warnings: &[Warning], more: Value) {
-        // What could not be done is told until it is done.
+        // A failed step shows in the status until it succeeds.
         let ready = match (ready, sight.problems.get(&object.id)) {
             (Ready::Yes | Ready::Soon(_), Some(problem)) => Ready::No(problem.clone()),
             (ready, _) => ready,
@@ -99,8 +100,8 @@ impl Plan {
         }
     }
 
-    /// Has `object` wait for this operator when it is deleted. Gives whether it does already: nothing is to be made for it
-    /// before, or it would stay when the object goes.
+    /// Adds the operator's finalizer to `object`. Returns whether the object has it already. Create nothing
+    /// for the object before that, or it would remain after the object is deleted.
     pub fn hold(&mut self, object: &Object) -> bool {
         let names = object.finalizers();
         if names.contains(&FINALIZER) {
@@ -155,5 +156,5 @@ fn event(object: &Object, at: usize, condition: &Value, now: &Value) -> Value {
     })
 }
 
-/// The name under which this operator wants to know.
+/// The name of the operator's finalizer.
 const FINALIZER: &str = "klamm/operator";

@@ -1,4 +1,5 @@
-//! `KafkaTopic`: topics are as these say, also when somebody changes them otherwise. Topics without one are left alone.
+//! `KafkaTopic`: keeps topics as these objects declare them, and reverts changes made by other means. Topics
+//! without such an object are left alone.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,7 +29,7 @@ pub fn name_of(topic: &Object) -> &str {
     told.unwrap_or(&topic.id.name)
 }
 
-/// Plans what is to be done about topics; `brokers` are those of the cluster, `None` where there is no cluster.
+/// Plans the changes to topics; `brokers` are those of the cluster, `None` if there is no cluster.
 pub fn plan(plan: &mut Plan, sight: &Sight, brokers: Option<&BTreeSet<i32>>) {
     let has_cluster = brokers.is_some();
     let mut topics: Vec<&Object> = sight.of(Kind::Topic).collect();
@@ -46,7 +47,7 @@ pub fn plan(plan: &mut Plan, sight: &Sight, brokers: Option<&BTreeSet<i32>>) {
                 Some(true) if is_first && has_cluster => {
                     plan.change(&topic.id, Change::DeleteTopic(name_of(topic).to_owned()));
                 }
-                // Nobody can say whether it is there.
+                // The brokers cannot be queried, so the topic may still exist.
                 None if has_cluster => {}
                 _ => plan.release(topic),
             }
@@ -128,7 +129,7 @@ fn one(plan: &mut Plan, sight: &Sight, topic: &Object, brokers: Option<&BTreeSet
     (Ready::Soon("its configuration changes".to_owned()), told)
 }
 
-/// Partitions and copies; `None` when both are as they are to be.
+/// Plans changes of the partition count and replication factor; `None` when both match the declaration.
 fn resize(
     plan: &mut Plan,
     topic: &Object,

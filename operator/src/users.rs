@@ -1,4 +1,4 @@
-//! `KafkaUser`: logins, access rules and quotas of a user, and a Secret with what the user logs in by.
+//! `KafkaUser`: logins, access rules and quotas of a user, and a Secret with the user's credentials.
 
 use std::collections::BTreeMap;
 
@@ -60,7 +60,7 @@ const QUOTAS: [(&str, &str); 4] = [
     ("controllerMutationRate", "controller_mutation_rate"),
 ];
 
-/// The Secret that somebody else made, with the password that a user is to have: its name and key.
+/// The name and key of the existing Secret from which a user's password is to be taken.
 pub fn given_password(user: &Object) -> Option<(&str, &str)> {
     let reference = user
         .json
@@ -68,7 +68,7 @@ pub fn given_password(user: &Object) -> Option<(&str, &str)> {
     Some((reference["name"].as_str()?, reference["key"].as_str()?))
 }
 
-/// Plans what is to be done about users.
+/// Plans the changes to users.
 pub fn plan(plan: &mut Plan, sight: &Sight, cluster: Option<&str>, mint: &mut dyn Mint) {
     for user in sight.of(Kind::User) {
         let names = [user.id.name.clone(), format!("CN={}", user.id.name)];
@@ -94,7 +94,8 @@ pub fn plan(plan: &mut Plan, sight: &Sight, cluster: Option<&str>, mint: &mut dy
     }
 }
 
-/// Takes everything from a user that leaves; gives whether there was nothing.
+/// Removes the password, access rules and quotas of a deleted user. Returns whether nothing was left to
+/// remove.
 fn forget(plan: &mut Plan, inside: &Inside, user: &Object, names: &[String; 2]) -> bool {
     let before = plan.steps.len();
     if inside.passwords.contains_key(&names[0]) {

@@ -1,4 +1,4 @@
-//! Carries out what concerns objects of Kubernetes.
+//! Executes the steps that change Kubernetes objects.
 
 use std::collections::BTreeMap;
 
@@ -46,10 +46,12 @@ impl Hands {
         Ok(json.and_then(|json| Object::new(id.kind, json)))
     }
 
-    /// Takes one step. `is_known` says whether an object of this name was seen, and was made here.
+    /// Executes one step. `is_known` returns whether the operator has seen an object of this name that it
+    /// created itself.
     ///
     /// # Errors
-    /// What the API server refuses. That an object has changed or gone meanwhile is none: somebody will tell.
+    /// The API server's error. It is not an error if the object has changed or was deleted meanwhile: a watch
+    /// reports that.
     pub async fn take(&self, behalf: &Id, step: Step, is_known: impl Fn(&Id) -> bool) -> Result<(), String> {
         if let Step::Create(object) | Step::Apply(object) = &step
             && !is_known(&object.id)
@@ -105,7 +107,7 @@ impl Hands {
         }
     }
 
-    /// Records an event. A failure is only logged: the status says the same.
+    /// Records an event. A failure is only logged: the status has the same information.
     async fn record(&self, behalf: &Id, event: Value) {
         let events: Api<DynamicObject> = Api::namespaced_with(
             self.client.clone(),
@@ -123,7 +125,7 @@ impl Hands {
         }
     }
 
-    /// Kinds are written in the version that is served.
+    /// Sets the object's API version to the one that the API server serves.
     fn name_version(&self, object: &mut Object) {
         if let Some(resource) = self.resources.get(&object.id.kind) {
             object.json["apiVersion"] = json!(resource.api_version);

@@ -1,4 +1,4 @@
-//! Asks brokers and Connect of one cluster, and changes them.
+//! Queries and changes the brokers and the Connect of one cluster.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -51,7 +51,7 @@ impl Way {
         }
     }
 
-    /// Adds what the cluster says, if somebody wants to know and it runs.
+    /// Adds the state that the cluster's brokers and Connect report, if they are running.
     pub async fn look(&mut self, sight: &mut Sight) {
         let runs = |of_brokers: bool| {
             let mut own = sight
@@ -133,7 +133,7 @@ impl Way {
             // One broker that does not answer holds up moves, and nothing else.
             let dirs = admin.log_dirs().await;
             inside.unmeasured = dirs.as_ref().err().map(ToString::to_string);
-            // Asked twice, as a move may begin or end while the metadata is read.
+            // Query twice, as a move may begin or end while the metadata is read.
             let mut moving = admin.moving_topics().await?;
             inside.placement = klamm_balance::look(&admin, &dirs.unwrap_or_default()).await?;
             let topics = admin.cluster().metadata().topics.clone();
@@ -176,7 +176,7 @@ impl Way {
                             .insert(user.user.to_string(), self.set.get(&*user.user).cloned());
                     }
                 }
-                // Without access rules there is no one to ask for them.
+                // A cluster without an authorizer has no access rules.
                 inside.acls = match admin.acls().await {
                     Err(Error::Refused { code, .. }) if code == ErrorCode::SECURITY_DISABLED => Vec::new(),
                     acls => acls?,
@@ -247,7 +247,7 @@ impl Way {
     /// Carries a change out.
     ///
     /// # Errors
-    /// What the cluster refuses.
+    /// The cluster's error, if it refuses the change.
     pub async fn change(&mut self, change: Change) -> Result<(), String> {
         match change {
             Change::CreateConnector { name, config, state } => {

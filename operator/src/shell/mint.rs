@@ -1,4 +1,4 @@
-//! What is made by chance, for real.
+//! Generates real random keys, certificates and passwords.
 
 use klamm_security::Secret;
 use klamm_security::tls::CertificateFacts;

@@ -1,4 +1,5 @@
-//! Watches the API server, and has one worker for each cluster. All that is known is held in memory, so that a worker asks nobody for it.
+//! Watches the API server, and has one worker for each cluster. It caches the watched objects in memory, so
+//! that workers need not fetch them.
 
 mod hands;
 mod inside;
@@ -40,17 +41,18 @@ struct World {
     turns: Semaphore,
 }
 
-/// Clusters that are worked on at the same time, and objects in one answer to a list. Both bound the memory at a start.
+/// The maximum number of clusters reconciled at once, and of objects in one page of a list. Both bound the
+/// memory at a start.
 const ROUNDS_MAX: usize = 4;
 const PAGE_SIZE: u32 = 25;
 
-/// Between two looks for the custom resources, while they are not there.
+/// The pause between two checks for the custom resource definitions, while they are missing.
 const PAUSE: Duration = Duration::from_secs(10);
 
 /// Works until the process ends.
 ///
 /// # Errors
-/// When the API server cannot be found, or its settings make no sense.
+/// When the API server cannot be found, or its settings are invalid.
 pub async fn run(options: Options) -> Result<(), String> {
     let client = kube::Client::try_default()
         .await
@@ -71,7 +73,7 @@ pub async fn run(options: Options) -> Result<(), String> {
             tokio::time::sleep(PAUSE).await;
         }
     }
-    // What is half known would look like much to be done.
+    // Wait for all initial lists: with a partial view, the operator would plan needless changes.
     let (listed, mut lists) = mpsc::channel(resources.len());
     for (kind, resource) in &resources {
         let api = match &options.namespace {
@@ -114,7 +116,7 @@ pub async fn run(options: Options) -> Result<(), String> {
             (wake, tokio::spawn(work))
         };
         let worker = workers.entry(key.clone()).or_insert_with(start);
-        // One that met a bug does not leave its cluster alone for ever.
+        // Restart a worker that has panicked, so that its cluster is still reconciled.
         if worker.1.is_finished() {
             *worker = start();
         }
@@ -143,7 +145,8 @@ async fn served(client: &kube::Client) -> Result<BTreeMap<Kind, ApiResource>, St
             served.insert(kind, of(api.versions[0]));
             continue;
         }
-        // A custom resource is ours to serve; Cozystack serves its own kind by a server of its own.
+        // The operator handles this kind only if a CRD defines it; Cozystack serves it from its own API
+        // server.
         let definitions = ApiResource {
             group: "apiextensions.k8s.io".to_owned(),
             version: "v1".to_owned(),
@@ -190,7 +193,7 @@ async fn watch(
     }
     let mut events = watcher(api, config).default_backoff().boxed();
     let object = |mut told: DynamicObject| {
-        // Who has changed which field takes more room than the object.
+        // Drop the managed fields, which take more memory than the object itself.
         told.metadata.managed_fields = None;
         let mut json = serde_json::to_value(told).ok()?;
         if kind == Kind::Pod {
@@ -237,7 +240,7 @@ impl World {
 
     fn tell(&self, clusters: impl IntoIterator<Item = Key>) {
         for key in clusters {
-            // Nobody listens when the process ends.
+            // The receiver is gone when the process ends.
             let _ = self.changed.send(key);
         }
     }

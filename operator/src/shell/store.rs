@@ -1,4 +1,5 @@
-//! What the API server has told, by cluster. Objects are kept as text, which takes far less memory than their trees.
+//! The objects that the API server has reported, by cluster. They are kept as text, which takes far less
+//! memory than parsed JSON.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +14,7 @@ pub struct Store {
 }
 
 impl Store {
-    /// Keeps an object. Returns the clusters that change by it: two if its label names another one than before.
+    /// Stores an object. Returns the affected clusters: two if its label now names another cluster.
     pub fn see(&mut self, object: &Object) -> Vec<Key> {
         let (id, text) = (&object.id, Box::<str>::from(object.json.to_string()));
         let known = self.homes.get(id).and_then(|key| self.clusters.get(key)?.get(id));

@@ -1,4 +1,4 @@
-//! Looks after one cluster: asks what is to be done, and does it, until nothing is.
+//! Reconciles one cluster: plans and executes steps until none remain.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,19 +15,19 @@ use crate::object::{Id, Kind};
 use crate::plan::{Sight, Step};
 use crate::{connect, reconcile, users};
 
-/// What happens inside a cluster is looked for so often without a reason.
+/// The interval at which a worker polls the state inside its cluster when no event arrives.
 const LOOK: Duration = Duration::from_secs(120);
 
-/// The same while partitions move. While an object is not ready, the time grows from this to [`PAUSE_MAX`]: the object
-/// may wait for brokers, for Connect or for a user's Secret, and no watch tells of these.
+/// The same while partitions move. While an object is not ready, the time grows from this to [`PAUSE_MAX`]:
+/// the object may wait for brokers, for Connect or for a user's Secret, and no watch reports these.
 const LOOK_SOON: Duration = Duration::from_secs(1);
 
-/// Events that come within this time are one. After a failure the pause grows.
+/// Events within this time are handled together. After a failure the pause grows.
 const PAUSE: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 
-/// After this time a round gives up its turn and goes on without: brokers that do not answer must not hold up
-/// other clusters.
+/// After this time a round releases its permit and continues without one: brokers that do not answer must not
+/// hold up other clusters.
 const TURN: Duration = Duration::from_secs(2);
 
 struct Worker {
@@ -75,7 +75,7 @@ pub async fn run(world: Arc<World>, hands: Arc<Hands>, key: Key, image: String, 
 }
 
 impl Worker {
-    /// Looks, plans and acts once. Returns how long the next round can wait.
+    /// Observes, plans and executes once. Returns how long the next round can wait.
     async fn round(&mut self, world: &World) -> Duration {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let mut sight = Sight {
@@ -94,7 +94,7 @@ impl Worker {
             let words = step.in_words();
             let done = match step {
                 Step::Change(change) => {
-                    // No watch tells of changes inside a cluster.
+                    // No watch reports changes inside a cluster.
                     goes_on = true;
                     self.way.change(change).await
                 }
@@ -126,7 +126,7 @@ impl Worker {
     }
 }
 
-/// Adds the Secrets that users name in their objects. No watch has these.
+/// Adds the Secrets that users name in their objects. No watch covers these.
 async fn add_given_secrets(hands: &Hands, sight: &mut Sight) {
     let mut wanted = BTreeSet::new();
     for object in sight.objects.values() {
