@@ -126,7 +126,7 @@ struct Credentials {
     password: String,
 }
 
-/// `/api/v1/session`: who the visitor is; signing in and out.
+/// `/api/v1/session`: the visitor's identity; signing in and out.
 pub fn router() -> Router<Access> {
     let methods = get(tell).post(sign_in).delete(sign_out);
     Router::new()
@@ -148,7 +148,7 @@ pub async fn admit(State(access): State<Access>, request: Request, next: Next) -
     never_kept(next.run(Request::from_parts(head, body)).await)
 }
 
-/// The user of the brokers that a visitor has signed in as; a request extension.
+/// The Kafka user that a visitor has signed in as; a request extension.
 #[derive(Clone, Debug)]
 pub struct SignedIn(pub Arc<str>);
 
@@ -227,7 +227,7 @@ impl Access {
         }
         let cluster = Cluster::connect(known.way.clone()).await?;
         let mut all = self.known();
-        // A visitor who has signed out meanwhile stays signed out.
+        // A visitor that has signed out meanwhile stays signed out.
         if known.user.is_none() || all.contains_key(&key) {
             let cluster = Some(cluster.clone());
             remember(&mut all, key, Known { cluster, ..known });

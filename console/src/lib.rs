@@ -19,8 +19,8 @@ use klamm_registry::Schemas;
 pub use access::SignedIn;
 pub use ways::{Parts, Way, Ways};
 
-/// The routes for `/` and `/api/v1`. Creating them costs almost nothing: the work begins with the first visitor.
-/// The routes of `beside` are served too, and learn who has signed in ([`SignedIn`]).
+/// The routes for `/` and `/api/v1`. Creating them costs almost nothing: the work begins with the first
+/// visitor. The routes of `beside` are served too, and receive the signed-in user ([`SignedIn`]).
 pub fn router(ways: Ways, beside: Router) -> Router {
     let schemas = ways.registry.clone().map(Schemas::of);
     let parts = ways.parts.clone();

@@ -11,7 +11,8 @@ const FRENCH: &str = "fr.js";
 /// Scripts without texts of their own.
 const NO_PAGES: [&str; 2] = [FRENCH, "texts.js"];
 
-/// What is no text for readers, though it looks like one: names of errors, keys and states, and commands.
+/// Strings that look like texts for readers but need no translation: names of errors, keys and states, and
+/// commands.
 const NO_TEXT: &str =
     "^(AbortError|Enter|Klamm|Avro|Protobuf|JSON Schema|klamm |echo |SELECT |CREATE |all brokers$|main |#)";
 
@@ -29,7 +30,7 @@ fn texts(script: &str) -> BTreeSet<String> {
     found
 }
 
-/// Reads a text up to its end, and returns what follows it.
+/// Reads a text up to its end, and returns the rest.
 fn text<'a>(mut rest: &'a str, found: &mut BTreeSet<String>) -> &'a str {
     let (mut text, mut parts) = (String::new(), 0);
     loop {

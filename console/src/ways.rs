@@ -1,4 +1,5 @@
-//! The console's ways to the cluster for its visitors, and the platform parts in this process.
+//! The console's connection options for the cluster, for its visitors, and the platform parts in this
+//! process.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -17,7 +18,7 @@ pub struct Ways {
     pub anonymous: Option<Way>,
     /// With a name and a password, to a listener with SASL.
     pub users: Option<Way>,
-    /// Whether this node is only a controller, and so has neither way.
+    /// Whether this node is only a controller, and so has neither kind of connection.
     pub is_controller: bool,
     /// For the schema registry, which reads the topic with the schemas once for all visitors.
     pub registry: Option<Options>,

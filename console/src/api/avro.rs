@@ -153,7 +153,7 @@ mod tests {
     #[test]
     fn a_value_is_json_with_every_digit() {
         let schema = parse(SCHEMA, &[], true).unwrap();
-        // What is written is also what is read.
+        // The value survives encoding and decoding.
         let bytes = datum::write(&schema, &value()).unwrap();
         let read = datum::read(&schema, bytes.into()).unwrap();
         let expected = r#"{"id":9223372036854775807,"name":"a \"b\"","price":"-1.23","kind":"B","tags":{"x":0.5,"y":"inf"}}"#;

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use crate::access::Visitor;
 use crate::failure::Failure;
 
-/// Whether the brokers keep their own state in a topic, or the registry, SQL or Connect under their usual names.
+/// Whether a topic is internal to the brokers, or has a default name of the registry, SQL or Connect.
 pub fn is_internal(name: &str, topic: &TopicMetadata) -> bool {
     let is_of_connect = matches!(
         name.rsplit_once('-'),
@@ -75,7 +75,7 @@ pub fn dir(dir: &DescribeLogDirsResult) -> Value {
     })
 }
 
-/// The metadata quorum: its leader, and how far the log of each member is.
+/// The metadata quorum: its leader, and the log end offset of each member.
 pub async fn quorum(visitor: Visitor) -> Result<Json<Value>, Failure> {
     match visitor.admin.quorum().await? {
         Some(quorum) => Ok(Json(described(&quorum, &visitor.admin))),

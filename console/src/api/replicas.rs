@@ -1,4 +1,5 @@
-//! Replicas and disks: what each broker holds, the partitions with problems, and the topics that take the most room.
+//! Replicas and disks: each broker's replica counts, the partitions with problems, and the topics that take
+//! the most room.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -12,7 +13,7 @@ use super::page::Page;
 use crate::access::Visitor;
 use crate::failure::Failure;
 
-/// What a broker holds.
+/// A broker's replica counts.
 #[derive(Default)]
 struct Held {
     replicas: usize,

@@ -6,7 +6,7 @@
 //! ...  the value: in Avro's binary encoding, in JSON, or a message in Protobuf with its place in the file
 //! ```
 //!
-//! The schemas are in a topic. A visitor who may read it sees the schemas, and decoded values.
+//! The schemas are in a topic. A visitor that may read it sees the schemas, and decoded values.
 
 use std::collections::BTreeMap;
 
@@ -163,7 +163,8 @@ pub async fn explain(shared: &Shared, admin: &Admin, rows: &mut [Row], deadline:
     }
 }
 
-/// Decodes the value behind the id; `None` if it does not fit the schema, as the bytes may only look like an id.
+/// Decodes the value after the id; `None` if it does not fit the schema, as the bytes may only look like an
+/// id.
 fn say(decoder: &Decoder, content: &Bytes, most: usize) -> Option<(String, bool)> {
     let value = content.slice(5..);
     match decoder {

@@ -157,7 +157,7 @@ fn shown(content: &Bytes, most: usize) -> Value {
     })
 }
 
-/// A search in keys, values and headers, in any case.
+/// A case-insensitive search in keys, values and headers.
 pub struct Search(Option<Regex>);
 
 impl Search {

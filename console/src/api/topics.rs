@@ -109,8 +109,8 @@ pub async fn tell(visitor: Visitor, Path(name): Path<String>) -> Result<Json<Val
     let (admin, name) = (&visitor.admin, Str::from(name));
     let topic = admin.topic(&name).await?;
     let places: Vec<(Str, i32)> = led(&name, &topic).take(OFFSETS_MAX).collect();
-    // Offsets are optional: the rest of the page is useful without them, for instance to visitors who may not read
-    // the topic.
+    // Offsets are optional: the rest of the page is useful without them, for instance to visitors that may
+    // not read the topic.
     let (starts, ends) = bounds(admin, &places).await.unwrap_or_default();
     let all = BTreeMap::from([(name.clone(), topic.partitions.keys().copied().collect())]);
     let sizes = cluster::sizes(admin, &all).await.unwrap_or_default();
