@@ -36,7 +36,7 @@ pub struct Converted {
 }
 
 impl Converted {
-    /// Adds a record if the image accepts it; returns the reason if not.
+    /// Adds a record if an empty image accepts it; returns whether it did.
     fn take(&mut self, record: impl Into<MetadataRecord>) -> bool {
         let record = record.into();
         let mut trial = MetadataImage::default();
@@ -252,11 +252,12 @@ const DIRECTORIES_SINCE: i16 = 17;
 pub struct Directories<'a> {
     /// Their ids.
     pub ids: &'a [Uuid],
-    /// The one that has the log of a partition, by topic and number.
+    /// The id of the directory that has the log of a partition, by topic and number.
     pub of: &'a dyn Fn(&str, i32) -> Uuid,
 }
 
-/// Kafka's metadata for the way back: Klamm's present metadata, and the parts of `before` that Klamm does not have.
+/// Kafka's metadata for giving the directory back: Klamm's present metadata, and the parts of `before` that
+/// Klamm does not have.
 pub fn to_kafka(
     image: &MetadataImage,
     before: &Kraft,

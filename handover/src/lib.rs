@@ -7,8 +7,9 @@
 //! 1. write the metadata for the new owner under a name that neither uses, and sync it;
 //! 2. create or remove the name `klamm-metadata/` with one rename.
 //!
-//! After a crash before the rename, nothing has changed; after the rename, the change is complete. Kafka's metadata
-//! stays in its place: the way back starts from it, as it has things that Klamm does not have.
+//! After a crash before the rename, nothing has changed; after the rename, the change is complete. Kafka's
+//! metadata stays in its place: `klamm give-back` starts from it, because it has records that Klamm does not
+//! keep.
 //!
 //! This crate reads and writes through [`klamm_storage::sys`]; it knows no client, no clock and no settings. `kraft`
 //! is Kafka's metadata, `files` its files, `convert` converts the metadata, `logs` finds the logs, `census` counts groups.
@@ -39,8 +40,8 @@ pub use take::{Found, TakeError, TakeOver, release};
 /// The name of unused metadata. Both Kafka and Klamm treat it as a deleted log, and remove it.
 const BESIDE: &str = "klamm-metadata-0.00000000000000000000000000000000-delete";
 
-/// Where streaming SQL keeps its copies of changelog topics, in a log directory. It is removed when the directory is
-/// given back, as Kafka does not start with a directory that is no log.
+/// Where streaming SQL keeps its copies of changelog topics, in a log directory. It is removed when the
+/// directory is given back, as Kafka does not start with a directory that is not a log.
 pub const SQL_STATE_DIR: &str = "klamm-sql";
 
 /// A lock on a data directory that Kafka respects too: Java uses another kind of lock than Klamm.

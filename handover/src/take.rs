@@ -259,7 +259,7 @@ impl TakeOver {
         }
         let census = Census::take(fs, |topic| logs.of(&kraft, topic));
         let mut converted = from_kafka(&kraft, node_id, check);
-        // So that the first start misses a directory whose disk is not mounted.
+        // Register all directories, so that the first start notices one whose disk is not mounted.
         let directory_ids = directories.iter().map(|(_, identity)| identity.directory_id);
         converted
             .records
@@ -314,7 +314,7 @@ impl TakeOver {
     /// [`TakeError::Io`] and [`TakeError::Contradiction`]; the directories are still Kafka's then.
     pub fn carry_out(&self, fs: &dyn Fs) -> Result<(), TakeError> {
         for (path, identity) in &self.directories {
-            // Kafka reads over the line and the files that are ours.
+            // Kafka ignores the line and the files that Klamm adds.
             write_identity(fs, path, identity).map_err(at(path))?;
             log_dir::mark_compacted(fs, path).map_err(at(path))?;
         }
