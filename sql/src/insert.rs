@@ -11,7 +11,8 @@ use crate::language::Expression;
 use crate::types::Type;
 use crate::value::Value;
 
-/// What the values of one statement may compute, in steps as of [`STEPS_MAX`]: other statements wait meanwhile.
+/// The work limit for the values of one statement, in the steps of [`STEPS_MAX`]: other statements wait
+/// meanwhile.
 const VALUES_STEPS: usize = 100 << 20;
 
 /// # Errors

@@ -78,7 +78,7 @@ impl<'de> Deserialize<'de> for Elements<'de> {
     }
 }
 
-/// Visits the members of an object in order; `None` if the text turns out to be no object.
+/// Visits the members of an object in order; `None` if the text turns out not to be an object.
 pub fn each_member<'a>(text: &'a str, visit: impl FnMut(Cow<'a, str>, &'a str)) -> Option<()> {
     let mut parser = serde_json::Deserializer::from_str(text);
     parser.deserialize_map(EachMember(visit)).ok()?;

@@ -1,9 +1,10 @@
 //! Streaming SQL in ksqlDB's language: streams and tables over topics, and queries that process records as they
 //! arrive.
 //!
-//! `language` parses text, `expression` and `function` determine types and make code, `format` converts records to
-//! rows. `plan` turns a query into steps, `engine` runs them, `world` has the result of all statements. All of that
-//! is pure: no socket, clock, file or chance of its own. `server` connects it to a cluster, a disk and clients.
+//! `language` parses text, `expression` and `function` determine types and make code, `format` converts
+//! records to rows. `plan` turns a query into steps, `engine` runs them, `world` has the result of all
+//! statements. All of that is pure: no socket, clock, file or random source of its own. `server` connects it
+//! to a cluster, a disk and clients.
 
 mod catalog;
 mod engine;

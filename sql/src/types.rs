@@ -32,7 +32,7 @@ pub enum Type {
     Struct(Arc<[Field]>),
 }
 
-/// The precision and scale of a decimal: all digits, and those behind the point.
+/// The precision and scale of a decimal: all digits, and those after the point.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Digits {
     pub precision: u32,

@@ -184,7 +184,7 @@ pub(super) fn streams(
     let prefix = place(other);
     let bound = |time: i64| [&prefix[..], &time_bytes(time)].concat();
     let mut partners = Vec::new();
-    // An expired row is no match, whether it has been swept or not.
+    // An expired row does not match, whether it has been swept or not.
     let kept_from = work.progress[at].sides[usize::from(side_byte(other))].saturating_sub(join.kept_ms());
     let (from, to) = (
         timestamp.saturating_sub(earlier).max(kept_from),

@@ -86,7 +86,7 @@ impl Task {
         }
     }
 
-    /// Computes nothing more once this is true: its results are then of no use, and must be dropped.
+    /// Makes the task stop computing once `ended` is true. Its results are then invalid, and must be dropped.
     pub fn until(mut self, ended: Arc<AtomicBool>) -> Task {
         self.context.ended = ended;
         self
@@ -159,7 +159,7 @@ impl State for Counting<'_> {
 }
 
 fn is_too_large(key: &[Value]) -> bool {
-    // A key that is small in memory need not be encoded to know.
+    // A key that is small in memory fits without a trial encoding.
     let mut room = KEY_BYTES_MAX / 2;
     !key.iter().all(|value| value.fits(&mut room)) && state::key_bytes(key, None).len() > KEY_BYTES_MAX
 }

@@ -9,7 +9,7 @@ use crate::value::{Row, Value};
 /// The largest row that a SELECT may make, in bytes.
 const ROW_BYTES_MAX: usize = 64 << 20;
 
-/// Table functions make no more rows once the steps have made so many bytes of rows for one record.
+/// Table functions make no more rows once the steps have made this many bytes of rows for one record.
 const MADE_BYTES_MAX: usize = 256 << 20;
 
 fn frame<'a>(row: &'a [Value], context: &'a Context) -> Frame<'a> {

@@ -105,7 +105,7 @@ pub fn timed(timestamp: i64, row: &[Value]) -> Vec<u8> {
     encode_parts(&[Value::BigInt(timestamp)], row)
 }
 
-/// The first key behind all keys with this prefix.
+/// The first key after all keys with this prefix.
 pub fn after(prefix: &[u8]) -> Vec<u8> {
     let mut end = prefix.to_vec();
     while let Some(last) = end.pop() {

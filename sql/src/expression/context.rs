@@ -32,7 +32,7 @@ pub struct Context {
     chance: Cell<u64>,
     patterns: RefCell<Vec<(String, Rc<Pattern>)>>,
     regexes: RefCell<Vec<(String, Rc<Compiled>)>>,
-    /// What is left of [`STEPS_MAX`].
+    /// The remaining steps of [`STEPS_MAX`].
     steps: Cell<usize>,
     /// Whether the results are of no use any more.
     pub ended: Arc<AtomicBool>,
@@ -73,7 +73,7 @@ impl Context {
         self.steps.set(STEPS_MAX);
     }
 
-    /// Counts a function call with arguments of so many bytes.
+    /// Counts a function call by the size of its arguments.
     ///
     /// # Errors
     /// The record has needed too much work.
@@ -93,7 +93,7 @@ impl Context {
         is_left.then_some(()).ok_or_else(too_much)
     }
 
-    /// Counts so many steps before they are taken.
+    /// Charges the given number of steps before they are taken.
     ///
     /// # Errors
     /// The record has needed too much work.

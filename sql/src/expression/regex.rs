@@ -9,13 +9,13 @@ use regex_automata::hybrid::dfa::{Cache, DFA};
 /// The longest pattern. The parser takes some thousand times its length in memory, before any other limit applies.
 const PATTERN_BYTES_MAX: usize = 16 << 10;
 
-/// The sizes that a compiled pattern may have, in bytes. The smallest one that suffices tells its cost.
+/// The sizes that a compiled pattern may have, in bytes. The smallest one that suffices determines its cost.
 const COMPILED_BYTES: [usize; 4] = [16 << 10, 64 << 10, 256 << 10, 1 << 20];
 
 /// The limit for that size times the number of groups: a search keeps all groups for each state.
 const GROUP_BYTES_MAX: usize = 32 << 20;
 
-/// Counts so many steps; an error ends the work.
+/// Charges the given number of steps; an error ends the work.
 pub type Charge<'a> = &'a dyn Fn(usize) -> Result<(), String>;
 
 /// See the module.
@@ -118,7 +118,8 @@ impl Compiled {
             }
             Some(rest.len())
         };
-        // The automaton gives up at `\b` beyond ASCII. The whole rest would refuse ordinary texts of a few pages.
+        // The automaton gives up at `\b` beyond ASCII. Charging the whole rest would refuse ordinary texts of
+        // a few pages.
         walk().unwrap_or(1 + rest.len() / 8)
     }
 }

@@ -241,7 +241,7 @@ fn lambdas_see_their_parameters_and_those_around_them() {
     ]);
 }
 
-/// They would go on for hours, for a client that may have left.
+/// They would run for hours, for a client that may have left.
 #[test]
 fn work_that_is_multiplied_for_a_record_ends() {
     let (series, text) = ("GENERATE_SERIES(1, 10000)", "LPAD('', 1000000, 'a')");

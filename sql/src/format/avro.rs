@@ -282,8 +282,8 @@ fn one(value: &Value, ty: &Type) -> Datum {
     Datum::Union(1, Box::new(plain))
 }
 
-/// The columns of a schema. Fields whose type SQL does not have are left out, as well as those behind the first
-/// [`PARTS_MAX`] parts: a short schema can have billions.
+/// The columns of a schema. Fields whose type SQL does not have are left out, as well as those after the
+/// first [`PARTS_MAX`] parts: a short schema can have billions.
 pub fn columns(schema: &Schema) -> Vec<Column> {
     let mut way = Way {
         inside: Vec::new(),

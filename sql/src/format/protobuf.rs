@@ -1,6 +1,6 @@
 //! PROTOBUF: the schema for columns, and rows as messages of that schema, like ksqlDB.
 //!
-//! NULL is a field that is not written. Readers take it for 0, false, or an empty text, array or map.
+//! NULL is a field that is not written. Readers read it as 0, false, or an empty text, array or map.
 
 use std::collections::BTreeSet;
 use std::fmt::Write;
@@ -118,7 +118,7 @@ fn message<'a>(fields: impl Iterator<Item = (&'a Value, &'a Type)>) -> Vec<u8> {
     out
 }
 
-/// Whether a reader takes a missing field for this value.
+/// Whether a reader gets this value for a missing field.
 fn is_default(value: &Value) -> bool {
     match value {
         Value::Boolean(value) => !value,
@@ -268,7 +268,7 @@ mod tests {
     use super::*;
     use crate::types::Digits;
 
-    /// What a reader finds in a message, as JSON.
+    /// The values that a reader decodes from a message, as JSON.
     fn decoded(columns: &[Column], row: &[Value]) -> String {
         let messages = Messages::parse(&schema(columns)).unwrap();
         messages.first_json(&write_row(row, columns)).unwrap()

@@ -59,7 +59,7 @@ pub struct Call {
     pub digits: Option<Digits>,
 }
 
-/// For calls on the same columns: then name and arguments decide about the rest.
+/// Only valid for calls on the same columns, where name and arguments determine the other fields.
 impl PartialEq for Call {
     fn eq(&self, other: &Call) -> bool {
         self.name == other.name && self.arguments == other.arguments && self.constants == other.constants

@@ -61,10 +61,10 @@ pub(super) const ALL: &[Definition] = &[
 ];
 
 fn extract(a: &[Value], context: &Context) -> Outcome {
-    // Each part of the path parses what is left of the text.
+    // Each part of the path parses the rest of the text.
     let parts = string(a, 1).matches(['.', '[']).count();
     context.work(parts.saturating_mul(string(a, 0).len()))?;
-    // Text behind the first value is ignored, as in ksqlDB.
+    // Text after the first value is ignored, as in ksqlDB.
     let first =
         serde_json::Deserializer::from_str(string(a, 0)).into_iter::<Box<serde_json::value::RawValue>>();
     let Some(Ok(text)) = first.take(1).next() else {

@@ -312,7 +312,7 @@ fn half_up(value: &Value, digits: i64) -> Value {
     )
 }
 
-/// Converts to a decimal without digits behind the point.
+/// Converts to a decimal without digits after the point.
 fn without_digits(value: Value) -> Value {
     match value {
         Value::Decimal(number) => Value::decimal(number.with_scale(0)),

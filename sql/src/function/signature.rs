@@ -71,7 +71,7 @@ pub struct Bound {
 
 impl Signature {
     /// # Panics
-    /// If the text is no signature. Signatures are constants in this program.
+    /// If the text is not a signature. Signatures are constants in this program.
     pub fn new(text: &str) -> Signature {
         let mut parser = Parser(text);
         let mut parameters = Vec::new();

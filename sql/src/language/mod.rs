@@ -17,7 +17,7 @@ pub use syntax_error::{Position, SyntaxError};
 pub use tree::*;
 pub use variables::substitute;
 
-/// The complete statements of a text, and the rest behind the last one.
+/// The complete statements of a text, and the rest after the last one.
 pub fn split(text: &str) -> (Vec<&str>, &str) {
     let Ok(tokens) = lexer::tokens(text) else {
         // A quote or comment is not closed yet.

@@ -49,8 +49,8 @@ pub fn substitute(text: &str, variables: &BTreeMap<String, String>) -> Result<St
     Ok(filled)
 }
 
-/// The name at the beginning of a text, and the rest behind its `}`. No name contains `$`, so that a text with many `${`
-/// and a single `}` is not searched to its end for each of them.
+/// The name at the beginning of a text, and the rest after its `}`. No name contains `$`, so that a text with
+/// many `${` and a single `}` is not searched to its end for each of them.
 fn name(text: &str) -> Option<(&str, &str)> {
     let (name, rest) = text.split_at(text.find(['}', '$'])?);
     Some((name, rest.strip_prefix('}')?))

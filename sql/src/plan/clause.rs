@@ -1,4 +1,4 @@
-//! What the clauses of a query share: its purpose, checks of conditions, and error messages.
+//! The parts that the clauses of a query share: its purpose, checks of conditions, and error messages.
 
 use crate::expression::{Checked, Code, Refused};
 use crate::language::Expression;

@@ -58,7 +58,7 @@ pub struct Sides {
 
 impl Sides {
     /// # Errors
-    /// If the condition is no equation between the two sides of the join.
+    /// If the condition is not an equation between the two sides of the join.
     pub fn new(join: &Join, both: &Scope) -> Result<Sides, String> {
         if let Some(unknown) = unknown_source(&join.on, both) {
             return Err(unknown);
@@ -553,7 +553,7 @@ fn written_key(left: &Format, right: &Format) -> Format {
     known.cloned().unwrap_or_else(|| Format::new(Kind::Kafka))
 }
 
-/// ROWKEY, with a number behind it if the name is taken.
+/// ROWKEY, with a number appended if the name is taken.
 fn free_name(left: &Relation, right: &Relation) -> String {
     let columns = left.columns.iter().chain(&right.columns);
     let known: Vec<_> = columns.filter(|column| !column.source.is_empty()).collect();

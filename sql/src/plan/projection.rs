@@ -41,7 +41,7 @@ fn named(column: &ScopeColumn) -> Expression {
 /// Names of columns, to find free ones.
 pub struct Names {
     taken: BTreeSet<String>,
-    /// The last number behind each name, so that no search begins anew.
+    /// The last number appended to each name, so that the search for a free name need not start over.
     numbers: BTreeMap<String, usize>,
     computed: usize,
 }
@@ -60,7 +60,7 @@ impl Names {
         self.taken.insert(name.to_owned())
     }
 
-    /// A name, with a number behind it if it is taken.
+    /// A name, with a number appended if it is taken.
     fn free(&mut self, name: &str) -> String {
         if !self.taken.contains(name) {
             return name.to_owned();

@@ -147,7 +147,7 @@ fn aggregates_alone(query: &Query) -> Option<String> {
     })
 }
 
-/// What error messages call a part of the key from PARTITION BY.
+/// The term in error messages for a part of the key from PARTITION BY.
 const PARTITIONED: &str = "partitioning expression";
 
 /// PARTITION BY: a new key, from columns or expressions.

@@ -27,7 +27,7 @@ pub struct Relation {
     pub value_format: Format,
     /// The columns of `*`, in order.
     pub star: Vec<usize>,
-    /// What error messages call a missing key.
+    /// The term in error messages for a missing key.
     pub key_words: &'static str,
     pub joined: bool,
     /// For a join by a foreign key: the left table, whose key is that of the result.

@@ -12,7 +12,7 @@ fn same(is_same: bool, what: &'static str) -> Checked {
 /// Conditions and the expressions of the SELECT list may change, and columns may be appended.
 ///
 /// # Errors
-/// What else has changed.
+/// A description of any other change.
 pub fn check_replacement((old, old_sink): (&Plan, &Sink), (new, new_sink): (&Plan, &Sink)) -> Checked {
     same(old.sources == new.sources, "it reads other streams or tables")?;
     nodes(&old.root, &new.root, false)?;
@@ -30,7 +30,8 @@ pub fn check_replacement((old, old_sink): (&Plan, &Sink), (new, new_sink): (&Pla
     )
 }
 
-/// The first node that decides about the state. `is_stored` says whether its rows end up there, or in an internal topic.
+/// The first node that affects the state. `is_stored`: the node's rows end up in the state, or in an internal
+/// topic.
 fn relevant(node: &Node, is_stored: bool) -> &Node {
     match node {
         Node::Filter(inner, _) => relevant(inner, is_stored),

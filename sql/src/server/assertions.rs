@@ -20,7 +20,7 @@ impl Server {
     /// Waits until a topic or schema is as an ASSERT statement says.
     ///
     /// # Errors
-    /// What is different when its time is over.
+    /// The remaining difference when the timeout expires.
     pub async fn assert(&self, statement: &Statement) -> Result<(), String> {
         let since = Instant::now();
         loop {

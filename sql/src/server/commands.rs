@@ -153,7 +153,8 @@ impl Server {
         let command: Value = serde_json::from_slice(bytes).unwrap_or_default();
         let settings = settings_of(&command);
         let text = command["statement"].as_str().unwrap_or_default();
-        // A replay must accept what was accepted then, or the replaced query would run again.
+        // A replay must accept every statement that was accepted originally, or the replaced query would run
+        // again.
         world.allows_any_replacement = command["klammVersion"].is_null();
         let mut id = String::new();
         let apply = || {

@@ -16,7 +16,7 @@ use crate::plan::{self, Plan, Purpose};
 use crate::settings::Settings;
 use crate::world::{Query, World};
 
-/// The most rows of a dry run that are shown, and their most bytes.
+/// The maximum number of rows, and of bytes, that a dry run shows.
 const ROWS_MAX: usize = 100;
 const ROWS_BYTES_MAX: usize = 1 << 20;
 
@@ -52,7 +52,7 @@ fn persistent(query: &Query, text: &str) -> Value {
 
 impl Server {
     /// # Errors
-    /// Those that the statement would have. It takes no effect in any case.
+    /// The errors that the statement would have. EXPLAIN never executes it.
     pub async fn explain(&self, what: &Explained, text: &str, settings: &Settings) -> Result<Value, String> {
         let world = self.world();
         let (statement, sample) = match what {

@@ -16,7 +16,7 @@ use crate::engine::{Headers, Record};
 /// A topic, and one of its partitions.
 pub type Place = (Str, i32);
 
-/// How long a query without records waits before it looks whether it has to end.
+/// How long a query without records waits before it checks whether it has to end.
 pub const IDLE: Duration = Duration::from_millis(250);
 
 /// The bytes that a consumer fetches from a broker at once; a larger batch is fetched whole.
@@ -47,7 +47,8 @@ pub fn located(topic: &Str, record: &Record, fault: &str) -> String {
 /// See the module.
 pub struct Inbox {
     queues: Vec<Queue>,
-    /// For all records without headers. The default one is shared by all threads, which would fight for its counter.
+    /// For all records without headers. The default one is shared by all threads, which would contend for its
+    /// reference count.
     no_headers: Headers,
 }
 

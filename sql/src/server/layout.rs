@@ -35,7 +35,7 @@ pub struct Part {
 #[derive(Clone, Debug)]
 pub struct Changelog {
     pub name: Str,
-    /// It tells a topic from an earlier one with the same name.
+    /// Distinguishes the topic from an earlier one with the same name.
     pub id: String,
 }
 

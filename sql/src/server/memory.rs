@@ -14,7 +14,7 @@ pub struct Budget {
     most: usize,
 }
 
-/// What one query has of it, until it is dropped.
+/// One query's part of the budget, released on drop.
 #[derive(Debug)]
 pub struct Share {
     budget: Arc<Budget>,

@@ -47,7 +47,8 @@ pub struct Server {
     thinkers: Semaphore,
 }
 
-/// Threads that serve all clients of the broker wait for it: nobody may plan, or process records, while they hold it.
+/// Threads that serve the broker's clients wait for this lock, so never plan or process records while holding
+/// it.
 #[derive(Default)]
 pub struct Shared {
     /// Replaced as a whole after each change.
@@ -122,7 +123,7 @@ impl Server {
         self.shared.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The present world. Nobody waits while it is in use.
+    /// A snapshot of the current world. Using it holds no lock.
     pub fn world(&self) -> Arc<World> {
         Arc::clone(&self.shared().world)
     }

@@ -1,4 +1,4 @@
-//! PRINT: the records of a topic as text. A format is not declared anywhere, so the records tell it.
+//! PRINT: the records of a topic as text. No format is declared, so PRINT infers it from the records.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -34,7 +34,7 @@ const FORMATS: [&str; 8] = [
     "KAFKA_DOUBLE",
 ];
 
-/// What the keys or values of a topic have in common.
+/// The common format of a topic's keys or values.
 struct Part {
     name: &'static str,
     /// The formats that fit all of them so far.

@@ -28,8 +28,8 @@ use crate::format::Column;
 use crate::plan::Plan;
 use crate::value::Row;
 
-/// From so many bytes on, a pull query keeps only the records of a table that match its condition. Before, it saves
-/// the work of evaluating records that later ones replace.
+/// From this size on, a pull query keeps only the records of a table that match its condition. Below it, the
+/// query saves the work of evaluating records that later ones replace.
 const UNFILTERED_BYTES_MAX: usize = 4 << 20;
 
 /// Which records of streams a query reads. Tables are always read from their first one.
@@ -41,7 +41,7 @@ pub enum Extent {
     All,
     /// Those that exist when it begins: a pull query.
     Present,
-    /// Those at so many last offsets of each partition: a dry run.
+    /// Those at this many last offsets of each partition: a dry run.
     Sample(u32),
 }
 

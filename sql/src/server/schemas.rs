@@ -117,7 +117,7 @@ impl Part<'_> {
         }
     }
 
-    /// Reads the columns of a value behind its schema's id.
+    /// Reads the columns of a value after its schema's id.
     fn read(&self, decoder: &Decoder, value: Bytes) -> Result<Row, Fault> {
         match decoder {
             Decoder::Avro(schema) => {
@@ -312,7 +312,7 @@ impl Schemas {
                 Err(refusal) if refusal.status() >= 500 => return Err(failure(&refusal)),
                 _ => {}
             }
-            // What was registered before may be deleted by now.
+            // An earlier registration may have been deleted since.
             self.written.remove(&part.subject());
             self.register(part).await?;
         }

@@ -40,7 +40,7 @@ const ENTRY_BYTES: usize = 96;
 /// The size of the tree's files. A compaction merges a few of them while the query waits.
 const FILE_BYTES: u64 = 16 << 20;
 
-/// What all stores of a node share: blocks that were read, and open files.
+/// The caches that all stores of a node share: blocks that were read, and open files.
 #[derive(Clone)]
 pub struct Caches {
     blocks: Arc<Cache>,
@@ -62,7 +62,7 @@ struct Checkpoint {
     topic_id: String,
     /// The store has all changes before this offset.
     offset: i64,
-    /// When the store last lacked no deletion, in milliseconds since 1970.
+    /// When the store last had all deletions of its changelog, in milliseconds since 1970.
     current_ms: i64,
 }
 

@@ -1,4 +1,4 @@
-//! Time, chance and stack, for the modules that have none of their own.
+//! Clock, randomness and large stacks, for the modules that have none of their own.
 
 use std::collections::hash_map::RandomState;
 use std::hash::BuildHasher;
@@ -28,7 +28,7 @@ pub fn deeply<T: Send>(work: impl FnOnce() -> T + Send) -> Result<T, String> {
             thread.join().map_err(|panic| std::panic::resume_unwind(panic))
         })
     };
-    // A runtime with a single thread, as in the process of its own, has no other.
+    // A single-threaded runtime, as in a standalone SQL process, has no other thread to take over.
     match Handle::try_current().map(|handle| handle.runtime_flavor()) {
         Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(run),
         _ => run(),
@@ -53,7 +53,7 @@ pub fn apart<F: Future<Output = ()>>(
         .spawn(work)
 }
 
-/// Waits for the disk on another thread, so that heartbeats go on.
+/// Waits for the disk on another thread, so that heartbeats continue.
 ///
 /// # Errors
 /// Those of the work.

@@ -32,7 +32,7 @@ const INCOMING_BYTES_MAX: usize = 4096;
 /// How long a client may take to confirm the end.
 const GOODBYE: Duration = Duration::from_secs(5);
 
-/// What a socket gets.
+/// The data to send on a socket.
 pub enum Feed {
     Rows(Started),
     /// The lines of PRINT.
@@ -54,7 +54,7 @@ impl Feed {
     }
 }
 
-/// The answer to a handshake, and the connection once that is sent; `None` if the request is no handshake.
+/// The answer to a handshake, and the connection once that is sent; `None` if the request is not a handshake.
 pub fn accept(mut request: Request) -> Option<(Response, OnUpgrade)> {
     let upgrade = request.extensions_mut().remove::<OnUpgrade>()?;
     let value = |name| request.headers().get(&name).map(|value| value.as_bytes());
@@ -78,7 +78,7 @@ pub fn accept(mut request: Request) -> Option<(Response, OnUpgrade)> {
     ))
 }
 
-/// Sends a feed, until it ends or the client goes.
+/// Sends a feed, until it ends or the client disconnects.
 pub async fn serve(upgrade: OnUpgrade, feed: Feed) {
     let Ok(connection) = upgrade.await else { return };
     let config = WebSocketConfig::default()

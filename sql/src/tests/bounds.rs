@@ -1,4 +1,4 @@
-//! What a short statement may ask for.
+//! Limits on the work that a short statement can cause.
 
 use super::driver::Driver;
 use crate::engine::{Memory, Record, Task, Topology};

@@ -7,7 +7,7 @@ pub struct Chance {
 }
 
 impl Chance {
-    /// One for each seed; so many unless the environment names others.
+    /// One generator for each seed: `count` seeds, unless `KLAMM_SQL_SEEDS` names a range.
     pub fn seeds(count: u64) -> impl Iterator<Item = Chance> {
         let seeds = std::env::var("KLAMM_SQL_SEEDS").map_or(0..count, |range| {
             let (from, to) = range.split_once("..").expect("FROM..TO");

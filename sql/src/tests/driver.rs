@@ -34,7 +34,7 @@ pub struct Driver {
     committed: Option<Committed>,
 }
 
-/// What survives a crash.
+/// The state that survives a crash.
 #[derive(Clone)]
 struct Committed {
     states: Vec<Memory>,

@@ -129,7 +129,7 @@ fn a_row_is_in_a_bounded_number_of_windows() {
     driver.run(&hop("1 MINUTE")).unwrap();
 }
 
-/// The window behind the last one would begin after the end of time.
+/// The window after the last one would begin after the end of time.
 #[test]
 fn a_record_with_the_last_timestamp_is_in_its_windows() {
     let mut driver = Driver::default();

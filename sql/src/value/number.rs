@@ -46,7 +46,7 @@ pub fn decimal_from_text(text: &str) -> Option<BigDecimal> {
     (-bound..=bound).contains(&scale).then_some(found)
 }
 
-/// Rounds to `scale` digits behind the point, half away from zero.
+/// Rounds to `scale` digits after the point, half away from zero.
 pub fn rounded(number: &BigDecimal, scale: u32) -> BigDecimal {
     number.with_scale_round(i64::from(scale), RoundingMode::HalfUp)
 }

@@ -33,7 +33,7 @@ pub enum Readiness {
     Running,
 }
 
-/// What a worker does with a task.
+/// A worker's role for a task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Duty {
     Active,

@@ -17,7 +17,8 @@ use crate::server::state_dir::{Allowance, StateDir, remove_others};
 use crate::server::store::{Caches, Store};
 use crate::server::surroundings::{blocking, now_ms};
 
-/// A copy that lacks at most so many offsets can take over its task (Kafka Streams: `acceptable.recovery.lag`).
+/// A copy that lacks at most this many offsets can take over its task (Kafka Streams:
+/// `acceptable.recovery.lag`).
 const CAUGHT_UP_LAG: i64 = 10_000;
 
 /// How long running tasks wait for a changelog that has more to read.
@@ -142,7 +143,7 @@ impl Copies {
         self.followed.keys().any(|task| self.lag(*task) != Some(0))
     }
 
-    /// How soon a task that does not run here could.
+    /// How ready this worker is to take over a task that does not run here.
     pub fn readiness(&self, task: TaskId) -> Option<Readiness> {
         let followed = self.followed.get(&task).zip(self.stores.get(&task));
         // Before the first Fetch, the lag is that at the rebalance.

@@ -1,8 +1,9 @@
 //! Runs a thread of a persistent query, and starts it again after failures.
 //!
-//! Each thread on each node is a `worker`, and a `member` of the query's group, whose leader makes the `assignment` of
-//! tasks. A worker's `outlet` writes results, changes of state and offsets in one transaction. The changelog topics are
-//! the truth; workers keep `copies` of them on the disk for the tasks that they run or stand by for.
+//! Each thread on each node is a `worker`, and a `member` of the query's group, whose leader makes the
+//! `assignment` of tasks. A worker's `outlet` writes results, changes of state and offsets in one
+//! transaction. The changelog topics are authoritative; workers keep `copies` of them on the disk for the
+//! tasks that they run or stand by for.
 
 mod assignment;
 mod copies;

@@ -113,7 +113,8 @@ impl<'a> Outlet<'a> {
         }
     }
 
-    /// Commits the results together with the changes of the stores and the offsets behind the processed records.
+    /// Commits the results together with the changes of the stores and the offsets after the processed
+    /// records.
     pub async fn commit(
         &mut self,
         stores: &mut BTreeMap<TaskId, Store>,

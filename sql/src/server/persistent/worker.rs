@@ -44,7 +44,7 @@ struct Active {
     /// `None` until its state is restored.
     task: Option<Task>,
     inbox: Inbox,
-    /// For each partition of the inbox, the offset behind its records in the open transaction.
+    /// For each partition of the inbox, the offset after its records in the open transaction.
     done: Vec<Option<i64>>,
 }
 
