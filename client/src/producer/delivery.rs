@@ -73,7 +73,8 @@ impl Shared {
 
 struct Delivering {
     cluster: Cluster,
-    /// If set, the coordinator gives the identity, and one failed record makes all others fail.
+    /// If set, the coordinator assigns the producer id and epoch, and one failed record makes all others
+    /// fail.
     transactional_id: Option<Str>,
     jobs: JoinSet<Finished>,
     /// Brokers with a request in flight. Each gets only one at a time; meanwhile the next one fills up.
