@@ -1,11 +1,12 @@
 //! The state of the broker for metrics and health checks.
 //!
-//! There may be very many partitions and groups, and requests must not wait for metrics. So a [`Survey`] is made in
-//! steps, each as short as an event: call [`Node::survey`] until it returns `false`. It changes nothing.
+//! There may be very many topics and groups, and requests must not wait for metrics. So a [`Survey`] is made in steps,
+//! each as short as an event: call [`Node::survey`] until it returns `false`, then [`Survey::add_placement`] without the
+//! lock. It changes nothing, and visits only partitions with committed offsets: topics have tallies (`replica/tally`).
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use klamm_consensus::{MetadataImage, NO_LEADER};
 use klamm_protocol::Str;
@@ -22,7 +23,7 @@ use crate::quota::HeldUp;
 use crate::replica::{Changes, Moved, Slot};
 use crate::telemetry::Report;
 
-/// Partitions or committed offsets that one step looks at.
+/// Topics or committed offsets that one step looks at.
 const STEP: usize = 512;
 
 /// The timestamps of the first records that groups have not read, by log and offset, in milliseconds since 1970.
@@ -45,7 +46,7 @@ pub struct Survey {
     pub brokers: usize,
     /// Brokers that are active.
     pub active_brokers: usize,
-    /// Partitions of the cluster that have no leader, once [`Survey::count_leaderless`] was called.
+    /// Partitions of the cluster that have no leader, once [`Survey::add_placement`] was called.
     pub leaderless: usize,
     /// The metadata of the cluster.
     image: Option<Arc<MetadataImage>>,
@@ -53,7 +54,7 @@ pub struct Survey {
     pub changes: Changes,
     /// Logs that are being opened.
     pub opening: usize,
-    /// Topics with partitions on this broker.
+    /// Topics with partitions on this broker, by name, once [`Survey::add_placement`] was called.
     pub topics: Vec<Topic>,
     /// What was written to and read from all topics, deleted ones included.
     pub moved: Moved,
@@ -79,6 +80,9 @@ pub struct Survey {
     /// How often clients were throttled, by quota.
     pub held_up: BTreeMap<QuotaKey, HeldUp>,
     next: Cursor,
+    broker: Option<BrokerId>,
+    /// The figures that do not follow from the metadata.
+    tallied: BTreeMap<TopicId, Topic>,
     /// Committed offsets that are not processed yet.
     committed: Vec<Committed>,
     known: Times,
@@ -92,7 +96,7 @@ pub struct Survey {
 /// The part of a topic that this broker has.
 #[derive(Clone, Debug, Default)]
 pub struct Topic {
-    /// Its name; empty if the topic is being deleted, and after [`Survey::forget_names`].
+    /// Its name; empty after [`Survey::forget_names`].
     pub name: Str,
     /// Its partitions on this broker.
     pub partitions: usize,
@@ -112,6 +116,45 @@ pub struct Topic {
     pub log_bytes: u64,
     /// What was written to it and read from it.
     pub moved: Moved,
+}
+
+/// The figures that follow from the metadata alone.
+#[derive(Default)]
+pub struct Placement {
+    /// The metadata that was counted.
+    image: Weak<MetadataImage>,
+    topics: Vec<(TopicId, Topic)>,
+    leaderless: usize,
+}
+
+impl Placement {
+    fn count(image: &Arc<MetadataImage>, broker: BrokerId) -> Placement {
+        let mut placement = Placement {
+            image: Arc::downgrade(image),
+            ..Placement::default()
+        };
+        for known in image.topics() {
+            let mut topic = Topic::default();
+            for holders in &known.partitions {
+                placement.leaderless += usize::from(holders.leader == NO_LEADER);
+                if !holders.replicas.contains(&broker) {
+                    continue;
+                }
+                let leads = holders.leader == broker;
+                let follows = !leads && holders.leader != NO_LEADER;
+                let lags = |id: &BrokerId| !holders.isr.contains(id) && !holders.adding().contains(id);
+                topic.partitions += 1;
+                topic.leading += usize::from(leads);
+                topic.under_replicated += usize::from(leads && holders.replicas.iter().any(lags));
+                topic.behind += usize::from(follows && lags(&broker));
+            }
+            if topic.partitions > 0 {
+                topic.name = known.name.clone();
+                placement.topics.push((known.id, topic));
+            }
+        }
+        placement
+    }
 }
 
 /// A partition whose last stable offset waits for the end of a transaction.
@@ -225,8 +268,8 @@ struct Committed {
 enum Cursor {
     #[default]
     Facts,
-    /// Partitions after this one.
-    Partitions(Option<LogKey>),
+    /// Topics after this one.
+    Topics(Option<TopicId>),
     /// Groups after this one, once all offsets of the previous groups are processed.
     Groups(Option<(i32, Str)>),
     /// Transactions, from this partition of their topic on.
@@ -243,13 +286,25 @@ impl Survey {
         }
     }
 
-    /// Counts the partitions without a leader. The metadata of all partitions is too much for one step of the node.
-    pub fn count_leaderless(&mut self) {
-        let topics = self.image.iter().flat_map(|image| image.topics());
-        let partitions = topics.flat_map(|topic| &topic.partitions);
-        self.leaderless = partitions
-            .filter(|partition| partition.leader == NO_LEADER)
-            .count();
+    /// Completes the topics with what the metadata says about them. `kept` is counted again only if the metadata has
+    /// changed since the previous survey.
+    pub fn add_placement(&mut self, kept: &mut Placement) {
+        let (Some(image), Some(broker)) = (&self.image, self.broker) else {
+            return;
+        };
+        if kept.image.as_ptr() != Arc::as_ptr(image) {
+            *kept = Placement::count(image, broker);
+        }
+        self.leaderless = kept.leaderless;
+        let complete = |(id, placed): &(TopicId, Topic)| Topic {
+            name: placed.name.clone(),
+            partitions: placed.partitions,
+            leading: placed.leading,
+            under_replicated: placed.under_replicated,
+            behind: placed.behind,
+            ..self.tallied.remove(id).unwrap_or_default()
+        };
+        self.topics = kept.topics.iter().map(complete).collect();
     }
 
     /// Takes the timestamps that have to be read from the disk. Pass the results to [`Survey::learn`].
@@ -349,10 +404,10 @@ impl Node {
         survey.next = match std::mem::take(&mut survey.next) {
             Cursor::Facts => {
                 self.survey_facts(survey);
-                Cursor::Partitions(None)
+                Cursor::Topics(None)
             }
-            Cursor::Partitions(after) => match self.survey_partitions(survey, after) {
-                Some(last) => Cursor::Partitions(Some(last)),
+            Cursor::Topics(after) => match self.survey_topics(survey, after) {
+                Some(last) => Cursor::Topics(Some(last)),
                 None => Cursor::Groups(None),
             },
             Cursor::Groups(after) if !survey.committed.is_empty() => {
@@ -397,7 +452,11 @@ impl Node {
             .count();
         survey.changes = self.replicas.changes();
         survey.opening = self.replicas.opening();
-        survey.moved = self.replicas.moved_before();
+        survey.broker = Some(self.cx.broker());
+        survey.moved = self.replicas.tallies().forgotten();
+        for (id, failed) in self.replicas.failed() {
+            survey.tallied.entry(*id).or_default().out_of_service = *failed;
+        }
         survey.tail_bytes = self.replicas.tail_bytes();
         survey.converted = (
             self.old_clients.converted_on_produce,
@@ -419,64 +478,36 @@ impl Node {
         survey.dirs = dirs.collect();
     }
 
-    /// Returns the last partition that was looked at; `None` if there was none.
-    fn survey_partitions(&self, survey: &mut Survey, after: Option<LogKey>) -> Option<LogKey> {
-        let mut last = after;
-        let mut any = None;
-        let mut known = after.and_then(|after| self.cx.image.topic(after.topic_id));
-        for (key, slot) in self.replicas.iter_after(after).take(STEP) {
-            if last.is_none_or(|last| last.topic_id != key.topic_id) {
-                known = self.cx.image.topic(key.topic_id);
-                let moved = self.replicas.moved(key.topic_id);
-                survey.moved.add(moved);
-                survey.topics.push(Topic {
-                    name: known.map(|topic| topic.name.clone()).unwrap_or_default(),
-                    moved,
-                    ..Topic::default()
+    /// Returns the last topic that was looked at; `None` if there was none.
+    fn survey_topics(&self, survey: &mut Survey, after: Option<TopicId>) -> Option<TopicId> {
+        let (mut last, now) = (None, self.cx.now);
+        for (id, tally) in self.replicas.tallies().after(after).take(STEP) {
+            last = Some(id);
+            survey.moved.add(tally.moved);
+            let topic = survey.tallied.entry(id).or_default();
+            topic.moved = tally.moved;
+            topic.log_bytes = tally.log_bytes;
+            topic.out_of_service += tally.offline;
+            topic.under_min_isr = tally.under_min_isr;
+            let Some(&(elapsed_ms, partition)) = tally.held_back.first() else {
+                continue;
+            };
+            let since_ms = now
+                .unix_ms
+                .saturating_sub_unsigned(now.elapsed_ms.saturating_sub(elapsed_ms));
+            let is_oldest = survey
+                .held_back
+                .as_ref()
+                .is_none_or(|held| since_ms < held.since_ms);
+            if is_oldest && let Some(known) = self.cx.image.topic(id) {
+                survey.held_back = Some(HeldBack {
+                    topic: known.name.clone(),
+                    partition,
+                    since_ms,
                 });
             }
-            last = Some(*key);
-            any = last;
-            let topic = survey.topics.last_mut().expect("its first partition brought it");
-            topic.partitions += 1;
-            topic.out_of_service += usize::from(slot.is_out_of_service());
-            let at = usize::try_from(key.partition).unwrap_or(usize::MAX);
-            if let Some(holders) = known.and_then(|known| known.partitions.get(at)) {
-                let leads = holders.leader == self.cx.broker();
-                topic.leading += usize::from(leads);
-                // Reading the two lists costs two cache misses for each partition; their lengths cost none.
-                if holders.isr.len() < holders.replicas.len() {
-                    let lags = |id: &BrokerId| !holders.isr.contains(id) && !holders.adding().contains(id);
-                    topic.under_replicated += usize::from(leads && holders.replicas.iter().any(lags));
-                    let follows = !leads && holders.leader != NO_LEADER;
-                    topic.behind += usize::from(follows && lags(&self.cx.broker()));
-                }
-            }
-            if let Slot::Online(partition) = slot {
-                topic.log_bytes += partition.log.size_bytes();
-                let is_under =
-                    partition.leads() && partition.in_sync_replicas < partition.in_sync_replicas_min();
-                topic.under_min_isr += usize::from(is_under);
-                if let Some(elapsed_ms) = partition.held_back_since_ms().filter(|_| partition.leads()) {
-                    let now = self.cx.now;
-                    let since_ms = now
-                        .unix_ms
-                        .saturating_sub_unsigned(now.elapsed_ms.saturating_sub(elapsed_ms));
-                    if survey
-                        .held_back
-                        .as_ref()
-                        .is_none_or(|held| since_ms < held.since_ms)
-                    {
-                        survey.held_back = Some(HeldBack {
-                            topic: topic.name.clone(),
-                            partition: key.partition,
-                            since_ms,
-                        });
-                    }
-                }
-            }
         }
-        any
+        last
     }
 
     fn note_group(&self, survey: &mut Survey, group: Progress) {

@@ -190,7 +190,7 @@ impl Replicas {
     /// A topic was deleted.
     fn forget(&mut self, cx: &mut Context, topic: &Topic) {
         self.configs.remove(&topic.id);
-        self.traffics.forget(topic.id);
+        self.tallies.forget(topic.id);
         self.partitions.counts(topic.id, None);
         for index in 0..i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX) {
             let key = LogKey {
@@ -255,6 +255,7 @@ impl Replicas {
             };
             let was_mirror = std::mem::replace(&mut partition.config, config.clone()).is_mirror;
             partition.log.set_config(log_config(&cx.config, &config));
+            partition.update_tally();
             if was_mirror && !config.is_mirror && partition.leads() {
                 let (now_ms, lane) = (cx.now.unix_ms, partition.lane);
                 partition.abort_mirrored(now_ms, cx.lane(lane));

@@ -25,8 +25,8 @@ mod partition;
 mod partitions;
 mod recent;
 mod sweep;
+mod tally;
 mod throttle;
-mod traffic;
 mod upkeep;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -41,7 +41,7 @@ pub(crate) use followers::Position;
 pub(crate) use partition::{Marker, Partition};
 pub(crate) use partitions::{Absent, Slot, Why};
 pub(crate) use recent::Recent;
-pub use traffic::{Changes, Moved};
+pub use tally::{Changes, Moved};
 
 use crate::config::TopicConfig;
 use crate::context::{Context, News};
@@ -55,8 +55,8 @@ use isr::Isrs;
 use openings::Openings;
 use partition::Role;
 use partitions::Partitions;
+use tally::Tallies;
 use throttle::{Copied, Limit};
-use traffic::Traffics;
 use upkeep::{Closing, Upkeep};
 
 /// How long a request waits for a log to be opened.
@@ -77,7 +77,7 @@ pub(crate) struct Replicas {
     dirs: LogDirs,
     /// The settings of topics, shared by their partitions and resolved when the first of them needs them.
     configs: BTreeMap<TopicId, Arc<TopicConfig>>,
-    traffics: Traffics,
+    tallies: Tallies,
     changes: Changes,
     /// Requests and rooms that wait for logs to open and for offsets.
     waiting: WaitForAll,
@@ -114,7 +114,7 @@ impl Replicas {
             returned: BTreeSet::new(),
             dirs,
             configs: BTreeMap::new(),
-            traffics: Traffics::default(),
+            tallies: Tallies::default(),
             changes: Changes::default(),
             waiting: WaitForAll::default(),
             recent: Recent::default(),
@@ -185,19 +185,14 @@ impl Replicas {
         self.partitions.iter()
     }
 
-    /// The partitions of this broker after `after`, in order. Lets callers go through all of them in steps.
-    pub fn iter_after(&self, after: Option<LogKey>) -> impl Iterator<Item = (&LogKey, &Slot)> {
-        self.partitions.iter_after(after)
+    /// The figures of topics with open logs.
+    pub fn tallies(&self) -> &Tallies {
+        &self.tallies
     }
 
-    /// What was written to and read from a topic on this broker.
-    pub fn moved(&self, topic: TopicId) -> Moved {
-        self.traffics.of(topic)
-    }
-
-    /// The same, for all deleted topics together.
-    pub fn moved_before(&self) -> Moved {
-        self.traffics.forgotten()
+    /// For each topic that has any: its partitions that are out of service and have no open log.
+    pub fn failed(&self) -> &BTreeMap<TopicId, usize> {
+        self.partitions.failed()
     }
 
     /// Counts of leader and ISR changes of partitions that this broker leads.

@@ -190,12 +190,12 @@ impl Replicas {
                 let at = usize::try_from(key.partition).expect("partitions count from 0");
                 let config = self.topic_config(cx, &topic);
                 let holders = &topic.partitions[at];
-                let traffic = self.traffics.share(key.topic_id);
+                let tallied = self.tallies.join(key);
                 let (name, own) = (topic.name.clone(), (cx.broker(), cx.now.elapsed_ms));
                 let log = (log, checkpointed);
                 let directory = self.dirs.get(lane).and_then(Disk::id).unwrap_or_default();
                 let mut partition =
-                    Partition::new(name, (lane, directory), holders, own, config, traffic, log);
+                    Partition::new(name, (lane, directory), holders, own, config, tallied, log);
                 for refused in self.partitions.take_refused(key) {
                     partition.log.refused(&refused);
                 }

@@ -24,7 +24,7 @@ use crate::LaneId;
 use crate::config::{TimestampType, TopicConfig};
 use crate::job::{LogName, Points};
 use crate::replica::followers::{Followers, View};
-use crate::replica::traffic::Traffic;
+use crate::replica::tally::{Standing, Tallied};
 use crate::router::produced::Rejected;
 
 /// The role of this broker for a partition.
@@ -55,8 +55,8 @@ pub(crate) struct Partition {
     epoch_start: i64,
     pub config: Arc<TopicConfig>,
     pub log: Log,
-    /// Counts what is written to and read from its topic.
-    pub traffic: Arc<Traffic>,
+    /// Its part in the metrics of its topic.
+    pub tallied: Tallied,
     /// Whether a request waits until all replicas have deleted records.
     pub is_deletion_awaited: bool,
     /// Whether a sync is scheduled (`flush.ms`).
@@ -161,7 +161,7 @@ impl Partition {
         holders: &klamm_consensus::PartitionState,
         (broker, now_ms): (BrokerId, u64),
         config: Arc<TopicConfig>,
-        traffic: Arc<Traffic>,
+        tallied: Tallied,
         (log, checkpointed): (Log, i64),
     ) -> Self {
         let (start, end) = (log.log_start_offset(), log.log_end_offset());
@@ -193,7 +193,7 @@ impl Partition {
             backlog_end: None,
             written_seen: end,
             log,
-            traffic,
+            tallied,
             is_deletion_awaited: false,
             flush_scheduled: false,
             left_open,
@@ -248,6 +248,7 @@ impl Partition {
                 self.beginning.clear();
             }
         }
+        self.update_tally();
         before != role
     }
 
@@ -270,10 +271,17 @@ impl Partition {
         self.log.last_stable_offset(self.high_watermark)
     }
 
-    /// Since when one transaction holds back the last stable offset, in elapsed milliseconds; 0 if it is older than the
-    /// process. Timestamps of records cannot tell: a producer may write old ones.
-    pub fn held_back_since_ms(&self) -> Option<u64> {
-        (self.last_stable_offset() < self.high_watermark).then_some(self.stable_ms)
+    /// Updates its figures for metrics. Call it when the role, the ISR, the settings or the high watermark have changed.
+    /// Every change of the log ends with a lane's report, which calls it too.
+    pub fn update_tally(&mut self) {
+        // Timestamps of records cannot tell how old a transaction is: a producer may write old ones.
+        let is_held_back = self.leads() && self.last_stable_offset() < self.high_watermark;
+        self.tallied.set(Standing {
+            log_bytes: self.log.size_bytes(),
+            is_offline: self.log.is_offline(),
+            is_under_min_isr: self.leads() && self.in_sync_replicas < self.in_sync_replicas_min(),
+            held_back_ms: is_held_back.then_some(self.stable_ms),
+        });
     }
 
     /// Checks the leader epoch that a client sends, -1 for none.
@@ -338,7 +346,7 @@ impl Partition {
         }
         let (records, bytes) = (batch.header().record_count, batch.size() as u64);
         let placed = self.append(batch, now_ms, jobs)?;
-        self.traffic.produced(u64::try_from(records).unwrap_or(0), bytes);
+        self.tallied.produced(u64::try_from(records).unwrap_or(0), bytes);
         Ok(Placed {
             log_append_time_ms,
             ..placed
@@ -481,7 +489,7 @@ impl Partition {
         let appended = self.log.append_replicated(batches, true, now_ms, jobs);
         let appended = appended.map_err(|error| code_of_append(&error))?;
         self.unacknowledged.push_back((appended.last_offset + 1, bytes));
-        self.traffic.produced(records, bytes);
+        self.tallied.produced(records, bytes);
         Ok(())
     }
 
@@ -511,6 +519,7 @@ impl Partition {
             short,
             ..
         } = self.log.on_done(done, jobs);
+        self.update_tally();
         let offline = self.log.offline_reason().filter(|_| offline).map(str::to_owned);
         if let Some(lost_from) = lost_from {
             self.unacknowledged.retain(|(end, _)| *end <= lost_from);
@@ -568,6 +577,7 @@ impl Partition {
         if last_stable_offset > self.stable_seen || last_stable_offset >= committed_before {
             self.stable_ms = view.now_ms;
         }
+        self.update_tally();
         let mut stable_bytes = 0;
         if last_stable_offset > self.stable_seen {
             // Counts all bytes that were committed since the last time, even if some of them belong to a transaction

@@ -96,6 +96,8 @@ pub(super) struct Partitions {
     refused: BTreeMap<(LogKey, i64), BatchHeader>,
     /// The number of logs that are being opened.
     opening: usize,
+    /// The number of failed slots of each topic that has any.
+    failed: BTreeMap<TopicId, usize>,
 }
 
 impl Partitions {
@@ -156,8 +158,27 @@ impl Partitions {
 
     pub fn insert(&mut self, key: LogKey, slot: Slot) {
         self.opening += usize::from(slot.is_opening());
-        let before = self.slots.insert(key, slot);
-        self.opening -= usize::from(before.is_some_and(|slot| slot.is_opening()));
+        if matches!(slot, Slot::Failed(..)) {
+            *self.failed.entry(key.topic_id).or_default() += 1;
+        }
+        if let Some(before) = self.slots.insert(key, slot) {
+            self.subtract(&key, &before);
+        }
+    }
+
+    /// Takes a slot that was removed or replaced out of the counts.
+    fn subtract(&mut self, key: &LogKey, slot: &Slot) {
+        self.opening -= usize::from(slot.is_opening());
+        if let (Slot::Failed(..), Some(count)) = (slot, self.failed.get_mut(&key.topic_id)) {
+            *count -= 1;
+            if *count == 0 {
+                self.failed.remove(&key.topic_id);
+            }
+        }
+    }
+
+    pub fn failed(&self) -> &BTreeMap<TopicId, usize> {
+        &self.failed
     }
 
     /// Notes a batch that is refused because its log is not open yet.
@@ -179,7 +200,7 @@ impl Partitions {
     pub fn remove(&mut self, key: &LogKey) -> Option<Slot> {
         self.take_refused(*key);
         let slot = self.slots.remove(key)?;
-        self.opening -= usize::from(slot.is_opening());
+        self.subtract(key, &slot);
         Some(slot)
     }
 
@@ -192,7 +213,7 @@ impl Partitions {
     }
 
     /// The partitions after `after`, in order.
-    pub fn iter_after(&self, after: Option<LogKey>) -> impl Iterator<Item = (&LogKey, &Slot)> {
+    fn iter_after(&self, after: Option<LogKey>) -> impl Iterator<Item = (&LogKey, &Slot)> {
         use std::ops::Bound::{Excluded, Unbounded};
         let from = after.map_or(Unbounded, Excluded);
         self.slots.range((from, Unbounded))

@@ -77,6 +77,8 @@ pub type ApplyLoggers = Box<dyn Fn(&Loggers) + Send + Sync>;
 pub(super) struct Driver {
     node: Mutex<Node>,
     pub(super) memory: Arc<Memory>,
+    /// The same for a controller's listeners. Clients that wait for a stalled disk must not hold up Raft's messages.
+    pub(super) memory_of_nodes: Arc<Memory>,
     pub(super) unsent: Unsent,
     pub(super) slow_turns: SlowTurns,
     pub(super) endings: Endings,
@@ -201,6 +203,7 @@ impl Driver {
             schemas: OnceLock::new(),
             seen: Mutex::new(seen),
             memory: Memory::new(config.network.queued_max_request_bytes),
+            memory_of_nodes: Memory::new(config.network.queued_max_request_bytes),
             unsent: Unsent::default(),
             slow_turns: SlowTurns::default(),
             endings: Endings::default(),

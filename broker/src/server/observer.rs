@@ -14,7 +14,7 @@ use super::clients::Client;
 use super::driver::Driver;
 use super::meters::{Answered, Errors};
 use crate::config::BrokerConfig;
-use crate::node::survey::{Survey, Times, Unread};
+use crate::node::survey::{Placement, Survey, Times, Unread};
 
 /// How long an observation reads record timestamps from disk, for lags in time. The rest waits for the next
 /// observation.
@@ -36,6 +36,7 @@ pub struct Observer {
 #[derive(Default)]
 struct Reading {
     known: Times,
+    placement: Placement,
     /// A thread that reads further ages.
     more: Option<JoinHandle<Times>>,
 }
@@ -130,7 +131,7 @@ impl Observer {
                 turn = Instant::now();
             }
         }
-        survey.count_leaderless();
+        survey.add_placement(&mut reading.placement);
         let unread = survey.take_unread();
         if !unread.is_empty() && reading.more.is_none() {
             reading.more = Some(tokio::task::spawn_blocking(move || read(unread)));

@@ -145,7 +145,8 @@ pub(super) async fn serve(
     let listener = Arc::clone(&info.listener);
     let principal = Arc::clone(info.identity.principal());
     let (id, mailbox) = driver.connect(info.clone());
-    let mut session = Session::new(Arc::clone(&driver), id, stream, mailbox);
+    let is_for_nodes = driver.config().cluster.is_for_nodes(&listener);
+    let mut session = Session::new(Arc::clone(&driver), id, stream, mailbox, is_for_nodes);
     (session.peer, session.principal) = (peer, principal);
     session.beyond = beyond;
     if driver.config().cluster.is_tunnelled(&info) {
@@ -154,7 +155,6 @@ pub(super) async fn serve(
     } else {
         session.opener = Some(Box::new(info));
     }
-    session.is_for_nodes = driver.config().cluster.is_for_nodes(&listener);
     (session.listener, session.renewal, session.software) = (listener, renewal, software.flatten());
     // On drop, so that the core learns of the disconnect even if the task is aborted or panics.
     let _goodbye = Goodbye {
@@ -182,9 +182,19 @@ impl Drop for Goodbye {
 }
 
 impl Session {
-    fn new(driver: Arc<Driver>, id: ConnectionId, stream: Socket, mailbox: Arc<Mailbox>) -> Session {
+    fn new(
+        driver: Arc<Driver>,
+        id: ConnectionId,
+        stream: Socket,
+        mailbox: Arc<Mailbox>,
+        is_for_nodes: bool,
+    ) -> Session {
         let now = Instant::now();
-        let memory = Arc::clone(&driver.memory);
+        let memory = Arc::clone(if is_for_nodes {
+            &driver.memory_of_nodes
+        } else {
+            &driver.memory
+        });
         let reader = FrameReader::new(
             memory,
             driver.network.request_max_bytes,
@@ -205,7 +215,7 @@ impl Session {
             principal: Arc::default(),
             listener: Arc::default(),
             renewal: None,
-            is_for_nodes: false,
+            is_for_nodes,
             relay: None,
             opener: None,
             client: None,

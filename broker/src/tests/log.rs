@@ -82,6 +82,28 @@ pub(super) fn fetch(offset: i64, max_wait_ms: i32, min_bytes: i32) -> FetchReque
     }
 }
 
+#[test]
+fn a_fetch_of_far_more_partitions_than_exist_is_refused_also_if_a_session_collects_them() {
+    let mut harness = Harness::new(&[]);
+    harness.create_topic("t", 1, &[]);
+    let mut ask = |partitions: std::ops::Range<i32>, session_id, session_epoch| {
+        let mut request = fetch(0, 0, 1);
+        let partitions = partitions.map(|partition| FetchPartition {
+            partition,
+            ..Default::default()
+        });
+        request.topics[0].partitions = partitions.collect();
+        (request.session_id, request.session_epoch) = (session_id, session_epoch);
+        let response = fetched(harness.ask(11, &request));
+        (response.error_code, response.session_id)
+    };
+    assert_eq!(ask(0..10_001, 0, -1).0, ErrorCode::NONE);
+    assert_eq!(ask(0..10_002, 0, -1).0, ErrorCode::INVALID_REQUEST);
+    let (_, session) = ask(0..6_000, 0, 0);
+    assert_eq!(ask(6_000..12_000, session, 1).0, ErrorCode::INVALID_REQUEST);
+    assert_eq!(ask(0..1, session, 2).0, ErrorCode::FETCH_SESSION_ID_NOT_FOUND);
+}
+
 pub(super) fn fetched(response: Response) -> FetchResponse {
     answered!(Fetch, response)
 }

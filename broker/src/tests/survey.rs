@@ -1,6 +1,5 @@
 //! Metrics: topics, disks, and the lag of groups.
 
-use std::collections::BTreeMap;
 use std::path::Path;
 
 use klamm_protocol::messages::offset_commit::{
@@ -13,13 +12,14 @@ use super::disk::{self, fill};
 use super::log::{delete_topic, fetch, partitions_of, produce};
 use super::transactions::{self, OLD};
 use super::{Harness, answered, batch};
-use crate::node::survey::{DirState, Survey, Times};
+use crate::node::survey::{DirState, Placement, Survey, Times};
 use klamm_storage::sys::Fs;
 
 /// A complete survey, including what has to be read from the disk.
 fn look(harness: &Harness, known: Times) -> (Survey, usize) {
     let mut survey = Survey::new(known);
     while harness.node.survey(&mut survey) {}
+    survey.add_placement(&mut Placement::default());
     let unread = survey.take_unread();
     let reads = unread.len();
     survey.learn(&unread.into_iter().filter_map(|unread| unread.read()).collect());
@@ -165,27 +165,25 @@ fn traffic_of_deleted_topics_stays_in_the_totals() {
     assert_eq!(after.moved, survey.moved);
 }
 
-/// Each step is short, however many partitions there are.
 #[test]
-fn very_many_partitions_are_looked_at_in_steps() {
+fn the_steps_of_a_survey_do_not_grow_with_the_partitions() {
     let mut harness = Harness::new(&[]);
+    let mut kept = Placement::default();
+    let mut look = |harness: &Harness| {
+        let mut survey = Survey::new(Times::new());
+        let steps = std::iter::from_fn(|| harness.node.survey(&mut survey).then_some(())).count();
+        survey.add_placement(&mut kept);
+        (survey, steps)
+    };
+    let (_, steps_before) = look(&harness);
     harness.create_topic("t", 2_000, &[]);
-    let mut survey = Survey::new(Times::new());
-    let mut seen = BTreeMap::new();
-    let mut steps = 0;
-    while harness.node.survey(&mut survey) {
-        let partitions = survey.topics.iter().map(|topic| topic.partitions).sum::<usize>();
-        seen.insert(steps, partitions);
-        steps += 1;
-    }
+    let (survey, steps) = look(&harness);
+    assert!(steps <= steps_before + 1, "{steps} steps");
+    assert_eq!(survey.topics.len(), 1, "new metadata is counted again");
     assert_eq!(
-        survey.topics.len(),
-        1,
-        "its partitions are one topic, whatever the steps"
+        (survey.topics[0].partitions, survey.topics[0].leading),
+        (2_000, 2_000)
     );
-    assert_eq!(survey.topics[0].partitions, 2_000);
-    let before = seen.values().zip(seen.values().skip(1));
-    assert!(before.clone().all(|(one, next)| next - one <= 512), "{seen:?}");
     assert_eq!(survey.dirs.len(), 2);
     let spread: usize = survey.dirs.iter().map(|dir| dir.partitions).sum();
     assert_eq!(spread, 2_000);

@@ -24,6 +24,7 @@ mod node;
 mod persistent;
 mod printing;
 mod reading;
+mod recent;
 mod rest;
 mod schemas;
 mod state_dir;

@@ -19,7 +19,7 @@ use super::surroundings::chance;
 const CACHE_BYTES: u64 = 32 << 20;
 
 /// The memory for recent changes, which the threads of queries with state share evenly.
-const RECENT_BYTES: usize = 32 << 20;
+const RECENT_BYTES: usize = 80 << 20;
 
 /// The least share of it. With less, a query would write many tiny files.
 const RECENT_BYTES_MIN: usize = 2 << 20;

@@ -9,10 +9,7 @@
 //! other keys           those of `engine::state`
 //! ```
 
-use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
 use std::io;
-use std::ops::Bound;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -23,6 +20,7 @@ use lsm_tree::{
 };
 use serde::{Deserialize, Serialize};
 
+use super::recent::{Entry, KEY_BYTES_MAX, Recent, VALUE_BYTES_MAX};
 use crate::engine::State;
 
 /// Behind all keys of the engine.
@@ -33,9 +31,6 @@ pub const DELETIONS_KEPT_MS: i64 = 24 * 3_600_000;
 
 /// How long a change stays in memory alone. It bounds the work after a crash.
 const CHECKPOINT_INTERVAL_MS: i64 = 30_000;
-
-/// The memory of a recent entry besides its key and value, in bytes.
-const ENTRY_BYTES: usize = 96;
 
 /// The size of the tree's files. A compaction merges a few of them while the query waits.
 const FILE_BYTES: u64 = 16 << 20;
@@ -66,22 +61,11 @@ struct Checkpoint {
     current_ms: i64,
 }
 
-struct Recent {
-    /// `None` hides an entry of the tree.
-    value: Option<Slice>,
-    /// Its place in `Store::changed`, if that place has its key. So a commit need not visit the entries.
-    change: usize,
-}
-
 /// See the module. A store whose transaction fails must be dropped, as it cannot undo changes.
 pub struct Store {
     path: PathBuf,
     tree: AnyTree,
-    recent: BTreeMap<Slice, Recent>,
-    recent_bytes: usize,
-    /// The entries that were written in the open transaction, with their last values.
-    changed: Vec<(Slice, Option<Slice>)>,
-    changed_bytes: usize,
+    recent: Recent,
     at: Checkpoint,
     saved_ms: i64,
     /// The first error. Every result since then is invalid.
@@ -131,10 +115,7 @@ impl Store {
         Ok(Store {
             path,
             tree,
-            recent: BTreeMap::new(),
-            recent_bytes: 0,
-            changed: Vec::new(),
-            changed_bytes: 0,
+            recent: Recent::default(),
             saved_ms: at.current_ms,
             at,
             failure: None,
@@ -148,7 +129,7 @@ impl Store {
 
     /// The approximate memory that a checkpoint would free.
     pub fn memory_bytes(&self) -> usize {
-        self.recent_bytes + self.changed_bytes
+        self.recent.memory_bytes()
     }
 
     pub fn disk_bytes(&self) -> u64 {
@@ -179,10 +160,9 @@ impl Store {
     ///
     /// # Errors
     /// If a read has failed. The transaction must be aborted then.
-    pub fn take_changes(&mut self) -> io::Result<Vec<(Slice, Option<Slice>)>> {
+    pub fn take_changes(&mut self) -> io::Result<impl Iterator<Item = Entry<'_>> + Send> {
         self.check()?;
-        self.changed_bytes = 0;
-        Ok(std::mem::take(&mut self.changed))
+        Ok(self.recent.take_changes())
     }
 
     /// Whether it is time for a checkpoint. An idle store has a few a day, so that it does not count as stale.
@@ -200,7 +180,7 @@ impl Store {
     /// # Errors
     /// Those of the disk. The store must be dropped then.
     pub fn checkpoint(&mut self, now_ms: i64) -> io::Result<()> {
-        assert!(self.changed.is_empty(), "the disk has only committed changes");
+        assert!(!self.recent.has_changes(), "the disk has only committed changes");
         self.check()?;
         self.saved_ms = now_ms;
         self.failure = self.save().err();
@@ -209,9 +189,8 @@ impl Store {
 
     fn save(&mut self) -> lsm_tree::Result<()> {
         let mut file = self.tree.ingestion()?;
-        self.recent_bytes = 0;
-        for (key, recent) in std::mem::take(&mut self.recent) {
-            match recent.value {
+        for (key, value) in std::mem::take(&mut self.recent).sorted() {
+            match value {
                 Some(value) => file.write(key, value)?,
                 None => file.write_tombstone(key)?,
             }
@@ -249,36 +228,20 @@ impl Store {
 
     fn write(&mut self, key: &[u8], value: Option<&[u8]>, is_changed: bool) {
         // The engine has no such keys, but any producer can write to a changelog topic.
-        if key.is_empty() || key.len() > usize::from(u16::MAX) || key >= CHECKPOINT_KEY {
+        if key.is_empty() || key.len() > KEY_BYTES_MAX || key >= CHECKPOINT_KEY {
             return;
         }
-        let size = |value: Option<&[u8]>| ENTRY_BYTES + key.len() + value.map_or(0, <[u8]>::len);
+        if value.is_some_and(|value| value.len() > VALUE_BYTES_MAX) {
+            let error = io::Error::other("the state of one key is too large");
+            self.failure.get_or_insert(error.into());
+            return;
+        }
         // A session is replaced with each of its rows. Scans would be slow if all those deletions were kept.
-        let is_needed = value.is_some() || self.on_disk(key).is_some();
-        let (owned, value) = (Slice::from(key), value.map(Slice::from));
-        let entry = self.recent.entry(owned.clone());
-        let mut change = usize::MAX;
-        if let Entry::Occupied(before) = &entry {
-            self.recent_bytes -= size(before.get().value.as_deref());
-            change = before.get().change;
-        } else if !is_needed {
-            return;
-        }
-        match self.changed.get_mut(change).filter(|(known, _)| *known == owned) {
-            Some((_, last)) => last.clone_from(&value),
-            None if is_changed => {
-                change = self.changed.len();
-                self.changed_bytes += 2 * size_of::<Slice>() + key.len();
-                self.changed.push((owned, value.clone()));
-            }
-            None => {}
-        }
-        match entry {
-            Entry::Occupied(entry) if !is_needed => drop(entry.remove()),
-            entry => {
-                self.recent_bytes += size(value.as_deref());
-                entry.insert_entry(Recent { value, change });
-            }
+        if value.is_some() || self.on_disk(key).is_some() {
+            self.recent.put(key, value, is_changed);
+        } else if self.recent.get(key).is_some() {
+            self.recent.put(key, None, is_changed);
+            self.recent.forget(key);
         }
     }
 }
@@ -286,7 +249,7 @@ impl Store {
 impl State for Store {
     fn get(&mut self, key: &[u8]) -> Option<Vec<u8>> {
         match self.recent.get(key) {
-            Some(recent) => recent.value.as_deref().map(<[u8]>::to_vec),
+            Some(value) => value.map(<[u8]>::to_vec),
             None => self.on_disk(key).as_deref().map(<[u8]>::to_vec),
         }
     }
@@ -299,9 +262,8 @@ impl State for Store {
         if from >= to {
             return;
         }
-        let range = (Bound::Included(from), Bound::Excluded(to));
-        let mut recent = self.recent.range::<[u8], _>(range).peekable();
-        let mut goes_on = |key: &[u8], value: Option<&Slice>| value.is_none_or(|value| visit(key, value));
+        let mut recent = self.recent.range(from, to).peekable();
+        let mut goes_on = |key: &[u8], value: Option<&[u8]>| value.is_none_or(|value| visit(key, value));
         for stored in self.tree.range(from..to, SeqNo::MAX, None) {
             let (key, value) = match stored.into_inner() {
                 Ok(stored) => stored,
@@ -311,9 +273,9 @@ impl State for Store {
                 }
             };
             let mut is_hidden = false;
-            while let Some((newer, entry)) = recent.next_if(|(newer, _)| newer[..] <= key[..]) {
+            while let Some((newer, newer_value)) = recent.next_if(|(newer, _)| newer[..] <= key[..]) {
                 is_hidden = newer[..] == key[..];
-                if !goes_on(newer, entry.value.as_ref()) {
+                if !goes_on(newer, newer_value) {
                     return;
                 }
             }
@@ -321,8 +283,8 @@ impl State for Store {
                 return;
             }
         }
-        for (key, entry) in recent {
-            if !goes_on(key, entry.value.as_ref()) {
+        for (key, value) in recent {
+            if !goes_on(key, value) {
                 return;
             }
         }
@@ -372,12 +334,15 @@ mod tests {
                     first(&mut store, &key, &other, 9),
                     first(&mut model, &key, &other, 9)
                 );
-                let value = (chance.below(3) > 0).then(|| step.to_be_bytes().to_vec());
+                let length = chance.below(6) as usize;
+                let value = (chance.below(3) > 0).then(|| step.to_be_bytes().repeat(length));
                 store.put(key.clone(), value.clone());
                 model.put(key, value);
                 match chance.below(150) {
                     turn @ 0..10 => {
-                        changelog.extend(store.take_changes().unwrap());
+                        let changes = store.take_changes().unwrap();
+                        changelog
+                            .extend(changes.map(|(key, value)| (key.to_vec(), value.map(<[u8]>::to_vec))));
                         store.advance(changelog.len() as i64);
                         committed = model.clone();
                         if turn == 0 {

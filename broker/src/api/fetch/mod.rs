@@ -48,6 +48,9 @@ const READ_COMMITTED: i8 = 1;
 /// Most bytes that are converted for one answer, apart from a single larger batch. The client fetches the rest next.
 const CONVERTED_BYTES_MAX: usize = 4 << 20;
 
+/// How many partitions a client may fetch beyond the number that the cluster has: those of a topic that was just deleted.
+const UNKNOWN_MAX: usize = 10_000;
+
 /// A request that waits, by what it waits for.
 #[derive(Debug)]
 pub(crate) enum Fetch {
@@ -121,6 +124,17 @@ impl Handler<'_> {
     /// Handles a request.
     pub fn begin(mut self, request: &FetchRequest) -> Next<Fetch> {
         let follower = follower(self.cx, request);
+        let named = request.topics.iter().map(|topic| topic.partitions.len().max(1));
+        let forgotten = request
+            .forgotten_topics_data
+            .iter()
+            .map(|topic| topic.partitions.len().max(1));
+        // A follower may know topics that this broker has not heard of yet.
+        if follower.is_none()
+            && (is_excessive(self.cx, named.sum()) || is_excessive(self.cx, forgotten.sum()))
+        {
+            return refuse(ErrorCode::INVALID_REQUEST);
+        }
         let asked = ask(
             request,
             self.caller.version >= TOPIC_IDS_SINCE,
@@ -140,6 +154,14 @@ impl Handler<'_> {
         let opened = self
             .sessions
             .open(id, epoch, asked, (candidate, now_ms), &mut known);
+        let opened = opened.and_then(|(context, wanted)| {
+            // A session can collect unknown partitions over many requests, and each request would read them all.
+            if follower.is_none() && is_excessive(self.cx, wanted.len()) {
+                self.sessions.close(id);
+                return Err(ErrorCode::INVALID_REQUEST);
+            }
+            Ok((context, wanted))
+        });
         for (session, key, remembers) in self.sessions.take_watches() {
             self.replicas.watch(session, key, remembers);
         }
@@ -619,7 +641,7 @@ impl Handler<'_> {
             .filter(|_| call.follower.is_none() && !outcome.records.is_empty())
             && let Ok(partition) = self.replicas.replica(&key)
         {
-            partition.traffic.fetched(outcome.records.len() as u64);
+            partition.tallied.fetched(outcome.records.len() as u64);
         }
         let aborted = outcome.aborted.iter().map(|aborted| fetch::AbortedTransaction {
             producer_id: aborted.producer_id,
@@ -684,6 +706,18 @@ fn follower(cx: &Context, request: &FetchRequest) -> Option<(BrokerId, i64)> {
     let state = &request.replica_state;
     let broker = cx.image.broker(BrokerId(state.replica_id))?;
     (broker.epoch == state.replica_epoch).then_some((broker.id, broker.epoch))
+}
+
+/// Whether a client asks for far more partitions than the cluster has. A Fetch is not cut into steps, as its partitions
+/// share one wait and one budget of bytes.
+fn is_excessive(cx: &Context, partitions: usize) -> bool {
+    let existing = || {
+        cx.image
+            .topics()
+            .map(|topic| topic.partitions.len())
+            .sum::<usize>()
+    };
+    partitions > UNKNOWN_MAX && partitions - UNKNOWN_MAX > existing()
 }
 
 fn refuse(error_code: ErrorCode) -> Next<Fetch> {

@@ -334,7 +334,8 @@ impl FetchSessions {
         true
     }
 
-    fn close(&mut self, id: i32) {
+    /// Removes a session, if there is one with this id.
+    pub fn close(&mut self, id: i32) {
         if let Some(session) = self.sessions.remove(&id) {
             self.partitions -= session.order.len();
             self.watches

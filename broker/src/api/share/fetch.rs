@@ -498,7 +498,7 @@ impl Handler<'_> {
             left -= acquired.iter().map(|one| one.last - one.first + 1).sum::<i64>();
             let records = only(&records, &batches, &acquired);
             if let Ok(partition) = self.replicas.leader(&part.key) {
-                partition.traffic.fetched(records.len() as u64);
+                partition.tallied.fetched(records.len() as u64);
             }
             let answer = call.answers.entry(part.key).or_default();
             answer.records = records;

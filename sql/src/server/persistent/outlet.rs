@@ -131,8 +131,8 @@ impl<'a> Outlet<'a> {
                 let record = ProducerRecord {
                     topic: changelog.name.clone(),
                     partition: Some(task.partition),
-                    key: Some(Bytes::copy_from_slice(&key)),
-                    value: value.as_deref().map(Bytes::copy_from_slice),
+                    key: Some(Bytes::copy_from_slice(key)),
+                    value: value.map(Bytes::copy_from_slice),
                     ..Default::default()
                 };
                 last = Some(self.producer.send(record).await.map_err(|error| match error {

@@ -1,0 +1,162 @@
+//! The figures of each topic for metrics: its traffic, and the state of its open partitions.
+//!
+//! The partitions of a topic share one [`Tally`] and update it when they change. So an append needs no lookup, and a
+//! scrape visits no partition. Traffic never goes down: that of a deleted topic stays in the total.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound::{Excluded, Unbounded};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use klamm_consensus::PartitionState;
+use klamm_protocol::ids::TopicId;
+use klamm_storage::LogKey;
+
+/// Records and bytes since the start. As in Kafka, the broker's own records do not count.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Moved {
+    /// Records that producers wrote.
+    pub produced_records: u64,
+    /// Bytes of their batches, as stored.
+    pub produced_bytes: u64,
+    /// Bytes of the batches that consumers read.
+    pub fetched_bytes: u64,
+}
+
+impl Moved {
+    pub(crate) fn add(&mut self, more: Moved) {
+        self.produced_records += more.produced_records;
+        self.produced_bytes += more.produced_bytes;
+        self.fetched_bytes += more.fetched_bytes;
+    }
+}
+
+/// The figures of one topic.
+#[derive(Debug, Default)]
+pub(crate) struct Tally {
+    pub moved: Moved,
+    /// The sums of its partitions' [`Standing`]s.
+    pub log_bytes: u64,
+    pub offline: usize,
+    pub under_min_isr: usize,
+    /// [`Standing::held_back_ms`] and the partition, the oldest first.
+    pub held_back: BTreeSet<(u64, i32)>,
+}
+
+/// The figures of one open partition.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Standing {
+    pub log_bytes: u64,
+    pub is_offline: bool,
+    /// This broker leads it, and it has too few in-sync replicas for acks=all.
+    pub is_under_min_isr: bool,
+    /// If this broker leads it: since when one transaction holds back its last stable offset, in elapsed milliseconds.
+    pub held_back_ms: Option<u64>,
+}
+
+/// One partition's part in its topic's tally. Dropping it takes the partition's standing out.
+pub(crate) struct Tallied {
+    /// Only the core locks it: the mutex is there because partitions share it.
+    tally: Arc<Mutex<Tally>>,
+    partition: i32,
+    standing: Standing,
+}
+
+fn lock(tally: &Mutex<Tally>) -> MutexGuard<'_, Tally> {
+    tally.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Tallied {
+    pub fn produced(&self, records: u64, bytes: u64) {
+        let moved = &mut lock(&self.tally).moved;
+        moved.produced_records += records;
+        moved.produced_bytes += bytes;
+    }
+
+    pub fn fetched(&self, bytes: u64) {
+        lock(&self.tally).moved.fetched_bytes += bytes;
+    }
+
+    /// Replaces the partition's standing.
+    pub(super) fn set(&mut self, now: Standing) {
+        let before = std::mem::replace(&mut self.standing, now);
+        if before == now {
+            return;
+        }
+        let mut tally = lock(&self.tally);
+        tally.log_bytes = tally.log_bytes - before.log_bytes + now.log_bytes;
+        tally.offline = tally.offline - usize::from(before.is_offline) + usize::from(now.is_offline);
+        tally.under_min_isr -= usize::from(before.is_under_min_isr);
+        tally.under_min_isr += usize::from(now.is_under_min_isr);
+        if before.held_back_ms != now.held_back_ms {
+            if let Some(ms) = before.held_back_ms {
+                tally.held_back.remove(&(ms, self.partition));
+            }
+            tally
+                .held_back
+                .extend(now.held_back_ms.map(|ms| (ms, self.partition)));
+        }
+    }
+}
+
+impl Drop for Tallied {
+    fn drop(&mut self) {
+        self.set(Standing::default());
+    }
+}
+
+/// Changes of leaders and ISRs, for partitions that this broker leads, since its start.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Changes {
+    /// How often a partition lost in-sync replicas.
+    pub isr_shrinks: u64,
+    /// How often replicas joined an ISR.
+    pub isr_expansions: u64,
+    /// How often this broker took over a partition from another leader.
+    pub elections: u64,
+}
+
+impl Changes {
+    /// The metadata of a partition has changed.
+    pub(super) fn note(&mut self, before: &PartitionState, now: &PartitionState) {
+        self.isr_shrinks += u64::from(now.isr.len() < before.isr.len());
+        self.isr_expansions += u64::from(now.isr.len() > before.isr.len());
+        self.elections += u64::from(now.leader != before.leader);
+    }
+}
+
+/// The tallies of all topics.
+#[derive(Debug, Default)]
+pub(crate) struct Tallies {
+    topics: BTreeMap<TopicId, Arc<Mutex<Tally>>>,
+    /// The traffic of all deleted topics.
+    forgotten: Moved,
+}
+
+impl Tallies {
+    /// Adds a partition whose log was opened.
+    pub(super) fn join(&mut self, key: LogKey) -> Tallied {
+        Tallied {
+            tally: Arc::clone(self.topics.entry(key.topic_id).or_default()),
+            partition: key.partition,
+            standing: Standing::default(),
+        }
+    }
+
+    /// A topic was deleted.
+    pub(super) fn forget(&mut self, topic: TopicId) {
+        if let Some(tally) = self.topics.remove(&topic) {
+            self.forgotten.add(lock(&tally).moved);
+        }
+    }
+
+    /// The topics after `after`, in order. Lets callers go through all of them in steps.
+    pub fn after(&self, after: Option<TopicId>) -> impl Iterator<Item = (TopicId, MutexGuard<'_, Tally>)> {
+        let topics = self.topics.range((after.map_or(Unbounded, Excluded), Unbounded));
+        topics.map(|(id, tally)| (*id, lock(tally)))
+    }
+
+    /// The traffic of all deleted topics.
+    pub fn forgotten(&self) -> Moved {
+        self.forgotten
+    }
+}
