@@ -60,6 +60,7 @@ pub async fn give_back() {
     loop {
         tokio::time::sleep(INTERVAL).await;
         let looked = tokio::task::spawn_blocking(|| {
+            klamm_protocol::record::free_spare_decoders();
             if resident_bytes().saturating_sub(used_bytes()) > WORTH {
                 trim();
             }

@@ -110,6 +110,14 @@ impl Deliveries {
         self.finish(number);
     }
 
+    /// Stops the deliveries for transactional ids that another broker coordinates now. That broker finishes them, and the
+    /// producer goes on. A retry from here could then end its next transaction, if its client keeps one epoch for all.
+    pub fn cancel(&mut self, has_moved: impl Fn(&str) -> bool) {
+        for (_, number) in self.by_id.extract_if(.., |id, _| has_moved(id)) {
+            self.decisions.remove(&number);
+        }
+    }
+
     fn deliver_one(
         &mut self,
         cx: &mut Context,

@@ -235,6 +235,15 @@ impl Coordinators {
 
     /// This broker no longer serves a partition, nor the shard in it.
     pub fn on_resigned(&mut self, key: LogKey) {
+        if self.transactions.host.owns(key) {
+            let coordinator = self.transactions.host.look();
+            self.deliveries
+                .cancel(|id| coordinator.partition_of(id) == key.partition);
+        }
+        self.unload(key);
+    }
+
+    fn unload(&mut self, key: LogKey) {
         if self.groups.owns(key) {
             self.groups.tell().unloaded(key.partition);
         } else if self.transactions.host.owns(key) {
@@ -278,7 +287,7 @@ impl Coordinators {
     /// A log directory has no room left: unloads the shards in it.
     pub fn on_dir_full(&mut self, replicas: &Replicas, lane: LaneId) {
         for key in self.lying_in(replicas, lane) {
-            self.on_resigned(key);
+            self.unload(key);
         }
     }
 

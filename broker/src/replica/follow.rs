@@ -86,9 +86,11 @@ impl Replicas {
                 self.changes.note(before, holders);
             }
             let now_ms = cx.now.elapsed_ms;
-            // The controller elects the last leader if all replicas have crashed. With an empty log in place of a lost one,
-            // it would make the others delete their records too.
-            let is_in_sync = holders.isr.contains(&cx.broker()) || holders.last_leader() == Some(cx.broker());
+            // The controller may elect a member of the ELR, or the last leader if all replicas have crashed. With an empty
+            // log in place of a lost one, it would make the others delete their records too.
+            let is_in_sync = holders.isr.contains(&cx.broker())
+                || holders.elr().contains(&cx.broker())
+                || holders.last_leader() == Some(cx.broker());
             if !is_in_sync && self.partitions.is_missing(&key) {
                 // Other replicas have all records. This one starts empty in another directory.
                 self.partitions.remove(&key);

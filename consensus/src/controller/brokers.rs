@@ -40,7 +40,12 @@ impl Draft<'_> {
             && let Some(before) = &before
             && !Bug::TrustedCrash.is_on()
         {
-            let is_clean = before.epoch == request.previous_epoch;
+            // A clean shutdown says nothing about the logs in a directory that is missing now.
+            let has_all = before
+                .directory_ids
+                .iter()
+                .all(|id| request.directory_ids.contains(id));
+            let is_clean = before.epoch == request.previous_epoch && (has_all || request.is_ready);
             self.take_out(id, !is_clean, request.is_ready);
         }
         // The epoch is the index of the record, so it only increases.

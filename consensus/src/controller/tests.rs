@@ -54,12 +54,22 @@ impl World {
     }
 
     fn register(&mut self, id: i32, incarnation: u8, previous_epoch: i64) -> Result<i64, i16> {
+        self.register_with(id, incarnation, previous_epoch, directory(id))
+    }
+
+    fn register_with(
+        &mut self,
+        id: i32,
+        incarnation: u8,
+        previous_epoch: i64,
+        directory: Uuid,
+    ) -> Result<i64, i16> {
         let request = ControllerRequest::RegisterBroker(BrokerRegistration {
             id: BrokerId(id),
             incarnation: Uuid([incarnation; 16]),
             endpoints: Vec::new(),
             rack: Some(format!("rack{}", id % 3).into()),
-            directory_ids: vec![directory(id)],
+            directory_ids: vec![directory],
             previous_epoch,
             cluster_id: None,
             features: vec![("f".into(), 0, i16::try_from(id).unwrap())],
@@ -448,6 +458,19 @@ fn a_reassignment_ends_when_the_new_replicas_are_in_sync() {
     assert_eq!(world.show("t"), "leader 3 of 3,4 isr 3,4 E2 P6");
     for (target, expected) in [(&[][..], 39), (&[9], 39), (&[1, 1], 39)] {
         assert_eq!(world.reassign("t", Some(target)), expected, "{target:?}");
+    }
+}
+
+#[test]
+fn a_broker_that_lacks_a_directory_is_not_eligible_even_after_a_clean_shutdown() {
+    for (present, elr) in [(directory(2), 2), (directory(9), 1)] {
+        let mut world = World::new(2);
+        world.create("t", &[1, 2], &[("min.insync.replicas", "2")]);
+        world.fence(2);
+        world.fence(1);
+        let epoch = world.image.broker(BrokerId(2)).unwrap().epoch;
+        world.register_with(2, 2, epoch, present).unwrap();
+        assert_eq!(world.partition("t").elr().len(), elr);
     }
 }
 

@@ -19,9 +19,11 @@ use klamm_client::Options;
 use klamm_http::{HttpServer, Limits, Part, Settings, Tls, Users, parse_listeners};
 use klamm_protocol::Str;
 
+#[cfg(any(feature = "registry", feature = "connect"))]
+pub use alone::Alone;
 #[cfg(feature = "sql")]
 pub use alone::WithState;
-pub use alone::{Alone, run as run_alone};
+pub use alone::run as run_alone;
 
 use crate::admin;
 

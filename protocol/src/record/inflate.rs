@@ -2,6 +2,7 @@
 
 use std::cell::Cell;
 use std::io::{self, Read};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::{Buf, Bytes};
 use zstd::zstd_safe::{DCtx, InBuffer, OutBuffer, ResetDirective};
@@ -15,14 +16,27 @@ const PIECE_BYTES: usize = 16 << 10;
 /// A thread keeps a buffer up to this size for the next batch.
 const SPARE_BYTES_MAX: usize = 64 << 10;
 
-/// A thread keeps a Zstandard context up to this size: enough for the window of 2 MiB that the default level has.
+/// A Zstandard context is kept up to this size: enough for the window of 2 MiB that the default level has.
 const SPARE_ZSTD_BYTES_MAX: usize = 3 << 20;
+
+/// The most Zstandard contexts that are kept.
+const SPARE_ZSTDS_MAX: usize = 16;
 
 thread_local! {
     /// The buffer of an earlier batch. A new one would have to be allocated and zeroed for each.
     static SPARE: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
-    /// The same for Zstandard.
-    static SPARE_ZSTD: Cell<Option<DCtx<'static>>> = const { Cell::new(None) };
+}
+
+/// The Zstandard contexts of earlier batches. They are too large for each thread to keep one.
+fn spare_zstd() -> MutexGuard<'static, Vec<DCtx<'static>>> {
+    static CONTEXTS: Mutex<Vec<DCtx<'static>>> = Mutex::new(Vec::new());
+    CONTEXTS.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Frees the memory that is kept for decompressing the next batches. Call it every few seconds.
+pub fn free_spare_decoders() {
+    let contexts = std::mem::take(&mut *spare_zstd());
+    drop(contexts);
 }
 
 /// Decompresses `input` piece by piece, up to a limit.
@@ -171,7 +185,7 @@ impl ZstdFrames {
     fn new(rest: Bytes) -> ZstdFrames {
         ZstdFrames {
             rest,
-            context: Some(SPARE_ZSTD.take().unwrap_or_default()),
+            context: Some(spare_zstd().pop().unwrap_or_default()),
             is_amid_frame: false,
         }
     }
@@ -203,7 +217,10 @@ impl Drop for ZstdFrames {
         if let Some(mut context) = kept
             && context.reset(ResetDirective::SessionOnly).is_ok()
         {
-            SPARE_ZSTD.set(Some(context));
+            let mut spare = spare_zstd();
+            if spare.len() < SPARE_ZSTDS_MAX {
+                spare.push(context);
+            }
         }
     }
 }

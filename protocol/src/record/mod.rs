@@ -35,6 +35,7 @@ pub use header::{
     Attributes, BatchHeader, MAGIC_V2, NO_LEADER_EPOCH, NO_PRODUCER_EPOCH, NO_PRODUCER_ID, NO_SEQUENCE,
     NO_TIMESTAMP, add_sequence,
 };
+pub use inflate::free_spare_decoders;
 pub use inspection::{Inspected, Inspection, RecordFacts};
 pub use reader::{Record, RecordIter};
 pub use validate::TimestampBounds;

@@ -142,6 +142,25 @@ mod tests {
     }
 
     #[test]
+    fn the_seeds_of_bugs_in_a_cluster_hold() {
+        for (seed, rule) in [
+            (
+                3961,
+                "an eligible replica makes no empty log in place of a missing one",
+            ),
+            (8679, "a coordinator that has resigned sends no more markers"),
+        ] {
+            let options = Options {
+                seed,
+                steps: crate::run::STEPS,
+                print: false,
+                bug: None,
+            };
+            assert_eq!(cluster::run(&options).failure, None, "{rule}");
+        }
+    }
+
+    #[test]
     fn each_record_of_a_share_group_is_accepted_once_or_becomes_a_dead_letter() {
         let (mut accepted, mut dead_letters) = (0, 0);
         for seed in 0..4 {

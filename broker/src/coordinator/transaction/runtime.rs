@@ -344,8 +344,13 @@ impl TransactionCoordinator {
         }
     }
 
+    /// The partition of `__transaction_state` that holds a transactional id.
+    pub fn partition_of(&self, id: &str) -> i32 {
+        partition_of_key(id, self.config.partitions)
+    }
+
     fn active(&mut self, id: &str) -> Result<&mut TransactionShard, ErrorCode> {
-        self.shards.active(partition_of_key(id, self.config.partitions))
+        self.shards.active(self.partition_of(id))
     }
 
     fn gather(&mut self, to: Origin, response: TransactionResponse, parts: usize) {
