@@ -551,8 +551,12 @@ impl Node {
     fn survey_offsets(&self, survey: &mut Survey) {
         let from = survey.committed.len().saturating_sub(STEP);
         for Committed { lag: at, key, offset } in survey.committed.split_off(from) {
-            let leader = self.cx.leader_of(key.topic_id, key.partition);
-            if let Some((leader, _)) = leader.filter(|(leader, _)| *leader != self.cx.broker()) {
+            let slot = self.replicas.get(&key);
+            // A partition that leads saves the lookup in the metadata.
+            if !matches!(slot, Some(Slot::Online(partition)) if partition.leads())
+                && let Some((leader, _)) = self.cx.leader_of(key.topic_id, key.partition)
+                && leader != self.cx.broker()
+            {
                 if leader != NO_LEADER {
                     survey.elsewhere.push(Elsewhere {
                         leader,
@@ -566,7 +570,7 @@ impl Node {
                 continue;
             }
             let lag = &mut survey.groups[at.0].lags[at.1];
-            let partition = match self.replicas.get(&key) {
+            let partition = match slot {
                 Some(Slot::Online(partition)) if partition.leads() => partition,
                 // The log is not open, so its end comes from the checkpoint of its directory.
                 Some(Slot::Idle(place)) => {
