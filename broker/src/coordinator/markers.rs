@@ -21,6 +21,7 @@ use crate::coordinator::remote::{leader_elsewhere, send_marker};
 use crate::coordinator::transaction::{EPOCH_BUMP, Markers};
 use crate::deadlines::Deadlines;
 use crate::ids::Waiter;
+use crate::metadata::cluster::is_alone;
 use crate::metadata::internal_topics::CONSUMER_OFFSETS;
 use crate::replica::{Marker, Replicas};
 use crate::waiting::WaitLimit;
@@ -111,7 +112,8 @@ impl Deliveries {
     }
 
     /// Stops the deliveries for transactional ids that another broker coordinates now. That broker finishes them, and the
-    /// producer goes on. A retry from here could then end its next transaction, if its client keeps one epoch for all.
+    /// producer goes on. A retry from here could then end its next transaction, if its client keeps one epoch for all
+    /// its transactions.
     pub fn cancel(&mut self, has_moved: impl Fn(&str) -> bool) {
         for (_, number) in self.by_id.extract_if(.., |id, _| has_moved(id)) {
             self.decisions.remove(&number);
@@ -130,6 +132,12 @@ impl Deliveries {
             return;
         };
         let markers = &decision.markers;
+        // Without a session, this broker may have been replaced and not know it: see `cancel`.
+        if markers.version < EPOCH_BUMP && cx.session_ends_ms < cx.now.elapsed_ms && !is_alone(cx) {
+            let deadline_ms = cx.now.elapsed_ms.saturating_add(RETRY_MS);
+            self.retries.insert(deadline_ms, (number, partition));
+            return;
+        }
         let marker = Marker {
             producer_id: markers.producer_id,
             producer_epoch: markers.producer_epoch,

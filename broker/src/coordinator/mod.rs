@@ -234,8 +234,12 @@ impl Coordinators {
     }
 
     /// This broker no longer serves a partition, nor the shard in it.
-    pub fn on_resigned(&mut self, key: LogKey) {
-        if self.transactions.host.owns(key) {
+    pub fn on_resigned(&mut self, cx: &Context, key: LogKey) {
+        // If the only replica has failed, no other broker will finish the deliveries.
+        let topic = cx.image.topic(key.topic_id);
+        let holders = topic.and_then(|topic| topic.partitions.get(usize::try_from(key.partition).ok()?));
+        let has_successor = holders.is_some_and(|holders| holders.replicas != [cx.broker()]);
+        if self.transactions.host.owns(key) && has_successor {
             let coordinator = self.transactions.host.look();
             self.deliveries
                 .cancel(|id| coordinator.partition_of(id) == key.partition);

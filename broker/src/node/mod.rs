@@ -367,7 +367,7 @@ impl Node {
             News::TopicWanted(name) => self.auto_creation.begin(cx, &name.into()),
             News::Leads(key) => self.coordinators.on_leads(cx, replicas, key),
             News::Resigned(key) => {
-                self.coordinators.on_resigned(key);
+                self.coordinators.on_resigned(cx, key);
                 self.shares.forget_log(cx, key);
             }
             News::Committed(key, high_watermark) => {

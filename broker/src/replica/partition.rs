@@ -272,7 +272,7 @@ impl Partition {
     }
 
     /// Updates its figures for metrics. Call it when the role, the ISR, the settings or the high watermark have changed.
-    /// Every change of the log ends with a lane's report, which calls it too.
+    /// Changes of the log need no call: each ends in `on_log_done`, which makes it.
     pub fn update_tally(&mut self) {
         // Timestamps of records cannot tell how old a transaction is: a producer may write old ones.
         let is_held_back = self.leads() && self.last_stable_offset() < self.high_watermark;

@@ -219,8 +219,8 @@ const GUESTS_MAX: usize = 8;
 /// once, their clients would reconnect at once.
 const HELD_MAX: usize = 100;
 
-/// Connections of other nodes that are accepted even if clients have taken all descriptors for connections. They come
-/// from the broker's own descriptors.
+/// Connections of other nodes that are accepted even if clients have taken all descriptors for connections. The broker
+/// keeps descriptors in reserve for them.
 const NODES_RESERVED: usize = 16;
 
 /// Most connections on a controller's listeners. One address gets half of them, so that it cannot keep the nodes out.

@@ -40,12 +40,7 @@ impl Draft<'_> {
             && let Some(before) = &before
             && !Bug::TrustedCrash.is_on()
         {
-            // A clean shutdown says nothing about the logs in a directory that is missing now.
-            let has_all = before
-                .directory_ids
-                .iter()
-                .all(|id| request.directory_ids.contains(id));
-            let is_clean = before.epoch == request.previous_epoch && (has_all || request.is_ready);
+            let is_clean = before.epoch == request.previous_epoch;
             self.take_out(id, !is_clean, request.is_ready);
         }
         // The epoch is the index of the record, so it only increases.
@@ -288,7 +283,11 @@ impl Draft<'_> {
         self.change_partitions(
             None,
             |partition| partition.replicas.contains(&id) && is_lost(partition),
-            |change| change.without(id),
+            |mut change| {
+                // It leaves the ELR too if another replica is in sync. Only then may it copy the log anew.
+                change.distrusted = change.isr.iter().any(|member| *member != id).then_some(id);
+                change.without(id)
+            },
         );
     }
 

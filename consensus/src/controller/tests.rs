@@ -54,22 +54,12 @@ impl World {
     }
 
     fn register(&mut self, id: i32, incarnation: u8, previous_epoch: i64) -> Result<i64, i16> {
-        self.register_with(id, incarnation, previous_epoch, directory(id))
-    }
-
-    fn register_with(
-        &mut self,
-        id: i32,
-        incarnation: u8,
-        previous_epoch: i64,
-        directory: Uuid,
-    ) -> Result<i64, i16> {
         let request = ControllerRequest::RegisterBroker(BrokerRegistration {
             id: BrokerId(id),
             incarnation: Uuid([incarnation; 16]),
             endpoints: Vec::new(),
             rack: Some(format!("rack{}", id % 3).into()),
-            directory_ids: vec![directory],
+            directory_ids: vec![directory(id)],
             previous_epoch,
             cluster_id: None,
             features: vec![("f".into(), 0, i16::try_from(id).unwrap())],
@@ -462,15 +452,21 @@ fn a_reassignment_ends_when_the_new_replicas_are_in_sync() {
 }
 
 #[test]
-fn a_broker_that_lacks_a_directory_is_not_eligible_even_after_a_clean_shutdown() {
-    for (present, elr) in [(directory(2), 2), (directory(9), 1)] {
+fn a_replica_in_a_lost_directory_stays_eligible_only_if_no_other_is_in_sync() {
+    for (fenced, is_eligible) in [(&[2][..], false), (&[2, 1], true)] {
         let mut world = World::new(2);
         world.create("t", &[1, 2], &[("min.insync.replicas", "2")]);
-        world.fence(2);
-        world.fence(1);
-        let epoch = world.image.broker(BrokerId(2)).unwrap().epoch;
-        world.register_with(2, 2, epoch, present).unwrap();
-        assert_eq!(world.partition("t").elr().len(), elr);
+        fenced.iter().for_each(|id| world.fence(*id));
+        world.ask(ControllerRequest::Heartbeat(BrokerHeartbeat {
+            broker_id: BrokerId(2),
+            broker_epoch: world.image.broker(BrokerId(2)).unwrap().epoch,
+            metadata_index: world.index,
+            wants_fence: true,
+            wants_stop: false,
+            lost_directory_ids: vec![directory(2)],
+            full_directory_ids: Vec::new(),
+        }));
+        assert_eq!(world.partition("t").elr().contains(&BrokerId(2)), is_eligible);
     }
 }
 

@@ -7,7 +7,8 @@
 //! u8 flags | u16 length of the key | u32 length of the value | u32 room for the value | key | room
 //! ```
 //!
-//! A value that outgrows its room moves to the end. Its old place is garbage, and counts as memory until the checkpoint.
+//! A value that outgrows its room moves to the end. Its old place is garbage, like that of a forgotten key, until
+//! [`Recent::shrink`].
 
 use std::collections::BTreeSet;
 use std::hash::{BuildHasher, RandomState};
@@ -40,6 +41,7 @@ pub type Entry<'a> = (&'a [u8], Option<&'a [u8]>);
 #[derive(Default)]
 pub struct Recent {
     bytes: Vec<u8>,
+    garbage_bytes: usize,
     places: HashTable<usize>,
     hasher: RandomState,
     /// The places that the open transaction has written. Those that have moved since have lost their flag.
@@ -80,6 +82,7 @@ impl Recent {
             Some(at) if length <= lengths(bytes, *at).2 => *at,
             Some(at) => {
                 bytes[*at] &= !IS_CHANGED;
+                self.garbage_bytes += size(bytes, *at);
                 // A value that keeps growing moves ever more rarely.
                 *at = append(bytes, key, length + length / 2);
                 *at
@@ -110,11 +113,24 @@ impl Recent {
     pub fn forget(&mut self, key: &[u8]) {
         let is_it = |at: &usize| entry(&self.bytes, *at).0 == key;
         if let Ok(found) = self.places.find_entry(self.hasher.hash_one(key), is_it) {
-            found.remove();
+            self.garbage_bytes += size(&self.bytes, found.remove().0);
         }
         if self.order.as_mut().is_some_and(|order| order.remove(key)) {
             self.order_bytes -= ORDER_BYTES + key.len();
         }
+    }
+
+    /// Frees the garbage if that is more than half of the buffer. Does nothing within a transaction.
+    pub fn shrink(&mut self) {
+        if self.has_changes() || self.garbage_bytes <= self.bytes.len() / 2 {
+            return;
+        }
+        let mut kept = Vec::with_capacity(self.bytes.len() - std::mem::take(&mut self.garbage_bytes));
+        for at in &mut self.places {
+            let before = std::mem::replace(at, kept.len());
+            kept.extend_from_slice(&self.bytes[before..][..size(&self.bytes, before)]);
+        }
+        self.bytes = kept;
     }
 
     /// The entries that were written since the last call. Of several with the same key, the last one counts.
@@ -179,6 +195,11 @@ fn lengths(bytes: &[u8], at: usize) -> (usize, usize, usize) {
     )
 }
 
+fn size(bytes: &[u8], at: usize) -> usize {
+    let (key_length, _, room) = lengths(bytes, at);
+    HEADER_BYTES + key_length + room
+}
+
 fn entry(bytes: &[u8], at: usize) -> Entry<'_> {
     let (key_length, value_length, _) = lengths(bytes, at);
     let (key, rest) = bytes[at + HEADER_BYTES..].split_at(key_length);
@@ -188,6 +209,19 @@ fn entry(bytes: &[u8], at: usize) -> Entry<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_session_that_is_replaced_with_each_row_leaves_nothing_after_the_commit() {
+        let (mut recent, value) = (Recent::default(), [7; 1_000]);
+        for row in 1..1_000_u32 {
+            recent.put(&row.to_be_bytes(), Some(&value), true);
+            recent.forget(&(row - 1).to_be_bytes());
+        }
+        assert_eq!(recent.take_changes().count(), 999);
+        recent.shrink();
+        assert!(recent.memory_bytes() < 2 * value.len());
+        assert_eq!(recent.get(&999_u32.to_be_bytes()), Some(Some(&value[..])));
+    }
 
     #[test]
     fn a_value_that_keeps_growing_leaves_garbage_in_proportion_and_one_change() {

@@ -149,6 +149,7 @@ impl Store {
     /// Notes that the store has all changes before an offset.
     pub fn advance(&mut self, offset: i64) {
         self.at.offset = self.at.offset.max(offset);
+        self.recent.shrink();
     }
 
     /// Notes that the store has the whole changelog.

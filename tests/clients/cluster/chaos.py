@@ -7,6 +7,7 @@ the replicas have to have the same bytes.
 
 import argparse
 import faulthandler
+import json
 import os
 import random
 import signal
@@ -17,7 +18,6 @@ import threading
 import time
 import traceback
 from contextlib import ExitStack, closing, contextmanager
-from email.utils import parsedate_to_datetime
 from functools import partial
 from http.client import HTTPConnection
 from pathlib import Path
@@ -83,10 +83,13 @@ class Machine:
         written.replace(self.clock)
 
     def clock_error(self):
-        """How many seconds the broker's clock is ahead, by the header `Date` of its admin port."""
+        """How many seconds the broker's clock is ahead, by its latest sample for charts.
+
+        The header `Date` would not do: the HTTP server keeps it until the clock has passed it."""
         with closing(HTTPConnection(self.address, 9644, timeout=30)) as admin:
-            admin.request("GET", "/health")
-            return parsedate_to_datetime(admin.getresponse().headers["Date"]).timestamp() - time.time()
+            admin.request("GET", "/history")
+            samples = json.load(admin.getresponse())["samples"]
+            return samples[-1][0] / 1000 - time.time() if samples else 0
 
     def records(self, topic, partition):
         return b"".join(file.read_bytes() for file in sorted((self.disk / f"data/{topic}-{partition}").glob("*.log")))
