@@ -3,6 +3,11 @@
 //! The partitions of a topic share one [`Tally`] and update it when they change. So an append needs no lookup, and a
 //! scrape visits no partition. Traffic never goes down: that of a deleted topic stays in the total.
 
+#![expect(
+    clippy::disallowed_types,
+    reason = "partitions share a tally, and a node has to be Send; only the core locks it, so no thread ever waits"
+)]
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
