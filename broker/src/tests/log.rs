@@ -104,6 +104,19 @@ fn a_fetch_of_far_more_partitions_than_exist_is_refused_also_if_a_session_collec
     assert_eq!(ask(0..1, session, 2).0, ErrorCode::FETCH_SESSION_ID_NOT_FOUND);
 }
 
+#[test]
+fn a_session_keeps_no_name_that_is_too_long_for_a_topic() {
+    let mut harness = Harness::new(&[]);
+    let mut request = fetch(0, 0, 1);
+    request.session_epoch = 0;
+    let session = fetched(harness.ask(11, &request)).session_id;
+    request.topics[0].topic = "x".repeat(250).into();
+    assert_eq!(fetched(harness.ask(11, &request)).session_id, 0);
+    (request.session_id, request.session_epoch) = (session, 1);
+    let refused = fetched(harness.ask(11, &request));
+    assert_eq!(refused.error_code, ErrorCode::INVALID_REQUEST);
+}
+
 pub(super) fn fetched(response: Response) -> FetchResponse {
     answered!(Fetch, response)
 }

@@ -51,6 +51,9 @@ const CONVERTED_BYTES_MAX: usize = 4 << 20;
 /// How many partitions a client may fetch beyond the number that the cluster has: those of a topic that was just deleted.
 const UNKNOWN_MAX: usize = 10_000;
 
+/// No topic has a longer name.
+const NAME_BYTES_MAX: usize = 249;
+
 /// A request that waits, by what it waits for.
 #[derive(Debug)]
 pub(crate) enum Fetch {
@@ -142,7 +145,14 @@ impl Handler<'_> {
         );
         let candidate = self.cx.random.next() as u32;
         let now_ms = self.cx.now.elapsed_ms;
+        let has_long_name = request
+            .topics
+            .iter()
+            .any(|topic| topic.topic.len() > NAME_BYTES_MAX);
         let (id, epoch) = match request.session_epoch {
+            // A session would keep the name, and repeat it in every answer.
+            0 | -1 if has_long_name => (request.session_id, -1),
+            _ if has_long_name => return refuse(ErrorCode::INVALID_REQUEST),
             // A relay finds the leader by the partitions of a request, and requests in a session leave them out.
             0 if self.cx.config.cluster.is_tunnelled(&self.caller.connection) => (request.session_id, -1),
             epoch => (request.session_id, epoch),
