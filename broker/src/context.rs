@@ -15,7 +15,7 @@ use klamm_storage::{LaneJob, LogKey};
 use crate::audit::Audit;
 use crate::config::{BrokerConfig, misfits, table};
 use crate::connection::Caller;
-use crate::event::Effect;
+use crate::event::{Effect, Event};
 use crate::ids::Waiter;
 use crate::job::Job;
 use crate::job::pattern::TopicSearch;
@@ -186,6 +186,11 @@ impl Context {
 
     pub fn push(&mut self, effect: Effect) {
         self.effects.push(effect);
+    }
+
+    /// Gives an event to the node's other core.
+    pub fn pass(&mut self, event: Event) {
+        self.push(Effect::Pass(Box::new(event)));
     }
 
     pub fn job(&mut self, job: Job) {

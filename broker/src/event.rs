@@ -1,5 +1,8 @@
-//! Events and effects: everything that passes between the core and its driver.
+//! Events and effects: everything that passes between the two cores of a node and their driver.
 
+use klamm_consensus::{ControllerRequest, ControllerResponse, Published, QuorumState};
+use klamm_protocol::ids::BrokerId;
+use klamm_storage::sys::Shortage;
 use klamm_storage::{LaneDone, LaneJob};
 
 use crate::job::{Job, JobDone};
@@ -27,10 +30,38 @@ pub enum Event {
     Job(JobDone),
     /// The result of an [`Effect::Send`].
     Reply(PeerReply),
+    /// The broker's core asks the quorum's core for something.
+    ToQuorum(ToQuorum),
+    /// The quorum's core reports to the broker's core, in this order.
+    FromQuorum(Vec<FromQuorum>),
     /// [`Node::next_deadline_ms`](crate::Node::next_deadline_ms) has passed.
     Tick,
     /// The broker has to shut down cleanly. [`Effect::Stopped`] reports when it has.
     Shutdown,
+}
+
+/// What the broker's core asks of the quorum's core.
+pub enum ToQuorum {
+    /// The controller on this node has to decide this. [`FromQuorum::Decided`] repeats the token.
+    Decide(u64, ControllerRequest),
+    /// This DescribeQuorum request needs [`FromQuorum::Described`].
+    Describe(RequestId),
+    /// This node is about to stop: another voter has to lead.
+    Resign,
+}
+
+/// What the quorum's core reports to the broker's core.
+pub enum FromQuorum {
+    /// The active controller has changed.
+    Controller(Option<BrokerId>),
+    /// The metadata has changed.
+    Published(Published),
+    /// The answer to [`ToQuorum::Decide`]. The metadata that it refers to was published before it.
+    Decided(u64, ControllerResponse),
+    /// The answer to [`ToQuorum::Describe`].
+    Described(RequestId, QuorumState),
+    /// A write to the metadata log lacked this resource.
+    Short(Shortage),
 }
 
 /// What the driver has to do.
@@ -52,6 +83,8 @@ pub enum Effect {
     Job(Job),
     /// Send a request to another broker, and return its result as [`Event::Reply`].
     Send(Box<PeerCall>),
+    /// Give this event to the node's other core, after those that were passed before it.
+    Pass(Box<Event>),
     /// Log at these levels from now on.
     Loggers(Loggers),
     /// All is closed and synced: the process may end.

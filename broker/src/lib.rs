@@ -2,7 +2,8 @@
 //!
 //! The core is [`Node`]: a state machine that takes [`Event`]s and returns [`Effect`]s. It holds no clock,
 //! thread, socket or file; time is an argument, and all I/O is an effect that its driver carries out. The
-//! driver is the server in production and the simulator in tests.
+//! driver is the server in production and the simulator in tests. Raft and the controller are a second such core,
+//! [`Quorum`].
 //!
 //! Read on in [`router`] (which APIs are served), [`node`] (the loop) and `api/` (one file per API).
 
@@ -23,6 +24,7 @@ pub mod login;
 mod metadata;
 pub mod node;
 pub mod peers;
+mod quorum;
 mod quota;
 mod random;
 mod relay;
@@ -33,11 +35,12 @@ mod share;
 mod telemetry;
 mod waiting;
 
-pub use event::{Effect, Event, Stage};
+pub use event::{Effect, Event, FromQuorum, Stage, ToQuorum};
 pub use ids::{CloseReason, ConnectionId, ConnectionInfo, LaneId, Now, RequestId};
 pub use job::{Job, JobDone};
-pub use node::Node;
 pub use node::startup::StartError;
+pub use node::{Cores, Node};
+pub use quorum::Quorum;
 pub use quota::HeldUp;
 
 #[cfg(test)]

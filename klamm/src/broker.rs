@@ -130,9 +130,10 @@ async fn serve(
     for dir in &config.log_dirs {
         tracing::info!("data directory {}", dir.display());
     }
-    let node = Node::open(&fs, (*config).clone(), seed(), unix_ms()).map_err(|error| error.to_string())?;
-    let node = node.with_loggers(loggers);
-    let server = Server::start(bound, node, fs, Arc::clone(&config), apply_loggers)
+    let mut cores =
+        Node::open(&fs, (*config).clone(), seed(), unix_ms()).map_err(|error| error.to_string())?;
+    cores.node.set_loggers(loggers);
+    let server = Server::start(bound, cores, fs, Arc::clone(&config), apply_loggers)
         .map_err(|error| error.to_string())?;
     for (name, address) in server.addresses() {
         tracing::info!("listening on {name}://{address}");

@@ -1,5 +1,6 @@
 //! DescribeCluster (key 60): the cluster id, the nodes and the controller (KIP-700).
 
+use klamm_protocol::ids::BrokerId;
 use klamm_protocol::messages::describe_cluster::{
     DescribeClusterBroker, DescribeClusterRequest, DescribeClusterResponse,
 };
@@ -10,7 +11,7 @@ use crate::api::metadata::{CLUSTER_OPERATIONS, OPERATIONS_NOT_ASKED};
 use crate::connection::old_clients::OldClients;
 use crate::context::Context;
 use crate::metadata::brokers::registered;
-use crate::metadata::cluster::{Cluster, controller_at};
+use crate::metadata::cluster::controller_at;
 
 /// The kinds of endpoints: those that clients use, and those of the controllers.
 const BROKERS: i8 = 1;
@@ -19,7 +20,7 @@ const CONTROLLERS: i8 = 2;
 /// Answers a request.
 pub(crate) fn answer(
     cx: &Context,
-    cluster: &Cluster,
+    controller: Option<BrokerId>,
     old_clients: &OldClients,
     connection: &ConnectionInfo,
     request: &DescribeClusterRequest,
@@ -49,10 +50,7 @@ pub(crate) fn answer(
             cx.config.node_id,
             brokers(cx, connection, request.include_fenced_brokers),
         ),
-        _ => (
-            cluster.controller().map_or(-1, |id| id.0),
-            controllers(cx, connection),
-        ),
+        _ => (controller.map_or(-1, |id| id.0), controllers(cx, connection)),
     };
     if request.include_cluster_authorized_operations {
         response.cluster_authorized_operations = CLUSTER_OPERATIONS;

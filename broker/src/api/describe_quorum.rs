@@ -2,7 +2,7 @@
 //!
 //! Clients name Kafka's metadata topic. The answer describes Klamm's metadata log instead.
 
-use klamm_consensus::QuorumReplica;
+use klamm_consensus::{QuorumReplica, QuorumState};
 use klamm_protocol::ErrorCode;
 use klamm_protocol::messages::describe_quorum::{
     DescribeQuorumRequest, DescribeQuorumResponse, Listener, Node as VoterNode, QuorumPartitionData,
@@ -10,7 +10,7 @@ use klamm_protocol::messages::describe_quorum::{
 };
 
 use crate::context::Context;
-use crate::metadata::cluster::{Cluster, controller_at};
+use crate::metadata::cluster::controller_at;
 use crate::peers::Peer;
 
 /// Kafka's name for the topic of the metadata log. Its only partition is 0.
@@ -22,7 +22,7 @@ const NODES_SINCE: i16 = 2;
 /// Answers a request.
 pub(crate) fn answer(
     cx: &Context,
-    cluster: &Cluster,
+    state: QuorumState,
     version: i16,
     request: DescribeQuorumRequest,
 ) -> DescribeQuorumResponse {
@@ -34,7 +34,7 @@ pub(crate) fn answer(
     let topics = match is_known {
         true => vec![QuorumTopicData {
             topic_name: CLUSTER_METADATA.into(),
-            partitions: vec![quorum(cx, cluster)],
+            partitions: vec![quorum(cx, state)],
         }],
         false => request.topics.into_iter().map(nothing_of).collect(),
     };
@@ -63,8 +63,7 @@ pub(crate) fn answer(
     response
 }
 
-fn quorum(cx: &Context, cluster: &Cluster) -> QuorumPartitionData {
-    let state = cluster.quorum();
+fn quorum(cx: &Context, state: QuorumState) -> QuorumPartitionData {
     let replica = |replica: QuorumReplica| {
         let at_ms =
             |ago_ms: Option<u64>| ago_ms.map_or(-1, |ago_ms| cx.now.unix_ms.saturating_sub_unsigned(ago_ms));

@@ -31,7 +31,6 @@ pub(crate) mod list_offsets;
 pub(crate) mod metadata;
 pub(crate) mod mirror_records;
 pub(crate) mod next;
-pub(crate) mod nodes;
 pub(crate) mod offset_for_leader_epoch;
 pub(crate) mod partition_reassignments;
 pub(crate) mod produce;

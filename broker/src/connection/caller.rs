@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use klamm_protocol::Str;
+use klamm_protocol::frame::RequestHeader;
 
 use crate::connection::old_clients::Use;
 use crate::{ConnectionInfo, RequestId};
@@ -20,4 +21,19 @@ pub(crate) struct Caller {
     pub held_until_ms: u64,
     /// Set if Kafka 4.0 would refuse the request: the use it was counted as.
     pub old_use: Option<Arc<Use>>,
+}
+
+impl Caller {
+    /// The sender of a request, before quotas and old clients are counted.
+    pub fn new(id: RequestId, header: RequestHeader, connection: Arc<ConnectionInfo>) -> Caller {
+        Caller {
+            id,
+            version: header.api_version,
+            correlation_id: header.correlation_id,
+            client_id: header.client_id,
+            connection,
+            held_until_ms: 0,
+            old_use: None,
+        }
+    }
 }

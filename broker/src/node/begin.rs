@@ -14,22 +14,23 @@ use crate::api::share;
 use crate::api::{
     acls, add_voter, alter_configs, alter_replica_log_dirs, api_versions, broker_loggers, client_quotas,
     create_partitions, create_topics, delegation_tokens, delete_records, delete_topics, describe_cluster,
-    describe_configs, describe_log_dirs, describe_producers, describe_quorum, describe_topic_partitions,
-    elect_leaders, find_coordinator, list_config_resources, list_offsets, metadata, mirror_records,
-    offset_for_leader_epoch, partition_reassignments, remove_voter, sasl, scram_credentials, telemetry,
-    unregister_broker, update_features,
+    describe_configs, describe_log_dirs, describe_producers, describe_topic_partitions, elect_leaders,
+    find_coordinator, list_config_resources, list_offsets, metadata, mirror_records, offset_for_leader_epoch,
+    partition_reassignments, remove_voter, sasl, scram_credentials, telemetry, unregister_broker,
+    update_features,
 };
 use crate::connection::Caller;
 use crate::connection::old_clients::Use;
 use crate::coordinator::group::GroupRequest;
 use crate::coordinator::share::StateRpc;
 use crate::coordinator::transaction::{TransactionRequest, no_producer_id};
-use crate::event::Effect;
+use crate::event::{Effect, Event, ToQuorum};
 use crate::gate::{self, Audited, Finish, Passage, quota};
 use crate::ids::Waiter;
 use crate::node::Node;
 use crate::node::requests::Waiting;
 use crate::replica::OPEN_TIMEOUT_MS;
+use crate::router::nodes::NodeRequest;
 use crate::router::{Inbound, Request, served};
 use crate::{ConnectionId, ConnectionInfo, RequestId};
 
@@ -39,15 +40,9 @@ impl Node {
         let Some(connection) = self.connections.get(&id.connection).cloned() else {
             return;
         };
-        let header = inbound.header;
         let mut caller = Caller {
-            id,
-            version: header.api_version,
-            correlation_id: header.correlation_id,
-            old_use: self.note_use(id.connection, &connection, &header),
-            client_id: header.client_id,
-            connection,
-            held_until_ms: 0,
+            old_use: self.note_use(id.connection, &connection, &inbound.header),
+            ..Caller::new(id, inbound.header, connection)
         };
         let wait_ms = quota::charge(&mut self.cx, &caller, &inbound.request, inbound.cost);
         if wait_ms > 0 {
@@ -249,13 +244,14 @@ impl Node {
                 scram_credentials::alter(cx, id, request).map(Waiting::Scram)
             }
             Request::DescribeQuorum(request) => {
-                Next::answer(describe_quorum::answer(cx, &self.cluster, version, request))
+                cx.pass(Event::ToQuorum(ToQuorum::Describe(id)));
+                Next::Wait(Waiting::Quorum(request))
             }
             Request::DescribeCluster(request) => {
                 let (clients, connection) = (&self.old_clients, &caller.connection);
                 Next::answer(describe_cluster::answer(
                     cx,
-                    &self.cluster,
+                    self.controller.active(),
                     clients,
                     connection,
                     &request,
@@ -362,7 +358,10 @@ impl Node {
             Request::MirrorRecords(call) => {
                 mirror_records::begin(cx, replicas, &caller, call).map(Waiting::Mirror)
             }
-            Request::Node(request) => self.begin_for_node(&caller, *request),
+            Request::Node(request) => match *request {
+                NodeRequest::Forward(request) => self.begin_forwarded(&caller, request),
+                _ => unreachable!("the quorum's core answers the other requests of nodes"),
+            },
         };
         self.go_on(caller, next);
     }

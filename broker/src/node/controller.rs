@@ -1,32 +1,31 @@
 //! Requests for the active controller: those of this broker's clients, which need not know where it is, and those of
-//! other nodes if it is on this one.
+//! other nodes' clients if it is on this one.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use klamm_client::connection::ConnectionError;
+use klamm_consensus::QuorumState;
 use klamm_protocol::ErrorCode;
 use klamm_protocol::messages::nodes::{ForwardRequest, ForwardResponse};
 use klamm_security::Identity;
 
 use super::requests::Waiting;
+use crate::api::describe_quorum;
 use crate::api::forward::{self, Forwarded};
 use crate::api::next::Next;
-use crate::api::nodes;
 use crate::connection::Caller;
-use crate::ids::Waiter;
 use crate::metadata::cluster::controller_at;
 use crate::metadata::remote;
 use crate::node::Node;
 use crate::peers::{About, Channel, PeerResponse};
-use crate::router::nodes::NodeRequest;
 use crate::router::{self, Outbound, Request, Response};
 use crate::{ConnectionInfo, RequestId};
 
 impl Node {
     /// Whether this node is the active controller.
     fn is_controller(&self) -> bool {
-        self.cluster.controller() == Some(self.cx.broker())
+        self.controller.active() == Some(self.cx.broker())
     }
 
     /// Forwards a client's request to the active controller. Returns it if this node has to handle it.
@@ -50,7 +49,7 @@ impl Node {
 
     fn send_forwarded(&mut self, caller: Caller, forwarded: Forwarded) {
         let id = caller.id;
-        let controller = self.cluster.controller();
+        let controller = self.controller.active();
         match controller.and_then(|controller| controller_at(&self.cx, controller)) {
             Some(peer) => {
                 let connection = &caller.connection;
@@ -122,56 +121,19 @@ impl Node {
         }
     }
 
-    // ---- requests of other nodes
-
-    /// Handles a request of another node on the controller's listener.
-    pub(super) fn begin_for_node(&mut self, caller: &Caller, request: NodeRequest) -> Next<Waiting> {
-        let cx = &mut self.cx;
-        let (asked, request) = match request {
-            NodeRequest::QuorumMessages(request) => {
-                let connection = caller.id.connection;
-                return Next::answer(self.cluster.receive(cx, connection, request));
-            }
-            NodeRequest::FollowMetadata(request) => {
-                return match self.cluster.tell(cx, caller.id, &request) {
-                    Some(answer) => Next::answer(answer),
-                    None => Next::Wait(Waiting::News),
-                };
-            }
-            NodeRequest::FetchImage(request) => {
-                return Next::answer(self.cluster.give_piece(cx, &request));
-            }
-            NodeRequest::Forward(request) => return self.begin_forwarded(caller, request),
-            NodeRequest::BrokerRegistration(request) => {
-                (nodes::Undecided::Registration, nodes::registration(request))
-            }
-            NodeRequest::BrokerHeartbeat(request) => {
-                let broker = klamm_protocol::ids::BrokerId(request.broker_id);
-                self.cluster.heard_from(caller.id.connection, broker);
-                (nodes::Undecided::Heartbeat, nodes::heartbeat(request))
-            }
-            NodeRequest::AlterPartition(request) => {
-                (nodes::Undecided::AlterPartition, nodes::alter_partition(request))
-            }
-            NodeRequest::JoinQuorum(request) => match nodes::join(cx, request) {
-                Ok(request) => (nodes::Undecided::Join, request),
-                Err(code) => return Next::Answer(nodes::Undecided::Join.refused(code)),
-            },
-            NodeRequest::AllocateProducerIds(request) => {
-                (nodes::Undecided::ProducerIds, nodes::producer_ids(&request))
-            }
-        };
-        if !self.is_controller() {
-            return Next::Answer(asked.refused(ErrorCode::NOT_CONTROLLER));
+    /// The quorum's core has reported its state for a DescribeQuorum request.
+    pub(super) fn on_described(&mut self, id: RequestId, state: QuorumState) {
+        if let Some((caller, Waiting::Quorum(request))) = self.requests.waiting.remove(&id) {
+            let response = describe_quorum::answer(&self.cx, state, caller.version, request);
+            self.answer(&caller, response.into());
         }
-        let waiter = Waiter::Request(caller.id);
-        self.cx.ask_controller(waiter, request, nodes::TIMEOUT_MS);
-        Next::Wait(Waiting::Node(asked))
     }
+
+    // ---- requests of other nodes
 
     /// Handles a forwarded request as if its client had sent it here. The broker that forwarded it has checked the
     /// client's rights.
-    fn begin_forwarded(&mut self, outer: &Caller, request: ForwardRequest) -> Next<Waiting> {
+    pub(super) fn begin_forwarded(&mut self, outer: &Caller, request: ForwardRequest) -> Next<Waiting> {
         let refuse = |error_code| {
             Next::answer(ForwardResponse {
                 error_code,
@@ -198,15 +160,7 @@ impl Node {
             },
             ..ConnectionInfo::clone(&outer.connection)
         };
-        let caller = Caller {
-            id: outer.id,
-            version: inbound.header.api_version,
-            correlation_id: inbound.header.correlation_id,
-            client_id: inbound.header.client_id,
-            connection: Arc::new(connection),
-            held_until_ms: 0,
-            old_use: None,
-        };
+        let caller = Caller::new(outer.id, inbound.header, Arc::new(connection));
         let outer = (outer.version, outer.correlation_id);
         self.requests.for_others.insert(caller.id, outer);
         self.begin(caller, inbound.request);

@@ -3,12 +3,13 @@
 //! [`Node::handle`] is short: it waits for no disk, decompresses nothing, and never looks at all partitions. It passes
 //! each event to the room that handles it. What a room has to tell the rooms above it is [`News`], and [`Node::hear`]
 //! is the only place that passes news on. `requests` has the requests underway: `begin` calls their handlers, and
-//! `results` lets them go on. `startup` has the start.
+//! `results` lets them go on. `startup` has the start. Metadata comes from the node's other core, `quorum`.
 //!
 //! The driver locks the node for each event, carries out the effects afterwards, and returns their results as events.
 
 mod begin;
 mod controller;
+mod cores;
 mod first_users;
 mod registration;
 mod requests;
@@ -20,12 +21,9 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use klamm_consensus::{
-    ConfigResource, ControllerResponse, MetadataFailure, MetadataImage, NewTopic, Published,
-};
-use klamm_protocol::ids::BrokerId;
+use klamm_consensus::{ConfigResource, ControllerResponse, MetadataImage, NewTopic, Published};
 use klamm_protocol::{ErrorCode, Str};
-use klamm_storage::{LaneDone, LaneError, Log, LogKey};
+use klamm_storage::{Log, LogKey};
 
 use crate::api::fetch::session::FetchSessions;
 use crate::config::BrokerConfig;
@@ -33,13 +31,13 @@ use crate::connection::old_clients::OldClients;
 use crate::context::{Context, News};
 use crate::coordinator::Coordinators;
 use crate::deadlines::earliest;
-use crate::event::{Effect, Event};
+use crate::event::{Effect, Event, FromQuorum, ToQuorum};
 use crate::gate;
 use crate::ids::Waiter;
 use crate::job::pattern::{MatchTopics, TopicSearch};
 use crate::job::{Job, JobDone, MatchDone};
 use crate::loggers::Loggers;
-use crate::metadata::cluster::{self, Cluster};
+use crate::metadata::cluster::{self, ControllerChannel};
 use crate::metadata::internal_topics::AutoCreation;
 use crate::metadata::refusal;
 use crate::peers::{About, PeerReply};
@@ -47,6 +45,7 @@ use crate::replica::Replicas;
 use crate::share::Shares;
 use crate::telemetry::Telemetry;
 use crate::{ConnectionId, ConnectionInfo, LaneId, Now, RequestId};
+pub use cores::Cores;
 use registration::Registration;
 use requests::Requests;
 
@@ -56,7 +55,7 @@ const HANDOVER_MS: u64 = 7_000;
 /// The core of one broker.
 pub struct Node {
     cx: Context,
-    cluster: Cluster,
+    controller: ControllerChannel,
     replicas: Replicas,
     coordinators: Coordinators,
     shares: Shares,
@@ -67,11 +66,10 @@ pub struct Node {
     connections: BTreeMap<ConnectionId, Arc<ConnectionInfo>>,
     requests: Requests,
     registration: Registration,
-    raft_tick_ms: u64,
+    /// When to send a registration or a heartbeat if one is due, and to retry forwarded requests.
+    tick_ms: u64,
     /// How far this broker has joined its cluster.
     stage: Stage,
-    /// The active controller, as last seen.
-    controller: Option<BrokerId>,
     /// While the broker stops: when to close the logs even if it still leads partitions.
     stop_by_ms: Option<u64>,
 }
@@ -100,7 +98,6 @@ impl Node {
             }
             Event::Disconnected(id) => {
                 self.connections.remove(&id);
-                self.cluster.disconnected(id);
                 self.old_clients.forget(id);
                 for (caller, response) in self.requests.disconnect(id) {
                     self.answer(&caller, response);
@@ -110,11 +107,6 @@ impl Node {
                 self.telemetry.disconnect(id);
             }
             Event::Request(id, inbound) => self.on_request(id, inbound),
-            Event::Lane(LaneId::METADATA, dones) => {
-                for done in dones {
-                    self.on_metadata_lane(done);
-                }
-            }
             Event::Lane(lane, dones) => {
                 for done in dones {
                     self.replicas.on_lane(&mut self.cx, lane, done);
@@ -123,6 +115,8 @@ impl Node {
             }
             Event::Job(done) => self.on_job(done),
             Event::Reply(reply) => self.on_reply(reply),
+            Event::FromQuorum(reports) => reports.into_iter().for_each(|report| self.on_quorum(report)),
+            Event::ToQuorum(_) => unreachable!("only the quorum's core takes this event"),
             Event::Tick => self.on_tick(),
             Event::Shutdown => self.on_shutdown(),
         }
@@ -130,10 +124,9 @@ impl Node {
         self.cx.drain(effects);
     }
 
-    /// The same node, whose log has these levels already.
-    pub fn with_loggers(mut self, loggers: Loggers) -> Node {
+    /// Notes the levels that the log has at the start.
+    pub fn set_loggers(&mut self, loggers: Loggers) {
         self.cx.loggers = loggers;
-        self
     }
 
     /// Clients from before Kafka 4.0, and what converting their records costs.
@@ -188,24 +181,12 @@ impl Node {
     /// The next time at which an [`Event::Tick`] is needed, in [`Now::elapsed_ms`].
     pub fn next_deadline_ms(&self) -> Option<u64> {
         earliest([
-            Some(self.raft_tick_ms),
-            self.cluster.next_deadline_ms(),
+            Some(self.tick_ms),
+            self.controller.next_deadline_ms(),
             self.replicas.next_deadline_ms(),
             self.coordinators.next_deadline_ms(),
             self.shares.next_deadline_ms(),
         ])
-    }
-
-    fn on_metadata_lane(&mut self, done: LaneDone) {
-        // The metadata log retries by itself, but its directory has to be marked as full.
-        if let Some(LaneError::Short(shortage, _)) = done.error()
-            && let Some(lane) = self.replicas.dirs().lane_of(&self.cx.config.metadata_log_dir)
-        {
-            self.replicas
-                .dirs_mut()
-                .on_shortage(&mut self.cx, lane, *shortage);
-        }
-        self.cluster.on_disk(done);
     }
 
     fn on_job(&mut self, done: JobDone) {
@@ -266,15 +247,14 @@ impl Node {
         let now_ms = self.cx.now.elapsed_ms;
         self.replicas.expire(&mut self.cx);
         self.hear_all();
-        for waiter in self.cluster.expire(now_ms) {
+        for waiter in self.controller.expire(now_ms) {
             self.on_controller(waiter, Err(ErrorCode::REQUEST_TIMED_OUT));
         }
-        if self.raft_tick_ms <= now_ms {
-            self.raft_tick_ms = now_ms + cluster::tick_ms(&self.cx);
-            self.cluster.tick();
+        if self.tick_ms <= now_ms {
+            self.tick_ms = now_ms + cluster::tick_ms(&self.cx);
             self.registration.tick(&mut self.cx, self.replicas.dirs());
             self.find_controller();
-            let nobody_decides = self.cluster.controller().is_none();
+            let nobody_decides = self.controller.active().is_none();
             if self
                 .stop_by_ms
                 .is_some_and(|by_ms| by_ms <= now_ms || nobody_decides)
@@ -307,7 +287,7 @@ impl Node {
     /// Shuts down cleanly: answers waiting Fetches, stops the coordinators, and closes the logs.
     fn close(&mut self) {
         self.stop_by_ms = None;
-        self.cluster.resign();
+        self.cx.pass(Event::ToQuorum(ToQuorum::Resign));
         self.coordinators.stop();
         for fetch in self.replicas.wake_fetches() {
             self.on_settled(fetch, Vec::new());
@@ -322,7 +302,7 @@ impl Node {
     fn go_on_everywhere(&mut self) {
         loop {
             self.hear_all();
-            self.follow_cluster();
+            self.ask_controller();
             self.shares
                 .go_on(&mut self.cx, &mut self.replicas, &mut self.coordinators);
             self.coordinators.go_on(&mut self.cx, &mut self.replicas);
@@ -420,42 +400,37 @@ impl Node {
         self.cx.job(Job::Match(job));
     }
 
-    /// Passes requests to the controller, and applies the metadata and answers that come back.
-    fn follow_cluster(&mut self) {
+    /// Sends the requests that rooms have for the controller.
+    fn ask_controller(&mut self) {
         for asked in self.cx.take_to_controller() {
-            self.cluster.ask(&mut self.cx, asked);
+            if let Some((waiter, refusal)) = self.controller.ask(&mut self.cx, asked) {
+                self.on_controller(waiter, Ok(refusal));
+            }
         }
-        while let Some(output) = self.cluster.drain(&mut self.cx) {
-            self.cx.lane(LaneId::METADATA).extend(output.jobs);
-            if let Some(failure) = output.failure {
-                tracing::error!(%failure, "this broker cannot go on");
-                let why = match failure {
-                    // The same text as in `LogDirs::fail`, as either may notice the failure first.
-                    MetadataFailure::Log(reason) => {
-                        let dir = self.cx.config.metadata_log_dir.display();
-                        format!("the log directory {dir}, which holds the metadata log, failed: {reason}")
-                    }
-                    other => other.to_string(),
-                };
-                self.cx.push(Effect::Failed(why));
-            }
-            // Metadata first, since the answers refer to it.
-            for published in output.published {
-                self.publish(published);
-            }
-            for (token, response) in output.answers {
-                if let Some(waiter) = self.cluster.answered(token) {
-                    self.on_controller(waiter, Ok(response));
-                }
-            }
-            let controller = self.cluster.controller();
-            if std::mem::replace(&mut self.controller, controller) != controller {
+    }
+
+    fn on_quorum(&mut self, report: FromQuorum) {
+        match report {
+            FromQuorum::Controller(active) => {
+                self.controller.set_active(active);
                 // A new controller soon fences brokers that it has not heard from.
                 self.registration.hurry();
             }
-            for (request, response) in self.cluster.take_told(&self.cx) {
-                self.on_answered(request, response.into());
+            FromQuorum::Published(published) => self.publish(published),
+            FromQuorum::Decided(token, response) => self.on_controller_answer(token, response),
+            FromQuorum::Described(id, state) => self.on_described(id, state),
+            FromQuorum::Short(shortage) => {
+                let dirs = self.replicas.dirs_mut();
+                if let Some(lane) = dirs.lane_of(&self.cx.config.metadata_log_dir) {
+                    dirs.on_shortage(&mut self.cx, lane, shortage);
+                }
             }
+        }
+    }
+
+    fn on_controller_answer(&mut self, token: u64, response: ControllerResponse) {
+        if let Some(waiter) = self.controller.answered(token) {
+            self.on_controller(waiter, Ok(response));
         }
     }
 
@@ -466,9 +441,8 @@ impl Node {
         };
         let (cx, from, answer) = (&mut self.cx, reply.from, reply.answer);
         match about {
-            About::Quorum(raft_id) => self.cluster.on_quorum(raft_id, from, answer),
-            About::Metadata => self.cluster.on_metadata(from, answer),
-            About::Controller(token) => self.cluster.on_controller(token, answer),
+            About::Quorum(_) | About::Metadata => unreachable!("only the quorum's core sends these"),
+            About::Controller(token) => self.on_controller_answer(token, cluster::remote_answer(answer)),
             About::Forwarded(id) => self.on_forwarded(id, answer),
             About::Records => self.replicas.on_fetched(cx, from, answer),
             About::Marker(number) => self.coordinators.on_remote_marker(cx, number, answer),

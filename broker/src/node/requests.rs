@@ -4,6 +4,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use klamm_protocol::messages::describe_quorum::DescribeQuorumRequest;
+
 use crate::api::fetch::Fetch;
 use crate::api::forward::Forwarded;
 use crate::api::produce::{self, Produce};
@@ -11,7 +13,7 @@ use crate::api::share::acknowledge::ShareAcknowledge;
 use crate::api::share::fetch::ShareFetch;
 use crate::api::{
     acls, add_voter, alter_configs, client_quotas, create_partitions, create_topics, delegation_tokens,
-    delete_records, delete_topics, describe_log_dirs, elect_leaders, list_offsets, mirror_records, nodes,
+    delete_records, delete_topics, describe_log_dirs, elect_leaders, list_offsets, mirror_records,
     partition_reassignments, remove_voter, scram_credentials, unregister_broker, update_features,
 };
 use crate::connection::Caller;
@@ -62,13 +64,12 @@ pub(super) enum Waiting {
     UpdateFeatures(update_features::Undecided),
     UnregisterBroker(unregister_broker::Undecided),
     Reassign(partition_reassignments::Undecided),
-    Node(nodes::Undecided),
+    /// The quorum's core will report its state.
+    Quorum(DescribeQuorumRequest),
     /// It was forwarded to the controller on another node.
     Forwarded(Box<Forwarded>),
     /// The answer leaves once this broker has applied the metadata that it refers to.
     Metadata(Response),
-    /// Another node waits for new records of the metadata log.
-    News,
     /// A forwarded request: its handler has answered it, or has stored what it waits for under the same id.
     Begun,
     /// A job reads from disks.

@@ -173,7 +173,6 @@ impl Node {
             Waiting::UnregisterBroker(asked) => Next::answer(asked.decided(answer)),
             Waiting::UpdateFeatures(asked) => Next::answer(asked.decided(answer)),
             Waiting::Reassign(asked) => Next::answer(asked.decided(answer)),
-            Waiting::Node(asked) => Next::Answer(asked.decided(answer)),
             other => Next::Wait(other),
         };
         self.go_on(caller, next);

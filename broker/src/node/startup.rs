@@ -22,12 +22,14 @@ use crate::context::Context;
 use crate::coordinator::Coordinators;
 use crate::job::{LogName, Points};
 use crate::log_dirs::{Disk, Found, LogDirs, NO_ROOM, Room};
-use crate::metadata::cluster::Cluster;
+use crate::metadata::cluster::ControllerChannel;
 use crate::metadata::internal_topics::AutoCreation;
 use crate::metadata::rules::Rules;
+use crate::node::cores::Cores;
 use crate::node::registration::Registration;
 use crate::node::requests::Requests;
 use crate::node::{Node, Stage};
+use crate::quorum::{Member, Quorum};
 use crate::random::{Random, uuid};
 use crate::replica::Replicas;
 use crate::share::Shares;
@@ -104,7 +106,12 @@ impl Node {
     ///
     /// # Errors
     /// [`StartError`].
-    pub fn open(fs: &Arc<dyn Fs>, config: BrokerConfig, seed: u64, unix_ms: i64) -> Result<Node, StartError> {
+    pub fn open(
+        fs: &Arc<dyn Fs>,
+        config: BrokerConfig,
+        seed: u64,
+        unix_ms: i64,
+    ) -> Result<Cores, StartError> {
         let mut random = Random::new(seed);
         let mut disks = Vec::new();
         let mut found = BTreeMap::new();
@@ -161,8 +168,8 @@ impl Node {
                 port: voter.port,
             })
             .collect();
-        let cluster = if config.cluster.votes {
-            Cluster::voter(MetadataNode::open(
+        let member = if config.cluster.votes {
+            Member::voter(MetadataNode::open(
                 fs,
                 MetadataOptions {
                     dir: config.metadata_log_dir.clone(),
@@ -185,9 +192,9 @@ impl Node {
             )?)
         } else {
             let voters = voters.into_iter().map(|voter| voter.node_id);
-            Cluster::follower(MetadataFollower::new(voters.collect()))
+            Member::follower(MetadataFollower::new(voters.collect()))
         };
-        let image = cluster.image().clone();
+        let image = member.image().clone();
         check_voters(&config, &image)?;
         for dir in &dirs {
             let ours = &image.cluster_id;
@@ -211,12 +218,21 @@ impl Node {
             unix_ms,
         };
         let coordinators = Coordinators::new(&config, random.next());
+        let config = Arc::new(config);
+        let cx = Context::new(
+            now,
+            Arc::clone(&config),
+            Arc::clone(&image),
+            Random::new(random.next()),
+        );
+        let (controller, index) = (ControllerChannel::new(member.controller()), member.index());
+        let quorum = Quorum::new(cx, member);
         let mut node = Node {
             replicas: Replicas::new(dirs, config.open_files_max),
             shares: Shares::new(),
             fetch_sessions: FetchSessions::new(config.fetch_session_slots),
-            cx: Context::new(now, Arc::new(config), image, random),
-            cluster,
+            cx: Context::new(now, config, image, random),
+            controller,
             coordinators,
             auto_creation: AutoCreation::default(),
             telemetry: Telemetry::default(),
@@ -224,19 +240,18 @@ impl Node {
             connections: BTreeMap::new(),
             requests: Requests::default(),
             registration,
-            raft_tick_ms: 0,
+            tick_ms: 0,
             stage: Stage::Learning,
-            controller: None,
             stop_by_ms: None,
         };
-        node.cx.metadata_index = node.cluster.index();
+        node.cx.metadata_index = index;
         // A node that is the only voter has all metadata. Any other broker has to receive it before it opens its logs.
         if alone || !node.cx.config.cluster.is_broker {
             node.stage = Stage::Following;
             node.follow_from_start();
         }
         node.catch_up();
-        Ok(node)
+        Ok(Cores { node, quorum })
     }
 
     /// Applies the metadata that the node starts with.

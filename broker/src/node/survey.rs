@@ -440,8 +440,8 @@ impl Node {
     fn survey_facts(&self, survey: &mut Survey) {
         survey.is_registered = self.is_registered();
         survey.is_only_controller = !self.cx.config.cluster.is_broker;
-        survey.is_controller = self.cluster.controller() == Some(self.cx.broker());
-        survey.has_controller = self.cluster.controller().is_some();
+        survey.is_controller = self.controller.active() == Some(self.cx.broker());
+        survey.has_controller = self.controller.active().is_some();
         survey.image = Some(Arc::clone(&self.cx.image));
         survey.brokers = self.cx.image.brokers().count();
         survey.active_brokers = self

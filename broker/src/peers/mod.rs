@@ -44,6 +44,13 @@ pub enum Channel {
     Replica,
 }
 
+impl Channel {
+    /// Whether the quorum's core sends on this channel, and gets its replies. The broker's core has all others.
+    pub fn is_of_quorum(self) -> bool {
+        matches!(self, Channel::Quorum | Channel::Metadata)
+    }
+}
+
 /// What a request to another broker was for. It decides which room gets the reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum About {

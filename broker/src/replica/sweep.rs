@@ -180,6 +180,8 @@ impl Replicas {
                 partition.retain(cx.now.unix_ms, cx.lane(partition.lane));
                 if partition.log.log_start_offset() > before {
                     self.recent.note(key);
+                    // The leader lets a follower join the ISR only once it has deleted what the leader has deleted.
+                    self.fetching.started_later(key);
                 }
             }
             if !compacts {

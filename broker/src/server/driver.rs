@@ -1,5 +1,5 @@
-//! The only caller of the core. A connection, lane, job or timer that has an event locks the node briefly, and carries
-//! out the effects afterwards.
+//! The only caller of the two cores. A connection, lane, job or timer that has an event locks its core briefly, and
+//! carries out the effects afterwards. No thread holds both locks: events between the cores go through queues.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -9,7 +9,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use klamm_consensus::MetadataImage;
 use klamm_storage::lane::Lane;
 use klamm_storage::sys::Fs;
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, mpsc, watch};
 
 use super::answers::Unsent;
 use super::certificates::Certificates;
@@ -27,8 +27,11 @@ use super::spans::Spans;
 use crate::config::{BrokerConfig, NetworkConfig};
 use crate::job::JobKind;
 use crate::loggers::Loggers;
+use crate::peers::{Channel, PeerReply};
 use crate::router::{Outbound, served};
-use crate::{CloseReason, ConnectionId, ConnectionInfo, Effect, Event, Job, LaneId, Node, Now, Stage};
+use crate::{
+    CloseReason, ConnectionId, ConnectionInfo, Cores, Effect, Event, Job, LaneId, Node, Now, Quorum, Stage,
+};
 
 /// The maximum number of concurrent jobs for one log directory. A directory that stalls must not use up the
 /// threads that others need.
@@ -60,6 +63,7 @@ fn kind_of(event: &Event) -> &'static str {
         Event::Lane(..) => "a lane's report",
         Event::Job(_) => "a job's result",
         Event::Reply(_) => "another node's answer",
+        Event::ToQuorum(_) | Event::FromQuorum(_) => "a change of the metadata",
         Event::Tick => "a deadline",
         Event::Shutdown => "the shutdown",
     }
@@ -73,14 +77,28 @@ pub(super) fn job_threads(log_dirs: usize) -> usize {
 /// Makes the process log at other levels.
 pub type ApplyLoggers = Box<dyn Fn(&Loggers) + Send + Sync>;
 
-/// The core and everything around it that connections share.
+/// The receiving ends of the queues between the cores, for [`Driver::pass_to_node`] and [`Driver::run_quorum`].
+pub(super) struct Passed {
+    pub(super) to_node: mpsc::UnboundedReceiver<Event>,
+    pub(super) to_quorum: mpsc::UnboundedReceiver<Event>,
+}
+
+/// The cores and everything around them that connections share.
 pub(super) struct Driver {
     node: Mutex<Node>,
+    quorum: Mutex<Quorum>,
+    /// Events between the cores. The queues need no bound of their own: a connection has one request in them at a time,
+    /// and only requests change the metadata.
+    to_node: mpsc::UnboundedSender<Event>,
+    to_quorum: mpsc::UnboundedSender<Event>,
+    quorum_runtime: tokio::runtime::Handle,
     pub(super) memory: Arc<Memory>,
     /// The same for a controller's listeners. Clients that wait for a stalled disk must not hold up Raft's messages.
     pub(super) memory_of_nodes: Arc<Memory>,
     pub(super) unsent: Unsent,
     pub(super) slow_turns: SlowTurns,
+    /// The same for a controller's listeners: Raft's messages do not queue behind large requests of clients.
+    pub(super) slow_turns_of_nodes: SlowTurns,
     pub(super) endings: Endings,
     pub(super) meters: Meters,
     pub(super) spans: Arc<Spans>,
@@ -174,6 +192,16 @@ impl Mailbox {
     }
 }
 
+/// Moves the events for the other core into its queue. Called under a core's lock, so that they keep their order.
+fn pass_on(effects: &mut Vec<Effect>, queue: &mpsc::UnboundedSender<Event>) {
+    for effect in effects.extract_if(.., |effect| matches!(effect, Effect::Pass(_))) {
+        if let Effect::Pass(event) = effect {
+            // An error means that the server has stopped.
+            let _ = queue.send(*event);
+        }
+    }
+}
+
 pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().expect("nothing panics while it is held")
 }
@@ -184,19 +212,27 @@ impl Driver {
     /// # Errors
     /// When the operating system gives no thread.
     pub(super) fn start(
-        node: Node,
+        Cores { node, quorum }: Cores,
+        quorum_runtime: tokio::runtime::Handle,
         fs: Arc<dyn Fs>,
         config: Arc<BrokerConfig>,
         certificates: Certificates,
         peers: Peers,
         apply_loggers: ApplyLoggers,
-    ) -> std::io::Result<Arc<Driver>> {
+    ) -> std::io::Result<(Arc<Driver>, Passed)> {
         let seen = Seen {
             config: Arc::clone(&config),
             image: Arc::clone(node.image()),
         };
+        let (to_node, for_node) = mpsc::unbounded_channel();
+        let (to_quorum, for_quorum) = mpsc::unbounded_channel();
         let driver = Arc::new(Driver {
             node: Mutex::new(node),
+            quorum: Mutex::new(quorum),
+            to_node,
+            to_quorum,
+            quorum_runtime,
+            slow_turns_of_nodes: SlowTurns::default(),
             certificates,
             logins: Logins::default(),
             jwks: Jwks::default(),
@@ -237,7 +273,10 @@ impl Driver {
                 let weak = Arc::downgrade(&driver);
                 let report = move |dones| {
                     if let Some(driver) = Weak::upgrade(&weak) {
-                        driver.bring(Event::Lane(lane, dones));
+                        match lane {
+                            LaneId::METADATA => driver.bring_to_quorum(Event::Lane(lane, dones)),
+                            _ => drop(driver.bring(Event::Lane(lane, dones))),
+                        }
                         driver.wake_lane_waiters();
                     }
                 };
@@ -250,10 +289,14 @@ impl Driver {
             .collect::<std::io::Result<Vec<_>>>()?;
         assert!(driver.lanes.set(lanes).is_ok(), "a driver starts once");
         driver.bring(Event::Tick);
-        Ok(driver)
+        let passed = Passed {
+            to_node: for_node,
+            to_quorum: for_quorum,
+        };
+        Ok((driver, passed))
     }
 
-    /// Handles an event: calls the core and carries out its effects. Returns the lanes that got work.
+    /// Handles an event: calls the broker's core and carries out its effects. Returns the lanes that got work.
     pub(super) fn bring(self: &Arc<Self>, event: Event) -> Lanes {
         let (deadline, lanes) = self.handle(event);
         if let Some(deadline) = deadline
@@ -285,6 +328,7 @@ impl Driver {
                 tracing::debug!("{kind} held the lock around the core for {took_ms} ms");
             }
             self.note_stages(&effects);
+            pass_on(&mut effects, &self.to_quorum);
             // Submitted under the lock, so that a lane gets its work in the order in which the core decided it.
             effects.retain_mut(|effect| match effect {
                 Effect::Lane(lane, jobs) => {
@@ -317,6 +361,57 @@ impl Driver {
             self.stand_in.notify_one();
         }
         (deadline, lanes)
+    }
+
+    /// Handles an event of the quorum's core. Never waits for the broker's core.
+    pub(super) fn bring_to_quorum(self: &Arc<Self>, event: Event) {
+        let mut effects = Vec::new();
+        {
+            let mut quorum = self.lock_quorum();
+            quorum.handle(self.now(), event, &mut effects);
+            pass_on(&mut effects, &self.to_node);
+            for effect in &mut effects {
+                if let Effect::Lane(lane, jobs) = effect {
+                    self.lane(*lane).submit(std::mem::take(jobs));
+                }
+            }
+        }
+        for effect in effects {
+            self.carry_out(effect);
+        }
+    }
+
+    fn lock_quorum(&self) -> MutexGuard<'_, Quorum> {
+        // After a panic the quorum's state may be wrong: a vote from it could elect two leaders.
+        self.quorum.lock().unwrap_or_else(|_| std::process::abort())
+    }
+
+    /// Gives the quorum's core its ticks, and the events of the broker's core. Runs for ever, on the quorum's thread.
+    pub(super) async fn run_quorum(self: Arc<Self>, mut passed: mpsc::UnboundedReceiver<Event>) {
+        loop {
+            self.bring_to_quorum(Event::Tick);
+            let wait_ms = self
+                .lock_quorum()
+                .next_deadline_ms()
+                .saturating_sub(self.elapsed_ms());
+            let mut tick = std::pin::pin!(tokio::time::sleep(Duration::from_millis(wait_ms)));
+            loop {
+                tokio::select! {
+                    biased;
+                    () = &mut tick => break,
+                    Some(event) = passed.recv() => self.bring_to_quorum(event),
+                }
+            }
+        }
+    }
+
+    /// Gives the broker's core the events of the quorum's core. Runs for ever.
+    pub(super) async fn pass_to_node(self: Arc<Self>, mut passed: mpsc::UnboundedReceiver<Event>) {
+        while let Some(event) = passed.recv().await {
+            self.bring(event);
+            // New metadata can take long: connections get their turns in between.
+            tokio::task::yield_now().await;
+        }
     }
 
     /// Notes the times of stages. This comes before a lane is woken, which may write before this thread runs again.
@@ -392,13 +487,35 @@ impl Driver {
             Effect::Stopped => self.note_end(Ok(())),
             Effect::Failed(why) => self.note_end(Err(why)),
             // Already carried out under the lock.
-            Effect::Lane(..) | Effect::Reached(..) => {}
+            Effect::Lane(..) | Effect::Reached(..) | Effect::Pass(_) => {}
         }
     }
 
     /// The runtime for tasks.
     pub(super) fn runtime(&self) -> &tokio::runtime::Handle {
         &self.runtime
+    }
+
+    /// The runtime that serves a channel to another node.
+    pub(super) fn runtime_of(&self, channel: Channel) -> &tokio::runtime::Handle {
+        match channel.is_of_quorum() {
+            true => &self.quorum_runtime,
+            false => &self.runtime,
+        }
+    }
+
+    /// Gives a reply to the core that has sent the request.
+    pub(super) fn bring_reply(self: &Arc<Self>, reply: PeerReply) {
+        self.bring_to(reply.channel.is_of_quorum(), Event::Reply(reply));
+    }
+
+    /// Gives an event to one of the cores. Returns the lanes of log directories that got work.
+    pub(super) fn bring_to(self: &Arc<Self>, is_for_quorum: bool, event: Event) -> Lanes {
+        if !is_for_quorum {
+            return self.bring(event);
+        }
+        self.bring_to_quorum(event);
+        Lanes::default()
     }
 
     /// How long a connection must still wait before it reads another request.
@@ -439,19 +556,23 @@ impl Driver {
     }
 
     /// Adds a connection.
-    pub(super) fn connect(self: &Arc<Self>, info: ConnectionInfo) -> (ConnectionId, Arc<Mailbox>) {
+    pub(super) fn connect(
+        self: &Arc<Self>,
+        info: ConnectionInfo,
+        is_for_nodes: bool,
+    ) -> (ConnectionId, Arc<Mailbox>) {
         let id = ConnectionId(self.next_connection.fetch_add(1, Ordering::Relaxed));
         let mailbox = Arc::new(Mailbox::default());
         lock(&self.mailboxes).insert(id, Arc::clone(&mailbox));
-        self.bring(Event::Connected(id, info));
+        self.bring_to(is_for_nodes, Event::Connected(id, info));
         (id, mailbox)
     }
 
     /// Removes a connection that has ended.
-    pub(super) fn disconnect(self: &Arc<Self>, id: ConnectionId) {
+    pub(super) fn disconnect(self: &Arc<Self>, id: ConnectionId, is_for_nodes: bool) {
         lock(&self.mailboxes).remove(&id);
         self.unsent.release(id);
-        self.bring(Event::Disconnected(id));
+        self.bring_to(is_for_nodes, Event::Disconnected(id));
     }
 
     fn mailbox(&self, id: ConnectionId) -> Option<Arc<Mailbox>> {

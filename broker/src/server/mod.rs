@@ -1,9 +1,9 @@
 //! The shell around the core: sockets, connections, memory, lanes, blocking jobs and the clock.
 //!
 //! [`Bound`] binds the listeners first, so that the broker notices a port in use before it touches any data.
-//! [`Server::start`] puts a [`Node`] behind them. Each connection is one task (`session`); requests are decoded
+//! [`Server::start`] puts the two [`Cores`] behind them. Each connection is one task (`session`); requests are decoded
 //! and answers encoded there, and the core is called directly, under one short lock (`driver`). No task touches a
-//! disk.
+//! disk. The quorum's core has a lock and a thread of its own (`quorum_thread`).
 
 #![allow(
     clippy::disallowed_types,
@@ -26,6 +26,7 @@ mod memory;
 mod meters;
 mod observer;
 mod peers;
+mod quorum_thread;
 mod relay;
 mod rights;
 mod schemas;
@@ -55,12 +56,13 @@ use driver::{Driver, job_threads};
 use jwks::Jwks;
 pub use meters::{Answered, BOUNDS_US, Errors};
 pub use observer::{Disk, Figures, Observer};
+use quorum_thread::QuorumThread;
 pub use rights::Rights;
 pub use schemas::{SchemaRegistry, Verdicts};
 use slow_turns::SlowTurns;
 pub use spans::{PARTS, Parent, Span, Spans, Subject};
 
-use crate::Node;
+use crate::Cores;
 use crate::config::BrokerConfig;
 pub use crate::job::schemas::{SchemaName, SchemaUse};
 
@@ -90,6 +92,7 @@ pub struct Server {
     gate: Arc<Gate>,
     addresses: Vec<(String, SocketAddr)>,
     tasks: JoinSet<()>,
+    _quorum_thread: QuorumThread,
 }
 
 impl Server {
@@ -100,33 +103,45 @@ impl Server {
     /// The operating system gives no threads, or a listener cannot be used.
     pub fn start(
         bound: Bound,
-        node: Node,
+        cores: Cores,
         fs: Arc<dyn Fs>,
         config: Arc<BrokerConfig>,
         apply_loggers: ApplyLoggers,
     ) -> std::io::Result<Server> {
         let addresses = bound.addresses();
         let (listeners, certificates, peers) = bound.into_parts();
-        let driver = Driver::start(node, fs, config, certificates, peers, apply_loggers)?;
+        let thread = QuorumThread::start()?;
+        let (driver, passed) = Driver::start(
+            cores,
+            thread.handle().clone(),
+            fs,
+            config,
+            certificates,
+            peers,
+            apply_loggers,
+        )?;
         let gate = Arc::new(Gate::default());
         let mut tasks = JoinSet::new();
         tasks.spawn(Arc::clone(&driver).keep_time());
+        tasks.spawn(Arc::clone(&driver).pass_to_node(passed.to_node));
+        tasks.spawn_on(Arc::clone(&driver).run_quorum(passed.to_quorum), thread.handle());
         tasks.spawn(Arc::clone(&driver).write_as_stand_in());
         tasks.spawn(Certificates::watch(Arc::clone(&driver)));
         tasks.spawn(Jwks::keep(Arc::clone(&driver)));
         for (name, listener) in listeners {
-            tasks.spawn(accept::accept(
-                listener,
-                name,
-                Arc::clone(&driver),
-                Arc::clone(&gate),
-            ));
+            let (listener, runtime) = match driver.config().cluster.is_for_nodes(&name) {
+                true => (thread.adopt(listener)?, thread.handle()),
+                false => (listener, driver.runtime()),
+            };
+            let accept = accept::accept(listener, name, Arc::clone(&driver), Arc::clone(&gate));
+            tasks.spawn_on(accept, runtime);
         }
         Ok(Server {
             driver,
             gate,
             addresses,
             tasks,
+            _quorum_thread: thread,
         })
     }
 

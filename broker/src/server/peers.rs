@@ -12,7 +12,6 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use super::driver::{Driver, lock};
-use crate::Event;
 use crate::config::NodeWays;
 use crate::peers::{Channel, PeerCall, PeerResponse};
 
@@ -117,20 +116,23 @@ impl Peers {
         }
     }
 
-    /// Sends a request. The reply arrives as an [`Event::Reply`].
+    /// Sends a request. The reply arrives as an [`Event::Reply`](crate::Event::Reply).
     pub(super) fn send(&self, driver: &Arc<Driver>, call: PeerCall) {
         let mut lines = self.lines.lock().unwrap_or_else(PoisonError::into_inner);
         let line = lines.entry((call.to.id, call.channel)).or_insert_with(|| {
             let (line, calls) = mpsc::channel(WAITING_MAX);
-            driver.runtime().spawn(serve(Arc::downgrade(driver), calls));
+            driver
+                .runtime_of(call.channel)
+                .spawn(serve(Arc::downgrade(driver), calls));
             line
         });
+        let runtime = driver.runtime_of(call.channel);
         if let Err(refused) = line.try_send(call) {
             let driver = Arc::clone(driver);
             // From a task, not from here: the core may send again at once.
-            driver.clone().runtime().spawn(async move {
+            runtime.spawn(async move {
                 let reply = refused.into_inner().reply(Err(ConnectionError::Closed));
-                driver.bring(Event::Reply(reply));
+                driver.bring_reply(reply);
             });
         }
     }
@@ -145,7 +147,7 @@ async fn serve(driver: Weak<Driver>, mut calls: mpsc::Receiver<PeerCall>) {
             connection = None;
         }
         let Some(driver) = driver.upgrade() else { return };
-        driver.bring(Event::Reply(call.reply(answer)));
+        driver.bring_reply(call.reply(answer));
     }
 }
 

@@ -144,8 +144,8 @@ pub(super) async fn serve(
     let software = info.software.as_ref().map(|(name, version)| told(name, version));
     let listener = Arc::clone(&info.listener);
     let principal = Arc::clone(info.identity.principal());
-    let (id, mailbox) = driver.connect(info.clone());
     let is_for_nodes = driver.config().cluster.is_for_nodes(&listener);
+    let (id, mailbox) = driver.connect(info.clone(), is_for_nodes);
     let mut session = Session::new(Arc::clone(&driver), id, stream, mailbox, is_for_nodes);
     (session.peer, session.principal) = (peer, principal);
     session.beyond = beyond;
@@ -160,6 +160,7 @@ pub(super) async fn serve(
     let _goodbye = Goodbye {
         driver: Arc::clone(&driver),
         id,
+        is_for_nodes,
     };
     let ending = session.run().await;
     session.stream.close();
@@ -173,11 +174,12 @@ pub(super) async fn serve(
 struct Goodbye {
     driver: Arc<Driver>,
     id: ConnectionId,
+    is_for_nodes: bool,
 }
 
 impl Drop for Goodbye {
     fn drop(&mut self) {
-        self.driver.disconnect(self.id);
+        self.driver.disconnect(self.id, self.is_for_nodes);
     }
 }
 
@@ -237,8 +239,12 @@ impl Session {
         let mut sleep = std::pin::pin!(tokio::time::sleep_until(first_deadline));
         loop {
             let driver = Arc::clone(&self.driver);
+            let slow_turns = match self.is_for_nodes {
+                true => &driver.slow_turns_of_nodes,
+                false => &driver.slow_turns,
+            };
             let turned = match self.is_slow() {
-                true => driver.slow_turns.run(|| self.turns(1)).await,
+                true => slow_turns.run(|| self.turns(1)).await,
                 false => self.turns(TURNS),
             };
             let waited = match turned {
@@ -497,7 +503,7 @@ impl Session {
             opener.and_then(|opener| relay::introduced(&driver.config(), &driver.image(), &opener, frame));
         let Some(client) = client else { return false };
         self.principal = Arc::clone(client.identity.principal());
-        driver.bring(Event::Connected(self.id, client));
+        driver.bring_to(self.is_for_nodes, Event::Connected(self.id, client));
         true
     }
 
@@ -517,7 +523,9 @@ impl Session {
         let is_produce = inbound.is_produce();
         // A job that reads a report keeps its bytes.
         let is_report = matches!(inbound.request, Request::PushTelemetry(_));
-        let lanes = self.driver.bring(Event::Request(request, inbound));
+        let lanes = self
+            .driver
+            .bring_to(self.is_for_nodes, Event::Request(request, inbound));
         if is_produce && lanes.any() {
             self.lanes = lanes;
         }

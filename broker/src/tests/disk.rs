@@ -102,7 +102,7 @@ fn a_full_disk_refuses_records_and_serves_everything_else_until_there_is_room() 
     assert_eq!(commit(&mut harness), NONE);
     harness.create_topic("new", 1, &[]);
     harness.pass_ms(120_000);
-    let dirs = harness.node.replicas().dirs();
+    let dirs = harness.cores.node.replicas().dirs();
     assert!(harness.failed.is_none() && dirs.iter().all(|disk| !disk.failed));
     assert_eq!(append(&mut harness, 0, "still"), STORAGE);
     harness.disk.set_capacity(u64::MAX);
@@ -284,7 +284,7 @@ fn a_lack_of_descriptors_never_counts_as_a_disk_failure() {
         harness.pass_ms(400_000);
     }
     assert_eq!(harness.failed, None);
-    let dirs = harness.node.replicas().dirs();
+    let dirs = harness.cores.node.replicas().dirs();
     assert!(dirs.iter().all(|disk| !disk.failed));
     assert!(dirs.iter().all(|disk| disk.room.is_ample()), "nor for a full one");
     assert!(harness.disk.used() >= used, "the reserve would not help");

@@ -474,7 +474,7 @@ fn nothing_of_a_topic_that_may_not_be_seen_is_in_any_answer() {
     };
     harness.ask(5, &commit("t"));
     harness.ask(5, &commit("hidden-away"));
-    let id = harness.node.topic_id("hidden-away").0;
+    let id = harness.cores.node.topic_id("hidden-away").0;
     let all = metadata::MetadataRequest {
         topics: None,
         ..Default::default()

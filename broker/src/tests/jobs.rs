@@ -70,7 +70,7 @@ fn steps<M: Message>(harness: &mut Harness, version: i16, request: &M) -> Vec<Jo
     let (id, inbound) = harness.inbound(CLIENT, "reader", version, request);
     let mut effects = Vec::new();
     harness
-        .node
+        .cores
         .handle(harness.now, Event::Request(id, inbound), &mut effects);
     let [Effect::Job(_)] = &effects[..] else {
         panic!("one job reads all");
@@ -97,7 +97,7 @@ fn a_request_to_several_log_directories_runs_one_step_in_each() {
     let mut harness = harness.restart();
     let lanes = [0, 1, 2].map(|partition| {
         let name = format!("t-{partition}");
-        let mut lanes = harness.node.lanes().into_iter().skip(1);
+        let mut lanes = harness.cores.node.lanes().into_iter().skip(1);
         let has_it = |path: &Path| harness.names(&path.display().to_string()).contains(&name);
         let lane = lanes.find(|(_, path)| has_it(path));
         lane.expect("it is in one of them").0
@@ -145,7 +145,7 @@ fn a_fetch_from_the_disk_ends_in_its_time_while_records_come_in() {
     let mut event = Event::Request(id, inbound);
     for reads in 0..10 {
         let mut effects = Vec::new();
-        harness.node.handle(harness.now, event, &mut effects);
+        harness.cores.handle(harness.now, event, &mut effects);
         event = match effects.pop() {
             Some(Effect::Job(job)) => {
                 append(&mut harness, &["more"]);

@@ -568,7 +568,7 @@ fn a_failed_disk_takes_only_its_own_partitions_offline() {
     harness.create_topic("t", 2, &[]);
     harness.stall_lanes();
     let request = harness.send(9, &produce(-1, &[(0, batch(&["a"])), (1, batch(&["a"]))]));
-    let lane = harness.node.replicas().iter().nth(1).unwrap().1.lane();
+    let lane = harness.cores.node.replicas().iter().nth(1).unwrap().1.lane();
     let error = std::io::Error::other("a test says so");
     harness.event(Event::Job(JobDone::Done(lane, Err(error))));
     harness.resume_lanes();
@@ -725,9 +725,9 @@ fn records_are_synced_when_flush_ms_is_over() {
     let mut harness = Harness::new(&[]);
     harness.create_topic("t", 1, &[("flush.ms", "500")]);
     append(&mut harness, &["a"]);
-    let key = *harness.node.replicas().iter().next().unwrap().0;
+    let key = *harness.cores.node.replicas().iter().next().unwrap().0;
     let point = |harness: &Harness| {
-        let partition = harness.node.replicas().leader(&key).unwrap();
+        let partition = harness.cores.node.replicas().leader(&key).unwrap();
         partition.log.recovery_point()
     };
     harness.pass_ms(499);
@@ -758,8 +758,8 @@ fn records_of_coordinators_are_synced_in_time_too() {
     };
     harness.send(5, &join);
     harness.pass_ms(3_500);
-    let key = *harness.node.replicas().iter().next().unwrap().0;
-    let log = &harness.node.replicas().leader(&key).unwrap().log;
+    let key = *harness.cores.node.replicas().iter().next().unwrap().0;
+    let log = &harness.cores.node.replicas().leader(&key).unwrap().log;
     assert!(log.log_end_offset() > 0, "the group is written down");
     assert_eq!(log.recovery_point(), log.log_end_offset());
 }
@@ -857,7 +857,7 @@ fn many_logs() -> Harness {
 }
 
 fn idle(harness: &Harness) -> usize {
-    let slots = harness.node.replicas().iter();
+    let slots = harness.cores.node.replicas().iter();
     slots.filter(|(_, slot)| matches!(slot, Slot::Idle(_))).count()
 }
 
@@ -929,10 +929,11 @@ fn one_event_expires_few_producers_and_a_sweep_expires_all() {
         let records = Records::from(builder.finish().to_bytes());
         node.ask(9, &produce(1, &[(0, records.clone()), (1, records)]));
     }
-    let topic_id = node.node.topic_id("t");
+    let topic_id = node.cores.node.topic_id("t");
     let known = |node: &Harness| -> usize {
         let log = |partition| {
-            node.node
+            node.cores
+                .node
                 .replica(&klamm_storage::LogKey { topic_id, partition })
                 .unwrap()
                 .0

@@ -35,7 +35,7 @@ fn at(offset: i64, producer: Option<i64>, values: &[&str]) -> Records {
 /// Copies records that were fetched from `from` on. Returns the error and the end of the log.
 fn copy(harness: &mut Harness, (from, start): (i64, i64), records: Option<Records>) -> (ErrorCode, i64) {
     let request = MirrorRecordsRequest {
-        topic_id: harness.node.topic_id("t").0,
+        topic_id: harness.cores.node.topic_id("t").0,
         partition: 0,
         fetch_offset: from,
         log_start_offset: start,

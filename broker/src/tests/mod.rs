@@ -38,6 +38,7 @@ use klamm_storage::sys::{self, Fs};
 use crate::config::{Assignment, Origin, load};
 use crate::job::JobKind;
 use crate::loggers::Loggers;
+use crate::node::Cores;
 use crate::node::startup::StartError;
 use crate::router::{self, Response};
 use crate::{
@@ -51,7 +52,7 @@ pub(crate) struct Harness {
     pub disk: MemoryFs,
     fs: Arc<dyn Fs>,
     settings: Vec<(String, String)>,
-    pub node: Node,
+    pub cores: Cores,
     now: Now,
     sequence: u64,
     answers: BTreeMap<u64, Response>,
@@ -121,12 +122,12 @@ impl Harness {
             elapsed_ms: 1,
             unix_ms: 1_700_000_000_000,
         };
-        let node = Node::open(&fs, config, 7 + disk.calls(), now.unix_ms)?;
+        let cores = Node::open(&fs, config, 7 + disk.calls(), now.unix_ms)?;
         let mut harness = Harness {
             disk,
             fs,
             settings,
-            node,
+            cores,
             now,
             sequence: 0,
             answers: BTreeMap::new(),
@@ -150,7 +151,7 @@ impl Harness {
     /// Opens all logs.
     pub fn begin(&mut self) {
         self.open_logs();
-        assert!(self.node.is_ready(), "a node alone is up at once");
+        assert!(self.cores.node.is_ready(), "a node alone is up at once");
     }
 
     /// The same, without checking the result.
@@ -171,9 +172,12 @@ impl Harness {
     /// The same, but no log is open before [`begin`](Self::begin).
     pub fn restart_slowly(self) -> Harness {
         let Harness {
-            disk, settings, node, ..
+            disk,
+            settings,
+            cores,
+            ..
         } = self;
-        drop(node);
+        drop(cores);
         Harness::open(disk.kill(), settings, Some(Vec::new()))
     }
 
@@ -195,7 +199,7 @@ impl Harness {
     /// Passes in an event, and carries out all effects that follow.
     pub fn event(&mut self, event: Event) {
         let mut effects = Vec::new();
-        self.node.handle(self.now, event, &mut effects);
+        self.cores.handle(self.now, event, &mut effects);
         let mut effects: std::collections::VecDeque<Effect> = effects.into();
         while let Some(effect) = effects.pop_front() {
             let back = match effect {
@@ -227,6 +231,7 @@ impl Harness {
                     self.loggers = Some(loggers);
                     continue;
                 }
+                Effect::Pass(_) => unreachable!("`Cores` passes events on"),
                 // There is no other broker, so no reply comes.
                 Effect::Send(_) => continue,
                 Effect::Lane(lane, jobs) => match self.stalled.get_mut(&lane) {
@@ -252,7 +257,7 @@ impl Harness {
                 }
             };
             let mut more = Vec::new();
-            self.node.handle(self.now, back, &mut more);
+            self.cores.handle(self.now, back, &mut more);
             effects.extend(more);
         }
     }
@@ -264,16 +269,15 @@ impl Harness {
     /// Advances the time, with a tick at each deadline of the node.
     pub fn pass_ms(&mut self, ms: u64) {
         let end = self.now.elapsed_ms + ms;
-        while let Some(deadline) = self.node.next_deadline_ms().filter(|deadline| *deadline <= end) {
+        while let deadline = self.cores.next_deadline_ms()
+            && deadline <= end
+        {
             let step = deadline.saturating_sub(self.now.elapsed_ms);
             self.now.elapsed_ms += step;
             self.now.unix_ms += step as i64;
             self.tick();
-            let next = self.node.next_deadline_ms();
-            assert!(
-                next.is_none_or(|next| next > self.now.elapsed_ms),
-                "a tick does all that is due"
-            );
+            let next = self.cores.next_deadline_ms();
+            assert!(next > self.now.elapsed_ms, "a tick does all that is due");
         }
         self.now.unix_ms += (end - self.now.elapsed_ms) as i64;
         self.now.elapsed_ms = end;
@@ -282,6 +286,7 @@ impl Harness {
     /// Stops the lanes of all log directories.
     pub fn stall_lanes(&mut self) {
         for (lane, _) in self
+            .cores
             .node
             .lanes()
             .into_iter()

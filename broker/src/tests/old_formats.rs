@@ -65,12 +65,13 @@ fn a_consumer_is_not_stuck_before_records_that_it_is_not_shown() {
     harness.create_topic("t", 1, &[]);
     append(&mut harness, &["a"]);
     let key = LogKey {
-        topic_id: harness.node.topic_id("t"),
+        topic_id: harness.cores.node.topic_id("t"),
         partition: 0,
     };
     let now_ms = harness.now.unix_ms;
     let mut jobs = Vec::new();
     let partition = harness
+        .cores
         .node
         .replicas_mut()
         .leader_mut(&key)
@@ -139,7 +140,7 @@ fn records_to_convert_are_copied_from_the_disk_and_not_mapped() {
     harness.create_topic("t", 1, &[]);
     append(&mut harness, &["a"]);
     let harness = harness.restart();
-    let (_, slot) = harness.node.replicas().iter().next().expect("a partition");
+    let (_, slot) = harness.cores.node.replicas().iter().next().expect("a partition");
     let Slot::Online(partition) = slot else {
         panic!("it is open")
     };
@@ -172,7 +173,7 @@ fn waiting_conversions_take_no_memory_and_read_one_log_directory_at_a_time() {
         let (id, inbound) = harness.inbound(CLIENT, "old", 3, &request);
         let mut effects = Vec::new();
         let event = Event::Request(id, inbound);
-        harness.node.handle(harness.now, event, &mut effects);
+        harness.cores.handle(harness.now, event, &mut effects);
         let [Effect::Job(job)] = &effects[..] else {
             panic!("one job, and nothing else")
         };
@@ -202,7 +203,7 @@ fn a_bomb_is_refused_by_a_job_and_meanwhile_others_are_served() {
     let (id, inbound) = harness.inbound(CLIENT, "old", 2, &request);
     let mut effects = Vec::new();
     harness
-        .node
+        .cores
         .handle(harness.now, Event::Request(id, inbound), &mut effects);
     let [Effect::Job(_)] = &effects[..] else {
         panic!("one job, and nothing else");
@@ -236,7 +237,7 @@ fn a_million_messages_are_one_batch_and_are_given_back_as_they_came() {
         many.len()
     );
     assert_eq!(send(&mut harness, many), (ErrorCode::NONE, 0));
-    let conversion = harness.node.old_clients().converted_on_produce;
+    let conversion = harness.cores.node.old_clients().converted_on_produce;
     assert_eq!(conversion.records, COUNT as u64);
     // At least one batch is returned, even if it is larger than requested.
     let asked = harness.send(3, &fetch(0, 0, 1));

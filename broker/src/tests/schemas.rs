@@ -29,7 +29,7 @@ fn send(
     let (id, inbound) = harness.inbound(CLIENT, "test", 9, &produce(-1, &[(0, records)]));
     let mut effects = Vec::new();
     let event = Event::Request(id, inbound);
-    harness.node.handle(harness.now, event, &mut effects);
+    harness.cores.handle(harness.now, event, &mut effects);
     let Some(Effect::Job(job)) = effects.pop() else {
         panic!("the records are read by a job, not under the lock")
     };

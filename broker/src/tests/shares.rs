@@ -139,7 +139,7 @@ fn fetch_request(harness: &Harness, member: &'static str, epoch: i32, said: &[Sa
         max_records: 500,
         batch_size: 500,
         topics: vec![FetchTopic {
-            topic_id: harness.node.topic_id("t").0,
+            topic_id: harness.cores.node.topic_id("t").0,
             partitions: vec![FetchPartition {
                 acknowledgement_batches: batches.collect(),
                 ..Default::default()
@@ -186,7 +186,7 @@ fn acknowledge(harness: &mut Harness, member: &'static str, epoch: i32, said: Sa
         member_id: Some(member.into()),
         share_session_epoch: epoch,
         topics: vec![AcknowledgeTopic {
-            topic_id: harness.node.topic_id("t").0,
+            topic_id: harness.cores.node.topic_id("t").0,
             partitions: vec![AcknowledgePartition {
                 partition_index: 0,
                 acknowledgement_batches: vec![share_acknowledge::AcknowledgementBatch {
@@ -332,10 +332,11 @@ fn the_state_topic_does_not_grow_for_ever() {
         );
     }
     harness.pass_ms(5_000);
-    let topic_id = harness.node.topic_id("__share_group_state");
+    let topic_id = harness.cores.node.topic_id("__share_group_state");
     let starts = (0..2).map(|partition| {
         let key = klamm_storage::LogKey { topic_id, partition };
         harness
+            .cores
             .node
             .replicas()
             .leader(&key)

@@ -18,7 +18,7 @@ use klamm_storage::sys::Fs;
 /// A complete survey, including what has to be read from the disk.
 fn look(harness: &Harness, known: Times) -> (Survey, usize) {
     let mut survey = Survey::new(known);
-    while harness.node.survey(&mut survey) {}
+    while harness.cores.node.survey(&mut survey) {}
     survey.add_placement(&mut Placement::default());
     let unread = survey.take_unread();
     let reads = unread.len();
@@ -171,7 +171,7 @@ fn the_steps_of_a_survey_do_not_grow_with_the_partitions() {
     let mut kept = Placement::default();
     let mut look = |harness: &Harness| {
         let mut survey = Survey::new(Times::new());
-        let steps = std::iter::from_fn(|| harness.node.survey(&mut survey).then_some(())).count();
+        let steps = std::iter::from_fn(|| harness.cores.node.survey(&mut survey).then_some(())).count();
         survey.add_placement(&mut kept);
         (survey, steps)
     };

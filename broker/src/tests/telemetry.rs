@@ -93,7 +93,7 @@ impl Client {
 /// Clients with values, and how many are left out.
 fn shown(harness: &Harness) -> (usize, usize) {
     let mut survey = crate::node::survey::Survey::default();
-    while harness.node.survey(&mut survey) {}
+    while harness.cores.node.survey(&mut survey) {}
     let is_whole = |report: &Arc<Report>| report.samples.len() == 2;
     assert!(survey.reports.iter().all(is_whole));
     (survey.reports.len(), survey.reports_left_out)

@@ -604,9 +604,15 @@ fn a_decision_is_carried_out_by_the_next_process_if_the_first_one_ends() {
     let mut harness = broker();
     let producer = init(&mut harness);
     let lane_of = |harness: &Harness, topic: &str, partition| {
-        let topic_id = harness.node.topic_id(topic);
+        let topic_id = harness.cores.node.topic_id(topic);
         let key = LogKey { topic_id, partition };
-        harness.node.replicas().leader(&key).expect("it is open").lane
+        harness
+            .cores
+            .node
+            .replicas()
+            .leader(&key)
+            .expect("it is open")
+            .lane
     };
     // A partition on another disk than the transactional id.
     let decides = lane_of(&harness, TRANSACTION_STATE, partition_of_key("x", 50));

@@ -12,7 +12,7 @@ use crate::router::{SERVED, Served, served};
 fn in_every_version<M: Message>(harness: &mut Harness, request: impl Fn(i16, Uuid) -> M) {
     let row = served(M::SCHEMA.key.unwrap()).expect("the API is served");
     for version in row.min..=row.max {
-        let id = harness.node.topic_id("t");
+        let id = harness.cores.node.topic_id("t");
         let sequence = harness.send(version, &request(version, id.0));
         if harness.answer(sequence).is_none() {
             harness.pass_ms(60_000);

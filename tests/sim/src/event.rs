@@ -57,6 +57,22 @@ impl fmt::Debug for Segment {
     }
 }
 
+/// One of the two cores of a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Core {
+    /// [`klamm_broker::Node`].
+    Broker,
+    /// [`klamm_broker::Quorum`].
+    Quorum,
+}
+
+impl Core {
+    /// The quorum's core if `is_quorum`, else the broker's.
+    pub fn of(is_quorum: bool) -> Core {
+        if is_quorum { Core::Quorum } else { Core::Broker }
+    }
+}
+
 /// An event of the machine, which belongs to one boot of the broker.
 pub enum HostEvent {
     /// The broker starts.
@@ -69,7 +85,11 @@ pub enum HostEvent {
     Job(Box<Job>),
     /// A blocking job returns its result.
     JobDone(JobDone),
-    /// A deadline of the broker has come.
+    /// A core gets the next event that the other core has passed to it.
+    Passed(Core),
+    /// The broker's core has finished a long event.
+    Unstall,
+    /// A deadline of either core has come.
     Tick(u64),
     /// A clean shutdown has taken too long.
     ShutdownOverdue,

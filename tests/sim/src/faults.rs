@@ -104,6 +104,10 @@ fn harm_disk(run: &mut Run, host: HostId) {
 fn pause(run: &mut Run, host: HostId) {
     let mut world = run.shared.borrow();
     let lasts_us = world.random.between(100_000, 7_000_000);
+    if world.random.chance(30) {
+        drop(world);
+        return run.hosts[host].stall(lasts_us);
+    }
     world.note(format_args!("broker {host}: is paused"));
     world.schedule(lasts_us, Event::Resume(host));
     run.hosts[host].paused.get_or_insert_default();

@@ -9,12 +9,14 @@ use bytes::{Buf, BytesMut};
 use klamm_broker::config::BrokerConfig;
 use klamm_broker::connection::Connection;
 use klamm_broker::peers::{PeerCall, PeerReply};
-use klamm_broker::{ConnectionId, ConnectionInfo, Effect, LaneId, Node, Now, RequestId, router};
+use klamm_broker::{
+    ConnectionId, ConnectionInfo, Cores, Effect, LaneId, Node, Now, Quorum, RequestId, router,
+};
 use klamm_storage::sys::Fs;
 use klamm_storage::sys::memory::{Fault, MemoryFs};
 use klamm_storage::{LaneJob, lane};
 
-use crate::event::{Event, HostEvent, Segment};
+use crate::event::{Core, Event, HostEvent, Segment};
 use crate::ids::{HostId, LinkId};
 use crate::peers::{self, Peers};
 use crate::settings::{self, Layout};
@@ -62,6 +64,11 @@ pub struct Host {
 
 struct Running {
     node: Node,
+    quorum: Quorum,
+    /// Events on their way from one core to the other, by the [`Core`] that gets them.
+    passed: [VecDeque<klamm_broker::Event>; 2],
+    /// While the broker's core is busy with a long event: the events that wait for its lock.
+    stalled: Option<Vec<klamm_broker::Event>>,
     fs: Arc<dyn Fs>,
     started_us: u64,
     servers: BTreeMap<LinkId, Server>,
@@ -75,6 +82,17 @@ struct Running {
     stopped: bool,
     /// Whether the broker stopped because of a failed disk.
     gave_up: bool,
+}
+
+impl Running {
+    /// When a core needs its next tick.
+    fn deadline_ms(&self, core: Core) -> u64 {
+        match core {
+            Core::Broker if self.stalled.is_some() => u64::MAX,
+            Core::Broker => self.node.next_deadline_ms().unwrap_or(u64::MAX),
+            Core::Quorum => self.quorum.next_deadline_ms(),
+        }
+    }
 }
 
 /// The broker's end of a connection.
@@ -152,9 +170,24 @@ impl Host {
         self.running.as_ref().map(|running| &running.node)
     }
 
+    /// The quorum's core, while the node runs.
+    pub fn quorum(&self) -> Option<&Quorum> {
+        self.running.as_ref().map(|running| &running.quorum)
+    }
+
+    /// Keeps the broker's core busy for this long. The quorum's core goes on.
+    pub fn stall(&mut self, lasts_us: u64) {
+        if let Some(running) = self.running.as_mut().filter(|running| running.stalled.is_none()) {
+            running.stalled = Some(Vec::new());
+            self.note(format_args!("its core is busy"));
+            self.schedule(lasts_us, HostEvent::Unstall);
+        }
+    }
+
     /// Whether the node serves, and neither has nor awaits a fault of its disk.
     pub fn is_sound(&self) -> bool {
-        let serves = |running: &Running| running.node.is_ready() && !running.stopping;
+        let serves =
+            |running: &Running| running.node.is_ready() && !running.stopping && running.stalled.is_none();
         self.running.as_ref().is_some_and(serves) && !self.is_doomed && !self.full
     }
 
@@ -193,7 +226,12 @@ impl Host {
         match event {
             HostEvent::Boot => self.start(),
             HostEvent::Lane(lane, thread) => self.run_lane(lane, thread),
-            HostEvent::LaneDone(lane, dones) => self.tell(klamm_broker::Event::Lane(lane, dones)),
+            HostEvent::LaneDone(lane, dones) => {
+                self.tell(
+                    Core::of(lane == LaneId::METADATA),
+                    klamm_broker::Event::Lane(lane, dones),
+                );
+            }
             HostEvent::Job(job) => {
                 let Some(running) = &self.running else { return };
                 let done = job.run(&running.fs);
@@ -202,12 +240,25 @@ impl Host {
                     self.schedule(after_us, HostEvent::JobDone(done));
                 }
             }
-            HostEvent::JobDone(done) => self.tell(klamm_broker::Event::Job(done)),
+            HostEvent::JobDone(done) => self.tell(Core::Broker, klamm_broker::Event::Job(done)),
+            HostEvent::Passed(core) => {
+                let running = self.running.as_mut();
+                if let Some(event) = running.and_then(|running| running.passed[core as usize].pop_front()) {
+                    self.tell(core, event);
+                }
+            }
+            HostEvent::Unstall => {
+                self.note(format_args!("its core goes on"));
+                let waiting = self.running.as_mut().and_then(|running| running.stalled.take());
+                for event in waiting.into_iter().flatten().chain([klamm_broker::Event::Tick]) {
+                    self.tell(Core::Broker, event);
+                }
+            }
             HostEvent::Tick(at_us) => {
                 let Some(running) = &mut self.running else { return };
                 if running.tick_at_us == Some(at_us) {
                     running.tick_at_us = None;
-                    self.tell(klamm_broker::Event::Tick);
+                    self.tick();
                 }
             }
             HostEvent::ShutdownOverdue => self.fail("the broker does not stop".to_owned()),
@@ -245,7 +296,7 @@ impl Host {
                     software: None,
                 };
                 self.shared.borrow().send_to_client(link, Segment::Open);
-                self.tell(klamm_broker::Event::Connected(id, info));
+                self.tell(Core::of(for_nodes), klamm_broker::Event::Connected(id, info));
             }
             Segment::Bytes(bytes) => {
                 if let Some(server) = running.servers.get_mut(&link) {
@@ -254,8 +305,8 @@ impl Host {
                 }
             }
             Segment::Close => {
-                if running.servers.remove(&link).is_some() {
-                    self.tell(klamm_broker::Event::Disconnected(id));
+                if let Some(server) = running.servers.remove(&link) {
+                    self.tell(Core::of(server.for_nodes), klamm_broker::Event::Disconnected(id));
                 }
             }
         }
@@ -291,7 +342,10 @@ impl Host {
                 .explain(|| format!("broker {}: {}", self.id, peers::describe(&reply)));
             #[cfg(test)]
             self.replies.push(reply.clone());
-            self.tell(klamm_broker::Event::Reply(reply));
+            self.tell(
+                Core::of(reply.channel.is_of_quorum()),
+                klamm_broker::Event::Reply(reply),
+            );
         }
     }
 
@@ -372,7 +426,7 @@ impl Host {
             self.note(format_args!("is asked to stop"));
             self.running.as_mut().expect("just seen").stopping = true;
             self.schedule(60_000_000, HostEvent::ShutdownOverdue);
-            self.tell(klamm_broker::Event::Shutdown);
+            self.tell(Core::Broker, klamm_broker::Event::Shutdown);
         }
     }
 
@@ -387,10 +441,13 @@ impl Host {
         let opened = Node::open(&fs, self.config.clone(), seed, unix_ms);
         let started_us = self.shared.borrow().now_us;
         match opened {
-            Ok(node) => {
+            Ok(Cores { node, quorum }) => {
                 self.note(format_args!("starts, {} disk calls so far", self.fs.calls()));
                 self.running = Some(Running {
                     node,
+                    quorum,
+                    passed: Default::default(),
+                    stalled: None,
                     fs,
                     started_us,
                     servers: BTreeMap::new(),
@@ -403,7 +460,7 @@ impl Host {
                     gave_up: false,
                 });
                 if !self.died() {
-                    self.tell(klamm_broker::Event::Tick);
+                    self.tick();
                 }
             }
             Err(_) if self.fs.is_stopped() => self.end_while_starting(),
@@ -505,8 +562,9 @@ impl Host {
             else {
                 return;
             };
+            let core = Core::of(server.for_nodes);
             if let Some((sequence, piece)) = server.piece.take() {
-                self.ask(link, sequence, piece);
+                self.ask(core, link, sequence, piece);
                 continue;
             }
             while server.core.room() > 0
@@ -530,19 +588,19 @@ impl Host {
             match decoded {
                 Ok(inbound) => {
                     let inbound = server.core.cut(sequence, inbound);
-                    self.ask(link, sequence, inbound);
+                    self.ask(core, link, sequence, inbound);
                 }
                 Err(refusal) => return self.fail(format!("a sound request is refused: {refusal}")),
             }
         }
     }
 
-    fn ask(&mut self, link: LinkId, sequence: u64, inbound: router::Inbound) {
+    fn ask(&mut self, core: Core, link: LinkId, sequence: u64, inbound: router::Inbound) {
         let id = RequestId {
             connection: ConnectionId(link.0),
             sequence,
         };
-        self.tell(klamm_broker::Event::Request(id, inbound));
+        self.tell(core, klamm_broker::Event::Request(id, inbound));
     }
 
     fn now(&self, running: &Running) -> Now {
@@ -553,17 +611,34 @@ impl Host {
         }
     }
 
-    /// Passes an event to the node, and carries out the effects.
-    fn tell(&mut self, event: klamm_broker::Event) {
+    /// Gives a tick to each core whose deadline has passed.
+    fn tick(&mut self) {
+        for core in [Core::Quorum, Core::Broker] {
+            let Some(running) = &self.running else { return };
+            if running.deadline_ms(core) <= self.now(running).elapsed_ms {
+                self.tell(core, klamm_broker::Event::Tick);
+            }
+        }
+        self.schedule_tick();
+    }
+
+    /// Gives an event to a core, and carries out the effects.
+    fn tell(&mut self, core: Core, event: klamm_broker::Event) {
         let Some(running) = &self.running else { return };
         let now = self.now(running);
         self.fs.set_now_ms(now.unix_ms);
         let running = self.running.as_mut().expect("just seen");
+        if let (Core::Broker, Some(waiting)) = (core, &mut running.stalled) {
+            return waiting.push(event);
+        }
         let mut effects = Vec::new();
-        tracing::info_span!("node", id = self.id).in_scope(|| running.node.handle(now, event, &mut effects));
+        tracing::info_span!("node", id = self.id).in_scope(|| match core {
+            Core::Broker => running.node.handle(now, event, &mut effects),
+            Core::Quorum => running.quorum.handle(now, event, &mut effects),
+        });
         let mut freed = VecDeque::new();
         for effect in effects {
-            self.carry_out(effect, &mut freed);
+            self.carry_out(core, effect, &mut freed);
         }
         self.schedule_tick();
         if let Some(running) = self
@@ -596,7 +671,7 @@ impl Host {
         }
     }
 
-    fn carry_out(&mut self, effect: Effect, freed: &mut VecDeque<LinkId>) {
+    fn carry_out(&mut self, core: Core, effect: Effect, freed: &mut VecDeque<LinkId>) {
         let disk_failed = self.disk_failed();
         let Some(running) = &mut self.running else { return };
         match effect {
@@ -625,6 +700,12 @@ impl Host {
             Effect::Job(job) => {
                 let after_us = self.disk_us(1);
                 self.schedule(after_us, HostEvent::Job(Box::new(job)));
+            }
+            Effect::Pass(event) => {
+                let other = Core::of(core == Core::Broker);
+                running.passed[other as usize].push_back(*event);
+                let after_us = self.thread_us();
+                self.schedule(after_us, HostEvent::Passed(other));
             }
             Effect::Send(call) => self.send_to_peer(*call),
             // Or the disk is too full for a clean shutdown: the next start recovers.
@@ -668,9 +749,9 @@ impl Host {
 
     fn schedule_tick(&mut self) {
         let Some(running) = &mut self.running else { return };
-        let Some(deadline_ms) = running.node.next_deadline_ms() else {
-            return;
-        };
+        let deadline_ms = running
+            .deadline_ms(Core::Broker)
+            .min(running.deadline_ms(Core::Quorum));
         let now_us = self.shared.borrow().now_us;
         // The deadline counts only when its whole millisecond has passed.
         let at_us = (running.started_us + deadline_ms.saturating_mul(1000)).max(now_us + 10);

@@ -117,6 +117,49 @@ fn a_leader_that_reaches_only_its_followers_is_replaced() {
 }
 
 #[test]
+fn a_busy_broker_causes_no_election_and_gets_no_other_broker_fenced() {
+    let mut run = begin(1);
+    let leaders = |run: &Run| -> Vec<_> {
+        run.hosts
+            .iter()
+            .map(|host| host.quorum().unwrap().leader())
+            .collect()
+    };
+    let before = leaders(&run);
+    let controller = before[0].0.unwrap().0 as HostId;
+    run.hosts[controller].stall(10_000_000);
+    pass_ms(&mut run, 5_000);
+    // Its controller has noticed that its own broker sends no heartbeats, and has moved its partitions.
+    let image = run.hosts[(controller + 1) % BROKERS].node().unwrap().image();
+    let fenced = image.brokers().filter(|broker| broker.fenced);
+    assert_eq!(
+        fenced.map(|broker| broker.id.0 as HostId).collect::<Vec<_>>(),
+        [controller]
+    );
+    audit(&mut run, WRITER);
+    assert_eq!(leaders(&run), before);
+}
+
+/// The follower's first fetch waits at the leader. If its own retention empties its log meanwhile, the leader's answer
+/// leaves it nothing to delete.
+#[test]
+fn a_follower_whose_records_have_all_expired_joins_the_isr() {
+    for seed in 0..8 {
+        let mut run = begin_on(&SEPARATE, seed);
+        let writer = run.spawn("short", |client| Box::pin(replicated::overwrite(client)));
+        pass_ms(&mut run, 2_000);
+        crate::faults::become_calm(&mut run);
+        step_until(&mut run, 30, |run| run.is_done(writer) && run.is_done(WRITER));
+        let follower = seed as HostId % BROKERS;
+        run.hosts[follower].end(End::Kill);
+        run.hosts[follower].paused = Some(Vec::new());
+        pass_ms(&mut run, 8_000);
+        run.happen(Event::Resume(follower));
+        step_until(&mut run, 20, is_whole);
+    }
+}
+
+#[test]
 fn a_leader_that_reaches_only_the_controller_acknowledges_nothing_alone() {
     let mut run = begin_on(&SEPARATE, 1);
     let (leader, _) = first_partition(&run);

@@ -7,9 +7,10 @@ use crate::{Source, code_lines};
 const BROKER: &str = "broker/src/";
 
 /// The rooms from top to bottom. A room is a directory or file in `broker/src`.
-pub const ORDER: [&str; 26] = [
+pub const ORDER: [&str; 27] = [
     "server",
     "node",
+    "quorum",
     "login",
     "relay",
     "api",

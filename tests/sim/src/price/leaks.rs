@@ -86,6 +86,7 @@ fn guarded(seed: u64, user: &str) -> (Broker, Uuid) {
     broker.identity = Identity::user(user);
     broker.reconnect();
     let id = broker
+        .cores
         .node
         .image()
         .topic_by_name(FORBIDDEN)

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use klamm_broker::config::{self, Assignment, Origin};
 use klamm_broker::connection::Connection;
 use klamm_broker::router::{self, SERVED, Served};
-use klamm_broker::{ConnectionId, ConnectionInfo, Effect, Event, Node, Now, RequestId};
+use klamm_broker::{ConnectionId, ConnectionInfo, Cores, Effect, Event, Node, Now, RequestId};
 use klamm_security::Identity;
 use klamm_storage::lane;
 use klamm_storage::sys::Fs;
@@ -114,7 +114,7 @@ pub fn ask_as_node(seed: u64, count: u64) {
     broker
         .names
         .texts
-        .push(broker.node.image().cluster_id.to_string());
+        .push(broker.cores.node.image().cluster_id.to_string());
     for _ in 0..count {
         let (row, version) = choose(&mut random, router::nodes::BETWEEN_NODES);
         broker.ask(Writer::new(&mut random, &broker.names).request(row.key, version));
@@ -139,7 +139,7 @@ pub fn frames(seed: u64, count: u64) -> impl Iterator<Item = Bytes> {
 
 /// A node, whose effects are carried out at once.
 pub struct Broker {
-    node: Node,
+    cores: Cores,
     fs: Arc<dyn Fs>,
     now: Now,
     connection: Connection,
@@ -177,9 +177,9 @@ impl Broker {
             .expect("the settings are sound")
             .config;
         let fs = MemoryFs::new().shared();
-        let node = Node::open(&fs, config, seed, START_MS).expect("an empty disk speaks against nothing");
+        let cores = Node::open(&fs, config, seed, START_MS).expect("an empty disk speaks against nothing");
         let mut broker = Broker {
-            node,
+            cores,
             fs,
             now: Now {
                 elapsed_ms: 1,
@@ -196,7 +196,7 @@ impl Broker {
         for frame in requests::beginning(&mut random, &broker.names) {
             broker.ask(frame);
         }
-        let (image, topics) = (broker.node.image(), ["one", broker.names.read.0]);
+        let (image, topics) = (broker.cores.node.image(), ["one", broker.names.read.0]);
         let topics = topics.iter().filter_map(|name| image.topic_by_name(name));
         broker.names.ids.extend(topics.map(|topic| topic.id.0));
         broker
@@ -280,7 +280,7 @@ impl Broker {
         while let Some(event) = events.pop_front() {
             let mut effects = Vec::new();
             let (begun, calls) = (Instant::now(), Counting::calls());
-            self.node.handle(self.now, event, &mut effects);
+            self.cores.handle(self.now, event, &mut effects);
             let took = begun.elapsed();
             cost.decided.0 += took;
             cost.longest = cost.longest.max(took);
@@ -303,6 +303,7 @@ impl Broker {
                     | Effect::Reached(..)
                     | Effect::Close(..)
                     | Effect::Send(_)
+                    | Effect::Pass(_)
                     | Effect::Loggers(_)
                     | Effect::Stopped => {}
                     Effect::Failed(why) => panic!("the node cannot go on: {why}"),

@@ -23,11 +23,11 @@ use crate::metadata::refusal;
 use crate::router::Response;
 
 /// How long the controller may take. After that, the other node asks again.
-pub(crate) const TIMEOUT_MS: u64 = 5_000;
+pub(super) const TIMEOUT_MS: u64 = 5_000;
 
 /// The API of a request that waits for the controller's decision.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Undecided {
+pub(super) enum Undecided {
     Registration,
     Heartbeat,
     AlterPartition,
@@ -35,7 +35,7 @@ pub(crate) enum Undecided {
     Join,
 }
 
-pub(crate) fn registration(request: BrokerRegistrationRequest) -> ControllerRequest {
+pub(super) fn registration(request: BrokerRegistrationRequest) -> ControllerRequest {
     let endpoints = request.listeners.into_iter().map(|listener| Endpoint {
         name: listener.name,
         host: listener.host,
@@ -62,7 +62,7 @@ pub(crate) fn registration(request: BrokerRegistrationRequest) -> ControllerRequ
     })
 }
 
-pub(crate) fn heartbeat(request: BrokerHeartbeatRequest) -> ControllerRequest {
+pub(super) fn heartbeat(request: BrokerHeartbeatRequest) -> ControllerRequest {
     ControllerRequest::Heartbeat(BrokerHeartbeat {
         broker_id: BrokerId(request.broker_id),
         broker_epoch: request.broker_epoch,
@@ -74,7 +74,7 @@ pub(crate) fn heartbeat(request: BrokerHeartbeatRequest) -> ControllerRequest {
     })
 }
 
-pub(crate) fn alter_partition(request: AlterPartitionRequest) -> ControllerRequest {
+pub(super) fn alter_partition(request: AlterPartitionRequest) -> ControllerRequest {
     let changes = request.topics.into_iter().flat_map(|topic| {
         let topic_id = TopicId(topic.topic_id);
         topic.partitions.into_iter().map(move |partition| IsrChange {
@@ -97,7 +97,7 @@ pub(crate) fn alter_partition(request: AlterPartitionRequest) -> ControllerReque
     }
 }
 
-pub(crate) fn producer_ids(request: &AllocateProducerIdsRequest) -> ControllerRequest {
+pub(super) fn producer_ids(request: &AllocateProducerIdsRequest) -> ControllerRequest {
     ControllerRequest::AllocateProducerIds {
         broker_id: BrokerId(request.broker_id),
         broker_epoch: request.broker_epoch,
@@ -106,7 +106,7 @@ pub(crate) fn producer_ids(request: &AllocateProducerIdsRequest) -> ControllerRe
 
 /// A controller wants to become a member of the quorum. It gets a vote only if this node's settings name it as a voter;
 /// otherwise an operator has to give it one (`api/add_voter`).
-pub(crate) fn join(cx: &Context, request: JoinQuorumRequest) -> Result<ControllerRequest, ErrorCode> {
+pub(super) fn join(cx: &Context, request: JoinQuorumRequest) -> Result<ControllerRequest, ErrorCode> {
     let (ours, theirs) = (&cx.image.cluster_id, &request.cluster_id);
     if !theirs.is_empty() && ours != theirs {
         return Err(ErrorCode::INCONSISTENT_CLUSTER_ID);
@@ -124,33 +124,33 @@ pub(crate) fn join(cx: &Context, request: JoinQuorumRequest) -> Result<Controlle
 
 impl Undecided {
     /// The controller has decided.
-    pub fn decided(self, answer: Result<ControllerResponse, ErrorCode>) -> Response {
+    pub fn decided(self, answer: ControllerResponse) -> Response {
         match answer {
-            Ok(ControllerResponse::RegisterBroker(broker_epoch)) => BrokerRegistrationResponse {
+            ControllerResponse::RegisterBroker(broker_epoch) => BrokerRegistrationResponse {
                 broker_epoch,
                 ..BrokerRegistrationResponse::default()
             }
             .into(),
-            Ok(ControllerResponse::Heartbeat(answer)) => BrokerHeartbeatResponse {
+            ControllerResponse::Heartbeat(answer) => BrokerHeartbeatResponse {
                 is_caught_up: answer.is_caught_up,
                 is_fenced: answer.is_fenced,
                 should_shut_down: answer.may_stop,
                 ..BrokerHeartbeatResponse::default()
             }
             .into(),
-            Ok(ControllerResponse::AlterIsr(results)) => AlterPartitionResponse {
+            ControllerResponse::AlterIsr(results) => AlterPartitionResponse {
                 topics: results.into_iter().map(altered).collect(),
                 ..AlterPartitionResponse::default()
             }
             .into(),
-            Ok(ControllerResponse::AllocateProducerIds(block)) => AllocateProducerIdsResponse {
+            ControllerResponse::AllocateProducerIds(block) => AllocateProducerIdsResponse {
                 producer_id_start: block.first,
                 producer_id_len: block.count,
                 ..AllocateProducerIdsResponse::default()
             }
             .into(),
-            Ok(ControllerResponse::JoinQuorum) => JoinQuorumResponse::default().into(),
-            other => self.refused(refusal(other).code),
+            ControllerResponse::JoinQuorum => JoinQuorumResponse::default().into(),
+            other => self.refused(refusal(Ok(other)).code),
         }
     }
 

@@ -1,0 +1,503 @@
+//! This node's copy of the metadata log, and the messages that keep it up to date.
+//!
+//! A voter has the log on its disk, and runs Raft and the controller. Any other node follows the log, and has the metadata
+//! only in memory.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use klamm_client::connection::ConnectionError;
+use klamm_consensus::{
+    ControllerRequest, LogAnswer, LogEntry, LogNews, MetadataFollower, MetadataImage, MetadataNode,
+    MetadataOutput, Question, QuorumMessages, QuorumReplica, QuorumState, Rejection, SnapshotPiece,
+    SnapshotQuestion,
+};
+use klamm_protocol::ids::{BrokerId, TopicId};
+use klamm_protocol::messages::nodes::{
+    FetchImageRequest, FetchImageResponse, FollowMetadataRequest, FollowMetadataResponse, JoinQuorumRequest,
+    MetadataEntry, QuorumMessagesRequest, QuorumMessagesResponse,
+};
+use klamm_protocol::{ErrorCode, Str, Uuid};
+use klamm_storage::LaneDone;
+
+use crate::connection::Caller;
+use crate::context::Context;
+use crate::ids::ConnectionId;
+use crate::metadata::cluster::controller_at;
+use crate::peers::{About, Channel, PeerRequest, PeerResponse};
+
+/// How long Raft messages may take. Later they are useless.
+const QUORUM_TIMEOUT_MS: u64 = 1_000;
+/// How long a fetch of the metadata log waits for new records, and how long its answer may take in total.
+const NEWS_WAIT_MS: i32 = 500;
+const NEWS_TIMEOUT_MS: u64 = 1_500;
+/// The longest wait that another node may ask for.
+const NEWS_WAIT_MAX_MS: u64 = 1_000;
+/// Most nodes that wait for new records at the same time.
+const FOLLOWERS_MAX: usize = 1_000;
+
+/// See the module.
+pub(crate) struct Member {
+    part: Part,
+    /// Fetches of other nodes that have everything and wait for new records.
+    followers: Vec<Follower>,
+    /// The connections on which brokers send heartbeats, and on which voters send messages (by Raft id). A closed
+    /// connection may mean that the process is gone.
+    brokers: BTreeMap<ConnectionId, BrokerId>,
+    voters: BTreeMap<ConnectionId, u64>,
+    /// Whether anything has happened since the last [`Member::drain`].
+    has_output: bool,
+}
+
+/// This node's part in the metadata log.
+enum Part {
+    /// It is a voter and has the log.
+    Voter(Box<MetadataNode>),
+    /// It follows the log.
+    Follower(Box<MetadataFollower>),
+}
+
+/// A node that waits for new records.
+struct Follower {
+    caller: Caller,
+    asker: (BrokerId, Uuid),
+    after: u64,
+    deadline_ms: u64,
+}
+
+impl Member {
+    /// A voter.
+    pub fn voter(metadata: MetadataNode) -> Member {
+        Member::new(Part::Voter(Box::new(metadata)))
+    }
+
+    /// A node without a vote.
+    pub fn follower(metadata: MetadataFollower) -> Member {
+        Member::new(Part::Follower(Box::new(metadata)))
+    }
+
+    fn new(part: Part) -> Member {
+        Member {
+            part,
+            followers: Vec::new(),
+            brokers: BTreeMap::new(),
+            voters: BTreeMap::new(),
+            has_output: true,
+        }
+    }
+
+    /// The state of the metadata quorum, as far as this node knows it.
+    pub fn quorum(&self) -> QuorumState {
+        match &self.part {
+            Part::Voter(node) => node.quorum(),
+            Part::Follower(follower) => {
+                let (leader, term) = follower.leader();
+                let voters = follower.image().voters.iter();
+                let known = voters
+                    .filter(|voter| !voter.is_learner)
+                    .map(|voter| QuorumReplica {
+                        node_id: voter.node_id,
+                        directory_id: voter.directory_id,
+                        log_end_offset: None,
+                        heard_ms_ago: None,
+                        caught_up_ms_ago: None,
+                    });
+                QuorumState {
+                    leader,
+                    leader_epoch: i32::try_from(term).unwrap_or(i32::MAX),
+                    high_watermark: i64::try_from(follower.index()).unwrap_or(i64::MAX),
+                    voters: known.collect(),
+                    observers: Vec::new(),
+                }
+            }
+        }
+    }
+
+    /// The active controller, if this node knows it.
+    pub fn controller(&self) -> Option<BrokerId> {
+        match &self.part {
+            Part::Voter(node) => node.leader(),
+            Part::Follower(follower) => follower.leader().0,
+        }
+    }
+
+    /// The last index of the metadata log that this node has applied.
+    pub fn index(&self) -> u64 {
+        match &self.part {
+            Part::Voter(node) => node.index(),
+            Part::Follower(follower) => follower.index(),
+        }
+    }
+
+    /// The metadata as of the last committed record that this node has.
+    pub fn image(&self) -> &Arc<MetadataImage> {
+        match &self.part {
+            Part::Voter(node) => node.image(),
+            Part::Follower(follower) => follower.image(),
+        }
+    }
+
+    /// Submits a request to the controller on this node. [`Member::drain`] returns its answer with the same `token`.
+    pub fn submit(&mut self, token: u64, request: ControllerRequest, now_ms: i64) {
+        match &mut self.part {
+            Part::Voter(node) => node.request(token, request, now_ms),
+            Part::Follower(_) => unreachable!("a node without a vote has no controller"),
+        }
+        self.has_output = true;
+    }
+
+    // ---- other brokers
+
+    /// A broker sends its heartbeats on this connection.
+    pub fn heard_from(&mut self, connection: ConnectionId, broker: BrokerId) {
+        self.brokers.insert(connection, broker);
+    }
+
+    /// A connection was closed.
+    pub fn disconnected(&mut self, connection: ConnectionId) {
+        self.followers
+            .retain(|follower| follower.caller.id.connection != connection);
+        if let Some(broker) = self.brokers.remove(&connection)
+            && !self.brokers.values().any(|other| *other == broker)
+            && let Part::Voter(node) = &mut self.part
+        {
+            node.suspect(broker);
+        }
+        if let Some(raft_id) = self.voters.remove(&connection)
+            && !self.voters.values().any(|other| *other == raft_id)
+            && let Part::Voter(node) = &mut self.part
+        {
+            node.is_gone(raft_id);
+            self.has_output = true;
+        }
+    }
+
+    // ---- the quorum
+
+    /// Has to be called every [`TICK_MS`](klamm_consensus::TICK_MS).
+    pub fn tick(&mut self) {
+        match &mut self.part {
+            Part::Voter(node) => node.tick(),
+            Part::Follower(follower) => follower.tick(),
+        }
+        self.has_output = true;
+    }
+
+    /// The lane of the metadata log has done a job.
+    pub fn on_disk(&mut self, done: LaneDone) {
+        if let Part::Voter(node) = &mut self.part {
+            node.on_lane_done(done);
+        }
+        self.has_output = true;
+    }
+
+    /// This node is about to stop: another voter has to lead.
+    pub fn resign(&mut self) {
+        if let Part::Voter(node) = &mut self.part {
+            node.resign();
+        }
+        self.has_output = true;
+    }
+
+    /// The output of the metadata node. Its messages to other nodes are sent. `None` if nothing has happened since the
+    /// last call.
+    pub fn drain(&mut self, cx: &mut Context) -> Option<MetadataOutput> {
+        if !std::mem::take(&mut self.has_output) {
+            return None;
+        }
+        let mut output = match &mut self.part {
+            Part::Voter(node) => node.drain(),
+            Part::Follower(follower) => follower.drain(),
+        };
+        for messages in std::mem::take(&mut output.messages) {
+            self.send(cx, messages);
+        }
+        if let Some((to, question)) = output.question.take() {
+            self.ask_about_metadata(cx, to, question);
+        }
+        Some(output)
+    }
+
+    fn send(&mut self, cx: &mut Context, messages: QuorumMessages) {
+        let (to, about) = (messages.to(), About::Quorum(messages.to_raft_id));
+        let Some(peer) = controller_at(cx, to) else {
+            return;
+        };
+        let request = PeerRequest::QuorumMessages(QuorumMessagesRequest {
+            cluster_id: messages.cluster_id,
+            from_id: messages.from_raft_id.cast_signed(),
+            from_directory_id: messages.from_directory,
+            to_id: messages.to_raft_id.cast_signed(),
+            to_directory_id: messages.to_directory,
+            messages: messages.messages,
+        });
+        cx.send((peer, Channel::Quorum), QUORUM_TIMEOUT_MS, request, about);
+    }
+
+    /// Another voter has answered messages, or could not be reached.
+    pub fn on_quorum(&mut self, raft_id: u64, from: BrokerId, answer: Result<PeerResponse, ConnectionError>) {
+        let Part::Voter(node) = &mut self.part else { return };
+        match answer {
+            Ok(PeerResponse::QuorumMessages(answer)) => {
+                if let Some(rejection) = rejection_of(answer.error_code) {
+                    node.rejected(from, rejection);
+                }
+            }
+            _ => node.is_unreachable(raft_id),
+        }
+        self.has_output = true;
+    }
+
+    /// Handles messages of another voter.
+    pub fn receive(
+        &mut self,
+        cx: &Context,
+        connection: ConnectionId,
+        request: QuorumMessagesRequest,
+    ) -> QuorumMessagesResponse {
+        self.has_output = true;
+        let messages = QuorumMessages {
+            cluster_id: request.cluster_id,
+            from_raft_id: request.from_id.cast_unsigned(),
+            from_directory: request.from_directory_id,
+            to_raft_id: request.to_id.cast_unsigned(),
+            to_directory: request.to_directory_id,
+            messages: request.messages,
+        };
+        let taken = match &mut self.part {
+            Part::Voter(node) => node.receive(&messages, cx.now.unix_ms),
+            Part::Follower(_) => Err(Rejection::OtherReceiver),
+        };
+        if taken.is_ok() {
+            self.voters.insert(connection, messages.from_raft_id);
+        }
+        QuorumMessagesResponse {
+            error_code: taken.map_or_else(code_of, |()| ErrorCode::NONE),
+        }
+    }
+
+    // ---- following the log
+
+    fn ask_about_metadata(&mut self, cx: &mut Context, to: BrokerId, question: Question) {
+        let cluster_id = cx.image.cluster_id.clone();
+        let request = match question {
+            Question::Log { after } => PeerRequest::FollowMetadata(FollowMetadataRequest {
+                cluster_id,
+                node_id: cx.config.node_id,
+                directory_id: Uuid::ZERO,
+                index: after.cast_signed(),
+                max_wait_ms: NEWS_WAIT_MS,
+            }),
+            Question::Snapshot(question) => PeerRequest::FetchImage(FetchImageRequest {
+                cluster_id,
+                voter_id: 0,
+                index: question.at.0.cast_signed(),
+                term: question.at.1.cast_signed(),
+                after_topic_id: question.after.map_or(Uuid::ZERO, |topic| topic.0),
+            }),
+            Question::Join(member) => PeerRequest::JoinQuorum(JoinQuorumRequest {
+                cluster_id,
+                node_id: member.node_id.0,
+                directory_id: member.directory_id,
+                host: member.host,
+                port: member.port,
+                wants_vote: member.wants_vote,
+            }),
+        };
+        match controller_at(cx, to) {
+            Some(peer) => cx.send(
+                (peer, Channel::Metadata),
+                NEWS_TIMEOUT_MS,
+                request,
+                About::Metadata,
+            ),
+            None => self.on_metadata(to, Err(ConnectionError::Closed)),
+        }
+    }
+
+    /// Another node has answered a request about metadata.
+    pub fn on_metadata(&mut self, from: BrokerId, answer: Result<PeerResponse, ConnectionError>) {
+        self.has_output = true;
+        match (&mut self.part, answer) {
+            (Part::Follower(follower), Ok(PeerResponse::FollowMetadata(answer))) => {
+                follower.take_news(log_answer(answer));
+            }
+            (Part::Follower(follower), Ok(PeerResponse::FetchImage(answer))) => {
+                follower.take_piece(&piece(answer));
+            }
+            (Part::Voter(node), Ok(PeerResponse::FetchImage(answer))) => node.take_piece(&piece(answer)),
+            // The quorum still has this node as a voter with its previous disk.
+            (Part::Voter(node), Ok(PeerResponse::JoinQuorum(answer)))
+                if answer.error_code == ErrorCode::DUPLICATE_VOTER =>
+            {
+                node.rejected(from, Rejection::OtherSender);
+            }
+            (Part::Follower(follower), _) => follower.unanswered(),
+            // The node repeats its request.
+            (Part::Voter(_), _) => {}
+        }
+    }
+
+    /// Returns new records of the metadata log for a node. If there are none, the request waits for
+    /// [`Member::take_fetched`].
+    pub fn fetch_log(
+        &mut self,
+        cx: &Context,
+        caller: &Caller,
+        asked: &FollowMetadataRequest,
+    ) -> Option<FollowMetadataResponse> {
+        if !is_same_cluster(cx, &asked.cluster_id) {
+            return Some(FollowMetadataResponse {
+                error_code: ErrorCode::INCONSISTENT_CLUSTER_ID,
+                ..FollowMetadataResponse::default()
+            });
+        }
+        let asker = (BrokerId(asked.node_id), asked.directory_id);
+        let after = asked.index.max(0).cast_unsigned();
+        let answer = self.entries_after(asker, after);
+        let is_ready = answer.error_code != ErrorCode::NONE || !answer.entries.is_empty();
+        if is_ready || asked.max_wait_ms <= 0 || self.followers.len() >= FOLLOWERS_MAX {
+            return Some(answer);
+        }
+        let wait_ms = u64::from(asked.max_wait_ms.unsigned_abs()).min(NEWS_WAIT_MAX_MS);
+        self.followers.push(Follower {
+            caller: caller.clone(),
+            asker,
+            after,
+            deadline_ms: cx.now.elapsed_ms + wait_ms,
+        });
+        None
+    }
+
+    /// Answers for waiting nodes, with new records or because their time is over.
+    pub fn take_fetched(&mut self, cx: &Context) -> Vec<(Caller, FollowMetadataResponse)> {
+        let (index, now_ms) = (self.index(), cx.now.elapsed_ms);
+        let is_due = |follower: &mut Follower| follower.after < index || follower.deadline_ms <= now_ms;
+        let due: Vec<Follower> = self.followers.extract_if(.., is_due).collect();
+        due.into_iter()
+            .map(|follower| {
+                (
+                    follower.caller,
+                    self.entries_after(follower.asker, follower.after),
+                )
+            })
+            .collect()
+    }
+
+    fn entries_after(&mut self, asker: (BrokerId, Uuid), after: u64) -> FollowMetadataResponse {
+        let Part::Voter(node) = &mut self.part else {
+            let (leader, term) = match &self.part {
+                Part::Follower(follower) => follower.leader(),
+                Part::Voter(_) => (None, 0),
+            };
+            return log_response(LogAnswer {
+                leader,
+                term,
+                news: LogNews::AskLeader,
+            });
+        };
+        log_response(node.tell(asker, after))
+    }
+
+    /// Returns a piece of the metadata snapshot for a node.
+    pub fn give_piece(&mut self, cx: &Context, request: &FetchImageRequest) -> FetchImageResponse {
+        let Part::Voter(node) = &mut self.part else {
+            return FetchImageResponse {
+                error_code: ErrorCode::NOT_CONTROLLER,
+                ..FetchImageResponse::default()
+            };
+        };
+        if !is_same_cluster(cx, &request.cluster_id) {
+            return FetchImageResponse {
+                error_code: ErrorCode::INCONSISTENT_CLUSTER_ID,
+                ..FetchImageResponse::default()
+            };
+        }
+        let question = SnapshotQuestion {
+            at: (request.index.cast_unsigned(), request.term.cast_unsigned()),
+            after: topic(request.after_topic_id),
+        };
+        let piece = node.give_piece(request.voter_id.cast_unsigned(), question);
+        self.has_output = true;
+        FetchImageResponse {
+            error_code: ErrorCode::NONE,
+            index: piece.at.0.cast_signed(),
+            term: piece.at.1.cast_signed(),
+            after_topic_id: piece.after.map_or(Uuid::ZERO, |topic| topic.0),
+            records: piece.records,
+            next_topic_id: piece.next.map_or(Uuid::ZERO, |topic| topic.0),
+        }
+    }
+}
+
+fn is_same_cluster(cx: &Context, theirs: &Str) -> bool {
+    theirs.is_empty() || cx.image.cluster_id.is_empty() || *theirs == cx.image.cluster_id
+}
+
+fn code_of(rejection: Rejection) -> ErrorCode {
+    match rejection {
+        Rejection::OtherCluster => ErrorCode::INCONSISTENT_CLUSTER_ID,
+        Rejection::OtherReceiver => ErrorCode::INVALID_VOTER_KEY,
+        Rejection::OtherSender => ErrorCode::DUPLICATE_VOTER,
+        Rejection::NoMember => ErrorCode::VOTER_NOT_FOUND,
+    }
+}
+
+fn rejection_of(code: ErrorCode) -> Option<Rejection> {
+    let all = [
+        Rejection::OtherCluster,
+        Rejection::OtherReceiver,
+        Rejection::OtherSender,
+        Rejection::NoMember,
+    ];
+    all.into_iter().find(|rejection| code_of(*rejection) == code)
+}
+
+fn topic(id: Uuid) -> Option<TopicId> {
+    (!id.is_zero()).then_some(TopicId(id))
+}
+
+fn piece(answer: FetchImageResponse) -> SnapshotPiece {
+    SnapshotPiece {
+        at: (answer.index.cast_unsigned(), answer.term.cast_unsigned()),
+        after: topic(answer.after_topic_id),
+        records: answer.records,
+        next: topic(answer.next_topic_id),
+    }
+}
+
+fn log_response(answer: LogAnswer) -> FollowMetadataResponse {
+    let (error_code, entries) = match answer.news {
+        LogNews::Entries(entries) => (ErrorCode::NONE, entries),
+        LogNews::Snapshot => (ErrorCode::OFFSET_OUT_OF_RANGE, Vec::new()),
+        LogNews::AskLeader => (ErrorCode::NOT_CONTROLLER, Vec::new()),
+    };
+    let entry = |entry: LogEntry| MetadataEntry {
+        index: entry.index.cast_signed(),
+        term: entry.term.cast_signed(),
+        value: entry.value,
+    };
+    FollowMetadataResponse {
+        error_code,
+        leader_id: answer.leader.map_or(-1, |leader| leader.0),
+        leader_epoch: i32::try_from(answer.term).unwrap_or(i32::MAX),
+        entries: entries.into_iter().map(entry).collect(),
+    }
+}
+
+fn log_answer(response: FollowMetadataResponse) -> LogAnswer {
+    let entry = |entry: MetadataEntry| LogEntry {
+        index: entry.index.cast_unsigned(),
+        term: entry.term.cast_unsigned(),
+        value: entry.value,
+    };
+    LogAnswer {
+        leader: (response.leader_id >= 0).then_some(BrokerId(response.leader_id)),
+        term: u64::from(response.leader_epoch.max(0).unsigned_abs()),
+        news: match response.error_code {
+            ErrorCode::NONE => LogNews::Entries(response.entries.into_iter().map(entry).collect()),
+            ErrorCode::OFFSET_OUT_OF_RANGE => LogNews::Snapshot,
+            _ => LogNews::AskLeader,
+        },
+    }
+}

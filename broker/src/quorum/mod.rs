@@ -1,0 +1,282 @@
+//! The second core of a node: Raft, the controller and the metadata log, behind a lock and on a thread of their own.
+//!
+//! A busy broker therefore causes no election, and a large decision of the controller holds up no Produce. The two cores
+//! share no state. They pass events to each other, in order ([`Effect::Pass`]): [`ToQuorum`] and [`FromQuorum`].
+//!
+//! All events of a controller's listeners come here first. This core answers the requests of other nodes, and passes the
+//! requests of administrators to the broker's core. It knows no partition, group or client.
+
+mod member;
+mod requests;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use klamm_consensus::{ControllerRequest, ControllerResponse, MetadataFailure, MetadataOutput};
+use klamm_protocol::ErrorCode;
+use klamm_protocol::ids::BrokerId;
+use klamm_storage::{LaneDone, LaneError};
+
+use crate::connection::Caller;
+use crate::context::Context;
+use crate::event::{Effect, Event, FromQuorum, ToQuorum};
+use crate::gate::{self, Passage};
+use crate::metadata::cluster::tick_ms;
+use crate::peers::{About, PeerReply};
+use crate::router::nodes::NodeRequest;
+use crate::router::{Inbound, Outbound, Request, Response};
+use crate::{CloseReason, ConnectionId, ConnectionInfo, LaneId, Now, RequestId};
+pub(crate) use member::Member;
+use requests::Undecided;
+
+/// See the module.
+pub struct Quorum {
+    cx: Context,
+    member: Member,
+    connections: BTreeMap<ConnectionId, Arc<ConnectionInfo>>,
+    /// The requests that the controller has not answered yet, by token.
+    submitted: BTreeMap<u64, Submitter>,
+    next_token: u64,
+    /// The active controller, as the broker's core last heard it.
+    controller: Option<BrokerId>,
+    /// What the broker's core gets after this event.
+    for_broker: Vec<FromQuorum>,
+    tick_ms: u64,
+}
+
+/// Who gets an answer of the controller.
+enum Submitter {
+    /// The broker's core, with its own token.
+    Broker(u64),
+    /// Another node. It gets REQUEST_TIMED_OUT at the deadline.
+    Node {
+        caller: Caller,
+        api: Undecided,
+        deadline_ms: u64,
+    },
+}
+
+impl Quorum {
+    pub(crate) fn new(cx: Context, member: Member) -> Quorum {
+        Quorum {
+            cx,
+            controller: member.controller(),
+            member,
+            connections: BTreeMap::new(),
+            submitted: BTreeMap::new(),
+            next_token: 0,
+            for_broker: Vec::new(),
+            tick_ms: 0,
+        }
+    }
+
+    /// Handles one event, and adds the results to `effects`.
+    ///
+    /// # Panics
+    /// For an event that only the broker's core takes: the result of a job, [`Event::FromQuorum`], [`Event::Shutdown`].
+    pub fn handle(&mut self, now: Now, event: Event, effects: &mut Vec<Effect>) {
+        self.cx.now = now;
+        match event {
+            Event::Connected(id, info) => {
+                self.connections.insert(id, Arc::new(info.clone()));
+                self.cx.pass(Event::Connected(id, info));
+            }
+            Event::Disconnected(id) => {
+                self.connections.remove(&id);
+                self.member.disconnected(id);
+                self.cx.pass(Event::Disconnected(id));
+            }
+            Event::Request(id, inbound) => self.on_request(id, inbound),
+            Event::Lane(_, dones) => dones.into_iter().for_each(|done| self.on_lane(done)),
+            Event::Reply(reply) => self.on_reply(reply),
+            Event::Tick => self.on_tick(),
+            Event::ToQuorum(ToQuorum::Decide(token, request)) => {
+                self.submit(Submitter::Broker(token), request)
+            }
+            Event::ToQuorum(ToQuorum::Describe(id)) => {
+                let state = self.member.quorum();
+                self.for_broker.push(FromQuorum::Described(id, state));
+            }
+            Event::ToQuorum(ToQuorum::Resign) => self.member.resign(),
+            Event::Job(_) | Event::FromQuorum(_) | Event::Shutdown => {
+                unreachable!("only the broker's core takes this event")
+            }
+        }
+        while let Some(output) = self.member.drain(&mut self.cx) {
+            self.on_output(output);
+        }
+        if !self.for_broker.is_empty() {
+            let all = std::mem::take(&mut self.for_broker);
+            self.cx.pass(Event::FromQuorum(all));
+        }
+        self.cx.drain(effects);
+    }
+
+    /// The next time at which an [`Event::Tick`] is needed, in [`Now::elapsed_ms`]. Only a tick changes it.
+    pub fn next_deadline_ms(&self) -> u64 {
+        self.tick_ms
+    }
+
+    /// The active controller and the Raft term, as this node knows them.
+    pub fn leader(&self) -> (Option<BrokerId>, i32) {
+        let state = self.member.quorum();
+        (state.leader, state.leader_epoch)
+    }
+
+    fn on_tick(&mut self) {
+        let now_ms = self.cx.now.elapsed_ms;
+        if now_ms < self.tick_ms {
+            return;
+        }
+        self.tick_ms = now_ms + tick_ms(&self.cx);
+        self.member.tick();
+        let is_due = |_: &u64, submitter: &mut Submitter| matches!(submitter, Submitter::Node { deadline_ms, .. } if *deadline_ms <= now_ms);
+        let due: Vec<_> = self.submitted.extract_if(.., is_due).collect();
+        for (_, submitter) in due {
+            if let Submitter::Node { caller, api, .. } = submitter {
+                self.answer(&caller, api.refused(ErrorCode::REQUEST_TIMED_OUT));
+            }
+        }
+    }
+
+    fn on_lane(&mut self, done: LaneDone) {
+        // The metadata log retries by itself, but the broker has to mark its directory as full.
+        if let Some(LaneError::Short(shortage, _)) = done.error() {
+            self.for_broker.push(FromQuorum::Short(*shortage));
+        }
+        self.member.on_disk(done);
+    }
+
+    fn on_reply(&mut self, reply: PeerReply) {
+        match self.cx.replied(&reply) {
+            Some(About::Quorum(raft_id)) => self.member.on_quorum(raft_id, reply.from, reply.answer),
+            Some(About::Metadata) => self.member.on_metadata(reply.from, reply.answer),
+            _ => {}
+        }
+    }
+
+    fn on_request(&mut self, id: RequestId, inbound: Inbound) {
+        let is_ours = matches!(&inbound.request, Request::Node(request) if !matches!(**request, NodeRequest::Forward(_)));
+        if !is_ours {
+            return self.cx.pass(Event::Request(id, inbound));
+        }
+        let Some(connection) = self.connections.get(&id.connection).cloned() else {
+            return;
+        };
+        let caller = Caller::new(id, inbound.header, connection);
+        match gate::check(&self.cx, &caller, inbound.request) {
+            Passage::Open(Request::Node(request)) => self.begin(caller, *request),
+            _ => self.cx.push(Effect::Close(id.connection, CloseReason::NoNode)),
+        }
+    }
+
+    /// Handles a request of another node.
+    fn begin(&mut self, caller: Caller, request: NodeRequest) {
+        let (cx, connection) = (&self.cx, caller.id.connection);
+        let (api, request) = match request {
+            NodeRequest::QuorumMessages(request) => {
+                let response = self.member.receive(cx, connection, request);
+                return self.answer(&caller, response.into());
+            }
+            NodeRequest::FollowMetadata(request) => {
+                if let Some(response) = self.member.fetch_log(cx, &caller, &request) {
+                    self.answer(&caller, response.into());
+                }
+                return;
+            }
+            NodeRequest::FetchImage(request) => {
+                let response = self.member.give_piece(cx, &request);
+                return self.answer(&caller, response.into());
+            }
+            NodeRequest::BrokerRegistration(request) => {
+                (Undecided::Registration, requests::registration(request))
+            }
+            NodeRequest::BrokerHeartbeat(request) => {
+                self.member.heard_from(connection, BrokerId(request.broker_id));
+                (Undecided::Heartbeat, requests::heartbeat(request))
+            }
+            NodeRequest::AlterPartition(request) => {
+                (Undecided::AlterPartition, requests::alter_partition(request))
+            }
+            NodeRequest::JoinQuorum(request) => match requests::join(cx, request) {
+                Ok(request) => (Undecided::Join, request),
+                Err(code) => return self.answer(&caller, Undecided::Join.refused(code)),
+            },
+            NodeRequest::AllocateProducerIds(request) => {
+                (Undecided::ProducerIds, requests::producer_ids(&request))
+            }
+            NodeRequest::Forward(_) => unreachable!("the broker's core handles forwarded requests"),
+        };
+        if !cx.config.cluster.votes || self.member.controller() != Some(cx.broker()) {
+            return self.answer(&caller, api.refused(ErrorCode::NOT_CONTROLLER));
+        }
+        let deadline_ms = cx.now.elapsed_ms + requests::TIMEOUT_MS;
+        self.submit(
+            Submitter::Node {
+                caller,
+                api,
+                deadline_ms,
+            },
+            request,
+        );
+    }
+
+    fn submit(&mut self, submitter: Submitter, request: ControllerRequest) {
+        let token = self.next_token;
+        self.next_token += 1;
+        self.submitted.insert(token, submitter);
+        self.member.submit(token, request, self.cx.now.unix_ms);
+    }
+
+    fn on_output(&mut self, output: MetadataOutput) {
+        self.cx.lane(LaneId::METADATA).extend(output.jobs);
+        if let Some(failure) = output.failure {
+            self.fail(failure);
+        }
+        let controller = self.member.controller();
+        if std::mem::replace(&mut self.controller, controller) != controller {
+            self.for_broker.push(FromQuorum::Controller(controller));
+        }
+        // Metadata first, since the answers refer to it.
+        for published in output.published {
+            self.cx.image = Arc::clone(&published.image);
+            self.for_broker.push(FromQuorum::Published(published));
+        }
+        for (token, response) in output.answers {
+            self.on_decided(token, response);
+        }
+        for (caller, response) in self.member.take_fetched(&self.cx) {
+            self.answer(&caller, response.into());
+        }
+    }
+
+    fn on_decided(&mut self, token: u64, response: ControllerResponse) {
+        match self.submitted.remove(&token) {
+            Some(Submitter::Broker(token)) => self.for_broker.push(FromQuorum::Decided(token, response)),
+            Some(Submitter::Node { caller, api, .. }) => self.answer(&caller, api.decided(response)),
+            None => {}
+        }
+    }
+
+    fn answer(&mut self, caller: &Caller, response: Response) {
+        let outbound = Outbound {
+            version: caller.version,
+            correlation_id: caller.correlation_id,
+            response,
+        };
+        self.cx.push(Effect::Answer(caller.id, outbound));
+    }
+
+    fn fail(&mut self, failure: MetadataFailure) {
+        tracing::error!(%failure, "this broker cannot go on");
+        let why = match failure {
+            // The same text as in `LogDirs::fail`, as either may notice the failure first.
+            MetadataFailure::Log(reason) => {
+                let dir = self.cx.config.metadata_log_dir.display();
+                format!("the log directory {dir}, which holds the metadata log, failed: {reason}")
+            }
+            other => other.to_string(),
+        };
+        self.cx.push(Effect::Failed(why));
+    }
+}
