@@ -17,19 +17,19 @@ pub(crate) struct Audit {
     second: Cell<u64>,
     lines: Cell<u32>,
     left_out: Cell<u64>,
-    known: RefCell<Known>,
+    known: RefCell<DecisionCache>,
 }
 
 /// Access rules, and the decisions that were made under them.
 #[derive(Debug, Default)]
-struct Known {
+struct DecisionCache {
     rules: AclRules,
-    answers: Vec<Answered>,
+    answers: Vec<CachedDecision>,
     next: usize,
 }
 
 #[derive(Debug)]
-struct Answered {
+struct CachedDecision {
     principal: Arc<str>,
     host: IpAddr,
     operation: Operation,
@@ -52,12 +52,12 @@ impl Audit {
     pub fn known(&self, rules: &AclRules, question: &Question<'_>) -> Option<bool> {
         let mut known = self.known.borrow_mut();
         if !known.rules.is_same(rules) {
-            *known = Known {
+            *known = DecisionCache {
                 rules: rules.clone(),
-                ..Known::default()
+                ..DecisionCache::default()
             };
         }
-        let is_it = |answered: &&Answered| {
+        let is_it = |answered: &&CachedDecision| {
             answered.operation == question.operation
                 && answered.resource_type == question.resource_type
                 && *answered.name == *question.name
@@ -72,7 +72,7 @@ impl Audit {
     }
 
     pub fn remember(&self, question: &Question<'_>, is_allowed: bool) {
-        let answered = Answered {
+        let answered = CachedDecision {
             principal: Arc::clone(question.principal),
             host: question.host,
             operation: question.operation,
@@ -91,7 +91,7 @@ impl Audit {
     }
 
     /// Whether a denial may be logged now; if so, how many were left out before it.
-    pub fn room_for_line(&self, now_ms: u64) -> Option<u64> {
+    pub fn may_log_denial(&self, now_ms: u64) -> Option<u64> {
         let second = now_ms / 1000;
         if self.second.replace(second) != second {
             self.lines.set(0);

@@ -2,7 +2,7 @@
 //! effects.
 //!
 //! Calls go down: a room asks the rooms below it and gets its answer. A room reports to the rooms above it
-//! with [`News`]: it queues them here, and `Node::hear` passes each kind to the rooms that need it.
+//! with [`Notification`]: it queues them here, and `Node::dispatch` passes each kind to the rooms that need it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -54,7 +54,7 @@ pub(crate) struct Context {
     has_dynamic_settings: bool,
     effects: Vec<Effect>,
     lanes: BTreeMap<LaneId, Vec<LaneJob>>,
-    news: VecDeque<News>,
+    notifications: VecDeque<Notification>,
     to_controller: Vec<ToController>,
     /// Requests to other brokers without a reply yet.
     calls: BTreeMap<u64, About>,
@@ -63,7 +63,7 @@ pub(crate) struct Context {
 
 /// A notification from a room to the rooms above it.
 #[derive(Debug)]
-pub(crate) enum News {
+pub(crate) enum Notification {
     /// A wait for partitions is over. The partitions listed did not reach the awaited offsets.
     Settled(Waiter, Vec<(LogKey, ErrorCode)>),
     /// A Fetch waits no longer: enough bytes arrived, or one of its partitions is gone.
@@ -93,7 +93,7 @@ pub(crate) enum News {
     /// A log directory has no room left, not even for groups and transactions.
     DirFull(LaneId),
     /// A full log directory has room for them again.
-    DirHasRoom(LaneId),
+    DirHasSpace(LaneId),
     /// The checkpoints of a directory have to be written before a log can be created there.
     CheckpointWanted(LaneId),
 }
@@ -123,7 +123,7 @@ impl Context {
             has_dynamic_settings: false,
             effects: Vec::new(),
             lanes: BTreeMap::new(),
-            news: VecDeque::new(),
+            notifications: VecDeque::new(),
             to_controller: Vec::new(),
             calls: BTreeMap::new(),
             next_call: 0,
@@ -136,15 +136,15 @@ impl Context {
     }
 
     /// A partition in the metadata: its replicas and its leader.
-    pub fn holders(&self, topic: TopicId, partition: i32) -> Option<&PartitionState> {
+    pub fn partition_state(&self, topic: TopicId, partition: i32) -> Option<&PartitionState> {
         let topic = self.image.topic(topic)?;
         topic.partitions.get(usize::try_from(partition).ok()?)
     }
 
     /// The broker that leads a partition, and in which epoch.
     pub fn leader_of(&self, topic: TopicId, partition: i32) -> Option<(BrokerId, i32)> {
-        let holders = self.holders(topic, partition)?;
-        Some((holders.leader, holders.leader_epoch))
+        let state = self.partition_state(topic, partition)?;
+        Some((state.leader, state.leader_epoch))
     }
 
     /// The settings of a resource itself, without defaults.
@@ -197,13 +197,13 @@ impl Context {
         self.lanes.entry(lane).or_default()
     }
 
-    pub fn tell(&mut self, news: News) {
-        self.news.push_back(news);
+    pub fn notify(&mut self, notification: Notification) {
+        self.notifications.push_back(notification);
     }
 
     /// Reports that a wait for partitions is over.
     pub fn settle(&mut self, (waiter, failed): Settled) {
-        self.tell(News::Settled(waiter, failed));
+        self.notify(Notification::Settled(waiter, failed));
     }
 
     /// Asks the controller. Its answer goes to `waiter`.
@@ -240,8 +240,8 @@ impl Context {
         self.calls.remove(&reply.id)
     }
 
-    pub fn has_news(&self) -> bool {
-        !self.news.is_empty()
+    pub fn has_notifications(&self) -> bool {
+        !self.notifications.is_empty()
     }
 
     /// Whether requests to the controller are queued.
@@ -249,8 +249,8 @@ impl Context {
         !self.to_controller.is_empty()
     }
 
-    pub fn take_news(&mut self) -> Option<News> {
-        self.news.pop_front()
+    pub fn take_notification(&mut self) -> Option<Notification> {
+        self.notifications.pop_front()
     }
 
     pub fn take_to_controller(&mut self) -> Vec<ToController> {

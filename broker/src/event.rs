@@ -40,10 +40,10 @@ pub enum Effect {
     /// This request has no answer (acks=0). The next request may begin.
     NoAnswer(RequestId),
     /// Note the time at which a Produce has got this far. Only metrics and traces depend on it.
-    Reached(RequestId, Stage),
+    Reached(RequestId, ProduceStage),
     /// Read no further request of this connection until this time ([`Now::elapsed_ms`](crate::Now)). Answers still
     /// leave.
-    HoldUp(ConnectionId, u64),
+    Throttle(ConnectionId, u64),
     /// Close this connection.
     Close(ConnectionId, CloseReason),
     /// Do this on a lane, in order.
@@ -62,7 +62,7 @@ pub enum Effect {
 
 /// How far a Produce has got before its answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Stage {
+pub enum ProduceStage {
     /// Its batches have their offsets and wait for the disk.
     Appended,
     /// The leader has written one of its batches, and in-sync followers still lack that batch.

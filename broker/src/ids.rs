@@ -55,7 +55,7 @@ pub(crate) enum Waiter {
     /// The marker that ends a transaction in one partition, by its number.
     Marker(u64),
     /// Dead letters of a share group, by the number of their batch.
-    Letters(u64),
+    DeadLetters(u64),
     /// This broker's registration.
     Registration,
     /// This broker's heartbeat, also the one that announces its shutdown.

@@ -33,12 +33,12 @@ mod share;
 mod telemetry;
 mod waiting;
 
-pub use event::{Effect, Event, Stage};
+pub use event::{Effect, Event, ProduceStage};
 pub use ids::{CloseReason, ConnectionId, ConnectionInfo, LaneId, Now, RequestId};
 pub use job::{Job, JobDone};
 pub use node::Node;
 pub use node::startup::StartError;
-pub use quota::HeldUp;
+pub use quota::Throttled;
 
 #[cfg(test)]
 mod tests;

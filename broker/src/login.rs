@@ -25,7 +25,7 @@ const WRAPPED_SINCE: i16 = 1;
 
 /// A listener's rules for logins.
 #[derive(Clone, Debug)]
-pub struct Terms {
+pub struct LoginRules {
     /// The mechanisms that it offers.
     pub mechanisms: Vec<Mechanism>,
     /// Longest validity of a login, in milliseconds; 0 for no limit beyond that of the credential.
@@ -48,7 +48,7 @@ pub struct Judge<'a> {
 
 /// What to do after a frame.
 #[derive(Debug)]
-pub enum Next {
+pub enum LoginStep {
     /// Send this and read the next frame.
     Answer(Reply),
     /// Send this. The client is logged in.
@@ -127,7 +127,7 @@ impl Reply {
 /// A login that is not done yet.
 #[derive(Debug)]
 pub struct Login {
-    terms: Terms,
+    terms: LoginRules,
     state: State,
     /// The ApiVersions request, if one came.
     introduction: Option<ApiVersionsRequest>,
@@ -145,7 +145,7 @@ enum State {
 
 impl Login {
     /// The login of a connection that has just been accepted.
-    pub fn new(terms: Terms) -> Login {
+    pub fn new(terms: LoginRules) -> Login {
         Login {
             terms,
             state: State::Begun,
@@ -159,7 +159,7 @@ impl Login {
     }
 
     /// Handles a frame, without its length.
-    pub fn take(&mut self, frame: Bytes, judge: &Judge<'_>) -> Next {
+    pub fn take(&mut self, frame: Bytes, judge: &Judge<'_>) -> LoginStep {
         match std::mem::replace(&mut self.state, State::Ended) {
             State::Bare(exchange) => self.take_token(exchange, &frame, judge),
             state => match router::decode(frame) {
@@ -169,7 +169,7 @@ impl Login {
         }
     }
 
-    fn take_request(&mut self, state: State, inbound: &Inbound, judge: &Judge<'_>) -> Next {
+    fn take_request(&mut self, state: State, inbound: &Inbound, judge: &Judge<'_>) -> LoginStep {
         match (state, &inbound.request) {
             (State::Begun, Request::ApiVersions(request)) => {
                 let version = inbound.header.api_version;
@@ -177,11 +177,11 @@ impl Login {
                 let is_good = answer.error_code == ErrorCode::NONE;
                 self.state = if is_good { State::Introduced } else { State::Begun };
                 self.introduction = is_good.then(|| request.clone());
-                Next::Answer(Reply::to(inbound, answer))
+                LoginStep::Answer(Reply::to(inbound, answer))
             }
             (State::Begun, Request::UnsupportedApiVersions) => {
                 self.state = State::Begun;
-                Next::Answer(Reply::to(inbound, api_versions::unsupported()))
+                LoginStep::Answer(Reply::to(inbound, api_versions::unsupported()))
             }
             (State::Begun | State::Introduced, Request::SaslHandshake(request)) => {
                 let offered = handshake(ErrorCode::NONE, &self.terms.mechanisms);
@@ -192,9 +192,9 @@ impl Login {
                             WRAPPED_SINCE.. => State::Wrapped(exchange),
                             _ => State::Bare(exchange),
                         };
-                        Next::Answer(Reply::to(inbound, offered))
+                        LoginStep::Answer(Reply::to(inbound, offered))
                     }
-                    None => Next::Out {
+                    None => LoginStep::Out {
                         reply: Some(Reply::to(
                             inbound,
                             handshake(ErrorCode::UNSUPPORTED_SASL_MECHANISM, &self.terms.mechanisms),
@@ -207,13 +207,13 @@ impl Login {
                 match step(&mut exchange, &request.auth_bytes, judge, self.terms.max_ms) {
                     Ok(Stepped::On(token)) => {
                         self.state = State::Wrapped(exchange);
-                        Next::Answer(Reply::to(inbound, authenticated(token, 0)))
+                        LoginStep::Answer(Reply::to(inbound, authenticated(token, 0)))
                     }
                     Ok(Stepped::In(token, renewal)) => {
                         let answer = authenticated(token, renewal.lifetime_ms);
-                        Next::In(Reply::to(inbound, answer), renewal)
+                        LoginStep::In(Reply::to(inbound, answer), renewal)
                     }
-                    Err((told, failure)) => Next::Out {
+                    Err((told, failure)) => LoginStep::Out {
                         reply: told.map(|told| {
                             Reply::to(inbound, refused(ErrorCode::SASL_AUTHENTICATION_FAILED, told))
                         }),
@@ -228,21 +228,21 @@ impl Login {
         }
     }
 
-    fn take_token(&mut self, mut exchange: Exchange, token: &[u8], judge: &Judge<'_>) -> Next {
+    fn take_token(&mut self, mut exchange: Exchange, token: &[u8], judge: &Judge<'_>) -> LoginStep {
         match step(&mut exchange, token, judge, self.terms.max_ms) {
             Ok(Stepped::On(token)) => {
                 self.state = State::Bare(exchange);
-                Next::Answer(Reply::Token(token))
+                LoginStep::Answer(Reply::Token(token))
             }
-            Ok(Stepped::In(token, renewal)) => Next::In(Reply::Token(token), renewal),
+            Ok(Stepped::In(token, renewal)) => LoginStep::In(Reply::Token(token), renewal),
             // Bare tokens have no way to report an error.
             Err((_, failure)) => out(failure),
         }
     }
 }
 
-fn out(failure: LoginFailure) -> Next {
-    Next::Out { reply: None, failure }
+fn out(failure: LoginFailure) -> LoginStep {
+    LoginStep::Out { reply: None, failure }
 }
 
 fn offers(mechanisms: &[Mechanism], name: &str) -> Option<Mechanism> {
@@ -358,7 +358,7 @@ pub enum Renewed {
 
 impl Renewal {
     /// Checks a request before it is handled.
-    pub fn take(&mut self, inbound: &Inbound, terms: &Terms, judge: &Judge<'_>) -> Renewed {
+    pub fn take(&mut self, inbound: &Inbound, terms: &LoginRules, judge: &Judge<'_>) -> Renewed {
         let answer = |response: Response| Renewed::Answer(Box::new(response));
         let wrong_state = || answer(handshake(ErrorCode::ILLEGAL_SASL_STATE, &[]).into());
         if let Some(exchange) = self.exchange.take() {

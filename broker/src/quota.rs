@@ -20,7 +20,7 @@ const WAIT_MS_MAX: u64 = 300_000;
 
 /// How often clients were throttled, and for how long in total.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct HeldUp {
+pub struct Throttled {
     /// How often.
     pub count: u64,
     /// For how many milliseconds.
@@ -31,13 +31,13 @@ pub struct HeldUp {
 #[derive(Debug, Default)]
 pub(crate) struct Quotas {
     ledger: Ledger,
-    held_up: BTreeMap<QuotaKey, HeldUp>,
+    throttled: BTreeMap<QuotaKey, Throttled>,
 }
 
 impl Quotas {
     /// How often clients were throttled, by quota.
-    pub fn held_up(&self) -> &BTreeMap<QuotaKey, HeldUp> {
-        &self.held_up
+    pub fn throttled(&self) -> &BTreeMap<QuotaKey, Throttled> {
+        &self.throttled
     }
 }
 
@@ -110,9 +110,9 @@ impl Account<'_> {
             QuotaKey::Request => wait_ms.min(REQUEST_WAIT_MS_MAX),
             _ => wait_ms.min(WAIT_MS_MAX),
         };
-        let held_up = self.quotas.held_up.entry(key).or_default();
-        held_up.count += 1;
-        held_up.wait_ms = held_up.wait_ms.saturating_add(wait_ms);
+        let throttled = self.quotas.throttled.entry(key).or_default();
+        throttled.count += 1;
+        throttled.wait_ms = throttled.wait_ms.saturating_add(wait_ms);
         wait_ms
     }
 }

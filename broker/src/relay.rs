@@ -199,12 +199,12 @@ pub(crate) fn join(mut all: Response, more: Response) -> Response {
 
 /// Whether an answer shows that a share session may be at another broker than its client believes. The client would keep
 /// that session for ever, so its connection has to end.
-pub(crate) fn is_astray(response: &Response) -> bool {
-    let mut is_astray = false;
+pub(crate) fn is_misrouted(response: &Response) -> bool {
+    let mut is_misrouted = false;
     if matches!(response, Response::ShareFetch(_)) {
-        response.errors(&mut |code| is_astray |= code == ErrorCode::NOT_LEADER_OR_FOLLOWER);
+        response.errors(&mut |code| is_misrouted |= code == ErrorCode::NOT_LEADER_OR_FOLLOWER);
     }
-    is_astray
+    is_misrouted
 }
 
 /// The first request of a connection that this broker opens for a client. It has no answer.

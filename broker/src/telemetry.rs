@@ -54,7 +54,7 @@ struct Subscription {
 
 /// The metrics that a client has to report.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Wanted {
+pub(crate) struct RequestedMetrics {
     /// Identifies it. Every broker with the same subscriptions gives it the same number.
     pub id: i32,
     pub interval_ms: u32,
@@ -105,7 +105,7 @@ impl Telemetry {
     ///
     /// # Errors
     /// THROTTLING_QUOTA_EXCEEDED if it asks too soon.
-    pub fn ask(&mut self, cx: &Context, reporter: &Reporter<'_>) -> Result<Wanted, ErrorCode> {
+    pub fn ask(&mut self, cx: &Context, reporter: &Reporter<'_>) -> Result<RequestedMetrics, ErrorCode> {
         let now_ms = cx.now.elapsed_ms;
         let client = self.client(cx, reporter);
         if !client.is_due(now_ms) && !client.may_ask {
@@ -243,7 +243,7 @@ impl Telemetry {
         }
     }
 
-    fn wanted(&mut self, reporter: &Reporter<'_>) -> Wanted {
+    fn wanted(&mut self, reporter: &Reporter<'_>) -> RequestedMetrics {
         let (mut interval_ms, mut metrics) = (None, BTreeSet::new());
         for subscription in &mut self.subscriptions {
             if subscription.concerns(reporter) {
@@ -259,7 +259,7 @@ impl Telemetry {
         let mut hasher = DefaultHasher::new();
         (&metrics, interval_ms, reporter.instance).hash(&mut hasher);
         let [a, b, c, d, ..] = hasher.finish().to_be_bytes();
-        Wanted {
+        RequestedMetrics {
             id: i32::from_be_bytes([a, b, c, d]),
             interval_ms,
             metrics: metrics.into_iter().map(Str::from).collect(),

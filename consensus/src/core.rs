@@ -14,7 +14,7 @@ use klamm_protocol::{ErrorCode, Str, Uuid};
 use crate::applied::{Applied, MetadataFailure, Published, apply};
 use crate::controller::{Controller, Decision, Sessions, Task};
 use crate::download::{Download, Offers, SnapshotQuestion};
-use crate::follower::{LogAnswer, LogNews};
+use crate::follower::{LogAnswer, LogContent};
 use crate::image::{MetadataDelta, MetadataImage, Voter};
 use crate::output::Question;
 use crate::peers::{QuorumMessages, Rejection};
@@ -105,18 +105,18 @@ pub(crate) struct Core {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Follower {
     pub(crate) index: u64,
-    pub(crate) heard: Heard,
+    pub(crate) heard: LastContact,
 }
 
 /// When a leader last heard from another node, in ticks.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Heard {
+pub(crate) struct LastContact {
     pub(crate) last: u64,
     /// The last time that the node had all committed entries.
     pub(crate) caught_up: Option<u64>,
 }
 
-impl Heard {
+impl LastContact {
     fn again(&mut self, now: u64, is_caught_up: bool) {
         self.last = now;
         self.caught_up = is_caught_up.then_some(now).or(self.caught_up);
@@ -130,7 +130,7 @@ struct Leading {
     decided: MetadataImage,
     sessions: Sessions,
     /// The other members, by Raft id.
-    heard: BTreeMap<u64, Heard>,
+    heard: BTreeMap<u64, LastContact>,
     waiting: VecDeque<Waiting>,
     waiting_bytes: usize,
 }
@@ -673,28 +673,28 @@ impl Core {
 
     /// Returns a piece of the newest image, or of the one that the asking node has begun to fetch.
     pub(crate) fn give_piece(&mut self, asker: u64, question: SnapshotQuestion) -> SnapshotPiece {
-        self.quorum.snapshot_goes_on(asker);
+        self.quorum.on_snapshot_progress(asker);
         self.offers
             .piece(question, (self.applied.image(), self.applied.at()))
     }
 
     /// The response to an observer: the committed entries after `after`.
-    pub(crate) fn tell(&mut self, asker: (BrokerId, Uuid), after: u64) -> LogAnswer {
+    pub(crate) fn entries_after(&mut self, asker: (BrokerId, Uuid), after: u64) -> LogAnswer {
         let (leader, term) = self.quorum.leader();
-        let news = if !self.quorum.is_leader() {
-            LogNews::AskLeader
+        let content = if !self.quorum.is_leader() {
+            LogContent::AskLeader
         } else if let Some(entries) = self.quorum.committed_after(after, FOLLOW_BYTES) {
             let follower = self.followers.entry(asker).or_default();
             follower.index = after;
             follower.heard.again(self.ticks, entries.is_empty());
-            LogNews::Entries(entries)
+            LogContent::Entries(entries)
         } else {
-            LogNews::Snapshot
+            LogContent::Snapshot
         };
         LogAnswer {
             leader: leader.map(node_of),
             term,
-            news,
+            content,
         }
     }
 
@@ -705,9 +705,9 @@ impl Core {
     }
 
     /// When this leader last heard from a member. The leader itself is always caught up.
-    pub(crate) fn heard(&self, raft_id: u64) -> Option<Heard> {
+    pub(crate) fn heard(&self, raft_id: u64) -> Option<LastContact> {
         let leading = self.leading.as_ref()?;
-        let own = Heard {
+        let own = LastContact {
             last: self.ticks,
             caught_up: Some(self.ticks),
         };

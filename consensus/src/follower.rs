@@ -25,12 +25,12 @@ pub struct LogAnswer {
     /// The latest term that the voter knows.
     pub term: u64,
     /// The entries behind the requested index.
-    pub news: LogNews,
+    pub content: LogContent,
 }
 
-/// See [`LogAnswer::news`].
+/// See [`LogAnswer::content`].
 #[derive(Clone, Debug, PartialEq)]
-pub enum LogNews {
+pub enum LogContent {
     /// The next entries; empty if there are none yet.
     Entries(Vec<LogEntry>),
     /// The entries are no longer in the leader's memory: fetch a snapshot.
@@ -111,26 +111,26 @@ impl MetadataFollower {
     }
 
     /// Takes the answer to [`Question::Log`].
-    pub fn take_news(&mut self, answer: LogAnswer) {
+    pub fn on_log_answer(&mut self, answer: LogAnswer) {
         if self.failure.is_some() || answer.term < self.term {
             return;
         }
         let is_news = answer.leader.is_some() && (answer.leader, answer.term) != (self.leader, self.term);
         self.term = answer.term;
         (self.asked, self.wait) = (false, 0);
-        match answer.news {
-            LogNews::AskLeader => {
+        match answer.content {
+            LogContent::AskLeader => {
                 if is_news {
                     self.leader = answer.leader;
                 } else {
                     self.unanswered();
                 }
             }
-            LogNews::Snapshot => {
+            LogContent::Snapshot => {
                 self.leader = answer.leader;
                 self.download = answer.leader.map(Download::new);
             }
-            LogNews::Entries(entries) => {
+            LogContent::Entries(entries) => {
                 self.leader = answer.leader;
                 // This may be a late answer to an abandoned request. Skip the entries that are known.
                 let known = self.applied.at().index;

@@ -33,7 +33,7 @@ pub use applied::{MetadataFailure, Published};
 pub use beginning::{Beginning, BeginningError};
 pub use controller::{ConfigRules, PRODUCER_ID_REGION, TopicDefaults};
 pub use download::SnapshotQuestion;
-pub use follower::{LogAnswer, LogNews, MetadataFollower};
+pub use follower::{LogAnswer, LogContent, MetadataFollower};
 pub use image::{
     Broker, Change, ConfigResource, Endpoint, MetadataDelta, MetadataImage, NO_LEADER, PartitionState, Topic,
     Voter,

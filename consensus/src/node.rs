@@ -24,7 +24,7 @@ use klamm_storage::{LaneDone, LaneError, LaneJob, Log, LogKey};
 
 use crate::applied::MetadataFailure;
 use crate::controller::{ConfigRules, TopicDefaults};
-use crate::core::{Core, Heard};
+use crate::core::{Core, LastContact};
 use crate::download::SnapshotQuestion;
 use crate::follower::LogAnswer;
 use crate::image::{MetadataImage, Voter};
@@ -205,8 +205,8 @@ impl MetadataNode {
 
     /// The committed entries after an index, for an observer. `asker` has the observer's node id and the id
     /// of its log directory, which is zero if it has none.
-    pub fn tell(&mut self, asker: (BrokerId, Uuid), after: u64) -> LogAnswer {
-        self.core.tell(asker, after)
+    pub fn entries_after(&mut self, asker: (BrokerId, Uuid), after: u64) -> LogAnswer {
+        self.core.entries_after(asker, after)
     }
 
     /// Hands the leadership to another voter, if this node leads and there is one. Call it before the node stops.
@@ -290,13 +290,14 @@ impl MetadataNode {
         let (leader, term) = quorum.leader();
         let leader = voters.iter().find(|voter| leader == Some(voter.raft_id));
         let ms_ago = |tick: u64| (self.core.ticks - tick) * TICK_MS;
-        let heard_of = |node_id, directory_id, index: Option<u64>, heard: Option<Heard>| QuorumReplica {
-            node_id,
-            directory_id,
-            log_end_offset: index.map(|index| offset_of(index) + 1),
-            heard_ms_ago: heard.map(|heard| ms_ago(heard.last)),
-            caught_up_ms_ago: heard.and_then(|heard| heard.caught_up).map(ms_ago),
-        };
+        let heard_of =
+            |node_id, directory_id, index: Option<u64>, heard: Option<LastContact>| QuorumReplica {
+                node_id,
+                directory_id,
+                log_end_offset: index.map(|index| offset_of(index) + 1),
+                heard_ms_ago: heard.map(|heard| ms_ago(heard.last)),
+                caught_up_ms_ago: heard.and_then(|heard| heard.caught_up).map(ms_ago),
+            };
         let replica = |voter: &Voter| {
             let (index, heard) = (
                 quorum.matched_index(voter.raft_id),

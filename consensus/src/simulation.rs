@@ -16,7 +16,7 @@ use klamm_storage::sys::memory::MemoryFs;
 use klamm_storage::{LaneJob, lane};
 
 use crate::controller::TopicDefaults;
-use crate::follower::{LogAnswer, LogNews, MetadataFollower};
+use crate::follower::{LogAnswer, LogContent, MetadataFollower};
 use crate::image::{MetadataDelta, MetadataImage};
 use crate::node::{FirstVoter, MetadataNode, MetadataOptions};
 use crate::output::{MetadataOutput, Question};
@@ -40,7 +40,7 @@ enum Packet {
     Rejected { by: usize, rejection: Rejection },
     Question { from: usize, question: Question },
     Piece(SnapshotPiece),
-    News(LogAnswer),
+    LogAnswer(LogAnswer),
 }
 
 struct Host {
@@ -330,8 +330,8 @@ impl World {
             let delay = match &packet {
                 _ if self.loss > 0 && self.random.below(50) == 0 => self.random.below(400),
                 // A leader holds a request back until there are new entries.
-                Packet::News(LogAnswer {
-                    news: LogNews::Entries(entries),
+                Packet::LogAnswer(LogAnswer {
+                    content: LogContent::Entries(entries),
                     ..
                 }) if entries.is_empty() => 20,
                 _ => 1 + self.random.below(3),
@@ -347,7 +347,7 @@ impl World {
     fn deliver(&mut self, to: usize, packet: Packet) {
         if to == FOLLOWER {
             match packet {
-                Packet::News(answer) => self.follower.take_news(answer),
+                Packet::LogAnswer(answer) => self.follower.on_log_answer(answer),
                 Packet::Piece(piece) => self.follower.take_piece(&piece),
                 _ => unreachable!("it has no part in the quorum"),
             }
@@ -369,7 +369,10 @@ impl World {
             Packet::Question { from, question } => {
                 let id = BrokerId(i32::try_from(from).unwrap());
                 match question {
-                    Question::Log { after } => Some((from, Packet::News(node.tell((id, Uuid::ZERO), after)))),
+                    Question::Log { after } => Some((
+                        from,
+                        Packet::LogAnswer(node.entries_after((id, Uuid::ZERO), after)),
+                    )),
                     Question::Snapshot(question) => {
                         let asker = from as u64 + 1;
                         Some((from, Packet::Piece(node.give_piece(asker, question))))
@@ -380,7 +383,7 @@ impl World {
                     }
                 }
             }
-            Packet::News(_) => unreachable!("voters do not ask for it"),
+            Packet::LogAnswer(_) => unreachable!("voters do not ask for it"),
             Packet::Piece(piece) => {
                 self.snapshots += u64::from(piece.next.is_none());
                 node.take_piece(&piece);

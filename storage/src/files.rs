@@ -83,7 +83,7 @@ impl Directory {
     }
 
     /// Whether files may be missing because the log is being removed.
-    pub(crate) fn is_going(&self) -> bool {
+    pub(crate) fn is_being_removed(&self) -> bool {
         self.going.load(Ordering::Acquire)
     }
 
@@ -96,7 +96,7 @@ impl Directory {
     }
 
     /// Records that the disk failed while this log was open: see [`DOUBT_FILE`].
-    pub(crate) fn cast_doubt(&self, fs: &dyn Fs) {
+    pub(crate) fn mark_doubtful(&self, fs: &dyn Fs) {
         // If this cannot be written, the log cannot be opened either.
         let _ = fs.open(&self.path().join(DOUBT_FILE), Mode::Create);
     }

@@ -368,7 +368,7 @@ impl LogDir {
     pub fn take_reserve(&self, held: u64, bytes: u64) -> io::Result<bool> {
         match self.try_take_reserve(held, bytes) {
             Ok(()) => Ok(true),
-            Err(error) if shortage(&error) == Some(Shortage::Room) => Ok(false),
+            Err(error) if shortage(&error) == Some(Shortage::DiskSpace) => Ok(false),
             Err(error) => Err(error),
         }
     }
@@ -415,7 +415,7 @@ impl LogDir {
         }
         match file.reserve(0, bytes) {
             // Another process has taken the room meanwhile.
-            Err(error) if shortage(&error) == Some(Shortage::Room) => Ok(()),
+            Err(error) if shortage(&error) == Some(Shortage::DiskSpace) => Ok(()),
             reserved => reserved,
         }
     }

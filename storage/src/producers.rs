@@ -87,15 +87,15 @@ pub enum ProducerError {
 
 /// One of the remembered batches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Seen {
+struct BatchMetadata {
     last_sequence: i32,
     last_offset: i64,
     offset_delta: i32,
     timestamp_ms: i64,
 }
 
-impl Seen {
-    const NONE: Seen = Seen {
+impl BatchMetadata {
+    const NONE: BatchMetadata = BatchMetadata {
         last_sequence: -1,
         last_offset: -1,
         offset_delta: 0,
@@ -112,7 +112,7 @@ impl Seen {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Producer {
     epoch: i16,
-    seen: [Seen; WINDOW],
+    seen: [BatchMetadata; WINDOW],
     seen_count: usize,
     coordinator_epoch: i32,
     last_timestamp_ms: i64,
@@ -122,25 +122,25 @@ pub(crate) struct Producer {
 impl Producer {
     const UNKNOWN: Producer = Producer {
         epoch: NO_PRODUCER_EPOCH,
-        seen: [Seen::NONE; WINDOW],
+        seen: [BatchMetadata::NONE; WINDOW],
         seen_count: 0,
         coordinator_epoch: -1,
         last_timestamp_ms: -1,
         transaction_start: None,
     };
 
-    fn seen(&self) -> &[Seen] {
+    fn seen(&self) -> &[BatchMetadata] {
         &self.seen[..self.seen_count]
     }
 
     /// The batches that a snapshot keeps: the remembered ones, or a placeholder if there are none. The last
     /// one carries the time of the producer's last write, which may be a marker.
-    fn window(&self) -> impl Iterator<Item = Seen> {
+    fn window(&self) -> impl Iterator<Item = BatchMetadata> {
         let (older, last) = match self.seen().split_last() {
             Some((last, older)) => (older, *last),
-            None => (&[][..], Seen::NONE),
+            None => (&[][..], BatchMetadata::NONE),
         };
-        let last = Seen {
+        let last = BatchMetadata {
             timestamp_ms: self.last_timestamp_ms,
             ..last
         };
@@ -169,7 +169,7 @@ impl Producer {
         }
     }
 
-    fn remember(&mut self, seen: Seen) {
+    fn remember(&mut self, seen: BatchMetadata) {
         if self.seen_count == WINDOW {
             self.seen.copy_within(1.., 0);
             self.seen_count -= 1;
@@ -355,7 +355,7 @@ impl Producers {
             };
         };
         if known.epoch == header.producer_epoch && !header.is_control() {
-            let same = |seen: &&Seen| seen.first_sequence() == first && seen.last_sequence == last;
+            let same = |seen: &&BatchMetadata| seen.first_sequence() == first && seen.last_sequence == last;
             if let Some(seen) = known.seen().iter().find(same) {
                 return Ok(ProducerCheck::Duplicate {
                     base_offset: seen.last_offset - i64::from(seen.offset_delta),
@@ -480,7 +480,7 @@ impl Producers {
         let producer = self.entries.entry(header.producer_id);
         self.expected.remove(&header.producer_id);
         producer.enter_epoch(header.producer_epoch);
-        producer.remember(Seen {
+        producer.remember(BatchMetadata {
             last_sequence: header.last_sequence(),
             last_offset: header.last_offset(),
             offset_delta: header.last_offset_delta,
@@ -645,7 +645,7 @@ impl Producers {
             let id = bytes.get_i64();
             let producer = producers.entries.entry(id);
             producer.enter_epoch(bytes.get_i16());
-            let seen = Seen {
+            let seen = BatchMetadata {
                 last_sequence: bytes.get_i32(),
                 last_offset: bytes.get_i64(),
                 offset_delta: bytes.get_i32(),

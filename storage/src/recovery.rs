@@ -127,7 +127,7 @@ pub(crate) fn open(
     recovery.run().map_err(|failure| match failure {
         Failure::Io(error) => {
             if sys::shortage(&error).is_none() {
-                directory.cast_doubt(fs);
+                directory.mark_doubtful(fs);
             }
             OpenError::Io { path, error }
         }

@@ -114,7 +114,7 @@ impl Segment {
     }
 
     /// Whether the files are unchanged since [`Segment::version`] returned this.
-    pub(crate) fn is_still(&self, version: u64) -> bool {
+    pub(crate) fn is_unchanged_since(&self, version: u64) -> bool {
         version.is_multiple_of(2) && self.version() == version
     }
 

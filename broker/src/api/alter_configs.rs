@@ -30,7 +30,7 @@ struct Resource {
 
 /// The answer for one resource.
 #[derive(Debug)]
-struct Altered {
+struct ResourceResult {
     resource_type: i8,
     name: Str,
     refusal: Option<Refusal>,
@@ -49,7 +49,7 @@ pub(crate) struct Undecided {
     kind: Kind,
     resources: Vec<ConfigResource>,
     /// Resources that were refused before the controller was asked.
-    altered: Vec<Altered>,
+    altered: Vec<ResourceResult>,
 }
 
 /// Takes this broker out of a request if its new settings contradict each other, and adds the refusal to the answer.
@@ -85,7 +85,7 @@ pub(crate) fn check_own(cx: &Context, mut request: Request) -> Passage {
     let Some((name, message)) = refusal else {
         return Passage::Open(request);
     };
-    let refused = Altered {
+    let refused = ResourceResult {
         resource_type: own.resource_type(),
         name,
         refusal: Some(Refusal::new(ErrorCode::INVALID_REQUEST, message)),
@@ -215,7 +215,7 @@ fn alter(
         });
         match edit {
             Ok(edit) => edits.push(edit),
-            Err(refusal) => altered.push(Altered {
+            Err(refusal) => altered.push(ResourceResult {
                 resource_type,
                 name,
                 refusal: Some(refusal),
@@ -249,7 +249,7 @@ impl Undecided {
             }
         };
         let mut altered = self.altered;
-        altered.extend(results.into_iter().map(|(resource, result)| Altered {
+        altered.extend(results.into_iter().map(|(resource, result)| ResourceResult {
             resource_type: resource.resource_type(),
             name: resource.name(),
             refusal: result.err(),
@@ -258,19 +258,19 @@ impl Undecided {
     }
 }
 
-fn describe(kind: Kind, altered: Vec<Altered>) -> Response {
+fn describe(kind: Kind, altered: Vec<ResourceResult>) -> Response {
     let altered = altered.into_iter();
     match kind {
         Kind::Replace => {
             let response = alter_configs::AlterConfigsResponse {
-                responses: altered.map(Altered::replaced).collect(),
+                responses: altered.map(ResourceResult::replaced).collect(),
                 ..Default::default()
             };
             response.into()
         }
         Kind::Incremental => {
             let response = incremental_alter_configs::IncrementalAlterConfigsResponse {
-                responses: altered.map(Altered::edited).collect(),
+                responses: altered.map(ResourceResult::edited).collect(),
                 ..Default::default()
             };
             response.into()
@@ -278,7 +278,7 @@ fn describe(kind: Kind, altered: Vec<Altered>) -> Response {
     }
 }
 
-impl Altered {
+impl ResourceResult {
     fn replaced(self) -> alter_configs::AlterConfigsResourceResponse {
         alter_configs::AlterConfigsResourceResponse {
             error_code: self.code(),

@@ -10,7 +10,7 @@ use klamm_storage::LogKey;
 
 use crate::LaneId;
 use crate::context::Context;
-use crate::replica::{Replicas, Slot};
+use crate::replica::{HostedPartition, Replicas};
 
 /// Answers a request. Kafka: `ReplicaManager.alterReplicaLogDirs`.
 pub(crate) fn answer(
@@ -54,7 +54,7 @@ fn stay(replicas: &Replicas, key: Option<LogKey>, target: LaneId) -> Result<(), 
     let key = key.ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
     match replicas.get(&key) {
         None => Err(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION),
-        Some(Slot::Failed(..)) => Err(ErrorCode::KAFKA_STORAGE_ERROR),
+        Some(HostedPartition::Failed(..)) => Err(ErrorCode::KAFKA_STORAGE_ERROR),
         Some(slot) if slot.lane() == target => Ok(()),
         Some(_) => Err(ErrorCode::UNSUPPORTED_VERSION),
     }

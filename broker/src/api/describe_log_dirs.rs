@@ -17,7 +17,7 @@ use crate::api::next::Next;
 use crate::connection::Caller;
 use crate::context::Context;
 use crate::job::Job;
-use crate::replica::{Replicas, Slot, Why};
+use crate::replica::{HostedPartition, OfflineReason, Replicas};
 
 /// The first version whose answers have the size of the disks.
 const SPACE_SINCE: i16 = 4;
@@ -56,7 +56,7 @@ impl Measuring {
         &'a self,
         cx: &'a Context,
         replicas: &'a Replicas,
-    ) -> Box<dyn Iterator<Item = (LogKey, &'a Slot)> + 'a> {
+    ) -> Box<dyn Iterator<Item = (LogKey, &'a HostedPartition)> + 'a> {
         let Some(asked) = &self.asked else {
             return Box::new(replicas.iter().map(|(key, slot)| (*key, slot)));
         };
@@ -73,15 +73,12 @@ impl Measuring {
 /// The logs that a request needs to be open, if they exist.
 pub(crate) fn logs(cx: &Context, replicas: &Replicas, request: &DescribeLogDirsRequest) -> Vec<LogKey> {
     let measuring = Measuring::of(request);
-    let lies_somewhere = |(key, slot): (LogKey, &Slot)| match slot {
-        Slot::Idle(place) if place.points.is_some() => Some(key),
-        Slot::Opening(_) => Some(key),
-        Slot::Idle(_) | Slot::Online(_) | Slot::Failed(..) => None,
+    let in_some_dir = |(key, slot): (LogKey, &HostedPartition)| match slot {
+        HostedPartition::Idle(place) if place.points.is_some() => Some(key),
+        HostedPartition::Opening(_) => Some(key),
+        HostedPartition::Idle(_) | HostedPartition::Online(_) | HostedPartition::Failed(..) => None,
     };
-    measuring
-        .chosen(cx, replicas)
-        .filter_map(lies_somewhere)
-        .collect()
+    measuring.chosen(cx, replicas).filter_map(in_some_dir).collect()
 }
 
 /// Handles a request whose logs are open.
@@ -98,7 +95,7 @@ pub(crate) fn begin(
             cx.job(Job::Measure(caller.id, disk.lane, disk.path.clone()));
         }
     }
-    measuring.go_on(cx, replicas)
+    measuring.resume(cx, replicas)
 }
 
 impl Measuring {
@@ -115,10 +112,10 @@ impl Measuring {
             Ok(space) => drop(self.measured.insert(lane, space)),
             Err(error) => tracing::warn!(%error, "cannot find out how much room a log directory has"),
         }
-        self.go_on(cx, replicas)
+        self.resume(cx, replicas)
     }
 
-    fn go_on(self, cx: &Context, replicas: &Replicas) -> Next<Measuring> {
+    fn resume(self, cx: &Context, replicas: &Replicas) -> Next<Measuring> {
         match self.left.is_empty() {
             true => Next::answer(self.describe(cx, replicas)),
             false => Next::Wait(self),
@@ -129,12 +126,14 @@ impl Measuring {
         let mut by_lane: BTreeMap<LaneId, BTreeMap<Str, Vec<DescribeLogDirsPartition>>> = BTreeMap::new();
         for (key, slot) in self.chosen(cx, replicas) {
             let (partition_size, offset_lag) = match slot {
-                Slot::Online(partition) => (number(partition.log.size_bytes()), 0),
+                HostedPartition::Online(partition) => (number(partition.log.size_bytes()), 0),
                 // No record was ever written to it.
-                Slot::Idle(place) if place.points.is_none() => (0, 0),
+                HostedPartition::Idle(place) if place.points.is_none() => (0, 0),
                 // The log exists, but is damaged or has no room to be opened. Kafka would give up the whole directory
                 // instead.
-                Slot::Failed(_, Why::Damage | Why::Room) => (UNKNOWN, UNKNOWN),
+                HostedPartition::Failed(_, OfflineReason::Damage | OfflineReason::NoSpace) => {
+                    (UNKNOWN, UNKNOWN)
+                }
                 _ => continue,
             };
             let Some(topic) = cx.image.topic(key.topic_id) else {

@@ -31,7 +31,7 @@ const EARLIEST_PENDING_UPLOAD: i64 = -6;
 const NOT_AVAILABLE_SINCE: i16 = 5;
 
 /// The result for one partition, as far as it is known.
-enum Step {
+enum PartitionLookup {
     Known(FoundOffset),
     /// Offsets for version 0.
     Segments(Vec<i64>),
@@ -68,17 +68,21 @@ pub(crate) fn begin(
                 .and_then(|()| topic_id.ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION))
                 .and_then(|topic_id| replicas.leader(&LogKey { topic_id, partition }))
                 .and_then(|partition| match version {
-                    0 => Ok(Step::Segments(segments_before(partition, asked, cx.now.unix_ms))),
+                    0 => Ok(PartitionLookup::Segments(segments_before(
+                        partition,
+                        asked,
+                        cx.now.unix_ms,
+                    ))),
                     _ => look_up(partition, asked, read_committed, version),
                 });
             partitions.push(match step {
-                Ok(Step::Known(known)) => describe(version, partition, Ok(known)),
-                Ok(Step::Segments(offsets)) => ListOffsetsPartitionResponse {
+                Ok(PartitionLookup::Known(known)) => describe(version, partition, Ok(known)),
+                Ok(PartitionLookup::Segments(offsets)) => ListOffsetsPartitionResponse {
                     partition_index: partition,
                     old_style_offsets: offsets,
                     ..Default::default()
                 },
-                Ok(Step::Job(lane, job)) => {
+                Ok(PartitionLookup::Job(lane, job)) => {
                     jobs.push((lane, job));
                     places.push((topic_at, partition_at));
                     describe(version, partition, Ok(FoundOffset::NOTHING))
@@ -140,7 +144,7 @@ fn look_up(
     asked: &ListOffsetsPartition,
     read_committed: bool,
     version: i16,
-) -> Result<Step, ErrorCode> {
+) -> Result<PartitionLookup, ErrorCode> {
     partition.check_epoch(asked.current_leader_epoch)?;
     if asked.timestamp == LATEST && partition.is_catching_up() {
         return Err(match version >= NOT_AVAILABLE_SINCE {
@@ -155,7 +159,7 @@ fn look_up(
     };
     let leader_epoch = partition.leader_epoch;
     let end = |offset| {
-        Step::Known(FoundOffset {
+        PartitionLookup::Known(FoundOffset {
             timestamp_ms: -1,
             offset,
             leader_epoch,
@@ -165,7 +169,7 @@ fn look_up(
         LATEST => return Ok(end(bound)),
         EARLIEST | EARLIEST_LOCAL => return Ok(end(partition.log.log_start_offset())),
         // There is no tiered storage, so nothing is found.
-        LATEST_TIERED | EARLIEST_PENDING_UPLOAD => return Ok(Step::Known(FoundOffset::NOTHING)),
+        LATEST_TIERED | EARLIEST_PENDING_UPLOAD => return Ok(PartitionLookup::Known(FoundOffset::NOTHING)),
         MAX_TIMESTAMP => Lookup::MaxTimestamp,
         timestamp_ms => Lookup::AtOrAfter(timestamp_ms),
     };
@@ -173,7 +177,7 @@ fn look_up(
         .log
         .find(lookup, bound)
         .map_err(|_| ErrorCode::KAFKA_STORAGE_ERROR)?;
-    Ok(Step::Job(partition.lane, job))
+    Ok(PartitionLookup::Job(partition.lane, job))
 }
 
 /// First offsets of segments whose last write was at the requested time or earlier, latest first. The log end offset

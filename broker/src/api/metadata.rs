@@ -18,7 +18,7 @@ use crate::context::Context;
 pub(crate) use crate::gate::{CLUSTER_OPERATIONS, OPERATIONS_NOT_ASKED, TOPIC_OPERATIONS};
 use crate::metadata::brokers::reachable;
 use crate::metadata::internal_topics::{AutoCreation, is_internal};
-use crate::replica::{Replicas, Slot};
+use crate::replica::{HostedPartition, Replicas};
 
 /// The first version whose requests may name a topic by its id alone.
 const TOPIC_IDS_SINCE: i16 = 12;
@@ -220,5 +220,5 @@ fn describe_partition(
 /// Whether this broker has a replica of the partition and cannot serve it.
 pub(crate) fn is_offline(replicas: &Replicas, topic_id: TopicId, partition: i32) -> bool {
     let slot = replicas.get(&LogKey { topic_id, partition });
-    slot.is_some_and(Slot::is_out_of_service)
+    slot.is_some_and(HostedPartition::is_out_of_service)
 }

@@ -28,7 +28,7 @@ use crate::connection::old_clients::{Conversion, OldClients};
 use crate::context::Context;
 use crate::coordinator::Coordinators;
 use crate::coordinator::transaction::{EPOCH_BUMP, Enlist};
-use crate::event::{Effect, Stage};
+use crate::event::{Effect, ProduceStage};
 use crate::ids::Waiter;
 use crate::job::Job;
 use crate::job::prepare::{Prepared, TopicRules, Unprepared};
@@ -387,7 +387,7 @@ impl Handler<'_> {
             connection: Some(id.connection),
         };
         self.replicas.wait(Waiter::Request(id), levels, wait_limit);
-        self.cx.push(Effect::Reached(id, Stage::Appended));
+        self.cx.push(Effect::Reached(id, ProduceStage::Appended));
         Next::Wait(Produce::Appended(response, places))
     }
 

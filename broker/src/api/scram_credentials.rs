@@ -82,14 +82,14 @@ pub(crate) fn describe(
 }
 
 /// Why a change is refused.
-type Wrong = (ErrorCode, &'static str);
+type Rejection = (ErrorCode, &'static str);
 
 /// A request that waits for the controller's decision, and the changes that were already refused.
 #[derive(Debug)]
 pub(crate) struct Undecided {
     users: BTreeSet<Str>,
     altered: Vec<Str>,
-    wrong: BTreeMap<Str, Wrong>,
+    wrong: BTreeMap<Str, Rejection>,
 }
 
 /// Handles AlterUserScramCredentials. Each user succeeds or fails on its own.
@@ -98,7 +98,7 @@ pub(crate) fn alter(
     id: RequestId,
     request: AlterUserScramCredentialsRequest,
 ) -> Next<Undecided> {
-    let mut wrong: BTreeMap<Str, Wrong> = BTreeMap::new();
+    let mut wrong: BTreeMap<Str, Rejection> = BTreeMap::new();
     let mut changes: Vec<ScramChange> = Vec::new();
     let (mut users, mut named) = (BTreeSet::new(), BTreeSet::new());
     let deletions = request

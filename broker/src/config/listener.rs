@@ -141,13 +141,13 @@ pub(super) fn listeners(values: &Values, hostname: Option<&str>) -> Result<Liste
         if listeners.iter().any(|listener| listener.name == endpoint.name) {
             return Err(error("listeners", format!("{} is listed twice", endpoint.name)));
         }
-        let told = advertised.remove(&endpoint.name);
-        let (host, port) = match told {
-            Some(told) if told.host.is_empty() => (
+        let announced = advertised.remove(&endpoint.name);
+        let (host, port) = match announced {
+            Some(announced) if announced.host.is_empty() => (
                 values.text("klamm.node.address").map(str::to_owned),
-                Some(told.port),
+                Some(announced.port),
             ),
-            Some(told) => (Some(told.host), Some(told.port)),
+            Some(announced) => (Some(announced.host), Some(announced.port)),
             None if is_every_address(&endpoint.host) => (hostname.map(str::to_owned), Some(endpoint.port)),
             None => (Some(endpoint.host.clone()), Some(endpoint.port)),
         };
@@ -196,16 +196,16 @@ pub(super) fn listeners(values: &Values, hostname: Option<&str>) -> Result<Liste
 
 fn advertised(values: &Values) -> Result<BTreeMap<String, Endpoint>, ListenerError> {
     let property = "advertised.listeners";
-    let mut told = BTreeMap::new();
+    let mut announced = BTreeMap::new();
     for text in values.list(property) {
         let endpoint = parse_endpoint(property, &text)?;
         if matches!(endpoint.host.as_str(), "0.0.0.0" | "::") {
             let problem = format!("{text} cannot be advertised: name an address that clients can connect to");
             return Err(error(property, problem));
         }
-        told.insert(endpoint.name.clone(), endpoint);
+        announced.insert(endpoint.name.clone(), endpoint);
     }
-    Ok(told)
+    Ok(announced)
 }
 
 fn protocol_map(values: &Values) -> Result<BTreeMap<String, SecurityProtocol>, ListenerError> {
@@ -286,7 +286,7 @@ mod tests {
         .map(|listeners| listeners.clients)
     }
 
-    fn told(listener: &Listener) -> (String, u16) {
+    fn announced(listener: &Listener) -> (String, u16) {
         listener.advertised("192.0.2.7:4711".parse().unwrap())
     }
 
@@ -298,11 +298,11 @@ mod tests {
             (listeners[0].name.as_str(), listeners[0].port),
             ("PLAINTEXT", 9092)
         );
-        assert_eq!(told(&listeners[0]), ("192.0.2.7".into(), 9092));
+        assert_eq!(announced(&listeners[0]), ("192.0.2.7".into(), 9092));
         let listeners = resolve(&[], Some("box")).unwrap();
-        assert_eq!(told(&listeners[0]), ("box".into(), 9092));
+        assert_eq!(announced(&listeners[0]), ("box".into(), 9092));
         let listeners = resolve(&[("listeners", "PLAINTEXT://127.0.0.1:0")], Some("box")).unwrap();
-        assert_eq!(told(&listeners[0]), ("127.0.0.1".into(), 4711));
+        assert_eq!(announced(&listeners[0]), ("127.0.0.1".into(), 4711));
     }
 
     #[test]
@@ -325,8 +325,8 @@ mod tests {
         .unwrap();
         let names: Vec<_> = listeners.iter().map(|listener| listener.name.as_str()).collect();
         assert_eq!(names, ["PLAINTEXT", "INSIDE"]);
-        assert_eq!(told(&listeners[0]), ("kafka.example".into(), 19092));
-        assert_eq!(told(&listeners[1]), ("::1".into(), 9094));
+        assert_eq!(announced(&listeners[0]), ("kafka.example".into(), 19092));
+        assert_eq!(announced(&listeners[1]), ("::1".into(), 9094));
     }
 
     #[test]

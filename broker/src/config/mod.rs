@@ -34,8 +34,8 @@ pub use group_config::{
 pub use listener::{Listener, ListenerError, SecurityProtocol};
 pub use load::{ConfigError, Loaded, check_broker_config, load};
 pub use security::{
-    AuthorizerConfig, Bursts, ClientSettings, FirstUser, KeySource, NodeWays, OAuthConfig, SaslConfig,
-    SecurityConfig, StoreSource, TlsConfig, TokenConfig,
+    AuthorizerConfig, Bursts, ClientSettings, FirstUser, KeySource, NodeClientSettings, OAuthConfig,
+    SaslConfig, SecurityConfig, StoreSource, TlsConfig, TokenConfig,
 };
 pub use topic_config::{
     ReplicaSet, SubjectNames, TimestampType, TopicCompression, TopicConfig, check_topic_configs,

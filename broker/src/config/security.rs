@@ -18,7 +18,7 @@ use klamm_security::{Identity, JaasEntry, Secret, TokenTimes};
 
 mod nodes;
 
-pub use nodes::{ClientSettings, NodeWays};
+pub use nodes::{ClientSettings, NodeClientSettings};
 
 use super::cluster::ClusterConfig;
 use super::listener::{Listener, ListenerError, SecurityProtocol, error};
@@ -48,7 +48,7 @@ pub struct SecurityConfig {
     /// Delegation tokens, if they are enabled.
     pub tokens: Option<TokenConfig>,
     /// How this node connects to other nodes.
-    pub nodes: NodeWays,
+    pub nodes: NodeClientSettings,
     /// How much clients may use at once before they are throttled.
     pub bursts: Bursts,
     /// How clients in this process, other than the node itself, connect to other nodes: by the name of the listener,
@@ -292,7 +292,7 @@ impl SecurityConfig {
             let way = |listener: &Listener| (listener.name.clone(), Scope { values, listener }.as_visitor());
             config.visitors = with_tls.map(way).collect();
             let way = |listener, mechanism| Scope { values, listener }.as_client(mechanism);
-            config.nodes = NodeWays {
+            config.nodes = NodeClientSettings {
                 brokers: way(&cluster.between_brokers, nodes::BROKER_MECHANISM)?,
                 controllers: way(&cluster.to_controllers, nodes::CONTROLLER_MECHANISM)?,
             };

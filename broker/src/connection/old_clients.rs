@@ -21,7 +21,7 @@ const USES_MAX: usize = 1_000;
 const LISTED_USES: usize = 200;
 
 /// Clients whose last log line is remembered.
-const TOLD_MAX: usize = 1_000;
+const LOGGED_MAX: usize = 1_000;
 
 /// Uses that the log line at shutdown names.
 const SUMMARY_USES: usize = 10;
@@ -119,7 +119,7 @@ pub struct Usage {
 pub(crate) struct Noted {
     pub used: Arc<Use>,
     /// Whether to log the client now.
-    pub tell: bool,
+    pub should_log: bool,
 }
 
 /// What is known about clients older than Kafka 4.0.
@@ -131,7 +131,7 @@ pub struct OldClients {
     /// The libraries that the connected clients have reported.
     software: BTreeMap<ConnectionId, Software>,
     /// When a client was last named in the log.
-    told_ms: BTreeMap<Str, u64>,
+    logged_ms: BTreeMap<Str, u64>,
     /// Message sets that became batches.
     pub converted_on_produce: Conversion,
     /// Batches that became message sets.
@@ -190,8 +190,8 @@ impl OldClients {
         });
         usage.requests += 1;
         usage.last_ms = now.unix_ms;
-        let tell = self.may_tell(&used.client, now.elapsed_ms);
-        Some(Noted { used, tell })
+        let should_log = self.may_log(&used.client, now.elapsed_ms);
+        Some(Noted { used, should_log })
     }
 
     fn forget_the_oldest(&mut self) {
@@ -215,18 +215,18 @@ impl OldClients {
         }
     }
 
-    fn may_tell(&mut self, client: &Str, now_ms: u64) -> bool {
+    fn may_log(&mut self, client: &Str, now_ms: u64) -> bool {
         let is_quiet = |at_ms: u64| now_ms.saturating_sub(at_ms) < QUIET_MS;
-        if self.told_ms.get(client).is_some_and(|&at_ms| is_quiet(at_ms)) {
+        if self.logged_ms.get(client).is_some_and(|&at_ms| is_quiet(at_ms)) {
             return false;
         }
-        if self.told_ms.len() >= TOLD_MAX && !self.told_ms.contains_key(client) {
-            self.told_ms.retain(|_, at_ms| is_quiet(*at_ms));
-            if self.told_ms.len() >= TOLD_MAX {
+        if self.logged_ms.len() >= LOGGED_MAX && !self.logged_ms.contains_key(client) {
+            self.logged_ms.retain(|_, at_ms| is_quiet(*at_ms));
+            if self.logged_ms.len() >= LOGGED_MAX {
                 return false;
             }
         }
-        self.told_ms.insert(client.clone(), now_ms);
+        self.logged_ms.insert(client.clone(), now_ms);
         true
     }
 
@@ -350,12 +350,12 @@ mod tests {
     fn a_client_is_named_once_an_hour() {
         let mut old = OldClients::default();
         let client = Str::from("one");
-        let mut tell = |now_ms| {
+        let mut should_log = |now_ms| {
             let noted = old.note(SOMEBODY, Some(&client), 0, 0, at(now_ms));
-            noted.expect("it is old").tell
+            noted.expect("it is old").should_log
         };
         assert_eq!(
-            [0, 1, QUIET_MS - 1, QUIET_MS, QUIET_MS + 1].map(&mut tell),
+            [0, 1, QUIET_MS - 1, QUIET_MS, QUIET_MS + 1].map(&mut should_log),
             [true, false, false, true, false]
         );
     }
@@ -369,9 +369,9 @@ mod tests {
                 .note(SOMEBODY, Some(&client), 0, 0, at(*n))
                 .expect("it is old");
             assert!(noted.used.client.chars().count() <= NAME_MAX);
-            noted.tell
+            noted.should_log
         });
-        assert_eq!(told.count(), TOLD_MAX);
+        assert_eq!(told.count(), LOGGED_MAX);
         assert_eq!(old.uses().count(), USES_MAX);
         let listing = old.listing();
         assert_eq!(listing.uses.len(), LISTED_USES);
@@ -380,7 +380,7 @@ mod tests {
         assert!(latest.eq((4_800..5_000).rev()), "who was here last is told");
         let noted = old.note(SOMEBODY, None, 0, 0, at(QUIET_MS));
         assert!(
-            noted.is_some_and(|noted| noted.tell),
+            noted.is_some_and(|noted| noted.should_log),
             "after an hour others have their turn"
         );
     }

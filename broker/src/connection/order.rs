@@ -55,7 +55,7 @@ enum State {
 
 impl Connection {
     /// How many more frames may be read.
-    pub fn room(&self) -> usize {
+    pub fn free_slots(&self) -> usize {
         WAITING_MAX.saturating_sub(self.requests.len())
     }
 
@@ -273,15 +273,15 @@ mod tests {
     fn a_connection_with_64_waiting_requests_is_not_read() {
         let mut connection = Connection::default();
         for _ in 0..WAITING_MAX {
-            assert!(connection.room() > 0);
+            assert!(connection.free_slots() > 0);
             connection.receive(frame(3));
         }
-        assert_eq!(connection.room(), 0);
+        assert_eq!(connection.free_slots(), 0);
         assert_eq!(begin_all(&mut connection), [0]);
         let _ = connection.answer(0, None);
-        assert_eq!(connection.room(), 0);
+        assert_eq!(connection.free_slots(), 0);
         assert_eq!(leave_all(&mut connection), [0]);
-        assert!(connection.room() > 0);
+        assert!(connection.free_slots() > 0);
     }
 
     #[test]

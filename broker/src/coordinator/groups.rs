@@ -39,16 +39,16 @@ impl Groups {
         Host::new((config, seed), partitions)
     }
 
-    /// Passes a request to the coordinator. The answer comes as [`News::Answered`](crate::context::News::Answered).
+    /// Passes a request to the coordinator. The answer comes as [`Notification::Answered`](crate::context::Notification::Answered).
     pub fn ask(&mut self, cx: &Context, caller: &Caller, request: GroupRequest) {
-        let from = group::Caller {
+        let from = group::GroupCaller {
             id: caller.id,
             version: caller.version,
             client_id: caller.client_id.clone().unwrap_or_default(),
             client_host: format!("/{}", caller.connection.peer.ip().to_canonical()).into(),
         };
         let has_no_session = cx.session_ends_ms < cx.now.elapsed_ms && !is_alone(cx);
-        let coordinator = self.tell();
+        let coordinator = self.coordinator_mut();
         coordinator.lacked_session_ms = match has_no_session {
             true => Some(cx.now.elapsed_ms),
             false => cx.session_regained_ms,

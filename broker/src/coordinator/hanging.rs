@@ -13,7 +13,7 @@ use klamm_storage::{LogKey, ProducerState};
 
 use crate::context::Context;
 use crate::coordinator::Coordinators;
-use crate::coordinator::transaction::{EPOCH_BUMP, Fate, Markers};
+use crate::coordinator::transaction::{EPOCH_BUMP, Markers, TransactionOutcome};
 use crate::metadata::internal_topics::TRANSACTION_STATE;
 use crate::replica::Replicas;
 
@@ -24,7 +24,7 @@ impl Coordinators {
         if !left_open.is_empty() {
             self.left_open.push((key, left_open));
             // The coordinator may already be loaded.
-            self.transactions.host.tell();
+            self.transactions.host.coordinator_mut();
         }
     }
 
@@ -32,7 +32,9 @@ impl Coordinators {
     /// transaction before that.
     pub(super) fn end_hanging(&mut self, cx: &mut Context, replicas: &mut Replicas) {
         let has_coordinator = cx.image.topic_by_name(TRANSACTION_STATE).is_some();
-        if self.left_open.is_empty() || (has_coordinator && !self.transactions.host.look().serves_all()) {
+        if self.left_open.is_empty()
+            || (has_coordinator && !self.transactions.host.coordinator().serves_all())
+        {
             return;
         }
         for (key, left_open) in std::mem::take(&mut self.left_open) {
@@ -40,15 +42,15 @@ impl Coordinators {
                 continue;
             };
             for open in left_open {
-                let coordinator = self.transactions.host.look();
-                let fate = coordinator.end_of(&open, &topic, key.partition);
-                if fate == Some(Fate::Pending) || !is_still_open(replicas, key, &open) {
+                let coordinator = self.transactions.host.coordinator();
+                let outcome = coordinator.end_of(&open, &topic, key.partition);
+                if outcome == Some(TransactionOutcome::Pending) || !is_still_open(replicas, key, &open) {
                     continue;
                 }
-                if fate == Some(Fate::Torn) {
-                    self.transactions.host.tell().abort_torn(cx.now, &open);
+                if outcome == Some(TransactionOutcome::Torn) {
+                    self.transactions.host.coordinator_mut().abort_torn(cx.now, &open);
                 }
-                let commit = fate == Some(Fate::Ended { commit: true });
+                let commit = outcome == Some(TransactionOutcome::Ended { commit: true });
                 tracing::warn!(
                     topic = &*topic,
                     partition = key.partition,

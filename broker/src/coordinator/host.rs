@@ -12,10 +12,10 @@ use klamm_storage::{Extents, LogKey, Read};
 
 use crate::LaneId;
 use crate::context::Context;
-use crate::coordinator::shards::{LoadId, Sharded, Source, ToAppend};
+use crate::coordinator::shards::{LoadId, LoadedLog, Sharded, ToAppend};
 use crate::ids::Waiter;
 use crate::job::{Job, ReadFailure};
-use crate::replica::{Replicas, Slot};
+use crate::replica::{HostedPartition, Replicas};
 
 /// Bytes of a partition that one step loads into its shard. A step takes some milliseconds, during which no other event
 /// is handled.
@@ -41,7 +41,7 @@ pub(super) struct Host<C: Hosted> {
     /// The topic's number of partitions. It decides which partition a key belongs to, whatever the settings say now.
     partitions: i32,
     /// Whether anything was passed to the coordinator since its output was last taken.
-    has_news: bool,
+    needs_poll: bool,
     /// Partitions where an append has failed since then. Further batches for them come from a state that was dropped.
     lost: BTreeSet<i32>,
     /// Partitions that are loaded once the last records of their logs are written.
@@ -56,31 +56,31 @@ impl<C: Hosted> Host<C> {
             settings,
             topic: None,
             partitions,
-            has_news: false,
+            needs_poll: false,
             lost: BTreeSet::new(),
             unwritten: BTreeSet::new(),
         }
     }
 
     /// The coordinator, for changes.
-    pub fn tell(&mut self) -> &mut C {
-        self.has_news = true;
+    pub fn coordinator_mut(&mut self) -> &mut C {
+        self.needs_poll = true;
         &mut self.coordinator
     }
 
     /// The coordinator, read-only.
-    pub fn look(&self) -> &C {
+    pub fn coordinator(&self) -> &C {
         &self.coordinator
     }
 
     /// The coordinator, if it may have new output.
-    pub fn take_told(&mut self) -> Option<&mut C> {
+    pub fn take_if_changed(&mut self) -> Option<&mut C> {
         self.lost.clear();
-        std::mem::take(&mut self.has_news).then_some(&mut self.coordinator)
+        std::mem::take(&mut self.needs_poll).then_some(&mut self.coordinator)
     }
 
-    pub fn has_news(&self) -> bool {
-        self.has_news
+    pub fn needs_poll(&self) -> bool {
+        self.needs_poll
     }
 
     pub fn partitions(&self) -> i32 {
@@ -99,7 +99,7 @@ impl<C: Hosted> Host<C> {
     pub fn tick(&mut self, cx: &Context) {
         let deadline_ms = self.coordinator.next_deadline_ms();
         if deadline_ms.is_some_and(|deadline_ms| deadline_ms <= cx.now.elapsed_ms) {
-            self.tell().tick(cx.now);
+            self.coordinator_mut().tick(cx.now);
         }
     }
 
@@ -109,18 +109,18 @@ impl<C: Hosted> Host<C> {
     pub fn unload_all(&mut self) {
         self.unwritten.clear();
         for partition in 0..self.partitions {
-            self.tell().unloaded(partition);
+            self.coordinator_mut().unloaded(partition);
         }
     }
 
     /// The topic was deleted, and the coordinator's state with it.
-    pub fn topic_is_gone(&mut self) {
+    pub fn on_topic_deleted(&mut self) {
         self.unload_all();
         self.topic = None;
     }
 
     /// The topic exists. Returns whether its number of partitions is the expected one.
-    pub fn topic_is(&mut self, topic: TopicId, partitions: i32) -> bool {
+    pub fn on_topic_exists(&mut self, topic: TopicId, partitions: i32) -> bool {
         self.topic = Some(topic);
         partitions == self.partitions
     }
@@ -135,17 +135,17 @@ impl<C: Hosted> Host<C> {
     }
 
     /// The topic's partitions in a log directory.
-    pub fn lying_in(&self, replicas: &Replicas, lane: LaneId) -> Vec<LogKey> {
+    pub fn partitions_in_dir(&self, replicas: &Replicas, lane: LaneId) -> Vec<LogKey> {
         let Some(topic_id) = self.topic else {
             return Vec::new();
         };
         let keys = (0..self.partitions).map(|partition| LogKey { topic_id, partition });
-        let lies_there = |key: &LogKey| {
+        let in_dir = |key: &LogKey| {
             replicas
                 .get(key)
-                .is_some_and(|slot| matches!(slot, Slot::Online(_)) && slot.lane() == lane)
+                .is_some_and(|slot| matches!(slot, HostedPartition::Online(_)) && slot.lane() == lane)
         };
-        keys.filter(lies_there).collect()
+        keys.filter(in_dir).collect()
     }
 
     // ---- appending
@@ -164,7 +164,7 @@ impl<C: Hosted> Host<C> {
             }
         };
         match replicas.append_own(cx, key, batch) {
-            Ok(placed) => self.tell().appended(partition, placed.last_offset),
+            Ok(placed) => self.coordinator_mut().appended(partition, placed.last_offset),
             Err(code) => {
                 tracing::error!(
                     topic = C::TOPIC,
@@ -195,7 +195,7 @@ impl<C: Hosted> Host<C> {
 
     /// Drops a shard whose state differs from its log, and loads it again if possible.
     pub fn reload(&mut self, cx: &mut Context, replicas: &Replicas, key: LogKey) {
-        self.tell().failed(key.partition);
+        self.coordinator_mut().failed(key.partition);
         if replicas.leader(&key).is_ok() {
             self.load(cx, replicas, key);
         }
@@ -209,12 +209,12 @@ impl<C: Hosted> Host<C> {
         self.unwritten.remove(&key.partition);
         match replicas.get(&key) {
             // This load reads nothing. The next call replaces it.
-            Some(Slot::Idle(_) | Slot::Opening(_)) => {
-                self.tell().start_loading(key.partition);
+            Some(HostedPartition::Idle(_) | HostedPartition::Opening(_)) => {
+                self.coordinator_mut().start_loading(key.partition);
             }
-            Some(Slot::Online(partition)) if partition.leads() && !partition.log.is_offline() => {
+            Some(HostedPartition::Online(partition)) if partition.leads() && !partition.log.is_offline() => {
                 let from = partition.log.log_start_offset();
-                let load = self.tell().start_loading(key.partition);
+                let load = self.coordinator_mut().start_loading(key.partition);
                 // Records that this broker has just copied as a follower cannot be read yet, but they will count.
                 match partition.log.written_end() < partition.log.log_end_offset() {
                     true => drop(self.unwritten.insert(key.partition)),
@@ -229,24 +229,26 @@ impl<C: Hosted> Host<C> {
     pub fn on_committed(&mut self, cx: &mut Context, replicas: &Replicas, key: LogKey, high_watermark: i64) {
         match self.unwritten.contains(&key.partition) {
             true => self.load(cx, replicas, key),
-            false => self.tell().committed(key.partition, high_watermark),
+            false => self.coordinator_mut().committed(key.partition, high_watermark),
         }
     }
 
     fn load_from(&mut self, cx: &mut Context, replicas: &Replicas, key: LogKey, load: LoadId, from: i64) {
         let Ok(partition) = replicas.leader(&key) else {
-            self.tell().load_failed(load);
+            self.coordinator_mut().load_failed(load);
             return;
         };
         let end = partition.log.log_end_offset();
         if from >= end {
-            let source = Source {
+            let source = LoadedLog {
                 end_offset: end,
                 leader_epoch: partition.leader_epoch,
-                may_lack: replicas.dirs().was_left(partition.lane),
+                may_lack: replicas.dirs().was_unclean(partition.lane),
             };
-            self.tell().loaded(cx.now, load, source);
-            return self.tell().committed(key.partition, partition.high_watermark());
+            self.coordinator_mut().loaded(cx.now, load, source);
+            return self
+                .coordinator_mut()
+                .committed(key.partition, partition.high_watermark());
         }
         match partition.read(from, end, LOAD_STEP_BYTES, true) {
             Ok(Read::Ready(extents)) => self.load_records(cx, replicas, key, load, &extents),
@@ -275,12 +277,12 @@ impl<C: Hosted> Host<C> {
             Some(Ok(extents)) => self.load_records(cx, replicas, key, load, &extents),
             // A segment was deleted during the read: starts again at the new log start offset.
             Some(Err(ReadFailure::Gone)) => {
-                if self.tell().load_failed(load) {
+                if self.coordinator_mut().load_failed(load) {
                     self.reload(cx, replicas, key);
                 }
             }
             Some(Err(ReadFailure::Disk)) | None => {
-                self.tell().load_failed(load);
+                self.coordinator_mut().load_failed(load);
             }
         }
     }
@@ -296,7 +298,7 @@ impl<C: Hosted> Host<C> {
         for batch in Batches::new(extents.records.to_bytes()) {
             let loaded = match batch {
                 Ok(batch) => {
-                    let loaded = self.tell().load_batch(load, &batch);
+                    let loaded = self.coordinator_mut().load_batch(load, &batch);
                     loaded.map_err(|error| error.to_string())
                 }
                 Err(error) => Err(error.to_string()),
@@ -321,6 +323,6 @@ impl<C: Hosted> Host<C> {
             error,
             "a coordinator's partition cannot be loaded"
         );
-        self.tell().load_failed(load);
+        self.coordinator_mut().load_failed(load);
     }
 }

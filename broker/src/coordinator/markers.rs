@@ -15,7 +15,7 @@ use klamm_protocol::{ErrorCode, Str};
 use klamm_storage::LogKey;
 
 use crate::RequestId;
-use crate::context::{Context, News};
+use crate::context::{Context, Notification};
 use crate::coordinator::groups::Groups;
 use crate::coordinator::remote::{leader_elsewhere, send_marker};
 use crate::coordinator::transaction::{EPOCH_BUMP, Markers};
@@ -43,7 +43,7 @@ pub(super) struct Deliveries {
     /// Markers to retry: time, number of the decision, and partition.
     retries: Deadlines<(u64, TopicPartition)>,
     /// Markers that are being written, by number.
-    writing: BTreeMap<u64, Cause>,
+    writing: BTreeMap<u64, MarkerCause>,
     /// WriteTxnMarkers requests with markers that are not written yet.
     requests: BTreeMap<RequestId, Request>,
     /// Decisions that have reached every partition.
@@ -63,7 +63,7 @@ struct Request {
 
 /// The reason for writing a marker.
 #[derive(Clone, Debug)]
-enum Cause {
+enum MarkerCause {
     /// A decision of this coordinator, by its number.
     Decision(u64, TopicPartition),
     /// A WriteTxnMarkers request, and the marker's place in it: marker, topic and partition.
@@ -145,7 +145,7 @@ impl Deliveries {
             coordinator_epoch: markers.coordinator_epoch,
             epoch_bumped: markers.version >= EPOCH_BUMP,
         };
-        let cause = Cause::Decision(number, partition.clone());
+        let cause = MarkerCause::Decision(number, partition.clone());
         self.write(cx, replicas, groups, &marker, &partition, cause);
     }
 
@@ -212,11 +212,11 @@ impl Deliveries {
         groups: &mut Groups,
         marker: &Marker,
         partition: &TopicPartition,
-        cause: Cause,
+        cause: MarkerCause,
     ) {
         let number = self.number();
         // Markers of a request are written here or fail: the coordinator that sent it looks for the leader.
-        if matches!(cause, Cause::Decision(..))
+        if matches!(cause, MarkerCause::Decision(..))
             && let Some(leader) = leader_elsewhere(cx, &partition.0, partition.1)
         {
             match send_marker(cx, leader, number, marker, (&partition.0, partition.1)) {
@@ -239,10 +239,10 @@ impl Deliveries {
         }
     }
 
-    fn written(&mut self, cx: &mut Context, cause: Cause, code: ErrorCode) {
+    fn written(&mut self, cx: &mut Context, cause: MarkerCause, code: ErrorCode) {
         match cause {
-            Cause::Decision(number, partition) => self.delivered(cx, number, partition, code),
-            Cause::Request(id, place) => self.answer(cx, id, place, code),
+            MarkerCause::Decision(number, partition) => self.delivered(cx, number, partition, code),
+            MarkerCause::Request(id, place) => self.answer(cx, id, place, code),
         }
     }
 
@@ -288,7 +288,7 @@ impl Deliveries {
             });
         }
         if wanted.is_empty() {
-            return cx.tell(News::Answered(id, Box::new(response.into())));
+            return cx.notify(Notification::Answered(id, Box::new(response.into())));
         }
         let missing = wanted.len();
         self.requests.insert(id, Request { response, missing });
@@ -299,7 +299,7 @@ impl Deliveries {
                 groups,
                 &marker,
                 &partition,
-                Cause::Request(id, place),
+                MarkerCause::Request(id, place),
             );
         }
     }
@@ -320,7 +320,7 @@ impl Deliveries {
         if request.missing == 0
             && let Some(Request { response, .. }) = self.requests.remove(&id)
         {
-            cx.tell(News::Answered(id, Box::new(response.into())));
+            cx.notify(Notification::Answered(id, Box::new(response.into())));
         }
     }
 }
@@ -351,7 +351,7 @@ fn begin(
             marker.commit,
             marker.coordinator_epoch,
         );
-        let groups = groups.tell();
+        let groups = groups.coordinator_mut();
         groups.end_transaction(*partition, number, batch, marker.commit);
         return Ok(false);
     }

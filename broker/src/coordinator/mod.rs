@@ -37,7 +37,7 @@ use klamm_storage::{Extents, LogKey, ProducerState};
 
 use crate::config::BrokerConfig;
 use crate::connection::Caller;
-use crate::context::{Context, News};
+use crate::context::{Context, Notification};
 use crate::deadlines::earliest;
 use crate::job::{MatchDone, ReadFailure};
 use crate::peers::PeerResponse;
@@ -51,11 +51,11 @@ use markers::Deliveries;
 use shards::Sharded;
 use share::{ShareCoordinator, StateAnswer, StateKey, StateRequest, StateRpc};
 use states::{Asker, ShareStates};
-pub use transaction::Open as OpenTransactions;
+pub use transaction::OpenTransactions;
 use transaction::{Enlist, TransactionCoordinator, TransactionRequest};
 use transactions::Transactions;
 
-/// The coordinators of this broker. Their answers come as [`News::Answered`].
+/// The coordinators of this broker. Their answers come as [`Notification::Answered`].
 pub(crate) struct Coordinators {
     groups: Groups,
     transactions: Transactions,
@@ -128,7 +128,7 @@ impl Coordinators {
     }
 
     /// Checks whether the partitions of a Produce are in its transaction, or adds them. The result comes as
-    /// [`News::Enlisted`].
+    /// [`Notification::Enlisted`].
     pub fn enlist(&mut self, cx: &mut Context, produce: RequestId, request: &Enlist) {
         self.transactions.enlist(cx, produce, request);
     }
@@ -171,49 +171,50 @@ impl Coordinators {
         let grown = grown.map(|(_, topic)| topic);
         let different = delta.created_topics().chain(delta.deleted_topics()).chain(grown);
         self.groups
-            .tell()
+            .coordinator_mut()
             .topics_changed(different.map(|topic| &topic.name));
         let names: BTreeSet<Str> = delta.deleted_topics().map(|topic| topic.name.clone()).collect();
         if !names.is_empty() {
-            self.groups.tell().topics_deleted(cx.now, &names);
+            self.groups.coordinator_mut().topics_deleted(cx.now, &names);
         }
         if names.iter().any(|name| **name == *Coordinator::TOPIC) {
-            self.groups.topic_is_gone();
+            self.groups.on_topic_deleted();
         }
         if names.iter().any(|name| **name == *TransactionCoordinator::TOPIC) {
-            self.transactions.host.topic_is_gone();
+            self.transactions.host.on_topic_deleted();
         }
         let gone: BTreeSet<TopicId> = delta.deleted_topics().map(|topic| topic.id).collect();
         if !gone.is_empty() {
-            self.states.host.tell().topics_deleted(cx.now, &gone);
+            self.states.host.coordinator_mut().topics_deleted(cx.now, &gone);
         }
         if names.iter().any(|name| **name == *ShareCoordinator::TOPIC) {
-            self.states.host.topic_is_gone();
+            self.states.host.on_topic_deleted();
         }
         let changed = delta.changed_topics().map(|(_, topic)| topic);
         for topic in delta.created_topics().chain(changed) {
-            self.topic_is(cx, replicas, topic);
+            self.on_topic_exists(cx, replicas, topic);
         }
     }
 
     /// A topic was created, or has more partitions than before. If it belongs to a coordinator, the keys are in other
     /// partitions now, and everything is loaded again. Answers of the old state leave first.
-    pub fn topic_is(&mut self, cx: &mut Context, replicas: &mut Replicas, topic: &Topic) {
+    pub fn on_topic_exists(&mut self, cx: &mut Context, replicas: &mut Replicas, topic: &Topic) {
         let partitions = i32::try_from(topic.partitions.len()).expect("partitions are counted in 32 bits");
-        if *topic.name == *Coordinator::TOPIC && !self.groups.topic_is(topic.id, partitions) {
+        if *topic.name == *Coordinator::TOPIC && !self.groups.on_topic_exists(topic.id, partitions) {
             self.groups.unload_all();
-            self.go_on(cx, replicas);
+            self.poll(cx, replicas);
             self.groups.renew(cx, replicas, topic.id, partitions);
         } else if *topic.name == *TransactionCoordinator::TOPIC
-            && !self.transactions.host.topic_is(topic.id, partitions)
+            && !self.transactions.host.on_topic_exists(topic.id, partitions)
         {
             self.transactions.host.unload_all();
-            self.go_on(cx, replicas);
+            self.poll(cx, replicas);
             self.transactions.host.renew(cx, replicas, topic.id, partitions);
-        } else if *topic.name == *ShareCoordinator::TOPIC && !self.states.host.topic_is(topic.id, partitions)
+        } else if *topic.name == *ShareCoordinator::TOPIC
+            && !self.states.host.on_topic_exists(topic.id, partitions)
         {
             self.states.host.unload_all();
-            self.go_on(cx, replicas);
+            self.poll(cx, replicas);
             self.states.host.renew(cx, replicas, topic.id, partitions);
         }
     }
@@ -237,10 +238,10 @@ impl Coordinators {
     pub fn on_resigned(&mut self, cx: &Context, key: LogKey) {
         // If the only replica has failed, no other broker will finish the deliveries.
         let topic = cx.image.topic(key.topic_id);
-        let holders = topic.and_then(|topic| topic.partitions.get(usize::try_from(key.partition).ok()?));
-        let has_successor = holders.is_some_and(|holders| holders.replicas != [cx.broker()]);
+        let state = topic.and_then(|topic| topic.partitions.get(usize::try_from(key.partition).ok()?));
+        let has_successor = state.is_some_and(|state| state.replicas != [cx.broker()]);
         if self.transactions.host.owns(key) && has_successor {
-            let coordinator = self.transactions.host.look();
+            let coordinator = self.transactions.host.coordinator();
             self.deliveries
                 .cancel(|id| coordinator.partition_of(id) == key.partition);
         }
@@ -249,11 +250,11 @@ impl Coordinators {
 
     fn unload(&mut self, key: LogKey) {
         if self.groups.owns(key) {
-            self.groups.tell().unloaded(key.partition);
+            self.groups.coordinator_mut().unloaded(key.partition);
         } else if self.transactions.host.owns(key) {
-            self.transactions.host.tell().unloaded(key.partition);
+            self.transactions.host.coordinator_mut().unloaded(key.partition);
         } else if self.states.host.owns(key) {
-            self.states.host.tell().unloaded(key.partition);
+            self.states.host.coordinator_mut().unloaded(key.partition);
         }
     }
 
@@ -281,23 +282,23 @@ impl Coordinators {
         }
     }
 
-    fn lying_in(&self, replicas: &Replicas, lane: LaneId) -> Vec<LogKey> {
-        let mut keys = self.groups.lying_in(replicas, lane);
-        keys.extend(self.transactions.host.lying_in(replicas, lane));
-        keys.extend(self.states.host.lying_in(replicas, lane));
+    fn partitions_in_dir(&self, replicas: &Replicas, lane: LaneId) -> Vec<LogKey> {
+        let mut keys = self.groups.partitions_in_dir(replicas, lane);
+        keys.extend(self.transactions.host.partitions_in_dir(replicas, lane));
+        keys.extend(self.states.host.partitions_in_dir(replicas, lane));
         keys
     }
 
     /// A log directory has no room left: unloads the shards in it.
     pub fn on_dir_full(&mut self, replicas: &Replicas, lane: LaneId) {
-        for key in self.lying_in(replicas, lane) {
+        for key in self.partitions_in_dir(replicas, lane) {
             self.unload(key);
         }
     }
 
     /// A log directory has room again: loads the shards in it.
-    pub fn on_dir_has_room(&mut self, cx: &mut Context, replicas: &mut Replicas, lane: LaneId) {
-        for key in self.lying_in(replicas, lane) {
+    pub fn on_dir_has_space(&mut self, cx: &mut Context, replicas: &mut Replicas, lane: LaneId) {
+        for key in self.partitions_in_dir(replicas, lane) {
             self.on_leads(cx, replicas, key);
         }
     }
@@ -319,15 +320,17 @@ impl Coordinators {
         }
     }
 
-    /// A job has matched the topic names for a [`News::TopicSearch`].
+    /// A job has matched the topic names for a [`Notification::TopicSearch`].
     pub fn on_matched(&mut self, cx: &Context, done: MatchDone) {
-        let groups = self.groups.tell();
+        let groups = self.groups.coordinator_mut();
         groups.matched(cx.now, &done.group, done.since_ms, done.found);
     }
 
-    /// A topic of a [`News::TopicsNeeded`] is not created. With a group, only its client may not create it.
+    /// A topic of a [`Notification::TopicsNeeded`] is not created. With a group, only its client may not create it.
     pub fn on_topic_refused(&mut self, cx: &Context, group: Option<Str>, topic: Str, reason: String) {
-        self.groups.tell().topic_refused(cx.now, group, topic, reason);
+        self.groups
+            .coordinator_mut()
+            .topic_refused(cx.now, group, topic, reason);
     }
 
     /// A marker is committed, or has failed.
@@ -377,12 +380,12 @@ impl Coordinators {
 
     /// See [`Coordinator::progress_after`].
     pub fn progress_after(&self, after: Option<&(i32, Str)>, most: usize) -> Vec<Progress> {
-        self.groups.look().progress_after(after, most)
+        self.groups.coordinator().progress_after(after, most)
     }
 
     /// See [`TransactionCoordinator::open_from`].
     pub fn open_transactions_from(&self, partition: i32) -> Option<(i32, OpenTransactions)> {
-        self.transactions.host.look().open_from(partition)
+        self.transactions.host.coordinator().open_from(partition)
     }
 
     // ---- output
@@ -413,17 +416,20 @@ impl Coordinators {
     }
 
     /// Handles the output of the coordinators until there is none.
-    pub fn go_on(&mut self, cx: &mut Context, replicas: &mut Replicas) {
+    pub fn poll(&mut self, cx: &mut Context, replicas: &mut Replicas) {
         loop {
             for markers in self.deliveries.take_finished() {
-                let transactions = self.transactions.host.tell();
+                let transactions = self.transactions.host.coordinator_mut();
                 transactions.markers_written(cx.now, &markers);
             }
             for (group, task, answers) in self.states.take_for_groups() {
-                self.groups.tell().states_told(cx.now, &group, *task, &answers);
+                self.groups
+                    .coordinator_mut()
+                    .on_states_answered(cx.now, &group, *task, &answers);
             }
-            self.states.go_on(cx, replicas);
-            if !self.groups.has_news() && !self.transactions.host.has_news() && !self.states.has_news() {
+            self.states.poll(cx, replicas);
+            if !self.groups.needs_poll() && !self.transactions.host.needs_poll() && !self.states.needs_poll()
+            {
                 return;
             }
             self.follow_groups(cx, replicas);
@@ -434,15 +440,15 @@ impl Coordinators {
     }
 
     fn follow_groups(&mut self, cx: &mut Context, replicas: &mut Replicas) {
-        while let Some(groups) = self.groups.take_told() {
+        while let Some(groups) = self.groups.take_if_changed() {
             for output in groups.drain() {
                 match output {
                     group::Output::Answer(id, response) => {
-                        cx.tell(News::Answered(id, Box::new(response.into())));
+                        cx.notify(Notification::Answered(id, Box::new(response.into())));
                     }
-                    group::Output::Match(search) => cx.tell(News::TopicSearch(search)),
+                    group::Output::Match(search) => cx.notify(Notification::TopicSearch(search)),
                     group::Output::Create(id, group, topics) => {
-                        cx.tell(News::TopicsNeeded(id, group, topics))
+                        cx.notify(Notification::TopicsNeeded(id, group, topics))
                     }
                     group::Output::Ended(marker, code) => self.deliveries.on_marker(cx, marker, code),
                     group::Output::States(group, task, states) => {
@@ -457,7 +463,7 @@ impl Coordinators {
     }
 
     fn follow_states(&mut self, cx: &mut Context, replicas: &mut Replicas) {
-        while let Some(states) = self.states.host.take_told() {
+        while let Some(states) = self.states.host.take_if_changed() {
             for output in states.drain() {
                 match output {
                     share::Output::Answer(number, answer) => self.states.answer(cx, number, answer),
@@ -473,11 +479,11 @@ impl Coordinators {
     }
 
     fn follow_transactions(&mut self, cx: &mut Context, replicas: &mut Replicas) {
-        while let Some(transactions) = self.transactions.host.take_told() {
+        while let Some(transactions) = self.transactions.host.take_if_changed() {
             for output in transactions.drain() {
                 match output {
                     transaction::Output::Answer(id, response) => {
-                        cx.tell(News::Answered(id, Box::new(response.into())));
+                        cx.notify(Notification::Answered(id, Box::new(response.into())));
                     }
                     transaction::Output::Append { partition, batch } => {
                         self.transactions.host.append(cx, replicas, partition, batch);

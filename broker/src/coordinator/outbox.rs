@@ -52,7 +52,7 @@ pub(crate) struct Outbox<R> {
     /// Records that no batch has taken yet.
     fresh: VecDeque<Fresh>,
     /// Batches that are not committed yet, oldest first.
-    flights: VecDeque<Flight>,
+    flights: VecDeque<InFlight>,
     /// How many records were produced so far, and how many of them are committed. `committed <= produced`.
     produced: u64,
     committed: u64,
@@ -65,7 +65,7 @@ pub(crate) struct Outbox<R> {
 
 /// A batch that is not committed yet.
 #[derive(Debug)]
-struct Flight {
+struct InFlight {
     /// The value for `committed` once this batch is.
     produced: u64,
     /// The offset of its last record; `None` until it is appended.
@@ -93,7 +93,7 @@ impl<R> Outbox<R> {
         let last_offset = Some(log_end_offset - 1);
         Outbox {
             produced: 1,
-            flights: [Flight {
+            flights: [InFlight {
                 produced: 1,
                 last_offset,
             }]
@@ -156,7 +156,7 @@ impl<R> Outbox<R> {
             Fresh::Marker(marker) => *marker,
             Fresh::Record(producer, first) => self.take_records(producer, &first, bytes_max),
         };
-        self.flights.push_back(Flight {
+        self.flights.push_back(InFlight {
             produced: self.produced - self.fresh.len() as u64,
             last_offset: None,
         });
@@ -205,7 +205,7 @@ impl<R> Outbox<R> {
     }
 
     fn settle(&mut self) {
-        while let Some(Flight {
+        while let Some(InFlight {
             produced,
             last_offset: Some(last_offset),
         }) = self.flights.front()

@@ -6,7 +6,7 @@ use klamm_consensus::{ControllerRequest, PRODUCER_ID_REGION, ProducerIdBlock};
 
 use crate::RequestId;
 use crate::context::Context;
-use crate::coordinator::transaction::{Origin, ProducerIdSource, TransactionRequest};
+use crate::coordinator::transaction::{ProducerIdSource, Requester, TransactionRequest};
 use crate::ids::Waiter;
 
 /// How long the controller may take for a block of ids.
@@ -20,7 +20,7 @@ const MAX_WAITING: usize = 10_000;
 pub(super) enum NeedsId {
     /// From an idempotent producer without transactions.
     Idempotent(RequestId),
-    Transactional(Origin, TransactionRequest),
+    Transactional(Requester, TransactionRequest),
 }
 
 /// The producer ids of this broker.

@@ -41,7 +41,7 @@ pub(crate) struct LoadId {
 
 /// The log that a shard was read from.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Source {
+pub(crate) struct LoadedLog {
     pub end_offset: i64,
     pub leader_epoch: i32,
     /// The previous shutdown was unclean: after a power cut, the log's end may be missing.
@@ -60,7 +60,7 @@ pub(crate) trait Shard {
     fn replay(&mut self, batch: &Batch) -> Result<(), LoadError>;
 
     /// The log is read up to its end: timers begin, and requests may come.
-    fn start(&mut self, now: Now, log: Source);
+    fn start(&mut self, now: Now, log: LoadedLog);
 
     /// The next time at which [`tick`](Self::tick) has something to do.
     fn next_deadline_ms(&self) -> Option<u64>;
@@ -262,7 +262,7 @@ pub(crate) trait Sharded {
     }
 
     /// All of the log has been read: the partition serves from now on.
-    fn loaded(&mut self, now: Now, load: LoadId, log: Source) {
+    fn loaded(&mut self, now: Now, load: LoadId, log: LoadedLog) {
         let shards = self.shards();
         if shards.loading(load).is_some()
             && let Some(mut shard) = shards.remove(load.partition)
@@ -360,7 +360,7 @@ mod tests {
             Ok(())
         }
 
-        fn start(&mut self, now: Now, log: Source) {
+        fn start(&mut self, now: Now, log: LoadedLog) {
             self.due_ms = now.elapsed_ms + log.end_offset.unsigned_abs();
         }
 
@@ -424,9 +424,9 @@ mod tests {
         };
         for partition in 0..10_000 {
             let load = crowd.start_loading(partition);
-            let source = Source {
+            let source = LoadedLog {
                 end_offset: 1_000 + i64::from(partition),
-                ..Source::default()
+                ..LoadedLog::default()
             };
             crowd.loaded(now, load, source);
         }

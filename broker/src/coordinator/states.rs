@@ -13,7 +13,7 @@ use klamm_protocol::{ErrorCode, Str};
 use klamm_storage::LogKey;
 
 use crate::RequestId;
-use crate::context::{Context, News};
+use crate::context::{Context, Notification};
 use crate::coordinator::group::StateTask;
 use crate::coordinator::host::{Host, Hosted};
 use crate::coordinator::remote::leader_elsewhere;
@@ -67,18 +67,18 @@ pub(crate) type Answers = Vec<(StateKey, StateAnswer)>;
 pub(super) struct ShareStates {
     pub host: Host<ShareCoordinator>,
     /// Senders with requests that are not answered, by the number of their first request.
-    askers: BTreeMap<u64, Waiting>,
-    questions: BTreeMap<u64, Question>,
+    askers: BTreeMap<u64, PendingAnswers>,
+    questions: BTreeMap<u64, PendingRequest>,
     retries: Deadlines<u64>,
     next: u64,
     /// Senders that may send more requests.
-    going_on: BTreeSet<u64>,
+    to_resume: BTreeSet<u64>,
     /// Answers for leaders on this broker, and for groups.
     for_leaders: Vec<(u64, StateAnswer)>,
     for_groups: Vec<(Str, Box<StateTask>, Answers)>,
 }
 
-struct Waiting {
+struct PendingAnswers {
     asker: Asker,
     answers: Answers,
     missing: usize,
@@ -86,7 +86,7 @@ struct Waiting {
     unasked: Range<u64>,
 }
 
-struct Question {
+struct PendingRequest {
     /// The sender, and the request's index there.
     asker: u64,
     place: usize,
@@ -104,7 +104,7 @@ impl ShareStates {
             questions: BTreeMap::new(),
             retries: Deadlines::default(),
             next: 0,
-            going_on: BTreeSet::new(),
+            to_resume: BTreeSet::new(),
             for_leaders: Vec::new(),
             for_groups: Vec::new(),
         }
@@ -124,7 +124,7 @@ impl ShareStates {
             let nothing = ErrorCode::COORDINATOR_NOT_AVAILABLE.into();
             (key.clone(), nothing)
         });
-        let waiting = Waiting {
+        let waiting = PendingAnswers {
             answers: answers.collect(),
             asker,
             missing,
@@ -136,7 +136,7 @@ impl ShareStates {
         self.askers.insert(first, waiting);
         let deadline_ms = cx.now.elapsed_ms.saturating_add(PATIENCE_MS);
         for (place, (key, request)) in states.into_iter().enumerate() {
-            let question = Question {
+            let question = PendingRequest {
                 asker: first,
                 place,
                 key,
@@ -161,8 +161,8 @@ impl ShareStates {
     }
 
     /// Sends another request for each one that was answered.
-    pub fn go_on(&mut self, cx: &mut Context, replicas: &mut Replicas) {
-        for asker in std::mem::take(&mut self.going_on) {
+    pub fn poll(&mut self, cx: &mut Context, replicas: &mut Replicas) {
+        for asker in std::mem::take(&mut self.to_resume) {
             let waiting = self.askers.get(&asker);
             let on_their_way = waiting.map_or(0, |waiting| {
                 waiting.missing - (waiting.unasked.end - waiting.unasked.start) as usize
@@ -172,8 +172,8 @@ impl ShareStates {
     }
 
     /// Whether there are answers to fetch or requests to send.
-    pub fn has_news(&self) -> bool {
-        self.host.has_news() || !self.for_groups.is_empty() || !self.going_on.is_empty()
+    pub fn needs_poll(&self) -> bool {
+        self.host.needs_poll() || !self.for_groups.is_empty() || !self.to_resume.is_empty()
     }
 
     /// Handles a request of another broker.
@@ -182,7 +182,7 @@ impl ShareStates {
         self.ask(cx, replicas, Asker::Broker(id, asked), states);
     }
 
-    fn is_for_broker(&self, question: &Question) -> bool {
+    fn is_for_broker(&self, question: &PendingRequest) -> bool {
         let waiting = self.askers.get(&question.asker);
         waiting.is_some_and(|waiting| matches!(waiting.asker, Asker::Broker(..)))
     }
@@ -196,10 +196,10 @@ impl ShareStates {
         }
         if !self.is_for_broker(question) {
             if cx.image.topic_by_name(SHARE_STATE).is_none() {
-                cx.tell(News::TopicWanted(SHARE_STATE));
+                cx.notify(Notification::TopicWanted(SHARE_STATE));
                 return self.answer(cx, number, ErrorCode::COORDINATOR_NOT_AVAILABLE.into());
             }
-            let partition = question.key.lies_in(self.host.partitions());
+            let partition = question.key.state_partition(self.host.partitions());
             if let Some(leader) = leader_elsewhere(cx, SHARE_STATE, partition) {
                 let Some(peer) = peer(cx, leader) else {
                     return self.answer(cx, number, ErrorCode::COORDINATOR_NOT_AVAILABLE.into());
@@ -210,12 +210,12 @@ impl ShareStates {
             }
         }
         let (key, request) = (question.key.clone(), question.request.clone());
-        self.host.tell().ask(cx.now, number, &key, request);
+        self.host.coordinator_mut().ask(cx.now, number, &key, request);
     }
 
     /// Asks the leader of a partition for its log end offset.
     fn ask_leader(&mut self, cx: &mut Context, replicas: &mut Replicas, number: u64) {
-        let Some(Question { key, request, .. }) = self.questions.get(&number) else {
+        let Some(PendingRequest { key, request, .. }) = self.questions.get(&number) else {
             return;
         };
         let log = LogKey {
@@ -278,14 +278,14 @@ impl ShareStates {
             self.retries.insert(retry_ms, number);
             return;
         }
-        let Some(Question { asker, place, .. }) = self.questions.remove(&number) else {
+        let Some(PendingRequest { asker, place, .. }) = self.questions.remove(&number) else {
             return;
         };
         if let Some(waiting) = self.askers.get_mut(&asker) {
             waiting.answers[place].1 = answer;
             waiting.missing -= 1;
             if !waiting.unasked.is_empty() {
-                self.going_on.insert(asker);
+                self.to_resume.insert(asker);
             }
             if waiting.missing == 0
                 && let Some(waiting) = self.askers.remove(&asker)
@@ -295,7 +295,7 @@ impl ShareStates {
         }
     }
 
-    fn finish(&mut self, cx: &mut Context, waiting: Waiting) {
+    fn finish(&mut self, cx: &mut Context, waiting: PendingAnswers) {
         let mut answers = waiting.answers;
         match waiting.asker {
             Asker::Leader(number) => {
@@ -304,7 +304,9 @@ impl ShareStates {
                 }
             }
             Asker::Group(group, task) => self.for_groups.push((group, task, answers)),
-            Asker::Broker(id, asked) => cx.tell(News::Answered(id, Box::new(answered(asked, answers)))),
+            Asker::Broker(id, asked) => {
+                cx.notify(Notification::Answered(id, Box::new(answered(asked, answers))))
+            }
         }
     }
 

@@ -17,14 +17,14 @@ use klamm_storage::LogKey;
 use crate::RequestId;
 use crate::config::BrokerConfig;
 use crate::connection::Caller;
-use crate::context::{Context, News};
+use crate::context::{Context, Notification};
 use crate::coordinator::group::{GroupRequest, partition_of_key};
 use crate::coordinator::groups::{Groups, plan_transactional_commit};
 use crate::coordinator::host::{Host, Hosted};
 use crate::coordinator::producer_ids::{NeedsId, ProducerIds};
 use crate::coordinator::remote::{leader_elsewhere, send_enlist};
 use crate::coordinator::transaction::{
-    AddPartitions, EPOCH_BUMP, Enlist, Enlisted, Origin, ProducerIdSource, TransactionCoordinator,
+    AddPartitions, EPOCH_BUMP, Enlist, Enlisted, ProducerIdSource, Requester, TransactionCoordinator,
     TransactionRequest, TransactionResponse, TransactionsConfig, no_producer_id,
 };
 use crate::metadata::cluster::is_alone;
@@ -85,9 +85,9 @@ impl Transactions {
         }
     }
 
-    /// Passes a request to the coordinator. The answer comes as [`News::Answered`].
+    /// Passes a request to the coordinator. The answer comes as [`Notification::Answered`].
     pub fn ask(&mut self, cx: &mut Context, caller: &Caller, request: TransactionRequest) {
-        let to = Origin {
+        let to = Requester {
             id: caller.id,
             version: caller.version,
         };
@@ -99,9 +99,9 @@ impl Transactions {
         }
     }
 
-    fn hand_over(&mut self, cx: &Context, to: Origin, request: TransactionRequest) {
+    fn hand_over(&mut self, cx: &Context, to: Requester, request: TransactionRequest) {
         let ids = &mut self.producer_ids;
-        self.host.tell().request(cx.now, to, request, ids);
+        self.host.coordinator_mut().request(cx.now, to, request, ids);
     }
 
     // ---- producer ids
@@ -115,11 +115,11 @@ impl Transactions {
     /// Goes on once there is a producer id, or once it is clear that none will come soon.
     fn with_id(&mut self, cx: &mut Context, request: NeedsId) {
         if let Some(admitted) = self.producer_ids.admit(cx, request) {
-            self.go_on(cx, admitted);
+            self.resume(cx, admitted);
         }
     }
 
-    fn go_on(&mut self, cx: &mut Context, admitted: NeedsId) {
+    fn resume(&mut self, cx: &mut Context, admitted: NeedsId) {
         match admitted {
             NeedsId::Transactional(to, request) => self.hand_over(cx, to, request),
             NeedsId::Idempotent(id) => {
@@ -131,7 +131,7 @@ impl Transactions {
                     },
                     None => no_producer_id(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS),
                 };
-                cx.tell(News::Answered(id, Box::new(response.into())));
+                cx.notify(Notification::Answered(id, Box::new(response.into())));
             }
         }
     }
@@ -142,13 +142,13 @@ impl Transactions {
             Ok(block) => {
                 self.producer_ids.allocated(block);
                 while let Some(admitted) = self.producer_ids.next_admitted(cx) {
-                    self.go_on(cx, admitted);
+                    self.resume(cx, admitted);
                 }
             }
             Err(code) => {
                 tracing::warn!(?code, "no producer ids");
                 for admitted in self.producer_ids.take_waiting() {
-                    self.go_on(cx, admitted);
+                    self.resume(cx, admitted);
                 }
             }
         }
@@ -205,7 +205,7 @@ impl Transactions {
     }
 
     /// Checks whether the partitions of a Produce are in its transaction, or adds them. The result comes as
-    /// [`News::Enlisted`].
+    /// [`Notification::Enlisted`].
     pub fn enlist(&mut self, cx: &mut Context, produce: RequestId, request: &Enlist) {
         self.enlist_for(cx, Enlister::Produce(produce), request);
     }
@@ -220,7 +220,7 @@ impl Transactions {
         {
             return;
         }
-        self.host.tell().enlist(cx.now, token, request);
+        self.host.coordinator_mut().enlist(cx.now, token, request);
     }
 
     /// The coordinator has answered whether partitions are in a transaction.
@@ -239,7 +239,7 @@ impl Transactions {
             enlisted.result = Err(ErrorCode::NOT_COORDINATOR);
         }
         match self.enlisting.remove(&token) {
-            Some(Enlister::Produce(id)) => cx.tell(News::Enlisted(id, enlisted.result)),
+            Some(Enlister::Produce(id)) => cx.notify(Notification::Enlisted(id, enlisted.result)),
             Some(Enlister::Offsets(commit, key)) => {
                 let (caller, request) = *commit;
                 match check_enlisted(&caller, enlisted) {
@@ -323,7 +323,7 @@ fn refuse_offsets(cx: &mut Context, caller: &Caller, mut request: TxnOffsetCommi
     // Missing topics keep their own error.
     let mut response = plan_transactional_commit(cx, caller.version, &mut request);
     response.refuse(code);
-    cx.tell(News::Answered(caller.id, Box::new(response.into())));
+    cx.notify(Notification::Answered(caller.id, Box::new(response.into())));
 }
 
 /// The answer if one of the partitions does not exist: then none is added.

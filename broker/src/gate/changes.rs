@@ -25,7 +25,7 @@ const NAME_MAX: usize = 250;
 /// The changes that a request asks for, until it is answered.
 #[derive(Debug)]
 pub(crate) struct Audited {
-    teller: Teller,
+    writer: AuditWriter,
     asked: Vec<String>,
 }
 
@@ -33,51 +33,51 @@ impl Audited {
     /// `None` if the request changes nothing.
     pub(crate) fn new(caller: &Caller, request: &Request) -> Option<Audited> {
         let asked = asked(request)?;
-        let teller = Teller {
+        let writer = AuditWriter {
             connection: Arc::clone(&caller.connection),
             client_id: short(caller.client_id.as_deref().unwrap_or_default()).to_owned(),
             request: router::name_of(request),
-            told: 0,
+            logged: 0,
             refused: 0,
             others: 0,
         };
-        Some(Audited { teller, asked })
+        Some(Audited { writer, asked })
     }
 
     /// Logs each change with its result.
     pub(super) fn log(self, response: &Response) {
-        let Audited { mut teller, asked } = self;
-        tell(&mut teller, response, asked);
-        if teller.others > 0 {
-            let others = teller.others;
-            tracing::info!(target: "klamm.audit", request = teller.request, others, "one request asked for more");
+        let Audited { mut writer, asked } = self;
+        log_changes(&mut writer, response, asked);
+        if writer.others > 0 {
+            let others = writer.others;
+            tracing::info!(target: "klamm.audit", request = writer.request, others, "one request asked for more");
         }
     }
 }
 
 /// Writes the lines of one request.
 #[derive(Debug)]
-struct Teller {
+struct AuditWriter {
     connection: Arc<ConnectionInfo>,
     client_id: String,
     request: &'static str,
-    told: usize,
+    logged: usize,
     refused: usize,
     /// Changes without a line.
     others: usize,
 }
 
-impl Teller {
-    fn tell(&mut self, result: ErrorCode, what: impl FnOnce() -> String) {
-        let (told, most) = match result.is_none() {
-            true => (&mut self.told, LINES_MAX),
+impl AuditWriter {
+    fn line(&mut self, result: ErrorCode, what: impl FnOnce() -> String) {
+        let (logged, most) = match result.is_none() {
+            true => (&mut self.logged, LINES_MAX),
             false => (&mut self.refused, REFUSED_MAX),
         };
-        if *told == most {
+        if *logged == most {
             self.others += 1;
             return;
         }
-        *told += 1;
+        *logged += 1;
         tracing::info!(
             target: "klamm.audit",
             principal = &**self.connection.identity.principal(),
@@ -125,16 +125,16 @@ fn asked(request: &Request) -> Option<Vec<String>> {
     }
 }
 
-fn tell(teller: &mut Teller, response: &Response, asked: Vec<String>) {
+fn log_changes(writer: &mut AuditWriter, response: &Response, asked: Vec<String>) {
     match response {
         Response::CreateTopics(answer) => {
             for one in &answer.topics {
-                teller.tell(one.error_code, || of("topic", &one.name));
+                writer.line(one.error_code, || of("topic", &one.name));
             }
         }
         Response::DeleteTopics(answer) => {
             for one in &answer.responses {
-                teller.tell(one.error_code, || match &one.name {
+                writer.line(one.error_code, || match &one.name {
                     Some(name) => of("topic", name),
                     None => format!("topic with id {}", one.topic_id),
                 });
@@ -142,66 +142,66 @@ fn tell(teller: &mut Teller, response: &Response, asked: Vec<String>) {
         }
         Response::CreatePartitions(answer) => {
             for one in &answer.results {
-                teller.tell(one.error_code, || of("partitions of topic", &one.name));
+                writer.line(one.error_code, || of("partitions of topic", &one.name));
             }
         }
         Response::DeleteRecords(answer) => {
             for topic in &answer.topics {
                 for one in &topic.partitions {
                     let what = || partition("records of", &topic.name, one.partition_index);
-                    teller.tell(one.error_code, what);
+                    writer.line(one.error_code, what);
                 }
             }
         }
         Response::DeleteGroups(answer) => {
             for one in &answer.results {
-                teller.tell(one.error_code, || of("group", &one.group_id));
+                writer.line(one.error_code, || of("group", &one.group_id));
             }
         }
         Response::AlterConfigs(answer) => {
             for one in &answer.responses {
-                teller.tell(one.error_code, || settings(one.resource_type, &one.resource_name));
+                writer.line(one.error_code, || settings(one.resource_type, &one.resource_name));
             }
         }
         Response::IncrementalAlterConfigs(answer) => {
             for one in &answer.responses {
-                teller.tell(one.error_code, || settings(one.resource_type, &one.resource_name));
+                writer.line(one.error_code, || settings(one.resource_type, &one.resource_name));
             }
         }
         Response::AlterClientQuotas(answer) => {
             for one in &answer.entries {
-                teller.tell(one.error_code, || quotas(&one.entity));
+                writer.line(one.error_code, || quotas(&one.entity));
             }
         }
         Response::AlterUserScramCredentials(answer) => {
             for one in &answer.results {
-                teller.tell(one.error_code, || of("login of user", &one.user));
+                writer.line(one.error_code, || of("login of user", &one.user));
             }
         }
         Response::CreateAcls(answer) => {
             let mut asked = asked.into_iter();
             for one in &answer.results {
-                teller.tell(one.error_code, || asked.next().unwrap_or_default());
+                writer.line(one.error_code, || asked.next().unwrap_or_default());
             }
         }
         Response::DeleteAcls(answer) => {
             for found in &answer.filter_results {
                 if !found.error_code.is_none() {
-                    teller.tell(found.error_code, || "access rules".to_owned());
+                    writer.line(found.error_code, || "access rules".to_owned());
                 }
                 for one in &found.matching_acls {
-                    teller.tell(one.error_code, || acl(&rule(one)));
+                    writer.line(one.error_code, || acl(&rule(one)));
                 }
             }
         }
         Response::AlterPartitionReassignments(answer) => {
             if !answer.error_code.is_none() {
-                teller.tell(answer.error_code, || "replicas".to_owned());
+                writer.line(answer.error_code, || "replicas".to_owned());
             }
             for topic in &answer.responses {
                 for one in &topic.partitions {
                     let what = || partition("replicas of", &topic.name, one.partition_index);
-                    teller.tell(one.error_code, what);
+                    writer.line(one.error_code, what);
                 }
             }
         }
@@ -209,20 +209,20 @@ fn tell(teller: &mut Teller, response: &Response, asked: Vec<String>) {
             for topic in &answer.replica_election_results {
                 for one in &topic.partition_result {
                     let what = || partition("leader of", &topic.topic, one.partition_id);
-                    teller.tell(one.error_code, what);
+                    writer.line(one.error_code, what);
                 }
             }
         }
         Response::CreateDelegationToken(answer) => {
-            teller.tell(answer.error_code, || of("token of user", &answer.principal_name));
+            writer.line(answer.error_code, || of("token of user", &answer.principal_name));
         }
-        Response::RenewDelegationToken(answer) => teller.tell(answer.error_code, || "token".to_owned()),
-        Response::ExpireDelegationToken(answer) => teller.tell(answer.error_code, || "token".to_owned()),
-        Response::OffsetDelete(answer) => teller.tell(answer.error_code, || asked.concat()),
-        Response::AddRaftVoter(answer) => teller.tell(answer.error_code, || asked.concat()),
-        Response::UnregisterBroker(answer) => teller.tell(answer.error_code, || asked.concat()),
-        Response::UpdateFeatures(answer) => teller.tell(answer.error_code, || asked.concat()),
-        Response::RemoveRaftVoter(answer) => teller.tell(answer.error_code, || asked.concat()),
+        Response::RenewDelegationToken(answer) => writer.line(answer.error_code, || "token".to_owned()),
+        Response::ExpireDelegationToken(answer) => writer.line(answer.error_code, || "token".to_owned()),
+        Response::OffsetDelete(answer) => writer.line(answer.error_code, || asked.concat()),
+        Response::AddRaftVoter(answer) => writer.line(answer.error_code, || asked.concat()),
+        Response::UnregisterBroker(answer) => writer.line(answer.error_code, || asked.concat()),
+        Response::UpdateFeatures(answer) => writer.line(answer.error_code, || asked.concat()),
+        Response::RemoveRaftVoter(answer) => writer.line(answer.error_code, || asked.concat()),
         _ => {}
     }
 }

@@ -37,7 +37,7 @@ use crate::router::{Request, Response};
 
 const DENIED: ErrorCode = ErrorCode::CLUSTER_AUTHORIZATION_FAILED;
 
-fn sentence() -> Option<Str> {
+fn denial_message() -> Option<Str> {
     Some(Str::from_static("Cluster authorization failed."))
 }
 
@@ -96,7 +96,7 @@ pub(super) fn describe_quorum(visitor: &Visitor<'_>, request: DescribeQuorumRequ
         |_| {
             let refused = DescribeQuorumResponse {
                 error_code: DENIED,
-                error_message: sentence().filter(|_| visitor.version >= 2),
+                error_message: denial_message().filter(|_| visitor.version >= 2),
                 ..DescribeQuorumResponse::default()
             };
             refused.into()
@@ -108,7 +108,7 @@ pub(super) fn add_voter(visitor: &Visitor<'_>, request: AddRaftVoterRequest) -> 
     whole(visitor, Operation::Alter, request, Request::AddRaftVoter, |_| {
         let refused = AddRaftVoterResponse {
             error_code: DENIED,
-            error_message: sentence(),
+            error_message: denial_message(),
             ..AddRaftVoterResponse::default()
         };
         refused.into()
@@ -125,7 +125,7 @@ pub(super) fn mirror_records(visitor: &Visitor<'_>, call: MirrorCall) -> Passage
         |_| {
             let refused = MirrorRecordsResponse {
                 error_code: DENIED,
-                error_message: sentence(),
+                error_message: denial_message(),
                 ..MirrorRecordsResponse::default()
             };
             refused.into()
@@ -142,7 +142,7 @@ pub(super) fn remove_voter(visitor: &Visitor<'_>, request: RemoveRaftVoterReques
         |_| {
             let refused = RemoveRaftVoterResponse {
                 error_code: DENIED,
-                error_message: sentence(),
+                error_message: denial_message(),
                 ..RemoveRaftVoterResponse::default()
             };
             refused.into()
@@ -154,7 +154,7 @@ pub(super) fn unregister_broker(visitor: &Visitor<'_>, request: UnregisterBroker
     let refuse = |_| {
         Response::from(UnregisterBrokerResponse {
             error_code: DENIED,
-            error_message: sentence(),
+            error_message: denial_message(),
             ..Default::default()
         })
     };
@@ -171,7 +171,7 @@ pub(super) fn update_features(visitor: &Visitor<'_>, request: UpdateFeaturesRequ
     let refuse = |_| {
         Response::from(UpdateFeaturesResponse {
             error_code: DENIED,
-            error_message: sentence(),
+            error_message: denial_message(),
             ..Default::default()
         })
     };
@@ -199,7 +199,7 @@ pub(super) fn elect_leaders(visitor: &Visitor<'_>, request: ElectLeadersRequest)
                     .map(|partition_id| PartitionResult {
                         partition_id: *partition_id,
                         error_code: DENIED,
-                        error_message: sentence(),
+                        error_message: denial_message(),
                     })
                     .collect(),
             };
@@ -227,7 +227,7 @@ pub(super) fn reassign(visitor: &Visitor<'_>, request: AlterPartitionReassignmen
         |_| {
             let refused = AlterPartitionReassignmentsResponse {
                 error_code: DENIED,
-                error_message: sentence(),
+                error_message: denial_message(),
                 ..AlterPartitionReassignmentsResponse::default()
             };
             refused.into()
@@ -244,7 +244,7 @@ pub(super) fn reassignments(visitor: &Visitor<'_>, request: ListPartitionReassig
         |_| {
             let refused = ListPartitionReassignmentsResponse {
                 error_code: DENIED,
-                error_message: sentence(),
+                error_message: denial_message(),
                 ..ListPartitionReassignmentsResponse::default()
             };
             refused.into()
@@ -437,7 +437,7 @@ pub(super) fn describe_acls(visitor: &Visitor<'_>, request: DescribeAclsRequest)
         |_| {
             let refused = DescribeAclsResponse {
                 error_code: DENIED,
-                error_message: sentence(),
+                error_message: denial_message(),
                 ..DescribeAclsResponse::default()
             };
             refused.into()
@@ -454,7 +454,7 @@ pub(super) fn create_acls(visitor: &Visitor<'_>, request: CreateAclsRequest) -> 
         |request| {
             let refuse = |_: &AclCreation| AclCreationResult {
                 error_code: DENIED,
-                error_message: sentence(),
+                error_message: denial_message(),
             };
             let refused = CreateAclsResponse {
                 results: request.creations.iter().map(refuse).collect(),
@@ -474,7 +474,7 @@ pub(super) fn delete_acls(visitor: &Visitor<'_>, request: DeleteAclsRequest) -> 
         |request| {
             let refuse = |_: &DeleteAclsFilter| DeleteAclsFilterResult {
                 error_code: DENIED,
-                error_message: sentence(),
+                error_message: denial_message(),
                 ..DeleteAclsFilterResult::default()
             };
             let refused = DeleteAclsResponse {
@@ -498,7 +498,7 @@ pub(super) fn describe_quotas(
         |_| {
             let refused = describe_client_quotas::DescribeClientQuotasResponse {
                 error_code: DENIED,
-                error_message: sentence(),
+                error_message: denial_message(),
                 ..Default::default()
             };
             refused.into()
@@ -519,7 +519,7 @@ pub(super) fn alter_quotas(
             let entries = request.entries.into_iter();
             let refuse = |entity| alter_client_quotas::AlteredEntryData {
                 error_code: DENIED,
-                error_message: sentence(),
+                error_message: denial_message(),
                 entity,
             };
             let refused = alter_client_quotas::AlterClientQuotasResponse {
@@ -543,7 +543,7 @@ pub(super) fn describe_credentials(
         |_| {
             let refused = DescribeUserScramCredentialsResponse {
                 error_code: DENIED,
-                error_message: sentence(),
+                error_message: denial_message(),
                 ..DescribeUserScramCredentialsResponse::default()
             };
             refused.into()
@@ -572,7 +572,7 @@ pub(super) fn alter_credentials(
         .map(|user| AlterUserScramCredentialsResult {
             user,
             error_code: DENIED,
-            error_message: sentence(),
+            error_message: denial_message(),
         })
         .collect();
     if !may_alter {

@@ -12,8 +12,8 @@ impl Finish {
         match self {
             Finish::Add(taken_out) => taken_out.add_to(response),
             Finish::Throttle(wait_ms, taken_out) => {
-                if let Some(told_ms) = response.throttle_time_ms() {
-                    *told_ms = wait_ms;
+                if let Some(throttle_ms) = response.throttle_time_ms() {
+                    *throttle_ms = wait_ms;
                 }
                 taken_out.add_to(response);
             }

@@ -28,7 +28,7 @@ use crate::router::Request;
 const DENIED: ErrorCode = ErrorCode::GROUP_AUTHORIZATION_FAILED;
 const TOPIC_DENIED: ErrorCode = ErrorCode::TOPIC_AUTHORIZATION_FAILED;
 
-pub(super) fn sentence() -> Option<Str> {
+pub(super) fn denial_message() -> Option<Str> {
     Some(Str::from_static("Group authorization failed."))
 }
 
@@ -322,7 +322,7 @@ pub(super) fn describe(visitor: &Visitor<'_>, mut request: DescribeGroupsRequest
         .map(|group_id| DescribedGroup {
             group_id,
             error_code: DENIED,
-            error_message: sentence().filter(|_| visitor.version >= 6),
+            error_message: denial_message().filter(|_| visitor.version >= 6),
             authorized_operations: OPERATIONS_NOT_ASKED,
             ..DescribedGroup::default()
         })
@@ -407,7 +407,7 @@ pub(super) fn describe_consumers(
     let denied: Vec<_> = request
         .group_ids
         .extract_if(.., |group| !visitor.group(Operation::Describe, group))
-        .map(|group_id| refuse_consumers(group_id, DENIED, sentence()))
+        .map(|group_id| refuse_consumers(group_id, DENIED, denial_message()))
         .collect();
     let finish = Finish::Hide(visitor.keep(), TakenOut::ConsumerGroupDescribe(denied));
     Passage::Watched(Request::ConsumerGroupDescribe(request), finish)

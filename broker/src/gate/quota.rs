@@ -57,7 +57,7 @@ pub(crate) fn limit_changes(cx: &mut Context, caller: &Caller, request: &mut Req
     if !cx.image.security.quotas.has(QuotaKey::Mutation) {
         return None;
     }
-    let changes = Changes {
+    let changes = MutationQuota {
         cx,
         caller,
         wait_ms: 0,
@@ -71,14 +71,14 @@ pub(crate) fn limit_changes(cx: &mut Context, caller: &Caller, request: &mut Req
 }
 
 /// Charges partition changes to a client's quota.
-struct Changes<'a> {
+struct MutationQuota<'a> {
     cx: &'a mut Context,
     caller: &'a Caller,
     /// The longest wait.
     wait_ms: u64,
 }
 
-impl Changes<'_> {
+impl MutationQuota<'_> {
     /// Whether earlier changes have used up the quota. A single change may exceed it.
     fn are_refused(&mut self, partitions: usize, refused_since: i16) -> bool {
         let mut account = self.cx.account(self.caller);
@@ -102,17 +102,17 @@ impl Changes<'_> {
     }
 
     /// The wait, as a field of an answer.
-    fn told_ms(&self) -> i32 {
+    fn throttle_ms(&self) -> i32 {
         i32::try_from(self.wait_ms).unwrap_or(i32::MAX)
     }
 }
 
 /// Kafka's sentence.
-fn sentence() -> Option<Str> {
+fn denial_message() -> Option<Str> {
     Some(Str::from_static("The throttling quota has been exceeded."))
 }
 
-fn create_topics(mut changes: Changes<'_>, request: &mut CreateTopicsRequest) -> Finish {
+fn create_topics(mut changes: MutationQuota<'_>, request: &mut CreateTopicsRequest) -> Finish {
     let is_refused = |topic: &mut CreatableTopic| {
         // A topic that exists is not created.
         if changes.partitions_of(Some(&topic.name), TopicId::default()) > 0 {
@@ -134,19 +134,19 @@ fn create_topics(mut changes: Changes<'_>, request: &mut CreateTopicsRequest) ->
         .map(|topic| CreatableTopicResult {
             name: topic.name,
             error_code: REFUSED,
-            error_message: sentence(),
+            error_message: denial_message(),
             ..CreatableTopicResult::default()
         })
         .collect();
-    Finish::Throttle(changes.told_ms(), TakenOut::CreateTopics(refused))
+    Finish::Throttle(changes.throttle_ms(), TakenOut::CreateTopics(refused))
 }
 
-fn delete_topics(mut changes: Changes<'_>, request: &mut DeleteTopicsRequest) -> Finish {
+fn delete_topics(mut changes: MutationQuota<'_>, request: &mut DeleteTopicsRequest) -> Finish {
     let refuse = |name, topic_id| DeletableTopicResult {
         name,
         topic_id,
         error_code: REFUSED,
-        error_message: sentence(),
+        error_message: denial_message(),
     };
     let mut is_refused = |name: Option<&str>, id| {
         let partitions = changes.partitions_of(name, TopicId(id));
@@ -161,10 +161,10 @@ fn delete_topics(mut changes: Changes<'_>, request: &mut DeleteTopicsRequest) ->
         .topics
         .extract_if(.., |topic| is_refused(topic.name.as_deref(), topic.topic_id));
     refused.extend(states.map(|topic| refuse(topic.name, topic.topic_id)));
-    Finish::Throttle(changes.told_ms(), TakenOut::DeleteTopics(refused))
+    Finish::Throttle(changes.throttle_ms(), TakenOut::DeleteTopics(refused))
 }
 
-fn create_partitions(mut changes: Changes<'_>, request: &mut CreatePartitionsRequest) -> Finish {
+fn create_partitions(mut changes: MutationQuota<'_>, request: &mut CreatePartitionsRequest) -> Finish {
     let is_refused = |topic: &mut CreatePartitionsTopic| {
         let there = changes.partitions_of(Some(&topic.name), TopicId::default());
         let wanted = usize::try_from(topic.count).unwrap_or(0);
@@ -176,8 +176,8 @@ fn create_partitions(mut changes: Changes<'_>, request: &mut CreatePartitionsReq
         .map(|topic| CreatePartitionsTopicResult {
             name: topic.name,
             error_code: REFUSED,
-            error_message: sentence(),
+            error_message: denial_message(),
         })
         .collect();
-    Finish::Throttle(changes.told_ms(), TakenOut::CreatePartitions(refused))
+    Finish::Throttle(changes.throttle_ms(), TakenOut::CreatePartitions(refused))
 }

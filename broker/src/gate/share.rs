@@ -10,7 +10,7 @@ use klamm_protocol::{ErrorCode, Str};
 use klamm_security::acl::{Operation, ResourceType};
 
 use super::Visitor;
-use super::groups::{hide_subscriptions, sentence};
+use super::groups::{denial_message, hide_subscriptions};
 use super::passage::{Finish, Passage, TakenOut};
 use crate::coordinator::share::{StateRpc, answered};
 use crate::gate::OPERATIONS_NOT_ASKED;
@@ -48,7 +48,7 @@ pub(super) fn describe(visitor: &Visitor<'_>, mut request: ShareGroupDescribeReq
     let denied: Vec<_> = request
         .group_ids
         .extract_if(.., |group| !visitor.group(Operation::Describe, group))
-        .map(|group_id| refuse_group(group_id, DENIED, sentence()))
+        .map(|group_id| refuse_group(group_id, DENIED, denial_message()))
         .collect();
     let finish = Finish::Hide(visitor.keep(), TakenOut::ShareGroupDescribe(denied));
     Passage::Watched(Request::ShareGroupDescribe(request), finish)
@@ -133,7 +133,7 @@ pub(super) fn describe_offsets(
         .map(|group| DescribeShareGroupOffsetsResponseGroup {
             group_id: group.group_id,
             error_code: DENIED,
-            error_message: sentence(),
+            error_message: denial_message(),
             ..Default::default()
         })
         .collect();

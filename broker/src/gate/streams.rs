@@ -7,7 +7,7 @@ use klamm_protocol::{ErrorCode, Str};
 use klamm_security::acl::{Operation, ResourceType};
 
 use super::Visitor;
-use super::groups::sentence;
+use super::groups::denial_message;
 use super::passage::{Finish, Passage, TakenOut};
 use crate::gate::OPERATIONS_NOT_ASKED;
 use crate::router::Request;
@@ -58,7 +58,7 @@ pub(super) fn describe(visitor: &Visitor<'_>, mut request: StreamsGroupDescribeR
     let denied: Vec<_> = request
         .group_ids
         .extract_if(.., |group| !visitor.group(Operation::Describe, group))
-        .map(|group_id| refuse_group(group_id, DENIED, sentence()))
+        .map(|group_id| refuse_group(group_id, DENIED, denial_message()))
         .collect();
     let finish = Finish::Hide(visitor.keep(), TakenOut::StreamsGroupDescribe(denied));
     Passage::Watched(Request::StreamsGroupDescribe(request), finish)

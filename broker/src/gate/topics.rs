@@ -25,7 +25,7 @@ use crate::router::produced::{ProduceCall, ProducePartition, ProduceTopic};
 const DENIED: ErrorCode = ErrorCode::TOPIC_AUTHORIZATION_FAILED;
 
 /// Kafka's sentence, for answers that have room for one.
-fn sentence() -> Option<Str> {
+fn denial_message() -> Option<Str> {
     Some(Str::from_static("Topic authorization failed."))
 }
 
@@ -210,7 +210,7 @@ pub(super) fn delete_topics(visitor: &Visitor<'_>, mut request: DeleteTopicsRequ
         name,
         topic_id,
         error_code: DENIED,
-        error_message: sentence(),
+        error_message: denial_message(),
     };
     let mut denied: Vec<_> = request
         .topic_names
@@ -271,7 +271,7 @@ pub(super) fn create_partitions(visitor: &Visitor<'_>, mut request: CreatePartit
         .map(|topic| CreatePartitionsTopicResult {
             name: topic.name,
             error_code: DENIED,
-            error_message: sentence(),
+            error_message: denial_message(),
         })
         .collect();
     let finish = Finish::Add(TakenOut::CreatePartitions(denied));
@@ -317,7 +317,7 @@ pub(super) fn describe_producers(visitor: &Visitor<'_>, mut request: DescribePro
                 .map(|partition_index| PartitionResponse {
                     partition_index: *partition_index,
                     error_code: DENIED,
-                    error_message: sentence(),
+                    error_message: denial_message(),
                     ..PartitionResponse::default()
                 })
                 .collect(),

@@ -124,7 +124,7 @@ impl<'a> Visitor<'a> {
                 self.request
             );
         } else {
-            self.tell(operation, resource_type, name);
+            self.log_denial(operation, resource_type, name);
         }
         is_allowed
     }
@@ -144,8 +144,8 @@ impl<'a> Visitor<'a> {
         self.is_super() || self.authorizer.allows(&answer())
     }
 
-    fn tell(&self, operation: Operation, resource_type: ResourceType, name: &str) {
-        let Some(left_out) = self.cx.audit.room_for_line(self.cx.now.elapsed_ms) else {
+    fn log_denial(&self, operation: Operation, resource_type: ResourceType, name: &str) {
+        let Some(left_out) = self.cx.audit.may_log_denial(self.cx.now.elapsed_ms) else {
             return;
         };
         tracing::info!(

@@ -9,7 +9,7 @@ use klamm_protocol::record::{Batches, INFLATE_LIMIT_BYTES};
 use klamm_protocol::{ErrorCode, Records};
 use klamm_storage::{LogKey, Read};
 
-use super::{ReadFailure, Trouble, records_of};
+use super::{ReadFailure, ReadFault, records_of};
 use crate::LaneId;
 use crate::connection::old_clients::Conversion;
 
@@ -61,7 +61,7 @@ impl OldRead {
     }
 
     /// Reads and converts everything. Returns the result of each partition with its index.
-    pub fn convert(self, troubles: &mut Vec<(LogKey, Trouble)>) -> Vec<(usize, Converted)> {
+    pub fn convert(self, faults: &mut Vec<(LogKey, ReadFault)>) -> Vec<(usize, Converted)> {
         let mut left_bytes = self.most_bytes;
         let mut any = false;
         let mut convert = |read: Read, from_offset| {
@@ -73,7 +73,7 @@ impl OldRead {
             if any && left_bytes == 0 {
                 return nothing(Ok(Records::default()));
             }
-            let records = match records_of(read, troubles) {
+            let records = match records_of(read, faults) {
                 Ok(records) => records,
                 // The log has changed in between. The answer has no records, and the client asks again.
                 Err(ReadFailure::Gone) => Records::default(),

@@ -6,7 +6,7 @@
 //! | `__dlq.errors.topic`, `.partition`, `.offset` | where the record is |
 //! | `__dlq.errors.group` | the group |
 //! | `__dlq.errors.delivery.count` | how often the record was delivered |
-//! | `__dlq.errors.message` | [`Cause::message`] |
+//! | `__dlq.errors.message` | [`DeadLetterCause::message`] |
 
 use klamm_protocol::record::{
     BatchBuilder, Batches, Compression, HeaderRef, INFLATE_LIMIT_BYTES, Inspected, Inspection, Record,
@@ -14,39 +14,39 @@ use klamm_protocol::record::{
 use klamm_protocol::{ErrorCode, Str};
 use klamm_storage::{LogKey, Read};
 
-use super::{ReadFailure, Trouble, records_of};
+use super::{ReadFailure, ReadFault, records_of};
 use crate::LaneId;
 
 /// Why a group has given up a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Cause {
+pub(crate) enum DeadLetterCause {
     /// A member has rejected it.
     Rejected,
     /// It was delivered as often as the group allows, and never accepted.
     TooManyDeliveries,
 }
 
-impl Cause {
+impl DeadLetterCause {
     /// Kafka's sentence.
     fn message(self) -> &'static str {
         match self {
-            Cause::Rejected => "Offset rejected by client.",
-            Cause::TooManyDeliveries => "Offset delivery count exceeded the threshold.",
+            DeadLetterCause::Rejected => "Offset rejected by client.",
+            DeadLetterCause::TooManyDeliveries => "Offset delivery count exceeded the threshold.",
         }
     }
 }
 
 /// Adjacent records that were given up for the same reason after equally many deliveries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Letters {
+pub(crate) struct DeadLetterRange {
     pub first: i64,
     pub last: i64,
     pub deliveries: i16,
-    pub cause: Cause,
+    pub cause: DeadLetterCause,
 }
 
-/// See [`Job::WriteLetters`](super::Job::WriteLetters).
-pub struct WriteLetters {
+/// See [`Job::WriteDeadLetters`](super::Job::WriteDeadLetters).
+pub struct WriteDeadLetters {
     /// The leader's number for this job.
     pub(crate) number: u64,
     pub(crate) group: Str,
@@ -55,7 +55,7 @@ pub struct WriteLetters {
     pub(crate) partition: i32,
     pub(crate) lane: LaneId,
     /// In order.
-    pub(crate) letters: Vec<Letters>,
+    pub(crate) letters: Vec<DeadLetterRange>,
     /// The log from the first record on; `None` if the letters have no contents.
     pub(crate) records: Option<Read>,
     pub(crate) now_ms: i64,
@@ -64,36 +64,36 @@ pub struct WriteLetters {
     pub(crate) batch_bytes_max: usize,
 }
 
-/// See [`JobDone::Letters`](super::JobDone::Letters).
-pub struct LettersDone {
+/// See [`JobDone::DeadLetters`](super::JobDone::DeadLetters).
+pub struct DeadLettersDone {
     pub(crate) number: u64,
     /// A batch with some of the letters, at least one, and which these are.
-    pub(crate) result: Result<(Inspected, Vec<Letters>), ErrorCode>,
-    pub(crate) troubles: Vec<(LogKey, Trouble)>,
+    pub(crate) result: Result<(Inspected, Vec<DeadLetterRange>), ErrorCode>,
+    pub(crate) faults: Vec<(LogKey, ReadFault)>,
 }
 
-impl WriteLetters {
+impl WriteDeadLetters {
     /// Whether the job needs no disk.
     pub(super) fn is_in_memory(&self) -> bool {
         !matches!(self.records, Some(Read::Job(_)))
     }
 
-    pub(super) fn run(mut self) -> LettersDone {
-        let mut troubles = Vec::new();
-        let records = self.records.take().map(|read| records_of(read, &mut troubles));
+    pub(super) fn run(mut self) -> DeadLettersDone {
+        let mut faults = Vec::new();
+        let records = self.records.take().map(|read| records_of(read, &mut faults));
         let result = match records.transpose() {
             Ok(records) => self.write(records.map(|records| Batches::new(records.to_bytes()))),
             Err(ReadFailure::Gone) => Err(ErrorCode::NOT_LEADER_OR_FOLLOWER),
             Err(ReadFailure::Disk) => Err(ErrorCode::KAFKA_STORAGE_ERROR),
         };
-        LettersDone {
+        DeadLettersDone {
             number: self.number,
             result,
-            troubles,
+            faults,
         }
     }
 
-    fn write(&self, batches: Option<Batches>) -> Result<(Inspected, Vec<Letters>), ErrorCode> {
+    fn write(&self, batches: Option<Batches>) -> Result<(Inspected, Vec<DeadLetterRange>), ErrorCode> {
         let mut batch = Writing {
             job: self,
             builder: BatchBuilder::new(self.codec),
@@ -116,7 +116,7 @@ impl WriteLetters {
     }
 
     /// The offset of each record.
-    fn offsets(&self) -> impl Iterator<Item = (i64, Letters)> {
+    fn offsets(&self) -> impl Iterator<Item = (i64, DeadLetterRange)> {
         let letters = self.letters.iter();
         letters.flat_map(|letters| (letters.first..=letters.last).map(|offset| (offset, *letters)))
     }
@@ -124,9 +124,9 @@ impl WriteLetters {
 
 /// The batch of letters.
 struct Writing<'a> {
-    job: &'a WriteLetters,
+    job: &'a WriteDeadLetters,
     builder: BatchBuilder,
-    written: Vec<Letters>,
+    written: Vec<DeadLetterRange>,
 }
 
 impl Writing<'_> {
@@ -161,7 +161,7 @@ impl Writing<'_> {
     fn put_until(
         &mut self,
         end: i64,
-        offsets: &mut std::iter::Peekable<impl Iterator<Item = (i64, Letters)>>,
+        offsets: &mut std::iter::Peekable<impl Iterator<Item = (i64, DeadLetterRange)>>,
     ) -> bool {
         while let Some((offset, letters)) = offsets.next_if(|(offset, _)| *offset < end) {
             if !self.put(offset, letters, None) {
@@ -172,7 +172,7 @@ impl Writing<'_> {
     }
 
     /// Writes a letter. Returns whether there was room. The first letter always has room, if need be without contents.
-    fn put(&mut self, offset: i64, letters: Letters, record: Option<&Record>) -> bool {
+    fn put(&mut self, offset: i64, letters: DeadLetterRange, record: Option<&Record>) -> bool {
         let texts = [
             ("__dlq.errors.topic", self.job.topic.to_string()),
             ("__dlq.errors.partition", self.job.partition.to_string()),
@@ -213,7 +213,7 @@ impl Writing<'_> {
             {
                 before.last = offset;
             }
-            _ => self.written.push(Letters {
+            _ => self.written.push(DeadLetterRange {
                 first: offset,
                 last: offset,
                 ..letters

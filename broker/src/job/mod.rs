@@ -27,7 +27,7 @@ use crate::ids::Waiter;
 use crate::{LaneId, RequestId};
 use convert::{Converted, OldRead};
 use labels::{LabelsDone, ReadLabels};
-use letters::{LettersDone, WriteLetters};
+use letters::{DeadLettersDone, WriteDeadLetters};
 use pattern::{MatchTopics, Matched};
 use prepare::{Preparation, Prepared, Unprepared};
 use report::{ReadReport, ReportDone};
@@ -38,7 +38,7 @@ pub(crate) type LogName = (String, i32);
 
 /// The checkpoint entries of one log; 0 where there is none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Points {
+pub(crate) struct CheckpointEntry {
     pub recovery_point: i64,
     pub log_start_offset: i64,
     pub high_watermark: i64,
@@ -62,7 +62,7 @@ pub enum Job {
     /// Read the keys and times of records for a share group.
     ReadLabels(ReadLabels),
     /// Write dead letters of a share group.
-    WriteLetters(Box<WriteLetters>),
+    WriteDeadLetters(Box<WriteDeadLetters>),
     /// Read what a client reports about itself.
     ReadReport(ReadReport),
     /// Match regular expressions with all topic names.
@@ -80,7 +80,7 @@ pub enum Job {
     /// Remove a log that is not open.
     RemoveLog(RemoveLog),
     /// Check that a directory still exists and has room.
-    LookAfter(LookAfter),
+    CheckDir(CheckDir),
     /// Free the reserve of a directory, except for this many bytes.
     GiveReserve(LaneId, Arc<LogDir>, u64),
 }
@@ -102,8 +102,8 @@ pub struct RemoveLog {
     pub(crate) key: LogKey,
 }
 
-/// See [`Job::LookAfter`].
-pub struct LookAfter {
+/// See [`Job::CheckDir`].
+pub struct CheckDir {
     pub(crate) lane: LaneId,
     pub(crate) dir: Arc<LogDir>,
     /// The reserve to allocate, if there is room.
@@ -119,9 +119,9 @@ pub(crate) struct Reserve {
     pub wanted: u64,
 }
 
-/// See [`JobDone::LookedAfter`].
+/// See [`JobDone::DirChecked`].
 #[derive(Clone, Copy, Debug)]
-pub struct Looked {
+pub struct DirCheck {
     /// Whether the reserve was allocated, if that was asked for.
     pub(crate) taken: Option<bool>,
     /// The free space; `None` if the operating system does not report it.
@@ -140,7 +140,7 @@ pub struct ReadLogs {
     waiter: Waiter,
     reads: Steps<ReadJob>,
     results: Vec<Result<Extents, ReadFailure>>,
-    troubles: Vec<(LogKey, Trouble)>,
+    faults: Vec<(LogKey, ReadFault)>,
 }
 
 /// See [`Job::FindAborted`].
@@ -148,7 +148,7 @@ pub struct FindAborted {
     id: RequestId,
     jobs: Steps<AbortedJob>,
     results: Vec<Result<Vec<AbortedTransaction>, ReadFailure>>,
-    troubles: Vec<(LogKey, Trouble)>,
+    faults: Vec<(LogKey, ReadFault)>,
 }
 
 /// The remaining steps of a job, each in its log directory. A job moves from one directory to the next, and never uses
@@ -166,7 +166,7 @@ fn next_lane<T>(steps: &Steps<T>) -> LaneId {
 pub struct FoundAborted {
     pub(crate) id: RequestId,
     pub(crate) results: Vec<Result<Vec<AbortedTransaction>, ReadFailure>>,
-    pub(crate) troubles: Vec<(LogKey, Trouble)>,
+    pub(crate) faults: Vec<(LogKey, ReadFault)>,
 }
 
 /// See [`Job::LookUp`].
@@ -174,7 +174,7 @@ pub struct LookUpOffsets {
     id: RequestId,
     lookups: Steps<LookupJob>,
     results: Vec<Result<FoundOffset, ReadFailure>>,
-    troubles: Vec<(LogKey, Trouble)>,
+    faults: Vec<(LogKey, ReadFault)>,
 }
 
 /// See [`Job::Prepare`].
@@ -196,9 +196,9 @@ pub struct WriteCheckpoints {
     pub(crate) lane: LaneId,
     pub(crate) dir: Arc<LogDir>,
     /// The entries of logs that are not open yet.
-    pub(crate) unopened: Arc<BTreeMap<LogName, Points>>,
+    pub(crate) unopened: Arc<BTreeMap<LogName, CheckpointEntry>>,
     /// The entries of open logs: topic, partition and points.
-    pub(crate) open: Vec<(Str, i32, Points)>,
+    pub(crate) open: Vec<(Str, i32, CheckpointEntry)>,
     /// Logs that wait for their recovery point to be written.
     pub(crate) bounded: Vec<(LogKey, i64)>,
     /// Whether the directory has to be synced before the entries are true.
@@ -224,7 +224,7 @@ pub enum JobDone {
     /// The keys and times of records for a share group.
     Labels(LabelsDone),
     /// Dead letters for a share group's topic.
-    Letters(Box<LettersDone>),
+    DeadLetters(Box<DeadLettersDone>),
     /// A client's report was read.
     Reported(ReportDone),
     /// Regular expressions were matched.
@@ -240,7 +240,7 @@ pub enum JobDone {
     /// The files of a log are gone, or could not be removed.
     LogRemoved(LaneId, LogName, io::Result<()>),
     /// The check of a directory is done, or has failed.
-    LookedAfter(LaneId, io::Result<Looked>),
+    DirChecked(LaneId, io::Result<DirCheck>),
     /// Part of a reserve was freed.
     ReserveGiven(LaneId, io::Result<()>),
     /// A job whose result nothing waits for has finished or failed.
@@ -268,7 +268,7 @@ pub struct PrepareDone {
 pub struct ConvertDone {
     pub(crate) id: RequestId,
     pub(crate) results: Vec<(usize, Converted)>,
-    pub(crate) troubles: Vec<(LogKey, Trouble)>,
+    pub(crate) faults: Vec<(LogKey, ReadFault)>,
     took_us: u64,
 }
 
@@ -366,12 +366,12 @@ pub struct Opened {
 pub struct ReadDone {
     pub(crate) waiter: Waiter,
     pub(crate) results: Vec<Result<Extents, ReadFailure>>,
-    pub(crate) troubles: Vec<(LogKey, Trouble)>,
+    pub(crate) faults: Vec<(LogKey, ReadFault)>,
 }
 
 /// A problem that a read has found.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Trouble {
+pub(crate) enum ReadFault {
     /// The log is damaged; says where and how.
     Damaged(String),
     /// The disk returned an error.
@@ -388,13 +388,13 @@ pub(crate) enum ReadFailure {
 }
 
 impl ReadFailure {
-    fn of(error: &ReadError, key: LogKey, troubles: &mut Vec<(LogKey, Trouble)>) -> ReadFailure {
+    fn of(error: &ReadError, key: LogKey, faults: &mut Vec<(LogKey, ReadFault)>) -> ReadFailure {
         match error {
             ReadError::Gone => return ReadFailure::Gone,
-            ReadError::Damaged { .. } => troubles.push((key, Trouble::Damaged(error.to_string()))),
+            ReadError::Damaged { .. } => faults.push((key, ReadFault::Damaged(error.to_string()))),
             // Only a lack of descriptors or room: a later read may succeed.
             ReadError::Io(io) if shortage(io).is_some() => {}
-            ReadError::Io(_) => troubles.push((key, Trouble::Disk(error.to_string()))),
+            ReadError::Io(_) => faults.push((key, ReadFault::Disk(error.to_string()))),
             ReadError::OutOfRange { .. } | ReadError::Offline(_) => {}
         }
         ReadFailure::Disk
@@ -402,14 +402,14 @@ impl ReadFailure {
 }
 
 /// Records from files are copied: slices of a mapped file may only be written to sockets.
-pub(crate) fn records_of(read: Read, troubles: &mut Vec<(LogKey, Trouble)>) -> Result<Records, ReadFailure> {
+pub(crate) fn records_of(read: Read, faults: &mut Vec<(LogKey, ReadFault)>) -> Result<Records, ReadFailure> {
     match read {
         Read::Ready(extents) => Ok(extents.records),
         Read::Job(job) => {
             let key = job.key();
             let read = job.copied().run();
             read.map(|extents| extents.records)
-                .map_err(|error| ReadFailure::of(&error, key, troubles))
+                .map_err(|error| ReadFailure::of(&error, key, faults))
         }
     }
 }
@@ -418,7 +418,7 @@ pub(crate) fn records_of(read: Read, troubles: &mut Vec<(LogKey, Trouble)>) -> R
 pub struct LookUpDone {
     pub(crate) id: RequestId,
     pub(crate) results: Vec<Result<FoundOffset, ReadFailure>>,
-    pub(crate) troubles: Vec<(LogKey, Trouble)>,
+    pub(crate) faults: Vec<(LogKey, ReadFault)>,
 }
 
 /// An offset, and the timestamp and leader epoch of its record; -1 for missing values.
@@ -453,7 +453,7 @@ impl Job {
             id,
             results: Vec::with_capacity(lookups.len()),
             lookups: lookups.into_iter(),
-            troubles: Vec::new(),
+            faults: Vec::new(),
         })
     }
 
@@ -462,7 +462,7 @@ impl Job {
             id,
             results: Vec::with_capacity(jobs.len()),
             jobs: jobs.into_iter(),
-            troubles: Vec::new(),
+            faults: Vec::new(),
         })
     }
 
@@ -471,7 +471,7 @@ impl Job {
             waiter,
             results: Vec::with_capacity(reads.len()),
             reads: reads.into_iter(),
-            troubles: Vec::new(),
+            faults: Vec::new(),
         })
     }
 
@@ -492,8 +492,8 @@ impl Job {
         JobKind::Disk(match self {
             Job::Prepare(_) | Job::ReadReport(_) | Job::ReadLabels(_) => return JobKind::Compute,
             Job::Match(_) => return JobKind::Match,
-            Job::WriteLetters(job) if job.is_in_memory() => return JobKind::Compute,
-            Job::WriteLetters(job) => return JobKind::Convert(job.lane),
+            Job::WriteDeadLetters(job) if job.is_in_memory() => return JobKind::Compute,
+            Job::WriteDeadLetters(job) => return JobKind::Convert(job.lane),
             Job::Convert(ConvertRecords { read, .. }) if read.is_short() => return JobKind::Compute,
             Job::Convert(ConvertRecords { read, .. }) => return JobKind::Convert(read.lane),
             Job::Read(job) => next_lane(&job.reads),
@@ -503,7 +503,7 @@ impl Job {
             | Job::WriteCheckpoints(WriteCheckpoints { lane, .. })
             | Job::Compact(CompactLog { lane, .. })
             | Job::RemoveLog(RemoveLog { lane, .. })
-            | Job::LookAfter(LookAfter { lane, .. })
+            | Job::CheckDir(CheckDir { lane, .. })
             | Job::GiveReserve(lane, ..)
             | Job::Measure(_, lane, _)
             | Job::Identify(lane, ..)
@@ -542,7 +542,7 @@ impl Job {
             Job::Read(mut job) => {
                 if let Some((_, read)) = job.reads.next() {
                     let key = read.key();
-                    let failed = |error| ReadFailure::of(&error, key, &mut job.troubles);
+                    let failed = |error| ReadFailure::of(&error, key, &mut job.faults);
                     job.results.push(read.run().map_err(failed));
                 }
                 if job.reads.len() > 0 {
@@ -551,13 +551,13 @@ impl Job {
                 JobDone::Read(ReadDone {
                     waiter: job.waiter,
                     results: job.results,
-                    troubles: job.troubles,
+                    faults: job.faults,
                 })
             }
             Job::FindAborted(mut job) => {
                 if let Some((_, aborted)) = job.jobs.next() {
                     let key = aborted.key();
-                    let failed = |error| ReadFailure::of(&error, key, &mut job.troubles);
+                    let failed = |error| ReadFailure::of(&error, key, &mut job.faults);
                     job.results.push(aborted.run().map_err(failed));
                 }
                 if job.jobs.len() > 0 {
@@ -566,13 +566,13 @@ impl Job {
                 JobDone::FoundAborted(FoundAborted {
                     id: job.id,
                     results: job.results,
-                    troubles: job.troubles,
+                    faults: job.faults,
                 })
             }
             Job::LookUp(mut job) => {
                 if let Some((_, lookup)) = job.lookups.next() {
                     let key = lookup.key();
-                    let failed = |error| ReadFailure::of(&error, key, &mut job.troubles);
+                    let failed = |error| ReadFailure::of(&error, key, &mut job.faults);
                     job.results
                         .push(lookup.run().map(FoundOffset::from).map_err(failed));
                 }
@@ -582,7 +582,7 @@ impl Job {
                 JobDone::LookedUp(LookUpDone {
                     id: job.id,
                     results: job.results,
-                    troubles: job.troubles,
+                    faults: job.faults,
                 })
             }
             Job::Prepare(mut job) => {
@@ -596,7 +596,7 @@ impl Job {
                 })
             }
             Job::ReadLabels(job) => JobDone::Labels(job.run()),
-            Job::WriteLetters(job) => JobDone::Letters(Box::new(job.run())),
+            Job::WriteDeadLetters(job) => JobDone::DeadLetters(Box::new(job.run())),
             Job::ReadReport(job) => JobDone::Reported(job.read()),
             Job::Match(mut job) => {
                 if !job.step() {
@@ -609,11 +609,11 @@ impl Job {
                 })
             }
             Job::Convert(job) => {
-                let mut troubles = Vec::new();
+                let mut faults = Vec::new();
                 JobDone::Converted(ConvertDone {
                     id: job.id,
-                    results: job.read.convert(&mut troubles),
-                    troubles,
+                    results: job.read.convert(&mut faults),
+                    faults,
                     took_us: 0,
                 })
             }
@@ -629,15 +629,15 @@ impl Job {
                 let result = job.dir.remove_log(&job.name.0, job.key);
                 JobDone::LogRemoved(job.lane, job.name, result)
             }
-            Job::LookAfter(job) => {
-                let looked = job.dir.check().and_then(|()| {
+            Job::CheckDir(job) => {
+                let checked = job.dir.check().and_then(|()| {
                     let reserve = job.reserve;
                     reserve
                         .map(|reserve| job.dir.take_reserve(reserve.held, reserve.wanted))
                         .transpose()
                 });
                 let space = fs.space(job.dir.path()).ok();
-                JobDone::LookedAfter(job.lane, looked.map(|taken| Looked { taken, space }))
+                JobDone::DirChecked(job.lane, checked.map(|taken| DirCheck { taken, space }))
             }
             Job::GiveReserve(lane, dir, bytes) => JobDone::ReserveGiven(lane, dir.reduce_reserve(bytes)),
         })
@@ -697,7 +697,7 @@ impl WriteCheckpoints {
         if self.sync_first {
             dir.sync_all()?;
         }
-        let which = |of: fn(&Points) -> i64| {
+        let which = |of: fn(&CheckpointEntry) -> i64| {
             let points = points.clone();
             points.map(move |(topic, partition, points)| (topic, partition, of(points)))
         };

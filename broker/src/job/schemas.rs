@@ -28,7 +28,7 @@ use crate::router::produced::Rejected;
 const SCHEMAS_MAX: usize = 1000;
 
 /// How many records are reported for one problem.
-const TOLD_MAX: usize = 100;
+const LISTED_MAX: usize = 100;
 
 /// What a topic requires of the schemas of its records.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -152,7 +152,7 @@ impl SchemaSearch {
             let in_header = record.headers.iter().rfind(|(key, _)| **key == *header);
             let named = in_header.and_then(|(_, value)| value.as_ref()).unwrap_or(part);
             let records = self.found.entry((is_key, SchemaName::read(named))).or_default();
-            if records.len() < TOLD_MAX {
+            if records.len() < LISTED_MAX {
                 records.push(record.offset_delta);
             }
             if self.found.len() > SCHEMAS_MAX {

@@ -11,7 +11,7 @@ use klamm_storage::sys::Space;
 use klamm_storage::{Log, LogKey};
 
 use crate::LaneId;
-use crate::job::{LogName, OpenLog, Points};
+use crate::job::{CheckpointEntry, LogName, OpenLog};
 
 /// See the module.
 pub(crate) struct Disk {
@@ -21,13 +21,13 @@ pub(crate) struct Disk {
     pub dir: Option<Arc<LogDir>>,
     /// Whether the disk failed. Then its partitions are out of service, and it gets no new ones.
     pub failed: bool,
-    pub room: Room,
+    pub space_state: SpaceState,
     /// The size of the file system when it was last measured.
     pub space: Option<Space>,
     /// The number of partitions in it.
     pub partitions: usize,
     /// Entries of the checkpoints for logs that are not open yet.
-    pub(super) unopened: Arc<BTreeMap<LogName, Points>>,
+    pub(super) unopened: Arc<BTreeMap<LogName, CheckpointEntry>>,
     /// Names of logs that a job is opening or removing.
     pub(super) taken: BTreeSet<LogName>,
     /// Names of deleted logs that may still be in the checkpoints on the disk.
@@ -41,7 +41,7 @@ pub(crate) struct Disk {
     /// Logs that wait to be created until an older log of the same name is gone.
     pub(super) held: Vec<OpenLog>,
     /// Whether a job is checking the directory.
-    pub(super) looking: bool,
+    pub(super) is_checking: bool,
     /// An operation here has failed for lack of file descriptors since the last check.
     pub(super) starved: bool,
     /// Logs with work to retry because disk space or file descriptors ran out.
@@ -52,13 +52,13 @@ pub(crate) struct Disk {
 
 /// How much room a log directory has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Room {
+pub(crate) enum SpaceState {
     /// Enough. `held`: the reserve is allocated; otherwise that was not tried yet.
-    Ample { held: bool },
+    Enough { held: bool },
     /// Not enough for producers. `halves` of the reserve are still allocated: 2, 1 or 0.
-    Short { halves: u8 },
+    Low { halves: u8 },
     /// Not even enough for groups and transactions.
-    Out,
+    Exhausted,
 }
 
 /// A log that is being removed.
@@ -69,25 +69,25 @@ pub(super) struct Removing {
 }
 
 /// A log that was found on a disk at the start.
-pub(crate) struct Found {
+pub(crate) struct DiscoveredLog {
     pub lane: LaneId,
     pub log: FoundLog,
     /// The topic that it says it belongs to. Only read if several directories have a log of this name.
     pub topic_id: Option<TopicId>,
 }
 
-impl Room {
+impl SpaceState {
     /// Whether producers may write.
-    pub fn is_ample(self) -> bool {
-        matches!(self, Room::Ample { .. })
+    pub fn has_space(self) -> bool {
+        matches!(self, SpaceState::Enough { .. })
     }
 
     /// Bytes of the reserve that are allocated.
     pub(super) fn held(self, reserve: u64) -> u64 {
         match self {
-            Room::Ample { held: true } => reserve,
-            Room::Short { halves } => reserve / 2 * u64::from(halves),
-            Room::Ample { held: false } | Room::Out => 0,
+            SpaceState::Enough { held: true } => reserve,
+            SpaceState::Low { halves } => reserve / 2 * u64::from(halves),
+            SpaceState::Enough { held: false } | SpaceState::Exhausted => 0,
         }
     }
 }
@@ -98,7 +98,7 @@ impl Disk {
         lane: LaneId,
         path: PathBuf,
         dir: Option<LogDir>,
-        mut points: BTreeMap<LogName, Points>,
+        mut points: BTreeMap<LogName, CheckpointEntry>,
         found: &BTreeSet<LogName>,
     ) -> Disk {
         let stale = points
@@ -112,7 +112,7 @@ impl Disk {
             path,
             failed: dir.is_none(),
             dir: dir.map(Arc::new),
-            room: Room::Ample { held: false },
+            space_state: SpaceState::Enough { held: false },
             space: None,
             partitions: 0,
             unopened: Arc::new(points),
@@ -122,7 +122,7 @@ impl Disk {
             writing: false,
             unclaimed: BTreeSet::new(),
             held: Vec::new(),
-            looking: false,
+            is_checking: false,
             starved: false,
             waiting: BTreeSet::new(),
             postponed: Vec::new(),
@@ -140,7 +140,7 @@ impl Disk {
     }
 
     /// The checkpoints' entries for a log that is not open yet.
-    pub(super) fn points(&self, name: &LogName) -> Points {
+    pub(super) fn points(&self, name: &LogName) -> CheckpointEntry {
         self.unopened.get(name).copied().unwrap_or_default()
     }
 

@@ -1,4 +1,4 @@
-//! The log directories of this broker: which have failed, how much room they have (`room`), where each log is, and the
+//! The log directories of this broker: which have failed, how much room they have (`space`), where each log is, and the
 //! contents of their checkpoints. It does not know partitions, clients or requests.
 //!
 //! Checkpoints identify a log by topic name and partition, and a name can be reused. If a new topic got the entries of
@@ -7,7 +7,7 @@
 //! directory.
 
 mod disk;
-mod room;
+mod space;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -20,25 +20,25 @@ use klamm_storage::log_dir::{FoundLog, LogDir};
 use klamm_storage::sys::shortage;
 use klamm_storage::{LaneDone, Log, LogKey};
 
-pub(crate) use disk::{Disk, Found, Room};
+pub(crate) use disk::{DiscoveredLog, Disk, SpaceState};
 
 use crate::LaneId;
-use crate::context::{Context, News};
+use crate::context::{Context, Notification};
 use crate::event::Effect;
-use crate::job::{Job, LogName, OpenLog, Points, RemoveLog, WriteCheckpoints};
+use crate::job::{CheckpointEntry, Job, LogName, OpenLog, RemoveLog, WriteCheckpoints};
 use disk::Removing;
 
 /// Logged once when a directory becomes full.
-pub(crate) const NO_ROOM: &str =
+pub(crate) const NO_SPACE: &str =
     "the log directory has no room left: producers are refused until there is some";
 
 /// See the module.
 pub(crate) struct LogDirs {
     disks: Vec<Disk>,
     /// Logs that were found at the start and that no topic has claimed.
-    found: BTreeMap<LogName, Found>,
+    found: BTreeMap<LogName, DiscoveredLog>,
     /// Further logs of the same names: a disk that was away for some time may bring old ones back.
-    doubles: BTreeMap<LogName, Vec<Found>>,
+    doubles: BTreeMap<LogName, Vec<DiscoveredLog>>,
     /// Ids of directories that this broker had earlier. They are kept for ever: if a disk is not mounted, its logs must
     /// not be created again, empty.
     lost: Vec<Uuid>,
@@ -47,25 +47,25 @@ pub(crate) struct LogDirs {
     /// Logs that are being removed while their lanes still have work for them.
     removing: BTreeMap<LogKey, Removing>,
     /// When to check the directories next.
-    look_ms: u64,
+    check_ms: u64,
     /// When the lack of file descriptors may be logged again.
-    starvation_told_ms: u64,
+    starvation_log_ms: u64,
     /// Keeps the lock on the directory of the metadata log if that is not one of the log directories.
     _metadata_dir: Option<LogDir>,
 }
 
 /// The directory of a log, and its checkpoint entries; `None` if the log does not exist yet.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Place {
+pub(crate) struct LogLocation {
     pub lane: LaneId,
-    pub points: Option<Points>,
+    pub points: Option<CheckpointEntry>,
 }
 
 impl LogDirs {
     pub fn new(
         disks: Vec<Disk>,
-        found: BTreeMap<LogName, Found>,
-        doubles: BTreeMap<LogName, Vec<Found>>,
+        found: BTreeMap<LogName, DiscoveredLog>,
+        doubles: BTreeMap<LogName, Vec<DiscoveredLog>>,
         metadata_dir: Option<LogDir>,
     ) -> LogDirs {
         let some_are_missing = disks.iter().any(|disk| disk.failed);
@@ -76,8 +76,8 @@ impl LogDirs {
             lost: Vec::new(),
             some_are_missing,
             removing: BTreeMap::new(),
-            look_ms: 0,
-            starvation_told_ms: 0,
+            check_ms: 0,
+            starvation_log_ms: 0,
             _metadata_dir: metadata_dir,
         }
     }
@@ -119,19 +119,19 @@ impl LogDirs {
 
     /// The ids of the directories that have no room for records.
     pub fn full_ids(&self) -> Vec<Uuid> {
-        let full = self.disks.iter().filter(|disk| !disk.room.is_ample());
+        let full = self.disks.iter().filter(|disk| !disk.space_state.has_space());
         full.filter_map(Disk::id).collect()
     }
 
     /// Whether the previous shutdown was unclean: then the ends of logs may be missing.
-    pub fn was_left(&self, lane: LaneId) -> bool {
+    pub fn was_unclean(&self, lane: LaneId) -> bool {
         let dir = self.get(lane).and_then(|disk| disk.dir.as_ref());
         dir.is_some_and(|dir| dir.clean_epoch().is_none())
     }
 
     /// Whether producers may write to a directory.
-    pub fn is_ample(&self, lane: LaneId) -> bool {
-        self.get(lane).is_none_or(|disk| disk.room.is_ample())
+    pub fn has_space(&self, lane: LaneId) -> bool {
+        self.get(lane).is_none_or(|disk| disk.space_state.has_space())
     }
 
     /// The broker starts, and the metadata tells which directories it has had.
@@ -185,14 +185,19 @@ impl LogDirs {
     ///
     /// # Errors
     /// The lane of its directory if that has failed, or the metadata's lane if no directory can take it.
-    pub fn place(&mut self, topic_id: TopicId, name: &LogName, is_in_sync: bool) -> Result<Place, LaneId> {
+    pub fn place(
+        &mut self,
+        topic_id: TopicId,
+        name: &LogName,
+        is_in_sync: bool,
+    ) -> Result<LogLocation, LaneId> {
         let found = self.take_found(topic_id, name);
         let lane = match &found {
             Some(found) => found.lane,
             None if self.some_are_missing && is_in_sync => return Err(LaneId::METADATA),
             None => {
                 let working = self.disks.iter().filter(|disk| !disk.failed);
-                let best = working.min_by_key(|disk| (!disk.room.is_ample(), disk.partitions));
+                let best = working.min_by_key(|disk| (!disk.space_state.has_space(), disk.partitions));
                 best.ok_or(LaneId::METADATA)?.lane
             }
         };
@@ -205,17 +210,17 @@ impl LogDirs {
         if disk.failed {
             return Err(lane);
         }
-        Ok(Place { lane, points })
+        Ok(LogLocation { lane, points })
     }
 
     /// The log of a partition that was found at the start. If there are several, the one that belongs to the
     /// topic and has the highest high watermark.
-    fn take_found(&mut self, topic_id: TopicId, name: &LogName) -> Option<Found> {
+    fn take_found(&mut self, topic_id: TopicId, name: &LogName) -> Option<DiscoveredLog> {
         let mut best = self.found.remove(name)?;
         let Some(mut doubles) = self.doubles.remove(name) else {
             return Some(best);
         };
-        let rank = |found: &Found| {
+        let rank = |found: &DiscoveredLog| {
             let points = self.get(found.lane).map(|disk| disk.points(name));
             let is_owned = found.topic_id == Some(topic_id);
             (is_owned, points.map(|points| points.high_watermark))
@@ -261,7 +266,7 @@ impl LogDirs {
             }
         }
         if stale && !disk.writing {
-            cx.tell(News::CheckpointWanted(lane));
+            cx.notify(Notification::CheckpointWanted(lane));
         }
     }
 
@@ -276,7 +281,7 @@ impl LogDirs {
     }
 
     /// A log goes out of service. These entries stay in the checkpoints.
-    pub fn closed(&mut self, lane: LaneId, name: LogName, points: Points) {
+    pub fn closed(&mut self, lane: LaneId, name: LogName, points: CheckpointEntry) {
         Arc::make_mut(&mut self.disk(lane).unopened).insert(name, points);
     }
 
@@ -385,9 +390,9 @@ impl LogDirs {
         &mut self,
         cx: &mut Context,
         lane: LaneId,
-        open: Vec<(Str, i32, Points)>,
+        open: Vec<(Str, i32, CheckpointEntry)>,
         bounded: Vec<(LogKey, i64)>,
-        ending: Ending,
+        ending: ShutdownState,
     ) {
         let disk = self.disk(lane);
         let Some(dir) = disk.dir.clone() else { return };
@@ -400,10 +405,10 @@ impl LogDirs {
             open,
             bounded,
             // At shutdown, logs may have been closed without a sync.
-            sync_first: ending != Ending::No,
+            sync_first: ending != ShutdownState::No,
             clean: match ending {
-                Ending::Clean(broker_epoch) => Some(broker_epoch),
-                Ending::No | Ending::Unclean => None,
+                ShutdownState::Clean(broker_epoch) => Some(broker_epoch),
+                ShutdownState::No | ShutdownState::Unclean => None,
             },
         }));
     }
@@ -470,7 +475,7 @@ impl LogDirs {
                 "the log directory failed: what lies in it is out of service"
             );
         }
-        cx.tell(News::DirFailed(lane));
+        cx.notify(Notification::DirFailed(lane));
     }
 
     /// The lane of the directory that holds the metadata log, if that is one of the log directories.
@@ -482,7 +487,7 @@ impl LogDirs {
 
 /// Whether the broker is shutting down, and how.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Ending {
+pub(crate) enum ShutdownState {
     No,
     /// All logs of the directory are closed and need no recovery. Holds the broker epoch for the marker.
     Clean(i64),

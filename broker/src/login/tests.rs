@@ -46,8 +46,8 @@ impl Accounts for Known {
     }
 }
 
-fn terms(max_ms: u64) -> Terms {
-    Terms {
+fn terms(max_ms: u64) -> LoginRules {
+    LoginRules {
         mechanisms: vec![Mechanism::Plain, Mechanism::OAuthBearer],
         max_ms,
     }
@@ -113,12 +113,12 @@ fn run(frames: &[Bytes]) -> String {
             },
         };
         match login.take(frame.clone(), &judge(&image, 0)) {
-            Next::Answer(reply) => story.push(code(&reply)),
-            Next::In(reply, renewal) => {
+            LoginStep::Answer(reply) => story.push(code(&reply)),
+            LoginStep::In(reply, renewal) => {
                 story.extend([code(&reply), renewal.identity.to_string()]);
                 break;
             }
-            Next::Out { reply, failure } => {
+            LoginStep::Out { reply, failure } => {
                 story.extend(reply.as_ref().map(code));
                 story.push(if failure.is_held_back() { "later" } else { "closed" }.to_owned());
                 break;
@@ -179,11 +179,11 @@ fn log_in(max_ms: u64, token: &str) -> Result<(i64, Renewal), LoginFailure> {
     let mut login = Login::new(terms(max_ms));
     login.take(handshake_for(1, "OAUTHBEARER"), &judge(&image, 0));
     match login.take(authenticate(&oauthbearer::message(token, &[])), &judge(&image, 0)) {
-        Next::In(Reply::Answer(outbound), renewal) => match outbound.response {
+        LoginStep::In(Reply::Answer(outbound), renewal) => match outbound.response {
             Response::SaslAuthenticate(answer) => Ok((answer.session_lifetime_ms, *renewal)),
             other => panic!("{other:?}"),
         },
-        Next::Out { failure, .. } => Err(failure),
+        LoginStep::Out { failure, .. } => Err(failure),
         other => panic!("{other:?}"),
     }
 }

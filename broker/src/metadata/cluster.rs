@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use klamm_client::connection::ConnectionError;
 use klamm_consensus::{
-    ControllerResponse, LogAnswer, LogEntry, LogNews, MetadataFollower, MetadataImage, MetadataNode,
+    ControllerResponse, LogAnswer, LogContent, LogEntry, MetadataFollower, MetadataImage, MetadataNode,
     MetadataOutput, Question, QuorumMessages, QuorumReplica, QuorumState, Refusal, Rejection, SnapshotPiece,
     SnapshotQuestion, TICK_MS,
 };
@@ -382,7 +382,7 @@ impl Cluster {
         self.has_news = true;
         match (&mut self.part, answer) {
             (Part::Follower(follower), Ok(PeerResponse::FollowMetadata(answer))) => {
-                follower.take_news(log_answer(answer));
+                follower.on_log_answer(log_answer(answer));
             }
             (Part::Follower(follower), Ok(PeerResponse::FetchImage(answer))) => {
                 follower.take_piece(&piece(answer));
@@ -450,10 +450,10 @@ impl Cluster {
             return log_response(LogAnswer {
                 leader,
                 term,
-                news: LogNews::AskLeader,
+                content: LogContent::AskLeader,
             });
         };
-        log_response(node.tell(asker, after))
+        log_response(node.entries_after(asker, after))
     }
 
     /// Returns a piece of the metadata snapshot for a node.
@@ -552,10 +552,10 @@ fn piece(answer: FetchImageResponse) -> SnapshotPiece {
 }
 
 fn log_response(answer: LogAnswer) -> FollowMetadataResponse {
-    let (error_code, entries) = match answer.news {
-        LogNews::Entries(entries) => (ErrorCode::NONE, entries),
-        LogNews::Snapshot => (ErrorCode::OFFSET_OUT_OF_RANGE, Vec::new()),
-        LogNews::AskLeader => (ErrorCode::NOT_CONTROLLER, Vec::new()),
+    let (error_code, entries) = match answer.content {
+        LogContent::Entries(entries) => (ErrorCode::NONE, entries),
+        LogContent::Snapshot => (ErrorCode::OFFSET_OUT_OF_RANGE, Vec::new()),
+        LogContent::AskLeader => (ErrorCode::NOT_CONTROLLER, Vec::new()),
     };
     let entry = |entry: LogEntry| MetadataEntry {
         index: entry.index.cast_signed(),
@@ -579,10 +579,10 @@ fn log_answer(response: FollowMetadataResponse) -> LogAnswer {
     LogAnswer {
         leader: (response.leader_id >= 0).then_some(BrokerId(response.leader_id)),
         term: u64::from(response.leader_epoch.max(0).unsigned_abs()),
-        news: match response.error_code {
-            ErrorCode::NONE => LogNews::Entries(response.entries.into_iter().map(entry).collect()),
-            ErrorCode::OFFSET_OUT_OF_RANGE => LogNews::Snapshot,
-            _ => LogNews::AskLeader,
+        content: match response.error_code {
+            ErrorCode::NONE => LogContent::Entries(response.entries.into_iter().map(entry).collect()),
+            ErrorCode::OFFSET_OUT_OF_RANGE => LogContent::Snapshot,
+            _ => LogContent::AskLeader,
         },
     }
 }

@@ -52,7 +52,8 @@ impl Node {
         let wait_ms = quota::charge(&mut self.cx, &caller, &inbound.request, inbound.cost);
         if wait_ms > 0 {
             caller.held_until_ms = self.cx.now.elapsed_ms.saturating_add(wait_ms);
-            self.cx.push(Effect::HoldUp(id.connection, caller.held_until_ms));
+            self.cx
+                .push(Effect::Throttle(id.connection, caller.held_until_ms));
         }
         if let Some(audited) = Audited::new(&caller, &inbound.request) {
             self.requests.finishing.insert(id, vec![Finish::Audit(audited)]);
@@ -146,7 +147,7 @@ impl Node {
         let next: Next<Waiting> = match request {
             Request::Produce(request) => {
                 let next = self.produce(&caller).begin(request);
-                return self.go_on_producing(caller, next);
+                return self.continue_produce(caller, next);
             }
             Request::Fetch(request) => self.fetch(&caller).begin(&request).map(Waiting::fetch),
             Request::ListOffsets(request) => {
@@ -364,7 +365,7 @@ impl Node {
             }
             Request::Node(request) => self.begin_for_node(&caller, *request),
         };
-        self.go_on(caller, next);
+        self.apply_next(caller, next);
     }
 
     fn ask_groups(&mut self, caller: &Caller, request: GroupRequest) -> Next<Waiting> {
@@ -435,7 +436,7 @@ impl Node {
         let (key, version) = (header.api_key, header.api_version);
         let client_id = header.client_id.as_ref();
         let noted = self.old_clients.note(id, client_id, key, version, self.cx.now)?;
-        if noted.tell {
+        if noted.should_log {
             tracing::info!(
                 "client {:?} at {} sends {} version {version}, which Kafka 4 would refuse (told once an hour)",
                 noted.used.client,

@@ -135,7 +135,7 @@ impl Node {
             NodeRequest::FollowMetadata(request) => {
                 return match self.cluster.tell(cx, caller.id, &request) {
                     Some(answer) => Next::answer(answer),
-                    None => Next::Wait(Waiting::News),
+                    None => Next::Wait(Waiting::MetadataRecords),
                 };
             }
             NodeRequest::FetchImage(request) => {

@@ -1,7 +1,7 @@
 //! The core's loop: one event in, effects out.
 //!
 //! [`Node::handle`] is short: it waits for no disk, decompresses nothing, and never looks at all partitions. It passes
-//! each event to the room that handles it. What a room has to tell the rooms above it is [`News`], and [`Node::hear`]
+//! each event to the room that handles it. What a room has to tell the rooms above it is [`Notification`], and [`Node::dispatch`]
 //! is the only place that passes news on. `requests` has the requests underway: `begin` calls their handlers, and
 //! `results` lets them go on. `startup` has the start.
 //!
@@ -30,7 +30,7 @@ use klamm_storage::{LaneDone, LaneError, Log, LogKey};
 use crate::api::fetch::session::FetchSessions;
 use crate::config::BrokerConfig;
 use crate::connection::old_clients::OldClients;
-use crate::context::{Context, News};
+use crate::context::{Context, Notification};
 use crate::coordinator::Coordinators;
 use crate::deadlines::earliest;
 use crate::event::{Effect, Event};
@@ -69,7 +69,7 @@ pub struct Node {
     registration: Registration,
     raft_tick_ms: u64,
     /// How far this broker has joined its cluster.
-    stage: Stage,
+    stage: JoinState,
     /// The active controller, as last seen.
     controller: Option<BrokerId>,
     /// While the broker stops: when to close the logs even if it still leads partitions.
@@ -78,7 +78,7 @@ pub struct Node {
 
 /// How far a broker has joined its cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Stage {
+enum JoinState {
     /// Its metadata may be old. Logs on its disks may belong to topics that it does not know yet.
     Learning,
     /// Its rooms apply metadata changes.
@@ -118,7 +118,7 @@ impl Node {
             Event::Lane(lane, dones) => {
                 for done in dones {
                     self.replicas.on_lane(&mut self.cx, lane, done);
-                    self.hear_all();
+                    self.dispatch_all();
                 }
             }
             Event::Job(done) => self.on_job(done),
@@ -126,7 +126,7 @@ impl Node {
             Event::Tick => self.on_tick(),
             Event::Shutdown => self.on_shutdown(),
         }
-        self.go_on_everywhere();
+        self.run_until_idle();
         self.cx.drain(effects);
     }
 
@@ -169,7 +169,7 @@ impl Node {
             return !self.cx.image.cluster_id.is_empty();
         }
         let own = self.cx.image.broker(self.cx.broker());
-        self.stage == Stage::Registered && own.is_some_and(|own| !own.fenced)
+        self.stage == JoinState::Registered && own.is_some_and(|own| !own.fenced)
     }
 
     /// Whether this broker is active and every log is open or has failed.
@@ -213,8 +213,8 @@ impl Node {
         match done {
             JobDone::Opened(opened) => replicas.on_opened(cx, *opened),
             JobDone::Read(done) => {
-                replicas.on_read_troubles(cx, done.troubles);
-                self.hear_all();
+                replicas.on_read_faults(cx, done.faults);
+                self.dispatch_all();
                 match done.waiter {
                     Waiter::Request(id) => self.on_read(id, done.results),
                     Waiter::Load(key, load) => {
@@ -226,26 +226,26 @@ impl Node {
                 }
             }
             JobDone::FoundAborted(mut done) => {
-                replicas.on_read_troubles(cx, std::mem::take(&mut done.troubles));
-                self.hear_all();
+                replicas.on_read_faults(cx, std::mem::take(&mut done.faults));
+                self.dispatch_all();
                 self.on_found_aborted(done);
             }
             JobDone::LookedUp(mut done) => {
-                replicas.on_read_troubles(cx, std::mem::take(&mut done.troubles));
-                self.hear_all();
+                replicas.on_read_faults(cx, std::mem::take(&mut done.faults));
+                self.dispatch_all();
                 self.on_looked_up(done);
             }
             JobDone::Prepared(done) => self.on_prepared(done),
             JobDone::Converted(mut done) => {
-                replicas.on_read_troubles(cx, std::mem::take(&mut done.troubles));
-                self.hear_all();
+                replicas.on_read_faults(cx, std::mem::take(&mut done.faults));
+                self.dispatch_all();
                 self.on_converted(done);
             }
             JobDone::Reported(done) => self.on_reported(done),
             JobDone::Labels(done) => self.on_labels(done),
-            JobDone::Letters(mut done) => {
-                replicas.on_read_troubles(cx, std::mem::take(&mut done.troubles));
-                self.hear_all();
+            JobDone::DeadLetters(mut done) => {
+                replicas.on_read_faults(cx, std::mem::take(&mut done.faults));
+                self.dispatch_all();
                 self.shares.send_letters(&mut self.cx, &mut self.replicas, *done);
             }
             JobDone::Matched(done) => self.coordinators.on_matched(cx, done),
@@ -256,7 +256,7 @@ impl Node {
             JobDone::LogRemoved(lane, name, result) => {
                 replicas.dirs_mut().on_log_removed(cx, lane, &name, result);
             }
-            JobDone::LookedAfter(lane, looked) => replicas.on_looked_after(cx, lane, looked),
+            JobDone::DirChecked(lane, checked) => replicas.on_dir_checked(cx, lane, checked),
             JobDone::ReserveGiven(lane, result) => replicas.on_reserve_given(cx, lane, result),
             JobDone::Done(lane, result) => replicas.dirs_mut().on_result(cx, lane, result),
         }
@@ -265,7 +265,7 @@ impl Node {
     fn on_tick(&mut self) {
         let now_ms = self.cx.now.elapsed_ms;
         self.replicas.expire(&mut self.cx);
-        self.hear_all();
+        self.dispatch_all();
         for waiter in self.cluster.expire(now_ms) {
             self.on_controller(waiter, Err(ErrorCode::REQUEST_TIMED_OUT));
         }
@@ -301,7 +301,7 @@ impl Node {
             return self.close();
         }
         self.stop_by_ms = Some(self.cx.now.elapsed_ms + HANDOVER_MS);
-        self.registration.hurry();
+        self.registration.heartbeat_now();
     }
 
     /// Shuts down cleanly: answers waiting Fetches, stops the coordinators, and closes the logs.
@@ -319,66 +319,66 @@ impl Node {
     // ---- news
 
     /// Lets every room continue until none has news.
-    fn go_on_everywhere(&mut self) {
+    fn run_until_idle(&mut self) {
         loop {
-            self.hear_all();
+            self.dispatch_all();
             self.follow_cluster();
             self.shares
-                .go_on(&mut self.cx, &mut self.replicas, &mut self.coordinators);
-            self.coordinators.go_on(&mut self.cx, &mut self.replicas);
+                .poll(&mut self.cx, &mut self.replicas, &mut self.coordinators);
+            self.coordinators.poll(&mut self.cx, &mut self.replicas);
             for (number, answer) in self.coordinators.take_share_states() {
                 self.shares.on_state(&mut self.cx, number, answer);
             }
             self.replicas.open_wanted(&mut self.cx);
             self.replicas.ask_for_isrs(&mut self.cx);
             self.replicas.fetch(&mut self.cx);
-            if !self.cx.has_news() && !self.cx.asks_controller() && !self.shares.has_questions() {
+            if !self.cx.has_notifications() && !self.cx.asks_controller() && !self.shares.has_questions() {
                 return;
             }
         }
     }
 
-    fn hear_all(&mut self) {
-        while let Some(news) = self.cx.take_news() {
-            self.hear(news);
+    fn dispatch_all(&mut self) {
+        while let Some(notification) = self.cx.take_notification() {
+            self.dispatch(notification);
         }
     }
 
     /// Passes news to the room that needs it.
-    fn hear(&mut self, news: News) {
+    fn dispatch(&mut self, notification: Notification) {
         let (cx, replicas) = (&mut self.cx, &mut self.replicas);
-        match news {
-            News::Settled(Waiter::Request(id), failed) => self.on_settled(id, failed),
-            News::Settled(Waiter::Marker(number), failed) => {
+        match notification {
+            Notification::Settled(Waiter::Request(id), failed) => self.on_settled(id, failed),
+            Notification::Settled(Waiter::Marker(number), failed) => {
                 let code = failed.first().map_or(ErrorCode::NONE, |(_, code)| *code);
                 self.coordinators.on_marker(cx, number, code);
             }
-            News::Settled(Waiter::Letters(number), failed) => {
+            Notification::Settled(Waiter::DeadLetters(number), failed) => {
                 let code = failed.first().map_or(ErrorCode::NONE, |(_, code)| *code);
                 self.shares.on_letters(cx, number, code);
             }
-            News::Settled(other, _) => unreachable!("{other:?} waits for no partition"),
-            News::Readable(id) => self.on_settled(id, Vec::new()),
-            News::Answered(id, response) => self.on_answered(id, *response),
-            News::TopicSearch(search) => self.match_topics(search),
-            News::Enlisted(id, missing) => self.on_enlisted(id, missing),
-            News::TopicsNeeded(id, group, topics) => self.create_for(id, &group, topics),
-            News::TopicNeeded(topic) => self.auto_creation.create(cx, *topic),
-            News::TopicWanted(name) => self.auto_creation.begin(cx, &name.into()),
-            News::Leads(key) => self.coordinators.on_leads(cx, replicas, key),
-            News::Resigned(key) => {
+            Notification::Settled(other, _) => unreachable!("{other:?} waits for no partition"),
+            Notification::Readable(id) => self.on_settled(id, Vec::new()),
+            Notification::Answered(id, response) => self.on_answered(id, *response),
+            Notification::TopicSearch(search) => self.match_topics(search),
+            Notification::Enlisted(id, missing) => self.on_enlisted(id, missing),
+            Notification::TopicsNeeded(id, group, topics) => self.create_for(id, &group, topics),
+            Notification::TopicNeeded(topic) => self.auto_creation.create(cx, *topic),
+            Notification::TopicWanted(name) => self.auto_creation.begin(cx, &name.into()),
+            Notification::Leads(key) => self.coordinators.on_leads(cx, replicas, key),
+            Notification::Resigned(key) => {
                 self.coordinators.on_resigned(cx, key);
                 self.shares.forget_log(cx, key);
             }
-            News::Committed(key, high_watermark) => {
+            Notification::Committed(key, high_watermark) => {
                 self.coordinators.on_committed(cx, replicas, key, high_watermark);
                 self.shares.wake(cx, key);
             }
-            News::Lost(key) => self.coordinators.on_lost(cx, replicas, key),
-            News::DirFailed(lane) => replicas.on_dir_failed(cx, lane),
-            News::DirFull(lane) => self.coordinators.on_dir_full(replicas, lane),
-            News::DirHasRoom(lane) => self.coordinators.on_dir_has_room(cx, replicas, lane),
-            News::CheckpointWanted(lane) => replicas.on_checkpoint_wanted(cx, lane),
+            Notification::Lost(key) => self.coordinators.on_lost(cx, replicas, key),
+            Notification::DirFailed(lane) => replicas.on_dir_failed(cx, lane),
+            Notification::DirFull(lane) => self.coordinators.on_dir_full(replicas, lane),
+            Notification::DirHasSpace(lane) => self.coordinators.on_dir_has_space(cx, replicas, lane),
+            Notification::CheckpointWanted(lane) => replicas.on_checkpoint_wanted(cx, lane),
         }
     }
 
@@ -451,7 +451,7 @@ impl Node {
             let controller = self.cluster.controller();
             if std::mem::replace(&mut self.controller, controller) != controller {
                 // A new controller soon fences brokers that it has not heard from.
-                self.registration.hurry();
+                self.registration.heartbeat_now();
             }
             for (request, response) in self.cluster.take_told(&self.cx) {
                 self.on_answered(request, response.into());
@@ -472,7 +472,7 @@ impl Node {
             About::Forwarded(id) => self.on_forwarded(id, answer),
             About::Records => self.replicas.on_fetched(cx, from, answer),
             About::Marker(number) => self.coordinators.on_remote_marker(cx, number, answer),
-            About::Letters(number) => self.shares.on_remote_letters(cx, number, answer),
+            About::DeadLetters(number) => self.shares.on_remote_letters(cx, number, answer),
             About::ShareState(number) => self.coordinators.on_remote_state(cx, number, answer),
             About::Enlisting(token) => {
                 self.coordinators
@@ -482,7 +482,7 @@ impl Node {
     }
 
     /// This broker is registered, with this epoch.
-    fn take_part(&mut self, epoch: i64) {
+    fn on_broker_registered(&mut self, epoch: i64) {
         self.cx.broker_epoch = epoch;
         self.catch_up();
     }
@@ -490,19 +490,19 @@ impl Node {
     /// Checks whether the metadata has this broker's registration. Then it also has every partition that the broker
     /// holds. A node that is only a controller has no registration, and waits for the cluster's id.
     fn catch_up(&mut self) {
-        if !self.cx.config.cluster.is_broker && self.stage != Stage::Registered && self.is_registered() {
-            self.stage = Stage::Registered;
+        if !self.cx.config.cluster.is_broker && self.stage != JoinState::Registered && self.is_registered() {
+            self.stage = JoinState::Registered;
             self.replicas.dirs().identify(&mut self.cx);
         }
         let own = self.cx.image.broker(self.cx.broker());
         let knows_itself = own.is_some_and(|own| own.epoch == self.cx.broker_epoch);
-        if self.stage == Stage::Registered || !knows_itself {
+        if self.stage == JoinState::Registered || !knows_itself {
             return;
         }
-        if self.stage == Stage::Learning {
+        if self.stage == JoinState::Learning {
             self.follow_from_start();
         }
-        self.stage = Stage::Registered;
+        self.stage = JoinState::Registered;
         first_users::warn_of_none(&self.cx);
         self.replicas.dirs_mut().on_registered(&mut self.cx);
     }
@@ -512,7 +512,7 @@ impl Node {
         let Published { image, delta, index } = published;
         self.cx.image = image;
         self.cx.metadata_index = index;
-        if self.stage != Stage::Learning {
+        if self.stage != JoinState::Learning {
             let mut configs = delta.configs.keys();
             if configs.any(|resource| matches!(resource, ConfigResource::Broker(_))) {
                 self.cx.adopt_dynamic_settings();
@@ -520,7 +520,7 @@ impl Node {
             }
             self.coordinators.follow(&mut self.cx, &mut self.replicas, &delta);
             self.replicas.follow(&mut self.cx, &delta);
-            self.hear_all();
+            self.dispatch_all();
         }
         self.catch_up();
         self.on_metadata_index(index);
@@ -534,7 +534,7 @@ impl Node {
                 if let Some(epoch) = self.registration.on_answer(&mut self.cx, answer)
                     && !first_users::make(&mut self.cx, epoch)
                 {
-                    self.take_part(epoch);
+                    self.on_broker_registered(epoch);
                 }
             }
             Waiter::Heartbeat => {
@@ -545,7 +545,7 @@ impl Node {
             Waiter::Isr => self.replicas.on_isr(&mut self.cx, answer),
             Waiter::FirstUsers(epoch) => {
                 first_users::on_answer(answer);
-                self.take_part(epoch);
+                self.on_broker_registered(epoch);
             }
             Waiter::Nobody => {}
             Waiter::ProducerIds => {
@@ -561,7 +561,7 @@ impl Node {
                     self.coordinators.on_topic_refused(&self.cx, None, name, reason);
                 }
             }
-            other @ (Waiter::Load(..) | Waiter::Marker(_) | Waiter::Letters(_)) => {
+            other @ (Waiter::Load(..) | Waiter::Marker(_) | Waiter::DeadLetters(_)) => {
                 unreachable!("{other:?} asks no controller")
             }
         }

@@ -79,7 +79,7 @@ impl Registration {
     }
 
     /// Makes the next heartbeat due at once.
-    pub fn hurry(&mut self) {
+    pub fn heartbeat_now(&mut self) {
         self.next_heartbeat_ms = 0;
     }
 

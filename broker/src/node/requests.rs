@@ -68,7 +68,7 @@ pub(super) enum Waiting {
     /// The answer leaves once this broker has applied the metadata that it refers to.
     Metadata(Response),
     /// Another node waits for new records of the metadata log.
-    News,
+    MetadataRecords,
     /// A forwarded request: its handler has answered it, or has stored what it waits for under the same id.
     Begun,
     /// A job reads from disks.

@@ -23,7 +23,7 @@ use crate::router::{Outbound, Response};
 use crate::{LaneId, RequestId};
 
 impl Node {
-    pub(super) fn go_on(&mut self, caller: Caller, next: Next<Waiting>) {
+    pub(super) fn apply_next(&mut self, caller: Caller, next: Next<Waiting>) {
         match next {
             Next::Answer(response) => self.answer(&caller, response),
             Next::NoAnswer => {
@@ -45,7 +45,7 @@ impl Node {
         }
         let for_other = self.requests.for_others.remove(&caller.id);
         if for_other.is_none() {
-            self.tell_wait(caller, &mut response);
+            self.apply_throttle(caller, &mut response);
         }
         let mut outbound = Outbound {
             version: caller.version,
@@ -64,21 +64,21 @@ impl Node {
 
     /// A client that is over a quota gets the time that it has to wait, and its connection is not read for that long
     /// (KIP-219). An answer may have a wait already, for instance from the controller.
-    fn tell_wait(&mut self, caller: &Caller, response: &mut Response) {
-        let Some(told_ms) = response.throttle_time_ms() else {
+    fn apply_throttle(&mut self, caller: &Caller, response: &mut Response) {
+        let Some(throttle_ms) = response.throttle_time_ms() else {
             return;
         };
         let now_ms = self.cx.now.elapsed_ms;
-        if let Ok(wait_ms @ 1..) = u64::try_from(*told_ms) {
+        if let Ok(wait_ms @ 1..) = u64::try_from(*throttle_ms) {
             let until_ms = now_ms + wait_ms;
-            self.cx.push(Effect::HoldUp(caller.id.connection, until_ms));
+            self.cx.push(Effect::Throttle(caller.id.connection, until_ms));
         }
         let left_ms = caller.held_until_ms.saturating_sub(now_ms);
-        *told_ms = i32::try_from(left_ms).unwrap_or(i32::MAX).max(*told_ms);
+        *throttle_ms = i32::try_from(left_ms).unwrap_or(i32::MAX).max(*throttle_ms);
     }
 
     /// A Produce has done a step. Appends the ready ones, as far as all earlier ones of their connection are appended.
-    pub(super) fn go_on_producing(&mut self, caller: Caller, next: Next<Produce>) {
+    pub(super) fn continue_produce(&mut self, caller: Caller, next: Next<Produce>) {
         let (id, connection) = (caller.id, caller.id.connection);
         let first = self.requests.first_produced(connection);
         match next {
@@ -87,9 +87,9 @@ impl Node {
             }
             Next::Wait(produce) => {
                 self.requests.produced.insert(id);
-                return self.go_on(caller, Next::Wait(Waiting::produce(produce)));
+                return self.apply_next(caller, Next::Wait(Waiting::produce(produce)));
             }
-            done => self.go_on(caller, done.map(Waiting::produce)),
+            done => self.apply_next(caller, done.map(Waiting::produce)),
         }
         while let Some(next) = self.requests.first_produced(connection)
             && let Some((caller, call)) = self.requests.take_ready(next)
@@ -101,7 +101,7 @@ impl Node {
     fn append(&mut self, caller: Caller, call: produce::Call) {
         self.requests.produced.remove(&caller.id);
         let next = self.produce(&caller).append(call);
-        self.go_on(caller, next.map(Waiting::produce));
+        self.apply_next(caller, next.map(Waiting::produce));
     }
 
     /// The wait of a request for partitions is over, without success for those in `failed`: logs are open, or offsets
@@ -115,15 +115,15 @@ impl Node {
             Waiting::NewLogs(response) => self.answer(&caller, response),
             Waiting::Fetch(fetch) => {
                 let next = self.fetch(&caller).resume(*fetch);
-                self.go_on(caller, next.map(Waiting::fetch));
+                self.apply_next(caller, next.map(Waiting::fetch));
             }
             Waiting::ShareFetch(fetch) => {
                 let next = self.share(&caller).resume_fetch(*fetch);
-                self.go_on(caller, next.map(Waiting::share_fetch));
+                self.apply_next(caller, next.map(Waiting::share_fetch));
             }
             Waiting::ShareAcknowledge(waiting) => {
                 let next = self.share(&caller).resume_acknowledge(*waiting);
-                self.go_on(caller, next.map(Waiting::share_acknowledge));
+                self.apply_next(caller, next.map(Waiting::share_acknowledge));
             }
             Waiting::DeleteRecords(deleting) => {
                 let response = deleting.settled(&self.cx, &self.replicas, &failed);
@@ -135,11 +135,11 @@ impl Node {
             }
             Waiting::Produce(produce) if matches!(*produce, Produce::Appended(..)) => {
                 let next = produce.acknowledged(failed);
-                self.go_on(caller, next.map(Waiting::produce));
+                self.apply_next(caller, next.map(Waiting::produce));
             }
             Waiting::Produce(produce) => {
                 let next = self.produce(&caller).resume(*produce);
-                self.go_on_producing(caller, next);
+                self.continue_produce(caller, next);
             }
             other => drop(self.requests.waiting.insert(id, (caller, other))),
         }
@@ -176,7 +176,7 @@ impl Node {
             Waiting::Node(asked) => Next::Answer(asked.decided(answer)),
             other => Next::Wait(other),
         };
-        self.go_on(caller, next);
+        self.apply_next(caller, next);
     }
 
     /// The transaction coordinator's answer: which partitions of a Produce are not in its transaction.
@@ -187,7 +187,7 @@ impl Node {
     ) {
         if let Some((caller, produce)) = self.requests.take_produce(id) {
             let next = self.produce(&caller).enlisted(produce, missing);
-            self.go_on_producing(caller, next);
+            self.continue_produce(caller, next);
         }
     }
 
@@ -196,27 +196,27 @@ impl Node {
     pub(super) fn on_read(&mut self, id: RequestId, results: Vec<Result<Extents, ReadFailure>>) {
         if let Some((caller, fetch)) = self.requests.take_fetch(id) {
             let next = self.fetch(&caller).read_from_disk(fetch, results);
-            self.go_on(caller, next.map(Waiting::fetch));
+            self.apply_next(caller, next.map(Waiting::fetch));
         } else if let Some((caller, fetch)) = self.requests.take_share_fetch(id) {
             let next = self.share(&caller).read_from_disk(fetch, results);
-            self.go_on(caller, next.map(Waiting::share_fetch));
+            self.apply_next(caller, next.map(Waiting::share_fetch));
         }
     }
 
     pub(super) fn on_found_aborted(&mut self, done: FoundAborted) {
         if let Some((caller, fetch)) = self.requests.take_fetch(done.id) {
             let next = self.fetch(&caller).found_aborted(fetch, done.results);
-            self.go_on(caller, next.map(Waiting::fetch));
+            self.apply_next(caller, next.map(Waiting::fetch));
         } else if let Some((caller, fetch)) = self.requests.take_share_fetch(done.id) {
             let next = self.share(&caller).found_aborted(fetch, done.results);
-            self.go_on(caller, next.map(Waiting::share_fetch));
+            self.apply_next(caller, next.map(Waiting::share_fetch));
         }
     }
 
     pub(super) fn on_labels(&mut self, done: LabelsDone) {
         if let Some((caller, fetch)) = self.requests.take_share_fetch(done.id) {
             let next = self.share(&caller).labelled(fetch, done.labels);
-            self.go_on(caller, next.map(Waiting::share_fetch));
+            self.apply_next(caller, next.map(Waiting::share_fetch));
         }
     }
 
@@ -224,7 +224,7 @@ impl Node {
         if let Some((caller, fetch)) = self.requests.take_fetch(done.id) {
             self.note_price(&caller, done.price());
             let next = self.fetch(&caller).converted(fetch, done.results);
-            self.go_on(caller, next.map(Waiting::fetch));
+            self.apply_next(caller, next.map(Waiting::fetch));
         }
     }
 
@@ -232,7 +232,7 @@ impl Node {
         if let Some((caller, produce)) = self.requests.take_produce(done.id) {
             self.note_price(&caller, done.price());
             let next = self.produce(&caller).prepared(produce, done.prepared);
-            self.go_on_producing(caller, next);
+            self.continue_produce(caller, next);
         }
     }
 
@@ -246,7 +246,7 @@ impl Node {
     pub(super) fn on_looked_up(&mut self, done: LookUpDone) {
         if let Some((caller, fetch)) = self.requests.take_share_fetch(done.id) {
             let next = self.share(&caller).looked_up(fetch, done.results);
-            return self.go_on(caller, next.map(Waiting::share_fetch));
+            return self.apply_next(caller, next.map(Waiting::share_fetch));
         }
         if let Some((caller, Waiting::ListOffsets(looking))) = self.requests.waiting.remove(&done.id) {
             self.answer(&caller, looking.looked_up(done.results).into());
@@ -256,7 +256,7 @@ impl Node {
     pub(super) fn on_measured(&mut self, id: RequestId, lane: LaneId, space: io::Result<Space>) {
         if let Some((caller, Waiting::DescribeLogDirs(measuring))) = self.requests.waiting.remove(&id) {
             let next = measuring.measured(&self.cx, &self.replicas, lane, space);
-            self.go_on(caller, next.map(Waiting::DescribeLogDirs));
+            self.apply_next(caller, next.map(Waiting::DescribeLogDirs));
         }
     }
 

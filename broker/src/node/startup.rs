@@ -20,14 +20,14 @@ use crate::config::BrokerConfig;
 use crate::connection::old_clients::OldClients;
 use crate::context::Context;
 use crate::coordinator::Coordinators;
-use crate::job::{LogName, Points};
-use crate::log_dirs::{Disk, Found, LogDirs, NO_ROOM, Room};
+use crate::job::{CheckpointEntry, LogName};
+use crate::log_dirs::{DiscoveredLog, Disk, LogDirs, NO_SPACE, SpaceState};
 use crate::metadata::cluster::Cluster;
 use crate::metadata::internal_topics::AutoCreation;
 use crate::metadata::rules::Rules;
 use crate::node::registration::Registration;
 use crate::node::requests::Requests;
-use crate::node::{Node, Stage};
+use crate::node::{JoinState, Node};
 use crate::random::{Random, uuid};
 use crate::replica::Replicas;
 use crate::share::Shares;
@@ -94,7 +94,7 @@ fn advice(error: &io::Error) -> &'static str {
     }
 }
 
-type PointsByName = BTreeMap<LogName, Points>;
+type CheckpointEntries = BTreeMap<LogName, CheckpointEntry>;
 
 impl Node {
     /// Opens the log directories and the metadata log. A node that is the only voter has already elected itself. The
@@ -108,7 +108,7 @@ impl Node {
         let mut random = Random::new(seed);
         let mut disks = Vec::new();
         let mut found = BTreeMap::new();
-        let mut doubles: BTreeMap<LogName, Vec<Found>> = BTreeMap::new();
+        let mut doubles: BTreeMap<LogName, Vec<DiscoveredLog>> = BTreeMap::new();
         let mut unusable = Vec::new();
         for (path, lane) in config.log_dirs.iter().zip((0..).map(LaneId::of_log_dir)) {
             let (mut disk, logs) = open_disk(fs, &config, lane, path, &mut random, &mut unusable)?;
@@ -225,14 +225,14 @@ impl Node {
             requests: Requests::default(),
             registration,
             raft_tick_ms: 0,
-            stage: Stage::Learning,
+            stage: JoinState::Learning,
             controller: None,
             stop_by_ms: None,
         };
         node.cx.metadata_index = node.cluster.index();
         // A node that is the only voter has all metadata. Any other broker has to receive it before it opens its logs.
         if alone || !node.cx.config.cluster.is_broker {
-            node.stage = Stage::Following;
+            node.stage = JoinState::Following;
             node.follow_from_start();
         }
         node.catch_up();
@@ -248,10 +248,10 @@ impl Node {
         }
         for topic in image.topics() {
             self.coordinators
-                .topic_is(&mut self.cx, &mut self.replicas, topic);
+                .on_topic_exists(&mut self.cx, &mut self.replicas, topic);
         }
         self.replicas.begin(&mut self.cx);
-        self.hear_all();
+        self.dispatch_all();
     }
 }
 
@@ -311,8 +311,8 @@ fn open_disk(
     path: &std::path::Path,
     random: &mut Random,
     unusable: &mut Vec<(PathBuf, io::Error)>,
-) -> Result<(Disk, Vec<Found>), StartError> {
-    let looked = LogDir::open(fs, path, &identity(config, random)).and_then(|dir| {
+) -> Result<(Disk, Vec<DiscoveredLog>), StartError> {
+    let opened = LogDir::open(fs, path, &identity(config, random)).and_then(|dir| {
         let io = |error| LogDirError::Io {
             path: path.to_owned(),
             error,
@@ -321,38 +321,44 @@ fn open_disk(
         let logs = dir.logs().map_err(io)?;
         let reserve = config.log.reserve_bytes;
         let held = if dir.holds_reserve(reserve) { reserve } else { 0 };
-        let room = if dir.take_reserve(held, reserve).map_err(io)? {
-            Room::Ample { held: true }
+        let space_state = if dir.take_reserve(held, reserve).map_err(io)? {
+            SpaceState::Enough { held: true }
         } else {
             // The start needs some room itself.
             dir.reduce_reserve(0).map_err(io)?;
-            Room::Short { halves: 0 }
+            SpaceState::Low { halves: 0 }
         };
-        Ok((dir, points, logs, room))
+        Ok((dir, points, logs, space_state))
     });
-    match looked {
-        Ok((dir, points, logs, room)) => {
+    match opened {
+        Ok((dir, points, logs, space_state)) => {
             let names = logs
                 .iter()
                 .map(|log| (log.topic.clone(), log.partition))
                 .collect();
-            let found = logs.into_iter().map(|log| Found {
+            let found = logs.into_iter().map(|log| DiscoveredLog {
                 lane,
                 log,
                 topic_id: None,
             });
             let found = found.collect();
             let mut disk = Disk::new(lane, path.to_owned(), Some(dir), points, &names);
-            disk.room = room;
-            if !room.is_ample() {
-                tracing::error!(dir = %path.display(), "{NO_ROOM}");
+            disk.space_state = space_state;
+            if !space_state.has_space() {
+                tracing::error!(dir = %path.display(), "{NO_SPACE}");
             }
             Ok((disk, found))
         }
         Err(LogDirError::Io { path: at, error }) => {
             unusable.push((at, error));
             Ok((
-                Disk::new(lane, path.to_owned(), None, PointsByName::new(), &BTreeSet::new()),
+                Disk::new(
+                    lane,
+                    path.to_owned(),
+                    None,
+                    CheckpointEntries::new(),
+                    &BTreeSet::new(),
+                ),
                 Vec::new(),
             ))
         }
@@ -361,7 +367,7 @@ fn open_disk(
 }
 
 /// The topic that a log says it belongs to.
-fn owner(dirs: &[Arc<LogDir>], found: &Found) -> Option<TopicId> {
+fn owner(dirs: &[Arc<LogDir>], found: &DiscoveredLog) -> Option<TopicId> {
     let dir = dirs.iter().find(|dir| found.log.path.starts_with(dir.path()))?;
     let read = dir.topic_id(&found.log);
     read.unwrap_or_else(|error| {
@@ -370,8 +376,8 @@ fn owner(dirs: &[Arc<LogDir>], found: &Found) -> Option<TopicId> {
     })
 }
 
-fn read_points(dir: &LogDir) -> io::Result<PointsByName> {
-    let mut points = PointsByName::new();
+fn read_points(dir: &LogDir) -> io::Result<CheckpointEntries> {
+    let mut points = CheckpointEntries::new();
     for (name, offset) in dir.read_checkpoint(Checkpoint::RecoveryPoint)? {
         points.entry(name).or_default().recovery_point = offset;
     }

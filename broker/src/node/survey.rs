@@ -17,10 +17,10 @@ use klamm_storage::{LogKey, Since, SinceJob};
 use crate::connection::old_clients::Conversion;
 use crate::coordinator::OpenTransactions;
 use crate::coordinator::group::Progress;
-use crate::log_dirs::Room;
+use crate::log_dirs::SpaceState;
 use crate::node::Node;
-use crate::quota::HeldUp;
-use crate::replica::{Changes, Moved, Slot};
+use crate::quota::Throttled;
+use crate::replica::{HostedPartition, LeaderAndIsrChanges, Traffic};
 use crate::telemetry::Report;
 
 /// Topics or committed offsets that one step looks at.
@@ -51,13 +51,13 @@ pub struct Survey {
     /// The metadata of the cluster.
     image: Option<Arc<MetadataImage>>,
     /// Leader and ISR changes of partitions that this broker leads.
-    pub changes: Changes,
+    pub changes: LeaderAndIsrChanges,
     /// Logs that are being opened.
     pub opening: usize,
     /// Topics with partitions on this broker, by name, once [`Survey::add_placement`] was called.
     pub topics: Vec<Topic>,
     /// What was written to and read from all topics, deleted ones included.
-    pub moved: Moved,
+    pub moved: Traffic,
     /// The log directories.
     pub dirs: Vec<Dir>,
     /// The groups that this broker coordinates.
@@ -78,7 +78,7 @@ pub struct Survey {
     /// Clients whose reports are not kept.
     pub reports_left_out: usize,
     /// How often clients were throttled, by quota.
-    pub held_up: BTreeMap<QuotaKey, HeldUp>,
+    pub throttled: BTreeMap<QuotaKey, Throttled>,
     next: Cursor,
     broker: Option<BrokerId>,
     /// The figures that do not follow from the metadata.
@@ -115,7 +115,7 @@ pub struct Topic {
     /// Bytes of their logs. Logs that nothing has needed since the start are not open, and not counted.
     pub log_bytes: u64,
     /// What was written to it and read from it.
-    pub moved: Moved,
+    pub moved: Traffic,
 }
 
 /// The figures that follow from the metadata alone.
@@ -135,17 +135,17 @@ impl Placement {
         };
         for known in image.topics() {
             let mut topic = Topic::default();
-            for holders in &known.partitions {
-                placement.leaderless += usize::from(holders.leader == NO_LEADER);
-                if !holders.replicas.contains(&broker) {
+            for state in &known.partitions {
+                placement.leaderless += usize::from(state.leader == NO_LEADER);
+                if !state.replicas.contains(&broker) {
                     continue;
                 }
-                let leads = holders.leader == broker;
-                let follows = !leads && holders.leader != NO_LEADER;
-                let lags = |id: &BrokerId| !holders.isr.contains(id) && !holders.adding().contains(id);
+                let leads = state.leader == broker;
+                let follows = !leads && state.leader != NO_LEADER;
+                let lags = |id: &BrokerId| !state.isr.contains(id) && !state.adding().contains(id);
                 topic.partitions += 1;
                 topic.leading += usize::from(leads);
-                topic.under_replicated += usize::from(leads && holders.replicas.iter().any(lags));
+                topic.under_replicated += usize::from(leads && state.replicas.iter().any(lags));
                 topic.behind += usize::from(follows && lags(&broker));
             }
             if topic.partitions > 0 {
@@ -352,9 +352,9 @@ impl Survey {
         records: Option<u64>,
     ) {
         let known = self.image.as_ref().and_then(|image| image.topic_by_name(&topic));
-        let holders = known.and_then(|known| known.partitions.get(usize::try_from(partition).ok()?));
-        let Some(leader) = holders
-            .map(|holders| holders.leader)
+        let state = known.and_then(|known| known.partitions.get(usize::try_from(partition).ok()?));
+        let Some(leader) = state
+            .map(|state| state.leader)
             .filter(|leader| *leader != NO_LEADER)
         else {
             return;
@@ -464,13 +464,13 @@ impl Node {
         );
         survey.old_requests = self.old_clients.requests();
         (survey.reports, survey.reports_left_out) = self.telemetry.latest(self.cx.now.elapsed_ms);
-        survey.held_up.clone_from(self.cx.quotas.held_up());
+        survey.throttled.clone_from(self.cx.quotas.throttled());
         let dirs = self.replicas.dirs().iter().map(|disk| Dir {
             path: disk.path.clone(),
-            state: match disk.room {
+            state: match disk.space_state {
                 _ if disk.failed => DirState::Failed,
-                Room::Ample { .. } => DirState::Good,
-                Room::Short { .. } | Room::Out => DirState::Full,
+                SpaceState::Enough { .. } => DirState::Good,
+                SpaceState::Low { .. } | SpaceState::Exhausted => DirState::Full,
             },
             partitions: disk.partitions,
             space: disk.space.map(|space| (space.total, space.usable)),
@@ -553,7 +553,7 @@ impl Node {
         for Committed { lag: at, key, offset } in survey.committed.split_off(from) {
             let slot = self.replicas.get(&key);
             // A partition that leads saves the lookup in the metadata.
-            if !matches!(slot, Some(Slot::Online(partition)) if partition.leads())
+            if !matches!(slot, Some(HostedPartition::Online(partition)) if partition.leads())
                 && let Some((leader, _)) = self.cx.leader_of(key.topic_id, key.partition)
                 && leader != self.cx.broker()
             {
@@ -571,9 +571,9 @@ impl Node {
             }
             let lag = &mut survey.groups[at.0].lags[at.1];
             let partition = match slot {
-                Some(Slot::Online(partition)) if partition.leads() => partition,
+                Some(HostedPartition::Online(partition)) if partition.leads() => partition,
                 // The log is not open, so its end comes from the checkpoint of its directory.
-                Some(Slot::Idle(place)) => {
+                Some(HostedPartition::Idle(place)) => {
                     let end = place.points.map_or(0, |points| points.high_watermark);
                     lag.records += u64::try_from(end.saturating_sub(offset)).unwrap_or(0);
                     continue;

@@ -64,7 +64,7 @@ pub(crate) enum About {
     /// A request to the share coordinator, by its number.
     ShareState(u64),
     /// Dead letters of a share group, by the number of their batch.
-    Letters(u64),
+    DeadLetters(u64),
 }
 
 /// A request to another broker.

@@ -8,7 +8,7 @@ use klamm_storage::bug::Bug;
 
 use crate::context::Context;
 use crate::ids::Waiter;
-use crate::replica::followers::viewed;
+use crate::replica::followers::with_view;
 use crate::replica::partition::{Marker, Placed};
 use crate::replica::{Absent, Replicas};
 use crate::router::produced::{Produced, Rejected};
@@ -58,7 +58,7 @@ impl Replicas {
             }
             Produced::Set(_) => return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER.into()),
         };
-        if !self.dirs.is_ample(partition.lane) {
+        if !self.dirs.has_space(partition.lane) {
             partition.log.refused(inspected.batch.header());
             return Err(ErrorCode::KAFKA_STORAGE_ERROR.into());
         }
@@ -99,7 +99,7 @@ impl Replicas {
                 ..ErrorCode::POLICY_VIOLATION.into()
             });
         }
-        if !self.dirs.is_ample(partition.lane) {
+        if !self.dirs.has_space(partition.lane) {
             return Err(ErrorCode::KAFKA_STORAGE_ERROR.into());
         }
         if partition.in_sync_replicas < partition.in_sync_replicas_min() {
@@ -144,7 +144,7 @@ impl Replicas {
     /// The offset before which no replica that is alive has records.
     pub fn low_watermark(&self, cx: &Context, key: &LogKey) -> Result<i64, ErrorCode> {
         let partition = self.leader(key)?;
-        Ok(viewed(cx, |view| partition.low_watermark(view)))
+        Ok(with_view(cx, |view| partition.low_watermark(view)))
     }
 
     /// Makes `waiter` wait until no replica that is alive has records before the offsets of [`Level::Deleted`].

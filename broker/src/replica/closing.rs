@@ -13,9 +13,9 @@ use klamm_storage::LogKey;
 use crate::LaneId;
 use crate::context::Context;
 use crate::event::Effect;
-use crate::log_dirs::Ending;
+use crate::log_dirs::ShutdownState;
 use crate::replica::upkeep::Closing;
-use crate::replica::{Replicas, Slot};
+use crate::replica::{HostedPartition, Replicas};
 
 /// Up to this many logs are synced one by one. If there are more, the whole file system is synced instead.
 const SYNCED_ONE_BY_ONE_MAX: usize = 32;
@@ -24,7 +24,7 @@ impl Replicas {
     /// Closes every log. [`Effect::Stopped`] follows when that is done.
     pub fn close(&mut self, cx: &mut Context) {
         let slots = self.partitions.iter();
-        let online = slots.filter(|(_, slot)| matches!(slot, Slot::Online(_)));
+        let online = slots.filter(|(_, slot)| matches!(slot, HostedPartition::Online(_)));
         let keys: BTreeSet<LogKey> = online.map(|(key, _)| *key).collect();
         self.closing = Closing::Logs {
             keys: keys.clone(),
@@ -33,7 +33,7 @@ impl Replicas {
         for key in keys {
             self.close_log(cx, key);
         }
-        self.go_on_closing(cx);
+        self.continue_shutdown(cx);
     }
 
     /// Returns the waiting Fetches, to be answered before the broker stops.
@@ -46,10 +46,10 @@ impl Replicas {
     fn is_recovered(&self, lane: LaneId) -> bool {
         let dir = self.dirs.get(lane).and_then(|disk| disk.dir.as_ref());
         let was_clean = dir.is_some_and(|dir| dir.clean_epoch().is_some());
-        let waits = |slot: &Slot| match slot {
-            Slot::Idle(place) => place.lane == lane && place.points.is_some() && !was_clean,
-            Slot::Failed(failed, _) => *failed == lane,
-            Slot::Opening(_) | Slot::Online(_) => false,
+        let waits = |slot: &HostedPartition| match slot {
+            HostedPartition::Idle(place) => place.lane == lane && place.points.is_some() && !was_clean,
+            HostedPartition::Failed(failed, _) => *failed == lane,
+            HostedPartition::Opening(_) | HostedPartition::Online(_) => false,
         };
         (was_clean || self.has_begun) && !self.partitions.iter().any(|(_, slot)| waits(slot))
     }
@@ -65,7 +65,7 @@ impl Replicas {
 
     pub(super) fn close_log(&mut self, cx: &mut Context, key: LogKey) {
         let synced = !matches!(self.closing, Closing::Logs { synced: false, .. });
-        if let Some(Slot::Online(partition)) = self.partitions.get_mut(&key) {
+        if let Some(HostedPartition::Online(partition)) = self.partitions.get_mut(&key) {
             let jobs = cx.lane(partition.lane);
             if synced {
                 partition.log.close(jobs);
@@ -82,16 +82,18 @@ impl Replicas {
             return;
         };
         let busy = match self.partitions.get(&key) {
-            Some(Slot::Online(partition)) => !partition.log.is_closed() && !partition.log.is_offline(),
+            Some(HostedPartition::Online(partition)) => {
+                !partition.log.is_closed() && !partition.log.is_offline()
+            }
             _ => false,
         };
         if !busy && keys.remove(&key) && keys.is_empty() {
-            self.go_on_closing(cx);
+            self.continue_shutdown(cx);
         }
     }
 
     /// Goes on to the next step of the shutdown if the current one is done.
-    pub(super) fn go_on_closing(&mut self, cx: &mut Context) {
+    pub(super) fn continue_shutdown(&mut self, cx: &mut Context) {
         match &self.closing {
             Closing::Logs { keys, .. } if keys.is_empty() && self.partitions.opening() == 0 => {
                 if !self.dirs.all_idle() {
@@ -101,12 +103,12 @@ impl Replicas {
                 for lane in self.dirs.idle() {
                     // Without the marker, the next start recovers the logs that this run did not.
                     let ending = match self.is_recovered(lane) {
-                        true => Ending::Clean(self.last_epoch(cx, lane)),
-                        false => Ending::Unclean,
+                        true => ShutdownState::Clean(self.last_epoch(cx, lane)),
+                        false => ShutdownState::Unclean,
                     };
                     self.write_checkpoints(cx, lane, ending);
                 }
-                self.go_on_closing(cx);
+                self.continue_shutdown(cx);
             }
             Closing::Checkpoints if self.dirs.all_idle() => {
                 self.closing = Closing::Done;

@@ -7,35 +7,41 @@ use klamm_protocol::ErrorCode;
 use klamm_storage::LogKey;
 
 use crate::LaneId;
-use crate::context::{Context, News};
-use crate::job::{Looked, Trouble};
+use crate::context::{Context, Notification};
+use crate::job::{DirCheck, ReadFault};
 use crate::replica::partition::name;
-use crate::replica::{Replicas, Slot, Why};
+use crate::replica::{HostedPartition, OfflineReason, Replicas};
 
 /// Logged for a damaged log.
 const OUT_OF_SERVICE: &str = "the log is damaged, and its partition out of service: restore its directory from a copy, \
                               or delete the topic";
 
 impl Replicas {
-    pub(super) fn take_out_of_service(&mut self, cx: &mut Context, key: LogKey, lane: LaneId, why: Why) {
-        self.partitions.insert(key, Slot::Failed(lane, why));
+    pub(super) fn take_out_of_service(
+        &mut self,
+        cx: &mut Context,
+        key: LogKey,
+        lane: LaneId,
+        reason: OfflineReason,
+    ) {
+        self.partitions.insert(key, HostedPartition::Failed(lane, reason));
         self.fetching.stop(key);
         self.isrs.resign(key);
-        cx.tell(News::Resigned(key));
+        cx.notify(Notification::Resigned(key));
         self.abandon(cx, key, ErrorCode::KAFKA_STORAGE_ERROR);
         self.on_maybe_closed(cx, key);
     }
 
     /// Handles problems that reads have found in logs and disks.
-    pub fn on_read_troubles(&mut self, cx: &mut Context, troubles: Vec<(LogKey, Trouble)>) {
-        for (key, trouble) in troubles {
-            let Some(Slot::Online(partition)) = self.partitions.get(&key) else {
+    pub fn on_read_faults(&mut self, cx: &mut Context, faults: Vec<(LogKey, ReadFault)>) {
+        for (key, fault) in faults {
+            let Some(HostedPartition::Online(partition)) = self.partitions.get(&key) else {
                 continue;
             };
             let lane = partition.lane;
-            match trouble {
-                Trouble::Disk(reason) => self.dirs.fail(cx, lane, &reason),
-                Trouble::Damaged(error) => {
+            match fault {
+                ReadFault::Disk(reason) => self.dirs.fail(cx, lane, &reason),
+                ReadFault::Damaged(error) => {
                     let partition_name = name(&partition.topic, key);
                     let (log_name, points) = (partition.log_name(key), partition.points());
                     self.dirs.closed(lane, log_name, points);
@@ -54,27 +60,27 @@ impl Replicas {
         error: &str,
     ) {
         tracing::error!(%partition, %error, OUT_OF_SERVICE);
-        self.take_out_of_service(cx, key, lane, Why::Damage);
+        self.take_out_of_service(cx, key, lane, OfflineReason::Damage);
     }
 
     /// A log directory failed: all its partitions go out of service.
     pub fn on_dir_failed(&mut self, cx: &mut Context, lane: LaneId) {
         for key in self.dirs.take_held(lane) {
             if !self.discarded.remove(&key) {
-                self.take_out_of_service(cx, key, lane, Why::Disk);
+                self.take_out_of_service(cx, key, lane, OfflineReason::Disk);
             }
         }
-        let lies_there = |slot: &Slot| match slot {
-            Slot::Online(_) | Slot::Idle(_) => slot.lane() == lane,
-            Slot::Failed(failed, why) => *failed == lane && *why != Why::Disk,
-            Slot::Opening(_) => false,
+        let in_dir = |slot: &HostedPartition| match slot {
+            HostedPartition::Online(_) | HostedPartition::Idle(_) => slot.lane() == lane,
+            HostedPartition::Failed(failed, reason) => *failed == lane && *reason != OfflineReason::Disk,
+            HostedPartition::Opening(_) => false,
         };
-        let slots = self.partitions.iter().filter(|(_, slot)| lies_there(slot));
+        let slots = self.partitions.iter().filter(|(_, slot)| in_dir(slot));
         let keys: Vec<LogKey> = slots.map(|(key, _)| *key).collect();
         for key in keys {
-            self.take_out_of_service(cx, key, lane, Why::Disk);
+            self.take_out_of_service(cx, key, lane, OfflineReason::Disk);
         }
-        self.go_on_closing(cx);
+        self.continue_shutdown(cx);
     }
 
     // ---- a full disk, or no descriptors
@@ -82,18 +88,21 @@ impl Replicas {
     /// Retries the work that a shortage has interrupted in a directory.
     pub(super) fn retry(&mut self, cx: &mut Context, lane: LaneId) {
         for key in self.dirs.retry(cx, lane) {
-            if let Some(Slot::Online(partition)) = self.partitions.get_mut(&key) {
+            if let Some(HostedPartition::Online(partition)) = self.partitions.get_mut(&key) {
                 partition.log.retry(cx.lane(lane));
             }
         }
         for job in self.dirs.take_postponed(lane) {
-            if !matches!(self.partitions.get(&job.key), Some(Slot::Failed(_, Why::Room))) {
+            if !matches!(
+                self.partitions.get(&job.key),
+                Some(HostedPartition::Failed(_, OfflineReason::NoSpace))
+            ) {
                 continue;
             }
-            self.partitions.insert(job.key, Slot::Opening(lane));
+            self.partitions.insert(job.key, HostedPartition::Opening(lane));
             let leader = cx.leader_of(job.key.topic_id, job.key.partition);
             if leader.is_some_and(|(leader, _)| leader == cx.broker()) {
-                cx.tell(News::Leads(job.key));
+                cx.notify(Notification::Leads(job.key));
             }
             self.dirs.open(cx, true, job);
         }
@@ -108,13 +117,13 @@ impl Replicas {
     }
 
     /// The check of a directory is done: it has room or not, or it has failed.
-    pub fn on_looked_after(&mut self, cx: &mut Context, lane: LaneId, looked: io::Result<Looked>) {
-        let Some(was_out) = self.dirs.on_looked_after(cx, lane, looked) else {
+    pub fn on_dir_checked(&mut self, cx: &mut Context, lane: LaneId, checked: io::Result<DirCheck>) {
+        let Some(was_out) = self.dirs.on_dir_checked(cx, lane, checked) else {
             return;
         };
         self.retry(cx, lane);
         if was_out {
-            cx.tell(News::DirHasRoom(lane));
+            cx.notify(Notification::DirHasSpace(lane));
         }
     }
 }

@@ -21,20 +21,20 @@ use crate::context::Context;
 use crate::deadlines::Deadlines;
 use crate::metadata::brokers::peer;
 use crate::peers::{About, Channel, PeerRequest, PeerResponse};
-use crate::replica::followers::viewed;
+use crate::replica::followers::with_view;
 use crate::replica::partition::{Followed, Partition};
 use crate::replica::throttle::Limit;
-use crate::replica::{Replicas, Slot};
+use crate::replica::{HostedPartition, Replicas};
 
 /// How long an answer may take, in addition to the time that it waits for records.
 const ANSWER_MS: u64 = 10_000;
 /// How long a fetch waits for records to be written. After that, it leaves out the partitions that are not done.
 const WRITING_MS: u64 = 200;
 /// The pause for a partition after an error.
-const REST_MS: u64 = 100;
+const BACKOFF_MS: u64 = 100;
 
 /// The pause for a partition whose records could not be written: the disk may be full.
-const FAILED_REST_MS: u64 = 1_000;
+const FAILED_BACKOFF_MS: u64 = 1_000;
 /// A batch this many times smaller than its answer is copied: the log keeps its newest batches in memory, and a slice
 /// would keep the whole answer.
 const FRAME_FACTOR: usize = 8;
@@ -63,9 +63,9 @@ struct Fetcher {
     writing: BTreeSet<LogKey>,
     writing_by_ms: u64,
     /// Partitions that pause after an error, and until when. When a leader hands over, all of them pause at once.
-    resting: BTreeSet<(LogKey, u64)>,
+    delayed: BTreeSet<(LogKey, u64)>,
     /// The same pauses, by their ends.
-    rests: Deadlines<(LogKey, u64)>,
+    delays: Deadlines<(LogKey, u64)>,
     /// Whether the connection to the leader broke and it has not answered since. Only valid while there are partitions
     /// to fetch from it: otherwise no request would notice that the leader is back.
     is_lost: bool,
@@ -125,7 +125,7 @@ impl Fetching {
             && let Some(fetcher) = self.leaders.get_mut(leader)
         {
             fetcher.writing.remove(&key);
-            fetcher.rest(key, now_ms + FAILED_REST_MS);
+            fetcher.delay(key, now_ms + FAILED_BACKOFF_MS);
         }
     }
 
@@ -148,8 +148,8 @@ impl Fetcher {
         }
         self.stale.remove(&key);
         self.writing.remove(&key);
-        for (_, until_ms) in self.resting.extract_if((key, 0)..=(key, u64::MAX), |_| true) {
-            self.rests.remove(until_ms, (key, until_ms));
+        for (_, until_ms) in self.delayed.extract_if((key, 0)..=(key, u64::MAX), |_| true) {
+            self.delays.remove(until_ms, (key, until_ms));
         }
     }
 
@@ -161,16 +161,16 @@ impl Fetcher {
             true => self.retry_ms,
             false => self.writing_by_ms.max(self.retry_ms),
         };
-        Some(by_ms.min(self.rested_ms()))
+        Some(by_ms.min(self.next_delay_end_ms()))
     }
 
     /// When the next pause of a partition ends.
-    fn rested_ms(&self) -> u64 {
-        self.rests.first_ms().unwrap_or(u64::MAX)
+    fn next_delay_end_ms(&self) -> u64 {
+        self.delays.first_ms().unwrap_or(u64::MAX)
     }
 
     /// The session or the connection has failed: the next request is a full one.
-    fn begin_anew(&mut self, at_ms: u64) {
+    fn reset_session(&mut self, at_ms: u64) {
         (self.session, self.epoch, self.retry_ms) = (0, 0, at_ms);
         self.gone.clear();
         self.copies.values_mut().for_each(|asked| *asked = None);
@@ -178,7 +178,7 @@ impl Fetcher {
         for key in &self.writing {
             self.stale.remove(key);
         }
-        for (key, _) in &self.resting {
+        for (key, _) in &self.delayed {
             self.stale.remove(key);
         }
     }
@@ -196,21 +196,21 @@ impl Fetcher {
     }
 
     /// Pauses a partition.
-    fn rest(&mut self, key: LogKey, until_ms: u64) {
+    fn delay(&mut self, key: LogKey, until_ms: u64) {
         if let Some(asked) = self.copies.get_mut(&key) {
             if asked.take().is_some() {
                 self.gone.insert(key);
             }
             self.stale.remove(&key);
-            self.resting.insert((key, until_ms));
-            self.rests.insert(until_ms, (key, until_ms));
+            self.delayed.insert((key, until_ms));
+            self.delays.insert(until_ms, (key, until_ms));
         }
     }
 
     /// Whether a request can be sent now.
     fn is_ready(&mut self, now_ms: u64) -> bool {
-        while let Some((key, until_ms)) = self.rests.pop_due(now_ms) {
-            self.resting.remove(&(key, until_ms));
+        while let Some((key, until_ms)) = self.delays.pop_due(now_ms) {
+            self.delayed.remove(&(key, until_ms));
             self.stale.insert(key);
         }
         if self.asked || self.copies.is_empty() || now_ms < self.retry_ms {
@@ -251,14 +251,14 @@ impl Replicas {
                 continue;
             }
             let Some(peer) = peer(cx, *leader) else {
-                fetcher.retry_ms = now_ms + REST_MS;
+                fetcher.retry_ms = now_ms + BACKOFF_MS;
                 continue;
             };
             let config = cx.config.cluster.fetch;
             let mut topics: Vec<FetchTopic> = Vec::new();
             let mut unopened = BTreeSet::new();
             for key in std::mem::take(&mut fetcher.stale) {
-                let Some(Slot::Online(partition)) = partitions.get(&key) else {
+                let Some(HostedPartition::Online(partition)) = partitions.get(&key) else {
                     unopened.insert(key);
                     continue;
                 };
@@ -270,11 +270,11 @@ impl Replicas {
                     continue;
                 }
                 if throttled_ms > 0 && copies_slowly(cx, partition, key) && !is_in_sync(cx, key) {
-                    fetcher.rest(key, now_ms + throttled_ms);
+                    fetcher.delay(key, now_ms + throttled_ms);
                     continue;
                 }
                 if moving_ms > 0 && copies_backlog(cx, partition, key) {
-                    fetcher.rest(key, now_ms + moving_ms);
+                    fetcher.delay(key, now_ms + moving_ms);
                     continue;
                 }
                 let asked = ask(partition, key, config.partition_bytes);
@@ -294,21 +294,21 @@ impl Replicas {
             let forgotten = std::mem::take(&mut fetcher.gone);
             if fetcher.copies.values().all(Option::is_none) {
                 if fetcher.session != 0 {
-                    fetcher.begin_anew(now_ms);
+                    fetcher.reset_session(now_ms);
                 }
                 // Nothing to fetch until a log is open, records are written, or a pause ends.
-                fetcher.retry_ms = (now_ms + REST_MS).min(fetcher.rested_ms());
+                fetcher.retry_ms = (now_ms + BACKOFF_MS).min(fetcher.next_delay_end_ms());
                 continue;
             }
             fetcher.asked = true;
             // A partition whose pause ends can only be added to the next request.
-            let rest_ms = i32::try_from(fetcher.rested_ms() - now_ms).unwrap_or(i32::MAX);
+            let delay_ms = i32::try_from(fetcher.next_delay_end_ms() - now_ms).unwrap_or(i32::MAX);
             let request = PeerRequest::Fetch(FetchRequest {
                 replica_state: ReplicaState {
                     replica_id: cx.config.node_id,
                     replica_epoch: cx.broker_epoch,
                 },
-                max_wait_ms: config.wait_ms.min(rest_ms),
+                max_wait_ms: config.wait_ms.min(delay_ms),
                 min_bytes: config.min_bytes,
                 max_bytes: config.response_bytes,
                 session_id: fetcher.session,
@@ -347,7 +347,7 @@ impl Replicas {
                     fetcher.is_lost = true;
                     tracing::debug!(leader = %from, %error, "no records from a leader");
                 }
-                return fetcher.begin_anew(now_ms + REST_MS);
+                return fetcher.reset_session(now_ms + BACKOFF_MS);
             }
         };
         match response.error_code {
@@ -357,16 +357,16 @@ impl Replicas {
             }
             ErrorCode::NONE => fetcher.epoch = fetcher.epoch.checked_add(1).unwrap_or(1),
             ErrorCode::FETCH_SESSION_ID_NOT_FOUND | ErrorCode::INVALID_FETCH_SESSION_EPOCH => {
-                return fetcher.begin_anew(now_ms);
+                return fetcher.reset_session(now_ms);
             }
-            _ => return fetcher.begin_anew(now_ms + REST_MS),
+            _ => return fetcher.reset_session(now_ms + BACKOFF_MS),
         }
         self.take_all(cx, from, response);
         if let Some(fetcher) = self.fetching.leaders.get_mut(&from)
             && fetcher.session == 0
         {
             // The leader has given no session: every request has to name all partitions.
-            fetcher.begin_anew(now_ms);
+            fetcher.reset_session(now_ms);
         }
     }
 
@@ -392,7 +392,7 @@ impl Replicas {
         // Ignored if the partition has another leader now, or was fetched from an offset that is outdated.
         let asked = fetcher.copies.get(&key).copied().flatten();
         let partitions = self.partitions.len();
-        let Some(Slot::Online(partition)) = self.partitions.get_mut(&key) else {
+        let Some(HostedPartition::Online(partition)) = self.partitions.get_mut(&key) else {
             return;
         };
         if partition.leads() || asked.is_none_or(|asked| asked != partition.log.log_end_offset()) {
@@ -426,7 +426,7 @@ impl Replicas {
                 }
             }
             ErrorCode::OFFSET_OUT_OF_RANGE if data.log_start_offset > partition.log.log_end_offset() => {
-                partition.begin_anew_at(data.log_start_offset, cx.lane(lane));
+                partition.truncate_fully_and_start_at(data.log_start_offset, cx.lane(lane));
                 Followed::Cut
             }
             _ => Followed::Failed,
@@ -441,9 +441,9 @@ impl Replicas {
                 fetcher.stale.insert(key);
                 return;
             }
-            Followed::Failed => return fetcher.rest(key, now.elapsed_ms + REST_MS),
+            Followed::Failed => return fetcher.delay(key, now.elapsed_ms + BACKOFF_MS),
         }
-        let advanced = viewed(cx, |view| partition.advance(view));
+        let advanced = with_view(cx, |view| partition.advance(view));
         if partition.start_with_leader(cx.lane(lane)) {
             self.upkeep.deleted(key, partition, now.elapsed_ms, partitions);
             // The leader has to know: the partition is named in the next request even if it has no new records.
@@ -468,8 +468,8 @@ fn copies_slowly(cx: &Context, partition: &Partition, key: LogKey) -> bool {
 /// otherwise a partition that grows faster than the limit would never arrive. An operator's own throttle comes first.
 fn copies_backlog(cx: &Context, partition: &Partition, key: LogKey) -> bool {
     let is_added = || {
-        let holders = cx.holders(key.topic_id, key.partition);
-        holders.is_some_and(|holders| holders.adding().contains(&cx.broker()))
+        let state = cx.partition_state(key.topic_id, key.partition);
+        state.is_some_and(|state| state.adding().contains(&cx.broker()))
     };
     Some(partition.log.log_end_offset()) < partition.backlog_end
         && is_added()
@@ -477,8 +477,8 @@ fn copies_backlog(cx: &Context, partition: &Partition, key: LogKey) -> bool {
 }
 
 fn is_in_sync(cx: &Context, key: LogKey) -> bool {
-    let holders = cx.holders(key.topic_id, key.partition);
-    holders.is_some_and(|holders| holders.isr.contains(&cx.broker()))
+    let state = cx.partition_state(key.topic_id, key.partition);
+    state.is_some_and(|state| state.isr.contains(&cx.broker()))
 }
 
 fn ask(partition: &Partition, key: LogKey, partition_bytes: i32) -> FetchPartition {
@@ -560,9 +560,9 @@ mod tests {
         }
         fetching.follow(key(1), BrokerId(3), 2);
         let fetcher = fetching.leaders.get_mut(&BrokerId(2)).unwrap();
-        assert_eq!(fetcher.rested_ms(), 30 + FAILED_REST_MS);
-        fetcher.is_ready(40 + FAILED_REST_MS);
+        assert_eq!(fetcher.next_delay_end_ms(), 30 + FAILED_BACKOFF_MS);
+        fetcher.is_ready(40 + FAILED_BACKOFF_MS);
         assert_eq!(fetcher.stale, [key(0), key(2)].into());
-        assert!(fetcher.resting.is_empty());
+        assert!(fetcher.delayed.is_empty());
     }
 }

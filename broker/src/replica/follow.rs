@@ -10,8 +10,8 @@ use klamm_protocol::ErrorCode;
 use klamm_storage::{LogConfig, LogKey};
 
 use crate::config::{BrokerConfig, TopicConfig, misfits, table};
-use crate::context::{Context, News};
-use crate::replica::{Replicas, Slot, Why};
+use crate::context::{Context, Notification};
+use crate::replica::{HostedPartition, OfflineReason, Replicas};
 
 impl Replicas {
     /// The broker starts: partitions that the metadata assigns to it get their places.
@@ -22,7 +22,7 @@ impl Replicas {
         }
         self.dirs.started();
         self.has_begun = true;
-        self.begin_waking();
+        self.begin_background_opening();
     }
 
     /// Applies a metadata delta. The context already has the image after it.
@@ -43,7 +43,7 @@ impl Replicas {
             .values()
             .any(|change| full(&change.before) != full(&change.after))
         {
-            self.isrs.look_soon(cx.now.elapsed_ms);
+            self.isrs.check_soon(cx.now.elapsed_ms);
         }
         for resource in delta.configs.keys() {
             if let ConfigResource::Topic(name) = resource
@@ -66,13 +66,13 @@ impl Replicas {
     fn host(&mut self, cx: &mut Context, before: Option<&Topic>, topic: &Topic) {
         self.partitions
             .counts(topic.id, i32::try_from(topic.partitions.len()).ok());
-        for (at, holders) in topic.partitions.iter().enumerate() {
+        for (at, state) in topic.partitions.iter().enumerate() {
             let index = i32::try_from(at).expect("partitions are counted in 32 bits");
             let key = LogKey {
                 topic_id: topic.id,
                 partition: index,
             };
-            if !holders.replicas.contains(&cx.broker()) {
+            if !state.replicas.contains(&cx.broker()) {
                 // The partition's replica here was moved to another broker.
                 self.drop_one(cx, topic, key, ErrorCode::NOT_LEADER_OR_FOLLOWER);
                 continue;
@@ -81,28 +81,28 @@ impl Replicas {
                 self.returned.insert(key);
                 continue;
             }
-            let leads = holders.leader == cx.broker();
+            let leads = state.leader == cx.broker();
             if leads && let Some(before) = before.and_then(|topic| topic.partitions.get(at)) {
-                self.changes.note(before, holders);
+                self.changes.note(before, state);
             }
             let now_ms = cx.now.elapsed_ms;
             // The controller may elect a member of the ELR, or the last leader if all replicas have crashed. With an empty
             // log in place of a lost one, it would make the others delete their records too.
-            let is_in_sync = holders.isr.contains(&cx.broker())
-                || holders.elr().contains(&cx.broker())
-                || holders.last_leader() == Some(cx.broker());
+            let is_in_sync = state.isr.contains(&cx.broker())
+                || state.elr().contains(&cx.broker())
+                || state.last_leader() == Some(cx.broker());
             if !is_in_sync && self.partitions.is_missing(&key) {
                 // Other replicas have all records. This one starts empty in another directory.
                 self.partitions.remove(&key);
             }
             match self.partitions.get_mut(&key) {
-                Some(Slot::Online(partition)) => {
+                Some(HostedPartition::Online(partition)) => {
                     let epoch = partition.leader_epoch;
-                    let has_changed_role = partition.follow_metadata(holders, cx.broker(), now_ms);
+                    let has_changed_role = partition.follow_metadata(state, cx.broker(), now_ms);
                     let is_new_epoch = partition.leader_epoch != epoch;
                     if has_changed_role {
                         self.changed_role(cx, key, leads);
-                    } else if leads && holders.leader_epoch > epoch + 1 {
+                    } else if leads && state.leader_epoch > epoch + 1 {
                         // One delta may hide another leader in between. A coordinator that kept its epoch would be fenced
                         // by the markers of that leader.
                         self.changed_role(cx, key, false);
@@ -112,36 +112,36 @@ impl Replicas {
                         // Consumers that read here have to learn the leader epoch.
                         self.wake_readers(cx, key);
                     }
-                    self.take_role(cx, key, holders);
+                    self.take_role(cx, key, state);
                 }
                 // The log takes its role from the image once it is open.
-                Some(Slot::Idle(_) | Slot::Opening(_)) => {
+                Some(HostedPartition::Idle(_) | HostedPartition::Opening(_)) => {
                     let led = before.and_then(|topic| topic.partitions.get(at));
                     if led.is_some_and(|before| (before.leader == cx.broker()) != leads) {
                         self.changed_role(cx, key, leads);
                     }
                 }
-                Some(Slot::Failed(..)) => self.isrs.resign(key),
+                Some(HostedPartition::Failed(..)) => self.isrs.resign(key),
                 None => {
                     let slot = match self
                         .dirs
                         .place(topic.id, &(topic.name.to_string(), index), is_in_sync)
                     {
-                        Ok(place) => Slot::Idle(place),
-                        Err(lane) => Slot::Failed(lane, Why::Disk),
+                        Ok(place) => HostedPartition::Idle(place),
+                        Err(lane) => HostedPartition::Failed(lane, OfflineReason::Disk),
                     };
-                    let can_serve = matches!(slot, Slot::Idle(_));
+                    let can_serve = matches!(slot, HostedPartition::Idle(_));
                     if !can_serve {
                         self.isrs.resign(key);
                     }
                     self.partitions.insert(key, slot);
                     if can_serve && leads {
-                        cx.tell(News::Leads(key));
+                        cx.notify(Notification::Leads(key));
                     }
                 }
             }
             // Partitions with several replicas are opened at once: the other brokers need them.
-            if holders.replicas.len() > 1 {
+            if state.replicas.len() > 1 {
                 self.want_own(key);
             }
         }
@@ -168,23 +168,23 @@ impl Replicas {
     }
 
     /// Starts what the role of an open partition requires: fetching from its leader, or tracking its followers.
-    pub(super) fn take_role(&mut self, cx: &mut Context, key: LogKey, holders: &PartitionState) {
-        let leads = holders.leader == cx.broker();
+    pub(super) fn take_role(&mut self, cx: &mut Context, key: LogKey, state: &PartitionState) {
+        let leads = state.leader == cx.broker();
         self.recent.note(key);
-        self.isrs.leads(key, leads && holders.replicas.len() > 1);
+        self.isrs.leads(key, leads && state.replicas.len() > 1);
         if leads {
             self.fetching.stop(key);
             self.review(cx, key);
         } else {
-            self.fetching.follow(key, holders.leader, holders.leader_epoch);
+            self.fetching.follow(key, state.leader, state.leader_epoch);
         }
     }
 
     fn changed_role(&mut self, cx: &mut Context, key: LogKey, leads: bool) {
         if leads {
-            cx.tell(News::Leads(key));
+            cx.notify(Notification::Leads(key));
         } else {
-            cx.tell(News::Resigned(key));
+            cx.notify(Notification::Resigned(key));
             self.abandon(cx, key, ErrorCode::NOT_LEADER_OR_FOLLOWER);
         }
     }
@@ -215,14 +215,16 @@ impl Replicas {
         if lane != crate::LaneId::METADATA {
             self.dirs.vacated(lane);
             match slot {
-                Slot::Online(partition) => self.dirs.delete(cx, key, lane, name, partition.log),
-                Slot::Idle(place) if place.points.is_none() => {}
-                Slot::Idle(_) | Slot::Failed(..) => self.dirs.delete_unopened(cx, key, lane, name),
+                HostedPartition::Online(partition) => self.dirs.delete(cx, key, lane, name, partition.log),
+                HostedPartition::Idle(place) if place.points.is_none() => {}
+                HostedPartition::Idle(_) | HostedPartition::Failed(..) => {
+                    self.dirs.delete_unopened(cx, key, lane, name)
+                }
                 // Its log is removed once the job has opened it.
-                Slot::Opening(_) => drop(self.discarded.insert(key)),
+                HostedPartition::Opening(_) => drop(self.discarded.insert(key)),
             }
         }
-        cx.tell(News::Resigned(key));
+        cx.notify(Notification::Resigned(key));
         self.abandon(cx, key, code);
         self.recent.gone(key);
         self.on_maybe_closed(cx, key);

@@ -16,11 +16,11 @@ const FULL_LAG_MS: u64 = 1_000;
 pub(crate) struct Followers {
     all: Vec<Follower>,
     /// The ISR that the controller was asked for.
-    asked: Option<AskedIsr>,
+    asked: Option<PendingIsr>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct AskedIsr {
+struct PendingIsr {
     isr: Vec<BrokerId>,
     partition_epoch: i32,
     /// The answer got lost. The controller may have made the change, so exactly the same ISR is requested again.
@@ -55,7 +55,7 @@ struct Follower {
 
 /// What the state of followers is judged by.
 #[derive(Clone, Copy)]
-pub(crate) struct View<'a> {
+pub(crate) struct ClusterView<'a> {
     pub now_ms: u64,
     /// `replica.lag.time.max.ms`.
     pub lag_ms: u64,
@@ -65,7 +65,7 @@ pub(crate) struct View<'a> {
     pub has_room: &'a dyn Fn(BrokerId, Uuid) -> bool,
 }
 
-impl View<'_> {
+impl ClusterView<'_> {
     /// Whether a follower's broker is active, and has fetched since it started.
     fn is_present(&self, follower: &Follower) -> bool {
         (self.epoch_of)(follower.id) == Some(follower.at.broker_epoch)
@@ -82,8 +82,8 @@ impl View<'_> {
     }
 }
 
-/// Calls `look` with the current state of the cluster.
-pub(crate) fn viewed<T>(cx: &Context, look: impl FnOnce(View<'_>) -> T) -> T {
+/// Calls `read` with the current state of the cluster.
+pub(crate) fn with_view<T>(cx: &Context, read: impl FnOnce(ClusterView<'_>) -> T) -> T {
     let epoch_of = |id| {
         let broker = cx.image.broker(id).filter(|broker| broker.is_active())?;
         Some(broker.epoch)
@@ -93,7 +93,7 @@ pub(crate) fn viewed<T>(cx: &Context, look: impl FnOnce(View<'_>) -> T) -> T {
         let broker = cx.image.broker(id);
         broker.is_none_or(|broker| broker.has_room(directory))
     };
-    look(View {
+    read(ClusterView {
         now_ms: cx.now.elapsed_ms,
         lag_ms: cx.config.cluster.replica_lag_ms,
         epoch_of: &epoch_of,
@@ -108,13 +108,13 @@ impl Followers {
 
     /// Applies the metadata. In a new leader epoch nothing is known about the followers: members of the ISR count as
     /// caught up for now.
-    pub fn follow(&mut self, holders: &PartitionState, own: BrokerId, is_new_epoch: bool, now_ms: u64) {
+    pub fn follow(&mut self, state: &PartitionState, own: BrokerId, is_new_epoch: bool, now_ms: u64) {
         let before = std::mem::take(&mut self.all);
         let known = |id: BrokerId| before.iter().find(|follower| follower.id == id && !is_new_epoch);
-        let others = holders.replicas.iter().filter(|id| **id != own);
+        let others = state.replicas.iter().filter(|id| **id != own);
         self.all = others
             .map(|id| {
-                let in_sync = holders.isr.contains(id);
+                let in_sync = state.isr.contains(id);
                 let new = Follower {
                     id: *id,
                     at: Position {
@@ -135,7 +135,7 @@ impl Followers {
             })
             .collect();
         self.asked
-            .take_if(|asked| is_new_epoch || asked.partition_epoch < holders.partition_epoch);
+            .take_if(|asked| is_new_epoch || asked.partition_epoch < state.partition_epoch);
     }
 
     /// Called when this broker stops leading the partition.
@@ -179,7 +179,7 @@ impl Followers {
     /// The smallest end among the replicas that count for the high watermark: `own_end` of the leader, the ISR, and the
     /// ISR that was requested. Followers that are about to join count too, since otherwise the high watermark would
     /// stay ahead of them.
-    pub fn least_end(&self, own_end: i64, view: View<'_>) -> i64 {
+    pub fn least_end(&self, own_end: i64, view: ClusterView<'_>) -> i64 {
         let asked = |id: BrokerId| self.asked.as_ref().is_some_and(|asked| asked.isr.contains(&id));
         let joins = |follower: &Follower| {
             let recently = view.now_ms.saturating_sub(view.lag_ms);
@@ -195,7 +195,7 @@ impl Followers {
     }
 
     /// The smallest log start offset among this leader's own and those of the followers that are alive.
-    pub fn least_start(&self, own_start: i64, view: View<'_>) -> i64 {
+    pub fn least_start(&self, own_start: i64, view: ClusterView<'_>) -> i64 {
         let alive = self
             .all
             .iter()
@@ -224,7 +224,7 @@ impl Followers {
         own_end: i64,
         high_watermark: i64,
         epoch_start: i64,
-        view: View<'_>,
+        view: ClusterView<'_>,
     ) -> Option<Vec<(BrokerId, i64)>> {
         if let Some(asked) = &self.asked {
             let epoch_of = |id: &BrokerId| match self.all.iter().find(|follower| follower.id == *id) {
@@ -260,7 +260,7 @@ impl Followers {
 
     /// The ISR to which a leader hands over when its disk is full: the in-sync followers with room. `None` if there are
     /// none, or if one of them is about to get the leader's last records.
-    pub fn successors(&self, own_end: i64, view: View<'_>) -> Option<Vec<(BrokerId, i64)>> {
+    pub fn successors(&self, own_end: i64, view: ClusterView<'_>) -> Option<Vec<(BrokerId, i64)>> {
         let can_lead = |follower: &&Follower| {
             follower.in_sync
                 && view.is_present(follower)
@@ -277,7 +277,7 @@ impl Followers {
 
     /// The controller is asked for this ISR.
     pub fn ask(&mut self, isr: Vec<BrokerId>, partition_epoch: i32) {
-        self.asked = Some(AskedIsr {
+        self.asked = Some(PendingIsr {
             isr,
             partition_epoch,
             is_unanswered: false,
@@ -309,10 +309,10 @@ mod tests {
 
     fn led_by_1(isr: &[i32]) -> (Followers, PartitionState) {
         let isr = isr.iter().map(|id| BrokerId(*id)).collect();
-        let holders = PartitionState::new(ids([1, 2, 3]), isr, BrokerId(1));
+        let state = PartitionState::new(ids([1, 2, 3]), isr, BrokerId(1));
         let mut followers = Followers::default();
-        followers.follow(&holders, BrokerId(1), true, 1_000);
-        (followers, holders)
+        followers.follow(&state, BrokerId(1), true, 1_000);
+        (followers, state)
     }
 
     /// A follower with a log from 0 on fetches from `end`.
@@ -332,8 +332,8 @@ mod tests {
         followers.fetched(BrokerId(id), at, leader_end, now_ms)
     }
 
-    fn at(now_ms: u64) -> View<'static> {
-        View {
+    fn at(now_ms: u64) -> ClusterView<'static> {
+        ClusterView {
             now_ms,
             lag_ms: LAG_MS,
             epoch_of: &|id| Some(if id == BrokerId(2) { 7 } else { 8 }),
@@ -366,7 +366,7 @@ mod tests {
 
     #[test]
     fn a_follower_that_keeps_up_with_a_busy_leader_joins_and_counts_from_then_on() {
-        let (mut followers, holders) = led_by_1(&[1, 2]);
+        let (mut followers, state) = led_by_1(&[1, 2]);
         fetches(&mut followers, (2, 7), 100, 100, 1_001);
         fetches(&mut followers, (3, 8), 60, 100, 1_002);
         assert_eq!(
@@ -386,7 +386,7 @@ mod tests {
             .wanted_isr((BrokerId(1), 5), 120, 100, 0, at(1_010))
             .unwrap();
         assert_eq!(wanted, [(BrokerId(1), 5), (BrokerId(2), 7), (BrokerId(3), 8)]);
-        followers.ask(ids([1, 2, 3]), holders.partition_epoch);
+        followers.ask(ids([1, 2, 3]), state.partition_epoch);
         assert_eq!(
             followers.wanted_isr((BrokerId(1), 5), 120, 100, 0, at(1_010)),
             None,
@@ -401,7 +401,7 @@ mod tests {
 
     #[test]
     fn a_follower_that_is_silent_for_too_long_leaves() {
-        let (mut followers, mut holders) = led_by_1(&[1, 2, 3]);
+        let (mut followers, mut state) = led_by_1(&[1, 2, 3]);
         fetches(&mut followers, (2, 7), 50, 50, 1_090);
         let own = (BrokerId(1), 5);
         assert_eq!(
@@ -414,9 +414,9 @@ mod tests {
         // Until the controller has agreed, it still counts.
         followers.ask(ids([1, 2]), 0);
         assert_eq!(followers.least_end(60, at(1_101)), -1);
-        holders.isr = ids([1, 2]);
-        holders.partition_epoch = 1;
-        followers.follow(&holders, BrokerId(1), false, 1_102);
+        state.isr = ids([1, 2]);
+        state.partition_epoch = 1;
+        followers.follow(&state, BrokerId(1), false, 1_102);
         assert_eq!(followers.least_end(60, at(1_102)), 50);
     }
 
@@ -463,12 +463,12 @@ mod tests {
         );
         let full = |id| move |broker: BrokerId, place: Uuid| (broker, place) != (BrokerId(id), directory(id));
         let (full_2, full_3) = (full(2), full(3));
-        let view = View {
+        let view = ClusterView {
             has_room: &full_3,
             ..at(1_002)
         };
         assert_eq!(followers.successors(50, view), Some(vec![(BrokerId(2), 7)]));
-        let view = View {
+        let view = ClusterView {
             has_room: &full_2,
             ..at(1_002)
         };
@@ -479,7 +479,7 @@ mod tests {
         );
         fetches(&mut followers, (3, 8), 50, 50, 1_003);
         assert_eq!(followers.successors(50, view), Some(vec![(BrokerId(3), 8)]));
-        let all_full = View {
+        let all_full = ClusterView {
             has_room: &|_, _| false,
             ..at(1_003)
         };
@@ -490,7 +490,7 @@ mod tests {
     fn a_follower_without_room_does_not_join_and_leaves_soon_if_it_lacks_records() {
         let (mut followers, _) = led_by_1(&[1, 2]);
         let own = (BrokerId(1), 5);
-        let at = |now_ms| View {
+        let at = |now_ms| ClusterView {
             lag_ms: 30_000,
             has_room: &|_, _| false,
             ..at(now_ms)
@@ -516,7 +516,7 @@ mod tests {
         let (mut followers, _) = led_by_1(&[1, 2]);
         fetches(&mut followers, (2, 7), 100, 100, 1_001);
         fetches(&mut followers, (3, 8), 100, 100, 1_001);
-        let view = View {
+        let view = ClusterView {
             epoch_of: &|id| (id != BrokerId(3)).then_some(7),
             ..at(1_001)
         };

@@ -11,8 +11,8 @@ use klamm_storage::LogKey;
 use crate::context::Context;
 use crate::ids::Waiter;
 use crate::metadata::refusal;
-use crate::replica::followers::{Position, viewed};
-use crate::replica::{Replicas, Slot, Why};
+use crate::replica::followers::{Position, with_view};
+use crate::replica::{HostedPartition, OfflineReason, Replicas};
 
 /// Most partitions in one request.
 const ASKED_MAX: usize = 1_000;
@@ -37,7 +37,7 @@ pub(super) struct Isrs {
     /// No request is sent before this time.
     retry_ms: u64,
     /// When to look for lagging followers next, and after which partition to go on.
-    look_ms: u64,
+    check_ms: u64,
     behind: Option<LogKey>,
 }
 
@@ -59,21 +59,21 @@ impl Isrs {
     }
 
     /// Brokers have room for records again, or none any more: all partitions that this broker leads are checked.
-    pub fn look_soon(&mut self, now_ms: u64) {
-        (self.look_ms, self.behind) = (now_ms, None);
+    pub fn check_soon(&mut self, now_ms: u64) {
+        (self.check_ms, self.behind) = (now_ms, None);
     }
 
     pub fn next_deadline_ms(&self) -> Option<u64> {
-        let look_ms = (!self.led.is_empty()).then_some(self.look_ms);
+        let check_ms = (!self.led.is_empty()).then_some(self.check_ms);
         let asks = !self.wanted.is_empty() && self.asked.is_empty();
-        look_ms.into_iter().chain(asks.then_some(self.retry_ms)).min()
+        check_ms.into_iter().chain(asks.then_some(self.retry_ms)).min()
     }
 }
 
 impl Replicas {
     /// Notes a follower's fetch.
     pub fn on_follower(&mut self, cx: &mut Context, key: LogKey, id: BrokerId, at: Position) {
-        let Some(Slot::Online(partition)) = self.partitions.get_mut(&key) else {
+        let Some(HostedPartition::Online(partition)) = self.partitions.get_mut(&key) else {
             return;
         };
         let (written, now_ms) = (partition.written(), cx.now.elapsed_ms);
@@ -85,16 +85,16 @@ impl Replicas {
     /// Checks a partition after a change to its replicas: its high watermark may advance, and its ISR may have to
     /// change.
     pub(super) fn review(&mut self, cx: &mut Context, key: LogKey) {
-        let Some(Slot::Online(partition)) = self.partitions.get_mut(&key) else {
+        let Some(HostedPartition::Online(partition)) = self.partitions.get_mut(&key) else {
             return;
         };
-        let advanced = viewed(cx, |view| partition.advance(view));
+        let advanced = with_view(cx, |view| partition.advance(view));
         let own = (cx.broker(), cx.broker_epoch);
-        if viewed(cx, |view| partition.wanted_isr(own, view)).is_some() {
+        if with_view(cx, |view| partition.wanted_isr(own, view)).is_some() {
             self.isrs.wanted.insert(key);
         }
         let deleted = partition.is_deletion_awaited.then(|| {
-            let low_watermark = viewed(cx, |view| partition.low_watermark(view));
+            let low_watermark = with_view(cx, |view| partition.low_watermark(view));
             partition.is_deletion_awaited = low_watermark < partition.log.log_start_offset();
             low_watermark
         });
@@ -120,14 +120,14 @@ impl Replicas {
             && let Some(key) = self.isrs.wanted.pop_first()
         {
             let partition = match self.partitions.get_mut(&key) {
-                Some(Slot::Online(partition)) => partition,
-                Some(Slot::Failed(_, why)) => {
-                    changes.extend(resignation(cx, key, *why));
+                Some(HostedPartition::Online(partition)) => partition,
+                Some(HostedPartition::Failed(_, reason)) => {
+                    changes.extend(resignation(cx, key, *reason));
                     continue;
                 }
                 _ => continue,
             };
-            let Some(isr) = viewed(cx, |view| partition.wanted_isr(own, view)) else {
+            let Some(isr) = with_view(cx, |view| partition.wanted_isr(own, view)) else {
                 continue;
             };
             let members = isr.iter().map(|(id, _)| *id).collect();
@@ -170,9 +170,9 @@ impl Replicas {
         for (topic_id, partition, result) in results {
             let key = LogKey { topic_id, partition };
             let partition = match self.partitions.get_mut(&key) {
-                Some(Slot::Online(partition)) => partition,
+                Some(HostedPartition::Online(partition)) => partition,
                 // Checked again later. Once another broker leads, no request is needed.
-                Some(Slot::Failed(..)) => {
+                Some(HostedPartition::Failed(..)) => {
                     self.isrs.wanted.insert(key);
                     self.isrs.retry_ms = cx.now.elapsed_ms + RETRY_MS;
                     continue;
@@ -195,10 +195,10 @@ impl Replicas {
     }
 
     /// Looks for followers that lag for too long, some partitions at a time.
-    pub(super) fn look_for_laggards(&mut self, cx: &mut Context) {
+    pub(super) fn check_lagging_followers(&mut self, cx: &mut Context) {
         use std::ops::Bound::{Excluded, Unbounded};
         let now_ms = cx.now.elapsed_ms;
-        if self.isrs.led.is_empty() || self.isrs.look_ms > now_ms {
+        if self.isrs.led.is_empty() || self.isrs.check_ms > now_ms {
             return;
         }
         let from = self.isrs.behind.map_or(Unbounded, Excluded);
@@ -211,7 +211,7 @@ impl Replicas {
             .collect();
         let is_last = keys.len() < STEP;
         self.isrs.behind = keys.last().copied().filter(|_| !is_last);
-        self.isrs.look_ms = now_ms
+        self.isrs.check_ms = now_ms
             + match is_last {
                 true => (cx.config.cluster.replica_lag_ms / 2).max(1),
                 false => STEP_PAUSE_MS,
@@ -224,16 +224,16 @@ impl Replicas {
 
 /// For a partition that this broker leads but cannot serve: an ISR without it. `None` if it does not lead, if it has
 /// the only replica, or if it is the only in-sync one and only lacks room, which may soon be back.
-fn resignation(cx: &Context, key: LogKey, why: Why) -> Option<IsrChange> {
-    let holders = cx.holders(key.topic_id, key.partition)?;
-    let others = holders.isr.iter().filter(|id| **id != cx.broker());
+fn resignation(cx: &Context, key: LogKey, reason: OfflineReason) -> Option<IsrChange> {
+    let state = cx.partition_state(key.topic_id, key.partition)?;
+    let others = state.isr.iter().filter(|id| **id != cx.broker());
     let isr: Vec<(BrokerId, i64)> = others.map(|id| (*id, ANY_EPOCH)).collect();
-    let may_go = !isr.is_empty() || (holders.replicas.len() > 1 && why != Why::Room);
-    (holders.leader == cx.broker() && may_go).then_some(IsrChange {
+    let may_go = !isr.is_empty() || (state.replicas.len() > 1 && reason != OfflineReason::NoSpace);
+    (state.leader == cx.broker() && may_go).then_some(IsrChange {
         topic_id: key.topic_id,
         partition: key.partition,
-        leader_epoch: holders.leader_epoch,
-        partition_epoch: holders.partition_epoch,
+        leader_epoch: state.leader_epoch,
+        partition_epoch: state.partition_epoch,
         isr,
         is_recovering: false,
     })

@@ -39,12 +39,12 @@ use klamm_storage::{LogKey, OpenFiles, ProducerState, Tail};
 pub(crate) use append::Appended;
 pub(crate) use followers::Position;
 pub(crate) use partition::{Marker, Partition};
-pub(crate) use partitions::{Absent, Slot, Why};
+pub(crate) use partitions::{Absent, HostedPartition, OfflineReason};
 pub(crate) use recent::Recent;
-pub use tally::{Changes, Moved};
+pub use tally::{LeaderAndIsrChanges, Traffic};
 
 use crate::config::TopicConfig;
-use crate::context::{Context, News};
+use crate::context::{Context, Notification};
 use crate::deadlines::earliest;
 use crate::ids::Waiter;
 use crate::log_dirs::LogDirs;
@@ -54,7 +54,7 @@ use fetching::Fetching;
 use isr::Isrs;
 use openings::Openings;
 use partition::Role;
-use partitions::Partitions;
+use partitions::HostedPartitions;
 use tally::Tallies;
 use throttle::{Copied, Limit};
 use upkeep::{Closing, Upkeep};
@@ -67,7 +67,7 @@ const TAIL_BYTES: usize = 16 << 20;
 
 /// See the module.
 pub(crate) struct Replicas {
-    partitions: Partitions,
+    partitions: HostedPartitions,
     /// Logs that are waiting to be opened.
     openings: Openings,
     /// Partitions that left this broker while a job was opening their log.
@@ -78,7 +78,7 @@ pub(crate) struct Replicas {
     /// The settings of topics, shared by their partitions and resolved when the first of them needs them.
     configs: BTreeMap<TopicId, Arc<TopicConfig>>,
     tallies: Tallies,
-    changes: Changes,
+    changes: LeaderAndIsrChanges,
     /// Requests and rooms that wait for logs to open and for offsets.
     waiting: WaitForAll,
     /// Recent changes, for fetch sessions.
@@ -108,14 +108,14 @@ impl Replicas {
     /// Without partitions: see [`Replicas::begin`].
     pub fn new(dirs: LogDirs, open_files_max: usize) -> Replicas {
         Replicas {
-            partitions: Partitions::default(),
+            partitions: HostedPartitions::default(),
             openings: Openings::default(),
             discarded: BTreeSet::new(),
             returned: BTreeSet::new(),
             dirs,
             configs: BTreeMap::new(),
             tallies: Tallies::default(),
-            changes: Changes::default(),
+            changes: LeaderAndIsrChanges::default(),
             waiting: WaitForAll::default(),
             recent: Recent::default(),
             fetches: WaitForBytes::new(),
@@ -176,12 +176,12 @@ impl Replicas {
     }
 
     /// The state of a partition of this broker, as leader or follower.
-    pub fn get(&self, key: &LogKey) -> Option<&Slot> {
+    pub fn get(&self, key: &LogKey) -> Option<&HostedPartition> {
         self.partitions.get(key)
     }
 
     /// Every partition of this broker.
-    pub fn iter(&self) -> impl Iterator<Item = (&LogKey, &Slot)> {
+    pub fn iter(&self) -> impl Iterator<Item = (&LogKey, &HostedPartition)> {
         self.partitions.iter()
     }
 
@@ -196,7 +196,7 @@ impl Replicas {
     }
 
     /// Counts of leader and ISR changes of partitions that this broker leads.
-    pub fn changes(&self) -> Changes {
+    pub fn changes(&self) -> LeaderAndIsrChanges {
         self.changes
     }
 
@@ -223,7 +223,7 @@ impl Replicas {
 
     // ---- waiting
 
-    /// Makes `waiter` wait until partitions reach their levels, with one [`News::Settled`] at the end. None of `levels`
+    /// Makes `waiter` wait until partitions reach their levels, with one [`Notification::Settled`] at the end. None of `levels`
     /// may be reached already.
     pub fn wait(&mut self, waiter: Waiter, levels: Vec<(LogKey, Level)>, wait_limit: WaitLimit) {
         self.waiting.park(waiter, levels, wait_limit);
@@ -235,7 +235,7 @@ impl Replicas {
     }
 
     /// Makes a Fetch wait until its `reader` can read `missing` more bytes in `partitions` together. One
-    /// [`News::Readable`] follows.
+    /// [`Notification::Readable`] follows.
     pub fn wait_for_bytes(
         &mut self,
         cx: &mut Context,
@@ -250,7 +250,7 @@ impl Replicas {
             connection: Some(fetch.connection),
         };
         if let Some(largest) = self.fetches.park(fetch, partitions, missing, reader, wait_limit) {
-            cx.tell(News::Readable(largest));
+            cx.notify(Notification::Readable(largest));
         }
     }
 
@@ -278,7 +278,7 @@ impl Replicas {
             cx.settle(settled);
         }
         for fetch in self.fetches.expire(cx.now.elapsed_ms) {
-            cx.tell(News::Readable(fetch));
+            cx.notify(Notification::Readable(fetch));
         }
     }
 
@@ -289,7 +289,7 @@ impl Replicas {
             self.fetching.next_deadline_ms(),
             self.isrs.next_deadline_ms(),
             Some(self.upkeep.next_deadline_ms()),
-            Some(self.dirs.next_look_ms()),
+            Some(self.dirs.next_check_ms()),
         ])
     }
 
@@ -305,7 +305,7 @@ impl Replicas {
     /// Has the Fetches that wait for a partition look at it again.
     fn wake_readers(&mut self, cx: &mut Context, key: LogKey) {
         for fetch in self.fetches.wake(key) {
-            cx.tell(News::Readable(fetch));
+            cx.notify(Notification::Readable(fetch));
         }
     }
 }

@@ -9,16 +9,16 @@ use klamm_storage::sys::Shortage;
 use klamm_storage::{LogKey, OpenError, OpenOptions};
 
 use crate::LaneId;
-use crate::context::{Context, News};
+use crate::context::{Context, Notification};
 use crate::ids::Waiter;
 use crate::job::{OpenLog, Opened};
-use crate::log_dirs::{Disk, Place};
+use crate::log_dirs::{Disk, LogLocation};
 use crate::replica::follow::log_config;
 use crate::replica::openings::OPENING_MAX;
 use crate::replica::partition::{Partition, name};
 use crate::replica::sweep::STEP;
-use crate::replica::upkeep::{Closing, Waking};
-use crate::replica::{Replicas, Slot, Why};
+use crate::replica::upkeep::{BackgroundOpening, Closing};
+use crate::replica::{HostedPartition, OfflineReason, Replicas};
 use crate::waiting::{Level, WaitLimit};
 
 /// Logged for the first of possibly many logs.
@@ -88,19 +88,22 @@ impl Replicas {
 
     /// Whether a log of this broker is not open yet, but can be.
     fn is_unopened(&self, key: &LogKey) -> bool {
-        matches!(self.partitions.get(key), Some(Slot::Opening(_) | Slot::Idle(_)))
+        matches!(
+            self.partitions.get(key),
+            Some(HostedPartition::Opening(_) | HostedPartition::Idle(_))
+        )
     }
 
     /// Asks for logs to be opened, each when it is its turn.
     pub fn want_open(&mut self, keys: impl IntoIterator<Item = LogKey>) {
-        let is_idle = |key: &LogKey| matches!(self.partitions.get(key), Some(Slot::Idle(_)));
+        let is_idle = |key: &LogKey| matches!(self.partitions.get(key), Some(HostedPartition::Idle(_)));
         let idle = keys.into_iter().filter(is_idle).collect();
         self.openings.want(idle);
     }
 
     /// Asks for a log that the broker itself needs.
     pub fn want_own(&mut self, key: LogKey) {
-        if matches!(self.partitions.get(&key), Some(Slot::Idle(_))) {
+        if matches!(self.partitions.get(&key), Some(HostedPartition::Idle(_))) {
             self.openings.want_own(key);
         }
     }
@@ -120,19 +123,24 @@ impl Replicas {
 
     /// Starts to open an idle log. Returns whether that succeeded; `None` if the log is not idle.
     fn begin_opening(&mut self, cx: &mut Context, key: &LogKey) -> Option<bool> {
-        let Some(Slot::Idle(place)) = self.partitions.get(key) else {
+        let Some(HostedPartition::Idle(place)) = self.partitions.get(key) else {
             return None;
         };
         let place = *place;
         let topic = cx.image.topic(key.topic_id).cloned()?;
         self.open_log(cx, &topic, *key, place);
-        Some(matches!(self.partitions.get(key), Some(Slot::Opening(_))))
+        Some(matches!(
+            self.partitions.get(key),
+            Some(HostedPartition::Opening(_))
+        ))
     }
 
-    fn open_log(&mut self, cx: &mut Context, topic: &Topic, key: LogKey, place: Place) {
+    fn open_log(&mut self, cx: &mut Context, topic: &Topic, key: LogKey, place: LogLocation) {
         let lane = place.lane;
         let Some(dir) = self.dirs.get(lane).and_then(|disk| disk.working_dir()) else {
-            return self.partitions.insert(key, Slot::Failed(lane, Why::Disk));
+            return self
+                .partitions
+                .insert(key, HostedPartition::Failed(lane, OfflineReason::Disk));
         };
         let config = self.topic_config(cx, topic);
         let points = place.points.unwrap_or_default();
@@ -148,7 +156,7 @@ impl Replicas {
             clean: dir.clean_epoch().is_some(),
             now_ms: cx.now.unix_ms,
         };
-        self.partitions.insert(key, Slot::Opening(lane));
+        self.partitions.insert(key, HostedPartition::Opening(lane));
         if points.high_watermark > 0 {
             self.checkpointed.insert(key, points.high_watermark);
         }
@@ -175,13 +183,13 @@ impl Replicas {
         self.dirs.opened(lane, &name, result.is_ok());
         self.discarded.remove(&key);
         let checkpointed = self.checkpointed.remove(&key).unwrap_or(0);
-        if !matches!(self.partitions.get(&key), Some(Slot::Opening(_))) {
+        if !matches!(self.partitions.get(&key), Some(HostedPartition::Opening(_))) {
             // The partition was deleted in the meantime.
             match result {
                 Ok(log) => self.dirs.delete(cx, key, lane, name, log),
                 Err(_) => self.dirs.delete_unopened(cx, key, lane, name),
             }
-            return self.go_on_closing(cx);
+            return self.continue_shutdown(cx);
         }
         match result {
             Ok(log) => {
@@ -189,23 +197,23 @@ impl Replicas {
                 let topic = topic.expect("a partition that is being opened is in the image");
                 let at = usize::try_from(key.partition).expect("partitions count from 0");
                 let config = self.topic_config(cx, &topic);
-                let holders = &topic.partitions[at];
+                let state = &topic.partitions[at];
                 let tallied = self.tallies.join(key);
                 let (name, own) = (topic.name.clone(), (cx.broker(), cx.now.elapsed_ms));
                 let log = (log, checkpointed);
                 let directory = self.dirs.get(lane).and_then(Disk::id).unwrap_or_default();
-                let mut partition =
-                    Partition::new(name, (lane, directory), holders, own, config, tallied, log);
+                let mut partition = Partition::new(name, (lane, directory), state, own, config, tallied, log);
                 for refused in self.partitions.take_refused(key) {
                     partition.log.refused(&refused);
                 }
                 let leads = partition.leads();
-                self.partitions.insert(key, Slot::Online(Box::new(partition)));
-                self.take_role(cx, key, holders);
+                self.partitions
+                    .insert(key, HostedPartition::Online(Box::new(partition)));
+                self.take_role(cx, key, state);
                 // Before the waiting requests go on: the coordinators note which transactions were left open here, and
                 // those requests may append to them.
                 match &mut self.closing {
-                    Closing::No if leads => cx.tell(News::Leads(key)),
+                    Closing::No if leads => cx.notify(Notification::Leads(key)),
                     Closing::Logs { keys, .. } => {
                         keys.insert(key);
                         self.close_log(cx, key);
@@ -218,8 +226,8 @@ impl Replicas {
             }
             Err(error) => self.on_not_opened(cx, key, lane, &error, postponed),
         }
-        self.go_on_closing(cx);
-        self.wake_idle(cx);
+        self.continue_shutdown(cx);
+        self.open_idle_logs(cx);
     }
 
     fn on_not_opened(
@@ -234,15 +242,15 @@ impl Replicas {
         let partition = name(topic.as_ref().map_or("", |topic| &topic.name), key);
         match (error, postponed) {
             (_, Some(job)) => {
-                self.take_out_of_service(cx, key, lane, Why::Room);
-                let shortage = error.shortage().unwrap_or(Shortage::Room);
-                if self.dirs.postpone(lane, job) && shortage == Shortage::Room {
+                self.take_out_of_service(cx, key, lane, OfflineReason::NoSpace);
+                let shortage = error.shortage().unwrap_or(Shortage::DiskSpace);
+                if self.dirs.postpone(lane, job) && shortage == Shortage::DiskSpace {
                     tracing::error!(%partition, %error, NO_ROOM_TO_OPEN);
                 }
                 self.dirs.on_shortage(cx, lane, shortage);
             }
             (OpenError::Io { .. }, None) => {
-                self.take_out_of_service(cx, key, lane, Why::Disk);
+                self.take_out_of_service(cx, key, lane, OfflineReason::Disk);
                 self.dirs.fail(cx, lane, &error.to_string());
             }
             (_, None) => self.on_damaged(cx, key, lane, &partition, &error.to_string()),
@@ -252,72 +260,77 @@ impl Replicas {
     // ---- logs that nothing has needed yet
 
     /// The broker starts: logs on its disks are opened even if nothing needs them.
-    pub(super) fn begin_waking(&mut self) {
+    pub(super) fn begin_background_opening(&mut self) {
         let dirs = self.dirs.iter().filter_map(|disk| disk.dir.as_ref());
         let recovers = dirs.map(Arc::as_ref).any(|dir| dir.clean_epoch().is_none());
-        let lies_there =
-            |slot: &Slot| matches!(slot, Slot::Idle(Place { points: Some(_), .. }) | Slot::Opening(_));
+        let in_dir = |slot: &HostedPartition| {
+            matches!(
+                slot,
+                HostedPartition::Idle(LogLocation { points: Some(_), .. }) | HostedPartition::Opening(_)
+            )
+        };
         let slots = self.partitions.iter().map(|(_, slot)| slot);
-        let waking = &mut self.upkeep.waking;
-        waking.recovers = recovers;
-        waking.logs = slots.filter(|slot| lies_there(slot)).count();
-        waking.at_ms = if recovers { 0 } else { WAKE_DELAY_MS };
+        let background = &mut self.upkeep.background;
+        background.recovers = recovers;
+        background.logs = slots.filter(|slot| in_dir(slot)).count();
+        background.at_ms = if recovers { 0 } else { WAKE_DELAY_MS };
     }
 
     /// One step of opening the logs on the disks that nothing has needed yet.
-    pub(super) fn wake_idle(&mut self, cx: &mut Context) {
+    pub(super) fn open_idle_logs(&mut self, cx: &mut Context) {
         let now_ms = cx.now.elapsed_ms;
-        let Waking {
+        let BackgroundOpening {
             at_ms,
             recovers,
             behind,
-            told_ms,
+            next_log_ms,
             ..
-        } = self.upkeep.waking;
+        } = self.upkeep.background;
         if at_ms == u64::MAX || (at_ms > now_ms && !recovers) {
             return;
         }
         if !matches!(self.closing, Closing::No) {
-            self.upkeep.waking.at_ms = u64::MAX;
+            self.upkeep.background.at_ms = u64::MAX;
             return;
         }
-        self.upkeep.waking.at_ms = now_ms + WAKE_PAUSE_MS[usize::from(recovers)];
+        self.upkeep.background.at_ms = now_ms + WAKE_PAUSE_MS[usize::from(recovers)];
         if self.partitions.opening() >= WAKING_MAX {
             return;
         }
-        if recovers && now_ms >= told_ms {
+        if recovers && now_ms >= next_log_ms {
             let total = self.partitions.len();
-            if told_ms > 0 {
+            if next_log_ms > 0 {
                 let done = behind.map_or(0, |behind| self.partitions.count_up_to(behind));
                 tracing::info!("recovering logs: {done} of {total} partitions are done");
             } else {
-                self.upkeep.waking.since_ms = now_ms;
+                self.upkeep.background.since_ms = now_ms;
             }
-            self.upkeep.waking.told_ms = now_ms + PROGRESS_MS;
+            self.upkeep.background.next_log_ms = now_ms + PROGRESS_MS;
         }
         let keys = self.partitions.keys_after(behind, STEP);
         for key in &keys {
-            if matches!(self.partitions.get(key), Some(Slot::Idle(place)) if place.points.is_some()) {
+            if matches!(self.partitions.get(key), Some(HostedPartition::Idle(place)) if place.points.is_some())
+            {
                 self.begin_opening(cx, key);
             }
-            self.upkeep.waking.behind = Some(*key);
+            self.upkeep.background.behind = Some(*key);
             if self.partitions.opening() >= WAKING_MAX {
                 return;
             }
         }
         if keys.len() < STEP && self.partitions.opening() == 0 {
-            self.all_awake(now_ms);
+            self.on_all_open(now_ms);
         }
     }
 
-    fn all_awake(&mut self, now_ms: u64) {
-        let waking = &mut self.upkeep.waking;
-        waking.at_ms = u64::MAX;
-        if waking.recovers && waking.logs > 0 {
-            let took_ms = now_ms - waking.since_ms;
+    fn on_all_open(&mut self, now_ms: u64) {
+        let background = &mut self.upkeep.background;
+        background.at_ms = u64::MAX;
+        if background.recovers && background.logs > 0 {
+            let took_ms = now_ms - background.since_ms;
             tracing::info!(
                 "recovered {} logs in {}.{} s",
-                waking.logs,
+                background.logs,
                 took_ms / 1000,
                 took_ms % 1000 / 100
             );

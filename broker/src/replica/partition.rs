@@ -22,9 +22,9 @@ use klamm_storage::{
 
 use crate::LaneId;
 use crate::config::{TimestampType, TopicConfig};
-use crate::job::{LogName, Points};
-use crate::replica::followers::{Followers, View};
-use crate::replica::tally::{Standing, Tallied};
+use crate::job::{CheckpointEntry, LogName};
+use crate::replica::followers::{ClusterView, Followers};
+use crate::replica::tally::{PartitionGauges, Tallied};
 use crate::router::produced::Rejected;
 
 /// The role of this broker for a partition.
@@ -65,7 +65,7 @@ pub(crate) struct Partition {
     /// markers.
     pub left_open: Vec<ProducerState>,
     /// Producers whose transactions are about to begin here, with their coordinator's consent or waiting for it.
-    beginning: BTreeMap<i64, Beginning>,
+    beginning: BTreeMap<i64, PendingTransaction>,
     high_watermark: i64,
     /// The leader's high watermark and log start offset, from its latest answer to this follower.
     committed_elsewhere: i64,
@@ -86,7 +86,7 @@ pub(crate) struct Partition {
 /// A transaction without a record in the log yet. A marker of its producer removes this entry. Otherwise a batch that
 /// the coordinator confirmed before the marker could be appended after it, and nothing would end that transaction
 /// (Kafka: `VerificationStateEntry`).
-struct Beginning {
+struct PendingTransaction {
     epoch: i16,
     /// The lowest sequence among the batches that the coordinator was asked about. If the log does not know the
     /// producer, that batch has to come first.
@@ -158,18 +158,18 @@ impl Partition {
     pub fn new(
         topic: Str,
         (lane, directory): (LaneId, Uuid),
-        holders: &klamm_consensus::PartitionState,
+        state: &klamm_consensus::PartitionState,
         (broker, now_ms): (BrokerId, u64),
         config: Arc<TopicConfig>,
         tallied: Tallied,
         (log, checkpointed): (Log, i64),
     ) -> Self {
         let (start, end) = (log.log_start_offset(), log.log_end_offset());
-        let high_watermark = match holders.replicas.len() {
+        let high_watermark = match state.replicas.len() {
             1 => end,
             _ => checkpointed.clamp(start, end),
         };
-        let left_open = match holders.replicas.len() {
+        let left_open = match state.replicas.len() {
             // The coordinators of a mirror's transactions are in another cluster, and may still end them.
             1 if !config.is_mirror && log.last_stable_offset(end) < end => log.open_transactions().collect(),
             _ => Vec::new(),
@@ -203,7 +203,7 @@ impl Partition {
             stable_seen: -1,
             unstable_bytes: 0,
         };
-        partition.follow_metadata(holders, broker, now_ms);
+        partition.follow_metadata(state, broker, now_ms);
         partition
     }
 
@@ -216,19 +216,19 @@ impl Partition {
     /// Applies the metadata of the replicas. Returns whether the role of this broker (`broker`) has changed.
     pub fn follow_metadata(
         &mut self,
-        holders: &klamm_consensus::PartitionState,
+        state: &klamm_consensus::PartitionState,
         broker: BrokerId,
         now_ms: u64,
     ) -> bool {
-        if holders.partition_epoch < self.partition_epoch {
+        if state.partition_epoch < self.partition_epoch {
             return false;
         }
-        let is_new_epoch = holders.leader_epoch != self.leader_epoch;
-        self.leader_epoch = holders.leader_epoch;
-        self.partition_epoch = holders.partition_epoch;
-        self.replicas = holders.replicas.len();
-        self.in_sync_replicas = holders.isr.len();
-        let role = if holders.leader == broker {
+        let is_new_epoch = state.leader_epoch != self.leader_epoch;
+        self.leader_epoch = state.leader_epoch;
+        self.partition_epoch = state.partition_epoch;
+        self.replicas = state.replicas.len();
+        self.in_sync_replicas = state.isr.len();
+        let role = if state.leader == broker {
             Role::Leader
         } else {
             Role::Follower
@@ -239,8 +239,8 @@ impl Partition {
                 if is_new_epoch {
                     self.epoch_start = self.log.log_end_offset();
                 }
-                self.log.assign_leader_epoch(holders.leader_epoch);
-                self.followers.follow(holders, broker, is_new_epoch, now_ms);
+                self.log.assign_leader_epoch(state.leader_epoch);
+                self.followers.follow(state, broker, is_new_epoch, now_ms);
             }
             Role::Follower => {
                 self.log.forget_empty_epochs();
@@ -276,7 +276,7 @@ impl Partition {
     pub fn update_tally(&mut self) {
         // Timestamps of records cannot tell how old a transaction is: a producer may write old ones.
         let is_held_back = self.leads() && self.last_stable_offset() < self.high_watermark;
-        self.tallied.set(Standing {
+        self.tallied.set(PartitionGauges {
             log_bytes: self.log.size_bytes(),
             is_offline: self.log.is_offline(),
             is_under_min_isr: self.leads() && self.in_sync_replicas < self.in_sync_replicas_min(),
@@ -360,11 +360,14 @@ impl Partition {
             return false;
         }
         let first = header.base_sequence;
-        let beginning = self.beginning.entry(header.producer_id).or_insert(Beginning {
-            epoch: header.producer_epoch,
-            lowest_sequence: first,
-            since_ms: now_ms,
-        });
+        let beginning = self
+            .beginning
+            .entry(header.producer_id)
+            .or_insert(PendingTransaction {
+                epoch: header.producer_epoch,
+                lowest_sequence: first,
+                since_ms: now_ms,
+            });
         if beginning.epoch < header.producer_epoch {
             beginning.epoch = header.producer_epoch;
             beginning.lowest_sequence = first;
@@ -474,7 +477,7 @@ impl Partition {
         let base = batches.first().map_or(from, |first| first.header().base_offset);
         let is_empty = self.log.log_start_offset() == end;
         if is_behind || is_empty && base < end {
-            self.begin_anew_at(base.min(from), jobs);
+            self.truncate_fully_and_start_at(base.min(from), jobs);
             self.log.assign_leader_epoch(self.leader_epoch);
         }
         if batches.is_empty() {
@@ -532,7 +535,7 @@ impl Partition {
     }
 
     /// Updates the end of what is written and the high watermark; `None` if neither has grown.
-    pub fn advance(&mut self, view: View<'_>) -> Option<Advanced> {
+    pub fn advance(&mut self, view: ClusterView<'_>) -> Option<Advanced> {
         let written = self.log.acknowledged_end();
         assert!(
             written <= self.log.log_end_offset(),
@@ -595,12 +598,12 @@ impl Partition {
     }
 
     /// The offset before which no replica that is alive has records (Kafka: `Partition.lowWatermarkIfLeader`).
-    pub fn low_watermark(&self, view: View<'_>) -> i64 {
+    pub fn low_watermark(&self, view: ClusterView<'_>) -> i64 {
         self.followers.least_start(self.log.log_start_offset(), view)
     }
 
     /// The ISR as it should be, with broker epochs; `None` if it is right. `own` is this broker and its epoch.
-    pub fn wanted_isr(&self, own: (BrokerId, i64), view: View<'_>) -> Option<Vec<(BrokerId, i64)>> {
+    pub fn wanted_isr(&self, own: (BrokerId, i64), view: ClusterView<'_>) -> Option<Vec<(BrokerId, i64)>> {
         if !self.leads() || self.followers.is_empty() {
             return None;
         }
@@ -654,7 +657,7 @@ impl Partition {
                 let end = self.log.log_end_offset();
                 if self.log.log_start_offset() == end && first.base_offset < end {
                     // The leader's log starts in the middle of this batch.
-                    self.begin_anew_at(first.base_offset, jobs);
+                    self.truncate_fully_and_start_at(first.base_offset, jobs);
                 }
                 let known = self.unacknowledged.len();
                 let ends = batches
@@ -712,7 +715,7 @@ impl Partition {
     }
 
     /// The leader's log starts at `offset`, after the end of this one: drops everything and starts there.
-    pub fn begin_anew_at(&mut self, offset: i64, jobs: &mut Vec<LaneJob>) {
+    pub fn truncate_fully_and_start_at(&mut self, offset: i64, jobs: &mut Vec<LaneJob>) {
         self.log.truncate_fully_and_start_at(offset, jobs);
         (self.high_watermark, self.written_seen) = (offset, offset);
         self.committed_elsewhere = offset;
@@ -720,8 +723,8 @@ impl Partition {
     }
 
     /// The partition's entries in the checkpoints.
-    pub fn points(&self) -> Points {
-        Points {
+    pub fn points(&self) -> CheckpointEntry {
+        CheckpointEntry {
             recovery_point: self.log.recovery_point(),
             log_start_offset: self.log.checkpointed_start(),
             high_watermark: self.high_watermark,

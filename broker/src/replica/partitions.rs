@@ -8,56 +8,56 @@ use klamm_protocol::record::BatchHeader;
 use klamm_storage::LogKey;
 
 use crate::LaneId;
-use crate::log_dirs::Place;
+use crate::log_dirs::LogLocation;
 use crate::replica::partition::Partition;
 
 /// Most refused batches that are remembered for logs that are not open yet.
 const REFUSED_MAX: usize = 10_000;
 
 /// The state of a partition of this broker.
-pub(crate) enum Slot {
+pub(crate) enum HostedPartition {
     /// Its log is not open, as nothing has needed it yet and there may be very many. A request or the periodic work has
     /// it opened (`Replicas::want_open`).
-    Idle(Place),
+    Idle(LogLocation),
     /// A job opens or recovers its log. The lane is that of its directory.
     Opening(LaneId),
     /// Its log is open.
     Online(Box<Partition>),
     /// It is out of service, for this reason. If it has no log directory, the lane is that of the metadata log.
-    Failed(LaneId, Why),
+    Failed(LaneId, OfflineReason),
 }
 
 /// Why a partition is out of service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Why {
+pub(crate) enum OfflineReason {
     /// Its log directory failed or is missing.
     Disk,
     /// Its log is damaged.
     Damage,
     /// There is no room to open its log.
-    Room,
+    NoSpace,
 }
 
-impl Slot {
+impl HostedPartition {
     fn is_opening(&self) -> bool {
-        matches!(self, Slot::Opening(_))
+        matches!(self, HostedPartition::Opening(_))
     }
 
     /// The lane of its log directory.
     pub fn lane(&self) -> LaneId {
         match self {
-            Slot::Idle(place) => place.lane,
-            Slot::Opening(lane) | Slot::Failed(lane, _) => *lane,
-            Slot::Online(partition) => partition.lane,
+            HostedPartition::Idle(place) => place.lane,
+            HostedPartition::Opening(lane) | HostedPartition::Failed(lane, _) => *lane,
+            HostedPartition::Online(partition) => partition.lane,
         }
     }
 
     /// Whether it stays out of service until an operator acts.
     pub fn is_out_of_service(&self) -> bool {
         match self {
-            Slot::Failed(..) => true,
-            Slot::Online(partition) => partition.log.is_offline(),
-            Slot::Idle(_) | Slot::Opening(_) => false,
+            HostedPartition::Failed(..) => true,
+            HostedPartition::Online(partition) => partition.log.is_offline(),
+            HostedPartition::Idle(_) | HostedPartition::Opening(_) => false,
         }
     }
 }
@@ -88,8 +88,8 @@ impl Absent {
 
 /// All partitions. Invariant: the id of a deleted topic never comes back.
 #[derive(Default)]
-pub(super) struct Partitions {
-    slots: BTreeMap<LogKey, Slot>,
+pub(super) struct HostedPartitions {
+    slots: BTreeMap<LogKey, HostedPartition>,
     /// The number of partitions of each topic in the whole cluster.
     counts: BTreeMap<TopicId, i32>,
     /// The first refused batch of each producer whose log was not open yet. The log has to know them once it opens.
@@ -100,15 +100,15 @@ pub(super) struct Partitions {
     failed: BTreeMap<TopicId, usize>,
 }
 
-impl Partitions {
+impl HostedPartitions {
     /// A partition whose log is open, for changes.
     pub fn online_mut(&mut self, key: &LogKey) -> Result<&mut Partition, Absent> {
         let missing = self.missing(key);
         match self.slots.get_mut(key) {
-            Some(Slot::Online(partition)) if partition.log.is_offline() => Err(Absent::Failed),
-            Some(Slot::Online(partition)) => Ok(partition),
-            Some(Slot::Idle(_) | Slot::Opening(_)) => Err(Absent::Opening),
-            Some(Slot::Failed(..)) => Err(Absent::Failed),
+            Some(HostedPartition::Online(partition)) if partition.log.is_offline() => Err(Absent::Failed),
+            Some(HostedPartition::Online(partition)) => Ok(partition),
+            Some(HostedPartition::Idle(_) | HostedPartition::Opening(_)) => Err(Absent::Opening),
+            Some(HostedPartition::Failed(..)) => Err(Absent::Failed),
             None => Err(missing),
         }
     }
@@ -116,10 +116,10 @@ impl Partitions {
     /// A partition whose log is open.
     pub fn online(&self, key: &LogKey) -> Result<&Partition, Absent> {
         match self.slots.get(key) {
-            Some(Slot::Online(partition)) if partition.log.is_offline() => Err(Absent::Failed),
-            Some(Slot::Online(partition)) => Ok(partition),
-            Some(Slot::Idle(_) | Slot::Opening(_)) => Err(Absent::Opening),
-            Some(Slot::Failed(..)) => Err(Absent::Failed),
+            Some(HostedPartition::Online(partition)) if partition.log.is_offline() => Err(Absent::Failed),
+            Some(HostedPartition::Online(partition)) => Ok(partition),
+            Some(HostedPartition::Idle(_) | HostedPartition::Opening(_)) => Err(Absent::Opening),
+            Some(HostedPartition::Failed(..)) => Err(Absent::Failed),
             None => Err(self.missing(key)),
         }
     }
@@ -128,7 +128,7 @@ impl Partitions {
     pub fn is_missing(&self, key: &LogKey) -> bool {
         matches!(
             self.slots.get(key),
-            Some(Slot::Failed(LaneId::METADATA, Why::Disk))
+            Some(HostedPartition::Failed(LaneId::METADATA, OfflineReason::Disk))
         )
     }
 
@@ -148,17 +148,17 @@ impl Partitions {
         }
     }
 
-    pub fn get_mut(&mut self, key: &LogKey) -> Option<&mut Slot> {
+    pub fn get_mut(&mut self, key: &LogKey) -> Option<&mut HostedPartition> {
         self.slots.get_mut(key)
     }
 
-    pub fn get(&self, key: &LogKey) -> Option<&Slot> {
+    pub fn get(&self, key: &LogKey) -> Option<&HostedPartition> {
         self.slots.get(key)
     }
 
-    pub fn insert(&mut self, key: LogKey, slot: Slot) {
+    pub fn insert(&mut self, key: LogKey, slot: HostedPartition) {
         self.opening += usize::from(slot.is_opening());
-        if matches!(slot, Slot::Failed(..)) {
+        if matches!(slot, HostedPartition::Failed(..)) {
             *self.failed.entry(key.topic_id).or_default() += 1;
         }
         if let Some(before) = self.slots.insert(key, slot) {
@@ -167,9 +167,9 @@ impl Partitions {
     }
 
     /// Takes a slot that was removed or replaced out of the counts.
-    fn subtract(&mut self, key: &LogKey, slot: &Slot) {
+    fn subtract(&mut self, key: &LogKey, slot: &HostedPartition) {
         self.opening -= usize::from(slot.is_opening());
-        if let (Slot::Failed(..), Some(count)) = (slot, self.failed.get_mut(&key.topic_id)) {
+        if let (HostedPartition::Failed(..), Some(count)) = (slot, self.failed.get_mut(&key.topic_id)) {
             *count -= 1;
             if *count == 0 {
                 self.failed.remove(&key.topic_id);
@@ -197,7 +197,7 @@ impl Partitions {
             .collect()
     }
 
-    pub fn remove(&mut self, key: &LogKey) -> Option<Slot> {
+    pub fn remove(&mut self, key: &LogKey) -> Option<HostedPartition> {
         self.take_refused(*key);
         let slot = self.slots.remove(key)?;
         self.subtract(key, &slot);
@@ -208,12 +208,12 @@ impl Partitions {
         self.slots.len()
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = (&LogKey, &Slot)> {
+    pub fn iter(&self) -> impl Iterator<Item = (&LogKey, &HostedPartition)> {
         self.slots.iter()
     }
 
     /// The partitions after `after`, in order.
-    fn iter_after(&self, after: Option<LogKey>) -> impl Iterator<Item = (&LogKey, &Slot)> {
+    fn iter_after(&self, after: Option<LogKey>) -> impl Iterator<Item = (&LogKey, &HostedPartition)> {
         use std::ops::Bound::{Excluded, Unbounded};
         let from = after.map_or(Unbounded, Excluded);
         self.slots.range((from, Unbounded))

@@ -10,14 +10,14 @@ use klamm_storage::sys::shortage;
 use klamm_storage::{Compacted, LaneDone, LogKey};
 
 use crate::LaneId;
-use crate::context::{Context, News};
-use crate::event::{Effect, Stage};
+use crate::context::{Context, Notification};
+use crate::event::{Effect, ProduceStage};
 use crate::job::{CompactLog, Job};
-use crate::log_dirs::Ending;
-use crate::replica::followers::viewed;
+use crate::log_dirs::ShutdownState;
+use crate::replica::followers::with_view;
 use crate::replica::partition::{Advanced, name};
 use crate::replica::upkeep::Closing;
-use crate::replica::{Replicas, Slot};
+use crate::replica::{HostedPartition, Replicas};
 use crate::waiting::Credit;
 
 /// Partitions in one step of a sweep.
@@ -42,16 +42,16 @@ impl Replicas {
                 partition.log.flush(cx.lane(partition.lane));
             }
         }
-        if self.dirs.next_look_ms() <= now_ms {
+        if self.dirs.next_check_ms() <= now_ms {
             self.host_returned(cx);
-            for lane in self.dirs.look_after(cx) {
+            for lane in self.dirs.check_dirs(cx) {
                 self.retry(cx, lane);
             }
         }
-        if self.upkeep.waking.at_ms <= now_ms {
-            self.wake_idle(cx);
+        if self.upkeep.background.at_ms <= now_ms {
+            self.open_idle_logs(cx);
         }
-        self.look_for_laggards(cx);
+        self.check_lagging_followers(cx);
         if self.upkeep.sweep_ms <= now_ms {
             self.sweep(cx);
         }
@@ -60,7 +60,7 @@ impl Replicas {
             self.upkeep.checkpoint_ms = now_ms + cx.config.log.recovery_checkpoint_interval_ms.max(1_000);
             if !first {
                 for lane in self.dirs.idle() {
-                    self.write_checkpoints(cx, lane, Ending::No);
+                    self.write_checkpoints(cx, lane, ShutdownState::No);
                 }
             }
         }
@@ -72,7 +72,7 @@ impl Replicas {
             return;
         };
         let (key, partitions) = (done.key(), self.partitions.len());
-        let Some(Slot::Online(partition)) = self.partitions.get_mut(&key) else {
+        let Some(HostedPartition::Online(partition)) = self.partitions.get_mut(&key) else {
             return;
         };
         let durable = partition.log.recovery_point();
@@ -83,7 +83,7 @@ impl Replicas {
         } else if !partition.leads() && partition.log.acknowledged_end() == partition.log.log_end_offset() {
             self.fetching.written(key);
         }
-        let advanced = viewed(cx, |view| partition.advance(view));
+        let advanced = with_view(cx, |view| partition.advance(view));
         if !partition.leads() && partition.start_with_leader(cx.lane(lane)) {
             self.fetching.started_later(key);
             self.upkeep.deleted(key, partition, cx.now.elapsed_ms, partitions);
@@ -97,12 +97,12 @@ impl Replicas {
             for settled in self.waiting.fail_from(key, lost_from, code) {
                 cx.settle(settled);
             }
-            cx.tell(News::Lost(key));
+            cx.notify(Notification::Lost(key));
         }
         if let Some(advanced) = advanced {
             let after = written_before.max(advanced.high_watermark);
             for request in self.waiting.uncommitted(key, after, advanced.written) {
-                cx.push(Effect::Reached(request, Stage::Written));
+                cx.push(Effect::Reached(request, ProduceStage::Written));
             }
             self.on_advanced(cx, key, advanced);
         }
@@ -118,7 +118,7 @@ impl Replicas {
     /// A partition has advanced: ends the waits for it.
     pub(super) fn on_advanced(&mut self, cx: &mut Context, key: LogKey, advanced: Advanced) {
         self.recent.note(key);
-        cx.tell(News::Committed(key, advanced.high_watermark));
+        cx.notify(Notification::Committed(key, advanced.high_watermark));
         let mut settled = self.waiting.written(key, advanced.written);
         settled.extend(self.waiting.committed(key, advanced.high_watermark));
         for settled in settled {
@@ -130,7 +130,7 @@ impl Replicas {
             is_written: advanced.is_written,
         };
         for fetch in self.fetches.credit(key, credit) {
-            cx.tell(News::Readable(fetch));
+            cx.notify(Notification::Readable(fetch));
         }
     }
 
@@ -165,7 +165,7 @@ impl Replicas {
         self.upkeep.swept = if done { None } else { keys.last().copied() };
         let mut producers = STEP_PRODUCERS;
         for key in keys {
-            let Some(Slot::Online(partition)) = self.partitions.get_mut(&key) else {
+            let Some(HostedPartition::Online(partition)) = self.partitions.get_mut(&key) else {
                 continue;
             };
             if self.upkeep.retaining {
@@ -188,7 +188,7 @@ impl Replicas {
             self.upkeep.passed_by |= self.upkeep.compacting.is_some() && partition.config.cleanup_compact;
             // Compaction needs room before it frees any.
             if self.upkeep.compacting.is_none()
-                && self.dirs.is_ample(partition.lane)
+                && self.dirs.has_space(partition.lane)
                 && let Some(job) = partition.compact(cx.now.unix_ms, memory_bytes)
             {
                 self.upkeep.compacting = Some(key);
@@ -204,7 +204,7 @@ impl Replicas {
         if std::mem::take(&mut self.upkeep.passed_by) && result.is_ok() {
             self.upkeep.sweep_ms = self.upkeep.sweep_ms.min(cx.now.elapsed_ms + SWEEP_PAUSE_MS);
         }
-        let Some(Slot::Online(partition)) = self.partitions.get_mut(&key) else {
+        let Some(HostedPartition::Online(partition)) = self.partitions.get_mut(&key) else {
             return;
         };
         let lane = partition.lane;
@@ -234,18 +234,18 @@ impl Replicas {
     /// A log cannot be created before its directory's checkpoints are written.
     pub fn on_checkpoint_wanted(&mut self, cx: &mut Context, lane: LaneId) {
         if self.dirs.idle().contains(&lane) {
-            self.write_checkpoints(cx, lane, Ending::No);
+            self.write_checkpoints(cx, lane, ShutdownState::No);
         }
     }
 
-    pub(super) fn write_checkpoints(&mut self, cx: &mut Context, lane: LaneId, mut ending: Ending) {
-        if ending == Ending::No && !matches!(self.closing, Closing::No) {
-            ending = Ending::Unclean;
+    pub(super) fn write_checkpoints(&mut self, cx: &mut Context, lane: LaneId, mut ending: ShutdownState) {
+        if ending == ShutdownState::No && !matches!(self.closing, Closing::No) {
+            ending = ShutdownState::Unclean;
         }
         let mut open = Vec::new();
         let mut bounded = Vec::new();
         for (key, slot) in self.partitions.iter() {
-            if let Slot::Online(partition) = slot
+            if let HostedPartition::Online(partition) = slot
                 && partition.lane == lane
             {
                 let points = partition.points();
@@ -270,6 +270,6 @@ impl Replicas {
                 partition.log.on_checkpointed(recovery_point, cx.lane(lane));
             }
         }
-        self.go_on_closing(cx);
+        self.continue_shutdown(cx);
     }
 }

@@ -18,7 +18,7 @@ use klamm_storage::LogKey;
 
 /// Records and bytes since the start. As in Kafka, the broker's own records do not count.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Moved {
+pub struct Traffic {
     /// Records that producers wrote.
     pub produced_records: u64,
     /// Bytes of their batches, as stored.
@@ -27,8 +27,8 @@ pub struct Moved {
     pub fetched_bytes: u64,
 }
 
-impl Moved {
-    pub(crate) fn add(&mut self, more: Moved) {
+impl Traffic {
+    pub(crate) fn add(&mut self, more: Traffic) {
         self.produced_records += more.produced_records;
         self.produced_bytes += more.produced_bytes;
         self.fetched_bytes += more.fetched_bytes;
@@ -38,18 +38,18 @@ impl Moved {
 /// The figures of one topic.
 #[derive(Debug, Default)]
 pub(crate) struct Tally {
-    pub moved: Moved,
-    /// The sums of its partitions' [`Standing`]s.
+    pub moved: Traffic,
+    /// The sums of its partitions' [`PartitionGauges`]s.
     pub log_bytes: u64,
     pub offline: usize,
     pub under_min_isr: usize,
-    /// [`Standing::held_back_ms`] and the partition, the oldest first.
+    /// [`PartitionGauges::held_back_ms`] and the partition, the oldest first.
     pub held_back: BTreeSet<(u64, i32)>,
 }
 
 /// The figures of one open partition.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Standing {
+pub(super) struct PartitionGauges {
     pub log_bytes: u64,
     pub is_offline: bool,
     /// This broker leads it, and it has too few in-sync replicas for acks=all.
@@ -63,7 +63,7 @@ pub(crate) struct Tallied {
     /// Only the core locks it: the mutex is there because partitions share it.
     tally: Arc<Mutex<Tally>>,
     partition: i32,
-    standing: Standing,
+    gauges: PartitionGauges,
 }
 
 fn lock(tally: &Mutex<Tally>) -> MutexGuard<'_, Tally> {
@@ -82,8 +82,8 @@ impl Tallied {
     }
 
     /// Replaces the partition's standing.
-    pub(super) fn set(&mut self, now: Standing) {
-        let before = std::mem::replace(&mut self.standing, now);
+    pub(super) fn set(&mut self, now: PartitionGauges) {
+        let before = std::mem::replace(&mut self.gauges, now);
         if before == now {
             return;
         }
@@ -105,13 +105,13 @@ impl Tallied {
 
 impl Drop for Tallied {
     fn drop(&mut self) {
-        self.set(Standing::default());
+        self.set(PartitionGauges::default());
     }
 }
 
 /// Changes of leaders and ISRs, for partitions that this broker leads, since its start.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Changes {
+pub struct LeaderAndIsrChanges {
     /// How often a partition lost in-sync replicas.
     pub isr_shrinks: u64,
     /// How often replicas joined an ISR.
@@ -120,7 +120,7 @@ pub struct Changes {
     pub elections: u64,
 }
 
-impl Changes {
+impl LeaderAndIsrChanges {
     /// The metadata of a partition has changed.
     pub(super) fn note(&mut self, before: &PartitionState, now: &PartitionState) {
         self.isr_shrinks += u64::from(now.isr.len() < before.isr.len());
@@ -134,7 +134,7 @@ impl Changes {
 pub(crate) struct Tallies {
     topics: BTreeMap<TopicId, Arc<Mutex<Tally>>>,
     /// The traffic of all deleted topics.
-    forgotten: Moved,
+    forgotten: Traffic,
 }
 
 impl Tallies {
@@ -143,7 +143,7 @@ impl Tallies {
         Tallied {
             tally: Arc::clone(self.topics.entry(key.topic_id).or_default()),
             partition: key.partition,
-            standing: Standing::default(),
+            gauges: PartitionGauges::default(),
         }
     }
 
@@ -161,7 +161,7 @@ impl Tallies {
     }
 
     /// The traffic of all deleted topics.
-    pub fn forgotten(&self) -> Moved {
+    pub fn forgotten(&self) -> Traffic {
         self.forgotten
     }
 }

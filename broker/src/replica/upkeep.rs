@@ -23,7 +23,7 @@ pub(super) struct Upkeep {
     pub retain_ms: u64,
     pub retaining: bool,
     pub checkpoint_ms: u64,
-    pub waking: Waking,
+    pub background: BackgroundOpening,
     /// The log that is being compacted.
     pub compacting: Option<LogKey>,
     /// Whether the sweep has passed logs with compaction while another log was being compacted.
@@ -34,7 +34,7 @@ pub(super) struct Upkeep {
 
 /// The progress of opening idle logs.
 #[derive(Clone, Copy)]
-pub(super) struct Waking {
+pub(super) struct BackgroundOpening {
     /// When the next step is due; `u64::MAX` once all logs are open.
     pub at_ms: u64,
     /// The last partition that was opened.
@@ -44,7 +44,7 @@ pub(super) struct Waking {
     /// The number of logs to open, when that began, and when its progress was last logged.
     pub logs: usize,
     pub since_ms: u64,
-    pub told_ms: u64,
+    pub next_log_ms: u64,
 }
 
 /// The phase of the shutdown.
@@ -69,13 +69,13 @@ impl Upkeep {
             retain_ms: 0,
             retaining: false,
             checkpoint_ms: 0,
-            waking: Waking {
+            background: BackgroundOpening {
                 at_ms: u64::MAX,
                 behind: None,
                 recovers: false,
                 logs: 0,
                 since_ms: 0,
-                told_ms: 0,
+                next_log_ms: 0,
             },
             compacting: None,
             passed_by: false,
@@ -87,7 +87,7 @@ impl Upkeep {
         let flush_ms = self.flushes.first_ms().unwrap_or(u64::MAX);
         self.sweep_ms
             .min(self.checkpoint_ms)
-            .min(self.waking.at_ms)
+            .min(self.background.at_ms)
             .min(flush_ms)
     }
 

@@ -107,16 +107,16 @@ macro_rules! served {
                 Ok(parts?)
             }
 
-            /// Calls `tell` for each error in the answer. The joined answer to a long request has none: its pieces had
+            /// Calls `visit` for each error in the answer. The joined answer to a long request has none: its pieces had
             /// them.
-            pub(crate) fn errors(&self, tell: &mut dyn FnMut(ErrorCode)) {
-                let mut tell = |code: ErrorCode| {
+            pub(crate) fn errors(&self, visit: &mut dyn FnMut(ErrorCode)) {
+                let mut visit = |code: ErrorCode| {
                     if !code.is_none() {
-                        tell(code);
+                        visit(code);
                     }
                 };
                 match self {
-                    $(Response::$name(body) => klamm_protocol::Struct::errors(body, &mut tell),)*
+                    $(Response::$name(body) => klamm_protocol::Struct::errors(body, &mut visit),)*
                     Response::Joined(_) | Response::Node(_) => {}
                 }
             }
@@ -297,7 +297,7 @@ impl Outbound {
 
 /// Why a frame was refused. The connection is closed.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
-pub enum Refusal {
+pub enum FrameError {
     /// An API key or version that this broker does not serve.
     #[error("{}{}", not_served(*.key, *.version), of_client(.client_id))]
     Unsupported {
@@ -323,10 +323,10 @@ pub enum Refusal {
 }
 
 /// Characters of a client id in an error message.
-const TOLD_CLIENT_ID: usize = 100;
+const LOGGED_CLIENT_ID_MAX: usize = 100;
 
 fn of_client(id: &Option<Str>) -> String {
-    let told = |id: &Str| id.chars().take(TOLD_CLIENT_ID).collect::<String>();
+    let told = |id: &Str| id.chars().take(LOGGED_CLIENT_ID_MAX).collect::<String>();
     id.as_ref()
         .map(|id| format!(", client id {:?}", told(id)))
         .unwrap_or_default()
@@ -365,7 +365,7 @@ fn key_of(frame: &Bytes) -> (i16, i16) {
 ///
 /// # Errors
 /// Anything but a complete request of a served API in a served version.
-pub fn decode(frame: Bytes) -> Result<Inbound, Refusal> {
+pub fn decode(frame: Bytes) -> Result<Inbound, FrameError> {
     let (key, version) = key_of(&frame);
     let cost = Cost {
         bytes: frame.len(),
@@ -394,13 +394,13 @@ pub fn decode(frame: Bytes) -> Result<Inbound, Refusal> {
         // Headers of version 1 and above begin alike.
         let header = RequestHeader::decode_version(&mut input, 1);
         let client_id = header.ok().and_then(|header| header.client_id);
-        return Err(Refusal::Unsupported {
+        return Err(FrameError::Unsupported {
             key,
             version,
             client_id,
         });
     }
-    let header = RequestHeader::decode(&mut input).map_err(|error| Refusal::Undecodable {
+    let header = RequestHeader::decode(&mut input).map_err(|error| FrameError::Undecodable {
         key,
         version,
         client_id: None,
@@ -416,13 +416,13 @@ pub fn decode(frame: Bytes) -> Result<Inbound, Refusal> {
                 cost,
             })
         }
-        Some(Err(error)) => Err(Refusal::Undecodable {
+        Some(Err(error)) => Err(FrameError::Undecodable {
             key,
             version,
             client_id: header.client_id,
             error,
         }),
-        None => Err(Refusal::Unsupported {
+        None => Err(FrameError::Unsupported {
             key,
             version,
             client_id: header.client_id,

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use klamm_protocol::frame::{self, RequestHeader};
 use klamm_protocol::{DecodeError, Decoder, EncodeError, Message, messages::*};
 
-use super::{Cost, Inbound, Refusal, Request, Response, Served};
+use super::{Cost, FrameError, Inbound, Request, Response, Served};
 
 macro_rules! between_nodes {
     ($($key:literal $name:ident $min:literal..=$max:literal $request:ty => $response:ty,)*) => {
@@ -85,14 +85,14 @@ pub const FOR_TOOLS: &[&str] = &[
 ///
 /// # Errors
 /// Anything but a complete request of a served API in a served version.
-pub fn decode(frame: Bytes) -> Result<Inbound, Refusal> {
+pub fn decode(frame: Bytes) -> Result<Inbound, FrameError> {
     let (key, version) = super::key_of(&frame);
     let row = BETWEEN_NODES.iter().find(|row| row.key == key);
     if super::served(key).is_some_and(|row| FOR_TOOLS.contains(&row.name)) {
         return super::decode(frame);
     }
     let mut input = Decoder::new(frame);
-    let header = RequestHeader::decode(&mut input).map_err(|error| Refusal::Undecodable {
+    let header = RequestHeader::decode(&mut input).map_err(|error| FrameError::Undecodable {
         key,
         version,
         client_id: None,
@@ -100,7 +100,7 @@ pub fn decode(frame: Bytes) -> Result<Inbound, Refusal> {
     });
     if !row.is_some_and(|row| (row.min..=row.max).contains(&version)) {
         let client_id = header.ok().and_then(|header| header.client_id);
-        return Err(Refusal::Unsupported {
+        return Err(FrameError::Unsupported {
             key,
             version,
             client_id,
@@ -113,13 +113,13 @@ pub fn decode(frame: Bytes) -> Result<Inbound, Refusal> {
             request: Request::Node(Box::new(request)),
             cost: Cost::default(),
         }),
-        Some(Err(error)) => Err(Refusal::Undecodable {
+        Some(Err(error)) => Err(FrameError::Undecodable {
             key,
             version,
             client_id: header.client_id,
             error,
         }),
-        None => Err(Refusal::Unsupported {
+        None => Err(FrameError::Unsupported {
             key,
             version,
             client_id: header.client_id,

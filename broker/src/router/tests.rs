@@ -139,7 +139,7 @@ fn a_request_with_too_many_elements_is_refused() {
     };
     let most = i32::try_from(ELEMENTS_MAX).unwrap() - 1;
     assert!(read(most).is_ok());
-    assert!(matches!(read(most + 1), Err(Refusal::Undecodable { .. })));
+    assert!(matches!(read(most + 1), Err(FrameError::Undecodable { .. })));
 }
 
 /// Every answer to a list of things: whole, and put together from pieces.
@@ -223,7 +223,7 @@ fn an_unknown_version_of_api_versions_is_answered_and_of_nothing_else() {
     }
     assert!(matches!(
         decode(frame(9999, 0)),
-        Err(Refusal::Unsupported {
+        Err(FrameError::Unsupported {
             key: 9999,
             version: 0,
             ..
@@ -231,7 +231,7 @@ fn an_unknown_version_of_api_versions_is_answered_and_of_nothing_else() {
     ));
     assert!(matches!(
         decode(Bytes::from_static(b"\0")),
-        Err(Refusal::Unsupported { key: -1, .. })
+        Err(FrameError::Unsupported { key: -1, .. })
     ));
 }
 #[test]

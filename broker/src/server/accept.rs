@@ -13,7 +13,7 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream, UnixStream};
 use tokio::task::AbortHandle;
 
 use super::certificates::{CertificateError, Certificates};
-use super::closing::{Ending, Peer};
+use super::closing::{Ending, RemoteEnd};
 use super::driver::Driver;
 use super::login;
 use super::peers::Peers;
@@ -21,7 +21,7 @@ use super::session;
 use super::socket::Socket;
 use crate::ConnectionInfo;
 use crate::config::{BrokerConfig, Listener};
-use crate::login::{Renewal, Terms};
+use crate::login::{LoginRules, Renewal};
 
 /// Pause after the operating system had no descriptor or memory for a connection.
 const EXHAUSTED_PAUSE: Duration = Duration::from_millis(100);
@@ -192,16 +192,16 @@ fn explain(listener: &Listener, error: io::Error) -> BindError {
 
 /// Counts connections by address.
 #[derive(Default)]
-pub(super) struct Gate {
-    inside: Mutex<Inside>,
+pub(super) struct ConnectionQuotas {
+    inside: Mutex<ConnectionCounts>,
 }
 
 #[derive(Default)]
-struct Inside {
+struct ConnectionCounts {
     clients: usize,
     nodes: usize,
     pipes: usize,
-    by_origin: BTreeMap<Origin, usize>,
+    by_origin: BTreeMap<ConnectionOrigin, usize>,
     /// Connections beyond the limits, the oldest first.
     guests: VecDeque<AbortHandle>,
     /// The recent connection rate of each address that has a quota.
@@ -228,7 +228,7 @@ const NODES_MAX: usize = 4096;
 
 /// Where a connection comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Origin {
+enum ConnectionOrigin {
     /// A listener for clients.
     Client(IpAddr),
     /// A controller's listener.
@@ -237,13 +237,13 @@ enum Origin {
     Pipe,
 }
 
-impl Inside {
+impl ConnectionCounts {
     /// The counter of all connections of this kind.
-    fn count(&mut self, origin: Origin) -> &mut usize {
+    fn count(&mut self, origin: ConnectionOrigin) -> &mut usize {
         match origin {
-            Origin::Client(_) => &mut self.clients,
-            Origin::Node(_) => &mut self.nodes,
-            Origin::Pipe => &mut self.pipes,
+            ConnectionOrigin::Client(_) => &mut self.clients,
+            ConnectionOrigin::Node(_) => &mut self.nodes,
+            ConnectionOrigin::Pipe => &mut self.pipes,
         }
     }
 
@@ -254,36 +254,42 @@ impl Inside {
     }
 }
 
-impl Gate {
+impl ConnectionQuotas {
     /// Counts a connection, unless there are too many. `max.connections` applies to clients alone.
-    fn enter(self: &Arc<Self>, origin: Origin, config: &BrokerConfig) -> Result<Pass, Ending> {
+    fn enter(
+        self: &Arc<Self>,
+        origin: ConnectionOrigin,
+        config: &BrokerConfig,
+    ) -> Result<ConnectionPermit, Ending> {
         let limits = &config.network;
         let mut inside = self.inside();
-        let is_reserved = matches!(origin, Origin::Node(_)) && inside.nodes < NODES_RESERVED;
+        let is_reserved = matches!(origin, ConnectionOrigin::Node(_)) && inside.nodes < NODES_RESERVED;
         if inside.clients >= inside.descriptors(config) && !is_reserved {
             return Err(Ending::NoDescriptors);
         }
         let of_origin = inside.by_origin.get(&origin).copied().unwrap_or(0);
         match origin {
-            Origin::Client(_) if inside.clients >= limits.max_connections => return Err(Ending::TooMany),
-            Origin::Client(ip) => {
+            ConnectionOrigin::Client(_) if inside.clients >= limits.max_connections => {
+                return Err(Ending::TooMany);
+            }
+            ConnectionOrigin::Client(ip) => {
                 let special = limits.max_connections_per_ip_overrides.get(&ip.to_string());
                 if of_origin >= special.copied().unwrap_or(limits.max_connections_per_ip) {
                     return Err(Ending::TooManyOfIp);
                 }
             }
-            Origin::Node(_) => {
+            ConnectionOrigin::Node(_) => {
                 let most = (config.connections_possible / 4).clamp(2 * NODES_RESERVED, NODES_MAX);
                 if inside.nodes >= most || of_origin >= most / 2 {
                     return Err(Ending::TooManyNodes);
                 }
             }
-            Origin::Pipe => {}
+            ConnectionOrigin::Pipe => {}
         }
         inside.by_origin.insert(origin, of_origin + 1);
         *inside.count(origin) += 1;
         let gate = Arc::clone(self);
-        Ok(Pass { gate, origin })
+        Ok(ConnectionPermit { gate, origin })
     }
 
     /// The number of client connections that the broker would still accept, and their maximum.
@@ -314,7 +320,7 @@ impl Gate {
         add(&mut self.inside().guests, GUESTS_MAX, task);
     }
 
-    fn inside(&self) -> MutexGuard<'_, Inside> {
+    fn inside(&self) -> MutexGuard<'_, ConnectionCounts> {
         self.inside.lock().expect("nothing panics while it is held")
     }
 }
@@ -331,12 +337,12 @@ fn add(tasks: &mut VecDeque<AbortHandle>, most: usize, task: AbortHandle) {
 }
 
 /// One counted connection; dropping it frees its slot.
-struct Pass {
-    gate: Arc<Gate>,
-    origin: Origin,
+struct ConnectionPermit {
+    gate: Arc<ConnectionQuotas>,
+    origin: ConnectionOrigin,
 }
 
-impl Drop for Pass {
+impl Drop for ConnectionPermit {
     fn drop(&mut self) {
         let mut inside = self.gate.inside();
         *inside.count(self.origin) -= 1;
@@ -351,7 +357,12 @@ impl Drop for Pass {
 
 /// Accepts connections of one listener, for ever. Clients wait in the backlog until the broker is registered.
 /// Other nodes do not wait: the broker cannot register without them.
-pub(super) async fn accept(listener: TcpListener, name: String, driver: Arc<Driver>, gate: Arc<Gate>) {
+pub(super) async fn accept(
+    listener: TcpListener,
+    name: String,
+    driver: Arc<Driver>,
+    gate: Arc<ConnectionQuotas>,
+) {
     let name: Arc<str> = name.into();
     if !driver.config().cluster.is_for_nodes(&name) {
         driver.registered().await;
@@ -385,7 +396,13 @@ fn is_of_the_client(error: &io::Error) -> bool {
     )
 }
 
-fn admit(stream: TcpStream, peer: SocketAddr, name: &Arc<str>, driver: &Arc<Driver>, gate: &Arc<Gate>) {
+fn admit(
+    stream: TcpStream,
+    peer: SocketAddr,
+    name: &Arc<str>,
+    driver: &Arc<Driver>,
+    gate: &Arc<ConnectionQuotas>,
+) {
     // Both calls fail only if the client is gone already.
     let Ok(local) = stream.local_addr() else { return };
     if stream.set_nodelay(true).is_err() {
@@ -393,14 +410,14 @@ fn admit(stream: TcpStream, peer: SocketAddr, name: &Arc<str>, driver: &Arc<Driv
     }
     let ip = peer.ip().to_canonical();
     let (origin, wait_ms) = match driver.config().cluster.is_for_nodes(name) {
-        true => (Origin::Node(ip), 0),
-        false => (Origin::Client(ip), gate.wait_ms(ip, driver)),
+        true => (ConnectionOrigin::Node(ip), 0),
+        false => (ConnectionOrigin::Client(ip), gate.wait_ms(ip, driver)),
     };
     if wait_ms > 0 {
         let (address, software) = (peer, None);
         driver
             .endings
-            .note(&Peer { address, software }, &Ending::TooOften);
+            .note(&RemoteEnd { address, software }, &Ending::TooOften);
         let held = tokio::spawn(async move {
             tokio::time::sleep(Duration::from_millis(wait_ms)).await;
             drop(stream);
@@ -433,14 +450,14 @@ enum Arrival {
     },
 }
 
-type Entered = (Socket, ConnectionInfo, Option<(Terms, Box<Renewal>)>);
+type Admitted = (Socket, ConnectionInfo, Option<(LoginRules, Box<Renewal>)>);
 
 impl Arrival {
     /// Performs the login, if the listener requires one. Logs the reason and returns `None` if it fails.
-    async fn log_in(self, driver: &Arc<Driver>) -> Option<Entered> {
+    async fn log_in(self, driver: &Arc<Driver>) -> Option<Admitted> {
         let note = |peer: SocketAddr, ending: &Ending| {
             let (address, software) = (peer, None);
-            driver.endings.note(&Peer { address, software }, ending);
+            driver.endings.note(&RemoteEnd { address, software }, ending);
         };
         let (stream, listener, peer, local) = match self {
             Arrival::Pipe {
@@ -476,7 +493,7 @@ impl Arrival {
 }
 
 /// Serves a connection in a task of its own; as a guest if there are too many.
-fn enter(origin: Origin, arrival: Arrival, driver: &Arc<Driver>, gate: &Arc<Gate>) {
+fn enter(origin: ConnectionOrigin, arrival: Arrival, driver: &Arc<Driver>, gate: &Arc<ConnectionQuotas>) {
     let (pass, beyond) = match gate.enter(origin, &driver.config()) {
         Ok(pass) => (Some(pass), None),
         Err(ending) => (None, Some(ending)),
@@ -500,7 +517,7 @@ fn enter(origin: Origin, arrival: Arrival, driver: &Arc<Driver>, gate: &Arc<Gate
 #[derive(Clone)]
 pub struct Pipe {
     driver: Arc<Driver>,
-    gate: Arc<Gate>,
+    gate: Arc<ConnectionQuotas>,
     listener: Arc<str>,
     local: SocketAddr,
     peer: IpAddr,
@@ -516,7 +533,12 @@ impl std::fmt::Debug for Pipe {
 
 impl Pipe {
     /// A pipe to the listener of this name, which is bound to this address.
-    pub(super) fn new(driver: Arc<Driver>, gate: Arc<Gate>, listener: &str, bound: SocketAddr) -> Pipe {
+    pub(super) fn new(
+        driver: Arc<Driver>,
+        gate: Arc<ConnectionQuotas>,
+        listener: &str,
+        bound: SocketAddr,
+    ) -> Pipe {
         // The client connects to the address that Metadata returns, which may not be "all addresses".
         let ip = match bound.ip() {
             IpAddr::V4(ip) if !ip.is_unspecified() => IpAddr::V4(ip),
@@ -611,7 +633,7 @@ impl Pipe {
             info: Box::new(info),
             logs_in: self.logs_in,
         };
-        enter(Origin::Pipe, arrival, &self.driver, &self.gate);
+        enter(ConnectionOrigin::Pipe, arrival, &self.driver, &self.gate);
         Ok(ours)
     }
 }
@@ -622,7 +644,7 @@ mod tests {
 
     #[test]
     fn connections_are_limited_by_address_and_in_all() {
-        let gate = Arc::new(Gate::default());
+        let gate = Arc::new(ConnectionQuotas::default());
         let mut limits = BrokerConfig::default();
         limits.network.max_connections = 3;
         limits.network.max_connections_per_ip = 1;
@@ -630,13 +652,13 @@ mod tests {
             .network
             .max_connections_per_ip_overrides
             .insert("192.0.2.2".into(), 2);
-        let [one, two, three] = [1, 2, 3].map(|last| Origin::Client([192, 0, 2, last].into()));
+        let [one, two, three] = [1, 2, 3].map(|last| ConnectionOrigin::Client([192, 0, 2, last].into()));
         let first = gate.enter(one, &limits).unwrap();
         assert!(matches!(gate.enter(one, &limits), Err(Ending::TooManyOfIp)));
         let _second = gate.enter(two, &limits).unwrap();
         let _third = gate.enter(two, &limits).unwrap();
         assert!(matches!(gate.enter(three, &limits), Err(Ending::TooMany)));
-        let pipe = gate.enter(Origin::Pipe, &limits);
+        let pipe = gate.enter(ConnectionOrigin::Pipe, &limits);
         assert!(pipe.is_ok(), "what comes from inside takes no place from clients");
         drop(pipe);
         limits.connections_possible = 3;
@@ -653,11 +675,23 @@ mod tests {
         };
         let [hostile, honest] = [1, 2].map(|last| IpAddr::from([192, 0, 2, last]));
         for (flood, passes, other) in [
-            (Origin::Node(hostile), 50, Origin::Node(honest)),
-            (Origin::Node(hostile), 50, Origin::Client(honest)),
-            (Origin::Client(hostile), 400, Origin::Node(honest)),
+            (
+                ConnectionOrigin::Node(hostile),
+                50,
+                ConnectionOrigin::Node(honest),
+            ),
+            (
+                ConnectionOrigin::Node(hostile),
+                50,
+                ConnectionOrigin::Client(honest),
+            ),
+            (
+                ConnectionOrigin::Client(hostile),
+                400,
+                ConnectionOrigin::Node(honest),
+            ),
         ] {
-            let gate = Arc::new(Gate::default());
+            let gate = Arc::new(ConnectionQuotas::default());
             let held: Vec<_> = (0..1000)
                 .filter_map(|_| gate.enter(flood, &limits).ok())
                 .collect();
@@ -668,7 +702,7 @@ mod tests {
 
     #[tokio::test]
     async fn of_the_connections_beyond_the_limits_the_oldest_makes_place() {
-        let gate = Gate::default();
+        let gate = ConnectionQuotas::default();
         let guests: Vec<_> = (0..GUESTS_MAX + 2)
             .map(|_| tokio::spawn(std::future::pending::<()>()))
             .inspect(|guest| gate.add_guest(guest.abort_handle()))

@@ -29,12 +29,12 @@ const HEAD_START: usize = 64 << 10;
 /// Bytes that are not yet in the socket.
 #[derive(Default)]
 pub(super) struct AnswerWriter {
-    parts: VecDeque<Part>,
+    parts: VecDeque<Chunk>,
     bytes: usize,
     own_bytes: usize,
 }
 
-struct Part {
+struct Chunk {
     bytes: Bytes,
     /// The memory that is free once this part is sent: that of its whole answer for the last part, else 0.
     frees: usize,
@@ -45,7 +45,7 @@ impl AnswerWriter {
     pub(super) fn push(&mut self, answer: Vec<Bytes>, own_bytes: usize) {
         for bytes in answer.into_iter().filter(|part| !part.is_empty()) {
             self.bytes += bytes.len();
-            self.parts.push_back(Part { bytes, frees: 0 });
+            self.parts.push_back(Chunk { bytes, frees: 0 });
         }
         if let Some(last) = self.parts.back_mut() {
             last.frees += own_bytes;
@@ -179,10 +179,10 @@ impl State {
         let holders = self.holders.iter_mut();
         let mut slow: Vec<(Duration, &mut Holder)> = holders
             .filter(|(id, holder)| **id != newest && !holder.is_given_up)
-            .map(|(_, holder)| (holder.rest(now), holder))
-            .filter(|(rest, _)| *rest > SOON)
+            .map(|(_, holder)| (holder.time_to_drain(now), holder))
+            .filter(|(time_to_drain, _)| *time_to_drain > SOON)
             .collect();
-        slow.sort_unstable_by_key(|(rest, _)| std::cmp::Reverse(*rest));
+        slow.sort_unstable_by_key(|(time_to_drain, _)| std::cmp::Reverse(*time_to_drain));
         for (_, holder) in slow {
             if self.bytes <= UNSENT_BYTES_MAX {
                 return;
@@ -196,7 +196,7 @@ impl State {
 
 impl Holder {
     /// How long the client needs to read the waiting bytes, at its read rate so far.
-    fn rest(&self, now: Instant) -> Duration {
+    fn time_to_drain(&self, now: Instant) -> Duration {
         let share = self.bytes as f64 / (self.taken + HEAD_START) as f64;
         now.duration_since(self.since).mul_f64(share)
     }

@@ -16,7 +16,7 @@ use super::driver::{Driver, lock};
 use crate::config::{KeySource, SecurityConfig, StoreSource, TlsConfig};
 
 /// How often the files are checked for changes.
-const LOOK: Duration = Duration::from_secs(10);
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The broker warns once a day about a certificate that expires within this time.
 const SOON_MS: i64 = 30 * DAY_MS;
@@ -35,17 +35,17 @@ pub struct CertificateError {
 /// The TLS configurations, by listener.
 #[derive(Default)]
 pub(super) struct Certificates {
-    held: Mutex<BTreeMap<String, Held>>,
+    held: Mutex<BTreeMap<String, LoadedCertificate>>,
 }
 
-struct Held {
+struct LoadedCertificate {
     /// The settings that it was made from.
     settings: TlsConfig,
     files: Vec<FileState>,
     config: Arc<ServerConfig>,
     facts: Option<CertificateFacts>,
     /// When its expiry was last logged.
-    told_ms: i64,
+    warned_ms: i64,
 }
 
 /// The attributes that reveal a change of a file. For a symbolic link, those of its target.
@@ -64,7 +64,7 @@ impl Certificates {
     pub(super) fn load(security: &SecurityConfig, now_ms: i64) -> Result<Certificates, CertificateError> {
         let certificates = Certificates::default();
         for (listener, settings) in &security.tls {
-            let held = Held::read(listener, settings)?;
+            let held = LoadedCertificate::read(listener, settings)?;
             if let Some(facts) = &held.facts {
                 let names = facts.names.join(", ");
                 tracing::info!(
@@ -75,7 +75,7 @@ impl Certificates {
             }
             lock(&certificates.held).insert(listener.clone(), held);
         }
-        certificates.tell_ends(now_ms);
+        certificates.warn_of_expiry(now_ms);
         Ok(certificates)
     }
 
@@ -97,7 +97,7 @@ impl Certificates {
             if is_same {
                 continue;
             }
-            let read = Held::read(listener, settings);
+            let read = LoadedCertificate::read(listener, settings);
             let mut all = lock(&self.held);
             let Some(held) = all.get_mut(listener) else {
                 continue;
@@ -116,7 +116,7 @@ impl Certificates {
                 }
             }
         }
-        self.tell_ends(now_ms);
+        self.warn_of_expiry(now_ms);
     }
 
     /// When the certificate of each listener expires, in milliseconds since 1970.
@@ -129,11 +129,11 @@ impl Certificates {
         ends.collect()
     }
 
-    fn tell_ends(&self, now_ms: i64) {
+    fn warn_of_expiry(&self, now_ms: i64) {
         for (listener, held) in lock(&self.held).iter_mut() {
             let Some(facts) = &held.facts else { continue };
-            if facts.ends_ms - now_ms < SOON_MS && now_ms - held.told_ms >= DAY_MS {
-                held.told_ms = now_ms;
+            if facts.ends_ms - now_ms < SOON_MS && now_ms - held.warned_ms >= DAY_MS {
+                held.warned_ms = now_ms;
                 let verb = if facts.ends_ms <= now_ms {
                     "has ended"
                 } else {
@@ -154,22 +154,22 @@ impl Certificates {
             return;
         }
         loop {
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(CHECK_INTERVAL).await;
             let driver = Arc::clone(&driver);
-            let look = move || {
+            let reload = move || {
                 let config = driver.config();
                 driver
                     .certificates
                     .refresh(&config.security, driver.now().unix_ms);
             };
             // A failure here is ignored, as the next check follows.
-            let _ = tokio::task::spawn_blocking(look).await;
+            let _ = tokio::task::spawn_blocking(reload).await;
         }
     }
 }
 
-impl Held {
-    fn read(listener: &str, settings: &TlsConfig) -> Result<Held, CertificateError> {
+impl LoadedCertificate {
+    fn read(listener: &str, settings: &TlsConfig) -> Result<LoadedCertificate, CertificateError> {
         let files = states(settings);
         let error = |file: Option<&PathBuf>, reason: String| CertificateError {
             listener: listener.to_owned(),
@@ -207,17 +207,22 @@ impl Held {
             cipher_suites: settings.cipher_suites.clone(),
         };
         let config = server_config(tls).map_err(|reason: TlsError| error(None, reason.to_string()))?;
-        Ok(Held {
+        Ok(LoadedCertificate {
             settings: settings.clone(),
             files,
             config: Arc::new(config),
             facts,
-            told_ms: 0,
+            warned_ms: 0,
         })
     }
 
     /// Checks that a new certificate may replace this one: clients know the broker by its names.
-    fn allows(&self, listener: &str, settings: &TlsConfig, new: Held) -> Result<Held, CertificateError> {
+    fn allows(
+        &self,
+        listener: &str,
+        settings: &TlsConfig,
+        new: LoadedCertificate,
+    ) -> Result<LoadedCertificate, CertificateError> {
         let refuse = |what: &str, setting: &str| CertificateError {
             listener: listener.to_owned(),
             file: None,

@@ -58,7 +58,7 @@ impl Load {
     }
 
     /// The table holds one reference, and every connection one.
-    fn told(self: &Arc<Self>, id: Option<Str>) -> Client {
+    fn load(self: &Arc<Self>, id: Option<Str>) -> Client {
         Client {
             id,
             connections: Arc::strong_count(self) - 1,
@@ -123,14 +123,14 @@ impl Clients {
     }
 
     /// All clients. Those that are not counted separately come last, as one.
-    pub(super) fn told(&self) -> Vec<Client> {
+    pub(super) fn loads(&self) -> Vec<Client> {
         let known = lock(&self.known);
-        let mut told: Vec<Client> = known
+        let mut loads: Vec<Client> = known
             .iter()
-            .map(|(id, used)| used.told(Some(id.clone())))
+            .map(|(id, used)| used.load(Some(id.clone())))
             .collect();
-        told.extend(Some(self.others.told(None)).filter(|others| others.requests > 0));
-        told
+        loads.extend(Some(self.others.load(None)).filter(|others| others.requests > 0));
+        loads
     }
 }
 
@@ -153,7 +153,7 @@ mod tests {
             received_bytes: 15,
             sent_bytes: 7,
         };
-        assert_eq!(clients.told(), [expected]);
+        assert_eq!(clients.loads(), [expected]);
     }
 
     #[test]
@@ -166,16 +166,16 @@ mod tests {
                 .share(Some(&format!("{n}{}", "x".repeat(30_000)).into()))
                 .request(1);
         }
-        let told = clients.told();
-        assert!(told.len() <= CLIENTS_MAX);
-        assert!(told.iter().any(|client| client.id.as_deref() == Some("stays")));
+        let loads = clients.loads();
+        assert!(loads.len() <= CLIENTS_MAX);
+        assert!(loads.iter().any(|client| client.id.as_deref() == Some("stays")));
         let shares: Vec<_> = (0..2 * CLIENTS_MAX)
             .map(|n| clients.share(Some(&format!("{n}").into())))
             .collect();
         shares.iter().for_each(|used| used.request(1));
-        let told = clients.told();
-        assert_eq!(told.len(), CLIENTS_MAX + 1);
-        let others = told.last().expect("it is there");
+        let loads = clients.loads();
+        assert_eq!(loads.len(), CLIENTS_MAX + 1);
+        let others = loads.last().expect("it is there");
         assert_eq!((&others.id, others.requests > 0), (&None, true));
     }
 }

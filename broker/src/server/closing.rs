@@ -17,7 +17,7 @@ use klamm_protocol::messages::APIS;
 
 use crate::CloseReason;
 use crate::login::LoginFailure;
-use crate::router::{Refusal, Unsendable};
+use crate::router::{FrameError, Unsendable};
 
 /// The minimum time between two log lines about the same peer and API.
 const QUIET: Duration = Duration::from_secs(10);
@@ -60,7 +60,7 @@ pub(super) enum Ending {
     #[error("{0}")]
     Read(#[from] ReadError),
     #[error("{0}")]
-    Refused(Box<Refusal>),
+    Refused(Box<FrameError>),
     #[error("an answer cannot be sent: {0}")]
     Unsendable(#[from] Unsendable),
     #[error("sending failed: {0}")]
@@ -96,7 +96,7 @@ pub(super) enum Ending {
     #[error("another broker did not answer a relayed request")]
     RelayFailed,
     #[error("a partition of a relayed share session has another leader")]
-    RelayAstray,
+    RelayMisrouted,
     #[error("no TLS: {0}")]
     Tls(String),
     #[error("{0}")]
@@ -140,7 +140,7 @@ impl Ending {
             Ending::Read(ReadError::Truncated) => 1,
             Ending::Read(ReadError::Length(_) | ReadError::TooLarge { .. }) => 2,
             Ending::Read(ReadError::Io(_)) | Ending::Send(_) => 3,
-            Ending::Refused(refusal) if matches!(**refusal, Refusal::Unsupported { .. }) => 4,
+            Ending::Refused(refusal) if matches!(**refusal, FrameError::Unsupported { .. }) => 4,
             Ending::Refused(_) => 5,
             Ending::Unsendable(_) => 6,
             Ending::Idle => 7,
@@ -153,7 +153,7 @@ impl Ending {
             Ending::Tls(_) => 14,
             Ending::Login(_) | Ending::LoginTime | Ending::TooManyLogins => 15,
             Ending::TooOften => 16,
-            Ending::RelayFailed | Ending::RelayAstray => 17,
+            Ending::RelayFailed | Ending::RelayMisrouted => 17,
             Ending::NoNode => 18,
         }
     }
@@ -162,11 +162,11 @@ impl Ending {
     fn refused_api(&self) -> Option<usize> {
         match self {
             Ending::Refused(refusal) => match **refusal {
-                Refusal::Unsupported { key, .. } => {
+                FrameError::Unsupported { key, .. } => {
                     let known = APIS.binary_search_by_key(&key, |api| api.key);
                     Some(known.unwrap_or(APIS.len()))
                 }
-                Refusal::Undecodable { .. } => None,
+                FrameError::Undecodable { .. } => None,
             },
             _ => None,
         }
@@ -190,7 +190,7 @@ impl From<CloseReason> for Ending {
 }
 
 /// The other end of a connection.
-pub(super) struct Peer<'a> {
+pub(super) struct RemoteEnd<'a> {
     pub(super) address: SocketAddr,
     /// Its library, as its ApiVersions named it.
     pub(super) software: Option<&'a str>,
@@ -201,15 +201,15 @@ pub(super) struct Endings {
     counts: [AtomicU64; KINDS.len()],
     /// Requests that were not served, by index in [`APIS`]; the last counter is for unknown keys.
     refused: [AtomicU64; APIS.len() + 1],
-    told: Mutex<BTreeMap<Subject, Told>>,
+    logged: Mutex<BTreeMap<LogSubject, LastLogged>>,
 }
 
 /// The subject of a log line: a peer, and the unsupported API.
-type Subject = (IpAddr, Option<usize>);
+type LogSubject = (IpAddr, Option<usize>);
 
-struct Told {
+struct LastLogged {
     at: Instant,
-    untold: u64,
+    suppressed: u64,
 }
 
 impl Default for Endings {
@@ -217,14 +217,14 @@ impl Default for Endings {
         Endings {
             counts: std::array::from_fn(|_| AtomicU64::new(0)),
             refused: std::array::from_fn(|_| AtomicU64::new(0)),
-            told: Mutex::default(),
+            logged: Mutex::default(),
         }
     }
 }
 
 impl Endings {
     /// Takes note of the end of a connection.
-    pub(super) fn note(&self, peer: &Peer<'_>, ending: &Ending) {
+    pub(super) fn note(&self, peer: &RemoteEnd<'_>, ending: &Ending) {
         self.counts[ending.kind()].fetch_add(1, Ordering::Relaxed);
         let api = ending.refused_api();
         if let Some(api) = api {
@@ -233,14 +233,14 @@ impl Endings {
         let address = peer.address;
         if ending.is_ordinary() {
             tracing::debug!(peer = %address, "connection ended: {ending}");
-        } else if let Some(untold) = self.may_tell((address.ip(), api), Instant::now()) {
+        } else if let Some(suppressed) = self.may_log((address.ip(), api), Instant::now()) {
             let software = peer
                 .software
                 .map(|software| format!(", {software}"))
                 .unwrap_or_default();
-            let more = match untold {
+            let more = match suppressed {
                 0 => String::new(),
-                untold => format!(" ({untold} more since the last line)"),
+                suppressed => format!(" ({suppressed} more since the last line)"),
             };
             tracing::warn!("closed a connection from {address}: {ending}{software}{more}");
         }
@@ -248,15 +248,15 @@ impl Endings {
 
     /// Whether this subject may be logged now; if so, returns how many lines were suppressed since the last
     /// one.
-    fn may_tell(&self, subject: Subject, now: Instant) -> Option<u64> {
-        let mut subjects = self.told.lock().expect("nothing panics while it is held");
+    fn may_log(&self, subject: LogSubject, now: Instant) -> Option<u64> {
+        let mut subjects = self.logged.lock().expect("nothing panics while it is held");
         if let Some(known) = subjects.get_mut(&subject) {
             if now.duration_since(known.at) < QUIET {
-                known.untold += 1;
+                known.suppressed += 1;
                 return None;
             }
             known.at = now;
-            return Some(std::mem::take(&mut known.untold));
+            return Some(std::mem::take(&mut known.suppressed));
         }
         if subjects.len() >= SUBJECTS_MAX {
             subjects.retain(|_, known| now.duration_since(known.at) < QUIET);
@@ -264,7 +264,13 @@ impl Endings {
                 return None;
             }
         }
-        subjects.insert(subject, Told { at: now, untold: 0 });
+        subjects.insert(
+            subject,
+            LastLogged {
+                at: now,
+                suppressed: 0,
+            },
+        );
         Some(0)
     }
 
@@ -291,12 +297,12 @@ mod tests {
         let endings = Endings::default();
         let (one, other) = ("192.0.2.1".parse().unwrap(), "192.0.2.2".parse().unwrap());
         let start = Instant::now();
-        let may_tell = |ip, api, seconds| endings.may_tell((ip, api), start + Duration::from_secs(seconds));
-        assert_eq!(may_tell(one, None, 0), Some(0));
-        assert_eq!(may_tell(one, None, 9), None);
-        assert_eq!(may_tell(other, None, 9), Some(0));
-        assert_eq!(may_tell(one, Some(3), 9), Some(0), "an API is another matter");
-        assert_eq!(may_tell(one, None, 10), Some(1));
+        let may_log = |ip, api, seconds| endings.may_log((ip, api), start + Duration::from_secs(seconds));
+        assert_eq!(may_log(one, None, 0), Some(0));
+        assert_eq!(may_log(one, None, 9), None);
+        assert_eq!(may_log(other, None, 9), Some(0));
+        assert_eq!(may_log(one, Some(3), 9), Some(0), "an API is another matter");
+        assert_eq!(may_log(one, None, 10), Some(1));
     }
 
     #[test]
@@ -304,20 +310,20 @@ mod tests {
         let endings = Endings::default();
         let now = Instant::now();
         let from = |n: u32| IpAddr::from(n.to_be_bytes());
-        let told = (0..5000).filter(|n| endings.may_tell((from(*n), None), now).is_some());
-        assert_eq!(told.count(), SUBJECTS_MAX);
-        assert_eq!(endings.may_tell((from(9999), None), now + QUIET), Some(0));
+        let logged = (0..5000).filter(|n| endings.may_log((from(*n), None), now).is_some());
+        assert_eq!(logged.count(), SUBJECTS_MAX);
+        assert_eq!(endings.may_log((from(9999), None), now + QUIET), Some(0));
     }
 
     #[test]
     fn requests_that_are_not_served_are_counted_by_api_and_unknown_keys_together() {
         let endings = Endings::default();
-        let peer = Peer {
+        let peer = RemoteEnd {
             address: ([192, 0, 2, 1], 4711).into(),
             software: None,
         };
         for key in [24, 24, 3, 9999, -1, i16::MAX] {
-            let refusal = Refusal::Unsupported {
+            let refusal = FrameError::Unsupported {
                 key,
                 version: 99,
                 client_id: None,

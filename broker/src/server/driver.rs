@@ -28,7 +28,7 @@ use crate::config::{BrokerConfig, NetworkConfig};
 use crate::job::JobKind;
 use crate::loggers::Loggers;
 use crate::router::{Outbound, served};
-use crate::{CloseReason, ConnectionId, ConnectionInfo, Effect, Event, Job, LaneId, Node, Now, Stage};
+use crate::{CloseReason, ConnectionId, ConnectionInfo, Effect, Event, Job, LaneId, Node, Now, ProduceStage};
 
 /// The maximum number of concurrent jobs for one log directory. A directory that stalls must not use up the
 /// threads that others need.
@@ -93,7 +93,7 @@ pub(super) struct Driver {
     /// The schema registry, once it is available, for topics that accept only registered schemas.
     pub(super) schemas: OnceLock<Arc<dyn SchemaRegistry>>,
     /// The settings and metadata that connections read without locking the node.
-    seen: Mutex<Seen>,
+    seen: Mutex<Published>,
     mailboxes: Mutex<BTreeMap<ConnectionId, Arc<Mailbox>>>,
     next_connection: AtomicU64,
     lanes: OnceLock<Vec<Lane>>,
@@ -119,7 +119,7 @@ pub(super) struct Driver {
 }
 
 /// The configuration and metadata after the latest event.
-struct Seen {
+struct Published {
     config: Arc<BrokerConfig>,
     image: Arc<MetadataImage>,
 }
@@ -135,17 +135,17 @@ struct JobQueue {
 pub(super) struct Mailbox {
     /// Notified for answers, free memory, lanes that have written, and the end.
     pub(super) wake: Arc<Notify>,
-    letters: Mutex<Letters>,
+    content: Mutex<MailboxContent>,
     /// The connection reads no further request until this time, in [`Now::elapsed_ms`].
     held_until_ms: AtomicU64,
 }
 
 #[derive(Default)]
-struct Letters {
+struct MailboxContent {
     answers: Vec<(u64, Option<Outbound>)>,
     /// The times at which requests reached each stage. The connection is not woken for these: it reads them
     /// with the next answer.
-    stages: Vec<(u64, Stage, Instant)>,
+    stages: Vec<(u64, ProduceStage, Instant)>,
     closing: Option<CloseReason>,
 }
 
@@ -154,22 +154,22 @@ impl Mailbox {
     /// the stages of requests, by their sequence.
     pub(super) fn take(
         &self,
-        mut reached: impl FnMut(u64, Stage, Instant),
+        mut reached: impl FnMut(u64, ProduceStage, Instant),
     ) -> (Vec<(u64, Option<Outbound>)>, Option<CloseReason>) {
-        let mut letters = lock(&self.letters);
-        for (sequence, stage, at) in std::mem::take(&mut letters.stages) {
+        let mut content = lock(&self.content);
+        for (sequence, stage, at) in std::mem::take(&mut content.stages) {
             reached(sequence, stage, at);
         }
-        (std::mem::take(&mut letters.answers), letters.closing)
+        (std::mem::take(&mut content.answers), content.closing)
     }
 
     pub(super) fn answer(&self, sequence: u64, answer: Option<Outbound>) {
-        lock(&self.letters).answers.push((sequence, answer));
+        lock(&self.content).answers.push((sequence, answer));
         self.wake.notify_one();
     }
 
     pub(super) fn close(&self, reason: CloseReason) {
-        lock(&self.letters).closing = Some(reason);
+        lock(&self.content).closing = Some(reason);
         self.wake.notify_one();
     }
 }
@@ -191,7 +191,7 @@ impl Driver {
         peers: Peers,
         apply_loggers: ApplyLoggers,
     ) -> std::io::Result<Arc<Driver>> {
-        let seen = Seen {
+        let seen = Published {
             config: Arc::clone(&config),
             image: Arc::clone(node.image()),
         };
@@ -237,7 +237,7 @@ impl Driver {
                 let weak = Arc::downgrade(&driver);
                 let report = move |dones| {
                     if let Some(driver) = Weak::upgrade(&weak) {
-                        driver.bring(Event::Lane(lane, dones));
+                        driver.submit(Event::Lane(lane, dones));
                         driver.wake_lane_waiters();
                     }
                 };
@@ -249,12 +249,12 @@ impl Driver {
             })
             .collect::<std::io::Result<Vec<_>>>()?;
         assert!(driver.lanes.set(lanes).is_ok(), "a driver starts once");
-        driver.bring(Event::Tick);
+        driver.submit(Event::Tick);
         Ok(driver)
     }
 
     /// Handles an event: calls the core and carries out its effects. Returns the lanes that got work.
-    pub(super) fn bring(self: &Arc<Self>, event: Event) -> Lanes {
+    pub(super) fn submit(self: &Arc<Self>, event: Event) -> Lanes {
         let (deadline, lanes) = self.handle(event);
         if let Some(deadline) = deadline
             && self.alarm_ms.fetch_min(deadline, Ordering::AcqRel) > deadline
@@ -298,7 +298,7 @@ impl Driver {
                 }
                 _ => true,
             });
-            let changed = self.look_at(&node);
+            let changed = self.changed_view(&node);
             (node.next_deadline_ms(), changed, node.is_registered())
         };
         if is_registered && !*self.registered.borrow() {
@@ -326,17 +326,17 @@ impl Driver {
                 && let Some(mailbox) = self.mailbox(request.connection)
             {
                 let reached = (request.sequence, *stage, Instant::now());
-                lock(&mailbox.letters).stages.push(reached);
+                lock(&mailbox.content).stages.push(reached);
             }
         }
     }
 
-    /// Reads from the core. `look` has to be as short as an event.
-    pub(super) fn look<T>(&self, look: impl FnOnce(&Node) -> T) -> T {
+    /// Reads from the core. `inspect` has to be as short as an event.
+    pub(super) fn inspect<T>(&self, inspect: impl FnOnce(&Node) -> T) -> T {
         let Ok(node) = self.node.lock() else {
             std::process::abort()
         };
-        look(&node)
+        inspect(&node)
     }
 
     /// The lanes of the metadata log and of the log directories, in the order of `log.dirs`.
@@ -345,10 +345,10 @@ impl Driver {
     }
 
     /// The settings and metadata for connections, if they have changed.
-    fn look_at(&self, node: &Node) -> Option<Seen> {
+    fn changed_view(&self, node: &Node) -> Option<Published> {
         let seen = lock(&self.seen);
         let is_same = Arc::ptr_eq(&seen.config, node.config()) && Arc::ptr_eq(&seen.image, node.image());
-        (!is_same).then(|| Seen {
+        (!is_same).then(|| Published {
             config: Arc::clone(node.config()),
             image: Arc::clone(node.image()),
         })
@@ -376,7 +376,7 @@ impl Driver {
                     mailbox.answer(request.sequence, None);
                 }
             }
-            Effect::HoldUp(connection, until_ms) => {
+            Effect::Throttle(connection, until_ms) => {
                 if let Some(mailbox) = self.mailbox(connection) {
                     mailbox.held_until_ms.fetch_max(until_ms, Ordering::Relaxed);
                 }
@@ -443,7 +443,7 @@ impl Driver {
         let id = ConnectionId(self.next_connection.fetch_add(1, Ordering::Relaxed));
         let mailbox = Arc::new(Mailbox::default());
         lock(&self.mailboxes).insert(id, Arc::clone(&mailbox));
-        self.bring(Event::Connected(id, info));
+        self.submit(Event::Connected(id, info));
         (id, mailbox)
     }
 
@@ -451,7 +451,7 @@ impl Driver {
     pub(super) fn disconnect(self: &Arc<Self>, id: ConnectionId) {
         lock(&self.mailboxes).remove(&id);
         self.unsent.release(id);
-        self.bring(Event::Disconnected(id));
+        self.submit(Event::Disconnected(id));
     }
 
     fn mailbox(&self, id: ConnectionId) -> Option<Arc<Mailbox>> {
@@ -544,7 +544,7 @@ impl Driver {
                 let rest = match ran {
                     Ok(mut done) => {
                         done.set_took_us(took_us);
-                        schemas::bring(&driver, done);
+                        schemas::submit(&driver, done);
                         None
                     }
                     Err(mut rest) => {
@@ -605,7 +605,7 @@ impl Driver {
 
     /// Asks the core to stop in good order.
     pub(super) fn stop(self: &Arc<Self>) {
-        self.bring(Event::Shutdown);
+        self.submit(Event::Shutdown);
     }
 
     /// Waits until the core has ended.

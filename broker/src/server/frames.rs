@@ -13,7 +13,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use tokio::sync::Notify;
 
 use super::closing::ReadError;
-use super::memory::{Charge, LARGE, LARGE_HEAD, Memory, Place, SMALL};
+use super::memory::{Charge, LARGE, LARGE_HEAD, LargeSlotTicket, Memory, SMALL};
 use super::socket::Socket;
 
 /// Bytes read at a time while the length of the frame is unknown.
@@ -49,7 +49,7 @@ pub(super) enum Wants {
     /// More bytes from the client.
     Readable,
     /// Fewer unanswered requests on the connection.
-    Room,
+    FreeSlot,
     /// Memory: bytes of the budget, or the large slot. `wake` is notified.
     Memory,
 }
@@ -62,7 +62,7 @@ pub(super) struct FrameReader {
     /// Bytes that were read and not yet cut into frames, and the memory charged for them.
     stash: Option<(Vec<u8>, Charge)>,
     partial: Option<Partial>,
-    place: Option<Place>,
+    place: Option<LargeSlotTicket>,
 }
 
 struct Partial {
@@ -120,7 +120,7 @@ impl FrameReader {
             })
     }
 
-    /// Reads once, and adds up to `room` whole frames to `frames`.
+    /// Reads once, and adds up to `free_slots` whole frames to `frames`.
     ///
     /// # Errors
     /// No further frame can come. After [`ReadError::Closed`], pending requests are still answered; after any other
@@ -128,11 +128,11 @@ impl FrameReader {
     pub(super) fn read(
         &mut self,
         stream: &mut Socket,
-        room: usize,
+        free_slots: usize,
         frames: &mut Vec<Received>,
     ) -> Result<Wants, ReadError> {
-        if room == 0 {
-            return Ok(Wants::Room);
+        if free_slots == 0 {
+            return Ok(Wants::FreeSlot);
         }
         if self.partial.is_some() {
             return self.read_partial(stream, frames);
@@ -140,10 +140,10 @@ impl FrameReader {
         match self.stash.take() {
             // Fewer than four bytes are an incomplete length: read on.
             Some((bytes, charge)) if bytes.len() >= 4 => {
-                self.take_frames(&bytes, charge, room, frames)?;
+                self.take_frames(&bytes, charge, free_slots, frames)?;
                 Ok(Wants::Again)
             }
-            stash => self.read_scratch(stream, stash, room, frames),
+            stash => self.read_scratch(stream, stash, free_slots, frames),
         }
     }
 
@@ -151,7 +151,7 @@ impl FrameReader {
         &mut self,
         stream: &mut Socket,
         stash: Option<(Vec<u8>, Charge)>,
-        room: usize,
+        free_slots: usize,
         frames: &mut Vec<Received>,
     ) -> Result<Wants, ReadError> {
         let Some(mut charge) = self.memory.charge(SCRATCH, CHARGE_MIN, true, &self.wake) else {
@@ -179,7 +179,7 @@ impl FrameReader {
             if let Some((_, kept)) = stash {
                 charge.add(kept);
             }
-            self.take_frames(&buffer[..kept + read], charge, room, frames)?;
+            self.take_frames(&buffer[..kept + read], charge, free_slots, frames)?;
             // A read that did not fill the buffer has most likely emptied the socket.
             Ok(if kept + read < end {
                 Wants::Readable
@@ -194,10 +194,10 @@ impl FrameReader {
         &mut self,
         mut bytes: &[u8],
         mut charge: Charge,
-        room: usize,
+        free_slots: usize,
         frames: &mut Vec<Received>,
     ) -> Result<(), ReadError> {
-        let most = frames.len() + room;
+        let most = frames.len() + free_slots;
         while let Some((length, rest)) = bytes.split_first_chunk::<4>() {
             if frames.len() == most {
                 break;

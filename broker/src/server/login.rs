@@ -15,12 +15,12 @@ use tokio::net::{TcpStream, UnixStream};
 
 use super::closing::{Ending, ReadError};
 use super::driver::Driver;
-use super::login_limits::Place;
+use super::login_limits::LoginPermit;
 use super::socket::Socket;
 use super::tls::TlsSocket;
 use super::users::Users;
 use crate::config::BrokerConfig;
-use crate::login::{Judge, Login, LoginFailure, Next, Renewal, Terms};
+use crate::login::{Judge, Login, LoginFailure, LoginRules, LoginStep, Renewal};
 
 /// Most time for TLS and SASL together.
 const LOGIN_TIME: Duration = Duration::from_secs(30);
@@ -36,7 +36,7 @@ pub(super) struct Entered {
     /// The ApiVersions request that came before the login.
     pub(super) introduction: Option<ApiVersionsRequest>,
     /// The login, where there was one.
-    pub(super) renewal: Option<(Terms, Box<Renewal>)>,
+    pub(super) renewal: Option<(LoginRules, Box<Renewal>)>,
 }
 
 /// Performs the handshake and login of a connection.
@@ -93,7 +93,7 @@ pub(super) async fn enter(
     within_limits(&place, steps).await
 }
 
-fn take_place(driver: &Driver, peer: SocketAddr) -> Place<'_> {
+fn take_place(driver: &Driver, peer: SocketAddr) -> LoginPermit<'_> {
     let config = driver.config();
     let connections_max = config.connections_possible.min(config.network.max_connections);
     driver.logins.begin(peer.ip(), connections_max)
@@ -101,7 +101,7 @@ fn take_place(driver: &Driver, peer: SocketAddr) -> Place<'_> {
 
 /// Runs the steps of a login until it times out or another login displaces it.
 async fn within_limits<T>(
-    place: &Place<'_>,
+    place: &LoginPermit<'_>,
     steps: impl Future<Output = Result<T, Ending>>,
 ) -> Result<T, Ending> {
     tokio::select! {
@@ -112,9 +112,9 @@ async fn within_limits<T>(
 }
 
 /// A listener's requirements for a login; `None` if it requires no login.
-fn terms(config: &BrokerConfig, listener: &str) -> Option<Terms> {
+fn terms(config: &BrokerConfig, listener: &str) -> Option<LoginRules> {
     let sasl = config.security.sasl.get(listener)?;
-    Some(Terms {
+    Some(LoginRules {
         mechanisms: sasl.mechanisms.clone(),
         max_ms: sasl.max_reauth_ms,
     })
@@ -157,14 +157,14 @@ fn of_certificate(
     Ok(Identity::user(&user))
 }
 
-type LoggedIn = (Option<ApiVersionsRequest>, Terms, Box<Renewal>);
+type LoggedIn = (Option<ApiVersionsRequest>, LoginRules, Box<Renewal>);
 
 async fn log_in(
     driver: &Arc<Driver>,
     socket: &mut Socket,
     listener: &str,
-    terms: Terms,
-    place: &Place<'_>,
+    terms: LoginRules,
+    place: &LoginPermit<'_>,
 ) -> Result<LoggedIn, Ending> {
     let mut login = Login::new(terms.clone());
     loop {
@@ -176,12 +176,12 @@ async fn log_in(
             .map_or(0, |sasl| sasl.max_receive_bytes);
         let frame = read_frame(socket, limit, place).await?;
         match with_judge(driver, listener, |judge| login.take(frame, judge)) {
-            Next::Answer(reply) => send(socket, reply.to_bytes()).await?,
-            Next::In(reply, renewal) => {
+            LoginStep::Answer(reply) => send(socket, reply.to_bytes()).await?,
+            LoginStep::In(reply, renewal) => {
                 send(socket, reply.to_bytes()).await?;
                 return Ok((login.take_introduction(), terms, renewal));
             }
-            Next::Out { reply, failure } => {
+            LoginStep::Out { reply, failure } => {
                 if failure.is_held_back() {
                     tokio::time::sleep(failed_login_delay(driver)).await;
                 }
@@ -221,7 +221,7 @@ pub(super) fn with_judge<T>(driver: &Driver, listener: &str, judge: impl FnOnce(
     })
 }
 
-async fn read_frame(socket: &mut Socket, limit: usize, place: &Place<'_>) -> Result<Bytes, Ending> {
+async fn read_frame(socket: &mut Socket, limit: usize, place: &LoginPermit<'_>) -> Result<Bytes, Ending> {
     let length = read_bytes(socket, 4).await?;
     let length = i32::from_be_bytes([length[0], length[1], length[2], length[3]]);
     let size = usize::try_from(length).map_err(|_| Ending::Read(ReadError::Length(length)))?;

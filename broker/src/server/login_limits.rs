@@ -47,7 +47,7 @@ struct Turns {
 }
 
 /// The place of one unfinished login; dropping it frees the place.
-pub(super) struct Place<'a> {
+pub(super) struct LoginPermit<'a> {
     logins: &'a Logins,
     ip: IpAddr,
     number: u64,
@@ -76,7 +76,7 @@ impl Default for Turns {
 impl Logins {
     /// Gives a login its place, on a broker that accepts `connections_max` connections. If no place is free,
     /// the address with the most unfinished logins loses its oldest one.
-    pub(super) fn begin(&self, ip: IpAddr, connections_max: usize) -> Place<'_> {
+    pub(super) fn begin(&self, ip: IpAddr, connections_max: usize) -> LoginPermit<'_> {
         let mut unfinished = self.unfinished();
         if unfinished.count >= (connections_max / 2).clamp(UNFINISHED_MIN, UNFINISHED_MAX) {
             unfinished.displace_one();
@@ -86,7 +86,7 @@ impl Logins {
         let (number, lost) = (unfinished.latest, Arc::default());
         let address = unfinished.by_ip.entry(ip).or_default();
         address.logins.insert(number, Arc::clone(&lost));
-        Place {
+        LoginPermit {
             logins: self,
             ip,
             number,
@@ -125,7 +125,7 @@ impl Unfinished {
 }
 
 // The semaphores are never closed, so a permit always comes.
-impl Place<'_> {
+impl LoginPermit<'_> {
     /// Waits until another login has taken this place.
     pub(super) async fn lost(&self) {
         self.lost.notified().await;
@@ -143,7 +143,7 @@ impl Place<'_> {
     }
 }
 
-impl Drop for Place<'_> {
+impl Drop for LoginPermit<'_> {
     fn drop(&mut self) {
         self.logins.unfinished().remove(self.ip, self.number);
     }

@@ -83,7 +83,7 @@ impl Memory {
     }
 
     /// Enters the queue for the large slot. `wake` is notified when this connection gets the slot.
-    pub(super) fn queue(self: &Arc<Self>, wake: &Arc<Notify>) -> Place {
+    pub(super) fn queue(self: &Arc<Self>, wake: &Arc<Notify>) -> LargeSlotTicket {
         let mut state = self.state();
         let ticket = state.next_ticket;
         state.next_ticket += 1;
@@ -92,7 +92,7 @@ impl Memory {
         } else {
             state.queue.push_back((ticket, Arc::clone(wake)));
         }
-        Place {
+        LargeSlotTicket {
             memory: Arc::clone(self),
             ticket,
         }
@@ -143,7 +143,7 @@ pub(super) struct Charge {
     memory: Arc<Memory>,
     bytes: usize,
     /// The large slot, held until the request is handled.
-    place: Option<Place>,
+    place: Option<LargeSlotTicket>,
 }
 
 impl Charge {
@@ -189,13 +189,13 @@ impl Charge {
     }
 
     /// Holds the large slot instead of bytes of the budget.
-    pub(super) fn use_slot(&mut self, place: Place) {
+    pub(super) fn use_slot(&mut self, place: LargeSlotTicket) {
         self.shrink(0);
         self.place = Some(place);
     }
 
     /// The large slot, if it holds that.
-    pub(super) fn slot(&self) -> Option<&Place> {
+    pub(super) fn slot(&self) -> Option<&LargeSlotTicket> {
         self.place.as_ref()
     }
 }
@@ -208,12 +208,12 @@ impl Drop for Charge {
 
 /// A place in the queue for the large slot, or the slot itself; dropping it leaves the queue or frees the slot.
 #[derive(Debug)]
-pub(super) struct Place {
+pub(super) struct LargeSlotTicket {
     memory: Arc<Memory>,
     ticket: u64,
 }
 
-impl Place {
+impl LargeSlotTicket {
     /// Whether this place is the slot now.
     pub(super) fn is_slot(&self) -> bool {
         self.memory.state().holder == Some(self.ticket)
@@ -225,7 +225,7 @@ impl Place {
     }
 }
 
-impl Drop for Place {
+impl Drop for LargeSlotTicket {
     fn drop(&mut self) {
         self.memory.leave(self.ticket);
     }

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::driver::lock;
 use super::spans::PARTS;
-use crate::Stage;
+use crate::ProduceStage;
 use crate::router::{Response, SERVED};
 
 /// Upper bounds of the histogram's buckets, in microseconds.
@@ -67,7 +67,7 @@ pub(super) struct Timing {
     row: Option<u16>,
     /// Microseconds between arrival and handling.
     begun_us: u32,
-    /// The same for each [`Stage`]; `u32::MAX` if the request has not passed it.
+    /// The same for each [`ProduceStage`]; `u32::MAX` if the request has not passed it.
     appended_us: u32,
     written_us: u32,
     answered_us: u32,
@@ -95,10 +95,10 @@ impl Timing {
     }
 
     /// Notes that a Produce has reached a stage. With several batches, the one that is written last counts.
-    pub(super) fn reach(&mut self, stage: Stage, now: Instant) {
+    pub(super) fn reach(&mut self, stage: ProduceStage, now: Instant) {
         match stage {
-            Stage::Appended => self.appended_us = self.since(now),
-            Stage::Written => self.written_us = self.since(now),
+            ProduceStage::Appended => self.appended_us = self.since(now),
+            ProduceStage::Written => self.written_us = self.since(now),
         }
     }
 
@@ -250,7 +250,7 @@ mod tests {
     fn the_parts_of_a_produce_add_up_whatever_stages_it_passes() {
         let received = Instant::now();
         let after = |us| received + Duration::from_micros(us);
-        let parts = |stages: &[(Stage, u64)]| {
+        let parts = |stages: &[(ProduceStage, u64)]| {
             let mut timing = Timing::new(received);
             timing.begin(0, after(1));
             for (stage, us) in stages {
@@ -259,7 +259,7 @@ mod tests {
             timing.answer(after(10));
             timing.parts_us(after(15))
         };
-        let (appended, written) = (Stage::Appended, Stage::Written);
+        let (appended, written) = (ProduceStage::Appended, ProduceStage::Written);
         assert_eq!(
             parts(&[(appended, 3), (written, 4), (written, 6)]),
             [1, 2, 3, 4, 5]

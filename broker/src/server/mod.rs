@@ -45,7 +45,7 @@ use klamm_security::tls::ClientAuth;
 use klamm_storage::sys::Fs;
 use tokio::task::JoinSet;
 
-use accept::Gate;
+use accept::ConnectionQuotas;
 pub use accept::{BindError, Bound, Pipe};
 pub use certificates::CertificateError;
 use certificates::Certificates;
@@ -54,7 +54,7 @@ pub use driver::ApplyLoggers;
 use driver::{Driver, job_threads};
 use jwks::Jwks;
 pub use meters::{Answered, BOUNDS_US, Errors};
-pub use observer::{Disk, Figures, Observer};
+pub use observer::{DiskFigures, Figures, Observer};
 pub use rights::Rights;
 pub use schemas::{SchemaRegistry, Verdicts};
 use slow_turns::SlowTurns;
@@ -74,7 +74,7 @@ pub struct Visits {
 }
 
 /// How long clients have to read their last answers when the broker stops.
-const GOODBYE: Duration = Duration::from_secs(1);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Threads that read for an [`Observer`].
 const ONLOOKERS: usize = 1;
@@ -87,7 +87,7 @@ pub fn blocking_threads(config: &BrokerConfig) -> usize {
 /// A running broker.
 pub struct Server {
     driver: Arc<Driver>,
-    gate: Arc<Gate>,
+    gate: Arc<ConnectionQuotas>,
     addresses: Vec<(String, SocketAddr)>,
     tasks: JoinSet<()>,
 }
@@ -108,7 +108,7 @@ impl Server {
         let addresses = bound.addresses();
         let (listeners, certificates, peers) = bound.into_parts();
         let driver = Driver::start(node, fs, config, certificates, peers, apply_loggers)?;
-        let gate = Arc::new(Gate::default());
+        let gate = Arc::new(ConnectionQuotas::default());
         let mut tasks = JoinSet::new();
         tasks.spawn(Arc::clone(&driver).keep_time());
         tasks.spawn(Arc::clone(&driver).write_as_stand_in());
@@ -252,7 +252,7 @@ impl Server {
             }
         };
         // Clients that do not read their answers within this time lose them.
-        let _ = tokio::time::timeout(GOODBYE, gone).await;
+        let _ = tokio::time::timeout(CLOSE_TIMEOUT, gone).await;
         Ok(())
     }
 }

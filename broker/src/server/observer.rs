@@ -9,7 +9,7 @@ use tokio::sync::Mutex;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-use super::accept::Gate;
+use super::accept::ConnectionQuotas;
 use super::clients::Client;
 use super::driver::Driver;
 use super::meters::{Answered, Errors};
@@ -27,7 +27,7 @@ const TURN: Duration = Duration::from_micros(300);
 #[derive(Clone)]
 pub struct Observer {
     driver: Arc<Driver>,
-    gate: Arc<Gate>,
+    gate: Arc<ConnectionQuotas>,
     /// Locked for one look at a time.
     times: Arc<Mutex<Reading>>,
 }
@@ -74,7 +74,7 @@ pub struct Figures {
     /// Bytes of requests that are being read or handled, and their limit.
     pub request_bytes: (usize, usize),
     /// The work of the disks, by log directory; the metadata log has an entry of its own.
-    pub disks: Vec<Disk>,
+    pub disks: Vec<DiskFigures>,
     /// The setting transaction.max.timeout.ms.
     pub transaction_ms_max: i64,
     /// The certificates of the listeners, and when they expire, in milliseconds since 1970.
@@ -83,7 +83,7 @@ pub struct Figures {
 
 /// The disk work for one log directory.
 #[derive(Clone, Debug)]
-pub struct Disk {
+pub struct DiskFigures {
     /// The directory; `None` for the metadata log.
     pub path: Option<PathBuf>,
     /// Bytes that wait to be written.
@@ -95,7 +95,7 @@ pub struct Disk {
 }
 
 impl Observer {
-    pub(super) fn new(driver: Arc<Driver>, gate: Arc<Gate>) -> Observer {
+    pub(super) fn new(driver: Arc<Driver>, gate: Arc<ConnectionQuotas>) -> Observer {
         Observer {
             driver,
             gate,
@@ -105,13 +105,13 @@ impl Observer {
 
     /// Returns once the core can be locked.
     pub fn touch(&self) {
-        self.driver.look(|_| ());
+        self.driver.inspect(|_| ());
     }
 
     /// The broker's current settings, and whether it has the lowest id of the active brokers. That broker does the work
     /// that a cluster needs once.
     pub fn standing(&self) -> (Arc<BrokerConfig>, bool) {
-        self.driver.look(|node| {
+        self.driver.inspect(|node| {
             let first = node.image().brokers().find(|broker| broker.is_active());
             let is_first = first.is_some_and(|first| first.id.0 == node.config().node_id);
             (Arc::clone(node.config()), is_first)
@@ -119,13 +119,13 @@ impl Observer {
     }
 
     /// Reads all figures.
-    pub async fn look(&self) -> Figures {
+    pub async fn figures(&self) -> Figures {
         let driver = &self.driver;
         let mut reading = self.times.lock().await;
         reading.gather().await;
         let mut survey = Survey::new(std::mem::take(&mut reading.known));
         let mut turn = Instant::now();
-        while driver.look(|node| node.survey(&mut survey)) {
+        while driver.inspect(|node| node.survey(&mut survey)) {
             if turn.elapsed() >= TURN {
                 tokio::task::yield_now().await;
                 turn = Instant::now();
@@ -144,7 +144,7 @@ impl Observer {
         let paths = std::iter::once(None).chain(config.log_dirs.iter().cloned().map(Some));
         let disks = paths.zip(driver.lanes()).map(|(path, lane)| {
             let (writes, syncs) = (lane.writes(), lane.syncs());
-            Disk {
+            DiskFigures {
                 path,
                 queued_bytes: lane.queued_bytes(),
                 writes: (writes.count, writes.took_us),
@@ -158,7 +158,7 @@ impl Observer {
             answered: driver.meters.answered(),
             errors: driver.meters.errors(),
             refused: driver.endings.refused(),
-            clients: driver.clients.told(),
+            clients: driver.clients.loads(),
             connections: driver.connections(),
             places: self.gate.places(&config),
             unsent_bytes: driver.unsent.bytes(),

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use super::driver::{Driver, lock};
 use crate::Event;
-use crate::config::NodeWays;
+use crate::config::NodeClientSettings;
 use crate::peers::{Channel, PeerCall, PeerResponse};
 
 /// The maximum number of requests that wait for a connection. Further ones fail at once.
@@ -28,23 +28,23 @@ const FRESH: Duration = Duration::from_secs(60);
 /// A queue of requests for each channel to each broker, served by a task.
 pub(super) struct Peers {
     lines: Mutex<BTreeMap<(BrokerId, Channel), mpsc::Sender<PeerCall>>>,
-    doors: Mutex<Doors>,
+    connectors: Mutex<Connectors>,
     /// Unreachable nodes that have already been logged.
     unreached: Mutex<BTreeSet<BrokerId>>,
 }
 
 /// How connections to other nodes are secured, from the settings and the files they name.
 #[derive(Clone)]
-struct Doors {
-    ways: NodeWays,
+struct Connectors {
+    ways: NodeClientSettings,
     read: Instant,
     brokers: Secured,
     controllers: Secured,
 }
 
-impl Doors {
-    fn read(ways: &NodeWays) -> Result<Doors, SettingError> {
-        Ok(Doors {
+impl Connectors {
+    fn read(ways: &NodeClientSettings) -> Result<Connectors, SettingError> {
+        Ok(Connectors {
             ways: ways.clone(),
             read: Instant::now(),
             brokers: Secured::from_settings(&ways.brokers.0)?,
@@ -58,16 +58,16 @@ impl Peers {
     ///
     /// # Errors
     /// The first invalid setting or file.
-    pub(super) fn new(ways: &NodeWays) -> Result<Peers, SettingError> {
+    pub(super) fn new(ways: &NodeClientSettings) -> Result<Peers, SettingError> {
         Ok(Peers {
             lines: Mutex::default(),
-            doors: Mutex::new(Doors::read(ways)?),
+            connectors: Mutex::new(Connectors::read(ways)?),
             unreached: Mutex::default(),
         })
     }
 
     /// Logs that a node cannot be reached, once until it is reached again.
-    fn tell(&self, call: &PeerCall, address: &str, opened: Result<(), &ConnectionError>) {
+    fn log_reachability(&self, call: &PeerCall, address: &str, opened: Result<(), &ConnectionError>) {
         let mut unreached = lock(&self.unreached);
         match opened {
             Ok(()) => drop(unreached.remove(&call.to.id)),
@@ -81,39 +81,39 @@ impl Peers {
     /// Opens a connection for a request.
     async fn open(
         &self,
-        ways: &NodeWays,
+        ways: &NodeClientSettings,
         call: &PeerCall,
         address: &str,
         within: Duration,
     ) -> Result<Connection, ConnectionError> {
-        let door = self.door(ways, call.channel).await;
-        let opened = Connection::dial(&door, address, CLIENT_ID, within).await;
-        self.tell(call, address, opened.as_ref().map(drop));
+        let connector = self.connector(ways, call.channel).await;
+        let opened = Connection::dial(&connector, address, CLIENT_ID, within).await;
+        self.log_reachability(call, address, opened.as_ref().map(drop));
         opened
     }
 
     /// The current security settings for a connection. If new keys are unusable, logs that and keeps the old
     /// ones.
-    pub(super) async fn door(&self, ways: &NodeWays, channel: Channel) -> Secured {
-        let mut doors = lock(&self.doors).clone();
-        if doors.ways != *ways || doors.read.elapsed() > FRESH {
+    pub(super) async fn connector(&self, ways: &NodeClientSettings, channel: Channel) -> Secured {
+        let mut connectors = lock(&self.connectors).clone();
+        if connectors.ways != *ways || connectors.read.elapsed() > FRESH {
             let asked = ways.clone();
             // Reading files blocks, and decrypting a key takes long.
-            let again = tokio::task::spawn_blocking(move || Doors::read(&asked)).await;
+            let again = tokio::task::spawn_blocking(move || Connectors::read(&asked)).await;
             match again {
-                Ok(Ok(again)) => doors = again,
+                Ok(Ok(again)) => connectors = again,
                 Ok(Err(error)) => {
                     tracing::error!("keys for other nodes: {error}; the ones before stay in use");
-                    doors.ways = ways.clone();
-                    doors.read = Instant::now();
+                    connectors.ways = ways.clone();
+                    connectors.read = Instant::now();
                 }
                 Err(_) => {}
             }
-            *lock(&self.doors) = doors.clone();
+            *lock(&self.connectors) = connectors.clone();
         }
         match channel {
-            Channel::Quorum | Channel::Controller | Channel::Metadata => doors.controllers,
-            Channel::Coordinator | Channel::Replica => doors.brokers,
+            Channel::Quorum | Channel::Controller | Channel::Metadata => connectors.controllers,
+            Channel::Coordinator | Channel::Replica => connectors.brokers,
         }
     }
 
@@ -130,7 +130,7 @@ impl Peers {
             // From a task, not from here: the core may send again at once.
             driver.clone().runtime().spawn(async move {
                 let reply = refused.into_inner().reply(Err(ConnectionError::Closed));
-                driver.bring(Event::Reply(reply));
+                driver.submit(Event::Reply(reply));
             });
         }
     }
@@ -145,7 +145,7 @@ async fn serve(driver: Weak<Driver>, mut calls: mpsc::Receiver<PeerCall>) {
             connection = None;
         }
         let Some(driver) = driver.upgrade() else { return };
-        driver.bring(Event::Reply(call.reply(answer)));
+        driver.submit(Event::Reply(call.reply(answer)));
     }
 }
 

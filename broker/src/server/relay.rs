@@ -38,19 +38,19 @@ const CROWDED: Duration = Duration::from_secs(30);
 
 /// The budget for all requests that wait for other brokers. These brokers may throttle a client for minutes,
 /// so the frames must not stay in the budget that other clients need.
-static REQUESTS: Room = Room::new(128 << 20);
+static REQUESTS: ByteBudget = ByteBudget::new(128 << 20);
 
 /// The budget for all answers, from their first byte until their clients have read them. The largest possible
 /// answer fits.
-static ANSWERS: Room = Room::new(128 << 20);
+static ANSWERS: ByteBudget = ByteBudget::new(128 << 20);
 
 /// The first bytes of each frame do not count, so that heartbeats pass while records fill the budget.
 const FREE_BYTES: usize = 1 << 10;
 
 /// A budget for frames. A frame counts until the last slice of it is dropped.
-struct Room(Semaphore);
+struct ByteBudget(Semaphore);
 
-/// A frame with its part of a [`Room`].
+/// A frame with its part of a [`ByteBudget`].
 struct Counted {
     frame: Bytes,
     _part: SemaphorePermit<'static>,
@@ -62,9 +62,9 @@ impl AsRef<[u8]> for Counted {
     }
 }
 
-impl Room {
-    const fn new(bytes: usize) -> Room {
-        Room(Semaphore::const_new(bytes))
+impl ByteBudget {
+    const fn new(bytes: usize) -> ByteBudget {
+        ByteBudget(Semaphore::const_new(bytes))
     }
 
     /// Charges a request to the budget; `None` if it does not fit. The request is in memory already, so it
@@ -98,34 +98,34 @@ fn counted(bytes: usize) -> u32 {
 /// The relay of one connection. Dropping it closes the connections to other brokers.
 pub(super) struct Relay {
     routes: Routes,
-    errands: mpsc::Sender<Errand>,
+    requests: mpsc::Sender<RelayedRequest>,
     task: JoinHandle<()>,
 }
 
 /// A request for other brokers.
-struct Errand {
+struct RelayedRequest {
     sequence: u64,
     header: RequestHeader,
     /// `None` if [`REQUESTS`] had no room for it, or once it is being sent.
     frame: Option<Bytes>,
     brokers: Vec<BrokerId>,
-    answer: Answer,
+    answer: AnswerHandling,
 }
 
 /// How the relay handles the answer to a request.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Answer {
+enum AnswerHandling {
     /// There is none (acks=0).
     None,
     /// The client gets its bytes.
     Passed,
-    /// It is decoded, for [`relay::join`] or [`relay::is_astray`].
+    /// It is decoded, for [`relay::join`] or [`relay::is_misrouted`].
     Read,
 }
 
 impl Relay {
     pub(super) fn start(driver: Arc<Driver>, client: ConnectionInfo, mailbox: Arc<Mailbox>) -> Relay {
-        let (errands, queue) = mpsc::channel(WAITING_MAX);
+        let (requests, queue) = mpsc::channel(WAITING_MAX);
         let streams = BTreeMap::new();
         let carrier = Carrier {
             driver,
@@ -134,7 +134,7 @@ impl Relay {
         };
         Relay {
             routes: Routes::default(),
-            errands,
+            requests,
             task: tokio::spawn(carrier.run(queue, mailbox)),
         }
     }
@@ -153,10 +153,10 @@ impl Relay {
             return false;
         }
         let answer = match &inbound.request {
-            Request::Produce(call) if call.acks == 0 => Answer::None,
-            Request::ShareFetch(_) => Answer::Read,
-            _ if brokers.len() > 1 => Answer::Read,
-            _ => Answer::Passed,
+            Request::Produce(call) if call.acks == 0 => AnswerHandling::None,
+            Request::ShareFetch(_) => AnswerHandling::Read,
+            _ if brokers.len() > 1 => AnswerHandling::Read,
+            _ => AnswerHandling::Passed,
         };
         // The client id would keep the whole frame in memory.
         let header = RequestHeader {
@@ -166,7 +166,7 @@ impl Relay {
         let frame = REQUESTS.keep(frame);
         drop(charge.take());
         // The queue holds all requests that a connection may have. If the task has ended, it has closed the connection.
-        let _ = self.errands.try_send(Errand {
+        let _ = self.requests.try_send(RelayedRequest {
             sequence,
             header,
             frame,
@@ -190,27 +190,27 @@ struct Carrier {
 }
 
 impl Carrier {
-    async fn run(mut self, mut errands: mpsc::Receiver<Errand>, mailbox: Arc<Mailbox>) {
-        while let Some(mut errand) = errands.recv().await {
-            let carried = timeout(ANSWERING, self.carry(&mut errand)).await;
+    async fn run(mut self, mut requests: mpsc::Receiver<RelayedRequest>, mailbox: Arc<Mailbox>) {
+        while let Some(mut relayed) = requests.recv().await {
+            let carried = timeout(ANSWERING, self.carry(&mut relayed)).await;
             match carried.unwrap_or_else(|late| Err(late.into())) {
-                Ok(answer) => mailbox.answer(errand.sequence, answer),
+                Ok(answer) => mailbox.answer(relayed.sequence, answer),
                 Err(error) => {
-                    tracing::debug!("a request cannot be relayed to {:?}: {error}", errand.brokers);
+                    tracing::debug!("a request cannot be relayed to {:?}: {error}", relayed.brokers);
                     return mailbox.close(CloseReason::RelayFailed);
                 }
             }
         }
     }
 
-    async fn carry(&mut self, errand: &mut Errand) -> io::Result<Option<Outbound>> {
-        let mut frame = errand.frame.take().ok_or(io::ErrorKind::OutOfMemory)?;
-        let (key, version) = (errand.header.api_key, errand.header.api_version);
+    async fn carry(&mut self, relayed: &mut RelayedRequest) -> io::Result<Option<Outbound>> {
+        let mut frame = relayed.frame.take().ok_or(io::ErrorKind::OutOfMemory)?;
+        let (key, version) = (relayed.header.api_key, relayed.header.api_version);
         let length = u32::try_from(frame.len())
             .map_err(io::Error::other)?
             .to_be_bytes();
         let mut responses = Vec::new();
-        for broker in &errand.brokers {
+        for broker in &relayed.brokers {
             let stream = match self.streams.entry(*broker) {
                 Entry::Occupied(known) => known.into_mut(),
                 Entry::Vacant(place) => {
@@ -221,7 +221,7 @@ impl Carrier {
                 .write_all_buf(&mut Buf::chain(&length[..], &frame[..]))
                 .await?;
             stream.flush().await?;
-            if errand.brokers.last() == Some(broker) {
+            if relayed.brokers.last() == Some(broker) {
                 // The client chooses how long an answer takes, and other clients may wait for this memory.
                 frame = Bytes::new();
             }
@@ -232,16 +232,16 @@ impl Carrier {
             } else {
                 Duration::ZERO
             };
-            responses.push(match errand.answer {
-                Answer::None => continue,
-                Answer::Passed => Response::Joined(Ok(vec![ANSWERS.read(stream, wait).await?])),
-                Answer::Read => {
+            responses.push(match relayed.answer {
+                AnswerHandling::None => continue,
+                AnswerHandling::Passed => Response::Joined(Ok(vec![ANSWERS.read(stream, wait).await?])),
+                AnswerHandling::Read => {
                     let answer = ANSWERS.read(stream, wait).await?.slice(length.len()..);
                     Response::decode(key, version, answer).map_err(io::Error::other)?
                 }
             });
         }
-        let correlation_id = errand.header.correlation_id;
+        let correlation_id = relayed.header.correlation_id;
         let response = responses.into_iter().reduce(relay::join);
         Ok(response.map(|response| Outbound {
             version,
@@ -255,11 +255,11 @@ impl Carrier {
 async fn open(driver: &Driver, client: &ConnectionInfo, broker: BrokerId) -> io::Result<Box<dyn Stream>> {
     let config = driver.config();
     let peer = peer_in(&driver.image(), &config, broker).ok_or(io::ErrorKind::AddrNotAvailable)?;
-    let door = driver
+    let connector = driver
         .peers
-        .door(&config.security.nodes, Channel::Coordinator)
+        .connector(&config.security.nodes, Channel::Coordinator)
         .await;
-    let mut stream = door.dial(&format!("{}:{}", peer.host, peer.port)).await?;
+    let mut stream = connector.dial(&format!("{}:{}", peer.host, peer.port)).await?;
     let parts = frame::encode_request(relay::INTRODUCTION, 0, 0, None, &relay::introduction(client));
     stream
         .write_all(&parts.map_err(io::Error::other)?.concat())
@@ -286,8 +286,8 @@ mod tests {
 
     #[test]
     fn a_request_without_room_is_refused_and_a_heartbeat_still_passes() {
-        static ROOM: Room = Room::new(100);
-        let keep = |counted| ROOM.keep(Bytes::from(frame(counted)).slice(4..));
+        static BUDGET: ByteBudget = ByteBudget::new(100);
+        let keep = |counted| BUDGET.keep(Bytes::from(frame(counted)).slice(4..));
         let first = keep(60).unwrap();
         assert!(keep(41).is_none());
         let _second = keep(40).unwrap();
@@ -298,27 +298,27 @@ mod tests {
 
     #[tokio::test]
     async fn an_answer_waits_until_earlier_ones_have_left_and_a_heartbeat_does_not() {
-        static ROOM: Room = Room::new(100);
+        static BUDGET: ByteBudget = ByteBudget::new(100);
         let (large, small) = (frame(60), frame(0));
-        let unsent = ROOM.read(&mut &large[..], CROWDED).await.unwrap().slice(10..20);
+        let unsent = BUDGET.read(&mut &large[..], CROWDED).await.unwrap().slice(10..20);
         let mut stream = &large[..];
-        let mut second = pin!(ROOM.read(&mut stream, CROWDED));
+        let mut second = pin!(BUDGET.read(&mut stream, CROWDED));
         assert!(
             second
                 .as_mut()
                 .poll(&mut Context::from_waker(Waker::noop()))
                 .is_pending()
         );
-        assert_eq!(ROOM.read(&mut &small[..], CROWDED).await.unwrap(), small);
+        assert_eq!(BUDGET.read(&mut &small[..], CROWDED).await.unwrap(), small);
         drop(unsent);
         assert_eq!(second.await.unwrap(), large);
     }
 
     #[tokio::test]
     async fn an_answer_that_breaks_off_gives_its_room_back() {
-        static ROOM: Room = Room::new(100);
-        assert!(ROOM.read(&mut &frame(100)[..50], CROWDED).await.is_err());
-        assert_eq!(ROOM.0.available_permits(), 100);
+        static BUDGET: ByteBudget = ByteBudget::new(100);
+        assert!(BUDGET.read(&mut &frame(100)[..50], CROWDED).await.is_err());
+        assert_eq!(BUDGET.0.available_permits(), 100);
     }
 
     #[test]

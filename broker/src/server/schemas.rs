@@ -26,17 +26,17 @@ pub trait SchemaRegistry: Send + Sync {
 }
 
 /// Passes the result of a job to the core, and asks the registry first if that is necessary.
-pub(super) fn bring(driver: &Arc<Driver>, done: JobDone) {
+pub(super) fn submit(driver: &Arc<Driver>, done: JobDone) {
     let mut prepared = match done {
         JobDone::Prepared(prepared) => prepared,
         done => {
-            driver.bring(Event::Job(done));
+            driver.submit(Event::Job(done));
             return;
         }
     };
     let schemas = prepared.schemas();
     if schemas.is_empty() {
-        driver.bring(Event::Job(JobDone::Prepared(prepared)));
+        driver.submit(Event::Job(JobDone::Prepared(prepared)));
         return;
     }
     let driver = Arc::clone(driver);
@@ -48,6 +48,6 @@ pub(super) fn bring(driver: &Arc<Driver>, done: JobDone) {
                 .unwrap_or_else(|_| Err("the schema registry did not answer in time".to_owned())),
         };
         prepared.judge(verdicts);
-        driver.bring(Event::Job(JobDone::Prepared(prepared)));
+        driver.submit(Event::Job(JobDone::Prepared(prepared)));
     });
 }

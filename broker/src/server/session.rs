@@ -16,7 +16,7 @@ use tokio::time::{Instant, Sleep};
 
 use super::answers::AnswerWriter;
 use super::clients::Share;
-use super::closing::{Ending, Peer, ReadError};
+use super::closing::{Ending, ReadError, RemoteEnd};
 use super::driver::{Driver, Mailbox};
 use super::frames::{FrameReader, Wants};
 use super::lanes::Lanes;
@@ -29,7 +29,7 @@ use super::socket::Socket;
 use super::spans::{Span, Subject};
 use crate::api::api_versions::is_software_name;
 use crate::connection::Connection;
-use crate::login::{Renewal, Renewed, Terms};
+use crate::login::{LoginRules, Renewal, Renewed};
 use crate::relay;
 use crate::router::{self, Inbound, Outbound, Request, Response};
 use crate::{ConnectionId, ConnectionInfo, Event, RequestId};
@@ -71,7 +71,7 @@ pub(super) struct Session {
     lanes: Lanes,
     max_idle: Option<Duration>,
     /// The login, if there was one.
-    renewal: Option<(Terms, Box<Renewal>)>,
+    renewal: Option<(LoginRules, Box<Renewal>)>,
     /// Whether another node has opened it, on a controller's listener.
     is_for_nodes: bool,
     /// Set for a client that reaches other brokers only through this one.
@@ -124,12 +124,13 @@ fn software(inbound: &Inbound) -> Option<Box<str>> {
     let Request::ApiVersions(request) = &inbound.request else {
         return None;
     };
-    told(&request.client_software_name, &request.client_software_version)
+    software_label(&request.client_software_name, &request.client_software_version)
 }
 
-fn told(name: &Str, version: &Str) -> Option<Box<str>> {
-    let told = |word: &Str| is_software_name(word).then(|| word[..word.len().min(SOFTWARE_MAX)].to_owned());
-    Some(format!("{} {}", told(name)?, told(version)?).into())
+fn software_label(name: &Str, version: &Str) -> Option<Box<str>> {
+    let checked =
+        |word: &Str| is_software_name(word).then(|| word[..word.len().min(SOFTWARE_MAX)].to_owned());
+    Some(format!("{} {}", checked(name)?, checked(version)?).into())
 }
 
 /// Serves a connection until it ends. `beyond` is the limit that it exceeds, if any.
@@ -137,11 +138,14 @@ pub(super) async fn serve(
     driver: Arc<Driver>,
     stream: Socket,
     info: ConnectionInfo,
-    renewal: Option<(Terms, Box<Renewal>)>,
+    renewal: Option<(LoginRules, Box<Renewal>)>,
     beyond: Option<Ending>,
 ) {
     let peer: SocketAddr = info.peer;
-    let software = info.software.as_ref().map(|(name, version)| told(name, version));
+    let software = info
+        .software
+        .as_ref()
+        .map(|(name, version)| software_label(name, version));
     let listener = Arc::clone(&info.listener);
     let principal = Arc::clone(info.identity.principal());
     let (id, mailbox) = driver.connect(info.clone());
@@ -157,25 +161,25 @@ pub(super) async fn serve(
     }
     (session.listener, session.renewal, session.software) = (listener, renewal, software.flatten());
     // On drop, so that the core learns of the disconnect even if the task is aborted or panics.
-    let _goodbye = Goodbye {
+    let _guard = DisconnectGuard {
         driver: Arc::clone(&driver),
         id,
     };
     let ending = session.run().await;
     session.stream.close();
-    let peer = Peer {
+    let peer = RemoteEnd {
         address: peer,
         software: session.software.as_deref(),
     };
     driver.endings.note(&peer, &ending);
 }
 
-struct Goodbye {
+struct DisconnectGuard {
     driver: Arc<Driver>,
     id: ConnectionId,
 }
 
-impl Drop for Goodbye {
+impl Drop for DisconnectGuard {
     fn drop(&mut self) {
         self.driver.disconnect(self.id);
     }
@@ -296,7 +300,7 @@ impl Session {
             if self.writer.waiting() == 0 && self.is_done() {
                 return Err(self.ending.take().unwrap_or(Ending::Shutdown));
             }
-            return Ok(if progress { Wants::Again } else { Wants::Room });
+            return Ok(if progress { Wants::Again } else { Wants::FreeSlot });
         }
         if progress { Ok(Wants::Again) } else { self.read() }
     }
@@ -355,7 +359,7 @@ impl Session {
                 }
             }
             if let Some(piece) = self.order.answer(sequence, answer) {
-                self.bring(sequence, piece);
+                self.submit(sequence, piece);
                 self.is_long = true;
             }
         }
@@ -366,13 +370,13 @@ impl Session {
             progress = true;
             if let Some(underway) = self.underway.pop_front() {
                 self.driver.meters.left(&underway.timing, now);
-                self.tell(&underway.timing, now);
+                self.log_request(&underway.timing, now);
                 self.trace(underway, now);
             }
             if let Some(outbound) = answer {
                 self.send(&outbound)?;
-                if self.relay.is_some() && relay::is_astray(&outbound.response) {
-                    self.end(Ending::RelayAstray);
+                if self.relay.is_some() && relay::is_misrouted(&outbound.response) {
+                    self.end(Ending::RelayMisrouted);
                 }
             }
         }
@@ -385,7 +389,7 @@ impl Session {
     }
 
     /// Logs an answered request, as Kafka's request logger does, but without its contents: they may be secret.
-    fn tell(&self, timing: &Timing, now: Instant) {
+    fn log_request(&self, timing: &Timing, now: Instant) {
         let [waited_us, handled_us, disk_us, replicas_us, left_us] = timing.parts_us(now);
         tracing::debug!(
             target: "kafka.request.logger",
@@ -478,7 +482,7 @@ impl Session {
                         continue;
                     }
                     let inbound = self.order.cut(sequence, inbound);
-                    self.bring(sequence, inbound);
+                    self.submit(sequence, inbound);
                 }
                 Err(refusal) => {
                     let _ = self.order.answer(sequence, None);
@@ -497,7 +501,7 @@ impl Session {
             opener.and_then(|opener| relay::introduced(&driver.config(), &driver.image(), &opener, frame));
         let Some(client) = client else { return false };
         self.principal = Arc::clone(client.identity.principal());
-        driver.bring(Event::Connected(self.id, client));
+        driver.submit(Event::Connected(self.id, client));
         true
     }
 
@@ -509,7 +513,7 @@ impl Session {
         client.request(bytes);
     }
 
-    fn bring(&mut self, sequence: u64, inbound: Inbound) {
+    fn submit(&mut self, sequence: u64, inbound: Inbound) {
         let request = RequestId {
             connection: self.id,
             sequence,
@@ -517,7 +521,7 @@ impl Session {
         let is_produce = inbound.is_produce();
         // A job that reads a report keeps its bytes.
         let is_report = matches!(inbound.request, Request::PushTelemetry(_));
-        let lanes = self.driver.bring(Event::Request(request, inbound));
+        let lanes = self.driver.submit(Event::Request(request, inbound));
         if is_produce && lanes.any() {
             self.lanes = lanes;
         }
@@ -587,11 +591,14 @@ impl Session {
             || self.has_read_ahead()
             || self.held_for().is_some()
         {
-            return Ok(Wants::Room);
+            return Ok(Wants::FreeSlot);
         }
         let arrived = self.reader.arrived();
         let mut frames = Vec::new();
-        let wants = match self.reader.read(&mut self.stream, self.order.room(), &mut frames) {
+        let wants = match self
+            .reader
+            .read(&mut self.stream, self.order.free_slots(), &mut frames)
+        {
             Ok(wants) => wants,
             Err(ReadError::Closed) => {
                 self.end(ReadError::Closed.into());

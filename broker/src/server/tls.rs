@@ -12,7 +12,7 @@ use tokio::io::Interest;
 use tokio::net::TcpStream;
 
 use super::closing::Ending;
-use super::login_limits::Place;
+use super::login_limits::LoginPermit;
 
 /// The maximum number of bytes that are encrypted before the socket accepts them.
 const PIECE: usize = 64 << 10;
@@ -65,7 +65,7 @@ impl TlsSocket {
     pub(super) async fn accept(
         stream: TcpStream,
         config: Arc<ServerConfig>,
-        place: &Place<'_>,
+        place: &LoginPermit<'_>,
     ) -> Result<TlsSocket, Ending> {
         let failed = |error: rustls::Error| Ending::Tls(klamm_security::tls::explain(&error));
         let mut tls = Box::new(ServerConnection::new(config).map_err(failed)?);

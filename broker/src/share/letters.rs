@@ -19,10 +19,10 @@ use klamm_storage::LogKey;
 
 use super::{ShareKey, Shares, Window, WindowState};
 use crate::config::{DeadLetterRules, TopicConfig};
-use crate::context::{Context, News};
+use crate::context::{Context, Notification};
 use crate::ids::Waiter;
 use crate::job::Job;
-use crate::job::letters::{Letters, LettersDone, WriteLetters};
+use crate::job::letters::{DeadLetterRange, DeadLettersDone, WriteDeadLetters};
 use crate::metadata::brokers::peer;
 use crate::peers::{About, Channel, PeerRequest, PeerResponse};
 use crate::replica::Replicas;
@@ -45,7 +45,7 @@ const READ_BYTES: usize = 1 << 20;
 pub(super) struct Outgoing {
     /// The number of the current step; `None` if there is none.
     number: Option<u64>,
-    letters: Vec<Letters>,
+    letters: Vec<DeadLetterRange>,
     /// The partition for them.
     to: Option<LogKey>,
     failures: u32,
@@ -119,7 +119,7 @@ fn destination(cx: &mut Context, (log, group): &ShareKey) -> Result<Destination,
                 .into(),
             ..NewTopic::default()
         };
-        cx.tell(News::TopicNeeded(Box::new(topic)));
+        cx.notify(Notification::TopicNeeded(Box::new(topic)));
         return Err(Obstacle::Passing);
     };
     let overrides = cx.overrides(&ConfigResource::Topic(topic.name.clone()));
@@ -186,7 +186,7 @@ impl Shares {
                 }
             }
         };
-        let job = WriteLetters {
+        let job = WriteDeadLetters {
             number,
             group: key.1.clone(),
             topic: partition.topic.clone(),
@@ -201,11 +201,11 @@ impl Shares {
         open.outgoing.to = Some(destination.to);
         replicas.want_open([destination.to]);
         self.outgoing_of.insert(number, key.clone());
-        cx.job(Job::WriteLetters(Box::new(job)));
+        cx.job(Job::WriteDeadLetters(Box::new(job)));
     }
 
     /// The job has written letters: appends them to their topic.
-    pub fn send_letters(&mut self, cx: &mut Context, replicas: &mut Replicas, done: LettersDone) {
+    pub fn send_letters(&mut self, cx: &mut Context, replicas: &mut Replicas, done: DeadLettersDone) {
         let number = done.number;
         let Some(to) = self.outgoing(number).and_then(|open| {
             // The others are in the next batch.
@@ -225,7 +225,7 @@ impl Shares {
             return match (peer(cx, leader), name) {
                 (Some(peer), Some(name)) => {
                     let request = produce(name, to.partition, batch);
-                    let about = About::Letters(number);
+                    let about = About::DeadLetters(number);
                     cx.send((peer, Channel::Coordinator), TIMEOUT_MS as u64, request, about);
                 }
                 _ => self.on_letters(cx, number, ErrorCode::NOT_LEADER_OR_FOLLOWER),
@@ -238,7 +238,7 @@ impl Shares {
                         deadline_ms: None,
                         connection: None,
                     };
-                    replicas.wait(Waiter::Letters(number), vec![(to, level)], wait_limit);
+                    replicas.wait(Waiter::DeadLetters(number), vec![(to, level)], wait_limit);
                 }
                 None => self.on_letters(cx, number, ErrorCode::NONE),
             },
@@ -309,7 +309,7 @@ impl Shares {
     }
 
     /// The letters are written, or never will be.
-    fn end_letters(&mut self, cx: &mut Context, key: &ShareKey, letters: &[Letters]) {
+    fn end_letters(&mut self, cx: &mut Context, key: &ShareKey, letters: &[DeadLetterRange]) {
         if let Some(WindowState::Open(open)) = self.windows.get_mut(key) {
             open.outgoing = Outgoing::default();
         }

@@ -23,11 +23,11 @@ use klamm_protocol::{ErrorCode, Str, Uuid};
 use klamm_storage::LogKey;
 
 use letters::Outgoing;
-pub(crate) use sessions::{MemberKey, Sessions, Step};
-pub(crate) use window::{Acquired, Found, Judged, Verdict, Want, Window};
+pub(crate) use sessions::{MemberKey, SessionStep, Sessions};
+pub(crate) use window::{AcknowledgeType, AcknowledgementBatch, Acquired, FetchedBatch, Want, Window};
 
 use crate::config::ShareRules;
-use crate::context::{Context, News};
+use crate::context::{Context, Notification};
 use crate::coordinator::Coordinators;
 use crate::coordinator::share::{StateAnswer, StateBatch, StateChange, StateKey, StateRequest};
 use crate::deadlines::{Deadlines, earliest};
@@ -37,7 +37,7 @@ use crate::waiting::{Reader, WaitForBytes, WaitLimit, Watched};
 use crate::{ConnectionId, RequestId};
 
 /// The pause before a state that could not be loaded is requested again. Until then, members get the error.
-const REST_MS: u64 = 1_000;
+const BACKOFF_MS: u64 = 1_000;
 
 /// The longest time for which a window with delayed records does not check the clock, which may jump.
 const CLOCK_MS: i64 = 60_000;
@@ -281,10 +281,10 @@ impl Shares {
             };
             storing.missing -= 1;
             if !code.is_none() {
-                storing.failed.push((log, told(code)));
+                storing.failed.push((log, member_error(code)));
             }
             if storing.missing == 0 && storing.waits {
-                cx.tell(News::Readable(id));
+                cx.notify(Notification::Readable(id));
             }
         }
     }
@@ -364,7 +364,7 @@ impl Shares {
     }
 
     /// Stores the labels of records that were read from an offset on.
-    pub fn label(&mut self, cx: &mut Context, key: &ShareKey, read: (i64, &[Found]), labels: &Labels) {
+    pub fn label(&mut self, cx: &mut Context, key: &ShareKey, read: (i64, &[FetchedBatch]), labels: &Labels) {
         let unix_ms = cx.now.unix_ms;
         self.change(cx, key, |window, rules| {
             window.label(rules, read, labels, unix_ms)
@@ -378,7 +378,7 @@ impl Shares {
         key: &ShareKey,
         want: &Want<'_>,
         from: i64,
-        found: &[Found],
+        found: &[FetchedBatch],
     ) -> Vec<Acquired> {
         let rules = self.rules(cx, &key.1);
         let Some(WindowState::Open(open)) = self.windows.get_mut(key) else {
@@ -395,7 +395,7 @@ impl Shares {
         matches!(self.windows.get(key), Some(WindowState::Open(open)) if open.window.next_offset(&rules) != Some(from))
     }
 
-    /// Makes a request wait until there may be records for it in these partitions. One [`News::Readable`] follows.
+    /// Makes a request wait until there may be records for it in these partitions. One [`Notification::Readable`] follows.
     pub fn wait(&mut self, cx: &mut Context, id: RequestId, partitions: Vec<LogKey>, deadline_ms: u64) {
         let wait_limit = WaitLimit {
             deadline_ms: Some(deadline_ms),
@@ -403,21 +403,21 @@ impl Shares {
         };
         let partitions = Watched::Keys(partitions);
         if let Some(largest) = self.readers.park(id, partitions, 1, Reader::Consumer, wait_limit) {
-            cx.tell(News::Readable(largest));
+            cx.notify(Notification::Readable(largest));
         }
     }
 
     /// There may be new records in a partition.
     pub fn wake(&mut self, cx: &mut Context, log: LogKey) {
         for id in self.readers.wake(log) {
-            cx.tell(News::Readable(id));
+            cx.notify(Notification::Readable(id));
         }
     }
 
     /// The broker stops: wakes all waiting requests.
     pub fn wake_all(&mut self, cx: &mut Context) {
         for id in self.readers.drain() {
-            cx.tell(News::Readable(id));
+            cx.notify(Notification::Readable(id));
         }
     }
 
@@ -447,7 +447,7 @@ impl Shares {
         cx: &mut Context,
         key: &ShareKey,
         leader_epoch: i32,
-        (member, judged): (&Str, &[Judged]),
+        (member, judged): (&Str, &[AcknowledgementBatch]),
         id: RequestId,
     ) -> Result<(), ErrorCode> {
         let now_ms = cx.now.elapsed_ms;
@@ -466,7 +466,7 @@ impl Shares {
         judged.unwrap_or(Err(ErrorCode::NOT_LEADER_OR_FOLLOWER))
     }
 
-    /// Whether acknowledgements of a request are not stored yet. [`News::Readable`] follows when they are.
+    /// Whether acknowledgements of a request are not stored yet. [`Notification::Readable`] follows when they are.
     pub fn wait_until_stored(&mut self, id: RequestId) -> bool {
         let storing = self.storing.get_mut(&id).filter(|storing| storing.missing > 0);
         storing.map(|storing| storing.waits = true).is_some()
@@ -550,7 +550,7 @@ impl Shares {
             }
         }
         for id in self.readers.expire(now_ms) {
-            cx.tell(News::Readable(id));
+            cx.notify(Notification::Readable(id));
         }
     }
 
@@ -576,7 +576,7 @@ impl Shares {
     }
 
     /// Sends the requests to the share coordinator, and has dead letters written.
-    pub fn go_on(&mut self, cx: &mut Context, replicas: &mut Replicas, coordinators: &mut Coordinators) {
+    pub fn poll(&mut self, cx: &mut Context, replicas: &mut Replicas, coordinators: &mut Coordinators) {
         for key in std::mem::take(&mut self.with_letters) {
             self.write_letters(cx, replicas, &key);
         }
@@ -624,9 +624,9 @@ impl Shares {
             leader: leader_epoch,
         };
         let slot = if !answer.error.is_none() {
-            let until_ms = cx.now.elapsed_ms.saturating_add(REST_MS);
+            let until_ms = cx.now.elapsed_ms.saturating_add(BACKOFF_MS);
             self.deadlines.insert(until_ms, key.clone());
-            WindowState::Failed(told(answer.error), until_ms)
+            WindowState::Failed(member_error(answer.error), until_ms)
         } else if state.start_offset < 0 {
             WindowState::Undecided(epochs)
         } else {
@@ -662,7 +662,7 @@ impl Open {
 }
 
 /// The error code for members if the share coordinator refuses (Kafka: `SharePartition.fetchPersisterError`).
-fn told(code: ErrorCode) -> ErrorCode {
+fn member_error(code: ErrorCode) -> ErrorCode {
     match code {
         ErrorCode::FENCED_LEADER_EPOCH | ErrorCode::FENCED_STATE_EPOCH => ErrorCode::NOT_LEADER_OR_FOLLOWER,
         ErrorCode::NOT_COORDINATOR | ErrorCode::COORDINATOR_LOAD_IN_PROGRESS => {

@@ -18,7 +18,7 @@ pub(super) type Freed = (i64, i16);
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Schedule {
     /// The records that wait, by offset.
-    waiting: BTreeMap<i64, Waiting>,
+    waiting: BTreeMap<i64, Scheduled>,
     /// Time and offset of those that are not due.
     times: BTreeSet<(i64, i64)>,
     /// The keys of unfinished records, by offset; and the same ordered by key.
@@ -27,7 +27,7 @@ pub(super) struct Schedule {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Waiting {
+struct Scheduled {
     /// `None` once it is due.
     due_ms: Option<i64>,
     deliveries: i16,
@@ -64,7 +64,7 @@ impl Schedule {
         self.times.extend(due_ms.map(|due_ms| (due_ms, offset)));
         let waits = due_ms.is_some() || !self.has_its_turn(offset);
         if waits {
-            self.waiting.insert(offset, Waiting { due_ms, deliveries });
+            self.waiting.insert(offset, Scheduled { due_ms, deliveries });
         }
         waits
     }

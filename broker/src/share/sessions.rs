@@ -15,7 +15,7 @@ pub(crate) type MemberKey = (Str, Str);
 
 /// The place of a request in its session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Step {
+pub(crate) enum SessionStep {
     /// It begins the session.
     First,
     /// It continues the session.
@@ -61,7 +61,7 @@ impl Sessions {
         epoch: i32,
         connection: ConnectionId,
         most: usize,
-    ) -> Result<Step, ErrorCode> {
+    ) -> Result<SessionStep, ErrorCode> {
         if epoch == FIRST {
             self.end(member);
             let of_connection = (connection, (Str::EMPTY, Str::EMPTY))..;
@@ -80,18 +80,18 @@ impl Sessions {
                 partitions: BTreeSet::new(),
             };
             self.sessions.insert(member, session);
-            return Ok(Step::First);
+            return Ok(SessionStep::First);
         }
         let session = self.sessions.get_mut(member);
         let session = session.ok_or(ErrorCode::SHARE_SESSION_NOT_FOUND)?;
         if epoch == LAST {
-            return Ok(Step::Last);
+            return Ok(SessionStep::Last);
         }
         if epoch != session.epoch {
             return Err(ErrorCode::INVALID_SHARE_SESSION_EPOCH);
         }
         session.epoch = session.epoch.checked_add(1).unwrap_or(1);
-        Ok(Step::Next)
+        Ok(SessionStep::Next)
     }
 
     /// Adds partitions to a member's session, and removes others. `exist` counts the partitions of the cluster; only a
@@ -187,14 +187,18 @@ mod tests {
         let mut sessions = Sessions::default();
         let mut step = |name, epoch| sessions.step(&member(name), epoch, ConnectionId(7), 2);
         assert_eq!(step("a", 1), Err(ErrorCode::SHARE_SESSION_NOT_FOUND));
-        assert_eq!(step("a", 0), Ok(Step::First));
-        assert_eq!(step("a", 1), Ok(Step::Next));
+        assert_eq!(step("a", 0), Ok(SessionStep::First));
+        assert_eq!(step("a", 1), Ok(SessionStep::Next));
         assert_eq!(step("a", 1), Err(ErrorCode::INVALID_SHARE_SESSION_EPOCH));
-        assert_eq!(step("a", 2), Ok(Step::Next));
-        assert_eq!(step("b", 0), Ok(Step::First));
+        assert_eq!(step("a", 2), Ok(SessionStep::Next));
+        assert_eq!(step("b", 0), Ok(SessionStep::First));
         assert_eq!(step("c", 0), Err(ErrorCode::SHARE_SESSION_LIMIT_REACHED));
-        assert_eq!(step("a", 0), Ok(Step::First), "it takes the place of its own");
-        assert_eq!(step("b", -1), Ok(Step::Last));
+        assert_eq!(
+            step("a", 0),
+            Ok(SessionStep::First),
+            "it takes the place of its own"
+        );
+        assert_eq!(step("b", -1), Ok(SessionStep::Last));
         assert_eq!(
             sessions.of_connection(ConnectionId(7)),
             [member("a"), member("b")]
@@ -209,7 +213,7 @@ mod tests {
         let mut sessions = Sessions::default();
         for (name, partitions) in [("a", PARTITIONS_MAX as i32), ("b", 1)] {
             let step = sessions.step(&member(name), 0, ConnectionId(1), 2);
-            assert_eq!(step, Ok(Step::First));
+            assert_eq!(step, Ok(SessionStep::First));
             let added = (0..partitions).map(key);
             let updated = sessions.update(&member(name), added, std::iter::empty(), || PARTITIONS_MAX);
             assert_eq!(updated.is_ok(), name == "a");
@@ -227,7 +231,10 @@ mod tests {
             assert_eq!(step.is_ok(), number < OF_CONNECTION_MAX);
         }
         let other = member("other");
-        assert_eq!(sessions.step(&other, 0, ConnectionId(2), 1_000), Ok(Step::First));
+        assert_eq!(
+            sessions.step(&other, 0, ConnectionId(2), 1_000),
+            Ok(SessionStep::First)
+        );
         let mut update = |count| sessions.update(&other, (0..count).map(key), std::iter::empty(), || 5);
         assert_eq!(update(1_000), Ok(()));
         assert_eq!(update(1_006), Err(ErrorCode::SHARE_SESSION_LIMIT_REACHED));

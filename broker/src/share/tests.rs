@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use klamm_protocol::Str;
 
-use super::window::{AVAILABLE, Acquired, Found, Judged, Verdict, Want, Window};
+use super::window::{AVAILABLE, AcknowledgeType, AcknowledgementBatch, Acquired, FetchedBatch, Want, Window};
 use crate::config::{ShareHolds, ShareReset, ShareRules};
 use crate::coordinator::share::{ShareState, StateBatch, StateChange};
 use crate::job::labels::{Label, Labels};
@@ -49,7 +49,7 @@ struct Model {
     random: Random,
     now_ms: u64,
     /// The batches of the log. Compaction has removed records between some of them.
-    log: Vec<Found>,
+    log: Vec<FetchedBatch>,
     window: Window,
     /// The state at the share coordinator.
     stored: ShareState,
@@ -67,7 +67,7 @@ impl Model {
         let mut at = 0;
         while at < RECORDS {
             let last = (at + (random.next() % 20) as i64).clamp(at, RECORDS - 1);
-            log.push(Found {
+            log.push(FetchedBatch {
                 first: at,
                 last,
                 counts: !random.next().is_multiple_of(8),
@@ -122,7 +122,7 @@ impl Model {
     }
 
     /// A job reads some of the labels that the window needs.
-    fn label(&mut self, from: i64, found: &[Found]) {
+    fn label(&mut self, from: i64, found: &[FetchedBatch]) {
         let Some(wanted) = self.window.unlabelled(&self.rules) else {
             return;
         };
@@ -158,7 +158,7 @@ impl Model {
         };
         let batches = self.log.iter().filter(|batch| batch.last >= from);
         let count = 1 + self.random.next() as usize % 4;
-        let found: Vec<Found> = batches.take(count).copied().collect();
+        let found: Vec<FetchedBatch> = batches.take(count).copied().collect();
         self.label(from, &found);
         let (is_strict, records_max) = (self.chance(2), 1 + (self.random.next() % 30) as i64);
         let want = Want {
@@ -206,12 +206,12 @@ impl Model {
         let mut judged = Vec::new();
         for offset in held.into_iter().skip(begin).take(length) {
             let verdict = match self.random.next() % 8 {
-                0..4 => Verdict::Accept,
-                4 | 5 => Verdict::Release,
-                6 => Verdict::Reject,
-                _ => Verdict::Renew,
+                0..4 => AcknowledgeType::Accept,
+                4 | 5 => AcknowledgeType::Release,
+                6 => AcknowledgeType::Reject,
+                _ => AcknowledgeType::Renew,
             };
-            judged.push(Judged {
+            judged.push(AcknowledgementBatch {
                 first: offset,
                 last: offset,
                 verdict,
@@ -224,12 +224,12 @@ impl Model {
         for one in judged {
             let record = self.records.get_mut(&one.first).unwrap();
             match one.verdict {
-                Verdict::Renew => record.held = Some((member, self.now_ms + self.rules.lock_ms)),
-                Verdict::Release => record.held = None,
+                AcknowledgeType::Renew => record.held = Some((member, self.now_ms + self.rules.lock_ms)),
+                AcknowledgeType::Release => record.held = None,
                 _ => {
                     record.held = None;
                     record.done = true;
-                    record.accepted += u32::from(one.verdict == Verdict::Accept);
+                    record.accepted += u32::from(one.verdict == AcknowledgeType::Accept);
                     self.unanswered.insert(one.first);
                 }
             }
@@ -240,10 +240,10 @@ impl Model {
             .iter()
             .find(|(_, record)| record.held.is_some_and(|(owner, _)| owner != member))
         {
-            let judged = [Judged {
+            let judged = [AcknowledgementBatch {
                 first: *offset,
                 last: *offset,
-                verdict: Verdict::Accept,
+                verdict: AcknowledgeType::Accept,
             }];
             assert!(
                 self.window
@@ -343,12 +343,12 @@ impl Model {
             }
             self.fetch(0);
             let held = self.records.iter().filter(|(_, record)| record.held.is_some());
-            let judged = held.map(|(offset, _)| Judged {
+            let judged = held.map(|(offset, _)| AcknowledgementBatch {
                 first: *offset,
                 last: *offset,
-                verdict: Verdict::Accept,
+                verdict: AcknowledgeType::Accept,
             });
-            let judged: Vec<Judged> = judged.collect();
+            let judged: Vec<AcknowledgementBatch> = judged.collect();
             self.window
                 .judge(&Model::name(0), &judged, &self.rules, self.now_ms)
                 .unwrap();
@@ -411,7 +411,7 @@ fn play(seeds: std::ops::Range<u64>, holds: ShareHolds) {
 #[test]
 fn records_that_fail_again_and_again_are_given_out_by_themselves() {
     let mut window = Window::begin(0);
-    let found = [Found {
+    let found = [FetchedBatch {
         first: 0,
         last: 39,
         counts: true,
@@ -439,7 +439,7 @@ fn records_that_fail_again_and_again_are_given_out_by_themselves() {
 #[test]
 fn a_full_window_delivers_no_more_until_records_are_finished() {
     let mut window = Window::begin(0);
-    let found = [Found {
+    let found = [FetchedBatch {
         first: 0,
         last: 99,
         counts: true,
@@ -460,10 +460,10 @@ fn a_full_window_delivers_no_more_until_records_are_finished() {
     };
     assert_eq!(acquired, [all(0, WINDOW - 1)], "in the middle of a batch");
     assert_eq!(window.next_offset(&RULES), None);
-    let judged = [Judged {
+    let judged = [AcknowledgementBatch {
         first: 0,
         last: 9,
-        verdict: Verdict::Accept,
+        verdict: AcknowledgeType::Accept,
     }];
     window.judge(&member, &judged, &RULES, 0).unwrap();
     assert_eq!(window.next_offset(&RULES), Some(WINDOW));
@@ -474,7 +474,7 @@ fn a_full_window_delivers_no_more_until_records_are_finished() {
 #[test]
 fn what_retention_takes_is_lost_unless_a_member_has_it() {
     let mut window = Window::begin(0);
-    let found = [Found {
+    let found = [FetchedBatch {
         first: 0,
         last: 9,
         counts: true,

@@ -23,8 +23,8 @@ use klamm_protocol::{ErrorCode, Str};
 
 use crate::config::ShareRules;
 use crate::coordinator::share::StateBatch;
-use crate::job::letters::{Cause, Letters};
-use holding::Holding;
+use crate::job::letters::{DeadLetterCause, DeadLetterRange};
+use holding::HeldRecords;
 
 /// The state of a record.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,7 +36,7 @@ pub(crate) enum State {
     /// A member has accepted it.
     Acknowledged,
     /// It will not be delivered again, and its dead letter is not written yet.
-    Archiving(Cause),
+    Archiving(DeadLetterCause),
     /// It will not be delivered again: it was rejected, delivered too often, or is missing in the log.
     Archived,
     /// It waits in the schedule, or it is finished. One state for both keeps the runs few while many records wait.
@@ -85,7 +85,7 @@ pub(crate) struct Want<'a> {
 
 /// A batch that was read from the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Found {
+pub(crate) struct FetchedBatch {
     pub first: i64,
     pub last: i64,
     /// Whether its records are for readers. Those of aborted transactions are not.
@@ -103,7 +103,7 @@ pub(crate) struct Acquired {
 
 /// A member's acknowledgement of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum AcknowledgeType {
     /// There is no record at this offset.
     Gap,
     /// The record was processed.
@@ -118,10 +118,10 @@ pub(crate) enum Verdict {
 
 /// Offsets with the same acknowledgement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Judged {
+pub(crate) struct AcknowledgementBatch {
     pub first: i64,
     pub last: i64,
-    pub verdict: Verdict,
+    pub verdict: AcknowledgeType,
 }
 
 /// Kafka's numbers for the states. "Acquired" is never stored.
@@ -148,7 +148,7 @@ pub(crate) struct Window {
     /// By first offset.
     runs: BTreeMap<i64, Run>,
     start_is_unsaved: bool,
-    holding: Holding,
+    holding: HeldRecords,
 }
 
 impl Window {
@@ -159,7 +159,7 @@ impl Window {
             end: start,
             runs: BTreeMap::new(),
             start_is_unsaved: true,
-            holding: Holding::default(),
+            holding: HeldRecords::default(),
         }
     }
 
@@ -182,9 +182,9 @@ impl Window {
                     ARCHIVED => State::Archived,
                     // The reason is not stored.
                     ARCHIVING if one.deliveries >= rules.deliveries_max => {
-                        State::Archiving(Cause::TooManyDeliveries)
+                        State::Archiving(DeadLetterCause::TooManyDeliveries)
                     }
-                    ARCHIVING => State::Archiving(Cause::Rejected),
+                    ARCHIVING => State::Archiving(DeadLetterCause::Rejected),
                     _ => State::Available,
                 },
             );
@@ -234,7 +234,7 @@ impl Window {
         want: &Want<'_>,
         rules: &ShareRules,
         from: i64,
-        found: &[Found],
+        found: &[FetchedBatch],
     ) -> Vec<Acquired> {
         if from > self.end {
             // The read was for a window that was dropped since.
@@ -256,7 +256,12 @@ impl Window {
             for (first, last, deliveries) in self.available(batch.first, batch.last.min(reach - 1)) {
                 if deliveries >= rules.deliveries_max {
                     // The limit was higher when this record was last delivered.
-                    self.set(first, last, given_up(Cause::TooManyDeliveries, rules), deliveries);
+                    self.set(
+                        first,
+                        last,
+                        given_up(DeadLetterCause::TooManyDeliveries, rules),
+                        deliveries,
+                    );
                     continue;
                 }
                 let left = most - count;
@@ -301,7 +306,7 @@ impl Window {
     }
 
     /// Takes over the batches of the log from `from` on, up to `bound`. Offsets between them were removed by compaction.
-    fn notice(&mut self, bound: i64, from: i64, found: &[Found]) {
+    fn notice(&mut self, bound: i64, from: i64, found: &[FetchedBatch]) {
         let mut at = from;
         for batch in found {
             if self.end < at {
@@ -363,7 +368,7 @@ impl Window {
     pub fn judge(
         &mut self,
         member: &Str,
-        judged: &[Judged],
+        judged: &[AcknowledgementBatch],
         rules: &ShareRules,
         now_ms: u64,
     ) -> Result<(), ErrorCode> {
@@ -376,7 +381,7 @@ impl Window {
             let before = self.runs.range(..first).next_back();
             let before = before.filter(|(_, run)| run.last >= first);
             let mut runs = before.into_iter().chain(self.runs.range(first..=one.last));
-            if !runs.all(|(_, run)| has(run)) || (one.verdict == Verdict::Renew && !rules.renews) {
+            if !runs.all(|(_, run)| has(run)) || (one.verdict == AcknowledgeType::Renew && !rules.renews) {
                 return Err(ErrorCode::INVALID_RECORD_STATE);
             }
         }
@@ -438,10 +443,10 @@ impl Window {
 
     /// The records whose dead letters can be written, from at most this many runs. This is right only while
     /// no change is being stored: a new leader has to know of them first, or it could deliver them again.
-    pub fn letters(&self, most: usize) -> Vec<Letters> {
+    pub fn letters(&self, most: usize) -> Vec<DeadLetterRange> {
         let runs = self.runs.iter().filter(|(_, run)| !run.is_unsaved);
         let letters = runs.filter_map(|(first, run)| match run.state {
-            State::Archiving(cause) => Some(Letters {
+            State::Archiving(cause) => Some(DeadLetterRange {
                 first: *first,
                 last: run.last,
                 deliveries: run.deliveries,
@@ -453,7 +458,7 @@ impl Window {
     }
 
     /// These dead letters are written, or never will be.
-    pub fn archive_letters(&mut self, letters: &[Letters]) {
+    pub fn archive_letters(&mut self, letters: &[DeadLetterRange]) {
         for letters in letters {
             self.set(letters.first, letters.last, State::Archived, letters.deliveries);
         }
@@ -594,13 +599,13 @@ impl Window {
 }
 
 impl Run {
-    fn judge(&mut self, verdict: Verdict, member: &Str, rules: &ShareRules, now_ms: u64) {
+    fn judge(&mut self, verdict: AcknowledgeType, member: &Str, rules: &ShareRules, now_ms: u64) {
         match verdict {
-            Verdict::Accept => self.state = State::Acknowledged,
-            Verdict::Gap => self.state = State::Archived,
-            Verdict::Reject => self.state = given_up(Cause::Rejected, rules),
-            Verdict::Release => return self.give_back(rules),
-            Verdict::Renew => {
+            AcknowledgeType::Accept => self.state = State::Acknowledged,
+            AcknowledgeType::Gap => self.state = State::Archived,
+            AcknowledgeType::Reject => self.state = given_up(DeadLetterCause::Rejected, rules),
+            AcknowledgeType::Release => return self.give_back(rules),
+            AcknowledgeType::Renew => {
                 self.state = State::Acquired(member.clone(), now_ms.saturating_add(rules.lock_ms));
                 return;
             }
@@ -611,7 +616,7 @@ impl Run {
     /// Releases a record. If that was its last delivery, the group gives it up.
     fn give_back(&mut self, rules: &ShareRules) {
         self.state = match self.deliveries >= rules.deliveries_max {
-            true => given_up(Cause::TooManyDeliveries, rules),
+            true => given_up(DeadLetterCause::TooManyDeliveries, rules),
             false => State::Available,
         };
         self.is_unsaved = true;
@@ -619,7 +624,7 @@ impl Run {
 }
 
 /// The state of a record that is not delivered any more.
-fn given_up(cause: Cause, rules: &ShareRules) -> State {
+fn given_up(cause: DeadLetterCause, rules: &ShareRules) -> State {
     match rules.has_dead_letters {
         true => State::Archiving(cause),
         false => State::Archived,

@@ -286,7 +286,10 @@ fn a_lack_of_descriptors_never_counts_as_a_disk_failure() {
     assert_eq!(harness.failed, None);
     let dirs = harness.node.replicas().dirs();
     assert!(dirs.iter().all(|disk| !disk.failed));
-    assert!(dirs.iter().all(|disk| disk.room.is_ample()), "nor for a full one");
+    assert!(
+        dirs.iter().all(|disk| disk.space_state.has_space()),
+        "nor for a full one"
+    );
     assert!(harness.disk.used() >= used, "the reserve would not help");
     harness.disk.set_out_of_descriptors(false);
     harness.pass_ms(5_000);
@@ -454,8 +457,8 @@ fn told(harness: &mut Harness) -> (State, Option<(i64, i64)>) {
     let request = DescribeLogDirsRequest { topics: None };
     let dirs = answered!(DescribeLogDirs, harness.ask(4, &request)).results;
     assert_eq!((&*dirs[1].log_dir, dirs[1].error_code), ("/b", NONE));
-    let lies_there = dirs[1].topics.iter().flat_map(|topic| &topic.partitions);
-    let lies_there: Vec<_> = lies_there
+    let in_dir = dirs[1].topics.iter().flat_map(|topic| &topic.partitions);
+    let in_dir: Vec<_> = in_dir
         .map(|partition| (partition.partition_size, partition.offset_lag))
         .collect();
     let state = (
@@ -463,7 +466,7 @@ fn told(harness: &mut Harness) -> (State, Option<(i64, i64)>) {
         partition.error_code,
         partition.offline_replicas,
     );
-    (state, lies_there.first().copied())
+    (state, in_dir.first().copied())
 }
 
 #[test]

@@ -12,7 +12,7 @@ use klamm_protocol::record::{BatchBuilder, BatchHeader, Batches, Compression};
 use klamm_protocol::{ErrorCode, Records};
 
 use super::{CLIENT, Harness, answered, batch};
-use crate::replica::Slot;
+use crate::replica::HostedPartition;
 use crate::router::Response;
 use crate::{CloseReason, Event, JobDone};
 
@@ -858,7 +858,9 @@ fn many_logs() -> Harness {
 
 fn idle(harness: &Harness) -> usize {
     let slots = harness.node.replicas().iter();
-    slots.filter(|(_, slot)| matches!(slot, Slot::Idle(_))).count()
+    slots
+        .filter(|(_, slot)| matches!(slot, HostedPartition::Idle(_)))
+        .count()
 }
 
 #[test]

@@ -207,7 +207,7 @@ impl Harness {
                     continue;
                 }
                 Effect::NoAnswer(_) | Effect::Reached(..) => continue,
-                Effect::HoldUp(id, until_ms) => {
+                Effect::Throttle(id, until_ms) => {
                     self.held.push((id, until_ms - self.now.elapsed_ms));
                     continue;
                 }

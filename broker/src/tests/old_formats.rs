@@ -15,7 +15,7 @@ use klamm_storage::{LogKey, Read};
 use super::log::{append, fetch, fetched, partitions_of, produce, values};
 use super::{CLIENT, Harness, batch};
 use crate::job::{JobKind, records_of};
-use crate::replica::Slot;
+use crate::replica::HostedPartition;
 use crate::router::Response;
 use crate::{ConnectionId, Effect, Event};
 
@@ -140,7 +140,7 @@ fn records_to_convert_are_copied_from_the_disk_and_not_mapped() {
     append(&mut harness, &["a"]);
     let harness = harness.restart();
     let (_, slot) = harness.node.replicas().iter().next().expect("a partition");
-    let Slot::Online(partition) = slot else {
+    let HostedPartition::Online(partition) = slot else {
         panic!("it is open")
     };
     let read = partition.log.read(0, 1, 1000, true).expect("there is a record");

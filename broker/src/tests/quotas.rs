@@ -197,12 +197,12 @@ fn eight_clients_get_their_rate(quota: &'static str, request: fn(&mut Harness, C
             if next_ms[at] > now_ms {
                 continue;
             }
-            let (bytes, told_ms) = request(&mut harness, *client);
+            let (bytes, throttle_ms) = request(&mut harness, *client);
             assert!(bytes > 0, "{client:?} has waited as told, and got nothing");
             let held_ms: u64 = harness.held.drain(..).map(|(_, ms)| ms).sum();
-            assert_eq!(held_ms, u64::try_from(told_ms).unwrap());
+            assert_eq!(held_ms, u64::try_from(throttle_ms).unwrap());
             moved[at] += bytes;
-            next_ms[at] = now_ms + told_ms;
+            next_ms[at] = now_ms + throttle_ms;
         }
         harness.pass_ms(1);
     }

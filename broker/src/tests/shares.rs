@@ -119,10 +119,15 @@ fn produce_records(harness: &mut Harness, records: Records) {
 }
 
 /// First and last offset, and the member's acknowledgement.
-type Said = (i64, i64, i8);
+type Acknowledgement = (i64, i64, i8);
 
-fn fetch_request(harness: &Harness, member: &'static str, epoch: i32, said: &[Said]) -> ShareFetchRequest {
-    let batches = said
+fn fetch_request(
+    harness: &Harness,
+    member: &'static str,
+    epoch: i32,
+    acknowledgements: &[Acknowledgement],
+) -> ShareFetchRequest {
+    let batches = acknowledgements
         .iter()
         .map(|(first_offset, last_offset, word)| AcknowledgementBatch {
             first_offset: *first_offset,
@@ -149,8 +154,13 @@ fn fetch_request(harness: &Harness, member: &'static str, epoch: i32, said: &[Sa
     }
 }
 
-fn fetch(harness: &mut Harness, member: &'static str, epoch: i32, said: &[Said]) -> ShareFetchResponse {
-    let request = fetch_request(harness, member, epoch, said);
+fn fetch(
+    harness: &mut Harness,
+    member: &'static str,
+    epoch: i32,
+    acknowledgements: &[Acknowledgement],
+) -> ShareFetchResponse {
+    let request = fetch_request(harness, member, epoch, acknowledgements);
     let sequence = harness.send(1, &request);
     let answer = harness.answer(sequence).or_else(|| {
         harness.pass_ms(500);
@@ -180,7 +190,12 @@ fn acquired(answer: ShareFetchResponse) -> Vec<(i64, i64, i16)> {
         .collect()
 }
 
-fn acknowledge(harness: &mut Harness, member: &'static str, epoch: i32, said: Said) -> ErrorCode {
+fn acknowledge(
+    harness: &mut Harness,
+    member: &'static str,
+    epoch: i32,
+    acknowledgements: Acknowledgement,
+) -> ErrorCode {
     let request = ShareAcknowledgeRequest {
         group_id: Some(GROUP.into()),
         member_id: Some(member.into()),
@@ -190,9 +205,9 @@ fn acknowledge(harness: &mut Harness, member: &'static str, epoch: i32, said: Sa
             partitions: vec![AcknowledgePartition {
                 partition_index: 0,
                 acknowledgement_batches: vec![share_acknowledge::AcknowledgementBatch {
-                    first_offset: said.0,
-                    last_offset: said.1,
-                    acknowledge_types: vec![said.2],
+                    first_offset: acknowledgements.0,
+                    last_offset: acknowledgements.1,
+                    acknowledge_types: vec![acknowledgements.2],
                 }],
             }],
         }],
@@ -248,8 +263,11 @@ fn what_is_acknowledged_is_not_delivered_again_after_a_crash_and_all_else_is() {
     produce(&mut harness, &["a", "b", "c", "d"]);
     join(&mut harness, "one");
     assert_eq!(acquired(fetch(&mut harness, "one", 0, &[])), [(0, 3, 1)]);
-    for (epoch, said) in [(1, (1, 1, ACCEPT)), (2, (3, 3, RELEASE)), (3, (0, 0, ACCEPT))] {
-        assert_eq!(acknowledge(&mut harness, "one", epoch, said), ErrorCode::NONE);
+    for (epoch, acknowledgements) in [(1, (1, 1, ACCEPT)), (2, (3, 3, RELEASE)), (3, (0, 0, ACCEPT))] {
+        assert_eq!(
+            acknowledge(&mut harness, "one", epoch, acknowledgements),
+            ErrorCode::NONE
+        );
     }
     let mut harness = harness.restart();
     assert_eq!(
@@ -323,11 +341,11 @@ fn the_state_topic_does_not_grow_for_ever() {
     acquired(fetch(&mut harness, "one", 0, &[]));
     for number in 0..1_500i64 {
         produce(&mut harness, &["x"]);
-        let said = (number - 1, number - 1, ACCEPT);
-        let said: &[Said] = if number == 0 { &[] } else { &[said] };
+        let acknowledgements = (number - 1, number - 1, ACCEPT);
+        let acknowledgements: &[Acknowledgement] = if number == 0 { &[] } else { &[acknowledgements] };
         let epoch = i32::try_from(number).unwrap() + 1;
         assert_eq!(
-            acquired(fetch(&mut harness, "one", epoch, said)),
+            acquired(fetch(&mut harness, "one", epoch, acknowledgements)),
             [(number, number, 1)]
         );
     }
@@ -446,8 +464,11 @@ fn what_a_group_gives_up_is_in_its_dead_letter_topic_once() {
     produce(&mut harness, &["a", "b", "c"]);
     join(&mut harness, "one");
     assert_eq!(acquired(fetch(&mut harness, "one", 0, &[])), [(0, 2, 1)]);
-    for (epoch, said) in [(1, (0, 0, ACCEPT)), (2, (1, 1, REJECT)), (3, (2, 2, RELEASE))] {
-        assert_eq!(acknowledge(&mut harness, "one", epoch, said), ErrorCode::NONE);
+    for (epoch, acknowledgements) in [(1, (0, 0, ACCEPT)), (2, (1, 1, REJECT)), (3, (2, 2, RELEASE))] {
+        assert_eq!(
+            acknowledge(&mut harness, "one", epoch, acknowledgements),
+            ErrorCode::NONE
+        );
     }
     assert_eq!(acquired(fetch(&mut harness, "one", 4, &[])), [(2, 2, 2)]);
     assert_eq!(
@@ -513,8 +534,11 @@ fn a_topic_without_its_setting_takes_no_dead_letters_and_stops_no_group() {
     assert_eq!(acquired(fetch(&mut harness, "one", 0, &[])), [(0, 1, 1)]);
     for (epoch, topic) in [(1, "dlq.closed"), (2, "dlq.missing")] {
         set(&mut harness, "errors.deadletterqueue.topic.name", topic);
-        let said = (i64::from(epoch) - 1, i64::from(epoch) - 1, REJECT);
-        assert_eq!(acknowledge(&mut harness, "one", epoch, said), ErrorCode::NONE);
+        let acknowledgements = (i64::from(epoch) - 1, i64::from(epoch) - 1, REJECT);
+        assert_eq!(
+            acknowledge(&mut harness, "one", epoch, acknowledgements),
+            ErrorCode::NONE
+        );
     }
     assert_eq!(letters(&mut harness, "dlq.closed"), []);
     produce(&mut harness, &["c"]);

@@ -41,7 +41,7 @@ impl Draft<'_> {
             && !Bug::TrustedCrash.is_on()
         {
             let is_clean = before.epoch == request.previous_epoch;
-            self.take_out(id, !is_clean, request.is_ready);
+            self.remove_from_isrs(id, !is_clean, request.is_ready);
         }
         // The epoch is the index of the record, so it only increases.
         let epoch = same.map_or(self.next_index().cast_signed(), |broker| broker.epoch);
@@ -85,8 +85,8 @@ impl Draft<'_> {
             .directory_ids
             .truncate(MAX_DIRECTORIES.max(request.directory_ids.len()));
         let mut next = self.image.clone();
-        let news = replay(&mut next, &mut MetadataDelta::default(), &record.clone().into());
-        if news.is_ok() && next.broker(id) != before.as_ref() {
+        let replayed = replay(&mut next, &mut MetadataDelta::default(), &record.clone().into());
+        if replayed.is_ok() && next.broker(id) != before.as_ref() {
             self.record(record);
         }
         if same.is_none() {
@@ -94,7 +94,7 @@ impl Draft<'_> {
         }
         self.sessions.heard_from(id);
         if request.is_ready {
-            self.bring_in(id);
+            self.unfence(id);
         }
         ControllerResponse::RegisterBroker(epoch)
     }
@@ -194,7 +194,7 @@ impl Draft<'_> {
                 answer.may_stop = true;
             } else if !request.wants_fence && is_caught_up {
                 answer.is_fenced = false;
-                self.bring_in(id);
+                self.unfence(id);
             }
         } else if request.wants_fence {
             answer.may_stop = request.wants_stop;
@@ -213,7 +213,7 @@ impl Draft<'_> {
         let id = broker.id;
         if !broker.stopping {
             self.change_broker(id, |record| record.stopping = true);
-            self.take_out(id, false, false);
+            self.remove_from_isrs(id, false, false);
         }
         // Repeated with each heartbeat, as a newly elected controller does not know the index.
         let last = self.next_index() - 1;
@@ -232,7 +232,7 @@ impl Draft<'_> {
     /// Fences a broker: other replicas take over the partitions that it leads. The broker's own record comes last:
     /// after a crash in between, the broker still counts as active, and is fenced again.
     pub(super) fn fence(&mut self, id: BrokerId) {
-        self.take_out(id, false, false);
+        self.remove_from_isrs(id, false, false);
         self.change_broker(id, |record| {
             record.fenced = true;
             record.stopping = false;
@@ -240,7 +240,7 @@ impl Draft<'_> {
     }
 
     /// Unfences a broker, and lets it lead partitions that have no leader.
-    fn bring_in(&mut self, id: BrokerId) {
+    fn unfence(&mut self, id: BrokerId) {
         self.change_broker(id, |record| {
             record.fenced = false;
             record.stopping = false;
@@ -254,7 +254,7 @@ impl Draft<'_> {
 
     /// Removes a broker from every ISR. After a crash it may lack the end of its logs, so it leaves the eligible
     /// replicas too. With `is_ready` it can still lead, in a new epoch, the partitions that have no other candidate.
-    fn take_out(&mut self, id: BrokerId, has_crashed: bool, is_ready: bool) {
+    fn remove_from_isrs(&mut self, id: BrokerId, has_crashed: bool, is_ready: bool) {
         if is_ready && !has_crashed {
             return;
         }
@@ -296,7 +296,7 @@ impl Draft<'_> {
             let message = format!("Broker ID {id} is not currently registered");
             return ControllerResponse::Refused(Refusal::new(ErrorCode::BROKER_ID_NOT_REGISTERED, message));
         }
-        self.take_out(id, true, false);
+        self.remove_from_isrs(id, true, false);
         self.record(BrokerUnregistered { broker_id: id.0 });
         self.sessions.forget(id);
         ControllerResponse::UnregisterBroker

@@ -10,7 +10,7 @@ use crate::image::{ConfigResource, MetadataImage, PartitionState};
 use crate::refusal::Refusal;
 
 /// A broker that can take replicas, and the number assigned to it so far.
-struct Place<'a> {
+struct UsableBroker<'a> {
     id: BrokerId,
     rack: Option<&'a str>,
     fenced: bool,
@@ -100,7 +100,7 @@ impl Draft<'_> {
     }
 }
 
-fn places(image: &MetadataImage) -> Vec<Place<'_>> {
+fn places(image: &MetadataImage) -> Vec<UsableBroker<'_>> {
     let of_all = image.configs(&ConfigResource::Broker(None));
     let listed = of_all
         .and_then(|configs| configs.get(DRAINED_BROKERS))
@@ -109,7 +109,7 @@ fn places(image: &MetadataImage) -> Vec<Place<'_>> {
         .split(',')
         .filter_map(|id| id.trim().parse().ok())
         .collect();
-    let places = image.brokers().map(|broker| Place {
+    let places = image.brokers().map(|broker| UsableBroker {
         id: broker.id,
         rack: broker.rack.as_deref(),
         fenced: broker.fenced,
@@ -122,7 +122,11 @@ fn places(image: &MetadataImage) -> Vec<Place<'_>> {
 
 /// The broker for the next replica, besides those `chosen`: preferably in another rack, then the one with the fewest
 /// replicas.
-fn next(places: &[Place<'_>], chosen: &[usize], may: impl Fn(&Place<'_>) -> bool) -> Option<usize> {
+fn next(
+    places: &[UsableBroker<'_>],
+    chosen: &[usize],
+    may: impl Fn(&UsableBroker<'_>) -> bool,
+) -> Option<usize> {
     let mut in_rack: BTreeMap<Option<&str>, usize> = BTreeMap::new();
     for at in chosen {
         *in_rack.entry(places[*at].rack).or_default() += 1;
@@ -136,7 +140,7 @@ fn next(places: &[Place<'_>], chosen: &[usize], may: impl Fn(&Place<'_>) -> bool
     free.min_by_key(key)
 }
 
-fn place_one(places: &mut [Place<'_>], copies: usize) -> PartitionState {
+fn place_one(places: &mut [UsableBroker<'_>], copies: usize) -> PartitionState {
     let active = (0..places.len()).filter(|at| !places[*at].fenced);
     let leader = active.min_by_key(|at| (places[*at].leaders, places[*at].replicas));
     let mut chosen = vec![leader.expect("some broker takes part")];

@@ -374,7 +374,7 @@ impl Quorum {
     }
 
     /// A member has asked for a piece of a snapshot.
-    pub(crate) fn snapshot_goes_on(&mut self, raft_id: u64) {
+    pub(crate) fn on_snapshot_progress(&mut self, raft_id: u64) {
         if let Some(ticks) = self.snapshots.get_mut(&raft_id) {
             *ticks = 0;
         }

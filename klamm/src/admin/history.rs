@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
-use super::Sight;
+use super::Sources;
 
 const EVERY: Duration = Duration::from_secs(15);
 
@@ -60,11 +60,11 @@ impl History {
     }
 
     /// Starts sampling, if it is not running.
-    fn wake(&self, sight: &Sight) {
+    fn wake(&self, sources: &Sources) {
         let mut inner = self.inner();
         inner.asked = Some(Instant::now());
         if inner.sampling.as_ref().is_none_or(JoinHandle::is_finished) {
-            inner.sampling = Some(tokio::spawn(sample(self.clone(), sight.clone())));
+            inner.sampling = Some(tokio::spawn(sample(self.clone(), sources.clone())));
         }
     }
 
@@ -82,8 +82,8 @@ impl History {
     }
 }
 
-async fn sample(history: History, sight: Sight) {
-    while history.take(&sight.look_far().await) {
+async fn sample(history: History, sources: Sources) {
+    while history.take(&sources.look_far().await) {
         sleep(EVERY).await;
     }
 }
@@ -126,15 +126,15 @@ pub struct Which {
 
 /// The samples of the whole broker, or of one group's lag.
 pub async fn tell(
-    State((history, sight)): State<(History, Sight)>,
+    State((history, sources)): State<(History, Sources)>,
     Query(which): Query<Which>,
     head: Parts,
 ) -> Json<Value> {
-    history.wake(&sight);
+    history.wake(&sources);
     let inner = history.inner();
     Json(match which.group {
         Some(group) => {
-            let is_seen = sight.viewers.sees_group(&head, &group);
+            let is_seen = sources.viewers.sees_group(&head, &group);
             let samples = inner.lags.get(&Str::from(group)).filter(|_| is_seen);
             json!({ "columns": ["time", "lag_records"], "samples": samples })
         }

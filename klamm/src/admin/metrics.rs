@@ -368,12 +368,13 @@ impl Out<'_> {
         self.counters("klamm_refused_requests", help, refused)?;
         let help = "Requests in versions that Kafka 4 would refuse; `klamm cluster` lists the clients.";
         self.counter("klamm_old_requests", help, figures.survey.old_requests)?;
-        let held_up = || figures.survey.held_up.iter();
+        let throttled = || figures.survey.throttled.iter();
         let help = "Times that clients were throttled for a quota, by its name.";
-        let rows = held_up().map(|(key, held_up)| ([("quota", key.name())], held_up.count));
+        let rows = throttled().map(|(key, throttled)| ([("quota", key.name())], throttled.count));
         self.counters("klamm_quota_waits", help, rows)?;
         let help = "Seconds that clients were throttled for a quota, by its name.";
-        let rows = held_up().map(|(key, held_up)| ([("quota", key.name())], held_up.wait_ms as f64 / 1e3));
+        let rows =
+            throttled().map(|(key, throttled)| ([("quota", key.name())], throttled.wait_ms as f64 / 1e3));
         self.counters("klamm_quota_wait_seconds", help, rows)?;
         let (traced, lost) = figures.traced;
         self.counter("klamm_traced_requests", "Requests that were traced.", traced)?;

@@ -35,7 +35,7 @@ pub const LISTENERS: &str = "klamm.admin.listeners";
 
 /// The sources of the figures: the broker and the parts in this process, and other brokers for the lag of its groups.
 #[derive(Clone)]
-struct Sight {
+struct Sources {
     observer: Observer,
     parts: Arc<[ListWork]>,
     others: OtherBrokers,
@@ -44,7 +44,7 @@ struct Sight {
 
 /// The admin port of this broker; `options` connect to all brokers of its cluster.
 pub fn part(observer: Observer, rights: Rights, parts: Arc<[ListWork]>, options: Options) -> Part {
-    let sight = Sight {
+    let sources = Sources {
         observer,
         parts,
         others: OtherBrokers::new(options),
@@ -53,17 +53,17 @@ pub fn part(observer: Observer, rights: Rights, parts: Arc<[ListWork]>, options:
     let history = History::default();
     let charts = Router::new()
         .route("/history", get(history::tell))
-        .with_state((history.clone(), sight.clone()));
+        .with_state((history.clone(), sources.clone()));
     let health = Router::new()
         .route("/health", get(tell_health))
-        .with_state((Default::default(), sight.clone()));
+        .with_state((Default::default(), sources.clone()));
     let router = Router::new()
         .route("/metrics", get(tell_metrics))
         .route("/metrics/kafka", get(tell_kafka_metrics))
         .route("/health/live", get(tell_life))
         .route("/health/ready", get(tell_readiness))
         .route("/health/in-sync", get(tell_whether_in_sync))
-        .with_state(sight)
+        .with_state(sources)
         .merge(health)
         .merge(charts);
     let mut part = Part::new("admin", router, refuse);
@@ -80,7 +80,7 @@ pub fn with_metrics(mut part: Part) -> Part {
     part
 }
 
-impl Sight {
+impl Sources {
     /// These figures and the work of the parts, with or without the named entries.
     fn show(&self, mut figures: Figures, with_names: bool) -> (Figures, Vec<Work>) {
         if with_names {
@@ -102,7 +102,7 @@ impl Sight {
     }
 
     async fn look_far(&self) -> Figures {
-        let mut figures = self.observer.look().await;
+        let mut figures = self.observer.figures().await;
         self.others.complete(&mut figures).await;
         figures
     }
@@ -112,14 +112,14 @@ fn refuse(status: StatusCode, sentence: &str) -> Response {
     (status, Json(json!({ "error": sentence }))).into_response()
 }
 
-async fn tell_metrics(State(sight): State<Sight>, head: Parts) -> Response {
-    let (figures, work) = sight.scrape(&head).await;
+async fn tell_metrics(State(sources): State<Sources>, head: Parts) -> Response {
+    let (figures, work) = sources.scrape(&head).await;
     in_text(metrics::text(Some(figures), work))
 }
 
 /// For dashboards that were made for Kafka.
-async fn tell_kafka_metrics(State(sight): State<Sight>, head: Parts) -> Response {
-    in_text(metrics::kafka_text(sight.scrape(&head).await.0))
+async fn tell_kafka_metrics(State(sources): State<Sources>, head: Parts) -> Response {
+    in_text(metrics::kafka_text(sources.scrape(&head).await.0))
 }
 
 fn in_text(text: String) -> Response {
@@ -127,15 +127,15 @@ fn in_text(text: String) -> Response {
 }
 
 /// Answering proves liveness: it needs a running thread and the lock around the core.
-async fn tell_life(State(sight): State<Sight>) -> Response {
-    sight.observer.touch();
+async fn tell_life(State(sources): State<Sources>) -> Response {
+    sources.observer.touch();
     Json(json!({ "live": true })).into_response()
 }
 
-async fn tell_readiness(State(sight): State<Sight>, head: Parts) -> Response {
+async fn tell_readiness(State(sources): State<Sources>, head: Parts) -> Response {
     // Readiness must not wait for other brokers.
-    let figures = sight.observer.look().await;
-    let (is_ready, health) = tell(sight.show(figures, sight.viewers.sees_names(&head)));
+    let figures = sources.observer.figures().await;
+    let (is_ready, health) = tell(sources.show(figures, sources.viewers.sees_names(&head)));
     let status = if is_ready {
         StatusCode::OK
     } else {
@@ -145,8 +145,8 @@ async fn tell_readiness(State(sight): State<Sight>, head: Parts) -> Response {
 }
 
 /// Whether another broker may be stopped: this one is in the cluster, and all partitions that it follows are in sync.
-async fn tell_whether_in_sync(State(sight): State<Sight>) -> Response {
-    let survey = sight.observer.look().await.survey;
+async fn tell_whether_in_sync(State(sources): State<Sources>) -> Response {
+    let survey = sources.observer.figures().await.survey;
     let behind: usize = survey.topics.iter().map(|topic| topic.behind).sum();
     let status = match survey.is_registered && behind == 0 {
         true => StatusCode::OK,
@@ -157,9 +157,9 @@ async fn tell_whether_in_sync(State(sight): State<Sight>) -> Response {
 }
 
 /// The same problems, but with status 200 in any case. Caches one answer without names, and one with them.
-async fn tell_health(State((kept, sight)): State<([Kept<Value>; 2], Sight)>, head: Parts) -> Json<Value> {
-    let with_names = sight.viewers.sees_names(&head);
-    let look = async { Ok(tell(sight.show(sight.look_far().await, with_names)).1.0) };
+async fn tell_health(State((kept, sources)): State<([Kept<Value>; 2], Sources)>, head: Parts) -> Json<Value> {
+    let with_names = sources.viewers.sees_names(&head);
+    let look = async { Ok(tell(sources.show(sources.look_far().await, with_names)).1.0) };
     let Ok(health) = kept[usize::from(with_names)].get::<Infallible>(look).await;
     Json(health)
 }

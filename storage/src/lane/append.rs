@@ -89,7 +89,7 @@ fn write_row(fs: &dyn Fs, key: LogKey, mut row: Vec<(u64, AppendJob)>, dones: &m
             segment.directory.break_generation(generation);
             let error = LaneError::of(&error, &segment.log.path());
             if matches!(error, LaneError::Disk(_)) {
-                segment.directory.cast_doubt(fs);
+                segment.directory.mark_doubtful(fs);
             }
             error
         })

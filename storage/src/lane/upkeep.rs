@@ -146,7 +146,7 @@ pub(super) fn run(fs: &dyn Fs, mut work: Work) -> Outcome {
         Ok(outcome) => outcome,
         Err(error @ LaneError::Short(..)) => Outcome::PutOff { work, error },
         Err(error) => {
-            directory.cast_doubt(fs);
+            directory.mark_doubtful(fs);
             Outcome::Failed {
                 task: Task::Other,
                 error,

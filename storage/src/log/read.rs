@@ -77,40 +77,40 @@ pub enum ReadError {
 }
 
 /// An error while one segment is read.
-pub(super) enum Trouble {
+pub(super) enum SegmentError {
     Io(io::Error),
     Damage(String),
 }
 
-impl From<io::Error> for Trouble {
-    fn from(error: io::Error) -> Trouble {
+impl From<io::Error> for SegmentError {
+    fn from(error: io::Error) -> SegmentError {
         match error.kind() {
-            io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof => Trouble::Damage(error.to_string()),
-            _ => Trouble::Io(error),
+            io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof => SegmentError::Damage(error.to_string()),
+            _ => SegmentError::Io(error),
         }
     }
 }
 
-impl From<ScanError> for Trouble {
-    fn from(error: ScanError) -> Trouble {
+impl From<ScanError> for SegmentError {
+    fn from(error: ScanError) -> SegmentError {
         match error {
             ScanError::Io(error) => error.into(),
-            error @ ScanError::Batch { .. } => Trouble::Damage(error.to_string()),
+            error @ ScanError::Batch { .. } => SegmentError::Damage(error.to_string()),
         }
     }
 }
 
-impl Trouble {
+impl SegmentError {
     /// The error for a reader at `offset`. Files that were truncated, replaced or removed during the read are
     /// not damaged, but gone.
     pub(super) fn at(self, extent: &Extent, offset: i64) -> ReadError {
         let segment = &extent.segment;
-        if !segment.is_still(extent.version) || segment.directory.is_going() {
+        if !segment.is_unchanged_since(extent.version) || segment.directory.is_being_removed() {
             return ReadError::Gone;
         }
         match self {
-            Trouble::Io(error) => ReadError::Io(in_file(error, segment.log.path())),
-            Trouble::Damage(reason) => ReadError::Damaged {
+            SegmentError::Io(error) => ReadError::Io(in_file(error, segment.log.path())),
+            SegmentError::Damage(reason) => ReadError::Damaged {
                 file: segment.log.path(),
                 offset: offset.max(segment.base_offset),
                 reason,
@@ -269,10 +269,10 @@ impl ReadJob {
     pub fn run(self) -> Result<Extents, ReadError> {
         for extent in &self.extents {
             let read = self.read_segment(extent);
-            if let Some(extents) = read.map_err(|trouble| trouble.at(extent, self.from))? {
+            if let Some(extents) = read.map_err(|error| error.at(extent, self.from))? {
                 return Ok(extents);
             }
-            if !extent.segment.is_still(extent.version) {
+            if !extent.segment.is_unchanged_since(extent.version) {
                 // The files were replaced, and more records may follow here.
                 return Err(ReadError::Gone);
             }
@@ -284,7 +284,7 @@ impl ReadJob {
     }
 
     /// `None` when the segment ends before the offset.
-    fn read_segment(&self, extent: &Extent) -> Result<Option<Extents>, Trouble> {
+    fn read_segment(&self, extent: &Extent) -> Result<Option<Extents>, SegmentError> {
         let (segment, size) = (&extent.segment, extent.size);
         let log = &*segment.log.open(&*self.fs, Mode::Read)?;
         let start = start_position(&*self.fs, segment, log, size, self.from)?;
@@ -424,14 +424,14 @@ impl LookupJob {
                 Lookup::MaxTimestamp => max.ms,
             };
             let found = self.search(extent, wanted_ms);
-            if let Some(found) = found.map_err(|trouble| trouble.at(extent, self.start))? {
+            if let Some(found) = found.map_err(|error| error.at(extent, self.start))? {
                 return Ok(Some(found).filter(|found| found.offset < self.bound));
             }
         }
         Ok(None)
     }
 
-    fn search(&self, extent: &Extent, wanted_ms: i64) -> Result<Option<Found>, Trouble> {
+    fn search(&self, extent: &Extent, wanted_ms: i64) -> Result<Option<Found>, SegmentError> {
         let (segment, fs) = (&extent.segment, &*self.fs);
         let log = segment.log.open(fs, Mode::Read)?;
         let older = match segment.time_index.open(fs, Mode::Read) {
@@ -448,7 +448,7 @@ impl LookupJob {
         let start = start_position(fs, segment, &*log, extent.size, from)?;
         let mut scanner = Scanner::new(&*log, start, extent.size, READ_HEADS);
         while let Some((position, header)) = scanner.next_header()? {
-            let damaged = |reason: String| Trouble::Damage(format!("at position {position}: {reason}"));
+            let damaged = |reason: String| SegmentError::Damage(format!("at position {position}: {reason}"));
             // Transaction markers count, as in Kafka: the newest timestamp may be that of a marker.
             if header.last_offset() < self.start || header.max_timestamp_ms < wanted_ms {
                 continue;
@@ -568,7 +568,7 @@ impl AbortedJob {
             let file = extent.segment.txn_index.open(&*self.fs, Mode::Read);
             let is_last = file
                 .and_then(|file| transactions::collect_aborted(&*file, self.from, self.until, &mut found));
-            if is_last.map_err(|error| Trouble::from(error).at(extent, self.from))? {
+            if is_last.map_err(|error| SegmentError::from(error).at(extent, self.from))? {
                 break;
             }
         }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::Log;
-use super::read::{ReadError, Trouble};
+use super::read::{ReadError, SegmentError};
 use crate::LogKey;
 use crate::scan::Scanner;
 use crate::sidecars::{Extent, READ_HEADS, start_position};
@@ -66,14 +66,14 @@ impl SinceJob {
     pub fn run(self) -> Result<Option<i64>, ReadError> {
         for extent in &self.extents {
             let found = self.search(extent);
-            if let Some(ms) = found.map_err(|trouble| trouble.at(extent, self.from))? {
+            if let Some(ms) = found.map_err(|error| error.at(extent, self.from))? {
                 return Ok(Some(ms));
             }
         }
         Ok(None)
     }
 
-    fn search(&self, extent: &Extent) -> Result<Option<i64>, Trouble> {
+    fn search(&self, extent: &Extent) -> Result<Option<i64>, SegmentError> {
         let (segment, fs) = (&extent.segment, &*self.fs);
         let log = segment.log.open(fs, Mode::Read)?;
         let start = start_position(fs, segment, &*log, extent.size, self.from)?;

@@ -157,7 +157,7 @@ pub trait File: Send + Sync {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Shortage {
     /// Room on the disk.
-    Room,
+    DiskSpace,
     /// File descriptors or memory, of the process or of the machine. Free disk space does not help.
     Descriptors,
 }
@@ -165,7 +165,7 @@ pub enum Shortage {
 impl std::fmt::Display for Shortage {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
-            Shortage::Room => "no room",
+            Shortage::DiskSpace => "no room",
             Shortage::Descriptors => "no file descriptor or memory",
         })
     }
@@ -177,7 +177,7 @@ pub fn shortage(error: &io::Error) -> Option<Shortage> {
         return shortage(&named.error);
     }
     match (error.kind(), error.raw_os_error()) {
-        (io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded, _) => Some(Shortage::Room),
+        (io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded, _) => Some(Shortage::DiskSpace),
         // ENFILE and EMFILE have no kind of their own.
         (io::ErrorKind::OutOfMemory, _) | (_, Some(23 | 24)) => Some(Shortage::Descriptors),
         _ => None,

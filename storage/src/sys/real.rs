@@ -157,7 +157,7 @@ struct Mappings {
 
 impl Mappings {
     /// Makes the next piece come from a new mapping.
-    fn put_by(&mut self) {
+    fn retire_mapping(&mut self) {
         self.older.retain(|mapping| mapping.strong_count() > 0);
         self.older.extend(self.newest.take().as_ref().map(Arc::downgrade));
     }
@@ -265,7 +265,7 @@ impl File for RealFile {
             return Err(ErrorKind::ResourceBusy.into());
         }
         if len < self.len()? {
-            mappings.put_by();
+            mappings.retire_mapping();
         }
         Ok(rustix::fs::ftruncate(&self.fd, len)?)
     }
@@ -319,7 +319,7 @@ impl File for RealFile {
                     map,
                     lent_end: AtomicU64::new(0),
                 });
-                mappings.put_by();
+                mappings.retire_mapping();
                 mappings.newest = Some(Arc::clone(&mapping));
                 mapping
             }

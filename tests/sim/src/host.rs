@@ -509,7 +509,7 @@ impl Host {
                 self.ask(link, sequence, piece);
                 continue;
             }
-            while server.core.room() > 0
+            while server.core.free_slots() > 0
                 && let Some(length) = server
                     .received
                     .first_chunk()
@@ -603,7 +603,7 @@ impl Host {
             Effect::Answer(id, outbound) => self.answer(id, Some(outbound), freed),
             Effect::NoAnswer(id) => self.answer(id, None, freed),
             Effect::Reached(..) => {}
-            Effect::HoldUp(..) => self.fail("a client is held up, and nobody has a quota".into()),
+            Effect::Throttle(..) => self.fail("a client is held up, and nobody has a quota".into()),
             Effect::Close(id, reason) => {
                 let link = LinkId(id.0);
                 running.servers.remove(&link);

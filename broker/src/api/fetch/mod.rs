@@ -33,7 +33,7 @@ use crate::job::{Job, ReadFailure};
 use crate::replica::{OPEN_TIMEOUT_MS, Partition, Position, Replicas};
 use crate::router::CONVERTED_BELOW;
 use crate::waiting::{Reader, Watched};
-use session::{FetchContext, FetchSessions, Known, SessionRequest, Told, TopicRef, Wanted};
+use session::{FetchContext, FetchSessions, Known, PartitionSummary, SessionRequest, TopicRef, Wanted};
 use source::Near;
 
 /// The first version that names topics by id (KIP-516).
@@ -266,7 +266,7 @@ impl Handler<'_> {
             }
             Fetch::Short(mut call) => {
                 call.last = true;
-                self.add_news(&mut call);
+                self.add_changed(&mut call);
                 self.read(call)
             }
             Fetch::Reading(..) | Fetch::FindingAborted(..) | Fetch::Converting(..) => Next::Wait(fetch),
@@ -274,12 +274,12 @@ impl Handler<'_> {
     }
 
     /// Adds the session's partitions that have changed since the request arrived. Returns whether there are any.
-    fn add_news(&mut self, call: &mut Call) -> bool {
+    fn add_changed(&mut self, call: &mut Call) -> bool {
         let mut known = Known {
             image: &self.cx.image,
             recent: &mut self.replicas.recent,
         };
-        let mut news = self.sessions.news(call.context, &mut known);
+        let mut news = self.sessions.changed_partitions(call.context, &mut known);
         if news.is_empty() {
             return false;
         }
@@ -436,7 +436,7 @@ impl Handler<'_> {
         if call.last || self.cx.now.elapsed_ms >= call.deadline_ms || !is_short(&call, &outcomes) {
             return self.answer(call, outcomes);
         }
-        if self.add_news(&mut call) {
+        if self.add_changed(&mut call) {
             return self.read(call);
         }
         let bytes: usize = outcomes.iter().map(|outcome| outcome.records.len()).sum();
@@ -598,11 +598,11 @@ impl Handler<'_> {
 
     /// Writes the response. In a session, it lists only partitions with changes.
     fn deliver(&mut self, call: &Call, outcomes: Vec<Outcome>) -> Next<Fetch> {
-        let told: Vec<(TopicRef, i32, Told)> = call
+        let told: Vec<(TopicRef, i32, PartitionSummary)> = call
             .wanted
             .iter()
             .zip(&outcomes)
-            .map(|(wanted, outcome)| (wanted.topic.clone(), wanted.partition, outcome.told()))
+            .map(|(wanted, outcome)| (wanted.topic.clone(), wanted.partition, outcome.summary()))
             .collect();
         let named = match self.sessions.select(call.context, &told) {
             Ok(named) => named,
@@ -836,8 +836,8 @@ impl Outcome {
         self.records = extents.records;
     }
 
-    fn told(&self) -> Told {
-        Told {
+    fn summary(&self) -> PartitionSummary {
+        PartitionSummary {
             error: self.error,
             has_records: !self.records.is_empty(),
             diverges: self.diverging.is_some(),

@@ -49,7 +49,7 @@ pub(crate) struct Wanted {
 
 /// The part of a partition's answer that a session compares with the previous answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Told {
+pub(crate) struct PartitionSummary {
     pub error: ErrorCode,
     pub has_records: bool,
     pub diverges: bool,
@@ -173,7 +173,7 @@ impl FetchSessions {
                 let context = self.begin(&asked, candidate, now_ms, known);
                 Ok((context, asked.wanted))
             }
-            _ => self.go_on(id, epoch, asked, now_ms, known),
+            _ => self.continue_session(id, epoch, asked, now_ms, known),
         }
     }
 
@@ -214,7 +214,7 @@ impl FetchSessions {
         FetchContext::Begun(id)
     }
 
-    fn go_on(
+    fn continue_session(
         &mut self,
         id: i32,
         epoch: i32,
@@ -261,7 +261,7 @@ impl FetchSessions {
     }
 
     /// Partitions of a session that have changed since its latest request: a waiting request reads them too.
-    pub fn news(&mut self, context: FetchContext, known: &mut Known<'_>) -> Vec<Wanted> {
+    pub fn changed_partitions(&mut self, context: FetchContext, known: &mut Known<'_>) -> Vec<Wanted> {
         match context {
             FetchContext::Incremental { session, .. } => {
                 let session = self.sessions.get_mut(&session);
@@ -284,14 +284,14 @@ impl FetchSessions {
     pub fn select(
         &mut self,
         context: FetchContext,
-        told: &[(TopicRef, i32, Told)],
+        told: &[(TopicRef, i32, PartitionSummary)],
     ) -> Result<Vec<bool>, ErrorCode> {
         match context {
             FetchContext::Sessionless => Ok(vec![true; told.len()]),
             FetchContext::Begun(id) => {
                 if let Some(session) = self.sessions.get_mut(&id) {
                     for (topic, partition, news) in told {
-                        session.tell(topic, *partition, *news);
+                        session.update_cached(topic, *partition, *news);
                     }
                 }
                 Ok(vec![true; told.len()])
@@ -309,7 +309,7 @@ impl FetchSessions {
                 }
                 Ok(told
                     .iter()
-                    .map(|(topic, partition, news)| session.tell(topic, *partition, *news))
+                    .map(|(topic, partition, news)| session.update_cached(topic, *partition, *news))
                     .collect())
             }
         }
@@ -434,7 +434,7 @@ impl Session {
 
     /// Notes what the answer says about a partition, and returns whether it is news. A partition with records moves to
     /// the end.
-    fn tell(&mut self, topic: &TopicRef, partition: i32, told: Told) -> bool {
+    fn update_cached(&mut self, topic: &TopicRef, partition: i32, told: PartitionSummary) -> bool {
         let key = (topic.clone(), partition);
         let Some(place) = self.places.get(&key).copied() else {
             return true;
@@ -504,8 +504,12 @@ mod tests {
         }
     }
 
-    fn told(topic: &'static str, high_watermark: i64, has_records: bool) -> (TopicRef, i32, Told) {
-        let told = Told {
+    fn told(
+        topic: &'static str,
+        high_watermark: i64,
+        has_records: bool,
+    ) -> (TopicRef, i32, PartitionSummary) {
+        let told = PartitionSummary {
             error: ErrorCode::NONE,
             has_records,
             diverges: false,
@@ -599,7 +603,7 @@ mod tests {
             (
                 want(partition).topic,
                 partition,
-                Told {
+                PartitionSummary {
                     key,
                     is_settled,
                     ..told
@@ -611,30 +615,30 @@ mod tests {
         let image = &MetadataImage::default();
         let recent = &mut Recent::default();
         let mut sessions = FetchSessions::new(10);
-        let mut go_on = |recent: &mut Recent, id, epoch, asked| {
+        let mut continue_session = |recent: &mut Recent, id, epoch, asked| {
             let known = &mut Known { image, recent };
             let (context, wanted) = sessions.open(id, epoch, asked, (42, 0), known).unwrap();
             let wanted: Vec<i32> = wanted.iter().map(|wanted| wanted.partition).collect();
             let answer: Vec<_> = wanted.iter().map(|at| told(*at, *at != 1)).collect();
             sessions.select(context, &answer).unwrap();
             known.recent.note(key(0));
-            let news = sessions.news(context, known);
+            let news = sessions.changed_partitions(context, known);
             (context, wanted, news.len())
         };
         let more = || SessionRequest {
             by_ids: true,
             ..ask(vec![])
         };
-        let (context, wanted, _) = go_on(recent, 0, 0, asked);
+        let (context, wanted, _) = continue_session(recent, 0, 0, asked);
         let FetchContext::Begun(id) = context else {
             panic!("no session was begun: {context:?}");
         };
         assert_eq!(wanted, [0, 1, 2], "the first answer names everything");
-        let (_, wanted, news) = go_on(recent, id, 1, more());
+        let (_, wanted, news) = continue_session(recent, id, 1, more());
         assert_eq!(wanted, [0, 1], "one has changed, one was not read to its end");
         assert_eq!(news, 1, "a request that waits hears of what changes meanwhile");
         recent.note(key(2));
-        let (_, wanted, _) = go_on(recent, id, 2, more());
+        let (_, wanted, _) = continue_session(recent, id, 2, more());
         assert_eq!(wanted, [0, 1, 2]);
     }
 

@@ -50,8 +50,8 @@ impl Handler<'_> {
         if partition.leads() {
             return Ok(partition);
         }
-        let holders = self.cx.holders(key.topic_id, key.partition);
-        let is_in_sync = holders.is_some_and(|holders| holders.isr.contains(&self.cx.broker()));
+        let state = self.cx.partition_state(key.topic_id, key.partition);
+        let is_in_sync = state.is_some_and(|state| state.isr.contains(&self.cx.broker()));
         // Without an epoch, the consumer may not know yet that this broker no longer leads. On a stale
         // replica it would not notice newer records.
         let is_meant = believed >= 0 || self.cx.config.cluster.reads_near;

@@ -10,11 +10,11 @@ use klamm_protocol::messages::share_acknowledge::{
 };
 use klamm_storage::LogKey;
 
-use super::{Handler, Said, judged, member_of};
+use super::{Handler, PartitionAcknowledgements, judged, member_of};
 use crate::api::next::Next;
 use crate::ids::Waiter;
 use crate::replica::OPEN_TIMEOUT_MS;
-use crate::share::{MemberKey, Step, rules_of};
+use crate::share::{MemberKey, SessionStep, rules_of};
 
 /// A request that waits, by what it waits for.
 #[derive(Debug)]
@@ -30,7 +30,7 @@ pub(crate) enum ShareAcknowledge {
 pub(crate) struct Call {
     member: MemberKey,
     is_last: bool,
-    said: Vec<Said>,
+    acknowledgements: Vec<PartitionAcknowledgements>,
     answers: BTreeMap<LogKey, ErrorCode>,
 }
 
@@ -50,7 +50,7 @@ impl Handler<'_> {
             Ok(step) => step,
             Err(code) => return refuse(code),
         };
-        let mut said = Vec::new();
+        let mut acknowledgements = Vec::new();
         for topic in &request.topics {
             for partition in &topic.partitions {
                 let batches = partition.acknowledgement_batches.iter();
@@ -61,7 +61,7 @@ impl Handler<'_> {
                         &batch.acknowledge_types[..],
                     )
                 });
-                said.push(Said {
+                acknowledgements.push(PartitionAcknowledgements {
                     key: LogKey {
                         topic_id: TopicId(topic.topic_id),
                         partition: partition.partition_index,
@@ -70,11 +70,14 @@ impl Handler<'_> {
                 });
             }
         }
-        let keys: Vec<LogKey> = said.iter().map(|said| said.key).collect();
+        let keys: Vec<LogKey> = acknowledgements
+            .iter()
+            .map(|acknowledgements| acknowledgements.key)
+            .collect();
         let call = Call {
             member,
-            is_last: step == Step::Last,
-            said,
+            is_last: step == SessionStep::Last,
+            acknowledgements,
             answers: BTreeMap::new(),
         };
         let waiter = Waiter::Request(self.caller.id);
@@ -91,14 +94,17 @@ impl Handler<'_> {
     pub fn resume_acknowledge(self, request: ShareAcknowledge) -> Next<ShareAcknowledge> {
         match request {
             ShareAcknowledge::Opening(call) => self.apply(call),
-            ShareAcknowledge::Storing(call) => self.tell(call),
+            ShareAcknowledge::Storing(call) => self.respond(call),
         }
     }
 
     fn apply(mut self, mut call: Call) -> Next<ShareAcknowledge> {
-        for said in std::mem::take(&mut call.said) {
-            let key = said.key;
-            let code = self.judge(&call.member, said).err().unwrap_or(ErrorCode::NONE);
+        for acknowledgements in std::mem::take(&mut call.acknowledgements) {
+            let key = acknowledgements.key;
+            let code = self
+                .judge(&call.member, acknowledgements)
+                .err()
+                .unwrap_or(ErrorCode::NONE);
             call.answers.insert(key, code);
         }
         if call.is_last {
@@ -107,10 +113,10 @@ impl Handler<'_> {
         if self.shares.wait_until_stored(self.caller.id) {
             return Next::Wait(ShareAcknowledge::Storing(call));
         }
-        self.tell(call)
+        self.respond(call)
     }
 
-    fn tell(self, mut call: Call) -> Next<ShareAcknowledge> {
+    fn respond(self, mut call: Call) -> Next<ShareAcknowledge> {
         call.answers.extend(self.shares.take_stored(self.caller.id));
         let rules = rules_of(self.cx, &call.member.0);
         let mut response = ShareAcknowledgeResponse {

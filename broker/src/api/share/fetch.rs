@@ -19,16 +19,16 @@ use klamm_protocol::{ErrorCode, Records};
 use klamm_security::quota::QuotaKey;
 use klamm_storage::{AbortedJob, AbortedTransaction, Extents, LogKey, Lookup, LookupJob, Read, ReadJob};
 
-use super::{Handler, Said, judged, member_of};
+use super::{Handler, PartitionAcknowledgements, judged, member_of};
 use crate::LaneId;
 use crate::api::next::Next;
 use crate::config::ShareReset;
-use crate::context::News;
+use crate::context::Notification;
 use crate::ids::Waiter;
 use crate::job::labels::{Labels, ReadLabels};
 use crate::job::{FoundOffset, Job, ReadFailure};
 use crate::replica::OPEN_TIMEOUT_MS;
-use crate::share::{Acquired, Closed, Found, MemberKey, Step, Want};
+use crate::share::{Acquired, Closed, FetchedBatch, MemberKey, SessionStep, Want};
 
 /// With this mode, a member gets no more records than it asks for (KIP-1206).
 const RECORD_LIMIT: i8 = 1;
@@ -54,22 +54,22 @@ pub(crate) enum ShareFetch {
     /// A job looks up the offsets at which the group starts in these partitions.
     LookingUp(Call, Vec<LogKey>),
     /// A job reads what is not in memory, for the parts at these indexes.
-    Reading(Call, Vec<Part>, Vec<usize>),
+    Reading(Call, Vec<PartitionRead>, Vec<usize>),
     /// A job looks up aborted transactions, for the parts at these indexes.
-    FindingAborted(Call, Vec<Part>, Vec<usize>),
+    FindingAborted(Call, Vec<PartitionRead>, Vec<usize>),
     /// A job reads the labels of records, for the parts at these indexes.
-    Labelling(Call, Vec<Part>, Vec<usize>),
+    Labelling(Call, Vec<PartitionRead>, Vec<usize>),
 }
 
 /// The request, and the answer so far.
 #[derive(Debug)]
 pub(crate) struct Call {
     member: MemberKey,
-    step: Step,
-    said: Vec<Said>,
+    step: SessionStep,
+    acknowledgements: Vec<PartitionAcknowledgements>,
     /// The partitions to read, in this order.
     partitions: Vec<LogKey>,
-    answers: BTreeMap<LogKey, Answer>,
+    answers: BTreeMap<LogKey, PartitionAnswer>,
     deadline_ms: u64,
     max_bytes: usize,
     records_max: i64,
@@ -80,7 +80,7 @@ pub(crate) struct Call {
 
 /// The answer for one partition.
 #[derive(Debug, Default)]
-struct Answer {
+struct PartitionAnswer {
     error: ErrorCode,
     /// The result of the acknowledgements, if the request has any.
     acknowledged: Option<ErrorCode>,
@@ -90,7 +90,7 @@ struct Answer {
 
 /// The records that were read from a partition.
 #[derive(Debug)]
-pub(crate) struct Part {
+pub(crate) struct PartitionRead {
     key: LogKey,
     from: i64,
     extents: Extents,
@@ -101,7 +101,7 @@ pub(crate) struct Part {
 }
 
 /// The result of starting to read a partition.
-enum Begun {
+enum ReadStart {
     Nothing,
     Read(i64, Read, Option<AbortedJob>),
     LookUp(LookupJob),
@@ -140,9 +140,9 @@ impl Handler<'_> {
         let held_ms = account.wait_ms(QuotaKey::Consumer);
         let max_bytes = usize::try_from(request.max_bytes).unwrap_or(0);
         let max_bytes = max_bytes.min(account.portion(QuotaKey::Consumer).max(1));
-        let reads = step != Step::Last && wants_records && held_ms == 0;
+        let reads = step != SessionStep::Last && wants_records && held_ms == 0;
         let call = Call {
-            said: said(&request),
+            acknowledgements: acknowledgements(&request),
             partitions: match reads {
                 true => self.shares.sessions.partitions(&member),
                 false => Vec::new(),
@@ -158,7 +158,13 @@ impl Handler<'_> {
             held_ms,
         };
         let keys = call.partitions.iter().copied();
-        let keys: BTreeSet<LogKey> = keys.chain(call.said.iter().map(|said| said.key)).collect();
+        let keys: BTreeSet<LogKey> = keys
+            .chain(
+                call.acknowledgements
+                    .iter()
+                    .map(|acknowledgements| acknowledgements.key),
+            )
+            .collect();
         let waiter = Waiter::Request(self.caller.id);
         let timeout_ms = max_wait_ms.max(OPEN_TIMEOUT_MS);
         let keys = keys.into_iter().collect::<Vec<_>>();
@@ -168,12 +174,16 @@ impl Handler<'_> {
         self.take_over(call)
     }
 
-    fn follow_session(&mut self, member: &MemberKey, request: &ShareFetchRequest) -> Result<Step, ErrorCode> {
+    fn follow_session(
+        &mut self,
+        member: &MemberKey,
+        request: &ShareFetchRequest,
+    ) -> Result<SessionStep, ErrorCode> {
         let sessions = &mut self.shares.sessions;
         let most = self.cx.config.group.share.max_sessions;
         let connection = self.caller.id.connection;
         let step = sessions.step(member, request.share_session_epoch, connection, most)?;
-        if step != Step::Last {
+        if step != SessionStep::Last {
             let key = |topic_id, partition| LogKey {
                 topic_id: TopicId(topic_id),
                 partition,
@@ -208,12 +218,15 @@ impl Handler<'_> {
 
     /// Applies the member's acknowledgements.
     fn take_over(mut self, mut call: Call) -> Next<ShareFetch> {
-        for said in std::mem::take(&mut call.said) {
-            let key = said.key;
-            let code = self.judge(&call.member, said).err().unwrap_or(ErrorCode::NONE);
+        for acknowledgements in std::mem::take(&mut call.acknowledgements) {
+            let key = acknowledgements.key;
+            let code = self
+                .judge(&call.member, acknowledgements)
+                .err()
+                .unwrap_or(ErrorCode::NONE);
             call.answers.entry(key).or_default().acknowledged = Some(code);
         }
-        if call.step == Step::Last {
+        if call.step == SessionStep::Last {
             self.shares.end_session(self.cx, &call.member);
         }
         if self.shares.wait_until_stored(self.caller.id) {
@@ -250,12 +263,12 @@ impl Handler<'_> {
                 continue;
             };
             match begun {
-                Begun::Nothing => {}
-                Begun::LookUp(job) => {
+                ReadStart::Nothing => {}
+                ReadStart::LookUp(job) => {
                     lookups.push((lane, job));
                     undecided.push(*key);
                 }
-                Begun::Read(from, read, aborted_job) => {
+                ReadStart::Read(from, read, aborted_job) => {
                     generous = generous.saturating_sub(1);
                     let extents = match read {
                         Read::Ready(extents) => extents,
@@ -266,7 +279,7 @@ impl Handler<'_> {
                             Extents::default()
                         }
                     };
-                    parts.push(Part {
+                    parts.push(PartitionRead {
                         key: *key,
                         from,
                         extents,
@@ -295,7 +308,7 @@ impl Handler<'_> {
         key: LogKey,
         limit: usize,
         at_least_one: bool,
-    ) -> Result<Begun, ErrorCode> {
+    ) -> Result<ReadStart, ErrorCode> {
         self.check_topic(key.topic_id)?;
         let group = &call.member.0;
         let share = (key, group.clone());
@@ -307,7 +320,7 @@ impl Handler<'_> {
             .next_offset(self.cx, &share, partition.leader_epoch, log_start);
         let offset = match next {
             Ok(Some(offset)) => offset,
-            Ok(None) | Err(Closed::Soon) => return Ok(Begun::Nothing),
+            Ok(None) | Err(Closed::Soon) => return Ok(ReadStart::Nothing),
             Err(Closed::Failed(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)) => {
                 return Err(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
             }
@@ -322,11 +335,13 @@ impl Handler<'_> {
                         let job = partition
                             .log
                             .find(Lookup::AtOrAfter(since_ms), partition.high_watermark());
-                        return job.map(Begun::LookUp).map_err(|_| ErrorCode::KAFKA_STORAGE_ERROR);
+                        return job
+                            .map(ReadStart::LookUp)
+                            .map_err(|_| ErrorCode::KAFKA_STORAGE_ERROR);
                     }
                 };
                 self.shares.begin(self.cx, &share, offset);
-                return Ok(Begun::Nothing);
+                return Ok(ReadStart::Nothing);
             }
         };
         let bound = match rules.reads_committed {
@@ -334,14 +349,18 @@ impl Handler<'_> {
             false => partition.high_watermark(),
         };
         if offset >= bound {
-            return Ok(Begun::Nothing);
+            return Ok(ReadStart::Nothing);
         }
         let read = partition.read(offset, bound, limit, at_least_one)?;
         let aborted = match rules.reads_committed {
             true => partition.log.aborted_transactions(offset, bound).ok(),
             false => None,
         };
-        Ok(Begun::Read(offset, read, aborted.filter(|job| !job.is_empty())))
+        Ok(ReadStart::Read(
+            offset,
+            read,
+            aborted.filter(|job| !job.is_empty()),
+        ))
     }
 
     /// A job has looked up where groups start.
@@ -395,7 +414,7 @@ impl Handler<'_> {
     }
 
     /// Has a job look up aborted transactions, if the group skips these.
-    fn find_aborted(&mut self, call: Call, mut parts: Vec<Part>) -> Next<ShareFetch> {
+    fn find_aborted(&mut self, call: Call, mut parts: Vec<PartitionRead>) -> Next<ShareFetch> {
         let (mut jobs, mut places) = (Vec::new(), Vec::new());
         for (place, part) in parts.iter_mut().enumerate() {
             let partition = self.replicas.leader(&part.key);
@@ -435,7 +454,7 @@ impl Handler<'_> {
     }
 
     /// Has a job read the labels that the group's windows need.
-    fn label(&mut self, call: Call, parts: Vec<Part>) -> Next<ShareFetch> {
+    fn label(&mut self, call: Call, parts: Vec<PartitionRead>) -> Next<ShareFetch> {
         let (mut wanted, mut places) = (Vec::new(), Vec::new());
         for (place, part) in parts.iter().enumerate() {
             let key = (part.key, call.member.0.clone());
@@ -466,7 +485,7 @@ impl Handler<'_> {
     }
 
     /// Acquires records for the member.
-    fn give(&mut self, mut call: Call, parts: Vec<Part>) -> Next<ShareFetch> {
+    fn give(&mut self, mut call: Call, parts: Vec<PartitionRead>) -> Next<ShareFetch> {
         let mut left = call.records_max;
         let mut goes_on = false;
         for part in parts {
@@ -506,7 +525,7 @@ impl Handler<'_> {
         }
         let has_time = self.cx.now.elapsed_ms <= call.deadline_ms;
         if goes_on && has_time && call.answers.values().all(|answer| answer.acquired.is_empty()) {
-            self.cx.tell(News::Readable(self.caller.id));
+            self.cx.notify(Notification::Readable(self.caller.id));
             return Next::Wait(ShareFetch::Short(call));
         }
         self.conclude(call)
@@ -514,7 +533,7 @@ impl Handler<'_> {
 
     /// Answers, or waits if there are no records and time is left.
     fn conclude(&mut self, call: Call) -> Next<ShareFetch> {
-        let has_news = |answer: &Answer| !answer.error.is_none() || !answer.acquired.is_empty();
+        let has_news = |answer: &PartitionAnswer| !answer.error.is_none() || !answer.acquired.is_empty();
         if call.partitions.is_empty()
             || self.cx.now.elapsed_ms >= call.deadline_ms
             || call.answers.values().any(has_news)
@@ -529,7 +548,7 @@ impl Handler<'_> {
 
     /// Writes the response. The first one of a session lists every partition, later ones only those with news.
     fn deliver(&mut self, mut call: Call) -> Next<ShareFetch> {
-        if call.step == Step::First {
+        if call.step == SessionStep::First {
             for key in &call.partitions {
                 call.answers.entry(*key).or_default();
             }
@@ -561,7 +580,7 @@ impl Handler<'_> {
         Next::answer(response)
     }
 
-    fn describe(&self, key: LogKey, answer: Answer) -> PartitionData {
+    fn describe(&self, key: LogKey, answer: PartitionAnswer) -> PartitionData {
         let acknowledged = answer.acknowledged.unwrap_or(ErrorCode::NONE);
         let acquired = answer.acquired.iter().map(|one| AcquiredRecords {
             first_offset: one.first,
@@ -596,7 +615,7 @@ fn refuse(error_code: ErrorCode) -> Next<ShareFetch> {
 }
 
 /// The acknowledgements in a request, by partition.
-fn said(request: &ShareFetchRequest) -> Vec<Said> {
+fn acknowledgements(request: &ShareFetchRequest) -> Vec<PartitionAcknowledgements> {
     let mut all = Vec::new();
     for topic in &request.topics {
         for partition in &topic.partitions {
@@ -611,7 +630,7 @@ fn said(request: &ShareFetchRequest) -> Vec<Said> {
                     &batch.acknowledge_types[..],
                 )
             });
-            all.push(Said {
+            all.push(PartitionAcknowledgements {
                 key: LogKey {
                     topic_id: TopicId(topic.topic_id),
                     partition: partition.partition_index,
@@ -645,7 +664,7 @@ fn batches(records: &Bytes, records_max: i64) -> Vec<(BatchHeader, Range<usize>)
 fn judge_batches(
     batches: &[(BatchHeader, Range<usize>)],
     mut aborted: Vec<AbortedTransaction>,
-) -> Vec<Found> {
+) -> Vec<FetchedBatch> {
     aborted.sort_by_key(|transaction| transaction.first_offset);
     let mut aborted = aborted.into_iter().peekable();
     let mut producers = BTreeSet::new();
@@ -658,7 +677,7 @@ fn judge_batches(
         if header.is_control() {
             producers.remove(&header.producer_id);
         }
-        found.push(Found {
+        found.push(FetchedBatch {
             first: header.base_offset,
             last: header.last_offset(),
             counts: !header.is_control() && !is_aborted,

@@ -11,17 +11,17 @@ use crate::connection::Caller;
 use crate::context::Context;
 use crate::gate::Visitor;
 use crate::replica::Replicas;
-use crate::share::{Judged, MemberKey, Shares, Verdict};
+use crate::share::{AcknowledgeType, AcknowledgementBatch, MemberKey, Shares};
 
 /// Member ids are UUIDs as text (KIP-1082).
 const MEMBER_ID_MAX: usize = 36;
 
 /// The acknowledgements of a member for one partition.
 #[derive(Debug)]
-struct Said {
+struct PartitionAcknowledgements {
     key: LogKey,
     /// INVALID_REQUEST if they are malformed.
-    judged: Result<Vec<Judged>, ErrorCode>,
+    judged: Result<Vec<AcknowledgementBatch>, ErrorCode>,
 }
 
 /// The group and member that sent the request.
@@ -47,8 +47,8 @@ fn member_of(group_id: Option<Str>, member_id: Option<Str>) -> Result<MemberKey,
 fn judged<'a>(
     batches: impl Iterator<Item = (i64, i64, &'a [i8])>,
     renews: bool,
-) -> Result<Vec<Judged>, ErrorCode> {
-    let mut all: Vec<Judged> = Vec::new();
+) -> Result<Vec<AcknowledgementBatch>, ErrorCode> {
+    let mut all: Vec<AcknowledgementBatch> = Vec::new();
     for (first, last, types) in batches {
         let follows = all.last().is_none_or(|before| before.last < first);
         let count = last
@@ -61,18 +61,18 @@ fn judged<'a>(
         let mut at = first;
         for alike in types.chunk_by(|one, next| one == next) {
             let verdict = match alike[0] {
-                0 => Verdict::Gap,
-                1 => Verdict::Accept,
-                2 => Verdict::Release,
-                3 => Verdict::Reject,
-                4 if renews => Verdict::Renew,
+                0 => AcknowledgeType::Gap,
+                1 => AcknowledgeType::Accept,
+                2 => AcknowledgeType::Release,
+                3 => AcknowledgeType::Reject,
+                4 if renews => AcknowledgeType::Renew,
                 _ => return Err(ErrorCode::INVALID_REQUEST),
             };
             let end = match types.len() {
                 1 => last + 1,
                 _ => at + alike.len() as i64,
             };
-            all.push(Judged {
+            all.push(AcknowledgementBatch {
                 first: at,
                 last: end - 1,
                 verdict,
@@ -107,12 +107,16 @@ impl Handler<'_> {
     }
 
     /// Applies a member's acknowledgements for a partition.
-    fn judge(&mut self, member: &MemberKey, said: Said) -> Result<(), ErrorCode> {
-        self.check_topic(said.key.topic_id)?;
-        let leader_epoch = self.replicas.leader(&said.key)?.leader_epoch;
-        let judged = said.judged?;
+    fn judge(
+        &mut self,
+        member: &MemberKey,
+        acknowledgements: PartitionAcknowledgements,
+    ) -> Result<(), ErrorCode> {
+        self.check_topic(acknowledgements.key.topic_id)?;
+        let leader_epoch = self.replicas.leader(&acknowledgements.key)?.leader_epoch;
+        let judged = acknowledgements.judged?;
         let (group, member) = member;
-        let key = (said.key, group.clone());
+        let key = (acknowledgements.key, group.clone());
         self.shares
             .judge(self.cx, &key, leader_epoch, (member, &judged), self.caller.id)
     }
@@ -128,9 +132,9 @@ mod tests {
         let all = read(&[(0, 9, &[1]), (10, 12, &[1, 2, 2])]).unwrap();
         let shown = all.iter().map(|one| (one.first, one.last, one.verdict));
         let expected = [
-            (0, 9, Verdict::Accept),
-            (10, 10, Verdict::Accept),
-            (11, 12, Verdict::Release),
+            (0, 9, AcknowledgeType::Accept),
+            (10, 10, AcknowledgeType::Accept),
+            (11, 12, AcknowledgeType::Release),
         ];
         assert_eq!(shown.collect::<Vec<_>>(), expected);
         for wrong in [

@@ -20,7 +20,7 @@ impl fmt::Debug for ClientSettings {
 
 /// The client settings for connections to other nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct NodeWays {
+pub struct NodeClientSettings {
     /// For brokers, on `inter.broker.listener.name`.
     pub brokers: ClientSettings,
     /// For controllers, on the first of `controller.listener.names`.

@@ -6,12 +6,12 @@ use klamm_protocol::{ErrorCode, Str};
 
 use super::super::outbox::{Outbox, StoredRecord};
 use super::config::CoordinatorConfig;
-use super::consumer::Kept;
+use super::consumer::MemoryUse;
 use super::interface::{GroupResponse, Reply, WaitingMember, refused_join};
 use super::timers::{Timer, Timers};
 use crate::Now;
 
-pub(super) struct Context<'a> {
+pub(super) struct GroupContext<'a> {
     pub now: Now,
     pub config: &'a CoordinatorConfig,
     pub timers: &'a mut Timers,
@@ -19,10 +19,10 @@ pub(super) struct Context<'a> {
     /// The number of offset commits so far, in the order of the log.
     pub commits: &'a mut u64,
     /// The memory that all groups use for subscribed topic names.
-    pub kept: &'a Kept,
+    pub kept: &'a MemoryUse,
 }
 
-impl Context<'_> {
+impl GroupContext<'_> {
     /// A record, unless it cannot be written or is too large for a batch.
     pub fn fitting<E>(&self, record: Result<StoredRecord, E>) -> Option<StoredRecord> {
         record

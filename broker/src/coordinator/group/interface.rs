@@ -109,7 +109,7 @@ pub enum GroupResponse {
 
 /// The sender of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Caller {
+pub struct GroupCaller {
     /// The request that the answer is for.
     pub id: RequestId,
     /// Version of the request, and so of the answer.
@@ -184,7 +184,7 @@ pub(crate) enum Output {
     /// are not created with [`topic_refused`](super::Coordinator::topic_refused).
     Create(RequestId, Str, Vec<NewTopic>),
     /// Ask the share coordinator about states of this group. Report back with
-    /// [`states_told`](super::Coordinator::states_told).
+    /// [`on_states_answered`](super::Coordinator::on_states_answered).
     States(Str, Box<StateTask>, Vec<(StateKey, StateRequest)>),
 }
 

@@ -36,7 +36,7 @@ mod tests;
 pub(crate) use self::state_task::StateTask;
 pub use config::{CoordinatorConfig, partition_of_key};
 pub(crate) use interface::Output;
-pub use interface::{Caller, GroupRequest, GroupResponse, Topics};
+pub use interface::{GroupCaller, GroupRequest, GroupResponse, Topics};
 pub(crate) use offsets::plan_transactional_commit;
 pub(crate) use progress::Progress;
 pub use runtime::Coordinator;

@@ -16,7 +16,7 @@ use klamm_protocol::{ErrorCode, Str, Uuid};
 use super::super::outbox::StoredRecord;
 use super::classic::State;
 use super::committed_offset::CommittedOffset;
-use super::context::Context;
+use super::context::GroupContext;
 use super::interface::{Call, GroupResponse, Part, Reply, Topics, no_offset};
 use super::records;
 use super::shard::GroupShard;
@@ -376,7 +376,7 @@ impl GroupShard {
 
 /// Refuses a long group id with many partitions. The request has the id only once, but the record of each partition
 /// repeats it.
-fn check_size(group_id: &str, partitions: usize, cx: &Context<'_>) -> Result<(), ErrorCode> {
+fn check_size(group_id: &str, partitions: usize, cx: &GroupContext<'_>) -> Result<(), ErrorCode> {
     match group_id.len().saturating_mul(partitions) <= cx.config.batch_bytes_max {
         true => Ok(()),
         false => Err(ErrorCode::INVALID_COMMIT_OFFSET_SIZE),
@@ -523,7 +523,7 @@ fn committed(
     partition: OffsetCommitRequestPartition,
     topic_id: Uuid,
     expire_timestamp_ms: Option<i64>,
-    cx: &Context<'_>,
+    cx: &GroupContext<'_>,
 ) -> CommittedOffset {
     let own_timestamp = partition.commit_timestamp != DEFAULT_TIMESTAMP;
     CommittedOffset {
@@ -656,7 +656,7 @@ impl Group {
         topic: &Str,
         partition: i32,
         offset: CommittedOffset,
-        cx: &mut Context<'_>,
+        cx: &mut GroupContext<'_>,
     ) -> ErrorCode {
         match self.offset_record(topic, partition, &offset, cx) {
             Err(error) => error,
@@ -673,7 +673,7 @@ impl Group {
         topic: &Str,
         partition: i32,
         offset: &CommittedOffset,
-        cx: &Context<'_>,
+        cx: &GroupContext<'_>,
     ) -> Result<StoredRecord, ErrorCode> {
         if offset.metadata.encode_utf16().count() > cx.config.offset_metadata_max {
             return Err(ErrorCode::OFFSET_METADATA_TOO_LARGE);
@@ -683,14 +683,14 @@ impl Group {
     }
 
     /// Deletes an offset, also in the log.
-    pub fn forget_offset(&mut self, topic: &Str, partition: i32, cx: &mut Context<'_>) {
+    pub fn forget_offset(&mut self, topic: &Str, partition: i32, cx: &mut GroupContext<'_>) {
         self.drop_pending(topic, partition);
         if self.remove_offset(topic, partition) {
             self.write_offset_tombstone(topic, partition, cx);
         }
     }
 
-    pub fn write_offset_tombstone(&self, topic: &Str, partition: i32, cx: &mut Context<'_>) {
+    pub fn write_offset_tombstone(&self, topic: &Str, partition: i32, cx: &mut GroupContext<'_>) {
         let record = records::offset_record(cx.now.unix_ms, &self.id, topic, partition, None);
         cx.outbox.record_or_fail(record);
     }
@@ -703,7 +703,7 @@ impl Group {
             .unwrap_or_default()
     }
 
-    fn expired_offsets(&self, cx: &Context<'_>) -> Vec<(Str, i32)> {
+    fn expired_offsets(&self, cx: &GroupContext<'_>) -> Vec<(Str, i32)> {
         let now_ms = cx.now.unix_ms;
         let Some(last_use_ms) = self.last_use_of_offsets() else {
             return Vec::new();

@@ -32,16 +32,16 @@ use super::super::shards::{Sharded, Shards};
 use super::super::share::{StateAnswer, StateKey};
 use super::administration::Filter;
 use super::config::{CoordinatorConfig, partition_of_key};
-use super::consumer::{Kept, TopicChanges, View};
+use super::consumer::{MemoryUse, TopicChanges, TopicsView};
 use super::gather::{Gather, Kind};
 use super::interface::{
-    Call, Caller, GroupRequest, GroupResponse, Output, Part, Reply, Topics, fit_version, refused_join,
+    Call, GroupCaller, GroupRequest, GroupResponse, Output, Part, Reply, Topics, fit_version, refused_join,
 };
 use super::offsets::{nothing_fetched, plan_commit, plan_delete, plan_transactional_commit};
 use super::shard::GroupShard;
 use super::state_task::StateTask;
 use super::streams::RefusedTopics;
-use super::streams::describe::Wish;
+use super::streams::describe::DescribeOptions;
 use crate::config::{CONSUMER, SHARE, STREAMS};
 use crate::job::pattern::Matched;
 use crate::random::Random;
@@ -68,7 +68,7 @@ pub struct Coordinator {
     shards: Shards<GroupShard>,
     topic_changes: TopicChanges,
     /// The memory that all groups use for subscribed topic names.
-    kept: Kept,
+    kept: MemoryUse,
     /// Topics of streams applications that could not be created.
     refused_topics: RefusedTopics,
     /// Answers whose parts are not complete.
@@ -86,7 +86,7 @@ impl Coordinator {
             random: Random::new(seed),
             shards: Shards::new(),
             topic_changes: TopicChanges::default(),
-            kept: Kept::default(),
+            kept: MemoryUse::default(),
             refused_topics: RefusedTopics::default(),
             gathers: BTreeMap::new(),
             outputs: VecDeque::new(),
@@ -143,8 +143,8 @@ impl Coordinator {
     }
 
     /// Handles a request. [`drain`](Self::drain) returns exactly one answer for it later.
-    pub fn request(&mut self, now: Now, caller: Caller, request: GroupRequest, topics: &dyn Topics) {
-        let Caller {
+    pub fn request(&mut self, now: Now, caller: GroupCaller, request: GroupRequest, topics: &dyn Topics) {
+        let GroupCaller {
             id,
             version,
             client_id,
@@ -201,7 +201,7 @@ impl Coordinator {
             GroupRequest::ConsumerGroupHeartbeat(request) => self.consumer_heartbeat(call, request, topics),
             GroupRequest::ConsumerGroupDescribe(request) => self.describe_consumers(call, request, topics),
             GroupRequest::ShareGroupHeartbeat(request) => {
-                let view = &View {
+                let view = &TopicsView {
                     topics,
                     changes: &self.topic_changes,
                     times: topics.times_of(SHARE, &request.group_id),
@@ -261,7 +261,7 @@ impl Coordinator {
     }
 
     /// The share coordinator has answered [`Output::States`].
-    pub(crate) fn states_told(
+    pub(crate) fn on_states_answered(
         &mut self,
         now: Now,
         group: &Str,
@@ -269,7 +269,7 @@ impl Coordinator {
         answers: &[(StateKey, StateAnswer)],
     ) {
         match self.active(group) {
-            Ok(shard) => shard.states_told(now, group, task, answers),
+            Ok(shard) => shard.on_states_answered(now, group, task, answers),
             Err(error) => task
                 .refused(group, error)
                 .into_iter()
@@ -298,7 +298,7 @@ impl Coordinator {
         topics: &dyn Topics,
     ) {
         let partition = partition_of_key(&request.group_id, self.config.partitions);
-        let view = &View {
+        let view = &TopicsView {
             topics,
             changes: &self.topic_changes,
             times: topics.times_of(STREAMS, &request.group_id),
@@ -323,7 +323,7 @@ impl Coordinator {
     }
 
     fn describe_streams(&mut self, call: &Call, request: StreamsGroupDescribeRequest, topics: &dyn Topics) {
-        let wish = Wish {
+        let options = DescribeOptions {
             with_operations: request.include_authorized_operations,
             with_description: request.include_topology_description,
         };
@@ -339,14 +339,14 @@ impl Coordinator {
                 continue;
             }
             self.ask_part(call, slot, &group.clone(), refused, |shard| {
-                shard.describe_streams(call, slot, group, wish, topics);
+                shard.describe_streams(call, slot, group, options, topics);
             });
         }
     }
 
     fn join(&mut self, call: &Call, request: JoinGroupRequest, topics: &dyn Topics) {
         let partition = partition_of_key(&request.group_id, self.config.partitions);
-        let view = &View {
+        let view = &TopicsView {
             topics,
             changes: &self.topic_changes,
             times: topics.times_of(CONSUMER, &request.group_id),
@@ -367,7 +367,7 @@ impl Coordinator {
         topics: &dyn Topics,
     ) {
         let partition = partition_of_key(&request.group_id, self.config.partitions);
-        let view = &View {
+        let view = &TopicsView {
             topics,
             changes: &self.topic_changes,
             times: topics.times_of(CONSUMER, &request.group_id),

@@ -9,12 +9,12 @@ use klamm_protocol::record::{Batch, INFLATE_LIMIT_BYTES};
 use klamm_protocol::{DecodeError, ErrorCode, Str};
 
 use super::super::outbox::Outbox;
-use super::super::shards::{LoadError, Shard, Source};
+use super::super::shards::{LoadError, LoadedLog, Shard};
 use super::classic::ClassicGroup;
 use super::config::CoordinatorConfig;
 use super::consumer::records::{ConsumerRecord, Kind};
-use super::consumer::{ConsumerGroup, Kept};
-use super::context::Context;
+use super::consumer::{ConsumerGroup, MemoryUse};
+use super::context::GroupContext;
 use super::interface::{GroupResponse, Reply, refused_join};
 use super::records::no_change;
 use super::share::ShareGroup;
@@ -37,7 +37,7 @@ pub(crate) struct GroupShard {
     /// The groups for which the open transaction of each producer has offsets.
     producers: Producers,
     commits: u64,
-    kept: Kept,
+    kept: MemoryUse,
     /// When it was loaded, or last began to confirm that this broker leads its partition.
     confirmed_ms: u64,
 }
@@ -47,7 +47,7 @@ pub(super) type Producers = BTreeMap<i64, BTreeSet<Str>>;
 
 impl GroupShard {
     /// A shard that has not been loaded.
-    pub(super) fn new(config: Arc<CoordinatorConfig>, kept: Kept, seed: u64) -> GroupShard {
+    pub(super) fn new(config: Arc<CoordinatorConfig>, kept: MemoryUse, seed: u64) -> GroupShard {
         GroupShard {
             config,
             groups: BTreeMap::new(),
@@ -62,8 +62,8 @@ impl GroupShard {
     }
 
     /// Its groups, their context, and the random numbers.
-    pub(super) fn parts(&mut self, now: Now) -> (&mut BTreeMap<Str, Group>, Context<'_>, &mut Random) {
-        let cx = Context {
+    pub(super) fn parts(&mut self, now: Now) -> (&mut BTreeMap<Str, Group>, GroupContext<'_>, &mut Random) {
+        let cx = GroupContext {
             now,
             config: &self.config,
             timers: &mut self.timers,
@@ -78,8 +78,8 @@ impl GroupShard {
     pub(super) fn transactional_parts(
         &mut self,
         now: Now,
-    ) -> (&mut BTreeMap<Str, Group>, Context<'_>, &mut Producers) {
-        let cx = Context {
+    ) -> (&mut BTreeMap<Str, Group>, GroupContext<'_>, &mut Producers) {
+        let cx = GroupContext {
             now,
             config: &self.config,
             timers: &mut self.timers,
@@ -308,7 +308,7 @@ impl Shard for GroupShard {
         Ok(())
     }
 
-    fn start(&mut self, now: Now, log: Source) {
+    fn start(&mut self, now: Now, log: LoadedLog) {
         // If the last offsets of a group were deleted one by one, a compacted log may have nothing of it.
         self.outbox = Outbox::after_loading(log.end_offset);
         self.confirmed_ms = now.elapsed_ms;

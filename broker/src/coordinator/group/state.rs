@@ -12,7 +12,7 @@ use super::classic::ClassicGroup;
 use super::committed_offset::CommittedOffset;
 use super::consumer::ConsumerGroup;
 use super::consumer::records::Kind;
-use super::context::Context;
+use super::context::GroupContext;
 use super::records::group_tombstone;
 use super::share::ShareGroup;
 use super::streams::StreamsGroup;
@@ -252,18 +252,18 @@ impl Group {
 
 impl Group {
     /// Turns an empty classic group into a consumer group. Its offsets stay.
-    pub fn become_consumer(&mut self, cx: &mut Context<'_>) {
+    pub fn become_consumer(&mut self, cx: &mut GroupContext<'_>) {
         self.end_classic(cx);
         self.members = Members::Consumer(Box::new(ConsumerGroup::new(self.id.clone(), cx.kept.portion())));
     }
 
     /// The same, into a streams group.
-    pub fn become_streams(&mut self, cx: &mut Context<'_>) {
+    pub fn become_streams(&mut self, cx: &mut GroupContext<'_>) {
         self.end_classic(cx);
         self.members = Members::Streams(Box::new(StreamsGroup::new(self.id.clone(), cx.kept.portion())));
     }
 
-    fn end_classic(&self, cx: &mut Context<'_>) {
+    fn end_classic(&self, cx: &mut GroupContext<'_>) {
         if !self.was_never_joined() || !self.offsets.is_empty() {
             cx.outbox
                 .record_or_fail(group_tombstone(cx.now.unix_ms, &self.id));
@@ -271,13 +271,13 @@ impl Group {
     }
 
     /// Turns an empty group into a classic group.
-    pub fn become_classic(&mut self, cx: &mut Context<'_>) {
+    pub fn become_classic(&mut self, cx: &mut GroupContext<'_>) {
         self.write_tombstones(cx);
         self.members = Group::empty(self.id.clone(), Some(cx.now.unix_ms)).members;
     }
 
     /// Writes the records that delete the group and its members.
-    pub fn write_tombstones(&self, cx: &mut Context<'_>) {
+    pub fn write_tombstones(&self, cx: &mut GroupContext<'_>) {
         match &self.members {
             Members::Classic(_) => cx
                 .outbox

@@ -77,7 +77,7 @@ impl ShareCoordinator {
 
     /// Handles a request. [`drain`](Self::drain) returns the answer once the records that it depends on are committed.
     pub fn ask(&mut self, now: Now, number: u64, key: &StateKey, request: StateRequest) {
-        match self.shards.active(key.lies_in(self.config.partitions)) {
+        match self.shards.active(key.state_partition(self.config.partitions)) {
             Ok(shard) => shard.ask(now, number, key, request),
             Err(code) => self.outputs.push_back(Output::Answer(number, code.into())),
         }
@@ -122,7 +122,7 @@ impl Sharded for ShareCoordinator {
         self.outputs.push_back(match reply {
             Reply::Answer(number, answer) => Output::Answer(number, answer),
             Reply::Prune(key, offset) => Output::Prune {
-                partition: key.lies_in(self.config.partitions),
+                partition: key.state_partition(self.config.partitions),
                 offset,
             },
         });

@@ -15,7 +15,7 @@ pub(crate) struct StateKey {
 
 impl StateKey {
     /// The partition of `__share_group_state` that stores it (Kafka: `SharePartitionKey.asCoordinatorKey`).
-    pub fn lies_in(&self, partitions: i32) -> i32 {
+    pub fn state_partition(&self, partitions: i32) -> i32 {
         let key = format!("{}:{}:{}", self.group, self.topic_id, self.partition);
         partition_of_key(&key, partitions)
     }

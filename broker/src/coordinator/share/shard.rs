@@ -10,7 +10,7 @@ use super::records::{self, Stored};
 use super::{ShareCoordinatorConfig, ShareState, StateAnswer, StateChange, StateKey, StateRequest};
 use crate::Now;
 use crate::coordinator::outbox::Outbox;
-use crate::coordinator::shards::{LoadError, Shard, Source};
+use crate::coordinator::shards::{LoadError, LoadedLog, Shard};
 
 /// The log may have two records for each state, and this many more. Then states whose snapshots are older than that are
 /// written again.
@@ -30,7 +30,7 @@ pub(crate) enum Reply {
 
 /// A state and the place of its records.
 #[derive(Clone, Debug)]
-struct Kept {
+struct StoredState {
     state: ShareState,
     /// The offset of its latest snapshot.
     offset: i64,
@@ -42,7 +42,7 @@ struct Kept {
 #[derive(Debug)]
 pub(crate) struct ShareShard {
     config: ShareCoordinatorConfig,
-    states: BTreeMap<StateKey, Kept>,
+    states: BTreeMap<StateKey, StoredState>,
     outbox: Outbox<Reply>,
     /// The offset of the next record. No other writer uses the partition.
     next_offset: i64,
@@ -156,7 +156,7 @@ impl ShareShard {
         state.snapshot_epoch = state.snapshot_epoch.wrapping_add(1).max(0);
         let record = records::snapshot(now.unix_ms, key, Some(&state));
         self.outbox.record_or_fail(record);
-        let kept = Kept {
+        let kept = StoredState {
             state,
             offset: self.next_offset,
             updates: 0,
@@ -253,7 +253,7 @@ impl Shard for ShareShard {
             let stored = records::read(key, record.value.as_ref());
             match stored.map_err(|source| LoadError::Record { offset, source })? {
                 Stored::Snapshot(key, state) => {
-                    let kept = Kept {
+                    let kept = StoredState {
                         state,
                         offset,
                         updates: 0,
@@ -275,7 +275,7 @@ impl Shard for ShareShard {
         Ok(())
     }
 
-    fn start(&mut self, now: Now, log: Source) {
+    fn start(&mut self, now: Now, log: LoadedLog) {
         self.outbox = Outbox::after_loading(log.end_offset);
         self.next_offset = log.end_offset;
         if !self.states.is_empty() {

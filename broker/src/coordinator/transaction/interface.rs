@@ -67,7 +67,7 @@ pub(crate) struct Enlisted {
 
 /// The outcome of a transaction, as its coordinator knows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Fate {
+pub(crate) enum TransactionOutcome {
     /// The coordinator will end it, and send each partition its marker.
     Pending,
     /// It was decided, and the coordinator will not send this partition its marker.
@@ -118,7 +118,7 @@ pub(crate) enum Output {
 
 /// The sender of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Origin {
+pub(crate) struct Requester {
     pub id: RequestId,
     /// Version of the request.
     pub version: i16,
@@ -133,9 +133,9 @@ pub(crate) trait ProducerIdSource {
 /// Output of a shard. It leaves once the shard's records are committed.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Reply {
-    Whole(Origin, TransactionResponse),
+    Whole(Requester, TransactionResponse),
     /// One part of an answer that several shards give, and its index.
-    Part(Origin, usize, Part),
+    Part(Requester, usize, Part),
     Enlisted(u64, Enlisted),
     Markers(Markers),
 }

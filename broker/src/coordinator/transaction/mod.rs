@@ -24,9 +24,9 @@ mod shard;
 mod state;
 
 pub(crate) use interface::{
-    AddPartitions, Enlist, Enlisted, Fate, Markers, Origin, Output, ProducerIdSource, TransactionRequest,
-    TransactionResponse, no_producer_id,
+    AddPartitions, Enlist, Enlisted, Markers, Output, ProducerIdSource, Requester, TransactionOutcome,
+    TransactionRequest, TransactionResponse, no_producer_id,
 };
-pub use runtime::Open;
+pub use runtime::OpenTransactions;
 pub(crate) use runtime::{TransactionCoordinator, TransactionsConfig};
 pub(crate) use state::EPOCH_BUMP;

@@ -16,8 +16,8 @@ use klamm_storage::ProducerState;
 use super::super::group::partition_of_key;
 use super::super::shards::{Sharded, Shards};
 use super::interface::{
-    AddPartitions, Enlist, Enlisted, Fate, Markers, Origin, Output, Part, ProducerIdSource, Reply,
-    TransactionRequest, TransactionResponse, added, no_producer_id, not_ended,
+    AddPartitions, Enlist, Enlisted, Markers, Output, Part, ProducerIdSource, Reply, Requester,
+    TransactionOutcome, TransactionRequest, TransactionResponse, added, no_producer_id, not_ended,
 };
 use super::shard::TransactionShard;
 use super::state::State;
@@ -48,15 +48,15 @@ pub(crate) struct TransactionsConfig {
 
 /// Transactions that have not ended, or whose markers are not all written.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Open {
+pub struct OpenTransactions {
     /// Their number.
     pub count: usize,
     /// When the oldest began, in milliseconds since 1970.
     pub oldest_ms: Option<i64>,
 }
 
-impl Open {
-    pub(crate) fn add(&mut self, more: Open) {
+impl OpenTransactions {
+    pub(crate) fn add(&mut self, more: OpenTransactions) {
         self.count += more.count;
         self.oldest_ms = self.oldest_ms.into_iter().chain(more.oldest_ms).min();
     }
@@ -79,7 +79,7 @@ impl From<&BrokerConfig> for TransactionsConfig {
 /// An answer whose parts are not complete.
 #[derive(Debug)]
 struct Gather {
-    to: Origin,
+    to: Requester,
     response: TransactionResponse,
     parts: Vec<Option<Part>>,
     missing: usize,
@@ -106,13 +106,13 @@ impl TransactionCoordinator {
     }
 
     /// The open transactions of the first loaded partition from this one on, and the number of that partition.
-    pub fn open_from(&self, partition: i32) -> Option<(i32, Open)> {
+    pub fn open_from(&self, partition: i32) -> Option<(i32, OpenTransactions)> {
         let (partition, shard) = self.shards.serving_from(partition).next()?;
         let transactions = shard.transactions.values();
         let began = transactions.filter(|one| one.is_open()).map(|one| one.started_ms);
-        let mut open = Open::default();
+        let mut open = OpenTransactions::default();
         for began_ms in began {
-            open.add(Open {
+            open.add(OpenTransactions {
                 count: 1,
                 oldest_ms: Some(began_ms),
             });
@@ -124,7 +124,7 @@ impl TransactionCoordinator {
     pub fn request(
         &mut self,
         now: Now,
-        to: Origin,
+        to: Requester,
         request: TransactionRequest,
         ids: &mut dyn ProducerIdSource,
     ) {
@@ -148,7 +148,13 @@ impl TransactionCoordinator {
         }
     }
 
-    fn init(&mut self, now: Now, to: Origin, request: InitProducerIdRequest, ids: &mut dyn ProducerIdSource) {
+    fn init(
+        &mut self,
+        now: Now,
+        to: Requester,
+        request: InitProducerIdRequest,
+        ids: &mut dyn ProducerIdSource,
+    ) {
         let allowed_ms = 1..=self.config.timeout_max_ms;
         let check = if request.enable2_pc {
             // As in Kafka with `transaction.two.phase.commit.enable` off.
@@ -171,7 +177,7 @@ impl TransactionCoordinator {
         }
     }
 
-    fn add_partitions(&mut self, now: Now, to: Origin, transactions: Vec<AddPartitions>) {
+    fn add_partitions(&mut self, now: Now, to: Requester, transactions: Vec<AddPartitions>) {
         if to.version < BATCHED_SINCE {
             for request in transactions.into_iter().take(1) {
                 let refused = TransactionResponse::AddPartitions(AddPartitionsToTxnResponse {
@@ -223,7 +229,7 @@ impl TransactionCoordinator {
     }
 
     /// See [`TransactionShard::end_of`].
-    pub fn end_of(&self, open: &ProducerState, topic: &str, partition: i32) -> Option<Fate> {
+    pub fn end_of(&self, open: &ProducerState, topic: &str, partition: i32) -> Option<TransactionOutcome> {
         let mut shards = self.shards.serving_from(0);
         shards.find_map(|(_, shard)| shard.end_of(open, topic, partition))
     }
@@ -235,7 +241,7 @@ impl TransactionCoordinator {
         }
     }
 
-    fn describe(&mut self, to: Origin, request: DescribeTransactionsRequest) {
+    fn describe(&mut self, to: Requester, request: DescribeTransactionsRequest) {
         let response = TransactionResponse::Describe(DescribeTransactionsResponse::default());
         self.gather(to, response, request.transactional_ids.len());
         for (slot, id) in request.transactional_ids.into_iter().enumerate() {
@@ -247,7 +253,7 @@ impl TransactionCoordinator {
         }
     }
 
-    fn list(&mut self, now: Now, to: Origin, mut request: ListTransactionsRequest) {
+    fn list(&mut self, now: Now, to: Requester, mut request: ListTransactionsRequest) {
         let mut response = ListTransactionsResponse::default();
         request.state_filters.retain(|filter| {
             let is_state = State::is_name(filter);
@@ -308,7 +314,7 @@ impl TransactionCoordinator {
     /// Passes a request to the shard of its id, or answers with the error.
     fn ask(
         &mut self,
-        to: Origin,
+        to: Requester,
         id: &Str,
         mut refused: TransactionResponse,
         ask: impl FnOnce(&mut TransactionShard),
@@ -329,7 +335,7 @@ impl TransactionCoordinator {
 
     fn ask_part(
         &mut self,
-        to: Origin,
+        to: Requester,
         slot: usize,
         id: &Str,
         mut refused: Part,
@@ -353,7 +359,7 @@ impl TransactionCoordinator {
         self.shards.active(self.partition_of(id))
     }
 
-    fn gather(&mut self, to: Origin, response: TransactionResponse, parts: usize) {
+    fn gather(&mut self, to: Requester, response: TransactionResponse, parts: usize) {
         if parts == 0 {
             return self.emit(Reply::Whole(to, response));
         }
@@ -366,7 +372,7 @@ impl TransactionCoordinator {
         self.gathers.insert(to.id, gather);
     }
 
-    fn put(&mut self, to: Origin, slot: usize, part: Part) {
+    fn put(&mut self, to: Requester, slot: usize, part: Part) {
         let gather = self
             .gathers
             .get_mut(&to.id)

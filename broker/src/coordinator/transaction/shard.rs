@@ -19,10 +19,10 @@ use klamm_storage::ProducerState;
 use klamm_storage::bug::Bug;
 
 use super::super::outbox::Outbox;
-use super::super::shards::{LoadError, Shard, Source};
+use super::super::shards::{LoadError, LoadedLog, Shard};
 use super::interface::{
-    AddPartitions, Enlist, Enlisted, Fate, Markers, Origin, Part, Partitions, ProducerIdSource, Reply,
-    TransactionResponse, added, no_producer_id, not_ended,
+    AddPartitions, Enlist, Enlisted, Markers, Part, Partitions, ProducerIdSource, Reply, Requester,
+    TransactionOutcome, TransactionResponse, added, no_producer_id, not_ended,
 };
 use super::records;
 use super::runtime::TransactionsConfig;
@@ -40,7 +40,7 @@ pub(crate) struct TransactionShard {
     outbox: Outbox<Reply>,
     coordinator_epoch: i32,
     /// The transactions that the log had when it was loaded, by producer id and the epoch of their records.
-    at_start: BTreeMap<(i64, i16), Known>,
+    at_start: BTreeMap<(i64, i16), LoggedState>,
     /// While the log is read: how its last transactions ended, oldest first.
     decisions: VecDeque<((i64, i16), bool)>,
     /// When to look for transactions that have timed out, and for expired ids.
@@ -54,7 +54,7 @@ const DECISIONS_MAX: usize = 10_000;
 
 /// What a coordinator's log says of a transaction.
 #[derive(Clone, Debug)]
-enum Known {
+enum LoggedState {
     /// `commit`: how it is about to end, if that is decided.
     Open {
         partitions: Partitions,
@@ -65,12 +65,12 @@ enum Known {
     },
 }
 
-impl Known {
-    fn of(transaction: &Transaction) -> Known {
+impl LoggedState {
+    fn of(transaction: &Transaction) -> LoggedState {
         let commit = transaction.decision();
         match (transaction.is_open(), commit) {
-            (false, Some(commit)) => Known::Ended { commit },
-            _ => Known::Open {
+            (false, Some(commit)) => LoggedState::Ended { commit },
+            _ => LoggedState::Open {
                 partitions: transaction.partitions.clone(),
                 commit,
             },
@@ -93,7 +93,7 @@ impl TransactionShard {
         }
     }
 
-    fn answer(&mut self, to: Origin, response: TransactionResponse) {
+    fn answer(&mut self, to: Requester, response: TransactionResponse) {
         self.outbox.reply(Reply::Whole(to, response));
     }
 
@@ -117,7 +117,7 @@ impl TransactionShard {
     pub(super) fn init(
         &mut self,
         now: Now,
-        to: Origin,
+        to: Requester,
         request: InitProducerIdRequest,
         ids: &mut dyn ProducerIdSource,
     ) {
@@ -202,7 +202,7 @@ impl TransactionShard {
     }
 
     /// AddPartitionsToTxn up to version 3.
-    pub(super) fn add_partitions(&mut self, now: Now, to: Origin, request: &AddPartitions) {
+    pub(super) fn add_partitions(&mut self, now: Now, to: Requester, request: &AddPartitions) {
         let topics = self.try_add_partitions(now, request);
         let response = AddPartitionsToTxnResponse {
             results_by_topic_v3_and_below: topics,
@@ -212,7 +212,13 @@ impl TransactionShard {
     }
 
     /// One transaction of AddPartitionsToTxn from version 4 on.
-    pub(super) fn add_partitions_part(&mut self, now: Now, to: Origin, slot: usize, request: &AddPartitions) {
+    pub(super) fn add_partitions_part(
+        &mut self,
+        now: Now,
+        to: Requester,
+        slot: usize,
+        request: &AddPartitions,
+    ) {
         let result = AddPartitionsToTxnResult {
             transactional_id: request.enlist.transactional_id.clone(),
             topic_results: self.try_add_partitions(now, request),
@@ -245,7 +251,7 @@ impl TransactionShard {
     pub(super) fn add_offsets(
         &mut self,
         now: Now,
-        to: Origin,
+        to: Requester,
         request: &AddOffsetsToTxnRequest,
         partition: i32,
     ) {
@@ -299,7 +305,7 @@ impl TransactionShard {
     pub(super) fn end(
         &mut self,
         now: Now,
-        to: Origin,
+        to: Requester,
         request: &EndTxnRequest,
         ids: &mut dyn ProducerIdSource,
     ) {
@@ -370,21 +376,26 @@ impl TransactionShard {
 
     /// The outcome of a transaction that was open in a partition when the broker started; `None` if the
     /// coordinator does not know it.
-    pub(super) fn end_of(&self, open: &ProducerState, topic: &str, partition: i32) -> Option<Fate> {
+    pub(super) fn end_of(
+        &self,
+        open: &ProducerState,
+        topic: &str,
+        partition: i32,
+    ) -> Option<TransactionOutcome> {
         Some(
             match self.at_start.get(&(open.producer_id, open.producer_epoch))? {
-                Known::Open { partitions, commit } => {
+                LoggedState::Open { partitions, commit } => {
                     let indexes = partitions.get(topic);
                     match (
                         indexes.is_some_and(|indexes| indexes.contains(&partition)),
                         commit,
                     ) {
-                        (true, _) => Fate::Pending,
-                        (false, Some(commit)) => Fate::Ended { commit: *commit },
-                        (false, None) => Fate::Torn,
+                        (true, _) => TransactionOutcome::Pending,
+                        (false, Some(commit)) => TransactionOutcome::Ended { commit: *commit },
+                        (false, None) => TransactionOutcome::Torn,
                     }
                 }
-                Known::Ended { commit } => Fate::Ended { commit: *commit },
+                LoggedState::Ended { commit } => TransactionOutcome::Ended { commit: *commit },
             },
         )
     }
@@ -406,7 +417,7 @@ impl TransactionShard {
     }
 
     /// One id of a DescribeTransactions.
-    pub(super) fn describe(&mut self, to: Origin, slot: usize, id: &Str) {
+    pub(super) fn describe(&mut self, to: Requester, slot: usize, id: &Str) {
         let state = match self.transactions.get(id) {
             None => TransactionState {
                 transactional_id: id.clone(),
@@ -439,7 +450,7 @@ impl TransactionShard {
     pub(super) fn list(
         &mut self,
         now: Now,
-        to: Origin,
+        to: Requester,
         slot: usize,
         request: &ListTransactionsRequest,
         is_wanted: &mut dyn FnMut(&str, i64) -> bool,
@@ -546,7 +557,7 @@ impl Shard for TransactionShard {
         Ok(())
     }
 
-    fn start(&mut self, now: Now, log: Source) {
+    fn start(&mut self, now: Now, log: LoadedLog) {
         self.outbox = Outbox::after_loading(log.end_offset);
         self.coordinator_epoch = log.leader_epoch;
         for transaction in self.transactions.values_mut() {
@@ -555,12 +566,13 @@ impl Shard for TransactionShard {
         self.time_out_ms = now.elapsed_ms.saturating_add(self.config.time_out_interval_ms);
         self.expire_ms = now.elapsed_ms.saturating_add(self.config.expire_interval_ms);
         let known = self.transactions.values();
-        let known = known.filter_map(|transaction| Some((transaction.records()?, Known::of(transaction))));
+        let known =
+            known.filter_map(|transaction| Some((transaction.records()?, LoggedState::of(transaction))));
         let ended = std::mem::take(&mut self.decisions).into_iter();
         self.at_start = ended
-            .map(|(records, commit)| (records, Known::Ended { commit }))
+            .map(|(records, commit)| (records, LoggedState::Ended { commit }))
             .chain(known)
-            .filter(|(_, known)| log.may_lack || matches!(known, Known::Open { .. }))
+            .filter(|(_, known)| log.may_lack || matches!(known, LoggedState::Open { .. }))
             .collect();
         let decided = self
             .transactions

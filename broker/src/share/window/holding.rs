@@ -10,7 +10,7 @@
 
 use std::ops::Range;
 
-use super::{ARCHIVED, ARCHIVING, AVAILABLE, Found, State, Window};
+use super::{ARCHIVED, ARCHIVING, AVAILABLE, FetchedBatch, State, Window};
 use crate::config::{ShareHolds, ShareRules};
 use crate::coordinator::share::StateBatch;
 use crate::job::labels::{Labels, Unlabelled};
@@ -22,7 +22,7 @@ const UNFINISHED_MAX: i64 = 10_000;
 
 /// What a window needs to hold records back. It stays empty in other windows.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Holding {
+pub(super) struct HeldRecords {
     holds: ShareHolds,
     pub schedule: Schedule,
     /// The schedule has seen all unfinished records before this offset.
@@ -63,7 +63,7 @@ impl Window {
     pub fn label(
         &mut self,
         rules: &ShareRules,
-        (from, found): (i64, &[Found]),
+        (from, found): (i64, &[FetchedBatch]),
         labels: &Labels,
         unix_ms: i64,
     ) {

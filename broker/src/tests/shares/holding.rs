@@ -92,8 +92,11 @@ fn a_record_is_delivered_when_the_earlier_ones_of_its_key_are_finished() {
         [(0, 0, 1), (2, 4, 1)]
     );
     assert_eq!(acquired(fetch(&mut harness, "two", 0, &[])), []);
-    let said = [(0, 0, RELEASE), (2, 4, ACCEPT)];
-    assert_eq!(acquired(fetch(&mut harness, "one", 1, &said)), [(0, 0, 2)]);
+    let acknowledgements = [(0, 0, RELEASE), (2, 4, ACCEPT)];
+    assert_eq!(
+        acquired(fetch(&mut harness, "one", 1, &acknowledgements)),
+        [(0, 0, 2)]
+    );
     assert_eq!(
         acquired(fetch(&mut harness, "one", 2, &[(0, 0, REJECT)])),
         [(1, 1, 1)]

@@ -299,7 +299,7 @@ impl Broker {
                         }
                     }
                     Effect::NoAnswer(id) => drop(self.connection.answer(id.sequence, None)),
-                    Effect::HoldUp(..)
+                    Effect::Throttle(..)
                     | Effect::Reached(..)
                     | Effect::Close(..)
                     | Effect::Send(_)

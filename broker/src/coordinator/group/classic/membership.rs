@@ -11,8 +11,8 @@ use klamm_protocol::messages::leave_group::{
 use klamm_protocol::messages::sync_group::SyncGroupRequest;
 use klamm_protocol::{ErrorCode, Str};
 
-use super::super::consumer::{View, classic_members};
-use super::super::context::Context;
+use super::super::consumer::{TopicsView, classic_members};
+use super::super::context::GroupContext;
 use super::super::interface::{Call, GroupResponse, Topics, WaitingMember};
 use super::super::shard::GroupShard;
 use super::super::state::{Group, Members};
@@ -76,7 +76,7 @@ impl GroupShard {
         &mut self,
         call: &Call,
         request: JoinGroupRequest,
-        view: &View<'_>,
+        view: &TopicsView<'_>,
     ) {
         let known = self.groups.contains_key(&request.group_id);
         let (groups, mut cx, random) = self.parts(call.now);
@@ -231,7 +231,7 @@ impl GroupShard {
 }
 
 impl ClassicGroup {
-    fn join(&mut self, join: Join, random: &mut Random, cx: &mut Context<'_>) {
+    fn join(&mut self, join: Join, random: &mut Random, cx: &mut GroupContext<'_>) {
         let is_new = join.member_id.is_empty();
         if !self.accepts(&join.member_id, cx.config.group_size_max) {
             let member_id = join.member_id;
@@ -244,7 +244,7 @@ impl ClassicGroup {
                 ErrorCode::INCONSISTENT_GROUP_PROTOCOL,
             );
         } else if is_new {
-            self.join_anew(join, random, cx);
+            self.join_as_new_member(join, random, cx);
         } else if self.pending_joins.contains(&join.member_id) {
             match join.member.instance_id {
                 // Only dynamic members get an id in advance.
@@ -268,7 +268,7 @@ impl ClassicGroup {
         }
     }
 
-    fn join_anew(&mut self, mut join: Join, random: &mut Random, cx: &mut Context<'_>) {
+    fn join_as_new_member(&mut self, mut join: Join, random: &mut Random, cx: &mut GroupContext<'_>) {
         let name = join.member.instance_id.as_ref().unwrap_or(&join.member.client_id);
         join.member_id = new_member_id(name, random);
         if let Some(instance_id) = &join.member.instance_id {
@@ -286,7 +286,7 @@ impl ClassicGroup {
         }
     }
 
-    fn join_again(&mut self, join: Join, cx: &mut Context<'_>) {
+    fn join_again(&mut self, join: Join, cx: &mut GroupContext<'_>) {
         if let Err(error) = self.check_member(&join.member_id, join.member.instance_id.as_deref()) {
             return cx.refuse_join(join.waiter, join.member_id, error);
         }
@@ -310,7 +310,7 @@ impl ClassicGroup {
         }
     }
 
-    fn add_and_rebalance(&mut self, join: Join, cx: &mut Context<'_>) {
+    fn add_and_rebalance(&mut self, join: Join, cx: &mut GroupContext<'_>) {
         if self.members.is_empty() {
             self.protocol_type = Some(join.protocol_type);
         }
@@ -323,7 +323,7 @@ impl ClassicGroup {
         self.rebalance(cx);
     }
 
-    fn update_member(&mut self, join: Join, cx: &mut Context<'_>) {
+    fn update_member(&mut self, join: Join, cx: &mut GroupContext<'_>) {
         self.set_protocols(&join.member_id, join.member.protocols);
         if let Some(member) = self.members.get_mut(&join.member_id) {
             member.rebalance_timeout_ms = join.member.rebalance_timeout_ms;
@@ -336,7 +336,7 @@ impl ClassicGroup {
     }
 
     /// A static member has restarted: it takes the place of its previous member id (KIP-345).
-    fn replace_and_rebalance(&mut self, join: Join, old_id: &Str, cx: &mut Context<'_>) {
+    fn replace_and_rebalance(&mut self, join: Join, old_id: &Str, cx: &mut GroupContext<'_>) {
         let (waiter, new_id) = (join.waiter, join.member_id.clone());
         let (old_leader, instance) = (self.leader.clone(), join.member.instance_id.clone());
         tracing::info!(group = %self.id, ?instance, %old_id, %new_id, "static member comes back");
@@ -375,7 +375,7 @@ impl ClassicGroup {
         }
     }
 
-    fn sync(&mut self, waiter: WaitingMember, request: SyncGroupRequest, cx: &mut Context<'_>) {
+    fn sync(&mut self, waiter: WaitingMember, request: SyncGroupRequest, cx: &mut GroupContext<'_>) {
         let member_id = request.member_id.detached();
         if let Err(error) = self.check_sync(&request) {
             return cx.refuse_sync(waiter, error);
@@ -421,7 +421,7 @@ impl ClassicGroup {
         }
     }
 
-    fn heartbeat(&self, request: &HeartbeatRequest, cx: &mut Context<'_>) -> ErrorCode {
+    fn heartbeat(&self, request: &HeartbeatRequest, cx: &mut GroupContext<'_>) -> ErrorCode {
         let member_id = &request.member_id;
         if let Err(error) = self.check_member(member_id, request.group_instance_id.as_deref()) {
             return error;
@@ -437,7 +437,12 @@ impl ClassicGroup {
     }
 
     /// Removes a member. Administrators may give only its instance id.
-    fn leave(&mut self, id: &str, instance: Option<&str>, cx: &mut Context<'_>) -> Result<(), ErrorCode> {
+    fn leave(
+        &mut self,
+        id: &str,
+        instance: Option<&str>,
+        cx: &mut GroupContext<'_>,
+    ) -> Result<(), ErrorCode> {
         let member_id = if id.is_empty() {
             let owner = instance.and_then(|instance| self.static_members.get(instance));
             owner.ok_or(ErrorCode::UNKNOWN_MEMBER_ID)?.clone()

@@ -252,7 +252,7 @@ impl ClassicGroup {
     }
 
     /// Whether the member has a request waiting here, which shows that it is alive.
-    pub fn hears_from(&self, member_id: &Str) -> bool {
+    pub fn has_waiting_request(&self, member_id: &Str) -> bool {
         let is_new = self.members.get(member_id).is_some_and(|member| member.is_new);
         !is_new && (self.joins.contains_key(member_id) || self.syncs.contains_key(member_id))
     }

@@ -14,14 +14,14 @@ use klamm_protocol::messages::join_group::{JoinGroupResponse, JoinGroupResponseM
 use klamm_protocol::messages::sync_group::SyncGroupResponse;
 use klamm_protocol::{ErrorCode, Str};
 
-use super::super::context::Context;
+use super::super::context::GroupContext;
 use super::super::records;
 use super::super::timers::Timer;
 use super::{ClassicGroup, InitialDelay, State};
 
 impl ClassicGroup {
     /// Writes the group's record.
-    pub fn store(&mut self, cx: &mut Context<'_>) {
+    pub fn store(&mut self, cx: &mut GroupContext<'_>) {
         let now_ms = cx.now.unix_ms;
         cx.outbox
             .record_or_fail(records::group_record(now_ms, &self.id, &self.to_record()));
@@ -29,7 +29,7 @@ impl ClassicGroup {
     }
 
     /// The whole group was written, so the records of single members are obsolete.
-    fn forget_returned(&mut self, cx: &mut Context<'_>) {
+    fn forget_returned(&mut self, cx: &mut GroupContext<'_>) {
         for instance in std::mem::take(&mut self.returned) {
             let record = records::returned_record(cx.now.unix_ms, &self.id, &instance, None);
             cx.outbox.record_or_fail(record);
@@ -37,20 +37,20 @@ impl ClassicGroup {
     }
 
     /// Writes the record of a static member that has come back. The rest of the group is unchanged.
-    pub fn store_returned(&mut self, instance: Str, member_id: &Str, cx: &mut Context<'_>) {
+    pub fn store_returned(&mut self, instance: Str, member_id: &Str, cx: &mut GroupContext<'_>) {
         let value = self.to_record_of(member_id);
         let record = records::returned_record(cx.now.unix_ms, &self.id, &instance, Some(&value));
         cx.outbox.record_or_fail(record);
         self.returned.insert(instance);
     }
 
-    fn enter(&mut self, state: State, cx: &Context<'_>) {
+    fn enter(&mut self, state: State, cx: &GroupContext<'_>) {
         self.state = state;
         self.state_since_ms = Some(cx.now.unix_ms);
     }
 
     /// The member has shown that it is alive: its session starts again.
-    pub fn renew_session(&self, member_id: &Str, cx: &mut Context<'_>) {
+    pub fn renew_session(&self, member_id: &Str, cx: &mut GroupContext<'_>) {
         let timeout_ms = self
             .members
             .get(member_id)
@@ -59,7 +59,7 @@ impl ClassicGroup {
     }
 
     /// Removes the member unless it shows within this time that it is alive.
-    pub fn set_session(&self, member_id: &Str, timeout_ms: u64, cx: &mut Context<'_>) {
+    pub fn set_session(&self, member_id: &Str, timeout_ms: u64, cx: &mut GroupContext<'_>) {
         cx.set(
             Timer::Session {
                 group: self.id.clone(),
@@ -70,7 +70,7 @@ impl ClassicGroup {
     }
 
     /// Removes a member, and answers its waiting requests with an error. It may join again.
-    pub fn expel(&mut self, member_id: &Str, cx: &mut Context<'_>) {
+    pub fn expel(&mut self, member_id: &Str, cx: &mut GroupContext<'_>) {
         cx.timers.cancel(&Timer::Session {
             group: self.id.clone(),
             member: member_id.clone(),
@@ -85,7 +85,7 @@ impl ClassicGroup {
 
     /// Members or their subscriptions have changed: starts a rebalance, or ends the wait of the current one if nothing
     /// else is missing.
-    pub fn rebalance(&mut self, cx: &mut Context<'_>) {
+    pub fn rebalance(&mut self, cx: &mut GroupContext<'_>) {
         match self.state {
             State::PreparingRebalance => self.complete_join_if_ready(cx),
             State::Empty | State::CompletingRebalance | State::Stable => self.prepare_rebalance(cx),
@@ -93,7 +93,7 @@ impl ClassicGroup {
     }
 
     /// Starts a rebalance: all members have to join again.
-    pub fn prepare_rebalance(&mut self, cx: &mut Context<'_>) {
+    pub fn prepare_rebalance(&mut self, cx: &mut GroupContext<'_>) {
         if self.state == State::CompletingRebalance {
             self.give_up_assignment(ErrorCode::REBALANCE_IN_PROGRESS, cx);
         }
@@ -120,7 +120,7 @@ impl ClassicGroup {
     }
 
     /// Ends the wait if all members have joined. The first rebalance of a group always takes its whole delay.
-    pub fn complete_join_if_ready(&mut self, cx: &mut Context<'_>) {
+    pub fn complete_join_if_ready(&mut self, cx: &mut GroupContext<'_>) {
         let waits = self.state == State::PreparingRebalance && self.initial_delay.is_none();
         if waits && self.everybody_joined() {
             self.complete_join(cx);
@@ -128,7 +128,7 @@ impl ClassicGroup {
     }
 
     /// The group switches to the consumer protocol: waiting requests get an error that clients retry.
-    pub fn dissolve(&mut self, cx: &mut Context<'_>) {
+    pub fn dissolve(&mut self, cx: &mut GroupContext<'_>) {
         for (member_id, waiter) in std::mem::take(&mut self.joins) {
             cx.refuse_join(waiter, member_id, ErrorCode::REBALANCE_IN_PROGRESS);
         }
@@ -141,7 +141,7 @@ impl ClassicGroup {
     }
 
     /// The group was loaded: starts the sessions of all members.
-    pub fn start(&mut self, cx: &mut Context<'_>) {
+    pub fn start(&mut self, cx: &mut GroupContext<'_>) {
         for member_id in self.members.keys() {
             self.renew_session(member_id, cx);
         }
@@ -154,7 +154,7 @@ impl ClassicGroup {
     }
 
     /// A timer of the group has fired.
-    pub fn time_is_up(&mut self, timer: &Timer, cx: &mut Context<'_>) {
+    pub fn time_is_up(&mut self, timer: &Timer, cx: &mut GroupContext<'_>) {
         match timer {
             Timer::Session { member, .. } => self.session_is_over(member, cx),
             Timer::Join(_) => self.join_time_is_up(cx),
@@ -164,7 +164,7 @@ impl ClassicGroup {
     }
 
     /// The time to join is over, or a part of the first rebalance's delay.
-    pub fn join_time_is_up(&mut self, cx: &mut Context<'_>) {
+    pub fn join_time_is_up(&mut self, cx: &mut GroupContext<'_>) {
         if self.state != State::PreparingRebalance {
             return;
         }
@@ -187,7 +187,7 @@ impl ClassicGroup {
 
     /// Starts the next generation with the members that have joined. Other dynamic members are removed. Static ones
     /// keep their place until their session expires.
-    pub fn complete_join(&mut self, cx: &mut Context<'_>) {
+    pub fn complete_join(&mut self, cx: &mut GroupContext<'_>) {
         cx.timers.cancel(&Timer::Join(self.id.clone()));
         let joins = &self.joins;
         let absent = self
@@ -211,7 +211,7 @@ impl ClassicGroup {
         }
     }
 
-    fn begin_empty_generation(&mut self, cx: &mut Context<'_>) {
+    fn begin_empty_generation(&mut self, cx: &mut GroupContext<'_>) {
         self.generation = self.generation.wrapping_add(1);
         self.protocol = None;
         self.leader = None;
@@ -222,7 +222,7 @@ impl ClassicGroup {
         self.store(cx);
     }
 
-    fn begin_generation(&mut self, cx: &mut Context<'_>) {
+    fn begin_generation(&mut self, cx: &mut GroupContext<'_>) {
         self.generation = self.generation.wrapping_add(1);
         self.protocol = self.select_protocol();
         self.subscribed_topics = self.read_subscriptions();
@@ -273,7 +273,7 @@ impl ClassicGroup {
     /// Takes the leader's assignment: answers all waiting members, and writes the group.
     ///
     /// If the assignment is too large for the log, all members get an error and have to join again.
-    pub fn assign(&mut self, mut assignments: impl FnMut(&Str) -> Bytes, cx: &mut Context<'_>) {
+    pub fn assign(&mut self, mut assignments: impl FnMut(&Str) -> Bytes, cx: &mut GroupContext<'_>) {
         for (member_id, member) in &mut self.members {
             member.assignment = assignments(member_id);
         }
@@ -308,7 +308,7 @@ impl ClassicGroup {
         }
     }
 
-    fn give_up_assignment(&mut self, error: ErrorCode, cx: &mut Context<'_>) {
+    fn give_up_assignment(&mut self, error: ErrorCode, cx: &mut GroupContext<'_>) {
         for member in self.members.values_mut() {
             member.assignment = Bytes::new();
         }
@@ -319,7 +319,7 @@ impl ClassicGroup {
     }
 
     /// The time to ask for the assignment is over: members that have not asked are removed.
-    pub fn sync_time_is_up(&mut self, cx: &mut Context<'_>) {
+    pub fn sync_time_is_up(&mut self, cx: &mut GroupContext<'_>) {
         let awaits_syncs = matches!(self.state, State::CompletingRebalance | State::Stable);
         if !awaits_syncs || self.pending_syncs.is_empty() {
             return;
@@ -332,7 +332,7 @@ impl ClassicGroup {
     }
 
     /// The member has asked for its assignment.
-    pub fn has_synced(&mut self, member_id: &Str, cx: &mut Context<'_>) {
+    pub fn has_synced(&mut self, member_id: &Str, cx: &mut GroupContext<'_>) {
         self.pending_syncs.remove(member_id);
         if self.pending_syncs.is_empty() {
             cx.timers.cancel(&Timer::Sync(self.id.clone()));
@@ -340,12 +340,12 @@ impl ClassicGroup {
     }
 
     /// The session of a member, or of an id that was given out, has expired.
-    pub fn session_is_over(&mut self, member_id: &Str, cx: &mut Context<'_>) {
+    pub fn session_is_over(&mut self, member_id: &Str, cx: &mut GroupContext<'_>) {
         if self.pending_joins.remove(member_id) {
             if self.state == State::PreparingRebalance && self.everybody_joined() {
                 self.complete_join(cx);
             }
-        } else if self.members.contains_key(member_id) && !self.hears_from(member_id) {
+        } else if self.members.contains_key(member_id) && !self.has_waiting_request(member_id) {
             tracing::info!(group = %self.id, member = %member_id, "member failed: its session is over");
             self.expel(member_id, cx);
             match self.state {

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 
 use klamm_protocol::{Str, Uuid};
 
-use super::reconcile::Place;
+use super::reconcile::TopicIdPartition;
 
 /// Most rounds in which `uniform` balances members with different subscriptions.
 const BALANCING_ROUNDS: usize = 16;
@@ -44,14 +44,14 @@ impl Assignor {
 pub(super) struct Candidate<'a> {
     pub member_id: &'a Str,
     pub instance_id: Option<&'a Str>,
-    /// The index of its subscription in [`Task::subscriptions`].
+    /// The index of its subscription in [`GroupSpec::subscriptions`].
     pub subscription: usize,
     /// Its partitions in the previous assignment.
-    pub current: &'a BTreeSet<Place>,
+    pub current: &'a BTreeSet<TopicIdPartition>,
 }
 
 /// The input of an assignment.
-pub(super) struct Task<'a> {
+pub(super) struct GroupSpec<'a> {
     /// In any order, as long as it does not change between assignments.
     pub candidates: Vec<Candidate<'a>>,
     /// The existing topics of each different subscription. Many members share one.
@@ -60,9 +60,9 @@ pub(super) struct Task<'a> {
     pub partitions: BTreeMap<Uuid, i32>,
 }
 
-impl Task<'_> {
+impl GroupSpec<'_> {
     /// The partitions of each member.
-    pub fn assign(&self, assignor: Assignor) -> Vec<BTreeSet<Place>> {
+    pub fn assign(&self, assignor: Assignor) -> Vec<BTreeSet<TopicIdPartition>> {
         match assignor {
             _ if self.candidates.is_empty() => Vec::new(),
             Assignor::Range => self.range(),
@@ -80,14 +80,14 @@ impl Task<'_> {
     }
 
     /// The partitions that the first member subscribes to.
-    fn places(&self) -> impl Iterator<Item = Place> {
+    fn places(&self) -> impl Iterator<Item = TopicIdPartition> {
         let topics = &self.subscriptions[self.candidates[0].subscription];
         let topics = self.partitions.iter().filter(|(topic, _)| topics.contains(topic));
         topics.flat_map(|(topic, count)| (0..*count).map(|number| (*topic, number)))
     }
 
     /// Whether a member subscribes to a partition's topic.
-    fn wants(&self, candidate: &Candidate<'_>, (topic, number): &Place) -> bool {
+    fn wants(&self, candidate: &Candidate<'_>, (topic, number): &TopicIdPartition) -> bool {
         self.subscriptions[candidate.subscription].contains(topic)
             && self.partitions.get(topic).is_some_and(|count| number < count)
     }
@@ -109,7 +109,7 @@ impl Task<'_> {
 
     /// Each topic is divided into one block for each subscriber. If that does not come out even, the first blocks have
     /// one partition more. Static members come first, by instance id, so that they get the same partitions again.
-    fn range(&self) -> Vec<BTreeSet<Place>> {
+    fn range(&self) -> Vec<BTreeSet<TopicIdPartition>> {
         let mut order: Vec<usize> = (0..self.candidates.len()).collect();
         order.sort_by_key(|index| {
             let candidate = &self.candidates[*index];
@@ -150,7 +150,7 @@ impl Task<'_> {
 
     /// All members have the same subscription: their numbers of partitions differ by one at most. Members that have one
     /// more now keep it if possible.
-    fn uniform_alike(&self) -> Vec<BTreeSet<Place>> {
+    fn uniform_alike(&self) -> Vec<BTreeSet<TopicIdPartition>> {
         let members = self.candidates.len();
         let total = self.places().count();
         let (least, mut extras) = (total / members, total % members);
@@ -200,9 +200,9 @@ type First = Reverse<(Rank, usize)>;
 
 /// State of `uniform` for members with different subscriptions.
 struct Mixed<'a> {
-    task: &'a Task<'a>,
-    given: Vec<BTreeSet<Place>>,
-    owners: BTreeMap<Place, usize>,
+    task: &'a GroupSpec<'a>,
+    given: Vec<BTreeSet<TopicIdPartition>>,
+    owners: BTreeMap<TopicIdPartition, usize>,
     /// Members by their number of partitions, for each subscription.
     loads: Vec<BTreeSet<Rank>>,
     /// The members that have changed in the current topic's turn, with their numbers of partitions before it.
@@ -213,7 +213,7 @@ struct Mixed<'a> {
 
 impl<'a> Mixed<'a> {
     /// Starts with the partitions that members have and may keep.
-    fn new(task: &'a Task<'a>) -> Mixed<'a> {
+    fn new(task: &'a GroupSpec<'a>) -> Mixed<'a> {
         let mut owners = BTreeMap::new();
         let mut given = vec![BTreeSet::new(); task.candidates.len()];
         let mut loads = vec![BTreeSet::new(); task.subscriptions.len()];
@@ -236,7 +236,7 @@ impl<'a> Mixed<'a> {
         }
     }
 
-    fn assign(mut self) -> Vec<BTreeSet<Place>> {
+    fn assign(mut self) -> Vec<BTreeSet<TopicIdPartition>> {
         // Topics with many partitions and few subscribers first: they leave the least choice.
         let mut topics: Vec<(Uuid, i32, usize)> = self
             .subscribing
@@ -340,14 +340,14 @@ impl<'a> Mixed<'a> {
         has_moved
     }
 
-    fn give(&mut self, place: Place, to: usize) {
+    fn give(&mut self, place: TopicIdPartition, to: usize) {
         if let Some(from) = self.owners.insert(place, to) {
             self.reload(from, |given| given.remove(&place));
         }
         self.reload(to, |given| given.insert(place));
     }
 
-    fn reload(&mut self, index: usize, change: impl FnOnce(&mut BTreeSet<Place>) -> bool) {
+    fn reload(&mut self, index: usize, change: impl FnOnce(&mut BTreeSet<TopicIdPartition>) -> bool) {
         let loads = &mut self.loads[self.task.candidates[index].subscription];
         let before = *self.before.entry(index).or_insert(self.given[index].len());
         loads.remove(&(self.given[index].len(), before, index));

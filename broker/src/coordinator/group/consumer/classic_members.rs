@@ -16,7 +16,7 @@ use klamm_protocol::{ErrorCode, Str};
 
 use super::super::classic::CONSUMER_PROTOCOL_TYPE;
 use super::super::classic::membership::{detached, new_member_id, requires_id};
-use super::super::context::Context;
+use super::super::context::GroupContext;
 use super::super::heartbeat::JOINING;
 use super::super::interface::{Call, Topics};
 use super::super::state::Group;
@@ -24,7 +24,7 @@ use super::super::timers::Timer;
 use super::heartbeat::follow;
 use super::migration::read;
 use super::reconcile::MemberState;
-use super::{ClassicSide, ConsumerGroup, Member, View, by_topic};
+use super::{ClassicSide, ConsumerGroup, Member, TopicsView, by_topic};
 use crate::coordinator::encoding::encode;
 use crate::coordinator::encoding::take_version;
 use crate::random::Random;
@@ -37,9 +37,9 @@ pub(in crate::coordinator::group) fn join(
     slot: &mut Option<Group>,
     call: &Call,
     request: &JoinGroupRequest,
-    view: &View<'_>,
+    view: &TopicsView<'_>,
     random: &mut Random,
-    cx: &mut Context<'_>,
+    cx: &mut GroupContext<'_>,
 ) -> Result<JoinGroupResponse, (Str, ErrorCode)> {
     let is_new = request.member_id.is_empty();
     let name = request.group_instance_id.as_ref().unwrap_or(&call.client_id);
@@ -153,7 +153,7 @@ impl ConsumerGroup {
         &self,
         request: &SyncGroupRequest,
         topics: &dyn Topics,
-        cx: &mut Context<'_>,
+        cx: &mut GroupContext<'_>,
     ) -> Result<SyncGroupResponse, ErrorCode> {
         let instance_id = request.group_instance_id.as_deref();
         let (member_id, member, side) = self.classic_member(&request.member_id, instance_id)?;
@@ -191,7 +191,7 @@ impl ConsumerGroup {
     ///
     /// # Errors
     /// UNKNOWN_MEMBER_ID, FENCED_INSTANCE_ID, ILLEGAL_GENERATION, REBALANCE_IN_PROGRESS.
-    pub fn heartbeat(&self, request: &HeartbeatRequest, cx: &mut Context<'_>) -> Result<(), ErrorCode> {
+    pub fn heartbeat(&self, request: &HeartbeatRequest, cx: &mut GroupContext<'_>) -> Result<(), ErrorCode> {
         let instance_id = request.group_instance_id.as_deref();
         let (member_id, member, _) = self.classic_member(&request.member_id, instance_id)?;
         let holding = &member.holding;
@@ -235,13 +235,13 @@ impl ConsumerGroup {
 
     /// Starts the time limit for the member's next step: a SyncGroup, or a JoinGroup without the partitions that it has
     /// to give up.
-    fn time_next_step(&self, member_id: &Str, cx: &mut Context<'_>) {
+    fn time_next_step(&self, member_id: &Str, cx: &mut GroupContext<'_>) {
         let timeout_ms = self.members.get(member_id).map_or(0, rebalance_timeout_ms);
         cx.set(self.next_step(member_id), timeout_ms);
     }
 
     /// Tells the member to join again. The time limit starts at the first time.
-    fn ask_to_join(&self, member_id: &Str, member: &Member, cx: &mut Context<'_>) {
+    fn ask_to_join(&self, member_id: &Str, member: &Member, cx: &mut GroupContext<'_>) {
         let timer = self.next_step(member_id);
         if !cx.timers.is_set(&timer) {
             cx.set(timer, rebalance_timeout_ms(member));

@@ -9,7 +9,7 @@ use super::super::interface::{Call, Part, Reply, Topics};
 use super::super::shard::GroupShard;
 use super::super::state::Group;
 use super::assignor::Assignor;
-use super::reconcile::Place;
+use super::reconcile::TopicIdPartition;
 use super::{ConsumerGroup, by_topic};
 
 /// The allowed operations without an authorizer.
@@ -21,7 +21,7 @@ const CONSUMER: i8 = 1;
 
 /// Most topics that the members of a group may name together. A topic counts once for each member that names
 /// it, since the answer repeats it.
-pub(in crate::coordinator::group) const TOLD_TOPICS_MAX: usize = 1_000_000;
+pub(in crate::coordinator::group) const DESCRIBED_TOPICS_MAX: usize = 1_000_000;
 
 /// The error message beyond that.
 pub(in crate::coordinator::group) const TOO_MANY_TOPICS: &str =
@@ -39,7 +39,7 @@ impl GroupShard {
     ) {
         let (groups, cx, _) = self.parts(call.now);
         let described = match groups.get(&group_id).and_then(Group::consumer) {
-            Some(group) if group.count_told_topics() > TOLD_TOPICS_MAX => DescribedGroup {
+            Some(group) if group.count_described_topics() > DESCRIBED_TOPICS_MAX => DescribedGroup {
                 error_code: ErrorCode::INVALID_REQUEST,
                 error_message: Some(Str::from_static(TOO_MANY_TOPICS)),
                 group_id,
@@ -66,7 +66,7 @@ impl GroupShard {
 
 impl ConsumerGroup {
     /// Names of topics in the description of its members.
-    pub fn count_told_topics(&self) -> usize {
+    pub fn count_described_topics(&self) -> usize {
         let subscriptions = self.subscriptions.iter();
         subscriptions
             .map(|(one, members)| one.names.len() * members)
@@ -76,7 +76,8 @@ impl ConsumerGroup {
     fn describe(&self, default: Assignor, topics: &dyn Topics) -> DescribedGroup {
         let members = self.members.iter().map(|(member_id, member)| {
             let (profile, holding) = (&member.profile, &member.holding);
-            let mut held: Vec<&Place> = holding.assigned.keys().chain(holding.pending.keys()).collect();
+            let mut held: Vec<&TopicIdPartition> =
+                holding.assigned.keys().chain(holding.pending.keys()).collect();
             held.sort_unstable();
             Member {
                 member_id: member_id.clone(),
@@ -108,7 +109,7 @@ impl ConsumerGroup {
 }
 
 /// Deleted topics have no name and are left out.
-fn assignment<'a>(places: impl Iterator<Item = &'a Place>, topics: &dyn Topics) -> Assignment {
+fn assignment<'a>(places: impl Iterator<Item = &'a TopicIdPartition>, topics: &dyn Topics) -> Assignment {
     let mut topic_partitions = by_topic(places, |topic_id, partitions| TopicPartitions {
         topic_id,
         topic_name: topics.name_of(topic_id).unwrap_or_default(),

@@ -8,17 +8,17 @@ use klamm_protocol::messages::consumer_group_heartbeat::{
 };
 use klamm_protocol::{ErrorCode, Str};
 
-use super::super::context::Context;
+use super::super::context::GroupContext;
 use super::super::heartbeat::{AWAY, IDS_BYTES_MAX, JOINING, LEAVING, Refusal, Sender, check_sent, invalid};
 use super::super::interface::{Call, GroupResponse};
 use super::super::shard::GroupShard;
 use super::super::state::Group;
 use super::patterns::EXPRESSIONS_MAX;
-use super::reconcile::{Aim, MemberState, Place};
+use super::reconcile::{MemberState, ReconcileInput, TopicIdPartition};
 use super::records::Kind;
 use super::topics::TOPICS_MAX;
 use super::{
-    ClassicSide, ConsumerGroup, Holding, Member, Names, Profile, Subscription, View, by_topic, records,
+    ClassicSide, ConsumerGroup, Holding, Member, Names, Profile, Subscription, TopicsView, by_topic, records,
 };
 use crate::job::pattern::{Pattern, TopicSearch};
 use crate::random::random_uuid;
@@ -32,7 +32,7 @@ const UNNAMED_BYTES_MAX: usize = 16 << 10;
 
 /// What a heartbeat changes about its sender.
 #[derive(Clone, Copy, Default)]
-pub(in crate::coordinator::group) struct Changes {
+pub(in crate::coordinator::group) struct MemberChanges {
     /// Whether anything changes.
     pub profile: bool,
     /// Whether its subscription changes.
@@ -47,7 +47,7 @@ impl GroupShard {
         &mut self,
         call: &Call,
         mut request: ConsumerGroupHeartbeatRequest,
-        view: &View<'_>,
+        view: &TopicsView<'_>,
     ) -> Option<TopicSearch> {
         let (groups, mut cx, random) = self.parts(call.now);
         if request.member_id.is_empty()
@@ -77,7 +77,7 @@ impl GroupShard {
 }
 
 /// Checks a request without looking at the group.
-fn check_request(request: &ConsumerGroupHeartbeatRequest, cx: &Context<'_>) -> Result<(), Refusal> {
+fn check_request(request: &ConsumerGroupHeartbeatRequest, cx: &GroupContext<'_>) -> Result<(), Refusal> {
     let is_blank = |text: &Option<Str>| text.as_ref().is_some_and(|text| text.trim().is_empty());
     let joins = request.member_epoch == JOINING;
     let wants_nothing = request.subscribed_topic_names.is_none() && request.subscribed_topic_regex.is_none();
@@ -123,13 +123,13 @@ fn check_request(request: &ConsumerGroupHeartbeatRequest, cx: &Context<'_>) -> R
 fn leave(
     group: Option<&mut Group>,
     request: &ConsumerGroupHeartbeatRequest,
-    cx: &mut Context<'_>,
+    cx: &mut GroupContext<'_>,
 ) -> Result<ConsumerGroupHeartbeatResponse, Refusal> {
     let whole = group.ok_or(ErrorCode::GROUP_ID_NOT_FOUND)?;
     let group = whole.consumer_mut().ok_or(ErrorCode::GROUP_ID_NOT_FOUND)?;
     group.find(request, false)?;
     if request.member_epoch == AWAY {
-        group.let_go(&request.member_id, cx);
+        group.leave_temporarily(&request.member_id, cx);
     } else {
         tracing::info!(group = %group.id, member = %request.member_id, "member leaves");
         whole.remove_members(std::slice::from_ref(&request.member_id), cx);
@@ -148,8 +148,8 @@ pub(super) fn follow(
     call: &Call,
     request: &ConsumerGroupHeartbeatRequest,
     classic: Option<ClassicSide>,
-    view: &View<'_>,
-    cx: &mut Context<'_>,
+    view: &TopicsView<'_>,
+    cx: &mut GroupContext<'_>,
 ) -> Result<ConsumerGroupHeartbeatResponse, Refusal> {
     let joins = request.member_epoch == JOINING;
     let present = slot.as_ref().and_then(Group::consumer);
@@ -223,14 +223,18 @@ pub(super) fn follow(
 }
 
 /// Whether a member may stay with the epoch that it sends.
-fn check_epoch(holding: &Holding, epoch: i32, owned: Option<&BTreeSet<Place>>) -> Result<(), Refusal> {
+fn check_epoch(
+    holding: &Holding,
+    epoch: i32,
+    owned: Option<&BTreeSet<TopicIdPartition>>,
+) -> Result<(), Refusal> {
     let is_lost = holding.state == MemberState::Unknown && owned.is_none_or(|owned| !owned.is_empty());
     check_sent([holding.epoch, holding.previous_epoch], epoch, is_lost, || {
         owned.is_some_and(|owned| owned.iter().all(|place| holding.assigned.contains_key(place)))
     })
 }
 
-fn places_of(topics: &[TopicPartitions]) -> BTreeSet<Place> {
+fn places_of(topics: &[TopicPartitions]) -> BTreeSet<TopicIdPartition> {
     let places = topics
         .iter()
         .flat_map(|topic| topic.partitions.iter().map(|number| (topic.topic_id, *number)));
@@ -261,7 +265,7 @@ impl ConsumerGroup {
         call: &Call,
         request: &ConsumerGroupHeartbeatRequest,
         classic: Option<ClassicSide>,
-    ) -> Result<(Profile, Changes), Refusal> {
+    ) -> Result<(Profile, MemberChanges), Refusal> {
         let keep = |text: &Option<Str>| text.as_ref().map(Str::detached);
         let joins = request.member_epoch == JOINING;
         let mut member = match before {
@@ -303,7 +307,7 @@ impl ConsumerGroup {
             let message = "A member with so many topics has to name them whenever it changes something.";
             return Err(invalid(message));
         }
-        let changes = Changes {
+        let changes = MemberChanges {
             profile: is_different || joins,
             subscription: was != is,
             group: was.names != is.names || pattern_counts,
@@ -359,7 +363,7 @@ impl ConsumerGroup {
         member_id: &Str,
         sender: &Sender,
         profile: Profile,
-        cx: &mut Context<'_>,
+        cx: &mut GroupContext<'_>,
     ) {
         let before = match sender {
             Sender::New => None,
@@ -388,13 +392,13 @@ impl ConsumerGroup {
 
     /// Raises the group's epoch if a new assignment would differ. It checks all topics only for an assignment or after
     /// a change: there may be very many of them, and hundreds of heartbeats a second.
-    pub fn follow_topics(&mut self, has_changed: bool, view: &View<'_>, cx: &mut Context<'_>) {
+    pub fn follow_topics(&mut self, has_changed: bool, view: &TopicsView<'_>, cx: &mut GroupContext<'_>) {
         let is_behind = has_changed || self.epoch > self.assignment_epoch;
         let looks = match is_behind {
             true => self.may_assign(cx),
             false => self.notices_changes(view.changes),
         };
-        let has_other_topics = looks && self.look_at_topics(view);
+        let has_other_topics = looks && self.refresh_topics(view);
         if has_changed || (has_other_topics && !is_behind) {
             self.raise_epoch(cx);
         } else if has_other_topics {
@@ -403,7 +407,7 @@ impl ConsumerGroup {
         }
     }
 
-    pub fn raise_epoch(&mut self, cx: &mut Context<'_>) {
+    pub fn raise_epoch(&mut self, cx: &mut GroupContext<'_>) {
         self.epoch = self.epoch.saturating_add(1);
         self.write_epoch(cx);
     }
@@ -412,21 +416,23 @@ impl ConsumerGroup {
     pub fn reconcile(
         &mut self,
         member_id: &Str,
-        owned: Option<&BTreeSet<Place>>,
-        subscribed_anew: bool,
-        view: &View<'_>,
-        cx: &mut Context<'_>,
+        owned: Option<&BTreeSet<TopicIdPartition>>,
+        has_new_subscription: bool,
+        view: &TopicsView<'_>,
+        cx: &mut GroupContext<'_>,
     ) -> bool {
         let Some(member) = self.members.get(member_id) else {
             return false;
         };
         let holding = &member.holding;
-        if holding.state == MemberState::Stable && holding.epoch == self.assignment_epoch && !subscribed_anew
+        if holding.state == MemberState::Stable
+            && holding.epoch == self.assignment_epoch
+            && !has_new_subscription
         {
             return false;
         }
         let mut last = None;
-        let is_wanted = |place: &&Place| match last {
+        let is_wanted = |place: &&TopicIdPartition| match last {
             Some((topic, is_wanted)) if topic == place.0 => is_wanted,
             _ => {
                 let name = view.topics.name_of(place.0);
@@ -435,14 +441,15 @@ impl ConsumerGroup {
                 is_wanted
             }
         };
-        let target: BTreeSet<Place> = member.target.iter().filter(is_wanted).copied().collect();
-        let aim = Aim {
+        let target: BTreeSet<TopicIdPartition> = member.target.iter().filter(is_wanted).copied().collect();
+        let aim = ReconcileInput {
             epoch: self.assignment_epoch,
             target: &target,
             owned,
-            subscribed_anew,
+            has_new_subscription,
         };
-        let is_free = |place: &Place| self.owners.get(place).is_none_or(|owner| owner == member_id);
+        let is_free =
+            |place: &TopicIdPartition| self.owners.get(place).is_none_or(|owner| owner == member_id);
         let Some(next) = holding.next(&aim, is_free) else {
             return false;
         };

@@ -11,13 +11,13 @@ use klamm_protocol::stored::consumer_protocol::{ConsumerProtocolAssignment, Cons
 use klamm_protocol::{Decoder, ErrorCode, Message, Str};
 
 use super::super::classic::{self, CONSUMER_PROTOCOL_TYPE, ClassicGroup, State};
-use super::super::context::Context;
+use super::super::context::GroupContext;
 use super::super::heartbeat::Refusal;
 use super::super::interface::Topics;
 use super::super::records::group_tombstone;
 use super::super::state::{Group, Members};
 use super::super::timers::Timer;
-use super::reconcile::{Holding, MemberState, Place};
+use super::reconcile::{Holding, MemberState, TopicIdPartition};
 use super::records::Kind;
 use super::{ClassicSide, ConsumerGroup, FIRST_EPOCH, Member, Profile, Subscription, records};
 use crate::coordinator::encoding::take_version;
@@ -36,7 +36,11 @@ impl ClassicGroup {
     ///
     /// # Errors
     /// GROUP_ID_NOT_FOUND, as for any group that is not of the protocol, with the reason.
-    pub(super) fn upgraded(&self, topics: &dyn Topics, cx: &Context<'_>) -> Result<ConsumerGroup, Refusal> {
+    pub(super) fn upgraded(
+        &self,
+        topics: &dyn Topics,
+        cx: &GroupContext<'_>,
+    ) -> Result<ConsumerGroup, Refusal> {
         let refuse = |reason: &str| {
             let message = format!(
                 "Group {} has members of the classic protocol, and {reason}.",
@@ -103,7 +107,7 @@ fn profile_of(member: &classic::Member) -> Option<Profile> {
 }
 
 /// The partitions that a leader assigned to a member; `None` if only its assignor can read them.
-fn places_of(assignment: &Bytes, topics: &dyn Topics) -> Option<BTreeSet<Place>> {
+fn places_of(assignment: &Bytes, topics: &dyn Topics) -> Option<BTreeSet<TopicIdPartition>> {
     if assignment.is_empty() {
         return Some(BTreeSet::new());
     }
@@ -120,7 +124,7 @@ fn places_of(assignment: &Bytes, topics: &dyn Topics) -> Option<BTreeSet<Place>>
 
 impl Group {
     /// Replaces the group with `upgraded`.
-    pub(super) fn upgrade(&mut self, upgraded: ConsumerGroup, cx: &mut Context<'_>) {
+    pub(super) fn upgrade(&mut self, upgraded: ConsumerGroup, cx: &mut GroupContext<'_>) {
         if let Some(classic) = self.classic_mut() {
             classic.dissolve(cx);
         }
@@ -144,7 +148,7 @@ impl Group {
     }
 
     /// A timer of a consumer group's member has fired: its session has expired, or it took too long for a step.
-    pub fn time_is_up(&mut self, timer: &Timer, cx: &mut Context<'_>) {
+    pub fn time_is_up(&mut self, timer: &Timer, cx: &mut GroupContext<'_>) {
         let (Timer::Session { member, .. } | Timer::Revocation { member, .. }) = timer else {
             return;
         };
@@ -168,11 +172,11 @@ impl Group {
     }
 
     /// Removes members of a consumer group. If only members of the classic protocol are left, the group switches back.
-    pub fn remove_members(&mut self, member_ids: &[Str], cx: &mut Context<'_>) {
+    pub fn remove_members(&mut self, member_ids: &[Str], cx: &mut GroupContext<'_>) {
         let Some(group) = self.consumer_mut() else {
             return;
         };
-        if !group.goes_back_without(member_ids, cx) {
+        if !group.can_downgrade_without(member_ids, cx) {
             return group.remove_members(member_ids, cx);
         }
         let classic = group.downgraded(member_ids, cx);
@@ -181,7 +185,7 @@ impl Group {
 }
 
 impl ConsumerGroup {
-    fn goes_back_without(&self, member_ids: &[Str], cx: &Context<'_>) -> bool {
+    fn can_downgrade_without(&self, member_ids: &[Str], cx: &GroupContext<'_>) -> bool {
         let leaving = member_ids.iter().filter_map(|id| self.members.get(id));
         let leaving_classic = leaving.filter(|member| member.profile.classic.is_some()).count();
         let left = self.members.len() - member_ids.len();
@@ -193,7 +197,7 @@ impl ConsumerGroup {
 
     /// The group as a classic group, without these members. All others have to join again, and keep their partitions
     /// until then.
-    fn downgraded(&mut self, without: &[Str], cx: &mut Context<'_>) -> ClassicGroup {
+    fn downgraded(&mut self, without: &[Str], cx: &mut GroupContext<'_>) -> ClassicGroup {
         tracing::info!(group = %self.id, "group changes to the classic protocol");
         self.write_tombstones(cx);
         let mut classic = ClassicGroup::empty(self.id.clone(), Some(cx.now.unix_ms));

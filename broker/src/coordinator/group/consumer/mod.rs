@@ -33,10 +33,10 @@ use self::matching::{Matching, Resolved};
 use crate::config::GroupTimes;
 use assignor::Assignor;
 use names::Index;
-pub(super) use names::{Kept, Names, Portion, hash_on};
-pub(super) use reconcile::{Holding, MemberState, Place};
+pub(super) use names::{MemoryUse, Names, Portion, hash_on};
+pub(super) use reconcile::{Holding, MemberState, TopicIdPartition};
 use records::Kind;
-pub(super) use topics::{TopicChanges, View};
+pub(super) use topics::{TopicChanges, TopicsView};
 
 /// The epoch of a group, and of its assignment, before its first member.
 pub(super) const FIRST_EPOCH: i32 = 1;
@@ -90,7 +90,7 @@ pub(super) struct Profile {
 pub(super) struct Member {
     pub profile: Profile,
     /// Its target assignment.
-    pub target: Arc<BTreeSet<Place>>,
+    pub target: Arc<BTreeSet<TopicIdPartition>>,
     /// Its current partitions.
     pub holding: Holding,
 }
@@ -120,7 +120,7 @@ pub(super) struct ConsumerGroup {
     static_members: BTreeMap<Str, Str>,
     /// The owner of each partition; unused in a share group, where a partition may have several. Invariant:
     /// at most one member has the partition assigned or still has to give it up.
-    owners: BTreeMap<Place, Str>,
+    owners: BTreeMap<TopicIdPartition, Str>,
     /// The different subscriptions, with their numbers of members. Invariant: each member points to one of these keys.
     subscriptions: BTreeMap<Arc<Subscription>, usize>,
     /// Topics that these name.
@@ -224,11 +224,11 @@ impl ConsumerGroup {
         &self,
         member_id: &str,
         epoch: i32,
-        mut places: impl Iterator<Item = Place>,
+        mut places: impl Iterator<Item = TopicIdPartition>,
     ) -> Result<(), ErrorCode> {
         let present = self.check_member(member_id)?;
         let holding = &self.members[member_id].holding;
-        let had_then = |place: Place| {
+        let had_then = |place: TopicIdPartition| {
             let held = holding.assigned.get(&place).or(holding.pending.get(&place));
             held.is_some_and(|since| *since <= epoch)
         };
@@ -240,7 +240,7 @@ impl ConsumerGroup {
     }
 
     /// Makes the next heartbeat check all topics of the group.
-    pub fn look_again(&mut self) {
+    pub fn invalidate_topics(&mut self) {
         self.topics_seen = None;
     }
 
@@ -356,7 +356,7 @@ impl ConsumerGroup {
             .assigned
             .keys()
             .chain(member.holding.pending.keys());
-        let held: Vec<Place> = places.copied().collect();
+        let held: Vec<TopicIdPartition> = places.copied().collect();
         if self.kind == Kind::Share {
             return;
         }
@@ -381,10 +381,10 @@ fn less_one<K: Ord>(counts: &mut BTreeMap<K, usize>, key: &K) -> bool {
 
 /// Groups partitions by topic, for messages.
 pub(super) fn by_topic<'a, T>(
-    places: impl Iterator<Item = &'a Place>,
+    places: impl Iterator<Item = &'a TopicIdPartition>,
     make: impl Fn(Uuid, Vec<i32>) -> T,
 ) -> Vec<T> {
-    let places: Vec<&Place> = places.collect();
+    let places: Vec<&TopicIdPartition> = places.collect();
     let topics = places.chunk_by(|one, next| one.0 == next.0);
     topics
         .map(|topic| make(topic[0].0, topic.iter().map(|place| place.1).collect()))

@@ -120,9 +120,9 @@ impl Index {
 
 /// The memory that all groups use.
 #[derive(Clone, Debug, Default)]
-pub(in crate::coordinator::group) struct Kept(Arc<AtomicUsize>);
+pub(in crate::coordinator::group) struct MemoryUse(Arc<AtomicUsize>);
 
-impl Kept {
+impl MemoryUse {
     /// The account of a new group.
     pub fn portion(&self) -> Portion {
         Portion {
@@ -136,7 +136,7 @@ impl Kept {
 #[derive(Debug, Default)]
 pub(in crate::coordinator::group) struct Portion {
     bytes: usize,
-    all: Kept,
+    all: MemoryUse,
 }
 
 impl Portion {

@@ -3,7 +3,7 @@
 
 use klamm_protocol::Str;
 
-use super::super::context::Context;
+use super::super::context::GroupContext;
 use super::super::shard::GroupShard;
 use super::super::state::Group;
 use super::matching::{Matching, Resolved};
@@ -40,7 +40,7 @@ impl ConsumerGroup {
         &mut self,
         changes: &TopicChanges,
         asker: RequestId,
-        cx: &Context<'_>,
+        cx: &GroupContext<'_>,
     ) -> Option<TopicSearch> {
         if self.expressions.is_empty() || self.matching.is_running {
             return None;
@@ -73,7 +73,7 @@ impl ConsumerGroup {
     }
 
     /// Takes the result of a job.
-    fn take_matches(&mut self, since_ms: u64, found: Vec<Matched>, cx: &mut Context<'_>) {
+    fn take_matches(&mut self, since_ms: u64, found: Vec<Matched>, cx: &mut GroupContext<'_>) {
         if self.matching.since_ms != Some(since_ms) {
             // The job began before this group was loaded. The group starts its own.
             return;
@@ -117,7 +117,7 @@ impl ConsumerGroup {
     }
 
     /// Removes the matches of expressions that no member uses any more.
-    pub(super) fn forget_patterns(&mut self, cx: &mut Context<'_>) {
+    pub(super) fn forget_patterns(&mut self, cx: &mut GroupContext<'_>) {
         let unused = self
             .patterns
             .keys()

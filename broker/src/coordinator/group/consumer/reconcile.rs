@@ -14,10 +14,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use klamm_protocol::Uuid;
 
 /// A partition: id of its topic, and number.
-pub(in crate::coordinator::group) type Place = (Uuid, i32);
+pub(in crate::coordinator::group) type TopicIdPartition = (Uuid, i32);
 
 /// The partitions of a member, each with the assignment epoch in which the member got it (KIP-1251).
-pub(in crate::coordinator::group) type Places = BTreeMap<Place, i32>;
+pub(in crate::coordinator::group) type TopicIdPartitions = BTreeMap<TopicIdPartition, i32>;
 
 /// The state of a member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -43,26 +43,30 @@ pub(in crate::coordinator::group) struct Holding {
     pub previous_epoch: i32,
     pub state: MemberState,
     /// The partitions that it may read.
-    pub assigned: Places,
+    pub assigned: TopicIdPartitions,
     /// The partitions that it has to give up and may still be reading.
-    pub pending: Places,
+    pub pending: TopicIdPartitions,
 }
 
 /// The input for a member's next step.
-pub(super) struct Aim<'a> {
+pub(super) struct ReconcileInput<'a> {
     /// The epoch of the target assignment.
     pub epoch: i32,
     /// The member's target assignment, without topics that it no longer subscribes to.
-    pub target: &'a BTreeSet<Place>,
+    pub target: &'a BTreeSet<TopicIdPartition>,
     /// The partitions that the member reports; most heartbeats have none.
-    pub owned: Option<&'a BTreeSet<Place>>,
+    pub owned: Option<&'a BTreeSet<TopicIdPartition>>,
     /// Whether its subscription has changed.
-    pub subscribed_anew: bool,
+    pub has_new_subscription: bool,
 }
 
 impl Holding {
     /// The member's next partitions and state; `None` if nothing changes. `is_free`: no other member has the partition.
-    pub(super) fn next(&self, aim: &Aim<'_>, is_free: impl Fn(&Place) -> bool) -> Option<Holding> {
+    pub(super) fn next(
+        &self,
+        aim: &ReconcileInput<'_>,
+        is_free: impl Fn(&TopicIdPartition) -> bool,
+    ) -> Option<Holding> {
         let next = match self.state {
             MemberState::Stable if self.epoch != aim.epoch => self.approach(aim, is_free),
             MemberState::Unrevoked if !self.has_given_up(aim) => self.trim(aim),
@@ -74,12 +78,12 @@ impl Holding {
         (next != *self).then_some(next)
     }
 
-    fn has_given_up(&self, aim: &Aim<'_>) -> bool {
+    fn has_given_up(&self, aim: &ReconcileInput<'_>) -> bool {
         aim.owned
             .is_some_and(|owned| !self.pending.keys().any(|place| owned.contains(place)))
     }
 
-    fn approach(&self, aim: &Aim<'_>, is_free: impl Fn(&Place) -> bool) -> Holding {
+    fn approach(&self, aim: &ReconcileInput<'_>, is_free: impl Fn(&TopicIdPartition) -> bool) -> Holding {
         let (kept, surplus) = self.split(aim);
         if is_still_owned(&surplus, aim) {
             return Holding {
@@ -107,13 +111,13 @@ impl Holding {
             previous_epoch: if moves { self.epoch } else { self.previous_epoch },
             state,
             assigned,
-            pending: Places::new(),
+            pending: TopicIdPartitions::new(),
         }
     }
 
     /// Partitions of topics that the member no longer subscribes to are removed at once, in any state.
-    fn trim(&self, aim: &Aim<'_>) -> Holding {
-        if !aim.subscribed_anew {
+    fn trim(&self, aim: &ReconcileInput<'_>) -> Holding {
+        if !aim.has_new_subscription {
             return self.clone();
         }
         let (kept, surplus) = self.split(aim);
@@ -129,14 +133,14 @@ impl Holding {
     }
 
     /// The partitions that it keeps, and those that it has to give up.
-    fn split(&self, aim: &Aim<'_>) -> (Places, Places) {
+    fn split(&self, aim: &ReconcileInput<'_>) -> (TopicIdPartitions, TopicIdPartitions) {
         let assigned = self.assigned.iter().map(|(place, epoch)| (*place, *epoch));
         assigned.partition(|(place, _)| aim.target.contains(place))
     }
 }
 
 /// Whether the member may still be reading some of these partitions. Without a report, it may.
-fn is_still_owned(surplus: &Places, aim: &Aim<'_>) -> bool {
+fn is_still_owned(surplus: &TopicIdPartitions, aim: &ReconcileInput<'_>) -> bool {
     !surplus.is_empty()
         && aim
             .owned
@@ -147,7 +151,7 @@ fn is_still_owned(surplus: &Places, aim: &Aim<'_>) -> bool {
 mod tests {
     use super::*;
 
-    fn places(numbers: &[i32]) -> BTreeSet<Place> {
+    fn places(numbers: &[i32]) -> BTreeSet<TopicIdPartition> {
         numbers.iter().map(|number| (Uuid([1; 16]), *number)).collect()
     }
 
@@ -166,15 +170,15 @@ mod tests {
     #[track_caller]
     fn check(from: &Holding, target: &[i32], owned: Option<&[i32]>, taken: &[i32], expected: &str) {
         let (target, owned, taken) = (places(target), owned.map(places), places(taken));
-        let aim = Aim {
+        let aim = ReconcileInput {
             epoch: 3,
             target: &target,
             owned: owned.as_ref(),
-            subscribed_anew: false,
+            has_new_subscription: false,
         };
         let next = from.next(&aim, |place| !taken.contains(place));
         let shown = next.map_or("-".to_owned(), |next| {
-            let numbers = |places: &Places| places.keys().map(|place| place.1).collect::<Vec<_>>();
+            let numbers = |places: &TopicIdPartitions| places.keys().map(|place| place.1).collect::<Vec<_>>();
             let (assigned, pending) = (numbers(&next.assigned), numbers(&next.pending));
             format!("{} {:?} {assigned:?} {pending:?}", next.epoch, next.state)
         });
@@ -219,11 +223,11 @@ mod tests {
     fn partitions_of_unsubscribed_topics_are_removed_at_once() {
         let stable = holding(3, MemberState::Stable, &[0, 1], &[]);
         let (target, owned) = (places(&[1]), places(&[0, 1]));
-        let aim = Aim {
+        let aim = ReconcileInput {
             epoch: 3,
             target: &target,
             owned: Some(&owned),
-            subscribed_anew: true,
+            has_new_subscription: true,
         };
         let next = stable.next(&aim, |_| true).unwrap();
         assert_eq!(next, holding(3, MemberState::Unrevoked, &[1], &[0]));

@@ -26,8 +26,8 @@ use klamm_protocol::stored::share_group::{
 };
 use klamm_protocol::{DecodeError, Decoder, Message, Str};
 
-use super::super::context::Context;
-use super::reconcile::{Holding, MemberState, Place, Places};
+use super::super::context::GroupContext;
+use super::reconcile::{Holding, MemberState, TopicIdPartition, TopicIdPartitions};
 use super::{ClassicSide, ConsumerGroup, Names, Profile, Resolved, Subscription, by_topic, less_one};
 use crate::coordinator::encoding::{Written, read_value, write};
 
@@ -228,7 +228,7 @@ pub(super) fn target(
     now_ms: i64,
     group: &Str,
     member_id: &Str,
-    places: Option<&BTreeSet<Place>>,
+    places: Option<&BTreeSet<TopicIdPartition>>,
 ) -> Written {
     let key = ConsumerGroupTargetAssignmentMemberKey {
         group_id: group.clone(),
@@ -266,7 +266,7 @@ pub(super) fn current(
         });
         return write(now_ms, kind.key(CURRENT), &key, value.as_ref());
     }
-    let topics = |places: &Places| {
+    let topics = |places: &TopicIdPartitions| {
         by_topic(places.keys(), |topic_id, partitions| {
             let epochs = partitions.iter().map(|number| places[&(topic_id, *number)]);
             TopicPartitions {
@@ -420,7 +420,7 @@ impl ConsumerGroup {
     }
 
     /// Writes the group's epoch and the hash of its topics.
-    pub(super) fn write_epoch(&self, cx: &mut Context<'_>) {
+    pub(super) fn write_epoch(&self, cx: &mut GroupContext<'_>) {
         let (epoch, metadata_hash) = (self.epoch, self.topics_hash);
         match self.kind {
             Kind::Consumer => {
@@ -435,7 +435,7 @@ impl ConsumerGroup {
     }
 
     /// Writes the assignment epoch, after all target assignments.
-    pub(super) fn write_assignment_epoch(&self, cx: &mut Context<'_>) {
+    pub(super) fn write_assignment_epoch(&self, cx: &mut GroupContext<'_>) {
         let value = ConsumerGroupTargetAssignmentMetadataValue {
             assignment_epoch: self.assignment_epoch,
             assignment_timestamp: self.assigned_at_ms,
@@ -444,7 +444,7 @@ impl ConsumerGroup {
     }
 
     /// Deletes a member's records: its partitions, its target assignment, and its fields.
-    pub(super) fn write_member_tombstones(&self, member_id: &Str, cx: &mut Context<'_>) {
+    pub(super) fn write_member_tombstones(&self, member_id: &Str, cx: &mut GroupContext<'_>) {
         let now_ms = cx.now.unix_ms;
         for record in [
             current(self.kind, now_ms, &self.id, member_id, None),
@@ -456,7 +456,7 @@ impl ConsumerGroup {
     }
 
     /// Deletes all records of the group.
-    pub fn write_tombstones(&self, cx: &mut Context<'_>) {
+    pub fn write_tombstones(&self, cx: &mut GroupContext<'_>) {
         for member_id in self.members.keys() {
             self.write_member_tombstones(member_id, cx);
         }
@@ -470,7 +470,7 @@ impl ConsumerGroup {
         }
     }
 
-    fn write_group(&self, key_type: i16, value: Option<&impl Message>, cx: &mut Context<'_>) {
+    fn write_group(&self, key_type: i16, value: Option<&impl Message>, cx: &mut GroupContext<'_>) {
         // The keys of all records for a whole group have the same format.
         let key = ConsumerGroupMetadataKey {
             group_id: self.id.clone(),

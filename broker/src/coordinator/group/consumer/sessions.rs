@@ -2,7 +2,7 @@
 
 use klamm_protocol::Str;
 
-use super::super::context::Context;
+use super::super::context::GroupContext;
 use super::super::heartbeat::AWAY;
 use super::reconcile::MemberState;
 use super::records::Kind;
@@ -10,7 +10,7 @@ use super::{ConsumerGroup, Holding, Member, records};
 
 impl ConsumerGroup {
     /// Starts the member's session again.
-    pub(in crate::coordinator::group) fn renew_session(&self, member_id: &Str, cx: &mut Context<'_>) {
+    pub(in crate::coordinator::group) fn renew_session(&self, member_id: &Str, cx: &mut GroupContext<'_>) {
         let member = self.members.get(member_id);
         let side = member.and_then(|member| member.profile.classic.as_ref());
         let timeout_ms = side.map_or(self.times.session_timeout_ms, |side| side.session_timeout_ms);
@@ -23,14 +23,14 @@ impl ConsumerGroup {
         member_id: &Str,
         next: &Holding,
         timeout_ms: i32,
-        cx: &mut Context<'_>,
+        cx: &mut GroupContext<'_>,
     ) {
         let must_revoke = next.state == MemberState::Unrevoked;
         cx.time_revocation(&self.id, member_id, must_revoke.then_some(timeout_ms));
     }
 
     /// The group was loaded: starts the sessions of all members.
-    pub(in crate::coordinator::group) fn start(&mut self, cx: &mut Context<'_>) {
+    pub(in crate::coordinator::group) fn start(&mut self, cx: &mut GroupContext<'_>) {
         self.times = match self.kind {
             Kind::Consumer => cx.config.consumer.times,
             Kind::Share => cx.config.share.times,
@@ -60,7 +60,7 @@ impl ConsumerGroup {
     // ---- leaving
 
     /// A static member leaves temporarily: its partitions are kept until its session expires.
-    pub(super) fn let_go(&mut self, member_id: &Str, cx: &mut Context<'_>) {
+    pub(super) fn leave_temporarily(&mut self, member_id: &Str, cx: &mut GroupContext<'_>) {
         let Some(member) = self.members.get(member_id) else {
             return;
         };
@@ -82,7 +82,11 @@ impl ConsumerGroup {
     }
 
     /// Removes members. Their partitions go to others in the next assignment.
-    pub(in crate::coordinator::group) fn remove_members(&mut self, member_ids: &[Str], cx: &mut Context<'_>) {
+    pub(in crate::coordinator::group) fn remove_members(
+        &mut self,
+        member_ids: &[Str],
+        cx: &mut GroupContext<'_>,
+    ) {
         for member_id in member_ids {
             self.forget_member(member_id, cx);
         }
@@ -96,7 +100,7 @@ impl ConsumerGroup {
     }
 
     /// Removes a member and its records.
-    pub(super) fn forget_member(&mut self, member_id: &Str, cx: &mut Context<'_>) -> Option<Member> {
+    pub(super) fn forget_member(&mut self, member_id: &Str, cx: &mut GroupContext<'_>) -> Option<Member> {
         cx.forget_member(&self.id, member_id);
         self.write_member_tombstones(member_id, cx);
         self.take(member_id)

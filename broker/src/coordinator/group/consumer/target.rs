@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use klamm_protocol::{ErrorCode, Str, Uuid};
 
-use super::super::context::Context;
+use super::super::context::GroupContext;
 use super::super::heartbeat::is_old_enough;
 use super::super::interface::Topics;
-use super::assignor::{Candidate, Task};
-use super::reconcile::Place;
+use super::assignor::{Candidate, GroupSpec};
+use super::reconcile::TopicIdPartition;
 use super::{ConsumerGroup, Subscription, records};
 
 impl ConsumerGroup {
@@ -20,7 +20,7 @@ impl ConsumerGroup {
     pub(super) fn assign_if_due(
         &mut self,
         topics: &dyn Topics,
-        cx: &mut Context<'_>,
+        cx: &mut GroupContext<'_>,
     ) -> Result<(), ErrorCode> {
         self.assign_by(|group, cx| group.new_targets(topics, cx), cx)
     }
@@ -28,8 +28,8 @@ impl ConsumerGroup {
     /// The same with the caller's assignor, which returns the targets that have changed.
     pub fn assign_by(
         &mut self,
-        new_targets: impl FnOnce(&ConsumerGroup, &Context<'_>) -> Vec<(Str, BTreeSet<Place>)>,
-        cx: &mut Context<'_>,
+        new_targets: impl FnOnce(&ConsumerGroup, &GroupContext<'_>) -> Vec<(Str, BTreeSet<TopicIdPartition>)>,
+        cx: &mut GroupContext<'_>,
     ) -> Result<(), ErrorCode> {
         if self.epoch <= self.assignment_epoch || !self.may_assign(cx) {
             return Ok(());
@@ -62,7 +62,7 @@ impl ConsumerGroup {
     }
 
     /// Whether the current assignment is old enough to make another.
-    pub(super) fn may_assign(&self, cx: &Context<'_>) -> bool {
+    pub(super) fn may_assign(&self, cx: &GroupContext<'_>) -> bool {
         is_old_enough(
             self.assigned_at_ms,
             cx.now.unix_ms,
@@ -71,13 +71,17 @@ impl ConsumerGroup {
     }
 
     /// The target assignments that differ from the current ones, and those of new members.
-    fn new_targets(&self, topics: &dyn Topics, cx: &Context<'_>) -> Vec<(Str, BTreeSet<Place>)> {
+    fn new_targets(
+        &self,
+        topics: &dyn Topics,
+        cx: &GroupContext<'_>,
+    ) -> Vec<(Str, BTreeSet<TopicIdPartition>)> {
         let mut partitions = BTreeMap::new();
         // By address, since members share their subscriptions. Comparing the names would read them all for each member.
         let numbers: BTreeMap<*const Subscription, usize> =
             self.subscriptions.keys().map(Arc::as_ptr).zip(0..).collect();
         let subscriptions = self.subscriptions.keys();
-        let task = Task {
+        let task = GroupSpec {
             subscriptions: subscriptions
                 .map(|subscription| self.topics_of(subscription, topics, &mut partitions))
                 .collect(),

@@ -64,7 +64,7 @@ impl TopicChanges {
 }
 
 /// What a heartbeat needs apart from its group.
-pub(in crate::coordinator::group) struct View<'a> {
+pub(in crate::coordinator::group) struct TopicsView<'a> {
     pub topics: &'a dyn Topics,
     pub changes: &'a TopicChanges,
     /// The timeouts and intervals of the group.
@@ -81,7 +81,7 @@ impl ConsumerGroup {
     }
 
     /// Checks all topics of the group. Returns whether they differ from last time.
-    pub(super) fn look_at_topics(&mut self, view: &View<'_>) -> bool {
+    pub(super) fn refresh_topics(&mut self, view: &TopicsView<'_>) -> bool {
         self.topics_seen = Some(view.changes.count());
         let hash = self.hash_topics(view.topics);
         std::mem::replace(&mut self.topics_hash, hash) != hash

@@ -12,7 +12,7 @@ use crate::Now;
 
 impl GroupShard {
     /// The share coordinator has answered.
-    pub(in crate::coordinator::group) fn states_told(
+    pub(in crate::coordinator::group) fn on_states_answered(
         &mut self,
         now: Now,
         group_id: &Str,

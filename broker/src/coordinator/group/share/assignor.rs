@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use klamm_protocol::{Str, Uuid};
 
-use super::super::consumer::{ConsumerGroup, Place};
+use super::super::consumer::{ConsumerGroup, TopicIdPartition};
 use super::super::interface::Topics;
 use super::states::Readable;
 
@@ -16,7 +16,10 @@ use super::states::Readable;
 pub(super) const SIMPLE: &str = "simple";
 
 /// The target assignments that differ from the current ones, and those of new members.
-pub(super) fn new_targets(group: &ConsumerGroup, topics: &Readable<'_>) -> Vec<(Str, BTreeSet<Place>)> {
+pub(super) fn new_targets(
+    group: &ConsumerGroup,
+    topics: &Readable<'_>,
+) -> Vec<(Str, BTreeSet<TopicIdPartition>)> {
     let members: Vec<_> = group.members.iter().collect();
     // Members share their subscriptions, and the names of each are looked up once.
     let mut subscribed: BTreeMap<_, BTreeSet<Uuid>> = BTreeMap::new();
@@ -53,8 +56,8 @@ pub(super) fn new_targets(group: &ConsumerGroup, topics: &Readable<'_>) -> Vec<(
 fn assign(
     partitions: &BTreeMap<Uuid, &BTreeSet<i32>>,
     topics_of: &[&BTreeSet<Uuid>],
-    current: &[&BTreeSet<Place>],
-) -> Vec<BTreeSet<Place>> {
+    current: &[&BTreeSet<TopicIdPartition>],
+) -> Vec<BTreeSet<TopicIdPartition>> {
     let places_of = |topic: &Uuid| {
         let numbers = partitions
             .get(topic)
@@ -65,13 +68,13 @@ fn assign(
     };
     let mut given = vec![BTreeSet::new(); topics_of.len()];
     if topics_of.windows(2).all(|pair| pair[0] == pair[1]) {
-        let all: Vec<Place> = partitions.keys().flat_map(places_of).collect();
+        let all: Vec<TopicIdPartition> = partitions.keys().flat_map(places_of).collect();
         let members: Vec<usize> = (0..topics_of.len()).collect();
         share_out(&all, &members, current, &mut given);
         return given;
     }
     for topic in partitions.keys() {
-        let places: Vec<Place> = places_of(topic).collect();
+        let places: Vec<TopicIdPartition> = places_of(topic).collect();
         let members = (0..topics_of.len()).filter(|member| topics_of[*member].contains(topic));
         share_out(&places, &members.collect::<Vec<_>>(), current, &mut given);
     }
@@ -80,10 +83,10 @@ fn assign(
 
 /// Assigns partitions among members that all subscribe to them.
 fn share_out(
-    places: &[Place],
+    places: &[TopicIdPartition],
     members: &[usize],
-    current: &[&BTreeSet<Place>],
-    given: &mut [BTreeSet<Place>],
+    current: &[&BTreeSet<TopicIdPartition>],
+    given: &mut [BTreeSet<TopicIdPartition>],
 ) {
     let (Some(first), Some(last), false) = (places.first(), places.last(), members.is_empty()) else {
         return;
@@ -94,7 +97,7 @@ fn share_out(
     let mut left: Vec<usize> = (0..members.len())
         .map(|at| ((at + 1) * total).div_ceil(members.len()) - (at * total).div_ceil(members.len()))
         .collect();
-    let mut readers: BTreeMap<Place, usize> = places.iter().map(|place| (*place, 0)).collect();
+    let mut readers: BTreeMap<TopicIdPartition, usize> = places.iter().map(|place| (*place, 0)).collect();
     for (member, left) in members.iter().zip(&mut left) {
         for place in current[*member].range(first..=last) {
             if let Some(count) = readers.get_mut(place)
@@ -149,7 +152,7 @@ mod tests {
                 .map(|(numbers, id)| (topic(id), numbers))
                 .collect();
             let total: usize = numbers.iter().map(BTreeSet::len).sum();
-            let mut given: Vec<BTreeSet<Place>> = Vec::new();
+            let mut given: Vec<BTreeSet<TopicIdPartition>> = Vec::new();
             // Members join and leave.
             for _ in 0..4 {
                 let members = 1 + random.next() as usize % 12;
@@ -161,7 +164,7 @@ mod tests {
                 let again = assign(&partitions, &wanted, &next.iter().collect::<Vec<_>>());
                 assert_eq!(next, again, "nothing moves where nothing changes");
                 given = next;
-                let readers: BTreeSet<&Place> = given.iter().flatten().collect();
+                let readers: BTreeSet<&TopicIdPartition> = given.iter().flatten().collect();
                 assert_eq!(readers.len(), total, "{counts:?} {members}");
                 let sizes = given.iter().map(BTreeSet::len);
                 let (least, most) = (sizes.clone().min().unwrap(), sizes.max().unwrap());

@@ -5,7 +5,7 @@ use klamm_protocol::{ErrorCode, Str};
 
 use super::super::administration::ALL_GROUP_OPERATIONS;
 use super::super::consumer::by_topic;
-use super::super::consumer::describe::{TOLD_TOPICS_MAX, TOO_MANY_TOPICS};
+use super::super::consumer::describe::{DESCRIBED_TOPICS_MAX, TOO_MANY_TOPICS};
 use super::super::interface::{Call, Part, Reply, Topics};
 use super::super::shard::GroupShard;
 use super::super::state::Group;
@@ -24,7 +24,7 @@ impl GroupShard {
     ) {
         let (groups, cx, _) = self.parts(call.now);
         let described = match groups.get(&group_id).and_then(Group::share) {
-            Some(group) if group.core.count_told_topics() > TOLD_TOPICS_MAX => DescribedGroup {
+            Some(group) if group.core.count_described_topics() > DESCRIBED_TOPICS_MAX => DescribedGroup {
                 error_code: ErrorCode::INVALID_REQUEST,
                 error_message: Some(Str::from_static(TOO_MANY_TOPICS)),
                 group_id,

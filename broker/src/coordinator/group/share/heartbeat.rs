@@ -9,8 +9,8 @@ use klamm_protocol::messages::share_group_heartbeat::{
 use klamm_protocol::{ErrorCode, Str};
 
 use super::super::consumer::records::{self, Kind};
-use super::super::consumer::{Holding, View};
-use super::super::context::Context;
+use super::super::consumer::{Holding, TopicsView};
+use super::super::context::GroupContext;
 use super::super::heartbeat::{
     IDS_BYTES_MAX, JOINING, LEAVING, Refusal, SOON_MS, Sender, invalid, wrong_epoch,
 };
@@ -30,7 +30,7 @@ impl GroupShard {
         &mut self,
         call: &Call,
         request: ShareGroupHeartbeatRequest,
-        view: &View<'_>,
+        view: &TopicsView<'_>,
     ) {
         let (groups, mut cx, _) = self.parts(call.now);
         let answer = check_request(&request).and_then(|()| match request.member_epoch {
@@ -72,7 +72,7 @@ fn check_request(request: &ShareGroupHeartbeatRequest) -> Result<(), Refusal> {
 fn leave(
     group: Option<&mut Group>,
     request: &ShareGroupHeartbeatRequest,
-    cx: &mut Context<'_>,
+    cx: &mut GroupContext<'_>,
 ) -> Result<ShareGroupHeartbeatResponse, Refusal> {
     let share = group.and_then(Group::share_mut);
     let core = &mut share.ok_or(ErrorCode::GROUP_ID_NOT_FOUND)?.core;
@@ -91,8 +91,8 @@ fn follow(
     groups: &mut BTreeMap<Str, Group>,
     call: &Call,
     request: &ShareGroupHeartbeatRequest,
-    view: &View<'_>,
-    cx: &mut Context<'_>,
+    view: &TopicsView<'_>,
+    cx: &mut GroupContext<'_>,
 ) -> Result<ShareGroupHeartbeatResponse, Refusal> {
     let joins = request.member_epoch == JOINING;
     let present = groups.get(&request.group_id);
@@ -153,7 +153,7 @@ fn follow(
         topics: view.topics,
         states: &share.states,
     };
-    let view = &View {
+    let view = &TopicsView {
         topics: &readable,
         ..*view
     };

@@ -4,7 +4,7 @@
 //! same partition, and lose it without having to give it up first. The share coordinator stores the group's progress in
 //! each partition. A partition is assigned only after the share coordinator has initialized it; the group keeps the
 //! list in [`States`]. Each request to it belongs to a [`StateTask`]: it leaves with the group's records, and
-//! [`GroupShard::states_told`] gets the answer.
+//! [`GroupShard::on_states_answered`] gets the answer.
 
 mod answers;
 mod assignor;
@@ -19,7 +19,7 @@ use klamm_protocol::{ErrorCode, Str, Uuid};
 
 use super::consumer::records::Kind;
 use super::consumer::{ConsumerGroup, Portion};
-use super::context::Context;
+use super::context::GroupContext;
 use super::interface::Reply;
 use super::state_task::StateTask;
 use crate::coordinator::share::{StateAnswer, StateKey, StateRequest};
@@ -76,7 +76,7 @@ impl ShareGroup {
     }
 
     /// Sends requests to the share coordinator, once all records so far are committed.
-    fn ask(&mut self, task: StateTask, states: Vec<(StateKey, StateRequest)>, cx: &mut Context<'_>) {
+    fn ask(&mut self, task: StateTask, states: Vec<(StateKey, StateRequest)>, cx: &mut GroupContext<'_>) {
         self.is_busy |= !matches!(task, StateTask::DescribeOffsets(..));
         cx.outbox
             .reply(Reply::States(self.core.id.clone(), Box::new(task), states));
@@ -91,7 +91,7 @@ impl ShareGroup {
     }
 
     /// Has the share coordinator delete all state of the group, which is being deleted.
-    pub fn forget_all(&mut self, task: StateTask, cx: &mut Context<'_>) {
+    pub fn forget_all(&mut self, task: StateTask, cx: &mut GroupContext<'_>) {
         if self.is_busy {
             let refused = task.refused(&self.core.id, ErrorCode::COORDINATOR_LOAD_IN_PROGRESS);
             return refused.into_iter().for_each(|reply| cx.outbox.reply(reply));
@@ -102,7 +102,7 @@ impl ShareGroup {
 
     /// Has the share coordinator delete its state for topics. Until that is done, they are marked as being deleted, so
     /// that no reader sees half of the state.
-    fn forget(&mut self, topics: &[Uuid], task: StateTask, cx: &mut Context<'_>) {
+    fn forget(&mut self, topics: &[Uuid], task: StateTask, cx: &mut GroupContext<'_>) {
         let mut states = Vec::new();
         for topic in topics {
             for partition in self.states.begin_to_delete(*topic) {
@@ -114,14 +114,14 @@ impl ShareGroup {
     }
 
     /// Topics were deleted. The share coordinator notices that itself.
-    pub fn topics_deleted(&mut self, names: &BTreeSet<Str>, cx: &mut Context<'_>) {
+    pub fn topics_deleted(&mut self, names: &BTreeSet<Str>, cx: &mut GroupContext<'_>) {
         if self.states.remove_named(names) {
             self.write_states(cx);
         }
     }
 
     /// Writes the tombstones for the group and all its records.
-    pub fn write_tombstones(&self, cx: &mut Context<'_>) {
+    pub fn write_tombstones(&self, cx: &mut GroupContext<'_>) {
         self.core.write_tombstones(cx);
         let record = super::records::share_states_record(cx.now.unix_ms, &self.core.id, None);
         cx.outbox.record_or_fail(record);

@@ -8,7 +8,7 @@ use klamm_protocol::messages::delete_share_group_offsets::*;
 use klamm_protocol::messages::describe_share_group_offsets::*;
 use klamm_protocol::{ErrorCode, Str, Uuid};
 
-use super::super::context::Context;
+use super::super::context::GroupContext;
 use super::super::interface::{Call, GroupResponse, Part, Reply, Topics, WaitingMember};
 use super::super::shard::GroupShard;
 use super::super::state::{Group, Members};
@@ -210,7 +210,7 @@ fn refuse<T: Default>(
     group_id: &Str,
     task: impl FnOnce(WaitingMember, T) -> StateTask,
     error: ErrorCode,
-    cx: &mut Context<'_>,
+    cx: &mut GroupContext<'_>,
 ) {
     let refused = task(to, T::default()).refused(group_id, error);
     refused.into_iter().for_each(|reply| cx.outbox.reply(reply));
@@ -224,10 +224,10 @@ pub(super) fn described(
     let mut pairs = answers.chunks_exact(2).peekable();
     for topic in &mut group.topics {
         for partition in &mut topic.partitions {
-            let is_told = |pair: &&[(StateKey, _)]| {
+            let is_answered = |pair: &&[(StateKey, _)]| {
                 pair[0].0.topic_id == topic.topic_id && pair[0].0.partition == partition.partition_index
             };
-            let Some([(_, summary), (_, end)]) = pairs.next_if(is_told) else {
+            let Some([(_, summary), (_, end)]) = pairs.next_if(is_answered) else {
                 continue;
             };
             let state = &summary.state;
@@ -251,7 +251,7 @@ impl ShareGroup {
         to: WaitingMember,
         mut response: AlterShareGroupOffsetsResponse,
         answers: &Answers,
-        cx: &mut Context<'_>,
+        cx: &mut GroupContext<'_>,
     ) {
         self.initialized(answers, cx);
         let answers = answers.iter();
@@ -272,7 +272,7 @@ impl ShareGroup {
         to: WaitingMember,
         mut response: DeleteShareGroupOffsetsResponse,
         answers: &Answers,
-        cx: &mut Context<'_>,
+        cx: &mut GroupContext<'_>,
     ) {
         self.deleted(answers, cx);
         let failed = answers.iter().filter(|(_, answer)| !answer.error.is_none());

@@ -7,7 +7,7 @@ use klamm_protocol::stored::share_group::{
 };
 use klamm_protocol::{ErrorCode, Str, Uuid};
 
-use super::super::context::Context;
+use super::super::context::GroupContext;
 use super::super::interface::Topics;
 use super::super::records::share_states_record;
 use super::super::state_task::StateTask;
@@ -176,7 +176,12 @@ impl Topics for Readable<'_> {
 impl ShareGroup {
     /// Has the share coordinator initialize subscribed partitions. `changes` is the number of topic changes so far.
     /// Returns whether there were any such partitions.
-    pub(super) fn initialize(&mut self, topics: &dyn Topics, changes: u64, cx: &mut Context<'_>) -> bool {
+    pub(super) fn initialize(
+        &mut self,
+        topics: &dyn Topics,
+        changes: u64,
+        cx: &mut GroupContext<'_>,
+    ) -> bool {
         if self.is_busy {
             return true;
         }
@@ -236,7 +241,7 @@ impl ShareGroup {
     }
 
     /// The share coordinator has initialized partitions. Those that failed are tried again.
-    pub(super) fn initialized(&mut self, answers: &Answers, cx: &mut Context<'_>) {
+    pub(super) fn initialized(&mut self, answers: &Answers, cx: &mut GroupContext<'_>) {
         for (key, answer) in answers {
             match answer.error.is_none() {
                 true => {
@@ -255,24 +260,24 @@ impl ShareGroup {
             self.core.raise_epoch(cx);
         }
         self.write_states(cx);
-        self.core.look_again();
+        self.core.invalidate_topics();
         // The next assignment need not wait until the current one is old enough.
         self.core.assigned_at_ms = 0;
     }
 
     /// The share coordinator has deleted its state of partitions, or failed to.
-    pub(super) fn deleted(&mut self, answers: &Answers, cx: &mut Context<'_>) {
+    pub(super) fn deleted(&mut self, answers: &Answers, cx: &mut GroupContext<'_>) {
         for (key, answer) in answers {
             if answer.error.is_none() {
                 self.states.deleted(key.topic_id, key.partition);
             }
         }
         self.complete_as_of = None;
-        self.core.look_again();
+        self.core.invalidate_topics();
         self.write_states(cx);
     }
 
-    pub(super) fn write_states(&self, cx: &mut Context<'_>) {
+    pub(super) fn write_states(&self, cx: &mut GroupContext<'_>) {
         let value = self.states.stored();
         cx.outbox
             .record_or_fail(share_states_record(cx.now.unix_ms, &self.core.id, Some(&value)));

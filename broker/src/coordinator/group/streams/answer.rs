@@ -9,11 +9,11 @@ use klamm_protocol::messages::streams_group_heartbeat::{
     TaskIds, TopicPartition,
 };
 
-use super::super::consumer::View;
-use super::super::context::Context;
+use super::super::consumer::TopicsView;
+use super::super::context::GroupContext;
 use super::super::heartbeat::SOON_MS;
 use super::super::interface::Topics;
-use super::assignor::Role;
+use super::assignor::TaskRole;
 use super::reconcile::Tasks;
 use super::records::by_part;
 use super::{MemberState, RefusedTopics, StreamsGroup, Unready};
@@ -35,7 +35,7 @@ impl StreamsGroup {
     }
 
     /// Topics that the broker has to create for the application.
-    pub(super) fn missing_topics(&self, refused: &RefusedTopics, cx: &Context<'_>) -> Vec<NewTopic> {
+    pub(super) fn missing_topics(&self, refused: &RefusedTopics, cx: &GroupContext<'_>) -> Vec<NewTopic> {
         let missing = self.unready().into_iter().flat_map(|unready| &unready.missing);
         let missing =
             missing.filter(|topic| refused.reason(cx.now.elapsed_ms, &self.id, &topic.name).is_none());
@@ -48,8 +48,8 @@ impl StreamsGroup {
         request: &StreamsGroupHeartbeatRequest,
         with_tasks: bool,
         refused: &RefusedTopics,
-        view: &View<'_>,
-        cx: &Context<'_>,
+        view: &TopicsView<'_>,
+        cx: &GroupContext<'_>,
     ) -> StreamsGroupHeartbeatResponse {
         let Some(member) = self.members.get(&request.member_id) else {
             return StreamsGroupHeartbeatResponse::default();
@@ -78,18 +78,18 @@ impl StreamsGroup {
             acceptable_recovery_lag: if has_long_lag { lag } else { -1 },
             task_offset_interval_ms: cx.config.streams.task_offset_interval_ms,
             status: Some(self.statuses(member.profile.topology_epoch, refused, cx)),
-            active_tasks: of(Role::Active),
-            standby_tasks: of(Role::Standby),
-            warmup_tasks: of(Role::Warmup),
+            active_tasks: of(TaskRole::Active),
+            standby_tasks: of(TaskRole::Standby),
+            warmup_tasks: of(TaskRole::Warmup),
             endpoint_information_epoch: self.endpoint_epoch,
             partitions_by_user_endpoint: (!knows_endpoints).then(|| self.endpoints(view.topics)),
             ..StreamsGroupHeartbeatResponse::default()
         }
     }
 
-    fn statuses(&self, topology_epoch: i32, refused: &RefusedTopics, cx: &Context<'_>) -> Vec<Status> {
+    fn statuses(&self, topology_epoch: i32, refused: &RefusedTopics, cx: &GroupContext<'_>) -> Vec<Status> {
         let mut statuses = Vec::new();
-        let mut tell = |status_code: i8, detail: String| {
+        let mut add_status = |status_code: i8, detail: String| {
             statuses.push(Status {
                 status_code,
                 status_detail: detail.into(),
@@ -98,10 +98,10 @@ impl StreamsGroup {
         let epoch = self.topology.as_ref().map_or(0, |topology| topology.value.epoch);
         if topology_epoch < epoch {
             let detail = format!("The member runs topology {topology_epoch}, and the group {epoch}.");
-            tell(STALE_TOPOLOGY, detail);
+            add_status(STALE_TOPOLOGY, detail);
         }
         if self.epoch > self.assignment_epoch && self.is_delayed(cx.now.elapsed_ms) {
-            tell(
+            add_status(
                 ASSIGNMENT_DELAYED,
                 "The first assignment waits for more members.".to_owned(),
             );
@@ -112,10 +112,10 @@ impl StreamsGroup {
                 Some(format!(" {} is not created: {reason}", topic.name))
             });
             let detail = unready.detail.clone() + &reasons.collect::<String>();
-            tell(unready.status, detail);
+            add_status(unready.status, detail);
         }
         if let Some(member) = &self.stopped_by {
-            tell(
+            add_status(
                 SHUTDOWN_APPLICATION,
                 format!("Member {member} has stopped the whole application."),
             );
@@ -141,7 +141,7 @@ impl StreamsGroup {
                 }
             }
         }
-        let partitions = |tasks: &Tasks, role: Role| {
+        let partitions = |tasks: &Tasks, role: TaskRole| {
             let parts = tasks_of(tasks, role).into_iter();
             let partitions = parts.flat_map(|part| {
                 let topics = read.get(part.subtopology_id.as_str()).into_iter().flatten();
@@ -164,15 +164,15 @@ impl StreamsGroup {
                     host: host.clone(),
                     port: *port,
                 },
-                active_partitions: partitions(tasks, Role::Active),
-                standby_partitions: partitions(tasks, Role::Standby),
+                active_partitions: partitions(tasks, TaskRole::Active),
+                standby_partitions: partitions(tasks, TaskRole::Standby),
             });
         endpoints.collect()
     }
 }
 
 /// The tasks that a member has in this role.
-pub(super) fn tasks_of(tasks: &Tasks, role: Role) -> Vec<TaskIds> {
+pub(super) fn tasks_of(tasks: &Tasks, role: TaskRole) -> Vec<TaskIds> {
     let held = tasks.iter().filter(|(_, held)| held.role == role);
     by_part(held.map(|(task, _)| task), |subtopology_id, partitions| TaskIds {
         subtopology_id,

@@ -19,7 +19,7 @@ pub(in crate::coordinator::group) type Task = (Str, i32);
 
 /// What a member does with a task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::coordinator::group) enum Role {
+pub(in crate::coordinator::group) enum TaskRole {
     /// It runs the task.
     Active,
     /// It keeps a copy of the task's state.
@@ -29,7 +29,7 @@ pub(in crate::coordinator::group) enum Role {
 }
 
 /// Tasks with their roles.
-pub(in crate::coordinator::group) type Roles = BTreeMap<Task, Role>;
+pub(in crate::coordinator::group) type Roles = BTreeMap<Task, TaskRole>;
 
 /// A member.
 pub(super) struct Candidate<'a> {
@@ -79,7 +79,7 @@ impl<'a> Draft<'a> {
         let mut turns = Vec::with_capacity(candidates.len());
         for (member, candidate) in candidates.iter().enumerate() {
             for (task, role) in candidate.current {
-                if *role == Role::Active {
+                if *role == TaskRole::Active {
                     owners.insert(task, member);
                 } else {
                     let offset = candidate.offsets.get(task).copied().unwrap_or(0);
@@ -125,7 +125,7 @@ impl<'a> Draft<'a> {
         for task in tasks {
             match self.owners.get(task) {
                 Some(owner) if self.given[*owner].len() < least => {
-                    self.given[*owner].insert(task.clone(), Role::Active);
+                    self.given[*owner].insert(task.clone(), TaskRole::Active);
                 }
                 Some(owner) => surplus.push((task, *owner)),
                 None => left.push(task),
@@ -138,7 +138,7 @@ impl<'a> Draft<'a> {
                 }
                 extra -= 1;
             }
-            given.insert(task.clone(), Role::Active);
+            given.insert(task.clone(), TaskRole::Active);
             true
         };
         for (task, owner) in surplus {
@@ -161,7 +161,7 @@ impl<'a> Draft<'a> {
                 turns = of_size(&self.given, &|size| size == least);
             }
             let member = turns.pop_front().expect("there is room for every task");
-            self.given[member].insert(task.clone(), Role::Active);
+            self.given[member].insert(task.clone(), TaskRole::Active);
             if self.given[member].len() < least {
                 turns.push_back(member);
             }
@@ -196,7 +196,7 @@ impl<'a> Draft<'a> {
                 if places.len() <= standbys && !places.contains(&process) && self.given[member].len() < most {
                     places.push(process);
                     loads.add(process, member);
-                    self.given[member].insert(task.clone(), Role::Standby);
+                    self.given[member].insert(task.clone(), TaskRole::Standby);
                 }
             }
         }
@@ -209,7 +209,7 @@ impl<'a> Draft<'a> {
             {
                 places.push(process);
                 loads.add(process, member);
-                self.given[member].insert(task.clone(), Role::Standby);
+                self.given[member].insert(task.clone(), TaskRole::Standby);
             }
         }
     }
@@ -292,13 +292,13 @@ mod tests {
     }
 
     fn active(roles: &Roles) -> BTreeSet<&Task> {
-        let active = roles.iter().filter(|(_, role)| **role == Role::Active);
+        let active = roles.iter().filter(|(_, role)| **role == TaskRole::Active);
         active.map(|(task, _)| task).collect()
     }
 
     /// Checks what must hold for every assignment.
     fn check(parts: &[Part], members: &[Member], given: &[Roles], standbys: usize) {
-        let mut all = BTreeMap::<Task, Vec<(Role, &str)>>::new();
+        let mut all = BTreeMap::<Task, Vec<(TaskRole, &str)>>::new();
         for (roles, member) in given.iter().zip(members) {
             for (task, role) in roles {
                 all.entry(task.clone())
@@ -316,7 +316,7 @@ mod tests {
                 } else {
                     0
                 };
-                let active = places.iter().filter(|place| place.0 == Role::Active);
+                let active = places.iter().filter(|place| place.0 == TaskRole::Active);
                 assert_eq!(
                     (active.count(), places.len()),
                     (1, 1 + copies),
@@ -435,9 +435,13 @@ mod tests {
         for task in active(&gone.current) {
             let heir = given
                 .iter()
-                .position(|given| given[task] == Role::Active)
+                .position(|given| given[task] == TaskRole::Active)
                 .unwrap();
-            assert_eq!(members[heir].current.get(task), Some(&Role::Standby), "{task:?}");
+            assert_eq!(
+                members[heir].current.get(task),
+                Some(&TaskRole::Standby),
+                "{task:?}"
+            );
         }
     }
 

@@ -14,7 +14,7 @@ use super::super::interface::{Call, Part, Reply, Topics};
 use super::super::shard::GroupShard;
 use super::super::state::Group;
 use super::answer::tasks_of;
-use super::assignor::{Role, Roles, STICKY, Task};
+use super::assignor::{Roles, STICKY, Task, TaskRole};
 use super::records::by_part;
 use super::{Member, StreamsGroup, Topology};
 
@@ -24,7 +24,7 @@ const NO_DESCRIPTION: i8 = 1;
 
 /// The options of an administrator's request.
 #[derive(Clone, Copy)]
-pub(in crate::coordinator::group) struct Wish {
+pub(in crate::coordinator::group) struct DescribeOptions {
     pub with_operations: bool,
     pub with_description: bool,
 }
@@ -36,17 +36,17 @@ impl GroupShard {
         call: &Call,
         slot: usize,
         group_id: Str,
-        wish: Wish,
+        options: DescribeOptions,
         topics: &dyn Topics,
     ) {
         let (groups, cx, _) = self.parts(call.now);
         let described = match groups.get(&group_id).and_then(Group::streams) {
             Some(group) => {
                 let mut described = group.describe(topics);
-                if wish.with_operations {
+                if options.with_operations {
                     described.authorized_operations = ALL_GROUP_OPERATIONS;
                 }
-                if wish.with_description {
+                if options.with_description {
                     described.topology_description_status = NO_DESCRIPTION;
                 }
                 described
@@ -153,9 +153,9 @@ fn describe_member(member_id: &Str, member: &Member) -> DescribedMember {
         task_offsets: offsets(&member.progress.offsets),
         task_end_offsets: offsets(&member.progress.end_offsets),
         assignment: Assignment {
-            active_tasks: tasks_of(&holding.assigned, Role::Active),
-            standby_tasks: tasks_of(&holding.assigned, Role::Standby),
-            warmup_tasks: tasks_of(&holding.assigned, Role::Warmup),
+            active_tasks: tasks_of(&holding.assigned, TaskRole::Active),
+            standby_tasks: tasks_of(&holding.assigned, TaskRole::Standby),
+            warmup_tasks: tasks_of(&holding.assigned, TaskRole::Warmup),
         },
         target_assignment: target(&member.target),
         is_classic: false,
@@ -173,8 +173,8 @@ fn target(roles: &Roles) -> Assignment {
         })
     };
     Assignment {
-        active_tasks: of(Role::Active),
-        standby_tasks: of(Role::Standby),
-        warmup_tasks: of(Role::Warmup),
+        active_tasks: of(TaskRole::Active),
+        standby_tasks: of(TaskRole::Standby),
+        warmup_tasks: of(TaskRole::Warmup),
     }
 }

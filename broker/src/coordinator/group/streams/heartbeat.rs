@@ -10,14 +10,14 @@ use klamm_protocol::stored::streams_group::StreamsGroupTopologyValue;
 use klamm_protocol::{ErrorCode, Str};
 
 use super::super::classic::ClassicGroup;
-use super::super::consumer::{MemberState, View};
-use super::super::context::Context;
+use super::super::consumer::{MemberState, TopicsView};
+use super::super::context::GroupContext;
 use super::super::heartbeat::{AWAY, IDS_BYTES_MAX, JOINING, LEAVING, Refusal, Sender, check_sent, invalid};
 use super::super::interface::{Call, GroupResponse};
 use super::super::shard::GroupShard;
 use super::super::state::Group;
-use super::assignor::{Role, Roles, Task};
-use super::reconcile::{Aim, Holding};
+use super::assignor::{Roles, Task, TaskRole};
+use super::reconcile::{Holding, ReconcileInput};
 use super::topology::{Topology, checked, kept_bytes};
 use super::{Member, Profile, RefusedTopics, StateOffsets, StreamsGroup, records};
 use crate::coordinator::encoding::read_value;
@@ -49,7 +49,7 @@ impl GroupShard {
         &mut self,
         call: &Call,
         request: &StreamsGroupHeartbeatRequest,
-        view: &View<'_>,
+        view: &TopicsView<'_>,
         refused: &RefusedTopics,
     ) -> Vec<NewTopic> {
         let (groups, mut cx, _) = self.parts(call.now);
@@ -128,13 +128,13 @@ fn check_request(request: &StreamsGroupHeartbeatRequest) -> Result<(), Refusal> 
 fn leave(
     group: Option<&mut Group>,
     request: &StreamsGroupHeartbeatRequest,
-    cx: &mut Context<'_>,
+    cx: &mut GroupContext<'_>,
 ) -> Result<StreamsGroupHeartbeatResponse, Refusal> {
     let group = group.and_then(Group::streams_mut);
     let group = group.ok_or(ErrorCode::GROUP_ID_NOT_FOUND)?;
     group.find(request)?;
     if request.member_epoch == AWAY {
-        group.let_go(&request.member_id, cx);
+        group.leave_temporarily(&request.member_id, cx);
     } else {
         tracing::info!(group = %group.id, member = %request.member_id, "member of a streams group leaves");
         group.remove_member(&request.member_id, cx);
@@ -151,9 +151,9 @@ fn follow(
     groups: &mut BTreeMap<Str, Group>,
     call: &Call,
     request: &StreamsGroupHeartbeatRequest,
-    view: &View<'_>,
+    view: &TopicsView<'_>,
     refused: &RefusedTopics,
-    cx: &mut Context<'_>,
+    cx: &mut GroupContext<'_>,
 ) -> Result<(StreamsGroupHeartbeatResponse, Vec<NewTopic>), Refusal> {
     let joins = request.member_epoch == JOINING;
     let present = groups.get(&request.group_id);
@@ -217,9 +217,9 @@ fn follow(
 /// The tasks that a member reports.
 fn owned_tasks(request: &StreamsGroupHeartbeatRequest) -> Option<Roles> {
     let lists = [
-        (Role::Active, request.active_tasks.as_ref()?),
-        (Role::Standby, request.standby_tasks.as_ref()?),
-        (Role::Warmup, request.warmup_tasks.as_ref()?),
+        (TaskRole::Active, request.active_tasks.as_ref()?),
+        (TaskRole::Standby, request.standby_tasks.as_ref()?),
+        (TaskRole::Warmup, request.warmup_tasks.as_ref()?),
     ];
     let tasks = lists.into_iter().flat_map(|(role, list)| {
         list.iter().flat_map(move |part| {
@@ -233,7 +233,7 @@ fn owned_tasks(request: &StreamsGroupHeartbeatRequest) -> Option<Roles> {
 /// Whether a member may stay with the epoch that it sends.
 fn check_epoch(holding: &Holding, epoch: i32, owned: Option<&Roles>) -> Result<(), Refusal> {
     let is_lost = holding.state == MemberState::Unknown && owned.is_none_or(|owned| !owned.is_empty());
-    let has = |(task, role): (&Task, &Role)| {
+    let has = |(task, role): (&Task, &TaskRole)| {
         let held = holding.assigned.get(task);
         held.is_some_and(|held| held.role == *role)
     };
@@ -262,7 +262,7 @@ impl StreamsGroup {
         call: &Call,
         request: &StreamsGroupHeartbeatRequest,
         owned: Option<&Roles>,
-        cx: &Context<'_>,
+        cx: &GroupContext<'_>,
     ) -> Result<Accepted, Refusal> {
         let sender = self.find(request)?;
         let before = match &sender {
@@ -361,7 +361,13 @@ impl StreamsGroup {
     }
 
     /// Applies the fields that a member sends. A static member that is back keeps its tasks.
-    fn change_member(&mut self, member_id: &Str, sender: &Sender, profile: Profile, cx: &mut Context<'_>) {
+    fn change_member(
+        &mut self,
+        member_id: &Str,
+        sender: &Sender,
+        profile: Profile,
+        cx: &mut GroupContext<'_>,
+    ) {
         let before = match sender {
             Sender::New => None,
             Sender::Known => self.take(member_id),
@@ -422,16 +428,16 @@ impl StreamsGroup {
     }
 
     /// Moves a member one step towards its target assignment. Returns whether its tasks have changed.
-    fn reconcile(&mut self, member_id: &Str, owned: Option<&Roles>, cx: &mut Context<'_>) -> bool {
+    fn reconcile(&mut self, member_id: &Str, owned: Option<&Roles>, cx: &mut GroupContext<'_>) -> bool {
         let Some(member) = self.members.get(member_id) else {
             return false;
         };
-        let aim = Aim {
+        let aim = ReconcileInput {
             epoch: self.assignment_epoch,
             target: &member.target,
             owned,
         };
-        let is_free = |task: &Task, role: Role| {
+        let is_free = |task: &Task, role: TaskRole| {
             let holders = self.holders.get(task).into_iter().flatten();
             let mut others = holders
                 .filter(|holder| *holder != member_id)
@@ -439,13 +445,13 @@ impl StreamsGroup {
             // The threads of a process share its disk.
             others.all(|other| {
                 other.profile.process_id != member.profile.process_id
-                    && (role != Role::Active || !other.holding.runs(task))
+                    && (role != TaskRole::Active || !other.holding.runs(task))
             })
         };
         let Some(next) = member.holding.next(&aim, is_free) else {
             return false;
         };
-        let roles = |holding: &Holding| -> Vec<(Task, Role)> {
+        let roles = |holding: &Holding| -> Vec<(Task, TaskRole)> {
             let assigned = holding.assigned.iter();
             assigned.map(|(task, held)| (task.clone(), held.role)).collect()
         };

@@ -196,7 +196,7 @@ impl StreamsGroup {
             let reader = self.topology.as_ref().and_then(|topology| topology.reader(topic));
             let task = reader.map(|part| (part.clone(), partition));
             let held = task.and_then(|task| holding.pending.get(&task).or(holding.assigned.get(&task)));
-            held.is_some_and(|held| held.role == assignor::Role::Active && held.since <= epoch)
+            held.is_some_and(|held| held.role == assignor::TaskRole::Active && held.since <= epoch)
         };
         if epoch == present || (epoch < present && places.all(ran_then)) {
             Ok(())

@@ -7,26 +7,26 @@
 use std::collections::BTreeMap;
 
 use super::super::consumer::MemberState;
-use super::assignor::{Role, Roles, Task};
+use super::assignor::{Roles, Task, TaskRole};
 
 /// A task that a member has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::coordinator::group) struct Held {
-    pub role: Role,
+pub(in crate::coordinator::group) struct OwnedTask {
+    pub role: TaskRole,
     /// The assignment epoch from which on the member may commit offsets for it; 0 for a copy.
     pub since: i32,
 }
 
-impl Held {
+impl OwnedTask {
     /// A task that a member gets in this epoch.
-    pub fn new(role: Role, epoch: i32) -> Held {
-        let since = if role == Role::Active { epoch } else { 0 };
-        Held { role, since }
+    pub fn new(role: TaskRole, epoch: i32) -> OwnedTask {
+        let since = if role == TaskRole::Active { epoch } else { 0 };
+        OwnedTask { role, since }
     }
 }
 
 /// Tasks of a member.
-pub(in crate::coordinator::group) type Tasks = BTreeMap<Task, Held>;
+pub(in crate::coordinator::group) type Tasks = BTreeMap<Task, OwnedTask>;
 
 /// All tasks of a member.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -42,7 +42,7 @@ pub(in crate::coordinator::group) struct Holding {
 }
 
 /// The input for a member's next step.
-pub(super) struct Aim<'a> {
+pub(super) struct ReconcileInput<'a> {
     /// The epoch of the target assignment.
     pub epoch: i32,
     pub target: &'a Roles,
@@ -54,12 +54,18 @@ impl Holding {
     /// Whether it runs a task, or may still run it.
     pub fn runs(&self, task: &Task) -> bool {
         let held = [self.assigned.get(task), self.pending.get(task)];
-        held.into_iter().flatten().any(|held| held.role == Role::Active)
+        held.into_iter()
+            .flatten()
+            .any(|held| held.role == TaskRole::Active)
     }
 
     /// The member's next tasks and state; `None` if nothing changes. `is_free`: no other member blocks this
     /// task in this role.
-    pub(super) fn next(&self, aim: &Aim<'_>, is_free: impl Fn(&Task, Role) -> bool) -> Option<Holding> {
+    pub(super) fn next(
+        &self,
+        aim: &ReconcileInput<'_>,
+        is_free: impl Fn(&Task, TaskRole) -> bool,
+    ) -> Option<Holding> {
         let waits = match self.state {
             MemberState::Stable => self.epoch == aim.epoch,
             MemberState::Unrevoked => is_still_owned(&self.pending, aim),
@@ -72,18 +78,18 @@ impl Holding {
         (next != *self).then_some(next)
     }
 
-    fn approach(&self, aim: &Aim<'_>, is_free: impl Fn(&Task, Role) -> bool) -> Holding {
+    fn approach(&self, aim: &ReconcileInput<'_>, is_free: impl Fn(&Task, TaskRole) -> bool) -> Holding {
         let (mut assigned, mut pending) = (Tasks::new(), Tasks::new());
         for (task, held) in &self.assigned {
             let wanted = aim.target.get(task).copied();
             let kept = match (held.role, wanted) {
                 (role, Some(wanted)) if role == wanted => Some(*held),
-                (Role::Standby | Role::Warmup, Some(Role::Active)) => Some(*held),
+                (TaskRole::Standby | TaskRole::Warmup, Some(TaskRole::Active)) => Some(*held),
                 (role, wanted) => {
-                    if role == Role::Active || wanted.is_none() {
+                    if role == TaskRole::Active || wanted.is_none() {
                         pending.insert(task.clone(), *held);
                     }
-                    wanted.map(|role| Held::new(role, aim.epoch))
+                    wanted.map(|role| OwnedTask::new(role, aim.epoch))
                 }
             };
             assigned.extend(kept.map(|held| (task.clone(), held)));
@@ -102,7 +108,7 @@ impl Holding {
                 continue;
             }
             if is_free(task, *role) {
-                assigned.insert(task.clone(), Held::new(*role, aim.epoch));
+                assigned.insert(task.clone(), OwnedTask::new(*role, aim.epoch));
             } else {
                 state = MemberState::Unreleased;
             }
@@ -119,7 +125,7 @@ impl Holding {
 }
 
 /// Whether the member may still have some of these tasks. Without a report, it may.
-fn is_still_owned(pending: &Tasks, aim: &Aim<'_>) -> bool {
+fn is_still_owned(pending: &Tasks, aim: &ReconcileInput<'_>) -> bool {
     let is_owned = |owned: &Roles| {
         let mut pending = pending.iter();
         pending.any(|(task, held)| owned.get(task) == Some(&held.role))
@@ -135,10 +141,10 @@ mod tests {
     fn roles(words: &str) -> Roles {
         let roles = words.split_whitespace().map(|word| {
             let (number, role) = match word.strip_suffix('s') {
-                Some(number) => (number, Role::Standby),
+                Some(number) => (number, TaskRole::Standby),
                 None => match word.strip_suffix('w') {
-                    Some(number) => (number, Role::Warmup),
-                    None => (word, Role::Active),
+                    Some(number) => (number, TaskRole::Warmup),
+                    None => (word, TaskRole::Active),
                 },
             };
             (("part".into(), number.parse().unwrap()), role)
@@ -148,14 +154,16 @@ mod tests {
 
     fn tasks(words: &str) -> Tasks {
         let tasks = roles(words).into_iter();
-        tasks.map(|(task, role)| (task, Held::new(role, 1))).collect()
+        tasks
+            .map(|(task, role)| (task, OwnedTask::new(role, 1)))
+            .collect()
     }
 
     fn show(tasks: &Tasks) -> String {
         let tasks = tasks.iter().map(|((_, number), held)| match held.role {
-            Role::Active => format!("{number}"),
-            Role::Standby => format!("{number}s"),
-            Role::Warmup => format!("{number}w"),
+            TaskRole::Active => format!("{number}"),
+            TaskRole::Standby => format!("{number}s"),
+            TaskRole::Warmup => format!("{number}w"),
         });
         tasks.collect::<Vec<_>>().join(" ")
     }
@@ -174,7 +182,7 @@ mod tests {
     #[track_caller]
     fn check(from: &Holding, target: &str, owned: Option<&str>, taken: &str, expected: &str) {
         let (target, owned, taken) = (roles(target), owned.map(roles), roles(taken));
-        let aim = Aim {
+        let aim = ReconcileInput {
             epoch: 3,
             target: &target,
             owned: owned.as_ref(),

@@ -17,9 +17,9 @@ use klamm_protocol::stored::streams_group::*;
 use klamm_protocol::{DecodeError, Decoder, Message, Str};
 
 use super::super::consumer::{FIRST_EPOCH, MemberState};
-use super::super::context::Context;
-use super::assignor::{Role, Roles, Task};
-use super::reconcile::{Held, Holding, Tasks};
+use super::super::context::GroupContext;
+use super::assignor::{Roles, Task, TaskRole};
+use super::reconcile::{Holding, OwnedTask, Tasks};
 use super::topology::{Topology, kept_bytes};
 use super::{Profile, StreamsGroup};
 use crate::coordinator::encoding::{Written, read_value, write};
@@ -157,9 +157,9 @@ pub(super) fn target(now_ms: i64, group: &Str, member_id: &Str, roles: Option<&R
             })
         };
         StreamsGroupTargetAssignmentMemberValue {
-            active_tasks: of(Role::Active),
-            standby_tasks: of(Role::Standby),
-            warmup_tasks: of(Role::Warmup),
+            active_tasks: of(TaskRole::Active),
+            standby_tasks: of(TaskRole::Standby),
+            warmup_tasks: of(TaskRole::Warmup),
         }
     });
     write(now_ms, TARGET, &member_key(group, member_id), value.as_ref())
@@ -167,13 +167,13 @@ pub(super) fn target(now_ms: i64, group: &Str, member_id: &Str, roles: Option<&R
 
 /// The record for a member's current tasks, or for their deletion.
 pub(super) fn current(now_ms: i64, group: &Str, member_id: &Str, holding: Option<&Holding>) -> Written {
-    let of = |tasks: &Tasks, role: Role| {
+    let of = |tasks: &Tasks, role: TaskRole| {
         let held = tasks.iter().filter(|(_, held)| held.role == role);
         by_part(held.map(|(task, _)| task), |subtopology_id, partitions| {
             let since = |number: &i32| tasks[&(subtopology_id.clone(), *number)].since;
             TaskIds {
                 // Members commit offsets only for active tasks.
-                assignment_epochs: (role == Role::Active).then(|| partitions.iter().map(since).collect()),
+                assignment_epochs: (role == TaskRole::Active).then(|| partitions.iter().map(since).collect()),
                 subtopology_id,
                 partitions,
             }
@@ -188,12 +188,12 @@ pub(super) fn current(now_ms: i64, group: &Str, member_id: &Str, holding: Option
             MemberState::Unreleased => 2,
             MemberState::Unknown => 127,
         },
-        active_tasks: of(&holding.assigned, Role::Active),
-        standby_tasks: of(&holding.assigned, Role::Standby),
-        warmup_tasks: of(&holding.assigned, Role::Warmup),
-        active_tasks_pending_revocation: of(&holding.pending, Role::Active),
-        standby_tasks_pending_revocation: of(&holding.pending, Role::Standby),
-        warmup_tasks_pending_revocation: of(&holding.pending, Role::Warmup),
+        active_tasks: of(&holding.assigned, TaskRole::Active),
+        standby_tasks: of(&holding.assigned, TaskRole::Standby),
+        warmup_tasks: of(&holding.assigned, TaskRole::Warmup),
+        active_tasks_pending_revocation: of(&holding.pending, TaskRole::Active),
+        standby_tasks_pending_revocation: of(&holding.pending, TaskRole::Standby),
+        warmup_tasks_pending_revocation: of(&holding.pending, TaskRole::Warmup),
     });
     write(now_ms, CURRENT, &member_key(group, member_id), value.as_ref())
 }
@@ -201,7 +201,7 @@ pub(super) fn current(now_ms: i64, group: &Str, member_id: &Str, holding: Option
 fn holding_of(value: StreamsGroupCurrentMemberAssignmentValue) -> Holding {
     let epoch = value.member_epoch;
     let tasks = |lists: [Vec<TaskIds>; 3]| {
-        let roles = [Role::Active, Role::Standby, Role::Warmup];
+        let roles = [TaskRole::Active, TaskRole::Standby, TaskRole::Warmup];
         let lists = roles.into_iter().zip(lists);
         let parts = lists.flat_map(|(role, list)| list.into_iter().map(move |part| (role, part)));
         let tasks = parts.flat_map(|(role, part)| {
@@ -209,7 +209,7 @@ fn holding_of(value: StreamsGroupCurrentMemberAssignmentValue) -> Holding {
             let epochs = epochs.into_iter().chain(std::iter::repeat(epoch));
             let tasks = part.partitions.into_iter().zip(epochs);
             let name = part.subtopology_id;
-            tasks.map(move |(number, since)| ((name.clone(), number), Held::new(role, since)))
+            tasks.map(move |(number, since)| ((name.clone(), number), OwnedTask::new(role, since)))
         });
         tasks.collect()
     };
@@ -233,9 +233,9 @@ fn holding_of(value: StreamsGroupCurrentMemberAssignmentValue) -> Holding {
 
 fn target_of(value: StreamsGroupTargetAssignmentMemberValue) -> Roles {
     let lists = [
-        (Role::Active, value.active_tasks),
-        (Role::Standby, value.standby_tasks),
-        (Role::Warmup, value.warmup_tasks),
+        (TaskRole::Active, value.active_tasks),
+        (TaskRole::Standby, value.standby_tasks),
+        (TaskRole::Warmup, value.warmup_tasks),
     ];
     let tasks = lists.into_iter().flat_map(|(role, list)| {
         let parts = list.into_iter();
@@ -314,7 +314,7 @@ impl StreamsGroup {
     }
 
     /// Writes the group's epoch, and what its assignment depends on.
-    pub(super) fn write_epoch(&self, cx: &mut Context<'_>) {
+    pub(super) fn write_epoch(&self, cx: &mut GroupContext<'_>) {
         let standbys = LastAssignmentConfig {
             key: Str::from_static(STANDBYS),
             value: self.standbys.to_string().into(),
@@ -330,7 +330,7 @@ impl StreamsGroup {
     }
 
     /// Writes the assignment epoch, after all target assignments.
-    pub(super) fn write_assignment_epoch(&self, cx: &mut Context<'_>) {
+    pub(super) fn write_assignment_epoch(&self, cx: &mut GroupContext<'_>) {
         let value = StreamsGroupTargetAssignmentMetadataValue {
             assignment_epoch: self.assignment_epoch,
             assignment_timestamp: self.assigned_at_ms,
@@ -339,7 +339,7 @@ impl StreamsGroup {
     }
 
     /// Deletes a member's records: its tasks, its target assignment, and its fields.
-    pub(super) fn write_member_tombstones(&self, member_id: &Str, cx: &mut Context<'_>) {
+    pub(super) fn write_member_tombstones(&self, member_id: &Str, cx: &mut GroupContext<'_>) {
         let now_ms = cx.now.unix_ms;
         for record in [
             current(now_ms, &self.id, member_id, None),
@@ -351,7 +351,7 @@ impl StreamsGroup {
     }
 
     /// Deletes all records of the group.
-    pub fn write_tombstones(&self, cx: &mut Context<'_>) {
+    pub fn write_tombstones(&self, cx: &mut GroupContext<'_>) {
         for member_id in self.members.keys() {
             self.write_member_tombstones(member_id, cx);
         }
@@ -360,7 +360,7 @@ impl StreamsGroup {
         }
     }
 
-    fn write_group(&self, key_type: i16, value: Option<&impl Message>, cx: &mut Context<'_>) {
+    fn write_group(&self, key_type: i16, value: Option<&impl Message>, cx: &mut GroupContext<'_>) {
         // The keys of all records for a whole group have the same format.
         let key = StreamsGroupMetadataKey {
             group_id: self.id.clone(),

@@ -2,14 +2,14 @@
 
 use klamm_protocol::Str;
 
-use super::super::context::Context;
+use super::super::context::GroupContext;
 use super::super::heartbeat::AWAY;
-use super::reconcile::Held;
+use super::reconcile::OwnedTask;
 use super::{Holding, Member, MemberState, StreamsGroup, records};
 
 impl StreamsGroup {
     /// Starts the member's session again.
-    pub(super) fn renew_session(&self, member_id: &Str, cx: &mut Context<'_>) {
+    pub(super) fn renew_session(&self, member_id: &Str, cx: &mut GroupContext<'_>) {
         cx.renew_session(&self.id, member_id, self.times.session_timeout_ms);
     }
 
@@ -19,14 +19,14 @@ impl StreamsGroup {
         member_id: &Str,
         next: &Holding,
         timeout_ms: i32,
-        cx: &mut Context<'_>,
+        cx: &mut GroupContext<'_>,
     ) {
         let must_revoke = next.state == MemberState::Unrevoked;
         cx.time_revocation(&self.id, member_id, must_revoke.then_some(timeout_ms));
     }
 
     /// The group was loaded: starts the sessions of all members.
-    pub fn start(&mut self, cx: &mut Context<'_>) {
+    pub fn start(&mut self, cx: &mut GroupContext<'_>) {
         self.times = cx.config.streams.times;
         self.endpoint_epoch = first_endpoint_epoch(cx);
         // A member without a record of its fields has left, or never joined.
@@ -50,7 +50,7 @@ impl StreamsGroup {
     // ---- leaving
 
     /// A static member leaves temporarily: its tasks are kept until its session expires.
-    pub(super) fn let_go(&mut self, member_id: &Str, cx: &mut Context<'_>) {
+    pub(super) fn leave_temporarily(&mut self, member_id: &Str, cx: &mut GroupContext<'_>) {
         let Some(member) = self.members.get(member_id) else {
             return;
         };
@@ -59,7 +59,7 @@ impl StreamsGroup {
             epoch: AWAY,
             previous_epoch: member.holding.epoch,
             assigned: assigned
-                .map(|(task, held)| (task.clone(), Held { since: 0, ..*held }))
+                .map(|(task, held)| (task.clone(), OwnedTask { since: 0, ..*held }))
                 .collect(),
             ..Holding::default()
         };
@@ -70,7 +70,7 @@ impl StreamsGroup {
     }
 
     /// A member's time is up.
-    pub fn time_is_up(&mut self, member_id: &Str, cx: &mut Context<'_>) {
+    pub fn time_is_up(&mut self, member_id: &Str, cx: &mut GroupContext<'_>) {
         if self.members.contains_key(member_id) {
             tracing::info!(group = %self.id, member = %member_id, "member of a streams group failed: its time is up");
             self.remove_member(member_id, cx);
@@ -78,7 +78,7 @@ impl StreamsGroup {
     }
 
     /// Removes a member. Its tasks go to others in the next assignment.
-    pub(super) fn remove_member(&mut self, member_id: &Str, cx: &mut Context<'_>) {
+    pub(super) fn remove_member(&mut self, member_id: &Str, cx: &mut GroupContext<'_>) {
         let member = self.forget_member(member_id, cx);
         if member.is_some_and(|member| member.profile.endpoint.is_some()) {
             self.endpoint_epoch = self.endpoint_epoch.wrapping_add(1);
@@ -94,7 +94,7 @@ impl StreamsGroup {
     }
 
     /// Removes a member and its records.
-    pub(super) fn forget_member(&mut self, member_id: &Str, cx: &mut Context<'_>) -> Option<Member> {
+    pub(super) fn forget_member(&mut self, member_id: &Str, cx: &mut GroupContext<'_>) -> Option<Member> {
         cx.forget_member(&self.id, member_id);
         self.write_member_tombstones(member_id, cx);
         self.take(member_id)
@@ -103,6 +103,6 @@ impl StreamsGroup {
 
 /// The first epoch of endpoints after loading. It starts from the time in seconds, so it differs from any
 /// epoch that members still have.
-fn first_endpoint_epoch(cx: &Context<'_>) -> i32 {
+fn first_endpoint_epoch(cx: &GroupContext<'_>) -> i32 {
     i32::try_from(cx.now.unix_ms / 1_000 % i64::from(i32::MAX)).unwrap_or(0)
 }

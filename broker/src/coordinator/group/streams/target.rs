@@ -2,8 +2,8 @@
 
 use klamm_protocol::{ErrorCode, Str};
 
-use super::super::consumer::{View, hash_on};
-use super::super::context::Context;
+use super::super::consumer::{TopicsView, hash_on};
+use super::super::context::GroupContext;
 use super::super::heartbeat::is_old_enough;
 use super::super::interface::Topics;
 use super::assignor::{Candidate, Roles, assign};
@@ -17,8 +17,8 @@ impl StreamsGroup {
         &mut self,
         has_changed: bool,
         rules: &StreamsRules,
-        view: &View<'_>,
-        cx: &mut Context<'_>,
+        view: &TopicsView<'_>,
+        cx: &mut GroupContext<'_>,
     ) {
         let Some(topology) = self.topology.clone() else {
             return;
@@ -39,7 +39,7 @@ impl StreamsGroup {
         }
     }
 
-    pub(super) fn raise_epoch(&mut self, cx: &mut Context<'_>) {
+    pub(super) fn raise_epoch(&mut self, cx: &mut GroupContext<'_>) {
         self.epoch = self.epoch.saturating_add(1);
         self.write_epoch(cx);
     }
@@ -48,7 +48,7 @@ impl StreamsGroup {
     ///
     /// # Errors
     /// UNKNOWN_SERVER_ERROR: a target assignment is too large to be stored. Nothing changes then.
-    pub(super) fn assign_if_due(&mut self, cx: &mut Context<'_>) -> Result<(), ErrorCode> {
+    pub(super) fn assign_if_due(&mut self, cx: &mut GroupContext<'_>) -> Result<(), ErrorCode> {
         let now_ms = cx.now.unix_ms;
         let may_assign = is_old_enough(self.assigned_at_ms, now_ms, self.times.assignment_interval_ms);
         if self.epoch <= self.assignment_epoch || !may_assign || self.is_delayed(cx.now.elapsed_ms) {

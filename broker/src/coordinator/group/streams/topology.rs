@@ -24,7 +24,7 @@ const TASKS_MAX: usize = 20_000;
 const NAME_BYTES: usize = 300;
 
 /// Most names in the text of a status.
-const TOLD_MAX: usize = 20;
+const LISTED_MAX: usize = 20;
 
 /// Kafka's numbers for what is wrong with the topics.
 const MISSING_SOURCE_TOPICS: i8 = 1;
@@ -123,7 +123,7 @@ impl Topology {
         let absent = outer.filter(|topic| !inner.contains_key(topic.as_str()) && count(topic) == 0);
         let absent: BTreeSet<&str> = absent.map(Str::as_str).collect();
         if !absent.is_empty() {
-            let detail = format!("Source topics are missing: {}.", told(absent.into_iter()));
+            let detail = format!("Source topics are missing: {}.", list_some(absent.into_iter()));
             return Err(Unready::new(MISSING_SOURCE_TOPICS, detail));
         }
         align(parts, &mut inner, count)?;
@@ -160,10 +160,10 @@ fn inputs(part: &Subtopology) -> impl Iterator<Item = &Str> {
 }
 
 /// Some of these names, for a message.
-fn told<'a>(names: impl Iterator<Item = &'a str>) -> String {
-    let mut names: Vec<&str> = names.take(TOLD_MAX + 1).collect();
-    if names.len() > TOLD_MAX {
-        names[TOLD_MAX] = "...";
+fn list_some<'a>(names: impl Iterator<Item = &'a str>) -> String {
+    let mut names: Vec<&str> = names.take(LISTED_MAX + 1).collect();
+    if names.len() > LISTED_MAX {
+        names[LISTED_MAX] = "...";
     }
     names.join(", ")
 }
@@ -231,7 +231,7 @@ fn align<'a>(
                 Some(_) => {
                     let given: Vec<String> =
                         given.iter().map(|(t, number)| format!("{t}={number}")).collect();
-                    let given = told(given.iter().map(String::as_str));
+                    let given = list_some(given.iter().map(String::as_str));
                     let detail =
                         format!("Topics that are joined have different numbers of partitions: {given}.");
                     return Err(Unready::new(INCORRECTLY_PARTITIONED_TOPICS, detail));
@@ -271,11 +271,11 @@ fn check_inner(wanted: &[(&TopicInfo, i32)], count: Count<'_>) -> Result<(), Unr
     let wrong = wrong.map(|(topic, partitions, present)| {
         format!("{} has {present} partitions instead of {partitions}", topic.name)
     });
-    let wrong: Vec<String> = wrong.take(TOLD_MAX + 1).collect();
+    let wrong: Vec<String> = wrong.take(LISTED_MAX + 1).collect();
     if !wrong.is_empty() {
         let detail = format!(
             "Internal topics do not fit: {}.",
-            told(wrong.iter().map(String::as_str))
+            list_some(wrong.iter().map(String::as_str))
         );
         return Err(Unready::new(INCORRECTLY_PARTITIONED_TOPICS, detail));
     }
@@ -299,7 +299,7 @@ fn check_inner(wanted: &[(&TopicInfo, i32)], count: Count<'_>) -> Result<(), Unr
     });
     Err(Unready {
         status: MISSING_INTERNAL_TOPICS,
-        detail: format!("Internal topics are missing: {}.", told(names)),
+        detail: format!("Internal topics are missing: {}.", list_some(names)),
         missing: missing.collect(),
     })
 }

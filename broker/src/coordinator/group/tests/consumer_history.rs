@@ -9,7 +9,7 @@ use klamm_protocol::{ErrorCode, Str, Uuid};
 use super::for_each_seed;
 use super::world::{TestTopics, World};
 use crate::RequestId;
-use crate::coordinator::group::consumer::{ConsumerGroup, Place};
+use crate::coordinator::group::consumer::{ConsumerGroup, TopicIdPartition};
 use crate::coordinator::group::{CoordinatorConfig, GroupRequest, GroupResponse};
 use crate::random::Random;
 
@@ -30,7 +30,7 @@ struct Client {
     instance: Option<Str>,
     epoch: i32,
     /// What it reads.
-    owned: BTreeSet<Place>,
+    owned: BTreeSet<TopicIdPartition>,
     /// Whether it has to send all fields: it joins, or has missed an answer.
     tells_all: bool,
     /// Whether it has stopped reading some partitions without having reported that.
@@ -230,7 +230,7 @@ impl History {
             client.epoch = response.member_epoch;
             if let Some(assignment) = response.assignment {
                 let topics = assignment.topic_partitions.into_iter();
-                let given: BTreeSet<Place> = topics
+                let given: BTreeSet<TopicIdPartition> = topics
                     .flat_map(|topic| {
                         topic
                             .partitions
@@ -275,7 +275,7 @@ impl History {
     fn check_end(&self) {
         let group = self.group().expect("it has members");
         assert_eq!(group.state_name(), "Stable", "{group:#?}");
-        let read: BTreeSet<Place> = self
+        let read: BTreeSet<TopicIdPartition> = self
             .clients
             .iter()
             .flat_map(|client| &client.owned)

@@ -18,7 +18,7 @@ use klamm_protocol::messages::sync_group::{SyncGroupRequest, SyncGroupRequestAss
 use klamm_protocol::record::Batch;
 
 use crate::coordinator::group::{Coordinator, CoordinatorConfig, GroupRequest, GroupResponse};
-use crate::coordinator::shards::{Sharded, Source};
+use crate::coordinator::shards::{LoadedLog, Sharded};
 
 /// Runs 150 random histories, or that of `GROUP_SEED=n` alone.
 fn for_each_seed(run: impl Fn(u64) + std::panic::RefUnwindSafe) {
@@ -149,9 +149,9 @@ fn a_superseded_load_is_ignored() {
     let coordinator: &mut Coordinator = &mut world.coordinator;
     let early = coordinator.start_loading(3);
     let late = coordinator.start_loading(3);
-    coordinator.loaded(world.now, early, Source::default());
+    coordinator.loaded(world.now, early, LoadedLog::default());
     assert!(!coordinator.load_failed(early), "it does not count any more");
     assert!(coordinator.load_failed(late), "the later one is still loading");
-    coordinator.loaded(world.now, late, Source::default());
+    coordinator.loaded(world.now, late, LoadedLog::default());
     assert!(!coordinator.load_failed(late), "nor does one that has failed");
 }

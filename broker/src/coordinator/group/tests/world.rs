@@ -10,10 +10,10 @@ use super::shares::TestStates;
 use crate::config::{GroupTimes, StreamsRules};
 use crate::coordinator::group::stored::{self, Stored};
 use crate::coordinator::group::{
-    Caller, Coordinator, CoordinatorConfig, GroupRequest, GroupResponse, Output, StateTask, Topics,
+    Coordinator, CoordinatorConfig, GroupCaller, GroupRequest, GroupResponse, Output, StateTask, Topics,
 };
 
-use crate::coordinator::shards::{Sharded, Source};
+use crate::coordinator::shards::{LoadedLog, Sharded};
 use crate::coordinator::share::{StateKey, StateRequest};
 use crate::job::pattern::{Pattern, TopicSearch};
 use crate::{ConnectionId, Now, RequestId};
@@ -134,7 +134,7 @@ impl World {
         };
         self.next_sequence += 1;
         self.unanswered.insert(id);
-        let caller = Caller {
+        let caller = GroupCaller {
             id,
             version,
             client_id: client.into(),
@@ -201,9 +201,9 @@ impl World {
         for batch in log {
             self.coordinator.load_batch(load, batch).unwrap();
         }
-        let source = Source {
+        let source = LoadedLog {
             end_offset: end_offset(log),
-            ..Source::default()
+            ..LoadedLog::default()
         };
         self.coordinator.loaded(self.now, load, source);
         self.committed.insert(partition, log.len());
@@ -229,7 +229,8 @@ impl World {
                         .into_iter()
                         .map(|(key, request)| self.states.ask(key, request));
                     let answers: Vec<_> = answers.collect();
-                    self.coordinator.states_told(self.now, &group, task, &answers);
+                    self.coordinator
+                        .on_states_answered(self.now, &group, task, &answers);
                 }
             }
             let outputs = self.coordinator.drain();

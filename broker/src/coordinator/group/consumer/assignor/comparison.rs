@@ -8,7 +8,7 @@ use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 
 use klamm_protocol::Str;
 
-use super::super::reconcile::Place;
+use super::super::reconcile::TopicIdPartition;
 use super::Assignor;
 use super::tests::{Group, Someone};
 use crate::random::Random;
@@ -47,7 +47,7 @@ impl Kafka {
         })
     }
 
-    fn assign(&mut self, assignor: Assignor, group: &Group) -> Vec<BTreeSet<Place>> {
+    fn assign(&mut self, assignor: Assignor, group: &Group) -> Vec<BTreeSet<TopicIdPartition>> {
         let topics: Vec<_> = group.partitions.keys().collect();
         let number = |topic| topics.iter().position(|known| *known == topic).unwrap();
         let counts: Vec<_> = group.partitions.values().map(i32::to_string).collect();
@@ -83,13 +83,16 @@ impl Kafka {
 }
 
 /// The sum of the squares of the members' partition counts: the smaller, the more even.
-fn unevenness<'a>(assignment: impl Iterator<Item = &'a BTreeSet<Place>>) -> usize {
+fn unevenness<'a>(assignment: impl Iterator<Item = &'a BTreeSet<TopicIdPartition>>) -> usize {
     assignment.map(|places| places.len() * places.len()).sum()
 }
 
 /// The number of partitions that have changed their owner.
-fn moved<'a>(before: &[BTreeSet<Place>], after: impl Iterator<Item = &'a BTreeSet<Place>>) -> usize {
-    let had: BTreeSet<&Place> = before.iter().flatten().collect();
+fn moved<'a>(
+    before: &[BTreeSet<TopicIdPartition>],
+    after: impl Iterator<Item = &'a BTreeSet<TopicIdPartition>>,
+) -> usize {
+    let had: BTreeSet<&TopicIdPartition> = before.iter().flatten().collect();
     let gains = before.iter().zip(after);
     let taken_over = gains.map(|(before, after)| {
         let new = after.difference(before);

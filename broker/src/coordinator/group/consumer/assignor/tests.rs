@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use klamm_protocol::{Str, Uuid};
 
-use super::super::reconcile::Place;
-use super::{Assignor, Candidate, Task};
+use super::super::reconcile::TopicIdPartition;
+use super::{Assignor, Candidate, GroupSpec};
 use crate::random::Random;
 
 thread_local! {
@@ -23,7 +23,7 @@ pub(super) struct Someone {
     pub name: Str,
     pub instance: Option<Str>,
     pub subscription: usize,
-    pub current: BTreeSet<Place>,
+    pub current: BTreeSet<TopicIdPartition>,
 }
 
 pub(super) struct Group {
@@ -45,7 +45,7 @@ impl Group {
     }
 
     pub fn assign(&mut self, assignor: Assignor) {
-        let task = Task {
+        let task = GroupSpec {
             candidates: self
                 .members
                 .iter()
@@ -68,7 +68,7 @@ impl Group {
 
     /// Each subscribed partition has one owner, and that owner subscribes to it.
     fn check(&self) {
-        let mut left: BTreeSet<Place> = BTreeSet::new();
+        let mut left: BTreeSet<TopicIdPartition> = BTreeSet::new();
         for member in &self.members {
             for topic in &self.subscriptions[member.subscription] {
                 left.extend((0..self.partitions[topic]).map(|number| (*topic, number)));
@@ -219,7 +219,8 @@ fn random_groups_are_assigned_whole_and_evenly() {
                 }
             }
             group.members.sort_by(|one, other| one.name.cmp(&other.name));
-            let before: Vec<BTreeSet<Place>> = group.members.iter().map(|one| one.current.clone()).collect();
+            let before: Vec<BTreeSet<TopicIdPartition>> =
+                group.members.iter().map(|one| one.current.clone()).collect();
             group.assign(Assignor::Uniform);
             group.check();
             if group.subscriptions.len() == 1 && !group.members.is_empty() {

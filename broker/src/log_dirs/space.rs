@@ -14,9 +14,9 @@ use klamm_storage::LogKey;
 use klamm_storage::sys::Shortage;
 
 use crate::LaneId;
-use crate::context::{Context, News};
-use crate::job::{Job, LookAfter, Looked, OpenLog, Reserve};
-use crate::log_dirs::{LogDirs, NO_ROOM, Room};
+use crate::context::{Context, Notification};
+use crate::job::{CheckDir, DirCheck, Job, OpenLog, Reserve};
+use crate::log_dirs::{LogDirs, NO_SPACE, SpaceState};
 
 /// The delay before the reserve is freed. Otherwise, writes that are already underway would use it up.
 const GIVE_AFTER_MS: u64 = 200;
@@ -26,7 +26,7 @@ const SHORT_INTERVAL_MS: u64 = 1_000;
 const INTERVAL_MS: u64 = 5_000;
 
 /// How often the lack of file descriptors is logged.
-const TOLD_INTERVAL_MS: u64 = 60_000;
+const LOG_INTERVAL_MS: u64 = 60_000;
 
 const NO_DESCRIPTORS: &str = "the process has no file descriptor or memory left: logs that have to be opened wait for one. Raise \
                               its limit of open files";
@@ -35,7 +35,7 @@ impl LogDirs {
     /// An operation in a log directory has run out of disk space or file descriptors.
     pub fn on_shortage(&mut self, cx: &mut Context, lane: LaneId, shortage: Shortage) {
         match shortage {
-            Shortage::Room => self.on_no_room(cx, lane),
+            Shortage::DiskSpace => self.on_no_space(cx, lane),
             Shortage::Descriptors => self.on_no_descriptors(cx, lane),
         }
     }
@@ -45,33 +45,33 @@ impl LogDirs {
     fn on_no_descriptors(&mut self, cx: &mut Context, lane: LaneId) {
         let now_ms = cx.now.elapsed_ms;
         self.disk(lane).starved = true;
-        self.look_ms = self.look_ms.min(now_ms + SHORT_INTERVAL_MS);
-        if now_ms >= self.starvation_told_ms {
-            self.starvation_told_ms = now_ms + TOLD_INTERVAL_MS;
+        self.check_ms = self.check_ms.min(now_ms + SHORT_INTERVAL_MS);
+        if now_ms >= self.starvation_log_ms {
+            self.starvation_log_ms = now_ms + LOG_INTERVAL_MS;
             tracing::error!("{NO_DESCRIPTORS}");
         }
     }
 
     /// A write or a job found no room in a log directory.
-    fn on_no_room(&mut self, cx: &mut Context, lane: LaneId) {
+    fn on_no_space(&mut self, cx: &mut Context, lane: LaneId) {
         let soon_ms = cx.now.elapsed_ms + GIVE_AFTER_MS;
         let disk = self.disk(lane);
         if disk.failed {
             return;
         }
-        match disk.room {
-            Room::Ample { .. } => {
-                disk.room = Room::Short { halves: 2 };
-                tracing::error!(dir = %disk.path.display(), "{NO_ROOM}");
-                self.look_ms = self.look_ms.min(soon_ms);
+        match disk.space_state {
+            SpaceState::Enough { .. } => {
+                disk.space_state = SpaceState::Low { halves: 2 };
+                tracing::error!(dir = %disk.path.display(), "{NO_SPACE}");
+                self.check_ms = self.check_ms.min(soon_ms);
             }
             // The reserve is still complete, so no new step is needed.
-            Room::Short { halves: 2 } | Room::Out => {}
-            Room::Short { .. } => {
-                disk.room = Room::Out;
+            SpaceState::Low { halves: 2 } | SpaceState::Exhausted => {}
+            SpaceState::Low { .. } => {
+                disk.space_state = SpaceState::Exhausted;
                 tracing::warn!(dir = %disk.path.display(), "the reserve runs out: groups and transactions are not served either");
                 self.give_reserve(cx, lane);
-                cx.tell(News::DirFull(lane));
+                cx.notify(Notification::DirFull(lane));
             }
         }
     }
@@ -92,20 +92,20 @@ impl LogDirs {
     /// Logs that could not be opened, once there is room for them.
     pub fn take_postponed(&mut self, lane: LaneId) -> Vec<OpenLog> {
         let disk = self.disk(lane);
-        match disk.room.is_ample() {
+        match disk.space_state.has_space() {
             true => std::mem::take(&mut disk.postponed),
             false => Vec::new(),
         }
     }
 
     /// When to check the directories next.
-    pub fn next_look_ms(&self) -> u64 {
-        self.look_ms
+    pub fn next_check_ms(&self) -> u64 {
+        self.check_ms
     }
 
     /// Checks that the directories still exist, and whether full ones have room again. Returns the
     /// directories that had a shortage: their failed work has to be retried.
-    pub fn look_after(&mut self, cx: &mut Context) -> Vec<LaneId> {
+    pub fn check_dirs(&mut self, cx: &mut Context) -> Vec<LaneId> {
         let reserve = cx.config.log.reserve_bytes;
         let mut short = false;
         let mut again = Vec::new();
@@ -113,28 +113,28 @@ impl LogDirs {
         for lane in lanes {
             let disk = self.disk(lane);
             let Some(dir) = disk.working_dir() else { continue };
-            let (room, is_starved) = (disk.room, std::mem::take(&mut disk.starved));
-            short |= !room.is_ample();
-            if room == (Room::Short { halves: 2 }) {
-                disk.room = Room::Short { halves: 1 };
+            let (space_state, is_starved) = (disk.space_state, std::mem::take(&mut disk.starved));
+            short |= !space_state.has_space();
+            if space_state == (SpaceState::Low { halves: 2 }) {
+                disk.space_state = SpaceState::Low { halves: 1 };
                 self.give_reserve(cx, lane);
                 continue;
             }
-            if !std::mem::replace(&mut disk.looking, true) {
-                let reserve = match room {
-                    Room::Ample { held: true } => None,
+            if !std::mem::replace(&mut disk.is_checking, true) {
+                let reserve = match space_state {
+                    SpaceState::Enough { held: true } => None,
                     _ => Some(Reserve {
-                        held: room.held(reserve),
+                        held: space_state.held(reserve),
                         wanted: reserve,
                     }),
                 };
-                cx.job(Job::LookAfter(LookAfter { lane, dir, reserve }));
+                cx.job(Job::CheckDir(CheckDir { lane, dir, reserve }));
             }
-            if !room.is_ample() || is_starved {
+            if !space_state.has_space() || is_starved {
                 again.push(lane);
             }
         }
-        self.look_ms = cx.now.elapsed_ms + if short { SHORT_INTERVAL_MS } else { INTERVAL_MS };
+        self.check_ms = cx.now.elapsed_ms + if short { SHORT_INTERVAL_MS } else { INTERVAL_MS };
         again
     }
 
@@ -143,43 +143,43 @@ impl LogDirs {
         let reserve = cx.config.log.reserve_bytes;
         let disk = self.disk(lane);
         if let Some(dir) = disk.dir.clone() {
-            let held = disk.room.held(reserve);
+            let held = disk.space_state.held(reserve);
             cx.job(Job::GiveReserve(lane, dir, held));
         }
     }
 
     /// Handles the result of a directory's check: it has room, is full, or has failed. Returns `Some` if it
     /// has room again, with whether groups and transactions had stopped.
-    pub fn on_looked_after(
+    pub fn on_dir_checked(
         &mut self,
         cx: &mut Context,
         lane: LaneId,
-        looked: io::Result<Looked>,
+        checked: io::Result<DirCheck>,
     ) -> Option<bool> {
         let disk = self.disk(lane);
-        disk.looking = false;
-        let looked = match looked {
-            Ok(looked) => looked,
+        disk.is_checking = false;
+        let checked = match checked {
+            Ok(checked) => checked,
             Err(error) => {
                 self.on_error(cx, lane, &error);
                 return None;
             }
         };
-        disk.space = looked.space.or(disk.space);
-        let before = disk.room;
-        match looked.taken {
-            Some(true) => disk.room = Room::Ample { held: true },
-            Some(false) if before.is_ample() => {
-                self.on_no_room(cx, lane);
+        disk.space = checked.space.or(disk.space);
+        let before = disk.space_state;
+        match checked.taken {
+            Some(true) => disk.space_state = SpaceState::Enough { held: true },
+            Some(false) if before.has_space() => {
+                self.on_no_space(cx, lane);
                 return None;
             }
             Some(false) | None => return None,
         }
-        if before.is_ample() {
+        if before.has_space() {
             return None;
         }
         tracing::info!(dir = %disk.path.display(), "the log directory has room again");
-        Some(before == Room::Out)
+        Some(before == SpaceState::Exhausted)
     }
 
     /// Retries the failed work of logs that are being removed. Returns the other logs with work to retry.
