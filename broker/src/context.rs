@@ -2,7 +2,7 @@
 //! effects.
 //!
 //! Calls go down: a room asks the rooms below it and gets its answer. A room reports to the rooms above it
-//! with [`Notification`]: it queues them here, and `Node::dispatch` passes each kind to the rooms that need it.
+//! with a [`Notification`]: it queues it here, and `Node::dispatch` passes it to the rooms that need it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;

@@ -39,7 +39,8 @@ impl Groups {
         Host::new((config, seed), partitions)
     }
 
-    /// Passes a request to the coordinator. The answer comes as [`Notification::Answered`](crate::context::Notification::Answered).
+    /// Passes a request to the coordinator. The answer comes as
+    /// [`Notification::Answered`](crate::context::Notification::Answered).
     pub fn ask(&mut self, cx: &Context, caller: &Caller, request: GroupRequest) {
         let from = group::GroupCaller {
             id: caller.id,

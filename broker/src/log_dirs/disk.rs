@@ -1,4 +1,4 @@
-//! One log directory: whether it works, how much room it has, and what its checkpoints have to contain.
+//! One log directory: whether it works, how much space it has, and what its checkpoints have to contain.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -50,7 +50,7 @@ pub(crate) struct Disk {
     pub(super) postponed: Vec<OpenLog>,
 }
 
-/// How much room a log directory has.
+/// How much free space a log directory has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SpaceState {
     /// Enough. `held`: the reserve is allocated; otherwise that was not tried yet.

@@ -1,4 +1,4 @@
-//! The log directories of this broker: which have failed, how much room they have (`space`), where each log is, and the
+//! The log directories of this broker: which have failed, how much `space` they have, where each log is, and the
 //! contents of their checkpoints. It does not know partitions, clients or requests.
 //!
 //! Checkpoints identify a log by topic name and partition, and a name can be reused. If a new topic got the entries of

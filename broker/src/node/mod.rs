@@ -1,8 +1,8 @@
 //! The core's loop: one event in, effects out.
 //!
 //! [`Node::handle`] is short: it waits for no disk, decompresses nothing, and never looks at all partitions. It passes
-//! each event to the room that handles it. What a room has to tell the rooms above it is [`Notification`], and [`Node::dispatch`]
-//! is the only place that passes news on. `requests` has the requests underway: `begin` calls their handlers, and
+//! each event to the room that handles it. A room reports to the rooms above it with a [`Notification`], and only
+//! [`Node::dispatch`] passes those on. `requests` has the requests underway: `begin` calls their handlers, and
 //! `results` lets them go on. `startup` has the start.
 //!
 //! The driver locks the node for each event, carries out the effects afterwards, and returns their results as events.
@@ -316,9 +316,9 @@ impl Node {
         self.replicas.close(&mut self.cx);
     }
 
-    // ---- news
+    // ---- notifications
 
-    /// Lets every room continue until none has news.
+    /// Lets every room continue until no notification is left.
     fn run_until_idle(&mut self) {
         loop {
             self.dispatch_all();
@@ -344,7 +344,7 @@ impl Node {
         }
     }
 
-    /// Passes news to the room that needs it.
+    /// Passes a notification to the room that needs it.
     fn dispatch(&mut self, notification: Notification) {
         let (cx, replicas) = (&mut self.cx, &mut self.replicas);
         match notification {

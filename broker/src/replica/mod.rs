@@ -223,8 +223,8 @@ impl Replicas {
 
     // ---- waiting
 
-    /// Makes `waiter` wait until partitions reach their levels, with one [`Notification::Settled`] at the end. None of `levels`
-    /// may be reached already.
+    /// Makes `waiter` wait until partitions reach their levels, with one [`Notification::Settled`] at the end. None of
+    /// `levels` may be reached already.
     pub fn wait(&mut self, waiter: Waiter, levels: Vec<(LogKey, Level)>, wait_limit: WaitLimit) {
         self.waiting.park(waiter, levels, wait_limit);
     }

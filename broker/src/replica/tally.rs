@@ -39,7 +39,7 @@ impl Traffic {
 #[derive(Debug, Default)]
 pub(crate) struct Tally {
     pub moved: Traffic,
-    /// The sums of its partitions' [`PartitionGauges`]s.
+    /// The sums of its partitions' [`PartitionGauges`].
     pub log_bytes: u64,
     pub offline: usize,
     pub under_min_isr: usize,

@@ -395,7 +395,8 @@ impl Shares {
         matches!(self.windows.get(key), Some(WindowState::Open(open)) if open.window.next_offset(&rules) != Some(from))
     }
 
-    /// Makes a request wait until there may be records for it in these partitions. One [`Notification::Readable`] follows.
+    /// Makes a request wait until there may be records for it in these partitions. One [`Notification::Readable`]
+    /// follows.
     pub fn wait(&mut self, cx: &mut Context, id: RequestId, partitions: Vec<LogKey>, deadline_ms: u64) {
         let wait_limit = WaitLimit {
             deadline_ms: Some(deadline_ms),
