@@ -30,11 +30,11 @@ pub struct MetadataOutput {
 /// A question of one metadata node to another.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Question {
-    /// Committed entries after this index: [`MetadataNode::tell`] answers, [`MetadataFollower::take_news`]
+    /// Committed entries after this index: [`MetadataNode::entries_after`] answers, [`MetadataFollower::on_log_answer`]
     /// takes it.
     ///
-    /// [`MetadataNode::tell`]: crate::MetadataNode::tell
-    /// [`MetadataFollower::take_news`]: crate::MetadataFollower::take_news
+    /// [`MetadataNode::entries_after`]: crate::MetadataNode::entries_after
+    /// [`MetadataFollower::on_log_answer`]: crate::MetadataFollower::on_log_answer
     Log {
         /// The index.
         after: u64,
