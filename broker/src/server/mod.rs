@@ -46,7 +46,7 @@ use klamm_security::tls::ClientAuth;
 use klamm_storage::sys::Fs;
 use tokio::task::JoinSet;
 
-use accept::Gate;
+use accept::ConnectionQuotas;
 pub use accept::{BindError, Bound, Pipe};
 pub use certificates::CertificateError;
 use certificates::Certificates;
@@ -76,7 +76,7 @@ pub struct Visits {
 }
 
 /// How long clients have to read their last answers when the broker stops.
-const GOODBYE: Duration = Duration::from_secs(1);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Threads that read for an [`Observer`].
 const ONLOOKERS: usize = 1;
@@ -89,7 +89,7 @@ pub fn blocking_threads(config: &BrokerConfig) -> usize {
 /// A running broker.
 pub struct Server {
     driver: Arc<Driver>,
-    gate: Arc<Gate>,
+    gate: Arc<ConnectionQuotas>,
     addresses: Vec<(String, SocketAddr)>,
     tasks: JoinSet<()>,
     _quorum_thread: QuorumThread,
@@ -267,7 +267,7 @@ impl Server {
             }
         };
         // Clients that do not read their answers within this time lose them.
-        let _ = tokio::time::timeout(GOODBYE, gone).await;
+        let _ = tokio::time::timeout(CLOSE_TIMEOUT, gone).await;
         Ok(())
     }
 }

@@ -12,7 +12,7 @@ use klamm_protocol::record::{BatchBuilder, BatchHeader, Batches, Compression};
 use klamm_protocol::{ErrorCode, Records};
 
 use super::{CLIENT, Harness, answered, batch};
-use crate::replica::Slot;
+use crate::replica::HostedPartition;
 use crate::router::Response;
 use crate::{CloseReason, Event, JobDone};
 
