@@ -35,13 +35,13 @@ mod share;
 mod telemetry;
 mod waiting;
 
-pub use event::{Effect, Event, FromQuorum, Stage, ToQuorum};
+pub use event::{Effect, Event, FromQuorum, ProduceStage, ToQuorum};
 pub use ids::{CloseReason, ConnectionId, ConnectionInfo, LaneId, Now, RequestId};
 pub use job::{Job, JobDone};
 pub use node::startup::StartError;
 pub use node::{Cores, Node};
 pub use quorum::Quorum;
-pub use quota::HeldUp;
+pub use quota::Throttled;
 
 #[cfg(test)]
 mod tests;

@@ -1,7 +1,7 @@
 //! The core's loop: one event in, effects out.
 //!
 //! [`Node::handle`] is short: it waits for no disk, decompresses nothing, and never looks at all partitions. It passes
-//! each event to the room that handles it. What a room has to tell the rooms above it is [`News`], and [`Node::hear`]
+//! each event to the room that handles it. What a room has to tell the rooms above it is [`Notification`], and [`Node::dispatch`]
 //! is the only place that passes news on. `requests` has the requests underway: `begin` calls their handlers, and
 //! `results` lets them go on. `startup` has the start. Metadata comes from the node's other core, `quorum`.
 //!
@@ -69,7 +69,7 @@ pub struct Node {
     /// When to send a registration or a heartbeat if one is due, and to retry forwarded requests.
     tick_ms: u64,
     /// How far this broker has joined its cluster.
-    stage: Stage,
+    stage: JoinState,
     /// While the broker stops: when to close the logs even if it still leads partitions.
     stop_by_ms: Option<u64>,
 }
@@ -246,7 +246,7 @@ impl Node {
     fn on_tick(&mut self) {
         let now_ms = self.cx.now.elapsed_ms;
         self.replicas.expire(&mut self.cx);
-        self.hear_all();
+        self.dispatch_all();
         for waiter in self.controller.expire(now_ms) {
             self.on_controller(waiter, Err(ErrorCode::REQUEST_TIMED_OUT));
         }
@@ -301,7 +301,7 @@ impl Node {
     /// Lets every room continue until no notification is left.
     fn run_until_idle(&mut self) {
         loop {
-            self.hear_all();
+            self.dispatch_all();
             self.ask_controller();
             self.shares
                 .poll(&mut self.cx, &mut self.replicas, &mut self.coordinators);

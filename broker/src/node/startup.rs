@@ -20,15 +20,15 @@ use crate::config::BrokerConfig;
 use crate::connection::old_clients::OldClients;
 use crate::context::Context;
 use crate::coordinator::Coordinators;
-use crate::job::{LogName, Points};
-use crate::log_dirs::{Disk, Found, LogDirs, NO_ROOM, Room};
+use crate::job::{CheckpointEntry, LogName};
+use crate::log_dirs::{DiscoveredLog, Disk, LogDirs, NO_SPACE, SpaceState};
 use crate::metadata::cluster::ControllerChannel;
 use crate::metadata::internal_topics::AutoCreation;
 use crate::metadata::rules::Rules;
 use crate::node::cores::Cores;
 use crate::node::registration::Registration;
 use crate::node::requests::Requests;
-use crate::node::{Node, Stage};
+use crate::node::{JoinState, Node};
 use crate::quorum::{Member, Quorum};
 use crate::random::{Random, uuid};
 use crate::replica::Replicas;
@@ -241,7 +241,7 @@ impl Node {
             requests: Requests::default(),
             registration,
             tick_ms: 0,
-            stage: Stage::Learning,
+            stage: JoinState::Learning,
             stop_by_ms: None,
         };
         node.cx.metadata_index = index;

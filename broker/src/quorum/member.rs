@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use klamm_client::connection::ConnectionError;
 use klamm_consensus::{
-    ControllerRequest, LogAnswer, LogEntry, LogNews, MetadataFollower, MetadataImage, MetadataNode,
+    ControllerRequest, LogAnswer, LogContent, LogEntry, MetadataFollower, MetadataImage, MetadataNode,
     MetadataOutput, Question, QuorumMessages, QuorumReplica, QuorumState, Rejection, SnapshotPiece,
     SnapshotQuestion,
 };
@@ -29,10 +29,10 @@ use crate::peers::{About, Channel, PeerRequest, PeerResponse};
 /// How long Raft messages may take. Later they are useless.
 const QUORUM_TIMEOUT_MS: u64 = 1_000;
 /// How long a fetch of the metadata log waits for new records, and how long its answer may take in total.
-const NEWS_WAIT_MS: i32 = 500;
-const NEWS_TIMEOUT_MS: u64 = 1_500;
+const FETCH_WAIT_MS: i32 = 500;
+const FETCH_TIMEOUT_MS: u64 = 1_500;
 /// The longest wait that another node may ask for.
-const NEWS_WAIT_MAX_MS: u64 = 1_000;
+const FETCH_WAIT_MAX_MS: u64 = 1_000;
 /// Most nodes that wait for new records at the same time.
 const FOLLOWERS_MAX: usize = 1_000;
 
@@ -286,7 +286,7 @@ impl Member {
                 node_id: cx.config.node_id,
                 directory_id: Uuid::ZERO,
                 index: after.cast_signed(),
-                max_wait_ms: NEWS_WAIT_MS,
+                max_wait_ms: FETCH_WAIT_MS,
             }),
             Question::Snapshot(question) => PeerRequest::FetchImage(FetchImageRequest {
                 cluster_id,
@@ -307,7 +307,7 @@ impl Member {
         match controller_at(cx, to) {
             Some(peer) => cx.send(
                 (peer, Channel::Metadata),
-                NEWS_TIMEOUT_MS,
+                FETCH_TIMEOUT_MS,
                 request,
                 About::Metadata,
             ),
@@ -320,7 +320,7 @@ impl Member {
         self.has_output = true;
         match (&mut self.part, answer) {
             (Part::Follower(follower), Ok(PeerResponse::FollowMetadata(answer))) => {
-                follower.take_news(log_answer(answer));
+                follower.on_log_answer(log_answer(answer));
             }
             (Part::Follower(follower), Ok(PeerResponse::FetchImage(answer))) => {
                 follower.take_piece(&piece(answer));
@@ -359,7 +359,7 @@ impl Member {
         if is_ready || asked.max_wait_ms <= 0 || self.followers.len() >= FOLLOWERS_MAX {
             return Some(answer);
         }
-        let wait_ms = u64::from(asked.max_wait_ms.unsigned_abs()).min(NEWS_WAIT_MAX_MS);
+        let wait_ms = u64::from(asked.max_wait_ms.unsigned_abs()).min(FETCH_WAIT_MAX_MS);
         self.followers.push(Follower {
             caller: caller.clone(),
             asker,
@@ -393,10 +393,10 @@ impl Member {
             return log_response(LogAnswer {
                 leader,
                 term,
-                news: LogNews::AskLeader,
+                content: LogContent::AskLeader,
             });
         };
-        log_response(node.tell(asker, after))
+        log_response(node.entries_after(asker, after))
     }
 
     /// Returns a piece of the metadata snapshot for a node.
@@ -467,10 +467,10 @@ fn piece(answer: FetchImageResponse) -> SnapshotPiece {
 }
 
 fn log_response(answer: LogAnswer) -> FollowMetadataResponse {
-    let (error_code, entries) = match answer.news {
-        LogNews::Entries(entries) => (ErrorCode::NONE, entries),
-        LogNews::Snapshot => (ErrorCode::OFFSET_OUT_OF_RANGE, Vec::new()),
-        LogNews::AskLeader => (ErrorCode::NOT_CONTROLLER, Vec::new()),
+    let (error_code, entries) = match answer.content {
+        LogContent::Entries(entries) => (ErrorCode::NONE, entries),
+        LogContent::Snapshot => (ErrorCode::OFFSET_OUT_OF_RANGE, Vec::new()),
+        LogContent::AskLeader => (ErrorCode::NOT_CONTROLLER, Vec::new()),
     };
     let entry = |entry: LogEntry| MetadataEntry {
         index: entry.index.cast_signed(),
@@ -494,10 +494,10 @@ fn log_answer(response: FollowMetadataResponse) -> LogAnswer {
     LogAnswer {
         leader: (response.leader_id >= 0).then_some(BrokerId(response.leader_id)),
         term: u64::from(response.leader_epoch.max(0).unsigned_abs()),
-        news: match response.error_code {
-            ErrorCode::NONE => LogNews::Entries(response.entries.into_iter().map(entry).collect()),
-            ErrorCode::OFFSET_OUT_OF_RANGE => LogNews::Snapshot,
-            _ => LogNews::AskLeader,
+        content: match response.error_code {
+            ErrorCode::NONE => LogContent::Entries(response.entries.into_iter().map(entry).collect()),
+            ErrorCode::OFFSET_OUT_OF_RANGE => LogContent::Snapshot,
+            _ => LogContent::AskLeader,
         },
     }
 }

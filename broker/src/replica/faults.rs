@@ -59,7 +59,7 @@ impl Replicas {
         partition: &str,
         error: &str,
     ) {
-        tracing::error!(%partition, %error, OUT_OF_SERVICE);
+        tracing::error!(%partition, %error, "{OUT_OF_SERVICE}");
         self.take_out_of_service(cx, key, lane, OfflineReason::Damage);
     }
 

@@ -245,7 +245,7 @@ impl Replicas {
                 self.take_out_of_service(cx, key, lane, OfflineReason::NoSpace);
                 let shortage = error.shortage().unwrap_or(Shortage::DiskSpace);
                 if self.dirs.postpone(lane, job) && shortage == Shortage::DiskSpace {
-                    tracing::error!(%partition, %error, NO_ROOM_TO_OPEN);
+                    tracing::error!(%partition, %error, "{NO_ROOM_TO_OPEN}");
                 }
                 self.dirs.on_shortage(cx, lane, shortage);
             }

@@ -30,7 +30,8 @@ use crate::loggers::Loggers;
 use crate::peers::{Channel, PeerReply};
 use crate::router::{Outbound, served};
 use crate::{
-    CloseReason, ConnectionId, ConnectionInfo, Cores, Effect, Event, Job, LaneId, Node, Now, Quorum, Stage,
+    CloseReason, ConnectionId, ConnectionInfo, Cores, Effect, Event, Job, LaneId, Node, Now, ProduceStage,
+    Quorum,
 };
 
 /// The maximum number of concurrent jobs for one log directory. A directory that stalls must not use up the
@@ -220,7 +221,7 @@ impl Driver {
         peers: Peers,
         apply_loggers: ApplyLoggers,
     ) -> std::io::Result<(Arc<Driver>, Passed)> {
-        let seen = Seen {
+        let seen = Published {
             config: Arc::clone(&config),
             image: Arc::clone(node.image()),
         };
@@ -274,8 +275,8 @@ impl Driver {
                 let report = move |dones| {
                     if let Some(driver) = Weak::upgrade(&weak) {
                         match lane {
-                            LaneId::METADATA => driver.bring_to_quorum(Event::Lane(lane, dones)),
-                            _ => drop(driver.bring(Event::Lane(lane, dones))),
+                            LaneId::METADATA => driver.submit_to_quorum(Event::Lane(lane, dones)),
+                            _ => drop(driver.submit(Event::Lane(lane, dones))),
                         }
                         driver.wake_lane_waiters();
                     }
@@ -288,7 +289,7 @@ impl Driver {
             })
             .collect::<std::io::Result<Vec<_>>>()?;
         assert!(driver.lanes.set(lanes).is_ok(), "a driver starts once");
-        driver.bring(Event::Tick);
+        driver.submit(Event::Tick);
         let passed = Passed {
             to_node: for_node,
             to_quorum: for_quorum,
@@ -297,7 +298,7 @@ impl Driver {
     }
 
     /// Handles an event: calls the broker's core and carries out its effects. Returns the lanes that got work.
-    pub(super) fn bring(self: &Arc<Self>, event: Event) -> Lanes {
+    pub(super) fn submit(self: &Arc<Self>, event: Event) -> Lanes {
         let (deadline, lanes) = self.handle(event);
         if let Some(deadline) = deadline
             && self.alarm_ms.fetch_min(deadline, Ordering::AcqRel) > deadline
@@ -364,7 +365,7 @@ impl Driver {
     }
 
     /// Handles an event of the quorum's core. Never waits for the broker's core.
-    pub(super) fn bring_to_quorum(self: &Arc<Self>, event: Event) {
+    pub(super) fn submit_to_quorum(self: &Arc<Self>, event: Event) {
         let mut effects = Vec::new();
         {
             let mut quorum = self.lock_quorum();
@@ -389,7 +390,7 @@ impl Driver {
     /// Gives the quorum's core its ticks, and the events of the broker's core. Runs for ever, on the quorum's thread.
     pub(super) async fn run_quorum(self: Arc<Self>, mut passed: mpsc::UnboundedReceiver<Event>) {
         loop {
-            self.bring_to_quorum(Event::Tick);
+            self.submit_to_quorum(Event::Tick);
             let wait_ms = self
                 .lock_quorum()
                 .next_deadline_ms()
@@ -399,7 +400,7 @@ impl Driver {
                 tokio::select! {
                     biased;
                     () = &mut tick => break,
-                    Some(event) = passed.recv() => self.bring_to_quorum(event),
+                    Some(event) = passed.recv() => self.submit_to_quorum(event),
                 }
             }
         }
@@ -408,7 +409,7 @@ impl Driver {
     /// Gives the broker's core the events of the quorum's core. Runs for ever.
     pub(super) async fn pass_to_node(self: Arc<Self>, mut passed: mpsc::UnboundedReceiver<Event>) {
         while let Some(event) = passed.recv().await {
-            self.bring(event);
+            self.submit(event);
             // New metadata can take long: connections get their turns in between.
             tokio::task::yield_now().await;
         }
@@ -505,16 +506,16 @@ impl Driver {
     }
 
     /// Gives a reply to the core that has sent the request.
-    pub(super) fn bring_reply(self: &Arc<Self>, reply: PeerReply) {
-        self.bring_to(reply.channel.is_of_quorum(), Event::Reply(reply));
+    pub(super) fn submit_reply(self: &Arc<Self>, reply: PeerReply) {
+        self.submit_to(reply.channel.is_of_quorum(), Event::Reply(reply));
     }
 
     /// Gives an event to one of the cores. Returns the lanes of log directories that got work.
-    pub(super) fn bring_to(self: &Arc<Self>, is_for_quorum: bool, event: Event) -> Lanes {
+    pub(super) fn submit_to(self: &Arc<Self>, is_for_quorum: bool, event: Event) -> Lanes {
         if !is_for_quorum {
-            return self.bring(event);
+            return self.submit(event);
         }
-        self.bring_to_quorum(event);
+        self.submit_to_quorum(event);
         Lanes::default()
     }
 
@@ -564,7 +565,7 @@ impl Driver {
         let id = ConnectionId(self.next_connection.fetch_add(1, Ordering::Relaxed));
         let mailbox = Arc::new(Mailbox::default());
         lock(&self.mailboxes).insert(id, Arc::clone(&mailbox));
-        self.bring_to(is_for_nodes, Event::Connected(id, info));
+        self.submit_to(is_for_nodes, Event::Connected(id, info));
         (id, mailbox)
     }
 
@@ -572,7 +573,7 @@ impl Driver {
     pub(super) fn disconnect(self: &Arc<Self>, id: ConnectionId, is_for_nodes: bool) {
         lock(&self.mailboxes).remove(&id);
         self.unsent.release(id);
-        self.bring_to(is_for_nodes, Event::Disconnected(id));
+        self.submit_to(is_for_nodes, Event::Disconnected(id));
     }
 
     fn mailbox(&self, id: ConnectionId) -> Option<Arc<Mailbox>> {

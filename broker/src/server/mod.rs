@@ -55,7 +55,7 @@ pub use driver::ApplyLoggers;
 use driver::{Driver, job_threads};
 use jwks::Jwks;
 pub use meters::{Answered, BOUNDS_US, Errors};
-pub use observer::{Disk, Figures, Observer};
+pub use observer::{DiskFigures, Figures, Observer};
 use quorum_thread::QuorumThread;
 pub use rights::Rights;
 pub use schemas::{SchemaRegistry, Verdicts};
@@ -120,7 +120,7 @@ impl Server {
             peers,
             apply_loggers,
         )?;
-        let gate = Arc::new(Gate::default());
+        let gate = Arc::new(ConnectionQuotas::default());
         let mut tasks = JoinSet::new();
         tasks.spawn(Arc::clone(&driver).keep_time());
         tasks.spawn(Arc::clone(&driver).pass_to_node(passed.to_node));

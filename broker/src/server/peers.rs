@@ -12,7 +12,7 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use super::driver::{Driver, lock};
-use crate::config::NodeWays;
+use crate::config::NodeClientSettings;
 use crate::peers::{Channel, PeerCall, PeerResponse};
 
 /// The maximum number of requests that wait for a connection. Further ones fail at once.
@@ -132,7 +132,7 @@ impl Peers {
             // From a task, not from here: the core may send again at once.
             runtime.spawn(async move {
                 let reply = refused.into_inner().reply(Err(ConnectionError::Closed));
-                driver.bring_reply(reply);
+                driver.submit_reply(reply);
             });
         }
     }
@@ -147,7 +147,7 @@ async fn serve(driver: Weak<Driver>, mut calls: mpsc::Receiver<PeerCall>) {
             connection = None;
         }
         let Some(driver) = driver.upgrade() else { return };
-        driver.bring_reply(call.reply(answer));
+        driver.submit_reply(call.reply(answer));
     }
 }
 

@@ -507,7 +507,7 @@ impl Session {
             opener.and_then(|opener| relay::introduced(&driver.config(), &driver.image(), &opener, frame));
         let Some(client) = client else { return false };
         self.principal = Arc::clone(client.identity.principal());
-        driver.bring_to(self.is_for_nodes, Event::Connected(self.id, client));
+        driver.submit_to(self.is_for_nodes, Event::Connected(self.id, client));
         true
     }
 
@@ -529,7 +529,7 @@ impl Session {
         let is_report = matches!(inbound.request, Request::PushTelemetry(_));
         let lanes = self
             .driver
-            .bring_to(self.is_for_nodes, Event::Request(request, inbound));
+            .submit_to(self.is_for_nodes, Event::Request(request, inbound));
         if is_produce && lanes.any() {
             self.lanes = lanes;
         }

@@ -858,7 +858,9 @@ fn many_logs() -> Harness {
 
 fn idle(harness: &Harness) -> usize {
     let slots = harness.cores.node.replicas().iter();
-    slots.filter(|(_, slot)| matches!(slot, Slot::Idle(_))).count()
+    slots
+        .filter(|(_, slot)| matches!(slot, HostedPartition::Idle(_)))
+        .count()
 }
 
 #[test]

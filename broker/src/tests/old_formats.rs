@@ -141,7 +141,7 @@ fn records_to_convert_are_copied_from_the_disk_and_not_mapped() {
     append(&mut harness, &["a"]);
     let harness = harness.restart();
     let (_, slot) = harness.cores.node.replicas().iter().next().expect("a partition");
-    let Slot::Online(partition) = slot else {
+    let HostedPartition::Online(partition) = slot else {
         panic!("it is open")
     };
     let read = partition.log.read(0, 1, 1000, true).expect("there is a record");
