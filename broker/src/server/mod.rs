@@ -271,3 +271,68 @@ impl Server {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::io::{Read, Write};
+    use std::sync::mpsc;
+
+    use klamm_protocol::frame;
+    use klamm_protocol::messages::nodes::FollowMetadataRequest;
+    use klamm_storage::sys::memory::MemoryFs;
+
+    use super::*;
+    use crate::Node;
+    use crate::config::{Assignment, Origin, load};
+
+    #[test]
+    fn the_quorum_answers_other_nodes_while_every_thread_waits_for_the_brokers_lock() {
+        let settings = [
+            ("node.id", "1"),
+            ("log.dirs", "/data"),
+            ("process.roles", "broker,controller"),
+            ("listeners", "PLAINTEXT://127.0.0.1:0,CONTROLLER://127.0.0.1:0"),
+            (
+                "controller.quorum.voters",
+                "1@127.0.0.1:1,2@127.0.0.1:1,3@127.0.0.1:1",
+            ),
+        ];
+        let settings = settings.map(|(name, value)| Assignment {
+            name: name.to_owned(),
+            value: value.to_owned(),
+            origin: Origin::CommandLine,
+        });
+        let config = Arc::new(load(&settings, None).unwrap().config);
+        let mut builder = tokio::runtime::Builder::new_multi_thread();
+        let runtime = builder.worker_threads(1).enable_all().build().unwrap();
+        let _inside = runtime.enter();
+        let fs = MemoryFs::new().shared();
+        let cores = Node::open(&fs, (*config).clone(), 1, 0).unwrap();
+        let bound = Bound::bind(&config).unwrap();
+        let server = Server::start(bound, cores, fs, config, Box::new(|_| {})).unwrap();
+        let (_, address) = server
+            .addresses()
+            .iter()
+            .find(|(name, _)| name == "CONTROLLER")
+            .unwrap();
+
+        // The runtime's only worker is taken until `release` is dropped.
+        let (release, released) = mpsc::channel::<()>();
+        let (took, taken) = mpsc::channel();
+        runtime.spawn(async move {
+            took.send(()).unwrap();
+            let _ = released.recv();
+        });
+        taken.recv().unwrap();
+        let answered = server.driver.inspect(|_| {
+            let request =
+                frame::encode_request(20001, 0, 1, None, &FollowMetadataRequest::default()).unwrap();
+            let mut stream = std::net::TcpStream::connect(address)?;
+            stream.set_read_timeout(Some(Duration::from_secs(30)))?;
+            stream.write_all(&request.concat())?;
+            stream.read_exact(&mut [0; 8])
+        });
+        drop(release);
+        answered.unwrap();
+    }
+}
