@@ -54,6 +54,8 @@ pub struct Cluster {
 struct Inner {
     options: Options,
     addresses: Vec<String>,
+    /// See [`Cluster::patient`].
+    is_patient: bool,
     metadata: Mutex<Arc<Metadata>>,
     /// By address, so that a broker that moves gets a new connection.
     connections: Mutex<BTreeMap<String, Connection>>,
@@ -84,6 +86,7 @@ impl Cluster {
         let inner = Inner {
             options,
             addresses,
+            is_patient: false,
             metadata: Mutex::default(),
             connections: Mutex::default(),
         };
@@ -95,7 +98,18 @@ impl Cluster {
     /// The same cluster with separate connections, for requests that wait long for their answers: a broker answers
     /// the requests of one connection in order.
     pub fn sibling(&self) -> Cluster {
+        self.apart(self.inner.is_patient)
+    }
+
+    /// A sibling whose operations outlast a restart of all brokers. Where no broker answers, it reports the
+    /// [`Error::Connection`] of the last one, which is retried, and not [`Error::Unreachable`].
+    pub fn patient(&self) -> Cluster {
+        self.apart(true)
+    }
+
+    fn apart(&self, is_patient: bool) -> Cluster {
         let inner = Inner {
+            is_patient,
             options: self.inner.options.clone(),
             addresses: self.inner.addresses.clone(),
             metadata: Mutex::new(self.metadata()),
@@ -155,7 +169,7 @@ impl Cluster {
             }
         }
         match last {
-            Some(Error::Connection { reason, .. }) => Err(Error::Unreachable {
+            Some(Error::Connection { reason, .. }) if !self.inner.is_patient => Err(Error::Unreachable {
                 addresses: self.inner.addresses.join(", "),
                 reason,
             }),

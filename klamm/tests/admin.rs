@@ -87,6 +87,30 @@ fn metrics_tell_what_clients_do_and_how_far_groups_are() {
 }
 
 #[test]
+fn the_memory_of_requests_on_the_listener_of_a_controller_is_a_metric() {
+    let broker = Broker::start(&[
+        PORT,
+        "listeners=PLAINTEXT://127.0.0.1:0,CONTROLLER://127.0.0.1:0",
+        "controller.listener.names=CONTROLLER",
+    ]);
+    const LISTENING: &str = "listening on CONTROLLER://";
+    let early = broker.log.iter().find(|line| line.contains(LISTENING)).cloned();
+    let line = early.unwrap_or_else(|| broker.next_line_with(LISTENING));
+    let admin = Admin::of(&broker);
+    let used = || admin.value(r#"klamm_memory_bytes{purpose="node_requests"}"#);
+    assert_eq!(used(), 0.0);
+    let mut stream = TcpStream::connect(line.split(LISTENING).nth(1).unwrap().trim()).unwrap();
+    stream.write_all(&running::framed(&[0; 2_000])[..1_000]).unwrap();
+    let deadline = std::time::Instant::now() + PATIENCE;
+    while used() < 1_000.0 {
+        assert!(
+            std::time::Instant::now() < deadline,
+            "half a request is not counted"
+        );
+    }
+}
+
+#[test]
 fn health_tells_who_restarts_the_broker_and_who_sends_clients_to_it() {
     let broker = Broker::start(&[PORT]);
     let admin = Admin::of(&broker);

@@ -355,6 +355,101 @@ fn a_line_without_the_separator_is_told_by_its_number_and_those_before_it_are_wr
 }
 
 #[test]
+fn batches_fit_the_limit_of_their_topic_also_of_one_that_they_create() {
+    let broker = Broker::start(&["message.max.bytes=3000"]);
+    says(&broker, "topic create small --config max.message.bytes=2000");
+    let lines = format!("{}\n", "x".repeat(100)).repeat(200);
+    for topic in ["small", "new"] {
+        takes(&broker, &format!("produce {topic}"), &lines);
+        let read = says(&broker, &format!("consume {topic} --from-beginning --until-end"));
+        assert_eq!(read, lines);
+    }
+    says(
+        &broker,
+        "bench --seconds 1 --rate 200 --linger 100 --partitions 1 --config max.message.bytes=2000",
+    );
+}
+
+#[test]
+fn the_longest_line_is_written_and_a_longer_one_is_told_by_its_number() {
+    let broker = broker();
+    says(&broker, "topic create small --config max.message.bytes=2000");
+    let mut state = 1_u64;
+    let mut noise = || {
+        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        state.to_be_bytes()[0].max(b'\n' + 1)
+    };
+    for (words, longest) in [
+        ("produce t --header a=b", 1_000_000),
+        ("produce small", 1_912),
+        ("produce small --compression snappy", 1_817),
+    ] {
+        let line: Vec<u8> = (0..longest).map(|_| noise()).collect();
+        let mut child = command(&broker, words).spawn().unwrap();
+        let input = [&line[..], b"\n", &line[..], b"x"].concat();
+        child.stdin.take().unwrap().write_all(&input).unwrap();
+        let said = String::from_utf8(child.wait_with_output().unwrap().stderr).unwrap();
+        let expected = format!("klamm: line 2 is longer than {longest} bytes");
+        assert!(said.starts_with(&expected), "{words}: {said}");
+    }
+}
+
+#[test]
+fn writing_goes_on_after_the_only_broker_has_started_again() {
+    let mut broker = broker();
+    says(&broker, "topic create t");
+    let mut child = command(&broker, "produce t").spawn().unwrap();
+    let mut input = child.stdin.take().unwrap();
+    input.write_all(b"before\n").unwrap();
+    says(&broker, "consume t --from-beginning --max-messages 1");
+    broker.terminate();
+    broker.ended();
+    // In the meantime, its port hangs up on the first attempts.
+    let port = std::net::TcpListener::bind(broker.address).unwrap();
+    port.set_nonblocking(true).unwrap();
+    input.write_all(b"meanwhile\n").unwrap();
+    let mut attempts = 0;
+    while attempts < 6 {
+        attempts += usize::from(port.accept().is_ok());
+        assert!(child.try_wait().unwrap().is_none(), "it has given up");
+        std::thread::yield_now();
+    }
+    drop(port);
+    let listeners = format!("listeners=PLAINTEXT://{}", broker.address);
+    let broker = Broker::start_in(broker.take_data(), &[&listeners]);
+    input.write_all(b"after\n").unwrap();
+    drop(input);
+    let output = child.wait_with_output().unwrap();
+    assert_eq!(output.stdout, b"3 records written to t\n", "{output:?}");
+    let read = says(&broker, "consume t --from-beginning --until-end");
+    assert_eq!(read, "before\nmeanwhile\nafter\n");
+}
+
+#[test]
+fn a_measurement_whose_broker_dies_ends_with_an_error_and_without_a_panic() {
+    // Whether its thread is asleep at the end is a matter of chance.
+    for _ in 0..3 {
+        let broker = broker();
+        let words = "bench --seconds 3600 --rate 100 --record-bytes 8 --partitions 1";
+        let child = command(&broker, words).spawn().unwrap();
+        let deadline = Instant::now() + PATIENCE;
+        let topic = loop {
+            assert!(Instant::now() < deadline, "its topic is not there");
+            if let Some(topic) = json_of(&broker, "topic list")[0]["topic"].as_str() {
+                break topic.to_owned();
+            }
+        };
+        let read = output(&broker, &format!("consume {topic} --max-messages 1"), "");
+        assert!(read.status.success(), "{read:?}");
+        drop(broker);
+        let output = child.wait_with_output().unwrap();
+        let said = String::from_utf8(output.stderr).unwrap();
+        assert_eq!(output.status.code(), Some(1), "{said}");
+        assert!(!said.contains("panicked"), "{said}");
+    }
+}
+
+#[test]
 fn a_measurement_reads_everything_it_wrote_and_leaves_no_topic_also_after_ctrl_c() {
     let broker = broker();
     let told = json_of(

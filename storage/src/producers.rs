@@ -147,6 +147,12 @@ impl Producer {
         older.iter().copied().chain([last])
     }
 
+    /// The offset of its last record; `None` if it has an open transaction, or only a marker.
+    fn idle_since(&self) -> Option<i64> {
+        let last = self.seen().last().filter(|_| self.transaction_start.is_none());
+        last.map(|seen| seen.last_offset)
+    }
+
     fn last_sequence(&self) -> i32 {
         self.seen().last().map_or(NO_SEQUENCE, |seen| seen.last_sequence)
     }
@@ -223,9 +229,8 @@ pub(crate) type Expected = (i16, i32);
 /// The maximum number of producers whose refused batch the log remembers.
 const MOST_EXPECTED: usize = 1000;
 
-/// The maximum number of producers that a log remembers. Every idempotent client leaves one behind for a day,
-/// and a snapshot has all of them. Beyond this number, the log forgets the least recently active ones, a
-/// tenth at a time.
+/// The maximum number of idle producers that a log remembers. Every idempotent client leaves one behind for a day,
+/// and a snapshot has all of them. Beyond this number, the log forgets the least recently active one.
 const PRODUCERS_MAX: usize = 100_000;
 
 /// Producers by id. A clone shares all of them, and a later change copies one path of the tree. So a log can hand its
@@ -314,6 +319,9 @@ impl ProducerMap {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Producers {
     entries: ProducerMap,
+    /// [`Producer::idle_since`] and id of each entry that has one. Offsets give the order, as timestamps come from
+    /// clients. [`Producers::change`] and [`Producers::remove`] keep it in step with the entries.
+    idle: BTreeSet<(i64, i64)>,
     /// Where [`Producers::expire`] goes on.
     expires_from: Option<i64>,
     /// The first batch to accept from producers that are not known. A log accepts any first sequence of a new
@@ -476,23 +484,25 @@ impl Producers {
                 ControlRecord::Other { .. } => None,
             };
         }
-        let known = self.entries.len();
-        let producer = self.entries.entry(header.producer_id);
         self.expected.remove(&header.producer_id);
-        producer.enter_epoch(header.producer_epoch);
-        producer.remember(BatchMetadata {
-            last_sequence: header.last_sequence(),
-            last_offset: header.last_offset(),
-            offset_delta: header.last_offset_delta,
-            timestamp_ms: header.max_timestamp_ms,
+        let begins = self.change(header.producer_id, |producer| {
+            producer.enter_epoch(header.producer_epoch);
+            producer.remember(BatchMetadata {
+                last_sequence: header.last_sequence(),
+                last_offset: header.last_offset(),
+                offset_delta: header.last_offset_delta,
+                timestamp_ms: header.max_timestamp_ms,
+            });
+            let begins = header.is_transactional() && producer.transaction_start.is_none();
+            if begins {
+                producer.transaction_start = Some(header.base_offset);
+            }
+            begins
         });
-        if header.is_transactional() && producer.transaction_start.is_none() {
-            producer.transaction_start = Some(header.base_offset);
+        if begins {
             self.open.insert(header.base_offset);
         }
-        if self.entries.len() > known {
-            self.forget_excess();
-        }
+        self.forget_excess();
         None
     }
 
@@ -502,12 +512,15 @@ impl Producers {
         commit: bool,
         coordinator_epoch: i32,
     ) -> Option<EndedTransaction> {
-        let producer = self.entries.entry(header.producer_id);
-        producer.enter_epoch(header.producer_epoch);
-        producer.coordinator_epoch = coordinator_epoch;
-        producer.last_timestamp_ms = header.max_timestamp_ms;
+        let first_offset = self.change(header.producer_id, |producer| {
+            producer.enter_epoch(header.producer_epoch);
+            producer.coordinator_epoch = coordinator_epoch;
+            producer.last_timestamp_ms = header.max_timestamp_ms;
+            producer.transaction_start.take()
+        });
+        self.forget_excess();
         // A marker without an open transaction is a retry.
-        let first_offset = producer.transaction_start.take()?;
+        let first_offset = first_offset?;
         self.open.remove(&first_offset);
         let last_offset = header.last_offset();
         self.unreplicated.insert(first_offset, last_offset);
@@ -534,11 +547,11 @@ impl Producers {
             }
             match before {
                 Ok(producer) => {
-                    *self.entries.entry(id) = producer;
+                    self.change(id, |now| *now = producer);
                     self.open.extend(producer.transaction_start);
                 }
                 Err(batch) => {
-                    self.entries.remove(id);
+                    self.remove(id);
                     // A marker has no sequence.
                     if batch.1 != NO_SEQUENCE {
                         self.expect(id, batch);
@@ -575,28 +588,35 @@ impl Producers {
             if !producer_ids.contains(&id)
                 && let Some(start) = producer.transaction_start
             {
-                self.entries.entry(id).transaction_start = None;
+                self.change(id, |producer| producer.transaction_start = None);
                 self.open.remove(&start);
             }
         }
     }
 
-    /// Forgets the least recently active producers if there are too many, by the offsets of their records: timestamps
-    /// come from clients. Keeps producers with an open transaction, and those with only a marker.
+    /// Changes a producer, which is added if it is unknown.
+    fn change<T>(&mut self, id: i64, change: impl FnOnce(&mut Producer) -> T) -> T {
+        let producer = self.entries.entry(id);
+        if let Some(offset) = producer.idle_since() {
+            self.idle.remove(&(offset, id));
+        }
+        let result = change(producer);
+        self.idle.extend(producer.idle_since().map(|offset| (offset, id)));
+        result
+    }
+
+    fn remove(&mut self, id: i64) {
+        if let Some(offset) = self.entries.get(id).and_then(Producer::idle_since) {
+            self.idle.remove(&(offset, id));
+        }
+        self.entries.remove(id);
+    }
+
+    /// Forgets the least recently active of the idle producers, if there are too many.
     fn forget_excess(&mut self) {
-        const TENTH: usize = PRODUCERS_MAX / 10;
-        if self.entries.len() <= PRODUCERS_MAX || self.entries.len() % TENTH != 1 {
-            return;
-        }
-        let by_last_offset = |(id, producer): (i64, &Producer)| match producer.transaction_start {
-            None => producer.seen().last().map(|seen| (seen.last_offset, id)),
-            Some(_) => None,
-        };
-        let mut idle: Vec<(i64, i64)> = self.entries.iter().filter_map(by_last_offset).collect();
-        if idle.len() > TENTH {
-            idle.select_nth_unstable(TENTH);
-        }
-        for (_, id) in idle.into_iter().take(TENTH + 1) {
+        if self.idle.len() > PRODUCERS_MAX
+            && let Some((_, id)) = self.idle.pop_first()
+        {
             self.entries.remove(id);
         }
     }
@@ -618,7 +638,7 @@ impl Producers {
             }
         }
         for id in expired {
-            self.entries.remove(id);
+            self.remove(id);
         }
         self.expires_from.is_none()
     }
@@ -662,6 +682,8 @@ impl Producers {
                 producers.open.insert(transaction_start);
             }
         }
+        let idle = |(id, producer): (i64, &Producer)| Some((producer.idle_since()?, id));
+        producers.idle = producers.entries.iter().filter_map(idle).collect();
         Some(producers)
     }
 }
@@ -754,6 +776,7 @@ mod tests {
             base_offset,
             ..one
         };
+        WALKED.set(0);
         for id in 1..=2 * PRODUCERS_MAX as i64 {
             producers.appended(&at(id, 2 * id), None);
             if id % 1_000 == 0 {
@@ -761,9 +784,44 @@ mod tests {
             }
             assert!(producers.len() <= PRODUCERS_MAX);
         }
+        assert_eq!(WALKED.get(), 0, "the broker holds its lock meanwhile");
         assert!(producers.len() > PRODUCERS_MAX / 2);
         assert!(producers.get(0).is_some(), "it is at work all the time");
         assert!(producers.get(1).is_none());
+    }
+
+    #[test]
+    fn the_order_of_idle_producers_follows_every_change() {
+        let idle = |producers: &Producers| {
+            let read = Producers::from_snapshot(&producers.snapshot().encode()).unwrap();
+            assert_eq!(read.idle, producers.idle);
+            producers.idle.iter().map(|(_, id)| *id).collect::<Vec<_>>()
+        };
+        let mut producers = Producers::default();
+        for (offset, id) in (0..).zip([1, 2, 3, 1]) {
+            producers.appended(&batch(id, 0, 0, 1, offset), None);
+        }
+        assert_eq!(idle(&producers), [2, 3, 1]);
+        let undos = [batch(2, 0, 1, 1, 4), batch(4, 0, 0, 1, 5)].map(|header| {
+            let undo = producers.undo_for(&header);
+            producers.appended(&header, None);
+            undo
+        });
+        producers.undo(undos.into_iter().rev(), 4);
+        assert_eq!(idle(&producers), [2, 3, 1]);
+        for (offset, id) in [(4, 2), (5, 3)] {
+            let mut builder = BatchBuilder::new(Compression::None);
+            builder.producer(id, 0, 1).at(offset, 0).transactional();
+            builder.append(1000, None, None);
+            producers.appended(builder.finish().header(), None);
+        }
+        assert_eq!(idle(&producers), [1]);
+        producers.end_transaction(end_transaction(1000, 3, 0, true, 0).header(), true, 0);
+        assert_eq!(idle(&producers), [1, 3]);
+        producers.keep_open(&BTreeSet::new());
+        assert_eq!(idle(&producers), [1, 2, 3]);
+        producers.expire(i64::MAX, 1, &mut 10);
+        assert!(idle(&producers).is_empty());
     }
 
     #[test]

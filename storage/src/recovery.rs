@@ -55,6 +55,12 @@ pub enum OpenError {
         /// The id in its `partition.metadata`.
         found: klamm_protocol::ids::TopicId,
     },
+    /// A directory, a link or the like has the name of one of the log's files. Nothing was changed.
+    #[error("{path} is not a regular file")]
+    NotAFile {
+        /// What has that name.
+        path: PathBuf,
+    },
     /// A batch that was durable is damaged. Nothing was changed.
     #[error("{file}: offset {offset}, which was durable, is damaged: {reason}")]
     Corrupt {
@@ -108,6 +114,18 @@ pub(crate) fn open(
         path: path.clone(),
         error,
     };
+    // Before any file is opened: the errors would count as those of the disk, and a pipe would block the lane.
+    let (is_missing, entries) = match fs.list_dir(&path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => (true, Vec::new()),
+        entries => (false, entries.map_err(in_path)?),
+    };
+    if let Some(entry) = entries
+        .iter()
+        .find(|entry| !entry.is_file && is_of_log(&entry.name))
+    {
+        let path = path.join(&entry.name);
+        return Err(OpenError::NotAFile { path });
+    }
     let exists = |name: &str| fs.exists(&path.join(name)).map_err(in_path);
     // After a crash during a truncation, as after a failed sync, the disk may differ from the page cache.
     let bound = recovery_bound(fs, &path).map_err(in_path)?;
@@ -124,7 +142,7 @@ pub(crate) fn open(
         clean: options.clean && !in_doubt,
         in_doubt,
     };
-    recovery.run().map_err(|failure| match failure {
+    recovery.run(is_missing).map_err(|failure| match failure {
         Failure::Io(error) => {
             if sys::shortage(&error).is_none() {
                 directory.mark_doubtful(fs);
@@ -134,6 +152,21 @@ pub(crate) fn open(
         Failure::OtherTopic(found) => OpenError::OtherTopic { path, found },
         Failure::Corrupt { file, offset, reason } => OpenError::Corrupt { file, offset, reason },
     })
+}
+
+/// Whether a log may give this name to a file, also to a temporary one.
+fn is_of_log(name: &str) -> bool {
+    let named = [
+        PARTITION_FILE,
+        EPOCHS_FILE,
+        RECOVERY_BOUND_FILE,
+        DOUBT_FILE,
+        COMPACTED_FILE,
+    ];
+    let numbered = name
+        .split_once('.')
+        .and_then(|(offset, _)| segment::offset_of(offset, ""));
+    numbered.is_some() || named.contains(&name.strip_suffix(".tmp").unwrap_or(name))
 }
 
 enum Failure {
@@ -191,8 +224,7 @@ struct Checked {
 }
 
 impl Recovery<'_> {
-    fn run(mut self) -> Result<Recovered, Failure> {
-        let created = !self.fs.exists(self.path)?;
+    fn run(mut self, created: bool) -> Result<Recovered, Failure> {
         if created {
             self.create()?;
         }
@@ -361,6 +393,7 @@ impl Recovery<'_> {
             is_dir,
             len,
             modified_ms,
+            ..
         } in entries
         {
             if is_dir {
@@ -386,21 +419,21 @@ impl Recovery<'_> {
     /// [`crate::lane::DeleteJob`]. Removes the marked files last, after a sync, so a power cut here leaves
     /// the same work to the next start.
     fn finish_delete(&self) -> io::Result<()> {
-        let entries = self.fs.list_dir(self.path)?;
-        let is_marked = |entry: &&DirEntry| entry.name.ends_with(BELOW_START);
-        let marked: Vec<&DirEntry> = entries.iter().filter(is_marked).collect();
-        let base_offset = |entry: &&DirEntry| entry.name.split('.').next()?.parse::<i64>().ok();
-        let Some(last) = marked.iter().filter_map(base_offset).max() else {
+        let entries = self.fs.list_names(self.path)?;
+        let names = || entries.iter().map(|(name, _)| name);
+        let marked = || names().filter(|name| name.ends_with(BELOW_START));
+        let base_offset = |name: &String| name.split('.').next()?.parse::<i64>().ok();
+        let Some(last) = marked().filter_map(base_offset).max() else {
             return Ok(());
         };
-        for entry in &entries {
-            if segment::offset_of(&entry.name, LOG).is_some_and(|offset| offset <= last) {
-                self.fs.remove(&self.path.join(&entry.name))?;
+        for name in names() {
+            if segment::offset_of(name, LOG).is_some_and(|offset| offset <= last) {
+                self.fs.remove(&self.path.join(name))?;
             }
         }
         self.fs.sync_dir(self.path)?;
-        for entry in marked {
-            self.fs.remove(&self.path.join(&entry.name))?;
+        for name in marked() {
+            self.fs.remove(&self.path.join(name))?;
         }
         Ok(())
     }

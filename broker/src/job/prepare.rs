@@ -162,7 +162,11 @@ impl Preparation {
             converted: Conversion::default(),
         };
         current.rules.batch_bytes_max = current.rules.batch_bytes_max.min(self.left_bytes);
-        match begin(next.produced, &current.rules, &mut current.converted) {
+        if self.left_inflated_bytes == 0 {
+            return self.checked(current, Err(too_much()));
+        }
+        let left = &mut self.left_inflated_bytes;
+        match begin(next.produced, &current.rules, &mut current.converted, left) {
             Ok(Begun::Done(inspected)) => self.checked(current, Ok(inspected)),
             Ok(Begun::Inspection(inspection)) => self.current = Some((current, Work::Inspection(inspection))),
             Err(rejected) => self.checked(current, Err(rejected)),
@@ -228,7 +232,12 @@ enum Begun {
     Inspection(Box<Inspection>),
 }
 
-fn begin(produced: Produced, rules: &TopicRules, converted: &mut Conversion) -> Result<Begun, Rejected> {
+fn begin(
+    produced: Produced,
+    rules: &TopicRules,
+    converted: &mut Conversion,
+    left_inflated_bytes: &mut usize,
+) -> Result<Begun, Rejected> {
     let (inspected, batch) = match produced {
         Produced::Batch(inspected) => {
             let is_plain = inspected.batch.header().compression() == Some(Compression::None);
@@ -236,7 +245,7 @@ fn begin(produced: Produced, rules: &TopicRules, converted: &mut Conversion) -> 
             (inspected, batch)
         }
         Produced::Unread(batch) => return inspect(batch, rules),
-        Produced::Set(set) => (convert(set, rules, converted)?, None),
+        Produced::Set(set) => (convert(set, rules, converted, left_inflated_bytes)?, None),
     };
     let present = inspected.batch.header().compression();
     match (rules.codec.filter(|codec| present != Some(*codec)), batch) {
@@ -257,9 +266,20 @@ fn inspect(batch: Batch, rules: &TopicRules) -> Result<Begun, Rejected> {
     Ok(Begun::Inspection(Box::new(inspection)))
 }
 
-fn convert(set: Bytes, rules: &TopicRules, converted: &mut Conversion) -> Result<Inspected, Rejected> {
+fn convert(
+    set: Bytes,
+    rules: &TopicRules,
+    converted: &mut Conversion,
+    left_inflated_bytes: &mut usize,
+) -> Result<Inspected, Rejected> {
     let bytes = set.len() as u64;
-    let inspected = legacy::up_convert(set, rules.inflate_limit_bytes)?;
+    let result = legacy::up_convert_sized(set, rules.inflate_limit_bytes);
+    // A set that is refused may have been inflated up to the limit.
+    let inflated = result
+        .as_ref()
+        .map_or(rules.inflate_limit_bytes, |(_, bytes)| *bytes);
+    *left_inflated_bytes = left_inflated_bytes.saturating_sub(inflated);
+    let (inspected, _) = result?;
     let records = u64::try_from(inspected.batch.header().record_count).unwrap_or(0);
     *converted = Conversion {
         records,
@@ -267,4 +287,52 @@ fn convert(set: Bytes, rules: &TopicRules, converted: &mut Conversion) -> Result
         us: 0,
     };
     Ok(inspected)
+}
+
+#[cfg(test)]
+mod tests {
+    use klamm_protocol::record::BatchBuilder;
+    use klamm_protocol::record::legacy::{DownConversion, Magic, down_convert};
+
+    use super::*;
+
+    /// The results of five such batches in a request that may inflate to 25,000 bytes.
+    fn codes(produced: impl Fn() -> Produced, inflate_limit_bytes: usize) -> Vec<ErrorCode> {
+        let unprepared = (0..5).map(|partition| Unprepared {
+            place: (0, partition),
+            produced: produced(),
+            rules: TopicRules {
+                codec: None,
+                inflate_limit_bytes,
+                batch_bytes_max: usize::MAX,
+                schemas: None,
+            },
+        });
+        let mut preparation = Preparation::new(unprepared.collect());
+        preparation.left_inflated_bytes = 25_000;
+        while !preparation.step() {}
+        let code = |prepared: Prepared| prepared.batch.map_or_else(|why| why.code, |_| ErrorCode::NONE);
+        preparation.prepared.into_iter().map(code).collect()
+    }
+
+    #[test]
+    fn small_batches_and_message_sets_count_for_what_a_request_may_inflate_to() {
+        let mut builder = BatchBuilder::new(Compression::Gzip);
+        builder.append(1_000, None, Some(&[0; 10_000]));
+        let batch = builder.finish();
+        let how = DownConversion {
+            magic: Magic::V1,
+            from_offset: 0,
+            most_bytes: usize::MAX,
+            inflate_limit_bytes: usize::MAX,
+        };
+        let set = down_convert([batch.clone()], &how).unwrap();
+        let (none, too_much) = (ErrorCode::NONE, ErrorCode::MESSAGE_TOO_LARGE);
+        let expected = [none, none, none, too_much, too_much];
+        assert_eq!(codes(|| Produced::Unread(batch.clone()), 1 << 20), expected);
+        assert_eq!(codes(|| Produced::Set(set.clone()), 1 << 20), expected);
+        let refused = codes(|| Produced::Set(set.clone()), 9_000);
+        assert!(![none, too_much].contains(&refused[2]), "{refused:?}");
+        assert_eq!(refused[3..], [too_much; 2], "a refused set counts too");
+    }
 }

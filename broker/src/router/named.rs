@@ -2,6 +2,7 @@
 //! make no answer longer. Kafka does the same, as it keeps most of these lists as maps.
 
 use std::cmp::Ordering;
+use std::collections::BTreeMap;
 
 use klamm_protocol::Str;
 use klamm_protocol::messages::*;
@@ -177,6 +178,7 @@ named! {
     describe_quorum PartitionData: partition_index;
     describe_topic_partitions TopicRequest: name;
     elect_leaders TopicPartitions: topic [partitions];
+    fetch ForgottenTopic: topic topic_id [partitions];
     incremental_alter_configs AlterConfigsResource: resource_type resource_name;
     join_group JoinGroupRequestProtocol: name | first;
     leave_group MemberIdentity: member_id group_instance_id | first;
@@ -252,6 +254,51 @@ macro_rules! acknowledged {
 
 acknowledged! { share_fetch share_acknowledge }
 
+/// Merges the repeated partitions of a Fetch: each keeps its first place and its last value. The entries of a topic stay
+/// apart, as the order of all partitions decides which of them get records when the answer is full.
+fn join_fetched(topics: &mut Vec<fetch::FetchTopic>) {
+    if let [topic] = &topics[..]
+        && topic
+            .partitions
+            .is_sorted_by(|one, next| one.partition < next.partition)
+    {
+        return;
+    }
+    // Topics get numbers, so that a long name is not compared for each of its partitions.
+    let mut numbers = BTreeMap::new();
+    let mut places = BTreeMap::new();
+    for (at, topic) in topics.iter().enumerate() {
+        let number = *numbers.entry((&topic.topic, topic.topic_id)).or_insert(at);
+        for (index, partition) in topic.partitions.iter().enumerate() {
+            let here = (at, index);
+            let (_, last) = places
+                .entry((number, partition.partition))
+                .or_insert((here, here));
+            *last = here;
+        }
+    }
+    let named: usize = topics.iter().map(|topic| topic.partitions.len().max(1)).sum();
+    if places.len() == named {
+        return;
+    }
+    let mut places: Vec<_> = places.into_values().collect();
+    places.sort_unstable();
+    let joined = places
+        .chunk_by(|(one, _), (next, _)| one.0 == next.0)
+        .map(|places| {
+            let ((at, _), _) = places[0];
+            let last = places
+                .iter()
+                .map(|(_, (at, index))| topics[*at].partitions[*index].clone());
+            fetch::FetchTopic {
+                topic: topics[at].topic.clone(),
+                topic_id: topics[at].topic_id,
+                partitions: last.collect(),
+            }
+        });
+    *topics = joined.collect();
+}
+
 macro_rules! lists {
     ($($api:ident: $($list:ident)*;)*) => {
         impl Request {
@@ -261,6 +308,10 @@ macro_rules! lists {
                     $(Request::$api(request) => {
                         $(request.$list.join_repeats();)*
                     })*
+                    Request::Fetch(request) => {
+                        join_fetched(&mut request.topics);
+                        request.forgotten_topics_data.join_repeats();
+                    }
                     _ => {}
                 }
             }
@@ -268,8 +319,8 @@ macro_rules! lists {
     };
 }
 
-// Missing here: Produce and Fetch, whose partitions are bounded by their bytes, and requests that change topics,
-// settings, users or access rules. In those, a repetition is an error that the handler reports.
+// Missing here: Produce, whose partitions are bounded by their bytes, and requests that change topics, settings, users
+// or access rules. In those, a repetition is an error that the handler reports.
 lists! {
     ListOffsets: topics;
     Metadata: topics;

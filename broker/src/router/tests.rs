@@ -47,7 +47,6 @@ fn write_value(ty: &Type, version: i16, flexible: bool, count: usize, out: &mut 
 /// Requests in which it is an error to name a thing twice, or that are bounded by the bytes of their records.
 const MAY_REPEAT: &[&str] = &[
     "Produce",
-    "Fetch",
     "CreateTopics",
     "DeleteTopics",
     "CreatePartitions",
@@ -140,6 +139,44 @@ fn a_request_with_too_many_elements_is_refused() {
     let most = i32::try_from(ELEMENTS_MAX).unwrap() - 1;
     assert!(read(most).is_ok());
     assert!(matches!(read(most + 1), Err(FrameError::Undecodable { .. })));
+}
+
+#[test]
+fn an_answer_beyond_the_limit_is_not_sent_and_its_further_pieces_are_not_handled() {
+    let name = Str::from("x".repeat(30_000));
+    let answer = |topics| {
+        let topic = ListOffsetsTopicResponse {
+            name: name.clone(),
+            partitions: Vec::new(),
+        };
+        Outbound {
+            version: 1,
+            correlation_id: 5,
+            response: Response::from(ListOffsetsResponse {
+                topics: vec![topic; topics],
+                ..Default::default()
+            }),
+        }
+    };
+    let is_refused = |outbound: &Outbound| matches!(encode(outbound), Err(Unsendable::TooLarge { .. }));
+    assert!(is_refused(&answer(ANSWER_BYTES_MAX / name.len() + 1)));
+
+    let topics = (0..10_000).map(|n| ListOffsetsTopic {
+        name: format!("topic-{n}").into(),
+        partitions: Vec::new(),
+    });
+    let request = ListOffsetsRequest {
+        topics: topics.collect(),
+        ..Default::default()
+    };
+    let mut connection = Connection::default();
+    let frame = frame::encode_request(2, 1, 5, None, &request).unwrap().concat();
+    connection.receive(Bytes::from(frame).slice(4..));
+    let (sequence, frame) = connection.begin().unwrap();
+    connection.cut(sequence, decode(frame).unwrap());
+    assert!(connection.answer(sequence, Some(answer(2_000))).is_some());
+    assert!(connection.answer(sequence, Some(answer(2_000))).is_none());
+    assert!(is_refused(&connection.leave().unwrap().1.unwrap()));
 }
 
 /// Every answer to a list of things: whole, and put together from pieces.

@@ -73,6 +73,8 @@ pub struct Figures {
     pub sent_bytes: u64,
     /// Bytes of requests that are being read or handled, and their limit.
     pub request_bytes: (usize, usize),
+    /// The same bytes on a controller's listeners, which have that limit once more.
+    pub node_request_bytes: usize,
     /// The work of the disks, by log directory; the metadata log has an entry of its own.
     pub disks: Vec<DiskFigures>,
     /// The setting transaction.max.timeout.ms.
@@ -167,6 +169,7 @@ impl Observer {
             received_bytes,
             sent_bytes,
             request_bytes: (driver.memory.used(), driver.network.queued_max_request_bytes),
+            node_request_bytes: driver.memory_of_nodes.used(),
             disks: disks.collect(),
             transaction_ms_max: i64::from(config.transactions.max_timeout_ms),
             certificates: driver.certificates.ends(),

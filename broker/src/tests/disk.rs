@@ -16,7 +16,7 @@ use klamm_protocol::{ErrorCode, Records};
 use klamm_storage::sys::memory::Fault;
 use klamm_storage::sys::{self, Fs};
 
-use super::log::{delete_topic, fetch, fetched, partitions_of, produce, values};
+use super::log::{delete_topic, fetch, fetched, partitions_of, produce, produce_to, values};
 use super::{Harness, answered, batch};
 use crate::Event;
 
@@ -427,6 +427,35 @@ fn a_damaged_batch_takes_its_partition_out_of_service_and_is_never_cut_off() {
     harness.disk.flip_bit(Path::new(LOG), bit).unwrap();
     let mut harness = harness.restart();
     assert_eq!(read(&mut harness, 1).unwrap().len(), 5, "the damage was mended");
+}
+
+#[test]
+fn a_directory_in_place_of_a_file_of_a_log_takes_only_that_partition_out_of_service() {
+    for name in [
+        "00000000000000000000.log",
+        "00000000000000000000.index",
+        "recovery-bound",
+    ] {
+        let mut harness = harness();
+        harness.create_topic("u", 2, &[]);
+        assert_eq!(append(&mut harness, 1, "a"), NONE);
+        let other = |harness: &mut Harness| {
+            let request = produce_to("u", -1, &[(0, batch(&["a"])), (1, batch(&["a"]))]);
+            let answers = partitions_of(harness.ask(9, &request));
+            answers.iter().map(|answer| answer.error_code).collect::<Vec<_>>()
+        };
+        assert_eq!(other(&mut harness), [NONE; 2]);
+        assert!(harness.names("/b").iter().any(|name| name.starts_with("u-")));
+        let path = format!("/b/t-1/{name}");
+        harness.remove(&path);
+        harness.disk.create_dir(Path::new(&path)).unwrap();
+        let mut harness = harness.restart();
+        assert_eq!(read(&mut harness, 1), Err(STORAGE), "{name}");
+        assert_eq!(other(&mut harness), [NONE; 2], "{name}");
+        delete_topic(&mut harness);
+        harness.pass_ms(120_000);
+        assert_eq!(other(&mut harness), [NONE; 2], "{name}");
+    }
 }
 
 #[test]

@@ -1,7 +1,9 @@
 //! Produce, Fetch and ListOffsets.
 
 use klamm_protocol::messages::delete_topics::{DeleteTopicState, DeleteTopicsRequest};
-use klamm_protocol::messages::fetch::{FetchPartition, FetchRequest, FetchResponse, FetchTopic};
+use klamm_protocol::messages::fetch::{
+    FetchPartition, FetchRequest, FetchResponse, FetchTopic, ForgottenTopic,
+};
 use klamm_protocol::messages::find_coordinator::FindCoordinatorRequest;
 use klamm_protocol::messages::join_group::JoinGroupRequest;
 use klamm_protocol::messages::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
@@ -100,8 +102,91 @@ fn a_fetch_of_far_more_partitions_than_exist_is_refused_also_if_a_session_collec
     assert_eq!(ask(0..10_001, 0, -1).0, ErrorCode::NONE);
     assert_eq!(ask(0..10_002, 0, -1).0, ErrorCode::INVALID_REQUEST);
     let (_, session) = ask(0..6_000, 0, 0);
-    assert_eq!(ask(6_000..12_000, session, 1).0, ErrorCode::INVALID_REQUEST);
-    assert_eq!(ask(0..1, session, 2).0, ErrorCode::FETCH_SESSION_ID_NOT_FOUND);
+    let closed = ErrorCode::FETCH_SESSION_ID_NOT_FOUND;
+    assert_eq!(ask(6_000..12_000, session, 1).0, closed);
+    assert_eq!(ask(0..1, session, 2).0, closed);
+}
+
+/// A Fetch of these partitions of each topic, from offset 0.
+fn fetch_of(topics: &[(&'static str, &[i32])], (session_id, session_epoch): (i32, i32)) -> FetchRequest {
+    let partition = |partition: &i32| FetchPartition {
+        partition: *partition,
+        partition_max_bytes: 1 << 20,
+        ..Default::default()
+    };
+    let topics = topics.iter().map(|(topic, partitions)| FetchTopic {
+        topic: (*topic).into(),
+        partitions: partitions.iter().map(partition).collect(),
+        ..Default::default()
+    });
+    FetchRequest {
+        topics: topics.collect(),
+        session_id,
+        session_epoch,
+        ..fetch(0, 0, 1)
+    }
+}
+
+/// The partitions of an answer, as `topic-partition`.
+fn answered_partitions(response: &FetchResponse) -> Vec<String> {
+    let names = response.responses.iter().flat_map(|topic| {
+        let partitions = topic.partitions.iter();
+        partitions.map(|partition| format!("{}-{}", topic.topic, partition.partition_index))
+    });
+    names.collect()
+}
+
+#[test]
+fn a_partition_that_a_fetch_repeats_is_read_once_at_its_first_place_and_from_its_last_offset() {
+    let mut harness = Harness::new(&[]);
+    harness.create_topic("t", 2, &[]);
+    harness.create_topic("u", 1, &[]);
+    append(&mut harness, &["a"]);
+    append(&mut harness, &["b"]);
+    let topics: [(_, &[i32]); 4] = [("t", &[0, 0]), ("u", &[0]), ("t", &[1, 0]), ("u", &[0])];
+    for epoch in [-1, 0] {
+        let mut request = fetch_of(&topics, (0, epoch));
+        request.topics[2].partitions[1].fetch_offset = 1;
+        let response = fetched(harness.ask(11, &request));
+        assert_eq!(answered_partitions(&response), ["t-0", "u-0", "t-1"]);
+        assert_eq!(values(&response), ["b"]);
+    }
+}
+
+#[test]
+fn a_session_does_not_repeat_many_errors_for_a_request_that_names_nothing() {
+    let mut harness = Harness::new(&[]);
+    harness.create_topic("t", 1, &[]);
+    append(&mut harness, &["a"]);
+    let mut ask = |request: &FetchRequest| fetched(harness.ask(11, request));
+    let many: Vec<i32> = (0..101).collect();
+    let full = |gone| fetch_of(&[("t", &[0]), ("gone", gone)], (0, 0));
+
+    let session = ask(&full(&many[..100])).session_id;
+    let repeated = ask(&fetch_of(&[], (session, 1)));
+    assert_eq!(answered_partitions(&repeated).len(), 101);
+
+    let session = ask(&full(&many)).session_id;
+    for epoch in [1, 2] {
+        let closed = ask(&fetch_of(&[], (session, epoch)));
+        assert_eq!(closed.error_code, ErrorCode::FETCH_SESSION_ID_NOT_FOUND);
+        assert_eq!(closed.responses, []);
+    }
+
+    // The client sends a full request then, and gets its records. It keeps the session if it drops the deleted topic.
+    let again = ask(&full(&many));
+    assert_eq!(values(&again), ["a"]);
+    let mut forget = fetch_of(&[], (again.session_id, 1));
+    forget.forgotten_topics_data = vec![ForgottenTopic {
+        topic: "gone".into(),
+        partitions: many.clone(),
+        ..Default::default()
+    }];
+    let kept = ask(&forget);
+    assert_eq!(
+        (kept.error_code, kept.session_id),
+        (ErrorCode::NONE, again.session_id)
+    );
 }
 
 #[test]

@@ -23,7 +23,7 @@ pub struct ProducerRecord {
 
 impl ProducerRecord {
     /// The approximate size in a batch, in bytes.
-    pub(crate) fn size_bytes(&self) -> usize {
+    pub fn size_bytes(&self) -> usize {
         let headers = self
             .headers
             .iter()

@@ -403,6 +403,7 @@ impl Out<'_> {
         let (used, most) = figures.request_bytes;
         let purposes = [
             ("requests", used),
+            ("node_requests", figures.node_request_bytes),
             ("answers", figures.unsent_bytes),
             (
                 "unwritten",
@@ -410,8 +411,9 @@ impl Out<'_> {
             ),
             ("tail", figures.survey.tail_bytes),
         ];
-        let help = "Bytes of buffers by purpose: `requests` that are read or handled, `answers` that clients have not \
-            read, `unwritten` records, and the `tail` of all logs. A batch can be in both of the last two.";
+        let help = "Bytes of buffers by purpose: `requests` that are read or handled, `node_requests` for the same on \
+            a controller's listeners, `answers` that clients have not read, `unwritten` records, and the `tail` of all \
+            logs. A batch can be in both of the last two.";
         let rows = purposes.map(|(purpose, bytes)| ([("purpose", purpose)], bytes));
         self.gauges("klamm_memory_bytes", help, rows)?;
         let help = "Bytes of requests that are being read or handled.";

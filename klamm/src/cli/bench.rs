@@ -4,7 +4,8 @@
 //! producer does not look fast.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -20,7 +21,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 
-use super::produce::codec;
+use super::produce::{batch_bytes, codec};
 use super::{At, Failure, Shown, Table, assignment};
 use crate::signals::Stops;
 
@@ -204,7 +205,7 @@ impl Tally {
 async fn measure(cluster: &Cluster, topic: &Str, arguments: &Bench) -> Result<(Tally, Tally), Failure> {
     let options = ProducerOptions {
         compression: arguments.compression,
-        batch_bytes: 1 << 20,
+        batch_bytes: batch_bytes(cluster, topic, arguments.compression).await,
         linger: Duration::from_millis(arguments.linger),
         ..Default::default()
     };
@@ -222,24 +223,20 @@ async fn measure(cluster: &Cluster, topic: &Str, arguments: &Bench) -> Result<(T
         rate: arguments.rate,
         until: WARM_UP + Duration::from_secs(arguments.seconds),
         began,
-        stopped: Arc::default(),
     };
-    // However this ends, the thread does, too.
-    let _stop = StopsWhenDropped(Arc::clone(&load.stopped));
     let count = Arc::new(AtomicU64::new(u64::MAX));
     let reading = read(cluster, topic, arguments.partitions, began, Arc::clone(&count));
     let producer = Producer::start(cluster.sibling(), options);
-    let handle = Handle::current();
     let (ended, sent) = oneshot::channel();
-    // A thread of its own: after Ctrl-C, the process does not wait for it.
-    std::thread::spawn(move || {
-        let result = load.send(&producer, &queues, &handle).and_then(|sent| {
-            handle.block_on(producer.flush())?;
+    let _sender = OnThread::start(async move {
+        let result = async {
+            let sent = load.send(&producer, &queues).await?;
+            producer.flush().await?;
             count.store(sent, Ordering::Release);
-            Ok(())
-        });
+            Ok::<_, Failure>(())
+        };
         // The receiver is gone after Ctrl-C, or after an error of the others.
-        let _ = ended.send(result);
+        let _ = ended.send(result.await);
     });
     let writing = async {
         let mut all = Tally::new();
@@ -256,11 +253,34 @@ async fn measure(cluster: &Cluster, topic: &Str, arguments: &Bench) -> Result<(T
     Ok((written, read))
 }
 
-struct StopsWhenDropped(Arc<AtomicBool>);
+/// Work on a thread of its own, with the timers of this runtime. Dropping this cancels the work and waits for the
+/// thread, as a timer panics once its runtime has ended.
+struct OnThread(Option<(oneshot::Sender<()>, JoinHandle<()>)>);
 
-impl Drop for StopsWhenDropped {
+impl OnThread {
+    fn start(work: impl Future<Output = ()> + Send + 'static) -> OnThread {
+        let handle = Handle::current();
+        let (cancel, cancelled) = oneshot::channel();
+        let thread = std::thread::spawn(move || {
+            handle.block_on(async {
+                tokio::select! {
+                    biased;
+                    _ = cancelled => {}
+                    () = work => {}
+                }
+            });
+        });
+        OnThread(Some((cancel, thread)))
+    }
+}
+
+impl Drop for OnThread {
     fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
+        if let Some((cancel, thread)) = self.0.take() {
+            drop(cancel);
+            // A panic of the thread has been printed, and `measure` has failed for it.
+            let _ = thread.join();
+        }
     }
 }
 
@@ -271,23 +291,21 @@ struct Load {
     rate: Option<u64>,
     until: Duration,
     began: Instant,
-    stopped: Arc<AtomicBool>,
 }
 
 impl Load {
     /// Sends every record when it is due, or late if it falls behind. Returns how many there were.
     ///
     /// # Errors
-    /// If a record cannot be sent, or the receiver of the results is gone.
-    fn send(
+    /// If a record cannot be sent.
+    async fn send(
         &self,
         producer: &Producer,
         queues: &[mpsc::UnboundedSender<(Duration, Delivery)>],
-        handle: &Handle,
     ) -> Result<u64, Failure> {
         let noise = noise(NOISE_BYTES + self.record_bytes);
         let mut number = 0;
-        while !self.stopped.load(Ordering::Relaxed) {
+        loop {
             let now = self.began.elapsed().min(self.until);
             let due_now = match self.rate {
                 Some(rate) => count_until(now, rate),
@@ -296,39 +314,32 @@ impl Load {
             };
             if number >= due_now {
                 if now == self.until {
-                    break;
+                    return Ok(number);
                 }
-                handle.block_on(async { tokio::time::sleep(NAP).await });
+                tokio::time::sleep(NAP).await;
                 continue;
             }
-            handle.block_on(async {
-                while number < due_now && !self.stopped.load(Ordering::Relaxed) {
-                    // Without a rate, a record is due when there is room for it.
-                    let due = self
-                        .rate
-                        .map_or_else(|| self.began.elapsed(), |rate| due(number, rate));
-                    let at = usize::try_from(number).unwrap_or(0).wrapping_mul(997) % NOISE_BYTES;
-                    let mut value = Vec::with_capacity(self.record_bytes);
-                    value.extend((due.as_nanos() as u64).to_be_bytes());
-                    value.extend(&noise[at..at + self.record_bytes - DUE_BYTES]);
-                    let partition = number % queues.len() as u64;
-                    let record = ProducerRecord {
-                        topic: self.topic.clone(),
-                        partition: i32::try_from(partition).ok(),
-                        value: Some(Bytes::from(value)),
-                        ..Default::default()
-                    };
-                    let delivery = producer.send(record).await?;
-                    // Its receiver has ended only after an error, which `measure` returns.
-                    let _ = queues[partition as usize].send((due, delivery));
-                    number += 1;
-                }
-                Ok::<_, Failure>(())
-            })?;
-        }
-        match self.stopped.load(Ordering::Relaxed) {
-            true => Err(stopped()),
-            false => Ok(number),
+            while number < due_now {
+                // Without a rate, a record is due when there is room for it.
+                let due = self
+                    .rate
+                    .map_or_else(|| self.began.elapsed(), |rate| due(number, rate));
+                let at = usize::try_from(number).unwrap_or(0).wrapping_mul(997) % NOISE_BYTES;
+                let mut value = Vec::with_capacity(self.record_bytes);
+                value.extend((due.as_nanos() as u64).to_be_bytes());
+                value.extend(&noise[at..at + self.record_bytes - DUE_BYTES]);
+                let partition = number % queues.len() as u64;
+                let record = ProducerRecord {
+                    topic: self.topic.clone(),
+                    partition: i32::try_from(partition).ok(),
+                    value: Some(Bytes::from(value)),
+                    ..Default::default()
+                };
+                let delivery = producer.send(record).await?;
+                // Its receiver has ended only after an error, which `measure` returns.
+                let _ = queues[partition as usize].send((due, delivery));
+                number += 1;
+            }
         }
     }
 }

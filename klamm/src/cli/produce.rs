@@ -4,17 +4,21 @@ use std::io::{self, BufRead, Read};
 use std::time::Duration;
 
 use bytes::Bytes;
-use klamm_client::Producer;
+use klamm_client::admin::Resource;
 use klamm_client::producer::{Delivery, ProducerOptions, ProducerRecord};
-use klamm_protocol::Str;
-use klamm_protocol::record::Compression;
+use klamm_client::{Admin, Cluster, Producer};
+use klamm_protocol::record::{BatchHeader, Compression};
+use klamm_protocol::{ErrorCode, Str};
 use tokio::sync::mpsc;
 
 use super::{At, Failure, assignment};
 use crate::signals::Stops;
 
-/// The longest line, in bytes. By default, topics accept batches of 1 MiB.
-const LINE_BYTES_MAX: u64 = 1_000_000;
+/// The largest batch. By default, topics accept it.
+const BATCH_BYTES_MAX: usize = 1 << 20;
+
+/// The longest line, in bytes, unless the topic accepts only smaller batches.
+const LINE_BYTES_MAX: usize = 1_000_000;
 
 /// How many lines are read ahead of the producer.
 const LINES_AHEAD: usize = 64;
@@ -50,14 +54,16 @@ pub struct Produce {
 pub async fn run(arguments: Produce) -> Result<(), Failure> {
     let mut stops = Stops::listen()?;
     let cluster = arguments.at.cluster().await?;
+    let batch_bytes = batch_bytes(&cluster, &arguments.topic, arguments.compression).await;
+    let longest = longest_line(&arguments, batch_bytes);
     let options = ProducerOptions {
         compression: arguments.compression,
-        batch_bytes: usize::try_from(LINE_BYTES_MAX).unwrap_or(usize::MAX),
+        batch_bytes,
         delivery_timeout: Duration::from_secs(30),
         ..Default::default()
     };
-    let producer = Producer::start(cluster, options);
-    let mut lines = read_lines();
+    let producer = Producer::start(cluster.patient(), options);
+    let mut lines = read_lines(longest);
     let (deliveries, received) = mpsc::channel(UNACKNOWLEDGED_MAX);
     let mut acknowledged = tokio::spawn(acknowledge(received));
     let mut number = 0;
@@ -71,7 +77,11 @@ pub async fn run(arguments: Produce) -> Result<(), Failure> {
         let Some(line) = line else { break Ok(()) };
         number += 1;
         let sent = async {
-            let record = record(&arguments, Bytes::from(line?), number)?;
+            let line = line?;
+            if line.len() > longest {
+                return Err(too_long(number, longest));
+            }
+            let record = record(&arguments, Bytes::from(line), number)?;
             Ok::<_, Failure>(producer.send(record).await?)
         };
         tokio::select! {
@@ -92,6 +102,49 @@ pub async fn run(arguments: Produce) -> Result<(), Failure> {
     ended?;
     println!("{count} {} written to {}", plural(count), arguments.topic);
     Ok(())
+}
+
+/// The largest batch for a topic, in bytes before compression. A user who may not read the topic's configuration gets
+/// the default.
+pub(super) async fn batch_bytes(cluster: &Cluster, topic: &str, compression: Compression) -> usize {
+    let admin = Admin::new(cluster.clone());
+    let ask = async |resource, name| {
+        let names = [Str::from_static(name)];
+        admin.configs(&resource, Some(&names), false).await
+    };
+    let mut entries = ask(Resource::Topic(topic.into()), "max.message.bytes").await;
+    // A topic that the first record creates gets the broker's limit.
+    if let Err(error) = &entries
+        && error.code() == Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)
+        && let Some(broker) = cluster.metadata().brokers.keys().next()
+    {
+        entries = ask(Resource::Broker(*broker), "message.max.bytes").await;
+    }
+    let value = entries.ok().and_then(|mut entries| entries.pop()?.value);
+    let most = value.and_then(|value| value.parse().ok());
+    let most = most.unwrap_or(BATCH_BYTES_MAX).min(BATCH_BYTES_MAX);
+    match compression {
+        Compression::None => most,
+        // Records that cannot be compressed grow a little.
+        _ => most.saturating_sub(most / 64 + 64),
+    }
+}
+
+/// The longest line whose record fits into a batch.
+fn longest_line(arguments: &Produce, batch_bytes: usize) -> usize {
+    // In a batch, the lengths of key and value take up to three bytes each, and one if they are empty.
+    let around = BatchHeader::SIZE + empty_record(arguments).size_bytes() + 4;
+    batch_bytes.saturating_sub(around).min(LINE_BYTES_MAX)
+}
+
+fn too_long(number: u64, longest: usize) -> Failure {
+    let why = match longest {
+        LINE_BYTES_MAX => "",
+        _ => ", the most that fits into a batch of this topic (max.message.bytes)",
+    };
+    Failure::Said(format!(
+        "line {number} is longer than {longest} bytes{why}\nthe lines before it were written"
+    ))
 }
 
 fn finished(result: Result<Result<u64, Failure>, tokio::task::JoinError>) -> Result<u64, Failure> {
@@ -133,32 +186,39 @@ fn record(arguments: &Produce, line: Bytes, number: u64) -> Result<ProducerRecor
             (Some(line.slice(..at)), line.slice(at + separator.len()..))
         }
     };
+    Ok(ProducerRecord {
+        key,
+        value: Some(value),
+        ..empty_record(arguments)
+    })
+}
+
+/// What all records have in common.
+fn empty_record(arguments: &Produce) -> ProducerRecord {
     let header = |(name, value): &(String, String)| {
         let value = Bytes::copy_from_slice(value.as_bytes());
         (Str::from(name.as_str()), Some(value))
     };
-    Ok(ProducerRecord {
+    ProducerRecord {
         topic: arguments.topic.as_str().into(),
         partition: arguments.partition,
-        key,
-        value: Some(value),
         headers: arguments.headers.iter().map(header).collect(),
-        timestamp_ms: None,
-    })
+        ..Default::default()
+    }
 }
 
 /// Lines without their ends, read on a separate thread, because reading from a terminal cannot be cancelled.
-fn read_lines() -> mpsc::Receiver<io::Result<Vec<u8>>> {
+fn read_lines(longest: usize) -> mpsc::Receiver<io::Result<Vec<u8>>> {
     let (sender, lines) = mpsc::channel(LINES_AHEAD);
     std::thread::spawn(move || {
         let mut input = io::stdin().lock();
         loop {
-            let line = match read_line(&mut input) {
+            let line = match read_line(&mut input, longest) {
                 Ok(None) => return,
                 Ok(Some(line)) => Ok(line),
                 Err(error) => Err(error),
             };
-            let failed = line.is_err();
+            let failed = !line.as_ref().is_ok_and(|line| line.len() <= longest);
             if sender.blocking_send(line).is_err() || failed {
                 return;
             }
@@ -167,18 +227,15 @@ fn read_lines() -> mpsc::Receiver<io::Result<Vec<u8>>> {
     lines
 }
 
-fn read_line(input: &mut impl BufRead) -> io::Result<Option<Vec<u8>>> {
+/// A line, of which no more than one byte beyond `longest` is read.
+fn read_line(input: &mut impl BufRead, longest: usize) -> io::Result<Option<Vec<u8>>> {
     let mut line = Vec::new();
-    let read = input.take(LINE_BYTES_MAX + 1).read_until(b'\n', &mut line)?;
+    let read = input.take(longest as u64 + 1).read_until(b'\n', &mut line)?;
     if read == 0 {
         return Ok(None);
     }
     if line.last() == Some(&b'\n') {
         line.pop();
-    } else if line.len() as u64 > LINE_BYTES_MAX {
-        return Err(io::Error::other(format!(
-            "a line is longer than {LINE_BYTES_MAX} bytes"
-        )));
     }
     Ok(Some(line))
 }

@@ -85,7 +85,9 @@ pub(super) enum SegmentError {
 impl From<io::Error> for SegmentError {
     fn from(error: io::Error) -> SegmentError {
         match error.kind() {
-            io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof => SegmentError::Damage(error.to_string()),
+            io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof | io::ErrorKind::IsADirectory => {
+                SegmentError::Damage(error.to_string())
+            }
             _ => SegmentError::Io(error),
         }
     }

@@ -50,6 +50,24 @@ fn hides_it(fs: MemoryFs, end: i64, clean: bool, others: usize, context: &str) {
 }
 
 #[test]
+fn a_reader_gets_no_aborted_transaction_beyond_the_records_of_its_answer() {
+    let mut bench = Bench::new(&small());
+    for producer in 0..50 {
+        bench.append(vec![transactional(producer, 0)]);
+        bench.append(vec![end_transaction(1000, producer, 0, false, 0)]);
+        bench.settle();
+    }
+    let look = |below| {
+        let before = bench.fs.calls();
+        let job = bench.log.aborted_transactions(0, 100).unwrap();
+        (job.below(below).run().unwrap().len(), bench.fs.calls() - before)
+    };
+    let ((few, few_calls), (all, all_calls)) = (look(4), look(100));
+    assert_eq!((few, all), (2, 50));
+    assert!(few_calls * 3 < all_calls, "later segments are not read");
+}
+
+#[test]
 fn a_power_cut_shows_no_aborted_record_below_the_recovery_point() {
     for before in [0, 1, 5, 11, 12, 13, 14, 25] {
         for seed in 0..12 {

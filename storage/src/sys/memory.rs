@@ -556,6 +556,7 @@ impl Fs for MemoryFs {
             DirEntry {
                 name: name.clone(),
                 is_dir,
+                is_file: !is_dir,
                 len,
                 modified_ms,
             }

@@ -37,6 +37,8 @@ pub struct DirEntry {
     pub name: String,
     /// Whether it is a directory itself.
     pub is_dir: bool,
+    /// Whether it is a regular file, and not a link, a pipe or the like.
+    pub is_file: bool,
     /// Bytes in the file; 0 for a directory.
     pub len: u64,
     /// When the content last changed, in milliseconds since 1970.

@@ -60,6 +60,7 @@ impl Fs for RealFs {
             entries.push(DirEntry {
                 name,
                 is_dir: metadata.is_dir(),
+                is_file: metadata.is_file(),
                 len: if metadata.is_dir() { 0 } else { metadata.len() },
                 modified_ms: i64::try_from(modified.as_millis()).unwrap_or(i64::MAX),
             });

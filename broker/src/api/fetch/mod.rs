@@ -164,14 +164,6 @@ impl Handler<'_> {
         let opened = self
             .sessions
             .open(id, epoch, asked, (candidate, now_ms), &mut known);
-        let opened = opened.and_then(|(context, wanted)| {
-            // A session can collect unknown partitions over many requests, and each request would read them all.
-            if follower.is_none() && is_excessive(self.cx, wanted.len()) {
-                self.sessions.close(id);
-                return Err(ErrorCode::INVALID_REQUEST);
-            }
-            Ok((context, wanted))
-        });
         for (session, key, remembers) in self.sessions.take_watches() {
             self.replicas.watch(session, key, remembers);
         }

@@ -23,6 +23,10 @@ const EVICTION_MS: u64 = 120_000;
 /// Most partitions in all sessions together, at some 150 bytes each.
 const MAX_PARTITIONS: usize = 400_000;
 
+/// Most partitions with an error that a client's session holds beyond the number that a request names. Every answer
+/// repeats these errors, however small its request is.
+const FAILING_MAX: usize = 100;
+
 /// A topic as the client names it: by name up to version 12, by id from version 13 on.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum TopicRef {
@@ -100,6 +104,7 @@ struct Remembered {
     key: Option<LogKey>,
     high_watermark: i64,
     log_start_offset: i64,
+    /// The next answer has to name it: the previous one had an error, or there was none.
     error: bool,
 }
 
@@ -241,6 +246,12 @@ impl FetchSessions {
             let key = session.forget(&forgotten);
             self.watches.extend(key.map(|key| (id, key, false)));
         }
+        self.partitions = self.partitions + session.order.len() - before;
+        // A follower is trusted, and its partitions fail in thousands while leaders change.
+        if !asked.is_follower && session.failing() > FAILING_MAX + asked.wanted.len() {
+            self.close(id);
+            return Err(ErrorCode::FETCH_SESSION_ID_NOT_FOUND);
+        }
         session.last_used_ms = now_ms;
         session.epoch = next_epoch(epoch);
         let renamed = session.find_again(known);
@@ -251,7 +262,6 @@ impl FetchSessions {
             session: id,
             next_epoch: session.epoch,
         };
-        self.partitions = self.partitions + session.order.len() - before;
         if session.order.is_empty() || self.partitions > MAX_PARTITIONS {
             let wanted = session.order.values().map(|entry| entry.wanted.clone()).collect();
             self.close(id);
@@ -335,7 +345,7 @@ impl FetchSessions {
     }
 
     /// Removes a session, if there is one with this id.
-    pub fn close(&mut self, id: i32) {
+    fn close(&mut self, id: i32) {
         if let Some(session) = self.sessions.remove(&id) {
             self.partitions -= session.order.len();
             self.watches
@@ -376,7 +386,7 @@ impl Session {
                 key,
                 high_watermark: -1,
                 log_start_offset: -1,
-                error: false,
+                error: true,
             },
         );
         key
@@ -389,6 +399,12 @@ impl Session {
         let key = self.order.remove(&place)?.key?;
         self.by_key.remove(&key);
         Some(key)
+    }
+
+    /// How many partitions have an error, or have never been answered.
+    fn failing(&self) -> usize {
+        let places = self.unsettled.iter();
+        places.filter(|place| self.order[place].error).count()
     }
 
     /// Looks up the topics of unsettled partitions again: a topic may have been created, or replaced by another with
@@ -687,6 +703,26 @@ mod tests {
             Ok((FetchContext::Sessionless, vec![]))
         );
         assert!(sessions.sessions.is_empty() && sessions.partitions == 0);
+    }
+
+    #[test]
+    fn only_a_follower_keeps_a_session_with_many_failing_partitions() {
+        for is_follower in [true, false] {
+            let asked = |count| {
+                let wanted = (0..count).map(|partition| Wanted {
+                    partition,
+                    ..want("gone", 0)
+                });
+                SessionRequest {
+                    is_follower,
+                    ..ask(wanted.collect())
+                }
+            };
+            let mut sessions = FetchSessions::new(1);
+            open(&mut sessions, 0, 0, asked(1_000), (7, 0)).unwrap();
+            assert_eq!(open(&mut sessions, 7, 1, asked(1), (0, 0)).is_ok(), is_follower);
+            assert_eq!(sessions.partitions, if is_follower { 1_000 } else { 0 });
+        }
     }
 
     #[test]

@@ -28,7 +28,7 @@ use bytes::{Buf, Bytes};
 use thiserror::Error;
 
 pub use down::{DownConversion, DownConvertError, down_convert};
-pub use up::up_convert;
+pub use up::{up_convert, up_convert_sized};
 
 use super::compression::InflateError;
 use super::source::Source;

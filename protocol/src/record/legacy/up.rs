@@ -16,6 +16,14 @@ use crate::record::{BatchBuilder, Compression, Inspected, NO_TIMESTAMP, RecordFa
 /// # Errors
 /// All of [`LegacyError`].
 pub fn up_convert(bytes: Bytes, limit_bytes: usize) -> Result<Inspected, LegacyError> {
+    up_convert_sized(bytes, limit_bytes).map(|(inspected, _)| inspected)
+}
+
+/// The same as [`up_convert`], with the bytes of the batch before compression.
+///
+/// # Errors
+/// All of [`LegacyError`].
+pub fn up_convert_sized(bytes: Bytes, limit_bytes: usize) -> Result<(Inspected, usize), LegacyError> {
     let mut set = Entries::new(Source::new(Compression::None, bytes, 0)?);
     let first = set.next()?.ok_or(LegacyError::Empty)?;
     let codec = first.codec()?;
@@ -50,8 +58,9 @@ pub fn up_convert(bytes: Bytes, limit_bytes: usize) -> Result<Inspected, LegacyE
             return Err(LegacyError::MoreThanOne);
         }
     }
+    let plain_bytes = batch.size();
     let batch = batch.finish();
-    Ok(Inspected { batch, facts })
+    Ok((Inspected { batch, facts }, plain_bytes))
 }
 
 fn add(
