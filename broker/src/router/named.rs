@@ -77,24 +77,27 @@ impl<T: Named> Names for Vec<T> {
 }
 
 fn join_unsorted<T: Named>(list: &mut Vec<T>) {
-    let mut places: Vec<usize> = (0..list.len()).collect();
-    places.sort_unstable_by(|one, other| list[*one].compare(&list[*other]).then(one.cmp(other)));
-    let is_same = |one: &usize, other: &usize| list[*one].compare(&list[*other]) == Ordering::Equal;
-    if !places.windows(2).any(|pair| is_same(&pair[0], &pair[1])) {
+    let repeats = find_repeats(list.len(), &|one, other| list[one].compare(&list[other]));
+    if repeats.is_empty() {
         return;
     }
-    let groups: Vec<usize> = places.chunk_by(is_same).map(<[usize]>::len).collect();
     let mut named: Vec<Option<T>> = std::mem::take(list).into_iter().map(Some).collect();
-    let mut places = places.into_iter();
-    for count in groups {
-        let Some(first) = places.next() else { break };
-        for later in places.by_ref().take(count - 1) {
-            if let (Some(later), Some(first)) = (named[later].take(), &mut named[first]) {
-                first.join(later);
-            }
+    for (first, later) in repeats {
+        if let (Some(later), Some(first)) = (named[later].take(), &mut named[first]) {
+            first.join(later);
         }
     }
     list.extend(named.into_iter().flatten());
+}
+
+/// The places of repeated elements in a list: of the first one, and of each later one in order. Not generic, since a sort
+/// for each of the many element types would be an eighth of this crate's code.
+fn find_repeats(count: usize, compare: &dyn Fn(usize, usize) -> Ordering) -> Vec<(usize, usize)> {
+    let mut places: Vec<usize> = (0..count).collect();
+    places.sort_unstable_by(|one, other| compare(*one, *other).then(one.cmp(other)));
+    let groups = places.chunk_by(|one, other| compare(*one, *other).is_eq());
+    let repeats = groups.flat_map(|group| group[1..].iter().map(|later| (group[0], *later)));
+    repeats.collect()
 }
 
 impl<T: Named> Names for Option<Vec<T>> {
