@@ -34,7 +34,7 @@ pub enum Event {
     ToQuorum(ToQuorum),
     /// The quorum's core reports to the broker's core, in this order.
     FromQuorum(Vec<FromQuorum>),
-    /// [`Node::next_deadline_ms`](crate::Node::next_deadline_ms) has passed.
+    /// The core's `next_deadline_ms` has passed.
     Tick,
     /// The broker has to shut down cleanly. [`Effect::Stopped`] reports when it has.
     Shutdown,
@@ -83,7 +83,8 @@ pub enum Effect {
     Job(Job),
     /// Send a request to another broker, and return its result as [`Event::Reply`].
     Send(Box<PeerCall>),
-    /// Give this event to the node's other core, after those that were passed before it.
+    /// Give this event to the node's other core, after those that were passed before it. Only a heartbeat and
+    /// [`ToQuorum::Resign`] may overtake others.
     Pass(Box<Event>),
     /// Log at these levels from now on.
     Loggers(Loggers),

@@ -15,7 +15,7 @@ use super::values::Values;
 /// Most files of logs that stay open, if the process may open that many.
 const OPEN_FILES_MAX: usize = 4_096;
 
-/// Descriptors for everything but logs and accepted connections: the runtime, listeners, the metadata log, connections
+/// Descriptors for everything but logs and accepted connections: the two runtimes, listeners, the metadata log, connections
 /// that are about to be refused.
 const DESCRIPTORS: usize = 64;
 

@@ -157,13 +157,12 @@ impl Node {
                 Next::answer(find_coordinator::answer(cx, creation, &caller, request))
             }
             Request::ApiVersions(request) => {
-                let for_nodes = cx.config.cluster.is_for_nodes(&caller.connection.listener);
                 // Through a tunnel, this broker answers for all.
                 let (image, node_id) = match cx.config.cluster.is_tunnelled(&caller.connection) {
                     true => (&cx.image, request.node_id),
                     false => (&cx.image, cx.config.node_id),
                 };
-                let response = api_versions::answer(&request, version, image, node_id, for_nodes);
+                let response = api_versions::answer(&request, version, image, node_id, false);
                 if response.error_code == ErrorCode::NONE {
                     let (name, software_version) =
                         (&request.client_software_name, &request.client_software_version);

@@ -24,7 +24,7 @@ use crate::{ConnectionInfo, RequestId};
 
 impl Node {
     /// Whether this node is the active controller.
-    fn is_controller(&self) -> bool {
+    pub(super) fn is_controller(&self) -> bool {
         self.controller.active() == Some(self.cx.broker())
     }
 
@@ -56,7 +56,7 @@ impl Node {
                 let host = connection.peer.ip().to_string();
                 let identity = &connection.identity;
                 let request = remote::forward(identity, &host, &connection.listener, &forwarded.parts);
-                let way = (peer, Channel::Controller);
+                let way = (peer, Channel::Forward);
                 self.cx
                     .send(way, forward::TIMEOUT_MS, request, About::Forwarded(id));
             }

@@ -1,8 +1,8 @@
 //! The core's loop: one event in, effects out.
 //!
 //! [`Node::handle`] is short: it waits for no disk, decompresses nothing, and never looks at all partitions. It passes
-//! each event to the room that handles it. What a room has to tell the rooms above it is [`Notification`], and [`Node::dispatch`]
-//! is the only place that passes news on. `requests` has the requests underway: `begin` calls their handlers, and
+//! each event to the room that handles it. A room reports to the rooms above it with a [`Notification`], and
+//! [`Node::dispatch`] is the only place that passes these on. `requests` has the requests underway: `begin` calls their handlers, and
 //! `results` lets them go on. `startup` has the start. Metadata comes from the node's other core, `quorum`.
 //!
 //! The driver locks the node for each event, carries out the effects afterwards, and returns their results as events.
@@ -52,6 +52,9 @@ use requests::Requests;
 /// How long a broker that stops waits for other brokers to take over its partitions.
 const HANDOVER_MS: u64 = 7_000;
 
+/// How long an active controller that stops waits for another voter to take over.
+const RESIGN_MS: u64 = 300;
+
 /// The core of one broker.
 pub struct Node {
     cx: Context,
@@ -72,6 +75,8 @@ pub struct Node {
     stage: JoinState,
     /// While the broker stops: when to close the logs even if it still leads partitions.
     stop_by_ms: Option<u64>,
+    /// Whether the quorum's core was asked to hand over its leadership.
+    has_resigned: bool,
 }
 
 /// How far a broker has joined its cluster.
@@ -284,10 +289,19 @@ impl Node {
         self.registration.heartbeat_now();
     }
 
-    /// Shuts down cleanly: answers waiting Fetches, stops the coordinators, and closes the logs.
+    /// Shuts down cleanly: answers waiting Fetches, stops the coordinators, and closes the logs. The active controller first
+    /// hands over to another voter, and is called again after that.
     fn close(&mut self) {
+        if !std::mem::replace(&mut self.has_resigned, true) {
+            self.cx.pass(Event::ToQuorum(ToQuorum::Resign));
+            let voters = self.cx.image.voters.iter().filter(|voter| !voter.is_learner);
+            if self.is_controller() && voters.count() > 1 {
+                // The process must not end before the message to the next leader has left.
+                self.stop_by_ms = Some(self.cx.now.elapsed_ms + RESIGN_MS);
+                return;
+            }
+        }
         self.stop_by_ms = None;
-        self.cx.pass(Event::ToQuorum(ToQuorum::Resign));
         self.coordinators.stop();
         for fetch in self.replicas.wake_fetches() {
             self.on_settled(fetch, Vec::new());
@@ -415,6 +429,9 @@ impl Node {
                 self.controller.set_active(active);
                 // A new controller soon fences brokers that it has not heard from.
                 self.registration.heartbeat_now();
+                if self.has_resigned && self.stop_by_ms.is_some() {
+                    self.close();
+                }
             }
             FromQuorum::Published(published) => self.publish(published),
             FromQuorum::Decided(token, response) => self.on_controller_answer(token, response),

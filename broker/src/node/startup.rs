@@ -243,6 +243,7 @@ impl Node {
             tick_ms: 0,
             stage: JoinState::Learning,
             stop_by_ms: None,
+            has_resigned: false,
         };
         node.cx.metadata_index = index;
         // A node that is the only voter has all metadata. Any other broker has to receive it before it opens its logs.

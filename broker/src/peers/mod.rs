@@ -36,6 +36,9 @@ pub enum Channel {
     Quorum,
     /// Requests of a broker to the active controller.
     Controller,
+    /// Requests of clients, forwarded to the active controller. They need the broker's core there, and heartbeats must not
+    /// wait for that.
+    Forward,
     /// Fetches of the metadata log, which may wait for new records.
     Metadata,
     /// Requests between coordinators and leaders of partitions.

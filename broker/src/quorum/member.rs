@@ -34,13 +34,13 @@ const FETCH_TIMEOUT_MS: u64 = 1_500;
 /// The longest wait that another node may ask for.
 const FETCH_WAIT_MAX_MS: u64 = 1_000;
 /// Most nodes that wait for new records at the same time.
-const FOLLOWERS_MAX: usize = 1_000;
+const FETCHES_MAX: usize = 1_000;
 
 /// See the module.
 pub(crate) struct Member {
     part: Part,
     /// Fetches of other nodes that have everything and wait for new records.
-    followers: Vec<Follower>,
+    fetches: Vec<WaitingFetch>,
     /// The connections on which brokers send heartbeats, and on which voters send messages (by Raft id). A closed
     /// connection may mean that the process is gone.
     brokers: BTreeMap<ConnectionId, BrokerId>,
@@ -57,8 +57,8 @@ enum Part {
     Follower(Box<MetadataFollower>),
 }
 
-/// A node that waits for new records.
-struct Follower {
+/// A fetch of another node that waits for new records.
+struct WaitingFetch {
     caller: Caller,
     asker: (BrokerId, Uuid),
     after: u64,
@@ -79,7 +79,7 @@ impl Member {
     fn new(part: Part) -> Member {
         Member {
             part,
-            followers: Vec::new(),
+            fetches: Vec::new(),
             brokers: BTreeMap::new(),
             voters: BTreeMap::new(),
             has_output: true,
@@ -155,8 +155,8 @@ impl Member {
 
     /// A connection was closed.
     pub fn disconnected(&mut self, connection: ConnectionId) {
-        self.followers
-            .retain(|follower| follower.caller.id.connection != connection);
+        self.fetches
+            .retain(|fetch| fetch.caller.id.connection != connection);
         if let Some(broker) = self.brokers.remove(&connection)
             && !self.brokers.values().any(|other| *other == broker)
             && let Part::Voter(node) = &mut self.part
@@ -356,11 +356,11 @@ impl Member {
         let after = asked.index.max(0).cast_unsigned();
         let answer = self.entries_after(asker, after);
         let is_ready = answer.error_code != ErrorCode::NONE || !answer.entries.is_empty();
-        if is_ready || asked.max_wait_ms <= 0 || self.followers.len() >= FOLLOWERS_MAX {
+        if is_ready || asked.max_wait_ms <= 0 || self.fetches.len() >= FETCHES_MAX {
             return Some(answer);
         }
         let wait_ms = u64::from(asked.max_wait_ms.unsigned_abs()).min(FETCH_WAIT_MAX_MS);
-        self.followers.push(Follower {
+        self.fetches.push(WaitingFetch {
             caller: caller.clone(),
             asker,
             after,
@@ -372,15 +372,10 @@ impl Member {
     /// Answers for waiting nodes, with new records or because their time is over.
     pub fn take_fetched(&mut self, cx: &Context) -> Vec<(Caller, FollowMetadataResponse)> {
         let (index, now_ms) = (self.index(), cx.now.elapsed_ms);
-        let is_due = |follower: &mut Follower| follower.after < index || follower.deadline_ms <= now_ms;
-        let due: Vec<Follower> = self.followers.extract_if(.., is_due).collect();
+        let is_due = |fetch: &mut WaitingFetch| fetch.after < index || fetch.deadline_ms <= now_ms;
+        let due: Vec<WaitingFetch> = self.fetches.extract_if(.., is_due).collect();
         due.into_iter()
-            .map(|follower| {
-                (
-                    follower.caller,
-                    self.entries_after(follower.asker, follower.after),
-                )
-            })
+            .map(|fetch| (fetch.caller, self.entries_after(fetch.asker, fetch.after)))
             .collect()
     }
 

@@ -4,7 +4,8 @@
 //! share no state. They pass events to each other, in order ([`Effect::Pass`]): [`ToQuorum`] and [`FromQuorum`].
 //!
 //! All events of a controller's listeners come here first. This core answers the requests of other nodes, and passes the
-//! requests of administrators to the broker's core. It knows no partition, group or client.
+//! requests of administrators to the broker's core. It knows no partition, group or client, and keeps the settings of
+//! the start: dynamic ones do not reach it.
 
 mod member;
 mod requests;
@@ -17,6 +18,7 @@ use klamm_protocol::ErrorCode;
 use klamm_protocol::ids::BrokerId;
 use klamm_storage::{LaneDone, LaneError};
 
+use crate::api::api_versions;
 use crate::connection::Caller;
 use crate::context::Context;
 use crate::event::{Effect, Event, FromQuorum, ToQuorum};
@@ -156,7 +158,12 @@ impl Quorum {
     }
 
     fn on_request(&mut self, id: RequestId, inbound: Inbound) {
-        let is_ours = matches!(&inbound.request, Request::Node(request) if !matches!(**request, NodeRequest::Forward(_)));
+        let is_ours = match &inbound.request {
+            Request::Node(request) => !matches!(**request, NodeRequest::Forward(_)),
+            // Other nodes begin every connection with it.
+            Request::ApiVersions(_) | Request::UnsupportedApiVersions => true,
+            _ => false,
+        };
         if !is_ours {
             return self.cx.pass(Event::Request(id, inbound));
         }
@@ -166,6 +173,14 @@ impl Quorum {
         let caller = Caller::new(id, inbound.header, connection);
         match gate::check(&self.cx, &caller, inbound.request) {
             Passage::Open(Request::Node(request)) => self.begin(caller, *request),
+            Passage::Open(Request::ApiVersions(request)) => {
+                let (image, node_id) = (&self.cx.image, self.cx.config.node_id);
+                let response = api_versions::answer(&request, caller.version, image, node_id, true);
+                self.answer(&caller, response.into());
+            }
+            Passage::Open(Request::UnsupportedApiVersions) => {
+                self.answer(&caller, api_versions::unsupported().into())
+            }
             _ => self.cx.push(Effect::Close(id.connection, CloseReason::NoNode)),
         }
     }

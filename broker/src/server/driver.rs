@@ -2,6 +2,7 @@
 //! carries out the effects afterwards. No thread holds both locks: events between the cores go through queues.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::panic::AssertUnwindSafe;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -9,7 +10,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use klamm_consensus::MetadataImage;
 use klamm_storage::lane::Lane;
 use klamm_storage::sys::Fs;
-use tokio::sync::{Notify, mpsc, watch};
+use tokio::sync::{Notify, watch};
 
 use super::answers::Unsent;
 use super::certificates::Certificates;
@@ -18,8 +19,9 @@ use super::closing::Endings;
 use super::jwks::Jwks;
 use super::lanes::{LANE_BYTES, Lanes};
 use super::login_limits::Logins;
-use super::memory::Memory;
+use super::memory::{Charge, Memory};
 use super::meters::Meters;
+use super::passing::{self, Inbox, Queue};
 use super::peers::Peers;
 use super::schemas::{self, SchemaRegistry};
 use super::slow_turns::SlowTurns;
@@ -54,6 +56,9 @@ const COMPUTE_JOBS: usize = 2;
 /// Events that take this long are logged at the level debug: all other clients wait for them.
 const LONG_EVENT_MS: u64 = 5;
 
+/// How long events of the quorum's core may keep a thread before its other tasks run.
+const PASSING_TURN: Duration = Duration::from_millis(1);
+
 /// What an event is called in the log.
 fn kind_of(event: &Event) -> &'static str {
     match event {
@@ -64,7 +69,7 @@ fn kind_of(event: &Event) -> &'static str {
         Event::Lane(..) => "a lane's report",
         Event::Job(_) => "a job's result",
         Event::Reply(_) => "another node's answer",
-        Event::ToQuorum(_) | Event::FromQuorum(_) => "a change of the metadata",
+        Event::ToQuorum(_) | Event::FromQuorum(_) => "an event of the other core",
         Event::Tick => "a deadline",
         Event::Shutdown => "the shutdown",
     }
@@ -78,20 +83,12 @@ pub(super) fn job_threads(log_dirs: usize) -> usize {
 /// Makes the process log at other levels.
 pub type ApplyLoggers = Box<dyn Fn(&Loggers) + Send + Sync>;
 
-/// The receiving ends of the queues between the cores, for [`Driver::pass_to_node`] and [`Driver::run_quorum`].
-pub(super) struct Passed {
-    pub(super) to_node: mpsc::UnboundedReceiver<Event>,
-    pub(super) to_quorum: mpsc::UnboundedReceiver<Event>,
-}
-
 /// The cores and everything around them that connections share.
 pub(super) struct Driver {
     node: Mutex<Node>,
     quorum: Mutex<Quorum>,
-    /// Events between the cores. The queues need no bound of their own: a connection has one request in them at a time,
-    /// and only requests change the metadata.
-    to_node: mpsc::UnboundedSender<Event>,
-    to_quorum: mpsc::UnboundedSender<Event>,
+    to_node: Queue,
+    to_quorum: Queue,
     quorum_runtime: tokio::runtime::Handle,
     pub(super) memory: Arc<Memory>,
     /// The same for a controller's listeners. Clients that wait for a stalled disk must not hold up Raft's messages.
@@ -107,12 +104,14 @@ pub(super) struct Driver {
     pub(super) network: NetworkConfig,
     pub(super) certificates: Certificates,
     pub(super) logins: Logins,
+    /// The same for a controller's listeners, whose logins must not wait for tasks of other threads.
+    pub(super) logins_of_nodes: Logins,
     /// Keys of identity providers.
     pub(super) jwks: Jwks,
     /// The schema registry, once it is available, for topics that accept only registered schemas.
     pub(super) schemas: OnceLock<Arc<dyn SchemaRegistry>>,
     /// The settings and metadata that connections read without locking the node.
-    seen: Mutex<Published>,
+    seen: Mutex<View>,
     mailboxes: Mutex<BTreeMap<ConnectionId, Arc<Mailbox>>>,
     next_connection: AtomicU64,
     lanes: OnceLock<Vec<Lane>>,
@@ -138,7 +137,7 @@ pub(super) struct Driver {
 }
 
 /// The configuration and metadata after the latest event.
-struct Published {
+struct View {
     config: Arc<BrokerConfig>,
     image: Arc<MetadataImage>,
 }
@@ -193,22 +192,13 @@ impl Mailbox {
     }
 }
 
-/// Moves the events for the other core into its queue. Called under a core's lock, so that they keep their order.
-fn pass_on(effects: &mut Vec<Effect>, queue: &mpsc::UnboundedSender<Event>) {
-    for effect in effects.extract_if(.., |effect| matches!(effect, Effect::Pass(_))) {
-        if let Effect::Pass(event) = effect {
-            // An error means that the server has stopped.
-            let _ = queue.send(*event);
-        }
-    }
-}
-
 pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().expect("nothing panics while it is held")
 }
 
 impl Driver {
-    /// Starts the lanes of a node. Must be called inside a runtime.
+    /// Starts the lanes of a node. Also returns the inboxes for [`Driver::pass_to_node`] and [`Driver::run_quorum`].
+    /// Must be called inside a runtime.
     ///
     /// # Errors
     /// When the operating system gives no thread.
@@ -220,13 +210,13 @@ impl Driver {
         certificates: Certificates,
         peers: Peers,
         apply_loggers: ApplyLoggers,
-    ) -> std::io::Result<(Arc<Driver>, Passed)> {
-        let seen = Published {
+    ) -> std::io::Result<(Arc<Driver>, [Inbox; 2])> {
+        let seen = View {
             config: Arc::clone(&config),
             image: Arc::clone(node.image()),
         };
-        let (to_node, for_node) = mpsc::unbounded_channel();
-        let (to_quorum, for_quorum) = mpsc::unbounded_channel();
+        let (to_node, for_node) = passing::queue();
+        let (to_quorum, for_quorum) = passing::queue();
         let driver = Arc::new(Driver {
             node: Mutex::new(node),
             quorum: Mutex::new(quorum),
@@ -236,6 +226,7 @@ impl Driver {
             slow_turns_of_nodes: SlowTurns::default(),
             certificates,
             logins: Logins::default(),
+            logins_of_nodes: Logins::default(),
             jwks: Jwks::default(),
             schemas: OnceLock::new(),
             seen: Mutex::new(seen),
@@ -274,10 +265,7 @@ impl Driver {
                 let weak = Arc::downgrade(&driver);
                 let report = move |dones| {
                     if let Some(driver) = Weak::upgrade(&weak) {
-                        match lane {
-                            LaneId::METADATA => driver.submit_to_quorum(Event::Lane(lane, dones)),
-                            _ => drop(driver.submit(Event::Lane(lane, dones))),
-                        }
+                        driver.submit_to(lane == LaneId::METADATA, Event::Lane(lane, dones), None);
                         driver.wake_lane_waiters();
                     }
                 };
@@ -290,16 +278,27 @@ impl Driver {
             .collect::<std::io::Result<Vec<_>>>()?;
         assert!(driver.lanes.set(lanes).is_ok(), "a driver starts once");
         driver.submit(Event::Tick);
-        let passed = Passed {
-            to_node: for_node,
-            to_quorum: for_quorum,
-        };
-        Ok((driver, passed))
+        Ok((driver, [for_node, for_quorum]))
     }
 
-    /// Handles an event: calls the broker's core and carries out its effects. Returns the lanes that got work.
-    pub(super) fn submit(self: &Arc<Self>, event: Event) -> Lanes {
-        let (deadline, lanes) = self.handle(event);
+    /// Handles an event: calls the broker's core and carries out its effects.
+    pub(super) fn submit(self: &Arc<Self>, event: Event) {
+        self.submit_to(false, event, None);
+    }
+
+    /// The same for either core. If the core passes an event to the other one, that takes `charge` with it. Returns the
+    /// lanes of log directories that got work.
+    pub(super) fn submit_to(
+        self: &Arc<Self>,
+        is_for_quorum: bool,
+        event: Event,
+        charge: Option<&mut Charge>,
+    ) -> Lanes {
+        if is_for_quorum {
+            self.submit_to_quorum(event, charge);
+            return Lanes::default();
+        }
+        let (deadline, lanes) = self.handle(event, charge);
         if let Some(deadline) = deadline
             && self.alarm_ms.fetch_min(deadline, Ordering::AcqRel) > deadline
         {
@@ -308,8 +307,8 @@ impl Driver {
         lanes
     }
 
-    /// The same, but returns the core's next deadline instead of setting the alarm.
-    fn handle(self: &Arc<Self>, event: Event) -> (Option<u64>, Lanes) {
+    /// Handles an event of the broker's core. Returns its next deadline, and the lanes that got work.
+    fn handle(self: &Arc<Self>, event: Event, charge: Option<&mut Charge>) -> (Option<u64>, Lanes) {
         let mut lanes = Lanes::default();
         let mut effects = Vec::new();
         // Other events come from lanes and jobs, whose threads would have to wake another one anyway.
@@ -329,7 +328,7 @@ impl Driver {
                 tracing::debug!("{kind} held the lock around the core for {took_ms} ms");
             }
             self.note_stages(&effects);
-            pass_on(&mut effects, &self.to_quorum);
+            self.to_quorum.pass_on(&mut effects, charge);
             // Submitted under the lock, so that a lane gets its work in the order in which the core decided it.
             effects.retain_mut(|effect| match effect {
                 Effect::Lane(lane, jobs) => {
@@ -365,12 +364,16 @@ impl Driver {
     }
 
     /// Handles an event of the quorum's core. Never waits for the broker's core.
-    pub(super) fn submit_to_quorum(self: &Arc<Self>, event: Event) {
+    fn submit_to_quorum(self: &Arc<Self>, event: Event, charge: Option<&mut Charge>) {
         let mut effects = Vec::new();
         {
-            let mut quorum = self.lock_quorum();
-            quorum.handle(self.now(), event, &mut effects);
-            pass_on(&mut effects, &self.to_node);
+            let mut quorum = lock(&self.quorum);
+            let handle = AssertUnwindSafe(|| quorum.handle(self.now(), event, &mut effects));
+            // After a panic the quorum's state may be wrong: a vote from it could elect two leaders.
+            if std::panic::catch_unwind(handle).is_err() {
+                std::process::abort()
+            }
+            self.to_node.pass_on(&mut effects, charge);
             for effect in &mut effects {
                 if let Effect::Lane(lane, jobs) = effect {
                     self.lane(*lane).submit(std::mem::take(jobs));
@@ -382,17 +385,11 @@ impl Driver {
         }
     }
 
-    fn lock_quorum(&self) -> MutexGuard<'_, Quorum> {
-        // After a panic the quorum's state may be wrong: a vote from it could elect two leaders.
-        self.quorum.lock().unwrap_or_else(|_| std::process::abort())
-    }
-
     /// Gives the quorum's core its ticks, and the events of the broker's core. Runs for ever, on the quorum's thread.
-    pub(super) async fn run_quorum(self: Arc<Self>, mut passed: mpsc::UnboundedReceiver<Event>) {
+    pub(super) async fn run_quorum(self: Arc<Self>, mut inbox: Inbox) {
         loop {
-            self.submit_to_quorum(Event::Tick);
-            let wait_ms = self
-                .lock_quorum()
+            self.submit_to_quorum(Event::Tick, None);
+            let wait_ms = lock(&self.quorum)
                 .next_deadline_ms()
                 .saturating_sub(self.elapsed_ms());
             let mut tick = std::pin::pin!(tokio::time::sleep(Duration::from_millis(wait_ms)));
@@ -400,19 +397,34 @@ impl Driver {
                 tokio::select! {
                     biased;
                     () = &mut tick => break,
-                    Some(event) = passed.recv() => self.submit_to_quorum(event),
+                    mut passed = inbox.next() => self.submit_to_quorum(passed.event, passed.charge.as_mut()),
                 }
+                // Many clients may have asked for large decisions: Raft's messages get their turns in between.
+                tokio::task::yield_now().await;
             }
         }
     }
 
     /// Gives the broker's core the events of the quorum's core. Runs for ever.
-    pub(super) async fn pass_to_node(self: Arc<Self>, mut passed: mpsc::UnboundedReceiver<Event>) {
-        while let Some(event) = passed.recv().await {
-            self.submit(event);
+    pub(super) async fn pass_to_node(self: Arc<Self>, mut inbox: Inbox) {
+        let mut busy = Duration::ZERO;
+        loop {
+            let mut passed = inbox.next().await;
+            let began = Instant::now();
+            self.submit_to(false, passed.event, passed.charge.as_mut());
+            drop(passed.charge);
+            busy += began.elapsed();
             // New metadata can take long: connections get their turns in between.
-            tokio::task::yield_now().await;
+            if busy >= PASSING_TURN {
+                busy = Duration::ZERO;
+                tokio::task::yield_now().await;
+            }
         }
+    }
+
+    /// Returns once the quorum's core can be locked.
+    pub(super) fn touch_quorum(&self) {
+        drop(lock(&self.quorum));
     }
 
     /// Notes the times of stages. This comes before a lane is woken, which may write before this thread runs again.
@@ -441,10 +453,10 @@ impl Driver {
     }
 
     /// The settings and metadata for connections, if they have changed.
-    fn changed_view(&self, node: &Node) -> Option<Published> {
+    fn changed_view(&self, node: &Node) -> Option<View> {
         let seen = lock(&self.seen);
         let is_same = Arc::ptr_eq(&seen.config, node.config()) && Arc::ptr_eq(&seen.image, node.image());
-        (!is_same).then(|| Published {
+        (!is_same).then(|| View {
             config: Arc::clone(node.config()),
             image: Arc::clone(node.image()),
         })
@@ -507,16 +519,7 @@ impl Driver {
 
     /// Gives a reply to the core that has sent the request.
     pub(super) fn submit_reply(self: &Arc<Self>, reply: PeerReply) {
-        self.submit_to(reply.channel.is_of_quorum(), Event::Reply(reply));
-    }
-
-    /// Gives an event to one of the cores. Returns the lanes of log directories that got work.
-    pub(super) fn submit_to(self: &Arc<Self>, is_for_quorum: bool, event: Event) -> Lanes {
-        if !is_for_quorum {
-            return self.submit(event);
-        }
-        self.submit_to_quorum(event);
-        Lanes::default()
+        self.submit_to(reply.channel.is_of_quorum(), Event::Reply(reply), None);
     }
 
     /// How long a connection must still wait before it reads another request.
@@ -565,7 +568,7 @@ impl Driver {
         let id = ConnectionId(self.next_connection.fetch_add(1, Ordering::Relaxed));
         let mailbox = Arc::new(Mailbox::default());
         lock(&self.mailboxes).insert(id, Arc::clone(&mailbox));
-        self.submit_to(is_for_nodes, Event::Connected(id, info));
+        self.submit_to(is_for_nodes, Event::Connected(id, info), None);
         (id, mailbox)
     }
 
@@ -573,7 +576,7 @@ impl Driver {
     pub(super) fn disconnect(self: &Arc<Self>, id: ConnectionId, is_for_nodes: bool) {
         lock(&self.mailboxes).remove(&id);
         self.unsent.release(id);
-        self.submit_to(is_for_nodes, Event::Disconnected(id));
+        self.submit_to(is_for_nodes, Event::Disconnected(id), None);
     }
 
     fn mailbox(&self, id: ConnectionId) -> Option<Arc<Mailbox>> {
@@ -704,7 +707,7 @@ impl Driver {
             if alarm_ms <= now_ms {
                 // Reset before the tick: a deadline set from here on fires again.
                 self.alarm_ms.store(u64::MAX, Ordering::Release);
-                if let Some(deadline) = self.handle(Event::Tick).0 {
+                if let Some(deadline) = self.handle(Event::Tick, None).0 {
                     self.alarm_ms.fetch_min(deadline, Ordering::AcqRel);
                 }
                 continue;

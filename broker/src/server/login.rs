@@ -57,7 +57,7 @@ pub(super) async fn enter(
             renewal: None,
         });
     }
-    let place = take_place(driver, peer);
+    let place = take_place(driver, listener, peer);
     let steps = async {
         let mut identity = Identity::anonymous();
         let mut socket = match tls {
@@ -93,10 +93,14 @@ pub(super) async fn enter(
     within_limits(&place, steps).await
 }
 
-fn take_place(driver: &Driver, peer: SocketAddr) -> LoginPermit<'_> {
+fn take_place<'a>(driver: &'a Driver, listener: &str, peer: SocketAddr) -> LoginPermit<'a> {
     let config = driver.config();
     let connections_max = config.connections_possible.min(config.network.max_connections);
-    driver.logins.begin(peer.ip(), connections_max)
+    let logins = match config.cluster.is_for_nodes(listener) {
+        true => &driver.logins_of_nodes,
+        false => &driver.logins,
+    };
+    logins.begin(peer.ip(), connections_max)
 }
 
 /// Runs the steps of a login until it times out or another login displaces it.
@@ -130,7 +134,7 @@ pub(super) async fn enter_inside(
     let mut socket = Socket::Pipe(stream);
     // The listener required logins when the pipe was made, and that does not change while the broker runs.
     let terms = terms(&driver.config(), listener).ok_or(Ending::LoginTime)?;
-    let place = take_place(driver, peer);
+    let place = take_place(driver, listener, peer);
     let steps = log_in(driver, &mut socket, listener, terms, &place);
     let (introduction, terms, renewal) = within_limits(&place, steps).await?;
     Ok(Entered {

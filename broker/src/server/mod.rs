@@ -25,6 +25,7 @@ mod login_limits;
 mod memory;
 mod meters;
 mod observer;
+mod passing;
 mod peers;
 mod quorum_thread;
 mod relay;
@@ -111,7 +112,7 @@ impl Server {
         let addresses = bound.addresses();
         let (listeners, certificates, peers) = bound.into_parts();
         let thread = QuorumThread::start()?;
-        let (driver, passed) = Driver::start(
+        let (driver, [for_node, for_quorum]) = Driver::start(
             cores,
             thread.handle().clone(),
             fs,
@@ -123,8 +124,8 @@ impl Server {
         let gate = Arc::new(ConnectionQuotas::default());
         let mut tasks = JoinSet::new();
         tasks.spawn(Arc::clone(&driver).keep_time());
-        tasks.spawn(Arc::clone(&driver).pass_to_node(passed.to_node));
-        tasks.spawn_on(Arc::clone(&driver).run_quorum(passed.to_quorum), thread.handle());
+        tasks.spawn(Arc::clone(&driver).pass_to_node(for_node));
+        tasks.spawn_on(Arc::clone(&driver).run_quorum(for_quorum), thread.handle());
         tasks.spawn(Arc::clone(&driver).write_as_stand_in());
         tasks.spawn(Certificates::watch(Arc::clone(&driver)));
         tasks.spawn(Jwks::keep(Arc::clone(&driver)));
@@ -278,6 +279,7 @@ mod tests {
     use std::sync::mpsc;
 
     use klamm_protocol::frame;
+    use klamm_protocol::messages::api_versions::ApiVersionsRequest;
     use klamm_protocol::messages::nodes::FollowMetadataRequest;
     use klamm_storage::sys::memory::MemoryFs;
 
@@ -325,12 +327,18 @@ mod tests {
         });
         taken.recv().unwrap();
         let answered = server.driver.inspect(|_| {
-            let request =
-                frame::encode_request(20001, 0, 1, None, &FollowMetadataRequest::default()).unwrap();
             let mut stream = std::net::TcpStream::connect(address)?;
             stream.set_read_timeout(Some(Duration::from_secs(30)))?;
-            stream.write_all(&request.concat())?;
-            stream.read_exact(&mut [0; 8])
+            // Every connection between nodes begins with ApiVersions.
+            let greeting = frame::encode_request(18, 0, 1, None, &ApiVersionsRequest::default());
+            let request = frame::encode_request(20001, 0, 2, None, &FollowMetadataRequest::default());
+            for parts in [greeting, request] {
+                stream.write_all(&parts.unwrap().concat())?;
+                let mut length = [0; 4];
+                stream.read_exact(&mut length)?;
+                stream.read_exact(&mut vec![0; u32::from_be_bytes(length) as usize])?;
+            }
+            std::io::Result::Ok(())
         });
         drop(release);
         answered.unwrap();

@@ -105,8 +105,9 @@ impl Observer {
         }
     }
 
-    /// Returns once the core can be locked.
+    /// Returns once both cores can be locked.
     pub fn touch(&self) {
+        self.driver.touch_quorum();
         self.driver.inspect(|_| ());
     }
 

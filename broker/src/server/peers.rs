@@ -111,7 +111,9 @@ impl Peers {
             *lock(&self.connectors) = connectors.clone();
         }
         match channel {
-            Channel::Quorum | Channel::Controller | Channel::Metadata => connectors.controllers,
+            Channel::Quorum | Channel::Controller | Channel::Forward | Channel::Metadata => {
+                connectors.controllers
+            }
             Channel::Coordinator | Channel::Replica => connectors.brokers,
         }
     }

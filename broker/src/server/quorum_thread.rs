@@ -10,7 +10,7 @@ use tokio::runtime::{Builder, Handle, Runtime};
 
 use super::slow_turns::SlowTurns;
 
-/// Threads for what blocks here, apart from large requests: looking up hosts, reading keys, checking passwords.
+/// Threads for what blocks here, apart from large requests: looking up hosts, and reading keys.
 const BLOCKING_THREADS: usize = 8;
 
 /// A runtime with one worker. Its tasks end when it is dropped.

@@ -507,7 +507,7 @@ impl Session {
             opener.and_then(|opener| relay::introduced(&driver.config(), &driver.image(), &opener, frame));
         let Some(client) = client else { return false };
         self.principal = Arc::clone(client.identity.principal());
-        driver.submit_to(self.is_for_nodes, Event::Connected(self.id, client));
+        driver.submit_to(self.is_for_nodes, Event::Connected(self.id, client), None);
         true
     }
 
@@ -527,21 +527,24 @@ impl Session {
         let is_produce = inbound.is_produce();
         // A job that reads a report keeps its bytes.
         let is_report = matches!(inbound.request, Request::PushTelemetry(_));
+        // Pieces of a long request that have not begun still count here.
+        let place = self
+            .order
+            .place(sequence)
+            .filter(|_| !is_report && !self.order.has_pieces(sequence));
+        let underway = place.and_then(|place| self.underway.get_mut(place));
+        let mut charge = underway.map(|underway| &mut underway.charge);
+        let to_pass = charge.as_deref_mut().filter(|_| !is_produce);
         let lanes = self
             .driver
-            .submit_to(self.is_for_nodes, Event::Request(request, inbound));
+            .submit_to(self.is_for_nodes, Event::Request(request, inbound), to_pass);
         if is_produce && lanes.any() {
             self.lanes = lanes;
         }
         // The request's memory is counted elsewhere now: records in the queue of their lane, a waiting Fetch in the
-        // core. Pieces of a long request that have not begun still count here.
-        if (!is_produce || lanes.any())
-            && !is_report
-            && !self.order.has_pieces(sequence)
-            && let Some(place) = self.order.place(sequence)
-            && let Some(underway) = self.underway.get_mut(place)
-        {
-            underway.charge.give_back();
+        // core.
+        if let Some(charge) = charge.filter(|_| !is_produce || lanes.any()) {
+            charge.give_back();
         }
     }
 

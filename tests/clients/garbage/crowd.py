@@ -7,8 +7,8 @@ Starts $KLAMM_BIN (target/release/klamm unless told) and measures it twice: whil
 this machine, for a fifth of the time, and while it harms this one. So the difference is not that the machine has more to do. An
 honest connection produces a record and reads it back every now and then. A hostile one sends requests
 (those of FILE, which `klamm-price --write FILE` makes of the schemas), takes the answers or not, sends garbage, promises
-much, sends byte by byte, or waits for ever. It ends with status 1 when the p99 of the honest has more than doubled, or more
-than 8 MiB stay behind.
+much, sends byte by byte, or waits for ever. It ends with status 1 when the p99 of the honest has more than doubled, their
+longest wait has grown by more than 500 ms, or more than 8 MiB stay behind.
 """
 
 import argparse
@@ -125,7 +125,7 @@ def read_frames(path):
 def summary(waits):
     waits.sort()
     at = [waits[int(len(waits) * share)] * 1000 for share in (0.5, 0.99)]
-    return f"{len(waits)} times, p50 {at[0]:.1f} ms, p99 {at[1]:.1f} ms, longest {waits[-1] * 1000:.0f} ms", at[1]
+    return f"{len(waits)} times, p50 {at[0]:.1f} ms, p99 {at[1]:.1f} ms, longest {waits[-1] * 1000:.0f} ms", (at[1], waits[-1])
 
 
 def address_of(broker):
@@ -158,16 +158,16 @@ async def measure(broker, elsewhere, options):
         done, _ = await asyncio.wait([friends], timeout=seconds)
         for task in done:
             task.result()
-        line, p99 = summary(waits)
+        line, figures = summary(waits)
         print(f"{what}: {line}", flush=True)
-        return p99
+        return figures
 
     await asyncio.wait([friends], timeout=2 * half / HONEST_PER_SECOND)
     before = anonymous_bytes(broker.pid)
     with enemies(elsewhere, half, options.frames):
-        apart = await watch("hostile clients elsewhere", options.seconds / 5)
+        p99_apart, longest_apart = await watch("hostile clients elsewhere", options.seconds / 5)
     with enemies(broker, half, options.frames):
-        beside = await watch("hostile clients here", options.seconds)
+        p99, longest = await watch("hostile clients here", options.seconds)
         print(f"memory: {before // MIB} MiB before, {anonymous_bytes(broker.pid) // MIB} MiB meanwhile", flush=True)
     # Some hostile requests are valid Produces. Their batches have to make way, so that both figures have the same ones.
     await fill(address)
@@ -178,7 +178,7 @@ async def measure(broker, elsewhere, options):
         await asyncio.sleep(0.5)
     print(f"memory that stays: {left / MIB:.1f} MiB", flush=True)
     friends.cancel()
-    return beside <= 2 * apart and left <= SLACK
+    return p99 <= 2 * p99_apart and longest <= longest_apart + 0.5 and left <= SLACK
 
 
 def main():

@@ -128,6 +128,15 @@ fn a_busy_broker_causes_no_election_and_gets_no_other_broker_fenced() {
     let before = leaders(&run);
     let controller = before[0].0.unwrap().0 as HostId;
     run.hosts[controller].stall(10_000_000);
+    // A forwarded request waits for the busy broker, and heartbeats must not wait behind it.
+    run.spawn("operator", |client| {
+        Box::pin(set_everywhere(
+            client,
+            (controller + 1) % BROKERS,
+            "message.max.bytes",
+            "500000",
+        ))
+    });
     pass_ms(&mut run, 5_000);
     // Its controller has noticed that its own broker sends no heartbeats, and has moved its partitions.
     let image = run.hosts[(controller + 1) % BROKERS].node().unwrap().image();

@@ -1,0 +1,104 @@
+//! The queues between the two cores.
+//!
+//! A queue has no bound of its own. An event that a request has caused takes the request's [`Charge`] with it, so the budget
+//! for requests stops clients that send faster than the other core takes.
+
+use klamm_consensus::ControllerRequest;
+use tokio::sync::mpsc;
+
+use super::memory::Charge;
+use crate::{Effect, Event, ToQuorum};
+
+/// An event on its way to the other core.
+pub(super) struct Passed {
+    pub(super) event: Event,
+    pub(super) charge: Option<Charge>,
+}
+
+/// The sending end.
+pub(super) struct Queue {
+    urgent: mpsc::UnboundedSender<Passed>,
+    others: mpsc::UnboundedSender<Passed>,
+}
+
+/// The receiving end.
+pub(super) struct Inbox {
+    urgent: mpsc::UnboundedReceiver<Passed>,
+    others: mpsc::UnboundedReceiver<Passed>,
+}
+
+pub(super) fn queue() -> (Queue, Inbox) {
+    let (to_urgent, urgent) = mpsc::unbounded_channel();
+    let (to_others, others) = mpsc::unbounded_channel();
+    let queue = Queue {
+        urgent: to_urgent,
+        others: to_others,
+    };
+    (queue, Inbox { urgent, others })
+}
+
+impl Queue {
+    /// Moves the events for the other core out of `effects`. Called under a core's lock, so that they keep their order.
+    pub(super) fn pass_on(&self, effects: &mut Vec<Effect>, mut charge: Option<&mut Charge>) {
+        for effect in effects.extract_if(.., |effect| matches!(effect, Effect::Pass(_))) {
+            let Effect::Pass(event) = effect else { continue };
+            let queue = if is_urgent(&event) {
+                &self.urgent
+            } else {
+                &self.others
+            };
+            let passed = Passed {
+                event: *event,
+                charge: charge.take().map(Charge::take),
+            };
+            // An error means that the server has stopped.
+            let _ = queue.send(passed);
+        }
+    }
+}
+
+impl Inbox {
+    /// The next event. Cancelling this loses none.
+    pub(super) async fn next(&mut self) -> Passed {
+        tokio::select! {
+            biased;
+            Some(passed) = self.urgent.recv() => passed,
+            Some(passed) = self.others.recv() => passed,
+            else => std::future::pending().await,
+        }
+    }
+}
+
+/// These overtake the requests of clients, as the heartbeats of other brokers do. Otherwise a busy controller would fence
+/// its own broker.
+fn is_urgent(event: &Event) -> bool {
+    matches!(
+        event,
+        Event::ToQuorum(ToQuorum::Resign | ToQuorum::Decide(_, ControllerRequest::Heartbeat(_)))
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::memory::Memory;
+    use super::*;
+
+    #[tokio::test]
+    async fn a_request_is_charged_until_the_other_core_has_it_and_a_resignation_overtakes_it() {
+        let (queue, mut inbox) = queue();
+        let memory = Memory::new(1_000);
+        let mut charge = memory.charge(100, 100, true, &std::sync::Arc::default()).unwrap();
+        let pass = |event| vec![Effect::Pass(Box::new(event))];
+        queue.pass_on(&mut pass(Event::Tick), Some(&mut charge));
+        queue.pass_on(&mut pass(Event::ToQuorum(ToQuorum::Resign)), None);
+        drop(charge);
+        assert!(is_urgent(&inbox.next().await.event));
+        assert_eq!(
+            memory.used(),
+            100,
+            "its connection is gone, but it is still queued"
+        );
+        drop(inbox.next().await);
+        assert_eq!(memory.used(), 0);
+    }
+}
