@@ -19,6 +19,10 @@ use super::super::records;
 use super::super::timers::Timer;
 use super::{ClassicGroup, InitialDelay, State};
 
+/// The least time that members get for their SyncGroup. Some clients send a rebalance timeout of 0. With Kafka, their SyncGroup
+/// races with the coordinator's timer.
+const SYNC_MS_MIN: u64 = 100;
+
 impl ClassicGroup {
     /// Writes the group's record.
     pub fn store(&mut self, cx: &mut GroupContext<'_>) {
@@ -239,7 +243,8 @@ impl ClassicGroup {
             }
             self.renew_session(&member_id, cx);
         }
-        cx.set(Timer::Sync(self.id.clone()), self.rebalance_timeout_ms());
+        let sync_ms = self.rebalance_timeout_ms().max(SYNC_MS_MIN);
+        cx.set(Timer::Sync(self.id.clone()), sync_ms);
     }
 
     /// The answer to a member's JoinGroup. Only the leader gets the list of all members.
