@@ -599,6 +599,40 @@ fn a_transaction_that_takes_too_long_is_aborted_and_its_producer_fenced() {
     );
 }
 
+/// A coordinator that was replaced cannot tell these from the requests of the client's next transaction.
+#[test]
+fn a_retry_of_a_client_with_one_epoch_is_answered_only_after_a_write() {
+    fn waits_for_a_write<M: klamm_protocol::Message>(harness: &mut Harness, request: &M) {
+        harness.ask(3, request);
+        harness.stall_lanes();
+        let retry = harness.send(3, request);
+        assert!(!harness.answers.contains_key(&retry), "{}", M::SCHEMA.body.name);
+        harness.resume_lanes();
+        assert!(harness.answers.contains_key(&retry));
+    }
+    let mut harness = broker();
+    let producer = init(&mut harness);
+    let add = AddPartitionsToTxnRequest {
+        v3_and_below_transactional_id: "x".into(),
+        v3_and_below_producer_id: producer.id,
+        v3_and_below_producer_epoch: producer.epoch,
+        v3_and_below_topics: vec![AddPartitionsToTxnTopic {
+            name: "t".into(),
+            partitions: vec![0],
+        }],
+        ..Default::default()
+    };
+    waits_for_a_write(&mut harness, &add);
+    let commit = EndTxnRequest {
+        transactional_id: "x".into(),
+        producer_id: producer.id,
+        producer_epoch: producer.epoch,
+        committed: true,
+    };
+    waits_for_a_write(&mut harness, &commit);
+    assert_eq!(state(&mut harness.restart()), "CompleteCommit");
+}
+
 #[test]
 fn a_decision_is_carried_out_by_the_next_process_if_the_first_one_ends() {
     let mut harness = broker();

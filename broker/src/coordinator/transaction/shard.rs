@@ -113,6 +113,20 @@ impl TransactionShard {
         Ok(())
     }
 
+    /// Writes a record that changes nothing, so that the next answer waits for a commit. A coordinator that was replaced
+    /// cannot commit. It must not take a request for a retry if the client keeps one epoch for all its transactions:
+    ///
+    /// 1. Transaction 1 is committed here. Another broker takes over, and this one does not learn of it.
+    /// 2. The client runs transaction 2 with the other broker, and sends its EndTxn here.
+    /// 3. This coordinator answers "committed". The other broker aborts transaction 2 after its timeout.
+    fn prove_leadership(&mut self, now: Now) -> Result<(), ErrorCode> {
+        // The tombstone of the empty id, which no producer can have.
+        let record = records::record(now.unix_ms, &Str::default(), None);
+        self.outbox
+            .record(record.map_err(|_| ErrorCode::UNKNOWN_SERVER_ERROR)?);
+        Ok(())
+    }
+
     /// InitProducerId, for a request whose settings are valid.
     pub(super) fn init(
         &mut self,
@@ -297,6 +311,8 @@ impl TransactionShard {
             let mut transaction = transaction.clone();
             transaction.add(&request.partitions, request.version, now.unix_ms);
             self.store(id, transaction, now)?;
+        } else if request.version < EPOCH_BUMP {
+            self.prove_leadership(now)?;
         }
         Ok(Partitions::new())
     }
@@ -340,7 +356,13 @@ impl TransactionShard {
         let (producer_id, producer_epoch, commit) =
             (request.producer_id, request.producer_epoch, request.committed);
         match known.check_end(producer_id, producer_epoch, commit, version)? {
-            End::Done => Ok((known.producer_id, known.producer_epoch)),
+            End::Done => {
+                let producer = (known.producer_id, known.producer_epoch);
+                if version < EPOCH_BUMP {
+                    self.prove_leadership(now)?;
+                }
+                Ok(producer)
+            }
             End::Begin { empty } => {
                 // With the last epoch, the client could begin a transaction that no marker could end.
                 let next = match version >= EPOCH_BUMP && known.is_exhausted() {
