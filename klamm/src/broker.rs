@@ -71,6 +71,8 @@ pub fn run(arguments: &Run) -> Result<(), String> {
                 .clamp(2, WORKERS_MAX),
         )
         .max_blocking_threads(server::blocking_threads(&config))
+        .thread_keep_alive(memory::THREAD_KEEP_ALIVE)
+        .on_thread_park(memory::tidy_thread_if_asked)
         .thread_stack_size(STACK_BYTES)
         .thread_name("klamm")
         .enable_io()

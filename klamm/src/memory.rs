@@ -4,13 +4,27 @@
 //! after them can keep 20 MiB. So `malloc_trim` is called when that is worth its cost. Other allocators were
 //! no better: mimalloc takes 7 MiB more for an idle broker, and jemalloc returns no more.
 
+use std::cell::Cell;
+use std::hint::black_box;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 /// The time between two checks.
 const INTERVAL: Duration = Duration::from_secs(2);
 
+/// How long an idle thread for blocking work stays. glibc keeps some hundred small blocks for each thread until it ends, and
+/// each of them can hold a page. This is shorter than [`INTERVAL`], or the checks would keep several threads alive in turn.
+pub const THREAD_KEEP_ALIVE: Duration = Duration::from_secs(1);
+
 /// The minimum gain in bytes that is worth a walk through the heaps.
 const WORTH: usize = 4 << 20;
+
+/// The free memory that a heap keeps at its end: twice the largest request of a client with its default settings, so that
+/// ordinary load reuses its memory.
+const KEPT_BYTES: i32 = 2 << 20;
+
+/// How often [`give_back`] has found memory to return.
+static TRIMS: AtomicU64 = AtomicU64::new(0);
 
 /// The memory has keys, passwords and clients' records, and core dumps get collected and passed on. The filter also works
 /// where the kernel pipes dumps to a program and ignores `RLIMIT_CORE`. Unlike `PR_SET_DUMPABLE`, it leaves profilers
@@ -36,10 +50,7 @@ pub fn keep_out_of_core_dumps() {
 /// would raise that permanently.
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 pub fn limit_heaps() {
-    // Twice the largest request of a client with its default settings, so that ordinary load reuses its memory.
-    const KEPT_BYTES: i32 = 2 << 20;
-    // The environment has a limit already.
-    if std::env::var_os("MALLOC_ARENA_MAX").is_some() || std::env::var_os("GLIBC_TUNABLES").is_some() {
+    if is_tuned_by_environment() {
         return;
     }
     let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
@@ -48,9 +59,25 @@ pub fn limit_heaps() {
     unsafe {
         libc::mallopt(libc::M_ARENA_MAX, heaps);
         libc::mallopt(libc::M_MMAP_THRESHOLD, KEPT_BYTES);
-        libc::mallopt(libc::M_TRIM_THRESHOLD, KEPT_BYTES);
+    }
+    keep_at_ends_of_heaps(KEPT_BYTES);
+}
+
+#[cfg(all(target_os = "linux", target_env = "gnu"))]
+fn keep_at_ends_of_heaps(bytes: i32) {
+    if !is_tuned_by_environment() {
+        // SAFETY: the arguments are numbers.
+        unsafe { libc::mallopt(libc::M_TRIM_THRESHOLD, bytes) };
     }
 }
+
+#[cfg(all(target_os = "linux", target_env = "gnu"))]
+fn is_tuned_by_environment() -> bool {
+    std::env::var_os("MALLOC_ARENA_MAX").is_some() || std::env::var_os("GLIBC_TUNABLES").is_some()
+}
+
+#[cfg(not(all(target_os = "linux", target_env = "gnu")))]
+fn keep_at_ends_of_heaps(_: i32) {}
 
 #[cfg(not(all(target_os = "linux", target_env = "gnu")))]
 pub fn limit_heaps() {}
@@ -63,11 +90,38 @@ pub async fn give_back() {
             klamm_protocol::record::free_spare_decoders();
             if resident_bytes().saturating_sub(used_bytes()) > WORTH {
                 trim();
+                TRIMS.fetch_add(1, Ordering::Relaxed);
             }
         });
         // The closure cannot panic; and when the runtime ends, this task does too.
         let _ = looked.await;
     }
+}
+
+/// Replaces the blocks in this thread's cache and shortens its heap, if [`give_back`] has found memory to return since the
+/// last call.
+///
+/// glibc caches up to seven freed blocks of each small size for each thread, and has no call that empties the cache. After a
+/// crowd of clients, these blocks lie all over the heaps, and each holds a page. New blocks fill gaps, or lie together.
+pub fn tidy_thread_if_asked() {
+    const BLOCKS: usize = 7;
+    thread_local!(static SEEN: Cell<u64> = const { Cell::new(0) });
+    let trims = TRIMS.load(Ordering::Relaxed);
+    if SEEN.replace(trims) == trims {
+        return;
+    }
+    let take = || -> Vec<Vec<u8>> {
+        let sizes = (24..=1032).step_by(16).flat_map(|bytes| [bytes; BLOCKS]);
+        black_box(sizes.map(Vec::with_capacity).collect())
+    };
+    let (cached, new) = (take(), take());
+    // The new ones fill the cache, so the others go back to their heaps.
+    drop(new);
+    keep_at_ends_of_heaps(0);
+    drop(cached);
+    // glibc shortens a heap only when a large block of it is freed.
+    drop(black_box(Vec::<u8>::with_capacity(128 << 10)));
+    keep_at_ends_of_heaps(KEPT_BYTES);
 }
 
 /// Approximate resident anonymous memory of this process.

@@ -8,6 +8,10 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, Weak};
 use crate::segment;
 use crate::sys::{File, Fs, Mode};
 
+/// Whenever the list has grown by this many, the entries of deleted files are dropped. Each keeps a small block allocated, and thousands of
+/// them all over the heap would keep megabytes from the operating system.
+const PRUNE_EVERY: usize = 32;
+
 /// Bounds how many files are open at once, for the whole process; the least recently used close first.
 pub struct OpenFiles {
     limit: usize,
@@ -34,6 +38,9 @@ impl OpenFiles {
     fn opened(&self, slot: &Arc<Handle>) {
         let mut open = lock(&self.open);
         open.push(Arc::downgrade(slot));
+        if open.len().is_multiple_of(PRUNE_EVERY) {
+            open.retain(|slot| slot.strong_count() > 0);
+        }
         if open.len() <= self.limit {
             return;
         }
@@ -177,6 +184,17 @@ impl LazyFile {
 mod tests {
     use super::*;
     use crate::sys::memory::MemoryFs;
+
+    #[test]
+    fn files_that_are_gone_leave_few_entries() {
+        let (fs, open_files) = (MemoryFs::new(), Arc::new(OpenFiles::new(4096)));
+        let directory = Arc::new(Directory::new(PathBuf::from("/"), Arc::clone(&open_files)));
+        for offset in 0..1000 {
+            let file = LazyFile::new(&directory, offset, segment::LOG);
+            file.open(&fs, Mode::Create).unwrap();
+        }
+        assert!(lock(&open_files.open).len() <= PRUNE_EVERY);
+    }
 
     #[test]
     fn the_files_open_at_once_are_bounded_and_come_back() {

@@ -73,12 +73,13 @@ async def honest(address, pause, waits):
         await asyncio.sleep(pause * (0.5 + random.random()))
 
 
-async def hostile(address, pause, frames):
+async def hostile(address, pause, frames, made):
     """Does something else with each connection, and holds it for a while."""
     while True:
         await asyncio.sleep(random.random() * pause)
         try:
             reader, writer = await asyncio.open_connection(*address)
+            made.value += 1
             match random.randrange(8):
                 case 0 | 1 | 2:
                     await asyncio.wait_for(ask(reader, writer, random.choice(frames)), 5)
@@ -106,12 +107,12 @@ async def crowd(work):
             group.create_task(one)
 
 
-def be_hostile(address, count, path):
+def be_hostile(address, count, path, made):
     """In a process of its own that runs only when nobody else wants the processor, as if on another machine."""
-    os.sched_setscheduler(0, os.SCHED_IDLE, os.sched_param(0))
     pause = count / HOSTILE_PER_SECOND
     frames = read_frames(path) if path else [request(API_VERSIONS, 0)]
-    asyncio.run(crowd(hostile(address, pause, frames) for _ in range(count)))
+    os.sched_setscheduler(0, os.SCHED_IDLE, os.sched_param(0))
+    asyncio.run(crowd(hostile(address, pause, frames, made) for _ in range(count)))
 
 
 def read_frames(path):
@@ -135,14 +136,19 @@ def address_of(broker):
 
 @contextmanager
 def enemies(broker, count, frames):
-    arguments = (address_of(broker), count, frames)
-    process = multiprocessing.get_context("spawn").Process(target=be_hostile, args=arguments)
+    spawn = multiprocessing.get_context("spawn")
+    made = spawn.RawValue("q")
+    process = spawn.Process(target=be_hostile, args=(address_of(broker), count, frames, made))
     process.start()
+    begun = time.monotonic()
     try:
         yield
     finally:
         process.kill()
         process.join()
+    print(f"{made.value} hostile connections were made", flush=True)
+    planned = HOSTILE_PER_SECOND * (time.monotonic() - begun)
+    assert made.value >= planned / 2, "the hostile clients hardly ran: is the machine busy?"
 
 
 async def measure(broker, elsewhere, options):
@@ -150,6 +156,10 @@ async def measure(broker, elsewhere, options):
     reader, writer = await asyncio.open_connection(*address)
     body = struct.pack(">ih", 1, len(TOPIC)) + TOPIC.encode() + struct.pack(">ihiiib", PARTITIONS, 1, 0, 0, 20_000, 0)
     await ask(reader, writer, request(19, 2, body))
+    # A broker in use has the topics of its three coordinators. FindCoordinator creates them.
+    for key_type, key in enumerate([b"g", b"t", b"g:AAAAAAAAAAAAAAAAAAAAAQ:0"]):
+        body = bytes([0, key_type, 2, len(key) + 1]) + key + b"\0"
+        await ask(reader, writer, request(10, 6, body))
     await fill(address)
     waits = []
     friends = asyncio.create_task(crowd(honest(address, half / HONEST_PER_SECOND, waits) for _ in range(half)))
