@@ -65,14 +65,14 @@ mod tests {
     fn deliberate_bugs_are_found_within_a_few_seeds() {
         for (bug, seeds) in [
             (Bug::EarlyAck, 1),
-            (Bug::TornBatch, 3),
-            (Bug::LostSequence, 1),
-            (Bug::EarlyCommit, 12),
-            (Bug::EarlyPublish, 19),
+            (Bug::TornBatch, 2),
+            (Bug::LostSequence, 2),
+            (Bug::EarlyCommit, 3),
+            (Bug::EarlyPublish, 3),
             (Bug::SkippedStart, 1),
-            (Bug::LostKey, 4),
-            (Bug::IgnoredSync, 20),
-            (Bug::IgnoredNoRoom, 10),
+            (Bug::LostKey, 2),
+            (Bug::IgnoredSync, 26),
+            (Bug::IgnoredNoRoom, 1),
             (Bug::ForgottenTransaction, 4),
         ] {
             let is_found = |seed| {
@@ -93,16 +93,16 @@ mod tests {
     fn deliberate_bugs_of_replication_are_found_within_a_few_seeds() {
         // Each search begins at the seed that found the bug when this was written.
         for (bug, first) in [
-            (Bug::EarlyAck, 0),
+            (Bug::EarlyAck, 3),
             (Bug::EarlyWatermark, 0),
-            (Bug::IgnoredDivergence, 1),
-            (Bug::UncleanLeader, 1),
-            (Bug::StaleIsr, 1),
+            (Bug::IgnoredDivergence, 0),
+            (Bug::UncleanLeader, 12),
+            (Bug::StaleIsr, 10),
             (Bug::EarlyJoin, 1),
-            (Bug::IgnoredMinIsr, 1),
-            (Bug::TrustedCrash, 6),
-            (Bug::EarlyMarker, 16),
-            (Bug::ForgottenDecision, 3),
+            (Bug::IgnoredMinIsr, 4),
+            (Bug::TrustedCrash, 12),
+            (Bug::EarlyMarker, 12),
+            (Bug::ForgottenDecision, 0),
             (Bug::EarlyFetch, 0),
         ] {
             let is_found = |seed| {
@@ -149,6 +149,15 @@ mod tests {
                 "an eligible replica makes no empty log in place of a missing one",
             ),
             (8679, "a coordinator that has resigned sends no more markers"),
+            (
+                2586,
+                "a follower reports the log start that its own retention has moved",
+            ),
+            (
+                253,
+                "a coordinator that was replaced adds no partition to a transaction",
+            ),
+            (626, "a coordinator that was replaced confirms no commit"),
         ] {
             let options = Options {
                 seed,
