@@ -27,6 +27,10 @@ use crate::router::Response;
 use crate::waiting::Settled;
 use crate::{LaneId, Now, RequestId};
 
+/// The least time that the controller gets. A client whose timeout is 0 would learn no result, and could send requests
+/// faster than the controller decides them.
+const CONTROLLER_TIMEOUT_MS_MIN: u64 = 1_000;
+
 /// See the module.
 pub(crate) struct Context {
     pub now: Now,
@@ -213,6 +217,7 @@ impl Context {
 
     /// Asks the controller. Its answer goes to `waiter`.
     pub fn ask_controller(&mut self, waiter: Waiter, request: ControllerRequest, timeout_ms: u64) {
+        let timeout_ms = timeout_ms.max(CONTROLLER_TIMEOUT_MS_MIN);
         self.to_controller.push(ToController {
             waiter,
             request,

@@ -83,8 +83,8 @@ pub enum Effect {
     Job(Job),
     /// Send a request to another broker, and return its result as [`Event::Reply`].
     Send(Box<PeerCall>),
-    /// Give this event to the node's other core, after those that were passed before it. Only a heartbeat and
-    /// [`ToQuorum::Resign`] may overtake others.
+    /// Give this event to the node's other core, after those that were passed before it. Only the broker's own requests
+    /// to the controller and [`ToQuorum::Resign`] may overtake those of clients.
     Pass(Box<Event>),
     /// Log at these levels from now on.
     Loggers(Loggers),

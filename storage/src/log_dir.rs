@@ -42,6 +42,9 @@ pub const META_FILE: &str = "meta.properties";
 pub const LOCK_FILE: &str = ".lock";
 /// Exists from a clean shutdown until a log is opened again.
 pub const CLEAN_FILE: &str = ".kafka_cleanshutdown";
+
+/// In a log's directory: see [`LogDir::mark_replacement`].
+const REPLACEMENT_FILE: &str = "replacement";
 /// Reserved space for a full disk.
 pub const RESERVE_FILE: &str = "klamm.reserve";
 /// The cluster's metadata. Kafka refuses to start if a directory of this name exists.
@@ -253,6 +256,20 @@ impl LogDir {
             Some(Ok(metadata)) => Some(metadata.topic_id),
             _ => None,
         })
+    }
+
+    /// Notes in a new log that it may replace one in a directory that is away. `at` grows from log to log of a partition.
+    pub fn mark_replacement(&self, log: &Path, at: u64) -> io::Result<()> {
+        sys::replace(&*self.fs, &log.join(REPLACEMENT_FILE), format!("{at}\n").into())
+    }
+
+    /// The number from [`LogDir::mark_replacement`]; `None` if the log has none.
+    pub fn replacement(&self, log: &FoundLog) -> io::Result<Option<u64>> {
+        match sys::read_all(&*self.fs, &log.path.join(REPLACEMENT_FILE), SMALL_FILE) {
+            Ok(content) => Ok(String::from_utf8_lossy(&content).trim().parse().ok()),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(error),
+        }
     }
 
     /// The directory of a log.

@@ -3,11 +3,11 @@
 //! Clients name Kafka's metadata topic. The answer describes Klamm's metadata log instead.
 
 use klamm_consensus::{QuorumReplica, QuorumState};
-use klamm_protocol::ErrorCode;
 use klamm_protocol::messages::describe_quorum::{
     DescribeQuorumRequest, DescribeQuorumResponse, Listener, Node as VoterNode, QuorumPartitionData,
     QuorumTopicData, ReplicaState,
 };
+use klamm_protocol::{ErrorCode, Uuid};
 
 use crate::context::Context;
 use crate::metadata::cluster::controller_at;
@@ -16,7 +16,7 @@ use crate::peers::Peer;
 /// Kafka's name for the topic of the metadata log. Its only partition is 0.
 const CLUSTER_METADATA: &str = "__cluster_metadata";
 
-/// The first version whose answers list the voters' addresses.
+/// The first version whose answers list the voters' addresses and directories.
 const NODES_SINCE: i16 = 2;
 
 /// Answers a request.
@@ -34,7 +34,7 @@ pub(crate) fn answer(
     let topics = match is_known {
         true => vec![QuorumTopicData {
             topic_name: CLUSTER_METADATA.into(),
-            partitions: vec![quorum(cx, state)],
+            partitions: vec![quorum(cx, state, version)],
         }],
         false => request.topics.into_iter().map(nothing_of).collect(),
     };
@@ -63,13 +63,16 @@ pub(crate) fn answer(
     response
 }
 
-fn quorum(cx: &Context, state: QuorumState) -> QuorumPartitionData {
+fn quorum(cx: &Context, state: QuorumState, version: i16) -> QuorumPartitionData {
     let replica = |replica: QuorumReplica| {
         let at_ms =
             |ago_ms: Option<u64>| ago_ms.map_or(-1, |ago_ms| cx.now.unix_ms.saturating_sub_unsigned(ago_ms));
         ReplicaState {
             replica_id: replica.node_id.0,
-            replica_directory_id: replica.directory_id,
+            replica_directory_id: match version >= NODES_SINCE {
+                true => replica.directory_id,
+                false => Uuid::ZERO,
+            },
             log_end_offset: replica.log_end_offset.unwrap_or(-1),
             last_fetch_timestamp: at_ms(replica.heard_ms_ago),
             last_caught_up_timestamp: at_ms(replica.caught_up_ms_ago),

@@ -14,6 +14,8 @@ pub(crate) struct Caller {
     /// The version of the request, and of its answer.
     pub version: i16,
     pub correlation_id: i32,
+    /// The size of the request.
+    pub bytes: usize,
     /// The client id.
     pub client_id: Option<Str>,
     pub connection: Arc<ConnectionInfo>,
@@ -25,11 +27,17 @@ pub(crate) struct Caller {
 
 impl Caller {
     /// The sender of a request, before quotas and old clients are counted.
-    pub fn new(id: RequestId, header: RequestHeader, connection: Arc<ConnectionInfo>) -> Caller {
+    pub fn new(
+        id: RequestId,
+        header: RequestHeader,
+        bytes: usize,
+        connection: Arc<ConnectionInfo>,
+    ) -> Caller {
         Caller {
             id,
             version: header.api_version,
             correlation_id: header.correlation_id,
+            bytes,
             client_id: header.client_id,
             connection,
             held_until_ms: 0,

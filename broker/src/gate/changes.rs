@@ -87,7 +87,12 @@ impl AuditWriter {
             what = what(),
             result = result.name(),
             "{}",
-            if result.is_none() { "changed" } else { "not changed" }
+            match result {
+                ErrorCode::NONE => "changed",
+                // The controller may still decide it.
+                ErrorCode::REQUEST_TIMED_OUT => "perhaps changed",
+                _ => "not changed",
+            }
         );
     }
 }

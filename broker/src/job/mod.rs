@@ -92,6 +92,9 @@ pub struct OpenLog {
     pub(crate) lane: LaneId,
     pub(crate) dir: Arc<LogDir>,
     pub(crate) options: OpenOptions,
+    /// For a new log while another directory is away: the index of the metadata. That directory may have an older log of
+    /// the partition, and bring it back.
+    pub(crate) replaces_at: Option<u64>,
 }
 
 /// See [`Job::RemoveLog`].
@@ -652,8 +655,18 @@ impl Job {
 }
 
 impl OpenLog {
-    /// Opens or creates the log. If the directory of its name belongs to a deleted topic, that is put aside first.
     fn open(&self, fs: &Arc<dyn Fs>) -> Result<Log, OpenError> {
+        let log = self.open_or_create(fs)?;
+        if let Some(at) = self.replaces_at {
+            let path = self.options.directory.clone();
+            let marked = self.dir.mark_replacement(&path, at);
+            marked.map_err(|error| OpenError::Io { path, error })?;
+        }
+        Ok(log)
+    }
+
+    /// If the directory of the log's name belongs to a deleted topic, that is put aside first.
+    fn open_or_create(&self, fs: &Arc<dyn Fs>) -> Result<Log, OpenError> {
         self.dir.mark_in_use().map_err(|error| OpenError::Io {
             path: self.dir.path().to_owned(),
             error,

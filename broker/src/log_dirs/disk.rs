@@ -74,6 +74,8 @@ pub(crate) struct DiscoveredLog {
     pub log: FoundLog,
     /// The topic that it says it belongs to. Only read if several directories have a log of this name.
     pub topic_id: Option<TopicId>,
+    /// When it was created in place of a log in a directory that was away. Read like `topic_id`.
+    pub replaced_at: Option<u64>,
 }
 
 impl SpaceState {

@@ -214,7 +214,7 @@ impl LogDirs {
     }
 
     /// The log of a partition that was found at the start. If there are several, the one that belongs to the
-    /// topic and has the highest high watermark.
+    /// topic and was created last: a new log may have no checkpoint yet. Among copies, the high watermark decides.
     fn take_found(&mut self, topic_id: TopicId, name: &LogName) -> Option<DiscoveredLog> {
         let mut best = self.found.remove(name)?;
         let Some(mut doubles) = self.doubles.remove(name) else {
@@ -223,7 +223,11 @@ impl LogDirs {
         let rank = |found: &DiscoveredLog| {
             let points = self.get(found.lane).map(|disk| disk.points(name));
             let is_owned = found.topic_id == Some(topic_id);
-            (is_owned, points.map(|points| points.high_watermark))
+            (
+                is_owned,
+                found.replaced_at,
+                points.map(|points| points.high_watermark),
+            )
         };
         for double in &mut doubles {
             if rank(double) > rank(&best) {
@@ -232,6 +236,11 @@ impl LogDirs {
         }
         self.doubles.insert(name.clone(), doubles);
         Some(best)
+    }
+
+    /// Whether a directory has failed, or is missing.
+    pub fn is_any_away(&self) -> bool {
+        !self.lost.is_empty() || self.disks.iter().any(|disk| disk.failed)
     }
 
     /// A directory has one partition less.

@@ -13,8 +13,9 @@ use crate::context::{Context, ToController};
 use crate::deadlines::Deadlines;
 use crate::event::{Event, ToQuorum};
 use crate::ids::Waiter;
+use crate::metadata::backlog::Backlog;
 use crate::metadata::remote;
-use crate::peers::{About, Channel, Peer, PeerResponse};
+use crate::peers::{About, Channel, Peer, PeerRequest, PeerResponse};
 
 /// See the module.
 pub(crate) struct ControllerChannel {
@@ -24,6 +25,8 @@ pub(crate) struct ControllerChannel {
     /// The waiters for answers of the controller, with their deadlines, by token.
     asked: BTreeMap<u64, (Waiter, u64)>,
     by_deadline: Deadlines<u64>,
+    /// The requests of clients that the controller on this node has not answered, also those whose time is over.
+    undecided: Backlog<u64>,
 }
 
 impl ControllerChannel {
@@ -33,6 +36,7 @@ impl ControllerChannel {
             next_token: 0,
             asked: BTreeMap::new(),
             by_deadline: Deadlines::default(),
+            undecided: Backlog::default(),
         }
     }
 
@@ -45,20 +49,38 @@ impl ControllerChannel {
         self.active = active;
     }
 
-    /// Sends a request to the active controller. Returns the waiter with a refusal if there is no way to one.
-    pub fn ask(&mut self, cx: &mut Context, asked: ToController) -> Option<(Waiter, ControllerResponse)> {
+    /// Sends a request to the active controller. `client_bytes` is the size of the client's request that it stands for.
+    /// Returns the waiter with a refusal if there is no way to a controller, or if too much waits for it.
+    pub fn ask(
+        &mut self,
+        cx: &mut Context,
+        asked: ToController,
+        client_bytes: Option<usize>,
+    ) -> Option<(Waiter, ControllerResponse)> {
         let token = self.next_token;
         self.next_token += 1;
         if cx.config.cluster.votes && self.active.is_none_or(|active| active == cx.broker()) {
+            if client_bytes.is_some_and(|bytes| !self.undecided.admit(token, bytes)) {
+                let refusal = Refusal::new(
+                    ErrorCode::REQUEST_TIMED_OUT,
+                    "Too many requests wait for the controller.",
+                );
+                return Some((asked.waiter, ControllerResponse::Refused(refusal)));
+            }
             cx.pass(Event::ToQuorum(ToQuorum::Decide(token, asked.request)));
         } else {
-            let peer = self.active.and_then(|active| controller_at(cx, active));
+            // A client's request is forwarded as a whole, with its principal (`node/controller`). Here, that has failed.
+            let controller = self.active.filter(|_| client_bytes.is_none());
+            let peer = controller.and_then(|controller| controller_at(cx, controller));
             let Some((peer, request)) = peer.zip(remote::request(asked.request)) else {
                 return Some((asked.waiter, not_controller()));
             };
+            let channel = match request {
+                PeerRequest::Forward(_) => Channel::Forward,
+                _ => Channel::Controller,
+            };
             let timeout_ms = asked.deadline_ms.saturating_sub(cx.now.elapsed_ms).max(1);
-            let way = (peer, Channel::Controller);
-            cx.send(way, timeout_ms, request, About::Controller(token));
+            cx.send((peer, channel), timeout_ms, request, About::Controller(token));
         }
         self.asked.insert(token, (asked.waiter, asked.deadline_ms));
         self.by_deadline.insert(asked.deadline_ms, token);
@@ -67,6 +89,11 @@ impl ControllerChannel {
 
     /// Takes the waiter for the answer to `token`; `None` if its time was over.
     pub fn answered(&mut self, token: u64) -> Option<Waiter> {
+        self.undecided.remove(&token);
+        self.take_waiter(token)
+    }
+
+    fn take_waiter(&mut self, token: u64) -> Option<Waiter> {
         let (waiter, deadline_ms) = self.asked.remove(&token)?;
         self.by_deadline.remove(deadline_ms, token);
         Some(waiter)
@@ -75,7 +102,9 @@ impl ControllerChannel {
     /// Takes the waiters whose deadline has passed.
     pub fn expire(&mut self, now_ms: u64) -> Vec<Waiter> {
         let due: Vec<u64> = self.by_deadline.due(now_ms).copied().collect();
-        due.into_iter().filter_map(|token| self.answered(token)).collect()
+        due.into_iter()
+            .filter_map(|token| self.take_waiter(token))
+            .collect()
     }
 
     pub fn next_deadline_ms(&self) -> Option<u64> {

@@ -42,7 +42,7 @@ impl Node {
         };
         let mut caller = Caller {
             old_use: self.note_use(id.connection, &connection, &inbound.header),
-            ..Caller::new(id, inbound.header, connection)
+            ..Caller::new(id, inbound.header, inbound.cost.bytes, connection)
         };
         let wait_ms = quota::charge(&mut self.cx, &caller, &inbound.request, inbound.cost);
         if wait_ms > 0 {

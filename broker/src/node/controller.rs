@@ -10,7 +10,7 @@ use klamm_protocol::ErrorCode;
 use klamm_protocol::messages::nodes::{ForwardRequest, ForwardResponse};
 use klamm_security::Identity;
 
-use super::requests::Waiting;
+use super::requests::{Requests, Waiting};
 use crate::api::describe_quorum;
 use crate::api::forward::{self, Forwarded};
 use crate::api::next::Next;
@@ -36,6 +36,14 @@ impl Node {
         let Some((key, parts)) = forward::encode(&caller, &request) else {
             return Some((caller, request));
         };
+        let Requests {
+            forwarded, waiting, ..
+        } = &mut self.requests;
+        forwarded.retain(|id| matches!(waiting.get(id), Some((_, Waiting::Forwarded(_)))));
+        if !forwarded.admit(caller.id, caller.bytes) {
+            // Its handler answers with NOT_CONTROLLER, and clients retry that.
+            return Some((caller, request));
+        }
         let deadline_ms = self.cx.now.elapsed_ms.saturating_add(forward::TIMEOUT_MS);
         let forwarded = Forwarded {
             parts,
@@ -83,9 +91,15 @@ impl Node {
 
     /// The controller on another node has answered a forwarded request.
     pub(super) fn on_forwarded(&mut self, id: RequestId, answer: Result<PeerResponse, ConnectionError>) {
-        let Some((caller, waiting)) = self.requests.waiting.remove(&id) else {
+        let Some((caller, mut waiting)) = self.requests.waiting.remove(&id) else {
             return;
         };
+        if let (Waiting::Forwarded(forwarded), Ok(PeerResponse::Forward(answer))) = (&mut waiting, &answer)
+            && answer.error_code != ErrorCode::NOT_CONTROLLER
+        {
+            // If this answer is of no use, a retry would get the same.
+            forwarded.deadline_ms = 0;
+        }
         if let Waiting::Forwarded(forwarded) = &waiting
             && let Ok(PeerResponse::Forward(answer)) = answer
             && answer.error_code == ErrorCode::NONE
@@ -160,7 +174,7 @@ impl Node {
             },
             ..ConnectionInfo::clone(&outer.connection)
         };
-        let caller = Caller::new(outer.id, inbound.header, Arc::new(connection));
+        let caller = Caller::new(outer.id, inbound.header, inbound.cost.bytes, Arc::new(connection));
         let outer = (outer.version, outer.correlation_id);
         self.requests.for_others.insert(caller.id, outer);
         self.begin(caller, inbound.request);

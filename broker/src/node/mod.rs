@@ -417,7 +417,16 @@ impl Node {
     /// Sends the requests that rooms have for the controller.
     fn ask_controller(&mut self) {
         for asked in self.cx.take_to_controller() {
-            if let Some((waiter, refusal)) = self.controller.ask(&mut self.cx, asked) {
+            let client_bytes = match &asked.waiter {
+                Waiter::Request(id) => Some(
+                    self.requests
+                        .waiting
+                        .get(id)
+                        .map_or(0, |(caller, _)| caller.bytes),
+                ),
+                _ => None,
+            };
+            if let Some((waiter, refusal)) = self.controller.ask(&mut self.cx, asked, client_bytes) {
                 self.on_controller(waiter, Ok(refusal));
             }
         }

@@ -18,6 +18,7 @@ use crate::api::{
 };
 use crate::connection::Caller;
 use crate::gate;
+use crate::metadata::backlog::Backlog;
 use crate::router::{Request, Response};
 use crate::{ConnectionId, RequestId};
 
@@ -32,6 +33,8 @@ pub(super) struct Requests {
     /// Requests that change something. They go on when their client is gone: the audit log records their
     /// result.
     pub(super) changing: BTreeSet<RequestId>,
+    /// Requests that were forwarded to the controller on another node. Some may be answered by now.
+    pub(super) forwarded: Backlog<RequestId>,
     /// Requests that wait until there is a controller.
     pub(super) unsent: Vec<RequestId>,
     /// Answers that wait until this broker has applied the metadata log up to an index.

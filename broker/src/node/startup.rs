@@ -132,7 +132,7 @@ impl Node {
         let dirs: Vec<Arc<LogDir>> = disks.iter().filter_map(in_use).collect();
         for (name, doubles) in &mut doubles {
             for log in doubles.iter_mut().chain(found.get_mut(name)) {
-                log.topic_id = owner(&dirs, log);
+                (log.topic_id, log.replaced_at) = origin(&dirs, log).unwrap_or_default();
             }
         }
         if dirs.is_empty()
@@ -356,6 +356,7 @@ fn open_disk(
                 lane,
                 log,
                 topic_id: None,
+                replaced_at: None,
             });
             let found = found.collect();
             let mut disk = Disk::new(lane, path.to_owned(), Some(dir), points, &names);
@@ -382,11 +383,11 @@ fn open_disk(
     }
 }
 
-/// The topic that a log says it belongs to.
-fn owner(dirs: &[Arc<LogDir>], found: &DiscoveredLog) -> Option<TopicId> {
+/// The topic that a log says it belongs to, and when it has replaced another log.
+fn origin(dirs: &[Arc<LogDir>], found: &DiscoveredLog) -> Option<(Option<TopicId>, Option<u64>)> {
     let dir = dirs.iter().find(|dir| found.log.path.starts_with(dir.path()))?;
-    let read = dir.topic_id(&found.log);
-    read.unwrap_or_else(|error| {
+    let read = || io::Result::Ok(Some((dir.topic_id(&found.log)?, dir.replacement(&found.log)?)));
+    read().unwrap_or_else(|error| {
         tracing::warn!(path = %found.log.path.display(), %error, "cannot tell to which topic a log belongs");
         None
     })

@@ -170,7 +170,7 @@ impl Quorum {
         let Some(connection) = self.connections.get(&id.connection).cloned() else {
             return;
         };
-        let caller = Caller::new(id, inbound.header, connection);
+        let caller = Caller::new(id, inbound.header, inbound.cost.bytes, connection);
         match gate::check(&self.cx, &caller, inbound.request) {
             Passage::Open(Request::Node(request)) => self.begin(caller, *request),
             Passage::Open(Request::ApiVersions(request)) => {

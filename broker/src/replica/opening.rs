@@ -167,6 +167,7 @@ impl Replicas {
             lane,
             dir,
             options,
+            replaces_at: (place.points.is_none() && self.dirs.is_any_away()).then_some(cx.metadata_index),
         };
         self.dirs.open(cx, place.points.is_none(), job);
     }

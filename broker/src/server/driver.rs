@@ -286,7 +286,7 @@ impl Driver {
         self.submit_to(false, event, None);
     }
 
-    /// The same for either core. If the core passes an event to the other one, that takes `charge` with it. Returns the
+    /// The same for either core. If the quorum's core passes a request on, that takes `charge` with it. Returns the
     /// lanes of log directories that got work.
     pub(super) fn submit_to(
         self: &Arc<Self>,
@@ -298,7 +298,7 @@ impl Driver {
             self.submit_to_quorum(event, charge);
             return Lanes::default();
         }
-        let (deadline, lanes) = self.handle(event, charge);
+        let (deadline, lanes) = self.handle(event);
         if let Some(deadline) = deadline
             && self.alarm_ms.fetch_min(deadline, Ordering::AcqRel) > deadline
         {
@@ -308,7 +308,7 @@ impl Driver {
     }
 
     /// Handles an event of the broker's core. Returns its next deadline, and the lanes that got work.
-    fn handle(self: &Arc<Self>, event: Event, charge: Option<&mut Charge>) -> (Option<u64>, Lanes) {
+    fn handle(self: &Arc<Self>, event: Event) -> (Option<u64>, Lanes) {
         let mut lanes = Lanes::default();
         let mut effects = Vec::new();
         // Other events come from lanes and jobs, whose threads would have to wake another one anyway.
@@ -328,7 +328,7 @@ impl Driver {
                 tracing::debug!("{kind} held the lock around the core for {took_ms} ms");
             }
             self.note_stages(&effects);
-            self.to_quorum.pass_on(&mut effects, charge);
+            self.to_quorum.pass_on(&mut effects, None);
             // Submitted under the lock, so that a lane gets its work in the order in which the core decided it.
             effects.retain_mut(|effect| match effect {
                 Effect::Lane(lane, jobs) => {
@@ -397,7 +397,7 @@ impl Driver {
                 tokio::select! {
                     biased;
                     () = &mut tick => break,
-                    mut passed = inbox.next() => self.submit_to_quorum(passed.event, passed.charge.as_mut()),
+                    passed = inbox.next() => self.submit_to_quorum(passed.event, None),
                 }
                 // Many clients may have asked for large decisions: Raft's messages get their turns in between.
                 tokio::task::yield_now().await;
@@ -409,9 +409,9 @@ impl Driver {
     pub(super) async fn pass_to_node(self: Arc<Self>, mut inbox: Inbox) {
         let mut busy = Duration::ZERO;
         loop {
-            let mut passed = inbox.next().await;
+            let passed = inbox.next().await;
             let began = Instant::now();
-            self.submit_to(false, passed.event, passed.charge.as_mut());
+            self.submit(passed.event);
             drop(passed.charge);
             busy += began.elapsed();
             // New metadata can take long: connections get their turns in between.
@@ -707,7 +707,7 @@ impl Driver {
             if alarm_ms <= now_ms {
                 // Reset before the tick: a deadline set from here on fires again.
                 self.alarm_ms.store(u64::MAX, Ordering::Release);
-                if let Some(deadline) = self.handle(Event::Tick, None).0 {
+                if let Some(deadline) = self.handle(Event::Tick).0 {
                     self.alarm_ms.fetch_min(deadline, Ordering::AcqRel);
                 }
                 continue;

@@ -1,7 +1,8 @@
 //! The queues between the two cores.
 //!
-//! A queue has no bound of its own. An event that a request has caused takes the request's [`Charge`] with it, so the budget
-//! for requests stops clients that send faster than the other core takes.
+//! A queue has no bound of its own. A request on its way to the broker's core takes its [`Charge`] with it, so the budget of
+//! the controller's listeners stops those that send faster than that core takes. In the other direction, the broker's core
+//! bounds what clients ask of the controller (`metadata/backlog`).
 
 use klamm_consensus::ControllerRequest;
 use tokio::sync::mpsc;
@@ -69,12 +70,19 @@ impl Inbox {
     }
 }
 
-/// These overtake the requests of clients, as the heartbeats of other brokers do. Otherwise a busy controller would fence
-/// its own broker.
+/// The broker's own requests overtake those of clients, as the requests of other brokers do. Otherwise a busy controller
+/// would fence its own broker.
 fn is_urgent(event: &Event) -> bool {
+    use ControllerRequest::{AllocateProducerIds, AlterIsr, Heartbeat, RegisterBroker};
     matches!(
         event,
-        Event::ToQuorum(ToQuorum::Resign | ToQuorum::Decide(_, ControllerRequest::Heartbeat(_)))
+        Event::ToQuorum(
+            ToQuorum::Resign
+                | ToQuorum::Decide(
+                    _,
+                    RegisterBroker(_) | Heartbeat(_) | AlterIsr { .. } | AllocateProducerIds { .. }
+                )
+        )
     )
 }
 

@@ -534,10 +534,11 @@ impl Session {
             .filter(|_| !is_report && !self.order.has_pieces(sequence));
         let underway = place.and_then(|place| self.underway.get_mut(place));
         let mut charge = underway.map(|underway| &mut underway.charge);
-        let to_pass = charge.as_deref_mut().filter(|_| !is_produce);
-        let lanes = self
-            .driver
-            .submit_to(self.is_for_nodes, Event::Request(request, inbound), to_pass);
+        let lanes = self.driver.submit_to(
+            self.is_for_nodes,
+            Event::Request(request, inbound),
+            charge.as_deref_mut(),
+        );
         if is_produce && lanes.any() {
             self.lanes = lanes;
         }

@@ -657,6 +657,33 @@ fn copy(harness: &Harness, from: &str, to: &str) {
     }
 }
 
+/// In a cluster, a replica is copied anew while its disk is away. The old log has a checkpoint, and the new one none yet.
+#[test]
+fn a_log_that_was_created_while_a_directory_was_away_beats_the_one_that_comes_back() {
+    let mut harness = with_durable_records();
+    harness
+        .disk
+        .rename(Path::new("/b"), Path::new("/elsewhere"))
+        .unwrap();
+    harness.pass_ms(5_000);
+    harness.create_topic("new", 1, &[]);
+    harness.ask(9, &produce_to("new", -1, &[(0, batch(&["a"]))]));
+    let mark = sys::read_all(&*harness.fs, Path::new("/a/new-0/replacement"), 100).unwrap();
+    copy(&harness, "/elsewhere/t-1", "/a/t-1");
+    sys::replace(&*harness.fs, Path::new("/a/t-1/replacement"), mark.into()).unwrap();
+    harness
+        .disk
+        .rename(Path::new("/elsewhere"), Path::new("/b"))
+        .unwrap();
+    let mut harness = harness.restart();
+    assert_eq!(read(&mut harness, 1).unwrap().len(), 5);
+    assert!(harness.fs.exists(Path::new("/a/t-1")).unwrap());
+    assert!(
+        !harness.fs.exists(Path::new("/b/t-1")).unwrap(),
+        "it is put aside"
+    );
+}
+
 /// A disk that was away may bring back an old copy of a log. The log that has all records stays.
 #[test]
 fn of_two_logs_of_a_partition_the_longer_one_is_kept() {

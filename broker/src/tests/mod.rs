@@ -1,8 +1,10 @@
 //! The whole node on a file system in memory: events in, effects carried out at once and in order.
 
 mod admin;
+mod controller;
 mod disk;
 mod faults;
+mod fetch;
 mod gate;
 mod groups;
 mod inventory;
@@ -12,6 +14,7 @@ mod loggers;
 mod mirror;
 mod names;
 mod old_formats;
+mod produce;
 mod quotas;
 mod schemas;
 mod settings;

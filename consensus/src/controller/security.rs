@@ -14,6 +14,9 @@ use crate::security::{ScramChange, SecurityRequest, SecurityResponse};
 /// Access rules that one request may remove (Kafka: MAX_RECORDS_PER_USER_OP).
 const MAX_ACLS_PER_REQUEST: usize = 10_000;
 
+/// Most filters of a DeleteAcls, multiplied by the number of rules: some 0.2 s of work, in which Raft sends nothing.
+const MAX_COMPARISONS: usize = 10_000_000;
+
 impl Draft<'_> {
     pub(super) fn change_security(&mut self, request: SecurityRequest) -> ControllerResponse {
         let response = match request {
@@ -73,6 +76,14 @@ impl Draft<'_> {
 
     fn delete_acls(&mut self, filters: &[AclFilter]) -> Result<SecurityResponse, Refusal> {
         let rules = self.image.security.acls.clone();
+        if filters.len() > 1 && filters.len().saturating_mul(rules.len()) > MAX_COMPARISONS {
+            let most = (MAX_COMPARISONS / rules.len()).max(1);
+            let message = format!(
+                "With {} ACLs, a request may have at most {most} filters.",
+                rules.len()
+            );
+            return Err(invalid_request(message));
+        }
         let mut left = rules.clone();
         let mut deleted = Vec::with_capacity(filters.len());
         let mut removed = Vec::new();

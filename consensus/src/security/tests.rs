@@ -174,6 +174,11 @@ fn each_filter_lists_its_removed_rules_and_too_many_remove_nothing() {
     };
     assert_eq!(refusal.code, ErrorCode::INVALID_REQUEST);
     assert_eq!(log.image.security.acls.len(), 12_001);
+    let refused = log.ask(SecurityRequest::DeleteAcls(vec![named("z"); 1_000]));
+    assert!(
+        matches!(refused, ControllerResponse::Refused(_)),
+        "it would stop Raft for too long"
+    );
 }
 
 #[test]

@@ -158,6 +158,10 @@ mod tests {
                 "a coordinator that was replaced adds no partition to a transaction",
             ),
             (626, "a coordinator that was replaced confirms no commit"),
+            (
+                3281,
+                "a disk that returns does not bring an old log back into service",
+            ),
         ] {
             let options = Options {
                 seed,

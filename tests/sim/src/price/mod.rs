@@ -53,13 +53,15 @@ pub struct Cost {
     pub decided: (Duration, usize),
     /// The longest time that all other requests waited for the node.
     pub longest: Duration,
+    /// Whether its answer had a field that its version lacks, so that the client got none.
+    pub is_unsendable: bool,
 }
 
 impl Cost {
     /// Every request may cost this much: to find a record by its time, a batch of this inflated size may be read.
     const FREE: usize = 16 << 20;
 
-    /// Whether the cost is proportionate.
+    /// Whether the cost is proportionate, and the answer could be sent.
     ///
     /// A decoded request is larger than its bytes: an empty element of a list is one byte there, and a struct in
     /// memory.
@@ -68,6 +70,7 @@ impl Cost {
             && self.answer <= Cost::FREE / 16 + 100 * self.request + self.held
             && self.written <= Cost::FREE / 16 + 40 * self.request
             && self.effects <= 1_000 + self.request
+            && !self.is_unsendable
     }
 }
 
@@ -261,7 +264,18 @@ impl Broker {
         let Some((_, answer)) = self.connection.leave() else {
             return false;
         };
-        let parts = answer.and_then(|answer| router::encode(&answer).ok());
+        let parts = answer.and_then(|answer| match router::encode(&answer) {
+            Ok(parts) => Some(parts),
+            Err(router::Unsendable::TooLarge { .. }) => None,
+            Err(router::Unsendable::Encode(error)) => {
+                cost.is_unsendable = true;
+                eprintln!(
+                    "an answer in version {} cannot be encoded: {error}",
+                    answer.version
+                );
+                None
+            }
+        });
         self.answer = parts.unwrap_or_default().concat().into();
         cost.answer = self.answer.len();
         true
