@@ -95,14 +95,14 @@ mod tests {
         for (bug, first) in [
             (Bug::EarlyAck, 3),
             (Bug::EarlyWatermark, 0),
-            (Bug::IgnoredDivergence, 0),
-            (Bug::UncleanLeader, 12),
-            (Bug::StaleIsr, 10),
-            (Bug::EarlyJoin, 1),
-            (Bug::IgnoredMinIsr, 4),
-            (Bug::TrustedCrash, 12),
-            (Bug::EarlyMarker, 12),
-            (Bug::ForgottenDecision, 0),
+            (Bug::IgnoredDivergence, 2),
+            (Bug::UncleanLeader, 18),
+            (Bug::StaleIsr, 27),
+            (Bug::EarlyJoin, 0),
+            (Bug::IgnoredMinIsr, 8),
+            (Bug::TrustedCrash, 35),
+            (Bug::EarlyMarker, 7),
+            (Bug::ForgottenDecision, 5),
             (Bug::EarlyFetch, 0),
         ] {
             let is_found = |seed| {

@@ -18,6 +18,7 @@ use klamm_broker::config::{self, Assignment, Origin};
 use klamm_broker::connection::Connection;
 use klamm_broker::router::{self, SERVED, Served};
 use klamm_broker::{ConnectionId, ConnectionInfo, Cores, Effect, Event, Node, Now, RequestId};
+use klamm_protocol::EncodeError;
 use klamm_security::Identity;
 use klamm_storage::lane;
 use klamm_storage::sys::Fs;
@@ -266,7 +267,10 @@ impl Broker {
         };
         let parts = answer.and_then(|answer| match router::encode(&answer) {
             Ok(parts) => Some(parts),
-            Err(router::Unsendable::TooLarge { .. }) => None,
+            // An error message that repeats a name of 32 KiB is too long for a string. Only that connection is closed.
+            Err(
+                router::Unsendable::TooLarge { .. } | router::Unsendable::Encode(EncodeError::Length { .. }),
+            ) => None,
             Err(router::Unsendable::Encode(error)) => {
                 cost.is_unsendable = true;
                 eprintln!(
