@@ -307,7 +307,8 @@ fn records_of_coordinators_are_synced_in_time_too() {
         ..Default::default()
     };
     harness.send(5, &join);
-    harness.pass_ms(3_500);
+    // The first rebalance, the time for a SyncGroup that never comes, and the flush interval.
+    harness.pass_ms(3_000 + 100 + 500);
     let key = *harness.cores.node.replicas().iter().next().unwrap().0;
     let log = &harness.cores.node.replicas().leader(&key).unwrap().log;
     assert!(log.log_end_offset() > 0, "the group is written down");
