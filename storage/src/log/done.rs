@@ -1,7 +1,7 @@
 //! Handles the lane's results: written, synced, truncated, or failed.
 
 use super::{Log, Phase, SegmentState, Truncation};
-use crate::lane::{LaneDone, LaneError, LaneJob, Outcome, Task, Truncated};
+use crate::lane::{LaneDone, LaneError, LaneJob, Outcome, Task, Truncated, Work};
 use crate::sys::Shortage;
 
 /// The changes that one result of the lane caused.
@@ -67,7 +67,9 @@ impl Log {
                 ) {
                     // The log is closing, so nothing will try again.
                     self.set_offline(&error.to_string());
-                } else {
+                } else if self.phase != Phase::Deleting || matches!(work, Work::Remove(_)) {
+                    // Other work of a log that is being deleted would be retried behind its removal. The report of that
+                    // could reach the partition's next log.
                     self.put_off.push(work);
                 }
             }

@@ -162,6 +162,10 @@ mod tests {
                 3281,
                 "a disk that returns does not bring an old log back into service",
             ),
+            (
+                7716,
+                "a deleted log retries no work whose report could reach the next log",
+            ),
         ] {
             let options = Options {
                 seed,
