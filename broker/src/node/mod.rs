@@ -2,8 +2,9 @@
 //!
 //! [`Node::handle`] is short: it waits for no disk, decompresses nothing, and never looks at all partitions. It passes
 //! each event to the room that handles it. A room reports to the rooms above it with a [`Notification`], and
-//! [`Node::dispatch`] is the only place that passes these on. `requests` has the requests underway: `begin` calls their handlers, and
-//! `results` lets them go on. `startup` has the start. Metadata comes from the node's other core, `quorum`.
+//! [`Node::dispatch`] is the only place that passes these on. `requests` has the requests underway: `begin` calls their
+//! handlers, and `results` lets them go on. `startup` has the start. Metadata comes from the node's other core,
+//! `quorum`.
 //!
 //! The driver locks the node for each event, carries out the effects afterwards, and returns their results as events.
 

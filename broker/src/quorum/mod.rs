@@ -132,7 +132,10 @@ impl Quorum {
         }
         self.tick_ms = now_ms + tick_ms(&self.cx);
         self.member.tick();
-        let is_due = |_: &u64, submitter: &mut Submitter| matches!(submitter, Submitter::Node { deadline_ms, .. } if *deadline_ms <= now_ms);
+        let is_due = |_: &u64, submitter: &mut Submitter| match submitter {
+            Submitter::Node { deadline_ms, .. } => *deadline_ms <= now_ms,
+            Submitter::Broker(_) => false,
+        };
         let due: Vec<_> = self.submitted.extract_if(.., is_due).collect();
         for (_, submitter) in due {
             if let Submitter::Node { caller, api, .. } = submitter {

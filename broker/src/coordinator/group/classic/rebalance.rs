@@ -19,8 +19,8 @@ use super::super::records;
 use super::super::timers::Timer;
 use super::{ClassicGroup, InitialDelay, State};
 
-/// The least time that members get for their SyncGroup. Some clients send a rebalance timeout of 0. With Kafka, their SyncGroup
-/// races with the coordinator's timer.
+/// The least time that members get for their SyncGroup. Some clients send a rebalance timeout of 0. With Kafka, their
+/// SyncGroup races with the coordinator's timer.
 const SYNC_MS_MIN: u64 = 100;
 
 impl ClassicGroup {
