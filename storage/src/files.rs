@@ -8,8 +8,8 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, Weak};
 use crate::segment;
 use crate::sys::{File, Fs, Mode};
 
-/// Whenever the list has grown by this many, the entries of deleted files are dropped. Each keeps a small block
-/// allocated, and thousands of them all over the heap would keep megabytes from the operating system.
+/// [`OpenFiles`] drops the entries of deleted files whenever its length reaches a multiple of this number. Each such entry
+/// keeps a small block allocated, and thousands of them would keep megabytes from the operating system.
 const PRUNE_EVERY: usize = 32;
 
 /// Bounds how many files are open at once, for the whole process; the least recently used close first.

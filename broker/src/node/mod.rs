@@ -290,8 +290,10 @@ impl Node {
         self.registration.heartbeat_now();
     }
 
-    /// Shuts down cleanly: answers waiting Fetches, stops the coordinators, and closes the logs. The active controller first
-    /// hands over to another voter, and is called again after that.
+    /// Shuts down cleanly: answers waiting Fetches, stops the coordinators, and closes the logs.
+    ///
+    /// On the active controller, the first call only resigns. The second call follows when the leader has changed, or after
+    /// [`RESIGN_MS`].
     fn close(&mut self) {
         if !std::mem::replace(&mut self.has_resigned, true) {
             self.cx.pass(Event::ToQuorum(ToQuorum::Resign));

@@ -1,7 +1,7 @@
 //! The second core of a node: Raft, the controller and the metadata log, behind a lock and on a thread of their own.
 //!
 //! A busy broker therefore causes no election, and a large decision of the controller holds up no Produce. The two cores
-//! share no state. They pass events to each other, in order ([`Effect::Pass`]): [`ToQuorum`] and [`FromQuorum`].
+//! share no state. They pass events to each other ([`Effect::Pass`]): [`ToQuorum`] and [`FromQuorum`].
 //!
 //! All events of a controller's listeners come here first. This core answers the requests of other nodes, and passes the
 //! requests of administrators to the broker's core. It knows no partition, group or client, and keeps the settings of
@@ -39,14 +39,14 @@ pub struct Quorum {
     /// The requests that the controller has not answered yet, by token.
     submitted: BTreeMap<u64, Submitter>,
     next_token: u64,
-    /// The active controller, as the broker's core last heard it.
+    /// The active controller, as this core last reported it to the broker's core.
     controller: Option<BrokerId>,
     /// What the broker's core gets after this event.
     for_broker: Vec<FromQuorum>,
     tick_ms: u64,
 }
 
-/// Who gets an answer of the controller.
+/// The sender of a request to the controller, which gets the answer.
 enum Submitter {
     /// The broker's core, with its own token.
     Broker(u64),

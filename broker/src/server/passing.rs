@@ -1,8 +1,8 @@
 //! The queues between the two cores.
 //!
-//! A queue has no bound of its own. A request on its way to the broker's core takes its [`Charge`] with it, so the budget of
-//! the controller's listeners stops those that send faster than that core takes. In the other direction, the broker's core
-//! bounds what clients ask of the controller (`metadata/backlog`).
+//! A queue has no bound of its own. A request on its way to the broker's core takes its [`Charge`] with it, so the queue
+//! cannot outgrow the memory budget of the controller's listeners. In the other direction, `metadata/backlog` bounds the
+//! requests of clients.
 
 use klamm_consensus::ControllerRequest;
 use tokio::sync::mpsc;
