@@ -94,9 +94,9 @@ pub(crate) enum Notification {
     Lost(LogKey),
     /// A log directory failed.
     DirFailed(LaneId),
-    /// A log directory has no room left, not even for groups and transactions.
+    /// A log directory has no space left, not even for groups and transactions.
     DirFull(LaneId),
-    /// A full log directory has room for them again.
+    /// A full log directory has space for them again.
     DirHasSpace(LaneId),
     /// The checkpoints of a directory have to be written before a log can be created there.
     CheckpointWanted(LaneId),

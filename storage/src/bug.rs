@@ -25,7 +25,7 @@ pub enum Bug {
     LostKey,
     /// A failed sync counts as a successful one.
     IgnoredSync,
-    /// An append that found no room counts as written.
+    /// An append that found no space counts as written.
     IgnoredNoRoom,
     /// Recovery forgets which transactions are open.
     ForgottenTransaction,

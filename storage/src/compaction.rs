@@ -129,7 +129,7 @@ impl CompactJob {
     pub fn run(self) -> io::Result<Compacted> {
         let compacted = self.compact();
         if compacted.is_err() {
-            // The disk may be full: make room.
+            // The disk may be full: free some space.
             let firsts = self.groups.iter().filter_map(|group| group.first());
             remove_cleaned(&*self.fs, firsts.map(|extent| &extent.segment));
         }

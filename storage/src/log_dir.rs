@@ -55,7 +55,7 @@ pub(crate) const PARTITION_FILE: &str = "partition.metadata";
 /// The error for the `meta.properties` of another program.
 const NOT_OURS: &str = "not written by Klamm: name another directory in log.dirs. `klamm take-over` brings the data of a Kafka along";
 const SMALL_FILE: usize = 64 * 1024;
-/// A disk has room if this much can be written.
+/// A disk has space if this much can be written.
 const TRIAL_BYTES: usize = 64 * 1024;
 
 /// One of a directory's checkpoints.
@@ -377,11 +377,11 @@ impl LogDir {
     }
 
     /// Reserves `bytes` of the disk, of which `held` are reserved already, until [`LogDir::reduce_reserve`].
-    /// The reserve gives the broker space to clean up a full disk. Returns whether there is room for the
+    /// The reserve lets the broker clean up a full disk. Returns whether there is space for the
     /// reserve plus a quarter.
     ///
     /// # Errors
-    /// Errors of the disk, other than a lack of room.
+    /// Errors of the disk, other than a lack of space.
     pub fn take_reserve(&self, held: u64, bytes: u64) -> io::Result<bool> {
         match self.try_take_reserve(held, bytes) {
             Ok(()) => Ok(true),
@@ -406,7 +406,7 @@ impl LogDir {
         }
         let trial = self.path.join(format!("{RESERVE_FILE}.tmp"));
         let tried = self.fs.open(&trial, Mode::Truncate).and_then(|file| {
-            // Some file systems reserve nothing: there only a write shows whether there is room.
+            // Some file systems reserve nothing: there only a write shows whether there is space.
             file.write_at(0, &[Bytes::from_static(&[0; TRIAL_BYTES])])?;
             file.reserve(0, needed)
         });
@@ -431,7 +431,7 @@ impl LogDir {
             return Ok(());
         }
         match file.reserve(0, bytes) {
-            // Another process has taken the room meanwhile.
+            // Another process has taken the space meanwhile.
             Err(error) if shortage(&error) == Some(Shortage::DiskSpace) => Ok(()),
             reserved => reserved,
         }

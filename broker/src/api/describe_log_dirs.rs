@@ -129,7 +129,7 @@ impl Measuring {
                 HostedPartition::Online(partition) => (number(partition.log.size_bytes()), 0),
                 // No record was ever written to it.
                 HostedPartition::Idle(place) if place.points.is_none() => (0, 0),
-                // The log exists, but is damaged or has no room to be opened. Kafka would give up the whole directory
+                // The log exists, but is damaged or has no space to be opened. Kafka would give up the whole directory
                 // instead.
                 HostedPartition::Failed(_, OfflineReason::Damage | OfflineReason::NoSpace) => {
                     (UNKNOWN, UNKNOWN)

@@ -42,7 +42,7 @@ pub(crate) fn begin(
     let start = call.log_start_offset;
     let appended = call
         .batches
-        .and_then(|batches| replicas.append_mirrored(cx, key, batches, (call.fetch_offset, start)));
+        .and_then(|batches| replicas.append_mirrored(cx, key, batches, call.fetch_offset, start));
     let level = match appended {
         Ok(level) => level,
         Err(rejected) => return Next::answer(refusal(replicas, key, rejected)),

@@ -54,7 +54,7 @@ const WRITE_MS_MIN: u64 = 1_000;
 /// Partitions by the name of their topic.
 type Partitions = BTreeMap<Str, BTreeSet<i32>>;
 
-/// A request that waits, by what it waits for.
+/// The state of a waiting Produce.
 #[derive(Debug)]
 pub(crate) enum Produce {
     /// Its logs are being opened.
@@ -65,7 +65,8 @@ pub(crate) enum Produce {
     Enlisting(Call, Partitions),
     /// Earlier requests of its connection have to be appended first.
     Ready(Call),
-    /// The batches are appended but not acknowledged. The places say which answers in the response belong to them.
+    /// The batches are appended but not acknowledged. The list says which partition entries of the response are theirs:
+    /// the position of the topic, then that of the partition.
     Appended(ProduceResponse, Vec<(LogKey, usize, usize)>),
 }
 
@@ -115,7 +116,7 @@ impl Handler<'_> {
     /// Handles a request.
     pub fn begin(mut self, request: ProduceCall) -> Next<Produce> {
         if self.caller.version < BATCHES_SINCE {
-            self.note_short_sets(&request);
+            self.count_inline_conversions(&request);
         }
         let topics = request.topics.into_iter().map(|topic| Topic {
             found: self.find(&topic.name, topic.id),
@@ -191,7 +192,7 @@ impl Handler<'_> {
                 let trusts = !self.cx.config.validate_compressed;
                 let Some(rules) = TopicRules::of(&found.config, &found.topic, produced, trusts) else {
                     if let Produced::Unread(batch) = produced {
-                        partition.batch = Ok(Produced::Batch(Inspected::believed(batch.clone())));
+                        partition.batch = Ok(Produced::Batch(Inspected::unchecked(batch.clone())));
                     }
                     continue;
                 };
@@ -241,7 +242,7 @@ impl Handler<'_> {
             refuse_all(&mut call, ErrorCode::INVALID_PRODUCER_ID_MAPPING);
             return Next::Wait(Produce::Ready(call));
         }
-        let partitions = match self.is_verified() {
+        let partitions = match self.must_verify() {
             true => self.beginning(&call),
             false => Partitions::new(),
         };
@@ -262,7 +263,7 @@ impl Handler<'_> {
     }
 
     /// Whether a transactional batch has to belong to a transaction that its coordinator knows.
-    fn is_verified(&self) -> bool {
+    fn must_verify(&self) -> bool {
         self.caller.version >= ADDED_SINCE || self.cx.config.transactions.verify
     }
 
@@ -321,9 +322,9 @@ impl Handler<'_> {
 
     /// Assigns offsets and appends.
     pub fn append(self, call: Call) -> Next<Produce> {
-        let verified = self.is_verified();
+        let must_verify = self.must_verify();
         let mut response = ProduceResponse::default();
-        let mut places = Vec::new();
+        let mut positions = Vec::new();
         let mut levels: Vec<(LogKey, Level)> = Vec::new();
         let mut failed = false;
         // As in Kafka, the answer leaves out a topic without partitions.
@@ -340,16 +341,16 @@ impl Handler<'_> {
                     let (cx, batch) = (&mut *self.cx, partition.batch);
                     let appended = self
                         .replicas
-                        .append_produced(cx, key, batch, call.acks, verified)?;
+                        .append_produced(cx, key, batch, call.acks, must_verify)?;
                     Ok((key, appended))
                 });
                 let mut answer = match appended {
                     Ok((key, appended)) => {
-                        if let Some(level) = appended.acknowledged_at {
+                        if let Some(level) = appended.waits_for {
                             levels.push((key, level));
-                            places.push((key, topic_at, partition_at));
+                            positions.push((key, topic_at, partition_at));
                         }
-                        describe(&appended)
+                        success(&appended)
                     }
                     Err(rejected) => {
                         failed |= rejected.code != ErrorCode::NONE;
@@ -388,7 +389,7 @@ impl Handler<'_> {
         };
         self.replicas.wait(Waiter::Request(id), levels, wait_limit);
         self.cx.push(Effect::Reached(id, ProduceStage::Appended));
-        Next::Wait(Produce::Appended(response, places))
+        Next::Wait(Produce::Appended(response, positions))
     }
 
     /// The leader, for a client that asked another broker (KIP-951).
@@ -406,19 +407,19 @@ impl Handler<'_> {
     }
 
     /// Counts the message sets that the connection's task has converted.
-    fn note_short_sets(&mut self, request: &ProduceCall) {
-        let mut price = Conversion::default();
+    fn count_inline_conversions(&mut self, request: &ProduceCall) {
+        let mut conversion = Conversion::default();
         for partition in request.topics.iter().flat_map(|topic| &topic.partitions) {
             if let Some(batch) = partition.ready() {
-                price.add(Conversion {
+                conversion.add(Conversion {
                     records: u64::try_from(batch.header().record_count).unwrap_or(0),
                     bytes: batch.size() as u64,
                     us: 0,
                 });
             }
         }
-        if let Some(used) = self.caller.old_use.as_ref().filter(|_| price.records > 0) {
-            self.old_clients.converted(used, price);
+        if let Some(used) = self.caller.old_use.as_ref().filter(|_| conversion.records > 0) {
+            self.old_clients.converted(used, conversion);
         }
     }
 }
@@ -426,11 +427,11 @@ impl Handler<'_> {
 impl Produce {
     /// Answers the request. All batches are acknowledged, except those for the partitions in `failed`.
     pub fn acknowledged(self, failed: Vec<(LogKey, ErrorCode)>) -> Next<Produce> {
-        let Produce::Appended(mut response, places) = self else {
+        let Produce::Appended(mut response, positions) = self else {
             return Next::Wait(self);
         };
         let failed: BTreeMap<LogKey, ErrorCode> = failed.into_iter().collect();
-        for (key, topic, partition) in places {
+        for (key, topic, partition) in positions {
             if let Some(code) = failed.get(&key) {
                 let answer = &mut response.responses[topic].partition_responses[partition];
                 *answer = PartitionProduceResponse {
@@ -457,7 +458,7 @@ fn refuse_all(call: &mut Call, code: ErrorCode) {
     }
 }
 
-fn describe(appended: &Appended) -> PartitionProduceResponse {
+fn success(appended: &Appended) -> PartitionProduceResponse {
     PartitionProduceResponse {
         base_offset: appended.placed.base_offset,
         log_append_time_ms: appended.placed.log_append_time_ms,

@@ -125,7 +125,7 @@ impl<C: Hosted> Host<C> {
         partitions == self.partitions
     }
 
-    /// The topic's number of partitions has changed, so keys belong to other partitions now: loads everything again.
+    /// The topic's number of partitions has changed, so ids now hash to other partitions: loads everything again.
     pub fn renew(&mut self, cx: &mut Context, replicas: &Replicas, topic_id: TopicId, partitions: i32) {
         self.coordinator = C::new(&self.settings, partitions);
         self.partitions = partitions;

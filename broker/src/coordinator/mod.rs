@@ -165,7 +165,7 @@ impl Coordinators {
     // ---- events of other rooms
 
     /// Applies a metadata delta. The context already has the image after it.
-    pub fn follow(&mut self, cx: &mut Context, replicas: &mut Replicas, delta: &MetadataDelta) {
+    pub fn apply_metadata(&mut self, cx: &mut Context, replicas: &mut Replicas, delta: &MetadataDelta) {
         let grown = delta
             .changed_topics()
             .filter(|(before, after)| before.partitions.len() != after.partitions.len());
@@ -197,8 +197,8 @@ impl Coordinators {
         }
     }
 
-    /// A topic was created, or has more partitions than before. If it belongs to a coordinator, the keys are in other
-    /// partitions now, and everything is loaded again. Answers of the old state leave first.
+    /// A topic was created, or has more partitions than before. If it belongs to a coordinator, group and transactional
+    /// ids now hash to other partitions, and everything is loaded again. Answers of the old state leave first.
     pub fn on_topic_exists(&mut self, cx: &mut Context, replicas: &mut Replicas, topic: &Topic) {
         let partitions = i32::try_from(topic.partitions.len()).expect("partitions are counted in 32 bits");
         if *topic.name == *Coordinator::TOPIC && !self.groups.on_topic_exists(topic.id, partitions) {
@@ -290,14 +290,14 @@ impl Coordinators {
         keys
     }
 
-    /// A log directory has no room left: unloads the shards in it.
+    /// A log directory has no space left: unloads the shards in it.
     pub fn on_dir_full(&mut self, replicas: &Replicas, lane: LaneId) {
         for key in self.partitions_in_dir(replicas, lane) {
             self.unload(key);
         }
     }
 
-    /// A log directory has room again: loads the shards in it.
+    /// A log directory has space again: loads the shards in it.
     pub fn on_dir_has_space(&mut self, cx: &mut Context, replicas: &mut Replicas, lane: LaneId) {
         for key in self.partitions_in_dir(replicas, lane) {
             self.on_leads(cx, replicas, key);
@@ -327,7 +327,8 @@ impl Coordinators {
         groups.matched(cx.now, &done.group, done.since_ms, done.found);
     }
 
-    /// A topic of a [`Notification::TopicsNeeded`] is not created. With a group, only its client may not create it.
+    /// A topic of a [`Notification::TopicsNeeded`] is not created. `group` is set if the refusal concerns only that
+    /// group's client.
     pub fn on_topic_refused(&mut self, cx: &Context, group: Option<Str>, topic: Str, reason: String) {
         self.groups
             .coordinator_mut()

@@ -1,5 +1,5 @@
 //! The gate applies the access rules. It removes what a client may not see or do from a request before the handler gets
-//! it, and adds it to the answer afterwards, with Kafka's error code.
+//! it, and afterwards adds an error entry for each removed item, with Kafka's error code.
 //!
 //! So handlers need no access rules. The exception is Fetch, whose session has more topics than the request
 //! ([`Visitor::may_read`]). [`check`] has to list every API, or it does not compile. Names are checked before any

@@ -45,7 +45,7 @@ pub(crate) struct CheckpointEntry {
     pub compacted_to: i64,
 }
 
-/// A job. It only uses the log directory of its lane.
+/// A job. Each step of a job uses at most one log directory.
 pub enum Job {
     /// Open or recover a log.
     OpenLog(OpenLog),
@@ -79,7 +79,7 @@ pub enum Job {
     SetStray(LaneId, Arc<LogDir>, FoundLog),
     /// Remove a log that is not open.
     RemoveLog(RemoveLog),
-    /// Check that a directory still exists and has room.
+    /// Check that a directory still exists and has space.
     CheckDir(CheckDir),
     /// Free the reserve of a directory, except for this many bytes.
     GiveReserve(LaneId, Arc<LogDir>, u64),
@@ -109,7 +109,7 @@ pub struct RemoveLog {
 pub struct CheckDir {
     pub(crate) lane: LaneId,
     pub(crate) dir: Arc<LogDir>,
-    /// The reserve to allocate, if there is room.
+    /// The reserve to allocate, if there is space.
     pub(crate) reserve: Option<Reserve>,
 }
 
@@ -395,7 +395,7 @@ impl ReadFailure {
         match error {
             ReadError::Gone => return ReadFailure::Gone,
             ReadError::Damaged { .. } => faults.push((key, ReadFault::Damaged(error.to_string()))),
-            // Only a lack of descriptors or room: a later read may succeed.
+            // Only a lack of descriptors or space: a later read may succeed.
             ReadError::Io(io) if shortage(io).is_some() => {}
             ReadError::Io(_) => faults.push((key, ReadFault::Disk(error.to_string()))),
             ReadError::OutOfRange { .. } | ReadError::Offline(_) => {}

@@ -117,7 +117,7 @@ impl LogDirs {
         dirs.map(|dir| dir.identity().directory_id).collect()
     }
 
-    /// The ids of the directories that have no room for records.
+    /// The ids of the directories that have no space for records.
     pub fn full_ids(&self) -> Vec<Uuid> {
         let full = self.disks.iter().filter(|disk| !disk.space_state.has_space());
         full.filter_map(Disk::id).collect()
@@ -346,7 +346,7 @@ impl LogDirs {
         None
     }
 
-    /// Removes the files of a log that is not open, because it is damaged or there was no room to open it.
+    /// Removes the files of a log that is not open, because it is damaged or there was no space to open it.
     pub fn delete_unopened(&mut self, cx: &mut Context, key: LogKey, lane: LaneId, name: LogName) {
         let disk = self.disk(lane);
         disk.postponed.retain(|job| job.key != key);
@@ -454,7 +454,7 @@ impl LogDirs {
         }
     }
 
-    /// An operation on a log directory has failed. Lack of room or of descriptors is no failure of the disk.
+    /// An operation on a log directory has failed. Lack of space or of descriptors is no failure of the disk.
     pub fn on_error(&mut self, cx: &mut Context, lane: LaneId, error: &io::Error) {
         match shortage(error) {
             Some(shortage) => self.on_shortage(cx, lane, shortage),

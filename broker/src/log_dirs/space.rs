@@ -1,11 +1,11 @@
 //! A full disk is a state, not a failure.
 //!
-//! Each log directory reserves a little of its disk (`klamm.reserve.bytes`). When a write finds no room, producers get
+//! Each log directory reserves a little of its disk (`klamm.reserve.bytes`). When a write finds no space, producers get
 //! KAFKA_STORAGE_ERROR, which they retry, and half of the reserve is freed. Metadata, checkpoints, deletions and group
 //! offsets go on with that. When it is used up too, the rest is freed and the groups stop, so that topics can still be
 //! deleted. Reads always go on.
 //!
-//! Once the whole reserve can be allocated again, with some room to spare, everything goes back to normal. The same
+//! Once the whole reserve can be allocated again, with some space to spare, everything goes back to normal. The same
 //! check notices directories that have disappeared.
 
 use std::io;
@@ -52,7 +52,7 @@ impl LogDirs {
         }
     }
 
-    /// A write or a job found no room in a log directory.
+    /// A write or a job found no space in a log directory.
     fn on_no_space(&mut self, cx: &mut Context, lane: LaneId) {
         let soon_ms = cx.now.elapsed_ms + GIVE_AFTER_MS;
         let disk = self.disk(lane);
@@ -89,7 +89,7 @@ impl LogDirs {
         postponed.len() == 1
     }
 
-    /// Logs that could not be opened, once there is room for them.
+    /// Logs that could not be opened, once there is space for them.
     pub fn take_postponed(&mut self, lane: LaneId) -> Vec<OpenLog> {
         let disk = self.disk(lane);
         match disk.space_state.has_space() {
@@ -103,7 +103,7 @@ impl LogDirs {
         self.check_ms
     }
 
-    /// Checks that the directories still exist, and whether full ones have room again. Returns the
+    /// Checks that the directories still exist, and whether full ones have space again. Returns the
     /// directories that had a shortage: their failed work has to be retried.
     pub fn check_dirs(&mut self, cx: &mut Context) -> Vec<LaneId> {
         let reserve = cx.config.log.reserve_bytes;
@@ -148,8 +148,8 @@ impl LogDirs {
         }
     }
 
-    /// Handles the result of a directory's check: it has room, is full, or has failed. Returns `Some` if it
-    /// has room again, with whether groups and transactions had stopped.
+    /// Handles the result of a directory's check: it has space, is full, or has failed. Returns `Some` if it
+    /// has space again, with whether groups and transactions had stopped.
     pub fn on_dir_checked(
         &mut self,
         cx: &mut Context,

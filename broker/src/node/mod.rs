@@ -1,7 +1,9 @@
 //! The core's loop: one event in, effects out.
 //!
-//! [`Node::handle`] is short: it waits for no disk, decompresses nothing, and never looks at all partitions. It passes
-//! each event to the room that handles it. A room reports to the rooms above it with a [`Notification`], and
+//! [`Node::handle`] is short: it waits for no disk and decompresses nothing. It looks at all partitions only at the
+//! start, for checkpoints, a failed disk and shutdown, and for a request that asks about all of them.
+//!
+//! It passes each event to the room that handles it. A room reports to the rooms above it with a [`Notification`], and
 //! [`Node::dispatch`] is the only place that passes these on. `requests` has the requests underway: `begin` calls their
 //! handlers, and `results` lets them go on. `startup` has the start. Metadata comes from the node's other core,
 //! `quorum`.
@@ -521,8 +523,9 @@ impl Node {
                 self.cx.adopt_dynamic_settings();
                 self.replicas.reconfigure_all(&mut self.cx);
             }
-            self.coordinators.follow(&mut self.cx, &mut self.replicas, &delta);
-            self.replicas.follow(&mut self.cx, &delta);
+            self.coordinators
+                .apply_metadata(&mut self.cx, &mut self.replicas, &delta);
+            self.replicas.apply_metadata(&mut self.cx, &delta);
             self.dispatch_all();
         }
         self.catch_up();

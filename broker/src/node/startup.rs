@@ -340,7 +340,7 @@ fn open_disk(
         let space_state = if dir.take_reserve(held, reserve).map_err(io)? {
             SpaceState::Enough { held: true }
         } else {
-            // The start needs some room itself.
+            // The start needs some space itself.
             dir.reduce_reserve(0).map_err(io)?;
             SpaceState::Low { halves: 0 }
         };

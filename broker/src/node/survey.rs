@@ -186,7 +186,7 @@ pub struct Dir {
 pub enum DirState {
     /// It works.
     Good,
-    /// It has no room: producers are refused, everything else goes on.
+    /// It has no space: producers are refused, everything else goes on.
     Full,
     /// The disk failed: its partitions are out of service.
     Failed,

@@ -19,20 +19,20 @@ use crate::waiting::{Level, WaitLimit};
 pub(crate) struct Appended {
     pub placed: Placed,
     pub log_start_offset: i64,
-    /// The append is acknowledged once this level is reached; `None` if it already is.
-    pub acknowledged_at: Option<Level>,
+    /// The level that the partition has to reach before the client is answered; `None` if it has.
+    pub waits_for: Option<Level>,
 }
 
 impl Replicas {
     /// Appends a producer's batch. With `acks` 1 it is acknowledged once this replica has written it, with -1 once
-    /// every in-sync replica has. `verified`: a transaction may begin here only if its coordinator knows of it.
+    /// every in-sync replica has. `must_verify`: a transaction may begin here only if its coordinator knows of it.
     pub fn append_produced(
         &mut self,
         cx: &mut Context,
         key: LogKey,
         produced: Result<Produced, Rejected>,
         acks: i16,
-        verified: bool,
+        must_verify: bool,
     ) -> Result<Appended, Rejected> {
         if let Err(Absent::Opening) = self.partitions.online(&key)
             && let Ok(Produced::Batch(Inspected { batch, .. }) | Produced::Unread(batch)) = &produced
@@ -66,7 +66,8 @@ impl Replicas {
             return Err(ErrorCode::NOT_ENOUGH_REPLICAS.into());
         }
         let now = cx.now;
-        let placed = partition.append_produced(inspected, verified, now.unix_ms, cx.lane(partition.lane))?;
+        let placed =
+            partition.append_produced(inspected, must_verify, now.unix_ms, cx.lane(partition.lane))?;
         self.upkeep.appended(key, partition, now.elapsed_ms);
         let end = placed.last_offset + 1;
         let (reached, level) = match acks {
@@ -76,7 +77,7 @@ impl Replicas {
         Ok(Appended {
             placed,
             log_start_offset: partition.log.log_start_offset(),
-            acknowledged_at: (end > reached && !Bug::EarlyAck.is_on()).then_some(level),
+            waits_for: (end > reached && !Bug::EarlyAck.is_on()).then_some(level),
         })
     }
 
@@ -87,7 +88,8 @@ impl Replicas {
         cx: &mut Context,
         key: LogKey,
         batches: Vec<Batch>,
-        places: (i64, i64),
+        from: i64,
+        start: i64,
     ) -> Result<Option<Level>, Rejected> {
         let partition = self.partitions.online_mut(&key).map_err(Absent::code)?;
         if !partition.leads() {
@@ -106,7 +108,7 @@ impl Replicas {
             return Err(ErrorCode::NOT_ENOUGH_REPLICAS.into());
         }
         let now = cx.now;
-        partition.append_mirrored(batches, places, now.unix_ms, cx.lane(partition.lane))?;
+        partition.append_mirrored(batches, from, start, now.unix_ms, cx.lane(partition.lane))?;
         self.upkeep.appended(key, partition, now.elapsed_ms);
         let end = partition.log.log_end_offset();
         Ok((end > partition.high_watermark()).then_some(Level::Committed(end)))

@@ -1,4 +1,4 @@
-//! Takes partitions out of service: when their disk fails or has no room, or when their log is damaged. All others go
+//! Takes partitions out of service: when their disk fails or has no space, or when their log is damaged. All others go
 //! on.
 
 use std::io;
@@ -116,7 +116,7 @@ impl Replicas {
         }
     }
 
-    /// The check of a directory is done: it has room or not, or it has failed.
+    /// The check of a directory is done: it has space or not, or it has failed.
     pub fn on_dir_checked(&mut self, cx: &mut Context, lane: LaneId, checked: io::Result<DirCheck>) {
         let Some(was_out) = self.dirs.on_dir_checked(cx, lane, checked) else {
             return;

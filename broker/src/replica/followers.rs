@@ -61,8 +61,8 @@ pub(crate) struct ClusterView<'a> {
     pub lag_ms: u64,
     /// The epoch of a broker if it is active: neither fenced nor shutting down.
     pub epoch_of: &'a dyn Fn(BrokerId) -> Option<i64>,
-    /// Whether a broker has room for records in a log directory.
-    pub has_room: &'a dyn Fn(BrokerId, Uuid) -> bool,
+    /// Whether a broker has space for records in a log directory.
+    pub has_space: &'a dyn Fn(BrokerId, Uuid) -> bool,
 }
 
 impl ClusterView<'_> {
@@ -72,8 +72,8 @@ impl ClusterView<'_> {
     }
 
     /// Whether a follower can take records.
-    fn has_room(&self, follower: &Follower) -> bool {
-        (self.has_room)(follower.id, follower.at.directory)
+    fn has_space(&self, follower: &Follower) -> bool {
+        (self.has_space)(follower.id, follower.at.directory)
     }
 
     /// Whether a follower has caught up within this time, and so has not lagged for longer.
@@ -88,7 +88,7 @@ pub(crate) fn with_view<T>(cx: &Context, read: impl FnOnce(ClusterView<'_>) -> T
         let broker = cx.image.broker(id).filter(|broker| broker.is_active())?;
         Some(broker.epoch)
     };
-    let has_room = |id, directory: Uuid| {
+    let has_space = |id, directory: Uuid| {
         let directory = Some(directory).filter(|directory| *directory != Uuid::ZERO);
         let broker = cx.image.broker(id);
         broker.is_none_or(|broker| broker.has_room(directory))
@@ -97,7 +97,7 @@ pub(crate) fn with_view<T>(cx: &Context, read: impl FnOnce(ClusterView<'_>) -> T
         now_ms: cx.now.elapsed_ms,
         lag_ms: cx.config.cluster.replica_lag_ms,
         epoch_of: &epoch_of,
-        has_room: &has_room,
+        has_space: &has_space,
     })
 }
 
@@ -187,7 +187,7 @@ impl Followers {
                 .caught_up_ms
                 .is_some_and(|at_ms| at_ms >= recently && at_ms > 0)
                 && view.is_present(follower)
-                && view.has_room(follower)
+                && view.has_space(follower)
         };
         let counted = self.all.iter().filter(|_| !Bug::EarlyWatermark.is_on());
         let counted = counted.filter(|follower| follower.in_sync || asked(follower.id) || joins(follower));
@@ -216,7 +216,7 @@ impl Followers {
     }
 
     /// The ISR as it should be, with broker epochs; `None` if it is right. A follower joins once it has everything
-    /// below the high watermark and up to the start of this leader's epoch, if its disk has room. It leaves once it has
+    /// below the high watermark and up to the start of this leader's epoch, if its disk has space. It leaves once it has
     /// lagged for too long.
     pub fn wanted_isr(
         &self,
@@ -238,9 +238,9 @@ impl Followers {
         let belongs = |follower: &Follower| {
             if !follower.in_sync {
                 let has_all = follower.at.end >= high_watermark.max(epoch_start) || Bug::EarlyJoin.is_on();
-                return has_all && view.is_present(follower) && view.has_room(follower);
+                return has_all && view.is_present(follower) && view.has_space(follower);
             }
-            let most_ms = match view.has_room(follower) {
+            let most_ms = match view.has_space(follower) {
                 true => view.lag_ms,
                 false => view.lag_ms.min(FULL_LAG_MS),
             };
@@ -258,13 +258,13 @@ impl Followers {
         Some(std::iter::once(own).chain(members).collect())
     }
 
-    /// The ISR to which a leader hands over when its disk is full: the in-sync followers with room. `None` if there are
+    /// The ISR to which a leader hands over when its disk is full: the in-sync followers with space. `None` if there are
     /// none, or if one of them is about to get the leader's last records.
     pub fn successors(&self, own_end: i64, view: ClusterView<'_>) -> Option<Vec<(BrokerId, i64)>> {
         let can_lead = |follower: &&Follower| {
             follower.in_sync
                 && view.is_present(follower)
-                && view.has_room(follower)
+                && view.has_space(follower)
                 && (follower.at.end >= own_end || view.is_recent(follower, FULL_LAG_MS))
         };
         let successors: Vec<&Follower> = self.all.iter().filter(can_lead).collect();
@@ -337,7 +337,7 @@ mod tests {
             now_ms,
             lag_ms: LAG_MS,
             epoch_of: &|id| Some(if id == BrokerId(2) { 7 } else { 8 }),
-            has_room: &|_, _| true,
+            has_space: &|_, _| true,
         }
     }
 
@@ -464,12 +464,12 @@ mod tests {
         let full = |id| move |broker: BrokerId, place: Uuid| (broker, place) != (BrokerId(id), directory(id));
         let (full_2, full_3) = (full(2), full(3));
         let view = ClusterView {
-            has_room: &full_3,
+            has_space: &full_3,
             ..at(1_002)
         };
         assert_eq!(followers.successors(50, view), Some(vec![(BrokerId(2), 7)]));
         let view = ClusterView {
-            has_room: &full_2,
+            has_space: &full_2,
             ..at(1_002)
         };
         assert_eq!(
@@ -480,7 +480,7 @@ mod tests {
         fetches(&mut followers, (3, 8), 50, 50, 1_003);
         assert_eq!(followers.successors(50, view), Some(vec![(BrokerId(3), 8)]));
         let all_full = ClusterView {
-            has_room: &|_, _| false,
+            has_space: &|_, _| false,
             ..at(1_003)
         };
         assert_eq!(followers.successors(50, all_full), None);
@@ -492,7 +492,7 @@ mod tests {
         let own = (BrokerId(1), 5);
         let at = |now_ms| ClusterView {
             lag_ms: 30_000,
-            has_room: &|_, _| false,
+            has_space: &|_, _| false,
             ..at(now_ms)
         };
         fetches(&mut followers, (2, 7), 50, 50, 1_000);

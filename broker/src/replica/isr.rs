@@ -58,7 +58,7 @@ impl Isrs {
         self.wanted.insert(key);
     }
 
-    /// Brokers have room for records again, or none any more: all partitions that this broker leads are checked.
+    /// Brokers have space for records again, or none any more: all partitions that this broker leads are checked.
     pub fn check_soon(&mut self, now_ms: u64) {
         (self.check_ms, self.behind) = (now_ms, None);
     }
@@ -223,7 +223,7 @@ impl Replicas {
 }
 
 /// For a partition that this broker leads but cannot serve: an ISR without it. `None` if it does not lead, if it has
-/// the only replica, or if it is the only in-sync one and only lacks room, which may soon be back.
+/// the only replica, or if it is the only in-sync one and only lacks space, which may soon be back.
 fn resignation(cx: &Context, key: LogKey, reason: OfflineReason) -> Option<IsrChange> {
     let state = cx.partition_state(key.topic_id, key.partition)?;
     let others = state.isr.iter().filter(|id| **id != cx.broker());

@@ -1,9 +1,9 @@
 //! The partitions of this broker: each has a log, and this broker or another one as leader.
 //!
 //! [`Replicas`] is the way in. The rooms above get a partition that this broker leads from [`Replicas::leader`], append
-//! and read there, and wait for offsets with their [`Waiter`]. Its modules apply metadata changes (`follow`), open logs
-//! on demand (`opening`), do periodic work (`sweep`), take partitions out of service (`faults`) and close all logs at
-//! shutdown (`closing`). It knows no requests, groups or transactions.
+//! and read there, and wait for offsets with their [`Waiter`]. Its modules apply metadata changes (`metadata`), open
+//! logs on demand (`opening`), end waits when logs advance (`progress`), do periodic work (`sweep`), take partitions out
+//! of service (`faults`) and close all logs at shutdown (`closing`). It knows no requests, groups or transactions.
 //!
 //! # Replication
 //!
@@ -16,13 +16,14 @@ mod append;
 mod closing;
 mod faults;
 mod fetching;
-mod follow;
 mod followers;
 mod isr;
+mod metadata;
 mod opening;
 mod openings;
 mod partition;
 mod partitions;
+mod progress;
 mod recent;
 mod sweep;
 mod tally;
@@ -166,7 +167,7 @@ impl Replicas {
         )
     }
 
-    /// The same, for changes.
+    /// Like [`Replicas::leader`], for changes.
     pub fn leader_mut(&mut self, key: &LogKey) -> Result<&mut Partition, ErrorCode> {
         let partition = self.partitions.online_mut(key).map_err(Absent::code)?;
         match partition.role {
@@ -210,8 +211,8 @@ impl Replicas {
         self.partitions.opening() > 0 || !self.openings.is_empty()
     }
 
-    /// Whether the connection to a leader of this broker has just failed. Most likely the leader is gone, and the
-    /// controller is about to elect another.
+    /// Whether the connection to a leader that this broker fetches from has just failed. Most likely the leader is
+    /// gone, and the controller is about to elect another.
     pub fn has_lost(&self, leader: BrokerId) -> bool {
         self.fetching.has_lost(leader)
     }

@@ -13,7 +13,7 @@ use crate::context::{Context, Notification};
 use crate::ids::Waiter;
 use crate::job::{OpenLog, Opened};
 use crate::log_dirs::{Disk, LogLocation};
-use crate::replica::follow::log_config;
+use crate::replica::metadata::log_config;
 use crate::replica::openings::OPENING_MAX;
 use crate::replica::partition::{Partition, name};
 use crate::replica::sweep::STEP;

@@ -2,9 +2,9 @@
 //!
 //! Invariant: log start offset <= last stable offset <= high watermark <= log end offset.
 //!
-//! A replica has a record once its log acknowledges it: written to the page cache, or synced if the topic asks for that
-//! (`Log` decides, by its durability class). The high watermark is the end of what all in-sync replicas have. The
-//! leader computes it from the fetches of its followers, and tells them in its answers.
+//! A replica has a record once it is written to the page cache, or synced if the topic asks for that
+//! ([`Log::acknowledged_end`]). The record is committed once all in-sync replicas have it; the high watermark is the end
+//! of these records. The leader computes it from the fetches of its followers, and tells them in its answers.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -68,14 +68,14 @@ pub(crate) struct Partition {
     beginning: BTreeMap<i64, PendingTransaction>,
     high_watermark: i64,
     /// The leader's high watermark and log start offset, from its latest answer to this follower.
-    committed_elsewhere: i64,
-    start_elsewhere: i64,
+    leader_high_watermark: i64,
+    leader_log_start: i64,
     /// The leader's high watermark in its first answer to this follower.
     pub backlog_end: Option<i64>,
     /// The end of what this replica had written at the latest check.
     written_seen: i64,
     /// Batches that are not yet below the high watermark: end offset and bytes, in order.
-    unacknowledged: VecDeque<(i64, u64)>,
+    uncommitted: VecDeque<(i64, u64)>,
     /// The last stable offset that read_committed consumers know, and the bytes that were committed since.
     stable_seen: i64,
     /// When the last stable offset last moved or was at the high watermark, in elapsed milliseconds.
@@ -188,8 +188,8 @@ impl Partition {
             epoch_start: end,
             config,
             high_watermark,
-            committed_elsewhere: high_watermark,
-            start_elsewhere: start,
+            leader_high_watermark: high_watermark,
+            leader_log_start: start,
             backlog_end: None,
             written_seen: end,
             log,
@@ -199,7 +199,7 @@ impl Partition {
             left_open,
             beginning: BTreeMap::new(),
             // The size of these records does not matter: any number above 0 wakes readers.
-            unacknowledged: VecDeque::from_iter((high_watermark < end).then_some((end, 1))),
+            uncommitted: VecDeque::from_iter((high_watermark < end).then_some((end, 1))),
             stable_seen: -1,
             unstable_bytes: 0,
         };
@@ -285,8 +285,8 @@ impl Partition {
     }
 
     /// Checks the leader epoch that a client sends, -1 for none.
-    pub fn check_epoch(&self, believed: i32) -> Result<(), ErrorCode> {
-        match believed {
+    pub fn check_epoch(&self, known_epoch: i32) -> Result<(), ErrorCode> {
+        match known_epoch {
             -1 => Ok(()),
             epoch if epoch < self.leader_epoch => Err(ErrorCode::FENCED_LEADER_EPOCH),
             epoch if epoch > self.leader_epoch => Err(ErrorCode::UNKNOWN_LEADER_EPOCH),
@@ -298,7 +298,7 @@ impl Partition {
     pub fn append_produced(
         &mut self,
         inspected: Inspected,
-        verified: bool,
+        must_verify: bool,
         now_ms: i64,
         jobs: &mut Vec<LaneJob>,
     ) -> Result<Placed, Rejected> {
@@ -338,7 +338,7 @@ impl Partition {
             }
             Err(error) => return Err(code_of(error).into()),
         }
-        if verified && batch.header().is_transactional() {
+        if must_verify && batch.header().is_transactional() {
             self.check_beginning(batch.header())?;
         }
         if batch.header().is_transactional() {
@@ -448,7 +448,7 @@ impl Partition {
             .log
             .append(vec![batch], self.leader_epoch, now_ms, jobs)
             .map_err(|error| code_of_append(&error))?;
-        self.unacknowledged.push_back((appended.last_offset + 1, bytes));
+        self.uncommitted.push_back((appended.last_offset + 1, bytes));
         Ok(Placed {
             base_offset: appended.first_offset,
             last_offset: appended.last_offset,
@@ -464,7 +464,8 @@ impl Partition {
     pub fn append_mirrored(
         &mut self,
         mut batches: Vec<Batch>,
-        (from, start): (i64, i64),
+        from: i64,
+        start: i64,
         now_ms: i64,
         jobs: &mut Vec<LaneJob>,
     ) -> Result<(), ErrorCode> {
@@ -491,7 +492,7 @@ impl Partition {
         let records = records.map(|count| u64::try_from(count).unwrap_or(0)).sum();
         let appended = self.log.append_replicated(batches, true, now_ms, jobs);
         let appended = appended.map_err(|error| code_of_append(&error))?;
-        self.unacknowledged.push_back((appended.last_offset + 1, bytes));
+        self.uncommitted.push_back((appended.last_offset + 1, bytes));
         self.tallied.produced(records, bytes);
         Ok(())
     }
@@ -525,7 +526,7 @@ impl Partition {
         self.update_tally();
         let offline = self.log.offline_reason().filter(|_| offline).map(str::to_owned);
         if let Some(lost_from) = lost_from {
-            self.unacknowledged.retain(|(end, _)| *end <= lost_from);
+            self.uncommitted.retain(|(end, _)| *end <= lost_from);
         }
         Changed {
             lost_from,
@@ -539,7 +540,7 @@ impl Partition {
         let written = self.log.acknowledged_end();
         assert!(
             written <= self.log.log_end_offset(),
-            "nothing is acknowledged beyond the log end offset"
+            "nothing is written beyond the log end offset"
         );
         let is_written = written > self.written_seen;
         if is_written {
@@ -547,7 +548,7 @@ impl Partition {
         }
         self.written_seen = written;
         let committed = match self.role {
-            Role::Follower => self.committed_elsewhere.min(written).max(self.high_watermark),
+            Role::Follower => self.leader_high_watermark.min(written).max(self.high_watermark),
             // With too few in-sync replicas the high watermark stands still: a record that few replicas have must not
             // count as committed (KIP-966).
             Role::Leader
@@ -569,11 +570,11 @@ impl Partition {
         let committed_before = std::mem::replace(&mut self.high_watermark, committed);
         self.log.on_high_watermark(committed);
         let mut bytes = 0;
-        while let Some(&(end, size)) = self.unacknowledged.front()
+        while let Some(&(end, size)) = self.uncommitted.front()
             && end <= committed
         {
             bytes += size;
-            self.unacknowledged.pop_front();
+            self.uncommitted.pop_front();
         }
         self.unstable_bytes += bytes;
         let last_stable_offset = self.last_stable_offset();
@@ -609,7 +610,7 @@ impl Partition {
         }
         let written = self.log.acknowledged_end();
         // With fewer in-sync replicas, another leader would refuse records too.
-        if !(view.has_room)(own.0, self.directory)
+        if !(view.has_space)(own.0, self.directory)
             && let Some(successors) = self.followers.successors(written, view)
             && successors.len() >= self.in_sync_replicas_min()
         {
@@ -659,16 +660,16 @@ impl Partition {
                     // The leader's log starts in the middle of this batch.
                     self.truncate_fully_and_start_at(first.base_offset, jobs);
                 }
-                let known = self.unacknowledged.len();
+                let known = self.uncommitted.len();
                 let ends = batches
                     .iter()
                     .map(|batch| (batch.header().last_offset(), batch.size()));
-                self.unacknowledged
+                self.uncommitted
                     .extend(ends.map(|(last, size)| (last.saturating_add(1), size as u64)));
                 match self.log.append_replicated(batches, true, now_ms, jobs) {
                     Ok(_) => Followed::Appended,
                     Err(error) => {
-                        self.unacknowledged.truncate(known);
+                        self.uncommitted.truncate(known);
                         if !matches!(error, AppendError::Closed) {
                             tracing::warn!(topic = &*self.topic, %error, "a leader's records do not fit");
                         }
@@ -677,8 +678,8 @@ impl Partition {
                 }
             }
         };
-        self.committed_elsewhere = self.committed_elsewhere.max(high_watermark);
-        self.start_elsewhere = start;
+        self.leader_high_watermark = self.leader_high_watermark.max(high_watermark);
+        self.leader_log_start = start;
         followed
     }
 
@@ -686,7 +687,7 @@ impl Partition {
     /// any. Called again whenever the high watermark moves.
     pub fn start_with_leader(&mut self, jobs: &mut Vec<LaneJob>) -> bool {
         let before = self.log.log_start_offset();
-        let start = self.start_elsewhere.min(self.high_watermark);
+        let start = self.leader_log_start.min(self.high_watermark);
         start > before && self.log.delete_records_before(start, jobs) > before
     }
 
@@ -706,11 +707,11 @@ impl Partition {
         self.log.truncate_to(offset, jobs);
         let end = self.log.log_end_offset();
         self.high_watermark = self.high_watermark.min(end);
-        self.committed_elsewhere = self.committed_elsewhere.min(end);
+        self.leader_high_watermark = self.leader_high_watermark.min(end);
         self.written_seen = self.written_seen.min(end);
-        self.unacknowledged.retain(|(last, _)| *last <= end);
-        if self.high_watermark < end && self.unacknowledged.back().is_none_or(|(last, _)| *last < end) {
-            self.unacknowledged.push_back((end, 1));
+        self.uncommitted.retain(|(last, _)| *last <= end);
+        if self.high_watermark < end && self.uncommitted.back().is_none_or(|(last, _)| *last < end) {
+            self.uncommitted.push_back((end, 1));
         }
     }
 
@@ -718,8 +719,8 @@ impl Partition {
     pub fn truncate_fully_and_start_at(&mut self, offset: i64, jobs: &mut Vec<LaneJob>) {
         self.log.truncate_fully_and_start_at(offset, jobs);
         (self.high_watermark, self.written_seen) = (offset, offset);
-        self.committed_elsewhere = offset;
-        self.unacknowledged.clear();
+        self.leader_high_watermark = offset;
+        self.uncommitted.clear();
     }
 
     /// The partition's entries in the checkpoints.

@@ -34,7 +34,7 @@ pub(crate) enum OfflineReason {
     Disk,
     /// Its log is damaged.
     Damage,
-    /// There is no room to open its log.
+    /// There is no space to open its log.
     NoSpace,
 }
 

@@ -5,20 +5,16 @@
 
 use std::io;
 
-use klamm_protocol::ErrorCode;
 use klamm_storage::sys::shortage;
-use klamm_storage::{Compacted, LaneDone, LogKey};
+use klamm_storage::{Compacted, LogKey};
 
 use crate::LaneId;
-use crate::context::{Context, Notification};
-use crate::event::{Effect, ProduceStage};
+use crate::context::Context;
 use crate::job::{CompactLog, Job};
 use crate::log_dirs::ShutdownState;
-use crate::replica::followers::with_view;
-use crate::replica::partition::{Advanced, name};
+use crate::replica::partition::name;
 use crate::replica::upkeep::Closing;
 use crate::replica::{HostedPartition, Replicas};
-use crate::waiting::Credit;
 
 /// Partitions in one step of a sweep.
 pub(super) const STEP: usize = 128;
@@ -63,74 +59,6 @@ impl Replicas {
                     self.write_checkpoints(cx, lane, ShutdownState::No);
                 }
             }
-        }
-    }
-
-    /// Handles a lane's report.
-    pub fn on_lane(&mut self, cx: &mut Context, lane: LaneId, done: LaneDone) {
-        let Some(done) = self.dirs.on_lane(cx, done) else {
-            return;
-        };
-        let (key, partitions) = (done.key(), self.partitions.len());
-        let Some(HostedPartition::Online(partition)) = self.partitions.get_mut(&key) else {
-            return;
-        };
-        let durable = partition.log.recovery_point();
-        let written_before = partition.written();
-        let changed = partition.on_log_done(done, cx.lane(lane));
-        if !partition.leads() && changed.lost_from.is_some() {
-            self.fetching.failed(key, cx.now.elapsed_ms);
-        } else if !partition.leads() && partition.log.acknowledged_end() == partition.log.log_end_offset() {
-            self.fetching.written(key);
-        }
-        let advanced = with_view(cx, |view| partition.advance(view));
-        if !partition.leads() && partition.start_with_leader(cx.lane(lane)) {
-            self.fetching.started_later(key);
-            self.upkeep.deleted(key, partition, cx.now.elapsed_ms, partitions);
-        }
-        if partition.log.recovery_point() > durable {
-            self.upkeep.synced(cx.now.elapsed_ms, partitions);
-        }
-        if let Some(lost_from) = changed.lost_from {
-            // No consumer has seen these records. The requests that wait for them fail.
-            let code = ErrorCode::KAFKA_STORAGE_ERROR;
-            for settled in self.waiting.fail_from(key, lost_from, code) {
-                cx.settle(settled);
-            }
-            cx.notify(Notification::Lost(key));
-        }
-        if let Some(advanced) = advanced {
-            let after = written_before.max(advanced.high_watermark);
-            for request in self.waiting.uncommitted(key, after, advanced.written) {
-                cx.push(Effect::Reached(request, ProduceStage::Written));
-            }
-            self.on_advanced(cx, key, advanced);
-        }
-        if let Some(shortage) = changed.short {
-            self.dirs.put_off(cx, lane, key, shortage);
-        }
-        if let Some(reason) = changed.offline {
-            self.dirs.fail(cx, lane, &reason);
-        }
-        self.on_maybe_closed(cx, key);
-    }
-
-    /// A partition has advanced: ends the waits for it.
-    pub(super) fn on_advanced(&mut self, cx: &mut Context, key: LogKey, advanced: Advanced) {
-        self.recent.note(key);
-        cx.notify(Notification::Committed(key, advanced.high_watermark));
-        let mut settled = self.waiting.written(key, advanced.written);
-        settled.extend(self.waiting.committed(key, advanced.high_watermark));
-        for settled in settled {
-            cx.settle(settled);
-        }
-        let credit = Credit {
-            consumer: advanced.bytes,
-            committed: advanced.stable_bytes,
-            is_written: advanced.is_written,
-        };
-        for fetch in self.fetches.credit(key, credit) {
-            cx.notify(Notification::Readable(fetch));
         }
     }
 
@@ -188,7 +116,7 @@ impl Replicas {
                 continue;
             }
             self.upkeep.passed_by |= self.upkeep.compacting.is_some() && partition.config.cleanup_compact;
-            // Compaction needs room before it frees any.
+            // Compaction needs space before it frees any.
             if self.upkeep.compacting.is_none()
                 && self.dirs.has_space(partition.lane)
                 && let Some(job) = partition.compact(cx.now.unix_ms, memory_bytes)

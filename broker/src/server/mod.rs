@@ -69,7 +69,7 @@ pub use crate::job::schemas::{SchemaName, SchemaUse};
 
 /// Pipes for the clients of a platform part. Each client has the rights that it has over the network.
 #[derive(Clone, Debug)]
-pub struct Visits {
+pub struct PartPipes {
     /// For clients without a login; `None` if every listener requires one.
     pub anonymous: Option<Pipe>,
     /// For clients that log in by SASL; `None` if no listener offers it.
@@ -80,11 +80,11 @@ pub struct Visits {
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Threads that read for an [`Observer`].
-const ONLOOKERS: usize = 1;
+const OBSERVER_THREADS: usize = 1;
 
 /// How many blocking threads a runtime for this broker should allow.
 pub fn blocking_threads(config: &BrokerConfig) -> usize {
-    job_threads(config.log_dirs.len() + 1) + ONLOOKERS + SlowTurns::at_once()
+    job_threads(config.log_dirs.len() + 1) + OBSERVER_THREADS + SlowTurns::at_once()
 }
 
 /// A running broker.
@@ -171,7 +171,7 @@ impl Server {
     }
 
     /// Pipes for the clients of a platform part, through the listeners that they would use over the network.
-    pub fn visits(&self) -> Visits {
+    pub fn part_pipes(&self) -> PartPipes {
         let config = self.driver.config();
         let cluster = &config.cluster;
         // In a cluster, the listener between brokers is not for clients.
@@ -194,7 +194,7 @@ impl Server {
             tls.is_some_and(|tls| tls.client_auth == ClientAuth::Required)
         };
         let open = pipe_to(&|name| !security.sasl.contains_key(name) && !wants_certificate(name));
-        Visits {
+        PartPipes {
             anonymous: open.map(|pipe| pipe.acting_for(Identity::anonymous())),
             // A pipe has no client certificate.
             users: pipe_to(&|name| security.sasl.contains_key(name) && !wants_certificate(name))

@@ -232,7 +232,7 @@ impl Shares {
             };
         }
         match replicas.append_produced(cx, to, Ok(Produced::Batch(batch)), -1, false) {
-            Ok(appended) => match appended.acknowledged_at {
+            Ok(appended) => match appended.waits_for {
                 Some(level) => {
                     let wait_limit = WaitLimit {
                         deadline_ms: None,
@@ -305,7 +305,7 @@ impl Shares {
             outgoing.number = None;
             outgoing.retry_ms = Some(cx.now.elapsed_ms + pause_ms.min(RETRY_MS_MAX));
         }
-        self.follow(cx, key);
+        self.store_changes(cx, key);
     }
 
     /// The letters are written, or never will be.

@@ -205,15 +205,15 @@ impl Shares {
         let before = open.window.next_offset(&rules);
         let changed = change(&mut open.window, &rules);
         let after = open.window.next_offset(&rules);
-        self.follow(cx, key);
+        self.store_changes(cx, key);
         if after.is_some() && after != before {
             self.wake(cx, key.0);
         }
         Some(changed)
     }
 
-    /// Stores the changes of a window. If a write is underway, they follow after it.
-    fn follow(&mut self, cx: &mut Context, key: &ShareKey) {
+    /// Stores the changes of a window. If a write is underway, they are stored after it.
+    fn store_changes(&mut self, cx: &mut Context, key: &ShareKey) {
         let Some(WindowState::Open(open)) = self.windows.get_mut(key) else {
             return;
         };
@@ -253,7 +253,8 @@ impl Shares {
         });
         let deadlines = [
             open.window.next_deadline_ms(),
-            // Letters wait for the change that is being stored. A deadline that has passed would be due without end.
+            // Letters wait for the change that is being stored. Leave out their deadline meanwhile, or an expired one
+            // would fire on every tick.
             open.outgoing.deadline_ms().filter(|_| open.storing.is_none()),
             due_ms,
         ];
@@ -349,7 +350,7 @@ impl Shares {
                 ..Open::new(Window::begin(offset).holding(holds), *epochs)
             };
             self.put(key, WindowState::Open(Box::new(open)));
-            self.follow(cx, key);
+            self.store_changes(cx, key);
         }
     }
 
@@ -385,7 +386,7 @@ impl Shares {
             return Vec::new();
         };
         let acquired = open.window.acquire(want, &rules, from, found);
-        self.follow(cx, key);
+        self.store_changes(cx, key);
         acquired
     }
 
@@ -637,7 +638,7 @@ impl Shares {
             WindowState::Open(Box::new(Open::new(window, epochs)))
         };
         self.put(key, slot);
-        self.follow(cx, key);
+        self.store_changes(cx, key);
         self.wake(cx, key.0);
     }
 }

@@ -11,6 +11,7 @@ mod inventory;
 mod jobs;
 mod log;
 mod loggers;
+mod markers;
 mod mirror;
 mod names;
 mod old_formats;

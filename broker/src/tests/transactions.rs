@@ -23,7 +23,6 @@ use klamm_protocol::{ErrorCode, Records};
 
 use klamm_storage::LogKey;
 use klamm_storage::sys::memory::Fault;
-use klamm_storage::sys::{Fs, Mode};
 
 use super::log::{fetch, partitions_of, produce};
 use super::{Harness, answered};
@@ -34,7 +33,7 @@ use crate::metadata::internal_topics::TRANSACTION_STATE;
 #[derive(Clone, Copy)]
 pub(super) struct Client {
     produce: i16,
-    end: i16,
+    pub end: i16,
     commit: i16,
 }
 
@@ -43,7 +42,7 @@ pub(super) const OLD: Client = Client {
     end: 3,
     commit: 3,
 };
-const NEW: Client = Client {
+pub(super) const NEW: Client = Client {
     produce: 12,
     end: 5,
     commit: 5,
@@ -138,7 +137,7 @@ pub(super) fn append(
     partitions_of(harness.ask(client.produce, &request))[0].error_code
 }
 
-fn try_end(
+pub(super) fn try_end(
     harness: &mut Harness,
     client: Client,
     producer: Producer,
@@ -194,7 +193,7 @@ fn committed_values(response: &FetchResponse) -> Vec<String> {
     values
 }
 
-fn read(harness: &mut Harness, partition: i32, committed: bool) -> Vec<String> {
+pub(super) fn read(harness: &mut Harness, partition: i32, committed: bool) -> Vec<String> {
     let mut request = fetch(0, 0, 1);
     request.topics[0].partitions[0].partition = partition;
     request.isolation_level = i8::from(committed);
@@ -206,7 +205,7 @@ fn read(harness: &mut Harness, partition: i32, committed: bool) -> Vec<String> {
     committed_values(&answer)
 }
 
-fn last_stable_offset(harness: &mut Harness, partition: i32) -> i64 {
+pub(super) fn last_stable_offset(harness: &mut Harness, partition: i32) -> i64 {
     list_offset(harness, partition, -1)
 }
 
@@ -227,7 +226,7 @@ fn list_offset(harness: &mut Harness, partition: i32, timestamp: i64) -> i64 {
     answered!(ListOffsets, harness.ask(7, &request)).topics[0].partitions[0].offset
 }
 
-fn state(harness: &mut Harness) -> String {
+pub(super) fn state(harness: &mut Harness) -> String {
     let request = DescribeTransactionsRequest {
         transactional_ids: vec!["x".into()],
     };
@@ -804,100 +803,6 @@ fn producers_are_described_of_partitions_that_are_there() {
     assert_eq!(describe("t", 9), ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
     assert_eq!(describe("u", 0), ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
     assert_eq!(describe("a/b", 0), ErrorCode::INVALID_TOPIC_EXCEPTION);
-}
-
-/// The log of a partition.
-fn log_of(harness: &Harness, partition: &str) -> String {
-    let mut dirs = ["/a", "/b"].into_iter();
-    let dir = dirs.find(|dir| harness.names(dir).iter().any(|name| name == partition));
-    let dir = dir.expect("it lies in one of them");
-    format!("{dir}/{partition}/00000000000000000000.log")
-}
-
-/// Runs `act` and removes what it has written to a log, as a power cut may.
-fn without<R>(harness: &mut Harness, partition: &str, act: impl FnOnce(&mut Harness) -> R) -> R {
-    let log = log_of(harness, partition);
-    let written = harness.file_len(&log);
-    let result = act(harness);
-    assert!(harness.file_len(&log) > written);
-    let file = harness.disk.open(log.as_ref(), Mode::Write);
-    file.and_then(|file| file.set_len(written))
-        .expect("the file is there");
-    result
-}
-
-/// Ends a transaction whose marker is lost, while the coordinator's log keeps what it decided.
-fn lose_marker(harness: &mut Harness, client: Client, producer: Producer) {
-    without(harness, "t-0", |harness| end(harness, client, producer, true));
-}
-
-#[test]
-fn a_commit_whose_marker_is_lost_counts_although_its_producer_has_gone_on() {
-    let mut harness = broker();
-    let producer = init(&mut harness);
-    assert_eq!(
-        append(&mut harness, NEW, producer, (0, 0), "lost"),
-        ErrorCode::NONE
-    );
-    lose_marker(&mut harness, NEW, producer);
-    init(&mut harness);
-    let mut harness = harness.restart();
-    assert_eq!(state(&mut harness), "Empty");
-    assert_eq!(read(&mut harness, 0, true), ["lost"]);
-}
-
-#[test]
-fn a_transaction_that_has_lost_a_partition_is_aborted_as_a_whole() {
-    let mut harness = broker();
-    let producer = init(&mut harness);
-    assert_eq!(append(&mut harness, NEW, producer, (0, 0), "a"), ErrorCode::NONE);
-    let coordinator = format!("{TRANSACTION_STATE}-{}", partition_of_key("x", 50));
-    without(&mut harness, &coordinator, |harness| {
-        assert_eq!(append(harness, NEW, producer, (1, 0), "b"), ErrorCode::NONE);
-    });
-    let mut harness = harness.restart();
-    assert!(
-        try_end(&mut harness, NEW, producer, true).is_err(),
-        "half of it would be committed"
-    );
-    for partition in [0, 1] {
-        assert_eq!(read(&mut harness, partition, true), [""; 0]);
-    }
-}
-
-#[test]
-fn a_transaction_whose_marker_is_lost_blocks_no_consumer() {
-    for client in [OLD, NEW] {
-        let mut harness = broker();
-        let producer = init(&mut harness);
-        add(&mut harness, producer, &[0]);
-        assert_eq!(
-            append(&mut harness, client, producer, (0, 0), "lost"),
-            ErrorCode::NONE
-        );
-        lose_marker(&mut harness, client, producer);
-        let mut harness = harness.restart();
-        assert_eq!(state(&mut harness), "CompleteCommit");
-        assert_eq!(
-            last_stable_offset(&mut harness, 0),
-            2,
-            "the transaction has ended"
-        );
-        let producer = init(&mut harness);
-        add(&mut harness, producer, &[0]);
-        assert_eq!(
-            append(&mut harness, client, producer, (0, 0), "next"),
-            ErrorCode::NONE
-        );
-        end(&mut harness, client, producer, true);
-        // All transactions of an old client have the same epoch. If the outcome is uncertain, the records
-        // stay hidden.
-        let committed = match client.end {
-            5 => vec!["lost", "next"],
-            _ => vec!["next"],
-        };
-        assert_eq!(read(&mut harness, 0, true), committed);
-    }
 }
 
 #[test]

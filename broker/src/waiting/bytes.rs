@@ -25,8 +25,10 @@ pub(crate) enum Reader {
 /// How many more bytes have become readable.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Credit {
+    /// Bytes below the high watermark.
     pub consumer: u64,
-    pub committed: u64,
+    /// Bytes below the last stable offset, for read_committed consumers.
+    pub stable: u64,
     /// Whether followers can read more. They take any number of bytes.
     pub is_written: bool,
 }
@@ -143,7 +145,7 @@ impl<T> WaitForBytes<T> {
             let entry = self.entries.get_mut(&id).expect("every key belongs to an entry");
             let bytes = match entry.reader {
                 Reader::Consumer => credit.consumer,
-                Reader::Committed => credit.committed,
+                Reader::Committed => credit.stable,
                 Reader::Follower if credit.is_written => entry.missing,
                 Reader::Follower => 0,
             };
@@ -230,10 +232,10 @@ mod tests {
         }
     }
 
-    fn bytes(consumer: u64, committed: u64) -> Credit {
+    fn bytes(consumer: u64, stable: u64) -> Credit {
         Credit {
             consumer,
-            committed,
+            stable,
             is_written: true,
         }
     }

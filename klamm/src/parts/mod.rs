@@ -212,10 +212,10 @@ fn console_ways(server: &Server, parts: &[(Settings, Part, &str)]) -> klamm_cons
         let part = parts.iter().find(|(_, _, of)| *of == listeners);
         part.map(|(_, part, _)| part.router.clone())
     };
-    let visits = server.visits();
+    let pipes = server.part_pipes();
     klamm_console::Ways {
-        anonymous: visits.anonymous.map(for_visitors),
-        users: visits.users.map(for_visitors),
+        anonymous: pipes.anonymous.map(for_visitors),
+        users: pipes.users.map(for_visitors),
         is_controller: !server.observer().standing().0.cluster.is_broker,
         registry: Some(way(&server.pipe(), "klamm-console")),
         parts: klamm_console::Parts {

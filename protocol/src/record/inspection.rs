@@ -60,7 +60,7 @@ pub struct Inspected {
 
 impl Inspected {
     /// A trusted batch: its header determines the properties of its records.
-    pub fn believed(batch: Batch) -> Inspected {
+    pub fn unchecked(batch: Batch) -> Inspected {
         let facts = RecordFacts::of_head(batch.header());
         Inspected { batch, facts }
     }
@@ -552,7 +552,7 @@ mod tests {
             .append(5, None, None)
             .append(4, None, None)
             .append(9, None, None);
-        let inspected = Inspected::believed(batch.finish());
+        let inspected = Inspected::unchecked(batch.finish());
         assert_eq!(inspected.facts.timestamps_ms, Some((5, 9)));
         assert!(inspected.facts.keyless.is_empty());
     }

@@ -232,7 +232,7 @@ fn reserve_ahead(segment: &Segment, log: &dyn crate::sys::File, position: u64, e
             segment.reserved.store(wanted, Ordering::Relaxed);
             Ok(())
         }
-        // The disk has no room for the whole step. The bytes themselves may still fit, so try the write.
+        // The disk has no space for the whole step. The bytes themselves may still fit, so try the write.
         Err(error) if shortage(&error).is_some() => Ok(()),
         Err(error) => Err(error),
     }

@@ -7,7 +7,7 @@ use crate::segment::{self, SNAPSHOT};
 
 const PRODUCERS: i64 = 1_000;
 
-/// A log whose first segment has one batch of each producer, and no room for [`large`].
+/// A log whose first segment has one batch of each producer, and no space for [`large`].
 fn crowded(compact: bool) -> Bench {
     let config = LogConfig {
         segment_bytes: 100_000,

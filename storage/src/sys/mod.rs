@@ -45,7 +45,7 @@ pub struct DirEntry {
     pub modified_ms: i64,
 }
 
-/// Room on the disk of a directory, in bytes.
+/// Space on the disk of a directory, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Space {
     /// The size of the file system.
@@ -143,7 +143,7 @@ pub trait File: Send + Sync {
     /// Reserves space for `len` bytes from `position` on, without moving the end of the file. `len` may be 0.
     ///
     /// # Errors
-    /// `StorageFull` when there is no room. On a file system that cannot reserve, this does nothing.
+    /// `StorageFull` when there is no space. On a file system that cannot reserve, this does nothing.
     fn reserve(&self, position: u64, len: u64) -> io::Result<()>;
 
     /// Returns a range of the file, mapped instead of copied where that is cheaper. The bytes do not change
@@ -158,7 +158,7 @@ pub trait File: Send + Sync {
 /// failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Shortage {
-    /// Room on the disk.
+    /// Space on the disk.
     DiskSpace,
     /// File descriptors or memory, of the process or of the machine. Free disk space does not help.
     Descriptors,
@@ -241,7 +241,7 @@ pub fn read_all(fs: &dyn Fs, path: &Path, limit: usize) -> io::Result<Vec<u8>> {
 /// syncs, renames, and syncs the directory.
 ///
 /// # Errors
-/// `StorageFull` when there is no room: the old content remains then, and the call can be repeated.
+/// `StorageFull` when there is no space: the old content remains then, and the call can be repeated.
 pub fn replace(fs: &dyn Fs, path: &Path, content: Bytes) -> io::Result<()> {
     let directory = path.parent().ok_or(io::ErrorKind::InvalidInput)?;
     put(fs, path, content, true)?;

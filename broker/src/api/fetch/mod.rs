@@ -54,7 +54,7 @@ const UNKNOWN_MAX: usize = 10_000;
 /// No topic has a longer name.
 const NAME_BYTES_MAX: usize = 249;
 
-/// A request that waits, by what it waits for.
+/// The state of a waiting Fetch.
 #[derive(Debug)]
 pub(crate) enum Fetch {
     /// Its logs are being opened.

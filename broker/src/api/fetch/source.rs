@@ -41,8 +41,13 @@ impl Handler<'_> {
         }
     }
 
-    /// The partition, if this broker may read it for the request. `believed` is the leader epoch that the client knows.
-    pub(super) fn source(&self, key: &LogKey, believed: i32, near: &Near) -> Result<&Partition, ErrorCode> {
+    /// The partition, if this broker may read it for the request. `known_epoch` is the client's leader epoch.
+    pub(super) fn source(
+        &self,
+        key: &LogKey,
+        known_epoch: i32,
+        near: &Near,
+    ) -> Result<&Partition, ErrorCode> {
         if matches!(near, Near::Leader) {
             return self.replicas.leader(key);
         }
@@ -54,7 +59,7 @@ impl Handler<'_> {
         let is_in_sync = state.is_some_and(|state| state.isr.contains(&self.cx.broker()));
         // Without an epoch, the consumer may not know yet that this broker no longer leads. On a stale
         // replica it would not notice newer records.
-        let is_meant = believed >= 0 || self.cx.config.cluster.reads_near;
+        let is_meant = known_epoch >= 0 || self.cx.config.cluster.reads_near;
         match is_in_sync && is_meant {
             true => Ok(partition),
             false => Err(ErrorCode::NOT_LEADER_OR_FOLLOWER),

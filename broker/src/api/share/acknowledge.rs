@@ -16,7 +16,7 @@ use crate::ids::Waiter;
 use crate::replica::OPEN_TIMEOUT_MS;
 use crate::share::{MemberKey, SessionStep, rules_of};
 
-/// A request that waits, by what it waits for.
+/// The state of a waiting ShareAcknowledge.
 #[derive(Debug)]
 pub(crate) enum ShareAcknowledge {
     /// Its logs are being opened.

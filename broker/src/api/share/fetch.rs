@@ -40,7 +40,7 @@ const READ_BYTES_MAX: usize = 1 << 20;
 /// As large as a batch may be by default (`message.max.bytes`).
 const LARGE_BATCH_BYTES: usize = 1 << 20;
 
-/// A request that waits, by what it waits for.
+/// The state of a waiting ShareFetch.
 #[derive(Debug)]
 pub(crate) enum ShareFetch {
     /// Its logs are being opened.

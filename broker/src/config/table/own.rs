@@ -63,17 +63,17 @@ pub(super) const SETTINGS: &[Setting] = &[
         "A request that takes this long is always traced, unless it waits for records or for other members. -1 turns this off.",
     ),
     list("klamm.registry.listeners", "http://localhost:8081").doc(
-        "Where the schema registry listens: http://:8081 opens it to other machines, nothing leaves it out.",
+        "Where the schema registry listens: http://:8081 opens it to other machines, an empty value turns it off.",
     ),
     list("klamm.sql.listeners", "http://localhost:8088").doc(
-        "Where streaming SQL listens: http://:8088 opens it to other machines, nothing leaves it out.",
+        "Where streaming SQL listens: http://:8088 opens it to other machines, an empty value turns it off.",
     ),
     list("klamm.connect.listeners", "http://localhost:8083").doc(
-        "Where Connect listens: http://:8083 opens it to other machines, nothing leaves it out.",
+        "Where Connect listens: http://:8083 opens it to other machines, an empty value turns it off.",
     ),
     list("klamm.admin.listeners", "http://localhost:9644").doc(
         "Where the admin port listens, with metrics for Prometheus and the broker's health: http://:9644 opens it to other \
-         machines, nothing leaves it out.",
+         machines, an empty value turns it off.",
     ),
     password("klamm.users").doc(
         "Users that the cluster begins with, where it does not know them yet, as kafka-storage --add-scram has them: \

@@ -86,7 +86,7 @@ fn a_log_takes_appends_again_as_soon_as_there_is_room() {
             let context = format!("seed {seed}, call {call}");
             schedule.fs.set_capacity(u64::MAX);
             if schedule.bench.as_ref().is_none_or(|bench| bench.log.is_offline()) {
-                // The log was being opened or closed, which does not wait for room.
+                // The log was being opened or closed, which does not wait for space.
                 schedule.crash_and_check(End::Kill);
             }
             schedule.with_log(|log, jobs| log.retry(jobs));

@@ -11,7 +11,8 @@
 //!   before it are out of range.
 //! - **The last record of a key stays** in a compacted topic.
 //! - **All or nothing**: `read_committed` consumers see a committed transaction completely, in order and once, and
-//!   nothing of an open or aborted one. Runs with transactions have no power cuts.
+//!   nothing of an open or aborted one. A power cut may leave earlier transactions incomplete, unless the run syncs
+//!   before every acknowledgement.
 //! - **Each record of a share group has one outcome**: a member accepts it, or it becomes a dead letter.
 //! - A high watermark is never below records that were acknowledged before the request for it.
 //!

@@ -1,7 +1,7 @@
 //! Keeps this broker's partitions, and their leaders, in step with the metadata, one delta at a time.
 //!
 //! A partition that appears gets a place in a log directory. One that goes is gone at once for all requests; its files
-//! follow.
+//! are removed later.
 
 use std::sync::Arc;
 
@@ -26,7 +26,7 @@ impl Replicas {
     }
 
     /// Applies a metadata delta. The context already has the image after it.
-    pub fn follow(&mut self, cx: &mut Context, delta: &MetadataDelta) {
+    pub fn apply_metadata(&mut self, cx: &mut Context, delta: &MetadataDelta) {
         for topic in delta.deleted_topics() {
             self.forget(cx, topic);
         }

@@ -1,0 +1,105 @@
+//! Transactions after a power cut that has lost a marker, or a record of their coordinator.
+
+use klamm_protocol::ErrorCode;
+use klamm_storage::sys::{Fs, Mode};
+
+use super::Harness;
+use super::transactions::{
+    Client, NEW, OLD, Producer, add, append, broker, end, init, last_stable_offset, read, state, try_end,
+};
+use crate::coordinator::group::partition_of_key;
+use crate::metadata::internal_topics::TRANSACTION_STATE;
+
+/// The log of a partition.
+fn log_of(harness: &Harness, partition: &str) -> String {
+    let mut dirs = ["/a", "/b"].into_iter();
+    let dir = dirs.find(|dir| harness.names(dir).iter().any(|name| name == partition));
+    let dir = dir.expect("it lies in one of them");
+    format!("{dir}/{partition}/00000000000000000000.log")
+}
+
+/// Runs `act` and removes what it has written to a log, as a power cut may.
+fn without<R>(harness: &mut Harness, partition: &str, act: impl FnOnce(&mut Harness) -> R) -> R {
+    let log = log_of(harness, partition);
+    let written = harness.file_len(&log);
+    let result = act(harness);
+    assert!(harness.file_len(&log) > written);
+    let file = harness.disk.open(log.as_ref(), Mode::Write);
+    file.and_then(|file| file.set_len(written))
+        .expect("the file is there");
+    result
+}
+
+/// Ends a transaction whose marker is lost, while the coordinator's log keeps what it decided.
+fn lose_marker(harness: &mut Harness, client: Client, producer: Producer) {
+    without(harness, "t-0", |harness| end(harness, client, producer, true));
+}
+
+#[test]
+fn a_commit_whose_marker_is_lost_counts_although_its_producer_has_gone_on() {
+    let mut harness = broker();
+    let producer = init(&mut harness);
+    assert_eq!(
+        append(&mut harness, NEW, producer, (0, 0), "lost"),
+        ErrorCode::NONE
+    );
+    lose_marker(&mut harness, NEW, producer);
+    init(&mut harness);
+    let mut harness = harness.restart();
+    assert_eq!(state(&mut harness), "Empty");
+    assert_eq!(read(&mut harness, 0, true), ["lost"]);
+}
+
+#[test]
+fn a_transaction_that_has_lost_a_partition_is_aborted_as_a_whole() {
+    let mut harness = broker();
+    let producer = init(&mut harness);
+    assert_eq!(append(&mut harness, NEW, producer, (0, 0), "a"), ErrorCode::NONE);
+    let coordinator = format!("{TRANSACTION_STATE}-{}", partition_of_key("x", 50));
+    without(&mut harness, &coordinator, |harness| {
+        assert_eq!(append(harness, NEW, producer, (1, 0), "b"), ErrorCode::NONE);
+    });
+    let mut harness = harness.restart();
+    assert!(
+        try_end(&mut harness, NEW, producer, true).is_err(),
+        "half of it would be committed"
+    );
+    for partition in [0, 1] {
+        assert_eq!(read(&mut harness, partition, true), [""; 0]);
+    }
+}
+
+#[test]
+fn a_transaction_whose_marker_is_lost_blocks_no_consumer() {
+    for client in [OLD, NEW] {
+        let mut harness = broker();
+        let producer = init(&mut harness);
+        add(&mut harness, producer, &[0]);
+        assert_eq!(
+            append(&mut harness, client, producer, (0, 0), "lost"),
+            ErrorCode::NONE
+        );
+        lose_marker(&mut harness, client, producer);
+        let mut harness = harness.restart();
+        assert_eq!(state(&mut harness), "CompleteCommit");
+        assert_eq!(
+            last_stable_offset(&mut harness, 0),
+            2,
+            "the transaction has ended"
+        );
+        let producer = init(&mut harness);
+        add(&mut harness, producer, &[0]);
+        assert_eq!(
+            append(&mut harness, client, producer, (0, 0), "next"),
+            ErrorCode::NONE
+        );
+        end(&mut harness, client, producer, true);
+        // All transactions of an old client have the same epoch. If the outcome is uncertain, the records
+        // stay hidden.
+        let committed = match client.end {
+            5 => vec!["lost", "next"],
+            _ => vec!["next"],
+        };
+        assert_eq!(read(&mut harness, 0, true), committed);
+    }
+}
