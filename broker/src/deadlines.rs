@@ -39,6 +39,10 @@ impl<K: Ord> Deadlines<K> {
         }
     }
 
+    pub fn len(&self) -> usize {
+        self.ordered.len()
+    }
+
     /// The earliest deadline.
     pub fn first_ms(&self) -> Option<u64> {
         self.first_ms

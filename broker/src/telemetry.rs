@@ -199,7 +199,7 @@ impl Telemetry {
 
     /// The client of a connection. Its metrics follow the current subscriptions.
     fn client(&mut self, cx: &Context, reporter: &Reporter<'_>) -> &mut Client {
-        self.follow(cx);
+        self.apply_metadata(cx);
         let known = self.clients.get(&reporter.connection);
         let is_current =
             |client: &Client| client.instance == reporter.instance && client.version == self.version;
@@ -226,7 +226,7 @@ impl Telemetry {
     }
 
     /// Takes over changed subscriptions.
-    fn follow(&mut self, cx: &Context) {
+    fn apply_metadata(&mut self, cx: &Context) {
         if self.as_of.replace(cx.metadata_index) == Some(cx.metadata_index) {
             return;
         }
@@ -285,7 +285,7 @@ fn subscription(name: &str, configs: &Configs) -> Option<Subscription> {
         let config = ClientMetricsConfig::read(&overrides.collect()).map_err(|(_, problem)| problem)?;
         let mut matches = Vec::new();
         for (of, text) in config.matches {
-            matches.push((of, Pattern::new(&text).map_err(|error| error.to_string())?));
+            matches.push((of, Pattern::small(&text).map_err(|error| error.to_string())?));
         }
         Ok(Subscription {
             metrics: config.metrics,

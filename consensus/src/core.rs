@@ -39,6 +39,8 @@ const FOLLOWER_TICKS: u64 = 6_000;
 const UNCLEAN_TICKS: u64 = 6_000;
 /// Ticks between two checks whether internal topics have all their replicas.
 const GROW_TICKS: u64 = 200;
+/// The metadata counts as quiet after this many ticks without an entry.
+const QUIET_TICKS: u64 = 100;
 /// Bytes of entries in one response to an observer.
 const FOLLOW_BYTES: usize = 1024 * 1024;
 
@@ -87,6 +89,8 @@ pub(crate) struct Core {
     download: Option<Download>,
     /// Observers: nodes that follow the committed log but are not members of the quorum.
     followers: BTreeMap<(BrokerId, Uuid), Follower>,
+    /// The applied index at the last multiple of [`QUIET_TICKS`].
+    index_at_last_look: u64,
     /// The last leader other than this node.
     led_before: Option<BrokerId>,
     pub(crate) ticks: u64,
@@ -182,6 +186,7 @@ impl Core {
             offers: Offers::default(),
             download: None,
             followers: BTreeMap::new(),
+            index_at_last_look: 0,
             led_before: None,
             ticks: 0,
             is_disowned: false,
@@ -298,11 +303,24 @@ impl Core {
             .retain(|_, follower| leads && now - follower.heard.last < FOLLOWER_TICKS);
         self.quorum.tick();
         self.work();
+        self.forget_entries_if_alone();
         self.offers.tick();
         if let Some(download) = &mut self.download {
             download.tick();
         }
         self.follow_quorum();
+    }
+
+    /// Applied entries stay in memory for nodes that lag. A node that is alone frees them once nothing changes any more. Not
+    /// sooner: a new node may be fetching a snapshot, and then needs the entries after it.
+    fn forget_entries_if_alone(&mut self) {
+        if self.ticks.is_multiple_of(QUIET_TICKS) {
+            let index = self.applied.at().index;
+            let is_quiet = std::mem::replace(&mut self.index_at_last_look, index) == index;
+            if is_quiet && self.image().voters.len() == 1 && self.followers.is_empty() {
+                self.quorum.forget_up_to(index);
+            }
+        }
     }
 
     /// Runs a leader's periodic tasks.

@@ -33,6 +33,8 @@ pub struct MetadataImage {
     /// Access rules, credentials, quotas and tokens.
     pub security: SecurityImage,
     pub(crate) topics: RedBlackTreeMapSync<TopicId, Arc<Topic>>,
+    /// The number of partitions of all topics.
+    pub(crate) partition_count: usize,
     pub(crate) topics_by_name: RedBlackTreeMapSync<Str, Arc<Topic>>,
     /// Names with a `.` or `_`, by their name in metrics (`.` becomes `_`).
     pub(crate) names_by_metric: RedBlackTreeMapSync<Str, Str>,
@@ -274,6 +276,11 @@ impl MetadataImage {
     /// Every topic, by name.
     pub fn topics(&self) -> impl Iterator<Item = &Arc<Topic>> {
         self.topics_by_name.values()
+    }
+
+    /// How many partitions all topics have together.
+    pub fn partition_count(&self) -> usize {
+        self.partition_count
     }
 
     /// How many topics there are.

@@ -45,6 +45,8 @@ pub const METADATA_LOG: LogKey = LogKey {
 
 /// After this many entries, a snapshot replaces the log before it.
 const SNAPSHOT_AFTER: u64 = if cfg!(test) { 100 } else { 10_000 };
+/// Or after this many bytes of entries: a start reads all entries after the snapshot into memory.
+const SNAPSHOT_AFTER_BYTES: usize = if cfg!(test) { 1 << 20 } else { 64 << 20 };
 /// While entries are committed, `quorum-state` is rewritten after this many ticks.
 const STATE_TICKS: u32 = 20;
 
@@ -134,6 +136,8 @@ pub struct MetadataNode {
     saved: (u64, u32),
     /// The position of the file `image` in the log.
     image_index: u64,
+    /// Bytes of the entries that were appended since the last snapshot began.
+    bytes_since_image: usize,
     /// The disk is full. The next tick tries again.
     is_full: bool,
     /// How often another leader's entries have replaced entries of this log.
@@ -371,6 +375,7 @@ impl MetadataNode {
             return;
         }
         let entries = self.core.quorum.take_unwritten(from);
+        self.bytes_since_image += entries.iter().map(|entry| entry.value.len()).sum::<usize>();
         let batches = entries.iter().map(|entry| batch(entry, self.now_ms));
         let appended = self
             .log
@@ -385,6 +390,9 @@ impl MetadataNode {
         let Origin { index, term } = self.core.applied_at();
         let is_behind = index > self.saved.0 && (self.saved.1 >= STATE_TICKS || self.saved.0 == 0);
         let installed = self.core.installed();
+        let entries = index.saturating_sub(self.image_index);
+        let is_long =
+            entries > SNAPSHOT_AFTER || (entries > 0 && self.bytes_since_image > SNAPSHOT_AFTER_BYTES);
         if self.core.quorum.vote().is_some() || (is_behind && !installed) {
             let (vote, number) = self.core.quorum.newest_vote();
             let committed = if installed { self.saved.0 } else { index };
@@ -400,7 +408,8 @@ impl MetadataNode {
                 vote: number,
                 committed,
             });
-        } else if installed || index - self.image_index > SNAPSHOT_AFTER {
+        } else if installed || is_long {
+            self.bytes_since_image = 0;
             let image = Arc::clone(self.core.image());
             let encode = move || encode_image(&image, Origin { index, term });
             self.save_file(IMAGE_FILE, Box::new(encode));

@@ -220,6 +220,7 @@ fn delete_topic(
 ) -> Result<(), ReplayError> {
     let topic = image.topic(id).cloned().ok_or(ReplayError::NoTopic(id))?;
     image.topics.remove_mut(&id);
+    image.partition_count -= topic.partitions.len();
     image.topics_by_name.remove_mut(&topic.name);
     if let Some(metric) = metric_name(&topic.name) {
         image.names_by_metric.remove_mut(&*metric);
@@ -322,6 +323,8 @@ pub(crate) fn apply_edits(configs: &mut Configs, edits: &[ConfigRecord]) {
 
 fn put_topic(image: &mut MetadataImage, delta: &mut MetadataDelta, before: Option<Arc<Topic>>, topic: Topic) {
     let topic = Arc::new(topic);
+    image.partition_count -= image.topic(topic.id).map_or(0, |known| known.partitions.len());
+    image.partition_count += topic.partitions.len();
     image.topics.insert_mut(topic.id, Arc::clone(&topic));
     image
         .topics_by_name

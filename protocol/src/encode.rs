@@ -198,6 +198,18 @@ impl Encoder {
         Ok(())
     }
 
+    /// As [`Encoder::nullable_string`], but cuts a text that is too long. An error message may repeat a name that has the
+    /// greatest length by itself, and the client needs its answer more than the end of the message.
+    pub fn error_message(&mut self, flexible: bool, text: Option<&Str>) -> Result<(), EncodeError> {
+        match text {
+            Some(text) if text.len() > Str::MAX_BYTES => {
+                let cut = &text[..text.floor_char_boundary(Str::MAX_BYTES)];
+                self.string(flexible, &cut.into())
+            }
+            text => self.nullable_string(flexible, text),
+        }
+    }
+
     /// Bytes: int32 length, or an unsigned varint of length + 1 where `flexible`.
     pub fn byte_string(&mut self, flexible: bool, bytes: &Bytes) -> Result<(), EncodeError> {
         self.length(flexible, Some(bytes.len()))?;
@@ -330,7 +342,8 @@ fn varint(mut value: u32) -> ([u8; 5], usize) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Decoder;
+    use crate::messages::find_coordinator::FindCoordinatorResponse;
+    use crate::{Decoder, Message};
 
     #[test]
     fn large_bytes_are_referred_to_and_keep_their_place() {
@@ -367,6 +380,19 @@ mod tests {
             assert_eq!((tag, end), (9, input.position() + length));
             assert_eq!(input.remaining(), length);
         }
+    }
+
+    #[test]
+    fn an_error_message_beyond_an_int16_is_cut_between_characters() {
+        let answer = FindCoordinatorResponse {
+            error_message: Some("ü".repeat(20_000).into()),
+            ..Default::default()
+        };
+        let mut out = Encoder::new();
+        answer.encode(&mut out, 3).unwrap();
+        let mut input = Decoder::new(out.finish_contiguous());
+        let decoded = FindCoordinatorResponse::decode(&mut input, 3).unwrap();
+        assert_eq!(decoded.error_message, Some("ü".repeat(16_383).into()));
     }
 
     #[test]

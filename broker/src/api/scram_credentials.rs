@@ -34,17 +34,11 @@ pub(crate) fn describe(
     cx: &Context,
     request: DescribeUserScramCredentialsRequest,
 ) -> DescribeUserScramCredentialsResponse {
-    let mut known: BTreeMap<Str, Vec<CredentialInfo>> = BTreeMap::new();
-    for (user, hash, credential) in cx.image.security.scram_users() {
-        known.entry(user.clone()).or_default().push(CredentialInfo {
-            mechanism: hash as i8,
-            iterations: credential.iterations.cast_signed(),
-        });
-    }
+    let security = &cx.image.security;
     let asked = request.users.filter(|users| !users.is_empty());
     let (mut users, mut twice) = (BTreeSet::new(), BTreeSet::new());
     match asked {
-        None => users.extend(known.keys().cloned()),
+        None => users.extend(security.scram_users().map(|(user, ..)| user.clone())),
         Some(asked) => {
             for user in asked {
                 if !users.insert(user.name.clone()) {
@@ -54,7 +48,16 @@ pub(crate) fn describe(
         }
     }
     let results = users.into_iter().map(|user| {
-        let (error_code, message) = match known.get(&user) {
+        let credentials = [ScramHash::Sha256, ScramHash::Sha512]
+            .into_iter()
+            .filter_map(|hash| {
+                Some(CredentialInfo {
+                    mechanism: hash as i8,
+                    iterations: security.scram(&user, hash)?.iterations.cast_signed(),
+                })
+            });
+        let known: Vec<CredentialInfo> = credentials.collect();
+        let (error_code, message) = match known.first() {
             _ if twice.contains(&user) => (
                 ErrorCode::DUPLICATE_RESOURCE,
                 Some(format!("user {:?} is named twice", &*user)),
@@ -66,10 +69,7 @@ pub(crate) fn describe(
             Some(_) => (ErrorCode::NONE, None),
         };
         DescribeUserScramCredentialsResult {
-            credential_infos: known
-                .remove(&user)
-                .filter(|_| error_code.is_none())
-                .unwrap_or_default(),
+            credential_infos: if error_code.is_none() { known } else { Vec::new() },
             user,
             error_code,
             error_message: message.map(Str::from),

@@ -155,6 +155,8 @@ pub struct GroupConfig {
     pub max_session_timeout_ms: i32,
     /// How long the first rebalance of an empty classic group waits.
     pub initial_rebalance_delay_ms: i32,
+    /// `klamm.group.memory.bytes`.
+    pub memory_bytes: usize,
     /// Most members of a classic group.
     pub max_size: usize,
     /// Groups of the consumer protocol.
@@ -532,6 +534,7 @@ fn group(values: &Values) -> GroupConfig {
         min_session_timeout_ms: values.int("group.min.session.timeout.ms"),
         max_session_timeout_ms: values.int("group.max.session.timeout.ms"),
         initial_rebalance_delay_ms: values.int("group.initial.rebalance.delay.ms"),
+        memory_bytes: values.count("klamm.group.memory.bytes"),
         max_size: values.count("group.max.size"),
         consumer: ConsumerGroupConfig {
             is_on: protocols.contains(&"consumer".to_owned()),

@@ -8,6 +8,9 @@ use super::setting::split_list;
 use super::table;
 use super::topic_config::{check_value, unknown};
 
+/// Most prefixes in a subscription. The answer to each client has those of all its subscriptions.
+const METRICS_MAX: usize = 500;
+
 /// The properties by which a subscription selects clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ClientTrait {
@@ -78,6 +81,11 @@ impl ClientMetricsConfig {
                 return Err((ErrorCode::INVALID_CONFIG, problem));
             };
             matches.insert(of, expression);
+        }
+        if split_list(value("metrics")).count() > METRICS_MAX {
+            return Err(invalid(format!(
+                "A subscription may name at most {METRICS_MAX} metrics."
+            )));
         }
         Ok(ClientMetricsConfig {
             metrics: split_list(value("metrics")).map(str::to_owned).collect(),

@@ -29,6 +29,8 @@ pub struct ClusterConfig {
     pub may_grow: bool,
     /// How often partitions return to their preferred leaders; `None` for never.
     pub leader_balance_ms: Option<u64>,
+    /// `klamm.max.partitions`.
+    pub partitions_max: usize,
     /// Listeners on which the controller gets requests from other nodes.
     pub controller_listeners: Vec<Listener>,
     /// The listener that brokers use between each other. A node that is only a controller has `to_controllers` here.
@@ -127,6 +129,7 @@ impl ClusterConfig {
             leader_balance_ms: values
                 .boolean("auto.leader.rebalance.enable")
                 .then_some(balance_ms),
+            partitions_max: values.count("klamm.max.partitions"),
             controller_listeners: listeners.controllers.clone(),
             between_brokers: match is_broker {
                 true => between_brokers(values, &listeners.clients)?.clone(),

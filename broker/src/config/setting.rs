@@ -2,6 +2,10 @@
 
 use std::fmt;
 
+/// Most bytes of a number, a boolean or a list of known words. Zeros and spaces could make them 32 KiB long, and a broker
+/// reads its settings again for each topic that inherits them.
+const SHORT_BYTES_MAX: usize = 128;
+
 /// The type of a value. The numbers are those that DescribeConfigs uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(i8)]
@@ -280,6 +284,15 @@ impl Setting {
     /// # Errors
     /// What is wrong with the value, and what is allowed: the rest of a sentence that begins with the value.
     pub fn check(&self, value: &str) -> Result<(), Invalid> {
+        let is_text = matches!(
+            self.kind,
+            Kind::List | Kind::String | Kind::Class | Kind::Password
+        );
+        let is_short = !is_text || matches!(self.allowed, Allowed::Words(_) | Allowed::WordsAnyCase(_));
+        if is_short && value.len() > SHORT_BYTES_MAX {
+            let allowed = format!("{}, in at most {SHORT_BYTES_MAX} bytes", self.allowed_words());
+            return Err(Invalid { allowed });
+        }
         let value = value.trim();
         let fits = match self.kind {
             Kind::Boolean => parse_boolean(value).is_some(),
@@ -416,6 +429,15 @@ pub fn split_list(value: &str) -> impl Iterator<Item = &str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn numbers_and_known_words_are_not_padded_without_end() {
+        let padded = |filler: &str, value: &str| format!("{}{value}", filler.repeat(200));
+        assert!(long("n", "1").check(&padded("0", "1")).is_err());
+        assert!(boolean("b", "true").check(&padded(" ", "true")).is_err());
+        assert!(list("l", "a").words(&["a"]).check(&padded("a,", "a")).is_err());
+        assert_eq!(list("l", "a").check(&padded("a,", "a")), Ok(()));
+    }
 
     #[test]
     fn the_error_for_a_value_out_of_bounds_names_the_bounds() {

@@ -2,9 +2,10 @@
 //! producer's records are committed (KIP-98).
 //!
 //! A decision of the coordinator is delivered until every partition has its marker, with retries where that fails. A
-//! deleted partition needs none.
+//! deleted partition needs none. Decisions take turns, one marker each: a large transaction does not hold up a small one,
+//! and no event writes very many markers.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, VecDeque};
 
 use klamm_protocol::messages::write_txn_markers::{
     WritableTxnMarkerPartitionResult, WritableTxnMarkerResult, WritableTxnMarkerTopicResult,
@@ -19,7 +20,7 @@ use crate::context::{Context, Notification};
 use crate::coordinator::groups::Groups;
 use crate::coordinator::remote::{leader_elsewhere, send_marker};
 use crate::coordinator::transaction::{EPOCH_BUMP, Markers};
-use crate::deadlines::Deadlines;
+use crate::deadlines::{Deadlines, earliest};
 use crate::ids::Waiter;
 use crate::metadata::cluster::is_alone;
 use crate::metadata::internal_topics::CONSUMER_OFFSETS;
@@ -28,6 +29,12 @@ use crate::waiting::WaitLimit;
 
 /// The pause before a marker is retried.
 const RETRY_MS: u64 = 100;
+
+/// The pause grows by a millisecond for this many markers that wait for a retry, which bounds the retries in each millisecond.
+const RETRIES_PER_MS: usize = 100;
+
+/// Most markers of decisions that are begun in one millisecond. They take some 20 ms, and other requests come in between.
+const MARKERS_PER_MS: usize = 1_000;
 
 /// A partition, with the name of its topic.
 type TopicPartition = (Str, i32);
@@ -40,6 +47,10 @@ pub(super) struct Deliveries {
     decisions: BTreeMap<u64, Decision>,
     by_id: BTreeMap<Str, u64>,
     next: u64,
+    /// Decisions with unsent markers, in the order of their turns. Some may have been replaced.
+    turns: VecDeque<u64>,
+    /// The latest millisecond in which markers were begun, and how many.
+    begun: (u64, usize),
     /// Markers to retry: time, number of the decision, and partition.
     retries: Deadlines<(u64, TopicPartition)>,
     /// Markers that are being written, by number.
@@ -52,8 +63,10 @@ pub(super) struct Deliveries {
 
 struct Decision {
     markers: Markers,
-    /// Partitions without their marker.
-    missing: BTreeSet<TopicPartition>,
+    /// Partitions whose marker waits for a turn.
+    unsent: VecDeque<TopicPartition>,
+    /// The number of partitions without their marker: unsent, being written, or waiting for a retry.
+    missing: usize,
 }
 
 struct Request {
@@ -72,7 +85,8 @@ enum MarkerCause {
 
 impl Deliveries {
     pub fn next_deadline_ms(&self) -> Option<u64> {
-        self.retries.first_ms()
+        let turn_ms = (!self.turns.is_empty()).then_some(self.begun.0 + 1);
+        earliest([self.retries.first_ms(), turn_ms])
     }
 
     /// Takes the decisions that have reached every partition.
@@ -100,15 +114,50 @@ impl Deliveries {
             self.decisions.remove(&before);
         }
         let topics = markers.partitions.iter();
-        let missing: BTreeSet<TopicPartition> = topics
+        let unsent: VecDeque<TopicPartition> = topics
             .flat_map(|(topic, indexes)| indexes.iter().map(|index| (topic.clone(), *index)))
             .collect();
-        let all = missing.clone();
-        self.decisions.insert(number, Decision { markers, missing });
-        for partition in all {
+        let missing = unsent.len();
+        self.decisions.insert(
+            number,
+            Decision {
+                markers,
+                unsent,
+                missing,
+            },
+        );
+        self.finish(number);
+        self.turns.push_back(number);
+        self.take_turns(cx, replicas, groups);
+    }
+
+    /// Begins markers until none is unsent, or this millisecond has had enough.
+    fn take_turns(&mut self, cx: &mut Context, replicas: &mut Replicas, groups: &mut Groups) {
+        if self.begun.0 != cx.now.elapsed_ms {
+            self.begun = (cx.now.elapsed_ms, 0);
+        }
+        while self.begun.1 < MARKERS_PER_MS
+            && let Some(number) = self.turns.pop_front()
+        {
+            let Some(decision) = self.decisions.get_mut(&number) else {
+                continue;
+            };
+            let partition = decision
+                .unsent
+                .pop_front()
+                .expect("only a decision with unsent markers has a turn");
+            if !decision.unsent.is_empty() {
+                self.turns.push_back(number);
+            }
+            self.begun.1 += 1;
             self.deliver_one(cx, replicas, groups, number, partition);
         }
-        self.finish(number);
+    }
+
+    fn retry_later(&mut self, cx: &Context, number: u64, partition: TopicPartition) {
+        let pause_ms = RETRY_MS + (self.retries.len() / RETRIES_PER_MS) as u64;
+        self.retries
+            .insert(cx.now.elapsed_ms.saturating_add(pause_ms), (number, partition));
     }
 
     /// Stops the deliveries for transactional ids that another broker coordinates now. That broker finishes them, and the
@@ -134,9 +183,7 @@ impl Deliveries {
         let markers = &decision.markers;
         // Without a session, this broker may have been replaced and not know it: see `cancel`.
         if markers.version < EPOCH_BUMP && cx.session_ends_ms < cx.now.elapsed_ms && !is_alone(cx) {
-            let deadline_ms = cx.now.elapsed_ms.saturating_add(RETRY_MS);
-            self.retries.insert(deadline_ms, (number, partition));
-            return;
+            return self.retry_later(cx, number, partition);
         }
         let marker = Marker {
             producer_id: markers.producer_id,
@@ -175,18 +222,14 @@ impl Deliveries {
                     "a marker came too late"
                 );
             }
-            _ => {
-                let deadline_ms = cx.now.elapsed_ms.saturating_add(RETRY_MS);
-                self.retries.insert(deadline_ms, (number, partition));
-                return;
-            }
+            _ => return self.retry_later(cx, number, partition),
         }
-        decision.missing.remove(&partition);
+        decision.missing -= 1;
         self.finish(number);
     }
 
     fn finish(&mut self, number: u64) {
-        let is_done = |decision: &Decision| decision.missing.is_empty();
+        let is_done = |decision: &Decision| decision.missing == 0;
         if self.decisions.get(&number).is_some_and(is_done)
             && let Some(Decision { markers, .. }) = self.decisions.remove(&number)
         {
@@ -197,11 +240,17 @@ impl Deliveries {
         }
     }
 
-    /// Retries the markers that are due.
+    /// Goes on with unsent markers, and with those whose retry is due.
     pub fn tick(&mut self, cx: &mut Context, replicas: &mut Replicas, groups: &mut Groups) {
         while let Some((number, partition)) = self.retries.pop_due(cx.now.elapsed_ms) {
-            self.deliver_one(cx, replicas, groups, number, partition);
+            if let Some(decision) = self.decisions.get_mut(&number) {
+                if decision.unsent.is_empty() {
+                    self.turns.push_back(number);
+                }
+                decision.unsent.push_back(partition);
+            }
         }
+        self.take_turns(cx, replicas, groups);
     }
 
     /// Writes a marker to a partition, here or on its leader.
@@ -340,7 +389,7 @@ fn begin(
         topic_id: found.ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?,
         partition: *partition,
     };
-    replicas.want_open([key]);
+    replicas.want_for_marker(key);
     if **topic == *CONSUMER_OFFSETS {
         // The group coordinator writes this marker itself, because the marker makes offsets valid that it keeps.
         replicas.leader(&key)?.check_marker(marker)?;

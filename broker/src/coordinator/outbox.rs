@@ -4,6 +4,7 @@
 //! ever sees a state that a crash would undo.
 
 use std::collections::VecDeque;
+use std::fmt::Debug;
 
 use bytes::Bytes;
 use klamm_protocol::EncodeError;
@@ -12,6 +13,14 @@ use klamm_storage::bug::Bug;
 
 /// More than the lengths, deltas and attributes of a record take in a batch.
 const RECORD_OVERHEAD_BYTES: usize = 32;
+
+/// The next record of a [`Series`] waits while this many bytes are not committed yet.
+const SERIES_BYTES_IN_FLIGHT: usize = 256 << 10;
+
+/// Records that are encoded only when it is their turn, about one batch for each event. A small request can cause millions.
+pub(crate) trait Series: Debug + Send {
+    fn next(&mut self) -> Option<Result<StoredRecord, EncodeError>>;
+}
 
 /// A record that will be appended.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,8 +51,21 @@ enum Fresh {
     /// A record, and its transaction if it has one. Consecutive records of the same transaction, or of none, share a
     /// batch.
     Record(Option<ProducerEpoch>, StoredRecord),
+    /// The next record of a series, and the rest. The whole series counts as one record.
+    Series(StoredRecord, Box<dyn Series>),
     /// A transaction marker.
     Marker(Box<Batch>),
+}
+
+impl Fresh {
+    /// Its next record, with the transaction; `None` for a marker.
+    fn record(&self) -> Option<(Option<ProducerEpoch>, &StoredRecord)> {
+        match self {
+            Fresh::Record(producer, record) => Some((*producer, record)),
+            Fresh::Series(record, _) => Some((None, record)),
+            Fresh::Marker(_) => None,
+        }
+    }
 }
 
 /// The records and answers of one shard, in order.
@@ -70,6 +92,7 @@ struct InFlight {
     produced: u64,
     /// The offset of its last record; `None` until it is appended.
     last_offset: Option<i64>,
+    bytes: usize,
 }
 
 impl<R> Default for Outbox<R> {
@@ -96,6 +119,7 @@ impl<R> Outbox<R> {
             flights: [InFlight {
                 produced: 1,
                 last_offset,
+                bytes: 0,
             }]
             .into(),
             ..Outbox::default()
@@ -115,6 +139,20 @@ impl<R> Outbox<R> {
             Ok(record) => self.record(record),
             Err(error) => self.failure = Some(error),
         }
+    }
+
+    /// The same for many records.
+    pub fn series(&mut self, series: impl Series + 'static) {
+        if let Some(fresh) = self.advance(Box::new(series)) {
+            self.produced += 1;
+            self.fresh.push_back(fresh);
+        }
+    }
+
+    /// Encodes the next record of a series, if it has one.
+    fn advance(&mut self, mut series: Box<dyn Series>) -> Option<Fresh> {
+        let record = series.next()?.map_err(|error| self.failure = Some(error));
+        Some(Fresh::Series(record.ok()?, series))
     }
 
     /// Why the shard is useless, if it is.
@@ -150,17 +188,36 @@ impl<R> Outbox<R> {
     }
 
     /// Takes the next batch: as many records as fit into `bytes_max`, at least one, all of the same transaction or of
-    /// none.
+    /// none. After `None`, call it again when there are new records or a batch is committed.
     pub fn take_batch(&mut self, bytes_max: usize) -> Option<Batch> {
-        let batch = match self.fresh.pop_front()? {
+        let in_flight = || self.flights.iter().map(|flight| flight.bytes).sum::<usize>();
+        if matches!(self.fresh.front()?, Fresh::Series(..)) && in_flight() >= SERIES_BYTES_IN_FLIGHT {
+            return None;
+        }
+        let batch = match self.pop()? {
             Fresh::Marker(marker) => *marker,
             Fresh::Record(producer, first) => self.take_records(producer, &first, bytes_max),
+            Fresh::Series(..) => unreachable!("`pop` takes a series apart"),
         };
         self.flights.push_back(InFlight {
             produced: self.produced - self.fresh.len() as u64,
             last_offset: None,
+            bytes: batch.size(),
         });
         Some(batch)
+    }
+
+    /// Takes the next record or marker. The rest of a series stays in front.
+    fn pop(&mut self) -> Option<Fresh> {
+        match self.fresh.pop_front()? {
+            Fresh::Series(record, rest) => {
+                if let Some(rest) = self.advance(rest) {
+                    self.fresh.push_front(rest);
+                }
+                Some(Fresh::Record(None, record))
+            }
+            other => Some(other),
+        }
     }
 
     fn take_records(
@@ -177,13 +234,13 @@ impl<R> Outbox<R> {
         }
         let mut bytes = BatchHeader::SIZE + first.size();
         batch.append(first.timestamp_ms, Some(&first.key), first.value.as_deref());
-        while let Some(Fresh::Record(of, record)) = self.fresh.front()
-            && *of == producer
+        while let Some((of, record)) = self.fresh.front().and_then(Fresh::record)
+            && of == producer
             && bytes + record.size() <= bytes_max
         {
             bytes += record.size();
             batch.append(record.timestamp_ms, Some(&record.key), record.value.as_deref());
-            self.fresh.pop_front();
+            self.pop();
         }
         batch.finish()
     }
@@ -208,6 +265,7 @@ impl<R> Outbox<R> {
         while let Some(InFlight {
             produced,
             last_offset: Some(last_offset),
+            ..
         }) = self.flights.front()
         {
             if *last_offset >= self.high_watermark && !Bug::EarlyCommit.is_on() {

@@ -3,6 +3,7 @@
 
 use regex_automata::hybrid::dfa::{Cache, DFA};
 use regex_automata::nfa::thompson;
+use regex_automata::util::syntax;
 use regex_automata::{Anchored, Input, MatchError, MatchKind};
 use std::sync::Arc;
 
@@ -23,9 +24,14 @@ const CACHE_BYTES_MAX: usize = 512 << 10;
 /// search ends: `[ab]*a[ab]{400}c` would take seconds for a few long ids.
 const CACHES_MAX: usize = 1;
 
-/// Most classes of characters, such as `[a-z]` and `\w`, if `(?i)` may apply to them: parsing then takes some 9 ms for
-/// each.
-const CLASSES_MAX: usize = 16;
+/// Most named classes in a pattern, such as `\w` and `\p{L}`. Each may have hundreds of ranges of characters.
+const CLASSES_MAX: usize = 256;
+
+/// A [small](Pattern::small) pattern gets this much less memory, and has at most this many bytes.
+const SMALL_DIVISOR: usize = 8;
+const SMALL_TEXT_BYTES: usize = 1024;
+
+type PatternError = Box<dyn std::error::Error>;
 
 /// A pattern that has to match a whole name.
 pub(crate) struct Pattern {
@@ -34,24 +40,46 @@ pub(crate) struct Pattern {
 }
 
 impl Pattern {
-    /// Parses a pattern.
+    /// Parses a pattern, in a few milliseconds at most.
     ///
     /// # Errors
     /// It is invalid or too large.
-    pub fn new(text: &str) -> Result<Pattern, Box<dyn std::error::Error>> {
-        // Any group counts: it may be `(?i)`, and its position is not checked.
-        if text.contains("(?") && classes(text) > CLASSES_MAX {
-            return Err(
-                format!("a pattern with (? may have at most {CLASSES_MAX} classes of characters").into(),
-            );
+    pub fn new(text: &str) -> Result<Pattern, PatternError> {
+        // Ignoring case in all of Unicode takes some 9 ms for each wide class. Java ignores it in ASCII alone, too.
+        let is_unicode = !flags(text).any(|flag| flag == 'i');
+        Pattern::parse(text, is_unicode, 1)
+    }
+
+    /// The same for patterns of which the broker keeps many. Their classes know only ASCII.
+    ///
+    /// # Errors
+    /// It is invalid or too large.
+    pub fn small(text: &str) -> Result<Pattern, PatternError> {
+        if text.len() > SMALL_TEXT_BYTES {
+            return Err(format!("a pattern may have at most {SMALL_TEXT_BYTES} bytes").into());
         }
-        let size = thompson::Config::new().nfa_size_limit(Some(PATTERN_BYTES_MAX));
+        Pattern::parse(text, false, SMALL_DIVISOR)
+    }
+
+    fn parse(text: &str, is_unicode: bool, divisor: usize) -> Result<Pattern, PatternError> {
+        // Kafka's RE2/J has neither. The first would turn Unicode on again, and the second could hide other flags.
+        if let Some(flag) = flags(text).find(|flag| matches!(flag, 'u' | 'x')) {
+            return Err(format!("the flag {flag} is not supported").into());
+        }
+        let is_class = |pair: &&[u8]| pair[0] == b'\\' && pair[1].is_ascii_alphabetic();
+        if is_unicode && text.as_bytes().windows(2).filter(is_class).count() > CLASSES_MAX {
+            return Err(format!("a pattern may have at most {CLASSES_MAX} classes such as \\w").into());
+        }
+        let size = thompson::Config::new()
+            .utf8(is_unicode)
+            .nfa_size_limit(Some(PATTERN_BYTES_MAX / divisor));
         let search = DFA::config()
             .match_kind(MatchKind::All)
             .unicode_word_boundary(true)
-            .cache_capacity(CACHE_BYTES_MAX)
+            .cache_capacity(CACHE_BYTES_MAX / divisor)
             .minimum_cache_clear_count(Some(CACHES_MAX));
         let automaton = DFA::builder()
+            .syntax(syntax::Config::new().unicode(is_unicode).utf8(is_unicode))
             .thompson(size)
             .configure(search)
             .build(&format!("^(?:{text})$"))?;
@@ -70,11 +98,17 @@ impl Pattern {
     }
 }
 
-/// The number of character classes in a pattern, or more: a bracket within another counts as well.
-fn classes(text: &str) -> usize {
-    let bytes = text.as_bytes();
-    let begins = |pair: &&[u8]| pair[0] == b'[' || (pair[0] == b'\\' && pair[1].is_ascii_alphabetic());
-    bytes.windows(2).filter(begins).count()
+/// The flags that a pattern sets or clears, as in `(?i)` and `(?s-m:`. Text that only looks like that counts too.
+fn flags(text: &str) -> impl Iterator<Item = char> {
+    text.split("(?").skip(1).flat_map(|rest| {
+        let after = rest.trim_start_matches(|letter: char| letter.is_ascii_alphabetic() || letter == '-');
+        let length = if after.starts_with([')', ':']) {
+            rest.len() - after.len()
+        } else {
+            0
+        };
+        rest[..length].chars()
+    })
 }
 
 /// Regular expressions of a group that have to be matched with all topic names.
@@ -120,7 +154,7 @@ impl MatchTopics {
         self.search.patterns.is_empty()
     }
 
-    fn matches(&self, text: &str) -> Result<Vec<Str>, Box<dyn std::error::Error>> {
+    fn matches(&self, text: &str) -> Result<Vec<Str>, PatternError> {
         let mut pattern = Pattern::new(text)?;
         let mut topics = Vec::new();
         for topic in self.image.topics() {
@@ -173,9 +207,30 @@ mod tests {
     }
 
     #[test]
-    fn a_pattern_that_ignores_case_has_few_classes() {
-        assert!(Pattern::new(&format!("(?i){}", r"[\S]".repeat(2_000))).is_err());
-        assert!(Pattern::new(r"(?i)orders-[a-z]+\.\d+").is_ok());
+    fn no_pattern_ignores_case_in_all_of_unicode_or_has_very_many_classes() {
+        let mut pattern = Pattern::new(r"(?i)orders-[a-z]+\.\d+.*ü").unwrap();
+        assert_eq!(pattern.matches("ORDERS-Eu.7 Zü"), Ok(true));
+        assert_eq!(pattern.matches("ORDERS-Eu.7 ZÜ"), Ok(false));
+        let nested = format!(r"(?i)[{}a]", r"\x01-\U0010FFFF&&".repeat(200));
+        assert!(Pattern::new(&nested).is_err());
+        for slow in [
+            r"(?i)\p{Any}",
+            r"(?s:(?si:\pL))",
+            r"(?iu)[\s\S]",
+            r"(?x)( ?i)[\s\S]",
+        ] {
+            assert!(Pattern::new(slow).is_err(), "{slow}");
+        }
+        assert!(Pattern::new(r"(?P<unit>\p{L}+)").is_ok());
         assert!(Pattern::new(&r"\d".repeat(100)).is_ok());
+        assert!(Pattern::new(&format!("[{}]", r"\w".repeat(1_000))).is_err());
+    }
+
+    #[test]
+    fn a_small_pattern_is_enough_for_names_of_clients() {
+        let mut pattern = Pattern::small(r"(?i)[\w.-]{1,64}-(app|worker)-\d+.*").unwrap();
+        assert_eq!(pattern.matches("Orders.eu-APP-7 Zürich"), Ok(true));
+        assert!(Pattern::small(&"a|".repeat(600)).is_err());
+        assert!(Pattern::small("a{5000}").is_err());
     }
 }

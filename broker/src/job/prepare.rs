@@ -12,8 +12,10 @@ use crate::connection::old_clients::Conversion;
 use crate::job::schemas::{SchemaRules, SchemaSearch, SchemaUse};
 use crate::router::produced::{Produced, Rejected};
 
-/// Most bytes of one request's batches after this work: as much as a request may have (`socket.request.max.bytes`).
-/// With another codec they could grow a thousandfold.
+/// With another codec, batches could grow a thousandfold. After this work, those of one request may have this many bytes
+/// plus a multiple of what was sent, and never more than a request may have (`socket.request.max.bytes`).
+const PREPARED_BYTES_FREE: usize = 4 << 20;
+const PREPARED_TIMES_SENT: usize = 32;
 const PREPARED_BYTES_MAX: usize = 100 << 20;
 
 /// Most bytes that the batches of one request may inflate to, one after the other. That takes some seconds.
@@ -125,11 +127,16 @@ enum Work {
 
 impl Preparation {
     pub fn new(batches: Vec<Unprepared>) -> Preparation {
+        let size = |one: &Unprepared| match &one.produced {
+            Produced::Batch(Inspected { batch, .. }) | Produced::Unread(batch) => batch.size(),
+            Produced::Set(set) => set.len(),
+        };
+        let sent: usize = batches.iter().map(size).sum();
         Preparation {
             prepared: Vec::with_capacity(batches.len()),
             rest: batches.into_iter(),
             current: None,
-            left_bytes: PREPARED_BYTES_MAX,
+            left_bytes: PREPARED_BYTES_MAX.min(PREPARED_BYTES_FREE + PREPARED_TIMES_SENT * sent),
             left_inflated_bytes: INFLATED_BYTES_MAX,
         }
     }
@@ -313,6 +320,30 @@ mod tests {
         while !preparation.step() {}
         let code = |prepared: Prepared| prepared.batch.map_or_else(|why| why.code, |_| ErrorCode::NONE);
         preparation.prepared.into_iter().map(code).collect()
+    }
+
+    #[test]
+    fn another_codec_does_not_make_a_request_grow_out_of_proportion() {
+        let mut builder = BatchBuilder::new(Compression::Zstd);
+        builder.append(1_000, None, Some(&vec![0; 3 << 20]));
+        let batch = builder.finish();
+        let unprepared = (0..2).map(|partition| Unprepared {
+            place: (0, partition),
+            produced: Produced::Unread(batch.clone()),
+            rules: TopicRules {
+                codec: Some(Compression::None),
+                inflate_limit_bytes: usize::MAX,
+                batch_bytes_max: usize::MAX,
+                schemas: None,
+            },
+        });
+        let mut preparation = Preparation::new(unprepared.collect());
+        while !preparation.step() {}
+        let codes = preparation
+            .prepared
+            .into_iter()
+            .map(|one| one.batch.err().map(|why| why.code));
+        assert_eq!(Vec::from_iter(codes), [None, Some(ErrorCode::MESSAGE_TOO_LARGE)]);
     }
 
     #[test]

@@ -66,7 +66,7 @@ impl ConfigRules for Rules {
                 let config = ClientMetricsConfig::read(&overrides())
                     .map_err(|(code, message)| Refusal::new(code, message))?;
                 for expression in config.matches.values() {
-                    Pattern::new(expression).map_err(|error| {
+                    Pattern::small(expression).map_err(|error| {
                         let message = format!("Illegal client matching pattern: {expression}: {error}");
                         Refusal::new(ErrorCode::INVALID_CONFIG, message)
                     })?;
@@ -81,6 +81,10 @@ impl ConfigRules for Rules {
                 Ok(())
             }
         }
+    }
+
+    fn partitions_max(&self) -> usize {
+        self.config.cluster.partitions_max
     }
 
     fn leader_balance_ms(&self) -> Option<u64> {

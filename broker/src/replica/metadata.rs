@@ -241,7 +241,10 @@ impl Replicas {
         for misfit in misfits(&overrides, table::topic_setting) {
             tracing::warn!(topic = &*topic.name, "a setting of a topic: {misfit}");
         }
-        let config = Arc::new(TopicConfig::resolve(&cx.config.values, &overrides));
+        let config = Arc::new(match overrides.is_empty() {
+            true => cx.config.topic_defaults.clone(),
+            false => TopicConfig::resolve(&cx.config.values, &overrides),
+        });
         self.configs.insert(topic.id, config.clone());
         config
     }

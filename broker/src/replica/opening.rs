@@ -108,6 +108,13 @@ impl Replicas {
         }
     }
 
+    /// Asks for a log that is to get a transaction marker. Each retry of the marker may ask again.
+    pub fn want_for_marker(&mut self, key: LogKey) {
+        if matches!(self.partitions.get(&key), Some(HostedPartition::Idle(_))) {
+            self.openings.want_for_marker(key);
+        }
+    }
+
     /// Opens the next logs that were asked for, while not too many are being opened.
     pub fn open_wanted(&mut self, cx: &mut Context) {
         while self.partitions.opening() < OPENING_MAX

@@ -1,8 +1,8 @@
 //! The order in which logs are opened. One request may need very many logs. Each request gets its turn, so that one
 //! that needs a single log does not wait for all of another's. Logs that the broker needs itself (for coordinators, as
-//! a replica) may be many too; together they get every second turn.
+//! a replica, for markers) may be many too; together they get every second turn.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 use klamm_storage::LogKey;
 
@@ -15,6 +15,8 @@ pub(crate) struct Openings {
     turns: VecDeque<VecDeque<LogKey>>,
     /// Logs that the broker needs itself.
     own: VecDeque<LogKey>,
+    /// Those that it needs for transaction markers. They come last, as a client decides how many there are.
+    for_markers: BTreeSet<LogKey>,
     /// Whether the latest turn was the broker's.
     was_own: bool,
 }
@@ -32,11 +34,15 @@ impl Openings {
         self.own.push_back(key);
     }
 
+    pub fn want_for_marker(&mut self, key: LogKey) {
+        self.for_markers.insert(key);
+    }
+
     /// The next log. It may have been opened for another request already.
     pub fn next(&mut self) -> Option<LogKey> {
-        self.was_own = !self.own.is_empty() && (!self.was_own || self.turns.is_empty());
+        self.was_own = self.has_own() && (!self.was_own || self.turns.is_empty());
         if self.was_own {
-            return self.own.pop_front();
+            return self.own.pop_front().or_else(|| self.for_markers.pop_first());
         }
         let mut keys = self.turns.pop_front()?;
         let key = keys.pop_front();
@@ -45,7 +51,11 @@ impl Openings {
     }
 
     pub fn is_empty(&self) -> bool {
-        self.turns.is_empty() && self.own.is_empty()
+        self.turns.is_empty() && !self.has_own()
+    }
+
+    fn has_own(&self) -> bool {
+        !self.own.is_empty() || !self.for_markers.is_empty()
     }
 }
 
@@ -77,5 +87,22 @@ mod tests {
         assert_eq!(openings.next(), Some(key(5000)));
         assert_eq!(std::iter::from_fn(|| openings.next()).count(), 999);
         assert!(openings.is_empty());
+    }
+
+    #[test]
+    fn a_log_that_many_markers_need_is_opened_once_and_after_the_others() {
+        let key = |partition| LogKey {
+            topic_id: TopicId::default(),
+            partition,
+        };
+        let mut openings = Openings::default();
+        (0..1000).for_each(|retry| openings.want_for_marker(key(retry % 10)));
+        openings.want_own(key(4000));
+        openings.want([key(5000)].into());
+        assert_eq!(
+            [openings.next(), openings.next()],
+            [Some(key(4000)), Some(key(5000))]
+        );
+        assert_eq!(std::iter::from_fn(|| openings.next()).count(), 10);
     }
 }

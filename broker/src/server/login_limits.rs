@@ -131,9 +131,14 @@ impl LoginPermit<'_> {
         self.lost.notified().await;
     }
 
-    /// Waits for the address's turn to compute a handshake's signatures and keys.
-    pub(super) async fn handshake(&self) -> Option<SemaphorePermit<'_>> {
-        self.turns.handshake.acquire().await.ok()
+    /// Computes a handshake's signatures and keys, when it is the address's turn.
+    pub(super) async fn handshake<T>(&self, compute: impl FnOnce() -> T) -> T {
+        let _turn = self.turns.handshake.acquire().await;
+        let computed = compute();
+        // The turn lasts until other tasks have run. The quorum has only one thread: there the turn would otherwise always
+        // be free, and Raft's messages would wait behind a whole burst of handshakes.
+        tokio::task::yield_now().await;
+        computed
     }
 
     /// Waits until a large message may be read.
@@ -182,13 +187,26 @@ mod tests {
         let logins = Logins::default();
         let flood: Vec<_> = (0..100).map(|_| logins.begin(ip(1), 1000)).collect();
         let large: Vec<_> = flood.iter().map(|place| at_once(place.large_message())).collect();
-        let handshakes: Vec<_> = flood.iter().map(|place| at_once(place.handshake())).collect();
         assert_eq!(
             large.iter().filter(|turn| turn.is_ready()).count(),
             LARGE_OF_ADDRESS
         );
-        assert_eq!(handshakes.iter().filter(|turn| turn.is_ready()).count(), 1);
-        let other = logins.begin(ip(2), 1000);
-        assert!(at_once(other.large_message()).is_ready() && at_once(other.handshake()).is_ready());
+        assert!(at_once(logins.begin(ip(2), 1000).large_message()).is_ready());
+    }
+
+    #[tokio::test]
+    async fn a_burst_of_handshakes_does_not_keep_the_only_thread() {
+        let (logins, order) = (Arc::new(Logins::default()), Arc::new(Mutex::new(Vec::new())));
+        let mut tasks = tokio::task::JoinSet::new();
+        for last in [1; 100].into_iter().chain([2]) {
+            let (logins, order) = (Arc::clone(&logins), Arc::clone(&order));
+            tasks.spawn(async move {
+                let place = logins.begin(ip(last), 1000);
+                place.handshake(|| order.lock().unwrap().push(last)).await;
+            });
+        }
+        tasks.join_all().await;
+        let before_the_other = order.lock().unwrap().iter().position(|&last| last == 2);
+        assert!(before_the_other.unwrap() < 5, "{before_the_other:?}");
     }
 }

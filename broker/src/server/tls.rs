@@ -98,8 +98,7 @@ impl TlsSocket {
                 Err(error) => return Err(Ending::Send(error)),
             }
             // Only this part, signatures and keys, waits for the address's turn.
-            let _turn = place.handshake().await;
-            if let Err(error) = socket.tls.process_new_packets() {
+            if let Err(error) = place.handshake(|| socket.tls.process_new_packets()).await {
                 // Sends an alert with the reason, if the socket takes it at once.
                 let _ = socket.send();
                 return Err(failed(error));

@@ -1,8 +1,13 @@
-//! Requests that wait for the controller.
+//! Requests to the controller, and their limits.
 
 use klamm_protocol::ErrorCode;
+use klamm_protocol::messages::create_partitions::{CreatePartitionsRequest, CreatePartitionsTopic};
 use klamm_protocol::messages::create_topics::{CreatableTopic, CreateTopicsRequest};
 use klamm_protocol::messages::describe_quorum::{DescribeQuorumRequest, PartitionData, TopicData};
+use klamm_protocol::messages::incremental_alter_configs::{
+    AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
+};
+use klamm_storage::sys::memory::MemoryFs;
 
 use super::{Harness, answered};
 use crate::{ConnectionId, Event, LaneId};
@@ -49,6 +54,84 @@ fn requests_count_for_the_controllers_backlog_until_they_are_decided_even_if_the
     assert_eq!(code(&mut harness), ErrorCode::REQUEST_TIMED_OUT);
     harness.resume_lanes();
     assert_eq!(code(&mut harness), ErrorCode::NONE);
+}
+
+#[test]
+fn requests_that_wait_for_a_controller_on_another_node_are_bounded() {
+    let settings = [
+        ("controller.quorum.voters", "1@a:1,2@b:1,3@c:1"),
+        ("listeners", "PLAINTEXT://:9092,CONTROLLER://:9093"),
+    ];
+    let settings = settings.map(|(name, value)| (name.to_owned(), value.to_owned()));
+    let mut harness = Harness::try_open(MemoryFs::new(), settings.into(), None).unwrap();
+    for number in 0..1_024 {
+        let asked = harness.send(5, &create("t".into()));
+        assert!(harness.answer(asked).is_none(), "{number}");
+    }
+    let answer = answered!(CreateTopics, harness.ask(5, &create("t".into())));
+    assert_eq!(answer.topics[0].error_code, ErrorCode::NOT_CONTROLLER);
+}
+
+/// Gives the topic `t` this many partitions.
+pub(super) fn enlarge(harness: &mut Harness, count: i32) -> ErrorCode {
+    let request = CreatePartitionsRequest {
+        topics: vec![CreatePartitionsTopic {
+            name: "t".into(),
+            count,
+            assignments: None,
+        }],
+        ..Default::default()
+    };
+    answered!(CreatePartitions, harness.ask(3, &request)).results[0].error_code
+}
+
+#[test]
+fn the_partitions_of_a_cluster_are_bounded_except_for_internal_topics() {
+    let mut harness = Harness::new(&[("klamm.max.partitions", "10")]);
+    harness.create_topic("t", 8, &[]);
+    assert_eq!(harness.try_create_topic("u", 3, &[]), ErrorCode::POLICY_VIOLATION);
+    assert_eq!(
+        [11, 10].map(|count| enlarge(&mut harness, count)),
+        [ErrorCode::POLICY_VIOLATION, ErrorCode::NONE]
+    );
+    harness.create_topic("__consumer_offsets", 2, &[]);
+    assert_eq!(harness.restart().cores.node.image().partition_count(), 12);
+}
+
+/// Sets or appends to the metrics of the first subscriptions. Returns how many were changed.
+fn alter_metrics(harness: &mut Harness, subscriptions: usize, config_operation: i8, value: &str) -> usize {
+    let resources = (0..subscriptions).map(|number| AlterConfigsResource {
+        resource_type: 16,
+        resource_name: number.to_string().into(),
+        configs: vec![AlterableConfig {
+            name: "metrics".into(),
+            config_operation,
+            value: Some(value.into()),
+        }],
+    });
+    let request = IncrementalAlterConfigsRequest {
+        resources: resources.collect(),
+        validate_only: false,
+    };
+    let answers = answered!(IncrementalAlterConfigs, harness.ask(1, &request)).responses;
+    let (changed, refused): (Vec<_>, Vec<_>) = answers.iter().partition(|one| one.error_code.is_none());
+    assert!(
+        refused
+            .iter()
+            .all(|one| one.error_code == ErrorCode::POLICY_VIOLATION)
+    );
+    changed.len()
+}
+
+#[test]
+fn subscriptions_to_metrics_are_bounded_and_a_request_appends_to_few_long_lists() {
+    const SET: i8 = 0;
+    const APPEND: i8 = 2;
+    let mut harness = Harness::new(&[]);
+    assert_eq!(alter_metrics(&mut harness, 60, SET, "short"), 50);
+    assert_eq!(alter_metrics(&mut harness, 50, APPEND, "a"), 50);
+    assert_eq!(alter_metrics(&mut harness, 50, SET, &"x".repeat(10_000)), 50);
+    assert_eq!(alter_metrics(&mut harness, 50, APPEND, "a"), 3);
 }
 
 #[test]

@@ -1,9 +1,10 @@
-//! Transactions after a power cut that has lost a marker, or a record of their coordinator.
+//! Markers: very many at once, and transactions after a power cut that has lost a marker or a record of their coordinator.
 
 use klamm_protocol::ErrorCode;
 use klamm_storage::sys::{Fs, Mode};
 
 use super::Harness;
+use super::controller::enlarge;
 use super::transactions::{
     Client, NEW, OLD, Producer, add, append, broker, end, init, last_stable_offset, read, state, try_end,
 };
@@ -33,6 +34,29 @@ fn without<R>(harness: &mut Harness, partition: &str, act: impl FnOnce(&mut Harn
 /// Ends a transaction whose marker is lost, while the coordinator's log keeps what it decided.
 fn lose_marker(harness: &mut Harness, client: Client, producer: Producer) {
     without(harness, "t-0", |harness| end(harness, client, producer, true));
+}
+
+#[test]
+fn the_markers_of_a_large_transaction_are_written_in_steps() {
+    let mut harness = broker();
+    let producer = init(&mut harness);
+    let partitions: Vec<i32> = (0..1_200).collect();
+    enlarge(&mut harness, 1_200);
+    assert_eq!(add(&mut harness, producer, &partitions), ErrorCode::NONE);
+    // A marker for a log that is not open yet has to wait, and is retried.
+    assert_eq!(try_end(&mut harness, OLD, producer, true).err(), None);
+    assert_eq!(state(&mut harness), "PrepareCommit");
+    harness.pass_ms(1_000);
+    assert_eq!(state(&mut harness), "CompleteCommit");
+
+    assert_eq!(add(&mut harness, producer, &partitions), ErrorCode::NONE);
+    assert_eq!(try_end(&mut harness, OLD, producer, true).err(), None);
+    assert_eq!(
+        [999, 1_000].map(|partition| last_stable_offset(&mut harness, partition)),
+        [2, 1]
+    );
+    harness.pass_ms(1);
+    assert_eq!(state(&mut harness), "CompleteCommit");
 }
 
 #[test]

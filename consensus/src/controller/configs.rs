@@ -15,19 +15,47 @@ use crate::request::{ConfigEdit, ConfigEdits, ConfigOp, ControllerResponse, repe
 /// A setting's name, the operation, and the value.
 type Step<'a> = (&'a Str, ConfigOp, Option<&'a Str>);
 
+/// APPEND and SUBTRACT write a whole list again, however short their own value is. Beyond [`SHORT_LIST_BYTES`] of each
+/// list, one request may rewrite this many bytes: one list of the greatest length.
+const REWRITTEN_BYTES_MAX: usize = MAX_CONFIG_VALUE_BYTES;
+const SHORT_LIST_BYTES: usize = 256;
+
+/// Most subscriptions to clients' metrics. A broker compares each client with all of them, while other requests wait.
+const CLIENT_METRICS_MAX: usize = 50;
+
 impl Draft<'_> {
     pub(super) fn alter_configs(&mut self, edits: Vec<ConfigEdits>) -> ControllerResponse {
         let twice = repeated(edits.iter().map(|e| e.resource.clone()));
         let mut results = Vec::with_capacity(edits.len());
+        let mut rewritten = 0;
         for ConfigEdits { resource, edit } in edits {
+            let bytes = self.rewritten_bytes(&resource, &edit);
             let result = if twice.contains(&resource) {
                 Err(invalid_request("Each resource must appear at most once."))
+            } else if bytes > 0 && rewritten > 0 && rewritten + bytes > REWRITTEN_BYTES_MAX {
+                let message = "The request changes too many long lists. Change fewer at once, or SET them.";
+                Err(Refusal::new(ErrorCode::POLICY_VIOLATION, message))
             } else {
+                rewritten += bytes;
                 self.alter_config(&resource, &edit)
             };
             results.push((resource, result));
         }
         ControllerResponse::AlterConfigs(results)
+    }
+
+    /// The bytes of long lists that an edit writes again without having sent them.
+    fn rewritten_bytes(&self, resource: &ConfigResource, edit: &ConfigEdit) -> usize {
+        let (ConfigEdit::Incremental(steps), Some(configs)) = (edit, self.image.configs(resource)) else {
+            return 0;
+        };
+        let lists = steps
+            .iter()
+            .filter(|(_, op, _)| matches!(op, ConfigOp::Append | ConfigOp::Subtract))
+            .filter_map(|(name, _, _)| configs.get(name));
+        lists
+            .map(|list| list.len().saturating_sub(SHORT_LIST_BYTES))
+            .sum()
     }
 
     fn alter_config(&mut self, resource: &ConfigResource, edit: &ConfigEdit) -> Result<(), Refusal> {
@@ -78,6 +106,15 @@ impl Draft<'_> {
         let mut after = before;
         apply_edits(&mut after, &changes);
         let changed: Vec<&str> = changes.iter().map(|change| &*change.name).collect();
+        if matches!(resource, ConfigResource::ClientMetrics(_))
+            && !after.is_empty()
+            && self.image.configs(resource).is_none()
+            && self.image.client_metrics().count() >= CLIENT_METRICS_MAX
+        {
+            let message =
+                format!("There may be at most {CLIENT_METRICS_MAX} subscriptions to metrics of clients.");
+            return Err(Refusal::new(ErrorCode::POLICY_VIOLATION, message));
+        }
         self.check_configs(resource, &after, &changed)?;
         let sets_min_isr = changed.contains(&MIN_ISR) || steps.iter().any(|(name, _, _)| ***name == *MIN_ISR);
         if matches!(resource, ConfigResource::Broker(Some(_))) && after.contains_key(MIN_ISR) {
@@ -104,12 +141,12 @@ impl Draft<'_> {
     fn clear_eligible(&mut self, resource: &ConfigResource) {
         let image = self.image.clone();
         let mut changed = Vec::new();
-        let concerns = |name: &Str| match resource {
-            ConfigResource::Topic(topic) => topic == name,
-            ConfigResource::Broker(_) => true,
-            ConfigResource::Group(_) | ConfigResource::ClientMetrics(_) => false,
+        let topics: Vec<_> = match resource {
+            ConfigResource::Topic(name) => image.topic_by_name(name).into_iter().collect(),
+            ConfigResource::Broker(_) => image.topics().collect(),
+            ConfigResource::Group(_) | ConfigResource::ClientMetrics(_) => Vec::new(),
         };
-        for topic in image.topics().filter(|topic| concerns(&topic.name)) {
+        for topic in topics {
             for (index, partition) in (0..).zip(&topic.partitions) {
                 if !partition.elr().is_empty() {
                     let mut cleared = partition.clone();

@@ -71,6 +71,11 @@ pub trait ConfigRules: Send + Sync {
         Vec::new()
     }
 
+    /// The most partitions that all topics may have together. Internal topics are created even beyond it.
+    fn partitions_max(&self) -> usize {
+        usize::MAX
+    }
+
     /// How often partitions return to their preferred leaders, in milliseconds; `None` for never.
     fn leader_balance_ms(&self) -> Option<u64> {
         Some(300_000)

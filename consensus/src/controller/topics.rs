@@ -77,6 +77,14 @@ impl Draft<'_> {
             return Err(Refusal::new(ErrorCode::INVALID_TOPIC_EXCEPTION, message));
         }
         let configs = self.check_new_configs(&name, &topic.configs)?;
+        if !self
+            .rules
+            .internal_topics()
+            .iter()
+            .any(|(internal, _)| name == *internal)
+        {
+            self.check_partition_count(self.partitions_of(topic))?;
+        }
         let partitions = self.place_new_topic(topic)?;
         let created = CreatedTopic {
             id: self.free_topic_id(),
@@ -92,6 +100,18 @@ impl Draft<'_> {
         });
         self.part_producer_ids(&created.configs);
         Ok(created)
+    }
+
+    /// Checks whether the cluster may have this many more partitions. A request of 50 bytes can create 10,000, and every node
+    /// keeps them in memory.
+    fn check_partition_count(&self, added: i32) -> Result<(), Refusal> {
+        let (present, most) = (self.image.partition_count(), self.rules.partitions_max());
+        if present + usize::try_from(added).unwrap_or(0) <= most {
+            return Ok(());
+        }
+        let message =
+            format!("The cluster has {present} partitions, and klamm.max.partitions allows {most}.");
+        Err(Refusal::new(ErrorCode::POLICY_VIOLATION, message))
     }
 
     fn check_new_configs(&self, name: &Str, configs: &[(Str, Option<Str>)]) -> Result<Configs, Refusal> {
@@ -310,6 +330,7 @@ impl Draft<'_> {
             return Err(Refusal::new(ErrorCode::INVALID_PARTITIONS, message));
         }
         let added = request.count - present;
+        self.check_partition_count(added)?;
         let partitions = match &request.assignments {
             None => self.place(added, replication_factor(&topic.partitions[0].replicas))?,
             Some(assignments) if i32::try_from(assignments.len()) != Ok(added) => {

@@ -125,6 +125,7 @@ impl MetadataNode {
             fs.sync_dir(&options.dir).map_err(at(&options.dir))?;
         }
         let entries = opening.read_entries(&log, origin)?;
+        let bytes_since_image = entries.iter().map(|entry| entry.value.len()).sum();
         let formation = Formation {
             cluster_id: options.cluster_id.clone(),
             node_id: options.node_id,
@@ -163,6 +164,7 @@ impl MetadataNode {
             saving: None,
             saved: (0, 0),
             image_index: origin.index,
+            bytes_since_image,
             is_full: false,
             #[cfg(test)]
             cuts: 0,

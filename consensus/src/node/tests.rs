@@ -8,8 +8,10 @@ use klamm_storage::sys::memory::{Fault, MemoryFs};
 use klamm_storage::sys::{self, Fs, Mode, RealFs};
 
 use super::*;
+use crate::image::ConfigResource;
 use crate::random::Random;
 use crate::refusal::Refusal;
+use crate::request::{ConfigEdit, ConfigEdits};
 use crate::request::{ControllerResponse, NewTopic};
 use crate::tests::{AnyConfig, any_request, register, seeds};
 
@@ -348,6 +350,39 @@ fn a_long_log_is_replaced_by_a_snapshot() {
     run_jobs(&fs, &mut node);
     let node = open(&fs.power_cut(2), 4).expect("nothing is wrong");
     assert_eq!(names(node.image()), ["t", "u"]);
+}
+
+#[test]
+fn few_large_entries_are_replaced_by_a_snapshot_too() {
+    let fs = MemoryFs::new();
+    let mut node = with_topic(&fs);
+    let snapshot = Path::new("/data/klamm-metadata/image");
+    for token in 0..40 {
+        let value = format!("{token}{}", "x".repeat(32_000));
+        let edits = vec![ConfigEdits {
+            resource: ConfigResource::Topic("t".into()),
+            edit: ConfigEdit::Replace(vec![("name".into(), Some(value.into()))]),
+        }];
+        let validate_only = false;
+        node.request(token, ControllerRequest::AlterConfigs { edits, validate_only }, 0);
+        run_jobs(&fs, &mut node);
+        assert_eq!(fs.exists(snapshot).unwrap(), token >= 32, "{token}");
+    }
+}
+
+#[test]
+fn a_node_that_is_alone_frees_its_entries_when_nothing_changes() {
+    let fs = MemoryFs::new();
+    let mut node = with_topic(&fs);
+    assert!(!node.core.quorum.entries_from(0).is_empty());
+    for _ in 0..300 {
+        node.tick();
+        run_jobs(&fs, &mut node);
+    }
+    assert!(node.core.quorum.entries_from(0).is_empty());
+    node.request(1, create("u"), 0);
+    run_jobs(&fs, &mut node);
+    assert_eq!(names(open(&fs.power_cut(1), 2).unwrap().image()), ["t", "u"]);
 }
 
 #[test]

@@ -128,6 +128,7 @@ impl Store {
     /// Drops applied entries up to `index`.
     pub(super) fn forget_up_to(&mut self, index: u64) {
         while self.origin.index < index && self.forget_first() {}
+        self.entries.shrink_to_fit();
     }
 
     fn forget_first(&mut self) -> bool {

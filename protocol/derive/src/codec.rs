@@ -325,6 +325,9 @@ fn write_field(field: &Field, tagged: bool) -> TokenStream {
         }
     });
     let write = match &field.ty {
+        Type::String if name.ends_with("ErrorMessage") => {
+            quote!(out.error_message(flexible, self.#ident.as_ref())?;)
+        }
         Type::String => quote!(out.nullable_string(flexible, self.#ident.as_ref())?;),
         Type::Bytes => quote!(out.nullable_byte_string(flexible, self.#ident.as_ref())?;),
         Type::Records => quote!(out.nullable_records(flexible, self.#ident.as_ref())?;),

@@ -713,13 +713,7 @@ fn follower(cx: &Context, request: &FetchRequest) -> Option<(BrokerId, i64)> {
 /// Whether a client asks for far more partitions than the cluster has. A Fetch is not cut into steps, as its partitions
 /// share one wait and one budget of bytes.
 fn is_excessive(cx: &Context, partitions: usize) -> bool {
-    let existing = || {
-        cx.image
-            .topics()
-            .map(|topic| topic.partitions.len())
-            .sum::<usize>()
-    };
-    partitions > UNKNOWN_MAX && partitions - UNKNOWN_MAX > existing()
+    partitions > UNKNOWN_MAX + cx.image.partition_count()
 }
 
 fn refuse(error_code: ErrorCode) -> Next<Fetch> {

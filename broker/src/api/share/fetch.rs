@@ -196,7 +196,7 @@ impl Handler<'_> {
                 let partitions = topic.partitions.iter();
                 partitions.map(move |partition| key(topic.topic_id, *partition))
             });
-            let exist = || self.cx.image.topics().map(|topic| topic.partitions.len()).sum();
+            let exist = || self.cx.image.partition_count();
             sessions.update(member, added, forgotten, exist)?;
         }
         Ok(step)

@@ -12,6 +12,15 @@ pub(super) const SETTINGS: &[Setting] = &[
          can be trusted, false saves the inflating: a batch is then checked from its head alone, and one that no consumer \
          can read stops those of its partition.",
     ),
+    long("klamm.max.partitions", "1000000").at_least(1).doc(
+        "Most partitions of all topics in the cluster. Beyond it, the controller refuses new topics and partitions, \
+         except for internal topics. An idle partition takes some 400 bytes of memory on every node.",
+    ),
+    long("klamm.group.memory.bytes", "268435456").at_least(0).doc(
+        "Most bytes of memory that a broker uses for the subscriptions and assignments of consumer groups (KIP-848), \
+         share groups and streams groups. An assigned partition takes some 150 bytes. Beyond it, only small groups can \
+         grow.",
+    ),
     boolean("klamm.cluster.grow", "false").doc(
         "Lets a broker that has run alone start as the first node of the cluster that controller.quorum.voters names. The \
          other nodes have to start with empty directories.",

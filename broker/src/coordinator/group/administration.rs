@@ -74,13 +74,11 @@ impl GroupShard {
         };
         if error_code == ErrorCode::NONE {
             let mut group = groups.remove(&group_id).expect("get found it");
-            for ((topic, partition), _) in std::mem::take(&mut group.pending).into_values().flatten() {
-                group.write_offset_tombstone(&topic, partition, &mut cx);
+            for (topic, partition) in group.pending.partitions() {
+                group.write_offset_tombstones(topic, vec![partition], &mut cx);
             }
-            for topic in group.offsets.keys().cloned().collect::<Vec<_>>() {
-                for partition in group.partitions_of(&topic) {
-                    group.forget_offset(&topic, partition, &mut cx);
-                }
+            for topic in group.offsets.keys() {
+                group.write_offset_tombstones(topic, group.partitions_of(topic), &mut cx);
             }
             for member in group
                 .classic_mut()

@@ -30,6 +30,8 @@ pub struct CoordinatorConfig {
     /// The largest batch that `__consumer_offsets` accepts (its `max.message.bytes`). It limits the records, and so the
     /// metadata that a member may send.
     pub batch_bytes_max: usize,
+    /// Most memory for the subscriptions, topologies and assignments of all groups. `klamm.group.memory.bytes`.
+    pub memory_bytes_max: usize,
     /// Groups of the consumer protocol.
     pub consumer: ConsumerConfig,
     /// Share groups.
@@ -163,6 +165,7 @@ impl From<&BrokerConfig> for CoordinatorConfig {
             offsets_retention_check_interval_ms: broker.offsets.retention_check_interval_ms,
             offset_metadata_max: broker.offsets.metadata_max_bytes,
             batch_bytes_max: broker.topic_defaults.max_message_bytes as usize,
+            memory_bytes_max: broker.group.memory_bytes,
             consumer: broker.into(),
             share: ShareConfig {
                 times: broker.group.share.times,
@@ -193,6 +196,7 @@ impl Default for CoordinatorConfig {
             offsets_retention_check_interval_ms: 600_000,
             offset_metadata_max: 4_096,
             batch_bytes_max: 1_048_588,
+            memory_bytes_max: 256 << 20,
             consumer: ConsumerConfig::default(),
             share: ShareConfig::default(),
             streams: StreamsConfig::default(),

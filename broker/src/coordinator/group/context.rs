@@ -18,7 +18,7 @@ pub(super) struct GroupContext<'a> {
     pub outbox: &'a mut Outbox<Reply>,
     /// The number of offset commits so far, in the order of the log.
     pub commits: &'a mut u64,
-    /// The memory that all groups use for subscribed topic names.
+    /// The memory that all groups use.
     pub kept: &'a MemoryUse,
 }
 

@@ -19,6 +19,7 @@ mod gather;
 mod heartbeat;
 mod interface;
 mod offsets;
+mod pending_offsets;
 mod progress;
 pub(super) mod records;
 mod runtime;

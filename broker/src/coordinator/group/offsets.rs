@@ -231,12 +231,14 @@ impl GroupShard {
                     Err(error) => answer.error_code = error,
                     Ok(record) => {
                         cx.outbox.transactional_record(producer, record);
-                        group.set_pending(producer.0, name.clone(), partition.partition_index, offset);
+                        group
+                            .pending
+                            .set(producer.0, name.clone(), partition.partition_index, offset);
                     }
                 }
             }
         }
-        if group.pending.contains_key(&producer.0) {
+        if group.pending.has_producer(producer.0) {
             producers.entry(producer.0).or_default().insert(group_id.clone());
         }
         if !known && group.is_blank() {
@@ -313,6 +315,7 @@ impl GroupShard {
             Ok(group) => {
                 for topic in &mut answer.topics {
                     let subscribed = group.is_subscribed_to(&topic.name);
+                    let mut deleted = Vec::new();
                     for partition in topic
                         .partitions
                         .iter_mut()
@@ -321,9 +324,10 @@ impl GroupShard {
                         if subscribed {
                             partition.error_code = ErrorCode::GROUP_SUBSCRIBED_TO_TOPIC;
                         } else {
-                            group.forget_offset(&topic.name, partition.partition_index, &mut cx);
+                            deleted.push(partition.partition_index);
                         }
                     }
+                    group.forget_offsets(&topic.name, deleted, &mut cx);
                 }
             }
         }
@@ -351,9 +355,7 @@ impl GroupShard {
                     .collect(),
             };
             for topic in concerned {
-                for partition in group.partitions_of(&topic) {
-                    group.forget_offset(&topic, partition, &mut cx);
-                }
+                group.forget_offsets(&topic, group.partitions_of(&topic), &mut cx);
             }
         }
     }
@@ -362,8 +364,8 @@ impl GroupShard {
     pub fn expire_offsets(&mut self, now: crate::Now) {
         let (groups, mut cx, _) = self.parts(now);
         groups.retain(|_, group| {
-            for (topic, partition) in group.expired_offsets(&cx) {
-                group.forget_offset(&topic, partition, &mut cx);
+            for (topic, partitions) in group.expired_offsets(&cx) {
+                group.forget_offsets(&topic, partitions, &mut cx);
             }
             let is_over = group.is_empty() && group.is_blank();
             if is_over {
@@ -611,7 +613,7 @@ fn hide_unstable(group: &Group, topics: &mut [OffsetFetchResponseTopics], by_id:
             topic.name.clone()
         };
         for partition in &mut topic.partitions {
-            if group.is_unstable(&name, partition.partition_index) {
+            if group.pending.has_partition(&name, partition.partition_index) {
                 *partition = no_offset(partition.partition_index, ErrorCode::UNSTABLE_OFFSET_COMMIT);
             }
         }
@@ -682,17 +684,22 @@ impl Group {
         cx.fitting(record).ok_or(ErrorCode::INVALID_COMMIT_OFFSET_SIZE)
     }
 
-    /// Deletes an offset, also in the log.
-    pub fn forget_offset(&mut self, topic: &Str, partition: i32, cx: &mut GroupContext<'_>) {
-        self.drop_pending(topic, partition);
-        if self.remove_offset(topic, partition) {
-            self.write_offset_tombstone(topic, partition, cx);
-        }
+    /// Deletes offsets of a topic, also in the log.
+    pub fn forget_offsets(&mut self, topic: &Str, mut partitions: Vec<i32>, cx: &mut GroupContext<'_>) {
+        partitions.retain(|&partition| {
+            self.pending.remove(topic, partition);
+            self.remove_offset(topic, partition)
+        });
+        self.write_offset_tombstones(topic, partitions, cx);
     }
 
-    pub fn write_offset_tombstone(&self, topic: &Str, partition: i32, cx: &mut GroupContext<'_>) {
-        let record = records::offset_record(cx.now.unix_ms, &self.id, topic, partition, None);
-        cx.outbox.record_or_fail(record);
+    pub fn write_offset_tombstones(&self, topic: &Str, partitions: Vec<i32>, cx: &mut GroupContext<'_>) {
+        cx.outbox.series(records::OffsetTombstones {
+            timestamp_ms: cx.now.unix_ms,
+            group: self.id.clone(),
+            topic: topic.detached(),
+            partitions: partitions.into_iter(),
+        });
     }
 
     /// The partitions of a topic that have an offset.
@@ -703,7 +710,7 @@ impl Group {
             .unwrap_or_default()
     }
 
-    fn expired_offsets(&self, cx: &GroupContext<'_>) -> Vec<(Str, i32)> {
+    fn expired_offsets(&self, cx: &GroupContext<'_>) -> Vec<(Str, Vec<i32>)> {
         let now_ms = cx.now.unix_ms;
         let Some(last_use_ms) = self.last_use_of_offsets() else {
             return Vec::new();
@@ -712,16 +719,19 @@ impl Group {
             Some(expire_timestamp_ms) => now_ms >= expire_timestamp_ms,
             None => now_ms.saturating_sub(last_use_ms(offset)) >= cx.config.offsets_retention_ms,
         };
-        let pending = |topic: &Str, p: i32| !self.pending.is_empty() && self.is_unstable(topic, p);
         let unused = self
             .offsets
             .iter()
             .filter(|(topic, _)| !self.is_subscribed_to(topic));
-        let each = unused
-            .flat_map(|(topic, partitions)| partitions.iter().map(move |(p, offset)| (topic, p, offset)));
-        each.filter(|(topic, p, offset)| is_expired(offset) && !pending(topic, **p))
-            .map(|(topic, p, _)| (topic.clone(), *p))
-            .collect()
+        let expired = unused.filter_map(|(topic, offsets)| {
+            let old = offsets.iter().filter(|(_, offset)| is_expired(offset));
+            let partitions: Vec<i32> = old
+                .map(|(partition, _)| *partition)
+                .filter(|partition| !self.pending.has_partition(topic, *partition))
+                .collect();
+            (!partitions.is_empty()).then(|| (topic.clone(), partitions))
+        });
+        expired.collect()
     }
 
     /// The time from which an offset's age counts; `None` if no offset of the group may expire now (KIP-211).

@@ -21,7 +21,7 @@ use klamm_protocol::stored::share_group::{
 use klamm_protocol::{EncodeError, Str};
 
 use super::super::encoding::{Written, encode};
-use super::super::outbox::StoredRecord;
+use super::super::outbox::{Series, StoredRecord};
 use super::committed_offset::CommittedOffset;
 
 /// Type of the keys of offsets in the oldest records; the same key as [`OFFSET_KEY`].
@@ -87,6 +87,29 @@ pub(super) fn returned_record(
         key: key.freeze(),
         value: value.transpose()?,
     })
+}
+
+/// The records that delete a group's offsets of a topic. Each repeats the group's id, so together they may be far larger
+/// than the offsets were in memory.
+#[derive(Debug)]
+pub(super) struct OffsetTombstones {
+    pub timestamp_ms: i64,
+    pub group: Str,
+    pub topic: Str,
+    pub partitions: std::vec::IntoIter<i32>,
+}
+
+impl Series for OffsetTombstones {
+    fn next(&mut self) -> Option<Written> {
+        let partition = self.partitions.next()?;
+        Some(offset_record(
+            self.timestamp_ms,
+            &self.group,
+            &self.topic,
+            partition,
+            None,
+        ))
+    }
 }
 
 /// The record for an offset; without a value it deletes the offset.

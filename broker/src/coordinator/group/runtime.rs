@@ -82,11 +82,11 @@ impl Coordinator {
     pub fn new(config: CoordinatorConfig, seed: u64) -> Coordinator {
         Coordinator {
             lacked_session_ms: None,
+            kept: MemoryUse::new(config.memory_bytes_max),
             config: Arc::new(config),
             random: Random::new(seed),
             shards: Shards::new(),
             topic_changes: TopicChanges::default(),
-            kept: MemoryUse::default(),
             refused_topics: RefusedTopics::default(),
             gathers: BTreeMap::new(),
             outputs: VecDeque::new(),

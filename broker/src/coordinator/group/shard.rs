@@ -148,7 +148,7 @@ impl GroupShard {
                 match producer_id {
                     None => known.set_offset(topic, partition, offset),
                     Some(producer_id) => {
-                        known.set_pending(producer_id, topic, partition, offset);
+                        known.pending.set(producer_id, topic, partition, offset);
                         self.producers.entry(producer_id).or_default().insert(group);
                     }
                 }
@@ -161,7 +161,7 @@ impl GroupShard {
             } => {
                 if let Some(group) = self.groups.get_mut(&group) {
                     group.remove_offset(&topic, partition);
-                    group.drop_pending(&topic, partition);
+                    group.pending.remove(&topic, partition);
                 }
             }
             Stored::Group {

@@ -13,12 +13,10 @@ use super::committed_offset::CommittedOffset;
 use super::consumer::ConsumerGroup;
 use super::consumer::records::Kind;
 use super::context::GroupContext;
+use super::pending_offsets::PendingOffsets;
 use super::records::group_tombstone;
 use super::share::ShareGroup;
 use super::streams::StreamsGroup;
-
-/// Offsets of one transaction, by topic and partition.
-pub(super) type PendingOffsets = BTreeMap<(Str, i32), CommittedOffset>;
 
 /// A group.
 #[derive(Clone, Debug)]
@@ -26,8 +24,7 @@ pub(super) struct Group {
     pub id: Str,
     /// By topic and partition. Topics without partitions are removed.
     pub offsets: BTreeMap<Str, BTreeMap<i32, CommittedOffset>>,
-    /// Offsets that become valid when their transaction is committed, by producer id.
-    pub pending: BTreeMap<i64, PendingOffsets>,
+    pub pending: PendingOffsets,
     pub members: Members,
 }
 
@@ -51,7 +48,7 @@ impl Group {
         Group {
             id,
             offsets: BTreeMap::new(),
-            pending: BTreeMap::new(),
+            pending: PendingOffsets::default(),
             members: Members::Classic(Box::new(classic)),
         }
     }
@@ -214,31 +211,9 @@ impl Group {
         removed
     }
 
-    /// Whether an open transaction has an offset for this partition.
-    pub fn is_unstable(&self, topic: &Str, partition: i32) -> bool {
-        let key = (topic.clone(), partition);
-        self.pending.values().any(|offsets| offsets.contains_key(&key))
-    }
-
-    /// Stores an offset that counts once the producer's transaction is committed.
-    pub fn set_pending(&mut self, producer_id: i64, topic: Str, partition: i32, offset: CommittedOffset) {
-        let offsets = self.pending.entry(producer_id).or_default();
-        offsets.insert((topic, partition), offset);
-    }
-
-    /// Removes pending offsets too, for a tombstone in the log.
-    pub fn drop_pending(&mut self, topic: &Str, partition: i32) {
-        let key = (topic.clone(), partition);
-        self.pending.retain(|_, offsets| {
-            offsets.remove(&key);
-            !offsets.is_empty()
-        });
-    }
-
     /// Ends a producer's transaction. If it is committed, its offsets become valid, except where a later commit exists.
     pub fn end_transaction(&mut self, producer_id: i64, commit: bool) {
-        let pending = self.pending.remove(&producer_id).unwrap_or_default();
-        for ((topic, partition), offset) in pending {
+        for ((topic, partition), offset) in self.pending.take(producer_id) {
             let known = self
                 .offsets
                 .get(&topic)

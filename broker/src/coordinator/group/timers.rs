@@ -38,11 +38,14 @@ pub(super) struct Timers {
     deadlines: BTreeMap<Timer, u64>,
     /// The same timers, soonest first.
     order: Deadlines<Timer>,
+    /// No new timer is due before this. While timers fire it lies ahead, so that none can set itself again for ever.
+    earliest_ms: u64,
 }
 
 impl Timers {
     /// Sets a timer, or changes its time.
     pub fn set(&mut self, timer: Timer, deadline_ms: u64) {
+        let deadline_ms = deadline_ms.max(self.earliest_ms);
         self.cancel(&timer);
         self.order.insert(deadline_ms, timer.clone());
         self.deadlines.insert(timer, deadline_ms);
@@ -65,9 +68,11 @@ impl Timers {
         self.order.first_ms()
     }
 
-    /// Takes the next timer that is due.
+    /// Takes the next timer that is due. Call it until there is none.
     pub fn take_due(&mut self, elapsed_ms: u64) -> Option<Timer> {
-        let timer = self.order.pop_due(elapsed_ms)?;
+        let timer = self.order.pop_due(elapsed_ms);
+        self.earliest_ms = timer.as_ref().map_or(0, |_| elapsed_ms.saturating_add(1));
+        let timer = timer?;
         self.deadlines.remove(&timer);
         Some(timer)
     }
@@ -88,6 +93,15 @@ mod tests {
         assert_eq!(timers.take_due(30), Some(Timer::Sync("g".into())));
         assert_eq!(timers.take_due(30), Some(Timer::Join("g".into())));
         assert_eq!(timers.take_due(u64::MAX), None);
+    }
+
+    #[test]
+    fn a_timer_that_sets_itself_again_waits_for_the_next_tick() {
+        let mut timers = Timers::default();
+        timers.set(Timer::ExpireOffsets, 10);
+        let timer = timers.take_due(10).unwrap();
+        timers.set(timer, 10);
+        assert_eq!((timers.take_due(10), timers.next_deadline_ms()), (None, Some(11)));
     }
 
     #[test]

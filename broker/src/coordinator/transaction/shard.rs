@@ -46,7 +46,18 @@ pub(crate) struct TransactionShard {
     /// When to look for transactions that have timed out, and for expired ids.
     time_out_ms: u64,
     expire_ms: u64,
+    /// When the rewrites of large transactions so far are paid for, at [`REWRITE_BYTES_PER_MS`].
+    rewrites_paid_ms: u64,
 }
+
+/// Each addition of partitions writes the whole transaction again. That is free up to this many bytes, plus a multiple of
+/// what is added.
+const REWRITE_BYTES_FREE: usize = 16 << 10;
+const REWRITE_TIMES_ADDED: usize = 16;
+
+/// Beyond that, a shard writes 1 MB a second, and 16 seconds' worth at once.
+const REWRITE_BYTES_PER_MS: usize = 1_000;
+const REWRITE_BURST_MS: u64 = 16_000;
 
 /// Most ended transactions that a shard remembers from its log. A power cut only loses markers of the last
 /// seconds.
@@ -90,6 +101,7 @@ impl TransactionShard {
             decisions: VecDeque::new(),
             time_out_ms: u64::MAX,
             expire_ms: u64::MAX,
+            rewrites_paid_ms: 0,
         }
     }
 
@@ -308,6 +320,16 @@ impl TransactionShard {
             return Ok(missing);
         }
         if !transaction.holds(&request.partitions) {
+            let free = REWRITE_BYTES_FREE + REWRITE_TIMES_ADDED * stored_bytes(&request.partitions);
+            let excess = stored_bytes(&transaction.partitions).saturating_sub(free);
+            if excess > 0 {
+                if self.rewrites_paid_ms > now.elapsed_ms + REWRITE_BURST_MS {
+                    // Clients retry this, with all partitions that they have collected by then.
+                    return Err(ErrorCode::CONCURRENT_TRANSACTIONS);
+                }
+                let cost_ms = excess.div_ceil(REWRITE_BYTES_PER_MS) as u64;
+                self.rewrites_paid_ms = self.rewrites_paid_ms.max(now.elapsed_ms) + cost_ms;
+            }
             let mut transaction = transaction.clone();
             transaction.add(&request.partitions, request.version, now.unix_ms);
             self.store(id, transaction, now)?;
@@ -535,6 +557,14 @@ impl TransactionShard {
     }
 }
 
+/// About the bytes that partitions take in a transaction's record.
+fn stored_bytes(partitions: &Partitions) -> usize {
+    let topics = partitions.iter();
+    topics
+        .map(|(name, indexes)| name.len() + size_of::<i32>() * indexes.len())
+        .sum()
+}
+
 /// Used where a new producer id would help but is not necessary.
 struct NoIds;
 
@@ -643,6 +673,38 @@ mod tests {
         fn take(&mut self) -> Option<i64> {
             self.pop()
         }
+    }
+
+    #[test]
+    fn small_additions_to_a_large_transaction_are_written_at_a_bounded_rate() {
+        let config = TransactionsConfig::from(&crate::config::BrokerConfig::default());
+        let mut shard = TransactionShard::new(Arc::new(config));
+        for id in ["large", "small"] {
+            shard.transactions.insert(id.into(), Transaction::new(7, 1000, 1));
+        }
+        let producer_epoch = shard.transactions["large"].producer_epoch;
+        let mut add = |elapsed_ms, id: &str, indexes: std::ops::Range<i32>| {
+            let request = Enlist {
+                transactional_id: id.into(),
+                producer_id: 7,
+                producer_epoch,
+                partitions: [("t".into(), indexes.collect())].into(),
+                verify_only: false,
+                version: EPOCH_BUMP,
+            };
+            let unix_ms = 1;
+            shard.try_enlist(Now { elapsed_ms, unix_ms }, &request).err()
+        };
+        assert_eq!(add(0, "large", 0..100_000), None);
+        let taken = (1..100).take_while(|more| add(0, "large", -more..1 - more).is_none());
+        assert_eq!(taken.count(), 42, "16 MB, at 384 KB each");
+        assert_eq!(
+            add(0, "large", -100..-99),
+            Some(ErrorCode::CONCURRENT_TRANSACTIONS)
+        );
+        assert_eq!(add(0, "small", 0..1_000), None);
+        assert_eq!(add(0, "small", 1_000..1_001), None);
+        assert_eq!(add(1_000, "large", -100..-99), None);
     }
 
     #[test]

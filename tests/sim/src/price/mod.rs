@@ -14,11 +14,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use klamm_broker::config::{self, Assignment, Origin};
+use klamm_broker::config::{self, Assignment, BrokerConfig, Origin};
 use klamm_broker::connection::Connection;
 use klamm_broker::router::{self, SERVED, Served};
 use klamm_broker::{ConnectionId, ConnectionInfo, Cores, Effect, Event, Node, Now, RequestId};
-use klamm_protocol::EncodeError;
 use klamm_security::Identity;
 use klamm_storage::lane;
 use klamm_storage::sys::Fs;
@@ -31,8 +30,8 @@ use requests::{Names, Writer};
 const CLIENT: ConnectionId = ConnectionId(1);
 const START_MS: i64 = 1_700_000_000_000;
 
-/// After this many requests, a new node is started, because later requests use the names that earlier ones have
-/// created.
+/// After this many requests, the node is restarted on what they have stored. Then a new one takes its place, because later
+/// requests use the names that earlier ones have created.
 const REQUESTS_PER_NODE: u64 = 300;
 
 /// The cost of one request.
@@ -54,7 +53,7 @@ pub struct Cost {
     pub decided: (Duration, usize),
     /// The longest time that all other requests waited for the node.
     pub longest: Duration,
-    /// Whether its answer had a field that its version lacks, so that the client got none.
+    /// Whether its answer could not be encoded in its version, so that the client got none.
     pub is_unsendable: bool,
 }
 
@@ -91,13 +90,23 @@ pub fn look(seed: u64, count: u64, is_found: impl Fn(&Cost) -> bool) -> Vec<Find
     let mut random = Random::new(seed);
     let mut findings = Vec::new();
     let mut broker = Broker::new(random.draw());
+    let mut sent = 0;
     for number in 1..=count {
         if number % REQUESTS_PER_NODE == 0 {
+            let cost = broker.restart(std::mem::take(&mut sent));
+            if is_found(&cost) {
+                findings.push(Finding {
+                    api: format!("the restart before request {number}"),
+                    cost,
+                    request: Bytes::new(),
+                });
+            }
             broker = Broker::new(random.draw());
         }
         let (row, version) = choose(&mut random, SERVED);
         let frame = Writer::new(&mut random, &broker.names).request(row.key, version);
         let cost = broker.ask(frame.clone());
+        sent += frame.len();
         if is_found(&cost) {
             findings.push(Finding {
                 api: format!("{} {version}", row.name),
@@ -144,6 +153,8 @@ pub fn frames(seed: u64, count: u64) -> impl Iterator<Item = Bytes> {
 /// A node, whose effects are carried out at once.
 pub struct Broker {
     cores: Cores,
+    config: BrokerConfig,
+    disk: MemoryFs,
     fs: Arc<dyn Fs>,
     now: Now,
     connection: Connection,
@@ -180,10 +191,14 @@ impl Broker {
         let config = config::load(&assignments.collect::<Vec<_>>(), None)
             .expect("the settings are sound")
             .config;
-        let fs = MemoryFs::new().shared();
-        let cores = Node::open(&fs, config, seed, START_MS).expect("an empty disk speaks against nothing");
+        let disk = MemoryFs::new();
+        let fs = disk.shared();
+        let cores =
+            Node::open(&fs, config.clone(), seed, START_MS).expect("an empty disk speaks against nothing");
         let mut broker = Broker {
             cores,
+            config,
+            disk,
             fs,
             now: Now {
                 elapsed_ms: 1,
@@ -204,6 +219,26 @@ impl Broker {
         let topics = topics.iter().filter_map(|name| image.topic_by_name(name));
         broker.names.ids.extend(topics.map(|topic| topic.id.0));
         broker
+    }
+
+    /// Kills the node, starts it again, and lets its first timers fire. That may cost as much as one request of `sent` bytes.
+    fn restart(&mut self, sent: usize) -> Cost {
+        self.disk = self.disk.kill();
+        self.fs = self.disk.shared();
+        let mut cost = Cost {
+            request: sent,
+            held: Counting::live(),
+            ..Cost::default()
+        };
+        Counting::forget_peak();
+        let seed = self.now.elapsed_ms;
+        let opened = Node::open(&self.fs, self.config.clone(), seed, self.now.unix_ms);
+        self.cores = opened.expect("a node starts on whatever its clients have stored");
+        for ms in [0, 1, 10, 1_000, 10_000, 60_000] {
+            self.pass_ms(ms, &mut cost);
+        }
+        cost.memory = Counting::peak().saturating_sub(cost.held);
+        cost
     }
 
     fn reconnect(&mut self) {
@@ -248,17 +283,17 @@ impl Broker {
             if is_answered {
                 return cost;
             }
-            self.pass_ms(60_000);
+            self.pass_ms(60_000, &mut Cost::default());
             is_answered = self.take_answer(&mut cost);
         }
         self.reconnect();
         cost
     }
 
-    fn pass_ms(&mut self, ms: u32) {
+    fn pass_ms(&mut self, ms: u32, cost: &mut Cost) {
         self.now.elapsed_ms += u64::from(ms);
         self.now.unix_ms += i64::from(ms);
-        self.handle(Event::Tick, &mut Cost::default());
+        self.handle(Event::Tick, cost);
     }
 
     fn take_answer(&mut self, cost: &mut Cost) -> bool {
@@ -267,10 +302,7 @@ impl Broker {
         };
         let parts = answer.and_then(|answer| match router::encode(&answer) {
             Ok(parts) => Some(parts),
-            // An error message that repeats a name of 32 KiB is too long for a string. Only that connection is closed.
-            Err(
-                router::Unsendable::TooLarge { .. } | router::Unsendable::Encode(EncodeError::Length { .. }),
-            ) => None,
+            Err(router::Unsendable::TooLarge { .. }) => None,
             Err(router::Unsendable::Encode(error)) => {
                 cost.is_unsendable = true;
                 eprintln!(

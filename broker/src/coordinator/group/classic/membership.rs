@@ -24,6 +24,9 @@ const FIRST_VERSION_WITH_REQUIRED_ID: i16 = 4;
 /// From this version of JoinGroup on, the answer can tell a leader to keep the assignment (KIP-814).
 const FIRST_VERSION_WITH_SKIP_ASSIGNMENT: i16 = 9;
 
+/// Most protocols of a member. Each return of a static member reads those of all members.
+const PROTOCOLS_MAX: usize = 100;
+
 /// Whether a new member has to join again with the id that it gets.
 pub(in crate::coordinator::group) fn requires_id(version: i16, request: &JoinGroupRequest) -> bool {
     version >= FIRST_VERSION_WITH_REQUIRED_ID && request.group_instance_id.is_none()
@@ -87,6 +90,9 @@ impl GroupShard {
         if bytes > cx.config.batch_bytes_max {
             // More than a record can hold. Kafka notices that only at the end of the rebalance.
             return cx.refuse_join(call.waiter(), Str::EMPTY, ErrorCode::UNKNOWN_SERVER_ERROR);
+        }
+        if request.protocols.len() > PROTOCOLS_MAX {
+            return cx.refuse_join(call.waiter(), Str::EMPTY, ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
         }
         if !known && !request.member_id.is_empty() {
             let member_id = request.member_id.detached();

@@ -82,6 +82,15 @@ impl Member {
         (member.member_id, loaded)
     }
 
+    /// Bytes of the texts and the metadata that its client has sent.
+    fn size(&self) -> usize {
+        let protocols = self.protocols.iter();
+        let protocols: usize = protocols
+            .map(|(name, metadata)| name.len() + metadata.len())
+            .sum();
+        protocols + self.client_id.len() + self.instance_id.as_deref().map_or(0, str::len)
+    }
+
     /// The member's metadata for a protocol; empty if it does not support the protocol.
     pub fn metadata(&self, protocol: Option<&Str>) -> Bytes {
         let found = self.protocols.iter().find(|(name, _)| Some(name) == protocol);
@@ -125,7 +134,7 @@ pub(super) struct ClassicGroup {
     /// Set during the delay of an empty group's first rebalance.
     pub initial_delay: Option<InitialDelay>,
     pub new_member_added: bool,
-    /// Topics that its members subscribe to; `None` if that is unknown.
+    /// Topics that its members subscribed to when this generation began; `None` if that is unknown.
     pub subscribed_topics: Option<BTreeSet<Str>>,
     /// How many members support each protocol.
     protocol_support: BTreeMap<Str, usize>,
@@ -192,7 +201,6 @@ impl ClassicGroup {
             self.add(id, Member { assignment, ..member });
         }
         self.leader = value.leader;
-        self.subscribed_topics = self.read_subscriptions();
         self.returned.insert(instance);
     }
 

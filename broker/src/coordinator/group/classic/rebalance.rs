@@ -17,11 +17,15 @@ use klamm_protocol::{ErrorCode, Str};
 use super::super::context::GroupContext;
 use super::super::records;
 use super::super::timers::Timer;
-use super::{ClassicGroup, InitialDelay, State};
+use super::{ClassicGroup, InitialDelay, Member, State};
 
 /// The least time that members get for their SyncGroup. Some clients send a rebalance timeout of 0. With Kafka, their
 /// SyncGroup races with the coordinator's timer.
 const SYNC_MS_MIN: u64 = 100;
+
+/// The static members that miss a rebalance may together have this many bytes, plus a multiple of those that have joined.
+const ABSENT_BYTES_FREE: usize = 64 << 10;
+const ABSENT_TIMES_JOINED: usize = 16;
 
 impl ClassicGroup {
     /// Writes the group's record.
@@ -126,8 +130,12 @@ impl ClassicGroup {
     /// Ends the wait if all members have joined. The first rebalance of a group always takes its whole delay.
     pub fn complete_join_if_ready(&mut self, cx: &mut GroupContext<'_>) {
         let waits = self.state == State::PreparingRebalance && self.initial_delay.is_none();
+        let timer = Timer::Join(self.id.clone());
         if waits && self.everybody_joined() {
             self.complete_join(cx);
+        } else if waits && !self.joins.is_empty() && !cx.timers.is_set(&timer) {
+            // The time was up before any member had joined.
+            cx.set(timer, self.rebalance_timeout_ms());
         }
     }
 
@@ -176,7 +184,7 @@ impl ClassicGroup {
             Some(InitialDelay {
                 delay_ms,
                 remaining_ms,
-            }) if self.new_member_added && remaining_ms > 0 => {
+            }) if self.new_member_added && delay_ms > 0 && remaining_ms > 0 => {
                 self.new_member_added = false;
                 let next = InitialDelay {
                     delay_ms: cx.config.initial_rebalance_delay_ms.min(remaining_ms),
@@ -193,11 +201,10 @@ impl ClassicGroup {
     /// keep their place until their session expires.
     pub fn complete_join(&mut self, cx: &mut GroupContext<'_>) {
         cx.timers.cancel(&Timer::Join(self.id.clone()));
-        let joins = &self.joins;
-        let absent = self
-            .members
-            .iter()
-            .filter(|(id, member)| member.instance_id.is_none() && !joins.contains_key(*id));
+        let keeps_static = !self.are_absent_too_large();
+        let keeps_place = |member: &Member| keeps_static && member.instance_id.is_some();
+        let members = self.members.iter();
+        let absent = members.filter(|(id, member)| !self.joins.contains_key(*id) && !keeps_place(member));
         let absent: Vec<Str> = absent.map(|(id, _)| id.clone()).collect();
         for member_id in &absent {
             tracing::info!(group = %self.id, member = %member_id, "member did not join in time");
@@ -209,10 +216,23 @@ impl ClassicGroup {
             self.begin_empty_generation(cx);
         } else if self.elect_joined_leader() {
             self.begin_generation(cx);
-        } else {
-            // Only static members are left, and none has joined. They stay until their sessions expire.
-            cx.set(Timer::Join(self.id.clone()), self.rebalance_timeout_ms());
         }
+        // Otherwise only static members are left, and none has joined. The group waits without a timer, until one joins or
+        // their sessions expire: with a rebalance timeout of 0, the timer would be due again at once.
+    }
+
+    /// Whether the static members that have not joined are too large to stay. Each generation writes their metadata again,
+    /// and sends it to the leader: a small member could otherwise make the broker write megabytes by joining again.
+    fn are_absent_too_large(&self) -> bool {
+        let (mut joined, mut absent) = (0, 0);
+        for (id, member) in &self.members {
+            match (self.joins.contains_key(id), &member.instance_id) {
+                (true, _) => joined += id.len() + member.size(),
+                (false, Some(_)) => absent += id.len() + member.size(),
+                (false, None) => {}
+            }
+        }
+        joined > 0 && absent > ABSENT_BYTES_FREE + ABSENT_TIMES_JOINED * joined
     }
 
     fn begin_empty_generation(&mut self, cx: &mut GroupContext<'_>) {
@@ -229,7 +249,15 @@ impl ClassicGroup {
     fn begin_generation(&mut self, cx: &mut GroupContext<'_>) {
         self.generation = self.generation.wrapping_add(1);
         self.protocol = self.select_protocol();
-        self.subscribed_topics = self.read_subscriptions();
+        // A group with more than a record can hold never gets its assignment, and reading it all would hold up others.
+        let protocol = self.protocol.as_ref();
+        let bytes: usize = self
+            .members
+            .values()
+            .map(|member| member.metadata(protocol).len())
+            .sum();
+        let fits = bytes <= cx.config.batch_bytes_max;
+        self.subscribed_topics = fits.then(|| self.read_subscriptions()).flatten();
         self.enter(State::CompletingRebalance, cx);
         let (generation, members) = (self.generation, self.members.len());
         tracing::info!(group = %self.id, generation, members, "generation begins");

@@ -41,6 +41,9 @@ pub(super) use topics::{TopicChanges, TopicsView};
 /// The epoch of a group, and of its assignment, before its first member.
 pub(super) const FIRST_EPOCH: i32 = 1;
 
+/// Approximate memory of an assigned partition: in a member's target, in its holding, and among the owners.
+const PARTITION_BYTES: usize = 150;
+
 /// The topics that a member subscribes to. Members with equal subscriptions share one value.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Subscription {
@@ -95,6 +98,17 @@ pub(super) struct Member {
     pub holding: Holding,
 }
 
+impl Member {
+    /// Approximate memory of its partitions, if its target had this many.
+    fn kept_bytes_with(&self, target: usize) -> usize {
+        PARTITION_BYTES * target.max(self.holding.assigned.len() + self.holding.pending.len())
+    }
+
+    fn kept_bytes(&self) -> usize {
+        self.kept_bytes_with(self.target.len())
+    }
+}
+
 /// A group.
 #[derive(Clone, Debug)]
 pub(super) struct ConsumerGroup {
@@ -125,7 +139,7 @@ pub(super) struct ConsumerGroup {
     subscriptions: BTreeMap<Arc<Subscription>, usize>,
     /// Topics that these name.
     topics: Index,
-    /// The memory of all topic names, including those that expressions match.
+    /// The memory of its partitions and topic names, including those that expressions match.
     kept: Portion,
     /// The regular expressions of members, with their numbers of members.
     expressions: BTreeMap<Str, usize>,
@@ -302,6 +316,7 @@ impl ConsumerGroup {
         if self.kind == Kind::Consumer {
             self.owners.extend(held.map(|place| (*place, member_id.clone())));
         }
+        self.kept.change(0, member.kept_bytes());
         self.members.insert(member_id.clone(), member);
     }
 
@@ -334,6 +349,7 @@ impl ConsumerGroup {
             }
         }
         self.release(member_id, &member.holding);
+        self.kept.change(member.kept_bytes(), 0);
         Some(member)
     }
 
@@ -350,7 +366,9 @@ impl ConsumerGroup {
         let Some(member) = self.members.get_mut(member_id) else {
             return;
         };
+        let bytes_before = member.kept_bytes();
         let before = std::mem::replace(&mut member.holding, holding);
+        self.kept.change(bytes_before, member.kept_bytes());
         let places = member
             .holding
             .assigned

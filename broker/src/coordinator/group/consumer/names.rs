@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use klamm_protocol::Str;
 
-/// Most bytes that all groups of this broker may keep for subscribed topic names.
-const KEPT_BYTES_MAX: usize = 128 << 20;
+/// A group may always have this many bytes, so that a client which fills the limit keeps no ordinary group out.
+const SMALL_BYTES: usize = 64 << 10;
 
 /// Approximate memory of a name in [`Names`] and in [`Index`], apart from its text.
 const NAME_BYTES: usize = 24;
@@ -118,11 +118,19 @@ impl Index {
     }
 }
 
-/// The memory that all groups use.
+/// The memory that all groups use for subscriptions, topologies and assignments.
 #[derive(Clone, Debug, Default)]
-pub(in crate::coordinator::group) struct MemoryUse(Arc<AtomicUsize>);
+pub(in crate::coordinator::group) struct MemoryUse {
+    bytes: Arc<AtomicUsize>,
+    bytes_max: usize,
+}
 
 impl MemoryUse {
+    pub fn new(bytes_max: usize) -> MemoryUse {
+        let bytes = Arc::default();
+        MemoryUse { bytes, bytes_max }
+    }
+
     /// The account of a new group.
     pub fn portion(&self) -> Portion {
         Portion {
@@ -151,8 +159,8 @@ impl Portion {
     /// Notes that an entry has changed its size from `before` to `after` bytes.
     pub fn change(&mut self, before: usize, after: usize) {
         self.bytes = self.bytes - before + after;
-        self.all.0.fetch_add(after, Ordering::Relaxed);
-        self.all.0.fetch_sub(before, Ordering::Relaxed);
+        self.all.bytes.fetch_add(after, Ordering::Relaxed);
+        self.all.bytes.fetch_sub(before, Ordering::Relaxed);
     }
 
     /// Whether these names fit into the limit for all groups.
@@ -160,15 +168,21 @@ impl Portion {
         self.has_room(names.kept_bytes())
     }
 
+    /// Whether entries may change their size from `before` to `after` bytes.
+    pub fn may_change(&self, before: usize, after: usize) -> bool {
+        after <= before || self.has_room(after - before)
+    }
+
     /// Whether this many more bytes fit into the limit for all groups.
     pub fn has_room(&self, bytes: usize) -> bool {
-        self.all.0.load(Ordering::Relaxed) + bytes <= KEPT_BYTES_MAX
+        self.bytes + bytes <= SMALL_BYTES
+            || self.all.bytes.load(Ordering::Relaxed) + bytes <= self.all.bytes_max
     }
 }
 
 impl Clone for Portion {
     fn clone(&self) -> Portion {
-        self.all.0.fetch_add(self.bytes, Ordering::Relaxed);
+        self.all.bytes.fetch_add(self.bytes, Ordering::Relaxed);
         Portion {
             bytes: self.bytes,
             all: self.all.clone(),
@@ -178,7 +192,7 @@ impl Clone for Portion {
 
 impl Drop for Portion {
     fn drop(&mut self) {
-        self.all.0.fetch_sub(self.bytes, Ordering::Relaxed);
+        self.all.bytes.fetch_sub(self.bytes, Ordering::Relaxed);
     }
 }
 

@@ -79,6 +79,19 @@ pub(super) struct Member {
     pub progress: StateOffsets,
 }
 
+impl Member {
+    /// Approximate memory of its tasks, if its target had this many.
+    fn kept_bytes_with(&self, target: usize) -> usize {
+        /// In the target, in the holding, and among the holders.
+        const TASK_BYTES: usize = 400;
+        TASK_BYTES * target.max(self.holding.assigned.len() + self.holding.pending.len())
+    }
+
+    fn kept_bytes(&self) -> usize {
+        self.kept_bytes_with(self.target.len())
+    }
+}
+
 /// A streams group.
 #[derive(Clone, Debug)]
 pub(super) struct StreamsGroup {
@@ -227,7 +240,8 @@ impl StreamsGroup {
             self.static_members.insert(instance_id.clone(), member_id.clone());
         }
         self.note_tasks(member_id, &member.holding);
-        self.kept.change(0, member.progress.kept_bytes());
+        self.kept
+            .change(0, member.kept_bytes() + member.progress.kept_bytes());
         self.members.insert(member_id.clone(), member);
     }
 
@@ -243,7 +257,8 @@ impl StreamsGroup {
             self.static_members.remove(instance_id);
         }
         self.forget_tasks(member_id, &member.holding);
-        self.kept.change(member.progress.kept_bytes(), 0);
+        self.kept
+            .change(member.kept_bytes() + member.progress.kept_bytes(), 0);
         Some(member)
     }
 
@@ -252,7 +267,9 @@ impl StreamsGroup {
         let Some(member) = self.members.get_mut(member_id) else {
             return;
         };
+        let bytes_before = member.kept_bytes();
         let before = std::mem::replace(&mut member.holding, holding.clone());
+        self.kept.change(bytes_before, member.kept_bytes());
         self.forget_tasks(member_id, &before);
         self.note_tasks(member_id, &holding);
     }

@@ -47,7 +47,8 @@ impl StreamsGroup {
     /// Makes a new assignment, if the current one is out of date and old enough.
     ///
     /// # Errors
-    /// UNKNOWN_SERVER_ERROR: a target assignment is too large to be stored. Nothing changes then.
+    /// UNKNOWN_SERVER_ERROR: a target assignment is too large to be stored. GROUP_MAX_SIZE_REACHED: the groups have
+    /// no memory left for it. Nothing changes then.
     pub(super) fn assign_if_due(&mut self, cx: &mut GroupContext<'_>) -> Result<(), ErrorCode> {
         let now_ms = cx.now.unix_ms;
         let may_assign = is_old_enough(self.assigned_at_ms, now_ms, self.times.assignment_interval_ms);
@@ -55,6 +56,18 @@ impl StreamsGroup {
             return Ok(());
         }
         let changed = self.new_targets();
+        let members = changed
+            .iter()
+            .map(|(id, target)| (&self.members[id], target.len()));
+        let before = members.clone().map(|(member, _)| member.kept_bytes()).sum();
+        let after = members
+            .map(|(member, target)| member.kept_bytes_with(target))
+            .sum();
+        if !self.kept.may_change(before, after) {
+            self.assigned_at_ms = now_ms;
+            tracing::warn!(group = %self.id, "an assignment does not fit into klamm.group.memory.bytes");
+            return Err(ErrorCode::GROUP_MAX_SIZE_REACHED);
+        }
         let mut written = Vec::with_capacity(changed.len());
         for (member_id, target) in &changed {
             let record = records::target(now_ms, &self.id, member_id, Some(target));
@@ -69,7 +82,9 @@ impl StreamsGroup {
         written.into_iter().for_each(|record| cx.outbox.record(record));
         for (member_id, target) in changed {
             if let Some(member) = self.members.get_mut(&member_id) {
+                let before = member.kept_bytes();
                 member.target = target;
+                self.kept.change(before, member.kept_bytes());
             }
         }
         self.assignment_epoch = self.epoch;

@@ -7,6 +7,7 @@ use klamm_protocol::messages::consumer_group_heartbeat::ConsumerGroupHeartbeatRe
 use klamm_protocol::messages::share_group_heartbeat::ShareGroupHeartbeatRequest;
 use klamm_protocol::{ErrorCode, Str};
 
+use super::streams;
 use super::world::{LOOKUPS, World};
 use crate::coordinator::group::consumer::{ConsumerGroup, Portion};
 use crate::coordinator::group::stored::Stored;
@@ -148,10 +149,68 @@ fn the_expressions_of_a_group_and_their_matches_are_bounded() {
     );
 }
 
+fn with_memory(memory_bytes_max: usize) -> World {
+    let config = CoordinatorConfig {
+        memory_bytes_max,
+        ..CoordinatorConfig::default()
+    };
+    World::new(config, 1)
+}
+
+#[test]
+fn the_assignments_of_all_groups_are_bounded_but_a_small_one_always_fits() {
+    let mut world = with_memory(4_600_000);
+    world.set_topic("t", 10_000);
+    let reading = |group: &str, topic: &str| ConsumerGroupHeartbeatRequest {
+        group_id: group.into(),
+        subscribed_topic_names: Some(vec![topic.into()]),
+        ..joining("m")
+    };
+    for group in ["a", "b", "c"] {
+        assert_eq!(beat(&mut world, reading(group, "t")), ErrorCode::NONE);
+    }
+    let full = ErrorCode::GROUP_MAX_SIZE_REACHED;
+    assert_eq!(beat(&mut world, reading("d", "t")), full);
+    world.set_topic("u", 400);
+    for group in ["v", "w", "x"] {
+        assert_eq!(beat(&mut world, reading(group, "u")), ErrorCode::NONE);
+    }
+    // Loaded assignments count as well, and those of members that have left do not.
+    world.load_all();
+    assert_eq!(beat(&mut world, reading("e", "t")), full);
+    world.pass_ms(60_000);
+    assert_eq!(beat(&mut world, reading("f", "t")), ErrorCode::NONE);
+}
+
+#[test]
+fn the_tasks_of_streams_groups_count_for_the_same_bound() {
+    let mut world = with_memory(1_000_000);
+    for topic in ["t", "r", "s"] {
+        world.set_topic(topic, 1_000);
+    }
+    let mut join = |group: &str| {
+        let mut last = ErrorCode::NONE;
+        // The second heartbeat comes after the delay of the first assignment.
+        for _ in 0..2 {
+            let request = streams::beat(group.into(), "m".into(), 0, &Default::default());
+            world.ask("c", 0, GroupRequest::StreamsGroupHeartbeat(request));
+            if let Some((_, GroupResponse::StreamsGroupHeartbeat(answer))) = world.answers.pop() {
+                last = answer.error_code;
+            }
+            world.pass_ms(4_000);
+        }
+        last
+    };
+    assert_eq!(
+        [join("a"), join("b")],
+        [ErrorCode::NONE, ErrorCode::GROUP_MAX_SIZE_REACHED]
+    );
+}
+
 /// One bound holds for the groups of all shards.
 #[test]
 fn the_subscription_memory_of_all_groups_is_bounded() {
-    let mut world = World::new(CoordinatorConfig::default(), 1);
+    let mut world = with_memory(16 << 20);
     let long = "x".repeat(200);
     let subscribing = |group: usize| {
         let names = (0..4_000).map(|number| Str::from(format!("{long}{number}")));
@@ -163,7 +222,7 @@ fn the_subscription_memory_of_all_groups_is_bounded() {
     };
     let taken = (0..1_000).take_while(|group| beat(&mut world, subscribing(*group)) == ErrorCode::NONE);
     let taken = taken.count();
-    assert!((100..200).contains(&taken), "{taken} groups");
+    assert!((12..25).contains(&taken), "{taken} groups");
     assert_eq!(
         beat(&mut world, subscribing(taken)),
         ErrorCode::GROUP_MAX_SIZE_REACHED

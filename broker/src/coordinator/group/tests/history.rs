@@ -154,11 +154,12 @@ impl History {
             name: (*name).into(),
             metadata: Bytes::from_static(b"\0\0\0\0\0\x01\0\x01t\xff\xff\xff\xff"),
         });
+        let rebalance_timeout_ms = if self.below(20) == 0 { 0 } else { 20_000 };
         let client = &self.clients[index];
         let request = JoinGroupRequest {
             group_id: client.group.into(),
             session_timeout_ms: 10_000,
-            rebalance_timeout_ms: 20_000,
+            rebalance_timeout_ms,
             member_id: client.member_id.clone(),
             group_instance_id: client.instance.clone(),
             protocol_type: "consumer".into(),

@@ -1,5 +1,6 @@
 //! The coordinator as a whole, through its public interface: readable scripts, and random histories.
 
+mod classic_bounds;
 mod consumer_bounds;
 mod consumer_history;
 mod consumers;

@@ -1,0 +1,76 @@
+//! A group's offsets that become valid when their transaction is committed.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
+
+use klamm_protocol::Str;
+
+use super::committed_offset::CommittedOffset;
+
+/// Offsets of one transaction, by topic and partition.
+type OfTransaction = BTreeMap<(Str, i32), CommittedOffset>;
+
+/// The offsets of all open transactions. A question about a partition costs nothing for the transactions that do not have it.
+#[derive(Clone, Debug, Default)]
+pub(super) struct PendingOffsets {
+    by_producer: BTreeMap<i64, OfTransaction>,
+    /// The same, as topic, partition and producer id.
+    by_partition: BTreeSet<(Str, i32, i64)>,
+}
+
+impl PendingOffsets {
+    pub fn is_empty(&self) -> bool {
+        self.by_producer.is_empty()
+    }
+
+    /// Whether the open transaction of this producer has offsets.
+    pub fn has_producer(&self, producer_id: i64) -> bool {
+        self.by_producer.contains_key(&producer_id)
+    }
+
+    /// Whether any open transaction has an offset for this partition.
+    pub fn has_partition(&self, topic: &Str, partition: i32) -> bool {
+        !self.is_empty() && self.by_partition.range(of(topic, partition)).next().is_some()
+    }
+
+    /// The partitions that have an offset, once for each transaction.
+    pub fn partitions(&self) -> impl Iterator<Item = (&Str, i32)> {
+        let all = self.by_partition.iter();
+        all.map(|(topic, partition, _)| (topic, *partition))
+    }
+
+    pub fn set(&mut self, producer_id: i64, topic: Str, partition: i32, offset: CommittedOffset) {
+        self.by_partition.insert((topic.clone(), partition, producer_id));
+        let offsets = self.by_producer.entry(producer_id).or_default();
+        offsets.insert((topic, partition), offset);
+    }
+
+    /// Removes the offsets of a partition from all transactions.
+    pub fn remove(&mut self, topic: &Str, partition: i32) {
+        if self.is_empty() {
+            return;
+        }
+        for (topic, _, producer_id) in self.by_partition.extract_if(of(topic, partition), |_| true) {
+            if let Some(offsets) = self.by_producer.get_mut(&producer_id) {
+                offsets.remove(&(topic, partition));
+                if offsets.is_empty() {
+                    self.by_producer.remove(&producer_id);
+                }
+            }
+        }
+    }
+
+    /// Takes the offsets of a transaction that has ended.
+    pub fn take(&mut self, producer_id: i64) -> OfTransaction {
+        let offsets = self.by_producer.remove(&producer_id).unwrap_or_default();
+        for (topic, partition) in offsets.keys() {
+            self.by_partition
+                .remove(&(topic.clone(), *partition, producer_id));
+        }
+        offsets
+    }
+}
+
+fn of(topic: &Str, partition: i32) -> RangeInclusive<(Str, i32, i64)> {
+    (topic.clone(), partition, i64::MIN)..=(topic.clone(), partition, i64::MAX)
+}

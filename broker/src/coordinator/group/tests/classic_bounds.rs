@@ -1,0 +1,162 @@
+//! The limits for a single client in a classic group, and for offsets.
+
+use bytes::Bytes;
+use klamm_protocol::ErrorCode;
+use klamm_protocol::messages::join_group::{JoinGroupRequest, JoinGroupRequestProtocol};
+use klamm_protocol::messages::offset_commit::{
+    OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
+};
+use klamm_protocol::messages::sync_group::SyncGroupRequest;
+
+use super::world::World;
+use super::written_bytes;
+use crate::coordinator::group::classic::{ClassicGroup, State};
+use crate::coordinator::group::{CoordinatorConfig, GroupRequest, GroupResponse};
+use crate::coordinator::shards::Sharded;
+
+const SESSION_MS: u64 = 60_000;
+
+/// A static member with a rebalance timeout of 0, and metadata of this size.
+fn joining(instance: &str, bytes: usize) -> JoinGroupRequest {
+    JoinGroupRequest {
+        group_id: "g".into(),
+        session_timeout_ms: SESSION_MS.try_into().unwrap(),
+        rebalance_timeout_ms: 0,
+        group_instance_id: Some(instance.into()),
+        protocol_type: "consumer".into(),
+        protocols: vec![JoinGroupRequestProtocol {
+            name: "p".into(),
+            metadata: Bytes::from(vec![0; bytes]),
+        }],
+        ..Default::default()
+    }
+}
+
+fn group(world: &World) -> &ClassicGroup {
+    world.coordinator.groups().next().unwrap().classic().unwrap()
+}
+
+/// The leader sends an empty assignment.
+fn sync(world: &mut World) {
+    let request = SyncGroupRequest {
+        group_id: "g".into(),
+        generation_id: group(world).generation,
+        member_id: group(world).leader.clone().unwrap(),
+        ..Default::default()
+    };
+    world.ask("c", 3, GroupRequest::SyncGroup(request));
+}
+
+/// A group whose members have joined its first generation.
+fn with_members(members: &[(&str, usize)]) -> World {
+    let mut world = World::new(CoordinatorConfig::default(), 1);
+    for (instance, bytes) in members {
+        world.ask("c", 5, GroupRequest::JoinGroup(joining(instance, *bytes)));
+    }
+    world.pass_ms(3_000);
+    assert_eq!(group(&world).state, State::CompletingRebalance);
+    world
+}
+
+#[test]
+fn a_group_whose_static_members_are_all_absent_waits_without_a_timer() {
+    let mut world = with_members(&[("a", 10), ("b", 10)]);
+    sync(&mut world);
+    // A loaded group without any assignment begins a rebalance.
+    let mut world = world.reloaded();
+    let loaded_ms = world.now.elapsed_ms;
+    world.pass_ms(10);
+    assert_eq!(group(&world).state, State::PreparingRebalance);
+    assert_eq!(world.coordinator.next_deadline_ms(), Some(loaded_ms + SESSION_MS));
+
+    world.ask("c", 5, GroupRequest::JoinGroup(joining("a", 10)));
+    world.pass_ms(0);
+    assert!(
+        world.unanswered.is_empty(),
+        "it does not wait for the other's session"
+    );
+    assert_eq!(group(&world).members.len(), 2);
+}
+
+#[test]
+fn a_small_member_does_not_make_the_group_write_a_large_absent_one_again() {
+    for (bytes, stay) in [(50_000, 2), (900_000, 1)] {
+        let mut world = with_members(&[("small", 10), ("large", bytes)]);
+        sync(&mut world);
+        let before = written_bytes(&world);
+        let again = JoinGroupRequest {
+            member_id: group(&world).leader.clone().unwrap(),
+            ..joining("small", 10)
+        };
+        world.ask("c", 5, GroupRequest::JoinGroup(again));
+        world.pass_ms(0);
+        sync(&mut world);
+        assert_eq!(
+            (group(&world).state, group(&world).members.len()),
+            (State::Stable, stay)
+        );
+        assert!(written_bytes(&world) - before < 64 << 10);
+    }
+}
+
+#[test]
+fn subscriptions_that_no_record_can_hold_are_not_read() {
+    let topics = |bytes| {
+        group(&with_members(&[("a", bytes), ("b", bytes)]))
+            .subscribed_topics
+            .clone()
+    };
+    assert_eq!((topics(500_000), topics(600_000)), (Some([].into()), None));
+}
+
+#[test]
+fn a_member_has_a_bounded_number_of_protocols() {
+    let mut world = World::new(CoordinatorConfig::default(), 1);
+    let mut request = joining("a", 0);
+    request.protocols = vec![request.protocols[0].clone(); 101];
+    world.ask("c", 5, GroupRequest::JoinGroup(request));
+    let Some((_, GroupResponse::JoinGroup(answer))) = world.answers.pop() else {
+        panic!("no answer");
+    };
+    assert_eq!(answer.error_code, ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
+}
+
+#[test]
+fn the_offsets_of_a_deleted_topic_are_deleted_in_the_log_one_batch_at_a_time() {
+    let mut world = World::new(CoordinatorConfig::default(), 1);
+    world.set_topic("t", 300);
+    let commit = |world: &mut World, partition_index| {
+        let partition = OffsetCommitRequestPartition {
+            partition_index,
+            ..Default::default()
+        };
+        let request = OffsetCommitRequest {
+            group_id: "g".repeat(30_000).into(),
+            generation_id_or_member_epoch: -1,
+            topics: vec![OffsetCommitRequestTopic {
+                name: "t".into(),
+                partitions: vec![partition],
+                ..Default::default()
+            }],
+            ..Default::default()
+        };
+        world.ask("c", 8, GroupRequest::OffsetCommit(request));
+    };
+    (0..300).for_each(|partition| commit(&mut world, partition));
+    let before = written_bytes(&world);
+    world.held = true;
+    world.coordinator.topics_deleted(world.now, &["t".into()].into());
+    world.settle();
+    // The topic is back, and its new offset has to follow the last tombstone.
+    commit(&mut world, 299);
+    assert!(written_bytes(&world) - before < 2 << 20);
+    assert_eq!(world.unanswered.len(), 1);
+
+    world.release();
+    assert!(world.unanswered.is_empty() && written_bytes(&world) - before > 300 * 30_000);
+    let reloaded = world.reloaded();
+    assert_eq!(
+        reloaded.coordinator.groups().next().unwrap().partitions_of("t"),
+        [299]
+    );
+}
