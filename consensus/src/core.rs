@@ -311,8 +311,8 @@ impl Core {
         self.follow_quorum();
     }
 
-    /// Applied entries stay in memory for nodes that lag. A node that is alone frees them once nothing changes any more. Not
-    /// sooner: a new node may be fetching a snapshot, and then needs the entries after it.
+    /// Applied entries stay in memory for nodes that lag. A node that is alone frees them once nothing changes any more. If it
+    /// did so while entries come, a new node would never find the entries after its snapshot.
     fn forget_entries_if_alone(&mut self) {
         if self.ticks.is_multiple_of(QUIET_TICKS) {
             let index = self.applied.at().index;

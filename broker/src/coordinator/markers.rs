@@ -2,8 +2,7 @@
 //! producer's records are committed (KIP-98).
 //!
 //! A decision of the coordinator is delivered until every partition has its marker, with retries where that fails. A
-//! deleted partition needs none. Decisions take turns, one marker each: a large transaction does not hold up a small one,
-//! and no event writes very many markers.
+//! deleted partition needs none. Decisions take turns, one marker each, and no event writes very many markers.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -30,10 +29,10 @@ use crate::waiting::WaitLimit;
 /// The pause before a marker is retried.
 const RETRY_MS: u64 = 100;
 
-/// The pause grows by a millisecond for this many markers that wait for a retry, which bounds the retries in each millisecond.
+/// For a large transaction, the pause grows by a millisecond for this many markers that wait for a retry.
 const RETRIES_PER_MS: usize = 100;
 
-/// Most markers of decisions that are begun in one millisecond. They take some 20 ms, and other requests come in between.
+/// After this many markers, the rest waits for the next tick, so that other requests come in between. They take some 20 ms.
 const MARKERS_PER_MS: usize = 1_000;
 
 /// A partition, with the name of its topic.
@@ -114,10 +113,18 @@ impl Deliveries {
             self.decisions.remove(&before);
         }
         let topics = markers.partitions.iter();
-        let unsent: VecDeque<TopicPartition> = topics
+        let mut unsent: VecDeque<TopicPartition> = topics
             .flat_map(|(topic, indexes)| indexes.iter().map(|index| (topic.clone(), *index)))
             .collect();
         let missing = unsent.len();
+        // The marker of a hanging transaction cannot wait: its producer may go on, and the marker would come too late.
+        let urgent = match markers.transactional_id {
+            None => std::mem::take(&mut unsent),
+            Some(_) => VecDeque::new(),
+        };
+        if !unsent.is_empty() {
+            self.turns.push_back(number);
+        }
         self.decisions.insert(
             number,
             Decision {
@@ -126,8 +133,10 @@ impl Deliveries {
                 missing,
             },
         );
+        for partition in urgent {
+            self.deliver_one(cx, replicas, groups, number, partition);
+        }
         self.finish(number);
-        self.turns.push_back(number);
         self.take_turns(cx, replicas, groups);
     }
 
@@ -155,7 +164,8 @@ impl Deliveries {
     }
 
     fn retry_later(&mut self, cx: &Context, number: u64, partition: TopicPartition) {
-        let pause_ms = RETRY_MS + (self.retries.len() / RETRIES_PER_MS) as u64;
+        let missing = self.decisions.get(&number).map_or(0, |decision| decision.missing);
+        let pause_ms = RETRY_MS + missing.min(self.retries.len() / RETRIES_PER_MS) as u64;
         self.retries
             .insert(cx.now.elapsed_ms.saturating_add(pause_ms), (number, partition));
     }

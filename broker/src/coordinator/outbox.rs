@@ -141,12 +141,17 @@ impl<R> Outbox<R> {
         }
     }
 
-    /// The same for many records.
+    /// Adds many records, for a change that cannot be refused any more. Later records wait behind them.
     pub fn series(&mut self, series: impl Series + 'static) {
         if let Some(fresh) = self.advance(Box::new(series)) {
             self.produced += 1;
             self.fresh.push_back(fresh);
         }
+    }
+
+    /// Whether a series still has records, so that a new record may be appended only after several events.
+    pub fn has_series(&self) -> bool {
+        self.fresh.iter().any(|fresh| matches!(fresh, Fresh::Series(..)))
     }
 
     /// Encodes the next record of a series, if it has one.

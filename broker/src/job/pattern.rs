@@ -45,7 +45,7 @@ impl Pattern {
     /// # Errors
     /// It is invalid or too large.
     pub fn new(text: &str) -> Result<Pattern, PatternError> {
-        // Ignoring case in all of Unicode takes some 9 ms for each wide class. Java ignores it in ASCII alone, too.
+        // Ignoring case in all of Unicode takes some 9 ms for each wide class.
         let is_unicode = !flags(text).any(|flag| flag == 'i');
         Pattern::parse(text, is_unicode, 1)
     }
@@ -62,7 +62,7 @@ impl Pattern {
     }
 
     fn parse(text: &str, is_unicode: bool, divisor: usize) -> Result<Pattern, PatternError> {
-        // Kafka's RE2/J has neither. The first would turn Unicode on again, and the second could hide other flags.
+        // The first would turn Unicode on again, and the second could hide other flags.
         if let Some(flag) = flags(text).find(|flag| matches!(flag, 'u' | 'x')) {
             return Err(format!("the flag {flag} is not supported").into());
         }

@@ -198,7 +198,7 @@ impl ClassicGroup {
     }
 
     /// Starts the next generation with the members that have joined. Other dynamic members are removed. Static ones
-    /// keep their place until their session expires.
+    /// keep their place until their session expires, unless they are too large.
     pub fn complete_join(&mut self, cx: &mut GroupContext<'_>) {
         cx.timers.cancel(&Timer::Join(self.id.clone()));
         let keeps_static = !self.are_absent_too_large();

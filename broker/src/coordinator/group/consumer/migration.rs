@@ -81,6 +81,14 @@ impl ClassicGroup {
                 target,
                 holding,
             };
+            if !group
+                .kept
+                .has_room(member.kept_bytes() + member.profile.subscription.names.kept_bytes())
+            {
+                return Err(refuse(
+                    "their assignment does not fit into klamm.group.memory.bytes",
+                ));
+            }
             group.put(member_id, member);
         }
         Ok(group)

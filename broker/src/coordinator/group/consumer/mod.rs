@@ -99,13 +99,10 @@ pub(super) struct Member {
 }
 
 impl Member {
-    /// Approximate memory of its partitions, if its target had this many.
-    fn kept_bytes_with(&self, target: usize) -> usize {
-        PARTITION_BYTES * target.max(self.holding.assigned.len() + self.holding.pending.len())
-    }
-
+    /// Approximate memory of its partitions.
     fn kept_bytes(&self) -> usize {
-        self.kept_bytes_with(self.target.len())
+        let held = self.holding.assigned.len() + self.holding.pending.len();
+        PARTITION_BYTES * held.max(self.target.len())
     }
 }
 

@@ -168,11 +168,6 @@ impl Portion {
         self.has_room(names.kept_bytes())
     }
 
-    /// Whether entries may change their size from `before` to `after` bytes.
-    pub fn may_change(&self, before: usize, after: usize) -> bool {
-        after <= before || self.has_room(after - before)
-    }
-
     /// Whether this many more bytes fit into the limit for all groups.
     pub fn has_room(&self, bytes: usize) -> bool {
         self.bytes + bytes <= SMALL_BYTES

@@ -10,14 +10,13 @@ use super::super::heartbeat::is_old_enough;
 use super::super::interface::Topics;
 use super::assignor::{Candidate, GroupSpec};
 use super::reconcile::TopicIdPartition;
-use super::{ConsumerGroup, Subscription, records};
+use super::{ConsumerGroup, PARTITION_BYTES, Subscription, records};
 
 impl ConsumerGroup {
-    /// Makes a new assignment, if the current one is out of date and old enough.
+    /// Makes a new assignment, if the current one is out of date and old enough, and there is memory for it.
     ///
     /// # Errors
-    /// UNKNOWN_SERVER_ERROR: a target assignment is too large to be stored. GROUP_MAX_SIZE_REACHED: the groups have
-    /// no memory left for it. Nothing changes then.
+    /// UNKNOWN_SERVER_ERROR: a target assignment is too large to be stored. Nothing changes then.
     pub(super) fn assign_if_due(
         &mut self,
         topics: &dyn Topics,
@@ -37,17 +36,13 @@ impl ConsumerGroup {
         }
         let changed = new_targets(self, cx);
         let now_ms = cx.now.unix_ms;
-        let members = changed
-            .iter()
-            .map(|(id, target)| (&self.members[id], target.len()));
-        let before = members.clone().map(|(member, _)| member.kept_bytes()).sum();
-        let after = members
-            .map(|(member, target)| member.kept_bytes_with(target))
-            .sum();
-        if !self.kept.may_change(before, after) {
+        let before: usize = changed.iter().map(|(id, _)| self.members[id].target.len()).sum();
+        let after: usize = changed.iter().map(|(_, target)| target.len()).sum();
+        if after > before && !self.kept.has_room((after - before) * PARTITION_BYTES) {
+            // An error would end clients that run well on their present assignment.
             self.assigned_at_ms = now_ms;
-            tracing::warn!(group = %self.id, "an assignment does not fit into klamm.group.memory.bytes");
-            return Err(ErrorCode::GROUP_MAX_SIZE_REACHED);
+            tracing::warn!(group = %self.id, "a larger assignment waits for memory: raise klamm.group.memory.bytes");
+            return Ok(());
         }
         let mut written = Vec::with_capacity(changed.len());
         for (member_id, target) in &changed {

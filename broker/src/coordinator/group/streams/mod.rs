@@ -68,6 +68,9 @@ impl StateOffsets {
     }
 }
 
+/// Approximate memory of an assigned task: in a member's target, in its holding, and among the holders.
+const TASK_BYTES: usize = 400;
+
 /// A member of a group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Member {
@@ -80,15 +83,10 @@ pub(super) struct Member {
 }
 
 impl Member {
-    /// Approximate memory of its tasks, if its target had this many.
-    fn kept_bytes_with(&self, target: usize) -> usize {
-        /// In the target, in the holding, and among the holders.
-        const TASK_BYTES: usize = 400;
-        TASK_BYTES * target.max(self.holding.assigned.len() + self.holding.pending.len())
-    }
-
+    /// Approximate memory of its tasks.
     fn kept_bytes(&self) -> usize {
-        self.kept_bytes_with(self.target.len())
+        let held = self.holding.assigned.len() + self.holding.pending.len();
+        TASK_BYTES * held.max(self.target.len())
     }
 }
 

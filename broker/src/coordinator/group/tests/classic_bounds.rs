@@ -7,6 +7,7 @@ use klamm_protocol::messages::offset_commit::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
 use klamm_protocol::messages::sync_group::SyncGroupRequest;
+use klamm_protocol::record::control::end_transaction;
 
 use super::world::World;
 use super::written_bytes;
@@ -151,8 +152,13 @@ fn the_offsets_of_a_deleted_topic_are_deleted_in_the_log_one_batch_at_a_time() {
     commit(&mut world, 299);
     assert!(written_bytes(&world) - before < 2 << 20);
     assert_eq!(world.unanswered.len(), 1);
+    let partition = world.coordinator.partition_of(&"g".repeat(30_000));
+    let marker = end_transaction(0, 7, 0, false, 0);
+    world.coordinator.end_transaction(partition, 1, marker, false);
 
     world.release();
+    let busy = ErrorCode::COORDINATOR_LOAD_IN_PROGRESS;
+    assert_eq!(world.ended, [(1, busy)], "a marker never waits behind them");
     assert!(world.unanswered.is_empty() && written_bytes(&world) - before > 300 * 30_000);
     let reloaded = world.reloaded();
     assert_eq!(

@@ -157,29 +157,60 @@ fn with_memory(memory_bytes_max: usize) -> World {
     World::new(config, 1)
 }
 
+/// The number of partitions or tasks in the targets of a group's members.
+fn assigned(world: &World, id: &str) -> usize {
+    let group = world.coordinator.groups().find(|group| group.id == id).unwrap();
+    match (group.consumer(), group.streams()) {
+        (Some(group), _) => group.members.values().map(|member| member.target.len()).sum(),
+        (_, group) => group
+            .unwrap()
+            .members
+            .values()
+            .map(|member| member.target.len())
+            .sum(),
+    }
+}
+
 #[test]
 fn the_assignments_of_all_groups_are_bounded_but_a_small_one_always_fits() {
-    let mut world = with_memory(4_600_000);
+    let mut world = with_memory(4_800_000);
     world.set_topic("t", 10_000);
-    let reading = |group: &str, topic: &str| ConsumerGroupHeartbeatRequest {
-        group_id: group.into(),
-        subscribed_topic_names: Some(vec![topic.into()]),
-        ..joining("m")
-    };
-    for group in ["a", "b", "c"] {
-        assert_eq!(beat(&mut world, reading(group, "t")), ErrorCode::NONE);
-    }
-    let full = ErrorCode::GROUP_MAX_SIZE_REACHED;
-    assert_eq!(beat(&mut world, reading("d", "t")), full);
     world.set_topic("u", 400);
-    for group in ["v", "w", "x"] {
-        assert_eq!(beat(&mut world, reading(group, "u")), ErrorCode::NONE);
-    }
+    let join = |world: &mut World, group: &str, member: &str, topic: &str| {
+        let request = ConsumerGroupHeartbeatRequest {
+            group_id: group.into(),
+            subscribed_topic_names: Some(vec![topic.into()]),
+            ..joining(member)
+        };
+        assert_eq!(beat(world, request), ErrorCode::NONE);
+        assigned(world, group)
+    };
+    let large = ["a", "b", "c", "d"].map(|group| join(&mut world, group, "m", "t"));
+    assert_eq!(large, [10_000, 10_000, 10_000, 0]);
+    let small = ["p", "q", "r", "s", "v", "w"].map(|group| join(&mut world, group, "m", "u"));
+    assert_eq!(small, [400; 6]);
     // Loaded assignments count as well, and those of members that have left do not.
     world.load_all();
-    assert_eq!(beat(&mut world, reading("e", "t")), full);
+    assert_eq!(assigned(&world, "d"), 0);
+    world.pass_ms(2_000);
+    assert_eq!(join(&mut world, "d", "m", "t"), 0);
     world.pass_ms(60_000);
-    assert_eq!(beat(&mut world, reading("f", "t")), ErrorCode::NONE);
+    assert_eq!(join(&mut world, "d", "m", "t"), 10_000);
+}
+
+#[test]
+fn partitions_move_between_members_although_no_memory_is_left() {
+    let mut world = with_memory(1_510_000);
+    world.set_topic("t", 10_000);
+    for member in ["a", "b"] {
+        let request = ConsumerGroupHeartbeatRequest {
+            subscribed_topic_names: Some(vec!["t".into()]),
+            ..joining(member)
+        };
+        assert_eq!(beat(&mut world, request), ErrorCode::NONE);
+        world.pass_ms(2_000);
+    }
+    assert_eq!(group(&world).unwrap().members["b"].target.len(), 5_000);
 }
 
 #[test]
@@ -188,23 +219,16 @@ fn the_tasks_of_streams_groups_count_for_the_same_bound() {
     for topic in ["t", "r", "s"] {
         world.set_topic(topic, 1_000);
     }
-    let mut join = |group: &str| {
-        let mut last = ErrorCode::NONE;
+    let tasks = ["a", "b"].map(|group| {
         // The second heartbeat comes after the delay of the first assignment.
         for _ in 0..2 {
             let request = streams::beat(group.into(), "m".into(), 0, &Default::default());
             world.ask("c", 0, GroupRequest::StreamsGroupHeartbeat(request));
-            if let Some((_, GroupResponse::StreamsGroupHeartbeat(answer))) = world.answers.pop() {
-                last = answer.error_code;
-            }
             world.pass_ms(4_000);
         }
-        last
-    };
-    assert_eq!(
-        [join("a"), join("b")],
-        [ErrorCode::NONE, ErrorCode::GROUP_MAX_SIZE_REACHED]
-    );
+        assigned(&world, group)
+    });
+    assert_eq!(tasks, [2_000, 0]);
 }
 
 /// One bound holds for the groups of all shards.
