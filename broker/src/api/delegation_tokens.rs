@@ -41,6 +41,9 @@ const REQUESTER_SINCE: i16 = 3;
 /// Most valid tokens of one owner.
 const TOKENS_MAX: usize = 1_000;
 
+/// Most bytes of the principals in a token. Each renewal writes them all again.
+const PRINCIPALS_BYTES_MAX: usize = 4_096;
+
 /// Splits a principal such as `User:alice`.
 fn parts(principal: &str) -> (Str, Str) {
     let (kind, name) = principal.split_once(':').unwrap_or(("User", principal));
@@ -189,7 +192,11 @@ fn new_token(
     let config = config(cx)?;
     let valid = cx.image.security.tokens();
     let valid = valid.filter(|token| token.owner == owner && token.expires_ms > cx.now.unix_ms);
-    if valid.count() >= TOKENS_MAX {
+    let renewers = request.renewers.iter();
+    let bytes: usize = renewers
+        .map(|one| one.principal_type.len() + one.principal_name.len())
+        .sum();
+    if valid.count() >= TOKENS_MAX || owner.len() + bytes > PRINCIPALS_BYTES_MAX {
         return Err(ErrorCode::POLICY_VIOLATION);
     }
     let (max_ms, expires_ms) = config.times.ends(cx.now.unix_ms, request.max_lifetime_ms);

@@ -191,6 +191,9 @@ impl ShareStates {
         let Some(question) = self.questions.get(&number) else {
             return;
         };
+        if question.key.group.len() > StateKey::GROUP_BYTES_MAX {
+            return self.answer(cx, number, ErrorCode::INVALID_REQUEST.into());
+        }
         if question.request == StateRequest::LogEnd {
             return self.ask_leader(cx, replicas, number);
         }

@@ -36,6 +36,10 @@ use crate::{
     Quorum,
 };
 
+/// A tick that takes this long is followed by a pause.
+const LONG_TICK_MS: u64 = 2;
+const TICK_PAUSE_MS: u64 = 1;
+
 /// The maximum number of concurrent jobs for one log directory. A directory that stalls must not use up the
 /// threads that others need.
 const JOBS_PER_LANE: usize = 4;
@@ -709,6 +713,11 @@ impl Driver {
                 self.alarm_ms.store(u64::MAX, Ordering::Release);
                 if let Some(deadline) = self.handle(Event::Tick).0 {
                     self.alarm_ms.fetch_min(deadline, Ordering::AcqRel);
+                }
+                // After a long step of some work, the next one is due at once. The lock is not fair: without a pause this
+                // thread would take it again before any waiting thread has woken up.
+                if self.now().elapsed_ms >= now_ms + LONG_TICK_MS {
+                    tokio::time::sleep(Duration::from_millis(TICK_PAUSE_MS)).await;
                 }
                 continue;
             }

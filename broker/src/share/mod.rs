@@ -504,13 +504,17 @@ impl Shares {
         let of_group = of_group.take_while(|(of, _)| of == group);
         let keys: Vec<ShareKey> = of_group.map(|(group, log)| (*log, group.clone())).collect();
         for key in keys {
-            let is_busy = matches!(
-                self.windows.get(&key),
-                Some(WindowState::Open(open)) if open.storing.is_some() || open.outgoing.is_busy()
-            );
-            if !is_busy {
-                self.forget(cx, &key, ErrorCode::NOT_LEADER_OR_FOLLOWER);
-            }
+            self.forget_if_stored(cx, &key);
+        }
+    }
+
+    fn forget_if_stored(&mut self, cx: &mut Context, key: &ShareKey) {
+        let is_busy = matches!(
+            self.windows.get(key),
+            Some(WindowState::Open(open)) if open.storing.is_some() || open.outgoing.is_busy()
+        );
+        if !is_busy {
+            self.forget(cx, key, ErrorCode::NOT_LEADER_OR_FOLLOWER);
         }
     }
 
@@ -613,7 +617,9 @@ impl Shares {
                 if was_new {
                     self.wake(cx, key.0);
                 }
-                self.forget_idle(cx, &key.1);
+                if !self.sessions.has_group(&key.1) {
+                    self.forget_if_stored(cx, &key);
+                }
             }
             _ => {}
         }

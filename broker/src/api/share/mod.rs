@@ -9,6 +9,7 @@ use klamm_storage::LogKey;
 
 use crate::connection::Caller;
 use crate::context::Context;
+use crate::coordinator::share::StateKey;
 use crate::gate::Visitor;
 use crate::replica::Replicas;
 use crate::share::{AcknowledgeType, AcknowledgementBatch, MemberKey, Shares};
@@ -31,7 +32,8 @@ struct PartitionAcknowledgements {
 fn member_of(group_id: Option<Str>, member_id: Option<Str>) -> Result<MemberKey, ErrorCode> {
     match (group_id, member_id) {
         (Some(group), Some(member))
-            if !group.is_empty() && !member.is_empty() && member.len() <= MEMBER_ID_MAX =>
+            if (1..=StateKey::GROUP_BYTES_MAX).contains(&group.len())
+                && (1..=MEMBER_ID_MAX).contains(&member.len()) =>
         {
             Ok((group, member))
         }

@@ -14,6 +14,9 @@ pub(crate) struct StateKey {
 }
 
 impl StateKey {
+    /// Most bytes of a share group's id. The state of each partition repeats it, in memory and in its records.
+    pub const GROUP_BYTES_MAX: usize = 1_000;
+
     /// The partition of `__share_group_state` that stores it (Kafka: `SharePartitionKey.asCoordinatorKey`).
     pub fn state_partition(&self, partitions: i32) -> i32 {
         let key = format!("{}:{}:{}", self.group, self.topic_id, self.partition);

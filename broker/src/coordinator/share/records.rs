@@ -14,7 +14,7 @@ use klamm_protocol::{DecodeError, Decoder, Message};
 
 use super::super::encoding::{Written, encode, read_value, take_version};
 use super::{ShareState, StateBatch, StateChange, StateKey};
-use crate::coordinator::outbox::StoredRecord;
+use crate::coordinator::outbox::{Series, StoredRecord};
 
 const SNAPSHOT: i16 = 0;
 const UPDATE: i16 = 1;
@@ -53,6 +53,19 @@ fn restored(batch: &share_state::StateBatch) -> StateBatch {
         last: batch.last_offset,
         state: batch.delivery_state,
         deliveries: batch.delivery_count,
+    }
+}
+
+/// The records that delete states.
+#[derive(Debug)]
+pub(super) struct Tombstones {
+    pub timestamp_ms: i64,
+    pub keys: std::vec::IntoIter<StateKey>,
+}
+
+impl Series for Tombstones {
+    fn next(&mut self) -> Option<Written> {
+        Some(snapshot(self.timestamp_ms, &self.keys.next()?, None))
     }
 }
 

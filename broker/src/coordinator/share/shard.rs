@@ -183,10 +183,15 @@ impl ShareShard {
     pub fn topics_deleted(&mut self, now: Now, topics: &BTreeSet<TopicId>) {
         let gone = self
             .states
-            .keys()
-            .filter(|key| topics.contains(&TopicId(key.topic_id)));
-        for key in gone.cloned().collect::<Vec<_>>() {
-            self.forget(now, &key);
+            .extract_if(.., |key, _| topics.contains(&TopicId(key.topic_id)));
+        let keys: Vec<StateKey> = gone.map(|(key, _)| key).collect();
+        if !keys.is_empty() {
+            self.next_offset += i64::try_from(keys.len()).expect("they were in memory");
+            self.outbox.series(records::Tombstones {
+                timestamp_ms: now.unix_ms,
+                keys: keys.into_iter(),
+            });
+            self.wake(now);
         }
     }
 

@@ -4,6 +4,12 @@ use std::collections::BTreeMap;
 
 use klamm_protocol::ErrorCode;
 
+/// Most batches of a state: as many as fit into one record.
+const BATCHES_MAX: usize = 50_000;
+
+/// Most batches that those of one change may cover, counted once for each of them: some 50 ms of work.
+const COVERED_MAX: u64 = 1_000_000;
+
 /// Consecutive records in the same state. [`crate::share`] has the numbers of the states.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct StateBatch {
@@ -46,15 +52,26 @@ impl ShareState {
     /// Checks that a leader may write.
     ///
     /// # Errors
-    /// FENCED_LEADER_EPOCH, FENCED_STATE_EPOCH.
+    /// FENCED_LEADER_EPOCH, FENCED_STATE_EPOCH. INVALID_REQUEST: the change is larger than any leader makes it.
     pub fn check(&self, change: &StateChange) -> Result<(), ErrorCode> {
         if change.leader_epoch < self.leader_epoch {
             Err(ErrorCode::FENCED_LEADER_EPOCH)
         } else if change.state_epoch < self.state_epoch {
             Err(ErrorCode::FENCED_STATE_EPOCH)
+        } else if self.is_excessive(change) {
+            Err(ErrorCode::INVALID_REQUEST)
         } else {
             Ok(())
         }
+    }
+
+    fn is_excessive(&self, change: &StateChange) -> bool {
+        let kept = self.batches.range(change.start_offset..).count();
+        let most = (self.batches.len() + 2 * change.batches.len()) as u64;
+        let batches = change.batches.iter();
+        let covered = batches.map(|batch| batch.last.abs_diff(batch.first).min(most));
+        let grows = !change.batches.is_empty();
+        (grows && kept + change.batches.len() > BATCHES_MAX) || covered.sum::<u64>() > COVERED_MAX
     }
 
     /// Applies changes. The start offset never falls.
@@ -176,6 +193,27 @@ mod tests {
             &change(0, &[(0, 9, 0, 2)]),
             &change(0, &accepted),
             &[(0, 9, 0, 2)],
+        );
+    }
+
+    #[test]
+    fn a_change_is_refused_if_it_covers_the_same_records_very_often_or_the_state_would_not_fit() {
+        let single = |count: i64| Vec::from_iter((0..count).map(|at| (2 * at, 2 * at, 2, 1)));
+        let mut state = ShareState::default();
+        assert_eq!(
+            state.check(&change(0, &single(50_001))),
+            Err(ErrorCode::INVALID_REQUEST)
+        );
+        state.add(&change(0, &single(50_000)));
+        assert_eq!(
+            state.check(&change(0, &single(1))),
+            Err(ErrorCode::INVALID_REQUEST)
+        );
+        let all = (0, 100_000, 2, 1);
+        assert_eq!(state.check(&change(1_000, &[all])), Ok(()));
+        assert_eq!(
+            state.check(&change(1_000, &[all; 100])),
+            Err(ErrorCode::INVALID_REQUEST)
         );
     }
 

@@ -83,7 +83,7 @@ impl Member {
     }
 
     /// Bytes of the texts and the metadata that its client has sent.
-    fn size(&self) -> usize {
+    pub fn size(&self) -> usize {
         let protocols = self.protocols.iter();
         let protocols: usize = protocols
             .map(|(name, metadata)| name.len() + metadata.len())

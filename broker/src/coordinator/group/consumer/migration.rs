@@ -25,6 +25,9 @@ use crate::coordinator::encoding::take_version;
 /// The latest known version of the consumers' embedded protocol. Later ones begin alike.
 const LATEST_VERSION: i16 = 3;
 
+/// A classic group with more bytes than this switches only while it is stable.
+const SMALL_GROUP_BYTES: usize = 64 << 10;
+
 /// Reads a message of the consumers' embedded protocol, in any version.
 pub(super) fn read<M: Message>(mut bytes: Bytes) -> Option<M> {
     let version = take_version(&mut bytes).ok().filter(|version| *version >= 0)?;
@@ -35,7 +38,8 @@ impl ClassicGroup {
     /// This classic group as a consumer group, with the same partitions for each member. Changes nothing yet.
     ///
     /// # Errors
-    /// GROUP_ID_NOT_FOUND, as for any group that is not of the protocol, with the reason.
+    /// GROUP_ID_NOT_FOUND, as for any group that is not of the protocol, with the reason. COORDINATOR_LOAD_IN_PROGRESS:
+    /// it is large, and in a rebalance.
     pub(super) fn upgraded(
         &self,
         topics: &dyn Topics,
@@ -56,6 +60,18 @@ impl ClassicGroup {
         }
         if self.members.len() > cx.config.consumer.size_max {
             return Err(refuse("more than group.consumer.max.size allows"));
+        }
+        // A switch reads and writes all members, for a heartbeat of a few bytes.
+        let members = self.members.iter();
+        let bytes: usize = members
+            .map(|(id, member)| id.len() + member.size() + member.assignment.len())
+            .sum();
+        if bytes > 2 * cx.config.batch_bytes_max {
+            return Err(refuse("they are too large together to switch while they run"));
+        }
+        if bytes > SMALL_GROUP_BYTES && self.state != State::Stable {
+            // Clients retry this. A switch back begins a rebalance, so the members send themselves again before the next one.
+            return Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS.into());
         }
         let mut group = ConsumerGroup::new(self.id.clone(), cx.kept.portion());
         // With epoch 0, members would have to join again.
@@ -201,6 +217,7 @@ impl ConsumerGroup {
             && left > 0
             && left == self.classic_members - leaving_classic
             && left <= cx.config.group_size_max
+            && self.classic_bytes <= cx.config.batch_bytes_max
     }
 
     /// The group as a classic group, without these members. All others have to join again, and keep their partitions
@@ -208,6 +225,7 @@ impl ConsumerGroup {
     fn downgraded(&mut self, without: &[Str], cx: &mut GroupContext<'_>) -> ClassicGroup {
         tracing::info!(group = %self.id, "group changes to the classic protocol");
         self.write_tombstones(cx);
+        let without: BTreeSet<&Str> = without.iter().collect();
         let mut classic = ClassicGroup::empty(self.id.clone(), Some(cx.now.unix_ms));
         classic.generation = self.epoch;
         classic.protocol_type = Some(Str::from_static(CONSUMER_PROTOCOL_TYPE));

@@ -88,6 +88,23 @@ pub(super) struct Profile {
     pub classic: Option<ClassicSide>,
 }
 
+impl Profile {
+    /// The bytes of its texts and protocols as a member of a classic group.
+    fn classic_bytes(&self, member_id: &str) -> usize {
+        let protocols = self.classic.iter().flat_map(|side| &side.protocols);
+        let protocols: usize = protocols
+            .map(|(name, metadata)| name.len() + metadata.len())
+            .sum();
+        let texts = [
+            member_id,
+            &self.client_id,
+            &self.client_host,
+            self.instance_id.as_deref().unwrap_or_default(),
+        ];
+        protocols + texts.map(str::len).iter().sum::<usize>()
+    }
+}
+
 /// A member of a group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Member {
@@ -144,6 +161,8 @@ pub(super) struct ConsumerGroup {
     votes: BTreeMap<Assignor, usize>,
     /// The number of members of the classic protocol.
     classic_members: usize,
+    /// Their [bytes](Profile::classic_bytes). A classic group has them all in one record.
+    classic_bytes: usize,
     /// How many of these support each of their protocols.
     protocols: BTreeMap<Str, usize>,
     /// The number of the latest topic change that it has seen; `None` if it has to check all its topics.
@@ -172,6 +191,7 @@ impl ConsumerGroup {
             expressions: BTreeMap::new(),
             votes: BTreeMap::new(),
             classic_members: 0,
+            classic_bytes: 0,
             protocols: BTreeMap::new(),
             topics_seen: None,
             matching: Matching::default(),
@@ -301,6 +321,7 @@ impl ConsumerGroup {
         }
         if let Some(side) = &profile.classic {
             self.classic_members += 1;
+            self.classic_bytes += profile.classic_bytes(member_id);
             for (name, _) in &side.protocols {
                 *self.protocols.entry(name.clone()).or_default() += 1;
             }
@@ -341,6 +362,7 @@ impl ConsumerGroup {
         }
         if let Some(side) = &profile.classic {
             self.classic_members -= 1;
+            self.classic_bytes -= profile.classic_bytes(member_id);
             for (name, _) in &side.protocols {
                 less_one(&mut self.protocols, name);
             }

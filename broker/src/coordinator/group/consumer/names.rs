@@ -148,6 +148,10 @@ pub(in crate::coordinator::group) struct Portion {
 }
 
 impl Portion {
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     pub fn add(&mut self, names: &Names) {
         self.change(0, names.kept_bytes());
     }

@@ -31,6 +31,8 @@ pub(in crate::coordinator::group) struct ShareGroup {
     /// Its members and their assignments.
     pub core: ConsumerGroup,
     states: States,
+    /// The memory for these. It counts here, although the share coordinator may run on other brokers.
+    kept: Portion,
     /// Partitions that are being initialized and start at their first record: their topic had others before.
     added: BTreeSet<(Uuid, i32)>,
     /// Whether a change at the share coordinator is underway. Only one is at a time.
@@ -51,11 +53,12 @@ fn first_error(answers: &Answers) -> Option<ErrorCode> {
 impl ShareGroup {
     /// A group that never had members.
     pub fn new(id: Str, kept: Portion) -> ShareGroup {
-        let mut core = ConsumerGroup::new(id, kept);
+        let mut core = ConsumerGroup::new(id, kept.clone());
         core.kind = Kind::Share;
         ShareGroup {
             core,
             states: States::default(),
+            kept,
             added: BTreeSet::new(),
             is_busy: false,
             complete_as_of: None,

@@ -89,6 +89,7 @@ impl GroupShard {
         let (groups, mut cx, _) = self.parts(call.now);
         let group_id = request.group_id.detached();
         let error = match groups.get(&group_id) {
+            None if group_id.len() > StateKey::GROUP_BYTES_MAX => Some(ErrorCode::INVALID_GROUP_ID),
             None => None,
             Some(group) => check_idle(group).err(),
         };
@@ -125,17 +126,29 @@ impl GroupShard {
         if begins.is_empty() {
             return cx.answer(call.waiter(), GroupResponse::AlterShareGroupOffsets(answer));
         }
+        let is_new = !groups.contains_key(&group_id);
         let group = groups.entry(group_id.clone()).or_insert_with(|| Group {
             members: Members::Share(Box::new(ShareGroup::new(group_id.clone(), cx.kept.portion()))),
             ..Group::empty(group_id.clone(), None)
         });
         let Some(share) = group.share_mut() else { return };
+        let before = share.states.clone();
+        for (topic_id, name, partition, _) in &begins {
+            share.states.begin(*topic_id, name, *partition);
+        }
+        if !share.has_room_for_states(&cx) {
+            share.states = before;
+            if is_new {
+                groups.remove(&group_id);
+            }
+            let full = ErrorCode::GROUP_MAX_SIZE_REACHED;
+            return refuse(call.waiter(), &group_id, StateTask::AlterOffsets, full, &mut cx);
+        }
         // This fences leaders that have the group's previous state.
         share.core.remove_members(&[], &mut cx);
         let state_epoch = share.core.epoch;
         let mut states = Vec::new();
-        for (topic_id, name, partition, start_offset) in begins {
-            share.states.begin(topic_id, &name, partition);
+        for (topic_id, _, partition, start_offset) in begins {
             let request = StateRequest::Initialize {
                 state_epoch,
                 start_offset,

@@ -18,6 +18,9 @@ use crate::coordinator::share::{StateAnswer, StateRequest};
 /// Most partitions in one request to the share coordinator.
 const STEP: usize = 1_000;
 
+/// Approximate memory of a partition's state in the share coordinator, without the group's id.
+const STATE_BYTES: usize = 300;
+
 /// Partitions by topic id, with the topic's name.
 type Partitions = BTreeMap<Uuid, (Str, BTreeSet<i32>)>;
 
@@ -35,6 +38,16 @@ pub(super) struct States {
 impl States {
     pub fn is_empty(&self) -> bool {
         self.initializing.is_empty() && self.initialized.is_empty()
+    }
+
+    /// The number of partitions that the share coordinator may have state for.
+    fn count(&self) -> usize {
+        let initialized = self.initialized.values().map(|(_, partitions)| partitions.len());
+        let new = self.initializing.iter().map(|(topic, (_, partitions))| {
+            let is_new = |partition: &&i32| !self.is_initialized(*topic, **partition);
+            partitions.iter().filter(is_new).count()
+        });
+        initialized.chain(new).sum()
     }
 
     /// Every topic that the share coordinator may have state for.
@@ -228,14 +241,14 @@ impl ShareGroup {
             };
             states.push((self.key(topic_id, partition), request));
         }
-        let record = share_states_record(cx.now.unix_ms, &self.core.id, Some(&self.states.stored()));
-        let Some(record) = cx.fitting(record) else {
-            tracing::warn!(group = %self.core.id, "a share group cannot have more partitions");
+        if !self.has_room_for_states(cx) {
+            let group = &self.core.id;
+            tracing::warn!(%group, "a share group's partitions exceed message.max.bytes or klamm.group.memory.bytes");
             self.states = before;
             self.complete_as_of = Some(changes);
             return false;
-        };
-        cx.outbox.record(record);
+        }
+        self.write_states(cx);
         self.ask(StateTask::Initialize, states, cx);
         true
     }
@@ -277,7 +290,20 @@ impl ShareGroup {
         self.write_states(cx);
     }
 
-    pub(super) fn write_states(&self, cx: &mut GroupContext<'_>) {
+    /// Approximate memory that the share coordinator needs for the group.
+    fn states_bytes(&self) -> usize {
+        self.states.count() * (STATE_BYTES + self.core.id.len())
+    }
+
+    /// Whether the partitions that it has now fit into its record, and into the memory of all groups.
+    pub(super) fn has_room_for_states(&self, cx: &GroupContext<'_>) -> bool {
+        let record = share_states_record(cx.now.unix_ms, &self.core.id, Some(&self.states.stored()));
+        let more = self.states_bytes().saturating_sub(self.kept.bytes());
+        cx.fitting(record).is_some() && (more == 0 || self.kept.has_room(more))
+    }
+
+    pub(super) fn write_states(&mut self, cx: &mut GroupContext<'_>) {
+        self.kept.change(self.kept.bytes(), self.states_bytes());
         let value = self.states.stored();
         cx.outbox
             .record_or_fail(share_states_record(cx.now.unix_ms, &self.core.id, Some(&value)));
@@ -300,6 +326,7 @@ impl ShareGroup {
             initialized: partitions(value.initialized_topics),
             deleting: deleting.map(|topic| (topic.topic_id, topic.topic_name)).collect(),
         };
+        self.kept.change(self.kept.bytes(), self.states_bytes());
     }
 }
 

@@ -145,13 +145,13 @@ impl StreamsGroup {
             let parts = tasks_of(tasks, role).into_iter();
             let partitions = parts.flat_map(|part| {
                 let topics = read.get(part.subtopology_id.as_str()).into_iter().flatten();
-                let partitions = topics.map(|(topic, count)| {
+                let partitions = topics.filter_map(|(topic, count)| {
                     // They are in order.
                     let end = part.partitions.partition_point(|number| number < count);
-                    TopicPartition {
+                    (end > 0).then(|| TopicPartition {
                         topic: (*topic).clone(),
                         partitions: part.partitions[..end].to_vec(),
-                    }
+                    })
                 });
                 partitions.collect::<Vec<_>>()
             });

@@ -18,7 +18,7 @@ use super::super::shard::GroupShard;
 use super::super::state::Group;
 use super::assignor::{Roles, Task, TaskRole};
 use super::reconcile::{Holding, ReconcileInput};
-use super::topology::{Topology, checked, kept_bytes};
+use super::topology::{SUBTOPOLOGY_ID_BYTES_MAX, Topology, checked, kept_bytes};
 use super::{Member, Profile, RefusedTopics, StateOffsets, StreamsGroup, records};
 use crate::coordinator::encoding::read_value;
 use crate::coordinator::outbox::StoredRecord;
@@ -82,6 +82,7 @@ fn check_request(request: &StreamsGroupHeartbeatRequest) -> Result<(), Refusal> 
         &request.warmup_tasks,
     ];
     let has_nothing = |tasks: &&Option<Vec<TaskIds>>| tasks.as_ref().is_some_and(Vec::is_empty);
+    let mut reported = tasks.iter().copied().flatten().flatten();
     let tags = request.client_tags.iter().flatten();
     let texts = tags.flat_map(|tag| [&tag.key, &tag.value]);
     let texts = texts.chain(&request.rack_id).chain(&request.process_id);
@@ -111,6 +112,8 @@ fn check_request(request: &StreamsGroupHeartbeatRequest) -> Result<(), Refusal> 
         "ActiveTasks, StandbyTasks and WarmupTasks must be empty when (re-)joining."
     } else if tasks.iter().any(|tasks| tasks.is_some()) && tasks.iter().any(|tasks| tasks.is_none()) {
         "ActiveTasks, StandbyTasks and WarmupTasks have to come together."
+    } else if reported.any(|tasks| tasks.subtopology_id.len() > SUBTOPOLOGY_ID_BYTES_MAX) {
+        "The SubtopologyId of a task is too long."
     } else if request
         .client_tags
         .as_ref()

@@ -51,7 +51,11 @@ impl StreamsGroup {
 
     /// A static member leaves temporarily: its tasks are kept until its session expires.
     pub(super) fn leave_temporarily(&mut self, member_id: &Str, cx: &mut GroupContext<'_>) {
-        let Some(member) = self.members.get(member_id) else {
+        let Some(member) = self
+            .members
+            .get(member_id)
+            .filter(|member| member.holding.epoch != AWAY)
+        else {
             return;
         };
         let assigned = member.holding.assigned.iter();

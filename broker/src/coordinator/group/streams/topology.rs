@@ -17,6 +17,9 @@ use crate::metadata::internal_topics::is_internal;
 /// Most subtopologies and topics that a topology may name together.
 const NAMES_MAX: usize = 5_000;
 
+/// Most bytes of a subtopology's id, which is part of the key of each task. Kafka Streams uses numbers.
+pub(super) const SUBTOPOLOGY_ID_BYTES_MAX: usize = 100;
+
 /// Most tasks of a group. The coordinator keeps each of them several times.
 const TASKS_MAX: usize = 20_000;
 
@@ -367,6 +370,14 @@ fn complaint(parts: &[Subtopology]) -> Option<String> {
     if names(parts) > NAMES_MAX {
         return Some(format!(
             "A topology may have {NAMES_MAX} subtopologies and topics together."
+        ));
+    }
+    if parts
+        .iter()
+        .any(|part| part.subtopology_id.len() > SUBTOPOLOGY_ID_BYTES_MAX)
+    {
+        return Some(format!(
+            "The id of a subtopology may have {SUBTOPOLOGY_ID_BYTES_MAX} bytes."
         ));
     }
     if let Some(pair) = parts

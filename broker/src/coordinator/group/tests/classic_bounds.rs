@@ -10,7 +10,7 @@ use klamm_protocol::messages::sync_group::SyncGroupRequest;
 use klamm_protocol::record::control::end_transaction;
 
 use super::world::World;
-use super::written_bytes;
+use super::{consumer_bounds as consumers, written_bytes};
 use crate::coordinator::group::classic::{ClassicGroup, State};
 use crate::coordinator::group::{CoordinatorConfig, GroupRequest, GroupResponse};
 use crate::coordinator::shards::Sharded;
@@ -108,6 +108,22 @@ fn subscriptions_that_no_record_can_hold_are_not_read() {
             .clone()
     };
     assert_eq!((topics(500_000), topics(600_000)), (Some([].into()), None));
+}
+
+#[test]
+fn small_heartbeats_do_not_switch_a_large_group_back_and_forth() {
+    let join = |world: &mut World| consumers::beat(world, consumers::joining("new"));
+    let mut world = with_members(&[("a", 800_000), ("b", 800_000), ("c", 800_000)]);
+    assert_eq!(join(&mut world), ErrorCode::GROUP_ID_NOT_FOUND);
+
+    let mut world = with_members(&[("a", 100_000)]);
+    sync(&mut world);
+    assert_eq!(join(&mut world), ErrorCode::NONE);
+    let mut leaving = consumers::joining("new");
+    leaving.member_epoch = -1;
+    assert_eq!(consumers::beat(&mut world, leaving), ErrorCode::NONE);
+    assert_eq!(group(&world).state, State::PreparingRebalance);
+    assert_eq!(join(&mut world), ErrorCode::COORDINATOR_LOAD_IN_PROGRESS);
 }
 
 #[test]

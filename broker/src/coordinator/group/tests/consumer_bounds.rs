@@ -7,13 +7,13 @@ use klamm_protocol::messages::consumer_group_heartbeat::ConsumerGroupHeartbeatRe
 use klamm_protocol::messages::share_group_heartbeat::ShareGroupHeartbeatRequest;
 use klamm_protocol::{ErrorCode, Str};
 
-use super::streams;
 use super::world::{LOOKUPS, World};
+use super::{shares, streams};
 use crate::coordinator::group::consumer::{ConsumerGroup, Portion};
 use crate::coordinator::group::stored::Stored;
 use crate::coordinator::group::{CoordinatorConfig, GroupRequest, GroupResponse};
 
-fn joining(member: &str) -> ConsumerGroupHeartbeatRequest {
+pub(super) fn joining(member: &str) -> ConsumerGroupHeartbeatRequest {
     ConsumerGroupHeartbeatRequest {
         group_id: "g".into(),
         member_id: member.into(),
@@ -24,7 +24,7 @@ fn joining(member: &str) -> ConsumerGroupHeartbeatRequest {
     }
 }
 
-fn beat(world: &mut World, request: ConsumerGroupHeartbeatRequest) -> ErrorCode {
+pub(super) fn beat(world: &mut World, request: ConsumerGroupHeartbeatRequest) -> ErrorCode {
     world.ask("c", 1, GroupRequest::ConsumerGroupHeartbeat(request));
     match world.answers.pop() {
         Some((_, GroupResponse::ConsumerGroupHeartbeat(response))) => response.error_code,
@@ -229,6 +229,38 @@ fn the_tasks_of_streams_groups_count_for_the_same_bound() {
         assigned(&world, group)
     });
     assert_eq!(tasks, [2_000, 0]);
+}
+
+#[test]
+fn the_states_of_share_groups_count_for_the_same_bound() {
+    let mut world = with_memory(1_000_000);
+    world.set_topic("t", 2_000);
+    let alter = |world: &mut World, group: &str| {
+        let places = (0..2_000).map(|partition| ("t", partition, 0, -1)).collect();
+        world.ask("c", 0, shares::alter_offsets(group.into(), places));
+        match world.answers.pop() {
+            Some((_, GroupResponse::AlterShareGroupOffsets(answer))) => answer.error_code,
+            other => panic!("{other:?}"),
+        }
+    };
+    assert_eq!(alter(&mut world, &"x".repeat(1_001)), ErrorCode::INVALID_GROUP_ID);
+    assert_eq!(alter(&mut world, "a"), ErrorCode::NONE);
+    world.load_all();
+    assert_eq!(alter(&mut world, "b"), ErrorCode::GROUP_MAX_SIZE_REACHED);
+    assert_eq!(alter(&mut world, "a"), ErrorCode::NONE, "it does not grow");
+    assert_eq!(world.coordinator.groups().count(), 1);
+}
+
+#[test]
+fn the_id_of_a_subtopology_is_short() {
+    let mut world = World::new(CoordinatorConfig::default(), 1);
+    let mut request = streams::beat("g".into(), "m".into(), 0, &Default::default());
+    request.topology.as_mut().unwrap().subtopologies[0].subtopology_id = "x".repeat(101).into();
+    world.ask("c", 0, GroupRequest::StreamsGroupHeartbeat(request));
+    let Some((_, GroupResponse::StreamsGroupHeartbeat(answer))) = world.answers.pop() else {
+        panic!("no answer");
+    };
+    assert_eq!(answer.error_code, ErrorCode::STREAMS_INVALID_TOPOLOGY);
 }
 
 /// One bound holds for the groups of all shards.
