@@ -111,6 +111,7 @@ impl Node {
                     self.answer(&caller, response);
                 }
                 self.replicas.disconnect(id);
+                self.fetch_sessions.disconnect(id, self.cx.now.elapsed_ms);
                 self.shares.disconnect(&mut self.cx, id);
                 self.telemetry.disconnect(id);
             }
@@ -194,6 +195,7 @@ impl Node {
             self.replicas.next_deadline_ms(),
             self.coordinators.next_deadline_ms(),
             self.shares.next_deadline_ms(),
+            self.fetch_sessions.next_deadline_ms(),
         ])
     }
 
@@ -272,6 +274,8 @@ impl Node {
         }
         self.coordinators.tick(&mut self.cx, &mut self.replicas);
         self.shares.tick(&mut self.cx);
+        self.fetch_sessions.tick(now_ms);
+        self.fetch_sessions.update_watches(&mut self.replicas);
         self.replicas.tick(&mut self.cx);
     }
 

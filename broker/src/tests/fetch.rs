@@ -115,6 +115,28 @@ fn a_session_does_not_repeat_many_errors_for_a_request_that_names_nothing() {
 }
 
 #[test]
+fn a_session_ends_ten_seconds_after_its_connection_unless_another_one_takes_it_up() {
+    let mut harness = Harness::new(&[]);
+    harness.create_topic("t", 1, &[]);
+    let other = crate::ConnectionId(2);
+    harness.connect(other);
+    let [taken, left] = [(); 2].map(|()| {
+        let asked = harness.send_as(other, "c", 11, &fetch_of(&[("t", &[0])], (0, 0)));
+        fetched(harness.answer(asked).unwrap()).session_id
+    });
+    harness.event(crate::Event::Disconnected(other));
+    let go_on = |harness: &mut Harness, session| fetched(harness.ask(11, &fetch_of(&[], session))).error_code;
+    harness.pass_ms(9_000);
+    assert_eq!(go_on(&mut harness, (taken, 1)), ErrorCode::NONE);
+    harness.pass_ms(2_000);
+    assert_eq!(go_on(&mut harness, (taken, 2)), ErrorCode::NONE);
+    assert_eq!(
+        go_on(&mut harness, (left, 1)),
+        ErrorCode::FETCH_SESSION_ID_NOT_FOUND
+    );
+}
+
+#[test]
 fn a_session_keeps_no_name_that_is_too_long_for_a_topic() {
     let mut harness = Harness::new(&[]);
     let mut request = fetch(0, 0, 1);

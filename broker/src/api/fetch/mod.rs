@@ -21,6 +21,7 @@ use klamm_protocol::{ErrorCode, Records, Str, Uuid};
 use klamm_security::quota::QuotaKey;
 use klamm_storage::{AbortedJob, AbortedTransaction, Extents, LogKey, Read, ReadJob};
 
+use crate::ConnectionId;
 use crate::LaneId;
 use crate::api::next::Next;
 use crate::config::TopicCompression;
@@ -139,6 +140,7 @@ impl Handler<'_> {
             return refuse(ErrorCode::INVALID_REQUEST);
         }
         let asked = ask(
+            self.caller.id.connection,
             request,
             self.caller.version >= TOPIC_IDS_SINCE,
             follower.is_some(),
@@ -164,9 +166,7 @@ impl Handler<'_> {
         let opened = self
             .sessions
             .open(id, epoch, asked, (candidate, now_ms), &mut known);
-        for (session, key, remembers) in self.sessions.take_watches() {
-            self.replicas.watch(session, key, remembers);
-        }
+        self.sessions.update_watches(self.replicas);
         let (context, wanted) = match opened {
             Ok(opened) => opened,
             Err(code) => return refuse(code),
@@ -739,7 +739,7 @@ fn denied(cx: &Context, caller: &Caller, is_replica: bool, wanted: &[Wanted]) ->
     wanted.iter().map(is_denied).collect()
 }
 
-fn ask(request: &FetchRequest, by_ids: bool, is_follower: bool) -> SessionRequest {
+fn ask(connection: ConnectionId, request: &FetchRequest, by_ids: bool, is_follower: bool) -> SessionRequest {
     let topic_ref = |name: &Str, id: Uuid| match by_ids {
         true => TopicRef::Id(TopicId(id)),
         false => TopicRef::Name(name.detached()),
@@ -765,6 +765,7 @@ fn ask(request: &FetchRequest, by_ids: bool, is_follower: bool) -> SessionReques
         partitions.map(move |partition| (named.clone(), *partition))
     });
     SessionRequest {
+        connection,
         wanted: wanted.collect(),
         forgotten: forgotten.collect(),
         by_ids,

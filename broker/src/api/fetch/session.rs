@@ -6,19 +6,24 @@
 //! the end.
 //!
 //! The number of sessions and the number of partitions in all of them are limited. A client that gets no session keeps
-//! sending full requests, which always works. A session that was not used for two minutes can be evicted.
+//! sending full requests, which always works. A session that was not used for two minutes can be evicted, and one
+//! whose connection has closed ends soon after.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use klamm_consensus::MetadataImage;
 use klamm_protocol::{ErrorCode, Str, Uuid, ids::TopicId};
 use klamm_storage::LogKey;
 
-use crate::replica::Recent;
+use crate::ConnectionId;
+use crate::replica::{Recent, Replicas};
 
 /// A session that was not used for this long may be evicted for another one
 /// (Kafka: `min.incremental.fetch.session.eviction.ms`, its default).
 const EVICTION_MS: u64 = 120_000;
+
+/// How long a session outlives its connection, for a client that goes on with it on another one.
+const ORPHAN_MS: u64 = 10_000;
 
 /// Most partitions in all sessions together, at some 150 bytes each.
 const MAX_PARTITIONS: usize = 400_000;
@@ -112,6 +117,8 @@ struct Session {
     /// The epoch that the next request has to have.
     epoch: i32,
     last_used_ms: u64,
+    /// The connection of its latest request.
+    connection: ConnectionId,
     by_ids: bool,
     is_follower: bool,
     /// In the order in which they are read. A partition whose records were sent moves to the end.
@@ -127,6 +134,7 @@ struct Session {
 
 /// A request without its session id and epoch.
 pub(crate) struct SessionRequest {
+    pub connection: ConnectionId,
     pub wanted: Vec<Wanted>,
     pub forgotten: Vec<(TopicRef, i32)>,
     /// Whether topics are named by id (version 13 and above).
@@ -139,6 +147,9 @@ pub(crate) struct SessionRequest {
 pub(crate) struct FetchSessions {
     max_sessions: usize,
     sessions: BTreeMap<i32, Session>,
+    by_connection: BTreeSet<(ConnectionId, i32)>,
+    /// Closed connections that had sessions, each with the time at which these end.
+    orphaned: VecDeque<(u64, ConnectionId)>,
     partitions: usize,
     /// Partitions that were added to sessions (`true`) or removed (`false`).
     watches: Vec<(i32, LogKey, bool)>,
@@ -149,6 +160,8 @@ impl FetchSessions {
         FetchSessions {
             max_sessions,
             sessions: BTreeMap::new(),
+            by_connection: BTreeSet::new(),
+            orphaned: VecDeque::new(),
             partitions: 0,
             watches: Vec::new(),
         }
@@ -201,6 +214,7 @@ impl FetchSessions {
         let mut session = Session {
             epoch: 1,
             last_used_ms: now_ms,
+            connection: asked.connection,
             by_ids: asked.by_ids,
             is_follower: asked.is_follower,
             order: BTreeMap::new(),
@@ -216,6 +230,7 @@ impl FetchSessions {
         }
         self.partitions += session.order.len();
         self.sessions.insert(id, session);
+        self.by_connection.insert((asked.connection, id));
         FetchContext::Begun(id)
     }
 
@@ -236,6 +251,11 @@ impl FetchSessions {
         }
         if session.by_ids != asked.by_ids {
             return Err(ErrorCode::FETCH_SESSION_TOPIC_ID_ERROR);
+        }
+        if session.connection != asked.connection {
+            self.by_connection.remove(&(session.connection, id));
+            self.by_connection.insert((asked.connection, id));
+            session.connection = asked.connection;
         }
         let before = session.order.len();
         for wanted in &asked.wanted {
@@ -281,9 +301,11 @@ impl FetchSessions {
         }
     }
 
-    /// Takes the partitions that were added to sessions (`true`) or removed (`false`).
-    pub fn take_watches(&mut self) -> Vec<(i32, LogKey, bool)> {
-        std::mem::take(&mut self.watches)
+    /// Tells the replicas which partitions were added to sessions, or removed.
+    pub fn update_watches(&mut self, replicas: &mut Replicas) {
+        for (session, key, remembers) in std::mem::take(&mut self.watches) {
+            replicas.watch(session, key, remembers);
+        }
     }
 
     /// Notes what an answer will say, and decides which partitions it has to name.
@@ -344,9 +366,35 @@ impl FetchSessions {
         true
     }
 
+    /// A connection has closed.
+    pub fn disconnect(&mut self, connection: ConnectionId, now_ms: u64) {
+        if self.first_of(connection).is_some() {
+            self.orphaned.push_back((now_ms + ORPHAN_MS, connection));
+        }
+    }
+
+    pub fn next_deadline_ms(&self) -> Option<u64> {
+        self.orphaned.front().map(|(ends_ms, _)| *ends_ms)
+    }
+
+    /// Ends the sessions that no client has taken up again.
+    pub fn tick(&mut self, now_ms: u64) {
+        while let Some((_, connection)) = self.orphaned.pop_front_if(|(ends_ms, _)| *ends_ms <= now_ms) {
+            while let Some(id) = self.first_of(connection) {
+                self.close(id);
+            }
+        }
+    }
+
+    fn first_of(&self, connection: ConnectionId) -> Option<i32> {
+        let mut sessions = self.by_connection.range((connection, 0)..=(connection, i32::MAX));
+        sessions.next().map(|(_, id)| *id)
+    }
+
     /// Removes a session, if there is one with this id.
     fn close(&mut self, id: i32) {
         if let Some(session) = self.sessions.remove(&id) {
+            self.by_connection.remove(&(session.connection, id));
             self.partitions -= session.order.len();
             self.watches
                 .extend(session.by_key.into_keys().map(|key| (id, key, false)));
@@ -513,6 +561,7 @@ mod tests {
 
     fn ask(wanted: Vec<Wanted>) -> SessionRequest {
         SessionRequest {
+            connection: ConnectionId(1),
             wanted,
             forgotten: Vec::new(),
             by_ids: false,
