@@ -14,8 +14,9 @@ use klamm_storage::bug::Bug;
 /// More than the lengths, deltas and attributes of a record take in a batch.
 const RECORD_OVERHEAD_BYTES: usize = 32;
 
-/// The next record of a [`Series`] waits while this many bytes are not committed yet.
-const SERIES_BYTES_IN_FLIGHT: usize = 256 << 10;
+/// A [`Series`] fills a batch up to this size, and waits while this many bytes are not committed yet. All shards of a
+/// coordinator may write one in the same event.
+const SERIES_BYTES: usize = 64 << 10;
 
 /// Records that are encoded only when it is their turn, about one batch for each event. A small request can cause millions.
 pub(crate) trait Series: Debug + Send {
@@ -196,7 +197,7 @@ impl<R> Outbox<R> {
     /// none. After `None`, call it again when there are new records or a batch is committed.
     pub fn take_batch(&mut self, bytes_max: usize) -> Option<Batch> {
         let in_flight = || self.flights.iter().map(|flight| flight.bytes).sum::<usize>();
-        if matches!(self.fresh.front()?, Fresh::Series(..)) && in_flight() >= SERIES_BYTES_IN_FLIGHT {
+        if matches!(self.fresh.front()?, Fresh::Series(..)) && in_flight() >= SERIES_BYTES {
             return None;
         }
         let batch = match self.pop()? {
@@ -242,6 +243,7 @@ impl<R> Outbox<R> {
         while let Some((of, record)) = self.fresh.front().and_then(Fresh::record)
             && of == producer
             && bytes + record.size() <= bytes_max
+            && (bytes < SERIES_BYTES || !matches!(self.fresh.front(), Some(Fresh::Series(..))))
         {
             bytes += record.size();
             batch.append(record.timestamp_ms, Some(&record.key), record.value.as_deref());

@@ -65,7 +65,7 @@ pub(crate) trait Shard {
     /// The next time at which [`tick`](Self::tick) has something to do.
     fn next_deadline_ms(&self) -> Option<u64>;
 
-    /// Does everything that is due.
+    /// Does what is due, or a part of it.
     fn tick(&mut self, now: Now);
 
     /// Its output.

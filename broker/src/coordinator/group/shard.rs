@@ -26,6 +26,9 @@ use super::timers::{Timer, Timers};
 use crate::Now;
 use crate::random::Random;
 
+/// Further timers wait for the next tick: the sessions of very many members may end at once.
+const TIMERS_PER_TICK: usize = 250;
+
 /// The groups of one partition.
 #[derive(Debug)]
 pub(crate) struct GroupShard {
@@ -341,7 +344,10 @@ impl Shard for GroupShard {
     }
 
     fn tick(&mut self, now: Now) {
-        while let Some(timer) = self.timers.take_due(now.elapsed_ms) {
+        for _ in 0..TIMERS_PER_TICK {
+            let Some(timer) = self.timers.take_due(now.elapsed_ms) else {
+                return;
+            };
             if timer == Timer::ExpireOffsets {
                 self.expire_offsets(now);
                 let next_ms = now

@@ -68,7 +68,7 @@ impl Timers {
         self.order.first_ms()
     }
 
-    /// Takes the next timer that is due. Call it until there is none.
+    /// Takes the next timer that is due.
     pub fn take_due(&mut self, elapsed_ms: u64) -> Option<Timer> {
         let timer = self.order.pop_due(elapsed_ms);
         self.earliest_ms = timer.as_ref().map_or(0, |_| elapsed_ms.saturating_add(1));

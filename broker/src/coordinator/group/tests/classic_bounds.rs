@@ -166,7 +166,7 @@ fn the_offsets_of_a_deleted_topic_are_deleted_in_the_log_one_batch_at_a_time() {
     world.settle();
     // The topic is back, and its new offset has to follow the last tombstone.
     commit(&mut world, 299);
-    assert!(written_bytes(&world) - before < 2 << 20);
+    assert!(written_bytes(&world) - before < 200_000);
     assert_eq!(world.unanswered.len(), 1);
     let partition = world.coordinator.partition_of(&"g".repeat(30_000));
     let marker = end_transaction(0, 7, 0, false, 0);
