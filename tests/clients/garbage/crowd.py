@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Thousands of connections, half of them hostile: what honest clients feel of the others, and what memory stays behind.
 
-    tests/clients/garbage/crowd.py [--connections 10000] [--seconds 600] [--frames FILE]
+    tests/clients/garbage/crowd.py [--connections 10000] [--seconds 600] [--frames FILE] [--create-topics]
 
 Starts $KLAMM_BIN (target/release/klamm unless told) and measures it twice: while the hostile half harms another broker on
 this machine, for a fifth of the time, and while it harms this one. So the difference is not that the machine has more to do. An
@@ -9,6 +9,8 @@ honest connection produces a record and reads it back every now and then. A host
 (those of FILE, which `klamm-price --write FILE` makes of the schemas), takes the answers or not, sends garbage, promises
 much, sends byte by byte, or waits for ever. It ends with status 1 when the p99 of the honest has more than doubled, their
 longest wait has grown by more than 500 ms, or more than 8 MiB stay behind.
+
+The broker has to keep the topics that a client creates, so hostile clients create none unless --create-topics is given.
 """
 
 import argparse
@@ -33,6 +35,8 @@ HOSTILE_PER_SECOND = 300
 PARTITIONS = 10
 # AlterConfigs, IncrementalAlterConfigs, AlterClientQuotas: whoever may change settings and quotas may hold others up.
 SETTINGS = {33, 44, 49}
+# CreateTopics, CreatePartitions.
+CREATIONS = {19, 37}
 
 
 async def ask(reader, writer, frame):
@@ -107,20 +111,21 @@ async def crowd(work):
             group.create_task(one)
 
 
-def be_hostile(address, count, path, made):
+def be_hostile(address, count, options, made):
     """In a process of its own that runs only when nobody else wants the processor, as if on another machine."""
     pause = count / HOSTILE_PER_SECOND
-    frames = read_frames(path) if path else [request(API_VERSIONS, 0)]
+    left_out = SETTINGS if options.create_topics else SETTINGS | CREATIONS
+    frames = read_frames(options.frames, left_out) if options.frames else [request(API_VERSIONS, 0)]
     os.sched_setscheduler(0, os.SCHED_IDLE, os.sched_param(0))
     asyncio.run(crowd(hostile(address, pause, frames, made) for _ in range(count)))
 
 
-def read_frames(path):
+def read_frames(path, left_out):
     frames = []
     with path.open("rb") as file:
         while length := file.read(4):
             frames.append(length + file.read(int.from_bytes(length)))
-    return [frame for frame in frames if int.from_bytes(frame[4:6]) not in SETTINGS]
+    return [frame for frame in frames if int.from_bytes(frame[4:6]) not in left_out]
 
 
 def summary(waits):
@@ -135,10 +140,10 @@ def address_of(broker):
 
 
 @contextmanager
-def enemies(broker, count, frames):
+def enemies(broker, count, options):
     spawn = multiprocessing.get_context("spawn")
     made = spawn.RawValue("q")
-    process = spawn.Process(target=be_hostile, args=(address_of(broker), count, frames, made))
+    process = spawn.Process(target=be_hostile, args=(address_of(broker), count, options, made))
     process.start()
     begun = time.monotonic()
     try:
@@ -174,9 +179,9 @@ async def measure(broker, elsewhere, options):
 
     await asyncio.wait([friends], timeout=2 * half / HONEST_PER_SECOND)
     before = anonymous_bytes(broker.pid)
-    with enemies(elsewhere, half, options.frames):
+    with enemies(elsewhere, half, options):
         p99_apart, longest_apart = await watch("hostile clients elsewhere", options.seconds / 5)
-    with enemies(broker, half, options.frames):
+    with enemies(broker, half, options):
         p99, longest = await watch("hostile clients here", options.seconds)
         print(f"memory: {before // MIB} MiB before, {anonymous_bytes(broker.pid) // MIB} MiB meanwhile", flush=True)
     # Some hostile requests are valid Produces. Their batches have to make way, so that both figures have the same ones.
@@ -196,8 +201,10 @@ def main():
     parser.add_argument("--connections", type=int, default=10_000)
     parser.add_argument("--seconds", type=int, default=600)
     parser.add_argument("--frames", type=Path)
+    parser.add_argument("--create-topics", action="store_true")
     options = parser.parse_args()
-    broker, elsewhere = brokers.Klamm(), brokers.Klamm()
+    settings = {"auto.create.topics.enable": str(options.create_topics).lower()}
+    broker, elsewhere = brokers.Klamm(**settings), brokers.Klamm(**settings)
     try:
         return 0 if asyncio.run(measure(broker, elsewhere, options)) else 1
     finally:
