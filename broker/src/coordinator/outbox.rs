@@ -74,6 +74,8 @@ impl Fresh {
 pub(crate) struct Outbox<R> {
     /// Records that no batch has taken yet.
     fresh: VecDeque<Fresh>,
+    /// The number of markers among them.
+    markers: usize,
     /// Batches that are not committed yet, oldest first.
     flights: VecDeque<InFlight>,
     /// How many records were produced so far, and how many of them are committed. `committed <= produced`.
@@ -100,6 +102,7 @@ impl<R> Default for Outbox<R> {
     fn default() -> Outbox<R> {
         Outbox {
             fresh: VecDeque::new(),
+            markers: 0,
             flights: VecDeque::new(),
             produced: 0,
             committed: 0,
@@ -150,11 +153,6 @@ impl<R> Outbox<R> {
         }
     }
 
-    /// Whether a series still has records, so that a new record may be appended only after several events.
-    pub fn has_series(&self) -> bool {
-        self.fresh.iter().any(|fresh| matches!(fresh, Fresh::Series(..)))
-    }
-
     /// Encodes the next record of a series, if it has one.
     fn advance(&mut self, mut series: Box<dyn Series>) -> Option<Fresh> {
         let record = series.next()?.map_err(|error| self.failure = Some(error));
@@ -172,8 +170,10 @@ impl<R> Outbox<R> {
         self.fresh.push_back(Fresh::Record(Some(producer), record));
     }
 
-    /// Adds a transaction marker.
+    /// Adds a transaction marker. It is appended in this event, after all series before it: producers are checked against the
+    /// log. If it waited here, a fenced producer could commit offsets that follow the marker and belong to no transaction.
     pub fn marker(&mut self, marker: Batch) {
+        self.markers += 1;
         self.produced += 1;
         self.fresh.push_back(Fresh::Marker(Box::new(marker)));
     }
@@ -197,11 +197,17 @@ impl<R> Outbox<R> {
     /// none. After `None`, call it again when there are new records or a batch is committed.
     pub fn take_batch(&mut self, bytes_max: usize) -> Option<Batch> {
         let in_flight = || self.flights.iter().map(|flight| flight.bytes).sum::<usize>();
-        if matches!(self.fresh.front()?, Fresh::Series(..)) && in_flight() >= SERIES_BYTES {
+        if matches!(self.fresh.front()?, Fresh::Series(..))
+            && self.markers == 0
+            && in_flight() >= SERIES_BYTES
+        {
             return None;
         }
         let batch = match self.pop()? {
-            Fresh::Marker(marker) => *marker,
+            Fresh::Marker(marker) => {
+                self.markers -= 1;
+                *marker
+            }
             Fresh::Record(producer, first) => self.take_records(producer, &first, bytes_max),
             Fresh::Series(..) => unreachable!("`pop` takes a series apart"),
         };

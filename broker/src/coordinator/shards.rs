@@ -315,7 +315,7 @@ pub(crate) trait Sharded {
         }
     }
 
-    /// Does everything that is due. Has to be called at [`next_deadline_ms`](Self::next_deadline_ms) or soon after.
+    /// Does what is due, or a part of it. Has to be called at [`next_deadline_ms`](Self::next_deadline_ms) or soon after.
     fn tick(&mut self, now: Now) {
         let shards = self.shards();
         while let Some(partition) = shards.deadlines.pop_due(now.elapsed_ms) {

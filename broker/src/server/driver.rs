@@ -36,8 +36,8 @@ use crate::{
     Quorum,
 };
 
-/// A tick that takes this long is followed by a pause.
-const LONG_TICK_MS: u64 = 2;
+/// Ticks that follow each other for this long are followed by a pause.
+const LONG_TICKS_MS: u64 = 2;
 const TICK_PAUSE_MS: u64 = 1;
 
 /// The maximum number of concurrent jobs for one log directory. A directory that stalls must not use up the
@@ -705,6 +705,7 @@ impl Driver {
 
     /// Sends [`Event::Tick`] to the core whenever a deadline of the core has passed. Runs for ever.
     pub(super) async fn keep_time(self: Arc<Self>) {
+        let mut busy_since_ms = None;
         loop {
             let alarm_ms = self.alarm_ms.load(Ordering::Acquire);
             let now_ms = self.now().elapsed_ms;
@@ -714,13 +715,15 @@ impl Driver {
                 if let Some(deadline) = self.handle(Event::Tick).0 {
                     self.alarm_ms.fetch_min(deadline, Ordering::AcqRel);
                 }
-                // After a long step of some work, the next one is due at once. The lock is not fair: without a pause this
-                // thread would take it again before any waiting thread has woken up.
-                if self.now().elapsed_ms >= now_ms + LONG_TICK_MS {
+                // After a tick, the next one may be due at once. The lock is not fair: without a pause, this thread would take it
+                // again before any waiting thread has woken up.
+                if self.now().elapsed_ms >= *busy_since_ms.get_or_insert(now_ms) + LONG_TICKS_MS {
                     tokio::time::sleep(Duration::from_millis(TICK_PAUSE_MS)).await;
+                    busy_since_ms = None;
                 }
                 continue;
             }
+            busy_since_ms = None;
             let sleep = std::time::Duration::from_millis(alarm_ms - now_ms);
             tokio::select! {
                 () = self.alarm.notified() => {}

@@ -109,12 +109,6 @@ impl GroupShard {
 
     /// Writes the marker that ends a producer's transaction. `token` is reported once it is committed.
     pub(super) fn end_transaction(&mut self, token: u64, marker: Batch, commit: bool) {
-        // Producers are checked against the log, so a marker must not wait here. A fenced producer could commit offsets
-        // meanwhile, which would follow the marker and belong to no transaction. The sender retries.
-        if self.outbox.has_series() {
-            let busy = ErrorCode::COORDINATOR_LOAD_IN_PROGRESS;
-            return self.outbox.reply(Reply::Ended(token, busy));
-        }
         let producer_id = marker.header().producer_id;
         self.outbox.marker(marker);
         self.outbox.reply(Reply::Ended(token, ErrorCode::NONE));

@@ -7,8 +7,8 @@ use klamm_protocol::ErrorCode;
 /// Most batches of a state: as many as fit into one record.
 const BATCHES_MAX: usize = 50_000;
 
-/// Most batches that those of one change may cover, counted once for each of them: some 50 ms of work.
-const COVERED_MAX: u64 = 1_000_000;
+/// Most batches in a change that has them out of order or overlapping. Each may cover the whole state.
+const UNORDERED_MAX: usize = 16;
 
 /// Consecutive records in the same state. [`crate::share`] has the numbers of the states.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -52,7 +52,7 @@ impl ShareState {
     /// Checks that a leader may write.
     ///
     /// # Errors
-    /// FENCED_LEADER_EPOCH, FENCED_STATE_EPOCH. INVALID_REQUEST: the change is larger than any leader makes it.
+    /// FENCED_LEADER_EPOCH, FENCED_STATE_EPOCH. INVALID_REQUEST: the change or the state after it has too many batches.
     pub fn check(&self, change: &StateChange) -> Result<(), ErrorCode> {
         if change.leader_epoch < self.leader_epoch {
             Err(ErrorCode::FENCED_LEADER_EPOCH)
@@ -66,12 +66,18 @@ impl ShareState {
     }
 
     fn is_excessive(&self, change: &StateChange) -> bool {
-        let kept = self.batches.range(change.start_offset..).count();
-        let most = (self.batches.len() + 2 * change.batches.len()) as u64;
-        let batches = change.batches.iter();
-        let covered = batches.map(|batch| batch.last.abs_diff(batch.first).min(most));
-        let grows = !change.batches.is_empty();
-        (grows && kept + change.batches.len() > BATCHES_MAX) || covered.sum::<u64>() > COVERED_MAX
+        let batches = &change.batches;
+        let is_ordered = batches.is_sorted_by(|one, next| one.first <= one.last && one.last < next.first);
+        if batches.len() > BATCHES_MAX || (!is_ordered && batches.len() > UNORDERED_MAX) {
+            return true;
+        }
+        // Each batch may be cut in two, or have a gap beside it filled.
+        let may_outgrow = 2 * (self.batches.len() + batches.len()) > BATCHES_MAX;
+        may_outgrow && !batches.is_empty() && {
+            let mut changed = self.clone();
+            changed.add(change);
+            changed.batches.len() > BATCHES_MAX
+        }
     }
 
     /// Applies changes. The start offset never falls.
@@ -205,16 +211,18 @@ mod tests {
             Err(ErrorCode::INVALID_REQUEST)
         );
         state.add(&change(0, &single(50_000)));
+        let invalid = Err(ErrorCode::INVALID_REQUEST);
+        assert_eq!(state.check(&change(0, &single(1))), Ok(()), "it adds no batch");
         assert_eq!(
-            state.check(&change(0, &single(1))),
-            Err(ErrorCode::INVALID_REQUEST)
+            state.check(&change(0, &[(0, 100_000, 0, 1)])),
+            invalid,
+            "it fills all gaps"
         );
         let all = (0, 100_000, 2, 1);
-        assert_eq!(state.check(&change(1_000, &[all])), Ok(()));
-        assert_eq!(
-            state.check(&change(1_000, &[all; 100])),
-            Err(ErrorCode::INVALID_REQUEST)
-        );
+        assert_eq!(state.check(&change(0, &[all])), Ok(()));
+        assert_eq!(state.check(&change(0, &[all; 17])), invalid);
+        let gaps = Vec::from_iter((0..2_000).map(|at| (1_000 * at, 1_000 * at + 998, 4, 1)));
+        assert_eq!(ShareState::default().check(&change(0, &gaps)), Ok(()));
     }
 
     #[test]

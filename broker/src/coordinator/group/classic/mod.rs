@@ -134,6 +134,9 @@ pub(super) struct ClassicGroup {
     /// Set during the delay of an empty group's first rebalance.
     pub initial_delay: Option<InitialDelay>,
     pub new_member_added: bool,
+    /// It has switched back from the consumer protocol, and has no assignment yet. Its members still read partitions that
+    /// it does not know of.
+    pub has_switched_back: bool,
     /// Topics that its members subscribed to when this generation began; `None` if that is unknown.
     pub subscribed_topics: Option<BTreeSet<Str>>,
     /// How many members support each protocol.
@@ -160,6 +163,7 @@ impl ClassicGroup {
             pending_syncs: BTreeSet::new(),
             initial_delay: None,
             new_member_added: false,
+            has_switched_back: false,
             subscribed_topics: None,
             protocol_support: BTreeMap::new(),
         }

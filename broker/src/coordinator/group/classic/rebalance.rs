@@ -160,6 +160,7 @@ impl ClassicGroup {
         // The group has just switched back from the consumer protocol, and a crash came before its first rebalance.
         let has_nothing = self.members.values().all(|member| member.assignment.is_empty());
         let is_to_begin = self.has_consumers() && !self.members.is_empty() && has_nothing;
+        self.has_switched_back = is_to_begin;
         if is_to_begin || self.members.len() > cx.config.group_size_max {
             self.prepare_rebalance(cx);
         }
@@ -237,6 +238,7 @@ impl ClassicGroup {
 
     fn begin_empty_generation(&mut self, cx: &mut GroupContext<'_>) {
         self.generation = self.generation.wrapping_add(1);
+        self.has_switched_back = false;
         self.protocol = None;
         self.leader = None;
         self.subscribed_topics = self.read_subscriptions();
@@ -320,6 +322,7 @@ impl ClassicGroup {
             return;
         };
         cx.outbox.record(record);
+        self.has_switched_back = false;
         self.forget_returned(cx);
         for (member_id, waiter) in std::mem::take(&mut self.syncs) {
             cx.answer_sync(waiter, ErrorCode::NONE, self.synced(&member_id));

@@ -39,7 +39,7 @@ impl ClassicGroup {
     ///
     /// # Errors
     /// GROUP_ID_NOT_FOUND, as for any group that is not of the protocol, with the reason. COORDINATOR_LOAD_IN_PROGRESS:
-    /// it is large, and in a rebalance.
+    /// it is in a rebalance and cannot switch yet, or the groups have no memory left.
     pub(super) fn upgraded(
         &self,
         topics: &dyn Topics,
@@ -69,8 +69,8 @@ impl ClassicGroup {
         if bytes > 2 * cx.config.batch_bytes_max {
             return Err(refuse("they are too large together to switch while they run"));
         }
-        if bytes > SMALL_GROUP_BYTES && self.state != State::Stable {
-            // Clients retry this. A switch back begins a rebalance, so the members send themselves again before the next one.
+        // Clients retry this error. Right after a switch back, the new member would get partitions that others still read.
+        if self.has_switched_back || (bytes > SMALL_GROUP_BYTES && self.state != State::Stable) {
             return Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS.into());
         }
         let mut group = ConsumerGroup::new(self.id.clone(), cx.kept.portion());
@@ -101,9 +101,8 @@ impl ClassicGroup {
                 .kept
                 .has_room(member.kept_bytes() + member.profile.subscription.names.kept_bytes())
             {
-                return Err(refuse(
-                    "their assignment does not fit into klamm.group.memory.bytes",
-                ));
+                tracing::warn!(group = %self.id, "a switch of protocols waits for memory: raise klamm.group.memory.bytes");
+                return Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS.into());
             }
             group.put(member_id, member);
         }
@@ -255,6 +254,7 @@ impl ConsumerGroup {
             }
         }
         classic.state = State::Stable;
+        classic.has_switched_back = true;
         classic.protocol = classic.select_protocol();
         classic.subscribed_topics = classic.read_subscriptions();
         classic.store(cx);

@@ -161,7 +161,7 @@ pub(super) struct ConsumerGroup {
     votes: BTreeMap<Assignor, usize>,
     /// The number of members of the classic protocol.
     classic_members: usize,
-    /// Their [bytes](Profile::classic_bytes). A classic group has them all in one record.
+    /// Their [bytes](Profile::classic_bytes). A group with too many does not switch back.
     classic_bytes: usize,
     /// How many of these support each of their protocols.
     protocols: BTreeMap<Str, usize>,

@@ -135,6 +135,7 @@ impl MemoryUse {
     pub fn portion(&self) -> Portion {
         Portion {
             bytes: 0,
+            reserved: 0,
             all: self.clone(),
         }
     }
@@ -144,6 +145,8 @@ impl MemoryUse {
 #[derive(Debug, Default)]
 pub(in crate::coordinator::group) struct Portion {
     bytes: usize,
+    /// The part of them that is held for the next assignment.
+    reserved: usize,
     all: MemoryUse,
 }
 
@@ -167,6 +170,27 @@ impl Portion {
         self.all.bytes.fetch_sub(before, Ordering::Relaxed);
     }
 
+    /// Keeps the memory of a member that has left, so that the others can always take over its partitions or tasks.
+    pub fn reserve(&mut self, bytes: usize) {
+        self.reserved += bytes;
+        self.change(0, bytes);
+    }
+
+    /// Frees what was reserved.
+    pub fn release(&mut self) {
+        let reserved = std::mem::take(&mut self.reserved);
+        self.change(reserved, 0);
+    }
+
+    /// Whether the next assignment may take this many more bytes. If so, it replaces what was reserved.
+    pub fn admit_assignment(&mut self, bytes: usize) -> bool {
+        let fits = bytes <= self.reserved || self.has_room(bytes - self.reserved);
+        if fits {
+            self.release();
+        }
+        fits
+    }
+
     /// Whether these names fit into the limit for all groups.
     pub fn has_room_for(&self, names: &Names) -> bool {
         self.has_room(names.kept_bytes())
@@ -184,6 +208,7 @@ impl Clone for Portion {
         self.all.bytes.fetch_add(self.bytes, Ordering::Relaxed);
         Portion {
             bytes: self.bytes,
+            reserved: self.reserved,
             all: self.all.clone(),
         }
     }

@@ -92,11 +92,14 @@ impl ConsumerGroup {
         cx: &mut GroupContext<'_>,
     ) {
         for member_id in member_ids {
-            self.forget_member(member_id, cx);
+            let left = self.forget_member(member_id, cx);
+            self.kept
+                .reserve(left.map_or(0, |member| member.target.len()) * super::PARTITION_BYTES);
         }
         self.forget_patterns(cx);
         self.raise_epoch(cx);
         if self.members.is_empty() {
+            self.kept.release();
             self.assignment_epoch = self.epoch;
             self.assigned_at_ms = 0;
             self.write_assignment_epoch(cx);

@@ -38,7 +38,10 @@ impl ConsumerGroup {
         let now_ms = cx.now.unix_ms;
         let before: usize = changed.iter().map(|(id, _)| self.members[id].target.len()).sum();
         let after: usize = changed.iter().map(|(_, target)| target.len()).sum();
-        if after > before && !self.kept.has_room((after - before) * PARTITION_BYTES) {
+        if !self
+            .kept
+            .admit_assignment(after.saturating_sub(before) * PARTITION_BYTES)
+        {
             // An error would end clients that run well on their present assignment.
             self.assigned_at_ms = now_ms;
             tracing::warn!(group = %self.id, "a larger assignment waits for memory: raise klamm.group.memory.bytes");

@@ -31,7 +31,7 @@ pub(in crate::coordinator::group) struct ShareGroup {
     /// Its members and their assignments.
     pub core: ConsumerGroup,
     states: States,
-    /// The memory for these. It counts here, although the share coordinator may run on other brokers.
+    /// The memory of `states` in the share coordinator. It counts here, although that may run on other brokers.
     kept: Portion,
     /// Partitions that are being initialized and start at their first record: their topic had others before.
     added: BTreeSet<(Uuid, i32)>,

@@ -84,11 +84,14 @@ impl StreamsGroup {
     /// Removes a member. Its tasks go to others in the next assignment.
     pub(super) fn remove_member(&mut self, member_id: &Str, cx: &mut GroupContext<'_>) {
         let member = self.forget_member(member_id, cx);
+        self.kept
+            .reserve(member.as_ref().map_or(0, |member| member.target.len()) * super::TASK_BYTES);
         if member.is_some_and(|member| member.profile.endpoint.is_some()) {
             self.endpoint_epoch = self.endpoint_epoch.wrapping_add(1);
         }
         self.raise_epoch(cx);
         if self.members.is_empty() {
+            self.kept.release();
             self.stopped_by = None;
             self.delayed_until_ms = 0;
             self.assignment_epoch = self.epoch;

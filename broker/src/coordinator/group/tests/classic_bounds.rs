@@ -126,6 +126,24 @@ fn small_heartbeats_do_not_switch_a_large_group_back_and_forth() {
     assert_eq!(join(&mut world), ErrorCode::COORDINATOR_LOAD_IN_PROGRESS);
 }
 
+/// Seed 151 of the simulator's groups.
+#[test]
+fn a_group_that_has_switched_back_does_not_switch_again_before_its_members_have_an_assignment() {
+    let join = |world: &mut World| consumers::beat(world, consumers::joining("new"));
+    let mut world = with_members(&[("a", 10)]);
+    sync(&mut world);
+    assert_eq!(join(&mut world), ErrorCode::NONE);
+    let mut leaving = consumers::joining("new");
+    leaving.member_epoch = -1;
+    assert_eq!(consumers::beat(&mut world, leaving), ErrorCode::NONE);
+    for mut world in [world.reloaded(), world] {
+        assert_eq!(join(&mut world), ErrorCode::COORDINATOR_LOAD_IN_PROGRESS);
+        world.ask("c", 5, GroupRequest::JoinGroup(joining("a", 10)));
+        sync(&mut world);
+        assert_eq!(join(&mut world), ErrorCode::NONE);
+    }
+}
+
 #[test]
 fn a_member_has_a_bounded_number_of_protocols() {
     let mut world = World::new(CoordinatorConfig::default(), 1);
@@ -171,10 +189,11 @@ fn the_offsets_of_a_deleted_topic_are_deleted_in_the_log_one_batch_at_a_time() {
     let partition = world.coordinator.partition_of(&"g".repeat(30_000));
     let marker = end_transaction(0, 7, 0, false, 0);
     world.coordinator.end_transaction(partition, 1, marker, false);
+    world.settle();
+    let last = world.logs[&partition].last().unwrap();
+    assert!(last.header().is_control(), "a marker never waits behind them");
 
     world.release();
-    let busy = ErrorCode::COORDINATOR_LOAD_IN_PROGRESS;
-    assert_eq!(world.ended, [(1, busy)], "a marker never waits behind them");
     assert!(world.unanswered.is_empty() && written_bytes(&world) - before > 300 * 30_000);
     let reloaded = world.reloaded();
     assert_eq!(

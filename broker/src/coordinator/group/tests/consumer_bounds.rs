@@ -211,6 +211,19 @@ fn partitions_move_between_members_although_no_memory_is_left() {
         world.pass_ms(2_000);
     }
     assert_eq!(group(&world).unwrap().members["b"].target.len(), 5_000);
+
+    // Another group does not get the memory of a member that leaves.
+    let reading = |group: &str, member: &str, member_epoch| ConsumerGroupHeartbeatRequest {
+        group_id: group.into(),
+        subscribed_topic_names: Some(vec![group.replace('g', "t").into()]),
+        member_epoch,
+        ..joining(member)
+    };
+    world.set_topic("u", 4_000);
+    for request in [reading("g", "a", -1), reading("u", "m", 0), reading("g", "b", 0)] {
+        assert_eq!(beat(&mut world, request), ErrorCode::NONE);
+    }
+    assert_eq!([assigned(&world, "g"), assigned(&world, "u")], [10_000, 0]);
 }
 
 #[test]
