@@ -250,8 +250,8 @@ pub(super) fn described(
             partition.start_offset = state.start_offset;
             partition.leader_epoch = state.leader_epoch;
             if end.error.is_none() {
-                let left = end.state.start_offset - state.start_offset - i64::from(state.complete.max(0));
-                partition.lag = left.max(0);
+                let unfinished = end.state.start_offset.saturating_sub(state.start_offset);
+                partition.lag = unfinished.saturating_sub(state.complete.max(0).into()).max(0);
             }
         }
     }
@@ -299,5 +299,34 @@ impl ShareGroup {
             }
         }
         cx.answer(to, GroupResponse::DeleteShareGroupOffsets(response));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::coordinator::share::StateAnswer;
+
+    /// Found by seed 7333 of `klamm-price`.
+    #[test]
+    fn a_group_that_starts_at_the_greatest_offset_has_no_lag() {
+        let key = StateKey {
+            group: "g".into(),
+            topic_id: Uuid::ZERO,
+            partition: 0,
+        };
+        let [mut summary, end] = [(); 2].map(|()| StateAnswer::from(ErrorCode::NONE));
+        (summary.state.start_offset, summary.state.complete) = (i64::MAX, 2);
+        let topic = DescribeShareGroupOffsetsResponseTopic {
+            partitions: vec![Default::default()],
+            ..Default::default()
+        };
+        let group = DescribeShareGroupOffsetsResponseGroup {
+            topics: vec![topic],
+            ..Default::default()
+        };
+        let group = described(group, &[(key.clone(), summary), (key, end)]);
+        let partition = &group.topics[0].partitions[0];
+        assert_eq!((partition.start_offset, partition.lag), (i64::MAX, 0));
     }
 }
