@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use clap::ValueEnum;
 use klamm_broker::loggers::{LogLevel, Loggers};
 use klamm_broker::server::ApplyLoggers;
+use serde_json::Value;
 use tracing::subscriber::Interest;
 use tracing::{Event, Level, Metadata};
 use tracing_subscriber::filter::{FilterExt, LevelFilter, Targets, dynamic_filter_fn};
@@ -48,6 +49,9 @@ const CHANGES: &str = "klamm.audit";
 /// The longest line in the text format, in bytes.
 const LINE_BYTES_MAX: usize = 2_000;
 
+/// The longest text within a longer line in JSON, in bytes.
+const JSON_TEXT_BYTES_MAX: usize = 1_000;
+
 /// The format of log lines.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub enum LogFormat {
@@ -76,7 +80,7 @@ pub fn start_logging(format: LogFormat) -> Result<(Loggers, ApplyLoggers), Strin
     let lines = match format {
         LogFormat::Text => lines
             .with_target(false)
-            .with_ansi(std::io::stderr().is_terminal())
+            .with_ansi(has_colours())
             .with_filter(filter)
             .boxed(),
         LogFormat::Json => lines.json().flatten_event(true).with_filter(filter).boxed(),
@@ -102,6 +106,10 @@ pub fn start_logging(format: LogFormat) -> Result<(Loggers, ApplyLoggers), Strin
         let _ = changes.reload(targets(loggers));
     };
     Ok((loggers, Box::new(apply)))
+}
+
+fn has_colours() -> bool {
+    io::stderr().is_terminal()
 }
 
 fn targets(loggers: &Loggers) -> Targets {
@@ -225,7 +233,7 @@ struct Line {
 impl Write for Line {
     /// Receives a whole formatted event.
     fn write(&mut self, event: &[u8]) -> io::Result<usize> {
-        let line = one_line(&String::from_utf8_lossy(event), self.left_out);
+        let line = one_line(&String::from_utf8_lossy(event), self.left_out, has_colours());
         io::stderr().write_all(line.as_bytes())?;
         Ok(event.len())
     }
@@ -235,18 +243,17 @@ impl Write for Line {
     }
 }
 
-/// Escapes line feeds and other control characters from clients, and shortens long text. JSON has no line feeds, and
-/// is not shortened.
-fn one_line(event: &str, left_out: u64) -> String {
+/// Escapes line feeds and other control characters from clients, and shortens long text.
+fn one_line(event: &str, left_out: u64, has_colours: bool) -> String {
     let event = event.strip_suffix('\n').unwrap_or(event);
     if event.starts_with('{') {
-        return format!("{event}\n");
+        return short_json(event).map_or_else(|| format!("{event}\n"), |short| format!("{short}\n"));
     }
     let mut line = String::with_capacity(event.len() + 1);
-    for letter in event.chars() {
+    for (at, letter) in event.char_indices() {
         match letter {
-            // These come from colours; control characters in messages are escaped already.
-            '\t' | '\u{1b}' => line.push(letter),
+            '\t' => line.push(letter),
+            '\u{1b}' if has_colours && is_colour(&event[at + 1..]) => line.push(letter),
             letter if letter.is_control() => line.extend(letter.escape_default()),
             letter => line.push(letter),
         }
@@ -262,6 +269,30 @@ fn one_line(event: &str, left_out: u64) -> String {
     line
 }
 
+/// Whether the text after an escape character chooses a colour, and does nothing else to the terminal.
+fn is_colour(text: &str) -> bool {
+    let number = text.strip_prefix('[');
+    number.is_some_and(|rest| {
+        rest.trim_start_matches(|letter: char| letter.is_ascii_digit())
+            .starts_with('m')
+    })
+}
+
+/// A long line in JSON with its long texts cut; `None` if it is short. JSON has no control characters.
+fn short_json(event: &str) -> Option<Value> {
+    let event = Some(event).filter(|event| event.len() > LINE_BYTES_MAX)?;
+    let mut event: Value = serde_json::from_str(event).ok()?;
+    for value in event.as_object_mut()?.values_mut() {
+        if let Value::String(text) = value
+            && text.len() > JSON_TEXT_BYTES_MAX
+        {
+            text.truncate(text.floor_char_boundary(JSON_TEXT_BYTES_MAX));
+            text.push_str("...");
+        }
+    }
+    Some(event)
+}
+
 #[cfg(test)]
 mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
@@ -271,11 +302,16 @@ mod tests {
     #[test]
     fn a_client_can_neither_forge_a_line_nor_write_a_long_one() {
         assert_eq!(
-            one_line("topic a\n2026 ERROR all is lost\n", 0),
+            one_line("topic a\n2026 ERROR all is lost\n", 0, false),
             "topic a\\n2026 ERROR all is lost\n"
         );
-        assert!(one_line(&"x".repeat(30_000), 0).len() < LINE_BYTES_MAX + 10);
-        assert_eq!(one_line("{\"a\":1}\n", 3), "{\"a\":1}\n");
+        assert!(one_line(&"x".repeat(30_000), 0, false).len() < LINE_BYTES_MAX + 10);
+        assert_eq!(one_line("{\"a\":1}\n", 3, false), "{\"a\":1}\n");
+        let long = serde_json::json!({"group": "x".repeat(30_000)}).to_string();
+        let short: Value = serde_json::from_str(&one_line(&long, 0, false)).unwrap();
+        assert_eq!(short["group"].as_str().unwrap().len(), JSON_TEXT_BYTES_MAX + 3);
+        assert_eq!(one_line("\x1b[3m\x1b[2J", 0, true), "\x1b[3m\\u{1b}[2J\n");
+        assert_eq!(one_line("\x1b[3m", 0, false), "\\u{1b}[3m\n");
     }
 
     #[test]

@@ -15,6 +15,7 @@
 //! transaction too. An index entry must not outlive the marker: a consumer skips an aborted transaction's
 //! records until it meets the marker.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -24,6 +25,7 @@ use bytes::Bytes;
 use klamm_protocol::record::{
     Batch, BatchBuilder, BatchHeader, INFLATE_LIMIT_BYTES, InflateError, Record, RecordsError,
 };
+use sha2::{Digest, Sha256};
 
 use crate::bug::Bug;
 use crate::files::Directory;
@@ -41,6 +43,11 @@ use crate::transactions;
 
 /// The memory that a key needs in addition to its bytes.
 const KEY_OVERHEAD_BYTES: usize = 80;
+/// A key of this length or more is remembered by its digest. Otherwise one compressed key could fill the memory, and each
+/// compaction would advance by a single batch.
+const LONG_KEY_BYTES: usize = 256;
+/// A batch that is built again may have twice its size, and this many bytes more.
+const GROWTH_BYTES_MAX: usize = if cfg!(test) { 1 << 10 } else { 1 << 20 };
 /// Batches are read, and collected for writing, in pieces of about this size.
 const PIECE_BYTES: usize = 256 * 1024;
 
@@ -74,6 +81,7 @@ pub struct CompactJob {
     pub(crate) now_ms: i64,
     pub(crate) delete_retention_ms: i64,
     pub(crate) index_interval_bytes: u64,
+    pub(crate) segment_bytes: u64,
     /// Bytes of memory for keys.
     pub(crate) memory_bytes: usize,
 }
@@ -97,6 +105,7 @@ pub(crate) struct Merged {
 
 /// The newest offset of each key, as far as keys fit into memory.
 struct Newest {
+    /// By [`short_key`].
     offsets: BTreeMap<Box<[u8]>, i64>,
     /// The map covers all keys from the first dirty offset up to this one.
     end: i64,
@@ -115,7 +124,7 @@ struct Pass<'a> {
     remembered: BTreeSet<i64>,
     /// Producers with batches in a transaction whose marker is still to come.
     in_transaction: BTreeSet<i64>,
-    /// A batch was too large to decode. From there on tombstones stay, because one of them may delete a key
+    /// A batch was too large to decode, or to build again. From there on tombstones stay, because one of them may delete a key
     /// in that batch.
     passed_large: bool,
 }
@@ -211,7 +220,8 @@ impl CompactJob {
                 let records = records(&scanner, position, &header);
                 let records = records.map_err(|error| in_file(error, extent))?;
                 for record in records.known().into_iter().flatten() {
-                    let Some(key) = record.key else { continue };
+                    let Some(key) = &record.key else { continue };
+                    let key = short_key(key);
                     let offset = header.base_offset + i64::from(record.offset_delta);
                     if let Some(known) = newest.offsets.get_mut(&key[..]) {
                         *known = offset;
@@ -310,6 +320,10 @@ impl Pass<'_> {
             });
         }
         let gone = is_aborted(header, aborted);
+        if header.base_offset >= newest.end && !gone {
+            // No key of it was collected: the next compaction decides.
+            return Ok(Verdict::Keep);
+        }
         let all = match records(scanner, position, header)? {
             Content::Records(all) => all,
             Content::Unreadable => return Ok(Verdict::Keep),
@@ -323,13 +337,10 @@ impl Pass<'_> {
         let tombstones_stay = *passed_large || horizon.is_none_or(|horizon_ms| job.now_ms < horizon_ms);
         let stays = |record: &Record| {
             let offset = header.base_offset + i64::from(record.offset_delta);
-            let Some(key) = &record.key else {
-                // Beyond the keys that this compaction has collected, the next one decides.
-                return !gone && offset >= newest.end;
-            };
+            let Some(key) = &record.key else { return false };
             let is_newest = newest
                 .offsets
-                .get(&key[..])
+                .get(&*short_key(key))
                 .is_none_or(|newest| offset > *newest || offset == *newest && !Bug::LostKey.is_on());
             !gone && is_newest && (record.value.is_some() || tombstones_stay)
         };
@@ -340,7 +351,7 @@ impl Pass<'_> {
         let has_tombstone = kept
             .iter()
             .any(|record| record.key.is_some() && record.value.is_none());
-        let fixes_horizon = has_tombstone && horizon.is_none() && header.base_offset < newest.end;
+        let fixes_horizon = has_tombstone && horizon.is_none();
         if kept.len() == count && !fixes_horizon {
             return Ok(Verdict::Keep);
         }
@@ -349,7 +360,9 @@ impl Pass<'_> {
         } else {
             horizon
         };
-        Ok(Verdict::Replace(Box::new(rebuild(header, &kept, horizon))))
+        let rebuilt = job.rebuild(header, &kept, horizon);
+        *passed_large |= rebuilt.is_none();
+        Ok(rebuilt.map_or(Verdict::Keep, Verdict::Replace))
     }
 
     /// Kafka: `CleanedTransactionMetadata.onControlBatchRead`.
@@ -371,7 +384,8 @@ impl Pass<'_> {
             Some(horizon_ms) if horizon_ms <= job.now_ms => Verdict::Drop,
             None if header.base_offset < self.newest.end => {
                 let records = records(scanner, position, header)?.known().unwrap_or_default();
-                Verdict::Replace(Box::new(rebuild(header, &records, Some(job.horizon_ms()))))
+                let rebuilt = job.rebuild(header, &records, Some(job.horizon_ms()));
+                rebuilt.map_or(Verdict::Keep, Verdict::Replace)
             }
             _ => Verdict::Keep,
         })
@@ -382,6 +396,45 @@ impl CompactJob {
     fn horizon_ms(&self) -> i64 {
         self.now_ms.saturating_add(self.delete_retention_ms)
     }
+
+    /// The batch with fewer records, at the same offsets, for the same producer. `None` if it would grow beyond what
+    /// followers and consumers take: its producer may have compressed far better, and invalid UTF-8 in a header grows.
+    fn rebuild(
+        &self,
+        header: &BatchHeader,
+        records: &[Record],
+        delete_horizon_ms: Option<i64>,
+    ) -> Option<Box<Batch>> {
+        let codec = header
+            .compression()
+            .expect("its records were read, so the codec is known");
+        let mut builder = BatchBuilder::new(codec);
+        builder.at(header.base_offset, header.leader_epoch);
+        builder.producer(header.producer_id, header.producer_epoch, header.base_sequence);
+        if header.is_transactional() {
+            builder.transactional();
+        }
+        if header.is_control() {
+            builder.control();
+        }
+        if let Some(horizon_ms) = delete_horizon_ms {
+            builder.delete_horizon(horizon_ms);
+        }
+        for record in records {
+            builder.append_record(record);
+        }
+        builder.last_offset_delta(header.last_offset_delta);
+        if builder.size() > BatchHeader::SIZE + INFLATE_LIMIT_BYTES {
+            return None;
+        }
+        let mut batch = builder.finish();
+        if header.attributes.is_log_append_time() {
+            batch.set_log_append_time(header.max_timestamp_ms);
+        }
+        let (before, after) = (header.total_size(), batch.size());
+        let fits = after <= 2 * before + GROWTH_BYTES_MAX && after as u64 <= self.segment_bytes;
+        (after <= before || fits).then(|| Box::new(batch))
+    }
 }
 
 enum Verdict {
@@ -390,32 +443,14 @@ enum Verdict {
     Replace(Box<Batch>),
 }
 
-/// The batch with fewer records, at the same offsets, for the same producer.
-fn rebuild(header: &BatchHeader, records: &[Record], delete_horizon_ms: Option<i64>) -> Batch {
-    let codec = header
-        .compression()
-        .expect("its records were read, so the codec is known");
-    let mut builder = BatchBuilder::new(codec);
-    builder.at(header.base_offset, header.leader_epoch);
-    builder.producer(header.producer_id, header.producer_epoch, header.base_sequence);
-    if header.is_transactional() {
-        builder.transactional();
+/// A key as compaction remembers it. A digest is padded to a length that no other key has.
+fn short_key(key: &[u8]) -> Cow<'_, [u8]> {
+    if key.len() < LONG_KEY_BYTES {
+        return Cow::Borrowed(key);
     }
-    if header.is_control() {
-        builder.control();
-    }
-    if let Some(horizon_ms) = delete_horizon_ms {
-        builder.delete_horizon(horizon_ms);
-    }
-    for record in records {
-        builder.append_record(record);
-    }
-    builder.last_offset_delta(header.last_offset_delta);
-    let mut batch = builder.finish();
-    if header.attributes.is_log_append_time() {
-        batch.set_log_append_time(header.max_timestamp_ms);
-    }
-    batch
+    let mut digest = Sha256::digest(key).to_vec();
+    digest.resize(LONG_KEY_BYTES, 0);
+    Cow::Owned(digest)
 }
 
 fn is_aborted(header: &BatchHeader, aborted: &Aborted) -> bool {

@@ -330,8 +330,10 @@ pub(crate) struct Producers {
     expected: BTreeMap<i64, Expected>,
     /// First offsets of open transactions.
     open: BTreeSet<i64>,
-    /// Transactions that ended above the high watermark, and so are still unstable: first offset and marker.
-    unreplicated: BTreeMap<i64, i64>,
+    /// Transactions that ended above the high watermark, and so are still unstable: their first offsets.
+    unreplicated: BTreeSet<i64>,
+    /// The same by the offsets of their markers.
+    unreplicated_markers: BTreeMap<i64, i64>,
 }
 
 impl Producers {
@@ -343,6 +345,11 @@ impl Producers {
     /// How many producer ids are known.
     pub(crate) fn len(&self) -> usize {
         self.entries.len()
+    }
+
+    /// How many transactions are open.
+    pub(crate) fn open_count(&self) -> usize {
+        self.open.len()
     }
 
     /// Whether a client's batch may be appended (Kafka: `UnifiedLog.analyzeAndValidateProducerState`).
@@ -523,7 +530,8 @@ impl Producers {
         let first_offset = first_offset?;
         self.open.remove(&first_offset);
         let last_offset = header.last_offset();
-        self.unreplicated.insert(first_offset, last_offset);
+        self.unreplicated.insert(first_offset);
+        self.unreplicated_markers.insert(last_offset, first_offset);
         let last_stable_offset = self.open.first().copied().unwrap_or(last_offset + 1);
         let producer_id = header.producer_id;
         Some(EndedTransaction {
@@ -559,21 +567,25 @@ impl Producers {
                 }
             }
         }
-        self.unreplicated.retain(|_, marker| *marker < end_offset);
+        for first_offset in self.unreplicated_markers.split_off(&end_offset).into_values() {
+            self.unreplicated.remove(&first_offset);
+        }
     }
 
     /// The start of the first transaction that is open, or that ended at or beyond the high watermark. Everything
     /// below it is stable.
     pub(crate) fn first_unstable_offset(&self) -> Option<i64> {
         let open = self.open.first().copied();
-        let ended = self.unreplicated.keys().next().copied();
+        let ended = self.unreplicated.first().copied();
         [open, ended].into_iter().flatten().min()
     }
 
     /// The high watermark has moved: transactions whose marker is below it become stable.
     pub(crate) fn replicated(&mut self, high_watermark: i64) {
-        if !self.unreplicated.is_empty() {
-            self.unreplicated.retain(|_, marker| *marker >= high_watermark);
+        while let Some(marker) = self.unreplicated_markers.first_entry()
+            && *marker.key() < high_watermark
+        {
+            self.unreplicated.remove(&marker.remove());
         }
     }
 

@@ -79,7 +79,10 @@ fn describe(cx: &Context, resource: &DescribeConfigsResource) -> Result<Vec<Desc
             Ok(of_topic(cx, &cx.overrides(&ConfigResource::Topic(name))))
         }
         Some(ConfigResource::Broker(None)) => Ok(describe_all_brokers(&cx.config.values)),
-        Some(ConfigResource::Broker(Some(id))) if id.0 == this => Ok(describe_broker(&cx.config.values)),
+        // Only in this spelling, or `1`, `01` and `001` would each get all settings.
+        Some(ConfigResource::Broker(Some(_))) if **name == *this.to_string() => {
+            Ok(describe_broker(&cx.config.values))
+        }
         // As in Kafka, the group need not exist.
         Some(group @ ConfigResource::Group(_)) if !name.is_empty() => {
             Ok(describe_group(&cx.config.values, &cx.overrides(&group)))

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use klamm_protocol::messages::describe_log_dirs::{
-    DescribeLogDirsPartition, DescribeLogDirsRequest, DescribeLogDirsResponse, DescribeLogDirsResult,
-    DescribeLogDirsTopic,
+    DescribableLogDirTopic, DescribeLogDirsPartition, DescribeLogDirsRequest, DescribeLogDirsResponse,
+    DescribeLogDirsResult, DescribeLogDirsTopic,
 };
 use klamm_protocol::{ErrorCode, Str};
 use klamm_storage::LogKey;
@@ -29,7 +29,7 @@ const UNKNOWN: i64 = -1;
 #[derive(Debug)]
 pub(crate) struct Measuring {
     /// The requested partitions, by topic; `None` for all.
-    asked: Option<BTreeSet<(Str, i32)>>,
+    asked: Option<BTreeMap<Str, BTreeSet<i32>>>,
     left: BTreeSet<LaneId>,
     measured: BTreeMap<LaneId, Space>,
 }
@@ -37,11 +37,11 @@ pub(crate) struct Measuring {
 impl Measuring {
     fn of(request: &DescribeLogDirsRequest) -> Measuring {
         let asked = request.topics.as_ref().map(|topics| {
-            let pairs = topics.iter().flat_map(|topic| {
-                let partitions = topic.partitions.iter();
-                partitions.map(move |index| (topic.topic.clone(), *index))
-            });
-            pairs.collect()
+            let partitions = |topic: &DescribableLogDirTopic| topic.partitions.iter().copied().collect();
+            topics
+                .iter()
+                .map(|topic| (topic.topic.clone(), partitions(topic)))
+                .collect()
         });
         Measuring {
             asked,
@@ -60,13 +60,15 @@ impl Measuring {
         let Some(asked) = &self.asked else {
             return Box::new(replicas.iter().map(|(key, slot)| (*key, slot)));
         };
-        Box::new(asked.iter().filter_map(|(topic, partition)| {
-            let key = LogKey {
-                topic_id: cx.image.topic_by_name(topic)?.id,
-                partition: *partition,
-            };
-            Some((key, replicas.get(&key)?))
-        }))
+        let known = asked.iter().filter_map(|(topic, partitions)| {
+            let topic_id = cx.image.topic_by_name(topic)?.id;
+            Some(
+                partitions
+                    .iter()
+                    .map(move |&partition| LogKey { topic_id, partition }),
+            )
+        });
+        Box::new(known.flatten().filter_map(|key| Some((key, replicas.get(&key)?))))
     }
 }
 

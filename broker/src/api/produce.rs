@@ -147,8 +147,8 @@ impl Handler<'_> {
             let found = image.topic_by_name(name);
             found.ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?
         };
-        // Kafka: only its own admin client may write into internal topics.
-        if is_internal(&found.name) && self.caller.client_id.as_deref() != Some("__admin_client") {
+        // Kafka makes an exception for one client id. But a record that a coordinator cannot read stops it for good.
+        if is_internal(&found.name) {
             return Err(ErrorCode::INVALID_TOPIC_EXCEPTION);
         }
         Ok((found.id, found.name.clone()))

@@ -140,6 +140,14 @@ impl Connection {
         first
     }
 
+    /// Bytes of the unfinished answer to a long request. Such a request begins only when it is the oldest.
+    pub fn unfinished_answer_bytes(&self) -> usize {
+        match self.requests.front().map(|request| &request.state) {
+            Some(State::Begun(Some(pieces))) => pieces.answer_bytes(),
+            _ => 0,
+        }
+    }
+
     /// Whether further pieces of a request have to go to the core.
     pub fn has_pieces(&self, sequence: u64) -> bool {
         let request = self.place(sequence).map(|place| &self.requests[place]);
@@ -316,7 +324,11 @@ mod tests {
             Some(Outbound {
                 version: 9,
                 correlation_id: 1,
-                response: MetadataResponse::default().into(),
+                response: MetadataResponse {
+                    topics: vec![Default::default()],
+                    ..Default::default()
+                }
+                .into(),
             })
         };
         let mut left = Vec::new();
@@ -324,6 +336,7 @@ mod tests {
             left.push(connection.answer(0, answer()).is_some());
         }
         assert_eq!(left, [true, true]);
+        assert!(connection.unfinished_answer_bytes() > 0);
         assert!(connection.answer(0, answer()).is_none(), "all are answered");
     }
 

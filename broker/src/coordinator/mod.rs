@@ -64,6 +64,8 @@ pub(crate) struct Coordinators {
     states: ShareStates,
     /// Transactions that were open when the logs of these partitions were opened. See [`hanging`].
     left_open: Vec<(LogKey, Vec<ProducerState>)>,
+    /// Bytes that groups have appended since [`Coordinators::take_group_bytes`].
+    group_bytes: usize,
 }
 
 impl Coordinators {
@@ -75,7 +77,13 @@ impl Coordinators {
             deliveries: Deliveries::default(),
             states: ShareStates::new(config.into()),
             left_open: Vec::new(),
+            group_bytes: 0,
         }
+    }
+
+    /// Bytes that groups have appended to their topic since the last call.
+    pub fn take_group_bytes(&mut self) -> usize {
+        std::mem::take(&mut self.group_bytes)
     }
 
     // ---- requests
@@ -457,6 +465,7 @@ impl Coordinators {
                         self.states.ask(cx, replicas, Asker::Group(group, task), states);
                     }
                     group::Output::Append { partition, batch } => {
+                        self.group_bytes += batch.as_ref().map_or(0, |batch| batch.size());
                         self.groups.append(cx, replicas, partition, batch);
                     }
                 }

@@ -4,7 +4,8 @@
 //! headers are dropped, since these formats have none. One job does all of this, and only one such job runs at a time
 //! in a log directory, apart from short ones. So requests that wait for their conversion take no memory.
 
-use klamm_protocol::record::legacy::{DownConversion, DownConvertError, Magic, down_convert};
+use bytes::Bytes;
+use klamm_protocol::record::legacy::{DownConversion, DownConvertError, Magic, down_convert_batch};
 use klamm_protocol::record::{Batches, INFLATE_LIMIT_BYTES};
 use klamm_protocol::{ErrorCode, Records};
 use klamm_storage::{LogKey, Read};
@@ -26,6 +27,8 @@ pub(crate) struct OldRead {
     pub partitions: Vec<OldPart>,
     /// No further partition is converted beyond this size; the consumer fetches the rest next.
     pub most_bytes: usize,
+    /// Whether a short conversion was tried, and its records inflate to too much.
+    pub is_long: bool,
 }
 
 /// One partition and its records.
@@ -48,6 +51,14 @@ pub(crate) struct Converted {
 /// Up to this size, records in memory are converted without waiting for larger conversions. Consumers at the end of a
 /// log need no more.
 const SHORT_BYTES: usize = 64 << 10;
+/// A short conversion gives up on a batch that inflates to more than this, and begins none after this many bytes.
+const SHORT_INFLATED_BYTES: usize = 1 << 20;
+
+/// Any other conversion begins no further batch after this many inflated bytes.
+const INFLATED_BYTES: usize = 32 << 20;
+
+/// A conversion ends after this many partitions whose batch has failed.
+const FAILURES_MAX: usize = 2;
 
 impl OldRead {
     /// Whether the conversion is quick and needs no disk.
@@ -57,12 +68,36 @@ impl OldRead {
             Read::Job(_) => None,
         };
         let lengths: Option<Vec<usize>> = self.partitions.iter().map(length).collect();
-        lengths.is_some_and(|lengths| lengths.iter().sum::<usize>() <= SHORT_BYTES)
+        !self.is_long && lengths.is_some_and(|lengths| lengths.iter().sum::<usize>() <= SHORT_BYTES)
     }
 
     /// Reads and converts everything. Returns the result of each partition with its index.
-    pub fn convert(self, faults: &mut Vec<(LogKey, ReadFault)>) -> Vec<(usize, Converted)> {
+    ///
+    /// # Errors
+    /// The conversion was taken for a short one, and is none. It has to wait with the long ones.
+    pub fn convert(self, faults: &mut Vec<(LogKey, ReadFault)>) -> Result<Vec<(usize, Converted)>, OldRead> {
+        if !self.is_short() {
+            return Ok(self.convert_within(INFLATE_LIMIT_BYTES, faults));
+        }
+        let again = OldRead {
+            partitions: self.partitions.iter().filter_map(OldPart::in_memory).collect(),
+            is_long: true,
+            ..self
+        };
+        let converted = self.convert_within(SHORT_INFLATED_BYTES, faults);
+        match converted.iter().any(|(_, one)| one.result.is_err()) {
+            true => Err(again),
+            false => Ok(converted),
+        }
+    }
+
+    fn convert_within(
+        self,
+        batch_bytes_max: usize,
+        faults: &mut Vec<(LogKey, ReadFault)>,
+    ) -> Vec<(usize, Converted)> {
         let mut left_bytes = self.most_bytes;
+        let mut left_to_inflate = batch_bytes_max.min(INFLATED_BYTES);
         let mut any = false;
         let mut convert = |read: Read, from_offset| {
             let nothing = |result| Converted {
@@ -70,7 +105,7 @@ impl OldRead {
                 next_offset: from_offset,
                 price: Conversion::default(),
             };
-            if any && left_bytes == 0 {
+            if left_to_inflate == 0 || (any && left_bytes == 0) {
                 return nothing(Ok(Records::default()));
             }
             let records = match records_of(read, faults) {
@@ -90,9 +125,9 @@ impl OldRead {
                 },
                 from_offset,
                 most_bytes: records.len().min(left_bytes),
-                inflate_limit_bytes: INFLATE_LIMIT_BYTES,
+                inflate_limit_bytes: batch_bytes_max,
             };
-            let converted = convert(&records, &how);
+            let converted = convert(&records, &how, &mut left_to_inflate);
             let bytes = converted.result.as_ref().map_or(0, Records::len);
             left_bytes = left_bytes.saturating_sub(bytes);
             any |= bytes > 0;
@@ -105,7 +140,20 @@ impl OldRead {
     }
 }
 
-fn convert(records: &Records, how: &DownConversion) -> Converted {
+impl OldPart {
+    /// A copy, if its records are in memory.
+    fn in_memory(&self) -> Option<OldPart> {
+        let Read::Ready(extents) = &self.read else {
+            return None;
+        };
+        Some(OldPart {
+            read: Read::Ready(extents.clone()),
+            ..*self
+        })
+    }
+}
+
+fn convert(records: &Records, how: &DownConversion, left_to_inflate: &mut usize) -> Converted {
     let mut converted = Converted {
         result: Ok(Records::default()),
         next_offset: how.from_offset,
@@ -114,13 +162,22 @@ fn convert(records: &Records, how: &DownConversion) -> Converted {
     let mut parts = Vec::new();
     let mut bytes = 0;
     for batch in Batches::new(records.to_bytes()) {
-        if bytes >= how.most_bytes && bytes > 0 {
+        if *left_to_inflate == 0 || (bytes >= how.most_bytes && bytes > 0) {
             break;
         }
         let down = batch.map_err(|_| ErrorCode::CORRUPT_MESSAGE).and_then(|batch| {
-            let header = *batch.header();
-            let down = down_convert([batch], how).map_err(|error| code_of(&error))?;
-            Ok((header, down))
+            let mut down = Vec::new();
+            let inflated = down_convert_batch(&batch, how, &mut down);
+            // A failure may have cost as much as the largest batch. It counts for less, so that one unreadable partition
+            // does not keep the others from their records.
+            let spent = match &inflated {
+                Ok(bytes) => *bytes,
+                Err(DownConvertError::Codec { .. }) => 0,
+                Err(_) => INFLATED_BYTES / FAILURES_MAX,
+            };
+            *left_to_inflate = left_to_inflate.saturating_sub(spent);
+            inflated.map_err(|error| code_of(&error))?;
+            Ok((*batch.header(), Bytes::from(down)))
         });
         let (header, down) = match down {
             Ok(done) => done,

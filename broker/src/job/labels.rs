@@ -20,7 +20,7 @@ use crate::config::ShareHolds;
 /// Most offsets that one job looks at. The core stores their labels while it holds its lock.
 const OFFSETS_MAX: i64 = 2_000;
 
-/// A job begins no further batch once it has seen this many bytes of records.
+/// A job takes no further record once it has seen this many bytes of records.
 const INFLATED_BYTES_MAX: usize = 16 << 20;
 
 /// What a record may have to wait for.
@@ -102,16 +102,24 @@ fn read(wanted: Unlabelled, records: &Records, budget: &mut Budget) -> Labels {
         left -= count;
         budget.offsets -= count;
         // Records that cannot be read get no label. They are delivered, and a member rejects them.
-        let records = batch.records(INFLATE_LIMIT_BYTES).into_iter().flatten();
+        let records = batch
+            .records_from(first, INFLATE_LIMIT_BYTES)
+            .into_iter()
+            .flatten();
         let mut next = first;
         for record in records {
             let Ok(record) = record else {
                 budget.bytes = 0;
                 break;
             };
+            let is_spent = budget.bytes == 0;
             budget.bytes = budget.bytes.saturating_sub(size(&record));
             let offset = header.base_offset.saturating_add(record.offset_delta.into());
             if offset >= end {
+                break;
+            }
+            if is_spent && next > first {
+                end = next;
                 break;
             }
             if offset >= next {

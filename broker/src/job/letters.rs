@@ -16,6 +16,10 @@ use klamm_storage::{LogKey, Read};
 
 use super::{ReadFailure, ReadFault, records_of};
 use crate::LaneId;
+use crate::allowance::Allowance;
+
+/// Letters may be this many times as large as the batches that they come from. Larger ones are paced.
+const TIMES_COMPRESSED: usize = 64;
 
 /// Why a group has given up a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -69,6 +73,8 @@ pub struct DeadLettersDone {
     pub(crate) number: u64,
     /// A batch with some of the letters, at least one, and which these are.
     pub(crate) result: Result<(Inspected, Vec<DeadLetterRange>), ErrorCode>,
+    /// By how much the batch is out of proportion to the compressed records that it copies.
+    pub(crate) excess_bytes: usize,
     pub(crate) faults: Vec<(LogKey, ReadFault)>,
 }
 
@@ -81,23 +87,33 @@ impl WriteDeadLetters {
     pub(super) fn run(mut self) -> DeadLettersDone {
         let mut faults = Vec::new();
         let records = self.records.take().map(|read| records_of(read, &mut faults));
+        let mut excess_bytes = 0;
         let result = match records.transpose() {
-            Ok(records) => self.write(records.map(|records| Batches::new(records.to_bytes()))),
+            Ok(records) => self.write(
+                records.map(|records| Batches::new(records.to_bytes())),
+                &mut excess_bytes,
+            ),
             Err(ReadFailure::Gone) => Err(ErrorCode::NOT_LEADER_OR_FOLLOWER),
             Err(ReadFailure::Disk) => Err(ErrorCode::KAFKA_STORAGE_ERROR),
         };
         DeadLettersDone {
             number: self.number,
             result,
+            excess_bytes,
             faults,
         }
     }
 
-    fn write(&self, batches: Option<Batches>) -> Result<(Inspected, Vec<DeadLetterRange>), ErrorCode> {
+    fn write(
+        &self,
+        batches: Option<Batches>,
+        excess_bytes: &mut usize,
+    ) -> Result<(Inspected, Vec<DeadLetterRange>), ErrorCode> {
         let mut batch = Writing {
             job: self,
             builder: BatchBuilder::new(self.codec),
             written: Vec::new(),
+            justified_bytes: 0,
         };
         match batches {
             Some(batches) => batch.copy(batches),
@@ -112,6 +128,7 @@ impl WriteDeadLetters {
         }
         let inspected = Inspection::new(batch.builder.finish()).and_then(Inspection::run);
         let inspected = inspected.map_err(|_| ErrorCode::UNKNOWN_SERVER_ERROR)?;
+        *excess_bytes = Allowance::excess(inspected.batch.size(), batch.justified_bytes);
         Ok((inspected, batch.written))
     }
 
@@ -127,6 +144,8 @@ struct Writing<'a> {
     job: &'a WriteDeadLetters,
     builder: BatchBuilder,
     written: Vec<DeadLetterRange>,
+    /// The size that is in proportion to the letters and to the batches that they come from.
+    justified_bytes: usize,
 }
 
 impl Writing<'_> {
@@ -138,7 +157,12 @@ impl Writing<'_> {
             if offsets.peek().is_none_or(|(offset, _)| *offset > last) {
                 continue;
             }
-            let records = batch.records(INFLATE_LIMIT_BYTES).into_iter().flatten();
+            self.justified_bytes += TIMES_COMPRESSED * batch.size();
+            let first = offsets.peek().map_or(base, |(offset, _)| *offset);
+            let records = batch
+                .records_from(first, INFLATE_LIMIT_BYTES)
+                .into_iter()
+                .flatten();
             for record in records.map_while(Result::ok) {
                 let at = base + i64::from(record.offset_delta);
                 // Compaction has removed the records before it.
@@ -204,6 +228,10 @@ impl Writing<'_> {
                 return self.put(offset, letters, None);
             }
         }
+        self.justified_bytes += texts
+            .iter()
+            .map(|(name, text)| 10 + name.len() + text.len())
+            .sum::<usize>();
         self.builder
             .append_with_headers(self.job.now_ms, key, value, &headers);
         match self.written.last_mut() {

@@ -353,6 +353,8 @@ pub enum JobKind {
     Compute,
     /// Jobs that match expressions with the names of all topics. Producers do not wait for them.
     Match,
+    /// Jobs that inflate records in memory for share groups. Producers do not wait for them either.
+    Share,
 }
 
 /// See [`JobDone::Opened`].
@@ -493,9 +495,10 @@ impl Job {
     /// The kind of the job.
     pub fn kind(&self) -> JobKind {
         JobKind::Disk(match self {
-            Job::Prepare(_) | Job::ReadReport(_) | Job::ReadLabels(_) => return JobKind::Compute,
+            Job::Prepare(_) | Job::ReadReport(_) => return JobKind::Compute,
+            Job::ReadLabels(_) => return JobKind::Share,
             Job::Match(_) => return JobKind::Match,
-            Job::WriteDeadLetters(job) if job.is_in_memory() => return JobKind::Compute,
+            Job::WriteDeadLetters(job) if job.is_in_memory() => return JobKind::Share,
             Job::WriteDeadLetters(job) => return JobKind::Convert(job.lane),
             Job::Convert(ConvertRecords { read, .. }) if read.is_short() => return JobKind::Compute,
             Job::Convert(ConvertRecords { read, .. }) => return JobKind::Convert(read.lane),
@@ -611,11 +614,11 @@ impl Job {
                     found: job.found,
                 })
             }
-            Job::Convert(job) => {
+            Job::Convert(ConvertRecords { id, read }) => {
                 let mut faults = Vec::new();
                 JobDone::Converted(ConvertDone {
-                    id: job.id,
-                    results: job.read.convert(&mut faults),
+                    id,
+                    results: read.convert(&mut faults).map_err(|long| Job::convert(id, long))?,
                     faults,
                     took_us: 0,
                 })

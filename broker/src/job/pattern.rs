@@ -27,6 +27,16 @@ const CACHES_MAX: usize = 1;
 /// Most named classes in a pattern, such as `\w` and `\p{L}`. Each may have hundreds of ranges of characters.
 const CLASSES_MAX: usize = 256;
 
+/// Most opening brackets in a pattern. Each class that is nested in another one may copy all of that.
+const BRACKETS_MAX: usize = 500;
+
+/// A job that has found more names than this runs to its end. Jobs take turns, and all that have begun keep their names.
+const NAMES_KEPT_MAX: usize = 1_000;
+
+/// Most topics in all different subscriptions of a group together. An assignment looks at all of them while other
+/// requests wait.
+pub(crate) const TOPICS_MAX: usize = 250_000;
+
 /// A [small](Pattern::small) pattern gets this much less memory, and has at most this many bytes.
 const SMALL_DIVISOR: usize = 8;
 const SMALL_TEXT_BYTES: usize = 1024;
@@ -65,6 +75,9 @@ impl Pattern {
         // The first would turn Unicode on again, and the second could hide other flags.
         if let Some(flag) = flags(text).find(|flag| matches!(flag, 'u' | 'x')) {
             return Err(format!("the flag {flag} is not supported").into());
+        }
+        if text.matches('[').count() > BRACKETS_MAX {
+            return Err(format!("a pattern may have at most {BRACKETS_MAX} classes in brackets").into());
         }
         let is_class = |pair: &&[u8]| pair[0] == b'\\' && pair[1].is_ascii_alphabetic();
         if is_unicode && text.as_bytes().windows(2).filter(is_class).count() > CLASSES_MAX {
@@ -139,19 +152,30 @@ pub struct MatchTopics {
 }
 
 impl MatchTopics {
-    /// Matches one expression with all topics. Returns whether it was the last.
+    /// Matches at least one expression with all topics. Returns whether none is left.
     pub(super) fn step(&mut self) -> bool {
-        let Some(text) = self.search.patterns.pop() else {
-            return true;
-        };
-        match self.matches(&text) {
-            Ok(topics) => self.found.push((text, topics)),
-            Err(error) => {
-                let group = &self.search.group;
-                tracing::warn!(%group, expression = %text, %error, "a regular expression cannot be matched with topics");
+        while let Some(text) = self.search.patterns.pop() {
+            let group = &self.search.group;
+            match self.matches(&text) {
+                Ok(topics) if self.names() + topics.len() > TOPICS_MAX => {
+                    tracing::warn!(%group, expression = %text, "a group's regular expressions match too many topics: this one gets none");
+                    self.found.push((text, Vec::new()));
+                }
+                Ok(topics) => self.found.push((text, topics)),
+                Err(error) => {
+                    tracing::warn!(%group, expression = %text, %error, "a regular expression cannot be matched with topics");
+                }
+            }
+            if self.names() <= NAMES_KEPT_MAX {
+                break;
             }
         }
         self.search.patterns.is_empty()
+    }
+
+    /// The number of names found so far.
+    fn names(&self) -> usize {
+        self.found.iter().map(|(_, topics)| topics.len()).sum()
     }
 
     fn matches(&self, text: &str) -> Result<Vec<Str>, PatternError> {
@@ -223,6 +247,7 @@ mod tests {
         }
         assert!(Pattern::new(r"(?P<unit>\p{L}+)").is_ok());
         assert!(Pattern::new(&r"\d".repeat(100)).is_ok());
+        assert!(Pattern::new(&format!("[a{}]", "[b]".repeat(500))).is_err());
         assert!(Pattern::new(&format!("[{}]", r"\w".repeat(1_000))).is_err());
     }
 

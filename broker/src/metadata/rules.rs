@@ -1,7 +1,7 @@
 //! The rules for settings that the controller applies, from the one table of settings.
 
 use klamm_consensus::image::Configs;
-use klamm_consensus::{ConfigResource, ConfigRules, Refusal};
+use klamm_consensus::{ConfigResource, ConfigRules, MIRROR_SOURCE, Refusal};
 use klamm_protocol::ErrorCode;
 
 use crate::config::setting::{Kind, Setting};
@@ -10,7 +10,7 @@ use crate::config::{
     inherited, table,
 };
 use crate::job::pattern::Pattern;
-use crate::metadata::internal_topics::{CONSUMER_OFFSETS, SHARE_STATE, TRANSACTION_STATE};
+use crate::metadata::internal_topics::{CONSUMER_OFFSETS, SHARE_STATE, TRANSACTION_STATE, is_internal};
 
 /// The rules of a broker with these settings.
 pub(crate) struct Rules {
@@ -58,6 +58,14 @@ impl ConfigRules for Rules {
                 .collect()
         };
         match resource {
+            ConfigResource::Topic(name)
+                if is_internal(name)
+                    && changed.contains(&MIRROR_SOURCE)
+                    && configs.contains_key(MIRROR_SOURCE) =>
+            {
+                let message = "An internal topic cannot be a mirror: only its coordinator writes there.";
+                Err(Refusal::new(ErrorCode::INVALID_CONFIG, message))
+            }
             ConfigResource::Topic(_) => check_topic_configs(&self.config.values, &overrides())
                 .map_err(|message| Refusal::new(ErrorCode::INVALID_CONFIG, message)),
             ConfigResource::Group(_) => check_group_configs(&self.config.values, &overrides())

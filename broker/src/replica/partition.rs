@@ -27,6 +27,9 @@ use crate::replica::followers::{ClusterView, Followers};
 use crate::replica::tally::{PartitionGauges, Tallied};
 use crate::router::produced::Rejected;
 
+/// A mirror takes no more records while this many transactions are open in a partition.
+const MIRRORED_TRANSACTIONS_MAX: usize = 10_000;
+
 /// The role of this broker for a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Role {
@@ -59,8 +62,8 @@ pub(crate) struct Partition {
     pub tallied: Tallied,
     /// Whether a request waits until all replicas have deleted records.
     pub is_deletion_awaited: bool,
-    /// Whether a sync is scheduled (`flush.ms`).
-    pub flush_scheduled: bool,
+    /// When the next sync is scheduled (`flush.ms`).
+    pub flush_ms: Option<u64>,
     /// Transactions that were open when the log was opened. With several replicas, another one may have their
     /// markers.
     pub left_open: Vec<ProducerState>,
@@ -195,7 +198,7 @@ impl Partition {
             log,
             tallied,
             is_deletion_awaited: false,
-            flush_scheduled: false,
+            flush_ms: None,
             left_open,
             beginning: BTreeMap::new(),
             // The size of these records does not matter: any number above 0 wakes readers.
@@ -473,6 +476,10 @@ impl Partition {
         let is_behind = from == start && from > end;
         if from != end && !is_behind {
             return Err(ErrorCode::OFFSET_OUT_OF_RANGE);
+        }
+        // The end of the mirror aborts them all at once.
+        if !batches.is_empty() && self.log.open_transaction_count() > MIRRORED_TRANSACTIONS_MAX {
+            return Err(ErrorCode::POLICY_VIOLATION);
         }
         // The other cluster's log may start in the middle of its first batch.
         let base = batches.first().map_or(from, |first| first.header().base_offset);

@@ -34,7 +34,7 @@ impl Replicas {
         let now_ms = cx.now.elapsed_ms;
         while let Some(key) = self.upkeep.flushes.pop_due(now_ms) {
             if let Ok(partition) = self.partitions.online_mut(&key) {
-                partition.flush_scheduled = false;
+                partition.flush_ms = None;
                 partition.log.flush(cx.lane(partition.lane));
             }
         }
@@ -115,15 +115,23 @@ impl Replicas {
             if !compacts {
                 continue;
             }
-            self.upkeep.passed_by |= self.upkeep.compacting.is_some() && partition.config.cleanup_compact;
+            let has_turn = self.upkeep.compacting.is_none() && self.upkeep.compacted_last < Some(key);
+            self.upkeep.passed_by |= !has_turn && partition.config.cleanup_compact;
             // Compaction needs space before it frees any.
-            if self.upkeep.compacting.is_none()
+            if has_turn
                 && self.dirs.has_space(partition.lane)
                 && let Some(job) = partition.compact(cx.now.unix_ms, memory_bytes)
             {
-                self.upkeep.compacting = Some(key);
+                (self.upkeep.compacting, self.upkeep.compacted_last) = (Some(key), Some(key));
                 let lane = partition.lane;
                 cx.job(Job::Compact(CompactLog { key, lane, job }));
+            }
+        }
+        if done && self.upkeep.compacting.is_none() {
+            // No later log is due: the turns begin at the first one again.
+            self.upkeep.compacted_last = None;
+            if std::mem::take(&mut self.upkeep.passed_by) {
+                self.upkeep.sweep_ms = self.upkeep.sweep_ms.min(now_ms + SWEEP_PAUSE_MS);
             }
         }
     }

@@ -26,7 +26,9 @@ pub(super) struct Upkeep {
     pub background: BackgroundOpening,
     /// The log that is being compacted.
     pub compacting: Option<LogKey>,
-    /// Whether the sweep has passed logs with compaction while another log was being compacted.
+    /// The log whose compaction began last. The logs after it come first, so that one which is always due starves none.
+    pub compacted_last: Option<LogKey>,
+    /// Whether the sweep has passed logs with compaction whose turn it was not.
     pub passed_by: bool,
     /// When partitions have to be synced.
     pub flushes: Deadlines<LogKey>,
@@ -78,6 +80,7 @@ impl Upkeep {
                 next_log_ms: 0,
             },
             compacting: None,
+            compacted_last: None,
             passed_by: false,
             flushes: Deadlines::default(),
         }
@@ -113,8 +116,12 @@ impl Upkeep {
     }
 
     fn flush_at(&mut self, deadline_ms: u64, key: LogKey, partition: &mut Partition) {
-        if !std::mem::replace(&mut partition.flush_scheduled, true) {
-            self.flushes.insert(deadline_ms, key);
+        if partition.flush_ms.is_some_and(|known_ms| known_ms <= deadline_ms) {
+            return;
         }
+        if let Some(later_ms) = partition.flush_ms.replace(deadline_ms) {
+            self.flushes.remove(later_ms, key);
+        }
+        self.flushes.insert(deadline_ms, key);
     }
 }

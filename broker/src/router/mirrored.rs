@@ -56,6 +56,10 @@ impl MirrorCall {
                 Ok(batch) => check_head(batch),
             };
             match (&mut batches, batch) {
+                // Each such gap begins a segment. The sender goes on here with its next request.
+                (Ok(batches), Ok(batch)) if batches.first().is_some_and(|first| is_far(first, &batch)) => {
+                    break;
+                }
                 (Ok(batches), Ok(batch)) if batch.size() * FRAME_FACTOR < whole => {
                     batches.push(batch.detached())
                 }
@@ -75,6 +79,11 @@ impl MirrorCall {
             batches,
         })
     }
+}
+
+/// Whether the offsets of two batches are too far apart for one segment.
+fn is_far(first: &Batch, later: &Batch) -> bool {
+    later.header().last_offset() - first.header().base_offset > i64::from(i32::MAX)
 }
 
 fn rejected(error: &BatchError) -> Rejected {

@@ -188,7 +188,6 @@ named! {
     list_offsets ListOffsetsTopic: name [partitions];
     list_offsets ListOffsetsPartition: partition_index;
     list_partition_reassignments ListPartitionReassignmentsTopics: name [partition_indexes];
-    metadata MetadataRequestTopic: topic_id name;
     offset_commit OffsetCommitRequestTopic: name topic_id [partitions];
     offset_commit OffsetCommitRequestPartition: partition_index;
     offset_delete OffsetDeleteRequestTopic: name [partitions];
@@ -226,6 +225,18 @@ named! {
     streams_group_heartbeat KeyValue: key;
     write_txn_markers WritableTxnMarker: producer_id producer_epoch coordinator_epoch transaction_result transaction_version [topics];
     write_txn_markers WritableTxnMarkerTopic: name [partition_indexes];
+}
+
+/// An id decides alone: the handler ignores the name beside it.
+impl Named for metadata::MetadataRequestTopic {
+    fn compare(&self, other: &Self) -> Ordering {
+        match self.topic_id.is_zero() && other.topic_id.is_zero() {
+            true => self.name.cmp(&other.name),
+            false => self.topic_id.cmp(&other.topic_id),
+        }
+    }
+
+    fn join(&mut self, _: Self) {}
 }
 
 macro_rules! plain {

@@ -76,6 +76,11 @@ impl Pieces {
         !self.left.is_empty()
     }
 
+    /// Bytes of the answers so far.
+    pub fn answer_bytes(&self) -> usize {
+        self.answer.elements.len()
+    }
+
     /// The whole answer.
     pub fn finish(self) -> Option<Outbound> {
         self.answer.finish()

@@ -7,7 +7,8 @@ use klamm_protocol::messages::list_offsets::{
     ListOffsetsPartition, ListOffsetsPartitionResponse, ListOffsetsRequest, ListOffsetsResponse,
     ListOffsetsTopic, ListOffsetsTopicResponse,
 };
-use klamm_protocol::{Field, Str, StructSchema, Type, frame};
+use klamm_protocol::messages::metadata::{MetadataRequest, MetadataRequestTopic};
+use klamm_protocol::{Field, Str, StructSchema, Type, Uuid, frame};
 
 use super::*;
 use crate::connection::Connection;
@@ -294,4 +295,20 @@ fn a_refusal_names_the_api_what_is_served_and_the_client() {
     );
     let long = frame(4, 0, &"x".repeat(30_000));
     assert!(long.len() < 300, "a client does not fill the log: {}", long.len());
+}
+
+#[test]
+fn an_id_is_the_same_topic_whatever_name_is_beside_it() {
+    let topics = [(1, "a"), (1, "b"), (0, "a"), (0, "b")].map(|(id, name)| MetadataRequestTopic {
+        topic_id: Uuid([id; 16]),
+        name: Some(name.into()),
+    });
+    let mut request = Request::Metadata(MetadataRequest {
+        topics: Some(topics.into()),
+        ..Default::default()
+    });
+    request.join_repeats();
+    assert!(
+        matches!(request, Request::Metadata(MetadataRequest { topics: Some(left), .. }) if left.len() == 3)
+    );
 }

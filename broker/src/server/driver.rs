@@ -53,6 +53,9 @@ const LOOKUPS_PER_LANE: usize = 2;
 /// The maximum number of concurrent jobs that match regular expressions against all topic names.
 const MATCH_JOBS: usize = 1;
 
+/// The maximum number of concurrent jobs that read labels or write dead letters for share groups.
+const SHARE_JOBS: usize = 2;
+
 /// The maximum number of concurrent jobs without disk access. Each may need some hundred MiB and a whole
 /// processor.
 const COMPUTE_JOBS: usize = 2;
@@ -81,7 +84,10 @@ fn kind_of(event: &Event) -> &'static str {
 
 /// Threads that jobs take at most, with so many log directories.
 pub(super) fn job_threads(log_dirs: usize) -> usize {
-    (JOBS_PER_LANE + CONVERSIONS_PER_LANE + LOOKUPS_PER_LANE) * log_dirs + COMPUTE_JOBS + MATCH_JOBS
+    (JOBS_PER_LANE + CONVERSIONS_PER_LANE + LOOKUPS_PER_LANE) * log_dirs
+        + COMPUTE_JOBS
+        + MATCH_JOBS
+        + SHARE_JOBS
 }
 
 /// Makes the process log at other levels.
@@ -651,6 +657,7 @@ impl Driver {
             JobKind::LookUp(_) => LOOKUPS_PER_LANE,
             JobKind::Compute => COMPUTE_JOBS,
             JobKind::Match => MATCH_JOBS,
+            JobKind::Share => SHARE_JOBS,
         };
         let mut jobs = lock(&self.jobs);
         let queue = jobs.entry(kind).or_default();

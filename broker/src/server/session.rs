@@ -301,6 +301,8 @@ impl Session {
                 self.last_activity = self.answer_progress;
             }
             self.hold_answers(written)?;
+        } else if self.holds_answers || self.order.unfinished_answer_bytes() > 0 {
+            self.hold_answers(0)?;
         }
         if self.ending.is_some() {
             if self.writer.waiting() == 0 && self.is_done() {
@@ -311,17 +313,18 @@ impl Session {
         if progress { Ok(Wants::Again) } else { self.read() }
     }
 
-    /// Charges the answers that the socket did not accept to the budget of all connections.
+    /// Charges an unfinished answer, and those that the socket did not accept, to the budget of all connections.
     fn hold_answers(&mut self, written: usize) -> Result<(), Ending> {
         let unsent = &self.driver.unsent;
-        if self.writer.waiting() == 0 {
+        let unfinished = self.order.unfinished_answer_bytes();
+        if self.writer.waiting() == 0 && unfinished == 0 {
             if std::mem::take(&mut self.holds_answers) {
                 unsent.release(self.id);
             }
             return Ok(());
         }
         self.holds_answers = true;
-        let (bytes, now) = (self.writer.own_bytes(), std::time::Instant::now());
+        let (bytes, now) = (self.writer.own_bytes() + unfinished, std::time::Instant::now());
         match unsent.hold(self.id, bytes, written, &self.mailbox.wake, now) {
             true => Ok(()),
             false => Err(Ending::Unread),

@@ -217,6 +217,9 @@ impl Shares {
             return self.on_letters(cx, number, code);
         };
         let Ok((batch, _)) = done.result else { return };
+        if !self.large_letters.admit(cx.now.elapsed_ms, done.excess_bytes) {
+            return self.on_letters(cx, number, ErrorCode::THROTTLING_QUOTA_EXCEEDED);
+        }
         let leader = cx.leader_of(to.topic_id, to.partition);
         if let Some((leader, _)) = leader
             && leader != cx.broker()

@@ -15,7 +15,7 @@ mod sessions;
 mod tests;
 mod window;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use klamm_consensus::ConfigResource;
 use klamm_protocol::ids::TopicId;
@@ -26,6 +26,7 @@ use letters::Outgoing;
 pub(crate) use sessions::{MemberKey, SessionStep, Sessions};
 pub(crate) use window::{AcknowledgeType, AcknowledgementBatch, Acquired, FetchedBatch, Want, Window};
 
+use crate::allowance::Allowance;
 use crate::config::ShareRules;
 use crate::context::{Context, Notification};
 use crate::coordinator::Coordinators;
@@ -48,6 +49,10 @@ const CLOCK_MS: i64 = 60_000;
 const RUNS_MAX: usize = 2_000_000;
 const RUNS_OF_WINDOW: usize = 50;
 
+/// One record may wake thousands of requests, and each looks at all its partitions. After this many looks, the other
+/// requests wait for the next millisecond. A window counts once more for every [`RUNS_OF_WINDOW`] of its runs.
+const LOOKS_MAX: usize = 5_000;
+
 /// A partition and a group that reads it. The groups of a partition are adjacent in this order.
 pub(crate) type ShareKey = (LogKey, Str);
 
@@ -59,6 +64,10 @@ pub(crate) struct Shares {
     pub sessions: Sessions,
     /// Requests that wait for records.
     readers: WaitForBytes<RequestId>,
+    /// Requests that wait for their turn to read again, the looks of this step, and when the next step begins.
+    woken: VecDeque<RequestId>,
+    looks: usize,
+    next_step_ms: Option<u64>,
     /// Requests whose acknowledgements are being stored.
     storing: BTreeMap<RequestId, Storing>,
     /// Requests to the share coordinator that are not answered yet, and those that were not sent yet.
@@ -68,6 +77,8 @@ pub(crate) struct Shares {
     /// Dead letters that are being written, by number, and windows that have some to write.
     outgoing_of: BTreeMap<u64, ShareKey>,
     with_letters: BTreeSet<ShareKey>,
+    /// Paces dead letters that are far larger than their compressed records.
+    large_letters: Allowance,
     /// When windows have something to do.
     deadlines: Deadlines<ShareKey>,
     /// The number of runs in all windows.
@@ -144,12 +155,16 @@ impl Shares {
             by_group: BTreeSet::new(),
             sessions: Sessions::default(),
             readers: WaitForBytes::new(),
+            woken: VecDeque::new(),
+            looks: 0,
+            next_step_ms: None,
             storing: BTreeMap::new(),
             questions: BTreeMap::new(),
             unasked: Vec::new(),
             next_question: 0,
             outgoing_of: BTreeMap::new(),
             with_letters: BTreeSet::new(),
+            large_letters: Allowance::default(),
             deadlines: Deadlines::default(),
             runs: 0,
             rules: (0, BTreeMap::new()),
@@ -207,7 +222,7 @@ impl Shares {
         let after = open.window.next_offset(&rules);
         self.store_changes(cx, key);
         if after.is_some() && after != before {
-            self.wake(cx, key.0);
+            self.wake(key.0);
         }
         Some(changed)
     }
@@ -331,7 +346,9 @@ impl Shares {
         log_start: i64,
     ) -> Result<Option<i64>, Closed> {
         let all_runs = self.runs;
-        let may_grow = self.open(cx, key, leader_epoch)?.may_grow(all_runs);
+        let open = self.open(cx, key, leader_epoch)?;
+        let (may_grow, runs) = (open.may_grow(all_runs), open.runs);
+        self.looks += runs / RUNS_OF_WINDOW;
         let next = self.change(cx, key, |window, rules| {
             window.log_begins_at(log_start);
             // Released records are given out all the same: only that makes a window smaller.
@@ -410,15 +427,37 @@ impl Shares {
     }
 
     /// There may be new records in a partition.
-    pub fn wake(&mut self, cx: &mut Context, log: LogKey) {
-        for id in self.readers.wake(log) {
-            cx.notify(Notification::Readable(id));
+    pub fn wake(&mut self, log: LogKey) {
+        self.woken.extend(self.readers.wake(log));
+    }
+
+    /// A request looks at this many partitions.
+    pub fn count_looks(&mut self, partitions: usize) {
+        self.looks += partitions;
+    }
+
+    /// Lets a request read again at its turn. One [`Notification::Readable`] follows.
+    pub fn read_again(&mut self, id: RequestId) {
+        self.woken.push_back(id);
+    }
+
+    /// Gives the next woken request its turn, unless this step has done enough.
+    fn resume_next(&mut self, cx: &mut Context) {
+        match self.woken.front() {
+            None => self.looks = 0,
+            Some(_) if self.looks >= LOOKS_MAX => {
+                self.next_step_ms.get_or_insert(cx.now.elapsed_ms + 1);
+            }
+            Some(id) => {
+                cx.notify(Notification::Readable(*id));
+                self.woken.pop_front();
+            }
         }
     }
 
     /// The broker stops: wakes all waiting requests.
     pub fn wake_all(&mut self, cx: &mut Context) {
-        for id in self.readers.drain() {
+        for id in self.woken.drain(..).chain(self.readers.drain()) {
             cx.notify(Notification::Readable(id));
         }
     }
@@ -434,7 +473,7 @@ impl Shares {
         for key in keys {
             self.forget(cx, &key, ErrorCode::NOT_LEADER_OR_FOLLOWER);
         }
-        self.wake(cx, log);
+        self.wake(log);
     }
 
     // ---- acknowledging
@@ -534,7 +573,11 @@ impl Shares {
     // ---- time
 
     pub fn next_deadline_ms(&self) -> Option<u64> {
-        earliest([self.deadlines.first_ms(), self.readers.next_deadline_ms()])
+        earliest([
+            self.deadlines.first_ms(),
+            self.readers.next_deadline_ms(),
+            self.next_step_ms,
+        ])
     }
 
     /// Releases records whose locks have expired or that are due, and ends waits whose deadline has passed.
@@ -555,8 +598,9 @@ impl Shares {
                 _ => {}
             }
         }
-        for id in self.readers.expire(now_ms) {
-            cx.notify(Notification::Readable(id));
+        self.woken.extend(self.readers.expire(now_ms));
+        if self.next_step_ms.take_if(|at_ms| *at_ms <= now_ms).is_some() {
+            self.looks = 0;
         }
     }
 
@@ -576,13 +620,15 @@ impl Shares {
         number
     }
 
-    /// Whether there are requests for the share coordinator, or dead letters to write.
-    pub fn has_questions(&self) -> bool {
-        !self.unasked.is_empty() || !self.with_letters.is_empty()
+    /// Whether [`poll`](Self::poll) has something to do.
+    pub fn needs_poll(&self) -> bool {
+        let resumes = !self.woken.is_empty() && self.next_step_ms.is_none();
+        resumes || !self.unasked.is_empty() || !self.with_letters.is_empty()
     }
 
-    /// Sends the requests to the share coordinator, and has dead letters written.
+    /// Resumes a woken request, has dead letters written, and sends the requests to the share coordinator.
     pub fn poll(&mut self, cx: &mut Context, replicas: &mut Replicas, coordinators: &mut Coordinators) {
+        self.resume_next(cx);
         for key in std::mem::take(&mut self.with_letters) {
             self.write_letters(cx, replicas, &key);
         }
@@ -608,14 +654,14 @@ impl Shares {
                     let (group, partition, code) = (&*key.1, key.0.partition, answer.error);
                     tracing::info!(group, partition, ?code, "a share group's state cannot be stored");
                     self.forget(cx, &key, code);
-                    return self.wake(cx, key.0);
+                    return self.wake(key.0);
                 }
                 let (_, waiting) = open.storing.take().unwrap_or_default();
                 let was_new = std::mem::take(&mut open.is_new);
                 self.settle(cx, key.0, waiting, ErrorCode::NONE);
                 self.change(cx, &key, |window, _| window.stored());
                 if was_new {
-                    self.wake(cx, key.0);
+                    self.wake(key.0);
                 }
                 if !self.sessions.has_group(&key.1) {
                     self.forget_if_stored(cx, &key);
@@ -645,7 +691,7 @@ impl Shares {
         };
         self.put(key, slot);
         self.store_changes(cx, key);
-        self.wake(cx, key.0);
+        self.wake(key.0);
     }
 }
 

@@ -7,8 +7,10 @@ use klamm_storage::LogKey;
 
 use crate::ConnectionId;
 
-/// Most partitions in all sessions together.
+/// Most partitions in all sessions together. A session may always have a few, so that a client which fills the limit keeps
+/// no ordinary member out.
 const PARTITIONS_MAX: usize = 200_000;
+const FEW_PARTITIONS: usize = 50;
 
 /// A group id and a member id.
 pub(crate) type MemberKey = (Str, Str);
@@ -110,7 +112,7 @@ impl Sessions {
             return Err(ErrorCode::SHARE_SESSION_NOT_FOUND);
         };
         self.partitions -= session.partitions.len();
-        let room = PARTITIONS_MAX.saturating_sub(self.partitions);
+        let room = PARTITIONS_MAX.saturating_sub(self.partitions).max(FEW_PARTITIONS);
         for key in added.take(room + 1) {
             session.partitions.insert(key);
         }
@@ -211,13 +213,14 @@ mod tests {
     #[test]
     fn members_read_no_more_partitions_together_than_there_is_room_for() {
         let mut sessions = Sessions::default();
-        for (name, partitions) in [("a", PARTITIONS_MAX as i32), ("b", 1)] {
+        for (name, partitions) in [("a", PARTITIONS_MAX as i32), ("b", 51), ("small", 50)] {
             let step = sessions.step(&member(name), 0, ConnectionId(1), 2);
             assert_eq!(step, Ok(SessionStep::First));
             let added = (0..partitions).map(key);
             let updated = sessions.update(&member(name), added, std::iter::empty(), || PARTITIONS_MAX);
-            assert_eq!(updated.is_ok(), name == "a");
+            assert_eq!(updated.is_ok(), name != "b");
         }
+        sessions.end(&member("small"));
         assert_eq!(sessions.partitions, PARTITIONS_MAX);
         sessions.end(&member("a"));
         assert_eq!(sessions.partitions, 0);

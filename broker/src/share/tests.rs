@@ -5,7 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use klamm_protocol::Str;
 
-use super::window::{AVAILABLE, AcknowledgeType, AcknowledgementBatch, Acquired, FetchedBatch, Want, Window};
+use super::window::{
+    ARCHIVING, AVAILABLE, AcknowledgeType, AcknowledgementBatch, Acquired, FetchedBatch, Want, Window,
+};
 use crate::config::{ShareHolds, ShareReset, ShareRules};
 use crate::coordinator::share::{ShareState, StateBatch, StateChange};
 use crate::job::labels::{Label, Labels};
@@ -513,4 +515,20 @@ fn finished_records_behind_a_waiting_one_take_no_room_and_retention_ends_its_wai
     assert_eq!(end - waiting - i64::from(model.stored.complete), 1, "the lag");
     model.window.log_begins_at(waiting + 1);
     assert_eq!((model.window.start(), model.window.next_due_ms()), (end, None));
+}
+
+#[test]
+fn a_forged_state_does_not_ask_for_dead_letters_without_end() {
+    let archiving = |first, last| StateBatch {
+        first,
+        last,
+        state: ARCHIVING,
+        deliveries: 1,
+    };
+    let window = Window::restore(0, &[archiving(0, 9), archiving(20, 1 << 62)], &RULES);
+    let letters = window.letters(10);
+    assert_eq!(
+        letters.iter().map(|letters| letters.last).collect::<Vec<_>>(),
+        [9]
+    );
 }

@@ -26,6 +26,10 @@ use crate::coordinator::share::StateBatch;
 use crate::job::letters::{DeadLetterCause, DeadLetterRange};
 use holding::HeldRecords;
 
+/// Most dead letters that a stored state can ask for: far more than a window has at a time. Without a bound, one forged
+/// WriteShareGroupState would fill the disk.
+const RESTORED_LETTERS_MAX: i64 = 50_000;
+
 /// The state of a record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum State {
@@ -169,10 +173,14 @@ impl Window {
             start_is_unsaved: false,
             ..Window::begin(start)
         };
+        let mut letters = 0i64;
         for one in saved.iter().filter(|one| one.last >= one.first) {
             let first = one.first.max(window.end);
             if one.last < first || one.last == i64::MAX {
                 continue;
+            }
+            if one.state == ARCHIVING {
+                letters = letters.saturating_add(one.last - first + 1);
             }
             window.extend_to(first, State::Available);
             window.extend_to(
@@ -180,6 +188,7 @@ impl Window {
                 match one.state {
                     ACKNOWLEDGED => State::Acknowledged,
                     ARCHIVED => State::Archived,
+                    ARCHIVING if letters > RESTORED_LETTERS_MAX => State::Archived,
                     // The reason is not stored.
                     ARCHIVING if one.deliveries >= rules.deliveries_max => {
                         State::Archiving(DeadLetterCause::TooManyDeliveries)

@@ -1,5 +1,6 @@
 //! Groups, from finding a coordinator to offsets that survive a crash.
 
+use klamm_protocol::messages::consumer_group_heartbeat::ConsumerGroupHeartbeatRequest;
 use klamm_protocol::messages::delete_topics::DeleteTopicsRequest;
 use klamm_protocol::messages::find_coordinator::FindCoordinatorRequest;
 use klamm_protocol::messages::list_groups::ListGroupsRequest;
@@ -9,7 +10,9 @@ use klamm_protocol::messages::offset_commit::{
 use klamm_protocol::messages::offset_fetch::{OffsetFetchRequest, OffsetFetchRequestTopic};
 use klamm_protocol::{ErrorCode, Str};
 
-use super::{Harness, answered};
+use super::log::{partitions_of, produce_to};
+use super::settings::alter;
+use super::{CLIENT, Harness, answered, batch};
 
 fn find_coordinator(harness: &mut Harness) -> ErrorCode {
     let request = FindCoordinatorRequest {
@@ -193,4 +196,56 @@ fn long_filters_of_groups_cost_no_more_for_each_group() {
         both < 10 * (many_filters + many_groups),
         "{many_filters:?} and {many_groups:?} alone, {both:?} together"
     );
+}
+
+#[test]
+fn a_connection_whose_small_requests_make_groups_write_much_has_to_pause() {
+    let mut harness = Harness::new(&[("offsets.topic.num.partitions", "1")]);
+    harness.create_topic("t", 1, &[]);
+    find_coordinator(&mut harness);
+    let joining = ConsumerGroupHeartbeatRequest {
+        group_id: "g".into(),
+        member_id: "m".into(),
+        rebalance_timeout_ms: 1_000,
+        instance_id: Some("i".repeat(30_000).into()),
+        rack_id: Some("r".repeat(30_000).into()),
+        subscribed_topic_names: Some(vec!["t".into()]),
+        topic_partitions: Some(Vec::new()),
+        ..Default::default()
+    };
+    let member_epoch = answered!(ConsumerGroupHeartbeat, harness.ask(1, &joining)).member_epoch;
+    let held_at = (0..1_000).find(|number| {
+        let change = ConsumerGroupHeartbeatRequest {
+            group_id: "g".into(),
+            member_id: "m".into(),
+            member_epoch,
+            rebalance_timeout_ms: 2_000 + number,
+            ..Default::default()
+        };
+        let answer = answered!(ConsumerGroupHeartbeat, harness.ask(1, &change));
+        assert_eq!(answer.error_code, ErrorCode::NONE);
+        !harness.held.is_empty()
+    });
+    assert!(
+        held_at.is_some_and(|number| (300..500).contains(&number)),
+        "{held_at:?}"
+    );
+}
+
+#[test]
+fn no_client_writes_into_the_topic_of_a_coordinator() {
+    let mut harness = Harness::new(&[("offsets.topic.num.partitions", "1")]);
+    find_coordinator(&mut harness);
+    let junk = produce_to("__consumer_offsets", -1, &[(0, batch(&["junk"]))]);
+    let sequence = harness.send_as(CLIENT, "__admin_client", 9, &junk);
+    let answer = partitions_of(harness.answer(sequence).unwrap());
+    assert_eq!(answer[0].error_code, ErrorCode::INVALID_TOPIC_EXCEPTION);
+    let mirror = alter(
+        &mut harness,
+        2,
+        "__consumer_offsets",
+        "klamm.mirror.source",
+        Some("cluster/topic"),
+    );
+    assert_eq!(mirror, ErrorCode::INVALID_CONFIG);
 }

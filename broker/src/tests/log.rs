@@ -12,6 +12,7 @@ use klamm_protocol::messages::produce::{
 use klamm_protocol::record::{BatchBuilder, Batches, Compression};
 use klamm_protocol::{ErrorCode, Records};
 
+use super::settings::alter;
 use super::{Harness, answered, batch};
 use crate::replica::HostedPartition;
 use crate::router::Response;
@@ -500,4 +501,45 @@ fn one_event_expires_few_producers_and_a_sweep_expires_all() {
     }
     counts.dedup();
     assert_eq!(counts, [2_400, 1_400, 400, 0]);
+}
+
+#[test]
+fn a_shorter_flush_ms_does_not_wait_for_a_sync_that_is_scheduled_later() {
+    let mut harness = Harness::new(&[]);
+    harness.create_topic("t", 1, &[("flush.ms", "100000000")]);
+    append(&mut harness, &["a"]);
+    assert_eq!(
+        alter(&mut harness, 2, "t", "flush.ms", Some("10")),
+        ErrorCode::NONE
+    );
+    append(&mut harness, &["b"]);
+    harness.pass_ms(10);
+    let replicas = harness.cores.node.replicas();
+    let key = replicas.iter().next().unwrap().0;
+    assert_eq!(replicas.leader(key).unwrap().log.recovery_point(), 2);
+}
+
+/// With memory for one key, each compaction advances by one batch, and the next one is due at once.
+#[test]
+fn logs_take_turns_at_compaction() {
+    let mut harness = Harness::new(&[("log.cleaner.dedupe.buffer.size", "1")]);
+    let configs = [
+        ("cleanup.policy", "compact"),
+        ("segment.ms", "1000"),
+        ("min.cleanable.dirty.ratio", "0"),
+    ];
+    harness.create_topic("t", 2, &configs);
+    for timestamp_ms in [0; 20].into_iter().chain([5_000]) {
+        let mut batch = BatchBuilder::new(Compression::None);
+        batch.append(timestamp_ms, Some(b"key"), Some(b"value"));
+        let records = Records::from(batch.finish().to_bytes());
+        harness.ask(9, &produce(-1, &[(0, records.clone()), (1, records)]));
+    }
+    let mut turns = Vec::new();
+    while turns.len() < 4 {
+        let pause_ms = harness.cores.next_deadline_ms() - harness.now.elapsed_ms;
+        harness.pass_ms(pause_ms);
+        turns = harness.compacted.iter().map(|key| key.partition).collect();
+    }
+    assert_eq!(turns, [0, 1, 0, 1]);
 }

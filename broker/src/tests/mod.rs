@@ -78,6 +78,8 @@ pub(crate) struct Harness {
     job_kinds: BTreeSet<JobKind>,
     /// Bytes that each job has read from logs so far.
     read_bytes: Vec<usize>,
+    /// The log of each compaction so far.
+    compacted: Vec<klamm_storage::LogKey>,
     /// Jobs that open logs, if they are not run at once.
     unopened: Option<Vec<Job>>,
 }
@@ -145,6 +147,7 @@ impl Harness {
             stalled: BTreeMap::new(),
             job_kinds: BTreeSet::new(),
             read_bytes: Vec::new(),
+            compacted: Vec::new(),
             unopened,
         };
         harness.connect(CLIENT);
@@ -252,6 +255,9 @@ impl Harness {
                 Effect::Job(job) => {
                     self.job_kinds.insert(job.kind());
                     let done = job.run(&self.fs);
+                    if let JobDone::Compacted(key, _) = &done {
+                        self.compacted.push(*key);
+                    }
                     if let JobDone::Read(read) = &done {
                         let read = read.results.iter().flatten();
                         self.read_bytes

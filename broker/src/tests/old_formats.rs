@@ -324,3 +324,29 @@ fn nothing_to_append_is_no_error_to_an_old_producer() {
     let answer = partitions_of(harness.ask(3, &produce(-1, &[(0, Records::default())])));
     assert_eq!(answer[0].error_code, ErrorCode::INVALID_RECORD);
 }
+
+#[test]
+fn small_batches_that_inflate_to_much_are_converted_with_the_long_ones_and_a_few_at_a_time() {
+    let mut harness = Harness::new(&[]);
+    harness.create_topic("t", 1, &[]);
+    let mut bomb = BatchBuilder::new(Compression::Gzip);
+    bomb.append(1_000, None, Some(&vec![0; 20 << 20]));
+    let bomb = Records::from(bomb.finish().to_bytes());
+    for _ in 0..3 {
+        harness.ask(9, &produce(-1, &[(0, bomb.clone())]));
+    }
+    let (id, inbound) = harness.inbound(CLIENT, "old", 2, &fetch(0, 0, 1));
+    let mut effects = Vec::new();
+    harness
+        .cores
+        .handle(harness.now, Event::Request(id, inbound), &mut effects);
+    let Some(Effect::Job(job)) = effects.pop() else {
+        panic!("no job")
+    };
+    assert_eq!(job.kind(), JobKind::Compute);
+    let rest = job.run_part(&harness.fs).err().expect("it is not short");
+    assert!(matches!(rest.kind(), JobKind::Convert(_)));
+    harness.event(Event::Job(rest.run(&harness.fs)));
+    let messages = legacy::read(harness.first_records(id.sequence), 1 << 30).expect("a message set");
+    assert_eq!(messages.len(), 2);
+}

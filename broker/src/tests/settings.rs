@@ -63,7 +63,7 @@ fn read_all(config: &BrokerConfig) {
     let _ = (CoordinatorConfig::from(config), config.topic(&BTreeMap::new()));
 }
 
-fn alter(
+pub(super) fn alter(
     node: &mut Harness,
     resource_type: i8,
     resource: &str,
@@ -386,4 +386,30 @@ fn a_served_setting_of_a_topic_a_group_or_client_metrics_has_an_effect() {
 
     let of_metrics = without_effect(table::CLIENT_METRICS, &[], ClientMetricsConfig::read);
     assert!(of_metrics.is_empty(), "{of_metrics:?}");
+}
+
+#[test]
+fn a_broker_has_a_bounded_number_of_settings() {
+    let mut node = Harness::new(&[]);
+    let mut set = |numbers: std::ops::Range<usize>| {
+        let configs = numbers.map(|number| AlterableConfig {
+            name: format!("listener.name.l{number}.ssl.provider").into(),
+            config_operation: 0,
+            value: Some("any".into()),
+        });
+        let request = IncrementalAlterConfigsRequest {
+            resources: vec![AlterConfigsResource {
+                resource_type: BROKER,
+                resource_name: "1".into(),
+                configs: configs.collect(),
+            }],
+            validate_only: false,
+        };
+        answered!(IncrementalAlterConfigs, node.ask(1, &request)).responses[0].error_code
+    };
+    let (taken, refused) = (ErrorCode::NONE, ErrorCode::POLICY_VIOLATION);
+    assert_eq!(
+        [0..1_001, 0..600, 600..1_001, 600..1_000].map(&mut set),
+        [refused, taken, refused, taken]
+    );
 }

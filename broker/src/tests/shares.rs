@@ -4,6 +4,7 @@
 mod holding;
 
 use bytes::Bytes;
+use klamm_protocol::messages::create_partitions::{CreatePartitionsRequest, CreatePartitionsTopic};
 use klamm_protocol::messages::fetch::{self, FetchRequest};
 use klamm_protocol::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 use klamm_protocol::messages::share_acknowledge::{
@@ -14,7 +15,7 @@ use klamm_protocol::messages::share_fetch::{
 };
 use klamm_protocol::messages::share_group_heartbeat::ShareGroupHeartbeatRequest;
 use klamm_protocol::messages::{find_coordinator, incremental_alter_configs::*};
-use klamm_protocol::record::Batches;
+use klamm_protocol::record::{BatchBuilder, Batches, Compression};
 use klamm_protocol::{ErrorCode, Records, Str};
 
 use super::{Harness, answered, batch};
@@ -567,4 +568,82 @@ fn a_dead_letter_that_waits_for_its_topic_is_written_after_a_crash() {
     assert_eq!(got, [(1, 1, 1)], "nobody gets the other record");
     harness.pass_ms(1_000);
     assert_eq!(offsets(&letters(&mut harness, "dlq.made")), [(None, "0")]);
+}
+
+#[test]
+fn dead_letters_that_are_far_larger_than_their_records_are_paced() {
+    let mut harness = harness();
+    harness.create_topic("dlq.t", 1, &[ENABLED]);
+    set(&mut harness, "errors.deadletterqueue.topic.name", "dlq.t");
+    set(&mut harness, "errors.deadletterqueue.copy.record.enable", "true");
+    let mut bomb = BatchBuilder::new(Compression::Zstd);
+    for _ in 0..30 {
+        bomb.append(1_000, None, Some(&vec![0; 1_000_000]));
+    }
+    produce_records(&mut harness, bomb.finish().to_bytes().into());
+    join(&mut harness, "one");
+    assert_eq!(acquired(fetch(&mut harness, "one", 0, &[])), [(0, 29, 1)]);
+    assert_eq!(
+        acknowledge(&mut harness, "one", 1, (0, 29, REJECT)),
+        ErrorCode::NONE
+    );
+    let topic_id = harness.cores.node.topic_id("dlq.t");
+    let written = |harness: &Harness| {
+        let key = klamm_storage::LogKey {
+            topic_id,
+            partition: 0,
+        };
+        harness
+            .cores
+            .node
+            .replicas()
+            .leader(&key)
+            .unwrap()
+            .log
+            .log_end_offset()
+    };
+    assert!((16..20).contains(&written(&harness)), "{}", written(&harness));
+    harness.pass_ms(30_000);
+    assert_eq!(written(&harness), 30);
+}
+
+#[test]
+fn one_record_wakes_many_large_requests_in_steps() {
+    const MEMBERS: usize = 30;
+    let mut harness = harness();
+    let more = CreatePartitionsTopic {
+        name: "t".into(),
+        count: 500,
+        assignments: None,
+    };
+    let more = CreatePartitionsRequest {
+        topics: vec![more],
+        ..Default::default()
+    };
+    harness.ask(3, &more);
+    join(&mut harness, "one");
+    let mut request = ShareFetchRequest {
+        max_wait_ms: 10_000,
+        max_records: 1,
+        ..fetch_request(&harness, "one", 0, &[])
+    };
+    let partition = |partition_index| FetchPartition {
+        partition_index,
+        ..Default::default()
+    };
+    request.topics[0].partitions = (0..500).map(partition).collect();
+    let waiting: Vec<u64> = (0..MEMBERS)
+        .map(|number| {
+            request.member_id = Some(number.to_string().into());
+            request.share_acquire_mode = 1;
+            harness.send(2, &request)
+        })
+        .collect();
+    harness.pass_ms(1_000);
+    produce(&mut harness, &["x"; MEMBERS]);
+    let answered = |harness: &mut Harness| waiting.iter().filter_map(|one| harness.answer(*one)).count();
+    let at_once = answered(&mut harness);
+    assert!((1..MEMBERS / 2).contains(&at_once), "{at_once}");
+    harness.pass_ms(5);
+    assert_eq!(at_once + answered(&mut harness), MEMBERS);
 }

@@ -23,6 +23,14 @@ const SHORT_LIST_BYTES: usize = 256;
 /// Most subscriptions to clients' metrics. A broker compares each client with all of them, while other requests wait.
 const CLIENT_METRICS_MAX: usize = 50;
 
+/// Most settings of a resource. A broker has settings for listeners of any name, and reads them all after each change.
+const SETTINGS_MAX: usize = 1_000;
+
+fn too_many_settings() -> Refusal {
+    let message = format!("A resource may have at most {SETTINGS_MAX} settings.");
+    Refusal::new(ErrorCode::POLICY_VIOLATION, message)
+}
+
 impl Draft<'_> {
     pub(super) fn alter_configs(&mut self, edits: Vec<ConfigEdits>) -> ControllerResponse {
         let twice = repeated(edits.iter().map(|e| e.resource.clone()));
@@ -63,6 +71,9 @@ impl Draft<'_> {
             ConfigEdit::Replace(all) => all.iter().map(|(n, v)| (n, ConfigOp::Set, v.as_ref())).collect(),
             ConfigEdit::Incremental(steps) => steps.iter().map(|(n, op, v)| (n, *op, v.as_ref())).collect(),
         };
+        if steps.len() > SETTINGS_MAX {
+            return Err(too_many_settings());
+        }
         if !repeated(steps.iter().map(|(name, _, _)| *name)).is_empty() {
             return Err(invalid_request("Error due to duplicate config keys"));
         }
@@ -103,8 +114,12 @@ impl Draft<'_> {
             );
         }
         changes.retain(|change| change.value.as_ref() != before.get(&change.name));
+        let most = before.len().max(SETTINGS_MAX);
         let mut after = before;
         apply_edits(&mut after, &changes);
+        if after.len() > most {
+            return Err(too_many_settings());
+        }
         let changed: Vec<&str> = changes.iter().map(|change| &*change.name).collect();
         if matches!(resource, ConfigResource::ClientMetrics(_))
             && !after.is_empty()

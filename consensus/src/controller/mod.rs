@@ -39,7 +39,7 @@ pub const MAX_PARTITIONS_PER_REQUEST: i64 = 10_000;
 /// Producer ids in a block (Kafka: ProducerIdsBlock.PRODUCER_ID_BLOCK_SIZE).
 pub const PRODUCER_ID_BLOCK: i32 = 1_000;
 /// The setting that makes a topic a mirror of one in another cluster.
-const MIRROR_SOURCE: &str = "klamm.mirror.source";
+pub const MIRROR_SOURCE: &str = "klamm.mirror.source";
 /// The cluster-wide setting with the ids of the drained brokers.
 pub const DRAINED_BROKERS: &str = "klamm.drained.brokers";
 /// Producer ids in a region. Every cluster begins in the first one.

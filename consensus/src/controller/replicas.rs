@@ -300,7 +300,9 @@ impl Draft<'_> {
     fn partition_by_name(&self, topic: &Str, index: i32) -> Result<(TopicId, PartitionState), Refusal> {
         let unknown = |message: String| Refusal::new(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, message);
         let found = self.image.topic_by_name(topic);
-        let found = found.ok_or_else(|| unknown(format!("Unable to find a topic named {topic}.")))?;
+        // Each partition of the request gets the message, so it repeats only the beginning of a long name.
+        let found =
+            found.ok_or_else(|| unknown(format!("Unable to find a topic named {:.60}.", &**topic)))?;
         let partition = self.partition(found, index);
         let partition =
             partition.ok_or_else(|| unknown(format!("Unable to find partition {topic}:{index}.")))?;

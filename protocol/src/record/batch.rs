@@ -141,6 +141,15 @@ impl Batch {
         RecordIter::new(&self.header, self.body.clone(), limit_bytes)
     }
 
+    /// The same from an offset on. Earlier records are inflated, but not copied.
+    ///
+    /// # Errors
+    /// As for [`Batch::records`].
+    pub fn records_from(&self, offset: i64, limit_bytes: usize) -> Result<RecordIter, RecordsError> {
+        let first_delta = offset.saturating_sub(self.header.base_offset);
+        Ok(self.records(limit_bytes)?.beginning_at(first_delta))
+    }
+
     fn rewrite_head(&mut self) {
         self.head = Bytes::copy_from_slice(&self.header.encode());
     }

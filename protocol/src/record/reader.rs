@@ -179,6 +179,8 @@ pub struct RecordIter {
     append_time_ms: Option<i64>,
     /// Also limits the headers of one record, as two bytes can become [`HEADER_BYTES`].
     limit_bytes: usize,
+    /// Records with a smaller offset delta are skipped. 0 once there can be no more of them.
+    first_delta: i64,
     ended: bool,
 }
 
@@ -196,14 +198,28 @@ impl RecordIter {
                 .is_log_append_time()
                 .then_some(header.max_timestamp_ms),
             limit_bytes,
+            first_delta: 0,
             ended: false,
         })
     }
 
+    pub(super) fn beginning_at(self, first_delta: i64) -> RecordIter {
+        RecordIter { first_delta, ..self }
+    }
+
     fn read(&mut self) -> Result<Option<Record>, RecordsError> {
         let body = self.slices.source.plain().cloned();
-        let Some(slice) = self.slices.next()? else {
-            return Ok(None);
+        let first_delta = std::mem::take(&mut self.first_delta);
+        let is_skipped = |slice: &[u8]| {
+            first_delta > 0
+                && RecordFields::read(slice).is_ok_and(|fields| i64::from(fields.offset_delta) < first_delta)
+        };
+        let slice = loop {
+            match self.slices.next()? {
+                None => return Ok(None),
+                Some(slice) if is_skipped(slice) => {}
+                Some(slice) => break slice,
+            }
         };
         // An uncompressed record shares the batch's memory; an inflated one is copied.
         let owned = body.map_or_else(|| Bytes::copy_from_slice(slice), |body| body.slice_ref(slice));

@@ -173,10 +173,30 @@ fn pkcs8_key(der: &[u8]) -> PrivateKeyDer<'static> {
 
 fn decrypt(der: &[u8], password: &Secret) -> Result<PrivateKeyDer<'static>, StoreError> {
     let info = EncryptedPrivateKeyInfoRef::try_from(der).map_err(|_| StoreError::Encryption)?;
+    if !is_affordable(&info) {
+        return Err(StoreError::Encryption);
+    }
     let key = info
         .decrypt(password.reveal())
         .map_err(|_| StoreError::Password)?;
     Ok(pkcs8_key(&Zeroizing::new(key.as_bytes().to_vec())))
+}
+
+/// A key names the time and memory that its password costs, and a key may come from a request. The library for PKCS#12 has
+/// bounds of its own.
+fn is_affordable(info: &EncryptedPrivateKeyInfoRef<'_>) -> bool {
+    const ITERATIONS_MAX: u32 = 2_000_000;
+    /// scrypt takes 128 bytes for each block: 128 MiB.
+    const BLOCKS_MAX: u128 = 1 << 20;
+    let Some(parameters) = info.encryption_algorithm.pbes2() else {
+        return true;
+    };
+    let (pbkdf2, scrypt) = (parameters.kdf.pbkdf2(), parameters.kdf.scrypt());
+    pbkdf2.is_none_or(|pbkdf2| pbkdf2.iteration_count <= ITERATIONS_MAX)
+        && scrypt.is_none_or(|scrypt| {
+            let blocks = u128::from(scrypt.cost_parameter) * u128::from(scrypt.block_size);
+            blocks * u128::from(scrypt.parallelization.max(1)) <= BLOCKS_MAX
+        })
 }
 
 fn open_pkcs12(

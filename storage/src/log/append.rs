@@ -259,7 +259,16 @@ impl Log {
             || shape.index_len + crate::index::OFFSET_ENTRY > index_limit
             // Keep room for one more entry: the largest timestamp, when the segment is sealed.
             || shape.time_index_len + 2 * crate::index::TIME_ENTRY > index_limit;
-        is_full || (is_wanted && self.disk_keeps_up())
+        is_full || (is_wanted && self.disk_keeps_up() && self.is_worth_a_snapshot(state))
+    }
+
+    /// Each roll writes all producers, and a client's timestamps can ask for a roll with every batch.
+    fn is_worth_a_snapshot(&self, active: &SegmentState) -> bool {
+        const FEW_PRODUCERS: u64 = 100;
+        const PATIENCE_MS: i64 = 60_000;
+        // A producer takes 46 bytes there, so the snapshot is at most that many times as large as the segment.
+        self.producers.len() as u64 <= active.shape.size.max(FEW_PRODUCERS)
+            || self.now_ms.saturating_sub(active.created_ms) >= PATIENCE_MS
     }
 
     fn disk_keeps_up(&self) -> bool {

@@ -719,3 +719,41 @@ fn a_record_aborted_by_a_much_later_marker_does_not_replace_a_committed_one() {
         .collect();
     assert_eq!(values, [b"committed"]);
 }
+
+#[test]
+fn long_keys_do_not_fill_the_memory_of_a_compaction() {
+    let mut bench = Bench::open(machine(), &compacted(), |_| {});
+    for number in 0..20u8 {
+        let mut batch = BatchBuilder::new(Compression::Zstd);
+        batch.append(1000, Some(&[number / 2; 30_000]), Some(b"value"));
+        bench.append(vec![batch.finish()]);
+    }
+    fill(&mut bench, &mut Random(1), 40);
+    assert!(compact(&mut bench, 5000, 10_000));
+    let long = records(&mut bench)
+        .into_iter()
+        .filter(|record| record.1.len() > 100);
+    let offsets: Vec<i64> = long.map(|record| record.0).collect();
+    assert_eq!(offsets, (1..20).step_by(2).collect::<Vec<_>>());
+}
+
+/// Each invalid byte in the key of a header would become three.
+#[test]
+fn a_batch_that_would_outgrow_its_segment_stays_as_it_is() {
+    let mut batch = BatchBuilder::new(Compression::None);
+    batch.append_with_headers(1000, Some(b"gone"), None, &[(&"~".repeat(1_000), None)]);
+    let mut bytes = batch.finish().to_bytes().to_vec();
+    bytes[70..]
+        .iter_mut()
+        .filter(|byte| **byte == b'~')
+        .for_each(|byte| *byte = 0xff);
+    let crc = crc32c::crc32c(&bytes[21..]);
+    bytes[17..21].copy_from_slice(&crc.to_be_bytes());
+    let size = bytes.len();
+    let mut bench = Bench::open(machine(), &compacted(), |_| {});
+    bench.append(vec![Batch::parse(bytes.into()).unwrap()]);
+    fill(&mut bench, &mut Random(1), 40);
+    assert!(compact(&mut bench, 5000, MEMORY));
+    bench.forget_tail();
+    assert_eq!(bench.read_all(0, i64::MAX, 1000).unwrap()[0].size(), size);
+}

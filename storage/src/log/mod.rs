@@ -611,6 +611,11 @@ impl Log {
             .filter(|producer| producer.transaction_start.is_some())
     }
 
+    /// How many transactions are open.
+    pub fn open_transaction_count(&self) -> usize {
+        self.producers.open_count()
+    }
+
     /// How many producer ids the log knows.
     pub fn producer_count(&self) -> usize {
         self.producers.len()

@@ -79,3 +79,14 @@ fn producers_expire_in_steps() {
         assert_eq!(bench.log.producer_count(), left);
     }
 }
+
+#[test]
+fn timestamps_do_not_make_a_log_write_its_producers_for_each_small_batch() {
+    const WEEK_MS: i64 = 7 * 24 * 3_600_000;
+    let mut bench = crowded(false);
+    for number in 1..=10 {
+        bench.append(vec![batch(b"v", 2 * number * WEEK_MS)]);
+        bench.settle();
+    }
+    assert_eq!(bench.log.segments.len(), 2);
+}

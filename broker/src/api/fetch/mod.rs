@@ -555,6 +555,7 @@ impl Handler<'_> {
             lane,
             partitions,
             most_bytes: call.max_bytes,
+            is_long: false,
         };
         self.cx.job(Job::convert(self.caller.id, read));
         Next::Wait(Fetch::Converting(call, outcomes))

@@ -23,7 +23,6 @@ use super::{Handler, PartitionAcknowledgements, judged, member_of};
 use crate::LaneId;
 use crate::api::next::Next;
 use crate::config::ShareReset;
-use crate::context::Notification;
 use crate::ids::Waiter;
 use crate::job::labels::{Labels, ReadLabels};
 use crate::job::{FoundOffset, Job, ReadFailure};
@@ -252,6 +251,7 @@ impl Handler<'_> {
         let (mut lookups, mut undecided) = (Vec::new(), Vec::new());
         let (mut jobs, mut places): (Vec<(LaneId, ReadJob)>, _) = (Vec::new(), Vec::new());
         let mut parts = Vec::new();
+        self.shares.count_looks(call.partitions.len());
         for key in &call.partitions {
             let lane = self.replicas.leader(key).map(|partition| partition.lane);
             let begun = self.begin_one(&call, *key, share_bytes, generous > 0);
@@ -525,7 +525,7 @@ impl Handler<'_> {
         }
         let has_time = self.cx.now.elapsed_ms <= call.deadline_ms;
         if goes_on && has_time && call.answers.values().all(|answer| answer.acquired.is_empty()) {
-            self.cx.notify(Notification::Readable(self.caller.id));
+            self.shares.read_again(self.caller.id);
             return Next::Wait(ShareFetch::Short(call));
         }
         self.conclude(call)

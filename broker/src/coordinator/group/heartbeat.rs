@@ -108,6 +108,13 @@ pub(super) fn check_sent(
     Err(wrong_epoch(present, sent))
 }
 
+/// The least time between two assignments of a group that takes this much memory, whatever its settings say. Other clients
+/// wait while an assignment is made: this keeps a group to about a tenth of the time.
+pub(super) fn assignment_pause_ms(group_bytes: usize) -> i32 {
+    const BYTES_PER_MS: usize = 30_000;
+    i32::try_from(group_bytes / BYTES_PER_MS).unwrap_or(i32::MAX)
+}
+
 /// Whether an assignment is old enough to make another. Times are in milliseconds since 1970; 0 if there is none yet.
 pub(super) fn is_old_enough(assigned_at_ms: i64, now_ms: i64, interval_ms: i32) -> bool {
     let age_ms = now_ms.saturating_sub(assigned_at_ms);

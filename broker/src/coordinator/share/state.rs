@@ -88,7 +88,8 @@ impl ShareState {
             self.complete = change.complete;
         }
         change.batches.iter().for_each(|batch| self.put(*batch));
-        self.tidy();
+        self.cut(self.start_offset);
+        self.batches = self.batches.split_off(&self.start_offset);
     }
 
     /// If there are two states for a record, the one with more deliveries wins; with equal numbers, the more advanced
@@ -113,6 +114,7 @@ impl ShareState {
             at = old.last + 1;
         }
         self.fill(at, new.last + 1, new);
+        self.merge(new.first, new.last + 1);
     }
 
     fn fill(&mut self, first: i64, end: i64, like: StateBatch) {
@@ -136,22 +138,18 @@ impl ShareState {
         }
     }
 
-    /// Removes records before the start offset, and merges adjacent batches in the same state.
-    fn tidy(&mut self) {
-        self.cut(self.start_offset);
-        let mut kept: Vec<StateBatch> = Vec::new();
-        for batch in self.batches.range(self.start_offset..).map(|(_, batch)| *batch) {
-            match kept.last_mut() {
-                Some(before)
-                    if before.last + 1 == batch.first
-                        && (before.state, before.deliveries) == (batch.state, batch.deliveries) =>
-                {
-                    before.last = batch.last;
-                }
-                _ => kept.push(batch),
+    /// Merges each batch that begins between these offsets with the one before it, if both are in the same state.
+    fn merge(&mut self, from: i64, to: i64) {
+        let batches: Vec<StateBatch> = self.batches.range(from..=to).map(|(_, batch)| *batch).collect();
+        for batch in batches {
+            if let Some((_, before)) = self.batches.range_mut(..batch.first).next_back()
+                && before.last + 1 == batch.first
+                && (before.state, before.deliveries) == (batch.state, batch.deliveries)
+            {
+                before.last = batch.last;
+                self.batches.remove(&batch.first);
             }
         }
-        self.batches = kept.into_iter().map(|batch| (batch.first, batch)).collect();
     }
 }
 

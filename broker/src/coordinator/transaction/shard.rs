@@ -28,6 +28,7 @@ use super::records;
 use super::runtime::TransactionsConfig;
 use super::state::{EPOCH_BUMP, End, NO_PRODUCER_ID, State, Transaction, topics_of};
 use crate::Now;
+use crate::allowance::Allowance;
 
 /// The first version of EndTxn that uses level 2 of `transaction.version`.
 const END_TXN_BUMPS_SINCE: i16 = 5;
@@ -46,18 +47,12 @@ pub(crate) struct TransactionShard {
     /// When to look for transactions that have timed out, and for expired ids.
     time_out_ms: u64,
     expire_ms: u64,
-    /// When the rewrites of large transactions so far are paid for, at [`REWRITE_BYTES_PER_MS`].
-    rewrites_paid_ms: u64,
+    /// Paces the rewrites of large transactions.
+    rewrites: Allowance,
 }
 
-/// Each addition of partitions writes the whole transaction again. That is free up to this many bytes, plus a multiple of
-/// what is added.
-const REWRITE_BYTES_FREE: usize = 16 << 10;
+/// Each addition of partitions writes the whole transaction again. That is free up to this multiple of what is added.
 const REWRITE_TIMES_ADDED: usize = 16;
-
-/// Beyond that, a shard writes 1 MB a second, and 16 seconds' worth at once.
-const REWRITE_BYTES_PER_MS: usize = 1_000;
-const REWRITE_BURST_MS: u64 = 16_000;
 
 /// Most ended transactions that a shard remembers from its log. A power cut only loses markers of the last
 /// seconds.
@@ -101,7 +96,7 @@ impl TransactionShard {
             decisions: VecDeque::new(),
             time_out_ms: u64::MAX,
             expire_ms: u64::MAX,
-            rewrites_paid_ms: 0,
+            rewrites: Allowance::default(),
         }
     }
 
@@ -320,15 +315,11 @@ impl TransactionShard {
             return Ok(missing);
         }
         if !transaction.holds(&request.partitions) {
-            let free = REWRITE_BYTES_FREE + REWRITE_TIMES_ADDED * stored_bytes(&request.partitions);
-            let excess = stored_bytes(&transaction.partitions).saturating_sub(free);
-            if excess > 0 {
-                if self.rewrites_paid_ms > now.elapsed_ms + REWRITE_BURST_MS {
-                    // Clients retry this, with all partitions that they have collected by then.
-                    return Err(ErrorCode::CONCURRENT_TRANSACTIONS);
-                }
-                let cost_ms = excess.div_ceil(REWRITE_BYTES_PER_MS) as u64;
-                self.rewrites_paid_ms = self.rewrites_paid_ms.max(now.elapsed_ms) + cost_ms;
+            let justified = REWRITE_TIMES_ADDED * stored_bytes(&request.partitions);
+            let excess = Allowance::excess(stored_bytes(&transaction.partitions), justified);
+            if !self.rewrites.admit(now.elapsed_ms, excess) {
+                // Clients retry this, with all partitions that they have collected by then.
+                return Err(ErrorCode::CONCURRENT_TRANSACTIONS);
             }
             let mut transaction = transaction.clone();
             transaction.add(&request.partitions, request.version, now.unix_ms);

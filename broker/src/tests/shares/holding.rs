@@ -1,8 +1,7 @@
 //! Share groups that hold records back: until their time, or in the order of their keys.
 
-use klamm_protocol::record::{BatchBuilder, Compression};
-
 use super::*;
+use crate::job::JobKind;
 
 const DELAYS: &str = "klamm.share.delays.enable";
 const ORDER: &str = "klamm.share.order";
@@ -117,4 +116,19 @@ fn waiting_records_are_delivered_when_the_group_stops_holding_them_back() {
     assert_eq!(acquired(fetch(&mut harness, "one", 1, &[(1, 1, ACCEPT)])), []);
     set(&mut harness, DELAYS, "false");
     assert_eq!(acquired(fetch(&mut harness, "one", 2, &[])), [(0, 0, 1)]);
+}
+
+/// One job reads 16 MiB of records, so the later ones begin in the middle of the batch.
+#[test]
+fn a_large_batch_is_labelled_in_parts_by_jobs_that_no_producer_waits_for() {
+    let mut harness = group_with(ORDER, "key");
+    let mut batch = BatchBuilder::new(Compression::Zstd);
+    for key in (0..19).chain([0]) {
+        batch.append(1_000, Some(&[key]), Some(&vec![0; 1 << 20]));
+    }
+    produce_records(&mut harness, batch.finish().to_bytes().into());
+    harness.job_kinds.clear();
+    assert_eq!(acquired(fetch(&mut harness, "one", 0, &[])), [(0, 15, 1)]);
+    assert_eq!(acquired(fetch(&mut harness, "one", 1, &[])), [(16, 18, 1)]);
+    assert!(harness.job_kinds.contains(&JobKind::Share) && !harness.job_kinds.contains(&JobKind::Compute));
 }

@@ -57,15 +57,25 @@ pub fn down_convert(
         if !out.is_empty() && out.len() >= how.most_bytes {
             break;
         }
-        if !batch.header().is_control() {
-            convert(&batch, how, &mut out)?;
-        }
+        down_convert_batch(&batch, how, &mut out)?;
     }
     Ok(Bytes::from(out))
 }
 
-fn convert(batch: &Batch, how: &DownConversion, out: &mut Vec<u8>) -> Result<(), DownConvertError> {
+/// The same for one batch, whose messages are added to `out`. Returns about how many bytes its records have without
+/// compression: the time depends on these.
+///
+/// # Errors
+/// All of [`DownConvertError`]. Then nothing is added.
+pub fn down_convert_batch(
+    batch: &Batch,
+    how: &DownConversion,
+    out: &mut Vec<u8>,
+) -> Result<usize, DownConvertError> {
     let header = batch.header();
+    if header.is_control() {
+        return Ok(0);
+    }
     let id = header.attributes.codec_id();
     let codec = header.compression().ok_or(RecordsError::UnknownCodec { id })?;
     if codec == Compression::Zstd {
@@ -80,9 +90,14 @@ fn convert(batch: &Batch, how: &DownConversion, out: &mut Vec<u8>) -> Result<(),
     let mut set = Vec::new();
     // Compress each message at once, to keep memory small.
     let (mut compressor, mut compressed_bytes) = (Compressor::new(codec), 0);
-    let mut last_delta = None;
+    let (mut last_delta, mut header_bytes) = (None, 0);
     for record in batch.records(how.inflate_limit_bytes)? {
         let record = record?;
+        let sizes = record
+            .headers
+            .iter()
+            .map(|(key, value)| 2 + key.len() + value.as_ref().map_or(0, Bytes::len));
+        header_bytes += sizes.sum::<usize>();
         let delta = i64::from(record.offset_delta);
         let offset = header.base_offset.saturating_add(delta);
         if plain && offset < how.from_offset {
@@ -108,13 +123,14 @@ fn convert(batch: &Batch, how: &DownConversion, out: &mut Vec<u8>) -> Result<(),
         }
         last_delta = Some(delta);
     }
+    let read_bytes = header_bytes + compressed_bytes + set.len();
     if plain {
         out.append(&mut set);
-        return Ok(());
+        return Ok(read_bytes);
     }
     // Compaction may have removed all records of the batch.
     let Some(last_delta) = last_delta else {
-        return Ok(());
+        return Ok(read_bytes);
     };
     let mut value = compressor.finish();
     if codec == Compression::Lz4 && how.magic == Magic::V0 {
@@ -135,7 +151,7 @@ fn convert(batch: &Batch, how: &DownConversion, out: &mut Vec<u8>) -> Result<(),
         header.base_offset.saturating_add(last_delta),
         &wrapper,
     );
-    Ok(())
+    Ok(read_bytes)
 }
 
 pub(super) fn put(out: &mut Vec<u8>, magic: Magic, attributes: i8, offset: i64, record: &Record) {

@@ -27,7 +27,7 @@ mod up;
 use bytes::{Buf, Bytes};
 use thiserror::Error;
 
-pub use down::{DownConversion, DownConvertError, down_convert};
+pub use down::{DownConversion, DownConvertError, down_convert, down_convert_batch};
 pub use up::{up_convert, up_convert_sized};
 
 use super::compression::InflateError;

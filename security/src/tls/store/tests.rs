@@ -90,3 +90,11 @@ fn errors_say_what_is_missing() {
         assert!(read_key(&KEY_P12[..cut], None, None).is_err());
     }
 }
+
+/// The example asks scrypt for 16 TiB.
+#[test]
+fn a_key_whose_password_costs_too_much_is_refused() {
+    let costly = include_str!("examples/costly.pem");
+    let read = key_of_pem(costly, CERTIFICATE, secret("any").as_ref());
+    assert_eq!(read.err(), Some(StoreError::Encryption));
+}

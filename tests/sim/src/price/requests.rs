@@ -1,5 +1,5 @@
-//! Random requests from schemas: every field has a value, often an extreme one, and lists may be long and repeat the
-//! same name.
+//! Random requests from schemas: every field has a value, often an extreme one, and lists may be long. The elements
+//! of a long list are equal, or differ in a single field.
 
 use bytes::Bytes;
 use klamm_protocol::frame::{encode_request, request_header_version};
@@ -22,9 +22,24 @@ use klamm_protocol::{Field, Message, StructSchema, Type, Uuid};
 
 use crate::random::Random;
 
-/// Limits for all lists of a request, in elements and bytes: larger requests would take too much time.
-const ELEMENTS_MAX: usize = 20_000;
-const BYTES_MAX: usize = 2 << 20;
+/// Limits for all lists of a request.
+#[derive(Clone, Copy)]
+struct Size {
+    elements: usize,
+    bytes: usize,
+}
+
+const USUAL: Size = Size {
+    elements: 20_000,
+    bytes: 2 << 20,
+};
+
+/// The broker's own limits. Such requests take much time, so only one in [`GIANT_EVERY`] may be that large.
+const GIANT: Size = Size {
+    elements: 250_000,
+    bytes: 99 << 20,
+};
+const GIANT_EVERY: usize = 500;
 
 /// The longest text in old versions.
 const TEXT_MAX: usize = i16::MAX as usize;
@@ -267,13 +282,22 @@ pub struct Writer<'a> {
     out: Vec<u8>,
     version: i16,
     flexible: bool,
+    size: Size,
     elements: usize,
+    /// The number of texts, numbers and ids so far.
+    values: usize,
+    /// In a list whose elements differ in one field: which of the values that is, and the index of the element.
+    varied: Option<(usize, usize)>,
 }
 
 impl<'a> Writer<'a> {
     /// A writer with this random source.
     pub fn new(random: &'a mut Random, names: &'a Names) -> Writer<'a> {
+        let is_giant = !names.is_modest && random.below(GIANT_EVERY) == 0;
         Writer {
+            size: if is_giant { GIANT } else { USUAL },
+            values: 0,
+            varied: None,
             random,
             names,
             out: Vec::new(),
@@ -362,11 +386,14 @@ impl<'a> Writer<'a> {
             Type::Int32 | Type::Uint32 => self.number(4),
             Type::Int64 | Type::Float64 => self.number(8),
             Type::Uuid => {
-                let id = self.names.ids[self.random.below(self.names.ids.len())];
+                let mut id = self.names.ids[self.random.below(self.names.ids.len())];
+                if let Some(index) = self.variation() {
+                    id.0[8..].copy_from_slice(&(index as u64).to_be_bytes());
+                }
                 self.out.extend(id.0);
             }
             Type::String => {
-                let text = self.names.texts[self.random.below(self.names.texts.len())].as_bytes();
+                let text = self.text();
                 self.length(2, (!is_null).then_some(text.len()));
                 if !is_null {
                     self.out.extend(text);
@@ -402,7 +429,10 @@ impl<'a> Writer<'a> {
         };
         let is_repeated = self.random.chance(50);
         let mut count = usize::try_from(count).expect("it is small");
-        if self.elements + count > ELEMENTS_MAX || self.out.len() > BYTES_MAX {
+        if self.size.elements > USUAL.elements && self.random.chance(50) {
+            count = self.size.elements - self.elements.min(self.size.elements);
+        }
+        if self.elements + count > self.size.elements || self.out.len() > self.size.bytes {
             count = count.min(1);
         }
         self.elements += count;
@@ -411,12 +441,58 @@ impl<'a> Writer<'a> {
             (0..count).for_each(|_| self.value(element, false));
             return;
         }
+        self.alike(element, count);
+    }
+
+    /// A list of at most `count` elements that are equal, or differ in one field.
+    fn alike(&mut self, element: &Type, count: usize) {
+        let (random, elements, values) = (self.random.clone(), self.elements, self.values);
         let before = std::mem::take(&mut self.out);
         self.value(element, false);
         let one = std::mem::replace(&mut self.out, before);
-        let count = count.min(BYTES_MAX / one.len().max(1));
+        let inner = self.elements - elements;
+        let count = count
+            .min(self.size.bytes / one.len().max(1))
+            .min(self.size.elements / (1 + inner));
         self.length(4, Some(count));
-        (0..count).for_each(|_| self.out.extend_from_slice(&one));
+        // The draws must not depend on the index of an outer element.
+        let (varies, field) = (
+            self.random.chance(60),
+            self.random.below((self.values - values).max(1)),
+        );
+        if !varies || self.varied.is_some() {
+            return (0..count).for_each(|_| self.out.extend_from_slice(&one));
+        }
+        let (after, mut all) = (self.random.clone(), std::mem::take(&mut self.out));
+        for index in 0..count {
+            (*self.random, self.elements, self.values) = (random.clone(), elements, values);
+            self.varied = Some((values + field, index));
+            self.value(element, false);
+            all.append(&mut self.out);
+        }
+        (*self.random, self.out, self.varied) = (after, all, None);
+    }
+
+    /// Counts a value. Returns the index of its element if the value has to differ in each.
+    fn variation(&mut self) -> Option<usize> {
+        self.values += 1;
+        let (value, index) = self.varied?;
+        (value + 1 == self.values).then_some(index)
+    }
+
+    fn text(&mut self) -> Vec<u8> {
+        let text = self.names.texts[self.random.below(self.names.texts.len())].as_bytes();
+        // Only compact texts can be longer than the broker may store.
+        let is_too_long = self.random.chance(10) && self.flexible && text.len() == TEXT_MAX;
+        match self.variation() {
+            Some(index @ 1..) => [
+                &text[..text.len().min(TEXT_MAX - 10)],
+                index.to_string().as_bytes(),
+            ]
+            .concat(),
+            _ if is_too_long => [text, b"z"].concat(),
+            _ => text.to_vec(),
+        }
     }
 
     /// A number with this many bytes.
@@ -431,6 +507,7 @@ impl<'a> Writer<'a> {
             // Includes type numbers, which are often powers of two.
             _ => [1, 2, 3, 4, 5, 8, 16, 32, 99, 100][self.random.below(10)],
         };
+        let number = self.variation().map_or(number, |index| index as i64);
         let number = match (number, bytes) {
             (i64::MAX, 1..8) => (1 << (8 * bytes - 1)) - 1,
             (i64::MIN, 1..8) => 1 << (8 * bytes - 1),

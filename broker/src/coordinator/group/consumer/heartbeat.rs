@@ -16,18 +16,17 @@ use super::super::state::Group;
 use super::patterns::EXPRESSIONS_MAX;
 use super::reconcile::{MemberState, ReconcileInput, TopicIdPartition};
 use super::records::Kind;
-use super::topics::TOPICS_MAX;
 use super::{
     ClassicSide, ConsumerGroup, Holding, Member, Names, Profile, Subscription, TopicsView, by_topic, records,
 };
-use crate::job::pattern::{Pattern, TopicSearch};
+use crate::job::pattern::{Pattern, TOPICS_MAX, TopicSearch};
 use crate::random::random_uuid;
 
 /// From this version on, members choose their own ids (KIP-1082).
 const FIRST_VERSION_WITH_OWN_IDS: i16 = 1;
 
-/// A change of one field writes the member's whole record. If its topics take more than this, it has to send them again
-/// with each change. Otherwise a request of a few bytes would write a large record.
+/// A change of one field writes the member's whole record. If its subscription takes more than this, it has to send
+/// that again with each change. Otherwise a request of a few bytes would write a large record.
 const UNNAMED_BYTES_MAX: usize = 16 << 10;
 
 /// What a heartbeat changes about its sender.
@@ -234,6 +233,19 @@ fn check_epoch(
     })
 }
 
+/// Bytes of a subscription that a heartbeat leaves out.
+fn unnamed_bytes(subscription: &Subscription, request: &ConsumerGroupHeartbeatRequest) -> usize {
+    let names = request
+        .subscribed_topic_names
+        .is_none()
+        .then(|| subscription.names.text_bytes());
+    let pattern = subscription
+        .pattern
+        .as_ref()
+        .filter(|_| request.subscribed_topic_regex.is_none());
+    names.unwrap_or(0) + pattern.map_or(0, |pattern| pattern.len())
+}
+
 fn places_of(topics: &[TopicPartitions]) -> BTreeSet<TopicIdPartition> {
     let places = topics
         .iter()
@@ -299,12 +311,9 @@ impl ConsumerGroup {
                 .as_ref()
                 .is_none_or(|pattern| self.patterns.contains_key(pattern));
         let is_different = *old != member;
-        if is_different
-            && !joins
-            && request.subscribed_topic_names.is_none()
-            && is.names.text_bytes() > UNNAMED_BYTES_MAX
-        {
-            let message = "A member with so many topics has to name them whenever it changes something.";
+        if is_different && !joins && unnamed_bytes(is, request) > UNNAMED_BYTES_MAX {
+            let message =
+                "A member with so large a subscription has to send it whenever it changes something.";
             return Err(invalid(message));
         }
         let changes = MemberChanges {

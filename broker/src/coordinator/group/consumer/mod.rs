@@ -137,6 +137,8 @@ pub(super) struct ConsumerGroup {
     pub assignment_epoch: i32,
     /// When the assignment was made, in milliseconds since 1970. 0 if the next one need not wait.
     pub assigned_at_ms: i64,
+    /// The least time until the next assignment, by the cost of the last one.
+    pause_ms: i32,
     /// The topics that the members' regular expressions match, as far as that is known.
     pub patterns: BTreeMap<Str, Resolved>,
 
@@ -181,6 +183,7 @@ impl ConsumerGroup {
             members: BTreeMap::new(),
             assignment_epoch: FIRST_EPOCH,
             assigned_at_ms: 0,
+            pause_ms: 0,
             patterns: BTreeMap::new(),
             times: GroupTimes::default(),
             static_members: BTreeMap::new(),

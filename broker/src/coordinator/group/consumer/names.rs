@@ -182,11 +182,15 @@ impl Portion {
         self.change(reserved, 0);
     }
 
-    /// Whether the next assignment may take this many more bytes. If so, it replaces what was reserved.
-    pub fn admit_assignment(&mut self, bytes: usize) -> bool {
+    /// Whether the group's next assignment may take this many more bytes. If so, it replaces what was reserved. If not, it
+    /// waits: an error would end clients that run well on their present assignment.
+    pub fn admit_assignment(&mut self, group: &Str, bytes: usize) -> bool {
         let fits = bytes <= self.reserved || self.has_room(bytes - self.reserved);
-        if fits {
-            self.release();
+        match fits {
+            true => self.release(),
+            false => {
+                tracing::warn!(%group, "a larger assignment waits for memory: raise klamm.group.memory.bytes")
+            }
         }
         fits
     }

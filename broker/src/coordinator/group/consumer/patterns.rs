@@ -7,9 +7,9 @@ use super::super::context::GroupContext;
 use super::super::shard::GroupShard;
 use super::super::state::Group;
 use super::matching::{Matching, Resolved};
-use super::topics::{TOPICS_MAX, TopicChanges};
+use super::topics::TopicChanges;
 use super::{ConsumerGroup, Names, records};
-use crate::job::pattern::{Matched, TopicSearch};
+use crate::job::pattern::{Matched, TOPICS_MAX, TopicSearch};
 use crate::{Now, RequestId};
 
 /// Least time between two such jobs for one group.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use klamm_protocol::{ErrorCode, Str, Uuid};
 
 use super::super::context::GroupContext;
-use super::super::heartbeat::is_old_enough;
+use super::super::heartbeat::{assignment_pause_ms, is_old_enough};
 use super::super::interface::Topics;
 use super::assignor::{Candidate, GroupSpec};
 use super::reconcile::TopicIdPartition;
@@ -38,21 +38,17 @@ impl ConsumerGroup {
         let now_ms = cx.now.unix_ms;
         let before: usize = changed.iter().map(|(id, _)| self.members[id].target.len()).sum();
         let after: usize = changed.iter().map(|(_, target)| target.len()).sum();
-        if !self
-            .kept
-            .admit_assignment(after.saturating_sub(before) * PARTITION_BYTES)
-        {
-            // An error would end clients that run well on their present assignment.
-            self.assigned_at_ms = now_ms;
-            tracing::warn!(group = %self.id, "a larger assignment waits for memory: raise klamm.group.memory.bytes");
+        let more = after.saturating_sub(before) * PARTITION_BYTES;
+        // An attempt that fails waits for the interval too.
+        self.assigned_at_ms = now_ms;
+        self.pause_ms = assignment_pause_ms(self.kept.bytes() + more);
+        if !self.kept.admit_assignment(&self.id, more) {
             return Ok(());
         }
         let mut written = Vec::with_capacity(changed.len());
         for (member_id, target) in &changed {
             let record = records::target(self.kind, now_ms, &self.id, member_id, Some(target));
             let Some(record) = cx.fitting(record) else {
-                // The next attempt waits for the assignment interval.
-                self.assigned_at_ms = now_ms;
                 tracing::warn!(group = %self.id, member = %member_id, partitions = target.len(), "assignment is too large");
                 return Err(ErrorCode::UNKNOWN_SERVER_ERROR);
             };
@@ -67,7 +63,6 @@ impl ConsumerGroup {
             }
         }
         self.assignment_epoch = self.epoch;
-        self.assigned_at_ms = now_ms;
         self.write_assignment_epoch(cx);
         let (epoch, members) = (self.epoch, self.members.len());
         tracing::info!(group = %self.id, epoch, members, "partitions are assigned");
@@ -79,7 +74,7 @@ impl ConsumerGroup {
         is_old_enough(
             self.assigned_at_ms,
             cx.now.unix_ms,
-            self.times.assignment_interval_ms,
+            self.times.assignment_interval_ms.max(self.pause_ms),
         )
     }
 

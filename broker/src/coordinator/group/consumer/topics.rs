@@ -16,10 +16,6 @@ use crate::config::GroupTimes;
 /// Most topic changes that are kept. A group that missed more of them checks all its topics.
 const CHANGES_MAX: usize = 1_000;
 
-/// Most topics in all different subscriptions of a group together. An assignment looks at all of them while other
-/// requests wait.
-pub(super) const TOPICS_MAX: usize = 250_000;
-
 /// The names of topics that were created, deleted or enlarged.
 #[derive(Debug, Default)]
 pub(in crate::coordinator::group) struct TopicChanges {

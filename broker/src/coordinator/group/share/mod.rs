@@ -39,6 +39,8 @@ pub(in crate::coordinator::group) struct ShareGroup {
     is_busy: bool,
     /// The number of the latest topic change for which all subscribed partitions are initialized.
     complete_as_of: Option<u64>,
+    /// When to look again without a topic change, because partitions have found no room.
+    retry_ms: Option<u64>,
 }
 
 /// States with the share coordinator's answers.
@@ -62,6 +64,7 @@ impl ShareGroup {
             added: BTreeSet::new(),
             is_busy: false,
             complete_as_of: None,
+            retry_ms: None,
         }
     }
 

@@ -18,6 +18,9 @@ use crate::coordinator::share::{StateAnswer, StateRequest};
 /// Most partitions in one request to the share coordinator.
 const STEP: usize = 1_000;
 
+/// The pause before partitions that have found no room are tried again.
+const RETRY_MS: u64 = 30_000;
+
 /// Approximate memory of a partition's state in the share coordinator, without the group's id.
 const STATE_BYTES: usize = 300;
 
@@ -198,10 +201,14 @@ impl ShareGroup {
         if self.is_busy {
             return true;
         }
-        if self.complete_as_of == Some(changes) {
+        let retries = self
+            .retry_ms
+            .take_if(|at_ms| *at_ms <= cx.now.elapsed_ms)
+            .is_some();
+        if self.complete_as_of == Some(changes) && !retries {
             return false;
         }
-        let before = self.states.clone();
+        let before = (self.states.clone(), self.added.clone());
         let mut wanted = Vec::new();
         for name in self.core.topic_names() {
             let Some(topic_id) = topics.id_of(name) else {
@@ -244,7 +251,8 @@ impl ShareGroup {
         if !self.has_room_for_states(cx) {
             let group = &self.core.id;
             tracing::warn!(%group, "a share group's partitions exceed message.max.bytes or klamm.group.memory.bytes");
-            self.states = before;
+            (self.states, self.added) = before;
+            self.retry_ms = Some(cx.now.elapsed_ms + RETRY_MS);
             self.complete_as_of = Some(changes);
             return false;
         }

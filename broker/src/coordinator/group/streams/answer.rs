@@ -26,8 +26,10 @@ const ASSIGNMENT_DELAYED: i8 = 5;
 /// From this version on, a lag may have more than 32 bits.
 const FIRST_VERSION_WITH_LONG_LAG: i16 = 1;
 
-/// Most topics that one heartbeat asks the broker to create. The next heartbeat asks for the rest.
+/// Most topics that one heartbeat asks the broker to create, and most partitions if it is more than one topic. The next
+/// heartbeat asks for the rest.
 const CREATED_MAX: usize = 100;
+const CREATED_PARTITIONS_MAX: i64 = 10_000;
 
 impl StreamsGroup {
     fn unready(&self) -> Option<&Unready> {
@@ -39,7 +41,15 @@ impl StreamsGroup {
         let missing = self.unready().into_iter().flat_map(|unready| &unready.missing);
         let missing =
             missing.filter(|topic| refused.reason(cx.now.elapsed_ms, &self.id, &topic.name).is_none());
-        missing.take(CREATED_MAX).cloned().collect()
+        let mut partitions = 0;
+        let taken = missing
+            .take(CREATED_MAX)
+            .enumerate()
+            .take_while(|(index, topic)| {
+                partitions += i64::from(topic.partitions);
+                *index == 0 || partitions <= CREATED_PARTITIONS_MAX
+            });
+        taken.map(|(_, topic)| topic.clone()).collect()
     }
 
     pub(super) fn answer(

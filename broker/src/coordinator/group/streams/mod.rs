@@ -107,6 +107,8 @@ pub(super) struct StreamsGroup {
     pub assignment_epoch: i32,
     /// When the assignment was made, in milliseconds since 1970. 0 if the next one need not wait.
     assigned_at_ms: i64,
+    /// The least time until the next assignment, by the cost of the last one.
+    pause_ms: i32,
 
     // The fields below are not stored.
     times: GroupTimes,
@@ -142,6 +144,7 @@ impl StreamsGroup {
             members: BTreeMap::new(),
             assignment_epoch: FIRST_EPOCH,
             assigned_at_ms: 0,
+            pause_ms: 0,
             times: GroupTimes::default(),
             plan: None,
             topics_seen: None,

@@ -4,7 +4,7 @@ use klamm_protocol::{ErrorCode, Str};
 
 use super::super::consumer::{TopicsView, hash_on};
 use super::super::context::GroupContext;
-use super::super::heartbeat::is_old_enough;
+use super::super::heartbeat::{assignment_pause_ms, is_old_enough};
 use super::super::interface::Topics;
 use super::assignor::{Candidate, Roles, assign};
 use super::{StreamsGroup, TASK_BYTES, records};
@@ -50,28 +50,25 @@ impl StreamsGroup {
     /// UNKNOWN_SERVER_ERROR: a target assignment is too large to be stored. Nothing changes then.
     pub(super) fn assign_if_due(&mut self, cx: &mut GroupContext<'_>) -> Result<(), ErrorCode> {
         let now_ms = cx.now.unix_ms;
-        let may_assign = is_old_enough(self.assigned_at_ms, now_ms, self.times.assignment_interval_ms);
+        let interval_ms = self.times.assignment_interval_ms.max(self.pause_ms);
+        let may_assign = is_old_enough(self.assigned_at_ms, now_ms, interval_ms);
         if self.epoch <= self.assignment_epoch || !may_assign || self.is_delayed(cx.now.elapsed_ms) {
             return Ok(());
         }
         let changed = self.new_targets();
         let before: usize = changed.iter().map(|(id, _)| self.members[id].target.len()).sum();
         let after: usize = changed.iter().map(|(_, target)| target.len()).sum();
-        if !self
-            .kept
-            .admit_assignment(after.saturating_sub(before) * TASK_BYTES)
-        {
-            // An error would end clients that run well on their present assignment.
-            self.assigned_at_ms = now_ms;
-            tracing::warn!(group = %self.id, "a larger assignment waits for memory: raise klamm.group.memory.bytes");
+        let more = after.saturating_sub(before) * TASK_BYTES;
+        // An attempt that fails waits for the interval too.
+        self.assigned_at_ms = now_ms;
+        self.pause_ms = assignment_pause_ms(self.kept.bytes() + more);
+        if !self.kept.admit_assignment(&self.id, more) {
             return Ok(());
         }
         let mut written = Vec::with_capacity(changed.len());
         for (member_id, target) in &changed {
             let record = records::target(now_ms, &self.id, member_id, Some(target));
             let Some(record) = cx.fitting(record) else {
-                // The next attempt waits for the assignment interval.
-                self.assigned_at_ms = now_ms;
                 tracing::warn!(group = %self.id, member = %member_id, tasks = target.len(), "assignment is too large");
                 return Err(ErrorCode::UNKNOWN_SERVER_ERROR);
             };
@@ -86,7 +83,6 @@ impl StreamsGroup {
             }
         }
         self.assignment_epoch = self.epoch;
-        self.assigned_at_ms = now_ms;
         self.write_assignment_epoch(cx);
         let (epoch, members) = (self.epoch, self.members.len());
         tracing::info!(group = %self.id, epoch, members, "tasks are assigned");

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use klamm_protocol::messages::consumer_group_describe::ConsumerGroupDescribeRequest;
 use klamm_protocol::messages::consumer_group_heartbeat::ConsumerGroupHeartbeatRequest;
+use klamm_protocol::messages::delete_groups::DeleteGroupsRequest;
 use klamm_protocol::messages::share_group_heartbeat::ShareGroupHeartbeatRequest;
 use klamm_protocol::{ErrorCode, Str};
 
@@ -265,6 +266,35 @@ fn the_states_of_share_groups_count_for_the_same_bound() {
 }
 
 #[test]
+fn a_share_group_that_found_no_memory_gets_its_partitions_once_there_is_some() {
+    let mut world = with_memory(1_000_000);
+    world.set_topic("t", 2_000);
+    let places = (0..2_000).map(|partition| ("t", partition, 0, -1)).collect();
+    world.ask("c", 0, shares::alter_offsets("first".into(), places));
+    let beat = |world: &mut World| {
+        let words = Default::default();
+        let epoch = match world.answers.pop() {
+            Some((_, GroupResponse::ShareGroupHeartbeat(answer))) => answer.member_epoch,
+            _ => 0,
+        };
+        world.ask("c", 1, shares::beat("second".into(), "m".into(), epoch, &words));
+    };
+    beat(&mut world);
+    assert_eq!(world.states.starts().len(), 2_000);
+
+    let answer = world.answers.pop();
+    let request = DeleteGroupsRequest {
+        groups_names: vec!["first".into()],
+    };
+    world.ask("c", 2, GroupRequest::DeleteGroups(request));
+    assert_eq!(world.states.starts().len(), 0);
+    world.pass_ms(30_000);
+    world.answers.extend(answer);
+    beat(&mut world);
+    assert!(!world.states.starts().is_empty());
+}
+
+#[test]
 fn the_id_of_a_subtopology_is_short() {
     let mut world = World::new(CoordinatorConfig::default(), 1);
     let mut request = streams::beat("g".into(), "m".into(), 0, &Default::default());
@@ -338,4 +368,23 @@ fn a_group_whose_members_name_too_many_topics_together_is_not_described() {
     }
     assert_eq!(described[15], (ErrorCode::NONE, 16));
     assert_eq!(described[16], (ErrorCode::INVALID_REQUEST, 0));
+}
+
+#[test]
+fn a_large_group_pauses_between_assignments_whatever_its_interval_is() {
+    let mut config = CoordinatorConfig::default();
+    config.consumer.times.assignment_interval_ms = 0;
+    let mut world = World::new(config, 1);
+    world.set_topic("t", 100_000);
+    let join = |world: &mut World, member: &str| {
+        let request = ConsumerGroupHeartbeatRequest {
+            subscribed_topic_names: Some(vec!["t".into()]),
+            ..joining(member)
+        };
+        assert_eq!(beat(world, request), ErrorCode::NONE);
+        group(world).unwrap().members[member].target.len()
+    };
+    assert_eq!([join(&mut world, "a"), join(&mut world, "b")], [100_000, 0]);
+    world.pass_ms(500);
+    assert_eq!(join(&mut world, "b"), 50_000);
 }
