@@ -4,7 +4,7 @@
 const BYTES_PER_MS: usize = 1_000;
 const BURST_MS: u64 = 16_000;
 
-/// A write is free up to this many bytes, plus a multiple of its cause.
+/// Each write may have this many bytes more than its cause justifies.
 const FREE_BYTES: usize = 16 << 10;
 
 /// What an owner has written out of proportion. Times are in [`Now::elapsed_ms`](crate::Now::elapsed_ms).
@@ -15,7 +15,7 @@ pub(crate) struct Allowance {
 }
 
 impl Allowance {
-    /// The bytes of a write that are out of proportion, if it may have `justified` bytes.
+    /// The bytes of a write that are out of proportion. Its cause accounts for `justified` bytes.
     pub fn excess(written: usize, justified: usize) -> usize {
         written.saturating_sub(FREE_BYTES + justified)
     }

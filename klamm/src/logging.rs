@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, IsTerminal, Write};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use clap::ValueEnum;
@@ -109,7 +109,8 @@ pub fn start_logging(format: LogFormat) -> Result<(Loggers, ApplyLoggers), Strin
 }
 
 fn has_colours() -> bool {
-    io::stderr().is_terminal()
+    static IS_TERMINAL: LazyLock<bool> = LazyLock::new(|| io::stderr().is_terminal());
+    *IS_TERMINAL
 }
 
 fn targets(loggers: &Loggers) -> Targets {

@@ -81,7 +81,6 @@ pub struct CompactJob {
     pub(crate) now_ms: i64,
     pub(crate) delete_retention_ms: i64,
     pub(crate) index_interval_bytes: u64,
-    pub(crate) segment_bytes: u64,
     /// Bytes of memory for keys.
     pub(crate) memory_bytes: usize,
 }
@@ -126,7 +125,7 @@ struct Pass<'a> {
     in_transaction: BTreeSet<i64>,
     /// A batch was too large to decode, or to build again. From there on tombstones stay, because one of them may delete a key
     /// in that batch.
-    passed_large: bool,
+    keeps_tombstones: bool,
 }
 
 impl CompactJob {
@@ -155,7 +154,7 @@ impl CompactJob {
             aborted,
             remembered: self.producers.remembered(),
             in_transaction: BTreeSet::new(),
-            passed_large: false,
+            keeps_tombstones: false,
         };
         let mut merged = Vec::new();
         for group in &self.groups {
@@ -308,7 +307,7 @@ impl Pass<'_> {
             newest,
             aborted,
             remembered,
-            passed_large,
+            keeps_tombstones,
             ..
         } = self;
         let is_remembered = header.has_producer_id() && remembered.contains(&header.last_offset());
@@ -325,16 +324,16 @@ impl Pass<'_> {
             return Ok(Verdict::Keep);
         }
         let all = match records(scanner, position, header)? {
-            Content::Records(all) => all,
+            Content::Records(all) if gone || !would_outgrow(header, &all) => all,
             Content::Unreadable => return Ok(Verdict::Keep),
-            Content::TooLarge => {
-                *passed_large = true;
+            Content::Records(_) | Content::TooLarge => {
+                *keeps_tombstones = true;
                 return Ok(Verdict::Keep);
             }
         };
         let count = all.len();
         let horizon = header.delete_horizon_ms();
-        let tombstones_stay = *passed_large || horizon.is_none_or(|horizon_ms| job.now_ms < horizon_ms);
+        let tombstones_stay = *keeps_tombstones || horizon.is_none_or(|horizon_ms| job.now_ms < horizon_ms);
         let stays = |record: &Record| {
             let offset = header.base_offset + i64::from(record.offset_delta);
             let Some(key) = &record.key else { return false };
@@ -360,9 +359,7 @@ impl Pass<'_> {
         } else {
             horizon
         };
-        let rebuilt = job.rebuild(header, &kept, horizon);
-        *passed_large |= rebuilt.is_none();
-        Ok(rebuilt.map_or(Verdict::Keep, Verdict::Replace))
+        Ok(Verdict::Replace(Box::new(rebuild(header, &kept, horizon))))
     }
 
     /// Kafka: `CleanedTransactionMetadata.onControlBatchRead`.
@@ -384,8 +381,7 @@ impl Pass<'_> {
             Some(horizon_ms) if horizon_ms <= job.now_ms => Verdict::Drop,
             None if header.base_offset < self.newest.end => {
                 let records = records(scanner, position, header)?.known().unwrap_or_default();
-                let rebuilt = job.rebuild(header, &records, Some(job.horizon_ms()));
-                rebuilt.map_or(Verdict::Keep, Verdict::Replace)
+                Verdict::Replace(Box::new(rebuild(header, &records, Some(job.horizon_ms()))))
             }
             _ => Verdict::Keep,
         })
@@ -396,51 +392,51 @@ impl CompactJob {
     fn horizon_ms(&self) -> i64 {
         self.now_ms.saturating_add(self.delete_retention_ms)
     }
-
-    /// The batch with fewer records, at the same offsets, for the same producer. `None` if it would grow beyond what
-    /// followers and consumers take: its producer may have compressed far better, and invalid UTF-8 in a header grows.
-    fn rebuild(
-        &self,
-        header: &BatchHeader,
-        records: &[Record],
-        delete_horizon_ms: Option<i64>,
-    ) -> Option<Box<Batch>> {
-        let codec = header
-            .compression()
-            .expect("its records were read, so the codec is known");
-        let mut builder = BatchBuilder::new(codec);
-        builder.at(header.base_offset, header.leader_epoch);
-        builder.producer(header.producer_id, header.producer_epoch, header.base_sequence);
-        if header.is_transactional() {
-            builder.transactional();
-        }
-        if header.is_control() {
-            builder.control();
-        }
-        if let Some(horizon_ms) = delete_horizon_ms {
-            builder.delete_horizon(horizon_ms);
-        }
-        for record in records {
-            builder.append_record(record);
-        }
-        builder.last_offset_delta(header.last_offset_delta);
-        if builder.size() > BatchHeader::SIZE + INFLATE_LIMIT_BYTES {
-            return None;
-        }
-        let mut batch = builder.finish();
-        if header.attributes.is_log_append_time() {
-            batch.set_log_append_time(header.max_timestamp_ms);
-        }
-        let (before, after) = (header.total_size(), batch.size());
-        let fits = after <= 2 * before + GROWTH_BYTES_MAX && after as u64 <= self.segment_bytes;
-        (after <= before || fits).then(|| Box::new(batch))
-    }
 }
 
 enum Verdict {
     Keep,
     Drop,
     Replace(Box<Batch>),
+}
+
+/// The batch with fewer records, at the same offsets, for the same producer.
+fn rebuild(header: &BatchHeader, records: &[Record], delete_horizon_ms: Option<i64>) -> Batch {
+    let codec = header
+        .compression()
+        .expect("its records were read, so the codec is known");
+    let mut builder = BatchBuilder::new(codec);
+    builder.at(header.base_offset, header.leader_epoch);
+    builder.producer(header.producer_id, header.producer_epoch, header.base_sequence);
+    if header.is_transactional() {
+        builder.transactional();
+    }
+    if header.is_control() {
+        builder.control();
+    }
+    if let Some(horizon_ms) = delete_horizon_ms {
+        builder.delete_horizon(horizon_ms);
+    }
+    for record in records {
+        builder.append_record(record);
+    }
+    builder.last_offset_delta(header.last_offset_delta);
+    let mut batch = builder.finish();
+    if header.attributes.is_log_append_time() {
+        batch.set_log_append_time(header.max_timestamp_ms);
+    }
+    batch
+}
+
+/// Whether a batch would grow too much if it were built again. Its producer may have compressed it far better, and each
+/// invalid byte in the key of a header becomes three.
+///
+/// This depends on the batch alone, so every compaction finds the same. Otherwise a later one would remove the tombstones
+/// for records that an earlier one had to leave.
+fn would_outgrow(header: &BatchHeader, records: &[Record]) -> bool {
+    let most = 2 * header.total_size() + GROWTH_BYTES_MAX;
+    let plain: usize = records.iter().map(|record| bytes_of(record, 2)).sum();
+    plain > INFLATE_LIMIT_BYTES || (plain > most && rebuild(header, records, None).size() > most)
 }
 
 /// A key as compaction remembers it. A digest is padded to a length that no other key has.
@@ -521,7 +517,7 @@ fn records(scanner: &Scanner<'_>, position: u64, header: &BatchHeader) -> io::Re
         if record.offset_delta <= after || record.offset_delta > header.last_offset_delta {
             return Ok(Content::Unreadable);
         }
-        used_bytes += memory_of(&record);
+        used_bytes += RECORD_OVERHEAD_BYTES + bytes_of(&record, HEADER_OVERHEAD_BYTES);
         if used_bytes > RECORDS_BYTES_MAX {
             return Ok(Content::TooLarge);
         }
@@ -530,11 +526,12 @@ fn records(scanner: &Scanner<'_>, position: u64, header: &BatchHeader) -> io::Re
     Ok(Content::Records(records))
 }
 
-fn memory_of(record: &Record) -> usize {
+/// The bytes of a record's fields, with this many more for each header.
+fn bytes_of(record: &Record, header_bytes: usize) -> usize {
     let bytes = |field: &Option<Bytes>| field.as_ref().map_or(0, Bytes::len);
     let headers = record.headers.iter();
-    let headers = headers.map(|(key, value)| HEADER_OVERHEAD_BYTES + key.len() + bytes(value));
-    RECORD_OVERHEAD_BYTES + bytes(&record.key) + bytes(&record.value) + headers.sum::<usize>()
+    let headers = headers.map(|(key, value)| header_bytes + key.len() + bytes(value));
+    bytes(&record.key) + bytes(&record.value) + headers.sum::<usize>()
 }
 
 /// The new files of a segment, while they are written.

@@ -347,11 +347,6 @@ impl Producers {
         self.entries.len()
     }
 
-    /// How many transactions are open.
-    pub(crate) fn open_count(&self) -> usize {
-        self.open.len()
-    }
-
     /// Whether a client's batch may be appended (Kafka: `UnifiedLog.analyzeAndValidateProducerState`).
     pub(crate) fn check(&self, header: &BatchHeader) -> Result<ProducerCheck, ProducerError> {
         if !header.has_producer_id() {

@@ -92,6 +92,9 @@ pub(crate) struct Undecided {
     wrong: BTreeMap<Str, Rejection>,
 }
 
+/// Most changes of one request. Other clients wait while the keys are computed.
+const CHANGES_MAX: usize = 10_000;
+
 /// Handles AlterUserScramCredentials. Each user succeeds or fails on its own.
 pub(crate) fn alter(
     cx: &mut Context,
@@ -109,9 +112,13 @@ pub(crate) fn alter(
         let credential = (new.iterations, new.salt, new.salted_password);
         (new.name, new.mechanism, Some(credential))
     });
+    let is_too_long = deletions.len() + upsertions.len() > CHANGES_MAX;
     for (user, mechanism, credential) in deletions.chain(upsertions) {
         users.insert(user.clone());
         let change = (|| {
+            if is_too_long {
+                return Err((ErrorCode::POLICY_VIOLATION, "Too many changes at once"));
+            }
             if user.is_empty() {
                 return Err((ErrorCode::UNACCEPTABLE_CREDENTIAL, "Username must not be empty"));
             }

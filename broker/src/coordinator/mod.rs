@@ -11,6 +11,7 @@
 
 mod encoding;
 pub mod group;
+mod group_writes;
 mod groups;
 mod hanging;
 mod host;
@@ -36,6 +37,7 @@ use klamm_protocol::messages::write_txn_markers::WriteTxnMarkersRequest;
 use klamm_protocol::{ErrorCode, Str};
 use klamm_storage::{Extents, LogKey, ProducerState};
 
+use crate::ConnectionId;
 use crate::config::BrokerConfig;
 use crate::connection::Caller;
 use crate::context::{Context, Notification};
@@ -45,6 +47,7 @@ use crate::peers::PeerResponse;
 use crate::replica::Replicas;
 use crate::{LaneId, RequestId};
 use group::{Coordinator, GroupRequest, Progress};
+use group_writes::GroupWrites;
 use groups::Groups;
 use host::Hosted;
 
@@ -64,8 +67,7 @@ pub(crate) struct Coordinators {
     states: ShareStates,
     /// Transactions that were open when the logs of these partitions were opened. See [`hanging`].
     left_open: Vec<(LogKey, Vec<ProducerState>)>,
-    /// Bytes that groups have appended since [`Coordinators::take_group_bytes`].
-    group_bytes: usize,
+    group_writes: GroupWrites,
 }
 
 impl Coordinators {
@@ -77,18 +79,19 @@ impl Coordinators {
             deliveries: Deliveries::default(),
             states: ShareStates::new(config.into()),
             left_open: Vec::new(),
-            group_bytes: 0,
+            group_writes: GroupWrites::default(),
         }
     }
 
-    /// Bytes that groups have appended to their topic since the last call.
-    pub fn take_group_bytes(&mut self) -> usize {
-        std::mem::take(&mut self.group_bytes)
+    /// A connection has closed.
+    pub fn disconnect(&mut self, connection: ConnectionId) {
+        self.group_writes.disconnect(connection);
     }
 
     // ---- requests
 
     pub fn ask_groups(&mut self, cx: &Context, caller: &Caller, request: GroupRequest) {
+        self.group_writes.note(caller, &request);
         self.groups.ask(cx, caller, request);
     }
 
@@ -450,6 +453,7 @@ impl Coordinators {
     }
 
     fn follow_groups(&mut self, cx: &mut Context, replicas: &mut Replicas) {
+        let mut written = 0;
         while let Some(groups) = self.groups.take_if_changed() {
             for output in groups.drain() {
                 match output {
@@ -465,12 +469,13 @@ impl Coordinators {
                         self.states.ask(cx, replicas, Asker::Group(group, task), states);
                     }
                     group::Output::Append { partition, batch } => {
-                        self.group_bytes += batch.as_ref().map_or(0, |batch| batch.size());
+                        written += batch.as_ref().map_or(0, |batch| batch.size());
                         self.groups.append(cx, replicas, partition, batch);
                     }
                 }
             }
         }
+        self.group_writes.charge(cx, written);
     }
 
     fn follow_states(&mut self, cx: &mut Context, replicas: &mut Replicas) {

@@ -31,6 +31,9 @@ use crate::replica::Replicas;
 const TIMEOUT_MS: u64 = 5_000;
 /// Most requests of one sender that are underway at a time: a group may read very many partitions.
 const ASKED_MAX: usize = 500;
+/// Most requests of all senders in one step, apart from those that have only one. Many are answered at once, so without a
+/// pause one event would send them all.
+const STEP_MAX: usize = 2_000;
 
 /// The pause before a request is retried, and how long it is retried.
 const RETRY_MS: u64 = 100;
@@ -73,6 +76,8 @@ pub(super) struct ShareStates {
     next: u64,
     /// Senders that may send more requests.
     to_resume: BTreeSet<u64>,
+    /// When this step began, and the number of its requests.
+    step: (u64, usize),
     /// Answers for leaders on this broker, and for groups.
     for_leaders: Vec<(u64, StateAnswer)>,
     for_groups: Vec<(Str, Box<StateTask>, Answers)>,
@@ -105,6 +110,7 @@ impl ShareStates {
             retries: Deadlines::default(),
             next: 0,
             to_resume: BTreeSet::new(),
+            step: (0, 0),
             for_leaders: Vec::new(),
             for_groups: Vec::new(),
         }
@@ -146,7 +152,10 @@ impl ShareStates {
             self.questions.insert(self.next, question);
             self.next += 1;
         }
-        self.send_some(cx, replicas, first, ASKED_MAX);
+        match missing {
+            1 => self.send_some(cx, replicas, first, 1),
+            _ => drop(self.to_resume.insert(first)),
+        }
     }
 
     /// Sends further requests of one sender.
@@ -160,20 +169,38 @@ impl ShareStates {
         }
     }
 
-    /// Sends another request for each one that was answered.
+    /// Sends another request for each one that was answered, as far as this step has room.
     pub fn poll(&mut self, cx: &mut Context, replicas: &mut Replicas) {
-        for asker in std::mem::take(&mut self.to_resume) {
+        if self.to_resume.is_empty() {
+            return;
+        }
+        if self.step.0 < cx.now.elapsed_ms && self.step.1 < STEP_MAX {
+            self.step = (cx.now.elapsed_ms, 0);
+        }
+        // The newest sender first: a small one need not wait until a large one is done.
+        while self.step.1 < STEP_MAX
+            && let Some(asker) = self.to_resume.pop_last()
+        {
             let waiting = self.askers.get(&asker);
             let on_their_way = waiting.map_or(0, |waiting| {
                 waiting.missing - (waiting.unasked.end - waiting.unasked.start) as usize
             });
-            self.send_some(cx, replicas, asker, ASKED_MAX.saturating_sub(on_their_way));
+            let unasked = waiting.map_or(0, |waiting| waiting.missing - on_their_way);
+            let count = unasked.min(ASKED_MAX.saturating_sub(on_their_way));
+            self.step.1 += count;
+            self.send_some(cx, replicas, asker, count);
         }
     }
 
     /// Whether there are answers to fetch or requests to send.
     pub fn needs_poll(&self) -> bool {
-        self.host.needs_poll() || !self.for_groups.is_empty() || !self.to_resume.is_empty()
+        let resumes = !self.to_resume.is_empty() && self.step.1 < STEP_MAX;
+        self.host.needs_poll() || !self.for_groups.is_empty() || resumes
+    }
+
+    /// When the next step begins, if this one is full.
+    fn next_step_ms(&self) -> Option<u64> {
+        (self.step.1 >= STEP_MAX).then_some(self.step.0 + 1)
     }
 
     /// Handles a request of another broker.
@@ -197,7 +224,12 @@ impl ShareStates {
         if question.request == StateRequest::LogEnd {
             return self.ask_leader(cx, replicas, number);
         }
-        if !self.is_for_broker(question) {
+        if self.is_for_broker(question) {
+            // As in Kafka. Nothing would ever delete the state of such a partition.
+            if matches!(question.request, StateRequest::Initialize { .. }) && !exists(cx, &question.key) {
+                return self.answer(cx, number, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION.into());
+            }
+        } else {
             if cx.image.topic_by_name(SHARE_STATE).is_none() {
                 cx.notify(Notification::TopicWanted(SHARE_STATE));
                 return self.answer(cx, number, ErrorCode::COORDINATOR_NOT_AVAILABLE.into());
@@ -275,6 +307,11 @@ impl ShareStates {
             ErrorCode::COORDINATOR_NOT_AVAILABLE
                 | ErrorCode::COORDINATOR_LOAD_IN_PROGRESS
                 | ErrorCode::NOT_COORDINATOR
+        ) || (
+            // The other broker may learn of a new partition a moment later.
+            answer.error == ErrorCode::UNKNOWN_TOPIC_OR_PARTITION
+                && matches!(question.request, StateRequest::Initialize { .. })
+                && exists(cx, &question.key)
         );
         let retry_ms = cx.now.elapsed_ms.saturating_add(RETRY_MS);
         if is_passing && !self.is_for_broker(question) && retry_ms < question.deadline_ms {
@@ -324,13 +361,30 @@ impl ShareStates {
     }
 
     pub fn next_deadline_ms(&self) -> Option<u64> {
-        earliest([self.retries.first_ms(), self.host.next_deadline_ms()])
+        earliest([
+            self.retries.first_ms(),
+            self.host.next_deadline_ms(),
+            self.next_step_ms(),
+        ])
     }
 
     pub fn tick(&mut self, cx: &mut Context, replicas: &mut Replicas) {
         self.host.tick(cx);
+        if self
+            .next_step_ms()
+            .is_some_and(|at_ms| at_ms <= cx.now.elapsed_ms)
+        {
+            self.step = (cx.now.elapsed_ms, 0);
+        }
         while let Some(number) = self.retries.pop_due(cx.now.elapsed_ms) {
             self.send(cx, replicas, number);
         }
     }
+}
+
+/// Whether this broker knows the partition of a state.
+fn exists(cx: &Context, key: &StateKey) -> bool {
+    let topic = cx.image.topic(TopicId(key.topic_id));
+    topic
+        .is_some_and(|topic| usize::try_from(key.partition).is_ok_and(|index| index < topic.partitions.len()))
 }

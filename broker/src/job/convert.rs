@@ -27,7 +27,7 @@ pub(crate) struct OldRead {
     pub partitions: Vec<OldPart>,
     /// No further partition is converted beyond this size; the consumer fetches the rest next.
     pub most_bytes: usize,
-    /// Whether a short conversion was tried, and its records inflate to too much.
+    /// Whether it has failed as a short conversion, probably because a batch inflates to too much.
     pub is_long: bool,
 }
 
@@ -57,9 +57,6 @@ const SHORT_INFLATED_BYTES: usize = 1 << 20;
 /// Any other conversion begins no further batch after this many inflated bytes.
 const INFLATED_BYTES: usize = 32 << 20;
 
-/// A conversion ends after this many partitions whose batch has failed.
-const FAILURES_MAX: usize = 2;
-
 impl OldRead {
     /// Whether the conversion is quick and needs no disk.
     pub fn is_short(&self) -> bool {
@@ -74,7 +71,7 @@ impl OldRead {
     /// Reads and converts everything. Returns the result of each partition with its index.
     ///
     /// # Errors
-    /// The conversion was taken for a short one, and is none. It has to wait with the long ones.
+    /// A short conversion has failed. This is the same read, to be tried again among the long ones.
     pub fn convert(self, faults: &mut Vec<(LogKey, ReadFault)>) -> Result<Vec<(usize, Converted)>, OldRead> {
         if !self.is_short() {
             return Ok(self.convert_within(INFLATE_LIMIT_BYTES, faults));
@@ -91,13 +88,15 @@ impl OldRead {
         }
     }
 
+    /// No batch may inflate to more than `inflated_max`, and none begins after that many bytes, or [`INFLATED_BYTES`].
     fn convert_within(
         self,
-        batch_bytes_max: usize,
+        inflated_max: usize,
         faults: &mut Vec<(LogKey, ReadFault)>,
     ) -> Vec<(usize, Converted)> {
         let mut left_bytes = self.most_bytes;
-        let mut left_to_inflate = batch_bytes_max.min(INFLATED_BYTES);
+        let mut left_to_inflate = inflated_max.min(INFLATED_BYTES);
+        let mut batch_bytes_max = inflated_max;
         let mut any = false;
         let mut convert = |read: Read, from_offset| {
             let nothing = |result| Converted {
@@ -128,6 +127,17 @@ impl OldRead {
                 inflate_limit_bytes: batch_bytes_max,
             };
             let converted = convert(&records, &how, &mut left_to_inflate);
+            if matches!(
+                converted.result,
+                Err(ErrorCode::MESSAGE_TOO_LARGE | ErrorCode::CORRUPT_MESSAGE)
+            ) {
+                if batch_bytes_max < inflated_max {
+                    // The lower limit may be the reason.
+                    return nothing(Ok(Records::default()));
+                }
+                // A failure may take as long as the largest batch. The other partitions still get ordinary batches.
+                batch_bytes_max = SHORT_INFLATED_BYTES;
+            }
             let bytes = converted.result.as_ref().map_or(0, Records::len);
             left_bytes = left_bytes.saturating_sub(bytes);
             any |= bytes > 0;
@@ -167,16 +177,8 @@ fn convert(records: &Records, how: &DownConversion, left_to_inflate: &mut usize)
         }
         let down = batch.map_err(|_| ErrorCode::CORRUPT_MESSAGE).and_then(|batch| {
             let mut down = Vec::new();
-            let inflated = down_convert_batch(&batch, how, &mut down);
-            // A failure may have cost as much as the largest batch. It counts for less, so that one unreadable partition
-            // does not keep the others from their records.
-            let spent = match &inflated {
-                Ok(bytes) => *bytes,
-                Err(DownConvertError::Codec { .. }) => 0,
-                Err(_) => INFLATED_BYTES / FAILURES_MAX,
-            };
-            *left_to_inflate = left_to_inflate.saturating_sub(spent);
-            inflated.map_err(|error| code_of(&error))?;
+            let inflated = down_convert_batch(&batch, how, &mut down).map_err(|error| code_of(&error))?;
+            *left_to_inflate = left_to_inflate.saturating_sub(inflated);
             Ok((*batch.header(), Bytes::from(down)))
         });
         let (header, down) = match down {

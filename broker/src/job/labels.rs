@@ -102,12 +102,11 @@ fn read(wanted: Unlabelled, records: &Records, budget: &mut Budget) -> Labels {
         left -= count;
         budget.offsets -= count;
         // Records that cannot be read get no label. They are delivered, and a member rejects them.
-        let records = batch
-            .records_from(first, INFLATE_LIMIT_BYTES)
-            .into_iter()
-            .flatten();
+        let Ok(mut records) = batch.records_from(first, INFLATE_LIMIT_BYTES) else {
+            continue;
+        };
         let mut next = first;
-        for record in records {
+        for record in &mut records {
             let Ok(record) = record else {
                 budget.bytes = 0;
                 break;
@@ -128,6 +127,7 @@ fn read(wanted: Unlabelled, records: &Records, budget: &mut Budget) -> Labels {
                 labels.extend((label != Label::default()).then_some((offset, label)));
             }
         }
+        budget.bytes = budget.bytes.saturating_sub(records.skipped_bytes());
     }
     Labels {
         holds: wanted.holds,

@@ -30,7 +30,7 @@ const CLASSES_MAX: usize = 256;
 /// Most opening brackets in a pattern. Each class that is nested in another one may copy all of that.
 const BRACKETS_MAX: usize = 500;
 
-/// A job that has found more names than this runs to its end. Jobs take turns, and all that have begun keep their names.
+/// A job that has found more names than this runs to its end. While it waits for its next turn, its names take memory.
 const NAMES_KEPT_MAX: usize = 1_000;
 
 /// Most topics in all different subscriptions of a group together. An assignment looks at all of them while other

@@ -28,7 +28,6 @@ use klamm_consensus::{ConfigResource, ControllerResponse, MetadataImage, NewTopi
 use klamm_protocol::{ErrorCode, Str};
 use klamm_storage::{Log, LogKey};
 
-use crate::allowance::Allowance;
 use crate::api::fetch::session::FetchSessions;
 use crate::config::BrokerConfig;
 use crate::connection::old_clients::OldClients;
@@ -59,10 +58,6 @@ const HANDOVER_MS: u64 = 7_000;
 /// How long an active controller that stops waits for another voter to take over.
 const RESIGN_MS: u64 = 300;
 
-/// A request may make groups write this many times its bytes. The record of an offset repeats the group's id and the
-/// topic's name.
-const GROUP_WRITES_TIMES_SENT: usize = 64;
-
 /// The core of one broker.
 pub struct Node {
     cx: Context,
@@ -75,8 +70,6 @@ pub struct Node {
     telemetry: Telemetry,
     old_clients: OldClients,
     connections: BTreeMap<ConnectionId, Arc<ConnectionInfo>>,
-    /// Connections whose requests have made groups write much.
-    group_writes: BTreeMap<ConnectionId, Allowance>,
     requests: Requests,
     registration: Registration,
     /// When to send a registration or a heartbeat if one is due, and to retry forwarded requests.
@@ -104,10 +97,6 @@ impl Node {
     /// Handles one event, and adds the results to `effects`.
     pub fn handle(&mut self, now: Now, event: Event, effects: &mut Vec<Effect>) {
         self.cx.now = now;
-        let sent = match &event {
-            Event::Request(id, inbound) => Some((id.connection, inbound.cost.bytes)),
-            _ => None,
-        };
         match event {
             Event::Connected(id, info) => {
                 if let Some((name, version)) = &info.software {
@@ -117,7 +106,7 @@ impl Node {
             }
             Event::Disconnected(id) => {
                 self.connections.remove(&id);
-                self.group_writes.remove(&id);
+                self.coordinators.disconnect(id);
                 self.old_clients.forget(id);
                 for (caller, response) in self.requests.disconnect(id) {
                     self.answer(&caller, response);
@@ -142,28 +131,7 @@ impl Node {
             Event::Shutdown => self.on_shutdown(),
         }
         self.run_until_idle();
-        let written = self.coordinators.take_group_bytes();
-        if let Some((connection, sent)) = sent {
-            self.charge_group_writes(
-                connection,
-                Allowance::excess(written, GROUP_WRITES_TIMES_SENT * sent),
-            );
-        }
         self.cx.drain(effects);
-    }
-
-    /// A small request can make a group write large records. Its connection pays for that with a pause. An error would hit
-    /// the group's other members as well.
-    fn charge_group_writes(&mut self, connection: ConnectionId, excess: usize) {
-        if excess == 0 || !self.connections.contains_key(&connection) {
-            return;
-        }
-        let now_ms = self.cx.now.elapsed_ms;
-        let allowance = self.group_writes.entry(connection).or_default();
-        allowance.charge(now_ms, excess);
-        if allowance.next_ms() > now_ms {
-            self.cx.push(Effect::Throttle(connection, allowance.next_ms()));
-        }
     }
 
     /// Notes the levels that the log has at the start.

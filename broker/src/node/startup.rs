@@ -238,7 +238,6 @@ impl Node {
             telemetry: Telemetry::default(),
             old_clients: OldClients::default(),
             connections: BTreeMap::new(),
-            group_writes: BTreeMap::new(),
             requests: Requests::default(),
             registration,
             tick_ms: 0,

@@ -27,9 +27,6 @@ use crate::replica::followers::{ClusterView, Followers};
 use crate::replica::tally::{PartitionGauges, Tallied};
 use crate::router::produced::Rejected;
 
-/// A mirror takes no more records while this many transactions are open in a partition.
-const MIRRORED_TRANSACTIONS_MAX: usize = 10_000;
-
 /// The role of this broker for a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Role {
@@ -476,10 +473,6 @@ impl Partition {
         let is_behind = from == start && from > end;
         if from != end && !is_behind {
             return Err(ErrorCode::OFFSET_OUT_OF_RANGE);
-        }
-        // The end of the mirror aborts them all at once.
-        if !batches.is_empty() && self.log.open_transaction_count() > MIRRORED_TRANSACTIONS_MAX {
-            return Err(ErrorCode::POLICY_VIOLATION);
         }
         // The other cluster's log may start in the middle of its first batch.
         let base = batches.first().map_or(from, |first| first.header().base_offset);

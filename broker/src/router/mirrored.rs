@@ -56,7 +56,7 @@ impl MirrorCall {
                 Ok(batch) => check_head(batch),
             };
             match (&mut batches, batch) {
-                // Each such gap begins a segment. The sender goes on here with its next request.
+                // A large gap in the offsets begins a new segment. The sender goes on there with its next request.
                 (Ok(batches), Ok(batch)) if batches.first().is_some_and(|first| is_far(first, &batch)) => {
                     break;
                 }

@@ -267,12 +267,15 @@ long! {
     DescribeConfigs: resources, 50;
     AlterConfigs: resources, 500;
     IncrementalAlterConfigs: resources, 500;
-    DeleteGroups: groups_names, 500;
+    DeleteGroups: groups_names, 20;
     ElectLeaders: topic_partitions, 2000;
     OffsetDelete: topics, 1000;
     DescribeProducers: topics, 500;
     DescribeTransactions: transactional_ids, 500;
     ConsumerGroupDescribe: group_ids, 1;
+    ShareGroupDescribe: group_ids, 1;
+    StreamsGroupDescribe: group_ids, 1;
+    DescribeShareGroupOffsets: groups, 1;
     }
     answers {
     ListOffsets: 2 topics;
@@ -296,5 +299,8 @@ long! {
     DescribeProducers: 61 topics;
     DescribeTransactions: 65 transaction_states;
     ConsumerGroupDescribe: 69 groups;
+    ShareGroupDescribe: 77 groups;
+    StreamsGroupDescribe: 89 groups;
+    DescribeShareGroupOffsets: 90 groups;
     }
 }

@@ -312,3 +312,26 @@ fn an_id_is_the_same_topic_whatever_name_is_beside_it() {
         matches!(request, Request::Metadata(MetadataRequest { topics: Some(left), .. }) if left.len() == 3)
     );
 }
+
+#[test]
+fn groups_of_every_newer_kind_are_described_one_at_a_time() {
+    for key in [69, 77, 89, 90] {
+        let version = served(key).unwrap().max;
+        let mut out = Encoder::new();
+        let header = RequestHeader {
+            api_key: key,
+            api_version: version,
+            ..RequestHeader::default()
+        };
+        header.encode_version(&mut out, 2).unwrap();
+        // Two groups, then the flags of the request and no tagged fields. The offsets' request names no topics.
+        let body: &[u8] = match key {
+            89 => b"\x03\x02a\x02b\0\0\0",
+            90 => b"\x03\x02a\0\0\x02b\0\0\0",
+            _ => b"\x03\x02a\x02b\0\0",
+        };
+        out.raw(&Bytes::from_static(body));
+        let (_, left) = pieces::cut(decode(out.finish_contiguous()).unwrap());
+        assert!(left.is_some(), "key {key}");
+    }
+}

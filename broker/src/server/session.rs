@@ -95,8 +95,10 @@ pub(super) struct Session {
     /// When the latest bytes of the incomplete frame arrived, or when `ending` was set.
     frame_progress: Instant,
     answer_progress: Instant,
-    /// Some of its answers wait in [`Unsent`](super::answers::Unsent).
+    /// Some of its answers count in [`Unsent`](super::answers::Unsent): they wait, or one is unfinished.
     holds_answers: bool,
+    /// Bytes of the unfinished answer when it was last counted there.
+    unfinished_bytes: usize,
     /// The time since which other connections have waited for the incomplete frame's memory, and the bytes
     /// that had arrived by then.
     pace: Option<(Instant, usize)>,
@@ -234,6 +236,7 @@ impl Session {
             frame_progress: now,
             answer_progress: now,
             holds_answers: false,
+            unfinished_bytes: 0,
             pace: None,
         }
     }
@@ -317,6 +320,8 @@ impl Session {
     fn hold_answers(&mut self, written: usize) -> Result<(), Ending> {
         let unsent = &self.driver.unsent;
         let unfinished = self.order.unfinished_answer_bytes();
+        // The client cannot read an unfinished answer, so its growth counts as the client's progress.
+        let grown = unfinished.saturating_sub(std::mem::replace(&mut self.unfinished_bytes, unfinished));
         if self.writer.waiting() == 0 && unfinished == 0 {
             if std::mem::take(&mut self.holds_answers) {
                 unsent.release(self.id);
@@ -325,7 +330,7 @@ impl Session {
         }
         self.holds_answers = true;
         let (bytes, now) = (self.writer.own_bytes() + unfinished, std::time::Instant::now());
-        match unsent.hold(self.id, bytes, written, &self.mailbox.wake, now) {
+        match unsent.hold(self.id, bytes, written + grown, &self.mailbox.wake, now) {
             true => Ok(()),
             false => Err(Ending::Unread),
         }

@@ -49,8 +49,8 @@ const CLOCK_MS: i64 = 60_000;
 const RUNS_MAX: usize = 2_000_000;
 const RUNS_OF_WINDOW: usize = 50;
 
-/// One record may wake thousands of requests, and each looks at all its partitions. After this many looks, the other
-/// requests wait for the next millisecond. A window counts once more for every [`RUNS_OF_WINDOW`] of its runs.
+/// One record may wake thousands of requests, so they go on in steps. A step ends after this many looks. A look is one
+/// partition that a request checks for records, or [`RUNS_OF_WINDOW`] runs of its window.
 const LOOKS_MAX: usize = 5_000;
 
 /// A partition and a group that reads it. The groups of a partition are adjacent in this order.
@@ -64,9 +64,11 @@ pub(crate) struct Shares {
     pub sessions: Sessions,
     /// Requests that wait for records.
     readers: WaitForBytes<RequestId>,
-    /// Requests that wait for their turn to read again, the looks of this step, and when the next step begins.
+    /// Requests that wait for their turn to read again.
     woken: VecDeque<RequestId>,
+    /// The looks of this step: see [`LOOKS_MAX`].
     looks: usize,
+    /// When the next step begins, if this one has ended before all requests had their turn.
     next_step_ms: Option<u64>,
     /// Requests whose acknowledgements are being stored.
     storing: BTreeMap<RequestId, Storing>,
@@ -345,17 +347,18 @@ impl Shares {
         leader_epoch: i32,
         log_start: i64,
     ) -> Result<Option<i64>, Closed> {
-        let all_runs = self.runs;
-        let open = self.open(cx, key, leader_epoch)?;
-        let (may_grow, runs) = (open.may_grow(all_runs), open.runs);
-        self.looks += runs / RUNS_OF_WINDOW;
-        let next = self.change(cx, key, |window, rules| {
-            window.log_begins_at(log_start);
-            // Released records are given out all the same: only that makes a window smaller.
-            let next = window.next_offset(rules);
-            next.filter(|next| may_grow || *next < window.end())
-        });
-        Ok(next.flatten())
+        // A change walks over all runs several times, and the log's start seldom moves.
+        if self.open(cx, key, leader_epoch)?.window.start() < log_start {
+            self.change(cx, key, |window, _| window.log_begins_at(log_start));
+        }
+        let rules = self.rules(cx, &key.1);
+        let Some(WindowState::Open(open)) = self.windows.get(key) else {
+            return Ok(None);
+        };
+        self.looks += open.runs / RUNS_OF_WINDOW;
+        // Released records are given out all the same: only that makes a window smaller.
+        let next = open.window.next_offset(&rules);
+        Ok(next.filter(|next| open.may_grow(self.runs) || *next < open.window.end()))
     }
 
     /// Sets the start offset of a group.

@@ -201,6 +201,9 @@ impl Window {
                 run.deliveries = one.deliveries.max(0);
             }
         }
+        if letters > RESTORED_LETTERS_MAX {
+            tracing::warn!(letters, "dead letters are lost: a stored state asks for too many");
+        }
         window.runs.values_mut().for_each(|run| run.is_unsaved = false);
         window.tidy(i64::MIN, i64::MAX);
         window
@@ -228,6 +231,11 @@ impl Window {
             .map(|(first, _)| *first)
             .or_else(|| (self.room(rules) > 0).then_some(self.end))
             .filter(|_| self.locks_left(rules) > 0)
+    }
+
+    /// All earlier records are finished.
+    pub fn start(&self) -> i64 {
+        self.start
     }
 
     /// The offset behind the last record that the group has seen.
@@ -584,10 +592,6 @@ impl Window {
 #[cfg(test)]
 impl Window {
     /// All earlier records are finished.
-    pub fn start(&self) -> i64 {
-        self.start
-    }
-
     /// Checks the invariants.
     pub fn check(&self) {
         let mut at = self.start;

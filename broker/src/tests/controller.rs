@@ -1,6 +1,9 @@
 //! Requests to the controller, and their limits.
 
 use klamm_protocol::ErrorCode;
+use klamm_protocol::messages::alter_user_scram_credentials::{
+    AlterUserScramCredentialsRequest, ScramCredentialDeletion,
+};
 use klamm_protocol::messages::create_partitions::{CreatePartitionsRequest, CreatePartitionsTopic};
 use klamm_protocol::messages::create_topics::{CreatableTopic, CreateTopicsRequest};
 use klamm_protocol::messages::describe_quorum::{DescribeQuorumRequest, PartitionData, TopicData};
@@ -147,4 +150,24 @@ fn the_quorum_is_described_in_every_version() {
         let answer = answered!(DescribeQuorum, harness.ask(version, &request));
         assert_eq!(answer.topics[0].partitions[0].current_voters[0].replica_id, 1);
     }
+}
+
+#[test]
+fn one_request_changes_a_bounded_number_of_users() {
+    let mut harness = Harness::new(&[]);
+    let codes = [10_000, 10_001].map(|count| {
+        let deletions = (0..count).map(|number| ScramCredentialDeletion {
+            name: number.to_string().into(),
+            mechanism: 1,
+        });
+        let request = AlterUserScramCredentialsRequest {
+            deletions: deletions.collect(),
+            upsertions: Vec::new(),
+        };
+        answered!(AlterUserScramCredentials, harness.ask(0, &request)).results[0].error_code
+    });
+    assert_eq!(
+        codes,
+        [ErrorCode::RESOURCE_NOT_FOUND, ErrorCode::POLICY_VIOLATION]
+    );
 }

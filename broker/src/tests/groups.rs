@@ -249,3 +249,23 @@ fn no_client_writes_into_the_topic_of_a_coordinator() {
     );
     assert_eq!(mirror, ErrorCode::INVALID_CONFIG);
 }
+
+#[test]
+fn empty_topics_do_not_pad_a_commit_with_a_long_group_id() {
+    let mut harness = Harness::new(&[("offsets.topic.num.partitions", "1")]);
+    harness.create_topic("t", 1, &[]);
+    find_coordinator(&mut harness);
+    let mut request = commit(1);
+    request.group_id = "g".repeat(30_000).into();
+    request
+        .topics
+        .extend((0..900).map(|number| OffsetCommitRequestTopic {
+            name: number.to_string().into(),
+            ..Default::default()
+        }));
+    let answer = answered!(OffsetCommit, harness.ask(7, &request));
+    assert_eq!(
+        answer.topics[0].partitions[0].error_code,
+        ErrorCode::INVALID_COMMIT_OFFSET_SIZE
+    );
+}

@@ -194,13 +194,3 @@ fn a_request_begins_one_segment_at_most_with_a_gap_in_its_offsets() {
     let far = Records::from_parts(far.collect());
     assert_eq!(copy(&mut harness, (0, 0), Some(far)), (ErrorCode::NONE, 1));
 }
-
-#[test]
-fn a_mirror_has_a_bounded_number_of_open_transactions() {
-    let mut harness = broker();
-    let codes = [0, 4_000, 8_000, 12_000].map(|from| {
-        let open = (from..from + 4_000).map(|offset| at(offset, Some(offset), &["a"]).to_bytes());
-        copy(&mut harness, (from, 0), Some(Records::from_parts(open.collect()))).0
-    });
-    assert_eq!(codes[2..], [ErrorCode::NONE, ErrorCode::POLICY_VIOLATION]);
-}

@@ -6,7 +6,9 @@ mod holding;
 use bytes::Bytes;
 use klamm_protocol::messages::create_partitions::{CreatePartitionsRequest, CreatePartitionsTopic};
 use klamm_protocol::messages::fetch::{self, FetchRequest};
+use klamm_protocol::messages::initialize_share_group_state as initialize;
 use klamm_protocol::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
+use klamm_protocol::messages::read_share_group_state_summary as summary;
 use klamm_protocol::messages::share_acknowledge::{
     self, AcknowledgePartition, AcknowledgeTopic, ShareAcknowledgeRequest,
 };
@@ -646,4 +648,52 @@ fn one_record_wakes_many_large_requests_in_steps() {
     assert!((1..MEMBERS / 2).contains(&at_once), "{at_once}");
     harness.pass_ms(5);
     assert_eq!(at_once + answered(&mut harness), MEMBERS);
+}
+
+#[test]
+fn many_requests_to_the_share_coordinator_are_sent_in_steps() {
+    let mut harness = harness();
+    join(&mut harness, "one");
+    let partitions = (0..10_000).map(|partition| summary::PartitionData {
+        partition,
+        ..Default::default()
+    });
+    let request = summary::ReadShareGroupStateSummaryRequest {
+        group_id: GROUP.into(),
+        topics: vec![summary::ReadStateSummaryData {
+            topic_id: harness.cores.node.topic_id("t").0,
+            partitions: partitions.collect(),
+        }],
+    };
+    let sequence = harness.send(0, &request);
+    harness.pass_ms(2);
+    assert!(harness.answer(sequence).is_none());
+    harness.pass_ms(3);
+    assert!(harness.answer(sequence).is_some());
+}
+
+/// Seed 80 of `klamm-price` stored 58 MB of such states.
+#[test]
+fn no_state_is_stored_for_a_partition_that_does_not_exist() {
+    let mut harness = harness();
+    join(&mut harness, "one");
+    let partitions = [0, 1].map(|partition| initialize::PartitionData {
+        partition,
+        state_epoch: 1,
+        start_offset: 0,
+    });
+    let request = initialize::InitializeShareGroupStateRequest {
+        group_id: "other".into(),
+        topics: vec![initialize::InitializeStateData {
+            topic_id: harness.cores.node.topic_id("t").0,
+            partitions: partitions.into(),
+        }],
+    };
+    let answer = answered!(InitializeShareGroupState, harness.ask(0, &request));
+    let codes: Vec<_> = answer.results[0]
+        .partitions
+        .iter()
+        .map(|one| one.error_code)
+        .collect();
+    assert_eq!(codes, [ErrorCode::NONE, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION]);
 }

@@ -179,8 +179,9 @@ pub struct RecordIter {
     append_time_ms: Option<i64>,
     /// Also limits the headers of one record, as two bytes can become [`HEADER_BYTES`].
     limit_bytes: usize,
-    /// Records with a smaller offset delta are skipped. 0 once there can be no more of them.
+    /// The first read skips records with a smaller offset delta.
     first_delta: i64,
+    skipped_bytes: usize,
     ended: bool,
 }
 
@@ -199,12 +200,18 @@ impl RecordIter {
                 .then_some(header.max_timestamp_ms),
             limit_bytes,
             first_delta: 0,
+            skipped_bytes: 0,
             ended: false,
         })
     }
 
     pub(super) fn beginning_at(self, first_delta: i64) -> RecordIter {
         RecordIter { first_delta, ..self }
+    }
+
+    /// Bytes that were inflated for the records before the first one, see [`super::Batch::records_from`].
+    pub fn skipped_bytes(&self) -> usize {
+        self.skipped_bytes
     }
 
     fn read(&mut self) -> Result<Option<Record>, RecordsError> {
@@ -217,7 +224,7 @@ impl RecordIter {
         let slice = loop {
             match self.slices.next()? {
                 None => return Ok(None),
-                Some(slice) if is_skipped(slice) => {}
+                Some(slice) if is_skipped(slice) => self.skipped_bytes += slice.len(),
                 Some(slice) => break slice,
             }
         };

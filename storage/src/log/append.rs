@@ -101,7 +101,7 @@ impl Log {
                 .checked_add(1)
                 .ok_or(AppendError::OutOfOffsets)?;
         }
-        self.append_placed(batches, now_ms, jobs)
+        self.append_placed(batches, self.config.segment_bytes, now_ms, jobs)
     }
 
     /// Appends batches that already have offsets and leader epochs, for a follower or a Raft log.
@@ -134,12 +134,15 @@ impl Log {
                 .checked_add(1)
                 .ok_or(AppendError::OutOfOffsets)?;
         }
-        self.append_placed(batches, now_ms, jobs)
+        // A batch may be larger than a segment: compaction has made it grow, or `segment.bytes` was lowered since. Without it,
+        // the follower would never catch up.
+        self.append_placed(batches, SEGMENT_BYTES_MAX, now_ms, jobs)
     }
 
     fn append_placed(
         &mut self,
         batches: Vec<Batch>,
+        batch_bytes_max: u64,
         now_ms: i64,
         jobs: &mut Vec<LaneJob>,
     ) -> Result<Appended, AppendError> {
@@ -148,7 +151,7 @@ impl Log {
             Phase::Offline(reason) => return Err(AppendError::Offline(reason.clone())),
             _ => return Err(AppendError::Closed),
         }
-        let limit = self.config.segment_bytes.min(SEGMENT_BYTES_MAX);
+        let limit = batch_bytes_max.min(SEGMENT_BYTES_MAX);
         if let Some(batch) = batches.iter().find(|batch| batch.size() as u64 > limit) {
             return Err(AppendError::TooLarge {
                 size: batch.size() as u64,
@@ -262,13 +265,16 @@ impl Log {
         is_full || (is_wanted && self.disk_keeps_up() && self.is_worth_a_snapshot(state))
     }
 
-    /// Each roll writes all producers, and a client's timestamps can ask for a roll with every batch.
+    /// Each roll writes a snapshot of all producers, and a client's timestamps can ask for a roll with every batch. So a
+    /// segment that is far smaller than its snapshot has to be a minute old.
     fn is_worth_a_snapshot(&self, active: &SegmentState) -> bool {
-        const FEW_PRODUCERS: u64 = 100;
-        const PATIENCE_MS: i64 = 60_000;
-        // A producer takes 46 bytes there, so the snapshot is at most that many times as large as the segment.
-        self.producers.len() as u64 <= active.shape.size.max(FEW_PRODUCERS)
-            || self.now_ms.saturating_sub(active.created_ms) >= PATIENCE_MS
+        const PRODUCER_BYTES: u64 = 46;
+        const TIMES_SEGMENT: u64 = 50;
+        const SMALL_BYTES: u64 = 4 << 10;
+        const AGE_MS: i64 = 60_000;
+        let snapshot_bytes = PRODUCER_BYTES * self.producers.len() as u64;
+        snapshot_bytes <= SMALL_BYTES + TIMES_SEGMENT * active.shape.size
+            || self.now_ms.saturating_sub(active.created_ms) >= AGE_MS
     }
 
     fn disk_keeps_up(&self) -> bool {

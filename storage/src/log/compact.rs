@@ -113,7 +113,6 @@ impl Log {
             now_ms,
             delete_retention_ms: self.config.delete_retention_ms,
             index_interval_bytes: self.config.index_interval_bytes,
-            segment_bytes: self.config.segment_bytes,
             memory_bytes,
         })
     }

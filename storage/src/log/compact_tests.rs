@@ -739,21 +739,43 @@ fn long_keys_do_not_fill_the_memory_of_a_compaction() {
 
 /// Each invalid byte in the key of a header would become three.
 #[test]
-fn a_batch_that_would_outgrow_its_segment_stays_as_it_is() {
+fn a_batch_that_would_grow_too_much_stays_and_what_was_deleted_in_it_does_not_come_back() {
     let mut batch = BatchBuilder::new(Compression::None);
-    batch.append_with_headers(1000, Some(b"gone"), None, &[(&"~".repeat(1_000), None)]);
+    batch.append(1000, Some(b"gone"), Some(b"value"));
+    batch.append_with_headers(1000, Some(b"stays"), Some(b""), &[(&"~".repeat(1_350), None)]);
     let mut bytes = batch.finish().to_bytes().to_vec();
-    bytes[70..]
-        .iter_mut()
-        .filter(|byte| **byte == b'~')
-        .for_each(|byte| *byte = 0xff);
+    let name = bytes[90..].iter_mut().filter(|byte| **byte == b'~');
+    name.for_each(|byte| *byte = 0xff);
     let crc = crc32c::crc32c(&bytes[21..]);
     bytes[17..21].copy_from_slice(&crc.to_be_bytes());
     let size = bytes.len();
     let mut bench = Bench::open(machine(), &compacted(), |_| {});
-    bench.append(vec![Batch::parse(bytes.into()).unwrap()]);
-    fill(&mut bench, &mut Random(1), 40);
-    assert!(compact(&mut bench, 5000, MEMORY));
-    bench.forget_tail();
+    bench.append(vec![Batch::parse(bytes.into()).unwrap(), keyed(b"gone", None)]);
+    let mut random = Random(1);
+    for now_ms in [5000, 10_000, 15_000] {
+        fill(&mut bench, &mut random, 160);
+        assert!(compact(&mut bench, now_ms, MEMORY));
+    }
+    assert!(records(&mut bench).contains(&(2, b"gone".to_vec(), None)));
     assert_eq!(bench.read_all(0, i64::MAX, 1000).unwrap()[0].size(), size);
+}
+
+#[test]
+fn a_follower_copies_a_batch_that_is_larger_than_a_segment() {
+    let mut bench = Bench::open(machine(), &compacted(), |_| {});
+    let mut large = keyed(b"large", Some(&[0; 2_000]));
+    assert!(
+        bench
+            .log
+            .append(vec![large.clone()], 0, 1000, &mut bench.jobs)
+            .is_err()
+    );
+    large.assign(0, 0);
+    bench
+        .log
+        .append_replicated(vec![large], false, 1000, &mut bench.jobs)
+        .unwrap();
+    bench.append(vec![keyed(b"small", Some(b"value"))]);
+    bench.settle();
+    assert_eq!(records(&mut bench).len(), 2);
 }

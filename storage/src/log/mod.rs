@@ -55,7 +55,7 @@ use crate::tail::{LogTail, Tail};
 /// The topic settings that a log needs, with Kafka's names and defaults.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogConfig {
-    /// `segment.bytes`: a segment is never larger.
+    /// `segment.bytes`: a segment is never larger, unless a follower has copied one larger batch into it.
     pub segment_bytes: u64,
     /// `segment.ms`: a segment spans no more time than this.
     pub segment_ms: i64,
@@ -609,11 +609,6 @@ impl Log {
     pub fn open_transactions(&self) -> impl Iterator<Item = ProducerState> {
         self.producers()
             .filter(|producer| producer.transaction_start.is_some())
-    }
-
-    /// How many transactions are open.
-    pub fn open_transaction_count(&self) -> usize {
-        self.producers.open_count()
     }
 
     /// How many producer ids the log knows.

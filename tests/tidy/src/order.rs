@@ -7,7 +7,7 @@ use crate::{Source, code_lines};
 const BROKER: &str = "broker/src/";
 
 /// The rooms from top to bottom. A room is a directory or file in `broker/src`.
-pub const ORDER: [&str; 27] = [
+pub const ORDER: [&str; 28] = [
     "server",
     "node",
     "quorum",
@@ -32,6 +32,7 @@ pub const ORDER: [&str; 27] = [
     "audit",
     "loggers",
     "config",
+    "allowance",
     "deadlines",
     "random",
     "ids",

@@ -148,7 +148,11 @@ impl GroupShard {
     ) {
         let (groups, mut cx, _) = self.parts(call.now);
         let group = groups.get(&request.group_id);
-        let partitions = request.topics.iter().map(|topic| topic.partitions.len()).sum();
+        let partitions = answer
+            .topics
+            .iter()
+            .map(|topic| topic.partitions.len().max(1))
+            .sum();
         let checked = check_size(&request.group_id, partitions, &cx);
         if let Err(error) = checked.and_then(|()| check_commit(group, call.version, &request)) {
             let mut response = GroupResponse::OffsetCommit(answer);
@@ -195,7 +199,11 @@ impl GroupShard {
     ) {
         let (groups, mut cx, producers) = self.transactional_parts(call.now);
         let group = groups.get(&request.group_id);
-        let partitions = request.topics.iter().map(|topic| topic.partitions.len()).sum();
+        let partitions = answer
+            .topics
+            .iter()
+            .map(|topic| topic.partitions.len().max(1))
+            .sum();
         let checked = check_size(&request.group_id, partitions, &cx);
         if let Err(error) = checked.and_then(|()| check_transactional_commit(group, call.version, &request)) {
             let mut response = GroupResponse::TxnOffsetCommit(answer);
@@ -377,7 +385,8 @@ impl GroupShard {
 }
 
 /// Refuses a long group id with many partitions. The request has the id only once, but the record of each partition
-/// repeats it.
+/// repeats it. All that the request names counts, also unknown partitions and empty topics: they could pad a long
+/// request so that each of its pieces stays just below the bound.
 fn check_size(group_id: &str, partitions: usize, cx: &GroupContext<'_>) -> Result<(), ErrorCode> {
     match group_id.len().saturating_mul(partitions) <= cx.config.batch_bytes_max {
         true => Ok(()),
