@@ -324,14 +324,14 @@ impl Pass<'_> {
             return Ok(Verdict::Keep);
         }
         let all = match records(scanner, position, header)? {
-            Content::Records(all) if gone || !would_outgrow(header, &all) => all,
+            Content::Records(all) => all,
             Content::Unreadable => return Ok(Verdict::Keep),
-            Content::Records(_) | Content::TooLarge => {
+            Content::TooLarge => {
                 *keeps_tombstones = true;
                 return Ok(Verdict::Keep);
             }
         };
-        let count = all.len();
+        let (count, outgrows) = (all.len(), !gone && would_outgrow(header, &all));
         let horizon = header.delete_horizon_ms();
         let tombstones_stay = *keeps_tombstones || horizon.is_none_or(|horizon_ms| job.now_ms < horizon_ms);
         let stays = |record: &Record| {
@@ -346,6 +346,10 @@ impl Pass<'_> {
         let kept: Vec<Record> = all.into_iter().filter(stays).collect();
         if kept.is_empty() && !is_remembered {
             return Ok(Verdict::Drop);
+        }
+        if outgrows && !kept.is_empty() {
+            *keeps_tombstones = true;
+            return Ok(Verdict::Keep);
         }
         let has_tombstone = kept
             .iter()

@@ -25,7 +25,7 @@ pub(super) struct GroupWrites {
 }
 
 impl GroupWrites {
-    /// The groups get a request. Commits and deletions write only what they name, and pay nothing.
+    /// The groups get a request. The other kinds write one record for each thing that they commit or delete, and pay nothing.
     pub fn note(&mut self, caller: &Caller, request: &GroupRequest) {
         let may_rewrite = matches!(
             request,

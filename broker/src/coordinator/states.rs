@@ -76,6 +76,8 @@ pub(super) struct ShareStates {
     next: u64,
     /// Senders that may send more requests.
     to_resume: BTreeSet<u64>,
+    /// The next turn is for the first sender from this number on.
+    turn: u64,
     /// When this step began, and the number of its requests.
     step: (u64, usize),
     /// Answers for leaders on this broker, and for groups.
@@ -97,6 +99,7 @@ struct PendingRequest {
     place: usize,
     key: StateKey,
     request: StateRequest,
+    /// Until when it is retried. Set when it is first sent.
     deadline_ms: u64,
 }
 
@@ -110,6 +113,7 @@ impl ShareStates {
             retries: Deadlines::default(),
             next: 0,
             to_resume: BTreeSet::new(),
+            turn: 0,
             step: (0, 0),
             for_leaders: Vec::new(),
             for_groups: Vec::new(),
@@ -140,14 +144,13 @@ impl ShareStates {
             return self.finish(cx, waiting);
         }
         self.askers.insert(first, waiting);
-        let deadline_ms = cx.now.elapsed_ms.saturating_add(PATIENCE_MS);
         for (place, (key, request)) in states.into_iter().enumerate() {
             let question = PendingRequest {
                 asker: first,
                 place,
                 key,
                 request,
-                deadline_ms,
+                deadline_ms: 0,
             };
             self.questions.insert(self.next, question);
             self.next += 1;
@@ -165,6 +168,9 @@ impl ShareStates {
             let Some(number) = waiting.and_then(|waiting| waiting.unasked.next()) else {
                 return;
             };
+            if let Some(question) = self.questions.get_mut(&number) {
+                question.deadline_ms = cx.now.elapsed_ms.saturating_add(PATIENCE_MS);
+            }
             self.send(cx, replicas, number);
         }
     }
@@ -177,9 +183,8 @@ impl ShareStates {
         if self.step.0 < cx.now.elapsed_ms && self.step.1 < STEP_MAX {
             self.step = (cx.now.elapsed_ms, 0);
         }
-        // The newest sender first: a small one need not wait until a large one is done.
         while self.step.1 < STEP_MAX
-            && let Some(asker) = self.to_resume.pop_last()
+            && let Some(asker) = self.next_to_resume()
         {
             let waiting = self.askers.get(&asker);
             let on_their_way = waiting.map_or(0, |waiting| {
@@ -190,6 +195,14 @@ impl ShareStates {
             self.step.1 += count;
             self.send_some(cx, replicas, asker, count);
         }
+    }
+
+    /// Senders take turns in the order of their numbers, so that a small one need not wait until a large one is done.
+    fn next_to_resume(&mut self) -> Option<u64> {
+        let later = self.to_resume.range(self.turn..).next();
+        let asker = *later.or(self.to_resume.first())?;
+        self.turn = asker + 1;
+        self.to_resume.take(&asker)
     }
 
     /// Whether there are answers to fetch or requests to send.
@@ -224,12 +237,11 @@ impl ShareStates {
         if question.request == StateRequest::LogEnd {
             return self.ask_leader(cx, replicas, number);
         }
-        if self.is_for_broker(question) {
-            // As in Kafka. Nothing would ever delete the state of such a partition.
-            if matches!(question.request, StateRequest::Initialize { .. }) && !exists(cx, &question.key) {
-                return self.answer(cx, number, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION.into());
-            }
-        } else {
+        // As in Kafka. Nothing would ever delete the state of such a partition.
+        if matches!(question.request, StateRequest::Initialize { .. }) && !exists(cx, &question.key) {
+            return self.answer(cx, number, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION.into());
+        }
+        if !self.is_for_broker(question) {
             if cx.image.topic_by_name(SHARE_STATE).is_none() {
                 cx.notify(Notification::TopicWanted(SHARE_STATE));
                 return self.answer(cx, number, ErrorCode::COORDINATOR_NOT_AVAILABLE.into());

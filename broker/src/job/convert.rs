@@ -57,6 +57,20 @@ const SHORT_INFLATED_BYTES: usize = 1 << 20;
 /// Any other conversion begins no further batch after this many inflated bytes.
 const INFLATED_BYTES: usize = 32 << 20;
 
+/// A batch that fails may take as long as the largest one. After this many, a conversion takes only short batches.
+const LONG_FAILURES_MAX: usize = 2;
+
+/// What a conversion may still inflate, and how many of its batches have failed.
+struct Budget {
+    bytes: usize,
+    failures: usize,
+}
+
+/// Whether a batch may have been inflated up to the limit before this error.
+fn may_be_long(code: ErrorCode) -> bool {
+    code != ErrorCode::UNSUPPORTED_COMPRESSION_TYPE
+}
+
 impl OldRead {
     /// Whether the conversion is quick and needs no disk.
     pub fn is_short(&self) -> bool {
@@ -95,8 +109,10 @@ impl OldRead {
         faults: &mut Vec<(LogKey, ReadFault)>,
     ) -> Vec<(usize, Converted)> {
         let mut left_bytes = self.most_bytes;
-        let mut left_to_inflate = inflated_max.min(INFLATED_BYTES);
-        let mut batch_bytes_max = inflated_max;
+        let mut budget = Budget {
+            bytes: inflated_max.min(INFLATED_BYTES),
+            failures: 0,
+        };
         let mut any = false;
         let mut convert = |read: Read, from_offset| {
             let nothing = |result| Converted {
@@ -104,7 +120,7 @@ impl OldRead {
                 next_offset: from_offset,
                 price: Conversion::default(),
             };
-            if left_to_inflate == 0 || (any && left_bytes == 0) {
+            if budget.bytes == 0 || (any && left_bytes == 0) {
                 return nothing(Ok(Records::default()));
             }
             let records = match records_of(read, faults) {
@@ -116,6 +132,8 @@ impl OldRead {
             if records.is_empty() {
                 return nothing(Ok(records));
             }
+            // The partitions after those that keep failing still get ordinary batches.
+            let is_careful = budget.failures >= LONG_FAILURES_MAX && inflated_max > SHORT_INFLATED_BYTES;
             let how = DownConversion {
                 magic: if self.version >= MAGIC_1_SINCE {
                     Magic::V1
@@ -124,19 +142,16 @@ impl OldRead {
                 },
                 from_offset,
                 most_bytes: records.len().min(left_bytes),
-                inflate_limit_bytes: batch_bytes_max,
+                inflate_limit_bytes: if is_careful {
+                    SHORT_INFLATED_BYTES
+                } else {
+                    inflated_max
+                },
             };
-            let converted = convert(&records, &how, &mut left_to_inflate);
-            if matches!(
-                converted.result,
-                Err(ErrorCode::MESSAGE_TOO_LARGE | ErrorCode::CORRUPT_MESSAGE)
-            ) {
-                if batch_bytes_max < inflated_max {
-                    // The lower limit may be the reason.
-                    return nothing(Ok(Records::default()));
-                }
-                // A failure may take as long as the largest batch. The other partitions still get ordinary batches.
-                batch_bytes_max = SHORT_INFLATED_BYTES;
+            let converted = convert(&records, &how, &mut budget);
+            if is_careful && converted.result.as_ref().is_err_and(|code| may_be_long(*code)) {
+                // The lower limit may be the reason.
+                return nothing(Ok(Records::default()));
             }
             let bytes = converted.result.as_ref().map_or(0, Records::len);
             left_bytes = left_bytes.saturating_sub(bytes);
@@ -163,7 +178,7 @@ impl OldPart {
     }
 }
 
-fn convert(records: &Records, how: &DownConversion, left_to_inflate: &mut usize) -> Converted {
+fn convert(records: &Records, how: &DownConversion, budget: &mut Budget) -> Converted {
     let mut converted = Converted {
         result: Ok(Records::default()),
         next_offset: how.from_offset,
@@ -172,15 +187,19 @@ fn convert(records: &Records, how: &DownConversion, left_to_inflate: &mut usize)
     let mut parts = Vec::new();
     let mut bytes = 0;
     for batch in Batches::new(records.to_bytes()) {
-        if *left_to_inflate == 0 || (bytes >= how.most_bytes && bytes > 0) {
+        if budget.bytes == 0 || (bytes >= how.most_bytes && bytes > 0) {
             break;
         }
         let down = batch.map_err(|_| ErrorCode::CORRUPT_MESSAGE).and_then(|batch| {
             let mut down = Vec::new();
             let inflated = down_convert_batch(&batch, how, &mut down).map_err(|error| code_of(&error))?;
-            *left_to_inflate = left_to_inflate.saturating_sub(inflated);
+            budget.bytes = budget.bytes.saturating_sub(inflated);
             Ok((*batch.header(), Bytes::from(down)))
         });
+        if down.as_ref().is_err_and(|code| may_be_long(*code)) {
+            budget.failures += 1;
+            budget.bytes = budget.bytes.saturating_sub(SHORT_INFLATED_BYTES);
+        }
         let (header, down) = match down {
             Ok(done) => done,
             // The records before it are readable. If the client fetches the rest, it gets the error.

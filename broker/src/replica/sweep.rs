@@ -139,8 +139,10 @@ impl Replicas {
     /// A compaction has ended. Its log may be gone.
     pub fn on_compacted(&mut self, cx: &mut Context, key: LogKey, result: io::Result<Compacted>) {
         self.upkeep.compacting = None;
-        // A sweep that is underway has passed the logs whose turn it is now.
-        self.upkeep.swept = self.upkeep.swept.min(Some(key));
+        // A sweep that is underway has passed the logs whose turn it is now. It goes back, unless retention waits for it.
+        if !self.upkeep.retaining && cx.now.elapsed_ms < self.upkeep.retain_ms {
+            self.upkeep.swept = self.upkeep.swept.min(Some(key));
+        }
         if std::mem::take(&mut self.upkeep.passed_by) && result.is_ok() {
             self.upkeep.sweep_ms = self.upkeep.sweep_ms.min(cx.now.elapsed_ms + SWEEP_PAUSE_MS);
         }

@@ -321,7 +321,12 @@ impl Session {
         let unsent = &self.driver.unsent;
         let unfinished = self.order.unfinished_answer_bytes();
         // The client cannot read an unfinished answer, so its growth counts as the client's progress.
-        let grown = unfinished.saturating_sub(std::mem::replace(&mut self.unfinished_bytes, unfinished));
+        let before = std::mem::replace(&mut self.unfinished_bytes, unfinished);
+        let grown = unfinished.saturating_sub(before);
+        if unfinished < before {
+            // It is finished. From now on, only what the client reads counts.
+            unsent.release(self.id);
+        }
         if self.writer.waiting() == 0 && unfinished == 0 {
             if std::mem::take(&mut self.holds_answers) {
                 unsent.release(self.id);

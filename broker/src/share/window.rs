@@ -591,7 +591,6 @@ impl Window {
 
 #[cfg(test)]
 impl Window {
-    /// All earlier records are finished.
     /// Checks the invariants.
     pub fn check(&self) {
         let mut at = self.start;

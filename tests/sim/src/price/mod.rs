@@ -34,6 +34,9 @@ const START_MS: i64 = 1_700_000_000_000;
 /// requests use the names that earlier ones have created.
 const REQUESTS_PER_NODE: u64 = 300;
 
+/// Most steps of one request that are measured.
+const STEPS_MAX: usize = 2_000;
+
 /// The cost of one request.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Cost {
@@ -41,6 +44,8 @@ pub struct Cost {
     pub request: usize,
     /// The node's memory before it, in bytes.
     pub held: usize,
+    /// Bytes of the default settings that it asks for. These are data too, but the node's memory has them only once.
+    pub defaults: usize,
     /// The maximum increase of the memory, in bytes.
     pub memory: usize,
     /// Bytes of the answer.
@@ -66,12 +71,25 @@ impl Cost {
     /// A decoded request is larger than its bytes: an empty element of a list is one byte there, and a struct in
     /// memory.
     pub fn is_fair(&self) -> bool {
-        self.memory <= Cost::FREE + 400 * self.request + 4 * self.held
-            && self.answer <= Cost::FREE / 16 + 100 * self.request + self.held
+        let data = self.held + self.defaults;
+        self.memory <= Cost::FREE + 400 * self.request + 4 * data
+            && self.answer <= Cost::FREE / 16 + 100 * self.request + data
             && self.written <= Cost::FREE / 16 + 40 * self.request
             && self.effects <= 1_000 + self.request
             && !self.is_unsendable
     }
+}
+
+/// Every group has settings, whether it exists or not, and so has every subscription to metrics.
+fn defaults_of(request: &router::Request) -> usize {
+    const METRICS_AND_GROUP: [i8; 2] = [16, 32];
+    /// With their documentation.
+    const SETTINGS_BYTES: usize = 5_000;
+    let router::Request::DescribeConfigs(request) = request else {
+        return 0;
+    };
+    let types = request.resources.iter().map(|resource| resource.resource_type);
+    SETTINGS_BYTES * types.filter(|kind| METRICS_AND_GROUP.contains(kind)).count()
 }
 
 /// A request that was looked for.
@@ -273,10 +291,19 @@ impl Broker {
         if let Some((sequence, frame)) = self.connection.begin()
             && let Ok(inbound) = router::decode(frame.clone()).or_else(|_| router::nodes::decode(frame))
         {
+            cost.defaults = defaults_of(&inbound.request);
             let first = self.connection.cut(sequence, inbound);
             self.request(sequence, first, &mut cost);
         }
         let mut is_answered = self.take_answer(&mut cost);
+        // Long work goes on in steps, a millisecond apart.
+        for _ in 0..STEPS_MAX {
+            if is_answered || self.cores.node.next_deadline_ms() > Some(self.now.elapsed_ms + 1) {
+                break;
+            }
+            self.pass_ms(1, &mut cost);
+            is_answered = self.take_answer(&mut cost);
+        }
         cost.memory = Counting::peak().saturating_sub(cost.held);
         // Requests that wait get their answer by their deadline.
         for _ in 0..20 {
