@@ -150,7 +150,7 @@ async fn serve(
         // Testcontainers waits for this text from Kafka's log before it lets a test connect.
         tracing::info!("ready: Transitioning from RECOVERY to RUNNING");
     }
-    tokio::spawn(memory::give_back());
+    tokio::spawn(memory::give_back(server.own_threads()));
     if config.cluster.is_broker && !config.cluster.voters.is_empty() {
         tokio::spawn(balance::keep(
             server.observer(),

@@ -83,18 +83,23 @@ fn keep_at_ends_of_heaps(_: i32) {}
 pub fn limit_heaps() {}
 
 /// Runs for ever, on a thread that may block: a walk takes a millisecond or two, and holds no lock for long.
-pub async fn give_back() {
+/// `on_other_threads` reaches the threads outside the runtime, which would never tidy their caches otherwise.
+pub async fn give_back(on_other_threads: impl Fn(fn())) {
     loop {
         tokio::time::sleep(INTERVAL).await;
         let looked = tokio::task::spawn_blocking(|| {
             klamm_protocol::record::free_spare_decoders();
-            if resident_bytes().saturating_sub(used_bytes()) > WORTH {
+            let is_worth_it = resident_bytes().saturating_sub(used_bytes()) > WORTH;
+            if is_worth_it {
                 trim();
                 TRIMS.fetch_add(1, Ordering::Relaxed);
             }
+            is_worth_it
         });
         // The closure cannot panic; and when the runtime ends, this task does too.
-        let _ = looked.await;
+        if looked.await.unwrap_or(false) {
+            on_other_threads(tidy_thread_if_asked);
+        }
     }
 }
 

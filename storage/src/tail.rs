@@ -24,7 +24,7 @@ const ENTRY_OVERHEAD_BYTES: usize = 400;
 /// reads them from the file in one piece faster than the core collects them one by one.
 const BATCHES_MAX: usize = 256;
 
-/// The queue of a log does not shrink below this capacity.
+/// The queue of a log does not shrink below this capacity while it has entries.
 const QUEUE_MIN: usize = 4;
 
 /// Longer batches stay where they are.
@@ -139,7 +139,7 @@ impl State {
             if let Some(entries) = self.logs.get_mut(&oldest.log) {
                 entries.pop_front_if(|entry| entry.base_offset == oldest.base_offset);
                 // Otherwise every log that once filled the tail with tiny batches would keep megabytes.
-                if entries.capacity() > QUEUE_MIN.max(4 * entries.len()) {
+                if entries.is_empty() || entries.capacity() > QUEUE_MIN.max(4 * entries.len()) {
                     entries.shrink_to(2 * entries.len());
                 }
             }

@@ -265,6 +265,7 @@ impl Node {
             self.tick_ms = now_ms + cluster::tick_ms(&self.cx);
             self.registration.tick(&mut self.cx, self.replicas.dirs());
             self.find_controller();
+            self.replicas.recent.forget_gone(self.fetch_sessions.seen());
             let nobody_decides = self.controller.active().is_none();
             if self
                 .stop_by_ms

@@ -34,12 +34,31 @@ impl Recent {
         self.by_number.insert(self.last, key);
     }
 
-    /// Notes that a partition is gone. The entry is dropped after [`GONE_MAX`] others.
+    /// Notes that a partition is gone. The entry is dropped once all readers have seen it, or after [`GONE_MAX`] others.
     pub fn gone(&mut self, key: LogKey) {
         self.note(key);
         self.gone.push_back((self.numbers[&key], key));
-        if self.gone.len() > GONE_MAX
-            && let Some((number, key)) = self.gone.pop_front()
+        if self.gone.len() > GONE_MAX {
+            self.forget_oldest();
+        }
+    }
+
+    /// Drops the partitions that are gone, as far as all readers have seen that. `seen` has the latest number of each.
+    pub fn forget_gone(&mut self, seen: impl Iterator<Item = u64>) {
+        if self.gone.is_empty() {
+            return;
+        }
+        let by_all = seen.min().unwrap_or(u64::MAX);
+        while self.gone.front().is_some_and(|(number, _)| *number <= by_all) {
+            self.forget_oldest();
+        }
+        if self.gone.is_empty() {
+            self.gone.shrink_to_fit();
+        }
+    }
+
+    fn forget_oldest(&mut self) {
+        if let Some((number, key)) = self.gone.pop_front()
             && self.numbers.get(&key) == Some(&number)
         {
             self.numbers.remove(&key);
@@ -106,5 +125,10 @@ mod tests {
             (recent.by_number.len(), recent.numbers.len()),
             (GONE_MAX, GONE_MAX)
         );
+        let latest = recent.now();
+        recent.forget_gone([latest, latest - 2].into_iter());
+        assert_eq!(recent.since(0).count(), 2, "one reader has not seen these");
+        recent.forget_gone(std::iter::empty());
+        assert!(recent.numbers.is_empty());
     }
 }

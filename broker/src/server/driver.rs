@@ -432,6 +432,12 @@ impl Driver {
         }
     }
 
+    /// See [`Server::own_threads`](super::Server::own_threads).
+    pub(super) fn run_on_own_threads(&self, errand: fn()) {
+        self.lanes().iter().for_each(|lane| lane.run_when_idle(errand));
+        self.quorum_runtime.spawn(async move { errand() });
+    }
+
     /// Returns once the quorum's core can be locked.
     pub(super) fn touch_quorum(&self) {
         drop(lock(&self.quorum));

@@ -218,6 +218,17 @@ impl Server {
         Observer::new(Arc::clone(&self.driver), Arc::clone(&self.gate))
     }
 
+    /// A way to have a short function called soon on each thread that the server has started itself: those of the lanes, and
+    /// the quorum's.
+    pub fn own_threads(&self) -> impl Fn(fn()) + Send + use<> {
+        let driver = Arc::downgrade(&self.driver);
+        move |errand| {
+            if let Some(driver) = driver.upgrade() {
+                driver.run_on_own_threads(errand);
+            }
+        }
+    }
+
     /// The spans of traced requests, for an exporter.
     pub fn spans(&self) -> Arc<Spans> {
         Arc::clone(&self.driver.spans)

@@ -92,6 +92,8 @@ struct Queue {
 struct QueueState {
     jobs: Vec<LaneJob>,
     closed: bool,
+    /// See [`Lane::run_when_idle`].
+    errand: Option<fn()>,
     /// The queue's thread waits, and has not been woken yet.
     is_asleep: bool,
     /// The writer wakes every [`WATCH`] by itself. Only then may a stand-in write.
@@ -139,6 +141,13 @@ impl Queue {
         while state.jobs.is_empty() || state.has_stand_in {
             if state.closed && !state.has_stand_in {
                 return None;
+            }
+            if let Some(errand) = state.errand.take() {
+                (state.is_asleep, state.is_watched) = (false, false);
+                drop(state);
+                errand();
+                state = self.state();
+                continue;
             }
             (state.is_asleep, state.is_watched) = (true, stuck.is_some());
             let Some(report) = stuck else {
@@ -256,6 +265,15 @@ impl Lane {
             queue.wake(state);
         }
         true
+    }
+
+    /// Has each thread of the lane call a short function, the next time that it has no job. Never waits.
+    pub fn run_when_idle(&self, errand: fn()) {
+        for queue in &self.shared.queues {
+            let mut state = queue.state();
+            state.errand = Some(errand);
+            queue.wake(state);
+        }
     }
 
     /// Bytes of record data waiting to be written.

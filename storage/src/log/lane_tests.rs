@@ -2,12 +2,12 @@
 
 use std::path::Path;
 use std::sync::mpsc::{self, Receiver};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Condvar, Mutex};
 use std::time::Duration;
 
 use super::tests::{Bench, DIR, batch};
 use super::*;
-use crate::lane::{Lane, LaneDone};
+use crate::lane::{Lane, LaneDone, THREADS};
 use crate::segment::{self, INDEX, TIME_INDEX};
 use crate::sys::memory::Fault;
 use crate::sys::{self, Fs};
@@ -202,4 +202,21 @@ fn after_a_cut_among_unwritten_index_entries_every_record_is_found_by_its_time()
         index.chunks(8).is_sorted_by(|a, b| a < b),
         "no entry of a cut batch is left"
     );
+}
+
+#[test]
+fn every_thread_of_an_idle_lane_runs_an_errand_and_goes_on_writing() {
+    static RUN: (Mutex<usize>, Condvar) = (Mutex::new(0), Condvar::new());
+    let mut running = Running::start();
+    running.lane.run_when_idle(|| {
+        *RUN.0.lock().unwrap() += 1;
+        RUN.1.notify_one();
+    });
+    let waited = RUN
+        .1
+        .wait_timeout_while(RUN.0.lock().unwrap(), PATIENCE, |count| *count < THREADS);
+    assert_eq!(*waited.unwrap().0, THREADS);
+    running.bench.append(vec![batch(b"after", 1000)]);
+    running.lane.submit(std::mem::take(&mut running.bench.jobs));
+    running.settle();
 }

@@ -308,6 +308,11 @@ impl FetchSessions {
         }
     }
 
+    /// The number of the latest change in [`Recent`] that each session has seen.
+    pub fn seen(&self) -> impl Iterator<Item = u64> {
+        self.sessions.values().map(|session| session.seen)
+    }
+
     /// Notes what an answer will say, and decides which partitions it has to name.
     ///
     /// # Errors
