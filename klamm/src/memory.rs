@@ -7,6 +7,7 @@
 use std::cell::Cell;
 use std::hint::black_box;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 /// The time between two checks.
@@ -103,13 +104,15 @@ pub async fn give_back(on_other_threads: impl Fn(fn())) {
     }
 }
 
-/// Replaces the blocks in this thread's cache and shortens its heap, if [`give_back`] has found memory to return since the
+/// Empties this thread's cache and shortens its heap, if [`give_back`] has found memory to return since the
 /// last call.
 ///
 /// glibc caches up to seven freed blocks of each small size for each thread, and has no call that empties the cache. After a
 /// crowd of clients, these blocks lie all over the heaps, and each holds a page. New blocks fill gaps, or lie together.
+/// So new ones push the cached ones out, and are then set aside until the next thread does the same.
 pub fn tidy_thread_if_asked() {
     const BLOCKS: usize = 7;
+    static SET_ASIDE: Mutex<Vec<Vec<u8>>> = Mutex::new(Vec::new());
     thread_local!(static SEEN: Cell<u64> = const { Cell::new(0) });
     let trims = TRIMS.load(Ordering::Relaxed);
     if SEEN.replace(trims) == trims {
@@ -124,6 +127,12 @@ pub fn tidy_thread_if_asked() {
     drop(new);
     keep_at_ends_of_heaps(0);
     drop(cached);
+    {
+        let mut set_aside = SET_ASIDE.lock().unwrap_or_else(PoisonError::into_inner);
+        set_aside.clear();
+        // A full cache has 230 KB, and there are some twenty threads.
+        *set_aside = take();
+    }
     // glibc shortens a heap only when a large block of it is freed.
     drop(black_box(Vec::<u8>::with_capacity(128 << 10)));
     keep_at_ends_of_heaps(KEPT_BYTES);
