@@ -109,7 +109,7 @@ pub async fn give_back(on_other_threads: impl Fn(fn())) {
 ///
 /// glibc caches up to seven freed blocks of each small size for each thread, and has no call that empties the cache. After a
 /// crowd of clients, these blocks lie all over the heaps, and each holds a page. New blocks fill gaps, or lie together.
-/// So new ones push the cached ones out, and are then set aside until the next thread does the same.
+/// This function therefore pushes the cached blocks out with new ones. It then keeps the new ones until its next call.
 pub fn tidy_thread_if_asked() {
     const BLOCKS: usize = 7;
     static SET_ASIDE: Mutex<Vec<Vec<u8>>> = Mutex::new(Vec::new());
@@ -130,7 +130,7 @@ pub fn tidy_thread_if_asked() {
     {
         let mut set_aside = SET_ASIDE.lock().unwrap_or_else(PoisonError::into_inner);
         set_aside.clear();
-        // A full cache has 230 KB, and there are some twenty threads.
+        // This empties the cache. Full caches would take 230 KB in each of some twenty threads.
         *set_aside = take();
     }
     // glibc shortens a heap only when a large block of it is freed.

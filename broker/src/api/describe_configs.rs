@@ -79,7 +79,7 @@ fn describe(cx: &Context, resource: &DescribeConfigsResource) -> Result<Vec<Desc
             Ok(of_topic(cx, &cx.overrides(&ConfigResource::Topic(name))))
         }
         Some(ConfigResource::Broker(None)) => Ok(describe_all_brokers(&cx.config.values)),
-        // Only in this spelling, or `1`, `01` and `001` would each get all settings.
+        // The id must have its plain spelling. Otherwise `1`, `01` and `001` would each get all settings.
         Some(ConfigResource::Broker(Some(_))) if **name == *this.to_string() => {
             Ok(describe_broker(&cx.config.values))
         }

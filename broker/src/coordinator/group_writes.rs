@@ -25,7 +25,8 @@ pub(super) struct GroupWrites {
 }
 
 impl GroupWrites {
-    /// The groups get a request. The other kinds write one record for each thing that they commit or delete, and pay nothing.
+    /// Notes a request that may make a group write large records again. Other requests pay nothing: they write one record
+    /// for each thing that they commit or delete.
     pub fn note(&mut self, caller: &Caller, request: &GroupRequest) {
         let may_rewrite = matches!(
             request,

@@ -3,8 +3,8 @@
 //! [`group`], [`transaction`] and [`share`] are pure state machines with a shard for each partition of their topic; they know
 //! neither the log nor connections nor clocks. [`Coordinators`] runs them: it loads them from their topics
 //! and appends their records (`host`), passes them requests (`groups`, `transactions`), and writes
-//! transaction markers to partitions (`markers`). It knows partitions, and no connection: answers are
-//! notifications.
+//! transaction markers to partitions (`markers`). Answers are notifications. It knows a connection only
+//! by its id, to pause one that makes groups write too much (`group_writes`).
 //!
 //! Invariant: a shard changes its state as soon as it produces a record, but nothing about that leaves the shard before
 //! the record is committed. If the append fails, the shard is dropped and loaded again from the log.

@@ -31,8 +31,8 @@ use crate::replica::Replicas;
 const TIMEOUT_MS: u64 = 5_000;
 /// Most requests of one sender that are underway at a time: a group may read very many partitions.
 const ASKED_MAX: usize = 500;
-/// Most requests of all senders in one step, apart from those that have only one. Many are answered at once, so without a
-/// pause one event would send them all.
+/// Most requests that all senders together send in one step. A sender with a single request does not count. The local
+/// coordinator often answers at once, so without steps one event would send every request.
 const STEP_MAX: usize = 2_000;
 
 /// The pause before a request is retried, and how long it is retried.

@@ -132,7 +132,7 @@ impl OldRead {
             if records.is_empty() {
                 return nothing(Ok(records));
             }
-            // The partitions after those that keep failing still get ordinary batches.
+            // After some failures, later partitions get a lower limit. Ordinary batches still fit into it.
             let is_careful = budget.failures >= LONG_FAILURES_MAX && inflated_max > SHORT_INFLATED_BYTES;
             let how = DownConversion {
                 magic: if self.version >= MAGIC_1_SINCE {
@@ -150,7 +150,7 @@ impl OldRead {
             };
             let converted = convert(&records, &how, &mut budget);
             if is_careful && converted.result.as_ref().is_err_and(|code| may_be_long(*code)) {
-                // The lower limit may be the reason.
+                // The batch may have failed only because of the lower limit, so the client gets no error.
                 return nothing(Ok(Records::default()));
             }
             let bytes = converted.result.as_ref().map_or(0, Records::len);

@@ -27,7 +27,7 @@ const CACHES_MAX: usize = 1;
 /// Most named classes in a pattern, such as `\w` and `\p{L}`. Each may have hundreds of ranges of characters.
 const CLASSES_MAX: usize = 256;
 
-/// Most opening brackets in a pattern. Each class that is nested in another one may copy all of that.
+/// Most opening brackets in a pattern. For each nested class, the parser may copy the whole class around it.
 const BRACKETS_MAX: usize = 500;
 
 /// A job that has found more names than this runs to its end. While it waits for its next turn, its names take memory.

@@ -139,7 +139,8 @@ impl Replicas {
     /// A compaction has ended. Its log may be gone.
     pub fn on_compacted(&mut self, cx: &mut Context, key: LogKey, result: io::Result<Compacted>) {
         self.upkeep.compacting = None;
-        // A sweep that is underway has passed the logs whose turn it is now. It goes back, unless retention waits for it.
+        // The logs after this one are next, but a running sweep has skipped them. The sweep goes back to them, unless that
+        // would delay retention.
         if !self.upkeep.retaining && cx.now.elapsed_ms < self.upkeep.retain_ms {
             self.upkeep.swept = self.upkeep.swept.min(Some(key));
         }

@@ -28,7 +28,7 @@ pub(super) struct Upkeep {
     pub compacting: Option<LogKey>,
     /// The log whose compaction began last. The logs after it come first, so that one which is always due starves none.
     pub compacted_last: Option<LogKey>,
-    /// Whether the sweep has passed logs with compaction whose turn it was not.
+    /// Whether the sweep has skipped a compacted log because another log had its turn.
     pub passed_by: bool,
     /// When partitions have to be synced.
     pub flushes: Deadlines<LogKey>,

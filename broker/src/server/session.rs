@@ -324,7 +324,7 @@ impl Session {
         let before = std::mem::replace(&mut self.unfinished_bytes, unfinished);
         let grown = unfinished.saturating_sub(before);
         if unfinished < before {
-            // It is finished. From now on, only what the client reads counts.
+            // The answer is finished. From now on, only what the client reads counts.
             unsent.release(self.id);
         }
         if self.writer.waiting() == 0 && unfinished == 0 {

@@ -182,8 +182,8 @@ fn decrypt(der: &[u8], password: &Secret) -> Result<PrivateKeyDer<'static>, Stor
     Ok(pkcs8_key(&Zeroizing::new(key.as_bytes().to_vec())))
 }
 
-/// A key names the time and memory that its password costs, and a key may come from a request. The library for PKCS#12 has
-/// bounds of its own.
+/// Whether decrypting a key takes bounded time and memory. The key itself sets that cost, and it may come from a request.
+/// The library for PKCS#12 has bounds of its own.
 fn is_affordable(info: &EncryptedPrivateKeyInfoRef<'_>) -> bool {
     const ITERATIONS_MAX: u32 = 2_000_000;
     /// scrypt takes 128 bytes for each block: 128 MiB.
