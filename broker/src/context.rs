@@ -42,11 +42,9 @@ pub(crate) struct Context {
     pub metadata_index: u64,
     /// The epoch of this broker's registration; -1 before the first.
     pub broker_epoch: i64,
-    /// When this broker's session with the controller ends, as far as it knows. After that, other brokers may lead its
-    /// partitions without its knowledge.
+    /// When this broker's session with the controller ends at the latest. This is no lease: a controller that suspects
+    /// the broker ends the session sooner. Only a committed write proves that the broker still leads a partition.
     pub session_ends_ms: u64,
-    /// When a session that had ended was last renewed. The metadata may still lack what happened in between.
-    pub session_regained_ms: Option<u64>,
     pub random: Random,
     /// The levels of the log.
     pub loggers: Loggers,
@@ -119,7 +117,6 @@ impl Context {
             metadata_index: 0,
             broker_epoch: -1,
             session_ends_ms: u64::MAX,
-            session_regained_ms: None,
             random,
             loggers: Loggers::default(),
             audit: Audit::default(),

@@ -72,6 +72,8 @@ pub struct BrokerConfig {
     pub traces: TraceConfig,
     /// Whether the broker checks every record of a compressed batch before it stores the batch.
     pub validate_compressed: bool,
+    /// Whether a coordinator with followers answers OffsetFetch only after a write.
+    pub confirm_offset_fetch: bool,
     /// How long an idle idempotent producer is remembered.
     pub producer_id_expiration_ms: u64,
     /// Periodic work on logs: retention, compaction, checkpoints.
@@ -345,6 +347,7 @@ impl BrokerConfig {
             telemetry_max_bytes: values.count("telemetry.max.bytes"),
             traces: TraceConfig::read(&values),
             validate_compressed: values.boolean("klamm.validate.compressed"),
+            confirm_offset_fetch: values.boolean("klamm.offset.fetch.confirm"),
             producer_id_expiration_ms: values.span("producer.id.expiration.ms"),
             log: log(&values),
             topic_defaults: TopicConfig::resolve(&values, &BTreeMap::new()),

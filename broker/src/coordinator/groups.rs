@@ -2,6 +2,7 @@
 
 use klamm_consensus::ConfigResource;
 use klamm_protocol::ids::TopicId;
+use klamm_protocol::messages::offset_fetch::OffsetFetchRequest;
 use klamm_protocol::messages::txn_offset_commit::TxnOffsetCommitRequest;
 use klamm_protocol::{Str, Uuid};
 
@@ -10,8 +11,8 @@ use crate::connection::Caller;
 use crate::context::Context;
 use crate::coordinator::group::{self, Coordinator, CoordinatorConfig, GroupRequest, GroupResponse, Topics};
 use crate::coordinator::host::{Host, Hosted};
-use crate::metadata::cluster::is_alone;
 use crate::metadata::internal_topics::CONSUMER_OFFSETS;
+use crate::replica::Replicas;
 use crate::router::Response;
 
 impl Hosted for Coordinator {
@@ -48,13 +49,30 @@ impl Groups {
             client_id: caller.client_id.clone().unwrap_or_default(),
             client_host: format!("/{}", caller.connection.peer.ip().to_canonical()).into(),
         };
-        let has_no_session = cx.session_ends_ms < cx.now.elapsed_ms && !is_alone(cx);
-        let coordinator = self.coordinator_mut();
-        coordinator.lacked_session_ms = match has_no_session {
-            true => Some(cx.now.elapsed_ms),
-            false => cx.session_regained_ms,
-        };
-        coordinator.request(cx.now, from, request, &Catalogue(cx));
+        self.coordinator_mut()
+            .request(cx.now, from, request, &Catalogue(cx));
+    }
+
+    /// Makes the answer to an OffsetFetch wait for a write in each partition that another broker may have taken over. With
+    /// old offsets, a consumer would process records again.
+    pub fn confirm_offsets(&mut self, cx: &Context, replicas: &Replicas, request: &OffsetFetchRequest) {
+        if !cx.config.confirm_offset_fetch {
+            return;
+        }
+        let has_session = cx.now.elapsed_ms <= cx.session_ends_ms;
+        // Before version 8 there is one group, in another field.
+        let only = request.groups.is_empty().then_some(&request.group_id);
+        for group in request.groups.iter().map(|group| &group.group_id).chain(only) {
+            let index = self.coordinator().partition_of(group);
+            let Some(partition) = self.key_of(index).and_then(|key| replicas.leader(&key).ok()) else {
+                continue;
+            };
+            // Below `min.insync.replicas` nothing is committed. Offsets stay readable then, while the session lasts.
+            let can_commit = partition.in_sync_replicas >= partition.in_sync_replicas_min();
+            if partition.replicas > 1 && (can_commit || !has_session) {
+                self.coordinator_mut().prove_leadership(cx.now, index);
+            }
+        }
     }
 }
 

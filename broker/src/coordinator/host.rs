@@ -87,6 +87,11 @@ impl<C: Hosted> Host<C> {
         self.partitions
     }
 
+    /// The log of a partition, if the topic exists.
+    pub fn key_of(&self, partition: i32) -> Option<LogKey> {
+        self.topic.map(|topic_id| LogKey { topic_id, partition })
+    }
+
     /// Whether this is a partition of its topic.
     pub fn owns(&self, key: LogKey) -> bool {
         self.topic == Some(key.topic_id)

@@ -90,7 +90,10 @@ impl Coordinators {
 
     // ---- requests
 
-    pub fn ask_groups(&mut self, cx: &Context, caller: &Caller, request: GroupRequest) {
+    pub fn ask_groups(&mut self, cx: &Context, replicas: &Replicas, caller: &Caller, request: GroupRequest) {
+        if let GroupRequest::OffsetFetch(fetch) = &request {
+            self.groups.confirm_offsets(cx, replicas, fetch);
+        }
         self.group_writes.note(caller, &request);
         self.groups.ask(cx, caller, request);
     }

@@ -27,7 +27,6 @@ use crate::coordinator::transaction::{
     AddPartitions, EPOCH_BUMP, Enlist, Enlisted, ProducerIdSource, Requester, TransactionCoordinator,
     TransactionRequest, TransactionResponse, TransactionsConfig, no_producer_id,
 };
-use crate::metadata::cluster::is_alone;
 use crate::metadata::internal_topics::{CONSUMER_OFFSETS, TRANSACTION_STATE};
 use crate::replica::Replicas;
 use crate::router::Response;
@@ -230,14 +229,8 @@ impl Transactions {
         replicas: &Replicas,
         groups: &mut Groups,
         token: u64,
-        mut enlisted: Enlisted,
+        enlisted: Enlisted,
     ) {
-        // After a pause or behind a network partition, this broker may have asked a coordinator that was
-        // replaced, and that does not know the producer's epoch. Its refusal would end the producer for good.
-        let is_refused = !enlisted.result.as_ref().is_ok_and(BTreeMap::is_empty);
-        if is_refused && cx.session_ends_ms < cx.now.elapsed_ms && !is_alone(cx) {
-            enlisted.result = Err(ErrorCode::NOT_COORDINATOR);
-        }
         match self.enlisting.remove(&token) {
             Some(Enlister::Produce(id)) => cx.notify(Notification::Enlisted(id, enlisted.result)),
             Some(Enlister::Offsets(commit, key)) => {

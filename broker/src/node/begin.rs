@@ -367,7 +367,8 @@ impl Node {
     }
 
     fn ask_groups(&mut self, caller: &Caller, request: GroupRequest) -> Next<Waiting> {
-        self.coordinators.ask_groups(&self.cx, caller, request);
+        self.coordinators
+            .ask_groups(&self.cx, &self.replicas, caller, request);
         Next::Wait(Waiting::Coordinator)
     }
 

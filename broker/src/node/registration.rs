@@ -159,9 +159,6 @@ impl Registration {
             is_fenced, may_stop, ..
         } = answer;
         if !is_fenced {
-            if cx.session_ends_ms < cx.now.elapsed_ms {
-                cx.session_regained_ms = Some(cx.now.elapsed_ms);
-            }
             cx.session_ends_ms = self.sent_ms + cx.config.cluster.session_ms;
         }
         let pause_ms = match is_fenced || self.stops {

@@ -601,14 +601,6 @@ fn a_transaction_that_takes_too_long_is_aborted_and_its_producer_fenced() {
 /// A coordinator that was replaced cannot tell these from the requests of the client's next transaction.
 #[test]
 fn a_retry_of_a_client_with_one_epoch_is_answered_only_after_a_write() {
-    fn waits_for_a_write<M: klamm_protocol::Message>(harness: &mut Harness, request: &M) {
-        harness.ask(3, request);
-        harness.stall_lanes();
-        let retry = harness.send(3, request);
-        assert!(!harness.answers.contains_key(&retry), "{}", M::SCHEMA.body.name);
-        harness.resume_lanes();
-        assert!(harness.answers.contains_key(&retry));
-    }
     let mut harness = broker();
     let producer = init(&mut harness);
     let add = AddPartitionsToTxnRequest {
@@ -630,6 +622,32 @@ fn a_retry_of_a_client_with_one_epoch_is_answered_only_after_a_write() {
     };
     waits_for_a_write(&mut harness, &commit);
     assert_eq!(state(&mut harness.restart()), "CompleteCommit");
+}
+
+/// A coordinator that was replaced cannot write, and does not know the epochs that its successor has given out.
+#[test]
+fn an_unknown_epoch_is_refused_only_after_a_write() {
+    let mut harness = broker();
+    let mut producer = init(&mut harness);
+    producer.epoch += 1;
+    let request = AddOffsetsToTxnRequest {
+        transactional_id: "x".into(),
+        producer_id: producer.id,
+        producer_epoch: producer.epoch,
+        group_id: "g".into(),
+    };
+    waits_for_a_write(&mut harness, &request);
+    assert_eq!(add(&mut harness, producer, &[0]), ErrorCode::PRODUCER_FENCED);
+}
+
+/// Sends a request twice, and checks that the second answer waits for the disk.
+fn waits_for_a_write<M: klamm_protocol::Message>(harness: &mut Harness, request: &M) {
+    harness.ask(3, request);
+    harness.stall_lanes();
+    let retry = harness.send(3, request);
+    assert!(!harness.answers.contains_key(&retry), "{}", M::SCHEMA.body.name);
+    harness.resume_lanes();
+    assert!(harness.answers.contains_key(&retry));
 }
 
 #[test]

@@ -1,8 +1,9 @@
-"""A group coordinator without a session with the controller: it returns offsets only if it has no successor."""
+"""A group coordinator returns offsets only if it has no successor, and needs no controller to know that."""
 
 import os
 import socket
 import struct
+import time
 
 import broker as brokers
 import pytest
@@ -15,7 +16,10 @@ pytestmark = pytest.mark.skipif(
 )
 
 DEADLINE = 60
+SESSION_SECONDS = 1.5
 NOT_COORDINATOR = 16
+# With three partitions of `__consumer_offsets`, each of these groups is in another one.
+GROUPS = "abc"
 
 
 def text(value):
@@ -39,16 +43,16 @@ def receive(connection):
         return answers.read(int.from_bytes(answers.read(4), "big"))
 
 
-def commits(node, offset):
+def commits(node, group, offset):
     """FindCoordinator 0, which creates the coordinators' topic, and OffsetCommit 2."""
-    receive(send(node, 10, 0, text("g")))
-    body = text("g") + struct.pack(">i", -1) + text("") + struct.pack(">q", -1) + PLACE + struct.pack(">q", offset) + text("")
+    receive(send(node, 10, 0, text(group)))
+    body = text(group) + struct.pack(">i", -1) + text("") + struct.pack(">q", -1) + PLACE + struct.pack(">q", offset) + text("")
     return receive(send(node, 8, 2, body)).endswith(b"\0\0")
 
 
-def ask(node):
+def ask(node, group):
     """OffsetFetch 1."""
-    return send(node, 9, 1, text("g") + PLACE)
+    return send(node, 9, 1, text(group) + PLACE)
 
 
 def fetched(connection):
@@ -57,24 +61,38 @@ def fetched(connection):
     return struct.unpack_from(">q", answer, 4 + len(PLACE))[0], int.from_bytes(answer[-2:], "big")
 
 
-def first_commit(nodes):
-    """Returns the id of the coordinator."""
+def create_topic(nodes):
     admin = AdminClient({"bootstrap.servers": ",".join(node.bootstrap for node in nodes.values())})
     eventually(lambda: len(admin.list_topics(timeout=DEADLINE).brokers) == len(nodes), "all brokers", DEADLINE)
     admin.create_topics([NewTopic("events", 1, len(nodes))])["events"].result(DEADLINE)
-    return eventually(lambda: next((id for id, node in nodes.items() if commits(node, 1)), None), "a commit", DEADLINE)
 
 
-def test_a_coordinator_that_was_replaced_without_its_knowledge_returns_no_old_offsets():
-    cluster = Cluster(**{"offsets.topic.num.partitions": 1})
+def first_commit(nodes, group):
+    """Returns the id of the coordinator."""
+    return eventually(lambda: next((id for id, node in nodes.items() if commits(node, group, 1)), None), "a commit", DEADLINE)
+
+
+@pytest.mark.parametrize("is_controller", [False, True], ids=["after its session", "within its session"])
+def test_a_coordinator_that_was_replaced_without_its_knowledge_returns_no_old_offsets(is_controller):
+    """A new active controller fences the broker of its predecessor at once, however long a session is."""
+    session = {"broker.session.timeout.ms": 9000} if is_controller else {}
+    cluster = Cluster(**{"offsets.topic.num.partitions": 3}, **session)
     try:
-        old = first_commit(cluster.nodes)
+        create_topic(cluster.nodes)
+
+        def fitting():
+            for group in GROUPS:
+                node = first_commit(cluster.nodes, group)
+                if cluster.metrics(node)["klamm_controller_active"] == is_controller:
+                    return group, node
+
+        group, old = eventually(fitting, "a coordinator with that role", DEADLINE)
         others = [node for node in cluster.nodes if node != old]
         cluster.pause(old)
-        eventually(lambda: any(commits(cluster.nodes[node], 2) for node in others), "a successor", DEADLINE)
+        eventually(lambda: any(commits(cluster.nodes[node], group, 2) for node in others), "a successor", DEADLINE)
         for node in others:
             cluster.nodes[node].kill9()
-        asked = ask(cluster.nodes[old])
+        asked = ask(cluster.nodes[old], group)
         cluster.resume(old)
         for node in others:
             cluster.nodes[node].start()
@@ -93,18 +111,32 @@ def test_offsets_are_committed_and_fetched_while_the_controller_is_gone():
         started[9] = brokers.Klamm(**common, **controller)
         for node in (1, 2):
             started[node] = brokers.Klamm(brokers.quiet_port(), **common, **{"node.id": node, "process.roles": "broker"})
-        coordinator = started[first_commit({node: started[node] for node in (1, 2)})]
+        both = {node: started[node] for node in (1, 2)}
+        create_topic(both)
+        coordinator = started[first_commit(both, "a")]
         started[9].kill9()
-        (log,) = coordinator.log_dir.glob("__consumer_offsets-0/*.log")
-        size = log.stat().st_size
-
-        def has_no_session():
-            assert fetched(ask(coordinator)) == (1, 0)
-            return log.stat().st_size > size
-
-        eventually(has_no_session, "an answer after a write", DEADLINE)
-        assert commits(coordinator, 2) and fetched(ask(coordinator)) == (2, 0)
+        # The broker's session runs out meanwhile.
+        end, offset = time.monotonic() + 2 * SESSION_SECONDS, 1
+        while time.monotonic() < end:
+            assert fetched(ask(coordinator, "a")) == (offset, 0)
+            offset += 1
+            assert commits(coordinator, "a", offset)
     finally:
         for node in started.values():
             node.process.kill()
             node.remove()
+
+
+def test_offsets_are_read_while_too_few_replicas_are_in_sync_for_a_write():
+    settings = {"offsets.topic.num.partitions": 1, "min.insync.replicas": 3, "broker.session.timeout.ms": 9000}
+    cluster = Cluster(**settings)
+    try:
+        create_topic(cluster.nodes)
+        coordinator = first_commit(cluster.nodes, "a")
+        cluster.nodes[next(node for node in cluster.nodes if node != coordinator)].kill9()
+        admin = AdminClient({"bootstrap.servers": cluster.nodes[coordinator].bootstrap})
+        in_sync = lambda: admin.list_topics(timeout=DEADLINE).topics["__consumer_offsets"].partitions[0].isrs
+        eventually(lambda: len(in_sync()) == 2, "a smaller ISR", DEADLINE)
+        assert fetched(ask(cluster.nodes[coordinator], "a")) == (1, 0)
+    finally:
+        cluster.remove()

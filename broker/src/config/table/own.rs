@@ -21,6 +21,10 @@ pub(super) const SETTINGS: &[Setting] = &[
          share groups and streams groups. An assigned partition takes some 150 bytes. Beyond it, only small groups can \
          grow.",
     ),
+    boolean("klamm.offset.fetch.confirm", "true").cluster_wide().doc(
+        "Whether a coordinator with followers commits a small record before it answers OffsetFetch. That proves that it has \
+         no successor. With false, as in Kafka, a coordinator that was paused or cut off can return old offsets.",
+    ),
     boolean("klamm.cluster.grow", "false").doc(
         "Lets a broker that has run alone start as the first node of the cluster that controller.quorum.voters names. The \
          other nodes have to start with empty directories.",

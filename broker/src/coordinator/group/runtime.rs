@@ -61,8 +61,6 @@ use crate::{Now, RequestId};
 /// ```
 #[derive(Debug)]
 pub struct Coordinator {
-    /// The latest time at which this broker had no session with the controller. The caller keeps it up to date.
-    pub lacked_session_ms: Option<u64>,
     config: Arc<CoordinatorConfig>,
     random: Random,
     shards: Shards<GroupShard>,
@@ -81,7 +79,6 @@ impl Coordinator {
     /// A coordinator without any partition. Member ids come from `seed`.
     pub fn new(config: CoordinatorConfig, seed: u64) -> Coordinator {
         Coordinator {
-            lacked_session_ms: None,
             kept: MemoryUse::new(config.memory_bytes_max),
             config: Arc::new(config),
             random: Random::new(seed),
@@ -98,6 +95,13 @@ impl Coordinator {
     pub(super) fn groups(&self) -> impl Iterator<Item = &super::state::Group> {
         let shards = self.shards.serving_from(0);
         shards.flat_map(|(_, shard)| shard.groups.values())
+    }
+
+    /// Makes the next answers of a partition's shard wait for a write. See [`GroupShard::prove_leadership`].
+    pub fn prove_leadership(&mut self, now: Now, partition: i32) {
+        if let Ok(shard) = self.shards.active(partition) {
+            shard.prove_leadership(now);
+        }
     }
 
     /// The partition of `__consumer_offsets` that stores a group, for FindCoordinator.
@@ -464,14 +468,13 @@ impl Coordinator {
     }
 
     fn fetch(&mut self, call: &Call, request: OffsetFetchRequest, topics: &dyn Topics) {
-        let (require_stable, lacked_session_ms) = (request.require_stable, self.lacked_session_ms);
+        let require_stable = request.require_stable;
         let groups = groups_of_fetch(call.version, request);
         self.gather(call, Kind::Fetch, groups.len());
         for (slot, group) in groups.into_iter().enumerate() {
             let refused = Part::Fetched(nothing_fetched(&group));
             let group_id = group.group_id.clone();
             self.ask_part(call, slot, &group_id, refused, |shard| {
-                shard.confirm_leadership(call.now, lacked_session_ms);
                 shard.fetch(call, slot, group, require_stable, topics)
             });
         }

@@ -41,8 +41,6 @@ pub(crate) struct GroupShard {
     producers: Producers,
     commits: u64,
     kept: MemoryUse,
-    /// When it was loaded, or last began to confirm that this broker leads its partition.
-    confirmed_ms: u64,
 }
 
 /// Groups by producer id.
@@ -60,7 +58,6 @@ impl GroupShard {
             producers: Producers::new(),
             commits: 0,
             kept,
-            confirmed_ms: 0,
         }
     }
 
@@ -93,15 +90,11 @@ impl GroupShard {
         (&mut self.groups, cx, &mut self.producers)
     }
 
-    /// Makes the next answers wait for a write, if another broker may have taken over while this one had no session.
+    /// Makes the next answers wait for a write, which a coordinator that was replaced cannot commit.
     ///
-    /// Every successor comes from the ISR and no longer fetches from this broker. So the write is committed only if there is
-    /// none, and otherwise the answers become NOT_COORDINATOR. The controller is not needed: groups go on without it.
-    pub(super) fn confirm_leadership(&mut self, now: Now, lacked_session_ms: Option<u64>) {
-        if lacked_session_ms.is_none_or(|lacked_ms| lacked_ms < self.confirmed_ms) {
-            return;
-        }
-        self.confirmed_ms = now.elapsed_ms;
+    /// A successor comes from the ISR and no longer fetches from this broker. So the answers wait until this broker learns
+    /// of it, and become NOT_COORDINATOR. The controller is not needed: groups go on without it.
+    pub(super) fn prove_leadership(&mut self, now: Now) {
         if !self.outbox.has_fresh() {
             self.outbox.record_or_fail(no_change(now.unix_ms));
         }
@@ -314,7 +307,6 @@ impl Shard for GroupShard {
     fn start(&mut self, now: Now, log: LoadedLog) {
         // If the last offsets of a group were deleted one by one, a compacted log may have nothing of it.
         self.outbox = Outbox::after_loading(log.end_offset);
-        self.confirmed_ms = now.elapsed_ms;
         let interval_ms = self.config.offsets_retention_check_interval_ms;
         let (groups, mut cx, _) = self.parts(now);
         cx.timers

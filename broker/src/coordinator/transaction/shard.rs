@@ -127,6 +127,9 @@ impl TransactionShard {
     /// 2. The client runs transaction 2 with the other broker, and sends its EndTxn here.
     /// 3. This coordinator answers "committed". The other broker aborts transaction 2 after its timeout.
     fn prove_leadership(&mut self, now: Now) -> Result<(), ErrorCode> {
+        if self.outbox.has_fresh() {
+            return Ok(());
+        }
         // The tombstone of the empty id, which no producer can have.
         let record = records::record(now.unix_ms, &Str::default(), None);
         self.outbox
@@ -304,6 +307,20 @@ impl TransactionShard {
 
     /// Adds partitions, or returns the missing ones if the request only checks.
     fn try_enlist(&mut self, now: Now, request: &Enlist) -> Result<Partitions, ErrorCode> {
+        let result = self.check_and_add(now, request);
+        // A coordinator that was replaced does not know the producer's latest epoch or partitions. Its refusal would end
+        // the producer for good.
+        let is_final = match &result {
+            Ok(missing) => !missing.is_empty(),
+            Err(error) => *error != ErrorCode::CONCURRENT_TRANSACTIONS,
+        };
+        if is_final {
+            self.prove_leadership(now)?;
+        }
+        result
+    }
+
+    fn check_and_add(&mut self, now: Now, request: &Enlist) -> Result<Partitions, ErrorCode> {
         let id = &request.transactional_id;
         let transaction = self
             .transactions

@@ -16,9 +16,6 @@ use klamm_protocol::messages::init_producer_id::{InitProducerIdRequest, InitProd
 use klamm_protocol::messages::list_offsets::{
     ListOffsetsPartition, ListOffsetsRequest, ListOffsetsResponse, ListOffsetsTopic,
 };
-use klamm_protocol::messages::offset_commit::{
-    OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic, OffsetCommitResponse,
-};
 use klamm_protocol::messages::offset_fetch::{
     OffsetFetchRequest, OffsetFetchRequestTopic, OffsetFetchResponse,
 };
@@ -410,27 +407,6 @@ async fn commit_offset(
         .map(drop)
 }
 
-/// Whether the client's broker can commit a record of the group. A coordinator that an operator has replaced
-/// cannot, and answers OffsetFetch with old offsets until it learns of that or its session ends. For the
-/// member of a group, joining is that proof.
-async fn is_coordinator(client: &mut Client, name: &'static str) -> bool {
-    let partition = OffsetCommitRequestPartition {
-        partition_index: 1,
-        ..Default::default()
-    };
-    let request = OffsetCommitRequest {
-        group_id: name.into(),
-        topics: vec![OffsetCommitRequestTopic {
-            name: LEDGER.into(),
-            partitions: vec![partition],
-            ..Default::default()
-        }],
-        ..Default::default()
-    };
-    let answer = client.call::<_, OffsetCommitResponse>(8, &request).await;
-    answer.is_ok_and(|answer| answer.topics[0].partitions[0].error_code == ErrorCode::NONE)
-}
-
 /// Asks for the group's offset, as a processor does at its start. No transaction of its producer may be open.
 async fn resume(client: &mut Client, name: &'static str) {
     let request = OffsetFetchRequest {
@@ -444,7 +420,6 @@ async fn resume(client: &mut Client, name: &'static str) {
     };
     loop {
         if go(client, To::Group(name)).await.is_ok()
-            && is_coordinator(client, name).await
             && let Ok(answer) = client.call::<_, OffsetFetchResponse>(7, &request).await
             && answer.error_code == ErrorCode::NONE
             && let Some(found) = answer.topics.iter().flat_map(|topic| &topic.partitions).next()

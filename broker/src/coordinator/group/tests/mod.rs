@@ -99,9 +99,13 @@ fn a_returning_member_causes_no_larger_write_than_its_request() {
 }
 
 #[test]
-fn offsets_wait_for_a_write_if_the_broker_was_without_a_session_since_the_last_one() {
+fn offsets_wait_for_the_write_that_proves_the_leadership() {
     let mut world = world::World::new(CoordinatorConfig::default(), 1);
+    let partition = world.coordinator.partition_of("g");
     let fetch = |world: &mut world::World| {
+        for _ in 0..3 {
+            world.coordinator.prove_leadership(world.now, partition);
+        }
         let group = OffsetFetchRequestGroup {
             group_id: "g".into(),
             ..Default::default()
@@ -114,27 +118,13 @@ fn offsets_wait_for_a_write_if_the_broker_was_without_a_session_since_the_last_o
         (world.unanswered.len(), world.records().len())
     };
     world.held = true;
-    assert_eq!(fetch(&mut world), (0, 0), "a session is proof enough");
-
-    // Only the controller is gone: the followers still fetch.
-    world.pass_ms(10);
-    world.coordinator.lacked_session_ms = Some(10);
     assert_eq!(fetch(&mut world), (1, 1), "one record for all groups");
     world.release();
     assert!(world.unanswered.is_empty());
 
-    // The session is back. The metadata may not be, so the first request still writes.
-    world.pass_ms(10);
-    world.coordinator.lacked_session_ms = Some(20);
-    world.pass_ms(10);
-    assert_eq!([fetch(&mut world), fetch(&mut world)], [(0, 2); 2]);
-
     // The broker is cut off, and later learns of its successor.
     world.held = true;
-    world.pass_ms(10);
-    world.coordinator.lacked_session_ms = Some(40);
-    assert_eq!(fetch(&mut world), (1, 3));
-    let partition = world.coordinator.partition_of("g");
+    assert_eq!(fetch(&mut world), (1, 2));
     world.coordinator.unloaded(partition);
     world.settle();
     let Some((_, GroupResponse::OffsetFetch(answer))) = world.answers.pop() else {
