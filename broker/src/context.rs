@@ -12,6 +12,7 @@ use klamm_protocol::ids::{BrokerId, TopicId};
 use klamm_protocol::{ErrorCode, Str};
 use klamm_storage::{LaneJob, LogKey};
 
+use crate::allowance::Allowance;
 use crate::audit::Audit;
 use crate::config::{BrokerConfig, misfits, table};
 use crate::connection::Caller;
@@ -25,7 +26,7 @@ use crate::quota::{Account, Quotas};
 use crate::random::Random;
 use crate::router::Response;
 use crate::waiting::Settled;
-use crate::{LaneId, Now, RequestId};
+use crate::{ConnectionId, LaneId, Now, RequestId};
 
 /// The least time that the controller gets. A client whose timeout is 0 would learn no result, and could send requests
 /// faster than the controller decides them.
@@ -45,6 +46,8 @@ pub(crate) struct Context {
     /// When this broker's session with the controller ends at the latest. This is no lease: a controller that suspects
     /// the broker ends the session sooner. Only a committed write proves that the broker still leads a partition.
     pub session_ends_ms: u64,
+    /// The connections that have caused writes out of proportion.
+    pub allowances: BTreeMap<ConnectionId, Allowance>,
     pub random: Random,
     /// The levels of the log.
     pub loggers: Loggers,
@@ -117,6 +120,7 @@ impl Context {
             metadata_index: 0,
             broker_epoch: -1,
             session_ends_ms: u64::MAX,
+            allowances: BTreeMap::new(),
             random,
             loggers: Loggers::default(),
             audit: Audit::default(),
@@ -187,6 +191,23 @@ impl Context {
 
     pub fn push(&mut self, effect: Effect) {
         self.effects.push(effect);
+    }
+
+    /// Notes a write that a connection has caused. Its request accounts for `justified` bytes. For the rest, the
+    /// connection pauses once its [`Allowance`] is used up.
+    pub fn charge_write(&mut self, connection: ConnectionId, written: usize, justified: usize) {
+        /// The longest pause after one request. It is shorter than the session of a group's member.
+        const PAUSE_MS_MAX: u64 = 5_000;
+        let (excess, now_ms) = (Allowance::excess(written, justified), self.now.elapsed_ms);
+        if excess == 0 {
+            return;
+        }
+        let allowance = self.allowances.entry(connection).or_default();
+        allowance.charge(now_ms, excess);
+        let until_ms = allowance.next_ms().min(now_ms + PAUSE_MS_MAX);
+        if until_ms > now_ms {
+            self.push(Effect::Throttle(connection, until_ms));
+        }
     }
 
     /// Gives an event to the node's other core.

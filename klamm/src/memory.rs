@@ -83,7 +83,7 @@ fn keep_at_ends_of_heaps(_: i32) {}
 #[cfg(not(all(target_os = "linux", target_env = "gnu")))]
 pub fn limit_heaps() {}
 
-/// Runs for ever, on a thread that may block: a walk takes a millisecond or two, and holds no lock for long.
+/// Runs for ever. Each walk through the heaps runs on a thread that may block, and takes a millisecond or two.
 /// `on_other_threads` reaches the threads outside the runtime, which would never tidy their caches otherwise.
 pub async fn give_back(on_other_threads: impl Fn(fn())) {
     loop {
@@ -109,7 +109,7 @@ pub async fn give_back(on_other_threads: impl Fn(fn())) {
 ///
 /// glibc caches up to seven freed blocks of each small size for each thread, and has no call that empties the cache. After a
 /// crowd of clients, these blocks lie all over the heaps, and each holds a page. New blocks fill gaps, or lie together.
-/// This function therefore pushes the cached blocks out with new ones. It then keeps the new ones until its next call.
+/// This function therefore pushes the cached blocks out with new ones. It keeps the new ones until any thread tidies again.
 pub fn tidy_thread_if_asked() {
     const BLOCKS: usize = 7;
     static SET_ASIDE: Mutex<Vec<Vec<u8>>> = Mutex::new(Vec::new());
@@ -125,14 +125,13 @@ pub fn tidy_thread_if_asked() {
     let (cached, new) = (take(), take());
     // The new ones fill the cache, so the others go back to their heaps.
     drop(new);
+    // The threshold is one for all threads, so they take turns.
+    let mut set_aside = SET_ASIDE.lock().unwrap_or_else(PoisonError::into_inner);
     keep_at_ends_of_heaps(0);
     drop(cached);
-    {
-        let mut set_aside = SET_ASIDE.lock().unwrap_or_else(PoisonError::into_inner);
-        set_aside.clear();
-        // This empties the cache. Full caches would take 230 KB in each of some twenty threads.
-        *set_aside = take();
-    }
+    set_aside.clear();
+    // This empties the cache. Full caches would take 230 KB in each of some twenty threads.
+    *set_aside = take();
     // glibc shortens a heap only when a large block of it is freed.
     drop(black_box(Vec::<u8>::with_capacity(128 << 10)));
     keep_at_ends_of_heaps(KEPT_BYTES);

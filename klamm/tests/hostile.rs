@@ -399,6 +399,64 @@ fn readers_that_do_not_take_their_answers_hold_no_memory_and_delay_nobody() {
     settles_at(&broker, before + 8 * MIB);
 }
 
+/// Each of these batches needs a window of 2 MiB from its first step to its last.
+#[test]
+fn many_batches_that_inflate_in_turns_hold_bounded_memory() {
+    let broker = Broker::start(&[]);
+    assert_eq!(produce_to_new_topic(&mut broker.connect(), 100), ErrorCode::NONE);
+    let request = one_record(Compression::Zstd, 16 << 20);
+    let mut streams: Vec<_> = (0..4).map(|_| broker.connect()).collect();
+    for _ in 0..60 {
+        streams.iter_mut().for_each(|stream| send(stream, 0, 7, &request));
+    }
+    for _ in 0..60 {
+        for stream in &mut streams {
+            assert_eq!(produced(stream), ErrorCode::NONE);
+        }
+    }
+    assert!(
+        broker.peak_bytes() < 200 * MIB,
+        "{} MiB",
+        broker.peak_bytes() / MIB
+    );
+}
+
+#[test]
+fn a_fetch_that_waits_does_not_keep_its_frame() {
+    let broker = Broker::start(&[]);
+    assert_eq!(produce_to_new_topic(&mut broker.connect(), 100), ErrorCode::NONE);
+    let before = broker.anonymous_bytes();
+    let padded = framed(&[&fetch(600_000)[4..], &vec![0; 30 << 20]].concat());
+    let waiting: Vec<_> = (0..3)
+        .map(|_| {
+            let mut stranger = broker.connect();
+            stranger.write_all(&padded).unwrap();
+            stranger
+        })
+        .collect();
+    settles_at(&broker, before + 8 * MIB);
+    drop(waiting);
+}
+
+/// At 64 KiB/s, this frame would keep the slot for 25 minutes.
+#[test]
+fn a_giant_has_to_arrive_faster_than_a_small_request_while_others_wait() {
+    let broker = Broker::start(&[]);
+    let mut slow = broker.connect();
+    slow.write_all(&giant(100 << 20)[..30 << 20]).unwrap();
+    let mut honest = broker.connect();
+    let sender = std::thread::spawn(move || {
+        honest.write_all(&giant(2 << 20)).unwrap();
+        read_frame(&mut honest)
+    });
+    slow.set_read_timeout(Some(Duration::from_millis(10))).unwrap();
+    let began = Instant::now();
+    while slow.write_all(&[0; 4 << 10]).is_ok() && !is_closed(&mut slow) {
+        assert!(began.elapsed() < PATIENCE, "it keeps the slot at 400 KiB/s");
+    }
+    assert!(sender.join().unwrap().is_some());
+}
+
 const TOPIC: &str = "giants";
 
 /// Repeats a request until the topic exists and accepts a record.
@@ -424,10 +482,15 @@ fn produce_to_new_topic(stream: &mut TcpStream, size: usize) -> ErrorCode {
 
 /// Produces one record with a value of this size; returns the error code.
 fn produce(stream: &mut TcpStream, size: usize) -> ErrorCode {
+    send(stream, 0, 7, &one_record(Compression::None, size));
+    produced(stream)
+}
+
+fn one_record(codec: Compression, size: usize) -> ProduceRequest {
     let now = std::time::SystemTime::now()
         .duration_since(std::time::UNIX_EPOCH)
         .expect("it is after 1970");
-    let mut batch = BatchBuilder::new(Compression::None);
+    let mut batch = BatchBuilder::new(codec);
     batch.append(
         i64::try_from(now.as_millis()).expect("not yet"),
         None,
@@ -443,13 +506,16 @@ fn produce(stream: &mut TcpStream, size: usize) -> ErrorCode {
         partition_data,
         ..TopicProduceData::default()
     };
-    let request = ProduceRequest {
+    ProduceRequest {
         acks: -1,
         timeout_ms: 30_000,
         topic_data: vec![topic],
         ..ProduceRequest::default()
-    };
-    send(stream, 0, 7, &request);
+    }
+}
+
+/// The error code in the next answer to a Produce.
+fn produced(stream: &mut TcpStream) -> ErrorCode {
     let mut answer = Decoder::new(read_frame(stream).expect("an answer").into());
     frame::decode_response_header::<ProduceResponse>(&mut answer, 0, 7).expect("a header");
     let answer = ProduceResponse::decode(&mut answer, 7).expect("a Produce answer");

@@ -17,7 +17,7 @@ pub enum DecodeError {
         /// How many bytes are left.
         left: usize,
     },
-    /// A length below -1, a text over [`Str::MAX_BYTES`], an array over [`Decoder::MAX_ELEMENTS`] or
+    /// A length below -1, a text over [`Str::MAX_BYTES`] or [`Decoder::MAX_TEXT_GROWTH`], an array over [`Decoder::MAX_ELEMENTS`] or
     /// beyond what [`Decoder::bound_elements`] allows, or more tagged fields than [`Decoder::MAX_TAGGED_FIELDS`].
     #[error("{length} is no length for what stands at byte {at}")]
     Length {
@@ -75,6 +75,10 @@ pub struct Decoder {
     at: usize,
     /// How many more elements all arrays together may have.
     elements_left: usize,
+    /// By how many more bytes all texts together may grow, where invalid UTF-8 is replaced.
+    growth_left: usize,
+    /// Whether texts get memory of their own.
+    copies_texts: bool,
 }
 
 impl Decoder {
@@ -85,18 +89,28 @@ impl Decoder {
     /// The most tagged fields of one struct, as in Kafka 4.4.
     pub const MAX_TAGGED_FIELDS: u32 = 10_000;
 
+    /// The most bytes by which replacing invalid UTF-8 may lengthen all texts together.
+    pub const MAX_TEXT_GROWTH: usize = 16 << 20;
+
     /// Starts at the first byte.
     pub fn new(bytes: Bytes) -> Decoder {
         Decoder {
             bytes,
             at: 0,
             elements_left: usize::MAX,
+            growth_left: Decoder::MAX_TEXT_GROWTH,
+            copies_texts: false,
         }
     }
 
     /// From now on, all arrays together may have at most this many elements: for untrusted input.
     pub fn bound_elements(&mut self, most: usize) {
         self.elements_left = most;
+    }
+
+    /// From now on, texts are copies: a short one that is kept does not keep a long input.
+    pub fn copy_texts(&mut self) {
+        self.copies_texts = true;
     }
 
     /// Position of the next byte.
@@ -212,10 +226,12 @@ impl Decoder {
             return Ok(None);
         };
         // A replaced byte becomes three bytes.
-        match text.len() as i64 {
-            length if too_long(length) => Err(DecodeError::Length { at, length }),
-            _ => Ok(Some(text)),
+        let (length, growth) = (text.len() as i64, text.len() - (self.at - at));
+        if too_long(length) || growth > self.growth_left {
+            return Err(DecodeError::Length { at, length });
         }
+        self.growth_left -= growth;
+        Ok(Some(if self.copies_texts { text.detached() } else { text }))
     }
 
     /// Bytes: int32 length, or an unsigned varint of length + 1 where `flexible`.
@@ -437,6 +453,14 @@ mod tests {
     fn text_in_another_encoding_is_read_all_the_same() {
         let latin_1 = decoder(b"\0\x06Z\xfcrich").string(false, "ClientId");
         assert_eq!(latin_1, Ok("Z\u{fffd}rich".into()));
+    }
+
+    #[test]
+    fn replacing_invalid_text_lengthens_an_input_only_so_far() {
+        let text = [&10_000i16.to_be_bytes()[..], &[0xff; 10_000]].concat();
+        let mut input = decoder(&text.repeat(1_000));
+        let read = std::iter::from_fn(|| input.string(false, "Name").ok()).count();
+        assert_eq!(read, Decoder::MAX_TEXT_GROWTH / 20_000);
     }
 
     #[test]

@@ -153,6 +153,11 @@ impl Producer {
         last.map(|seen| seen.last_offset)
     }
 
+    /// The time of its last marker, if it has written nothing in the marker's epoch.
+    fn marked_at_ms(&self) -> Option<i64> {
+        (self.seen().is_empty() && self.transaction_start.is_none()).then_some(self.last_timestamp_ms)
+    }
+
     fn last_sequence(&self) -> i32 {
         self.seen().last().map_or(NO_SEQUENCE, |seen| seen.last_sequence)
     }
@@ -230,7 +235,8 @@ pub(crate) type Expected = (i16, i32);
 const MOST_EXPECTED: usize = 1000;
 
 /// The maximum number of idle producers that a log remembers. Every idempotent client leaves one behind for a day,
-/// and a snapshot has all of them. Beyond this number, the log forgets the least recently active one.
+/// and a snapshot has all of them. Beyond this number, the log forgets the least recently active one. It
+/// remembers as many again that have only a marker.
 const PRODUCERS_MAX: usize = 100_000;
 
 /// Producers by id. A clone shares all of them, and a later change copies one path of the tree. So a log can hand its
@@ -322,6 +328,8 @@ pub(crate) struct Producers {
     /// [`Producer::idle_since`] and id of each entry that has one. Offsets give the order, as timestamps come from
     /// clients. [`Producers::change`] and [`Producers::remove`] keep it in step with the entries.
     idle: BTreeSet<(i64, i64)>,
+    /// The same for [`Producer::marked_at_ms`].
+    marked: BTreeSet<(i64, i64)>,
     /// Where [`Producers::expire`] goes on.
     expires_from: Option<i64>,
     /// The first batch to accept from producers that are not known. A log accepts any first sequence of a new
@@ -607,7 +615,12 @@ impl Producers {
         if let Some(offset) = producer.idle_since() {
             self.idle.remove(&(offset, id));
         }
+        if let Some(at_ms) = producer.marked_at_ms() {
+            self.marked.remove(&(at_ms, id));
+        }
         let result = change(producer);
+        self.marked
+            .extend(producer.marked_at_ms().map(|at_ms| (at_ms, id)));
         self.idle.extend(producer.idle_since().map(|offset| (offset, id)));
         result
     }
@@ -616,15 +629,20 @@ impl Producers {
         if let Some(offset) = self.entries.get(id).and_then(Producer::idle_since) {
             self.idle.remove(&(offset, id));
         }
+        if let Some(at_ms) = self.entries.get(id).and_then(Producer::marked_at_ms) {
+            self.marked.remove(&(at_ms, id));
+        }
         self.entries.remove(id);
     }
 
     /// Forgets the least recently active of the idle producers, if there are too many.
     fn forget_excess(&mut self) {
-        if self.idle.len() > PRODUCERS_MAX
-            && let Some((_, id)) = self.idle.pop_first()
-        {
-            self.entries.remove(id);
+        for order in [&mut self.idle, &mut self.marked] {
+            if order.len() > PRODUCERS_MAX
+                && let Some((_, id)) = order.pop_first()
+            {
+                self.entries.remove(id);
+            }
         }
     }
 
@@ -691,6 +709,8 @@ impl Producers {
         }
         let idle = |(id, producer): (i64, &Producer)| Some((producer.idle_since()?, id));
         producers.idle = producers.entries.iter().filter_map(idle).collect();
+        let marked = |(id, producer): (i64, &Producer)| Some((producer.marked_at_ms()?, id));
+        producers.marked = producers.entries.iter().filter_map(marked).collect();
         Some(producers)
     }
 }

@@ -51,6 +51,10 @@ const HINTS_SINCE: i16 = 10;
 /// too.
 const WRITE_MS_MIN: u64 = 1_000;
 
+/// How many batches a request may have beyond the number of the cluster's partitions. Clients send one for each partition
+/// at most, and all are appended in one event.
+const EXTRA_BATCHES_MAX: usize = 10_000;
+
 /// Partitions by the name of their topic.
 type Partitions = BTreeMap<Str, BTreeSet<i32>>;
 
@@ -124,12 +128,17 @@ impl Handler<'_> {
             id: topic.id,
             partitions: topic.partitions,
         });
-        let call = Call {
+        let mut call = Call {
             transactional_id: request.transactional_id,
             acks: request.acks,
             timeout_ms: request.timeout_ms,
             topics: topics.collect(),
         };
+        let batches: usize = call.topics.iter().map(|topic| topic.partitions.len()).sum();
+        if batches > EXTRA_BATCHES_MAX && batches > EXTRA_BATCHES_MAX + self.cx.image.partition_count() {
+            refuse_all(&mut call, ErrorCode::INVALID_REQUEST);
+            return Next::Wait(Produce::Ready(call));
+        }
         let keys: Vec<LogKey> = call.topics.iter().flat_map(Topic::keys).collect();
         let waiter = Waiter::Request(self.caller.id);
         let timeout_ms = u64::try_from(call.timeout_ms).unwrap_or(0);

@@ -37,7 +37,6 @@ use klamm_protocol::messages::write_txn_markers::WriteTxnMarkersRequest;
 use klamm_protocol::{ErrorCode, Str};
 use klamm_storage::{Extents, LogKey, ProducerState};
 
-use crate::ConnectionId;
 use crate::config::BrokerConfig;
 use crate::connection::Caller;
 use crate::context::{Context, Notification};
@@ -81,11 +80,6 @@ impl Coordinators {
             left_open: Vec::new(),
             group_writes: GroupWrites::default(),
         }
-    }
-
-    /// A connection has closed.
-    pub fn disconnect(&mut self, connection: ConnectionId) {
-        self.group_writes.disconnect(connection);
     }
 
     // ---- requests

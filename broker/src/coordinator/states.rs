@@ -91,6 +91,8 @@ struct PendingAnswers {
     missing: usize,
     /// The numbers of its requests that were not sent yet.
     unasked: Range<u64>,
+    /// Whether one of its requests was retried in vain. Later ones are then sent only once, or their waits would add up.
+    has_waited: bool,
 }
 
 struct PendingRequest {
@@ -139,6 +141,7 @@ impl ShareStates {
             asker,
             missing,
             unasked: first..first + missing as u64,
+            has_waited: false,
         };
         if missing == 0 {
             return self.finish(cx, waiting);
@@ -164,11 +167,13 @@ impl ShareStates {
     /// Sends further requests of one sender.
     fn send_some(&mut self, cx: &mut Context, replicas: &mut Replicas, asker: u64, most: usize) {
         for _ in 0..most {
-            let waiting = self.askers.get_mut(&asker);
-            let Some(number) = waiting.and_then(|waiting| waiting.unasked.next()) else {
+            let Some(waiting) = self.askers.get_mut(&asker) else {
                 return;
             };
-            if let Some(question) = self.questions.get_mut(&number) {
+            let Some(number) = waiting.unasked.next() else {
+                return;
+            };
+            if let Some(question) = self.questions.get_mut(&number).filter(|_| !waiting.has_waited) {
                 question.deadline_ms = cx.now.elapsed_ms.saturating_add(PATIENCE_MS);
             }
             self.send(cx, replicas, number);
@@ -336,6 +341,7 @@ impl ShareStates {
         if let Some(waiting) = self.askers.get_mut(&asker) {
             waiting.answers[place].1 = answer;
             waiting.missing -= 1;
+            waiting.has_waited |= is_passing;
             if !waiting.unasked.is_empty() {
                 self.to_resume.insert(asker);
             }

@@ -57,8 +57,10 @@ const SHORT_INFLATED_BYTES: usize = 1 << 20;
 /// Any other conversion begins no further batch after this many inflated bytes.
 const INFLATED_BYTES: usize = 32 << 20;
 
-/// A batch that fails may take as long as the largest one. After this many, a conversion takes only short batches.
+/// A batch that fails may take as long as the largest one. After this many, a conversion takes only batches up to the next
+/// size. A full batch of a client with its default settings fits into that, also when it is converted.
 const LONG_FAILURES_MAX: usize = 2;
+const CAREFUL_BYTES: usize = 2 << 20;
 
 /// What a conversion may still inflate, and how many of its batches have failed.
 struct Budget {
@@ -132,8 +134,7 @@ impl OldRead {
             if records.is_empty() {
                 return nothing(Ok(records));
             }
-            // After some failures, later partitions get a lower limit. Ordinary batches still fit into it.
-            let is_careful = budget.failures >= LONG_FAILURES_MAX && inflated_max > SHORT_INFLATED_BYTES;
+            let is_careful = budget.failures >= LONG_FAILURES_MAX && inflated_max > CAREFUL_BYTES;
             let how = DownConversion {
                 magic: if self.version >= MAGIC_1_SINCE {
                     Magic::V1
@@ -142,11 +143,7 @@ impl OldRead {
                 },
                 from_offset,
                 most_bytes: records.len().min(left_bytes),
-                inflate_limit_bytes: if is_careful {
-                    SHORT_INFLATED_BYTES
-                } else {
-                    inflated_max
-                },
+                inflate_limit_bytes: if is_careful { CAREFUL_BYTES } else { inflated_max },
             };
             let converted = convert(&records, &how, &mut budget);
             if is_careful && converted.result.as_ref().is_err_and(|code| may_be_long(*code)) {

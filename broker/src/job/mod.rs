@@ -276,6 +276,12 @@ pub struct ConvertDone {
 }
 
 impl PrepareDone {
+    /// The size of the batches that can be appended.
+    pub(crate) fn bytes(&self) -> usize {
+        let batches = self.prepared.iter().flat_map(|one| &one.batch);
+        batches.map(|inspected| inspected.batch.size()).sum()
+    }
+
     /// The amount converted from old formats, and how long the job took if that was measured.
     pub(crate) fn price(&self) -> Conversion {
         price(self.took_us, self.prepared.iter().map(|one| one.converted))
@@ -349,8 +355,10 @@ pub enum JobKind {
     /// Jobs that look up timestamps in a log directory, which may inflate batches to a thousand times their
     /// size. Logs that are to be opened do not wait for them.
     LookUp(LaneId),
-    /// Jobs that only compute. Each may need some hundred MiB.
+    /// Jobs that only compute, in short steps.
     Compute,
+    /// Jobs that check or convert one produced batch at once. Each may need some hundred MiB.
+    Bulky,
     /// Jobs that match expressions with the names of all topics. Producers do not wait for them.
     Match,
     /// Jobs that inflate records in memory for share groups. Producers do not wait for them either.
@@ -495,6 +503,7 @@ impl Job {
     /// The kind of the job.
     pub fn kind(&self) -> JobKind {
         JobKind::Disk(match self {
+            Job::Prepare(job) if job.preparation.is_bulky => return JobKind::Bulky,
             Job::Prepare(_) | Job::ReadReport(_) => return JobKind::Compute,
             Job::ReadLabels(_) => return JobKind::Share,
             Job::Match(_) => return JobKind::Match,
@@ -647,6 +656,21 @@ impl Job {
             }
             Job::GiveReserve(lane, dir, bytes) => JobDone::ReserveGiven(lane, dir.reduce_reserve(bytes)),
         })
+    }
+
+    /// About the memory that the rest of a job holds for inflating.
+    pub fn memory_bytes(&self) -> usize {
+        match self {
+            Job::Prepare(job) => job.preparation.memory_bytes(),
+            _ => 0,
+        }
+    }
+
+    /// Frees that memory. The job repeats the work as one of [`JobKind::Bulky`].
+    pub fn set_aside(&mut self) {
+        if let Job::Prepare(job) = self {
+            job.preparation.set_aside();
+        }
     }
 
     /// Notes how long a part took.

@@ -1,10 +1,17 @@
 //! Work on produced batches that would take too long in the core: it checks every record, converts the message sets of
 //! old producers, compresses batches again if a topic's `compression.type` asks for that, and finds out which schemas
 //! the records name if the topic accepts only registered ones.
+//!
+//! Requests take turns in short steps. A batch is *bulky* if that is not possible: an old message set that is long, or a
+//! batch that would hold too much memory between its steps. Bulky batches are done one after the other, each at once.
+
+use std::collections::VecDeque;
 
 use bytes::Bytes;
-use klamm_protocol::record::legacy;
-use klamm_protocol::record::{Batch, BatchHeader, Compression, INFLATE_LIMIT_BYTES, Inspected, Inspection};
+use klamm_protocol::record::legacy::{self, LegacyError};
+use klamm_protocol::record::{
+    Batch, BatchHeader, Compression, INFLATE_LIMIT_BYTES, InflateError, Inspected, Inspection,
+};
 use klamm_protocol::{ErrorCode, Str};
 
 use crate::config::{TopicCompression, TopicConfig};
@@ -24,6 +31,13 @@ const INFLATED_BYTES_MAX: usize = 1 << 30;
 /// Bytes that are inflated before other jobs get their turn: some milliseconds.
 const STEP_BYTES: usize = 2 << 20;
 
+/// An old message set may inflate to this many bytes, or to `max.message.bytes` if that is more. Its conversion takes
+/// four times as much memory.
+const SET_BYTES_MAX: usize = 64 << 20;
+
+/// About the memory of a batch that has begun, besides its buffers.
+const BEGUN_BYTES: usize = 64 << 10;
+
 /// The requirements of a topic that take long to check or apply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct TopicRules {
@@ -37,7 +51,7 @@ pub(crate) struct TopicRules {
 }
 
 /// A batch before this work, and its place in the request: topic and partition.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Unprepared {
     pub place: (usize, usize),
     pub produced: Produced,
@@ -102,7 +116,9 @@ impl Prepared {
 
 /// The batches of one request, while the job works on them.
 pub(super) struct Preparation {
-    rest: std::vec::IntoIter<Unprepared>,
+    rest: VecDeque<Unprepared>,
+    /// Whether the first of the rest is bulky.
+    pub(super) is_bulky: bool,
     current: Option<(Current, Work)>,
     pub(super) prepared: Vec<Prepared>,
     /// The bytes that are left for the remaining batches, and for inflating them.
@@ -115,6 +131,9 @@ struct Current {
     place: (usize, usize),
     rules: TopicRules,
     converted: Conversion,
+    /// The batch as it came, and the request's bytes for inflating before it: to begin again.
+    original: Unprepared,
+    left_inflated_bytes: usize,
 }
 
 /// The current step of that work.
@@ -134,7 +153,8 @@ impl Preparation {
         let sent: usize = batches.iter().map(size).sum();
         Preparation {
             prepared: Vec::with_capacity(batches.len()),
-            rest: batches.into_iter(),
+            rest: batches.into(),
+            is_bulky: false,
             current: None,
             left_bytes: PREPARED_BYTES_MAX.min(PREPARED_BYTES_FREE + PREPARED_TIMES_SENT * sent),
             left_inflated_bytes: INFLATED_BYTES_MAX,
@@ -143,6 +163,43 @@ impl Preparation {
 
     /// Works on the batches for a while. Returns whether all are done.
     pub fn step(&mut self) -> bool {
+        let was_bulky = self.is_bulky;
+        self.advance();
+        if was_bulky {
+            while self.current.is_some() {
+                self.advance();
+            }
+            self.is_bulky = false;
+        }
+        self.current.is_none() && self.rest.is_empty()
+    }
+
+    /// About the memory that the current batch holds until the next step.
+    pub fn memory_bytes(&self) -> usize {
+        match &self.current {
+            None => 0,
+            Some((_, Work::Inspection(inspection))) => BEGUN_BYTES + inspection.memory_bytes(),
+            // The search reads whole records, and one record may be all of the batch.
+            Some((current, Work::Schemas(_))) => {
+                STEP_BYTES + current.left_inflated_bytes - self.left_inflated_bytes
+            }
+        }
+    }
+
+    /// Frees that memory. The current batch begins again, as a bulky one.
+    pub fn set_aside(&mut self) {
+        if let Some((current, _)) = self.current.take() {
+            self.begin_again(current);
+        }
+    }
+
+    fn begin_again(&mut self, current: Current) {
+        self.left_inflated_bytes = current.left_inflated_bytes;
+        self.rest.push_front(current.original);
+        self.is_bulky = true;
+    }
+
+    fn advance(&mut self) {
         match self.current.take() {
             Some((current, Work::Inspection(inspection))) => self.inspect(current, inspection),
             Some((current, Work::Schemas(mut search))) => match search.step(STEP_BYTES) {
@@ -154,16 +211,17 @@ impl Preparation {
                 Err(rejected) => self.end(current, Err(rejected), Vec::new()),
             },
             None => {
-                if let Some(next) = self.rest.next() {
+                if let Some(next) = self.rest.pop_front() {
                     self.begin(next);
                 }
             }
         }
-        self.current.is_none() && self.rest.len() == 0
     }
 
     fn begin(&mut self, next: Unprepared) {
         let mut current = Current {
+            original: next.clone(),
+            left_inflated_bytes: self.left_inflated_bytes,
             place: next.place,
             rules: next.rules,
             converted: Conversion::default(),
@@ -173,7 +231,8 @@ impl Preparation {
             return self.checked(current, Err(too_much()));
         }
         let left = &mut self.left_inflated_bytes;
-        match begin(next.produced, &current.rules, &mut current.converted, left) {
+        match begin(next.produced, &mut current, self.is_bulky, left) {
+            Ok(Begun::Bulky) => self.begin_again(current),
             Ok(Begun::Done(inspected)) => self.checked(current, Ok(inspected)),
             Ok(Begun::Inspection(inspection)) => self.current = Some((current, Work::Inspection(inspection))),
             Err(rejected) => self.checked(current, Err(rejected)),
@@ -237,12 +296,14 @@ fn too_much() -> Rejected {
 enum Begun {
     Done(Inspected),
     Inspection(Box<Inspection>),
+    /// It takes too long for one step.
+    Bulky,
 }
 
 fn begin(
     produced: Produced,
-    rules: &TopicRules,
-    converted: &mut Conversion,
+    current: &mut Current,
+    is_bulky: bool,
     left_inflated_bytes: &mut usize,
 ) -> Result<Begun, Rejected> {
     let (inspected, batch) = match produced {
@@ -251,9 +312,13 @@ fn begin(
             let batch = (!is_plain).then(|| inspected.batch.clone());
             (inspected, batch)
         }
-        Produced::Unread(batch) => return inspect(batch, rules),
-        Produced::Set(set) => (convert(set, rules, converted, left_inflated_bytes)?, None),
+        Produced::Unread(batch) => return inspect(batch, &current.rules),
+        Produced::Set(set) => match convert(set, current, is_bulky, left_inflated_bytes)? {
+            Some(inspected) => (inspected, None),
+            None => return Ok(Begun::Bulky),
+        },
     };
+    let rules = &current.rules;
     let present = inspected.batch.header().compression();
     match (rules.codec.filter(|codec| present != Some(*codec)), batch) {
         (None, _) => Ok(Begun::Done(inspected)),
@@ -273,27 +338,42 @@ fn inspect(batch: Batch, rules: &TopicRules) -> Result<Begun, Rejected> {
     Ok(Begun::Inspection(Box::new(inspection)))
 }
 
+/// Converts a message set. `None` if it turns out to be bulky, and does not count as that yet.
 fn convert(
     set: Bytes,
-    rules: &TopicRules,
-    converted: &mut Conversion,
+    current: &mut Current,
+    is_bulky: bool,
     left_inflated_bytes: &mut usize,
-) -> Result<Inspected, Rejected> {
+) -> Result<Option<Inspected>, Rejected> {
+    if !is_bulky && set.len() > STEP_BYTES {
+        return Ok(None);
+    }
+    let rules = &current.original.rules;
+    let limit_bytes = rules
+        .inflate_limit_bytes
+        .min(SET_BYTES_MAX.max(rules.batch_bytes_max));
+    let tried_bytes = if is_bulky {
+        limit_bytes
+    } else {
+        limit_bytes.min(STEP_BYTES)
+    };
     let bytes = set.len() as u64;
-    let result = legacy::up_convert_sized(set, rules.inflate_limit_bytes);
+    let result = legacy::up_convert_sized(set, tried_bytes);
+    if tried_bytes < limit_bytes && matches!(result, Err(LegacyError::Inflate(InflateError::TooLarge { .. })))
+    {
+        return Ok(None);
+    }
     // A set that is refused may have been inflated up to the limit.
-    let inflated = result
-        .as_ref()
-        .map_or(rules.inflate_limit_bytes, |(_, bytes)| *bytes);
+    let inflated = result.as_ref().map_or(tried_bytes, |(_, bytes)| *bytes);
     *left_inflated_bytes = left_inflated_bytes.saturating_sub(inflated);
     let (inspected, _) = result?;
     let records = u64::try_from(inspected.batch.header().record_count).unwrap_or(0);
-    *converted = Conversion {
+    current.converted = Conversion {
         records,
         bytes,
         us: 0,
     };
-    Ok(inspected)
+    Ok(Some(inspected))
 }
 
 #[cfg(test)]
@@ -320,6 +400,55 @@ mod tests {
         while !preparation.step() {}
         let code = |prepared: Prepared| prepared.batch.map_or_else(|why| why.code, |_| ErrorCode::NONE);
         preparation.prepared.into_iter().map(code).collect()
+    }
+
+    /// A request with one record of zeros.
+    fn of_zeros(codec: Compression, bytes: usize, is_old: bool) -> Preparation {
+        let mut builder = BatchBuilder::new(codec);
+        builder.append(1_000, None, Some(&vec![0; bytes]));
+        let how = DownConversion {
+            magic: Magic::V1,
+            from_offset: 0,
+            most_bytes: usize::MAX,
+            inflate_limit_bytes: usize::MAX,
+        };
+        let produced = match is_old {
+            true => Produced::Set(down_convert([builder.finish()], &how).unwrap()),
+            false => Produced::Unread(builder.finish()),
+        };
+        let rules = TopicRules {
+            codec: None,
+            inflate_limit_bytes: INFLATE_LIMIT_BYTES,
+            batch_bytes_max: 2 << 20,
+            schemas: None,
+        };
+        Preparation::new(vec![Unprepared {
+            place: (0, 0),
+            produced,
+            rules,
+        }])
+    }
+
+    #[test]
+    fn a_batch_that_is_set_aside_holds_no_memory_and_is_then_checked_at_once() {
+        let mut preparation = of_zeros(Compression::Zstd, 3 * STEP_BYTES, false);
+        assert!(!preparation.step() && !preparation.step());
+        assert!(preparation.memory_bytes() > 1 << 20, "the window counts");
+        preparation.set_aside();
+        assert!(preparation.is_bulky && preparation.memory_bytes() == 0);
+        assert!(preparation.step());
+        assert!(preparation.prepared[0].batch.is_ok());
+    }
+
+    #[test]
+    fn a_long_message_set_is_converted_as_a_bulky_one_and_only_up_to_a_limit() {
+        assert!(of_zeros(Compression::Snappy, STEP_BYTES / 2, true).step());
+        for (bytes, is_accepted) in [(STEP_BYTES, true), (SET_BYTES_MAX, false)] {
+            let mut preparation = of_zeros(Compression::Snappy, bytes, true);
+            assert!(!preparation.step() && preparation.is_bulky);
+            assert!(preparation.step());
+            assert_eq!(preparation.prepared[0].batch.is_ok(), is_accepted);
+        }
     }
 
     #[test]

@@ -22,6 +22,9 @@ use crate::node::requests::Waiting;
 use crate::router::{Outbound, Response};
 use crate::{LaneId, RequestId};
 
+/// A topic's `compression.type` may make batches grow this many times for free. Only very dull records compress better.
+const RECODED_TIMES_SENT: usize = 100;
+
 impl Node {
     pub(super) fn apply_next(&mut self, caller: Caller, next: Next<Waiting>) {
         match next {
@@ -230,6 +233,11 @@ impl Node {
     pub(super) fn on_prepared(&mut self, done: PrepareDone) {
         if let Some((caller, produce)) = self.requests.take_produce(done.id) {
             self.note_price(&caller, done.price());
+            if self.connections.contains_key(&caller.id.connection) {
+                let justified = RECODED_TIMES_SENT * caller.bytes;
+                self.cx
+                    .charge_write(caller.id.connection, done.bytes(), justified);
+            }
             let next = self.produce(&caller).prepared(produce, done.prepared);
             self.continue_produce(caller, next);
         }

@@ -344,7 +344,7 @@ impl Replicas {
             );
         }
         // The logs that were opened have missed their periodic work so far.
-        self.upkeep.sweep_ms = now_ms;
-        self.upkeep.retain_ms = now_ms;
+        self.upkeep.retention.hurry(now_ms);
+        self.upkeep.compaction.hurry(now_ms);
     }
 }

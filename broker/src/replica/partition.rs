@@ -523,6 +523,12 @@ impl Partition {
             short,
             ..
         } = self.log.on_done(done, jobs);
+        if self.leads() {
+            // If the first write of this epoch has failed, the log has forgotten the epoch. But a follower needs it to
+            // find where its own log diverges.
+            self.log.assign_leader_epoch(self.leader_epoch);
+            self.epoch_start = self.epoch_start.min(self.log.log_end_offset());
+        }
         self.update_tally();
         let offline = self.log.offline_reason().filter(|_| offline).map(str::to_owned);
         if let Some(lost_from) = lost_from {

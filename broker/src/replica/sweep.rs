@@ -1,7 +1,7 @@
 //! Periodic work on logs: scheduled syncs, retention, compaction, checkpoints.
 //!
-//! A sweep goes through the partitions in steps, one step for each event. Only writing checkpoints looks at all of them
-//! at once, and that is rare.
+//! A sweep goes through the partitions in steps, one step for each event. Retention and compaction each have their own.
+//! Only writing checkpoints looks at all partitions at once, and that is rare.
 
 use std::io;
 
@@ -48,8 +48,11 @@ impl Replicas {
             self.open_idle_logs(cx);
         }
         self.check_lagging_followers(cx);
-        if self.upkeep.sweep_ms <= now_ms {
-            self.sweep(cx);
+        if self.upkeep.retention.at_ms <= now_ms {
+            self.retain_some(cx);
+        }
+        if self.upkeep.compaction.at_ms <= now_ms {
+            self.compact_next(cx);
         }
         if self.upkeep.checkpoint_ms <= now_ms {
             let first = self.upkeep.checkpoint_ms == 0;
@@ -62,46 +65,20 @@ impl Replicas {
         }
     }
 
-    /// One step of a sweep: retention, expired producers, compaction.
-    fn sweep(&mut self, cx: &mut Context) {
-        let config = cx.config.clone();
-        let config = &config.log;
+    /// One step of the sweep that deletes old segments and expires producers.
+    fn retain_some(&mut self, cx: &mut Context) {
         let now_ms = cx.now.elapsed_ms;
-        if self.upkeep.swept.is_none() {
-            self.upkeep.retaining = self.upkeep.retain_ms <= now_ms;
-            if self.upkeep.retaining {
-                self.upkeep.retain_ms = now_ms + config.retention_check_interval_ms.max(1);
-            }
+        let sweep = &mut self.upkeep.retention;
+        if sweep.behind.is_none() {
+            sweep.again_ms = now_ms + cx.config.log.retention_check_interval_ms.max(1);
         }
-        let compacts = config.cleaner_enable;
-        let memory_bytes = config.cleaner_dedupe_buffer_bytes.min(COMPACTION_BYTES);
-        let keys = self.partitions.keys_after(self.upkeep.swept, STEP);
-        let done = keys.len() < STEP;
-        let pause_ms = if done {
-            // The sweep is complete: the next one starts when retention or compaction is due again.
-            let left_ms = self.upkeep.retain_ms.saturating_sub(now_ms);
-            let backoff_ms = if compacts {
-                config.cleaner_backoff_ms
-            } else {
-                u64::MAX
-            };
-            left_ms.min(backoff_ms).max(1)
-        } else {
-            SWEEP_PAUSE_MS
-        };
-        self.upkeep.sweep_ms = now_ms + pause_ms;
-        self.upkeep.swept = if done { None } else { keys.last().copied() };
+        sweep.at_ms = now_ms + SWEEP_PAUSE_MS;
+        let keys = self.partitions.keys_after(sweep.behind, STEP);
         let mut producers = STEP_PRODUCERS;
-        for key in keys {
-            let Some(HostedPartition::Online(partition)) = self.partitions.get_mut(&key) else {
-                continue;
-            };
-            if self.upkeep.retaining {
+        for key in keys.iter().copied() {
+            if let Some(HostedPartition::Online(partition)) = self.partitions.get_mut(&key) {
                 if !partition.log.expire_producers(cx.now.unix_ms, &mut producers) {
                     // The next step begins with this partition.
-                    let partition = key.partition - 1;
-                    self.upkeep.swept = Some(LogKey { partition, ..key });
-                    self.upkeep.sweep_ms = now_ms + SWEEP_PAUSE_MS;
                     return;
                 }
                 let before = partition.log.log_start_offset();
@@ -112,40 +89,51 @@ impl Replicas {
                     self.fetching.started_later(key);
                 }
             }
-            if !compacts {
-                continue;
-            }
-            let has_turn = self.upkeep.compacting.is_none() && self.upkeep.compacted_last < Some(key);
-            self.upkeep.passed_by |= !has_turn && partition.config.cleanup_compact;
+            sweep.behind = Some(key);
+        }
+        if keys.len() < STEP {
+            sweep.end(now_ms);
+        }
+    }
+
+    /// One step of the sweep that compacts. It stops at a log that is due, and goes on behind it when that is compacted. So
+    /// a log that is always due starves no other.
+    fn compact_next(&mut self, cx: &mut Context) {
+        let now_ms = cx.now.elapsed_ms;
+        let config = &cx.config.log;
+        let memory_bytes = config.cleaner_dedupe_buffer_bytes.min(COMPACTION_BYTES);
+        let sweep = &mut self.upkeep.compaction;
+        if sweep.behind.is_none() {
+            sweep.again_ms = now_ms.saturating_add(config.cleaner_backoff_ms);
+        }
+        if !config.cleaner_enable {
+            return sweep.end(now_ms);
+        }
+        sweep.at_ms = now_ms + SWEEP_PAUSE_MS;
+        let keys = self.partitions.keys_after(sweep.behind, STEP);
+        for key in keys.iter().copied() {
+            sweep.behind = Some(key);
             // Compaction needs space before it frees any.
-            if has_turn
+            if let Some(HostedPartition::Online(partition)) = self.partitions.get_mut(&key)
                 && self.dirs.has_space(partition.lane)
                 && let Some(job) = partition.compact(cx.now.unix_ms, memory_bytes)
             {
-                (self.upkeep.compacting, self.upkeep.compacted_last) = (Some(key), Some(key));
+                sweep.at_ms = u64::MAX;
                 let lane = partition.lane;
-                cx.job(Job::Compact(CompactLog { key, lane, job }));
+                return cx.job(Job::Compact(CompactLog { key, lane, job }));
             }
         }
-        if done && self.upkeep.compacting.is_none() {
-            // No later log is due: the turns begin at the first one again.
-            self.upkeep.compacted_last = None;
-            if std::mem::take(&mut self.upkeep.passed_by) {
-                self.upkeep.sweep_ms = self.upkeep.sweep_ms.min(now_ms + SWEEP_PAUSE_MS);
-            }
+        if keys.len() < STEP {
+            sweep.end(now_ms);
         }
     }
 
     /// A compaction has ended. Its log may be gone.
     pub fn on_compacted(&mut self, cx: &mut Context, key: LogKey, result: io::Result<Compacted>) {
-        self.upkeep.compacting = None;
-        // The logs after this one are next, but a running sweep has skipped them. The sweep goes back to them, unless that
-        // would delay retention.
-        if !self.upkeep.retaining && cx.now.elapsed_ms < self.upkeep.retain_ms {
-            self.upkeep.swept = self.upkeep.swept.min(Some(key));
-        }
-        if std::mem::take(&mut self.upkeep.passed_by) && result.is_ok() {
-            self.upkeep.sweep_ms = self.upkeep.sweep_ms.min(cx.now.elapsed_ms + SWEEP_PAUSE_MS);
+        self.upkeep.compaction.at_ms = cx.now.elapsed_ms + SWEEP_PAUSE_MS;
+        if result.is_ok() {
+            // As in Kafka, only a sweep that compacts nothing is followed by `log.cleaner.backoff.ms`.
+            self.upkeep.compaction.hurry(cx.now.elapsed_ms + SWEEP_PAUSE_MS);
         }
         let Some(HostedPartition::Online(partition)) = self.partitions.get_mut(&key) else {
             return;

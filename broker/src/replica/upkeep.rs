@@ -16,22 +16,38 @@ const DELETED_FLUSH_MS: u64 = 1_000;
 
 /// See the module.
 pub(super) struct Upkeep {
-    pub sweep_ms: u64,
-    /// The last partition that the current sweep has done; `None` before its first step.
-    pub swept: Option<LogKey>,
-    /// When retention is due. A sweep that begins earlier only compacts.
-    pub retain_ms: u64,
-    pub retaining: bool,
+    pub retention: Sweep,
+    pub compaction: Sweep,
     pub checkpoint_ms: u64,
     pub background: BackgroundOpening,
-    /// The log that is being compacted.
-    pub compacting: Option<LogKey>,
-    /// The log whose compaction began last. The logs after it come first, so that one which is always due starves none.
-    pub compacted_last: Option<LogKey>,
-    /// Whether the sweep has skipped a compacted log because another log had its turn.
-    pub passed_by: bool,
     /// When partitions have to be synced.
     pub flushes: Deadlines<LogKey>,
+}
+
+/// The progress of a walk through all partitions.
+#[derive(Default)]
+pub(super) struct Sweep {
+    /// When the next step is due; `u64::MAX` while it waits for a job.
+    pub at_ms: u64,
+    /// The last partition that it has done; `None` before its first step.
+    pub behind: Option<LogKey>,
+    /// When the next sweep is due.
+    pub again_ms: u64,
+}
+
+impl Sweep {
+    /// All partitions are done.
+    pub fn end(&mut self, now_ms: u64) {
+        (self.behind, self.at_ms) = (None, self.again_ms.max(now_ms + 1));
+    }
+
+    /// Makes the next sweep due at this time. One that is underway ends first.
+    pub fn hurry(&mut self, at_ms: u64) {
+        self.again_ms = at_ms;
+        if self.behind.is_none() {
+            self.at_ms = at_ms;
+        }
+    }
 }
 
 /// The progress of opening idle logs.
@@ -66,10 +82,8 @@ impl Upkeep {
     /// All work is due at the first event.
     pub fn new() -> Upkeep {
         Upkeep {
-            sweep_ms: 0,
-            swept: None,
-            retain_ms: 0,
-            retaining: false,
+            retention: Sweep::default(),
+            compaction: Sweep::default(),
             checkpoint_ms: 0,
             background: BackgroundOpening {
                 at_ms: u64::MAX,
@@ -79,16 +93,15 @@ impl Upkeep {
                 since_ms: 0,
                 next_log_ms: 0,
             },
-            compacting: None,
-            compacted_last: None,
-            passed_by: false,
             flushes: Deadlines::default(),
         }
     }
 
     pub fn next_deadline_ms(&self) -> u64 {
         let flush_ms = self.flushes.first_ms().unwrap_or(u64::MAX);
-        self.sweep_ms
+        self.retention
+            .at_ms
+            .min(self.compaction.at_ms)
             .min(self.checkpoint_ms)
             .min(self.background.at_ms)
             .min(flush_ms)

@@ -33,6 +33,10 @@ pub const ANSWER_BYTES_MAX: usize = 100_000_000;
 /// topic, still fits.
 pub const ELEMENTS_MAX: usize = 250_000;
 
+/// Up to this size, a request's texts share its frame. In a longer one, a client id would keep the whole frame in memory
+/// while the request waits, and no budget counts that.
+const SHARED_TEXTS_BYTES_MAX: usize = 16 << 10;
+
 /// One row: an API and the range of its versions that is served.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Served {
@@ -390,6 +394,9 @@ pub fn decode(frame: Bytes) -> Result<Inbound, FrameError> {
         });
     }
     let mut input = Decoder::new(frame);
+    if cost.bytes > SHARED_TEXTS_BYTES_MAX {
+        input.copy_texts();
+    }
     if !served(key).is_some_and(|row| (row.min..=row.max).contains(&version)) {
         // Headers of version 1 and above begin alike.
         let header = RequestHeader::decode_version(&mut input, 1);

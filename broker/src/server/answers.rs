@@ -159,6 +159,13 @@ impl Unsent {
         true
     }
 
+    /// Measures a client's read rate from now on. A connection that has to close still has to.
+    pub(super) fn restart(&self, id: ConnectionId, now: Instant) {
+        if let Some(holder) = lock(&self.state).holders.get_mut(&id) {
+            (holder.taken, holder.since) = (0, now);
+        }
+    }
+
     /// Bytes of all answers that wait.
     pub(super) fn bytes(&self) -> usize {
         lock(&self.state).bytes
@@ -237,6 +244,7 @@ mod tests {
         }
         assert!(hold(0, 10 * MIB, 10 * MIB, 500), "all of it has room");
         assert!(hold(12, 10 * MIB, 0, 500) && hold(13, 4 * MIB, 0, 500));
+        (1..=11).for_each(|id| unsent.restart(ConnectionId(id), start));
         let left: Vec<u64> = (0..=13).filter(|id| hold(*id, 0, 0, 500)).collect();
         assert_eq!(left.len(), 13, "{left:?}: one has made room");
         assert!([0, 12, 13].iter().all(|id| left.contains(id)));

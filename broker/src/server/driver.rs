@@ -56,9 +56,14 @@ const MATCH_JOBS: usize = 1;
 /// The maximum number of concurrent jobs that read labels or write dead letters for share groups.
 const SHARE_JOBS: usize = 2;
 
-/// The maximum number of concurrent jobs without disk access. Each may need some hundred MiB and a whole
-/// processor.
+/// The maximum number of concurrent jobs that compute in short steps. Each may need a whole processor.
 const COMPUTE_JOBS: usize = 2;
+
+/// The maximum number of concurrent jobs that work on a bulky batch.
+const BULKY_JOBS: usize = 1;
+
+/// The memory that the jobs of a queue may hold together while they wait for their next step.
+const WAITING_JOBS_BYTES: usize = 64 << 20;
 
 /// Events that take this long are logged at the level debug: all other clients wait for them.
 const LONG_EVENT_MS: u64 = 5;
@@ -86,6 +91,7 @@ fn kind_of(event: &Event) -> &'static str {
 pub(super) fn job_threads(log_dirs: usize) -> usize {
     (JOBS_PER_LANE + CONVERSIONS_PER_LANE + LOOKUPS_PER_LANE) * log_dirs
         + COMPUTE_JOBS
+        + BULKY_JOBS
         + MATCH_JOBS
         + SHARE_JOBS
 }
@@ -156,6 +162,21 @@ struct View {
 struct JobQueue {
     running: usize,
     waiting: VecDeque<Job>,
+    /// The sum of their [`Job::memory_bytes`].
+    memory_bytes: usize,
+}
+
+impl JobQueue {
+    fn push(&mut self, job: Job) {
+        self.memory_bytes += job.memory_bytes();
+        self.waiting.push_back(job);
+    }
+
+    fn pop(&mut self) -> Option<Job> {
+        let job = self.waiting.pop_front()?;
+        self.memory_bytes -= job.memory_bytes();
+        Some(job)
+    }
 }
 
 /// Holds the core's responses for one connection.
@@ -662,6 +683,7 @@ impl Driver {
             JobKind::Convert(_) => CONVERSIONS_PER_LANE,
             JobKind::LookUp(_) => LOOKUPS_PER_LANE,
             JobKind::Compute => COMPUTE_JOBS,
+            JobKind::Bulky => BULKY_JOBS,
             JobKind::Match => MATCH_JOBS,
             JobKind::Share => SHARE_JOBS,
         };
@@ -671,7 +693,7 @@ impl Driver {
             queue.running += 1;
             self.spawn_job(kind, job);
         } else {
-            queue.waiting.push_back(job);
+            queue.push(job);
         }
     }
 
@@ -699,17 +721,24 @@ impl Driver {
         });
     }
 
-    /// The next job of a kind. The `rest` of an unfinished job goes to the end of the queue for its kind.
+    /// The next job of a kind. The `rest` of an unfinished job goes to the end of the queue for its kind. If that has
+    /// no room for its memory, the job is set aside.
     fn next_job(self: &Arc<Self>, kind: JobKind, mut rest: Option<Job>) -> Option<Job> {
-        if let Some(other) = rest.take_if(|rest| rest.kind() != kind) {
-            self.queue_job(other);
-        }
         let mut jobs = lock(&self.jobs);
         let queue = jobs.entry(kind).or_default();
-        queue.waiting.extend(rest);
-        let next = queue.waiting.pop_front();
+        let free_bytes = WAITING_JOBS_BYTES - queue.memory_bytes;
+        let stays = |rest: &mut Job| rest.kind() == kind && rest.memory_bytes() <= free_bytes;
+        if let Some(rest) = rest.take_if(stays) {
+            queue.push(rest);
+        }
+        let next = queue.pop();
         if next.is_none() {
             queue.running -= 1;
+        }
+        drop(jobs);
+        if let Some(mut other) = rest {
+            other.set_aside();
+            self.queue_job(other);
         }
         next
     }

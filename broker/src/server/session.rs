@@ -45,6 +45,9 @@ const ANSWER_PROGRESS: Duration = Duration::from_secs(60);
 const LARGE_PACE_PER_SECOND: f64 = 65536.0;
 const LARGE_GRACE: Duration = Duration::from_secs(1);
 
+/// A frame of more than 1 MiB needs a higher rate: one at which all of it would arrive in this many seconds.
+const LARGE_SECONDS_MAX: f64 = 16.0;
+
 /// The maximum bytes of requests that the connection reads while an earlier request must be answered first.
 const READ_AHEAD: usize = 64 << 10;
 
@@ -325,7 +328,7 @@ impl Session {
         let grown = unfinished.saturating_sub(before);
         if unfinished < before {
             // The answer is finished. From now on, only what the client reads counts.
-            unsent.release(self.id);
+            unsent.restart(self.id, std::time::Instant::now());
         }
         if self.writer.waiting() == 0 && unfinished == 0 {
             if std::mem::take(&mut self.holds_answers) {
@@ -743,7 +746,8 @@ impl Session {
         let arrived = self.reader.arrived();
         let (since, before) = *self.pace.get_or_insert((now, arrived));
         let late = now.duration_since(since).saturating_sub(LARGE_GRACE);
-        if ((arrived - before) as f64) < late.as_secs_f64() * LARGE_PACE_PER_SECOND {
+        let per_second = LARGE_PACE_PER_SECOND.max(self.reader.announced() as f64 / LARGE_SECONDS_MAX);
+        if ((arrived - before) as f64) < late.as_secs_f64() * per_second {
             return Err(Ending::SlowSender);
         }
         Ok(())

@@ -49,7 +49,7 @@ const CLOCK_MS: i64 = 60_000;
 const RUNS_MAX: usize = 2_000_000;
 const RUNS_OF_WINDOW: usize = 50;
 
-/// One record may wake thousands of requests, so they go on in steps. A step ends after this many looks. A look is one
+/// Thousands of requests may arrive or be woken at once, so they read in steps. A step ends after this many looks. A look is one
 /// partition that a request checks for records, or [`RUNS_OF_WINDOW`] runs of its window.
 const LOOKS_MAX: usize = 5_000;
 
@@ -439,6 +439,11 @@ impl Shares {
         self.looks += partitions;
     }
 
+    /// Whether a request has to wait for the next step before it reads.
+    pub fn is_step_full(&self) -> bool {
+        self.looks >= LOOKS_MAX
+    }
+
     /// Lets a request read again at its turn. One [`Notification::Readable`] follows.
     pub fn read_again(&mut self, id: RequestId) {
         self.woken.push_back(id);
@@ -446,15 +451,10 @@ impl Shares {
 
     /// Gives the next woken request its turn, unless this step has done enough.
     fn resume_next(&mut self, cx: &mut Context) {
-        match self.woken.front() {
-            None => self.looks = 0,
-            Some(_) if self.looks >= LOOKS_MAX => {
-                self.next_step_ms.get_or_insert(cx.now.elapsed_ms + 1);
-            }
-            Some(id) => {
-                cx.notify(Notification::Readable(*id));
-                self.woken.pop_front();
-            }
+        if self.is_step_full() {
+            self.next_step_ms.get_or_insert(cx.now.elapsed_ms + 1);
+        } else if let Some(id) = self.woken.pop_front() {
+            cx.notify(Notification::Readable(id));
         }
     }
 

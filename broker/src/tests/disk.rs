@@ -116,6 +116,22 @@ fn a_full_disk_refuses_records_and_serves_everything_else_until_there_is_room() 
 
 /// A log accepts any sequence number from a producer that it does not know. If one batch is refused and the next one
 /// accepted, the two stay out of order for ever.
+/// In a cluster, a follower with diverged records stayed outside the ISR until the next write (seed 1162).
+#[test]
+fn a_leader_still_knows_its_epoch_after_its_first_write_has_failed() {
+    let mut harness = harness();
+    harness.disk.set_capacity(harness.disk.used());
+    assert_eq!(append(&mut harness, 0, &"x".repeat(100_000)), STORAGE);
+    let node = &harness.cores.node;
+    let key = klamm_storage::LogKey {
+        topic_id: node.topic_id("t"),
+        partition: 0,
+    };
+    let partition = node.replicas().leader(&key).unwrap();
+    let epoch = partition.leader_epoch;
+    assert_eq!(partition.diverges(1, epoch), Ok(Some((epoch, 0))));
+}
+
 #[test]
 fn a_batch_does_not_overtake_one_that_found_no_room() {
     let mut harness = harness();

@@ -522,13 +522,22 @@ fn a_shorter_flush_ms_does_not_wait_for_a_sync_that_is_scheduled_later() {
 /// With memory for one key, each compaction advances by one batch, and the next one is due at once.
 #[test]
 fn logs_take_turns_at_compaction() {
-    let mut harness = Harness::new(&[("log.cleaner.dedupe.buffer.size", "1")]);
+    take_turns(2, "300000");
+    // Retention is always underway, in several steps.
+    take_turns(300, "1");
+}
+
+fn take_turns(partitions: i32, retention_check_ms: &str) {
+    let mut harness = Harness::new(&[
+        ("log.cleaner.dedupe.buffer.size", "1"),
+        ("log.retention.check.interval.ms", retention_check_ms),
+    ]);
     let configs = [
         ("cleanup.policy", "compact"),
         ("segment.ms", "1000"),
         ("min.cleanable.dirty.ratio", "0"),
     ];
-    harness.create_topic("t", 2, &configs);
+    harness.create_topic("t", partitions, &configs);
     for timestamp_ms in [0; 20].into_iter().chain([5_000]) {
         let mut batch = BatchBuilder::new(Compression::None);
         batch.append(timestamp_ms, Some(b"key"), Some(b"value"));

@@ -235,6 +235,33 @@ fn a_batch_that_nobody_can_inflate_is_refused_unless_producers_are_trusted() {
     }
 }
 
+#[test]
+fn a_produce_with_far_more_batches_than_there_are_partitions_is_refused() {
+    let mut harness = Harness::new(&[]);
+    harness.create_topic("t", 1, &[]);
+    for (count, code) in [(10_002, ErrorCode::INVALID_REQUEST), (10_001, ErrorCode::NONE)] {
+        let answer = partitions_of(harness.ask(9, &produce(1, &vec![(0, batch(&["a"])); count])));
+        assert_eq!(answer.iter().filter(|one| one.error_code == code).count(), count);
+    }
+}
+
+#[test]
+fn a_connection_whose_small_batches_are_stored_as_large_ones_has_to_pause() {
+    let mut harness = Harness::new(&[]);
+    harness.create_topic("t", 1, &[("compression.type", "uncompressed")]);
+    let mut zeros = BatchBuilder::new(Compression::Zstd);
+    zeros.append(1_700_000_000_000, None, Some(&vec![0; 1_000_000]));
+    let request = produce(1, &[(0, Records::from(zeros.finish().to_bytes()))]);
+    let held_at = (0..50).find(|_| {
+        assert_eq!(
+            partitions_of(harness.ask(9, &request))[0].error_code,
+            ErrorCode::NONE
+        );
+        !harness.held.is_empty()
+    });
+    assert!(held_at.is_some_and(|number| number > 10), "{held_at:?}");
+}
+
 /// A log accepts any sequence number from a producer that it does not know. So it has to learn which batches were
 /// refused before it was open.
 #[test]

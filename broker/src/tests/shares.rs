@@ -5,6 +5,7 @@ mod holding;
 
 use bytes::Bytes;
 use klamm_protocol::messages::create_partitions::{CreatePartitionsRequest, CreatePartitionsTopic};
+use klamm_protocol::messages::describe_share_group_offsets as offsets;
 use klamm_protocol::messages::fetch::{self, FetchRequest};
 use klamm_protocol::messages::initialize_share_group_state as initialize;
 use klamm_protocol::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
@@ -21,6 +22,8 @@ use klamm_protocol::record::{BatchBuilder, Batches, Compression};
 use klamm_protocol::{ErrorCode, Records, Str};
 
 use super::{Harness, answered, batch};
+use crate::job::Job;
+use crate::metadata::internal_topics::SHARE_STATE;
 use crate::{ConnectionId, Event};
 
 const GROUP: &str = "g";
@@ -609,13 +612,11 @@ fn dead_letters_that_are_far_larger_than_their_records_are_paced() {
     assert_eq!(written(&harness), 30);
 }
 
-#[test]
-fn one_record_wakes_many_large_requests_in_steps() {
-    const MEMBERS: usize = 30;
-    let mut harness = harness();
+/// Gives the topic this many partitions.
+fn grow(harness: &mut Harness, count: i32) {
     let more = CreatePartitionsTopic {
         name: "t".into(),
-        count: 500,
+        count,
         assignments: None,
     };
     let more = CreatePartitionsRequest {
@@ -623,6 +624,13 @@ fn one_record_wakes_many_large_requests_in_steps() {
         ..Default::default()
     };
     harness.ask(3, &more);
+}
+
+#[test]
+fn many_large_requests_read_in_steps_when_they_are_woken_and_when_they_arrive() {
+    const MEMBERS: usize = 30;
+    let mut harness = harness();
+    grow(&mut harness, 500);
     join(&mut harness, "one");
     let mut request = ShareFetchRequest {
         max_wait_ms: 10_000,
@@ -634,20 +642,27 @@ fn one_record_wakes_many_large_requests_in_steps() {
         ..Default::default()
     };
     request.topics[0].partitions = (0..500).map(partition).collect();
-    let waiting: Vec<u64> = (0..MEMBERS)
-        .map(|number| {
+    request.share_acquire_mode = 1;
+    let mut send_all = |harness: &mut Harness| -> Vec<u64> {
+        let send = |number: usize| {
             request.member_id = Some(number.to_string().into());
-            request.share_acquire_mode = 1;
             harness.send(2, &request)
-        })
-        .collect();
+        };
+        (0..MEMBERS).map(send).collect()
+    };
+    let are_answered_in_steps = |harness: &mut Harness, sent: &[u64]| {
+        let answered = |harness: &mut Harness| sent.iter().filter_map(|one| harness.answer(*one)).count();
+        let at_once = answered(harness);
+        assert!(at_once < MEMBERS / 2, "{at_once}");
+        harness.pass_ms(5);
+        assert_eq!(at_once + answered(harness), MEMBERS);
+    };
+    let waiting = send_all(&mut harness);
     harness.pass_ms(1_000);
-    produce(&mut harness, &["x"; MEMBERS]);
-    let answered = |harness: &mut Harness| waiting.iter().filter_map(|one| harness.answer(*one)).count();
-    let at_once = answered(&mut harness);
-    assert!((1..MEMBERS / 2).contains(&at_once), "{at_once}");
-    harness.pass_ms(5);
-    assert_eq!(at_once + answered(&mut harness), MEMBERS);
+    produce(&mut harness, &["x"; 2 * MEMBERS]);
+    are_answered_in_steps(&mut harness, &waiting);
+    let arrived = send_all(&mut harness);
+    are_answered_in_steps(&mut harness, &arrived);
 }
 
 #[test]
@@ -669,6 +684,30 @@ fn many_requests_to_the_share_coordinator_are_sent_in_steps() {
     harness.pass_ms(2);
     assert!(harness.answer(sequence).is_none());
     harness.pass_ms(3);
+    assert!(harness.answer(sequence).is_some());
+}
+
+#[test]
+fn many_requests_to_a_share_coordinator_that_is_away_wait_no_longer_than_one() {
+    let mut harness = harness();
+    grow(&mut harness, 2_000);
+    join(&mut harness, "one");
+    // The logs of the share coordinator never open.
+    let mut harness = harness.restart_slowly();
+    let jobs = harness.unopened.take().unwrap_or_default();
+    let is_share_state = |job: &Job| matches!(job, Job::OpenLog(log) if log.name.0 == SHARE_STATE);
+    harness.unopened = Some(jobs.into_iter().filter(|job| !is_share_state(job)).collect());
+    harness.open_logs();
+    let request = offsets::DescribeShareGroupOffsetsRequest {
+        groups: vec![offsets::DescribeShareGroupOffsetsRequestGroup {
+            group_id: GROUP.into(),
+            topics: None,
+        }],
+    };
+    let sequence = harness.send(0, &request);
+    harness.pass_ms(9_000);
+    assert!(harness.answer(sequence).is_none());
+    harness.pass_ms(2_000);
     assert!(harness.answer(sequence).is_some());
 }
 

@@ -125,11 +125,20 @@ impl Broker {
 
     /// Anonymous memory of the process, in bytes.
     pub fn anonymous_bytes(&self) -> u64 {
-        let path = format!("/proc/{}/smaps_rollup", self.pid());
-        let rollup = std::fs::read_to_string(path).expect("the process runs");
-        let line = rollup
+        self.bytes_in("smaps_rollup", "Anonymous:")
+    }
+
+    /// The most resident memory that the process has had, in bytes.
+    pub fn peak_bytes(&self) -> u64 {
+        self.bytes_in("status", "VmHWM:")
+    }
+
+    fn bytes_in(&self, file: &str, name: &str) -> u64 {
+        let path = format!("/proc/{}/{file}", self.pid());
+        let text = std::fs::read_to_string(path).expect("the process runs");
+        let line = text
             .lines()
-            .find(|line| line.starts_with("Anonymous:"))
+            .find(|line| line.starts_with(name))
             .expect("the kernel tells");
         line.split_whitespace()
             .nth(1)

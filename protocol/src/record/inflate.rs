@@ -54,7 +54,7 @@ pub(super) struct Inflate {
 
 enum Decoder {
     Plain(Bytes),
-    Gzip(Box<flate2::bufread::MultiGzDecoder<bytes::buf::Reader<Bytes>>>),
+    Gzip(Box<GzipMembers>),
     Snappy(SnappyBlocks),
     /// No frame at all if there are no records.
     Lz4(Option<Box<lz4::Frame>>),
@@ -84,9 +84,7 @@ impl Inflate {
         let broken = |reason: String| InflateError::Broken { codec, reason };
         let decoder = match codec {
             Compression::None => Decoder::Plain(input),
-            Compression::Gzip => {
-                Decoder::Gzip(Box::new(flate2::bufread::MultiGzDecoder::new(input.reader())))
-            }
+            Compression::Gzip => Decoder::Gzip(Box::new(GzipMembers::new(input))),
             Compression::Snappy => Decoder::Snappy(SnappyBlocks::new(input)),
             Compression::Lz4 if input.is_empty() => Decoder::Lz4(None),
             Compression::Lz4 => {
@@ -139,6 +137,24 @@ impl Inflate {
         }
     }
 
+    /// Whether a second gzip member or Snappy stream has begun. librdkafka reads only the first.
+    pub(super) fn is_concatenated(&self) -> bool {
+        match &self.decoder {
+            Decoder::Gzip(members) => members.is_concatenated,
+            Decoder::Snappy(blocks) => blocks.streams > 1,
+            Decoder::Plain(_) | Decoder::Lz4(_) | Decoder::Zstd(_) => false,
+        }
+    }
+
+    /// Bytes of its buffer and of Zstandard's window. The state of other codecs is small.
+    pub(super) fn memory_bytes(&self) -> usize {
+        let window = match &self.decoder {
+            Decoder::Zstd(frames) => frames.context.as_ref().map_or(0, DCtx::sizeof),
+            _ => 0,
+        };
+        self.buffer.capacity() + window
+    }
+
     /// The unread part of the current piece.
     pub(super) fn rest(&self) -> &[u8] {
         &self.buffer[self.at..self.end]
@@ -171,6 +187,33 @@ pub(super) fn grow(buffer: &mut Vec<u8>, length: usize) -> &mut [u8] {
         buffer.resize(length, 0);
     }
     &mut buffer[..length]
+}
+
+/// Members of gzip, one after the other.
+struct GzipMembers {
+    member: flate2::bufread::GzDecoder<bytes::buf::Reader<Bytes>>,
+    is_concatenated: bool,
+}
+
+impl GzipMembers {
+    fn new(input: Bytes) -> GzipMembers {
+        GzipMembers {
+            member: flate2::bufread::GzDecoder::new(input.reader()),
+            is_concatenated: false,
+        }
+    }
+
+    fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
+        loop {
+            let length = self.member.read(out)?;
+            let rest = self.member.get_ref().get_ref();
+            if length > 0 || rest.is_empty() {
+                return Ok(length);
+            }
+            self.is_concatenated = true;
+            self.member.reset(rest.clone().reader());
+        }
+    }
 }
 
 /// Frames of Zstandard, one after the other.
@@ -232,12 +275,18 @@ const XERIAL_MAGIC: &[u8] = XERIAL_HEADER.first_chunk::<8>().expect("the header 
 struct SnappyBlocks {
     rest: Bytes,
     framed: bool,
+    /// The number of headers so far.
+    streams: usize,
 }
 
 impl SnappyBlocks {
     fn new(input: Bytes) -> SnappyBlocks {
         let framed = input.len() >= XERIAL_HEADER.len() && input.starts_with(XERIAL_MAGIC);
-        SnappyBlocks { rest: input, framed }
+        SnappyBlocks {
+            rest: input,
+            framed,
+            streams: 0,
+        }
     }
 
     /// Inflates the next block that is not empty to the beginning of `out`. Returns its length; 0 at the end.
@@ -269,6 +318,7 @@ impl SnappyBlocks {
         // Framed streams may be concatenated, with a header between two blocks.
         while self.rest.len() >= XERIAL_HEADER.len() && self.rest.starts_with(XERIAL_MAGIC) {
             self.rest.advance(XERIAL_HEADER.len());
+            self.streams += 1;
         }
         if self.rest.is_empty() {
             return Ok(None);

@@ -17,6 +17,9 @@ const SHORT_BYTES: usize = 16 * 1024;
 /// The most bytes before a record's key: attributes, timestamp, offset, length of the key.
 const RECORD_HEAD_MAX: usize = 1 + VARLONG_MAX + 2 * VARINT_MAX;
 
+/// About the most that the state of a codec takes while it compresses.
+const COMPRESSOR_BYTES: usize = 4 << 20;
+
 /// How many records without a key are reported: an error message names them.
 const KEYLESS_MAX: usize = 100;
 
@@ -82,6 +85,8 @@ impl Inspected {
 pub struct Inspection {
     batch: Batch,
     walk: Walk,
+    /// Bytes of an earlier walk through the same records.
+    walked_before: usize,
     /// The codec to re-encode the records with, and the largest result.
     recode: Option<(Compression, usize)>,
     /// The result, when it is done.
@@ -133,6 +138,7 @@ impl Inspection {
         Ok(Inspection {
             batch,
             walk,
+            walked_before: 0,
             recode: None,
             end: None,
         })
@@ -140,7 +146,23 @@ impl Inspection {
 
     /// The size of the records that were checked so far.
     pub fn walked_bytes(&self) -> usize {
-        self.walk.source.taken()
+        self.walked_before + self.walk.source.taken()
+    }
+
+    /// About the memory that it holds between two steps, besides the batch.
+    pub fn memory_bytes(&self) -> usize {
+        match &self.walk.source {
+            Source::Plain { .. } => 0,
+            Source::Inflated {
+                inflate,
+                carried,
+                copy,
+                ..
+            } => {
+                let copy = copy.as_ref().map_or(0, |copy| COMPRESSOR_BYTES + copy.len());
+                inflate.memory_bytes() + carried.capacity() + copy
+            }
+        }
     }
 
     /// Reduces the limit for the inflated size, if it is below [`INFLATE_LIMIT_BYTES`].
@@ -164,6 +186,7 @@ impl Inspection {
     pub fn step(&mut self, most_bytes: usize) -> Result<bool, ProducedError> {
         if self.end.is_none() {
             let stepped = self.walk.step(most_bytes);
+            let stepped = stepped.and_then(|done| Ok(done && !self.begin_joining()?));
             self.end = match stepped.and_then(|done| self.put_copy(done).map(|()| done)) {
                 Ok(false) => None,
                 Ok(true) => Some(Ok(())),
@@ -174,6 +197,26 @@ impl Inspection {
             None => Ok(false),
             Some(end) => end.clone().map(|()| true),
         }
+    }
+
+    /// Begins a second walk that compresses the records again, if they are in several gzip members or Snappy streams.
+    /// Java reads those, but librdkafka skips records, stops or aborts. Returns whether it has begun one.
+    fn begin_joining(&mut self) -> Result<bool, ProducedError> {
+        let Source::Inflated {
+            inflate, copy: None, ..
+        } = &self.walk.source
+        else {
+            return Ok(false);
+        };
+        if !inflate.is_concatenated() {
+            return Ok(false);
+        }
+        let mut again = Inspection::within(self.batch.clone(), self.walk.limit_bytes)?;
+        // The producer may have compressed better, but not by this much.
+        again.recode(self.walk.codec, 4 * self.batch.size());
+        again.walked_before = self.walked_bytes();
+        *self = again;
+        Ok(true)
     }
 
     /// Replaces the records by the re-encoded ones when the check is `done`, unless they are too large.
@@ -525,6 +568,24 @@ mod tests {
             .unwrap();
         let other = plain.clone().with_codec(Compression::Lz4).batch;
         assert_eq!(read(&other), read(&plain.batch));
+    }
+
+    #[test]
+    fn concatenated_streams_are_stored_as_one() {
+        let mut plain = BatchBuilder::new(Compression::None);
+        plain.append(1, None, Some(b"one"));
+        plain.append(1, None, Some(b"two"));
+        let plain = plain.finish();
+        for codec in [Compression::Gzip, Compression::Snappy] {
+            for at in 0..=plain.body().len() {
+                let (first, second) = plain.body().split_at(at);
+                let body = [codec.compress(first), codec.compress(second)].concat();
+                let inspected =
+                    Inspection::new(plain.with_body(codec, body.into())).and_then(Inspection::run);
+                let whole = plain.with_body(codec, codec.compress(plain.body()).into());
+                assert_eq!(inspected.unwrap().batch, whole, "{codec:?}, split at {at}");
+            }
+        }
     }
 
     #[test]

@@ -101,10 +101,28 @@ fn a_log_remembers_a_bounded_number_of_the_latest_producers() {
 }
 
 #[test]
+fn a_log_remembers_a_bounded_number_of_producers_that_have_only_a_marker() {
+    let mut producers = Producers::default();
+    let marker = *end_transaction(1000, 0, 0, true, 0).header();
+    for producer_id in 0..=PRODUCERS_MAX as i64 {
+        producers.end_transaction(
+            &BatchHeader {
+                producer_id,
+                ..marker
+            },
+            true,
+            0,
+        );
+    }
+    assert_eq!(producers.len(), PRODUCERS_MAX);
+    assert!(producers.get(0).is_none());
+}
+
+#[test]
 fn the_order_of_idle_producers_follows_every_change() {
     let idle = |producers: &Producers| {
         let read = Producers::from_snapshot(&producers.snapshot().encode()).unwrap();
-        assert_eq!(read.idle, producers.idle);
+        assert_eq!((&read.idle, &read.marked), (&producers.idle, &producers.marked));
         producers.idle.iter().map(|(_, id)| *id).collect::<Vec<_>>()
     };
     let mut producers = Producers::default();

@@ -238,6 +238,10 @@ impl Handler<'_> {
         for (key, code) in self.shares.take_stored(self.caller.id) {
             call.answers.entry(key).or_default().acknowledged = Some(code);
         }
+        if self.shares.is_step_full() && !call.partitions.is_empty() {
+            self.shares.read_again(self.caller.id);
+            return Next::Wait(ShareFetch::Short(call));
+        }
         self.read(call)
     }
 
