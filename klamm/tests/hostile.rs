@@ -438,25 +438,6 @@ fn a_fetch_that_waits_does_not_keep_its_frame() {
     drop(waiting);
 }
 
-/// At 64 KiB/s, this frame would keep the slot for 25 minutes.
-#[test]
-fn a_giant_has_to_arrive_faster_than_a_small_request_while_others_wait() {
-    let broker = Broker::start(&[]);
-    let mut slow = broker.connect();
-    slow.write_all(&giant(100 << 20)[..30 << 20]).unwrap();
-    let mut honest = broker.connect();
-    let sender = std::thread::spawn(move || {
-        honest.write_all(&giant(2 << 20)).unwrap();
-        read_frame(&mut honest)
-    });
-    slow.set_read_timeout(Some(Duration::from_millis(10))).unwrap();
-    let began = Instant::now();
-    while slow.write_all(&[0; 4 << 10]).is_ok() && !is_closed(&mut slow) {
-        assert!(began.elapsed() < PATIENCE, "it keeps the slot at 400 KiB/s");
-    }
-    assert!(sender.join().unwrap().is_some());
-}
-
 const TOPIC: &str = "giants";
 
 /// Repeats a request until the topic exists and accepts a record.

@@ -17,8 +17,9 @@ pub enum DecodeError {
         /// How many bytes are left.
         left: usize,
     },
-    /// A length below -1, a text over [`Str::MAX_BYTES`] or [`Decoder::MAX_TEXT_GROWTH`], an array over [`Decoder::MAX_ELEMENTS`] or
+    /// A length below -1, a text over [`Str::MAX_BYTES`], an array over [`Decoder::MAX_ELEMENTS`] or
     /// beyond what [`Decoder::bound_elements`] allows, or more tagged fields than [`Decoder::MAX_TAGGED_FIELDS`].
+    /// Also the text with which all texts together exceed [`Decoder::MAX_TEXT_GROWTH`].
     #[error("{length} is no length for what stands at byte {at}")]
     Length {
         /// Position after the length.

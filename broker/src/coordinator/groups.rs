@@ -1,6 +1,6 @@
 //! Passes requests to the group coordinator.
 
-use klamm_consensus::ConfigResource;
+use klamm_consensus::{ConfigResource, MetadataDelta};
 use klamm_protocol::ids::TopicId;
 use klamm_protocol::messages::offset_fetch::OffsetFetchRequest;
 use klamm_protocol::messages::txn_offset_commit::TxnOffsetCommitRequest;
@@ -55,24 +55,47 @@ impl Groups {
 
     /// Makes the answer to an OffsetFetch wait for a write in each partition that another broker may have taken over. With
     /// old offsets, a consumer would process records again.
-    pub fn confirm_offsets(&mut self, cx: &Context, replicas: &Replicas, request: &OffsetFetchRequest) {
-        if !cx.config.confirm_offset_fetch {
-            return;
-        }
-        let has_session = cx.now.elapsed_ms <= cx.session_ends_ms;
+    pub fn confirm_offsets(
+        &mut self,
+        cx: &Context,
+        replicas: &Replicas,
+        version: i16,
+        request: &OffsetFetchRequest,
+    ) {
         // Before version 8 there is one group, in another field.
-        let only = request.groups.is_empty().then_some(&request.group_id);
+        let only = (version < 8).then_some(&request.group_id);
         for group in request.groups.iter().map(|group| &group.group_id).chain(only) {
-            let index = self.coordinator().partition_of(group);
-            let Some(partition) = self.key_of(index).and_then(|key| replicas.leader(&key).ok()) else {
-                continue;
-            };
-            // Below `min.insync.replicas` nothing is committed. Offsets stay readable then, while the session lasts.
-            let can_commit = partition.in_sync_replicas >= partition.in_sync_replicas_min();
-            if partition.replicas > 1 && (can_commit || !has_session) {
-                self.coordinator_mut().prove_leadership(cx.now, index);
+            let partition = self.coordinator().partition_of(group);
+            if self.needs_proof(cx, replicas, partition) {
+                self.coordinator_mut().prove_leadership(cx.now, partition);
             }
         }
+    }
+
+    /// The ISRs may have changed. A proof that can no longer be committed must not hold up all answers of its shard.
+    pub fn waive_proofs(&mut self, cx: &Context, replicas: &Replicas, delta: &MetadataDelta) {
+        if !self
+            .key_of(0)
+            .is_some_and(|key| delta.topics.contains_key(&key.topic_id))
+        {
+            return;
+        }
+        for partition in 0..self.partitions() {
+            if !self.needs_proof(cx, replicas, partition) {
+                self.coordinator_mut().waive_proofs(partition);
+            }
+        }
+    }
+
+    fn needs_proof(&self, cx: &Context, replicas: &Replicas, partition: i32) -> bool {
+        let Some(partition) = self.key_of(partition).and_then(|key| replicas.leader(&key).ok()) else {
+            // This broker is about to unload the shard, and to refuse all that wait.
+            return true;
+        };
+        // Below `min.insync.replicas` nothing is committed. Offsets stay readable then, while the session lasts.
+        let can_commit = partition.in_sync_replicas >= partition.in_sync_replicas_min();
+        let has_session = cx.now.elapsed_ms <= cx.session_ends_ms;
+        cx.config.confirm_offset_fetch && partition.replicas > 1 && (can_commit || !has_session)
     }
 }
 

@@ -86,7 +86,7 @@ impl Coordinators {
 
     pub fn ask_groups(&mut self, cx: &Context, replicas: &Replicas, caller: &Caller, request: GroupRequest) {
         if let GroupRequest::OffsetFetch(fetch) = &request {
-            self.groups.confirm_offsets(cx, replicas, fetch);
+            self.groups.confirm_offsets(cx, replicas, caller.version, fetch);
         }
         self.group_writes.note(caller, &request);
         self.groups.ask(cx, caller, request);
@@ -203,6 +203,11 @@ impl Coordinators {
         for topic in delta.created_topics().chain(changed) {
             self.on_topic_exists(cx, replicas, topic);
         }
+    }
+
+    /// The replicas have applied a metadata delta too.
+    pub fn on_replicas_changed(&mut self, cx: &Context, replicas: &Replicas, delta: &MetadataDelta) {
+        self.groups.waive_proofs(cx, replicas, delta);
     }
 
     /// A topic was created, or has more partitions than before. If it belongs to a coordinator, group and transactional

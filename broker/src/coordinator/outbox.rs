@@ -5,6 +5,7 @@
 
 use std::collections::VecDeque;
 use std::fmt::Debug;
+use std::ops::Range;
 
 use bytes::Bytes;
 use klamm_protocol::EncodeError;
@@ -81,6 +82,8 @@ pub(crate) struct Outbox<R> {
     /// How many records were produced so far, and how many of them are committed. `committed <= produced`.
     produced: u64,
     committed: u64,
+    /// The latest run of records that only prove the leadership, counted like `produced`.
+    proofs: Range<u64>,
     high_watermark: i64,
     /// Answers, each with the number of records that have to be committed first. Both are in order.
     replies: VecDeque<(u64, R)>,
@@ -106,6 +109,7 @@ impl<R> Default for Outbox<R> {
             flights: VecDeque::new(),
             produced: 0,
             committed: 0,
+            proofs: 0..0,
             high_watermark: 0,
             replies: VecDeque::new(),
             failure: None,
@@ -183,9 +187,27 @@ impl<R> Outbox<R> {
         self.produced
     }
 
-    /// Whether there are records that no batch has taken yet.
-    pub fn has_fresh(&self) -> bool {
-        !self.fresh.is_empty()
+    /// Makes the next answers wait for a write, which a coordinator that was replaced cannot commit. `no_change` is a record
+    /// without any effect. It is left out if other records are about to be appended.
+    ///
+    /// A successor comes from the ISR and no longer fetches from this broker. So the answers wait until this broker learns
+    /// of it, and become NOT_COORDINATOR. The controller is not needed.
+    pub fn prove_leadership(&mut self, no_change: Result<StoredRecord, EncodeError>) {
+        if !self.fresh.is_empty() {
+            return;
+        }
+        if self.proofs.end < self.produced {
+            self.proofs.start = self.produced;
+        }
+        self.record_or_fail(no_change);
+        self.proofs.end = self.produced;
+    }
+
+    /// Lets the answers leave, if only proofs of the leadership are not committed.
+    pub fn waive_proofs(&mut self) {
+        if self.proofs.start <= self.committed && self.proofs.end == self.produced {
+            self.committed = self.produced;
+        }
     }
 
     /// Adds an answer that leaves once all records so far are committed.
@@ -284,7 +306,7 @@ impl<R> Outbox<R> {
             if *last_offset >= self.high_watermark && !Bug::EarlyCommit.is_on() {
                 break;
             }
-            self.committed = *produced;
+            self.committed = self.committed.max(*produced);
             self.flights.pop_front();
         }
     }
@@ -301,5 +323,32 @@ impl<R> Outbox<R> {
     /// Takes all answers that still wait. Their records will not be committed here.
     pub fn into_replies(self) -> impl Iterator<Item = R> {
         self.replies.into_iter().map(|(_, reply)| reply)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_waived_proof_lets_no_answer_pass_a_record_that_is_not_committed() {
+        let record = || StoredRecord {
+            timestamp_ms: 0,
+            key: Bytes::new(),
+            value: None,
+        };
+        for is_proof_first in [true, false] {
+            let mut outbox = Outbox::default();
+            for is_proof in [is_proof_first, !is_proof_first] {
+                match is_proof {
+                    true => outbox.prove_leadership(Ok(record())),
+                    false => outbox.record(record()),
+                }
+                assert!(outbox.take_batch(1_000).is_some());
+            }
+            outbox.reply(());
+            outbox.waive_proofs();
+            assert_eq!(outbox.take_reply(), None);
+        }
     }
 }

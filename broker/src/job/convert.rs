@@ -57,9 +57,10 @@ const SHORT_INFLATED_BYTES: usize = 1 << 20;
 /// Any other conversion begins no further batch after this many inflated bytes.
 const INFLATED_BYTES: usize = 32 << 20;
 
-/// A batch that fails may take as long as the largest one. After this many, a conversion takes only batches up to the next
-/// size. A full batch of a client with its default settings fits into that, also when it is converted.
+/// A batch that fails may take as long as the largest one. After this many, a conversion takes only batches up to
+/// [`CAREFUL_BYTES`].
 const LONG_FAILURES_MAX: usize = 2;
+/// A full batch of a client with its default settings fits into this, also when it is converted.
 const CAREFUL_BYTES: usize = 2 << 20;
 
 /// What a conversion may still inflate, and how many of its batches have failed.

@@ -357,7 +357,7 @@ pub enum JobKind {
     LookUp(LaneId),
     /// Jobs that only compute, in short steps.
     Compute,
-    /// Jobs that check or convert one produced batch at once. Each may need some hundred MiB.
+    /// Jobs that check or convert one produced batch in a single step. Each may need some hundred MiB.
     Bulky,
     /// Jobs that match expressions with the names of all topics. Producers do not wait for them.
     Match,

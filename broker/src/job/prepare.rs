@@ -3,7 +3,7 @@
 //! the records name if the topic accepts only registered ones.
 //!
 //! Requests take turns in short steps. A batch is *bulky* if that is not possible: an old message set that is long, or a
-//! batch that would hold too much memory between its steps. Bulky batches are done one after the other, each at once.
+//! batch that would hold too much memory between its steps. Bulky batches are done one after the other, each in one step.
 
 use std::collections::VecDeque;
 
@@ -164,13 +164,14 @@ impl Preparation {
     /// Works on the batches for a while. Returns whether all are done.
     pub fn step(&mut self) -> bool {
         let was_bulky = self.is_bulky;
-        self.advance();
-        if was_bulky {
-            while self.current.is_some() {
-                self.advance();
+        // A short batch is done in one step, so that it never waits with memory.
+        loop {
+            let is_unfinished = self.advance();
+            if self.current.is_none() || (is_unfinished && !was_bulky) {
+                break;
             }
-            self.is_bulky = false;
         }
+        self.is_bulky &= !was_bulky;
         self.current.is_none() && self.rest.is_empty()
     }
 
@@ -199,11 +200,18 @@ impl Preparation {
         self.is_bulky = true;
     }
 
-    fn advance(&mut self) {
+    /// Begins a batch, or goes on with its work. Returns whether that work has more to do after [`STEP_BYTES`].
+    fn advance(&mut self) -> bool {
         match self.current.take() {
-            Some((current, Work::Inspection(inspection))) => self.inspect(current, inspection),
+            Some((current, Work::Inspection(inspection))) => {
+                self.inspect(current, inspection);
+                return matches!(self.current, Some((_, Work::Inspection(_))));
+            }
             Some((current, Work::Schemas(mut search))) => match search.step(STEP_BYTES) {
-                Ok(false) => self.current = Some((current, Work::Schemas(search))),
+                Ok(false) => {
+                    self.current = Some((current, Work::Schemas(search)));
+                    return true;
+                }
                 Ok(true) => {
                     let (inspected, schemas) = search.finish();
                     self.end(current, Ok(inspected), schemas);
@@ -216,6 +224,7 @@ impl Preparation {
                 }
             }
         }
+        false
     }
 
     fn begin(&mut self, next: Unprepared) {
@@ -338,7 +347,7 @@ fn inspect(batch: Batch, rules: &TopicRules) -> Result<Begun, Rejected> {
     Ok(Begun::Inspection(Box::new(inspection)))
 }
 
-/// Converts a message set. `None` if it turns out to be bulky, and does not count as that yet.
+/// Converts a message set. `None` if it has to begin again as a bulky one.
 fn convert(
     set: Bytes,
     current: &mut Current,
@@ -431,6 +440,7 @@ mod tests {
 
     #[test]
     fn a_batch_that_is_set_aside_holds_no_memory_and_is_then_checked_at_once() {
+        assert!(of_zeros(Compression::Zstd, STEP_BYTES / 2, false).step());
         let mut preparation = of_zeros(Compression::Zstd, 3 * STEP_BYTES, false);
         assert!(!preparation.step() && !preparation.step());
         assert!(preparation.memory_bytes() > 1 << 20, "the window counts");

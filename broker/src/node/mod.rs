@@ -532,6 +532,8 @@ impl Node {
             self.coordinators
                 .apply_metadata(&mut self.cx, &mut self.replicas, &delta);
             self.replicas.apply_metadata(&mut self.cx, &delta);
+            self.coordinators
+                .on_replicas_changed(&self.cx, &self.replicas, &delta);
             self.dispatch_all();
         }
         self.catch_up();

@@ -99,11 +99,6 @@ impl FrameReader {
         }
     }
 
-    /// The length of the incomplete frame; 0 while that is not known.
-    pub(super) fn announced(&self) -> usize {
-        self.partial.as_ref().map_or(0, |partial| partial.size)
-    }
-
     /// Whether part of a frame has arrived, and its length is known.
     pub(super) fn has_begun(&self) -> bool {
         self.partial.is_some()

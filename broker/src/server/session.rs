@@ -45,8 +45,9 @@ const ANSWER_PROGRESS: Duration = Duration::from_secs(60);
 const LARGE_PACE_PER_SECOND: f64 = 65536.0;
 const LARGE_GRACE: Duration = Duration::from_secs(1);
 
-/// A frame of more than 1 MiB needs a higher rate: one at which all of it would arrive in this many seconds.
-const LARGE_SECONDS_MAX: f64 = 16.0;
+/// The longest that other connections wait for a frame's memory or slot. With its default `request.timeout.ms`, its own
+/// client has given up by then.
+const LARGE_WAIT: Duration = Duration::from_secs(30);
 
 /// The maximum bytes of requests that the connection reads while an earlier request must be answered first.
 const READ_AHEAD: usize = 64 << 10;
@@ -745,11 +746,28 @@ impl Session {
         }
         let arrived = self.reader.arrived();
         let (since, before) = *self.pace.get_or_insert((now, arrived));
-        let late = now.duration_since(since).saturating_sub(LARGE_GRACE);
-        let per_second = LARGE_PACE_PER_SECOND.max(self.reader.announced() as f64 / LARGE_SECONDS_MAX);
-        if ((arrived - before) as f64) < late.as_secs_f64() * per_second {
+        if is_too_slow(now.duration_since(since), arrived - before) {
             return Err(Ending::SlowSender);
         }
         Ok(())
+    }
+}
+
+/// Whether a frame has to give way: other connections have waited this long, while this many of its bytes arrived.
+fn is_too_slow(waited: Duration, bytes: usize) -> bool {
+    let late = waited.saturating_sub(LARGE_GRACE);
+    waited > LARGE_WAIT || (bytes as f64) < late.as_secs_f64() * LARGE_PACE_PER_SECOND
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_frame_that_keeps_the_lowest_speed_delays_others_only_so_long() {
+        let at_400_kib_a_second =
+            |seconds: u64| is_too_slow(Duration::from_secs(seconds), seconds as usize * (400 << 10));
+        assert!(!at_400_kib_a_second(25));
+        assert!(at_400_kib_a_second(31));
     }
 }

@@ -49,8 +49,9 @@ const CLOCK_MS: i64 = 60_000;
 const RUNS_MAX: usize = 2_000_000;
 const RUNS_OF_WINDOW: usize = 50;
 
-/// Thousands of requests may arrive or be woken at once, so they read in steps. A step ends after this many looks. A look is one
-/// partition that a request checks for records, or [`RUNS_OF_WINDOW`] runs of its window.
+/// Thousands of requests may arrive or be woken at once, so they read in steps. After this many looks, however long they
+/// took, reading pauses for a millisecond. A look is one partition that a request checks for records, or
+/// [`RUNS_OF_WINDOW`] runs of its window.
 const LOOKS_MAX: usize = 5_000;
 
 /// A partition and a group that reads it. The groups of a partition are adjacent in this order.

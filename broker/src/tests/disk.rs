@@ -114,8 +114,6 @@ fn a_full_disk_refuses_records_and_serves_everything_else_until_there_is_room() 
     assert_eq!(read(&mut harness, 0).unwrap().len(), count + 1);
 }
 
-/// A log accepts any sequence number from a producer that it does not know. If one batch is refused and the next one
-/// accepted, the two stay out of order for ever.
 /// In a cluster, a follower with diverged records stayed outside the ISR until the next write (seed 1162).
 #[test]
 fn a_leader_still_knows_its_epoch_after_its_first_write_has_failed() {
@@ -132,6 +130,8 @@ fn a_leader_still_knows_its_epoch_after_its_first_write_has_failed() {
     assert_eq!(partition.diverges(1, epoch), Ok(Some((epoch, 0))));
 }
 
+/// A log accepts any sequence number from a producer that it does not know. If one batch is refused and the next one
+/// accepted, the two stay out of order for ever.
 #[test]
 fn a_batch_does_not_overtake_one_that_found_no_room() {
     let mut harness = harness();

@@ -4,6 +4,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use klamm_consensus::Beginning;
+use klamm_consensus::record::{ConfigRecord, ConfigsChanged};
 use klamm_protocol::ErrorCode;
 use klamm_protocol::messages::incremental_alter_configs::{
     AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
@@ -226,6 +228,49 @@ fn an_invalid_stored_value_is_reported_and_the_default_applies() {
           allowed: a whole number of at least 1"
         ]
     );
+}
+
+#[test]
+fn a_broker_starts_with_a_stored_value_that_an_older_one_has_accepted() {
+    let mut node = Harness::new(&[]);
+    node.create_topic("t", 1, &[]);
+    let image = node.cores.node.image().clone();
+    let stored = |resource_type, resource: &str, name: &str| ConfigsChanged {
+        resource_type,
+        resource_name: resource.into(),
+        configs: vec![ConfigRecord {
+            name: name.into(),
+            value: Some("-1".into()),
+        }],
+    };
+    let invalid = [
+        stored(BROKER, "", "log.roll.ms"),
+        stored(TOPIC, "t", "segment.ms"),
+    ];
+    // The first record forms the cluster.
+    let records = image.records().skip(1).chain(invalid.map(Into::into));
+    let beginning = Beginning {
+        node_id: image.voters[0].node_id,
+        directory_id: image.voters[0].directory_id,
+        cluster_id: image.cluster_id.clone(),
+        features: crate::api::api_versions::first_features(),
+        records: records.collect(),
+        index: 1_000,
+        term: 10,
+    };
+    let path = std::path::Path::new("/a/klamm-metadata");
+    node.fs.remove_dir_all(path).unwrap();
+    beginning.write(&*node.fs, path).unwrap();
+    let mut node = node.restart();
+    assert!(
+        node.cores
+            .node
+            .image()
+            .records()
+            .any(|record| format!("{record:?}").contains("log.roll.ms"))
+    );
+    live(&mut node);
+    assert_eq!(node.failed, None);
 }
 
 /// A topic inherits a broker's setting, so the topic's bounds have to allow every value of the broker's.

@@ -637,6 +637,13 @@ fn an_unknown_epoch_is_refused_only_after_a_write() {
         group_id: "g".into(),
     };
     waits_for_a_write(&mut harness, &request);
+    let commit = EndTxnRequest {
+        transactional_id: "x".into(),
+        producer_id: producer.id,
+        producer_epoch: producer.epoch,
+        committed: true,
+    };
+    waits_for_a_write(&mut harness, &commit);
     assert_eq!(add(&mut harness, producer, &[0]), ErrorCode::PRODUCER_FENCED);
 }
 

@@ -133,7 +133,12 @@ def test_offsets_are_read_while_too_few_replicas_are_in_sync_for_a_write():
     try:
         create_topic(cluster.nodes)
         coordinator = first_commit(cluster.nodes, "a")
-        cluster.nodes[next(node for node in cluster.nodes if node != coordinator)].kill9()
+        follower = next(node for node in cluster.nodes if node != coordinator)
+        cluster.pause(follower)
+        # The ISR is still whole, so this request waits for a write that will never be committed.
+        asked = ask(cluster.nodes[coordinator], "a")
+        cluster.nodes[follower].kill9()
+        assert fetched(asked) == (1, 0)
         admin = AdminClient({"bootstrap.servers": cluster.nodes[coordinator].bootstrap})
         in_sync = lambda: admin.list_topics(timeout=DEADLINE).topics["__consumer_offsets"].partitions[0].isrs
         eventually(lambda: len(in_sync()) == 2, "a smaller ISR", DEADLINE)

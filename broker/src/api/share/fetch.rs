@@ -46,7 +46,7 @@ pub(crate) enum ShareFetch {
     Opening(Call),
     /// Its acknowledgements are being stored.
     Storing(Call),
-    /// There are no records for it yet.
+    /// There are no records for it yet, or it waits for its turn to read.
     Short(Call),
     /// There are too many sessions. The error is sent at the end of the wait, since the client would retry at once.
     Refused(ErrorCode),

@@ -28,7 +28,7 @@ use klamm_protocol::messages::txn_offset_commit::TxnOffsetCommitRequest;
 use klamm_protocol::record::Batch;
 use klamm_protocol::{ErrorCode, Str};
 
-use super::super::shards::{Sharded, Shards};
+use super::super::shards::{Shard, Sharded, Shards};
 use super::super::share::{StateAnswer, StateKey};
 use super::administration::Filter;
 use super::config::{CoordinatorConfig, partition_of_key};
@@ -38,6 +38,7 @@ use super::interface::{
     Call, GroupCaller, GroupRequest, GroupResponse, Output, Part, Reply, Topics, fit_version, refused_join,
 };
 use super::offsets::{nothing_fetched, plan_commit, plan_delete, plan_transactional_commit};
+use super::records::no_change;
 use super::shard::GroupShard;
 use super::state_task::StateTask;
 use super::streams::RefusedTopics;
@@ -97,10 +98,17 @@ impl Coordinator {
         shards.flat_map(|(_, shard)| shard.groups.values())
     }
 
-    /// Makes the next answers of a partition's shard wait for a write. See [`GroupShard::prove_leadership`].
+    /// Makes the next answers of a partition's shard wait for a write. A coordinator that was replaced cannot commit it.
     pub fn prove_leadership(&mut self, now: Now, partition: i32) {
         if let Ok(shard) = self.shards.active(partition) {
-            shard.prove_leadership(now);
+            shard.outbox().prove_leadership(no_change(now.unix_ms));
+        }
+    }
+
+    /// Lets the answers of a partition's shard leave, if they wait for nothing but such writes.
+    pub fn waive_proofs(&mut self, partition: i32) {
+        if let Ok(shard) = self.shards.active(partition) {
+            shard.outbox().waive_proofs();
         }
     }
 

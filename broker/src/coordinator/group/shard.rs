@@ -16,7 +16,6 @@ use super::consumer::records::{ConsumerRecord, Kind};
 use super::consumer::{ConsumerGroup, MemoryUse};
 use super::context::GroupContext;
 use super::interface::{GroupResponse, Reply, refused_join};
-use super::records::no_change;
 use super::share::ShareGroup;
 use super::state::{Group, Members};
 use super::stored::{self, Stored};
@@ -88,16 +87,6 @@ impl GroupShard {
             kept: &self.kept,
         };
         (&mut self.groups, cx, &mut self.producers)
-    }
-
-    /// Makes the next answers wait for a write, which a coordinator that was replaced cannot commit.
-    ///
-    /// A successor comes from the ISR and no longer fetches from this broker. So the answers wait until this broker learns
-    /// of it, and become NOT_COORDINATOR. The controller is not needed: groups go on without it.
-    pub(super) fn prove_leadership(&mut self, now: Now) {
-        if !self.outbox.has_fresh() {
-            self.outbox.record_or_fail(no_change(now.unix_ms));
-        }
     }
 
     /// Writes the marker that ends a producer's transaction. `token` is reported once it is committed.

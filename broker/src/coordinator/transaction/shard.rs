@@ -126,15 +126,22 @@ impl TransactionShard {
     /// 1. Transaction 1 is committed here. Another broker takes over, and this one does not learn of it.
     /// 2. The client runs transaction 2 with the other broker, and sends its EndTxn here.
     /// 3. This coordinator answers "committed". The other broker aborts transaction 2 after its timeout.
-    fn prove_leadership(&mut self, now: Now) -> Result<(), ErrorCode> {
-        if self.outbox.has_fresh() {
-            return Ok(());
-        }
+    fn prove_leadership(&mut self, now: Now) {
         // The tombstone of the empty id, which no producer can have.
-        let record = records::record(now.unix_ms, &Str::default(), None);
         self.outbox
-            .record(record.map_err(|_| ErrorCode::UNKNOWN_SERVER_ERROR)?);
-        Ok(())
+            .prove_leadership(records::record(now.unix_ms, &Str::default(), None));
+    }
+
+    /// Makes a refusal wait for a write, unless the client only retries. A coordinator that was replaced does not know the
+    /// producer's latest epoch or transaction, and its refusal would end the producer for good.
+    fn confirm_refusal(&mut self, now: Now, error: ErrorCode) -> ErrorCode {
+        if !matches!(
+            error,
+            ErrorCode::CONCURRENT_TRANSACTIONS | ErrorCode::COORDINATOR_LOAD_IN_PROGRESS
+        ) {
+            self.prove_leadership(now);
+        }
+        error
     }
 
     /// InitProducerId, for a request whose settings are valid.
@@ -152,7 +159,7 @@ impl TransactionShard {
                 producer_epoch,
                 ..InitProducerIdResponse::default()
             },
-            Err(error) => no_producer_id(error),
+            Err(error) => no_producer_id(self.confirm_refusal(now, error)),
         };
         self.answer(to, TransactionResponse::InitProducerId(response));
     }
@@ -308,16 +315,11 @@ impl TransactionShard {
     /// Adds partitions, or returns the missing ones if the request only checks.
     fn try_enlist(&mut self, now: Now, request: &Enlist) -> Result<Partitions, ErrorCode> {
         let result = self.check_and_add(now, request);
-        // A coordinator that was replaced does not know the producer's latest epoch or partitions. Its refusal would end
-        // the producer for good.
-        let is_final = match &result {
-            Ok(missing) => !missing.is_empty(),
-            Err(error) => *error != ErrorCode::CONCURRENT_TRANSACTIONS,
-        };
-        if is_final {
-            self.prove_leadership(now)?;
+        let missing = result.map_err(|error| self.confirm_refusal(now, error))?;
+        if !missing.is_empty() {
+            self.prove_leadership(now);
         }
-        result
+        Ok(missing)
     }
 
     fn check_and_add(&mut self, now: Now, request: &Enlist) -> Result<Partitions, ErrorCode> {
@@ -342,7 +344,7 @@ impl TransactionShard {
             transaction.add(&request.partitions, request.version, now.unix_ms);
             self.store(id, transaction, now)?;
         } else if request.version < EPOCH_BUMP {
-            self.prove_leadership(now)?;
+            self.prove_leadership(now);
         }
         Ok(Partitions::new())
     }
@@ -361,7 +363,7 @@ impl TransactionShard {
                 producer_epoch,
                 ..EndTxnResponse::default()
             },
-            Err(error) => not_ended(error),
+            Err(error) => not_ended(self.confirm_refusal(now, error)),
         };
         self.answer(to, TransactionResponse::EndTxn(response));
     }
@@ -389,7 +391,7 @@ impl TransactionShard {
             End::Done => {
                 let producer = (known.producer_id, known.producer_epoch);
                 if version < EPOCH_BUMP {
-                    self.prove_leadership(now)?;
+                    self.prove_leadership(now);
                 }
                 Ok(producer)
             }

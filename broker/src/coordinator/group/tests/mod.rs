@@ -122,9 +122,15 @@ fn offsets_wait_for_the_write_that_proves_the_leadership() {
     world.release();
     assert!(world.unanswered.is_empty());
 
-    // The broker is cut off, and later learns of its successor.
+    // The ISR becomes too small for any commit.
     world.held = true;
-    assert_eq!(fetch(&mut world), (1, 2));
+    assert_eq!([fetch(&mut world), fetch(&mut world)], [(1, 2), (2, 3)]);
+    world.coordinator.waive_proofs(partition);
+    world.settle();
+    assert!(world.unanswered.is_empty());
+
+    // The broker is cut off, and later learns of its successor.
+    assert_eq!(fetch(&mut world), (1, 4));
     world.coordinator.unloaded(partition);
     world.settle();
     let Some((_, GroupResponse::OffsetFetch(answer))) = world.answers.pop() else {
