@@ -24,7 +24,7 @@ use klamm_storage::{
 
 use crate::connection::old_clients::Conversion;
 use crate::ids::Waiter;
-use crate::{LaneId, RequestId};
+use crate::{ConnectionId, LaneId, RequestId};
 use convert::{Converted, OldRead};
 use labels::{LabelsDone, ReadLabels};
 use letters::{DeadLettersDone, WriteDeadLetters};
@@ -656,6 +656,14 @@ impl Job {
             }
             Job::GiveReserve(lane, dir, bytes) => JobDone::ReserveGiven(lane, dir.reduce_reserve(bytes)),
         })
+    }
+
+    /// The connection whose batches the job prepares. Once that is gone, the core ignores the result.
+    pub fn producer(&self) -> Option<ConnectionId> {
+        match self {
+            Job::Prepare(job) => Some(job.id.connection),
+            _ => None,
+        }
     }
 
     /// About the memory that the rest of a job holds for inflating.

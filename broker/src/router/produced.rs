@@ -24,6 +24,10 @@ const INFLATED_AT_ONCE_MAX: usize = 512 << 10;
 /// Starting to inflate a batch costs as much as inflating this many bytes.
 const INFLATE_BEGIN_BYTES: usize = 8 << 10;
 
+/// A compressed batch costs at least this many times its size. Crafted blocks take 250 ms for each MB, and inflate to
+/// almost nothing.
+const INFLATE_TIMES_SENT: usize = 8;
+
 /// The first version whose clients know zstd (KIP-110).
 const ZSTD_SINCE: i16 = 7;
 
@@ -233,7 +237,8 @@ fn read_batch(
         return Ok(Produced::Batch(Inspection::new(batch)?.run()?));
     }
     *inflate_bytes = inflate_bytes.saturating_sub(INFLATE_BEGIN_BYTES);
-    if *inflate_bytes == 0 {
+    let least_bytes = INFLATE_TIMES_SENT * batch.size();
+    if *inflate_bytes < least_bytes {
         return Ok(Produced::Unread(batch));
     }
     // Whether unreadable records matter depends on the topic: a later check reports them.
@@ -241,9 +246,31 @@ fn read_batch(
         return Ok(Produced::Unread(batch));
     };
     let read = inspection.step(usize::MAX);
-    *inflate_bytes = inflate_bytes.saturating_sub(inspection.walked_bytes());
+    *inflate_bytes = inflate_bytes.saturating_sub(inspection.walked_bytes().max(least_bytes));
     Ok(match read {
         Ok(true) => Produced::Batch(inspection.finish()),
         Ok(false) | Err(_) => Produced::Unread(batch),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use klamm_protocol::record::BatchBuilder;
+
+    use super::*;
+    use crate::random::Random;
+
+    #[test]
+    fn a_job_checks_long_compressed_batches_however_little_they_inflate_to() {
+        let mut random = Random::new(1);
+        let noise: Vec<u8> = (0..5_000).flat_map(|_| random.next().to_be_bytes()).collect();
+        let mut batch = BatchBuilder::new(Compression::Zstd);
+        batch.append(1_000, None, Some(&noise));
+        let (bytes, mut left) = (batch.finish().to_bytes(), INFLATED_AT_ONCE_MAX);
+        let mut read = || read_batch(bytes.clone(), bytes.len(), ZSTD_SINCE, &mut left);
+        assert!(matches!(
+            [read(), read()],
+            [Ok(Produced::Batch(_)), Ok(Produced::Unread(_))]
+        ));
+    }
 }

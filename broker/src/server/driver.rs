@@ -177,6 +177,14 @@ impl JobQueue {
         self.memory_bytes -= job.memory_bytes();
         Some(job)
     }
+
+    fn forget(&mut self, connection: ConnectionId) {
+        self.waiting.retain(|job| {
+            let stays = job.producer() != Some(connection);
+            self.memory_bytes -= if stays { 0 } else { job.memory_bytes() };
+            stays
+        });
+    }
 }
 
 /// Holds the core's responses for one connection.
@@ -614,6 +622,12 @@ impl Driver {
         lock(&self.mailboxes).remove(&id);
         self.unsent.release(id);
         self.submit_to(is_for_nodes, Event::Disconnected(id), None);
+        // These jobs keep their requests in memory, which no budget counts any more.
+        for kind in [JobKind::Compute, JobKind::Bulky] {
+            if let Some(queue) = lock(&self.jobs).get_mut(&kind) {
+                queue.forget(id);
+            }
+        }
     }
 
     fn mailbox(&self, id: ConnectionId) -> Option<Arc<Mailbox>> {
@@ -722,8 +736,9 @@ impl Driver {
     }
 
     /// The next job of a kind. The `rest` of an unfinished job goes to the end of the queue for its kind. If that has
-    /// no room for its memory, the job is set aside.
+    /// no room for its memory, the job is set aside. If its connection is gone, the job ends.
     fn next_job(self: &Arc<Self>, kind: JobKind, mut rest: Option<Job>) -> Option<Job> {
+        rest.take_if(|rest| rest.producer().is_some_and(|id| self.mailbox(id).is_none()));
         let mut jobs = lock(&self.jobs);
         let queue = jobs.entry(kind).or_default();
         let free_bytes = WAITING_JOBS_BYTES - queue.memory_bytes;
@@ -796,5 +811,27 @@ impl Driver {
         // No error: the sender lives in `self`.
         let known = end.wait_for(Option::is_some).await.map(|known| known.clone());
         known.ok().flatten().unwrap_or(Ok(()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_batches_of_a_connection_that_is_gone_leave_the_queue() {
+        let mut queue = JobQueue::default();
+        for connection in [1, 2, 1].map(ConnectionId) {
+            queue.push(Job::prepare(
+                RequestId {
+                    connection,
+                    sequence: 0,
+                },
+                Vec::new(),
+            ));
+        }
+        queue.forget(ConnectionId(1));
+        let left = std::iter::from_fn(|| queue.pop()?.producer());
+        assert_eq!(Vec::from_iter(left), [ConnectionId(2)]);
     }
 }

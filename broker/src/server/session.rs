@@ -52,11 +52,16 @@ const LARGE_WAIT: Duration = Duration::from_secs(30);
 /// The maximum bytes of requests that the connection reads while an earlier request must be answered first.
 const READ_AHEAD: usize = 64 << 10;
 
+/// A connection reads no further request while its requests hold this much of the budget. Produces hold theirs until a
+/// job has checked their batches, and one connection must not take all of it.
+const HELD_BYTES_MAX: usize = 4 << 20;
+
 /// The maximum bytes of answers in one write. While more wait, no further request begins.
 const GATHER: usize = 64 << 10;
 
-/// The number of loop iterations before the task yields to other tasks.
+/// The task yields to other tasks after this many loop iterations, or after this time.
 const TURNS: usize = 64;
+const TURNS_TIME: Duration = Duration::from_millis(2);
 
 pub(super) struct Session {
     driver: Arc<Driver>,
@@ -284,6 +289,10 @@ impl Session {
         for _ in 0..most {
             wants = self.turn();
             let is_over = std::mem::take(&mut self.is_long) || self.is_slow() != is_slow;
+            if began.elapsed() > TURNS_TIME {
+                wants = wants.map(|_| Wants::Again);
+                break;
+            }
             if is_over || !matches!(wants, Ok(Wants::Again)) {
                 break;
             }
@@ -604,6 +613,12 @@ impl Session {
         self.order.is_blocked() && (self.order.waiting_bytes() >= READ_AHEAD || self.reader.is_amid_large())
     }
 
+    /// Whether the connection has to wait for answers before it begins another frame.
+    fn holds_its_share(&self) -> bool {
+        let held = self.underway.iter().map(|underway| underway.charge.bytes());
+        !self.reader.has_begun() && held.sum::<usize>() >= HELD_BYTES_MAX
+    }
+
     /// How long a quota mutes the connection. A frame that has begun is still read and charged, because a
     /// half-read frame would keep memory from other connections.
     fn held_for(&self) -> Option<Duration> {
@@ -618,6 +633,7 @@ impl Session {
         if self.writer.waiting() >= GATHER
             || self.waits_for_lane()
             || self.has_read_ahead()
+            || self.holds_its_share()
             || self.held_for().is_some()
         {
             return Ok(Wants::FreeSlot);

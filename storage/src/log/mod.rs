@@ -252,6 +252,13 @@ struct Truncation {
     again: Option<(i64, bool)>,
 }
 
+impl Truncation {
+    /// The offset at which the held batches begin, and whether the log is emptied for that.
+    fn last(&self) -> (i64, bool) {
+        self.again.unwrap_or((self.offset, self.reset))
+    }
+}
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Phase {
     Open,
@@ -631,9 +638,9 @@ impl Log {
 
     /// During a truncation, offsets beyond the truncation point no longer count.
     fn below_cut(&self, offset: i64) -> i64 {
-        match &self.truncation {
-            Some(truncation) if truncation.reset => offset.min(self.log_start_offset),
-            Some(truncation) => offset.min(truncation.offset),
+        match self.truncation.as_ref().map(Truncation::last) {
+            Some((_, true)) => offset.min(self.log_start_offset),
+            Some((cut, false)) => offset.min(cut),
             None => offset,
         }
     }

@@ -418,6 +418,64 @@ fn a_cut_is_durable_before_what_follows_it() {
     }
 }
 
+/// A follower whose log has diverged in several epochs truncates it several times in a row (seed 153).
+#[test]
+fn a_cut_counts_at_once_while_an_earlier_one_is_running() {
+    let mut bench = Bench::new(&small());
+    for _ in 0..60 {
+        bench.append(vec![batch(&[0; 100], 1)]);
+    }
+    bench.settle();
+    bench.log.truncate_to(50, &mut bench.jobs);
+    bench.log.truncate_to(30, &mut bench.jobs);
+    assert_eq!(bench.log.acknowledged_end(), 30);
+    for _ in 0..5 {
+        bench.append(vec![batch(b"other", 1)]);
+    }
+    bench.log.truncate_to(32, &mut bench.jobs);
+    assert_eq!(bench.log.acknowledged_end(), 30);
+    bench.settle();
+    bench.forget_tail();
+    let kept = bench.read_all(30, 32, 1 << 20).unwrap();
+    assert_eq!(
+        Vec::from_iter(kept.iter().map(Batch::size)),
+        [batch(b"other", 1).size(); 2]
+    );
+    assert_eq!(bench.log.log_end_offset(), 32);
+}
+
+/// Retention is what makes room on a full disk (seed 1294).
+#[test]
+fn a_flush_that_has_found_no_room_does_not_miss_the_segments_that_were_deleted_since() {
+    let mut bench = Bench::new(&small());
+    for _ in 0..60 {
+        bench.append(vec![batch(&[0; 100], 1)]);
+    }
+    bench.settle();
+    bench
+        .log
+        .append(vec![batch(&[0; 100], 1)], 1, 1000, &mut bench.jobs)
+        .unwrap();
+    bench.settle();
+    // The file of the leader epochs has to be written again.
+    bench.fs.set_capacity(bench.fs.used());
+    bench.log.flush(&mut bench.jobs);
+    bench.settle();
+    assert!(bench.progress.last().unwrap().short.is_some());
+    bench.fs.set_capacity(u64::MAX);
+    bench
+        .log
+        .append(vec![batch(&[0; 1900], 1)], 1, 1000, &mut bench.jobs)
+        .unwrap();
+    bench.settle();
+    bench.log.delete_records_before(61, &mut bench.jobs);
+    bench.settle();
+    bench.log.retry(&mut bench.jobs);
+    bench.settle();
+    assert_eq!(bench.log.offline_reason(), None);
+    assert_eq!(bench.offsets(), [61]);
+}
+
 #[test]
 fn a_log_can_begin_anew_at_another_offset() {
     let mut bench = Bench::new(&small());

@@ -92,7 +92,7 @@ impl Log {
             self.end_at(offset);
         }
         match &mut self.truncation {
-            Some(truncation) if !reset && offset >= truncation.offset => {
+            Some(truncation) if !reset && offset >= truncation.last().0 => {
                 truncation
                     .held
                     .retain(|batch| batch.header().last_offset() < offset);
@@ -100,7 +100,7 @@ impl Log {
                     .held
                     .last()
                     .map(|batch| batch.header().last_offset() + 1);
-                let end = held_end.unwrap_or(truncation.offset);
+                let end = held_end.unwrap_or(truncation.last().0);
                 self.end_at(end);
             }
             Some(truncation) => {
@@ -212,7 +212,13 @@ impl Log {
     /// Retries the jobs that failed because of a shortage, after [`Progress::short`](crate::Progress::short)
     /// has reported it.
     pub fn retry(&mut self, jobs: &mut Vec<LaneJob>) {
-        for work in std::mem::take(&mut self.put_off) {
+        for mut work in std::mem::take(&mut self.put_off) {
+            if let Work::Flush(job) = &mut work {
+                // Retention may have deleted some of its segments meanwhile.
+                let first = self.segments.keys().next().copied().unwrap_or(i64::MIN);
+                job.segments.retain(|(segment, _)| segment.base_offset >= first);
+                job.snapshots.retain(|(offset, _)| *offset >= first);
+            }
             self.emit(work, jobs);
         }
     }
