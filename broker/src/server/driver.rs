@@ -817,6 +817,7 @@ impl Driver {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::RequestId;
 
     #[test]
     fn the_batches_of_a_connection_that_is_gone_leave_the_queue() {

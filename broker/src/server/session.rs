@@ -653,6 +653,8 @@ impl Session {
         };
         if !frames.is_empty() {
             self.last_activity = Instant::now();
+            // Each frame has its own time.
+            self.pace = None;
         }
         if !frames.is_empty() || self.reader.arrived() != arrived || wants == Wants::Memory {
             self.frame_progress = Instant::now();
