@@ -70,7 +70,7 @@ pub enum Effect {
     Answer(RequestId, Outbound),
     /// This request has no answer (acks=0). The next request may begin.
     NoAnswer(RequestId),
-    /// Note the time at which a Produce has got this far. Only metrics and traces depend on it.
+    /// Note the time at which a Produce has got this far. Metrics and traces depend on it, and the memory of requests.
     Reached(RequestId, ProduceStage),
     /// Read no further request of this connection until this time ([`Now::elapsed_ms`](crate::Now)). Answers still
     /// leave.

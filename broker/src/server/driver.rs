@@ -200,20 +200,23 @@ pub(super) struct Mailbox {
 #[derive(Default)]
 struct MailboxContent {
     answers: Vec<(u64, Option<Outbound>)>,
-    /// The times at which requests reached each stage. The connection is not woken for these: it reads them
-    /// with the next answer.
+    /// The times at which requests reached each stage. The connection usually reads them with the next answer.
     stages: Vec<(u64, ProduceStage, Instant)>,
+    /// Whether the connection is woken for [`ProduceStage::Written`], to free the memory of a request.
+    awaits_writes: bool,
     closing: Option<CloseReason>,
 }
 
 impl Mailbox {
     /// Takes the answers that have arrived, and the reason to close the connection if there is one. `reached` gets
-    /// the stages of requests, by their sequence.
+    /// the stages of requests, by their sequence. `awaits_writes` applies until the next call.
     pub(super) fn take(
         &self,
+        awaits_writes: bool,
         mut reached: impl FnMut(u64, ProduceStage, Instant),
     ) -> (Vec<(u64, Option<Outbound>)>, Option<CloseReason>) {
         let mut content = lock(&self.content);
+        content.awaits_writes = awaits_writes;
         for (sequence, stage, at) in std::mem::take(&mut content.stages) {
             reached(sequence, stage, at);
         }
@@ -479,7 +482,11 @@ impl Driver {
                 && let Some(mailbox) = self.mailbox(request.connection)
             {
                 let reached = (request.sequence, *stage, Instant::now());
-                lock(&mailbox.content).stages.push(reached);
+                let mut content = lock(&mailbox.content);
+                content.stages.push(reached);
+                if content.awaits_writes && *stage == ProduceStage::Written {
+                    mailbox.wake.notify_one();
+                }
             }
         }
     }

@@ -29,6 +29,7 @@ use super::socket::Socket;
 use super::spans::{Span, Subject};
 use crate::api::api_versions::is_software_name;
 use crate::connection::Connection;
+use crate::event::ProduceStage;
 use crate::login::{LoginRules, Renewal, Renewed};
 use crate::relay;
 use crate::router::{self, Inbound, Outbound, Request, Response};
@@ -52,8 +53,8 @@ const LARGE_WAIT: Duration = Duration::from_secs(30);
 /// The maximum bytes of requests that the connection reads while an earlier request must be answered first.
 const READ_AHEAD: usize = 64 << 10;
 
-/// A connection reads no further request while its requests hold this much of the budget. Produces hold theirs until a
-/// job has checked their batches, and one connection must not take all of it.
+/// A connection reads no further request while its requests hold this much of the budget. A Produce whose batches
+/// a job checks holds its part until they are written, and one connection must not take all of it.
 const HELD_BYTES_MAX: usize = 4 << 20;
 
 /// The maximum bytes of answers in one write. While more wait, no further request begins.
@@ -371,10 +372,17 @@ impl Session {
 
     /// Moves answers from the core to the socket's queue.
     fn take_answers(&mut self) -> Result<bool, Ending> {
-        let (answers, closing) = self.mailbox.take(|sequence, stage, at| {
+        let is_charged =
+            |underway: &Underway| underway.charge.bytes() > 0 || underway.charge.slot().is_some();
+        let awaits_writes = self.underway.iter().any(is_charged);
+        let (answers, closing) = self.mailbox.take(awaits_writes, |sequence, stage, at| {
             let place = self.order.place(sequence);
             if let Some(underway) = place.and_then(|place| self.underway.get_mut(place)) {
                 underway.timing.reach(stage, at.into());
+                // A Produce that waits for a slow follower must not keep memory from those of other partitions.
+                if stage == ProduceStage::Written {
+                    underway.charge.give_back();
+                }
             }
         });
         let mut progress = !answers.is_empty();

@@ -461,3 +461,27 @@ def test_followers_copy_though_their_leader_keeps_no_fetch_sessions():
         assert producer.flush(20) == 0
     finally:
         made.remove()
+
+
+def test_a_produce_that_waits_for_a_follower_holds_no_memory_of_requests():
+    """Its batch is long enough to be checked by a job."""
+    cluster = Cluster(**{"broker.session.timeout.ms": 600_000, "replica.lag.time.max.ms": 600_000})
+    try:
+        admin = AdminClient({"bootstrap.servers": cluster.bootstrap})
+        admin.create_topics([NewTopic("slow", 1, 3)])["slow"].result(20)
+        producer = Producer({"bootstrap.servers": cluster.bootstrap, "acks": "all", "compression.type": "lz4"})
+        producer.produce("slow", b"first")
+        assert producer.flush(30) == 0
+        leader = producer.list_topics("slow", timeout=10).topics["slow"].partitions[0].leader
+        # An active controller that stands still would be fenced at once.
+        followers = (node for node in cluster.nodes if node != leader)
+        cluster.pause(next(node for node in followers if not cluster.metrics(node)["klamm_controller_active"]))
+        producer.produce("slow", os.urandom(200_000) + bytes(200_000))
+        (log,) = cluster.nodes[leader].log_dir.glob("slow-0/*.log")
+        eventually(lambda: log.stat().st_size > 200_000, "the batch in the leader's log")
+        held = lambda: cluster.metrics(leader)['klamm_memory_bytes{purpose="requests"}']
+        eventually(lambda: held() < 100_000, "free memory", 10)
+        assert producer.flush(0) == 1
+        producer.purge()
+    finally:
+        cluster.remove()
