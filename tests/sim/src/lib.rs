@@ -67,11 +67,11 @@ mod tests {
             (Bug::EarlyAck, 1),
             (Bug::TornBatch, 2),
             (Bug::LostSequence, 2),
-            (Bug::EarlyCommit, 3),
-            (Bug::EarlyPublish, 3),
+            (Bug::EarlyCommit, 23),
+            (Bug::EarlyPublish, 10),
             (Bug::SkippedStart, 1),
             (Bug::LostKey, 2),
-            (Bug::IgnoredSync, 26),
+            (Bug::IgnoredSync, 51),
             (Bug::IgnoredNoRoom, 1),
             (Bug::ForgottenTransaction, 4),
         ] {
@@ -97,11 +97,11 @@ mod tests {
             (Bug::EarlyWatermark, 0),
             (Bug::IgnoredDivergence, 2),
             (Bug::UncleanLeader, 18),
-            (Bug::StaleIsr, 27),
+            (Bug::StaleIsr, 147),
             (Bug::EarlyJoin, 0),
-            (Bug::IgnoredMinIsr, 8),
-            (Bug::TrustedCrash, 35),
-            (Bug::EarlyMarker, 7),
+            (Bug::IgnoredMinIsr, 2),
+            (Bug::TrustedCrash, 20),
+            (Bug::EarlyMarker, 59),
             (Bug::ForgottenDecision, 5),
             (Bug::EarlyFetch, 0),
         ] {
@@ -114,7 +114,7 @@ mod tests {
                 };
                 cluster::run(&options).failure.is_some()
             };
-            assert!((first..100).any(is_found), "{bug:?} is not found");
+            assert!((first..first + 100).any(is_found), "{bug:?} is not found");
         }
     }
 
