@@ -70,7 +70,8 @@ pub enum Effect {
     Answer(RequestId, Outbound),
     /// This request has no answer (acks=0). The next request may begin.
     NoAnswer(RequestId),
-    /// Note the time at which a Produce has got this far. Metrics and traces depend on it, and the memory of requests.
+    /// Note the time at which a Produce has got this far. Metrics and traces use it. The connection may then
+    /// free the request's memory.
     Reached(RequestId, ProduceStage),
     /// Read no further request of this connection until this time ([`Now::elapsed_ms`](crate::Now)). Answers still
     /// leave.

@@ -236,7 +236,7 @@ const MOST_EXPECTED: usize = 1000;
 
 /// The maximum number of idle producers that a log remembers. Every idempotent client leaves one behind for a day,
 /// and a snapshot has all of them. Beyond this number, the log forgets the least recently active one. It
-/// remembers as many again that have only a marker.
+/// remembers the same number of producers that have only a marker.
 const PRODUCERS_MAX: usize = 100_000;
 
 /// Producers by id. A clone shares all of them, and a later change copies one path of the tree. So a log can hand its

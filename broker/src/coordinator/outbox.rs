@@ -203,7 +203,7 @@ impl<R> Outbox<R> {
         self.proofs.end = self.produced;
     }
 
-    /// Lets the answers leave, if only proofs of the leadership are not committed.
+    /// Lets the answers leave if every uncommitted record is only a proof of the leadership.
     pub fn waive_proofs(&mut self) {
         if self.proofs.start <= self.committed && self.proofs.end == self.produced {
             self.committed = self.produced;

@@ -117,7 +117,7 @@ impl Prepared {
 /// The batches of one request, while the job works on them.
 pub(super) struct Preparation {
     rest: VecDeque<Unprepared>,
-    /// Whether the first of the rest is bulky.
+    /// Whether the next batch is bulky.
     pub(super) is_bulky: bool,
     current: Option<(Current, Work)>,
     pub(super) prepared: Vec<Prepared>,
@@ -131,7 +131,7 @@ struct Current {
     place: (usize, usize),
     rules: TopicRules,
     converted: Conversion,
-    /// The batch as it came, and the request's bytes for inflating before it: to begin again.
+    /// The batch as it came, and what the request could still inflate before it. `begin_again` restores both.
     original: Unprepared,
     left_inflated_bytes: usize,
 }

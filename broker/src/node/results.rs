@@ -22,7 +22,7 @@ use crate::node::requests::Waiting;
 use crate::router::{Outbound, Response};
 use crate::{LaneId, RequestId};
 
-/// A topic's `compression.type` may make batches grow this many times for free. Only very dull records compress better.
+/// A topic's `compression.type` may make batches grow this many times for free. Few real records compress better.
 const RECODED_TIMES_SENT: usize = 100;
 
 impl Node {

@@ -159,7 +159,7 @@ impl Unsent {
         true
     }
 
-    /// Measures a client's read rate from now on. A connection that has to close still has to.
+    /// Measures a client's read rate from now on. A connection that was given up stays so.
     pub(super) fn restart(&self, id: ConnectionId, now: Instant) {
         if let Some(holder) = lock(&self.state).holders.get_mut(&id) {
             (holder.taken, holder.since) = (0, now);

@@ -212,7 +212,7 @@ impl Inspection {
             return Ok(false);
         }
         let mut again = Inspection::within(self.batch.clone(), self.walk.limit_bytes)?;
-        // The producer may have compressed better, but not by this much.
+        // The producer may have compressed better than the broker does, but hardly four times better.
         again.recode(self.walk.codec, 4 * self.batch.size());
         again.walked_before = self.walked_bytes();
         *self = again;
