@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 use serde_json::Value;
 
 static OPENAPI: LazyLock<Value> =
-    LazyLock::new(|| serde_json::from_str(include_str!("../../../console/openapi.json")).unwrap());
+    LazyLock::new(|| serde_json::from_str(include_str!("../../../platform/console/openapi.json")).unwrap());
 
 fn paths() -> impl Iterator<Item = (&'static String, &'static Value)> {
     OPENAPI["paths"].as_object().unwrap().iter()

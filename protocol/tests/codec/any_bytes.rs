@@ -2,7 +2,7 @@
 //! and with bounded memory.
 //!
 //! The functions are shared: the tests in `robustness` call them with random bytes, with Kafka's, and with the
-//! fuzzer's corpus, and `fuzz/` includes this file to search for failing input.
+//! fuzzer's corpus, and `tests/fuzz/` includes this file to search for failing input.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;

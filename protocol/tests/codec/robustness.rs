@@ -80,7 +80,7 @@ proptest! {
 fn what_fuzzing_found_interesting_still_holds() {
     let codecs = codecs::all();
     for name in ["message", "frame", "record_batches", "message_set"] {
-        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../fuzz/corpus/{name}.txt"));
+        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../tests/fuzz/corpus/{name}.txt"));
         let text = std::fs::read_to_string(&path).unwrap_or_else(|e| panic!("{}: {e}", path.display()));
         assert!(!text.is_empty(), "{} is empty", path.display());
         for line in text.lines() {

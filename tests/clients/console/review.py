@@ -3,7 +3,7 @@
     KLAMM_SCREENSHOTS=DIRECTORY tests/clients/run console -- -o python_files=review.py
 
 Takes a picture of every page in three sizes, light in English and dark in French. Then lists the meanings of settings that
-`console/page/fr-broker.js` and `fr-parts.js` lack.
+`platform/console/page/fr-broker.js` and `fr-parts.js` lack.
 """
 
 import json

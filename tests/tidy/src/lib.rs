@@ -56,7 +56,7 @@ const ROOMS: &[Room] = &[
         never: &["klamm_protocol::messages", "klamm_protocol::frame"],
     },
     Room {
-        folder: "handover",
+        folder: "tools/handover",
         ours: &["klamm-protocol", "klamm-storage", "klamm-consensus"],
         tokio: Tokio::Never,
         never: &["klamm_protocol::messages", "klamm_protocol::frame"],
@@ -74,37 +74,37 @@ const ROOMS: &[Room] = &[
         never: &[],
     },
     Room {
-        folder: "balance",
+        folder: "tools/balance",
         ours: &["klamm-protocol", "klamm-client"],
         tokio: Tokio::Anywhere,
         never: &[],
     },
     Room {
-        folder: "http",
+        folder: "platform/http",
         ours: &[],
         tokio: Tokio::Anywhere,
         never: &[],
     },
     Room {
-        folder: "registry",
+        folder: "platform/registry",
         ours: &["klamm-protocol", "klamm-client", "klamm-http"],
         tokio: Tokio::Anywhere,
         never: &[],
     },
     Room {
-        folder: "sql",
+        folder: "platform/sql",
         ours: &["klamm-protocol", "klamm-client", "klamm-http", "klamm-registry"],
         tokio: Tokio::Under("server"),
         never: &[],
     },
     Room {
-        folder: "connect",
+        folder: "platform/connect",
         ours: &["klamm-protocol", "klamm-client", "klamm-http", "klamm-registry"],
         tokio: Tokio::Anywhere,
         never: &[],
     },
     Room {
-        folder: "operator",
+        folder: "platform/operator",
         ours: &[
             "klamm-protocol",
             "klamm-client",
@@ -115,7 +115,7 @@ const ROOMS: &[Room] = &[
         never: &[],
     },
     Room {
-        folder: "console",
+        folder: "platform/console",
         ours: &[
             "klamm-protocol",
             "klamm-client",
