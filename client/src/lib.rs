@@ -22,6 +22,7 @@ mod file;
 pub mod group;
 mod metadata;
 pub mod producer;
+pub mod properties;
 mod secured;
 pub mod transactions;
 pub mod web;

@@ -11,10 +11,10 @@ use klamm_storage::sys::{Fs, RealFs};
 
 use crate::audit::{AuditLog, AuditTopic};
 use crate::logging::{LogFormat, start_logging};
-use crate::signals::Stops;
 use crate::traces::Exporter;
 use crate::written::{Container, Written, load};
 use crate::{balance, handover, memory, parts};
+use klamm_cli::Stops;
 
 /// The stack of a thread; only the used part takes memory. The schema registry compares schemas by recursion, and its
 /// limits assume this size.

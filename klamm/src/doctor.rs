@@ -17,10 +17,10 @@ use serde::Deserialize;
 use serde_json::json;
 
 use crate::admin::{LISTENERS, role};
-use crate::cli::{Failure, Format, Shown};
 use crate::parts;
 use crate::traces::Exporter;
 use crate::written::{Container, Written, load};
+use klamm_cli::{Failure, Format, Shown};
 
 /// Arguments of `klamm doctor`.
 #[derive(Debug, clap::Args)]

@@ -2,10 +2,10 @@
 
 use klamm_operator::Options;
 
-use crate::cli::Failure;
 use crate::logging::LogFormat;
 use crate::logging::start_logging;
-use crate::signals::Stops;
+use klamm_cli::Failure;
+use klamm_cli::Stops;
 
 /// Arguments of the operator.
 #[derive(Debug, clap::Args)]

@@ -1,11 +1,10 @@
 //! The sources of settings: file, environment and command line, in this order.
 
-use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use java_properties::{LineContent, PropertiesIter};
 use klamm_broker::config::{Assignment, Origin};
+use klamm_client::properties::{self, Property};
 
 /// Environment variables that begin with `KAFKA_`, but are for Kafka's scripts and Java.
 const NOT_SETTINGS: &[&str] = &[
@@ -30,58 +29,20 @@ const NOT_SETTINGS: &[&str] = &[
 /// # Errors
 /// A message with the file's name, and the line if possible.
 pub fn from_file(path: &Path) -> Result<Vec<Assignment>, String> {
-    let content = std::fs::read(path).map_err(|error| match error.kind() {
-        io::ErrorKind::NotFound => format!("there is no file {}", path.display()),
-        _ => format!("cannot read {}: {error}", path.display()),
-    })?;
-    parse(&path.display().to_string(), &content)
+    Ok(assignments(&path.display().to_string(), properties::read(path)?))
 }
 
-fn parse(name: &str, content: &[u8]) -> Result<Vec<Assignment>, String> {
-    let file: Arc<str> = name.into();
-    let mut assignments = Vec::new();
-    for line in PropertiesIter::new(content) {
-        let line = match line {
-            Ok(line) => line,
-            // The parser also reports invalid escapes in comments; ignore those.
-            Err(error)
-                if error
-                    .line_number()
-                    .is_some_and(|number| is_comment(content, number)) =>
-            {
-                continue;
-            }
-            Err(error) => {
-                let place = error
-                    .line_number()
-                    .map_or(String::new(), |number| format!(":{number}"));
-                return Err(format!(
-                    "{name}{place}: a wrong escape: \\u takes four hexadecimal digits"
-                ));
-            }
-        };
-        let number = line.line_number();
-        if let LineContent::KVPair(key, value) = line.consume_content() {
-            let origin = Origin::File {
-                file: Arc::clone(&file),
-                line: number,
-            };
-            assignments.push(Assignment {
-                name: key,
-                value,
-                origin,
-            });
-        }
-    }
-    Ok(assignments)
-}
-
-fn is_comment(content: &[u8], number: usize) -> bool {
-    let line = content
-        .split(|byte| *byte == b'\n')
-        .nth(number - 1)
-        .unwrap_or_default();
-    matches!(line.trim_ascii_start().first(), Some(b'#' | b'!'))
+fn assignments(file: &str, properties: Vec<Property>) -> Vec<Assignment> {
+    let file: Arc<str> = file.into();
+    let assignment = |Property { name, value, line }| Assignment {
+        name,
+        value,
+        origin: Origin::File {
+            file: Arc::clone(&file),
+            line,
+        },
+    };
+    properties.into_iter().map(assignment).collect()
 }
 
 /// Takes settings out of environment variables, by the rule of Kafka's container image: `KAFKA_` in front, then
@@ -265,6 +226,10 @@ pub fn from_overrides(overrides: &[String]) -> Result<Vec<Assignment>, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn parse(name: &str, content: &[u8]) -> Result<Vec<Assignment>, String> {
+        Ok(assignments(name, properties::parse(name, content)?))
+    }
 
     fn pairs(assignments: &[Assignment]) -> Vec<(&str, &str, String)> {
         assignments

@@ -9,9 +9,9 @@ use klamm_protocol::Str;
 
 use super::Offered;
 use crate::admin;
-use crate::cli::{At, Failure};
 use crate::logging::{LogFormat, start_logging};
-use crate::signals::Stops;
+use klamm_cli::Stops;
+use klamm_cli::{At, Failure};
 
 /// Arguments of a part that runs alone.
 #[derive(Debug, clap::Args)]

@@ -127,6 +127,19 @@ const ROOMS: &[Room] = &[
         never: &[],
     },
     Room {
+        folder: "tools/cli",
+        ours: &[
+            "klamm-protocol",
+            "klamm-security",
+            "klamm-client",
+            "klamm-balance",
+            "klamm-registry",
+            "klamm-sql",
+        ],
+        tokio: Tokio::Anywhere,
+        never: &[],
+    },
+    Room {
         folder: "broker",
         ours: &[
             "klamm-protocol",

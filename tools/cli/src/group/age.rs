@@ -9,7 +9,7 @@ use klamm_client::admin::TimeSpec;
 use klamm_client::consumer::{Consumer, ConsumerOptions, Start};
 use klamm_protocol::Str;
 
-use crate::cli::when::now_ms;
+use crate::when::now_ms;
 
 /// How long the records of all partitions may take.
 const PATIENCE: Duration = Duration::from_secs(10);

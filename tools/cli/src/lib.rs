@@ -3,29 +3,31 @@
 //! Each noun has a file. `klamm_client` has the protocol; these files have the arguments, and print the answers for
 //! people (`--format table`) or programs (`--format json`) with `sheet`.
 
-pub mod acl;
-pub mod api_versions;
-pub mod bench;
-pub mod cluster;
-pub mod config;
-pub mod consume;
+mod acl;
+mod api_versions;
+mod bench;
+mod cluster;
+mod command;
+mod config;
+mod consume;
 mod failure;
-pub mod group;
-pub mod mirror;
+mod group;
+mod mirror;
 mod moves;
-pub mod produce;
-pub mod quota;
+mod produce;
+mod quota;
 #[cfg(feature = "registry")]
-pub mod schema;
+mod schema;
 mod sheet;
+mod signals;
 #[cfg(feature = "sql")]
-pub mod sql;
+mod sql;
 #[cfg(feature = "sql")]
 mod sql_editor;
-pub mod tls;
-pub mod top;
-pub mod topic;
-pub mod user;
+mod tls;
+mod top;
+mod topic;
+mod user;
 mod when;
 
 use std::path::PathBuf;
@@ -38,8 +40,12 @@ use klamm_client::{Admin, Cluster, Dial, Error, Options, Secured, Tcp};
 use klamm_protocol::Str;
 use serde_json::json;
 
+pub use self::api_versions::ServedApi;
+pub use self::command::Command;
 pub use self::failure::Failure;
-pub use self::sheet::{Format, Sheet, Table};
+pub use self::sheet::Format;
+use self::sheet::{Sheet, Table};
+pub use self::signals::Stops;
 
 /// The address of the cluster.
 #[derive(Debug, clap::Args)]
@@ -73,7 +79,7 @@ impl Access {
         let Some(file) = &self.command_config else {
             return Ok(Arc::new(Tcp));
         };
-        let settings = crate::settings::from_file(file).map_err(Failure::Said)?;
+        let settings = klamm_client::properties::read(file).map_err(Failure::Said)?;
         let settings = settings.into_iter().map(|set| (set.name, set.value)).collect();
         let secured = Secured::from_settings(&settings);
         let secured = secured.map_err(|error| Failure::Said(format!("{}: {error}", file.display())))?;

@@ -1,6 +1,5 @@
 //! `klamm api-versions`: the API versions of this binary, or of a running broker.
 
-use klamm_broker::router::SERVED;
 use klamm_client::Admin;
 use klamm_protocol::messages;
 use serde_json::json;
@@ -19,30 +18,35 @@ pub struct ApiVersions {
     shown: Shown,
 }
 
+/// The versions of one API that a broker serves.
+#[derive(Debug, Clone, Copy)]
+pub struct ServedApi {
+    /// The API's key.
+    pub key: i16,
+    /// The oldest version.
+    pub min: i16,
+    /// The newest version.
+    pub max: i16,
+}
+
 /// Runs `klamm api-versions`.
 ///
 /// # Errors
 /// If the broker does not answer.
-pub async fn run(arguments: ApiVersions) -> Result<(), Failure> {
+pub async fn run(arguments: ApiVersions, served: &[ServedApi]) -> Result<(), Failure> {
     let mut table = Table::new(&["key", "api", "min", "max"]);
+    let mut row = |key: i16, min: i16, max: i16| {
+        let name = messages::api(key).map(|known| known.name);
+        table.row([json!(key), json!(name), json!(min), json!(max)]);
+    };
     match arguments.bootstrap {
-        None => {
-            for row in SERVED {
-                table.row([json!(row.key), json!(row.name), json!(row.min), json!(row.max)]);
-            }
-        }
+        None => served.iter().for_each(|api| row(api.key, api.min, api.max)),
         Some(bootstrap) => {
             let answer = Admin::new(connect(&bootstrap, &arguments.access).await?)
                 .api_versions()
                 .await?;
             for api in answer.api_keys {
-                let name = messages::api(api.api_key).map(|known| known.name);
-                table.row([
-                    json!(api.api_key),
-                    json!(name),
-                    json!(api.min_version),
-                    json!(api.max_version),
-                ]);
+                row(api.api_key, api.min_version, api.max_version);
             }
         }
     }

@@ -1,0 +1,80 @@
+//! [`Command`]: the list of commands.
+
+#[cfg(feature = "registry")]
+use crate::schema;
+#[cfg(feature = "sql")]
+use crate::sql;
+use crate::{
+    ServedApi, acl, api_versions, bench, cluster, config, consume, group, mirror, produce, quota, run, tls,
+    top, topic, user,
+};
+
+/// A command with its arguments.
+#[derive(Debug, clap::Subcommand)]
+pub enum Command {
+    /// Create, list, describe, alter and delete topics.
+    Topic(topic::Topic),
+    /// Write lines of standard input to a topic.
+    Produce(produce::Produce),
+    /// Read topics to standard output.
+    Consume(consume::Consume),
+    /// List and describe consumer groups, reset their offsets, and delete them.
+    Group(group::Group),
+    /// Show and change configurations of topics, brokers and groups while they run.
+    Config(config::Config),
+    /// Show brokers and their directories.
+    Cluster(cluster::Cluster),
+    /// Show the activity of brokers, groups, topics and clients, regularly updated, with problems first.
+    Top(top::Top),
+    /// Measure how many records a cluster takes, and how long they need.
+    Bench(bench::Bench),
+    /// Follow the topics of a running cluster, with the same offsets, until a switch.
+    Mirror(mirror::Mirror),
+    /// Show the supported API versions of this binary, or of a running broker.
+    ApiVersions(api_versions::ApiVersions),
+    /// List, show, register, check and delete schemas.
+    #[cfg(feature = "registry")]
+    Schema(schema::Schema),
+    /// Show, set and remove quotas.
+    Quota(quota::Quota),
+    /// Show SCRAM users, and set their passwords.
+    User(user::User),
+    /// Show and change access rules.
+    Acl(acl::Acl),
+    /// Make certificates for trying TLS out.
+    Tls(tls::Tls),
+    /// Run SQL statements, in a shell or from a pipe.
+    #[cfg(feature = "sql")]
+    Sql(sql::Sql),
+}
+
+impl Command {
+    /// Runs the command. `served` lists the APIs of the broker in the same binary.
+    ///
+    /// A future is compiled in the crate that polls it. The commands are polled here, where they are optimised for size.
+    ///
+    /// # Errors
+    /// The error, and advice, one sentence per line.
+    pub fn run(self, served: &[ServedApi]) -> Result<(), String> {
+        match self {
+            Command::Topic(arguments) => run(topic::run(arguments)),
+            Command::Produce(arguments) => run(produce::run(arguments)),
+            Command::Consume(arguments) => run(consume::run(arguments)),
+            Command::Group(arguments) => run(group::run(arguments)),
+            Command::Config(arguments) => run(config::run(arguments)),
+            Command::Cluster(arguments) => run(cluster::run(arguments)),
+            Command::Top(arguments) => run(top::run(arguments)),
+            Command::Bench(arguments) => run(bench::run(arguments)),
+            Command::Mirror(arguments) => run(mirror::run(arguments)),
+            Command::ApiVersions(arguments) => run(api_versions::run(arguments, served)),
+            #[cfg(feature = "registry")]
+            Command::Schema(arguments) => run(schema::run(arguments)),
+            Command::Quota(arguments) => run(quota::run(arguments)),
+            Command::User(arguments) => run(user::run(arguments)),
+            Command::Acl(arguments) => run(acl::run(arguments)),
+            Command::Tls(arguments) => run(tls::run(arguments)),
+            #[cfg(feature = "sql")]
+            Command::Sql(arguments) => run(sql::run(arguments)),
+        }
+    }
+}
