@@ -55,6 +55,8 @@ pub use request::{
 pub use snapshot::SnapshotPiece;
 
 #[cfg(test)]
+mod answer_tests;
+#[cfg(test)]
 mod simulation;
 #[cfg(test)]
 mod tests;

@@ -1,9 +1,5 @@
 //! The admin port: metrics and health of a running broker, and the page that lists the metrics.
 
-#![allow(clippy::unwrap_used, reason = "a test may fail")]
-
-mod running;
-
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -11,7 +7,7 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::sync::mpsc;
 
-use running::{Broker, PATIENCE, klamm};
+use crate::running::{self, Broker, PATIENCE, klamm};
 use serde_json::Value;
 
 const PORT: &str = "klamm.admin.listeners=http://127.0.0.1:0";
@@ -284,7 +280,7 @@ fn an_empty_setting_leaves_the_port_out() {
 /// The page has every metric, with the help text for Prometheus.
 #[test]
 fn the_page_of_metrics_is_what_the_broker_tells() {
-    const BEGIN: &str = "<!-- Made by KLAMM_UPDATE=1 cargo test -p klamm --test admin -->\n";
+    const BEGIN: &str = "<!-- Made by KLAMM_UPDATE=1 cargo test -p klamm --test process admin -->\n";
     let broker = Broker::start(&[PORT]);
     let text = Admin::of(&broker).metrics();
     let described = |kind: &str| -> BTreeMap<String, String> {
@@ -310,7 +306,7 @@ fn the_page_of_metrics_is_what_the_broker_tells() {
     } else {
         assert!(
             old == page,
-            "docs/metrics.md is out of date: KLAMM_UPDATE=1 cargo test -p klamm --test admin"
+            "docs/metrics.md is out of date: KLAMM_UPDATE=1 cargo test -p klamm --test process admin"
         );
     }
 }

@@ -1,10 +1,8 @@
 //! The audit log: changes, and denied requests.
 
-mod running;
-
 use std::process::Command;
 
-use running::Broker;
+use crate::running::Broker;
 use serde_json::Value;
 
 fn run(broker: &Broker, words: &str) {

@@ -1,16 +1,12 @@
 //! The command line with a running broker, as users see it.
 
-#![allow(clippy::unwrap_used, reason = "a test may fail")]
-
-mod running;
-
 use std::io::{BufRead, BufReader, Read, Write};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::Instant;
 
+use crate::running::{Broker, PATIENCE, read_frame};
 use klamm_protocol::frame::encode_request;
 use klamm_protocol::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
-use running::{Broker, PATIENCE, read_frame};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 

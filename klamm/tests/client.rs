@@ -1,12 +1,9 @@
 //! Our own client with a running broker: every operation once.
 
-#![allow(clippy::unwrap_used, reason = "a test may fail")]
-
-mod running;
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use crate::running::{Broker, PATIENCE};
 use bytes::Bytes;
 use klamm_client::admin::{ConfigChange, ConfigSource, NewTopic, Resource, TimeSpec};
 use klamm_client::consumer::{ConsumedRecord, ConsumerOptions, GroupOptions, Start};
@@ -15,7 +12,6 @@ use klamm_client::transactions::TransactionOptions;
 use klamm_client::{Admin, Cluster, Consumer, Error, Options, Producer, TransactionalProducer};
 use klamm_protocol::record::Compression;
 use klamm_protocol::{ErrorCode, Str};
-use running::{Broker, PATIENCE};
 
 /// Groups start without waiting for more members.
 const AT_ONCE: &[&str] = &["group.initial.rebalance.delay.ms=0"];

@@ -28,7 +28,7 @@ fn the_page_of_settings_is_what_the_table_says() {
     let old = std::fs::read_to_string(&path).unwrap_or_default();
     assert!(
         old == page,
-        "docs/configuration.md is out of date: KLAMM_UPDATE=1 cargo test -p klamm --test configuration"
+        "docs/configuration.md is out of date: KLAMM_UPDATE=1 cargo test -p klamm --test process configuration"
     );
 }
 

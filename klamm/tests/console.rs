@@ -1,16 +1,11 @@
 //! The console's API, for programs and hostile web pages: authentication, and the content of records.
 //! `tests/clients/console` tests the pages in a browser.
 
-#![cfg(feature = "console")]
-#![allow(clippy::unwrap_used, reason = "a test may fail")]
-
-mod described;
-mod running;
-
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
-use running::{Broker, PATIENCE, klamm};
+use crate::described;
+use crate::running::{Broker, PATIENCE, klamm};
 use serde_json::{Value, json};
 
 const PORT: &str = "klamm.admin.listeners=http://127.0.0.1:0";

@@ -1,13 +1,9 @@
 //! A data directory changes from Klamm to Kafka and back without a difference for its readers.
 
-#![allow(clippy::unwrap_used, reason = "a test may fail")]
-
-mod running;
-
 use std::path::Path;
 use std::process::{Command, Output};
 
-use running::{Broker, klamm};
+use crate::running::{Broker, klamm};
 
 /// A command that needs no broker.
 fn run(words: &[&str], directory: &Path) -> Output {

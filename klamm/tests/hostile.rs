@@ -1,11 +1,10 @@
 //! Hostile input: it must not disturb other clients, and its memory must be released.
 
-mod running;
-
 use std::io::Write;
 use std::net::{Shutdown, TcpStream};
 use std::time::{Duration, Instant};
 
+use crate::running::{Broker, PATIENCE, api_versions, correlation_id, framed, header, is_closed, read_frame};
 use klamm_protocol::messages::alter_client_quotas::{
     AlterClientQuotasRequest, EntityData, EntryData, OpData,
 };
@@ -16,7 +15,6 @@ use klamm_protocol::messages::produce::{
 };
 use klamm_protocol::record::{BatchBuilder, Compression};
 use klamm_protocol::{Decoder, ErrorCode, Message, Records, frame};
-use running::{Broker, PATIENCE, api_versions, correlation_id, framed, header, is_closed, read_frame};
 
 const MIB: u64 = 1 << 20;
 

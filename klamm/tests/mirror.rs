@@ -1,12 +1,8 @@
 //! `klamm mirror` between two brokers: what is copied, and what the switch opens.
 
-#![allow(clippy::unwrap_used, reason = "a test may fail")]
-
-mod running;
-
 use std::process::{Child, Command, Output, Stdio};
 
-use running::{Broker, klamm, lines, next_with};
+use crate::running::{Broker, klamm, lines, next_with};
 
 fn run(broker: &Broker, words: &str) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_klamm"));

@@ -1,14 +1,9 @@
 //! No HTTP port does what a page of another site asks a visitor's browser to send.
 
-#![cfg(all(feature = "registry", feature = "sql", feature = "connect"))]
-#![allow(clippy::unwrap_used, reason = "a test may fail")]
-
-mod running;
-
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
-use running::{Broker, PATIENCE};
+use crate::running::{Broker, PATIENCE};
 
 /// Each port, with a request that it answers to programs.
 const PORTS: [(&str, &str, &str, &str); 4] = [

@@ -1,15 +1,13 @@
 //! Special cases of the protocol, on a raw connection. The expected answers come from Kafka 4.4.
 
-mod running;
-
 use std::io::Write;
 use std::net::TcpStream;
 
+use crate::running::{Broker, framed, header, is_closed, read_frame};
 use klamm_protocol::messages::api_versions::{ApiVersionsRequest, ApiVersionsResponse};
 use klamm_protocol::messages::metadata::{MetadataRequest, MetadataResponse};
 use klamm_protocol::messages::sasl_handshake::{SaslHandshakeRequest, SaslHandshakeResponse};
 use klamm_protocol::{Decoder, ErrorCode, Message, Str, frame};
-use running::{Broker, framed, header, is_closed, read_frame};
 
 /// Sends a request; returns the answer without its length.
 fn ask<M: Message>(stream: &mut TcpStream, version: i16, request: &M) -> Decoder {

@@ -1,14 +1,10 @@
 //! The schema registry's state with a running broker.
 
-#![allow(clippy::unwrap_used, reason = "a test may fail")]
-
-mod running;
-
 use std::sync::Arc;
 
+use crate::running::Broker;
 use klamm_client::{Dial, Dialing, Options, Stream};
 use klamm_registry::{Candidate, Schemas};
-use running::Broker;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::watch;

@@ -1,16 +1,12 @@
 //! What a running broker keeps to itself: secrets, and the controller's listener.
 
-#![allow(clippy::unwrap_used, reason = "a test may fail")]
-
-mod running;
-
 use std::io::Write;
 use std::net::TcpStream;
 use std::process::Command;
 
+use crate::running::{Broker, PATIENCE, api_versions, is_closed, klamm};
 use klamm_protocol::messages::nodes::ForwardRequest;
 use klamm_protocol::{Message, frame};
-use running::{Broker, PATIENCE, api_versions, is_closed, klamm};
 
 fn address_of(broker: &Broker, listener: &str) -> String {
     let line = broker.next_line_with(&format!("listening on {listener}://"));

@@ -1,16 +1,12 @@
 //! Streaming SQL with a running broker, through its REST interface.
 
-#![allow(clippy::unwrap_used, reason = "a test may fail")]
-
-mod running;
-
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Instant;
 
-use running::{Broker, PATIENCE, klamm, lines, next_with};
+use crate::running::{Broker, PATIENCE, klamm, lines, next_with};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 

@@ -1,14 +1,12 @@
 //! Start and end of the broker, and its messages when it cannot start.
 
-mod running;
-
 use std::io::Write;
 use std::path::Path;
 use std::process::{Command, Output};
 
 use rustix::process::Signal;
 
-use running::{Broker, api_versions, correlation_id, framed, header, is_closed, read_frame};
+use crate::running::{self, Broker, api_versions, correlation_id, framed, header, is_closed, read_frame};
 
 /// Runs the binary until it ends, with these arguments and environment variables.
 fn run(dir: &Path, arguments: &[&str], environment: &[(&str, &str)]) -> Output {

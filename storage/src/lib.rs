@@ -13,6 +13,8 @@ mod compaction;
 mod epochs;
 mod files;
 mod index;
+#[cfg(test)]
+mod kafka_tests;
 pub mod lane;
 pub mod log;
 pub mod log_dir;

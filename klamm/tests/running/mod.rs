@@ -1,7 +1,5 @@
 //! A broker in its own process, on a free port and with an empty directory, and raw connections to it.
 
-#![allow(dead_code, reason = "every test file uses a part of it")]
-
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::process::{Child, Command, Stdio};

@@ -1,4 +1,6 @@
 //! Limits the cost of requests; `klamm-price` searches further.
+//!
+//! The allocator counts for the whole process, so this test has an executable of its own.
 
 use klamm_sim::price::look;
 use klamm_sim::price::memory::Counting;

@@ -5,6 +5,8 @@
 //! which measures the node's memory. The cost may grow with the size of the request, and with the amount of existing
 //! data: [`Cost::is_fair`] has the limits.
 
+#[cfg(test)]
+mod leak_tests;
 pub mod leaks;
 pub mod memory;
 pub mod requests;

@@ -3,10 +3,10 @@
 
 use std::sync::Arc;
 
-use klamm_consensus::controller::{Controller, Sessions};
-use klamm_consensus::image::Configs;
-use klamm_consensus::random::Random;
-use klamm_consensus::{
+use crate::controller::{Controller, Sessions};
+use crate::image::Configs;
+use crate::random::Random;
+use crate::{
     BrokerRegistration, ConfigEdit, ConfigEdits, ConfigOp, ConfigResource, ConfigRules, ControllerRequest,
     ControllerResponse, Endpoint, MetadataImage, NewPartitions, NewTopic, Refusal, TopicDefaults, TopicRef,
 };

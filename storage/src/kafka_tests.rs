@@ -7,15 +7,15 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::{Arc, Condvar, Mutex};
 
+use crate::lane::Lane;
+use crate::sys::{Fs, RealFs};
+use crate::{
+    AbortedTransaction, LaneDone, LaneJob, Log, LogConfig, LogKey, OpenFiles, OpenOptions, Read, Tail,
+};
 use klamm_protocol::Uuid;
 use klamm_protocol::ids::TopicId;
 use klamm_protocol::record::control::{ControlRecord, end_transaction};
 use klamm_protocol::record::{Batch, BatchBuilder, Batches, Compression};
-use klamm_storage::lane::Lane;
-use klamm_storage::sys::{Fs, RealFs};
-use klamm_storage::{
-    AbortedTransaction, LaneDone, LaneJob, Log, LogConfig, LogKey, OpenFiles, OpenOptions, Read, Tail,
-};
 
 type Dones = Arc<(Mutex<Vec<LaneDone>>, Condvar)>;
 

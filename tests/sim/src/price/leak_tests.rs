@@ -1,6 +1,6 @@
 //! Random requests give no secret away and end no controller; `klamm-price --leaks` searches further.
 
-use klamm_sim::price::leaks::{INSIDER, OUTSIDER, search};
+use crate::price::leaks::{INSIDER, OUTSIDER, search};
 
 const SEED: u64 = 0;
 const REQUESTS: usize = 120;
@@ -33,5 +33,5 @@ fn the_search_finds_what_a_super_user_is_shown() {
 /// CVE-2026-83525.
 #[test]
 fn empty_lists_and_other_nonsense_between_nodes_end_no_controller() {
-    klamm_sim::price::ask_as_node(SEED, 2_000);
+    crate::price::ask_as_node(SEED, 2_000);
 }
