@@ -10,6 +10,8 @@
 //! Start with [`checker`] for the invariants, [`world`] for time and randomness, [`host`] for the machine,
 //! and [`run`](mod@run) for the phases of a run.
 
+#[cfg(test)]
+mod bug_tests;
 pub mod checker;
 pub mod clients;
 pub mod cluster;
@@ -33,9 +35,7 @@ pub mod world;
 
 #[cfg(test)]
 mod tests {
-    use klamm_storage::bug::Bug;
-
-    use super::run::{Options, STEPS, run};
+    use super::run::{Options, run};
     use super::{cluster, queue};
 
     fn hold(seeds: std::ops::Range<u64>) {
@@ -58,64 +58,6 @@ mod tests {
         }
         // With a single seed, the broker may be killed too often for a group to commit.
         assert!(commits > 100, "{commits} commits beside {acked} records");
-    }
-
-    /// Simulators that find none of these bugs prove nothing.
-    #[test]
-    fn deliberate_bugs_are_found_within_a_few_seeds() {
-        for (bug, seeds) in [
-            (Bug::EarlyAck, 1),
-            (Bug::TornBatch, 2),
-            (Bug::LostSequence, 2),
-            (Bug::EarlyCommit, 23),
-            (Bug::EarlyPublish, 10),
-            (Bug::SkippedStart, 1),
-            (Bug::LostKey, 2),
-            (Bug::IgnoredSync, 51),
-            (Bug::IgnoredNoRoom, 1),
-            (Bug::ForgottenTransaction, 4),
-        ] {
-            let is_found = |seed| {
-                let options = Options {
-                    seed,
-                    steps: STEPS,
-                    print: false,
-                    bug: Some(bug),
-                };
-                run(&options).failure.is_some()
-            };
-            // The last seed found it when this was written; later changes may have moved that.
-            assert!((seeds - 1..5 * seeds).any(is_found), "{bug:?} is not found");
-        }
-    }
-
-    #[test]
-    fn deliberate_bugs_of_replication_are_found_within_a_few_seeds() {
-        // Each search begins at the seed that found the bug when this was written.
-        for (bug, first) in [
-            (Bug::EarlyAck, 3),
-            (Bug::EarlyWatermark, 0),
-            (Bug::IgnoredDivergence, 2),
-            (Bug::UncleanLeader, 18),
-            (Bug::StaleIsr, 147),
-            (Bug::EarlyJoin, 0),
-            (Bug::IgnoredMinIsr, 2),
-            (Bug::TrustedCrash, 20),
-            (Bug::EarlyMarker, 59),
-            (Bug::ForgottenDecision, 5),
-            (Bug::EarlyFetch, 0),
-        ] {
-            let is_found = |seed| {
-                let options = Options {
-                    seed,
-                    steps: STEPS,
-                    print: false,
-                    bug: Some(bug),
-                };
-                cluster::run(&options).failure.is_some()
-            };
-            assert!((first..first + 100).any(is_found), "{bug:?} is not found");
-        }
     }
 
     #[test]

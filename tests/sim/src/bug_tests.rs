@@ -1,0 +1,68 @@
+//! Each deliberate bug is found: a simulator that finds none of them proves nothing.
+
+use std::ops::Range;
+
+use klamm_storage::bug::Bug;
+
+use crate::run::{Options, Outcome, STEPS};
+use crate::{cluster, run};
+
+/// Which seeds find a bug changes with every change of the broker, so no seed is named. The search ends at the first that
+/// does. About one seed in 80 finds the rarest bug, which then escapes this range once in 250,000 changes.
+const SEEDS: Range<u64> = 0..1_000;
+
+fn search(bug: Bug, simulate: fn(&Options) -> Outcome) {
+    let mut seeds = SEEDS;
+    let found = seeds.find(|&seed| {
+        let options = Options {
+            seed,
+            steps: STEPS,
+            print: false,
+            bug: Some(bug),
+        };
+        simulate(&options).failure.is_some()
+    });
+    let seed = found.unwrap_or_else(|| panic!("no seed of {SEEDS:?} finds {bug:?}"));
+    println!("seed {seed} finds {bug:?}");
+}
+
+/// One test for each bug, so that the searches run side by side.
+macro_rules! searches {
+    ($($test:ident: $bug:ident in $kind:ident,)*) => {
+        $(#[test]
+        fn $test() {
+            search(Bug::$bug, $kind::run);
+        })*
+
+        #[test]
+        fn every_bug_is_searched_for() {
+            for (name, bug) in Bug::ALL {
+                assert!([$(Bug::$bug),*].contains(&bug), "no test searches for {name}");
+            }
+        }
+    };
+}
+
+searches! {
+    early_ack_is_found: EarlyAck in run,
+    torn_batch_is_found: TornBatch in run,
+    lost_sequence_is_found: LostSequence in run,
+    early_commit_is_found: EarlyCommit in run,
+    early_publish_is_found: EarlyPublish in run,
+    skipped_start_is_found: SkippedStart in run,
+    lost_key_is_found: LostKey in run,
+    ignored_sync_is_found: IgnoredSync in run,
+    ignored_no_room_is_found: IgnoredNoRoom in run,
+    forgotten_transaction_is_found: ForgottenTransaction in run,
+    early_ack_is_found_in_a_cluster: EarlyAck in cluster,
+    early_watermark_is_found_in_a_cluster: EarlyWatermark in cluster,
+    ignored_divergence_is_found_in_a_cluster: IgnoredDivergence in cluster,
+    unclean_leader_is_found_in_a_cluster: UncleanLeader in cluster,
+    stale_isr_is_found_in_a_cluster: StaleIsr in cluster,
+    early_join_is_found_in_a_cluster: EarlyJoin in cluster,
+    ignored_min_isr_is_found_in_a_cluster: IgnoredMinIsr in cluster,
+    trusted_crash_is_found_in_a_cluster: TrustedCrash in cluster,
+    early_marker_is_found_in_a_cluster: EarlyMarker in cluster,
+    forgotten_decision_is_found_in_a_cluster: ForgottenDecision in cluster,
+    early_fetch_is_found_in_a_cluster: EarlyFetch in cluster,
+}
