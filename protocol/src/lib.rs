@@ -34,7 +34,3 @@ pub use uuid::Uuid;
 pub mod derive {
     pub use klamm_protocol_derive::{Message, Struct};
 }
-
-#[cfg(test)]
-#[path = "../tests/codec/main.rs"]
-mod codec_tests;

@@ -9,6 +9,8 @@
 //! | `document` | `docs/protocol.md` is what the declarations say | |
 //!
 //! With `KLAMM_UPDATE=1`, `document` and `oracle` update their files.
+//!
+//! These tests have an executable of their own: only another crate can import the macros that list all messages.
 
 mod any_bytes;
 mod codecs;

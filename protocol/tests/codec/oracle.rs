@@ -13,9 +13,9 @@ use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use klamm_protocol::{Decoder, Kind, Versions, frame};
 use serde_json::{Value, json};
 
-use super::codecs::{self, Codec};
-use super::json::{self, Random};
-use super::vectors;
+use crate::codecs::{self, Codec};
+use crate::json::{self, Random};
+use crate::vectors;
 
 const LAST_WITH_OLD_VERSIONS: &str = "3.9.2";
 const SEEDS: u64 = 20;

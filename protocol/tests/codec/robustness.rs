@@ -5,10 +5,10 @@ use std::path::Path;
 use bytes::Bytes;
 use proptest::prelude::*;
 
-use super::any_bytes;
-use super::codecs;
-use super::json::{self, Random};
-use super::vectors;
+use crate::any_bytes;
+use crate::codecs;
+use crate::json::{self, Random};
+use crate::vectors;
 
 #[test]
 fn vectors_with_flipped_bytes_are_messages_or_errors() {

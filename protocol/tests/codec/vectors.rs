@@ -7,8 +7,8 @@ use std::path::PathBuf;
 
 use klamm_protocol::Decoder;
 
-use super::codecs::{self, Codec};
-use super::json;
+use crate::codecs::{self, Codec};
+use crate::json;
 
 #[test]
 fn bytes_of_kafka_decode_and_encode_to_the_same_bytes() {
