@@ -13,6 +13,8 @@ import broker as brokers  # noqa: E402
 from client import eventually, load  # noqa: E402
 
 LINE = os.environ.get("KLAMM_LINE", "3.0.12")
+# No test measures Apache Kafka, so its JVMs may start cheaply (tests/kafka/kafka).
+os.environ.setdefault("KLAMM_KAFKA_QUICK", "1")
 
 
 def pytest_report_header():
