@@ -298,7 +298,7 @@ fn the_page_of_metrics_is_what_the_broker_tells() {
         "{BEGIN}\n| metric | type | |\n|---|---|---|\n{}",
         rows.collect::<String>()
     );
-    let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../docs/metrics.md");
+    let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/metrics.md");
     let old = std::fs::read_to_string(&path).unwrap();
     let page = format!("{}{table}", old.split(BEGIN).next().unwrap());
     if std::env::var_os("KLAMM_UPDATE").is_some() {
@@ -306,7 +306,7 @@ fn the_page_of_metrics_is_what_the_broker_tells() {
     } else {
         assert!(
             old == page,
-            "docs/metrics.md is out of date: KLAMM_UPDATE=1 cargo test -p klamm --test process admin"
+            "docs/reference/metrics.md is out of date: KLAMM_UPDATE=1 cargo test -p klamm --test process admin"
         );
     }
 }

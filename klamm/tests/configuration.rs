@@ -1,4 +1,4 @@
-//! `docs/configuration.md` is generated from the table of settings, and checked in.
+//! `docs/reference/configuration.md` is generated from the table of settings, and checked in.
 
 use std::fmt::Write;
 use std::path::PathBuf;
@@ -21,14 +21,14 @@ causes a warning. *Dynamic* settings can be changed while the broker runs.
 #[test]
 fn the_page_of_settings_is_what_the_table_says() {
     let page = page();
-    let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../docs/configuration.md");
+    let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/configuration.md");
     if std::env::var_os("KLAMM_UPDATE").is_some() {
         std::fs::write(&path, &page).unwrap();
     }
     let old = std::fs::read_to_string(&path).unwrap_or_default();
     assert!(
         old == page,
-        "docs/configuration.md is out of date: KLAMM_UPDATE=1 cargo test -p klamm --test process configuration"
+        "docs/reference/configuration.md is out of date: KLAMM_UPDATE=1 cargo test -p klamm --test process configuration"
     );
 }
 

@@ -1,4 +1,4 @@
-//! `docs/protocol.md` is generated from the declarations, and checked in.
+//! `docs/reference/protocol.md` is generated from the declarations, and checked in.
 
 use std::path::PathBuf;
 
@@ -12,7 +12,7 @@ const MAX_BYTES: usize = 1_000_000;
 fn the_protocol_page_is_what_the_declarations_say() {
     let page = page();
     assert!(page.len() <= MAX_BYTES, "the page has {} bytes", page.len());
-    let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../docs/protocol.md");
+    let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/protocol.md");
     if std::env::var_os("KLAMM_UPDATE").is_some() {
         std::fs::create_dir_all(path.parent().unwrap()).unwrap();
         std::fs::write(&path, &page).unwrap();
@@ -20,7 +20,7 @@ fn the_protocol_page_is_what_the_declarations_say() {
     let old = std::fs::read_to_string(&path).unwrap_or_default();
     assert!(
         old == page,
-        "docs/protocol.md is out of date: KLAMM_UPDATE=1 cargo test -p klamm-protocol document"
+        "docs/reference/protocol.md is out of date: KLAMM_UPDATE=1 cargo test -p klamm-protocol document"
     );
 }
 

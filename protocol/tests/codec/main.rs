@@ -6,7 +6,7 @@
 //! | `oracle` | random values have the same bytes as with Kafka's own classes, in both directions | `KLAMM_KAFKA` |
 //! | `vectors` | bytes that Kafka wrote, checked in | |
 //! | `robustness` | no panic and no unbounded memory on any bytes; every value comes back | |
-//! | `document` | `docs/protocol.md` is what the declarations say | |
+//! | `document` | `docs/reference/protocol.md` is what the declarations say | |
 //!
 //! With `KLAMM_UPDATE=1`, `document` and `oracle` update their files.
 //!
