@@ -1,10 +1,11 @@
 //! Rules that neither the compiler nor clippy checks: imports between crates, forbidden text in sources, names
-//! without a meaning, and broken links in documents.
+//! without a meaning, and broken references to pages and their headings.
 //!
 //! Each rule is a function from the source tree to a list of violations, `path:line: what`. `tests/house.rs` expects
 //! empty lists for the real tree, and has an example of a violation for each rule.
 
 mod circles;
+mod links;
 mod order;
 
 use std::fs;
@@ -12,6 +13,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 pub use circles::circles;
+pub use links::{links, page_paths};
 pub use order::{ORDER, order};
 
 /// A crate's allowed dependencies inside the workspace, whether it may use tokio, and names that its sources may not
@@ -329,28 +331,6 @@ pub fn names(sources: &[Source]) -> Vec<String> {
             let stem = part.split('.').next().unwrap_or_default();
             if EMPTY.contains(&stem) {
                 complaints.push(format!("{}: the name {stem:?} says nothing", source.path));
-            }
-        }
-    }
-    complaints
-}
-
-/// Checks that every relative link in a Markdown file leads to an existing file or directory.
-pub fn links(root: &Path, sources: &[Source]) -> Vec<String> {
-    let mut complaints = Vec::new();
-    for source in sources.iter().filter(|source| source.path.ends_with(".md")) {
-        let folder = root
-            .join(&source.path)
-            .parent()
-            .map(Path::to_path_buf)
-            .unwrap_or_default();
-        for (number, line) in source.text.lines().enumerate() {
-            for link in line.split("](").skip(1) {
-                let target = link.split([')', '#', ' ']).next().unwrap_or_default();
-                let external = target.contains("://") || target.starts_with("mailto:");
-                if !target.is_empty() && !external && !folder.join(target).exists() {
-                    complaints.push(source.complain(number, &format!("{target} is not there")));
-                }
             }
         }
     }

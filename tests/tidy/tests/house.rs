@@ -1,7 +1,7 @@
 //! The source tree follows the rules, and each rule finds an example of a violation.
 
 use klamm_tidy::{
-    ORDER, Source, circles, imports, leftovers, links, long_files, names, order, root, sources,
+    ORDER, Source, circles, imports, leftovers, links, long_files, names, order, page_paths, root, sources,
 };
 
 fn tree() -> Vec<Source> {
@@ -173,8 +173,8 @@ fn nothing_is_left_behind() {
     assert_eq!(leftovers(&one("tests/b.rs", waits)).len(), 1);
     assert_eq!(leftovers(&one("benches/b.rs", waits)).len(), 0);
     assert_eq!(
-        leftovers(&one("docs/a.md", machine)),
-        [concat!("docs/a.md:1: has \"/wo", "rk/\"")]
+        leftovers(&one("a.md", machine)),
+        [concat!("a.md:1: has \"/wo", "rk/\"")]
     );
 }
 
@@ -188,11 +188,56 @@ fn names_say_something() {
 #[test]
 fn links_of_documents_lead_somewhere() {
     none(links(&root(), &tree()));
-    let text = "[here](Cargo.toml) [gone](docs/gone.md#part) [out](https://example.org/x)";
+    let text = "[here](Cargo.toml) [gone](gone.md#part) [out](https://example.org/x)";
     assert_eq!(
         links(&root(), &one("README.md", text)),
-        ["README.md:1: docs/gone.md is not there"]
+        ["README.md:1: gone.md is not there"]
     );
+}
+
+/// A tree with one page, and the page's path. It is written in pieces, so that the rule does not find this file.
+fn manual() -> (tempfile::TempDir, &'static str) {
+    let (root, page) = (
+        tempfile::tempdir().expect("a temporary directory"),
+        concat!("do", "cs/a.md"),
+    );
+    let text = "# 1. The `log`, again\r\n## Twice\n## Twice\n```sh\n# comment\n```\n";
+    std::fs::create_dir(root.path().join("docs")).expect("a folder can be made");
+    std::fs::write(root.path().join(page), text).expect("a file can be written");
+    (root, page)
+}
+
+#[test]
+fn anchors_lead_to_headings() {
+    let (root, page) = manual();
+    let caught = |text: &str| links(root.path(), &one("README.md", text));
+    for anchor in ["1-the-log-again", "twice", "twice-1"] {
+        none(caught(&format!("[a]({page}#{anchor})")));
+    }
+    for anchor in ["comment", "twice-2", "Twice"] {
+        assert_eq!(
+            caught(&format!("[a]({page}#{anchor})")),
+            [format!("README.md:1: {page} has no heading #{anchor}")]
+        );
+    }
+    assert_eq!(
+        caught("# Here\n[a](#here) [b](#there)\n```\nf[0](x)\n```"),
+        ["README.md:2: README.md has no heading #there"]
+    );
+}
+
+#[test]
+fn pages_that_code_and_messages_name_exist() {
+    let (root, page) = manual();
+    let gone = page.replace("a.md", "gone.md");
+    let caught = |text: String| page_paths(root.path(), &one("a.js", &text));
+    none(caught(format!(
+        "See {page}. Or ({page}#twice), https://example.org/{gone}"
+    )));
+    for text in [format!("t`See {gone}.`"), format!("(../../{gone})")] {
+        assert_eq!(caught(text), [format!("a.js:1: {gone} is not there")]);
+    }
+    assert_eq!(caught(format!("advice: {page}#gone")).len(), 1);
 }
 
 /// Only a list, for deciding whether each file still has a single purpose.
