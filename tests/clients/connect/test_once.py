@@ -15,7 +15,7 @@ from test_connect import PLAIN, beside_connect, produce
 from unanswered import Proxy, check_once, serve, wait_for_offset
 from worker import Refused, read
 
-PROGRAMS = Path(__file__).resolve().parents[3] / "connect/examples/programs"
+PROGRAMS = Path(__file__).resolve().parents[3] / "platform/connect/examples/programs"
 
 
 @pytest.fixture(scope="module")
