@@ -1,0 +1,132 @@
+//! The options that commands share: the cluster's address, the login, and the format of the answer.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use klamm_client::connection::ConnectionError;
+use klamm_client::{Admin, Cluster, Dial, Error, Options, Secured, Tcp};
+
+use crate::{Failure, Format};
+
+/// The address of the cluster.
+#[derive(Debug, clap::Args)]
+pub struct At {
+    /// HOST:PORT of a broker, several separated by commas. The first one that answers lists all others.
+    #[arg(
+        long,
+        global = true,
+        visible_alias = "bootstrap-server",
+        value_name = "HOST:PORT",
+        env = "KLAMM_BOOTSTRAP",
+        default_value = "127.0.0.1:9092"
+    )]
+    pub(crate) bootstrap: String,
+
+    #[command(flatten)]
+    pub(crate) access: Access,
+}
+
+/// The login at the cluster.
+#[derive(Debug, clap::Args)]
+pub struct Access {
+    /// Settings of a Kafka client for TLS and the login, such as security.protocol and sasl.jaas.config.
+    #[arg(long, global = true, value_name = "FILE", env = "KLAMM_COMMAND_CONFIG")]
+    command_config: Option<PathBuf>,
+}
+
+impl Access {
+    /// Opens the connections.
+    pub fn dial(&self) -> Result<Arc<dyn Dial>, Failure> {
+        let Some(file) = &self.command_config else {
+            return Ok(Arc::new(Tcp));
+        };
+        let settings = klamm_client::properties::read(file).map_err(Failure::Said)?;
+        let settings = settings.into_iter().map(|set| (set.name, set.value)).collect();
+        let secured = Secured::from_settings(&settings);
+        let secured = secured.map_err(|error| Failure::Said(format!("{}: {error}", file.display())))?;
+        Ok(Arc::new(secured))
+    }
+}
+
+impl At {
+    /// The address as given.
+    pub fn bootstrap(&self) -> &str {
+        &self.bootstrap
+    }
+
+    /// Opens the connections.
+    pub fn dial(&self) -> Result<Arc<dyn Dial>, Failure> {
+        self.access.dial()
+    }
+
+    /// Connects to the cluster.
+    pub(crate) async fn cluster(&self) -> Result<Cluster, Failure> {
+        connect(&self.bootstrap, &self.access).await
+    }
+
+    /// Connects to the cluster, for admin operations.
+    pub(crate) async fn admin(&self) -> Result<Admin, Failure> {
+        Ok(Admin::new(self.cluster().await?))
+    }
+}
+
+/// The format of the answer.
+#[derive(Debug, clap::Args)]
+pub struct Shown {
+    /// The format of the answer.
+    #[arg(long, global = true, value_name = "FORMAT", value_enum, default_value_t = Format::Table)]
+    pub(crate) format: Format,
+}
+
+impl Shown {
+    /// The chosen format.
+    pub fn format(&self) -> Format {
+        self.format
+    }
+}
+
+/// An option for commands that delete or move something: like Kafka's `kafka-consumer-groups --reset-offsets`, they
+/// only show the result by default.
+#[derive(Debug, clap::Args)]
+pub struct Look {
+    /// Make the change, instead of only showing it.
+    #[arg(long)]
+    pub(crate) execute: bool,
+}
+
+impl Look {
+    /// Prints that nothing was `done` ("deleted", "moved"), and how to do it, to standard error.
+    pub(crate) fn tell(done: &str) {
+        eprintln!("klamm: nothing was {done}; add --execute to do it");
+    }
+}
+
+pub(crate) async fn connect(bootstrap: &str, access: &Access) -> Result<Cluster, Failure> {
+    let options = Options {
+        bootstrap: bootstrap.to_owned(),
+        dial: access.dial()?,
+        // Shorter than the default, as a user is waiting.
+        retry_timeout: Duration::from_secs(10),
+        ..Default::default()
+    };
+    Cluster::connect(options).await.map_err(|error| match error {
+        // A listener that asks for a login answers ApiVersions, and closes the connection at any other request.
+        Error::Connection {
+            reason: ConnectionError::Closed,
+            ..
+        } if access.command_config.is_none() => Failure::Said(format!("{error}\n{LOGIN}")),
+        error => error.into(),
+    })
+}
+
+const LOGIN: &str = "it may ask for a login: name a file with security.protocol=SASL_PLAINTEXT or SASL_SSL, \
+                     sasl.mechanism, sasl.username and sasl.password by --command-config";
+
+/// `NAME=VALUE`; the value may be empty.
+pub(crate) fn assignment(text: &str) -> Result<(String, String), String> {
+    match text.split_once('=') {
+        Some((name, value)) if !name.is_empty() => Ok((name.to_owned(), value.to_owned())),
+        _ => Err("NAME=VALUE is expected".to_owned()),
+    }
+}
