@@ -5,6 +5,8 @@
 Named versions are tried in order and the first one that this machine has is taken; status 3 says that it has none.
 """
 
+import contextlib
+import ctypes
 import fcntl
 import hashlib
 import os
@@ -19,6 +21,26 @@ def cache():
     return Path(os.environ.get("KLAMM_CLIENTS_CACHE") or Path(base) / "klamm-clients")
 
 
+@contextlib.contextmanager
+def network_for_installing():
+    """A suite that tests/suites.py has started sees only loopback. Installing needs the network that it was started from."""
+    outside = os.environ.get("KLAMM_INSTALL_NETWORK")
+    if not outside:
+        yield
+        return
+
+    def enter(namespace):
+        if ctypes.CDLL(None, use_errno=True).setns(namespace.fileno(), 0) != 0:
+            raise OSError(ctypes.get_errno(), f"cannot enter {namespace.name}")
+
+    with open("/proc/thread-self/ns/net") as own, open(outside) as other:
+        enter(other)
+        try:
+            yield
+        finally:
+            enter(own)
+
+
 def cached(name, pinned, make):
     """The folder `name` of the cache for what the bytes `pinned` name; `make(folder)` fills it, once for all runs."""
     home = cache() / f"{name}-{hashlib.sha256(pinned).hexdigest()[:12]}"
@@ -28,7 +50,8 @@ def cached(name, pinned, make):
         if not (home / ".complete").exists():
             shutil.rmtree(home, ignore_errors=True)
             home.mkdir()
-            make(home)
+            with network_for_installing():
+                make(home)
             (home / ".complete").touch()
     return home
 

@@ -1,0 +1,135 @@
+#!/usr/bin/env python3
+"""Runs the suites that need real processes side by side, each in a network namespace of its own.
+
+    tests/suites.py [--jobs N] [SUITE...]
+
+A suite is a line of tests/clients/run, or one of SCRIPTS below; all of them unless told. The broker is $KLAMM_BIN. A suite's
+output is shown if it fails, and its reasons for skipping tests otherwise. Namespaces need root and iproute2; without them,
+the suites run one after the other in this machine's network.
+"""
+
+import argparse
+import contextlib
+import os
+import re
+import signal
+import subprocess
+import sys
+import tempfile
+import threading
+import time
+from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[1]
+BINARY = str(Path(os.environ.get("KLAMM_BIN") or ROOT / "target/release/klamm").resolve())
+SUITE_SECONDS_MAX = 1500
+SKIP = re.compile(r"^(SKIPPED \[\d+\] \S+|(\S+ is )?skipped:) (?P<reason>.*)", re.MULTILINE)
+ISOLATE = ["unshare", "--net", "sh", "-c", 'ip link set lo up && exec "$@"', "sh"]
+
+# Each counts as one test. Campaigns run in a short form.
+SCRIPTS = {
+    "chaos": ["tests/chaos", "--nodes", "3", "--seconds", "30"],
+    "matrix": ["tests/clients/matrix"],
+    "kafka-python-own": ["tests/clients/kafka-python-own"],
+    "tools": ["tests/tools/compare"],
+    "wire-random": ["tests/wire/random", "--each", "2"],
+    "wire-conversions": ["tests/wire/conversions"],
+    "prometheus": ["packaging/prometheus/test", BINARY],
+    "kubernetes": ["packaging/kubernetes/test", BINARY],
+}
+SHORT_FORM = {"KLAMM_RECORDS": "40000", "KLAMM_KILLS": "10"}
+# These start first, so that no long suite runs alone at the end.
+LONGEST = ["cluster", "connect", "kubernetes", "security", "groups"]
+
+
+def all_suites() -> list[str]:
+    lines = subprocess.check_output([ROOT / "tests/clients/run", "--list"], text=True).split()
+    return [*LONGEST, *(name for name in (*lines, *SCRIPTS) if name not in LONGEST)]
+
+
+def can_isolate() -> bool:
+    try:
+        return subprocess.run([*ISOLATE, "true"], stderr=subprocess.DEVNULL, check=False).returncode == 0
+    except FileNotFoundError:
+        return False
+
+
+def counted(output: str, succeeded: bool) -> Counter[str]:
+    """The tests that a suite's output tells of. A suite that ends badly has at least one failure."""
+    counts: Counter[str] = Counter()
+    if summary := re.search(r"^clients: (\d+) passed, (\d+) failed, (\d+) skipped$", output, re.MULTILINE):
+        counts.update(dict(zip(("passed", "failed", "skipped"), map(int, summary.groups()), strict=True)))
+    elif succeeded:
+        counts["skipped" if re.search(r"^(\S+ is )?skipped: ", output, re.MULTILINE) else "passed"] = 1
+    if not succeeded:
+        counts["failed"] = max(counts["failed"], 1)
+    return counts
+
+
+def end(group: int) -> None:
+    """Ends a suite, and whatever it has left running."""
+    with contextlib.suppress(ProcessLookupError):
+        os.killpg(group, signal.SIGKILL)
+
+
+class Runner:
+    """Starts suites, and ends those that still run when the user interrupts."""
+
+    def __init__(self, isolated: bool) -> None:
+        self.prefix = ISOLATE if isolated else []
+        self.environment = {**SHORT_FORM, **os.environ, "KLAMM_BIN": BINARY, "PYTHONDONTWRITEBYTECODE": "1"}
+        if isolated:
+            self.environment["KLAMM_INSTALL_NETWORK"] = f"/proc/{os.getpid()}/ns/net"
+        self.running: set[int] = set()
+
+    def run(self, suite: str) -> Counter[str]:
+        command = [*self.prefix, *SCRIPTS.get(suite, ["tests/clients/run", suite])]
+        began = time.monotonic()
+        with tempfile.TemporaryFile("w+", errors="replace") as log:
+            process = subprocess.Popen(
+                command, cwd=ROOT, env=self.environment, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True
+            )
+            self.running.add(process.pid)
+            deadline = threading.Timer(SUITE_SECONDS_MAX, end, [process.pid])
+            deadline.start()
+            _, status, usage = os.wait4(process.pid, 0)
+            deadline.cancel()
+            end(process.pid)
+            self.running.remove(process.pid)
+            log.seek(0)
+            output = log.read()
+        counts = counted(output, succeeded=status == 0)
+        shown = output.splitlines() if counts["failed"] else sorted({skip["reason"] for skip in SKIP.finditer(output)})
+        if os.WIFSIGNALED(status):
+            shown.append(f"it was killed; a suite has {SUITE_SECONDS_MAX} s")
+        told = ", ".join(f"{count} {kind}" for kind, count in counts.items() if count)
+        took = f"{time.monotonic() - began:.0f} s, {usage.ru_utime + usage.ru_stime:.0f} s of CPU"
+        print("".join(f"{line}\n" for line in (f"{suite}: {told} ({took})", *(f"    {line}" for line in shown))), end="", flush=True)
+        return counts
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("suites", nargs="*", metavar="SUITE")
+    parser.add_argument("--jobs", type=int, default=3 * len(os.sched_getaffinity(0)), help="suites at once; three for each core")
+    arguments = parser.parse_args()
+    isolated = can_isolate()
+    if not isolated:
+        print("no network namespace can be made: the suites run one after the other", flush=True)
+    runner = Runner(isolated)
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
+    pool = ThreadPoolExecutor(arguments.jobs if isolated else 1)
+    try:
+        total = sum(pool.map(runner.run, arguments.suites or all_suites()), Counter[str]())
+    finally:
+        pool.shutdown(wait=False, cancel_futures=True)
+        for group in list(runner.running):
+            end(group)
+    print(f"suites: {total['passed']} passed, {total['failed']} failed, {total['skipped']} skipped")
+    return 1 if total["failed"] else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
