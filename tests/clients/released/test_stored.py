@@ -1,0 +1,136 @@
+"""What a release has stored opens whole, and its users go on where they were. `write.py` made the archives."""
+
+import json
+import shutil
+import tarfile
+from contextlib import ExitStack, closing
+from pathlib import Path
+
+import pytest
+from confluent_kafka import Producer
+from deployment import PATIENCE, Deployment
+from stored import (
+    JOBS_LEFT,
+    LINES,
+    SCHEMAS,
+    copied,
+    look,
+    produce,
+    read,
+    share_member,
+    sql,
+    totals,
+    transactional,
+    values,
+)
+
+from client import eventually
+
+HERE = Path(__file__).parent
+ARCHIVES = sorted(str(path.relative_to(HERE)).removesuffix(".tar.xz") for path in HERE.glob("*/*.tar.xz"))
+assert ARCHIVES
+
+
+@pytest.fixture(scope="module")
+def started(tmp_path_factory, has_own_network):
+    """All archives run at once, so that they wait together for the sessions of their former members to end."""
+    with ExitStack() as ends:
+        deployments = {}
+        for name in ARCHIVES:
+            folder = tmp_path_factory.mktemp("stored")
+            ends.callback(shutil.rmtree, folder)
+            with tarfile.open(HERE / f"{name}.tar.xz") as archive:
+                archive.extractall(folder, filter="data")
+            size = len(list(folder.glob("node-*")))
+            if size == 1 or has_own_network:
+                deployments[name] = Deployment(folder, size)
+                ends.callback(deployments[name].remove)
+        yield deployments
+
+
+@pytest.fixture(scope="module", params=ARCHIVES)
+def nodes(request, started):
+    """It is looked at before any test writes to it."""
+    if request.param not in started:
+        pytest.skip("the stored ports of a cluster's controllers need a network namespace, which cannot be made here")
+    nodes = started[request.param]
+    nodes.wait_until_ready()
+    nodes.seen, nodes.written = look(nodes), json.loads((HERE / f"{request.param}.json").read_text())
+    return nodes
+
+
+def test_all_that_was_stored_is_there(nodes):
+    assert nodes.seen == nodes.written
+
+
+def test_logs_go_on_at_their_end_on_all_replicas(nodes):
+    before = read(nodes, "table")
+    produce(nodes, "table", ["later"])
+    *old, new = read(nodes, "table")
+    assert (len(old), new.offset(), new.value()) == (len(before), before[-1].offset() + 1, b"later")
+
+    def in_sync():
+        topics = nodes.admin.list_topics(timeout=PATIENCE).topics.values()
+        return all(len(one.isrs) == len(one.replicas) for topic in topics for one in topic.partitions.values())
+
+    eventually(in_sync, "all replicas in sync", PATIENCE)
+
+
+def test_the_open_transaction_holds_readers_back_until_its_producer_returns(nodes):
+    committed = [f"committed {n}" for n in range(5)] * 2
+    assert values(nodes, "paid") == committed
+    till = transactional(nodes, "till")
+    till.begin_transaction()
+    till.produce("paid", "later")
+    till.commit_transaction(PATIENCE)
+    eventually(lambda: "later" in values(nodes, "paid"), "the new transaction", PATIENCE)
+    assert values(nodes, "paid") == [*committed, "behind the open one", "later"]
+
+
+def test_the_share_group_gets_only_what_it_has_not_finished(nodes):
+    got = []
+    with closing(share_member(nodes)) as member:
+
+        def has_all():
+            got.extend(int(job.value()) for job in member.poll(0.2) or [])
+            return set(got) >= set(JOBS_LEFT)
+
+        eventually(has_all, "the jobs that were left", PATIENCE)
+    assert sorted(set(got)) == JOBS_LEFT
+
+
+def test_the_user_logs_in_and_her_rules_hold(nodes):
+    ann = {
+        "bootstrap.servers": f"127.0.0.1:{nodes.ports[0]['SASL_PLAINTEXT']}",
+        "security.protocol": "SASL_PLAINTEXT",
+        "sasl.mechanism": "SCRAM-SHA-256",
+        "sasl.username": "ann",
+        "sasl.password": "wonderland",
+    }
+    assert values(nodes, "plain", **ann) == values(nodes, "plain")
+    visible = Producer({**nodes.client, **ann}).list_topics(timeout=PATIENCE).topics
+    assert list(visible) == ["plain"]
+
+
+def test_schemas_keep_their_ids_and_new_ones_get_others(nodes):
+    def register(subject, kind, text):
+        return nodes.ask("registry", "POST", f"/subjects/{subject}/versions", {"schemaType": kind, "schema": text})
+
+    ids = {subject: schema[0] for subject, schema in nodes.written["schemas"].items()}
+    for kind, text in SCHEMAS.items():
+        assert register(kind, kind, text)[1]["id"] == ids[kind]
+    assert register("later", "AVRO", '"string"')[1]["id"] > max(ids.values())
+    # BACKWARD, the default, would allow a version without the field.
+    assert register("AVRO", "AVRO", '{"type":"record","name":"A","fields":[]}')[0] == 409
+
+
+def test_the_query_goes_on_from_its_state(nodes):
+    sql(nodes, "INSERT INTO visits VALUES ('a', 5);")
+    eventually(lambda: totals(nodes) == [["a", 3, 13, 7], ["b", 1, 2, 2]], "the new totals", PATIENCE)
+
+
+def test_connectors_go_on_from_their_offsets(nodes):
+    with (nodes.folder / "lines.txt").open("a") as file:
+        file.write("later\n")
+    eventually(lambda: "later" in copied(nodes), "the new line in the database", PATIENCE)
+    assert values(nodes, "lines") == copied(nodes) == [*LINES, "later"]

@@ -1,0 +1,73 @@
+"""Keeps what a release offers and stores in a folder beside this file, named after the release. From tests/clients:
+
+KLAMM_BIN=BINARY "$(python3 environment.py lines/confluent.txt)/bin/python" -B released/write.py RELEASE
+"""
+
+import json
+import signal
+import socket
+import sys
+import tarfile
+import tempfile
+from contextlib import contextmanager
+from pathlib import Path
+
+HERE = Path(__file__).resolve().parent
+sys.path.append(str(HERE.parent))
+
+from deployment import Deployment
+from interface import offered
+from network import enter_own_network
+from stored import fill, look, snapshot_metadata
+
+
+@contextmanager
+def running(size, **settings):
+    with tempfile.TemporaryDirectory() as folder:
+        nodes = Deployment(Path(folder), size, **settings)
+        try:
+            nodes.wait_until_ready()
+            yield nodes
+        finally:
+            nodes.remove()
+
+
+def pack(folder, archive):
+    """Refuses files that tell of this machine."""
+    private = {str(folder), str(HERE.parents[2]), str(Path.home()), socket.gethostname()}
+    # A very short word occurs by chance.
+    private = {word for word in private if len(word) > 4 and word != "localhost"}
+
+    def anonymous(member):
+        content = (folder / member.name).read_bytes() if member.isfile() else b""
+        assert not (found := [word for word in private if word.encode() in content]), f"{member.name} has {found}"
+        return member.replace(uid=0, gid=0, uname="", gname="", mtime=int(member.mtime), deep=False)
+
+    with tarfile.open(archive, "w:xz", preset=3) as tar:
+        for path in sorted(folder.iterdir()):
+            tar.add(path, path.name, filter=anonymous)
+
+
+def main(release):
+    if not enter_own_network():
+        sys.exit("a network namespace cannot be made here")
+    kept = HERE / release
+    kept.mkdir(exist_ok=True)
+    with running(1) as nodes:
+        (kept / "interface.txt").write_text("".join(f"{item}\n" for item in sorted(offered(nodes))))
+    # A later release has to recover the logs of a crash, and to trust the files of a clean stop.
+    for name, size, end in (("one-node", 1, signal.SIGKILL), ("three-nodes", 3, signal.SIGTERM)):
+        with running(size, **{"log.cleaner.backoff.ms": 200}) as nodes:
+            _open_transaction = fill(nodes)
+            # One archive has its metadata in a snapshot, the other in the log.
+            if size == 1:
+                snapshot_metadata(nodes)
+            (kept / f"{name}.json").write_text(json.dumps(look(nodes), indent=1, sort_keys=True) + "\n")
+            nodes.end(end)
+            tables = {b"".join(map(Path.read_bytes, sorted(log.glob("*.log")))) for log in nodes.folder.glob("*/table-0")}
+            assert len(tables) == 1, "the replicas are compacted differently, so what is read depends on the leader"
+            pack(nodes.folder, kept / f"{name}.tar.xz")
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])
