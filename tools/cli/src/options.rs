@@ -32,7 +32,7 @@ pub struct At {
 pub struct Access {
     /// Settings of a Kafka client for TLS and the login, such as security.protocol and sasl.jaas.config.
     #[arg(long, global = true, value_name = "FILE", env = "KLAMM_COMMAND_CONFIG")]
-    command_config: Option<PathBuf>,
+    pub(crate) command_config: Option<PathBuf>,
 }
 
 impl Access {
