@@ -26,7 +26,8 @@ ROOT = Path(__file__).resolve().parents[1]
 BINARY = str(Path(os.environ.get("KLAMM_BIN") or ROOT / "target/release/klamm").resolve())
 SUITE_SECONDS_MAX = 1500
 SKIP = re.compile(r"^(SKIPPED \[\d+\] \S+|(\S+ is )?skipped:) (?P<reason>.*)", re.MULTILINE)
-ISOLATE = ["unshare", "--net", "sh", "-c", 'ip link set lo up && exec "$@"', "sh"]
+# With 127.0.0.1 alone, glibc takes IPv4 for absent, and librdkafka cannot resolve "localhost".
+ISOLATE = ["unshare", "--net", "sh", "-c", 'ip link set lo up && ip address add 127.0.0.2/8 dev lo && exec "$@"', "sh"]
 
 # Each counts as one test. Campaigns run in a short form.
 SCRIPTS = {
@@ -41,12 +42,25 @@ SCRIPTS = {
 }
 SHORT_FORM = {"KLAMM_RECORDS": "40000", "KLAMM_KILLS": "10"}
 # These start first, so that no long suite runs alone at the end.
-LONGEST = ["cluster", "connect", "kubernetes", "security", "groups"]
+LONGEST = ["security", "groups", "kubernetes", "cluster", "connect"]
+# The files of these run side by side too, under names such as cluster:test_moves.py.
+SPLIT = ["cluster", "connect"]
 
 
 def all_suites() -> list[str]:
     lines = subprocess.check_output([ROOT / "tests/clients/run", "--list"], text=True).split()
     return [*LONGEST, *(name for name in (*lines, *SCRIPTS) if name not in LONGEST)]
+
+
+def parts(suite: str) -> list[str]:
+    if suite not in SPLIT:
+        return [suite]
+    return [f"{suite}:{file.name}" for file in sorted((ROOT / "tests/clients" / suite).glob("test_*.py"))]
+
+
+def command_of(suite: str) -> list[str]:
+    line, _, file = suite.partition(":")
+    return SCRIPTS.get(suite, ["tests/clients/run", line, *(["--", "-o", f"python_files={file}"] if file else [])])
 
 
 def can_isolate() -> bool:
@@ -85,11 +99,14 @@ class Runner:
         self.running: set[int] = set()
 
     def run(self, suite: str) -> Counter[str]:
-        command = [*self.prefix, *SCRIPTS.get(suite, ["tests/clients/run", suite])]
+        command = [*self.prefix, *command_of(suite)]
         began = time.monotonic()
-        with tempfile.TemporaryFile("w+", errors="replace") as log:
+        with tempfile.TemporaryFile("w+", errors="replace") as log, tempfile.TemporaryDirectory() as scratch:
+            # It goes also when the suite is killed. Databases run as other users, who have to pass through it.
+            os.chmod(scratch, 0o1777)
+            environment = {**self.environment, "TMPDIR": scratch}
             process = subprocess.Popen(
-                command, cwd=ROOT, env=self.environment, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True
+                command, cwd=ROOT, env=environment, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True
             )
             self.running.add(process.pid)
             deadline = threading.Timer(SUITE_SECONDS_MAX, end, [process.pid])
@@ -121,8 +138,9 @@ def main() -> int:
     runner = Runner(isolated)
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
     pool = ThreadPoolExecutor(arguments.jobs if isolated else 1)
+    suites = [part for suite in arguments.suites or all_suites() for part in parts(suite)]
     try:
-        total = sum(pool.map(runner.run, arguments.suites or all_suites()), Counter[str]())
+        total = sum(pool.map(runner.run, suites), Counter[str]())
     finally:
         pool.shutdown(wait=False, cancel_futures=True)
         for group in list(runner.running):
