@@ -212,7 +212,14 @@ pub fn sources(root: &Path) -> io::Result<Vec<Source>> {
 
 /// Checks dependencies and `use` lines against the table.
 pub fn imports(sources: &[Source]) -> Vec<String> {
-    let mut complaints = Vec::new();
+    let manifests = sources
+        .iter()
+        .filter_map(|source| source.path.strip_suffix("/Cargo.toml"));
+    let mut complaints: Vec<String> = manifests
+        .filter(|folder| folder.starts_with("platform/") || folder.starts_with("tools/"))
+        .filter(|folder| ROOMS.iter().all(|room| room.folder != *folder))
+        .map(|folder| format!("{folder}: no rule says what this crate may depend on"))
+        .collect();
     for room in ROOMS {
         for source in sources {
             let Some(inside) = source

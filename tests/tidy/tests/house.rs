@@ -70,6 +70,14 @@ fn rooms_import_only_what_they_may() {
         caught("storage/src/log.rs", "use klamm_protocol::messages::fetch;\n"),
         1
     );
+    let on_the_broker = "[dependencies]\nklamm-broker.workspace = true\n";
+    assert_eq!(caught("platform/sql/Cargo.toml", on_the_broker), 1);
+    assert_eq!(caught("tools/cli/Cargo.toml", on_the_broker), 1);
+    assert_eq!(
+        caught("platform/unknown/Cargo.toml", ""),
+        1,
+        "a crate without a rule"
+    );
     assert_eq!(caught("broker/src/node.rs", "use tokio::sync::Notify;\n"), 1);
     assert_eq!(
         caught("broker/src/server/mod.rs", "use tokio::net::TcpStream;\n"),
