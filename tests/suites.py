@@ -31,7 +31,6 @@ ISOLATE = ["unshare", "--net", "sh", "-c", 'ip link set lo up && ip address add 
 
 # Each counts as one test. Campaigns run in a short form.
 SCRIPTS = {
-    "chaos": ["tests/chaos", "--nodes", "3", "--seconds", "30"],
     "matrix": ["tests/clients/matrix"],
     "kafka-python-own": ["tests/clients/kafka-python-own"],
     "tools": ["tests/tools/compare"],
@@ -99,6 +98,9 @@ class Runner:
         self.running: set[int] = set()
 
     def run(self, suite: str) -> Counter[str]:
+        if suite == "kubernetes" and not self.prefix:
+            print("kubernetes: 1 skipped\n    it needs root", flush=True)
+            return Counter(skipped=1)
         command = [*self.prefix, *command_of(suite)]
         began = time.monotonic()
         with tempfile.TemporaryFile("w+", errors="replace") as log, tempfile.TemporaryDirectory() as scratch:

@@ -48,7 +48,9 @@ def tools():
         return None
     home.parent.mkdir(parents=True, exist_ok=True)
     made = tempfile.mkdtemp(dir=home.parent, prefix=home.name)
-    subprocess.run(["micromamba", "create", "-y", "-q", "-p", made, "-c", "conda-forge", *PACKAGES],
+    # Under tests/suites.py, this process sees only loopback.
+    outside = ["nsenter", f"--net={network}"] if (network := os.environ.get("KLAMM_INSTALL_NETWORK")) else []
+    subprocess.run([*outside, "micromamba", "create", "-y", "-q", "-p", made, "-c", "conda-forge", *PACKAGES],
                    check=True, stdout=subprocess.DEVNULL)
     shutil.rmtree(home, ignore_errors=True)
     os.rename(made, home)

@@ -13,16 +13,18 @@ const SEEDS: Range<u64> = 0..1_000;
 
 fn search(bug: Bug, simulate: fn(&Options) -> Outcome) {
     let mut seeds = SEEDS;
-    let found = seeds.find(|&seed| {
+    let failure = |seed, bug| {
         let options = Options {
             seed,
             steps: STEPS,
             print: false,
-            bug: Some(bug),
+            bug,
         };
-        simulate(&options).failure.is_some()
-    });
+        simulate(&options).failure
+    };
+    let found = seeds.find(|&seed| failure(seed, Some(bug)).is_some());
     let seed = found.unwrap_or_else(|| panic!("no seed of {SEEDS:?} finds {bug:?}"));
+    assert_eq!(failure(seed, None), None, "seed {seed} fails without {bug:?} too");
     println!("seed {seed} finds {bug:?}");
 }
 

@@ -171,6 +171,22 @@ fn every_room_of_the_broker_is_told_of() {
     assert!(missing.is_empty(), "{missing:?} have no line");
 }
 
+/// Cargo builds only `main.rs` there, so the tests of a file that it does not name would never run.
+#[test]
+fn every_test_of_the_binary_is_in_its_executable() {
+    let tree = tree();
+    let main = std::fs::read_to_string(root().join("klamm/tests/main.rs")).expect("it is there");
+    let modules = tree
+        .iter()
+        .filter_map(|source| source.path.strip_prefix("klamm/tests/")?.strip_suffix(".rs"));
+    for module in modules.filter(|module| *module != "main" && !module.contains('/')) {
+        assert!(
+            main.contains(&format!("mod {module};")),
+            "klamm/tests/main.rs lacks {module}"
+        );
+    }
+}
+
 #[test]
 fn nothing_is_left_behind() {
     none(leftovers(&tree()));
