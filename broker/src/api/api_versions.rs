@@ -1,5 +1,5 @@
-//! ApiVersions (key 18): the APIs and versions that this broker serves. The API table in `router` alone
-//! decides.
+//! ApiVersions (key 18): the APIs and versions that this broker serves. The API table in `router`
+//! decides, except that clients' telemetry is offered only while a subscription exists.
 
 use klamm_consensus::MetadataImage;
 use klamm_protocol::messages::api_versions::{
@@ -24,6 +24,10 @@ const SHARE_VERSION: &str = "share.version";
 const STREAMS_VERSION: &str = "streams.version";
 
 const API_VERSIONS: i16 = 18;
+
+/// GetTelemetrySubscriptions and PushTelemetry (KIP-714). Kafka offers them only with a plugin that takes the reports.
+/// librdkafka logs a line and starts more work whenever a broker offers them.
+const TELEMETRY: [i16; 2] = [71, 72];
 
 /// APIs from this key on are Klamm's own. ApiVersions lists them only to Klamm's own client: kafka-python 3.0
 /// fails on unknown keys.
@@ -124,6 +128,7 @@ pub fn answer(
             }
             false => table(SERVED)
                 .filter(|api| api.api_key < OWN_SINCE || *request.client_software_name == *OWN_CLIENT)
+                .filter(|api| !TELEMETRY.contains(&api.api_key) || image.client_metrics().next().is_some())
                 .collect(),
         },
         supported_features: supported
@@ -203,6 +208,7 @@ mod tests {
                 .collect::<Vec<_>>()
         };
         let mut served: Vec<_> = SERVED.iter().map(|row| (row.key, row.min, row.max)).collect();
+        served.retain(|(key, ..)| !TELEMETRY.contains(key));
         assert_eq!(told("klamm"), served);
         served.retain(|(key, ..)| *key < OWN_SINCE);
         assert_eq!(told("kcat"), served);

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use klamm_protocol::messages::api_versions::ApiVersionsRequest;
 use klamm_protocol::messages::get_telemetry_subscriptions::{
     GetTelemetrySubscriptionsRequest, GetTelemetrySubscriptionsResponse,
 };
@@ -97,6 +98,20 @@ fn shown(harness: &Harness) -> (usize, usize) {
     let is_whole = |report: &Arc<Report>| report.samples.len() == 2;
     assert!(survey.reports.iter().all(is_whole));
     (survey.reports.len(), survey.reports_left_out)
+}
+
+#[test]
+fn telemetry_is_offered_only_while_a_subscription_exists() {
+    let mut harness = Harness::new(&[]);
+    let offered = |harness: &mut Harness| {
+        let apis = answered!(ApiVersions, harness.ask(0, &ApiVersionsRequest::default())).api_keys;
+        apis.iter().filter(|api| matches!(api.api_key, 71 | 72)).count()
+    };
+    assert_eq!(offered(&mut harness), 0);
+    subscribe(&mut harness, "all", &[("metrics", Some("*"))]);
+    assert_eq!(offered(&mut harness), 2);
+    subscribe(&mut harness, "all", &[("metrics", None)]);
+    assert_eq!(offered(&mut harness), 0);
 }
 
 #[test]
