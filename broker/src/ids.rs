@@ -64,9 +64,7 @@ pub(crate) enum Waiter {
     Isr,
     /// The transaction coordinator, for a block of producer ids.
     ProducerIds,
-    /// The creation of a new cluster's first users. This broker becomes active in this epoch afterwards.
-    FirstUsers(i64),
-    /// No receiver: the controller removes expired delegation tokens.
+    /// No receiver: the controller removes expired delegation tokens, or makes the first users.
     Nobody,
     /// No receiver: a Metadata request has named a topic that is created automatically.
     NewTopic(Str),

@@ -1,53 +1,113 @@
-//! The first users of a new cluster (`klamm.users`): without them, no client could log in to create any.
+//! The first users of a cluster (`klamm.users`): without them, no client could log in to create any.
+//!
+//! A broker asks for a user until its metadata shows that user, and accepts no clients before. The metadata also
+//! remembers deleted users, so a first user is made once.
 
+use std::collections::BTreeMap;
+
+use klamm_consensus::ControllerRequest;
 use klamm_consensus::security::{ScramChange, SecurityRequest};
-use klamm_consensus::{ControllerRequest, ControllerResponse};
-use klamm_protocol::ErrorCode;
+use klamm_protocol::frame;
+use klamm_protocol::ids::BrokerId;
+use klamm_protocol::messages::alter_user_scram_credentials::{
+    AlterUserScramCredentialsRequest, ScramCredentialUpsertion,
+};
+use klamm_security::Identity;
 use klamm_security::sasl::{Mechanism, ScramCredential};
 
+use crate::config::FirstUser;
 use crate::context::Context;
 use crate::ids::Waiter;
-use crate::metadata::refusal;
+use crate::metadata::cluster::controller_at;
+use crate::metadata::remote;
+use crate::peers::{About, Channel};
 
-const TIMEOUT_MS: u64 = 30_000;
+/// How long the users may take to appear in the metadata before the broker asks again.
+const RETRY_MS: u64 = 5_000;
 
-/// Asks the controller to create the users in the settings that the cluster does not have. Existing users keep their
-/// passwords. Returns whether any are missing: then this broker becomes active only after the answer.
-pub(super) fn make(cx: &mut Context, epoch: i64) -> bool {
-    let config = cx.config.clone();
-    let known = cx.image.security.clone();
-    let missing = config.security.first_users.iter();
-    let missing = missing.filter(|user| known.scram(&user.name, user.hash).is_none());
-    let changes: Vec<ScramChange> = missing
-        .map(|user| {
-            let salt = [cx.random.next().to_be_bytes(), cx.random.next().to_be_bytes()].concat();
-            let credential = ScramCredential::new(user.hash, user.password.reveal(), &salt, user.iterations);
-            ScramChange {
-                user: user.name.as_str().into(),
-                hash: user.hash,
-                credential: Some(credential),
-            }
-        })
-        .collect();
-    if changes.is_empty() {
-        return false;
-    }
-    let request = ControllerRequest::Security(SecurityRequest::AlterScram(changes));
-    cx.ask_controller(Waiter::FirstUsers(epoch), request, TIMEOUT_MS);
-    true
+/// The key of AlterUserScramCredentials.
+const ALTER_USER_SCRAM_CREDENTIALS: i16 = 51;
+
+/// The progress of this broker's first users.
+#[derive(Default)]
+pub(super) struct FirstUsers {
+    /// When the broker last asked for them.
+    asked_ms: Option<u64>,
+    /// Whether the metadata has had every one of them.
+    pub are_made: bool,
 }
 
-/// The controller has answered.
-pub(super) fn on_answer(answer: Result<ControllerResponse, ErrorCode>) {
-    if !matches!(answer, Ok(ControllerResponse::Security(_))) {
-        tracing::error!(refusal = ?refusal(answer), "the users of klamm.users could not be made");
+impl FirstUsers {
+    /// Asks the active controller for the missing users, if that is due. The metadata must have this broker's
+    /// registration: an older image could lack a user, whose password would then be replaced.
+    pub fn make(&mut self, cx: &mut Context, controller: Option<BrokerId>) {
+        if self.are_made {
+            return;
+        }
+        let (config, image) = (cx.config.clone(), cx.image.clone());
+        let is_missing = |user: &&FirstUser| {
+            image.security.scram(&user.name, user.hash).is_none() && !image.security.was_deleted(&user.name)
+        };
+        // Of two entries for one credential, the later one wins.
+        let missing = config.security.first_users.iter().filter(is_missing);
+        let missing: BTreeMap<_, _> = missing.map(|user| ((&user.name, user.hash), user)).collect();
+        self.are_made = missing.is_empty();
+        let is_due = self
+            .asked_ms
+            .is_none_or(|asked_ms| asked_ms + RETRY_MS <= cx.now.elapsed_ms);
+        let Some(controller) = controller.filter(|_| is_due && !self.are_made) else {
+            return;
+        };
+        if self.asked_ms.replace(cx.now.elapsed_ms).is_some() {
+            tracing::warn!("the controller has not made the users of klamm.users yet; clients wait for them");
+        }
+        ask(cx, controller, missing.into_values());
+    }
+}
+
+fn ask<'a>(cx: &mut Context, controller: BrokerId, users: impl Iterator<Item = &'a FirstUser>) {
+    let (mut changes, mut upsertions) = (Vec::new(), Vec::new());
+    for user in users {
+        let salt = [cx.random.next().to_be_bytes(), cx.random.next().to_be_bytes()].concat();
+        let salted = user.hash.salt(user.password.reveal(), &salt, user.iterations);
+        changes.push(ScramChange {
+            user: user.name.as_str().into(),
+            hash: user.hash,
+            credential: Some(ScramCredential::of_salted(
+                user.hash,
+                &salted,
+                &salt,
+                user.iterations,
+            )),
+        });
+        upsertions.push(ScramCredentialUpsertion {
+            name: user.name.as_str().into(),
+            mechanism: user.hash as i8,
+            iterations: user.iterations.cast_signed(),
+            salt: salt.into(),
+            salted_password: salted.into(),
+        });
+    }
+    if controller == cx.broker() {
+        let request = ControllerRequest::Security(SecurityRequest::AlterScram(changes));
+        return cx.ask_controller(Waiter::Nobody, request, RETRY_MS);
+    }
+    let request = AlterUserScramCredentialsRequest {
+        upsertions,
+        ..AlterUserScramCredentialsRequest::default()
+    };
+    let parts = frame::encode_request(ALTER_USER_SCRAM_CREDENTIALS, 0, 0, None, &request);
+    if let (Some(peer), Ok(parts)) = (controller_at(cx, controller), parts) {
+        let request = remote::forward(&Identity::ourselves(), "", "", &parts);
+        cx.send((peer, Channel::Forward), RETRY_MS, request, About::FirstUsers);
     }
 }
 
 /// Warns of listeners where no client can log in, since SCRAM is their only mechanism and the cluster has no user.
 pub(super) fn warn_of_none(cx: &Context) {
     let security = &cx.config.security;
-    if !security.first_users.is_empty() || cx.image.security.scram_users().next().is_some() {
+    let is_coming = |user: &FirstUser| !cx.image.security.was_deleted(&user.name);
+    if security.first_users.iter().any(is_coming) || cx.image.security.scram_users().next().is_some() {
         return;
     }
     for listener in &cx.config.listeners {
@@ -58,7 +118,7 @@ pub(super) fn warn_of_none(cx: &Context) {
         if sasl.mechanisms.iter().all(is_scram) {
             tracing::warn!(
                 "no client can log in at {}, as the cluster has no users: start the broker with a first one, such as \
-                 klamm.users=SCRAM-SHA-256=[name=admin,password=...]",
+                 klamm.users=SCRAM-SHA-256=[name=admin,password=...], with a name that was never deleted",
                 listener.name
             );
         }

@@ -49,6 +49,7 @@ use crate::share::Shares;
 use crate::telemetry::Telemetry;
 use crate::{ConnectionId, ConnectionInfo, LaneId, Now, RequestId};
 pub use cores::Cores;
+use first_users::FirstUsers;
 use registration::Registration;
 use requests::Requests;
 
@@ -72,6 +73,7 @@ pub struct Node {
     connections: BTreeMap<ConnectionId, Arc<ConnectionInfo>>,
     requests: Requests,
     registration: Registration,
+    first_users: FirstUsers,
     /// When to send a registration or a heartbeat if one is due, and to retry forwarded requests.
     tick_ms: u64,
     /// How far this broker has joined its cluster.
@@ -172,7 +174,7 @@ impl Node {
             return !self.cx.image.cluster_id.is_empty();
         }
         let own = self.cx.image.broker(self.cx.broker());
-        self.stage == JoinState::Registered && own.is_some_and(|own| !own.fenced)
+        self.stage == JoinState::Registered && self.first_users.are_made && own.is_some_and(|own| !own.fenced)
     }
 
     /// Whether this broker is active and every log is open or has failed.
@@ -264,6 +266,7 @@ impl Node {
         if self.tick_ms <= now_ms {
             self.tick_ms = now_ms + cluster::tick_ms(&self.cx);
             self.registration.tick(&mut self.cx, self.replicas.dirs());
+            self.make_first_users();
             self.find_controller();
             self.replicas.recent.forget_gone(self.fetch_sessions.seen());
             let nobody_decides = self.controller.active().is_none();
@@ -481,6 +484,7 @@ impl Node {
             About::Quorum(_) | About::Metadata => unreachable!("only the quorum's core sends these"),
             About::Controller(token) => self.on_controller_answer(token, cluster::remote_answer(answer)),
             About::Forwarded(id) => self.on_forwarded(id, answer),
+            About::FirstUsers => {}
             About::Records => self.replicas.on_fetched(cx, from, answer),
             About::Marker(number) => self.coordinators.on_remote_marker(cx, number, answer),
             About::DeadLetters(number) => self.shares.on_remote_letters(cx, number, answer),
@@ -496,6 +500,13 @@ impl Node {
     fn on_broker_registered(&mut self, epoch: i64) {
         self.cx.broker_epoch = epoch;
         self.catch_up();
+        self.make_first_users();
+    }
+
+    fn make_first_users(&mut self) {
+        if self.stage == JoinState::Registered && self.cx.config.cluster.is_broker {
+            self.first_users.make(&mut self.cx, self.controller.active());
+        }
     }
 
     /// Checks whether the metadata has this broker's registration. Then it also has every partition that the broker
@@ -537,6 +548,7 @@ impl Node {
             self.dispatch_all();
         }
         self.catch_up();
+        self.make_first_users();
         self.on_metadata_index(index);
     }
 
@@ -545,9 +557,7 @@ impl Node {
         match waiter {
             Waiter::Request(id) => self.on_decided(id, answer),
             Waiter::Registration => {
-                if let Some(epoch) = self.registration.on_answer(&mut self.cx, answer)
-                    && !first_users::make(&mut self.cx, epoch)
-                {
+                if let Some(epoch) = self.registration.on_answer(&mut self.cx, answer) {
                     self.on_broker_registered(epoch);
                 }
             }
@@ -557,10 +567,6 @@ impl Node {
                 }
             }
             Waiter::Isr => self.replicas.on_isr(&mut self.cx, answer),
-            Waiter::FirstUsers(epoch) => {
-                first_users::on_answer(answer);
-                self.on_broker_registered(epoch);
-            }
             Waiter::Nobody => {}
             Waiter::ProducerIds => {
                 let block = match answer {

@@ -240,6 +240,7 @@ impl Node {
             connections: BTreeMap::new(),
             requests: Requests::default(),
             registration,
+            first_users: Default::default(),
             tick_ms: 0,
             stage: JoinState::Learning,
             stop_by_ms: None,

@@ -65,6 +65,8 @@ pub(crate) enum About {
     Controller(u64),
     /// A client's request that this broker has forwarded to the controller.
     Forwarded(RequestId),
+    /// The first users. The metadata shows whether the controller has made them.
+    FirstUsers,
     /// A follower's fetch from the other broker.
     Records,
     /// A transaction marker, by its number.

@@ -5,6 +5,7 @@ mod controller;
 mod disk;
 mod faults;
 mod fetch;
+mod first_users;
 mod gate;
 mod groups;
 mod inventory;

@@ -12,9 +12,12 @@ use klamm_security::Token;
 use klamm_security::acl::{Acl, AclFilter, AclRules};
 use klamm_security::quota::{Entity, QuotaKey, QuotaTable};
 use klamm_security::sasl::{ScramCredential, ScramHash};
-use rpds::RedBlackTreeMapSync;
+use rpds::{RedBlackTreeMapSync, RedBlackTreeSetSync};
 
 use crate::refusal::Refusal;
+
+/// How many names of deleted users the image keeps.
+pub(crate) const DELETED_USERS_MAX: usize = 10_000;
 
 /// The security part of the image. A clone is cheap.
 #[derive(Clone, Debug, PartialEq, Default)]
@@ -24,6 +27,8 @@ pub struct SecurityImage {
     /// The quotas.
     pub quotas: QuotaTable,
     pub(crate) scram: RedBlackTreeMapSync<(Str, ScramHash), Arc<ScramCredential>>,
+    /// Users that have lost a credential, even if they have another one by now.
+    pub(crate) deleted_users: RedBlackTreeSetSync<Str>,
     pub(crate) tokens: RedBlackTreeMapSync<Arc<str>, Arc<Token>>,
 }
 
@@ -31,6 +36,11 @@ impl SecurityImage {
     /// A user's SCRAM credential.
     pub fn scram(&self, user: &str, hash: ScramHash) -> Option<&Arc<ScramCredential>> {
         self.scram.get(&(Str::from(user), hash))
+    }
+
+    /// Whether a credential of this user was ever deleted. After the deletion of 10,000 users, true for any name.
+    pub fn was_deleted(&self, user: &str) -> bool {
+        self.deleted_users.size() >= DELETED_USERS_MAX || self.deleted_users.contains(&Str::from(user))
     }
 
     /// Every credential, by user.

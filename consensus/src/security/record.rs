@@ -10,7 +10,7 @@ use klamm_security::acl::{Acl, Operation, PatternType, Permission, ResourceType}
 use klamm_security::quota::{Entity, Part, QuotaKey};
 use klamm_security::sasl::{ScramCredential, ScramHash};
 
-use super::SecurityImage;
+use super::{DELETED_USERS_MAX, SecurityImage};
 use crate::record::MetadataRecord;
 use crate::replay_error::ReplayError;
 
@@ -273,6 +273,9 @@ impl SecurityImage {
             let key = (record.user.detached(), hash);
             if record.iterations == 0 {
                 self.scram.remove_mut(&key);
+                if self.deleted_users.size() < DELETED_USERS_MAX {
+                    self.deleted_users.insert_mut(key.0);
+                }
                 continue;
             }
             let credential = ScramCredential {
@@ -315,6 +318,12 @@ impl SecurityImage {
             MetadataRecord::from(AclsChanged {
                 added: added.to_vec(),
                 removed: Vec::new(),
+            })
+        }));
+        // Before the credentials, since a deleted user may exist again.
+        records.extend(self.deleted_users.iter().map(|user| {
+            MetadataRecord::from(ScramChanged {
+                credentials: vec![ScramRecord::new(user, ScramHash::Sha256, None)],
             })
         }));
         records.extend(self.scram_users().map(|(user, hash, credential)| {

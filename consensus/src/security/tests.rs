@@ -93,6 +93,13 @@ fn security_metadata_survives_a_snapshot() {
         hash,
         credential: Some(credential(hash)),
     };
+    let deletion = ScramChange {
+        credential: None,
+        ..change(ScramHash::Sha256)
+    };
+    for change in [change(ScramHash::Sha256), deletion] {
+        log.ask(SecurityRequest::AlterScram(vec![change]));
+    }
     log.ask(SecurityRequest::AlterScram(vec![
         change(ScramHash::Sha256),
         change(ScramHash::Sha512),
@@ -184,7 +191,8 @@ fn each_filter_lists_its_removed_rules_and_too_many_remove_nothing() {
 #[test]
 fn credentials_quotas_and_tokens_can_be_added_and_removed() {
     let mut log = Log::default();
-    let empty = MetadataImage::default();
+    let mut empty = MetadataImage::default();
+    empty.security.deleted_users.insert_mut("a".into());
     let scram = |credential| {
         SecurityRequest::AlterScram(vec![ScramChange {
             user: "a".into(),

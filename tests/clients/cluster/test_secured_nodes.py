@@ -112,3 +112,13 @@ def test_the_console_of_one_broker_reads_what_others_lead_over_tls(tmp_path):
         assert sorted(record["partition"] for record in records) == [0, 1, 2]
     finally:
         cluster.remove()
+
+
+def test_brokers_that_are_not_the_controller_get_their_first_users_too():
+    cluster = Cluster(**{"klamm.users": "SCRAM-SHA-256=[name=userNODE,password=secret]"})
+    try:
+        admin = AdminClient({"bootstrap.servers": cluster.bootstrap})
+        wanted = {"user1", "user2", "user3"}
+        eventually(lambda: set(admin.describe_user_scram_credentials().result(30)) == wanted, "the first users")
+    finally:
+        cluster.remove()

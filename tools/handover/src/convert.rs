@@ -304,7 +304,8 @@ pub fn to_kafka(
                 }
             }
             MetadataRecord::ScramChanged(r) => {
-                for r in r.credentials {
+                // Kafka has no record of deleted users.
+                for r in r.credentials.into_iter().filter(|r| r.iterations != 0) {
                     let credential = kraft::UserScramCredentialRecord {
                         name: r.user.clone(),
                         mechanism: r.mechanism,
