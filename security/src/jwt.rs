@@ -2,10 +2,13 @@
 //!
 //! The provider publishes its keys as a JWKS. The broker fetches them.
 
+use std::collections::BTreeSet;
+
+use aws_lc_rs::signature::{ECDSA_P521_SHA512_FIXED, UnparsedPublicKey};
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD as BASE64URL;
 use jsonwebtoken::jwk::{AlgorithmParameters, EllipticCurve, Jwk, PublicKeyUse};
-use jsonwebtoken::{Algorithm, DecodingKey, Validation, decode, decode_header};
+use jsonwebtoken::{Algorithm, DecodingKey};
 use serde_json::{Map, Value};
 
 /// The longest accepted token, in bytes. Kafka's limit is `sasl.server.max.receive.size`.
@@ -26,7 +29,7 @@ pub struct JwtRules {
     pub audiences: Vec<String>,
     /// The accepted difference between clocks.
     pub clock_skew_ms: i64,
-    /// The claim with the user's name.
+    /// The claim with the user's name; it may be nested like `groups_claim`.
     pub principal_claim: String,
     /// The claim with the token's scopes.
     pub scope_claim: String,
@@ -102,8 +105,15 @@ pub struct JwtKeys {
 #[derive(Clone, Debug)]
 struct Key {
     id: Option<String>,
-    algorithms: Vec<Algorithm>,
-    key: DecodingKey,
+    verifier: Verifier,
+}
+
+#[derive(Clone, Debug)]
+enum Verifier {
+    /// A key with the algorithms that it may be used with.
+    Library(DecodingKey, Vec<Algorithm>),
+    /// A point on P-521, for ES512, which the library does not have.
+    P521(Vec<u8>),
 }
 
 impl JwtKeys {
@@ -137,9 +147,16 @@ impl JwtKeys {
         if token.len() > TOKEN_BYTES_MAX {
             return Err(JwtError::Malformed);
         }
-        // Fails for `none` and all unknown algorithms.
-        let header = decode_header(token).map_err(|_| JwtError::Malformed)?;
-        let key_id = header.kid.filter(|id| id.len() <= KEY_ID_BYTES_MAX);
+        let parts = Parts::of(token).ok_or(JwtError::Malformed)?;
+        let text = |name: &str| parts.header.get(name).and_then(Value::as_str);
+        let algorithm = text("alg").ok_or(JwtError::Malformed)?;
+        // No extension of the header is understood here (RFC 7515, 4.1.11).
+        if algorithm.eq_ignore_ascii_case("none") || parts.header.contains_key("crit") {
+            return Err(JwtError::Malformed);
+        }
+        let key_id = text("kid")
+            .filter(|id| id.len() <= KEY_ID_BYTES_MAX)
+            .map(str::to_owned);
         let candidates = self
             .keys
             .iter()
@@ -150,44 +167,112 @@ impl JwtKeys {
             None => JwtError::Algorithm,
         };
         for key in candidates {
-            if !key.algorithms.contains(&header.alg) {
-                error = JwtError::Algorithm;
-                continue;
-            }
-            match decode::<Map<String, Value>>(token, &key.key, &signature_alone(header.alg)) {
-                Ok(token) => return check_claims(&token.claims, rules, now_ms),
-                Err(_) => error = JwtError::Signature,
+            match key.verifier.verifies(algorithm, &parts) {
+                Some(true) => return check_claims(&parts.claims()?, rules, now_ms),
+                Some(false) => error = JwtError::Signature,
+                None => error = JwtError::Algorithm,
             }
         }
         Err(error)
     }
 }
 
+/// The three parts of a token.
+struct Parts<'a> {
+    header: Map<String, Value>,
+    /// The encoded header and claims.
+    signed: &'a str,
+    claims: &'a str,
+    signature: &'a str,
+}
+
+impl Parts<'_> {
+    fn of(token: &str) -> Option<Parts<'_>> {
+        let (signed, signature) = token.rsplit_once('.')?;
+        let (header, claims) = signed.split_once('.')?;
+        Some(Parts {
+            header: object(header)?,
+            signed,
+            claims,
+            signature,
+        })
+    }
+
+    fn claims(&self) -> Result<Map<String, Value>, JwtError> {
+        object(self.claims).ok_or(JwtError::Malformed)
+    }
+}
+
+fn object(part: &str) -> Option<Map<String, Value>> {
+    serde_json::from_slice(&BASE64URL.decode(part.trim_end_matches('=')).ok()?).ok()
+}
+
 impl Key {
     fn parse(json: &Value) -> Option<Key> {
         use Algorithm::{ES256, ES384, EdDSA, PS256, PS384, PS512, RS256, RS384, RS512};
-        let jwk: Jwk = serde_json::from_value(json.clone()).ok()?;
-        let mut algorithms = match &jwk.algorithm {
-            AlgorithmParameters::RSA(_) => vec![RS256, RS384, RS512, PS256, PS384, PS512],
+        let mut json = json.clone();
+        // The library refuses a key with an algorithm that it does not have.
+        let only = json.as_object_mut()?.remove("alg");
+        let is_allowed = |name: &str| {
+            only.as_ref()
+                .and_then(Value::as_str)
+                .is_none_or(|only| only == name)
+        };
+        let jwk: Jwk = serde_json::from_value(json).ok()?;
+        let library = |mut algorithms: Vec<Algorithm>| {
+            algorithms.retain(|algorithm| is_allowed(&format!("{algorithm:?}")));
+            let key = DecodingKey::from_jwk(&jwk).ok()?;
+            (!algorithms.is_empty()).then_some(Verifier::Library(key, algorithms))
+        };
+        let verifier = match &jwk.algorithm {
+            AlgorithmParameters::RSA(_) => library(vec![RS256, RS384, RS512, PS256, PS384, PS512])?,
             AlgorithmParameters::EllipticCurve(key) => match key.curve {
-                EllipticCurve::P256 => vec![ES256],
-                EllipticCurve::P384 => vec![ES384],
+                EllipticCurve::P256 => library(vec![ES256])?,
+                EllipticCurve::P384 => library(vec![ES384])?,
+                EllipticCurve::P521 if is_allowed("ES512") => Verifier::P521(p521_point(&key.x, &key.y)?),
                 _ => return None,
             },
-            AlgorithmParameters::OctetKeyPair(key) if key.curve == EllipticCurve::Ed25519 => vec![EdDSA],
+            AlgorithmParameters::OctetKeyPair(key) if key.curve == EllipticCurve::Ed25519 => {
+                library(vec![EdDSA])?
+            }
             // Never accept a shared secret: a key that verifies can also sign.
             _ => return None,
         };
-        if let Some(only) = json.get("alg").and_then(Value::as_str) {
-            algorithms.retain(|algorithm| format!("{algorithm:?}") == only);
-        }
         let is_for_signatures = matches!(jwk.common.public_key_use, None | Some(PublicKeyUse::Signature));
-        (is_for_signatures && !algorithms.is_empty()).then_some(())?;
-        Some(Key {
-            key: DecodingKey::from_jwk(&jwk).ok()?,
+        is_for_signatures.then_some(Key {
             id: jwk.common.key_id,
-            algorithms,
+            verifier,
         })
+    }
+}
+
+/// The uncompressed form of a point (SEC 1). Some providers leave out the leading zeros of a coordinate.
+fn p521_point(x: &str, y: &str) -> Option<Vec<u8>> {
+    const COORDINATE_BYTES: usize = 66;
+    let mut point = vec![4];
+    for coordinate in [x, y] {
+        let bytes = BASE64URL.decode(coordinate).ok()?;
+        point.extend(std::iter::repeat_n(0, COORDINATE_BYTES.checked_sub(bytes.len())?));
+        point.extend(bytes);
+    }
+    Some(point)
+}
+
+impl Verifier {
+    /// Whether the signature is valid; `None` if the key is not for this algorithm.
+    fn verifies(&self, algorithm: &str, token: &Parts<'_>) -> Option<bool> {
+        let message = token.signed.as_bytes();
+        match self {
+            Verifier::Library(key, algorithms) => {
+                let algorithm = algorithm.parse().ok().filter(|one| algorithms.contains(one))?;
+                Some(jsonwebtoken::crypto::verify(token.signature, message, key, algorithm).unwrap_or(false))
+            }
+            Verifier::P521(point) => (algorithm == "ES512").then(|| {
+                let key = UnparsedPublicKey::new(&ECDSA_P521_SHA512_FIXED, point);
+                let signature = BASE64URL.decode(token.signature);
+                signature.is_ok_and(|signature| key.verify(message, &signature).is_ok())
+            }),
+        }
     }
 }
 
@@ -202,33 +287,17 @@ pub enum JwksError {
     NoKey,
 }
 
-/// The library checks only the signature; claims are checked here, for the given time.
-fn signature_alone(algorithm: Algorithm) -> Validation {
-    let mut validation = Validation::new(algorithm);
-    validation.required_spec_claims.clear();
-    validation.validate_exp = false;
-    validation.validate_nbf = false;
-    validation.validate_aud = false;
-    validation
-}
-
 /// Reads an unsigned token. Only for experiments: any client can claim to be any user.
 ///
 /// # Errors
 /// If the text is not a token, is signed, or lacks a required claim.
 pub fn check_unsigned(token: &str, rules: &JwtRules, now_ms: i64) -> Result<Claims, JwtError> {
-    let parts: Vec<&str> = token.split('.').collect();
-    let [header, claims, ""] = parts[..] else {
-        return Err(JwtError::Malformed);
-    };
-    let object = |part: &str| -> Option<Map<String, Value>> {
-        serde_json::from_slice(&BASE64URL.decode(part.trim_end_matches('=')).ok()?).ok()
-    };
-    let header = object(header).ok_or(JwtError::Malformed)?;
-    if header.get("alg").and_then(Value::as_str) != Some("none") {
+    let parts = Parts::of(token).filter(|parts| parts.signature.is_empty());
+    let parts = parts.ok_or(JwtError::Malformed)?;
+    if parts.header.get("alg").and_then(Value::as_str) != Some("none") {
         return Err(JwtError::Algorithm);
     }
-    check_claims(&object(claims).ok_or(JwtError::Malformed)?, rules, now_ms)
+    check_claims(&parts.claims()?, rules, now_ms)
 }
 
 fn check_claims(claims: &Map<String, Value>, rules: &JwtRules, now_ms: i64) -> Result<Claims, JwtError> {
@@ -267,7 +336,8 @@ fn check_claims(claims: &Map<String, Value>, rules: &JwtRules, now_ms: i64) -> R
         return Err(JwtError::Audience);
     }
     words(claims, &rules.scope_claim)?;
-    let principal = text(&rules.principal_claim)
+    let principal = claim(claims, &rules.principal_claim)
+        .and_then(Value::as_str)
         .map(str::trim)
         .filter(|name| !name.is_empty());
     Ok(Claims {
@@ -277,14 +347,19 @@ fn check_claims(claims: &Map<String, Value>, rules: &JwtRules, now_ms: i64) -> R
     })
 }
 
-/// The values of a claim that is a list, or a text separated by blanks; empty if it is missing.
+/// A claim by its path. A dot leads into an object, or is part of a name: Keycloak has client ids with dots in
+/// `resource_access.ID.roles`, and Auth0 has URLs as names.
+fn claim<'a>(claims: &'a Map<String, Value>, path: &str) -> Option<&'a Value> {
+    claims.get(path).or_else(|| {
+        let mut dots = path.rmatch_indices('.');
+        dots.find_map(|(at, _)| claim(claims.get(&path[..at])?.as_object()?, &path[at + 1..]))
+    })
+}
+
+/// The distinct values of a claim that is a list, or a text separated by blanks; empty if it is missing.
 fn words(claims: &Map<String, Value>, name: &str) -> Result<Vec<String>, JwtError> {
-    let nested = || {
-        let (outer, inner) = name.split_once('.')?;
-        claims.get(outer)?.get(inner)
-    };
     let wrong = || JwtError::Claim(name.to_owned());
-    let words: Vec<String> = match claims.get(name).or_else(nested) {
+    let mut words: Vec<String> = match claim(claims, name) {
         None | Some(Value::Null) => Vec::new(),
         Some(Value::String(text)) => text.split_whitespace().map(str::to_owned).collect(),
         Some(Value::Array(all)) => all
@@ -294,10 +369,9 @@ fn words(claims: &Map<String, Value>, name: &str) -> Result<Vec<String>, JwtErro
             .ok_or_else(wrong)?,
         Some(_) => return Err(wrong()),
     };
-    let is_repeated = |at: usize| words[..at].contains(&words[at]);
-    if (0..words.len()).any(|at| words[at].is_empty() || is_repeated(at)) {
-        return Err(wrong());
-    }
+    // Keycloak repeats the name that two subgroups share.
+    let mut seen = BTreeSet::new();
+    words.retain(|word| !word.is_empty() && seen.insert(word.clone()));
     Ok(words)
 }
 

@@ -110,7 +110,6 @@ fn each_rule_refuses_what_breaks_it() {
         ("iat", Value::Null),
         ("sub", json!(" ")),
         ("sub", json!(7)),
-        ("scope", json!("a a")),
         ("scope", json!([1])),
     ] {
         assert_eq!(
@@ -197,6 +196,65 @@ fn unsigned_tokens_are_a_thing_of_their_own() {
     let signed = Provider::new("one").sign(&claims());
     assert_eq!(
         check_unsigned(&signed, &rules(), NOW_MS),
+        Err(JwtError::Malformed)
+    );
+}
+
+#[test]
+fn groups_and_names_are_found_where_keycloak_and_auth0_put_them() {
+    let provider = Provider::new("one");
+    let mut claims = claims();
+    claims["groups"] = json!(["leads", "ops", "leads"]);
+    claims["resource_access"] =
+        json!({ "kafka": { "roles": ["writers"] }, "shop.eu": { "roles": ["readers"] } });
+    claims["https://example.org/roles"] = json!(["admins"]);
+    claims["user"] = json!({ "name": "ann" });
+    for (path, groups) in [
+        ("groups", &["leads", "ops"][..]),
+        ("resource_access.kafka.roles", &["writers"]),
+        ("resource_access.shop.eu.roles", &["readers"]),
+        ("resource_access.other.roles", &[]),
+        ("https://example.org/roles", &["admins"]),
+    ] {
+        let rules = JwtRules {
+            groups_claim: path.into(),
+            principal_claim: "user.name".into(),
+            ..rules()
+        };
+        let found = provider
+            .keys()
+            .check(&provider.sign(&claims), &rules, NOW_MS)
+            .unwrap();
+        assert_eq!(found.groups, groups, "{path}");
+        assert_eq!(found.principal, "ann");
+    }
+}
+
+#[test]
+fn es512_is_checked_with_a_key_on_its_curve() {
+    use aws_lc_rs::signature::{ECDSA_P521_SHA512_FIXED_SIGNING, EcdsaKeyPair, KeyPair};
+    let generate = || EcdsaKeyPair::generate(&ECDSA_P521_SHA512_FIXED_SIGNING).unwrap();
+    let pair = generate();
+    let (x, y) = pair.public_key().as_ref()[1..].split_at(66);
+    let jwk = json!({ "kty": "EC", "crv": "P-521", "alg": "ES512", "x": BASE64URL.encode(x), "y": BASE64URL.encode(y) });
+    let keys = JwtKeys::parse(json!({ "keys": [jwk] }).to_string().as_bytes()).unwrap();
+    let check = |pair: &EcdsaKeyPair, header: Value| {
+        let signed = [header, claims()]
+            .map(|part| BASE64URL.encode(part.to_string()))
+            .join(".");
+        let signature = pair.sign(&aws_lc_rs::rand::SystemRandom::new(), signed.as_bytes());
+        let token = format!("{signed}.{}", BASE64URL.encode(signature.unwrap()));
+        keys.check(&token, &rules(), NOW_MS)
+            .map(|claims| claims.principal)
+    };
+    assert_eq!(check(&pair, json!({ "alg": "ES512" })), Ok("alice".into()));
+    assert_eq!(
+        check(&generate(), json!({ "alg": "ES512" })),
+        Err(JwtError::Signature)
+    );
+    assert_eq!(check(&pair, json!({ "alg": "ES256" })), Err(JwtError::Algorithm));
+    assert_eq!(
+        check(&pair, json!({ "alg": "ES512", "crit": ["x"] })),
         Err(JwtError::Malformed)
     );
 }
