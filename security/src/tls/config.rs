@@ -3,19 +3,19 @@
 use std::sync::Arc;
 
 use rustls::client::WebPkiServerVerifier;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{CryptoProvider, aws_lc_rs, verify_tls12_signature, verify_tls13_signature};
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::crypto::{CryptoProvider, aws_lc_rs};
+use rustls::pki_types::CertificateDer;
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::{TLS12, TLS13};
 use rustls::{
-    CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, ServerConfig,
-    SignatureScheme, SupportedCipherSuite, SupportedProtocolVersion,
+    CertificateError, ClientConfig, Error, RootCertStore, ServerConfig, SupportedCipherSuite,
+    SupportedProtocolVersion,
 };
 
 use super::store::{KeyAndChain, StoreError};
+use super::verify::{ClientVerifier, ServerVerifier, Trust};
 
 /// Whether clients need a certificate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -113,7 +113,7 @@ pub fn server_config(tls: ServerTls) -> Result<ServerConfig, TlsError> {
         .map_err(|_| no_cipher_suites())?;
     let builder = match tls.client_auth {
         ClientAuth::None => builder.with_no_client_auth(),
-        auth => builder.with_client_cert_verifier(client_verifier(&provider, &tls.trusted, auth)?),
+        auth => builder.with_client_cert_verifier(client_verifier(&provider, tls.trusted, auth)?),
     };
     // Not `with_single_cert`: it refuses certificates of version 1, which the tests of some clients use.
     let key = certified(&provider, tls.key)?;
@@ -132,18 +132,13 @@ pub fn client_config(tls: ClientTls) -> Result<ClientConfig, TlsError> {
             .build()
             .map_err(|error| TlsError::Authorities(error.to_string()))
     };
-    let any_name = |authorities| {
-        let provider = Arc::clone(&provider);
-        Arc::new(AnyName {
-            authorities,
-            provider,
-        })
-    };
-    let verifier: Arc<dyn ServerCertVerifier> = match tls.check {
-        ServerCheck::AuthorityAndName => by_authority()?,
-        ServerCheck::Authority => any_name(Some(by_authority()?)),
-        ServerCheck::Nothing => any_name(None),
-    };
+    let verifier = Arc::new(ServerVerifier {
+        strict: (tls.check != ServerCheck::Nothing)
+            .then(by_authority)
+            .transpose()?,
+        checks_name: tls.check == ServerCheck::AuthorityAndName,
+        trust: trust(&provider, tls.trusted),
+    });
     let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
         .with_protocol_versions(&versions)
         .map_err(|_| no_cipher_suites())?
@@ -173,17 +168,26 @@ fn certified(provider: &CryptoProvider, key: KeyAndChain) -> Result<CertifiedKey
 
 fn client_verifier(
     provider: &Arc<CryptoProvider>,
-    trusted: &[CertificateDer<'static>],
+    trusted: Vec<CertificateDer<'static>>,
     auth: ClientAuth,
 ) -> Result<Arc<dyn ClientCertVerifier>, TlsError> {
-    let builder = WebPkiClientVerifier::builder_with_provider(roots(trusted)?, Arc::clone(provider));
+    let builder = WebPkiClientVerifier::builder_with_provider(roots(&trusted)?, Arc::clone(provider));
     let builder = match auth {
         ClientAuth::Required => builder,
         _ => builder.allow_unauthenticated(),
     };
-    builder
-        .build()
-        .map_err(|error| TlsError::Authorities(error.to_string()))
+    let strict = builder.build();
+    Ok(Arc::new(ClientVerifier {
+        strict: strict.map_err(|error| TlsError::Authorities(error.to_string()))?,
+        trust: trust(provider, trusted),
+    }))
+}
+
+fn trust(provider: &CryptoProvider, trusted: Vec<CertificateDer<'static>>) -> Trust {
+    Trust {
+        trusted,
+        algorithms: provider.signature_verification_algorithms,
+    }
 }
 
 fn roots(trusted: &[CertificateDer<'static>]) -> Result<Arc<RootCertStore>, TlsError> {
@@ -269,67 +273,16 @@ pub fn explain(error: &Error) -> String {
                 .into()
         }
         CertificateError::Other(other) if other.to_string().contains("UnsupportedCertVersion") => {
-            "the certificate is of version 1; one of version 3 is needed: with `openssl x509 -req`, give -extfile".into()
+            "the certificate is of version 1, and no certificate in the trust store has signed it directly with SHA-256 or \
+             better: add its issuer there, or give -extfile to `openssl x509 -req`"
+                .into()
         }
         CertificateError::Other(other) if other.to_string().contains("CaUsedAsEndEntity") => {
-            "the certificate is that of an authority (CA:TRUE), which cannot stand for a client or server itself".into()
+            "the certificate is that of an authority (CA:TRUE), which stands for a client or server only if it is in the \
+             trust store and its key usage allows that"
+                .into()
         }
         reason => format!("the certificate is not accepted: {reason}"),
-    }
-}
-
-/// Accepts any host name and, without authorities, any certificate. The server still has to prove that the key is its own.
-#[derive(Debug)]
-struct AnyName {
-    authorities: Option<Arc<WebPkiServerVerifier>>,
-    provider: Arc<CryptoProvider>,
-}
-
-impl ServerCertVerifier for AnyName {
-    fn verify_server_cert(
-        &self,
-        end_entity: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        server_name: &ServerName<'_>,
-        ocsp_response: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
-        let Some(authorities) = &self.authorities else {
-            return Ok(ServerCertVerified::assertion());
-        };
-        match authorities.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now) {
-            // The name is checked last, so everything else was valid.
-            Err(Error::InvalidCertificate(
-                CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
-            )) => Ok(ServerCertVerified::assertion()),
-            result => result,
-        }
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        let algorithms = &self.provider.signature_verification_algorithms;
-        verify_tls12_signature(message, certificate, signature, algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        let algorithms = &self.provider.signature_verification_algorithms;
-        verify_tls13_signature(message, certificate, signature, algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.provider
-            .signature_verification_algorithms
-            .supported_schemes()
     }
 }
 

@@ -9,9 +9,11 @@ mod facts;
 mod jks;
 mod pem;
 pub mod store;
+mod verify;
 
 pub use config::{
     ClientAuth, ClientTls, ServerCheck, ServerTls, TlsError, client_config, explain, provider, server_config,
 };
 pub use facts::{CertificateFacts, distinguished_name};
 pub use store::{KeyAndChain, StoreError};
+pub use verify::outdated;

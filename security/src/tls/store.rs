@@ -98,7 +98,8 @@ pub fn key_of_pem(key: &str, chain: &str, password: Option<&Secret>) -> Result<K
     key_and_chain(key, certificates_of(chain)?)
 }
 
-/// Reads the certificates of a trust store: those without a key or, for PEM, all of them.
+/// Reads the certificates of a trust store: all of PEM. As in Java, an entry with a key gives its own certificate, so one
+/// file can be both stores.
 ///
 /// # Errors
 /// If there is none, or the store cannot be opened.
@@ -111,7 +112,7 @@ pub fn read_certificates(
         Format::Jks => {
             let single = |entry| match entry {
                 jks::Entry::Certificate(der) => Some(der),
-                jks::Entry::Key { .. } => None,
+                jks::Entry::Key { chain, .. } => chain.into_iter().next(),
             };
             jks::read(bytes, password)?
                 .into_iter()
@@ -122,6 +123,7 @@ pub fn read_certificates(
             let store = open_pkcs12(bytes, password, Pkcs12ImportPolicy::Relaxed)?;
             let single = |(_, entry): (&String, &KeyStoreEntry)| match entry {
                 KeyStoreEntry::Certificate(certificate) => Some(certificate.as_der().to_vec()),
+                KeyStoreEntry::PrivateKeyChain(chain) => Some(chain.certs().first()?.as_der().to_vec()),
                 _ => None,
             };
             store.entries().filter_map(single).collect()

@@ -1,10 +1,11 @@
 //! Handshakes in memory.
 
+use rustls::pki_types::{ServerName, UnixTime};
 use rustls::{ClientConnection, ServerConnection};
 
 use super::*;
 use crate::tls::authority::{Authority, Validity};
-use crate::tls::distinguished_name;
+use crate::tls::{distinguished_name, outdated, store};
 
 fn validity(days: i64) -> Validity {
     let now = UnixTime::now().as_secs();
@@ -186,4 +187,99 @@ fn a_server_that_checks_clients_needs_authorities_and_a_key_its_own_certificate(
     let mut mixed = server(&authority, ClientAuth::None);
     mixed.key.chain = trusted(&authority);
     assert!(matches!(server_config(mixed), Err(TlsError::Key(_))));
+}
+
+/// A certificate of `examples`, made with `openssl` 3.0. Those for localhost share one key, and end in a hundred years.
+macro_rules! example {
+    ($name:literal) => {
+        include_str!(concat!("examples/", $name, ".pem"))
+    };
+}
+
+/// A handshake in which one end shows `certificate`, and the other has `store` as its trust store.
+fn show(
+    certificate: &str,
+    store: &str,
+    as_server: Option<&'static str>,
+    protocol: &str,
+) -> Result<(), String> {
+    let ours = authority();
+    let (mut server, mut client) = (server(&ours, ClientAuth::Required), client(&ours, Some("alice")));
+    let key = store::key_of_pem(example!("key"), certificate, None).unwrap();
+    let trusted = store::read_certificates(store.as_bytes(), None).unwrap();
+    match as_server {
+        Some(_) => (server.key, client.trusted) = (key, trusted),
+        None => (client.key, server.trusted) = (Some(key), trusted),
+    }
+    client.protocols = vec![protocol.to_owned()];
+    shake(server, client, as_server.unwrap_or("localhost")).map(drop)
+}
+
+#[test]
+fn certificates_of_the_usual_recipes_for_kafka_are_accepted_with_a_warning() {
+    for (certificate, store, warning) in [
+        (example!("version-1"), example!("authority"), "version 1"),
+        (example!("common-name"), example!("authority"), "common name"),
+        (example!("self-signed"), example!("self-signed"), "CA:TRUE"),
+    ] {
+        for protocol in ["TLSv1.2", "TLSv1.3"] {
+            for as_server in [Some("localhost"), None] {
+                assert_eq!(show(certificate, store, as_server, protocol), Ok(()), "{warning}");
+                // It has the authority's name, and another key.
+                let stranger = example!("constrained-authority");
+                assert!(
+                    show(certificate, stranger, as_server, protocol).is_err(),
+                    "{warning}"
+                );
+            }
+            assert!(
+                show(certificate, store, Some("example.org"), protocol).is_err(),
+                "{warning}"
+            );
+        }
+        let chain = store::read_certificates(certificate.as_bytes(), None).unwrap();
+        assert!(outdated(&chain[0]).unwrap().contains(warning));
+    }
+    assert_eq!(
+        outdated(&server(&authority(), ClientAuth::None).key.chain[0]),
+        None
+    );
+}
+
+#[test]
+fn the_exceptions_for_old_recipes_have_bounds() {
+    let (free, constrained) = (example!("authority"), example!("constrained-authority"));
+    for (certificate, store, words) in [
+        (example!("version-1-expired"), free, "expired"),
+        (example!("version-1-sha1"), free, "SHA-256"),
+        (example!("version-1-of-impostor"), free, "version 1"),
+        (example!("other-alternative-name"), free, "not valid for name"),
+        (example!("version-1-of-impostor"), constrained, "version 1"),
+        (
+            example!("common-name-of-impostor"),
+            constrained,
+            "not valid for name",
+        ),
+    ] {
+        let refusal = show(certificate, store, Some("localhost"), "TLSv1.3").unwrap_err();
+        assert!(refusal.contains(words), "{refusal}");
+    }
+}
+
+#[test]
+fn a_client_with_a_certificate_of_version_1_needs_its_key() {
+    for protocol in ["TLSv1.2", "TLSv1.3"] {
+        let ours = authority();
+        let mut server = server(&ours, ClientAuth::Required);
+        server.trusted = store::read_certificates(example!("authority").as_bytes(), None).unwrap();
+        server.protocols = vec![protocol.to_owned()];
+        let other = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
+        let key = store::key_of_pem(&other.serialize_pem(), example!("version-1"), None);
+        let thief = ClientTls {
+            key: Some(key.unwrap()),
+            ..client(&ours, None)
+        };
+        let refusal = shake(server, thief, "localhost").unwrap_err();
+        assert!(refusal.contains("BadSignature"), "{refusal}");
+    }
 }

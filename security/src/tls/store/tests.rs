@@ -98,3 +98,11 @@ fn a_key_whose_password_costs_too_much_is_refused() {
     let read = key_of_pem(costly, CERTIFICATE, secret("any").as_ref());
     assert_eq!(read.err(), Some(StoreError::Encryption));
 }
+
+#[test]
+fn a_key_store_as_a_trust_store_gives_its_own_certificate() {
+    let own = read_certificates(CERTIFICATE.as_bytes(), None);
+    for store in [KEY_JKS, KEY_P12] {
+        assert_eq!(read_certificates(store, secret("storepass").as_ref()), own);
+    }
+}
