@@ -7,31 +7,39 @@ use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::Path;
 
+use crate::text;
+
 /// The largest accepted file, in bytes.
 pub const FILE_BYTES_MAX: u64 = 1 << 20;
 
-/// Reads a file that a setting names.
+/// Reads a file that a setting names, which may be binary. One with a byte order mark is converted to UTF-8 without a
+/// mark.
 ///
 /// # Errors
 /// If the file does not exist, is not a regular file, or is larger than [`FILE_BYTES_MAX`]. The error's text
 /// is meant to follow the file's name.
 pub fn read_setting_file(path: impl AsRef<Path>) -> io::Result<Vec<u8>> {
-    read(path.as_ref()).map_err(|error| match error.kind() {
+    let bytes = read(path.as_ref()).map_err(in_words)?;
+    let converted = text::marked(&bytes)?.map(|text| text.into_owned().into_bytes());
+    Ok(converted.unwrap_or(bytes))
+}
+
+/// The same for a text file, as [`text::decode`] reads it.
+///
+/// # Errors
+/// Those of [`read_setting_file`], and bytes that are no text.
+pub fn read_setting_text(path: impl AsRef<Path>) -> io::Result<String> {
+    text::decode(&read(path.as_ref()).map_err(in_words)?)
+}
+
+fn in_words(error: io::Error) -> io::Error {
+    match error.kind() {
         io::ErrorKind::NotFound => io::Error::new(error.kind(), "there is no such file"),
         io::ErrorKind::PermissionDenied => {
             io::Error::new(error.kind(), "the user of this process may not read it")
         }
         _ => error,
-    })
-}
-
-/// The same for a text file.
-///
-/// # Errors
-/// Those of [`read_setting_file`], and text that is not UTF-8.
-pub fn read_setting_text(path: impl AsRef<Path>) -> io::Result<String> {
-    String::from_utf8(read_setting_file(path)?)
-        .map_err(|_| io::Error::new(io::ErrorKind::InvalidData, "it is not UTF-8 text"))
+    }
 }
 
 fn read(path: &Path) -> io::Result<Vec<u8>> {
@@ -79,5 +87,17 @@ mod tests {
         assert_eq!(read_setting_text(&file).unwrap().len(), 1 << 20);
         fs::write(&file, vec![b'x'; (1 << 20) + 1]).unwrap();
         assert_eq!(problem(&file), "it is larger than 1 MiB");
+    }
+
+    #[test]
+    fn a_file_with_a_byte_order_mark_is_text_and_any_other_stays_as_it_is() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        for (saved, read) in [
+            (&b"\xff\xfe-\0B\0"[..], &b"-B"[..]),
+            (b"0\0\r\n\xe9", b"0\0\r\n\xe9"),
+        ] {
+            fs::write(&file, saved).unwrap();
+            assert_eq!(read_setting_file(&file).unwrap(), read);
+        }
     }
 }

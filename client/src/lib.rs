@@ -7,7 +7,8 @@
 //! with any Kafka from 2.4 on. The parts with logic (matching answers, choice of versions, batching,
 //! partitioning, assignment) have no sockets or clocks.
 //!
-//! [`Dial`] opens the streams: TCP by default; [`Secured`] adds TLS and a login.
+//! [`Dial`] opens the streams: TCP by default; [`Secured`] adds TLS and a login. [`text`] and [`properties`] read
+//! users' files for the whole platform.
 //!
 //! Not here: the group protocol of KIP-848.
 
@@ -23,7 +24,9 @@ pub mod group;
 mod metadata;
 pub mod producer;
 pub mod properties;
+mod renewed;
 mod secured;
+pub mod text;
 pub mod transactions;
 pub mod web;
 
@@ -37,5 +40,6 @@ pub use error::Error;
 pub use file::{FILE_BYTES_MAX, read_setting_file, read_setting_text};
 pub use metadata::{BrokerAddress, Metadata, PartitionMetadata, TopicMetadata};
 pub use producer::Producer;
+pub use renewed::{FileStates, Renewed};
 pub use secured::{Secured, SettingError};
 pub use transactions::TransactionalProducer;

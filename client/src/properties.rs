@@ -1,9 +1,13 @@
 //! Files in the format of `java.util.Properties`, in which Kafka's brokers and clients have their settings.
+//!
+//! Java reads them as Latin-1. Here a file that is valid UTF-8 counts as that ([`text::decode`]).
 
 use std::io;
 use std::path::Path;
 
 use java_properties::{LineContent, PropertiesIter};
+
+use crate::text;
 
 /// One `name=value` of a file.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -33,8 +37,10 @@ pub fn read(path: &Path) -> Result<Vec<Property>, String> {
 /// # Errors
 /// A message with that name, and the line if possible.
 pub fn parse(name: &str, content: &[u8]) -> Result<Vec<Property>, String> {
+    let content = text::decode(content).map_err(|error| format!("{name}: {error}"))?;
+    let content = content.as_bytes();
     let mut properties = Vec::new();
-    for line in PropertiesIter::new(content) {
+    for line in PropertiesIter::new_with_encoding(content, encoding_rs::UTF_8) {
         let line = match line {
             Ok(line) => line,
             // The parser also reports invalid escapes in comments; ignore those.
@@ -72,4 +78,24 @@ fn is_comment(content: &[u8], number: usize) -> bool {
         .nth(number - 1)
         .unwrap_or_default();
     matches!(line.trim_ascii_start().first(), Some(b'#' | b'!'))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_password_with_accents_is_the_same_in_every_encoding() {
+        let files: [&[u8]; 4] = [
+            b"password=caf\xc3\xa9\n",
+            b"\xef\xbb\xbfpassword=caf\xc3\xa9\r\n",
+            b"password=caf\xe9",
+            b"password = ca\\\r\n    f\\u00e9\r\n",
+        ];
+        for file in files {
+            let properties = parse("f", file).unwrap();
+            let pairs: Vec<_> = properties.iter().map(|one| (&*one.name, &*one.value)).collect();
+            assert_eq!(pairs, [("password", "caf\u{e9}")], "{file:?}");
+        }
+    }
 }

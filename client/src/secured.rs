@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::io;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
@@ -11,7 +12,7 @@ use klamm_protocol::messages::sasl_authenticate::{SaslAuthenticateRequest, SaslA
 use klamm_protocol::messages::sasl_handshake::{SaslHandshakeRequest, SaslHandshakeResponse};
 use klamm_protocol::{Decoder, ErrorCode, Message, Str};
 use klamm_security::sasl::{Mechanism, ScramClient, oauthbearer, plain};
-use klamm_security::tls::{ClientTls, ServerCheck, client_config, explain, store};
+use klamm_security::tls::{ClientTls, KeyAndChain, ServerCheck, client_config, explain, store};
 use klamm_security::{JaasEntry, Secret};
 use rustls::ClientConfig;
 use rustls::pki_types::{CertificateDer, ServerName};
@@ -19,38 +20,42 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio_rustls::TlsConnector;
 
 use crate::dial::{Dial, Dialing, Stream, Tcp};
+use crate::renewed::Renewed;
 use crate::web::{self, Form};
 
 /// The largest answer during a login, in bytes.
 const ANSWER_BYTES: usize = 1 << 20;
 
-/// The security settings of Kafka's clients that this client uses.
-const SETTINGS: [&str; 19] = [
-    "security.protocol",
-    "sasl.mechanism",
-    "sasl.jaas.config",
-    "sasl.username",
-    "sasl.password",
-    "sasl.oauthbearer.token.endpoint.url",
-    "sasl.oauthbearer.scope",
-    "ssl.truststore.location",
-    "ssl.truststore.password",
-    "ssl.truststore.certificates",
-    "ssl.keystore.location",
-    "ssl.keystore.password",
-    "ssl.keystore.key",
-    "ssl.keystore.certificate.chain",
-    "ssl.key.password",
-    "ssl.enabled.protocols",
-    "ssl.cipher.suites",
-    "ssl.endpoint.identification.algorithm",
-    "ssl.ca.location",
+/// Settings of the Java client, each with another name that counts if it is not set: that of librdkafka.
+const OTHER_NAMES: [(&str, &str); 9] = [
+    ("sasl.mechanism", "sasl.mechanisms"),
+    ("ssl.truststore.location", "ssl.ca.location"),
+    ("ssl.truststore.certificates", "ssl.ca.pem"),
+    ("ssl.keystore.key", "ssl.key.pem"),
+    ("ssl.keystore.certificate.chain", "ssl.certificate.pem"),
+    (CLIENT_ID, "sasl.oauthbearer.client.id"),
+    (CLIENT_SECRET, "sasl.oauthbearer.client.secret"),
+    (CLIENT_ID, "sasl.username"),
+    (CLIENT_SECRET, "sasl.password"),
 ];
 
-/// Opens streams with TLS, a login, or both.
+const VERIFICATION: &str = "enable.ssl.certificate.verification";
+const CLIENT_ID: &str = "sasl.oauthbearer.client.credentials.client.id";
+const CLIENT_SECRET: &str = "sasl.oauthbearer.client.credentials.client.secret";
+
+/// The settings that name files.
+const FILES: [&str; 4] = [
+    "ssl.truststore.location",
+    "ssl.keystore.location",
+    "ssl.key.location",
+    "ssl.certificate.location",
+];
+
+/// Opens streams with TLS, a login, or both. A new stream uses the keys and certificates that the files have then.
 #[derive(Clone)]
 pub struct Secured {
-    tls: Option<Arc<ClientConfig>>,
+    has_tls: bool,
+    keys: Arc<Renewed<Keys>>,
     login: Option<Login>,
     below: Arc<dyn Dial>,
 }
@@ -58,8 +63,16 @@ pub struct Secured {
 impl fmt::Debug for Secured {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let login = self.login.as_ref().map(|login| login.mechanism);
-        write!(f, "Secured(tls: {}, login: {login:?})", self.tls.is_some())
+        write!(f, "Secured(tls: {}, login: {login:?})", self.has_tls)
     }
+}
+
+/// What is made from key stores and trust stores.
+#[derive(Clone)]
+struct Keys {
+    tls: Option<Arc<ClientConfig>>,
+    /// The authorities, also for an identity provider; empty for those of the operating system.
+    trusted: Arc<[CertificateDer<'static>]>,
 }
 
 #[derive(Clone)]
@@ -72,7 +85,6 @@ struct Login {
     /// The URL for OAUTHBEARER tokens, and the scope to request.
     token_url: Option<String>,
     scope: Option<String>,
-    trusted: Vec<CertificateDer<'static>>,
 }
 
 /// An invalid setting.
@@ -93,13 +105,13 @@ fn wrong(setting: &'static str, problem: impl ToString) -> SettingError {
 }
 
 impl Secured {
-    /// Reads the security settings of a Kafka client, by name, and the files that they name. Ignores all other
-    /// settings.
+    /// Reads the security settings of a Kafka client, by the names of Java or librdkafka, and the files that they name.
+    /// Ignores all other settings.
     ///
     /// # Errors
     /// The first invalid setting.
     pub fn from_settings(settings: &BTreeMap<String, String>) -> Result<Secured, SettingError> {
-        let settings = Settings(settings);
+        let settings = Settings(settings.clone());
         let protocol = settings
             .text("security.protocol")
             .unwrap_or("PLAINTEXT")
@@ -116,11 +128,18 @@ impl Secured {
                 ));
             }
         };
-        let trusted = settings.trusted()?;
-        let tls = has_tls.then(|| settings.tls(trusted.clone())).transpose()?;
-        let login = has_login.then(|| settings.login(trusted)).transpose()?;
+        let login = has_login.then(|| settings.login()).transpose()?;
+        let files = FILES.into_iter().filter_map(|name| settings.text(name));
+        let keys = Renewed::new(files.map(PathBuf::from).collect(), move || {
+            let trusted = settings.trusted()?;
+            Ok::<_, SettingError>(Keys {
+                tls: has_tls.then(|| settings.tls(trusted.clone())).transpose()?,
+                trusted: trusted.into(),
+            })
+        })?;
         Ok(Secured {
-            tls,
+            has_tls,
+            keys,
             login,
             below: Arc::new(Tcp),
         })
@@ -131,16 +150,8 @@ impl Secured {
     /// # Errors
     /// If TLS cannot be configured.
     pub fn unchecked() -> Result<Secured, SettingError> {
-        let tls = ClientTls {
-            check: ServerCheck::Nothing,
-            ..ClientTls::default()
-        };
-        let config = client_config(tls).map_err(|error| wrong("security.protocol", error))?;
-        Ok(Secured {
-            tls: Some(Arc::new(config)),
-            login: None,
-            below: Arc::new(Tcp),
-        })
+        let settings = [("security.protocol", "SSL"), (VERIFICATION, "false")];
+        Secured::from_settings(&settings.map(|(name, value)| (name.into(), value.into())).into())
     }
 
     /// The same over another kind of stream.
@@ -150,8 +161,9 @@ impl Secured {
     }
 
     async fn open(&self, address: &str) -> io::Result<Box<dyn Stream>> {
+        let keys = self.keys.current().await;
         let stream = self.below.dial(address).await?;
-        let mut stream: Box<dyn Stream> = match &self.tls {
+        let mut stream: Box<dyn Stream> = match &keys.tls {
             None => stream,
             Some(config) => {
                 let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
@@ -162,7 +174,7 @@ impl Secured {
             }
         };
         if let Some(login) = &self.login {
-            login.log_in(&mut *stream).await?;
+            login.log_in(&mut *stream, &keys.trusted).await?;
         }
         Ok(stream)
     }
@@ -192,7 +204,7 @@ impl Dial for Secured {
 }
 
 impl Login {
-    async fn log_in(&self, stream: &mut dyn Stream) -> io::Result<()> {
+    async fn log_in(&self, stream: &mut dyn Stream, trusted: &[CertificateDer<'static>]) -> io::Result<()> {
         let request = SaslHandshakeRequest {
             mechanism: self.mechanism.name().into(),
         };
@@ -229,7 +241,7 @@ impl Login {
                 scram.finish(&last).map_err(|error| refused(error.to_string()))?;
             }
             Mechanism::OAuthBearer => {
-                let token = self.token().await?;
+                let token = self.token(trusted).await?;
                 let told = self.send(stream, oauthbearer::message(&token, &[])).await?;
                 if !told.is_empty() {
                     // The broker sends the error itself after this.
@@ -254,10 +266,10 @@ impl Login {
     }
 
     /// Gets a token from the identity provider, with this client's name and password, or from a file.
-    async fn token(&self) -> io::Result<String> {
+    async fn token(&self, trusted: &[CertificateDer<'static>]) -> io::Result<String> {
         let url = self.token_url.as_deref().unwrap_or_default();
         let unavailable = |reason: String| io::Error::other(format!("no token from {url}: {reason}"));
-        let trusted = (!self.trusted.is_empty()).then(|| self.trusted.clone());
+        let trusted = (!trusted.is_empty()).then(|| trusted.to_vec());
         if url.starts_with("file:") {
             let token = web::ask(url, trusted, None).await.map_err(unavailable)?;
             return Ok(String::from_utf8_lossy(&token).trim().to_owned());
@@ -317,15 +329,18 @@ async fn call<Q: Message, A: Message>(
     A::decode(&mut input, version).map_err(|_| malformed())
 }
 
-struct Settings<'a>(&'a BTreeMap<String, String>);
+struct Settings(BTreeMap<String, String>);
 
-impl Settings<'_> {
+impl Settings {
     fn text(&self, name: &'static str) -> Option<&str> {
-        debug_assert!(SETTINGS.contains(&name));
-        self.0
-            .get(name)
-            .map(|value| value.trim())
-            .filter(|value| !value.is_empty())
+        self.find(name).map(|(_, value)| value)
+    }
+
+    /// The name under which a setting is set, and its value.
+    fn find(&self, name: &'static str) -> Option<(&'static str, &str)> {
+        let others = OTHER_NAMES.iter().filter(|(java, _)| *java == name);
+        let mut names = std::iter::once(name).chain(others.map(|(_, other)| *other));
+        names.find_map(|name| Some((name, self.0.get(name)?.trim())).filter(|(_, value)| !value.is_empty()))
     }
 
     fn secret(&self, name: &'static str) -> Option<Secret> {
@@ -333,9 +348,23 @@ impl Settings<'_> {
     }
 
     fn file(&self, name: &'static str) -> Result<Option<Vec<u8>>, SettingError> {
-        let read =
-            |file| crate::read_setting_file(file).map_err(|error| wrong(name, format!("{file}: {error}")));
-        self.text(name).map(read).transpose()
+        let read = |(name, file)| {
+            crate::read_setting_file(file).map_err(|error| wrong(name, format!("{file}: {error}")))
+        };
+        self.find(name).map(read).transpose()
+    }
+
+    /// The PEM text of a setting, or of the file that another one names.
+    fn pem(&self, name: &'static str, file: &'static str) -> Result<Option<String>, SettingError> {
+        let of_file = self
+            .file(file)?
+            .map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
+        Ok(self.text(name).map(str::to_owned).or(of_file))
+    }
+
+    /// An error in a setting, under the name that the user wrote.
+    fn wrong(&self, name: &'static str, problem: impl ToString) -> SettingError {
+        wrong(self.find(name).map_or(name, |(name, _)| name), problem)
     }
 
     fn list(&self, name: &'static str) -> Vec<String> {
@@ -346,43 +375,55 @@ impl Settings<'_> {
     /// The trusted authorities; empty if the settings name none.
     fn trusted(&self) -> Result<Vec<CertificateDer<'static>>, SettingError> {
         let password = self.secret("ssl.truststore.password");
-        for name in ["ssl.truststore.location", "ssl.ca.location"] {
-            if let Some(bytes) = self.file(name)? {
-                return store::read_certificates(&bytes, password.as_ref())
-                    .map_err(|error| wrong(name, error));
-            }
+        let name = "ssl.truststore.location";
+        // librdkafka's word for the authorities of the operating system.
+        if self.find(name) == Some(("ssl.ca.location", "probe")) {
+            return Ok(Vec::new());
+        }
+        if let Some(bytes) = self.file(name)? {
+            return store::read_certificates(&bytes, password.as_ref())
+                .map_err(|error| self.wrong(name, error));
         }
         let name = "ssl.truststore.certificates";
-        let read =
-            |text: &str| store::read_certificates(text.as_bytes(), None).map_err(|error| wrong(name, error));
+        let read = |text: &str| {
+            store::read_certificates(text.as_bytes(), None).map_err(|error| self.wrong(name, error))
+        };
         self.text(name).map_or(Ok(Vec::new()), read)
     }
 
-    fn tls(&self, trusted: Vec<CertificateDer<'static>>) -> Result<Arc<ClientConfig>, SettingError> {
+    fn key(&self) -> Result<Option<KeyAndChain>, SettingError> {
         let key_password = self.secret("ssl.key.password");
-        let file = "ssl.keystore.location";
-        let inline = "ssl.keystore.key";
-        let key = if let Some(bytes) = self.file(file)? {
+        let name = "ssl.keystore.location";
+        if let Some(bytes) = self.file(name)? {
             let password = self.secret("ssl.keystore.password");
             let key = store::read_key(&bytes, password.as_ref(), key_password.as_ref());
-            Some(key.map_err(|error| wrong(file, error))?)
-        } else if let Some(key) = self.text(inline) {
-            let chain = self.text("ssl.keystore.certificate.chain").unwrap_or_default();
-            let key = store::key_of_pem(key, chain, key_password.as_ref());
-            Some(key.map_err(|error| wrong(inline, error))?)
-        } else {
-            None
+            return key.map(Some).map_err(|error| wrong(name, error));
+        }
+        let (inline, file) = ("ssl.keystore.key", "ssl.key.location");
+        let Some(key) = self.pem(inline, file)? else {
+            return Ok(None);
         };
-        let algorithm = "ssl.endpoint.identification.algorithm";
+        let chain = self.pem("ssl.keystore.certificate.chain", "ssl.certificate.location")?;
+        let key = store::key_of_pem(&key, &chain.unwrap_or_default(), key_password.as_ref());
+        let name = self.find(inline).map_or(file, |(name, _)| name);
+        key.map(Some).map_err(|error| wrong(name, error))
+    }
+
+    fn tls(&self, trusted: Vec<CertificateDer<'static>>) -> Result<Arc<ClientConfig>, SettingError> {
+        let is_unchecked = self
+            .text(VERIFICATION)
+            .is_some_and(|value| value.eq_ignore_ascii_case("false"));
+        let algorithm = self.0.get("ssl.endpoint.identification.algorithm");
         let tls = ClientTls {
-            key,
-            trusted: if trusted.is_empty() {
+            key: self.key()?,
+            trusted: if trusted.is_empty() && !is_unchecked {
                 web::system_authorities()
             } else {
                 trusted
             },
-            check: match self.0.get(algorithm) {
-                Some(value) if value.trim().is_empty() => ServerCheck::Authority,
+            check: match algorithm.map(|value| value.trim()) {
+                _ if is_unchecked => ServerCheck::Nothing,
+                Some("" | "none") => ServerCheck::Authority,
                 _ => ServerCheck::AuthorityAndName,
             },
             protocols: self.list("ssl.enabled.protocols"),
@@ -393,21 +434,27 @@ impl Settings<'_> {
             .map_err(|error| wrong("security.protocol", error))
     }
 
-    fn login(&self, trusted: Vec<CertificateDer<'static>>) -> Result<Login, SettingError> {
+    fn login(&self) -> Result<Login, SettingError> {
         let setting = "sasl.mechanism";
         let all = Mechanism::ALL.map(Mechanism::name).join(", ");
-        let mechanism = self.text(setting).and_then(Mechanism::from_name);
+        let mechanism = self
+            .text(setting)
+            .and_then(|name| Mechanism::from_name(&name.to_ascii_uppercase()));
         let mechanism = mechanism.ok_or_else(|| wrong(setting, format!("it is one of {all}")))?;
         let setting = "sasl.jaas.config";
         let entry = self.text(setting).map(JaasEntry::parse).transpose();
         let entry = entry.map_err(|error| wrong(setting, error))?;
         let option = |name: &str| entry.as_ref().and_then(|entry| entry.option(name)).cloned();
         let (name, password) = match mechanism {
-            Mechanism::OAuthBearer => (option("clientId"), option("clientSecret")),
-            _ => (option("username"), option("password")),
+            Mechanism::OAuthBearer => (
+                option("clientId").or_else(|| self.secret(CLIENT_ID)),
+                option("clientSecret").or_else(|| self.secret(CLIENT_SECRET)),
+            ),
+            _ => (
+                option("username").or_else(|| self.secret("sasl.username")),
+                option("password").or_else(|| self.secret("sasl.password")),
+            ),
         };
-        let name = name.or_else(|| self.secret("sasl.username"));
-        let password = password.or_else(|| self.secret("sasl.password"));
         let token_url = self
             .text("sasl.oauthbearer.token.endpoint.url")
             .map(str::to_owned);
@@ -432,13 +479,14 @@ impl Settings<'_> {
                 .text("sasl.oauthbearer.scope")
                 .map(str::to_owned)
                 .or_else(|| option("scope").map(|scope| scope.reveal().to_owned())),
-            trusted,
         })
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use klamm_security::tls::authority::{Authority, Validity};
+
     use super::*;
 
     fn settings(pairs: &[(&str, &str)]) -> Result<Secured, String> {
@@ -472,5 +520,35 @@ mod tests {
     #[test]
     fn a_scope_is_encoded_as_forms_are() {
         assert_eq!(encoded("a b/ä"), "a%20b%2F%C3%A4");
+    }
+
+    #[tokio::test]
+    async fn the_files_of_librdkafka_are_read_and_followed() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = |name: &str| folder.path().join(name).display().to_string();
+        let validity = Validity { now_ms: 0, days: 1 };
+        let authority = Authority::new("ca", validity).unwrap();
+        let issued = authority.issue("ann", &[], validity).unwrap();
+        std::fs::write(path("ca"), &authority.own.certificate).unwrap();
+        std::fs::write(path("certificate"), &issued.certificate).unwrap();
+        std::fs::write(path("key"), issued.key.reveal()).unwrap();
+        let secured = settings(&[
+            ("security.protocol", "sasl_ssl"),
+            ("sasl.mechanisms", "OAUTHBEARER"),
+            ("sasl.oauthbearer.token.endpoint.url", "https://localhost/token"),
+            ("sasl.oauthbearer.client.id", "ann"),
+            ("sasl.oauthbearer.client.secret", "secret"),
+            ("ssl.ca.location", &path("ca")),
+            ("ssl.certificate.location", &path("certificate")),
+            ("ssl.key.location", &path("key")),
+        ]);
+        let secured = secured.unwrap();
+        assert_eq!(secured.login.as_ref().unwrap().name, "ann");
+        let keys = secured.keys.current().await;
+        assert!(keys.tls.unwrap().client_auth_cert_resolver.has_certs());
+        assert_eq!(keys.trusted.len(), 1);
+        let next = Authority::new("next", validity).unwrap();
+        std::fs::write(path("ca"), authority.own.certificate + &next.own.certificate).unwrap();
+        assert_eq!(secured.keys.current().await.trusted.len(), 2);
     }
 }

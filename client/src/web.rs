@@ -9,7 +9,7 @@ use base64::prelude::BASE64_STANDARD as BASE64;
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::http::request::Builder;
-use hyper::{Method, Request, Uri, header};
+use hyper::{Method, Request, Response, Uri, header};
 use hyper_util::rt::TokioIo;
 use klamm_security::Secret;
 use klamm_security::tls::{ClientTls, client_config};
@@ -23,6 +23,9 @@ use tokio_rustls::TlsConnector;
 const ANSWER_TIME: Duration = Duration::from_secs(10);
 const ANSWER_BYTES: usize = 4 << 20;
 
+/// How many redirects are followed.
+const REDIRECTS_MAX: usize = 5;
+
 const SILENT: &str = "it does not answer";
 
 /// A form, with the name and password of the client that sends it.
@@ -35,7 +38,8 @@ pub struct Form {
 }
 
 /// Gets the content of a URL, or sends a form there. `file:` URLs are files. `trusted` has the authorities for the
-/// server's certificate; `None` means those of the operating system.
+/// server's certificate; `None` means those of the operating system. Redirects are followed only without a form and
+/// credentials, and never from https to http.
 ///
 /// # Errors
 /// A description of the error, without any content of the answer.
@@ -87,9 +91,10 @@ pub async fn send(
         .method(method)
         .header(header::CONTENT_TYPE, "application/json");
     let answer = exchange(request, url, None, json.unwrap_or_default());
-    timeout(ANSWER_TIME, answer)
+    let answer = timeout(ANSWER_TIME, answer)
         .await
-        .map_err(|_| SILENT.to_owned())?
+        .map_err(|_| SILENT.to_owned())??;
+    Ok((answer.status().as_u16(), answer.into_body()))
 }
 
 /// Posts JSON with further headers, and returns the status of the answer.
@@ -104,7 +109,7 @@ pub async fn post(url: &str, headers: &header::HeaderMap, json: &str) -> Result<
         request = request.header(name, value);
     }
     let answer = timeout(ANSWER_TIME, exchange(request, url, None, json)).await;
-    Ok(answer.map_err(|_| SILENT.to_owned())??.0)
+    Ok(answer.map_err(|_| SILENT.to_owned())??.status().as_u16())
 }
 
 /// A request with basic authentication, if there are credentials.
@@ -122,25 +127,54 @@ async fn ask_server(
     trusted: Option<Vec<CertificateDer<'static>>>,
     form: Option<&str>,
 ) -> Result<Vec<u8>, String> {
-    let mut request = by(client);
-    if form.is_some() {
-        request = request
-            .method(Method::POST)
-            .header(header::CONTENT_TYPE, "application/x-www-form-urlencoded");
+    let mut url = url.to_owned();
+    for _ in 0..=REDIRECTS_MAX {
+        let mut request = by(client);
+        if form.is_some() {
+            request = request
+                .method(Method::POST)
+                .header(header::CONTENT_TYPE, "application/x-www-form-urlencoded");
+        }
+        let answer = exchange(request, &url, trusted.clone(), form.unwrap_or_default()).await?;
+        let location = answer.headers().get(header::LOCATION);
+        let location = location.and_then(|location| location.to_str().ok());
+        match (answer.status().as_u16(), location) {
+            (200..=299, _) => return Ok(answer.into_body()),
+            (301..=303 | 307 | 308, Some(location)) if client.is_none() && form.is_none() => {
+                url = redirected(&url, location)
+                    .ok_or("it redirects to an address that is less safe, or none")?;
+            }
+            (status, _) => return Err(format!("it answers {status}")),
+        }
     }
-    match exchange(request, url, trusted, form.unwrap_or_default()).await? {
-        (200..=299, body) => Ok(body),
-        (status, _) => Err(format!("it answers {status}")),
-    }
+    Err(format!("it redirects more than {REDIRECTS_MAX} times"))
 }
 
-/// Sends a request, and returns the status and body of the answer.
+/// The URL that a redirect leads to; `None` if it is neither https nor has the scheme of `from`.
+fn redirected(from: &str, location: &str) -> Option<String> {
+    let from: Uri = from.parse().ok()?;
+    let (scheme, authority) = (from.scheme_str()?, from.authority()?);
+    let url = match location.split_once("://") {
+        Some((other, _)) if !other.contains(['/', '?']) => {
+            return (other == scheme || other == "https").then(|| location.to_owned());
+        }
+        _ if location.starts_with("//") => format!("{scheme}:{location}"),
+        _ if location.starts_with('/') => format!("{scheme}://{authority}{location}"),
+        _ => format!(
+            "{scheme}://{authority}{}/{location}",
+            from.path().rsplit_once('/')?.0
+        ),
+    };
+    Some(url)
+}
+
+/// Sends a request, and returns the whole answer.
 async fn exchange(
     request: Builder,
     url: &str,
     trusted: Option<Vec<CertificateDer<'static>>>,
     body: &str,
-) -> Result<(u16, Vec<u8>), String> {
+) -> Result<Response<Vec<u8>>, String> {
     let uri: Uri = url.parse().map_err(|_| "the address is none".to_owned())?;
     let host = uri
         .host()
@@ -182,15 +216,69 @@ pub(crate) fn system_authorities() -> Vec<CertificateDer<'static>> {
 async fn talk(
     stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
     request: Request<Full<Bytes>>,
-) -> Result<(u16, Vec<u8>), String> {
+) -> Result<Response<Vec<u8>>, String> {
     let broken = |error: hyper::Error| error.to_string();
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
         .await
         .map_err(broken)?;
     tokio::spawn(connection);
     let response = sender.send_request(request).await.map_err(broken)?;
-    let status = response.status().as_u16();
-    let body = Limited::new(response.into_body(), ANSWER_BYTES).collect().await;
+    let (head, body) = response.into_parts();
+    let body = Limited::new(body, ANSWER_BYTES).collect().await;
     let body = body.map_err(|_| "its answer is too large or breaks off")?;
-    Ok((status, body.to_bytes().to_vec()))
+    Ok(Response::from_parts(head, body.to_bytes().to_vec()))
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+
+    use super::*;
+
+    #[test]
+    fn a_redirect_never_leaves_tls_or_the_web() {
+        let to = |location| redirected("https://id:8443/realms/keys?v=1", location);
+        assert_eq!(to("https://cdn/k").as_deref(), Some("https://cdn/k"));
+        assert_eq!(to("//cdn/k").as_deref(), Some("https://cdn/k"));
+        assert_eq!(
+            to("/k?from=http://a").as_deref(),
+            Some("https://id:8443/k?from=http://a")
+        );
+        assert_eq!(to("certs").as_deref(), Some("https://id:8443/realms/certs"));
+        assert_eq!(to("http://cdn/k"), None);
+        assert_eq!(to("file:///k"), None);
+    }
+
+    #[tokio::test]
+    async fn only_a_request_without_secrets_follows_redirects_and_not_for_ever() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let server = format!("http://{}", listener.local_addr().unwrap());
+        tokio::spawn(async move {
+            while let Ok((stream, _)) = listener.accept().await {
+                let mut lines = BufReader::new(stream).lines();
+                let first = lines.next_line().await.unwrap().unwrap();
+                while lines
+                    .next_line()
+                    .await
+                    .unwrap()
+                    .is_some_and(|line| !line.is_empty())
+                {}
+                let head = match first.split(' ').nth(1) {
+                    Some("/old") => "302 Found\r\nLocation: /new",
+                    Some("/new") => "200 OK",
+                    _ => "307 Again\r\nLocation: /loop",
+                };
+                let answer = format!("HTTP/1.1 {head}\r\nContent-Length: 4\r\n\r\nkeys");
+                lines.get_mut().write_all(answer.as_bytes()).await.unwrap();
+            }
+        });
+        let get = async |client, path| ask_as(client, &format!("{server}{path}"), None, None).await;
+        let client = ("ann".to_owned(), Secret::new("secret"));
+        assert_eq!(get(None, "/old").await.unwrap(), b"keys");
+        assert_eq!(get(Some(&client), "/old").await.unwrap_err(), "it answers 302");
+        assert_eq!(
+            get(None, "/loop").await.unwrap_err(),
+            "it redirects more than 5 times"
+        );
+    }
 }

@@ -1,7 +1,9 @@
 //! What a running broker keeps to itself: secrets, and the controller's listener.
 
+use std::ffi::OsStr;
 use std::io::Write;
 use std::net::TcpStream;
+use std::os::unix::ffi::OsStrExt;
 use std::process::Command;
 
 use crate::running::{Broker, PATIENCE, api_versions, is_closed, klamm};
@@ -100,4 +102,33 @@ fn no_secret_is_in_the_log_at_any_level_or_in_the_settings_that_clients_see() {
     );
     said.retain(|line| line.contains("hush-"));
     assert_eq!(said, [""; 0]);
+}
+
+#[test]
+fn a_variable_that_is_not_utf_8_and_files_from_windows_change_nothing() {
+    let mut command = Command::new("/usr/bin/env");
+    command.arg(OsStr::from_bytes(b"FULL_NAME=Ren\xe9e"));
+    command.arg(env!("CARGO_BIN_EXE_klamm"));
+    let settings = [
+        "listeners=PLAINTEXT://127.0.0.1:0,SASL_PLAINTEXT://127.0.0.1:0",
+        "sasl.enabled.mechanisms=SCRAM-SHA-256",
+    ];
+    let broker = Broker::start_by(command, tempfile::tempdir().unwrap(), &settings);
+    let address = address_of(&broker, "SASL_PLAINTEXT");
+    klamm(&broker, "user set ann", "\u{feff}caf\u{e9}\r\n");
+    klamm(&broker, "produce visits", "\u{feff}1\r\n2\r\n");
+    let file = broker.data.path().join("client.properties");
+    let login = "security.protocol=SASL_PLAINTEXT\r\nsasl.mechanisms=SCRAM-SHA-256\r\n\
+                 sasl.jaas.config=ScramLoginModule required username='ann' password='caf\u{e9}';\r\n";
+    std::fs::write(&file, login).unwrap();
+    let mut consume = Command::new(env!("CARGO_BIN_EXE_klamm"));
+    consume
+        .env_clear()
+        .env("KLAMM_BOOTSTRAP", address)
+        .env("KLAMM_COMMAND_CONFIG", file);
+    let read = consume
+        .args(["consume", "visits", "--from-beginning", "--until-end"])
+        .output()
+        .unwrap();
+    assert_eq!(read.stdout, b"1\n2\n", "{read:?}");
 }

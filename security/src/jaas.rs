@@ -4,7 +4,8 @@
 //! org.apache.kafka.common.security.plain.PlainLoginModule required
 //!     username="admin" password="secret" user_alice="wonderland";
 //! ```
-//! A file has such entries in sections, `KafkaServer { ... };`. Comments are written as in Java.
+//! A file has such entries in sections, `KafkaServer { ... };`. Comments are written as in Java, and values stand in
+//! double or single quotes.
 
 use std::collections::BTreeMap;
 
@@ -174,8 +175,8 @@ fn tokens(text: &str) -> Vec<Token> {
             rest.split_once('\n').map_or("", |(_, next)| next)
         } else if rest.starts_with("/*") {
             rest.split_once("*/").map_or("", |(_, next)| next)
-        } else if c == '"' {
-            let (word, behind) = quoted(behind);
+        } else if matches!(c, '"' | '\'') {
+            let (word, behind) = quoted(behind, c);
             tokens.push(Token::Word(word));
             behind
         } else if matches!(c, '{' | '}' | ';' | '=') {
@@ -192,12 +193,12 @@ fn tokens(text: &str) -> Vec<Token> {
 }
 
 /// The text up to its closing quote, and the rest.
-fn quoted(text: &str) -> (String, &str) {
+fn quoted(text: &str, quote: char) -> (String, &str) {
     let mut word = String::new();
     let mut chars = text.char_indices();
     while let Some((at, c)) = chars.next() {
         match c {
-            '"' => return (word, &text[at + 1..]),
+            c if c == quote => return (word, &text[at + 1..]),
             '\\' => word.extend(chars.next().map(|(_, c)| match c {
                 'n' => '\n',
                 't' => '\t',
@@ -267,5 +268,12 @@ mod tests {
             let error = JaasEntry::parse(text).unwrap_err().to_string();
             assert!(error.contains(words) && !error.contains("hidden"), "{error}");
         }
+    }
+
+    #[test]
+    fn single_quotes_are_as_good_as_double_ones() {
+        let single = JaasEntry::parse(r#"a.B required username='o\'hara' password='a "b" ;//c';"#);
+        let double = JaasEntry::parse(r#"a.B required username="o'hara" password="a \"b\" ;//c";"#);
+        assert_eq!(single.unwrap(), double.unwrap());
     }
 }

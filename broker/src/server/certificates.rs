@@ -2,14 +2,13 @@
 //! change. Existing connections keep the keys they began with.
 
 use std::collections::BTreeMap;
-use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use klamm_client::read_setting_file;
+use klamm_client::{FileStates, read_setting_file};
 use klamm_security::tls::store::{self, StoreError};
-use klamm_security::tls::{CertificateFacts, ServerTls, TlsError, server_config};
+use klamm_security::tls::{CertificateFacts, ServerTls, TlsError, outdated, server_config};
 use rustls::ServerConfig;
 
 use super::driver::{Driver, lock};
@@ -41,19 +40,11 @@ pub(super) struct Certificates {
 struct LoadedCertificate {
     /// The settings that it was made from.
     settings: TlsConfig,
-    files: Vec<FileState>,
+    files: FileStates,
     config: Arc<ServerConfig>,
     facts: Option<CertificateFacts>,
     /// When its expiry was last logged.
     warned_ms: i64,
-}
-
-/// The attributes that reveal a change of a file. For a symbolic link, those of its target.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct FileState {
-    inode: u64,
-    size: u64,
-    modified: (i64, i64),
 }
 
 impl Certificates {
@@ -198,6 +189,11 @@ impl LoadedCertificate {
             Some(source) => store::read_certificates(&bytes(source)?, source.password())
                 .map_err(|reason| of_store(source, reason))?,
         };
+        if let Some(outdated) = key.chain.first().and_then(outdated) {
+            tracing::warn!(
+                "{listener}: the certificate {outdated}; Java accepts it, stricter clients do not"
+            );
+        }
         let facts = key.chain.first().and_then(CertificateFacts::of);
         let tls = ServerTls {
             key,
@@ -234,15 +230,16 @@ impl LoadedCertificate {
         if before.subject != after.subject && !settings.allow_dn_changes {
             return Err(refuse("another name", "ssl.allow.dn.changes"));
         }
-        if before.names != after.names && !settings.allow_san_changes {
-            return Err(refuse("other alternative names", "ssl.allow.san.changes"));
+        // As in Kafka, it may have more names.
+        if before.names.iter().any(|name| !after.names.contains(name)) && !settings.allow_san_changes {
+            return Err(refuse("lost alternative names", "ssl.allow.san.changes"));
         }
         Ok(new)
     }
 }
 
-/// The state of all key and certificate files, except missing ones.
-fn states(settings: &TlsConfig) -> Vec<FileState> {
+/// The state of all key and certificate files.
+fn states(settings: &TlsConfig) -> FileStates {
     let key = match &settings.key {
         KeySource::Store(source) => Some(source),
         KeySource::Inline { .. } => None,
@@ -251,16 +248,10 @@ fn states(settings: &TlsConfig) -> Vec<FileState> {
         .into_iter()
         .chain(&settings.trusted)
         .filter_map(|source| match source {
-            StoreSource::File(file, _) => std::fs::metadata(file).ok(),
+            StoreSource::File(file, _) => Some(file),
             StoreSource::Text(_) => None,
         });
-    files
-        .map(|metadata| FileState {
-            inode: metadata.ino(),
-            size: metadata.size(),
-            modified: (metadata.mtime(), metadata.mtime_nsec()),
-        })
-        .collect()
+    FileStates::of(files)
 }
 
 #[cfg(test)]
@@ -294,13 +285,14 @@ mod tests {
             days: 90,
         };
         let authority = Authority::new("ca", validity).unwrap();
-        let write = |name: &str| {
-            let issued = authority.issue(name, &["localhost".into()], validity).unwrap();
+        let write_for = |name: &str, hosts: &[String]| {
+            let issued = authority.issue(name, hosts, validity).unwrap();
             // Write a temporary file and rename it, as Kubernetes and renewal programs do.
             let beside = folder.path().join("beside");
             std::fs::write(&beside, format!("{}{}", issued.certificate, issued.key.reveal())).unwrap();
             std::fs::rename(beside, &file).unwrap();
         };
+        let write = |name: &str| write_for(name, &["localhost".into()]);
         write("broker");
         let mut security = SecurityConfig::default();
         security.tls.insert("SSL".into(), settings(&file));
@@ -320,6 +312,10 @@ mod tests {
         write("stranger");
         security.tls.get_mut("SSL").unwrap().allow_dn_changes = true;
         assert!(refreshed(&security));
+        write_for("stranger", &["localhost".into(), "kafka.example".into()]);
+        assert!(refreshed(&security), "one more name");
+        write("stranger");
+        assert!(!refreshed(&security), "a name is lost");
         assert!(certificates.of("PLAINTEXT").is_none());
     }
 

@@ -21,8 +21,8 @@ const WAITING_MAX: usize = 64;
 /// The broker's client id at other brokers.
 const CLIENT_ID: Str = Str::from_static("klamm-broker");
 
-/// How long keys and certificates are used for new connections before their files are read again.
-const FRESH: Duration = Duration::from_secs(60);
+/// How long after a failure the settings for other nodes are tried again.
+const RETRY: Duration = Duration::from_secs(60);
 
 /// A queue of requests for each channel to each broker, served by a task.
 pub(super) struct Peers {
@@ -36,7 +36,8 @@ pub(super) struct Peers {
 #[derive(Clone)]
 struct Connectors {
     ways: NodeClientSettings,
-    read: Instant,
+    /// When the settings last turned out to be unusable; `None` if they are in use.
+    failed: Option<Instant>,
     brokers: Secured,
     controllers: Secured,
 }
@@ -45,7 +46,7 @@ impl Connectors {
     fn read(ways: &NodeClientSettings) -> Result<Connectors, SettingError> {
         Ok(Connectors {
             ways: ways.clone(),
-            read: Instant::now(),
+            failed: None,
             brokers: Secured::from_settings(&ways.brokers.0)?,
             controllers: Secured::from_settings(&ways.controllers.0)?,
         })
@@ -95,7 +96,7 @@ impl Peers {
     /// ones.
     pub(super) async fn connector(&self, ways: &NodeClientSettings, channel: Channel) -> Secured {
         let mut connectors = lock(&self.connectors).clone();
-        if connectors.ways != *ways || connectors.read.elapsed() > FRESH {
+        if connectors.ways != *ways || connectors.failed.is_some_and(|failed| failed.elapsed() > RETRY) {
             let asked = ways.clone();
             // Reading files blocks, and decrypting a key takes long.
             let again = tokio::task::spawn_blocking(move || Connectors::read(&asked)).await;
@@ -104,7 +105,7 @@ impl Peers {
                 Ok(Err(error)) => {
                     tracing::error!("keys for other nodes: {error}; the ones before stay in use");
                     connectors.ways = ways.clone();
-                    connectors.read = Instant::now();
+                    connectors.failed = Some(Instant::now());
                 }
                 Err(_) => {}
             }

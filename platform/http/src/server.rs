@@ -11,7 +11,6 @@ use axum::extract::DefaultBodyLimit;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto;
-use rustls::ServerConfig;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Notify, Semaphore, watch};
@@ -21,6 +20,7 @@ use tokio_io_timeout::TimeoutStream;
 use tokio_rustls::TlsAcceptor;
 
 use crate::service::{Activity, Peer, Shared, answer};
+use crate::tls::Keys;
 use crate::{Listener, Part, Settings, TlsError};
 
 /// Pause after the operating system had no descriptor or memory for a connection.
@@ -172,7 +172,7 @@ fn explain(listener: &Listener, error: io::Error) -> OpenError {
 
 async fn accept(
     listener: TcpListener,
-    tls: Option<Arc<ServerConfig>>,
+    tls: Option<Keys>,
     shared: Arc<Shared>,
     mut stop: watch::Receiver<bool>,
 ) {
@@ -206,7 +206,7 @@ async fn accept(
 async fn secure(
     stream: TcpStream,
     peer: SocketAddr,
-    tls: Option<Arc<ServerConfig>>,
+    tls: Option<Keys>,
     shared: Arc<Shared>,
     stop: watch::Receiver<bool>,
 ) {
@@ -222,7 +222,7 @@ async fn secure(
     let Some(tls) = tls else {
         return serve(stream, peer, shared, stop).await;
     };
-    let handshake = timeout(HANDSHAKE, TlsAcceptor::from(tls).accept(stream));
+    let handshake = timeout(HANDSHAKE, TlsAcceptor::from(tls.current().await).accept(stream));
     let secured = tokio::select! {
         secured = handshake => secured,
         () = shared.makes_room(Instant::now()) => return,

@@ -242,7 +242,11 @@ impl Shared {
             budget: Arc::clone(&self.budget),
             charges: charges.clone(),
         };
-        let body = Body::new(Limited::new(charged, limits.body_bytes));
+        let mut body = Body::new(Limited::new(charged, limits.body_bytes));
+        let kind = parts.headers.get(header::CONTENT_TYPE);
+        if kind.is_some_and(|kind| kind.to_str().is_ok_and(|kind| kind.contains("json"))) {
+            body = without_mark(body);
+        }
         let answer = self.router.clone().oneshot(Request::from_parts(parts, body));
         let answer = match timeout(limits.answer_within, answer).await {
             Ok(Ok(answer)) => answer,
@@ -283,4 +287,16 @@ impl Shared {
         }
         shaped
     }
+}
+
+/// Removes a byte order mark from JSON, as parsers may (RFC 8259, 8.1): `curl -d @FILE` sends that of the file.
+fn without_mark(body: Body) -> Body {
+    let mut is_first = true;
+    Body::new(body.map_frame(move |frame| {
+        let is_first = std::mem::take(&mut is_first);
+        frame.map_data(|data| match data.strip_prefix("\u{feff}".as_bytes()) {
+            Some(rest) if is_first => data.slice_ref(rest),
+            _ => data,
+        })
+    }))
 }

@@ -221,7 +221,7 @@ async fn http_2_is_spoken_by_prior_knowledge() {
 }
 
 #[tokio::test]
-async fn tls_needs_a_certificate_and_serves_with_it() {
+async fn tls_needs_a_certificate_and_follows_its_file() {
     let mut settings = settings();
     settings.listeners = crate::parse_listeners("https://127.0.0.1:0").unwrap();
     let missing = HttpServer::open(settings.clone(), part()).await.unwrap_err();
@@ -242,17 +242,30 @@ async fn tls_needs_a_certificate_and_serves_with_it() {
     std::fs::write(file.path(), pair.signing_key.serialize_pem() + &pair.cert.pem()).unwrap();
     let http_server = HttpServer::open(settings, part()).await.unwrap();
 
+    let port = http_server.listeners()[0].port;
+    is_served_with(port, &pair.cert).await;
+    std::fs::write(file.path(), "half a file").unwrap();
+    is_served_with(port, &pair.cert).await;
+    let renewed = rcgen::generate_simple_self_signed(vec!["localhost".into()]).unwrap();
+    std::fs::write(
+        file.path(),
+        renewed.signing_key.serialize_pem() + &renewed.cert.pem(),
+    )
+    .unwrap();
+    is_served_with(port, &renewed.cert).await;
+    http_server.stop().await;
+}
+
+async fn is_served_with(port: u16, certificate: &rcgen::Certificate) {
     let mut roots = rustls::RootCertStore::empty();
-    roots.add(pair.cert.der().clone()).unwrap();
+    roots.add(certificate.der().clone()).unwrap();
     let provider = std::sync::Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let client = rustls::ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .unwrap()
         .with_root_certificates(roots)
         .with_no_client_auth();
-    let stream = TcpStream::connect(("127.0.0.1", http_server.listeners()[0].port))
-        .await
-        .unwrap();
+    let stream = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
     let connector = tokio_rustls::TlsConnector::from(std::sync::Arc::new(client));
     let mut stream = connector
         .connect("localhost".try_into().unwrap(), stream)
@@ -266,5 +279,18 @@ async fn tls_needs_a_certificate_and_serves_with_it() {
     let read = tokio::time::timeout(Duration::from_secs(30), stream.read_to_end(&mut answer));
     let _ = read.await.unwrap();
     assert!(String::from_utf8_lossy(&answer).ends_with("\r\n\r\n7"));
+}
+
+#[tokio::test]
+async fn a_byte_order_mark_is_no_part_of_json() {
+    let http_server = HttpServer::open(settings(), part()).await.unwrap();
+    for (kind, length) in [("application/json", "2"), ("application/octet-stream", "5")] {
+        let head = ask(
+            "POST /length",
+            &format!("content-type: {kind}\r\ncontent-length: 5\r\n"),
+        );
+        let answer = say(&http_server.listeners()[0], &format!("{head}\u{feff}{{}}")).await;
+        assert!(answer.ends_with(&format!("\r\n\r\n{length}")), "{answer}");
+    }
     http_server.stop().await;
 }

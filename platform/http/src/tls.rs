@@ -3,11 +3,12 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rustls::RootCertStore;
-use rustls::crypto::aws_lc_rs;
-use rustls::pki_types::pem::{self, PemObject};
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::server::{ServerConfig, WebPkiClientVerifier};
+use klamm_client::{Renewed, read_setting_file};
+use klamm_security::tls::{self, ClientAuth, ServerTls, StoreError, store};
+use rustls::ServerConfig;
+
+/// The configuration of a part's `https` listeners. It follows the files.
+pub(crate) type Keys = Arc<Renewed<Arc<ServerConfig>>>;
 
 /// The files with certificate and key.
 #[derive(Clone, Debug)]
@@ -42,59 +43,65 @@ pub enum TlsError {
 }
 
 impl Tls {
-    /// Reads the files.
+    /// Reads the files, now and after they have changed.
     ///
     /// # Errors
     /// The first file that cannot be used.
-    pub(crate) fn load(&self) -> Result<Arc<ServerConfig>, TlsError> {
-        let unusable = |file: &Path, reason: String| TlsError::Unusable {
-            file: file.display().to_string(),
-            reason,
+    pub(crate) fn load(&self) -> Result<Keys, TlsError> {
+        let files = std::iter::once(&self.keystore).chain(&self.truststore);
+        let tls = self.clone();
+        Renewed::new(files.cloned().collect(), move || tls.read())
+    }
+
+    fn read(&self) -> Result<Arc<ServerConfig>, TlsError> {
+        let key = read(&self.keystore, "private key", |bytes| {
+            store::read_key(bytes, None, None)
+        })?;
+        if let Some(outdated) = key.chain.first().and_then(tls::outdated) {
+            tracing::warn!(
+                "{}: the certificate {outdated}; browsers refuse it",
+                self.keystore.display()
+            );
+        }
+        let (trusted, client_auth) = match &self.truststore {
+            None => (Vec::new(), ClientAuth::None),
+            Some(file) => (
+                read(file, "certificate", |bytes| store::read_certificates(bytes, None))?,
+                ClientAuth::Required,
+            ),
         };
-        let chain = certificates(&self.keystore)?;
-        let key = PrivateKeyDer::from_pem_file(&self.keystore)
-            .map_err(|error| unreadable(&self.keystore, "private key", &error))?;
-        let provider = Arc::new(aws_lc_rs::default_provider());
-        let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
-            .with_safe_default_protocol_versions()
-            .map_err(|error| unusable(&self.keystore, error.to_string()))?;
-        let builder = match &self.truststore {
-            None => builder.with_no_client_auth(),
-            Some(truststore) => {
-                let mut roots = RootCertStore::empty();
-                for certificate in certificates(truststore)? {
-                    roots
-                        .add(certificate)
-                        .map_err(|error| unusable(truststore, error.to_string()))?;
-                }
-                let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider).build();
-                builder.with_client_cert_verifier(
-                    verifier.map_err(|error| unusable(truststore, error.to_string()))?,
-                )
+        let config = tls::server_config(ServerTls {
+            key,
+            trusted,
+            client_auth,
+            protocols: Vec::new(),
+            cipher_suites: Vec::new(),
+        });
+        let mut config = config.map_err(|error| {
+            let file = match (&error, &self.truststore) {
+                (tls::TlsError::Authorities(_), Some(truststore)) => truststore,
+                _ => &self.keystore,
+            };
+            TlsError::Unusable {
+                file: file.display().to_string(),
+                reason: error.to_string(),
             }
-        };
-        let mut config = builder
-            .with_single_cert(chain, key)
-            .map_err(|error| unusable(&self.keystore, error.to_string()))?;
+        })?;
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         Ok(Arc::new(config))
     }
 }
 
-fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let what = "certificate";
-    let found: Result<Vec<_>, pem::Error> = CertificateDer::pem_file_iter(file).and_then(Iterator::collect);
-    match found {
-        Ok(certificates) if certificates.is_empty() => Err(unreadable(file, what, &pem::Error::NoItemsFound)),
-        Ok(certificates) => Ok(certificates),
-        Err(error) => Err(unreadable(file, what, &error)),
-    }
-}
-
-fn unreadable(file: &Path, what: &'static str, error: &pem::Error) -> TlsError {
-    TlsError::File {
+fn read<T>(
+    file: &Path,
+    what: &'static str,
+    parse: fn(&[u8]) -> Result<T, StoreError>,
+) -> Result<T, TlsError> {
+    let bytes = read_setting_file(file).map_err(|error| error.to_string());
+    let parsed = bytes.and_then(|bytes| parse(&bytes).map_err(|error| error.to_string()));
+    parsed.map_err(|reason| TlsError::File {
         file: file.display().to_string(),
         what,
-        reason: error.to_string(),
-    }
+        reason,
+    })
 }

@@ -83,7 +83,7 @@ const ROOMS: &[Room] = &[
     },
     Room {
         folder: "platform/http",
-        ours: &[],
+        ours: &["klamm-security", "klamm-client"],
         tokio: Tokio::Anywhere,
         never: &[],
     },

@@ -1,11 +1,12 @@
 //! `klamm produce`: makes records from the lines of standard input.
 
-use std::io::{self, BufRead, Read};
+use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
 use klamm_client::admin::Resource;
 use klamm_client::producer::{Delivery, ProducerOptions, ProducerRecord};
+use klamm_client::text::Lines;
 use klamm_client::{Admin, Cluster, Producer};
 use klamm_protocol::record::{BatchHeader, Compression};
 use klamm_protocol::{ErrorCode, Str};
@@ -211,9 +212,9 @@ fn empty_record(arguments: &Produce) -> ProducerRecord {
 fn read_lines(longest: usize) -> mpsc::Receiver<io::Result<Vec<u8>>> {
     let (sender, lines) = mpsc::channel(LINES_AHEAD);
     std::thread::spawn(move || {
-        let mut input = io::stdin().lock();
+        let mut input = Lines::new(io::stdin().lock());
         loop {
-            let line = match read_line(&mut input, longest) {
+            let line = match input.next_line(longest) {
                 Ok(None) => return,
                 Ok(Some(line)) => Ok(line),
                 Err(error) => Err(error),
@@ -225,19 +226,6 @@ fn read_lines(longest: usize) -> mpsc::Receiver<io::Result<Vec<u8>>> {
         }
     });
     lines
-}
-
-/// A line, of which no more than one byte beyond `longest` is read.
-fn read_line(input: &mut impl BufRead, longest: usize) -> io::Result<Option<Vec<u8>>> {
-    let mut line = Vec::new();
-    let read = input.take(longest as u64 + 1).read_until(b'\n', &mut line)?;
-    if read == 0 {
-        return Ok(None);
-    }
-    if line.last() == Some(&b'\n') {
-        line.pop();
-    }
-    Ok(Some(line))
 }
 
 pub(super) fn codec(name: &str) -> Result<Compression, String> {

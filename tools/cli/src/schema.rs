@@ -1,12 +1,11 @@
 //! `klamm schema`: the schema registry from a shell. It reads and writes the registry's topic itself, so it only
 //! needs a running broker.
 
-use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Subcommand;
-use klamm_client::Options;
+use klamm_client::{Options, text};
 use klamm_registry::{Candidate, Refusal, Schemas};
 use serde_json::json;
 
@@ -69,16 +68,18 @@ struct Sent {
 
 impl Sent {
     fn candidate(&self) -> Result<Candidate, Failure> {
-        let mut text = String::new();
-        match &self.file {
+        let text = match &self.file {
             Some(file) => {
                 let unreadable = |error| Failure::Said(format!("cannot read {}: {error}", file.display()));
-                text = std::fs::read_to_string(file).map_err(unreadable)?;
+                std::fs::File::open(file)
+                    .and_then(text::read)
+                    .map_err(unreadable)?
             }
-            None => drop(std::io::stdin().read_to_string(&mut text)?),
-        }
+            None => text::read(std::io::stdin())?,
+        };
         let extension = self.file.as_deref().and_then(Path::extension);
-        let told = match extension.and_then(|extension| extension.to_str()) {
+        let extension = extension.map(std::ffi::OsStr::to_ascii_lowercase);
+        let told = match extension.as_ref().and_then(|extension| extension.to_str()) {
             Some("json") => "json",
             Some("proto") => "protobuf",
             _ => "avro",

@@ -120,7 +120,7 @@ fn odd(error: impl std::fmt::Display) -> Failure {
 fn authority(dir: &Path, validity: Validity) -> Result<Authority, Failure> {
     let (certificate, key) = (dir.join(CA), dir.join(CA_KEY));
     if certificate.exists() {
-        let read = |file: &Path| fs::read_to_string(file).map_err(|error| said(file, &error));
+        let read = |file: &Path| klamm_client::read_setting_text(file).map_err(|error| said(file, &error));
         let own = Issued {
             certificate: read(&certificate)?,
             key: Secret::new(read(&key)?),

@@ -1,8 +1,9 @@
 //! `klamm user`: users with SCRAM credentials.
 
-use std::io::{self, BufRead, IsTerminal};
+use std::io::{self, IsTerminal};
 
 use clap::Subcommand;
+use klamm_client::text::{self, Lines};
 use klamm_protocol::Str;
 use klamm_security::Secret;
 use klamm_security::sasl::{Mechanism, ScramHash};
@@ -82,11 +83,11 @@ pub async fn run(arguments: User) -> Result<(), Failure> {
 }
 
 fn password(name: &str) -> Result<Secret, Failure> {
-    let input = io::stdin().lock();
     if io::stdin().is_terminal() {
         eprintln!("klamm: the password of {name}, shown as it is typed:");
     }
-    let line = input.lines().next().transpose()?.unwrap_or_default();
+    let line = Lines::new(io::stdin().lock()).next_line(usize::MAX)?;
+    let line = text::decode(&line.unwrap_or_default())?;
     if line.is_empty() {
         return Err(Failure::Said(
             "a password is read from standard input, and there was none".to_owned(),

@@ -43,7 +43,7 @@ impl Options {
     /// Reads environment variables named like a worker's settings, as container images of Connect do:
     /// `CONNECT_CONFIG_STORAGE_TOPIC` is `config.storage.topic`.
     pub fn from_environment() -> Options {
-        let variables = std::env::vars().filter_map(|(name, value)| {
+        let variables = klamm_client::text::variables().filter_map(|(name, value)| {
             let name = name.strip_prefix("CONNECT_")?;
             // Two underscores mean one, three mean a hyphen.
             let name = name

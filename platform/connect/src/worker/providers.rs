@@ -57,8 +57,10 @@ fn provided(reference: &str, worker: &Given) -> Result<Option<String>, String> {
         "FileConfigProvider" => {
             let (path, key) = what.rsplit_once(':').ok_or("PATH:KEY is wanted")?;
             let text = read(path, option("param.allowed.paths"))?;
-            let value = property(&text, key).ok_or_else(|| format!("{path} has no {key}"))?;
-            Ok(Some(value))
+            let properties = klamm_client::properties::parse(path, text.as_bytes())?;
+            let found = properties.into_iter().rfind(|property| property.name == key);
+            let found = found.ok_or_else(|| format!("{path} has no {key}"))?;
+            Ok(Some(found.value.trim().to_owned()))
         }
         "DirectoryConfigProvider" => {
             let (directory, file) = what.rsplit_once(':').ok_or("DIRECTORY:FILE is wanted")?;
@@ -94,18 +96,6 @@ fn read(path: &str, allowed: Option<&String>) -> Result<String, String> {
     klamm_client::read_setting_text(real).map_err(|error| format!("{path}: {error}"))
 }
 
-/// The value of `KEY=VALUE` in a properties file.
-fn property(text: &str, key: &str) -> Option<String> {
-    let lines = text
-        .lines()
-        .map(str::trim)
-        .filter(|line| !line.starts_with(['#', '!']));
-    let mut pairs = lines.filter_map(|line| line.split_once(['=', ':']));
-    pairs
-        .find(|(name, _)| name.trim() == key)
-        .map(|(_, value)| value.trim().to_owned())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -135,7 +125,11 @@ mod tests {
     fn secrets_take_the_place_of_their_names_where_the_worker_gives_them() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("db.properties");
-        std::fs::write(&path, "# secrets\npassword = s3=cret\n").unwrap();
+        std::fs::write(
+            &path,
+            "\u{feff}password=old\r\n# secrets\r\npassword = s3\\=\\\r\n  cret \r\n",
+        )
+        .unwrap();
         let worker = worker(directory.path());
         let resolved = |value: &str| {
             let given = [("x".to_owned(), value.to_owned())].into();
