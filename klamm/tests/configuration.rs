@@ -15,7 +15,7 @@ Kafka's container image (`KAFKA_LOG_DIRS` is `log.dirs`) and from `--override NA
 
 Each setting is *served*, *inert* (accepted, and the log says once that it changes nothing) or *refused* (a value other
 than the default keeps the broker from starting). Settings for security or durability are never inert. An unknown name
-causes a warning. *Dynamic* settings can be changed while the broker runs.
+causes a warning, or stops the start if it is about security. *Dynamic* settings can be changed while the broker runs.
 ";
 
 #[test]

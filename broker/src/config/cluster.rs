@@ -225,9 +225,16 @@ fn between_brokers<'a>(values: &Values, clients: &'a [Listener]) -> Result<&'a L
         let found = clients.iter().find(|one| one.name == name.to_ascii_uppercase());
         return found.ok_or_else(|| error(property, format!("there is no listener {name} in listeners")));
     }
-    let protocol = values.text("security.inter.broker.protocol").unwrap_or_default();
+    let property = "security.inter.broker.protocol";
+    let protocol = values.text(property).unwrap_or_default();
     let named = clients.iter().find(|listener| listener.name == protocol);
-    Ok(named.unwrap_or(&clients[0]))
+    // The first listener is no substitute if it is less secure.
+    let first = clients
+        .first()
+        .filter(|first| ["PLAINTEXT", first.protocol.name()].contains(&protocol));
+    let problem =
+        || format!("there is no listener {protocol} in listeners: add it, or set inter.broker.listener.name");
+    named.or(first).ok_or_else(|| error(property, problem()))
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::broker_config::BrokerConfig;
 use super::setting::{Dynamic, Setting, Support, split_list};
 use super::table;
-use super::topic_config::distance;
+use super::unknown;
 use super::values::{Assignment, Origin, Values};
 
 /// A valid configuration, and messages about it.
@@ -88,6 +88,8 @@ pub fn load(assignments: &[Assignment], hostname: Option<&str>) -> Result<Loaded
             .into_iter()
             .map(|(name, problem)| fault(name, problem)),
     );
+    let strays = unknown::of_no_listener(&values).into_iter();
+    errors.extend(strays.map(|(name, problem)| fault(&name, problem)));
     let config = match BrokerConfig::from_values(values, hostname) {
         Ok(config) => {
             warnings.extend(config.security.warnings.iter().cloned());
@@ -125,6 +127,9 @@ fn verdict(assignment: &Assignment) -> Verdict {
     if value.is_empty() && setting.default.is_none() {
         return Verdict::DropSaying(format!("{name} is empty and counts as not set"));
     }
+    if matches!(assignment.origin, Origin::Environment(_)) && value.contains(char::REPLACEMENT_CHARACTER) {
+        return Verdict::Wrong("its value is not UTF-8".to_owned());
+    }
     if let Err(invalid) = setting.check(value) {
         let shown = if setting.is_sensitive() {
             "the value"
@@ -159,17 +164,16 @@ fn same(setting: &Setting, left: &str, right: &str) -> bool {
 /// Names that are not in the table.
 fn unknown(assignment: &Assignment) -> Verdict {
     let name = assignment.name.as_str();
+    if !assignment.value.trim().is_empty() && unknown::is_about_security(name, &assignment.value) {
+        return Verdict::Wrong(unknown::refusal(name));
+    }
     if name.starts_with("listener.name.") {
         return Verdict::DropSaying(format!(
             "{name} is ignored: it is no setting that one listener can have"
         ));
     }
-    let near = table::broker_settings()
-        .map(|setting| (distance(setting.name, name), setting.name))
-        .min()
-        .filter(|(distance, _)| *distance <= 3);
-    Verdict::DropSaying(match near {
-        Some((_, near)) => {
+    Verdict::DropSaying(match unknown::misspelled(name) {
+        Some(near) => {
             format!(
                 "{}: there is no setting {name}; did you mean {near}?",
                 assignment.origin

@@ -16,6 +16,7 @@ pub mod setting;
 pub mod table;
 mod topic_config;
 mod traces;
+mod unknown;
 mod values;
 
 pub use broker_config::{
@@ -42,4 +43,5 @@ pub use topic_config::{
 };
 pub(crate) use topic_config::{inherited, is_valid_name};
 pub use traces::TraceConfig;
+pub use unknown::is_about_security;
 pub use values::{Assignment, Origin, Source, Values, misfits};
