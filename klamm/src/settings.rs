@@ -1,10 +1,19 @@
 //! The sources of settings: file, environment and command line, in this order.
+//!
+//! `bitnami` has the variables of Bitnami's image, and `data` checks that they hide no data.
+
+pub mod bitnami;
+mod data;
+mod names;
 
 use std::path::Path;
 use std::sync::Arc;
 
 use klamm_broker::config::{Assignment, Origin};
 use klamm_client::properties::{self, Property};
+
+pub use data::{has_data, keep_data};
+use names::setting_name;
 
 /// Environment variables that begin with `KAFKA_`, but are for Kafka's scripts and Java.
 const NOT_SETTINGS: &[&str] = &[
@@ -45,14 +54,26 @@ fn assignments(file: &str, properties: Vec<Property>) -> Vec<Assignment> {
     properties.into_iter().map(assignment).collect()
 }
 
+/// Whether Kubernetes or Docker has made this variable for a service whose name begins with `kafka`.
+fn is_link(variable: &str, value: &str) -> bool {
+    variable.ends_with("_SERVICE_HOST")
+        || variable.contains("_SERVICE_PORT")
+        || (variable.contains("_PORT_") && variable.contains("_TCP"))
+        || (variable.ends_with("_PORT") && value.starts_with("tcp://"))
+}
+
 /// Takes settings out of environment variables, by the rule of Kafka's container image: `KAFKA_` in front, then
 /// the name in capitals with `_` for `.`, `__` for `_` and `___` for `-`. As there, `KAFKA_ADVERTISED_LISTENERS`
-/// without `KAFKA_LISTENERS` opens the listeners that it names, on every address.
+/// without `KAFKA_LISTENERS` opens the listeners that it names, on every address. Bitnami's `KAFKA_CFG_`
+/// counts like `KAFKA_`.
 pub fn from_environment(variables: impl Iterator<Item = (String, String)>) -> Vec<Assignment> {
     let mut assignments: Vec<Assignment> = variables
-        .filter(|(variable, _)| !NOT_SETTINGS.contains(&variable.as_str()))
+        .filter(|(variable, value)| !NOT_SETTINGS.contains(&variable.as_str()) && !is_link(variable, value))
         .filter_map(|(variable, value)| {
-            let name = setting_name(variable.strip_prefix("KAFKA_")?);
+            let name = match variable.strip_prefix(bitnami::PREFIX) {
+                Some(rest) => bitnami::name_of(rest),
+                None => setting_name(variable.strip_prefix("KAFKA_")?),
+            };
             Some(Assignment {
                 name,
                 value,
@@ -60,12 +81,12 @@ pub fn from_environment(variables: impl Iterator<Item = (String, String)>) -> Ve
             })
         })
         .collect();
-    // Environment variables have no order, so sort them.
-    assignments.sort_by(|left, right| left.name.cmp(&right.name));
+    // Environment variables have no order, so sort them. Kafka's own name wins over Bitnami's.
+    assignments.sort_by_key(|set| (set.name.clone(), !bitnami::has_set(set)));
     let set = |name: &str| {
         assignments
             .iter()
-            .find(|set| set.name == name && !set.value.trim().is_empty())
+            .rfind(|set| set.name == name && !set.value.trim().is_empty())
     };
     if set("listeners").is_none()
         && let Some(advertised) = set("advertised.listeners")
@@ -185,24 +206,6 @@ fn on_every_address(advertised: &str) -> String {
         })
     });
     listeners.collect::<Vec<_>>().join(",")
-}
-
-fn setting_name(variable: &str) -> String {
-    let mut name = String::with_capacity(variable.len());
-    let mut rest = variable;
-    while let Some(at) = rest.find('_') {
-        name.push_str(&rest[..at].to_ascii_lowercase());
-        let run = rest[at..].len() - rest[at..].trim_start_matches('_').len();
-        match run {
-            1 => name.push('.'),
-            2 => name.push('_'),
-            3 => name.push('-'),
-            more => name.extend(std::iter::repeat_n('_', more)),
-        }
-        rest = &rest[at + run..];
-    }
-    name.push_str(&rest.to_ascii_lowercase());
-    name
 }
 
 /// Parses the values of `--override NAME=VALUE`.

@@ -1,6 +1,5 @@
 //! Gathers the broker's settings from the file, the environment and the command line.
 
-use std::ffi::OsString;
 use std::path::PathBuf;
 
 use klamm_broker::config::{self, Assignment, Loaded};
@@ -70,6 +69,8 @@ pub fn load(arguments: &Written, container: &Container) -> Result<Loaded, String
         assignments.extend(cluster);
     }
     assignments.extend(settings::from_overrides(&arguments.overrides)?);
+    let bitnami = settings::bitnami::translate(&mut assignments, arguments.file.as_deref(), "/".as_ref())?;
+    let kept = settings::keep_data(&mut assignments)?;
     let nobody_wrote_listeners = assignments
         .iter()
         .all(|set| !matches!(set.name.as_str(), "listeners" | "advertised.listeners"));
@@ -90,7 +91,10 @@ pub fn load(arguments: &Written, container: &Container) -> Result<Loaded, String
             .collect::<Vec<_>>()
             .join("\n")
     })?;
-    loaded.config.cluster_id.clone_from(&container.cluster_id);
+    loaded.warnings.extend(bitnami.warnings.into_iter().chain(kept));
+    // As in Bitnami's image, the id of existing data wins over its variable.
+    let new_id = bitnami.cluster_id.filter(|_| !settings::has_data(&assignments));
+    loaded.config.cluster_id = container.cluster_id.clone().or(new_id);
     Ok(loaded)
 }
 
@@ -116,7 +120,7 @@ impl Container {
                 .filter(|value: &String| !value.is_empty())
         };
         let mut container = Container {
-            settings: settings::from_environment(unicode(std::env::vars_os())),
+            settings: settings::from_environment(klamm_client::text::variables()),
             advertised_host: variable("KLAMM_ADVERTISED_HOST"),
             cluster_id: None,
             takes_over: variable("KLAMM_TAKE_OVER")
@@ -134,10 +138,6 @@ impl Container {
     pub fn is_one(&self) -> bool {
         self.advertised_host.is_some()
     }
-}
-
-fn unicode(variables: impl Iterator<Item = (OsString, OsString)>) -> impl Iterator<Item = (String, String)> {
-    variables.filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
 }
 
 fn hostname() -> Option<String> {
