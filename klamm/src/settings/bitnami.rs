@@ -411,6 +411,13 @@ impl Image<'_> {
                 return self.refuse_unused(&names, "SSL or SASL_SSL");
             }
         }
+        // A variable about something else must not lock out the clients of a listener that a file has set up.
+        let is_own = |name: &String| name.starts_with("TLS_") || name == "CERTIFICATE_PASSWORD";
+        let is_for_tls = |set: &Assignment| set.name.contains("listener") || set.name.starts_with("ssl.");
+        if !self.own.keys().any(is_own) && !self.assignments.iter().any(|set| has_set(set) && is_for_tls(set))
+        {
+            return Ok(());
+        }
         let client_auth = self.text("TLS_CLIENT_AUTH").unwrap_or("required").to_owned();
         self.default("ssl.client.auth", client_auth, "TLS_CLIENT_AUTH");
         if let Some(password) = self.text("CERTIFICATE_PASSWORD").map(str::to_owned) {

@@ -15,7 +15,7 @@ use rustls::{
 };
 
 use super::store::{KeyAndChain, StoreError};
-use super::verify::{ClientVerifier, ServerVerifier, Trust};
+use super::verify::{ClientVerifier, ServerVerifier, Trust, may_issue};
 
 /// Whether clients need a certificate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -196,6 +196,12 @@ fn roots(trusted: &[CertificateDer<'static>]) -> Result<Arc<RootCertStore>, TlsE
     for certificate in trusted {
         if let Err(error) = roots.add(certificate.clone()) {
             problem = Some(explain(&error));
+        } else if !may_issue(certificate)
+            && let Some(anchor) = roots.roots.last_mut()
+        {
+            // rustls lets every anchor sign for any name. Without its key, the anchor is only the name by which a client
+            // chooses its certificate, and `Trust` accepts that very certificate.
+            anchor.subject_public_key_info = Vec::new().into();
         }
     }
     match problem {

@@ -88,8 +88,11 @@ impl Trust {
             certificate.tbs_certificate.as_ref(),
             &certificate.signature_value.data,
         );
-        self.issuers_of(certificate)
-            .any(|issuer| !constrains(&issuer) && has_signed(&issuer, algorithms.clone(), message, signature))
+        self.issuers_of(certificate).any(|issuer| {
+            is_authority(&issuer)
+                && !constrains(&issuer)
+                && has_signed(&issuer, algorithms.clone(), message, signature)
+        })
     }
 
     fn issuers_of<'a>(
@@ -172,6 +175,17 @@ fn parse(der: &[u8]) -> Option<X509Certificate<'_>> {
 
 fn is_version_1(certificate: &X509Certificate<'_>) -> bool {
     certificate.version() == X509Version::V1 && certificate.extensions().is_empty()
+}
+
+/// Whether a certificate of the trust store vouches for others, and not only for itself.
+pub(super) fn may_issue(certificate: &CertificateDer<'_>) -> bool {
+    parse(certificate).is_some_and(|parsed| is_authority(&parsed))
+}
+
+/// Old roots are of version 1, which cannot say CA:TRUE.
+fn is_authority(certificate: &X509Certificate<'_>) -> bool {
+    let is_self_issued = certificate.subject().as_raw() == certificate.issuer().as_raw();
+    certificate.is_ca() || is_version_1(certificate) && is_self_issued
 }
 
 fn constrains(certificate: &X509Certificate<'_>) -> bool {

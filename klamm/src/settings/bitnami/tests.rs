@@ -92,6 +92,14 @@ fn mounted_certificates_are_used_and_clients_need_one_by_default() {
     assert_eq!(pem.client_auth, ClientAuth::Requested);
     assert!(matches!(pem.key, KeySource::Inline { chain, .. } if chain == "keystore.pem"));
     assert_eq!(tls(&["CFG_SSL_CLIENT_AUTH=none"]).client_auth, ClientAuth::None);
+
+    let leftover = [
+        "LISTENERS=SSL://:9092",
+        "SSL_KEYSTORE_LOCATION=store.jks",
+        "CFG_NUM_PARTITIONS=2",
+    ];
+    let security = configure(&leftover, root.path()).unwrap().security;
+    assert_eq!(security.tls["SSL"].client_auth, ClientAuth::None);
 }
 
 #[test]

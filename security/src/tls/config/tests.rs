@@ -283,3 +283,25 @@ fn a_client_with_a_certificate_of_version_1_needs_its_key() {
         assert!(refusal.contains("BadSignature"), "{refusal}");
     }
 }
+
+#[test]
+fn a_trusted_certificate_that_is_no_authority_vouches_only_for_itself() {
+    let params = |name: &str| {
+        let mut params = rcgen::CertificateParams::new([name.to_owned()]).unwrap();
+        params.distinguished_name.push(rcgen::DnType::CommonName, name);
+        params
+    };
+    let key = rcgen::KeyPair::generate().unwrap();
+    let ann = params("ann").self_signed(&key).unwrap();
+    let issuer = rcgen::Issuer::new(params("ann"), &key);
+    let admin = params("admin").signed_by(&key, &issuer).unwrap();
+    let is_accepted = |shown: &rcgen::Certificate| {
+        let ours = authority();
+        let (mut server, mut client) = (server(&ours, ClientAuth::Required), client(&ours, None));
+        server.trusted = vec![ann.der().clone()];
+        client.key = Some(store::key_of_pem(&key.serialize_pem(), &shown.pem(), None).unwrap());
+        shake(server, client, "localhost").is_ok()
+    };
+    assert!(is_accepted(&ann));
+    assert!(!is_accepted(&admin));
+}
