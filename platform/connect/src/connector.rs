@@ -13,6 +13,7 @@ use serde_json::Value as Json;
 
 use crate::ConnectError;
 use crate::data::Record;
+use crate::names::{ANY, Finding, Name};
 use crate::settings::{Given, Setting, Settings};
 
 /// The member of a partition under which a signal is stored.
@@ -95,6 +96,15 @@ pub trait Source: Sized + Send + 'static {
     const CLASS: &'static str;
     /// Its settings, besides those of all sources.
     const SETTINGS: &'static [Setting];
+    /// The other names of the original. By default, any name is passed on.
+    const NAMES: &'static [Name] = ANY;
+
+    /// Finds what no table can, like a database that is not served, without contacting the other system. The settings
+    /// are not checked yet, and may contain placeholders for secrets.
+    fn review(given: &Given) -> Vec<Finding> {
+        let _ = given;
+        Vec::new()
+    }
 
     /// Divides the work into at most `tasks_max` tasks, and checks the settings against the other system.
     ///
@@ -191,6 +201,15 @@ pub trait Sink: Sized + Send + 'static {
     const CLASS: &'static str;
     /// Its settings, besides those of all sinks.
     const SETTINGS: &'static [Setting];
+    /// The other names of the original. By default, any name is passed on.
+    const NAMES: &'static [Name] = ANY;
+
+    /// Finds what no table can, like a database that is not served, without contacting the other system. The settings
+    /// are not checked yet, and may contain placeholders for secrets.
+    fn review(given: &Given) -> Vec<Finding> {
+        let _ = given;
+        Vec::new()
+    }
 
     /// Starts a task, and checks the settings against the other system.
     ///

@@ -16,6 +16,7 @@ pub mod decimal;
 mod error;
 mod http;
 mod jdbc;
+pub mod names;
 mod pattern;
 pub mod plugins;
 mod postgres;

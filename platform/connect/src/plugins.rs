@@ -2,7 +2,8 @@
 
 use crate::ConnectError;
 use crate::connector::{Boxed, Plan, Sink, Source, no_signals};
-use crate::settings::{Settings, Tables};
+use crate::names::{self, Finding, Name};
+use crate::settings::{Given, Settings, Tables};
 use crate::worker::{sink, source, table, task};
 
 /// The direction of a connector.
@@ -33,9 +34,26 @@ pub struct Plugin {
     pub direction: Direction,
     /// All its settings.
     pub tables: Tables,
+    names: &'static [&'static [Name]],
+    review: fn(&Given) -> Vec<Finding>,
     pub(crate) plan: fn(Settings, usize) -> Boxed<Result<Plan, ConnectError>>,
     pub(crate) run: task::Run,
     pub(crate) check_signal: fn(&serde_json::Value) -> Result<(), ConnectError>,
+}
+
+impl Plugin {
+    /// The names in a connector's settings that are not served.
+    pub fn review(&self, given: &Given) -> Vec<Finding> {
+        let mut findings = names::review(self.tables, self.names, given);
+        findings.extend((self.review)(given));
+        findings
+    }
+
+    /// Checks the settings of a stored connector.
+    pub(crate) fn admit(&self, given: &Given) -> Result<Settings, ConnectError> {
+        names::admit(&self.review(given))?;
+        Settings::check(self.tables, given)
+    }
 }
 
 /// The available connectors.
@@ -64,6 +82,8 @@ impl Plugins {
             class: S::CLASS,
             direction: Direction::Source,
             tables: const { &[table::CONNECTOR, table::SOURCE, S::SETTINGS] },
+            names: const { &[table::CONNECTOR_NAMES, source::NAMES, S::NAMES] },
+            review: S::review,
             plan: |settings, tasks_max| Box::pin(async move { S::plan(&settings, tasks_max).await }),
             run: |context| Box::pin(source::run::<S>(context)),
             check_signal: S::check_signal,
@@ -78,6 +98,8 @@ impl Plugins {
             class: S::CLASS,
             direction: Direction::Sink,
             tables: const { &[table::CONNECTOR, table::SINK, S::SETTINGS] },
+            names: const { &[table::CONNECTOR_NAMES, sink::NAMES, S::NAMES] },
+            review: S::review,
             plan: |settings, tasks_max| {
                 let tasks = vec![settings.given().clone(); tasks_max];
                 let plan = Plan {

@@ -163,7 +163,7 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// Checks all settings. Ignores names that are in no table, as some connectors pass them on.
+    /// Checks all settings. Names that are in no table are left to [`names`](crate::names).
     ///
     /// # Errors
     /// [`ConnectError::Config`] with all errors.
@@ -277,6 +277,19 @@ pub fn validation(class: &str, tables: Tables, given: &Given, more: &BTreeMap<St
                 "visible": true,
             },
         }));
+    }
+    for (name, errors) in more
+        .iter()
+        .filter(|(name, _)| !faults.contains_key(name.as_str()))
+    {
+        count += 1;
+        let mut definition = definition(&Setting::new("", Type::Text, "", ""), -1);
+        definition["name"] = name.as_str().into();
+        definition["display_name"] = name.as_str().into();
+        // No table says whether the value is a secret.
+        let value =
+            json!({"name": name, "value": null, "recommended_values": [], "errors": errors, "visible": true});
+        configs.push(json!({"definition": definition, "value": value}));
     }
     json!({"name": class, "error_count": count, "groups": ["Common"], "configs": configs})
 }

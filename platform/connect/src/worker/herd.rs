@@ -17,7 +17,7 @@ use super::state::{Duty, Restart, Target, Unit};
 use super::task::{Context, Stopping, describe, supervise};
 use crate::ConnectError;
 use crate::plugins::Plugins;
-use crate::settings::{Given, Settings};
+use crate::settings::Given;
 
 /// The time that a unit has to end cleanly.
 const ENDING: Duration = Duration::from_secs(10);
@@ -170,7 +170,7 @@ async fn work(shared: Arc<Shared>, plugins: &Plugins, unit: Unit, duty: Duty, st
                 task,
                 settings: duty.settings,
                 stopping,
-                tables: plugin.tables,
+                plugin: *plugin,
                 is_working: Arc::default(),
             };
             supervise(plugin.run, context).await;
@@ -215,7 +215,7 @@ async fn try_plan(
     let class = given.get("connector.class").map_or("", String::as_str);
     let plugin = plugins.find(class);
     let plugin = plugin.ok_or_else(|| ConnectError::Config(format!("there is no connector {class}")))?;
-    let settings = Settings::check(plugin.tables, &shared.resolved(given)?)?;
+    let settings = plugin.admit(&shared.resolved(given)?)?;
     let tasks_max = settings.count("tasks.max").max(1);
     let plan = (plugin.plan)(settings, tasks_max).await?;
     // Keep placeholders for secrets in the topic, and settings that the plan has added.

@@ -16,6 +16,7 @@ use crate::ConnectError;
 use crate::clock::unix_us;
 use crate::connector::{Positions, SIGNAL};
 use crate::convert::Converter;
+use crate::names::{Finding, USE_KAFKA_CONNECT, Verdict};
 use crate::plugins::{Direction, Plugin};
 use crate::settings::{self, Given};
 use crate::transform::Transforms;
@@ -121,12 +122,34 @@ impl Worker {
             status["id"] = task.into();
             status
         };
+        let mut own = status(&state, &Unit::Connector(name.to_owned()));
+        // Kafka's clients know no other place for a text.
+        let trace = own["trace"].as_str().map(str::to_owned);
+        let lines: Vec<String> = trace
+            .into_iter()
+            .chain(self.warnings(&connector.settings))
+            .collect();
+        if !lines.is_empty() {
+            own["trace"] = lines.join("\n").into();
+        }
         Ok(json!({
             "name": name,
-            "connector": status(&state, &Unit::Connector(name.to_owned())),
+            "connector": own,
             "tasks": (0..connector.tasks.len()).map(task).collect::<Vec<_>>(),
             "type": self.direction(&connector.settings).map_or("unknown", Direction::name),
         }))
+    }
+
+    /// The names that a stored connector runs without.
+    fn warnings(&self, given: &Given) -> Vec<String> {
+        let plugin = given
+            .get("connector.class")
+            .and_then(|class| self.plugins.find(class));
+        let findings = plugin.into_iter().flat_map(|plugin| plugin.review(given));
+        findings
+            .filter(|found| matches!(found.verdict, Verdict::Unknown | Verdict::Refused))
+            .map(|found| format!("Warning: {found}"))
+            .collect()
     }
 
     /// All connectors of the cluster, for metrics and health.
@@ -201,21 +224,36 @@ impl Worker {
     /// 404 if there is no such connector class.
     pub fn validate(&self, class: &str, given: &Given) -> Result<Json, Failure> {
         let plugin = self.plugins.find(class);
-        let plugin = plugin.ok_or_else(|| Failure::new(404, format!("Unknown connector plugin {class}")))?;
-        Ok(settings::validation(
-            plugin.class,
-            plugin.tables,
-            given,
-            &self.faults(given),
-        ))
+        let plugin = plugin.ok_or_else(|| {
+            Failure::new(
+                404,
+                format!("Unknown connector plugin {class}. {USE_KAFKA_CONNECT}"),
+            )
+        })?;
+        let mut answer =
+            settings::validation(plugin.class, plugin.tables, given, &self.faults(plugin, given));
+        let remarks = plugin.review(given).into_iter().filter(|found| !found.refuses());
+        let remarks: Vec<String> = remarks.map(|found| found.to_string()).collect();
+        if !remarks.is_empty() {
+            answer["warnings"] = remarks.into();
+        }
+        Ok(answer)
     }
 
     /// Errors that the tables of settings cannot find.
-    fn faults(&self, given: &Given) -> BTreeMap<String, Vec<String>> {
-        let mut faults = BTreeMap::new();
+    fn faults(&self, plugin: &Plugin, given: &Given) -> BTreeMap<String, Vec<String>> {
+        let mut faults: BTreeMap<String, Vec<String>> = BTreeMap::new();
+        for found in plugin.review(given).into_iter().filter(Finding::refuses) {
+            faults
+                .entry(found.name.clone())
+                .or_default()
+                .push(found.to_string());
+        }
         let mut note = |name: &str, result: Result<(), ConnectError>| {
             if let Err(error) = result {
-                faults.insert(name.to_owned(), vec![error.to_string()]);
+                faults
+                    .entry(name.to_owned())
+                    .or_insert_with(|| vec![error.to_string()]);
             }
         };
         for role in ["key.converter", "value.converter"] {
@@ -257,7 +295,7 @@ impl Worker {
             return Err(Failure::new(
                 400,
                 format!(
-                    "Failed to find any class that implements Connector and which name matches {class:?}, available connectors are: {}",
+                    "Failed to find any class that implements Connector and which name matches {class:?}, available connectors are: {}. {USE_KAFKA_CONNECT}",
                     there.join(", ")
                 ),
             ));
@@ -284,7 +322,7 @@ impl Worker {
             .into_values()
             .flatten()
             .collect();
-        faults.extend(self.faults(&resolved).into_values().flatten());
+        faults.extend(self.faults(plugin, &resolved).into_values().flatten());
         if faults.is_empty() {
             return Ok(());
         }

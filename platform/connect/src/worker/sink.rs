@@ -24,7 +24,11 @@ use crate::ConnectError;
 use crate::clock::unix_us;
 use crate::connector::{Batch, Batching, Sink};
 use crate::data::Record;
+use crate::names::Name;
 use crate::settings::{Given, Settings};
+
+/// The other names that Kafka Connect takes for every sink.
+pub const NAMES: &[Name] = &[];
 
 /// How long a poll waits for records.
 const POLL: Duration = Duration::from_secs(5);

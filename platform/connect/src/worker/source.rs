@@ -18,7 +18,11 @@ use super::pipeline::Pipeline;
 use super::task::Context;
 use crate::ConnectError;
 use crate::connector::{Polled, Positions, Source};
+use crate::names::Name;
 use crate::settings::Settings;
+
+/// The other names that Kafka Connect takes for every source.
+pub const NAMES: &[Name] = &[];
 
 /// Writes for one task.
 struct Writer<'a> {

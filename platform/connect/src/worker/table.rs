@@ -1,5 +1,6 @@
 //! Settings of all connectors, and of the worker.
 
+use crate::names::Name;
 use crate::settings::{Setting, Type};
 
 /// The most tasks of one connector: the settings of each are a record that every worker keeps.
@@ -100,6 +101,11 @@ pub const CONNECTOR: &[Setting] = &[
         "Whether the log includes the topic, partition and offset of such a record.",
     ),
 ];
+
+/// The other names that Kafka Connect takes for every connector.
+pub const CONNECTOR_NAMES: &[Name] = &[Name::served(
+    "key.converter.* value.converter.* header.converter.* transforms.* predicates.*",
+)];
 
 /// Settings of every source.
 pub const SOURCE: &[Setting] = &[

@@ -11,7 +11,8 @@ use super::agreement::Shared;
 use super::state::Unit;
 use crate::ConnectError;
 use crate::connector::{Boxed, Positions};
-use crate::settings::{Given, Settings, Tables};
+use crate::plugins::Plugin;
+use crate::settings::{Given, Settings};
 
 /// After running for this long, a task's earlier failures no longer count.
 const SOUND: Duration = Duration::from_secs(60);
@@ -41,8 +42,7 @@ pub struct Context {
     /// Its settings.
     pub settings: Given,
     pub(crate) stopping: Stopping,
-    /// All settings that it may have.
-    pub(crate) tables: Tables,
+    pub(crate) plugin: Plugin,
     /// Whether its last report in this attempt says that it works.
     pub(crate) is_working: Arc<AtomicBool>,
 }
@@ -57,7 +57,7 @@ impl Context {
     /// # Errors
     /// [`ConnectError::Config`].
     pub fn checked(&self) -> Result<Settings, ConnectError> {
-        Settings::check(self.tables, &self.shared.resolved(&self.settings)?)
+        self.plugin.admit(&self.shared.resolved(&self.settings)?)
     }
 
     /// Reports that the task is running.
