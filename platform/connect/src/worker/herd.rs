@@ -157,7 +157,7 @@ async fn work(shared: Arc<Shared>, plugins: &Plugins, unit: Unit, duty: Duty, st
         Unit::Connector(name) => plan(&shared, plugins, &name, &duty.settings, stopping).await,
         Unit::Task(connector, task) => {
             let class = duty.settings.get("connector.class").map_or("", String::as_str);
-            let Some(plugin) = plugins.find(class) else {
+            let Some(plugin) = plugins.find(class).copied() else {
                 let error = ConnectError::Config(format!("there is no connector {class}"));
                 let trace = describe(&connector, Some(task), &error);
                 return shared
@@ -170,7 +170,7 @@ async fn work(shared: Arc<Shared>, plugins: &Plugins, unit: Unit, duty: Duty, st
                 task,
                 settings: duty.settings,
                 stopping,
-                plugin: *plugin,
+                admit: Arc::new(move |given: &Given| plugin.admit(given)),
                 is_working: Arc::default(),
             };
             supervise(plugin.run, context).await;

@@ -11,7 +11,6 @@ use super::agreement::Shared;
 use super::state::Unit;
 use crate::ConnectError;
 use crate::connector::{Boxed, Positions};
-use crate::plugins::Plugin;
 use crate::settings::{Given, Settings};
 
 /// After running for this long, a task's earlier failures no longer count.
@@ -31,6 +30,9 @@ impl Stopping {
     }
 }
 
+/// Checks settings by the tables of a task's connector.
+pub type Admit = Arc<dyn Fn(&Given) -> Result<Settings, ConnectError> + Send + Sync>;
+
 /// The context of a task.
 #[derive(Clone)]
 pub struct Context {
@@ -42,7 +44,7 @@ pub struct Context {
     /// Its settings.
     pub settings: Given,
     pub(crate) stopping: Stopping,
-    pub(crate) plugin: Plugin,
+    pub(crate) admit: Admit,
     /// Whether its last report in this attempt says that it works.
     pub(crate) is_working: Arc<AtomicBool>,
 }
@@ -57,7 +59,7 @@ impl Context {
     /// # Errors
     /// [`ConnectError::Config`].
     pub fn checked(&self) -> Result<Settings, ConnectError> {
-        self.plugin.admit(&self.shared.resolved(&self.settings)?)
+        (self.admit)(&self.shared.resolved(&self.settings)?)
     }
 
     /// Reports that the task is running.
