@@ -9,10 +9,11 @@ use bytes::Bytes;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper_util::rt::TokioIo;
-use klamm_client::{Dial, Tcp};
+use klamm_client::Dial;
 use tokio::time::timeout;
 
 use crate::ConnectError;
+use crate::tls::Plain;
 
 /// The largest answer, in bytes. Answers are short: results of queries about tables, and errors.
 const ANSWER_BYTES_MAX: usize = 4 << 20;
@@ -34,7 +35,7 @@ impl Client {
             place,
             authorization,
             within,
-            dial: Arc::new(Tcp),
+            dial: Arc::new(Plain),
             sender: None,
         }
     }
@@ -126,4 +127,36 @@ pub fn escaped(text: &str) -> String {
         byte => format!("%{byte:02X}"),
     };
     text.bytes().map(escape).collect()
+}
+
+/// Decodes `%41`. A percent sign without two hexadecimal digits stands for itself.
+pub fn unescaped(text: &str) -> String {
+    let mut parts = text.split('%');
+    let mut bytes = Vec::from(parts.next().unwrap_or_default());
+    for part in parts {
+        let hex = part.get(..2).filter(|hex| !hex.starts_with('+'));
+        match hex.and_then(|hex| u8::from_str_radix(hex, 16).ok()) {
+            Some(byte) => bytes.extend([byte].into_iter().chain(part[2..].bytes())),
+            None => bytes.extend([b'%'].into_iter().chain(part.bytes())),
+        }
+    }
+    String::from_utf8_lossy(&bytes).into_owned()
+}
+
+/// Reads `HOST`, `HOST:PORT` or `[IPV6]:PORT`; `None` for an invalid port. The host has no brackets.
+pub fn host_and_port(text: &str, usual_port: u16) -> Option<(String, u16)> {
+    let (host, port) = match text.rsplit_once(':').filter(|(_, port)| !port.contains(']')) {
+        Some((host, port)) => (host, port.parse().ok()?),
+        None => (text, usual_port),
+    };
+    let host = host.trim_matches(['[', ']']);
+    Some((if host.is_empty() { "localhost" } else { host }.to_owned(), port))
+}
+
+/// `HOST:PORT`, with brackets around an IPv6 address.
+pub fn place_of(host: &str, port: impl std::fmt::Display) -> String {
+    match host.contains(':') && !host.starts_with('[') {
+        true => format!("[{host}]:{port}"),
+        false => format!("{host}:{port}"),
+    }
 }

@@ -1,10 +1,172 @@
-//! Encrypted connections to other systems.
+//! Streams to other systems: TCP with keepalive, and TLS over it.
 
+use std::fmt;
+use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
-use klamm_client::{Dial, Secured};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use klamm_client::{Dial, Dialing, Secured, Stream, read_setting_file};
+use klamm_security::Secret;
+use klamm_security::tls::{ClientTls, KeyAndChain, ServerCheck, client_config, explain, store};
+use rustix::net::sockopt;
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+use tokio_rustls::rustls::pki_types::ServerName;
+use tokio_rustls::rustls::{self, ClientConfig};
 
 use crate::ConnectError;
+
+/// A peer that has vanished is noticed after a minute: the first probe, and three intervals. The probes also keep
+/// firewalls from forgetting a quiet connection.
+const PROBE_AFTER: Duration = Duration::from_secs(30);
+const PROBE_INTERVAL: Duration = Duration::from_secs(10);
+const PROBES: u32 = 3;
+
+/// Opens streams without encryption.
+#[derive(Debug)]
+pub struct Plain;
+
+impl Plain {
+    async fn open(place: &str) -> io::Result<TcpStream> {
+        let stream = TcpStream::connect(place).await?;
+        stream.set_nodelay(true)?;
+        sockopt::set_socket_keepalive(&stream, true)?;
+        sockopt::set_tcp_keepidle(&stream, PROBE_AFTER)?;
+        sockopt::set_tcp_keepintvl(&stream, PROBE_INTERVAL)?;
+        sockopt::set_tcp_keepcnt(&stream, PROBES)?;
+        Ok(stream)
+    }
+}
+
+impl Dial for Plain {
+    fn dial<'a>(&'a self, place: &'a str) -> Dialing<'a> {
+        Box::pin(async move { Ok(Box::new(Plain::open(place).await?) as Box<dyn Stream>) })
+    }
+}
+
+/// The files with a client's certificate and key.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub struct Identity {
+    /// A PEM file; empty if the key's file has the certificate too.
+    pub certificate: String,
+    /// PEM, PKCS#8 in DER, PKCS#12 or JKS.
+    pub key: String,
+    /// The key's password; empty for none.
+    pub password: String,
+}
+
+impl Identity {
+    /// `None` if no file is named. One file may have both parts.
+    pub fn of(certificate: &str, key: &str, password: &str) -> Option<Identity> {
+        let key = [key, certificate].into_iter().find(|file| !file.is_empty())?;
+        Some(Identity {
+            certificate: certificate.to_owned(),
+            key: key.to_owned(),
+            password: password.to_owned(),
+        })
+    }
+
+    fn read(&self) -> Result<KeyAndChain, String> {
+        let password = (!self.password.is_empty()).then(|| Secret::new(self.password.as_str()));
+        let key = read(&self.key)?;
+        let chain = match self.certificate.as_str() {
+            "" => String::new(),
+            file => String::from_utf8_lossy(&read(file)?).into_owned(),
+        };
+        // PostgreSQL's JDBC driver wants a bare key in DER, so its users have one.
+        let label = if password.is_some() {
+            "ENCRYPTED PRIVATE KEY"
+        } else {
+            "PRIVATE KEY"
+        };
+        let pem = match std::str::from_utf8(&key) {
+            Ok(text) => text.to_owned(),
+            Err(_) => format!(
+                "-----BEGIN {label}-----\n{}\n-----END {label}-----\n",
+                BASE64.encode(&key)
+            ),
+        };
+        match store::read_key(&key, password.as_ref(), None) {
+            Err(_) if !chain.is_empty() => store::key_of_pem(&pem, &chain, password.as_ref()),
+            whole => whole,
+        }
+        .map_err(|error| format!("{}: {error}", self.key))
+    }
+}
+
+fn read(file: &str) -> Result<Vec<u8>, String> {
+    read_setting_file(file).map_err(|error| format!("{file}: {error}"))
+}
+
+/// Opens streams with TLS, as the clients of databases configure it. Unlike Kafka's clients, they may show a
+/// certificate to a server that they do not check.
+#[derive(Clone)]
+pub struct Tls(Arc<ClientConfig>);
+
+impl fmt::Debug for Tls {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Tls")
+    }
+}
+
+impl Tls {
+    /// Reads the files. Without a file of authorities, those of the operating system count.
+    ///
+    /// # Errors
+    /// Why a file cannot be used.
+    pub fn of(
+        check: ServerCheck,
+        authorities: Option<&str>,
+        identity: Option<&Identity>,
+    ) -> Result<Tls, String> {
+        let trusted = match (check, authorities) {
+            (ServerCheck::Nothing, _) => Vec::new(),
+            (_, None) => rustls_native_certs::load_native_certs().certs,
+            (_, Some(file)) => {
+                store::read_certificates(&read(file)?, None).map_err(|error| format!("{file}: {error}"))?
+            }
+        };
+        let config = client_config(ClientTls {
+            key: identity.map(Identity::read).transpose()?,
+            trusted,
+            check,
+            ..ClientTls::default()
+        });
+        config
+            .map(|config| Tls(Arc::new(config)))
+            .map_err(|error| error.to_string())
+    }
+
+    /// Does the handshake on a stream to `HOST:PORT`.
+    ///
+    /// # Errors
+    /// If the stream breaks, or one side refuses the other.
+    pub async fn secure(&self, stream: Box<dyn Stream>, place: &str) -> io::Result<Box<dyn Stream>> {
+        let host = place.rsplit_once(':').map_or(place, |(host, _)| host);
+        let name =
+            ServerName::try_from(host.trim_matches(['[', ']']).to_owned()).map_err(io::Error::other)?;
+        match TlsConnector::from(Arc::clone(&self.0))
+            .connect(name, stream)
+            .await
+        {
+            Ok(stream) => Ok(Box::new(stream)),
+            Err(error) => {
+                let reason = error
+                    .get_ref()
+                    .and_then(|inner| inner.downcast_ref::<rustls::Error>());
+                Err(reason.map(explain).map_or(error, io::Error::other))
+            }
+        }
+    }
+}
+
+impl Dial for Tls {
+    fn dial<'a>(&'a self, place: &'a str) -> Dialing<'a> {
+        Box::pin(async move { self.secure(Plain.dial(place).await?, place).await })
+    }
+}
 
 /// Opens streams with TLS, by the `ssl.` settings of Kafka's clients. Without a trust store, the operating
 /// system's authorities count. `prefix` precedes the names of the settings in errors.
@@ -18,7 +180,22 @@ pub fn encrypted(
     let protocol = ("security.protocol".to_owned(), "SSL".to_owned());
     let settings = settings.into_iter().chain([protocol]).collect();
     match Secured::from_settings(&settings) {
-        Ok(secured) => Ok(Arc::new(secured)),
+        Ok(secured) => Ok(Arc::new(secured.over(Arc::new(Plain)))),
         Err(error) => Err(ConnectError::Config(format!("{prefix}{error}"))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_quiet_stream_is_probed() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let stream = Plain::open(&listener.local_addr().unwrap().to_string())
+            .await
+            .unwrap();
+        assert!(sockopt::socket_keepalive(&stream).unwrap());
+        assert_eq!(sockopt::tcp_keepidle(&stream).unwrap(), PROBE_AFTER);
     }
 }

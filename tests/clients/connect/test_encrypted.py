@@ -30,7 +30,7 @@ def test_rows_travel_over_encrypted_connections_alone(tmp_path):
         url = f"jdbc:postgresql://127.0.0.1:{postgres.port}/monapp"
         settings = {**seed(postgres), "table.whitelist": "users", "transforms": "key", **avro,
                     "transforms.key.type": "org.apache.kafka.connect.transforms.ValueToKey", "transforms.key.fields": "id"}
-        connect.ask("PUT", "/connectors/out/config", {**settings, "connection.url": url})
+        connect.ask("PUT", "/connectors/out/config", {**settings, "connection.url": f"{url}?sslmode=disable"})
         connect.wait_for("out", "FAILED", trace="no pg_hba.conf entry")
         connect.ask("PUT", "/connectors/out/config", {**settings, "connection.url": f"{url}?sslmode=verify-full"})
         connect.wait_for("out", "FAILED", trace="certificate")

@@ -101,7 +101,13 @@ const ROOMS: &[Room] = &[
     },
     Room {
         folder: "platform/connect",
-        ours: &["klamm-protocol", "klamm-client", "klamm-http", "klamm-registry"],
+        ours: &[
+            "klamm-protocol",
+            "klamm-client",
+            "klamm-http",
+            "klamm-registry",
+            "klamm-security",
+        ],
         tokio: Tokio::Anywhere,
         never: &[],
     },

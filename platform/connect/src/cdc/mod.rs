@@ -165,5 +165,11 @@ fn address(settings: &Settings) -> Result<Address, ConnectError> {
             settings.text("database.sslmode"),
             settings.text("database.sslrootcert"),
         )?,
+        identity: crate::tls::Identity::of(
+            settings.text("database.sslcert"),
+            settings.text("database.sslkey"),
+            settings.text("database.sslpassword"),
+        ),
+        ..Address::default()
     })
 }

@@ -19,6 +19,19 @@ pub const SOURCE: &[Setting] = &[
         "Whether the connection has to be encrypted: require, verify-ca and verify-full, as for PostgreSQL's own clients.",
     ),
     Setting::new(
+        "database.sslcert",
+        Type::Text,
+        "",
+        "PEM file with the client's certificate.",
+    ),
+    Setting::new("database.sslkey", Type::Text, "", "The file with its key."),
+    Setting::new(
+        "database.sslpassword",
+        Type::Password,
+        "",
+        "The password of that file.",
+    ),
+    Setting::new(
         "database.sslrootcert",
         Type::Text,
         "",

@@ -1,6 +1,73 @@
 //! [`Address`]: the address of a database, from a JDBC URL or from separate settings.
 
+use std::time::Duration;
+
 use crate::ConnectError;
+use crate::http::{host_and_port, place_of, unescaped};
+use crate::tls::Identity;
+
+/// Parameters of the JDBC driver that change no result here: its caches, buffers, logs and ways to send statements,
+/// and options of logins that are refused if a server asks for them. Keepalive is always on, and text is always
+/// converted to the type of its column.
+const WITHOUT_EFFECT: &str = "adaptiveFetch adaptiveFetchMaximum adaptiveFetchMinimum allowEncodingChanges \
+    assumeMinServerVersion autosave binaryTransfer binaryTransferDisable binaryTransferEnable cancelSignalTimeout \
+    cleanupSavepoints databaseMetadataCacheFields databaseMetadataCacheFieldsMiB defaultRowFetchSize \
+    disableColumnSanitiser escapeSyntaxCallMode groupStartupParameters gsslib gssResponseTimeout gssUseDefaultCreds \
+    hideUnprivilegedObjects hostRecheckSeconds jaasApplicationName jaasLogin kerberosServerName loadBalanceHosts \
+    loggerFile loggerLevel logUnclosedConnections maxResultBuffer maxSendBufferSize preferQueryMode \
+    preparedStatementCacheQueries preparedStatementCacheSizeMiB prepareThreshold protocolVersion \
+    quoteReturningIdentifiers readOnlyMode receiveBufferSize reWriteBatchedInserts sendBufferSize socketFactoryArg \
+    sslfactoryarg sslResponseTimeout sspiServiceClass stringtype tcpKeepAlive tcpNoDelay unknownLength useSpnego \
+    xmlFactoryFactory";
+
+/// Parameters that are refused, except with these values, and what to do instead.
+const REFUSED: &[(&str, &[&str], &str)] = &[
+    (
+        "authenticationPluginClassName",
+        &[],
+        "log in with a password or a certificate",
+    ),
+    (
+        "channelBinding",
+        &["disable", "prefer"],
+        "check the server with sslmode=verify-full",
+    ),
+    (
+        "gssEncMode",
+        &["disable", "allow", "prefer"],
+        "encrypt with sslmode",
+    ),
+    ("localSocketAddress", &[], "choose the interface by a route"),
+    (
+        "logServerErrorDetail",
+        &["true"],
+        "errors always have the server's details",
+    ),
+    ("PGDBNAME", &[], "name the database in the URL's path"),
+    ("PGHOST", &[], "name the host after //"),
+    ("PGPORT", &[], "name the port after the host"),
+    (
+        "replication",
+        &["false"],
+        "capture changes with PostgresConnector",
+    ),
+    ("requireAuth", &[], "check the server with sslmode=verify-full"),
+    ("service", &[], "put the service's parameters into the URL"),
+    (
+        "socketFactory",
+        &[],
+        "connect through a proxy that listens on a port",
+    ),
+    ("sslAlias", &[], "give sslkey a file with one key"),
+    (
+        "sslfactory",
+        &["org.postgresql.ssl.LibPQFactory"],
+        "use sslmode, sslrootcert, sslcert and sslkey",
+    ),
+    ("sslhostnameverifier", &[], "use sslmode=verify-full or verify-ca"),
+    ("sslNegotiation", &["postgres"], "leave it out"),
+    ("sslpasswordcallback", &[], "use sslpassword"),
+];
 
 /// The address of a database, and the login.
 #[derive(Clone, PartialEq, Eq)]
@@ -19,6 +86,58 @@ pub struct Address {
     pub schema: Option<String>,
     /// Whether the connection is encrypted.
     pub encryption: Encryption,
+    /// The client's certificate.
+    pub identity: Option<Identity>,
+    /// The hosts and ports to try after the first.
+    pub others: Vec<(String, u16)>,
+    /// Which of the hosts are accepted.
+    pub wanted: Wanted,
+    /// The session's name in `pg_stat_activity`.
+    pub application: String,
+    /// Arguments for the server's process, such as `-c statement_timeout=5s`.
+    pub options: Option<String>,
+    /// Whether transactions are read-only.
+    pub is_read_only: bool,
+    /// Whether a pooler may give each transaction another session.
+    pub may_be_pooled: bool,
+    /// The time limit for connecting to one host and logging in.
+    pub login_within: Duration,
+    /// How long the server may stay silent while an answer is due; `None` for no limit.
+    pub answer_within: Option<Duration>,
+}
+
+impl Default for Address {
+    fn default() -> Address {
+        Address {
+            host: "localhost".to_owned(),
+            port: 5432,
+            database: String::new(),
+            user: String::new(),
+            password: String::new(),
+            schema: None,
+            encryption: Encryption::default(),
+            identity: None,
+            others: Vec::new(),
+            wanted: Wanted::Any,
+            application: "klamm".to_owned(),
+            options: None,
+            is_read_only: false,
+            may_be_pooled: false,
+            login_within: Duration::from_secs(10),
+            answer_within: Some(Duration::from_secs(600)),
+        }
+    }
+}
+
+/// `targetServerType`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Wanted {
+    /// The first host that answers.
+    Any,
+    /// A host with this role, and no other.
+    Only { standby: bool },
+    /// A host with this role, otherwise any.
+    Rather { standby: bool },
 }
 
 impl std::fmt::Debug for Address {
@@ -40,8 +159,9 @@ impl Address {
         let rest = rest.ok_or_else(|| {
             ConnectError::Config(format!(
                 "connection.url: {} is no address of a PostgreSQL database, such as \
-                 jdbc:postgresql://HOST:5432/DATABASE; there is no connector for other databases",
-                url.split(['?', '@']).next().unwrap_or_default()
+                 jdbc:postgresql://HOST:5432/DATABASE; for other databases, run Kafka Connect itself, which \
+                 works with Klamm's brokers",
+                url.splitn(3, ':').take(2).collect::<Vec<_>>().join(":")
             ))
         })?;
         let (place, options) = rest.split_once('?').unwrap_or((rest, ""));
@@ -49,46 +169,87 @@ impl Address {
             Some(place) => place.split_once('/').unwrap_or((place, "")),
             None => ("", place),
         };
-        if hosts.contains(',') {
-            return Err(ConnectError::Config(
-                "connection.url: several hosts in one address are not served".to_owned(),
+        if hosts.contains('@') {
+            return Err(invalid(
+                "a login belongs into connection.user and connection.password",
             ));
         }
-        let (host, port) = match hosts.rsplit_once(':').filter(|(_, port)| !port.contains(']')) {
-            Some((host, port)) => (host, port.parse().map_err(|_| bad_port(port))?),
-            None => (hosts, 5432),
-        };
-        let host = host.trim_start_matches('[').trim_end_matches(']');
+        let hosts = hosts.split(',').map(|host| {
+            host_and_port(host, 5432).ok_or_else(|| invalid(&format!("{host} has no port after its colon")))
+        });
+        let mut others = hosts.collect::<Result<Vec<_>, _>>()?;
+        let (host, port) = others.remove(0);
         let mut address = Address {
-            host: if host.is_empty() { "localhost" } else { host }.to_owned(),
+            host,
             port,
+            others,
             database: decoded(database),
             user: user.to_owned(),
             password: password.to_owned(),
-            schema: None,
-            encryption: Encryption::None,
+            may_be_pooled: true,
+            ..Address::default()
         };
-        let (mut mode, mut authorities) = (String::new(), String::new());
-        for option in options.split('&').filter(|option| !option.is_empty()) {
-            let (name, value) = option.split_once('=').unwrap_or((option, ""));
-            let value = decoded(value);
-            match name {
-                "user" if address.user.is_empty() => address.user = value,
-                "password" if address.password.is_empty() => address.password = value,
-                "currentSchema" => address.schema = Some(value),
-                "sslmode" => mode = value,
-                "ssl" if value != "false" && mode.is_empty() => mode = "verify-full".to_owned(),
-                "sslrootcert" => authorities = value,
-                "sslcert" | "sslkey" => return Err(unserved_certificate(name)),
-                // Options that only affect the Java driver: timeouts, caches, batches.
-                _ => {}
-            }
-        }
-        address.encryption = Encryption::of("connection.url: sslmode", &mode, &authorities)?;
+        let options = options.split('&').filter(|option| !option.is_empty());
+        let options = options.map(|option| option.split_once('=').unwrap_or((option, "")));
+        address.read_parameters(options.map(|(name, value)| (name, decoded(value))))?;
         if address.database.is_empty() {
             address.database.clone_from(&address.user);
         }
         Ok(address)
+    }
+
+    /// Applies parameters of PostgreSQL's JDBC driver.
+    fn read_parameters<'a>(
+        &mut self,
+        parameters: impl Iterator<Item = (&'a str, String)>,
+    ) -> Result<(), ConnectError> {
+        let [
+            mut mode,
+            mut authorities,
+            mut certificate,
+            mut key,
+            mut key_password,
+        ] = [const { String::new() }; 5];
+        let (mut has_ssl, mut trusts_any, mut login_limits) = (false, false, Vec::new());
+        for (name, value) in parameters {
+            let seconds = || match value.parse::<u32>() {
+                Ok(seconds) => Ok((seconds > 0).then(|| Duration::from_secs(seconds.into()))),
+                Err(_) => Err(invalid(&format!("{name}={value}: a number of seconds is wanted"))),
+            };
+            match name {
+                "user" if self.user.is_empty() => self.user = value,
+                "password" if self.password.is_empty() => self.password = value,
+                "user" | "password" => {}
+                "ApplicationName" => self.application = value,
+                "currentSchema" => self.schema = Some(value).filter(|schema| !schema.trim().is_empty()),
+                "options" => self.options = Some(value),
+                "readOnly" => self.is_read_only = value.eq_ignore_ascii_case("true"),
+                "targetServerType" => self.wanted = Wanted::of(&value)?,
+                "connectTimeout" | "loginTimeout" => login_limits.extend(seconds()?),
+                "socketTimeout" => self.answer_within = seconds()?,
+                "ssl" => has_ssl = !value.eq_ignore_ascii_case("false"),
+                "sslmode" => mode = value,
+                "sslfactory" if value == "org.postgresql.ssl.NonValidatingFactory" => trusts_any = true,
+                "sslrootcert" => authorities = value,
+                "sslcert" => certificate = value,
+                "sslkey" => key = value,
+                "sslpassword" => key_password = value,
+                _ => check_unserved(name, &value)?,
+            }
+        }
+        if has_ssl && mode.is_empty() {
+            mode = if trusts_any { "require" } else { "verify-full" }.to_owned();
+        }
+        self.encryption = Encryption::of("connection.url: sslmode", &mode, &authorities)?;
+        self.identity = Identity::of(&certificate, &key, &key_password);
+        self.login_within = login_limits.into_iter().max().unwrap_or(self.login_within);
+        Ok(())
+    }
+
+    /// `HOST:PORT` of each host, in order.
+    pub fn hosts(&self) -> impl Iterator<Item = String> {
+        let others = self.others.iter().map(|(host, port)| place_of(host, port));
+        std::iter::once(place_of(&self.host, self.port)).chain(others)
     }
 
     /// `HOST:PORT/DATABASE`, for messages.
@@ -100,9 +261,13 @@ impl Address {
 /// How a connection is encrypted, by PostgreSQL's names for it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Encryption {
-    /// Not at all: `disable`, `allow`, `prefer`.
-    #[default]
+    /// Not at all: `disable`.
     None,
+    /// If the server refuses a connection without it: `allow`.
+    Allowed,
+    /// If the server takes it: `prefer`.
+    #[default]
+    Preferred,
     /// With any server: `require`.
     Unchecked,
     /// With a server that has a certificate of a trusted authority.
@@ -122,7 +287,9 @@ impl Encryption {
     pub fn of(setting: &str, mode: &str, authorities: &str) -> Result<Encryption, ConnectError> {
         let authorities = Some(authorities.trim().to_owned()).filter(|file| !file.is_empty());
         Ok(match mode.to_ascii_lowercase().as_str() {
-            "" | "disable" | "allow" | "prefer" => Encryption::None,
+            "disable" => Encryption::None,
+            "allow" => Encryption::Allowed,
+            "" | "prefer" => Encryption::Preferred,
             "require" if authorities.is_none() => Encryption::Unchecked,
             "require" | "verify-ca" => Encryption::Checked {
                 name: false,
@@ -141,38 +308,41 @@ impl Encryption {
     }
 }
 
-fn unserved_certificate(setting: &str) -> ConnectError {
-    ConnectError::Config(format!(
-        "connection.url: {setting}: logins by certificate are not served yet"
-    ))
+impl Wanted {
+    fn of(name: &str) -> Result<Wanted, ConnectError> {
+        Ok(match name {
+            "any" => Wanted::Any,
+            "primary" | "master" => Wanted::Only { standby: false },
+            "secondary" | "slave" => Wanted::Only { standby: true },
+            "preferPrimary" => Wanted::Rather { standby: false },
+            "preferSecondary" | "preferSlave" => Wanted::Rather { standby: true },
+            _ => {
+                let wanted = "any, primary, secondary, preferPrimary or preferSecondary is wanted";
+                return Err(invalid(&format!("targetServerType={name}: {wanted}")));
+            }
+        })
+    }
 }
 
-fn bad_port(port: &str) -> ConnectError {
-    ConnectError::Config(format!("connection.url: {port} is no port"))
+/// The driver passes over names that it does not know, and URLs often have those of other drivers.
+fn check_unserved(name: &str, value: &str) -> Result<(), ConnectError> {
+    match REFUSED.iter().find(|(refused, ..)| *refused == name) {
+        Some((_, usual, _))
+            if value.is_empty() || usual.iter().any(|usual| usual.eq_ignore_ascii_case(value)) => {}
+        Some((.., instead)) => return Err(invalid(&format!("{name}={value} is not served; {instead}"))),
+        None if WITHOUT_EFFECT.split(' ').any(|known| known == name) => {}
+        None => tracing::warn!("connection.url: PostgreSQL's JDBC driver has no parameter {name}"),
+    }
+    Ok(())
+}
+
+fn invalid(problem: &str) -> ConnectError {
+    ConnectError::Config(format!("connection.url: {problem}"))
 }
 
 /// Decodes `%41` and `+`.
 fn decoded(text: &str) -> String {
-    let mut bytes = Vec::with_capacity(text.len());
-    let mut rest = text.as_bytes();
-    while let Some((&byte, after)) = rest.split_first() {
-        let hex = after.get(..2).and_then(|hex| std::str::from_utf8(hex).ok());
-        match (byte, hex.and_then(|hex| u8::from_str_radix(hex, 16).ok())) {
-            (b'%', Some(decoded)) => {
-                bytes.push(decoded);
-                rest = &after[2..];
-            }
-            (b'+', _) => {
-                bytes.push(b' ');
-                rest = after;
-            }
-            _ => {
-                bytes.push(byte);
-                rest = after;
-            }
-        }
-    }
-    String::from_utf8_lossy(&bytes).into_owned()
+    unescaped(&text.replace('+', " "))
 }
 
 #[cfg(test)]
@@ -216,7 +386,12 @@ mod tests {
             name,
             authorities: file.map(str::to_owned),
         };
-        assert_eq!(encryption("sslmode=prefer"), Encryption::None);
+        assert_eq!(encryption(""), Encryption::Preferred);
+        assert_eq!(encryption("sslmode=allow"), Encryption::Allowed);
+        assert_eq!(
+            encryption("ssl=true&sslfactory=org.postgresql.ssl.NonValidatingFactory"),
+            Encryption::Unchecked
+        );
         assert_eq!(encryption("sslmode=require"), Encryption::Unchecked);
         assert_eq!(
             encryption("sslrootcert=/ca.pem&sslmode=require"),
@@ -232,12 +407,33 @@ mod tests {
         for (url, part) in [
             ("jdbc:mysql://db/x", "no address of a PostgreSQL database"),
             ("jdbc:postgresql://db/x?sslmode=some", "one of disable"),
-            ("jdbc:postgresql://db/x?sslcert=a.pem", "not served"),
-            ("jdbc:postgresql://a,b/x", "several hosts"),
+            (
+                "jdbc:sqlserver://db;password=secret",
+                "jdbc:sqlserver is no address",
+            ),
+            (
+                "jdbc:postgresql://db/x?socketFactory=a.B",
+                "socketFactory=a.B is not served",
+            ),
+            ("jdbc:postgresql://db/x?channelBinding=require", "not served"),
+            ("jdbc:postgresql://db/x?socketTimeout=3s", "number of seconds"),
+            ("jdbc:postgresql://me:secret@db/x", "connection.user"),
             ("jdbc:postgresql://a:b/x", "no port"),
         ] {
             let error = Address::from_url(url, "", "").unwrap_err().to_string();
-            assert!(error.contains(part), "{error}");
+            assert!(error.contains(part) && !error.contains("secret"), "{error}");
         }
+    }
+
+    #[test]
+    fn a_url_names_hosts_deadlines_and_a_certificate() {
+        let url = "jdbc:postgresql://a,[::1]:6/x?targetServerType=primary&socketTimeout=3&connectTimeout=20\
+                   &sslcert=c.pem&sslkey=k.pk8&tcpKeepAlive=true&channelBinding=prefer&useSSL=false";
+        let address = Address::from_url(url, "", "").unwrap();
+        assert_eq!(address.hosts().collect::<Vec<_>>(), ["a:5432", "[::1]:6"]);
+        assert_eq!(address.wanted, Wanted::Only { standby: false });
+        assert_eq!(address.answer_within, Some(Duration::from_secs(3)));
+        assert_eq!(address.login_within, Duration::from_secs(20));
+        assert!(address.identity == Identity::of("c.pem", "k.pk8", ""));
     }
 }

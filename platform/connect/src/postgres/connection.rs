@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
 use fallible_iterator::FallibleIterator;
-use klamm_client::Stream;
+use klamm_client::{Dial, Stream};
 use postgres_protocol::authentication::md5_hash;
 use postgres_protocol::authentication::sasl::{ChannelBinding, SCRAM_SHA_256, ScramSha256};
 use postgres_protocol::message::backend::{ErrorFields, Header, Message};
@@ -17,15 +17,15 @@ use postgres_protocol::message::frontend;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
-use super::address::Address;
+use super::address::{Address, Encryption, Wanted};
 use super::error::PgError;
+use super::literal;
+use crate::tls::Plain;
 
 /// The largest accepted row or change; PostgreSQL's own limit for a value is four times that.
 const MESSAGE_BYTES_MAX: i32 = 256 << 20;
 
 const READ_BYTES: usize = 64 << 10;
-
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The answer to START_REPLICATION, which `postgres-protocol` does not support.
 const COPY_BOTH_RESPONSE: u8 = b'W';
@@ -72,6 +72,11 @@ pub struct Connection {
     received: BytesMut,
     /// The database's address, for messages.
     place: String,
+    answer_within: Option<Duration>,
+    /// Statements that precede each transaction, since a pooler may give it another session.
+    prelude: Vec<String>,
+    /// Whether the server's last answer left no transaction open.
+    is_idle: bool,
 }
 
 impl std::fmt::Debug for Connection {
@@ -86,66 +91,140 @@ impl Connection {
     /// # Errors
     /// All of [`PgError`].
     pub async fn open(address: &Address, replication: bool) -> Result<Connection, PgError> {
-        let place = address.place();
-        match timeout(CONNECT_TIMEOUT, Connection::log_in(address, replication)).await {
-            Ok(result) => result,
-            Err(_) => Err(PgError::Unreachable {
-                place,
-                reason: format!("no answer within {CONNECT_TIMEOUT:?}"),
-            }),
+        let (mut second_best, mut failure) = (None, None);
+        for host in address.hosts() {
+            let place = format!("{host}/{}", address.database);
+            let opening = async {
+                let mut connection = Connection::negotiate(address, &host, replication).await?;
+                let fits = connection.fits(address.wanted).await?;
+                connection.prepare(address).await?;
+                Ok((connection, fits))
+            };
+            let unreachable = |reason| PgError::Unreachable { place, reason };
+            let within = address.login_within;
+            failure = Some(match timeout(within, opening).await {
+                Ok(Ok((connection, true))) => return Ok(connection),
+                Ok(Ok((connection, false))) => {
+                    if matches!(address.wanted, Wanted::Rather { .. }) {
+                        second_best.get_or_insert(connection);
+                    }
+                    unreachable("it does not have the role that targetServerType names".to_owned())
+                }
+                Ok(Err(error)) => error,
+                Err(_) => unreachable(format!("no answer within {within:?}")),
+            });
+        }
+        second_best.ok_or_else(|| failure.expect("an address has a host"))
+    }
+
+    /// Logs in with TLS or without. `allow` and `prefer` try the other way if the server's rules refuse the first.
+    async fn negotiate(address: &Address, host: &str, replication: bool) -> Result<Connection, PgError> {
+        let asks = !matches!(address.encryption, Encryption::None | Encryption::Allowed);
+        let (first, may_change) = match Connection::dial(address, host, asks).await {
+            Ok((connection, is_encrypted)) => match connection.log_in(address, replication).await {
+                Err(error) if error.code() == Some("28000") => (error, is_encrypted == asks),
+                result => return result,
+            },
+            // The two sides may have no version of TLS in common.
+            Err(error) => (error, asks),
+        };
+        if !may_change || !matches!(address.encryption, Encryption::Allowed | Encryption::Preferred) {
+            return Err(first);
+        }
+        match Connection::dial(address, host, !asks)
+            .await?
+            .0
+            .log_in(address, replication)
+            .await
+        {
+            Err(error) if error.code() == Some("28000") => Err(first),
+            result => result,
         }
     }
 
-    async fn log_in(address: &Address, replication: bool) -> Result<Connection, PgError> {
-        let place = address.place();
-        let unreachable = |error: std::io::Error| PgError::Unreachable {
+    /// Also returns whether the connection is encrypted.
+    async fn dial(address: &Address, host: &str, asks_for_tls: bool) -> Result<(Connection, bool), PgError> {
+        let place = format!("{host}/{}", address.database);
+        let dialed = match asks_for_tls {
+            true => super::encrypted::dial(address, host).await,
+            false => Plain.dial(host).await.map(|stream| (stream, false)),
+        };
+        let (stream, is_encrypted) = dialed.map_err(|error| PgError::Unreachable {
             place: place.clone(),
             reason: error.to_string(),
-        };
-        let dial = super::encrypted::dial(&address.encryption)
-            .await
-            .map_err(unreachable)?;
-        let host = match address.host.contains(':') {
-            true => format!("[{}]:{}", address.host, address.port),
-            false => format!("{}:{}", address.host, address.port),
-        };
-        let stream = dial.dial(&host).await.map_err(unreachable)?;
-        let mut connection = Connection {
+        })?;
+        let connection = Connection {
             stream,
             received: BytesMut::new(),
-            place: place.clone(),
+            place,
+            answer_within: None,
+            prelude: Vec::new(),
+            is_idle: true,
         };
+        Ok((connection, is_encrypted))
+    }
+
+    async fn log_in(mut self, address: &Address, replication: bool) -> Result<Connection, PgError> {
+        // PgBouncer ends a session that starts with any other parameter.
         let mut parameters = vec![
             ("user", address.user.as_str()),
             ("database", &address.database),
             ("client_encoding", "UTF8"),
-            ("application_name", "klamm"),
-            // The format of dates and numbers must not depend on the server's settings.
+            ("application_name", &address.application),
             ("DateStyle", "ISO"),
-            ("IntervalStyle", "postgres"),
             ("TimeZone", "UTC"),
-            ("bytea_output", "hex"),
-            ("extra_float_digits", "1"),
             ("standard_conforming_strings", "on"),
         ];
-        if replication {
-            parameters.push(("replication", "database"));
-        }
-        if let Some(schema) = &address.schema {
-            parameters.push(("search_path", schema));
-        }
-        connection
-            .send(|out| frontend::startup_message(parameters, out))
+        parameters.extend(address.options.as_deref().map(|options| ("options", options)));
+        parameters.extend(replication.then_some(("replication", "database")));
+        self.send(|out| frontend::startup_message(parameters, out))
             .await?;
-        connection.authenticate(address).await?;
+        self.authenticate(address).await?;
+        // A new slot waits for all open transactions, however long they take, and a stream has heartbeats.
+        self.answer_within = address.answer_within.filter(|_| !replication);
         loop {
-            match connection.message().await? {
+            match self.message().await? {
                 Message::BackendKeyData(_) => {}
-                Message::ReadyForQuery(_) => return Ok(connection),
+                Message::ReadyForQuery(_) => return Ok(self),
                 Message::ErrorResponse(error) => return Err(said(error.fields(), None)),
-                _ => return Err(connection.out_of_step()),
+                _ => return Err(self.out_of_step()),
             }
         }
+    }
+
+    async fn fits(&mut self, wanted: Wanted) -> Result<bool, PgError> {
+        let (Wanted::Only { standby } | Wanted::Rather { standby }) = wanted else {
+            return Ok(true);
+        };
+        let rows = self.rows("SHOW transaction_read_only").await?;
+        Ok(rows.first().is_some_and(|row| row.text(0) == "on") == standby)
+    }
+
+    /// Applies the settings that a session cannot start with.
+    async fn prepare(&mut self, address: &Address) -> Result<(), PgError> {
+        // The format of values must not depend on the server's settings.
+        let formats = [
+            "IntervalStyle = postgres",
+            "bytea_output = hex",
+            "extra_float_digits = 3",
+        ];
+        let mut settings = formats.map(str::to_owned).to_vec();
+        settings.extend(address.schema.as_deref().map(search_path));
+        settings.extend(
+            address
+                .is_read_only
+                .then(|| "transaction_read_only = on".to_owned()),
+        );
+        let scope = if address.may_be_pooled { "LOCAL" } else { "SESSION" };
+        self.prelude = settings
+            .iter()
+            .map(|setting| format!("SET {scope} {setting}; "))
+            .collect();
+        if !address.may_be_pooled {
+            let once = std::mem::take(&mut self.prelude).concat();
+            self.run(&once).await?;
+        }
+        Ok(())
     }
 
     async fn authenticate(&mut self, address: &Address) -> Result<(), PgError> {
@@ -224,7 +303,10 @@ impl Connection {
     /// # Errors
     /// All of [`PgError`].
     pub async fn start(&mut self, sql: &str) -> Result<Arc<[Column]>, PgError> {
-        self.send(|out| frontend::query(sql, out)).await?;
+        // The statements of one query share a transaction, which a BEGIN among them keeps open.
+        let prelude = if self.is_idle { &self.prelude[..] } else { &[] };
+        let (mut unanswered, query) = (prelude.len(), prelude.concat() + sql);
+        self.send(|out| frontend::query(&query, out)).await?;
         let mut failed = None;
         loop {
             match self.message().await? {
@@ -242,6 +324,7 @@ impl Connection {
                     return Ok(columns.into());
                 }
                 Message::ErrorResponse(error) => failed = Some(said(error.fields(), Some(sql))),
+                Message::CommandComplete(_) if unanswered > 0 => unanswered -= 1,
                 // A result without rows: leave its end for `next`.
                 Message::CommandComplete(_) | Message::EmptyQueryResponse if failed.is_none() => {
                     return Ok(Arc::new([]));
@@ -330,7 +413,12 @@ impl Connection {
         let mut out = BytesMut::new();
         // This only fails for text with a zero byte.
         write(&mut out).map_err(|error| PgError::Unserved(error.to_string()))?;
-        let sent = self.stream.write_all(&out).await;
+        let stream = &mut self.stream;
+        let sending = async {
+            stream.write_all(&out).await?;
+            stream.flush().await
+        };
+        let sent = in_time(self.answer_within, sending).await;
         sent.map_err(|error| self.lost(&error.to_string()))
     }
 
@@ -351,7 +439,12 @@ impl Connection {
                     | Message::ParameterStatus(_)
                     | Message::NotificationResponse(_),
                 )) => {}
-                Ok(Some(message)) => return Ok(message),
+                Ok(Some(message)) => {
+                    if let Message::ReadyForQuery(ready) = &message {
+                        self.is_idle = ready.status() == b'I';
+                    }
+                    return Ok(message);
+                }
                 Ok(None) => self.receive().await?,
                 Err(_) => return Err(self.out_of_step()),
             }
@@ -360,7 +453,7 @@ impl Connection {
 
     async fn receive(&mut self) -> Result<(), PgError> {
         self.received.reserve(READ_BYTES);
-        match self.stream.read_buf(&mut self.received).await {
+        match in_time(self.answer_within, self.stream.read_buf(&mut self.received)).await {
             Ok(0) => Err(self.lost("the server closed it")),
             Ok(_) => Ok(()),
             Err(error) => Err(self.lost(&error.to_string())),
@@ -379,6 +472,39 @@ impl Connection {
     }
 }
 
+async fn in_time<T>(
+    within: Option<Duration>,
+    work: impl Future<Output = std::io::Result<T>>,
+) -> std::io::Result<T> {
+    let Some(within) = within else { return work.await };
+    let late = |_| {
+        Err(std::io::Error::other(format!(
+            "no answer within {within:?} (socketTimeout)"
+        )))
+    };
+    timeout(within, work).await.unwrap_or_else(late)
+}
+
+/// Reads a list of schemas as PostgreSQL does: names without quotes are in lower case.
+fn search_path(schemas: &str) -> String {
+    let mut is_quoted = false;
+    let names = schemas.split(|letter| {
+        is_quoted ^= letter == '"';
+        letter == ',' && !is_quoted
+    });
+    let names = names.map(|name| {
+        match name
+            .trim()
+            .strip_prefix('"')
+            .and_then(|name| name.strip_suffix('"'))
+        {
+            Some(name) => literal(&name.replace("\"\"", "\"")),
+            None => literal(&name.trim().to_ascii_lowercase()),
+        }
+    });
+    format!("search_path = {}", names.collect::<Vec<_>>().join(", "))
+}
+
 fn said(mut fields: ErrorFields<'_>, sql: Option<&str>) -> PgError {
     let mut said = super::error::Said::default();
     while let Ok(Some(field)) = fields.next() {
@@ -393,4 +519,49 @@ fn said(mut fields: ErrorFields<'_>, sql: Option<&str>) -> PgError {
     }
     said.sql = sql.map(|sql| sql.chars().take(500).collect());
     PgError::Said(Box::new(said))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_session_starts_as_a_pooler_allows_and_ends_when_its_server_is_silent() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!(
+            "jdbc:postgresql://{}/d?currentSchema=s&connectTimeout=600",
+            listener.local_addr().unwrap()
+        );
+        let address = Address::from_url(&url, "u", "").unwrap();
+        let server = async {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            stream.read_u64().await.unwrap();
+            stream.write_all(b"N").await.unwrap();
+            let mut startup = vec![0; stream.read_u32().await.unwrap() as usize - 4];
+            stream.read_exact(&mut startup).await.unwrap();
+            stream
+                .write_all(b"R\0\0\0\x08\0\0\0\0Z\0\0\0\x05I")
+                .await
+                .unwrap();
+            (stream, String::from_utf8(startup.split_off(4)).unwrap())
+        };
+        let (connection, (_open, startup)) = tokio::join!(Connection::open(&address, false), server);
+        let names: Vec<&str> = startup.trim_end_matches('\0').split('\0').step_by(2).collect();
+        let tracked =
+            "user database client_encoding application_name DateStyle TimeZone standard_conforming_strings";
+        assert_eq!(names.join(" "), tracked);
+        let mut connection = connection.unwrap();
+        connection.answer_within = Some(Duration::from_millis(1));
+        let error = connection.run("SELECT 1").await.unwrap_err();
+        assert!(
+            error.is_passing() && error.to_string().contains("socketTimeout"),
+            "{error}"
+        );
+    }
+
+    #[test]
+    fn the_names_of_schemas_stay_text() {
+        let path = search_path(r#"Shop, "A,""b", x'; --"#);
+        assert_eq!(path, r#"search_path = 'shop', 'A,"b', 'x''; --'"#);
+    }
 }

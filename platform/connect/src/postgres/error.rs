@@ -70,15 +70,40 @@ impl PgError {
         }
     }
 
-    /// Whether a retry may succeed: the server is starting, stopping or overloaded, or another transaction was in the
-    /// way.
+    /// Whether a retry may succeed: the server is starting, stopping, overloaded or read-only, or another transaction
+    /// was in the way. The codes are those of appendix A in PostgreSQL's manual.
     pub fn is_passing(&self) -> bool {
-        match self {
-            PgError::Unreachable { .. } | PgError::Lost { .. } => true,
+        let said = match self {
+            PgError::Unreachable { .. } | PgError::Lost { .. } => return true,
+            PgError::Unserved(_) => return false,
+            PgError::Said(said) => said,
+        };
+        match said.code.as_str() {
+            // The database was dropped.
+            "57P04" => false,
             // A lock or a replication slot is held by another session.
-            PgError::Said(said) if ["55P03", "55006"].contains(&&*said.code) => true,
-            PgError::Said(said) => ["08", "40", "53", "57", "58"].contains(&said.code.get(..2).unwrap_or("")),
-            PgError::Unserved(_) => false,
+            "55P03" | "55006" => true,
+            // The server is a standby, as during a failover; or a transaction or its snapshot became too old.
+            "25006" | "25P03" | "25P04" | "72000" => true,
+            // Connections, rollbacks, resources, the operator's interventions, the operating system.
+            code => matches!(code.get(..2), Some("08" | "40" | "53" | "57" | "58")),
+        }
+    }
+
+    /// Whether the server refused a row for its values, and would take other rows.
+    pub fn concerns_a_row(&self) -> bool {
+        let PgError::Said(said) = self else { return false };
+        match said.code.as_str() {
+            // A sequence has run out, for all rows.
+            "2200H" => false,
+            // Two keys that the column's type takes for the same; a view's check option.
+            "21000" | "44000" => true,
+            // The server also gives this code when it stops all writes before a wraparound of transaction ids.
+            "54000" => ["index row", "row is too big"]
+                .iter()
+                .any(|start| said.message.starts_with(start)),
+            // Invalid values, and constraints.
+            code => matches!(code.get(..2), Some("22" | "23")),
         }
     }
 }
@@ -90,5 +115,42 @@ impl From<PgError> for ConnectError {
         } else {
             ConnectError::Refused(error.to_string())
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_error_is_retried_or_concerns_a_row_or_stops_the_task() {
+        let sorted = |code: &str, message: &str| {
+            let (code, message) = (code.to_owned(), message.to_owned());
+            let error = PgError::Said(Box::new(Said {
+                code,
+                message,
+                ..Said::default()
+            }));
+            (error.is_passing(), error.concerns_a_row())
+        };
+        for (codes, expected) in [
+            (
+                "08006 08P01 25006 25P03 40001 40P01 53100 53300 55P03 57014 57P01 58030",
+                (true, false),
+            ),
+            ("21000 22001 22003 22P02 23502 23505 44000", (false, true)),
+            (
+                "0A000 2200H 28P01 3D000 42501 42P01 54000 57P04 P0001 XX001",
+                (false, false),
+            ),
+        ] {
+            for code in codes.split(' ') {
+                assert_eq!(sorted(code, ""), expected, "{code}");
+            }
+        }
+        assert_eq!(
+            sorted("54000", "index row size 3000 exceeds btree version 4 maximum"),
+            (false, true)
+        );
     }
 }
