@@ -68,7 +68,7 @@ def test_a_batch_that_redis_refuses_halfway_goes_on_where_it_stopped(pair):
         settings = {"connector.class": "com.redis.kafka.connect.RedisSinkConnector", "redis.host": "127.0.0.1", "topics": "halfway",
                     "redis.port": redis.port, "redis.exactly.once": True, "redis.key.ttl": 3600, **PLAIN}
         connect.ask("PUT", "/connectors/halfway/config", settings)
-        connect.wait_for("halfway", "FAILED", trace="halfway-0 at offset 0")
+        connect.wait_for("halfway", "FAILED", trace="run this command")
         assert (redis.ask("XLEN", "halfway"), redis.ask("TTL", "halfway")) == ("1", "-1")
         redis.ask("ACL", "SETUSER", "default", "+expire")
         connect.ask("POST", "/connectors/halfway/tasks/0/restart")

@@ -103,6 +103,16 @@ impl AvroConverter {
     }
 }
 
+/// The text of a schema in Avro, and each of its values encoded.
+pub(crate) fn avro_values<'a>(
+    schema: &Schema,
+    values: impl Iterator<Item = &'a Value>,
+) -> Result<(String, Vec<Vec<u8>>), String> {
+    let (parsed, text) = Avro.write(schema)?;
+    let values = values.map(|value| datum::write(&parsed, &datum_of(schema, value)?));
+    Ok((text, values.collect::<Result<_, _>>()?))
+}
+
 type Members = Vec<(String, Json)>;
 
 fn text(text: &str) -> Json {

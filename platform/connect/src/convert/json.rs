@@ -188,7 +188,7 @@ impl JsonConverter {
         out.push(b'}');
     }
 
-    pub(super) fn value(
+    pub(crate) fn value(
         &self,
         schema: Option<&Schema>,
         value: &Value,

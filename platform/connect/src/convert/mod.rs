@@ -10,6 +10,7 @@ mod schemas;
 use bytes::Bytes;
 
 use self::avro::AvroConverter;
+pub(crate) use self::avro::avro_values;
 use self::json::JsonConverter;
 use self::json_schema::JsonSchemaConverter;
 use self::protobuf::ProtobufConverter;

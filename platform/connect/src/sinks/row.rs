@@ -1,11 +1,23 @@
-//! A record's value as a row of named fields, for sinks that write rows.
+//! A record's value as a row of named fields, and the meaning of their values, for sinks that write rows. Pure.
 
 use std::sync::Arc;
 
+use bytes::Bytes;
+use chrono::{DateTime, Offset, TimeZone};
+use chrono_tz::Tz;
+
 use crate::ConnectError;
+use crate::convert::json::JsonConverter;
 use crate::data::{Data, Kind, Schema, Value, logical};
 use crate::decimal;
-use crate::postgres::time::instant_text;
+use crate::postgres::time::civil_from_days;
+
+/// Debezium's struct for a decimal whose scale is part of the value.
+pub const VARIABLE_DECIMAL: &str = "io.debezium.data.VariableScaleDecimal";
+
+/// The types of the numbers in fields that the setting `timestamp.fields.list` names.
+pub const LISTED_MICROS: &str = "klamm.MicroTimestamp";
+pub const LISTED_NANOS: &str = "klamm.NanoTimestamp";
 
 /// Names and values in order.
 pub type Row = Vec<(String, Data)>;
@@ -50,35 +62,212 @@ pub fn row_of(data: &Data) -> Result<Row, ConnectError> {
     }
 }
 
-/// The text form of a logical type of Connect or Debezium, for databases; `None` for other types.
-pub fn logical_text(schema: Option<&Schema>, value: &Value) -> Option<String> {
-    let schema = schema?;
-    let moment = |us: i64| {
-        let text = instant_text(us);
-        text.trim_end_matches("+00").to_owned()
-    };
-    let date = |days: i64| {
-        moment(days.saturating_mul(86_400_000_000))[..]
-            .split(' ')
-            .next()
-            .map(str::to_owned)
-    };
-    let time = |us: i64| moment(us).split(' ').nth(1).map(str::to_owned);
-    match (schema.name.as_deref()?, value) {
-        (logical::DECIMAL, Value::Bytes(unscaled)) => {
-            let scale = schema.parameter("scale").and_then(|scale| scale.parse().ok());
-            Some(decimal::to_text(unscaled, scale.unwrap_or(0)))
+/// One value for each name in the rows, from which the type of a new column follows. Without a schema, a fraction
+/// is preferred to a whole number, and any value to null.
+pub fn samples<'a>(rows: impl IntoIterator<Item = &'a Row>) -> Vec<(&'a str, &'a Data)> {
+    let mut samples: Vec<(&str, &Data)> = Vec::new();
+    for (name, data) in rows.into_iter().flatten() {
+        match samples.iter_mut().find(|(known, _)| known == name) {
+            None => samples.push((name, data)),
+            Some((_, sample)) if sample.schema.is_none() => {
+                if let (Value::Null, _) | (Value::Int(_), Value::Float(_)) = (&sample.value, &data.value) {
+                    *sample = data;
+                }
+            }
+            Some(_) => {}
         }
-        (logical::DATE | "io.debezium.time.Date", Value::Int(days)) => date(*days),
-        (logical::TIME | "io.debezium.time.Time", Value::Int(ms)) => time(ms.saturating_mul(1000)),
-        ("io.debezium.time.MicroTime", Value::Int(us)) => time(*us),
-        (logical::TIMESTAMP | "io.debezium.time.Timestamp", Value::Int(ms)) => {
-            Some(moment(ms.saturating_mul(1000)))
-        }
-        ("io.debezium.time.MicroTimestamp", Value::Int(us)) => Some(moment(*us)),
-        ("io.debezium.time.NanoTimestamp", Value::Int(ns)) => Some(moment(ns.div_euclid(1000))),
+    }
+    samples
+}
+
+/// The schema of an array's items, or of a map's values.
+pub fn inner(schema: Option<&Schema>) -> Option<&Schema> {
+    match &schema?.kind {
+        Kind::Array(inner) | Kind::Map(_, inner) => Some(inner),
         _ => None,
     }
+}
+
+/// A value as JSON, with decimals as numbers. Null stays null, whatever default its schema has.
+///
+/// # Errors
+/// If the value does not fit its schema.
+pub fn json_of(schema: Option<&Schema>, value: &Value) -> Result<String, String> {
+    let mut json = Vec::new();
+    JsonConverter::new(false)
+        .with(true, false)
+        .value(schema, value, &mut json)?;
+    String::from_utf8(json).map_err(|error| error.to_string())
+}
+
+pub const SECOND_NS: i128 = 1_000_000_000;
+pub const DAY_NS: i128 = 86_400 * SECOND_NS;
+
+/// Debezium's numbers for the timestamps `infinity` and `-infinity`, in every unit.
+const INFINITY: i64 = 9_223_372_036_825_200_000;
+const MINUS_INFINITY: i64 = -9_223_372_036_832_400_000;
+
+/// PostgreSQL's `numeric` has no larger scale. The text of a decimal grows with it.
+const SCALE_MAX: u32 = 150_000;
+
+/// The meaning of a value with a logical type of Connect or Debezium.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Logical {
+    Decimal(String),
+    /// Days since 1970.
+    Date(i64),
+    /// Nanoseconds since midnight.
+    Time(i128),
+    /// Nanoseconds since 1970.
+    Instant(i128),
+    /// A timestamp after all others, or before them.
+    Infinity {
+        is_negative: bool,
+    },
+}
+
+impl Logical {
+    /// `None` for other types.
+    pub fn of(schema: Option<&Schema>, value: &Value) -> Option<Logical> {
+        let schema = schema?;
+        let decimal = |unscaled: &[u8], scale: i32| {
+            (scale.unsigned_abs() <= SCALE_MAX).then(|| Logical::Decimal(decimal::to_text(unscaled, scale)))
+        };
+        let time = |count: i64, unit_ns: i128| Logical::Time(i128::from(count) * unit_ns);
+        let instant = |count: i64, unit_ns: i128| match count {
+            INFINITY | MINUS_INFINITY => Logical::Infinity {
+                is_negative: count < 0,
+            },
+            _ => Logical::Instant(i128::from(count) * unit_ns),
+        };
+        Some(match (schema.name.as_deref()?, value) {
+            (logical::DECIMAL, Value::Bytes(unscaled)) => {
+                let scale = schema.parameter("scale").and_then(|scale| scale.parse().ok());
+                decimal(unscaled, scale.unwrap_or(0))?
+            }
+            (VARIABLE_DECIMAL, Value::Struct(parts)) => match &parts[..] {
+                [Value::Int(scale), Value::Bytes(unscaled)] => {
+                    decimal(unscaled, i32::try_from(*scale).ok()?)?
+                }
+                _ => return None,
+            },
+            (logical::DATE | "io.debezium.time.Date", Value::Int(days)) => Logical::Date(*days),
+            (logical::TIME | "io.debezium.time.Time", Value::Int(ms)) => time(*ms, 1_000_000),
+            ("io.debezium.time.MicroTime", Value::Int(us)) => time(*us, 1000),
+            ("io.debezium.time.NanoTime", Value::Int(ns)) => time(*ns, 1),
+            (logical::TIMESTAMP | "io.debezium.time.Timestamp", Value::Int(ms)) => instant(*ms, 1_000_000),
+            ("io.debezium.time.MicroTimestamp" | LISTED_MICROS, Value::Int(us)) => instant(*us, 1000),
+            ("io.debezium.time.NanoTimestamp" | LISTED_NANOS, Value::Int(ns)) => instant(*ns, 1),
+            _ => return None,
+        })
+    }
+
+    /// The text that databases read, in UTC and to the microsecond.
+    pub fn text(&self) -> String {
+        match self {
+            Logical::Decimal(text) => text.clone(),
+            Logical::Date(days) => dated(i128::from(*days), ""),
+            Logical::Time(ns) => clock(*ns),
+            Logical::Instant(ns) => dated(
+                ns.div_euclid(DAY_NS),
+                &format!(" {}", clock(ns.rem_euclid(DAY_NS))),
+            ),
+            Logical::Infinity { is_negative: true } => "-infinity".to_owned(),
+            Logical::Infinity { .. } => "infinity".to_owned(),
+        }
+    }
+}
+
+/// The era follows the time of day.
+fn dated(days: i128, time: &str) -> String {
+    // No database has years near this bound, so such a date is refused there.
+    let days = days.clamp(-1 << 50, 1 << 50) as i64;
+    let (year, month, day) = civil_from_days(days);
+    let (year, era) = if year > 0 { (year, "") } else { (1 - year, " BC") };
+    format!("{year:04}-{month:02}-{day:02}{time}{era}")
+}
+
+/// Hours do not wrap around: `24:00:00` is a time in PostgreSQL.
+fn clock(ns: i128) -> String {
+    let (sign, us) = (if ns < 0 { "-" } else { "" }, ns.abs() / 1000);
+    let (seconds, fraction) = (us / 1_000_000, us % 1_000_000);
+    format!(
+        "{sign}{:02}:{:02}:{:02}.{fraction:06}",
+        seconds / 3600,
+        seconds / 60 % 60,
+        seconds % 60
+    )
+}
+
+/// The text form of a logical type of Connect or Debezium, for databases; `None` for other types.
+pub fn logical_text(schema: Option<&Schema>, value: &Value) -> Option<String> {
+    Logical::of(schema, value).map(|logical| logical.text())
+}
+
+/// The shortest text that gives the same float, at the precision of its schema.
+pub fn float_text(schema: Option<&Schema>, number: f64) -> String {
+    match schema.map(|schema| &schema.kind) {
+        _ if number.is_infinite() => format!("{}Infinity", if number < 0.0 { "-" } else { "" }),
+        Some(Kind::Float32) if (number as f32).is_finite() => format!("{:?}", number as f32),
+        _ => format!("{number:?}"),
+    }
+}
+
+/// A value as the unscaled bytes of a number with `scale` digits after the point. Dates and times count as the
+/// numbers that represent them.
+///
+/// # Errors
+/// If it is no number, or would have to be rounded.
+pub fn unscaled(schema: Option<&Schema>, value: &Value, scale: i32) -> Result<Bytes, String> {
+    let text = match value {
+        Value::Boolean(value) => u8::from(*value).to_string(),
+        Value::Int(number) => number.to_string(),
+        // JSON's whole numbers beyond 64 bits arrive as floats, without their last digits.
+        Value::Float(number) if schema.is_none() && scale <= 0 && number.abs() >= 2f64.powi(53) => {
+            return Err(format!("{number:?} is too large to be exact without a schema"));
+        }
+        Value::Float(number) => float_text(schema, *number),
+        Value::String(text) => text.trim().to_owned(),
+        _ => logical_text(schema, value).ok_or_else(|| format!("{} is no number", value.kind()))?,
+    };
+    // Sums of floats are off in their last digits: 0.1 + 0.2 means 0.3. Only 15 digits of a double are decimal ones.
+    let without_noise = || match value {
+        Value::Float(number) if scale > 0 && number.abs() < 10f64.powi(14 - scale) => {
+            decimal::from_text(&format!("{number:.14e}"), scale)
+        }
+        _ => None,
+    };
+    decimal::from_text(&text, scale)
+        .or_else(without_noise)
+        .ok_or_else(|| match scale {
+            0 => format!("{text:.60} is no whole number"),
+            _ => format!("{text:.60} is no number with at most {scale} digits after the point"),
+        })
+}
+
+/// How far a zone is ahead of UTC at an instant.
+pub fn offset_ns(zone: Tz, ns: i128) -> i128 {
+    let seconds = i64::try_from(ns.div_euclid(SECOND_NS)).ok();
+    let utc = seconds.and_then(|seconds| DateTime::from_timestamp(seconds, 0));
+    let offset = utc.map_or(0, |utc| {
+        zone.offset_from_utc_datetime(&utc.naive_utc())
+            .fix()
+            .local_minus_utc()
+    });
+    i128::from(offset) * SECOND_NS
+}
+
+/// The time zone that a setting names; UTC if it is empty.
+///
+/// # Errors
+/// [`ConnectError::Config`].
+pub fn zone(setting: &str, name: &str) -> Result<Tz, ConnectError> {
+    let zone = if name.is_empty() { "UTC" } else { name };
+    let wanted = || ConnectError::Config(format!("{setting}: a name such as Europe/Paris is wanted"));
+    let mut known = chrono_tz::TZ_VARIANTS.iter().copied();
+    known
+        .find(|known| known.name().eq_ignore_ascii_case(zone))
+        .ok_or_else(wanted)
 }
 
 #[cfg(test)]
@@ -108,6 +297,24 @@ mod tests {
                 Value::Int(1),
                 Some("1970-01-01 00:00:00.000001"),
             ),
+            (
+                Kind::Int32,
+                logical::DATE,
+                Value::Int(-719_528),
+                Some("0001-01-01 BC"),
+            ),
+            (
+                Kind::Int32,
+                logical::TIME,
+                Value::Int(86_400_000),
+                Some("24:00:00.000000"),
+            ),
+            (
+                Kind::Int64,
+                "io.debezium.time.Timestamp",
+                Value::Int(INFINITY),
+                Some("infinity"),
+            ),
             (Kind::String, "io.debezium.data.Json", Value::text("{}"), None),
         ] {
             assert_eq!(text(kind, name, value).as_deref(), expected, "{name}");
@@ -117,5 +324,36 @@ mod tests {
             logical_text(Some(&Schema::decimal(2)), &price).as_deref(),
             Some("19.99")
         );
+    }
+
+    #[test]
+    fn a_number_is_never_rounded() {
+        let at = |value, scale| {
+            unscaled(None, &value, scale)
+                .map(|bytes| decimal::to_text(&bytes, scale))
+                .ok()
+        };
+        for (value, scale, expected) in [
+            (Value::Float(10.0), 0, Some("10")),
+            (Value::Float(10.75), 0, None),
+            (Value::Float(10.75), 2, Some("10.75")),
+            (Value::Float(10.755), 2, None),
+            (Value::Float(0.1 + 0.2), 2, Some("0.30")),
+            (Value::Float(123_456_789_012_345.67), 1, None),
+            (Value::Float(u64::MAX as f64), 0, None),
+            (Value::Float(f64::NAN), 0, None),
+            (Value::text(" 1e2 "), 0, Some("100")),
+            (Value::text("1.5"), 0, None),
+            (Value::Int(1250), -2, None),
+        ] {
+            assert_eq!(at(value.clone(), scale).as_deref(), expected, "{value:?}");
+        }
+    }
+
+    #[test]
+    fn a_new_column_fits_all_values_of_its_batch() {
+        let rows = [Value::Null, Value::Int(10), Value::Float(10.75), Value::Int(1)];
+        let rows = rows.map(|value| vec![("price".to_owned(), Data::bare(value))]);
+        assert_eq!(samples(&rows), [("price", &Data::bare(Value::Float(10.75)))]);
     }
 }

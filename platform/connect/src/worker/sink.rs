@@ -28,7 +28,32 @@ use crate::names::Name;
 use crate::settings::{Given, Settings};
 
 /// The other names that Kafka Connect takes for every sink.
-pub const NAMES: &[Name] = &[];
+pub const NAMES: &[Name] = &[
+    Name::without_effect(
+        "consumer.override.max.poll.* consumer.override.fetch.* consumer.override.max.partition.fetch.bytes \
+         consumer.override.*.buffer.bytes consumer.override.check.crcs",
+        "the worker sizes its own batches, and keeps its membership while a sink waits",
+    ),
+    Name::without_effect(
+        "consumer.override.*.ms consumer.override.client.* consumer.override.group.protocol \
+         consumer.override.group.instance.id consumer.override.partition.assignment.strategy \
+         consumer.override.enable.auto.commit consumer.override.allow.auto.create.topics",
+        "it changes when records arrive, and not which",
+    ),
+    Name::refused(
+        "consumer.override.isolation.level",
+        "sinks read committed records only",
+    )
+    .unless(&["read_committed"]),
+    Name::unsafe_to_ignore(
+        "consumer.override.bootstrap.servers",
+        "sinks read the worker's cluster; run a worker for the other one",
+    ),
+    Name::refused(
+        "consumer.override.* producer.override.* admin.override.*",
+        "sinks use the worker's client and its login",
+    ),
+];
 
 /// How long a poll waits for records.
 const POLL: Duration = Duration::from_secs(5);
@@ -282,8 +307,11 @@ impl Reading<'_> {
             match self.pipeline.to_sink(consumed).await {
                 Ok(Some(record)) => records.push((consumed, record)),
                 Ok(None) => {}
-                Err(error) if error.is_passing() => return Err(error),
-                Err(error) => self.leave_out(consumed, error, "VALUE_CONVERTER").await?,
+                Err(error @ ConnectError::Record(_)) => {
+                    self.leave_out(consumed, error, "VALUE_CONVERTER").await?
+                }
+                // A schema registry that refuses the login would refuse it for every record.
+                Err(error) => return Err(error),
             }
             if self.noted.insert(consumed.topic.clone()) {
                 let context = self.context;

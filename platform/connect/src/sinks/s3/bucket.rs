@@ -5,7 +5,10 @@ use std::time::Duration;
 
 use aws_lc_rs::{digest, hmac};
 use axum::http::Request;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
+use md5::{Digest, Md5};
 
 use crate::ConnectError;
 use crate::clock::unix_ms;
@@ -20,6 +23,35 @@ const WITHIN: Duration = Duration::from_secs(120);
 /// Headers by their names in lower case. The signature needs them sorted.
 type Headers = BTreeMap<&'static str, String>;
 
+/// Reads a variable of the worker's environment.
+type Environment<'a> = &'a dyn Fn(&str) -> Option<String>;
+
+/// The codes of errors that a retry may mend, besides those with the statuses for it: a request was damaged or slow,
+/// met another one, or was throttled by the service for keys.
+const PASSING: &str = "RequestTimeout RequestTimeTooSkewed IncompleteBody BadDigest XAmzContentSHA256Mismatch \
+    OperationAborted ConditionalRequestConflict InternalError SlowDown ServiceUnavailable KMS.ThrottlingException \
+    ThrottlingException";
+
+/// Reads the address of a store: whether it is encrypted, and its host with or without a port.
+///
+/// # Errors
+/// [`ConnectError::Config`].
+pub fn endpoint(setting: &str, url: &str) -> Result<(bool, String), ConnectError> {
+    match url
+        .trim()
+        .trim_end_matches('/')
+        .to_ascii_lowercase()
+        .split_once("://")
+    {
+        Some((scheme @ ("http" | "https"), host)) if !host.contains(['/', '@']) => {
+            Ok((scheme == "https", host.to_owned()))
+        }
+        _ => Err(ConnectError::Config(format!(
+            "{setting}: http://HOST:PORT or https://HOST:PORT is wanted"
+        ))),
+    }
+}
+
 /// A client for one bucket.
 pub struct Bucket {
     name: String,
@@ -33,31 +65,43 @@ pub struct Bucket {
 }
 
 impl Bucket {
-    pub fn of(settings: &Settings) -> Result<Bucket, ConnectError> {
-        let name = settings.text("s3.bucket.name").to_owned();
-        let region = settings.text("s3.region");
-        // It is part of the name of the host that gets the worker's keys.
-        if !region
-            .bytes()
-            .all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
-        {
+    pub fn of(settings: &Settings, environment: Environment) -> Result<Bucket, ConnectError> {
+        let (name, region) = (
+            settings.text("s3.bucket.name").to_owned(),
+            settings.text("s3.region"),
+        );
+        // Both can be part of the name of the host that gets the worker's keys.
+        let is_made_of = |text: &str, more: &[u8]| {
+            text.bytes()
+                .all(|byte| byte.is_ascii_alphanumeric() || more.contains(&byte))
+        };
+        if !is_made_of(region, b"-_") {
             return Err(ConnectError::Config(
                 "s3.region: a name such as eu-central-1 is wanted".to_owned(),
             ));
         }
-        let amazon = format!("https://s3.{region}.amazonaws.com");
-        let url = settings.optional("store.url").unwrap_or(&amazon);
-        let (is_secure, host) = match url.trim_end_matches('/').split_once("://") {
-            Some((scheme @ ("http" | "https"), host)) if !host.contains(['/', '@']) => {
-                (scheme == "https", host)
-            }
-            _ => {
-                let wanted = "store.url: http://HOST:PORT or https://HOST:PORT is wanted";
-                return Err(ConnectError::Config(wanted.to_owned()));
-            }
+        if !settings.flag("s3.path.style.access.enabled") && !is_made_of(&name, b"-.") {
+            return Err(ConnectError::Config(
+                "s3.bucket.name: it cannot be part of a host's name".to_owned(),
+            ));
+        }
+        let variable = |name| Some((name, environment(name).filter(|url| !url.is_empty())?));
+        let workers = match variable("AWS_ENDPOINT_URL_S3").or_else(|| variable("AWS_ENDPOINT_URL")) {
+            Some((name, url)) => endpoint(name, &url),
+            None if region.starts_with("cn-") => Ok((true, format!("s3.{region}.amazonaws.com.cn"))),
+            None => Ok((true, format!("s3.{region}.amazonaws.com"))),
         };
+        let store = match settings.optional("store.url") {
+            Some(url) => endpoint("store.url", url)?,
+            None => workers.clone()?,
+        };
+        let signer = Signer::of(
+            settings,
+            workers.is_ok_and(|own| own == store).then_some(environment),
+        )?;
+        let (is_secure, host) = store;
         let (host, path) = match settings.flag("s3.path.style.access.enabled") {
-            true => (host.to_owned(), format!("/{}", escaped(&name))),
+            true => (host, format!("/{}", escaped(&name))),
             false => (format!("{name}.{host}"), String::new()),
         };
         let place = match host.rsplit_once(':') {
@@ -82,7 +126,7 @@ impl Bucket {
             client,
             host,
             path,
-            signer: Signer::of(settings)?,
+            signer,
             object_headers,
         })
     }
@@ -101,9 +145,10 @@ impl Bucket {
 
     /// Writes or replaces an object.
     pub async fn put(&mut self, name: &str, body: Bytes) -> Result<(), ConnectError> {
-        let (status, answer) = self
-            .ask("PUT", name, "", self.object_headers.clone(), body)
-            .await?;
+        let mut headers = self.object_headers.clone();
+        // A bucket with Object Lock refuses an object without a checksum.
+        headers.insert("content-md5", BASE64.encode(Md5::digest(&body)));
+        let (status, answer) = self.ask("PUT", name, "", headers, body).await?;
         outcome(&format!("{}/{name}", self.name), status, &answer)
     }
 
@@ -145,10 +190,11 @@ fn outcome(place: &str, status: u16, answer: &str) -> Result<(), ConnectError> {
     let [code, message] = ["Code", "Message"].map(|name| element(answer, name).unwrap_or_default());
     let reason = format!("the store answers for s3://{place}: {status} {code:.100} {message:.500}");
     match (status, code) {
-        (200..=299, _) => Ok(()),
-        (408 | 429 | 500.., _) | (_, "RequestTimeout" | "RequestTimeTooSkewed" | "OperationAborted") => {
-            Err(ConnectError::Unavailable(reason))
-        }
+        // A store that has sent its status can only put an error into the body.
+        (200..=299, "") => Ok(()),
+        (501 | 505, _) => Err(ConnectError::Refused(reason)),
+        (307 | 408 | 429 | 500.., _) => Err(ConnectError::Unavailable(reason)),
+        _ if PASSING.split(' ').any(|passing| passing == code) => Err(ConnectError::Unavailable(reason)),
         (301, _) => Err(ConnectError::Config(format!("{reason} Check s3.region"))),
         _ => Err(ConnectError::Refused(reason)),
     }
@@ -162,19 +208,20 @@ struct Signer {
 }
 
 impl Signer {
-    fn of(settings: &Settings) -> Result<Signer, ConnectError> {
+    /// `environment` is given only for the worker's own store. A user that may create a connector must not be able to
+    /// send the worker's token to a host of their choice.
+    fn of(settings: &Settings, environment: Option<Environment>) -> Result<Signer, ConnectError> {
         let own = |name| settings.optional(name).map(str::to_owned);
-        let found = match own("aws.access.key.id") {
-            Some(key) => [Some(key), own("aws.secret.access.key"), None],
-            // A user that may create a connector must not be able to send the worker's token to a host of
-            // their choice.
-            None if own("store.url").is_some_and(|url| std::env::var("AWS_ENDPOINT_URL") != Ok(url)) => {
+        let found = match (own("aws.access.key.id"), environment) {
+            (Some(key), _) => [Some(key), own("aws.secret.access.key"), None],
+            (None, Some(variable)) => {
+                ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"].map(variable)
+            }
+            (None, None) => {
                 let wanted = "with store.url, set aws.access.key.id and aws.secret.access.key, or the worker's variable \
                               AWS_ENDPOINT_URL to the same address";
                 return Err(ConnectError::Config(wanted.to_owned()));
             }
-            None => ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"]
-                .map(|name| std::env::var(name).ok()),
         };
         let [Some(key), Some(secret), token] = found else {
             return Err(ConnectError::Config(
@@ -251,10 +298,42 @@ mod tests {
     }
 
     #[test]
+    fn the_workers_keys_are_for_the_workers_store_alone() {
+        let environment = |name: &str| match name {
+            "AWS_ENDPOINT_URL" => Some("http://127.0.0.1:1/".to_owned()),
+            "AWS_ACCESS_KEY_ID" | "AWS_SECRET_ACCESS_KEY" => Some("workers".to_owned()),
+            _ => None,
+        };
+        let own = "store.url=http://127.0.0.1:2 aws.access.key.id=own aws.secret.access.key=own";
+        for (more, expected) in [
+            ("", Some("workers 127.0.0.1:1")),
+            ("store.url=http://127.0.0.1:1", Some("workers 127.0.0.1:1")),
+            ("store.url=http://127.0.0.1:2", None),
+            (
+                "s3.path.style.access.enabled=false s3.bucket.name=127.0.0.1:2/",
+                None,
+            ),
+            (own, Some("own 127.0.0.1:2")),
+        ] {
+            let given = format!(
+                "s3.bucket.name=b flush.size=1 format.class=io.confluent.connect.s3.format.avro.AvroFormat {more}"
+            );
+            let settings = crate::sinks::settings_of(&[crate::sinks::s3::settings::SINK], &given);
+            let found = Bucket::of(&settings, &environment)
+                .map(|bucket| format!("{} {}", bucket.signer.key, bucket.host));
+            assert_eq!(found.ok().as_deref(), expected, "{more}");
+        }
+    }
+
+    #[test]
     fn only_errors_that_pass_are_retried() {
         for (status, code, passes) in [
             (503, "SlowDown", true),
             (400, "RequestTimeout", true),
+            (200, "InternalError", true),
+            (400, "BadDigest", true),
+            (501, "NotImplemented", false),
+            (403, "AccessDenied", false),
             (404, "NoSuchBucket", false),
         ] {
             let error = outcome("b", status, &format!("<Error><Code>{code}</Code></Error>")).unwrap_err();

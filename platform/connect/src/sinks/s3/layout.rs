@@ -7,12 +7,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use chrono_tz::Tz;
+
 use crate::ConnectError;
 use crate::connector::Batch;
 use crate::data::{Data, Record, Value};
 use crate::postgres::time::instant_us;
 use crate::settings::Settings;
-use crate::sinks::row::logical_text;
+use crate::sinks::row::{logical_text, offset_ns, zone};
 use crate::transform::date_format::DateFormat;
 
 /// S3 allows 1024 bytes; the rest is for the extension.
@@ -32,6 +34,7 @@ enum Partitioner {
         format: DateFormat,
         step_ms: i64,
         clock: Clock,
+        zone: Tz,
     },
 }
 
@@ -157,10 +160,20 @@ impl Partitioner {
                 part.to_owned()
             }
         });
-        let format = DateFormat::of(&parts.collect::<Vec<_>>().join("'"));
+        let pattern = parts.collect::<Vec<_>>().join("'");
+        let zone = zone("timezone", settings.text("timezone")).map_err(|error| error.to_string())?;
+        let names_zone = pattern
+            .split('\'')
+            .step_by(2)
+            .any(|part| part.contains(['X', 'Z', 'z']));
+        if names_zone && ![Tz::UTC, Tz::Etc__UTC, Tz::GMT].contains(&zone) {
+            return Err("path.format: the letters X, Z and z need timezone=UTC".to_owned());
+        }
+        let format = DateFormat::of(&pattern);
         Ok(Partitioner::Time {
             format: format.map_err(|problem| format!("path.format: {problem}"))?,
             step_ms,
+            zone,
             clock: match settings.text("timestamp.extractor").to_ascii_lowercase().as_str() {
                 "record" => Clock::Record,
                 "recordfield" => Clock::Field(settings.text("timestamp.field").to_owned()),
@@ -180,6 +193,7 @@ impl Partitioner {
                 format,
                 step_ms,
                 clock,
+                zone,
             } => {
                 let ms = match clock {
                     Clock::Batch => batch.formed_us / 1000,
@@ -187,6 +201,8 @@ impl Partitioner {
                     Clock::Field(name) => time_ms(&field(&record.value, name)?)
                         .ok_or_else(|| format!("the field {name} is no time"))?,
                 };
+                let offset_ms = offset_ns(*zone, i128::from(ms) * 1_000_000) / 1_000_000;
+                let ms = ms.saturating_add(i64::try_from(offset_ms).unwrap_or(0));
                 Ok(format.write(ms.saturating_sub(ms.rem_euclid(*step_ms))))
             }
         }
@@ -299,6 +315,11 @@ mod tests {
         for (partitioner, more, directory) in [
             ("Default", &[][..], "partition=2"),
             ("Hourly", &[], "year=1970/month=01/day=01/hour=01"),
+            (
+                "Hourly",
+                &[("timezone", "America/New_York")],
+                "year=1969/month=12/day=31/hour=20",
+            ),
             ("TimeBased", &by_field, "Y2024/03"),
         ] {
             let expected = format!("topics/t/{directory}/t+2+0000000007");

@@ -1,8 +1,9 @@
-//! `io.confluent.connect.s3.S3SinkConnector`: writes JSON lines or Parquet files to a store with S3's interface.
+//! `io.confluent.connect.s3.S3SinkConnector`: writes JSON lines, Avro, Parquet or plain bytes to a store with S3's interface.
 //!
 //! The names and the contents of objects follow from their batch alone. A repeated batch overwrites its own objects,
-//! so the store has each record once. `layout` divides a batch into objects, `parquet` encodes one, `bucket` sends it.
+//! so the store has each record once. `layout` divides a batch into objects, `avro` or `parquet` encodes one, `bucket` sends it.
 
+mod avro;
 mod bucket;
 mod codec;
 mod layout;
@@ -16,8 +17,9 @@ use self::layout::Layout;
 use crate::ConnectError;
 use crate::connector::{Batch, Batching, Sink};
 use crate::convert::json::JsonConverter;
-use crate::data::{Data, Record};
-use crate::settings::{Setting, Settings};
+use crate::data::{Data, Record, Value};
+use crate::names::{Finding, Name};
+use crate::settings::{Given, Setting, Settings};
 
 /// Writes objects.
 pub struct S3 {
@@ -30,13 +32,20 @@ pub struct S3 {
 impl Sink for S3 {
     const CLASS: &'static str = "io.confluent.connect.s3.S3SinkConnector";
     const SETTINGS: &'static [Setting] = settings::SINK;
+    const NAMES: &'static [Name] = settings::NAMES;
+
+    fn review(given: &Given) -> Vec<Finding> {
+        let zone = super::review_value(given, "timezone", |name| super::row::zone("timezone", name));
+        let url = super::review_value(given, "store.url", |url| bucket::endpoint("store.url", url));
+        zone.into_iter().chain(url).collect()
+    }
 
     async fn start(settings: &Settings) -> Result<S3, ConnectError> {
         let format = Format::of(settings);
         let lingers = ["rotate.schedule.interval.ms", "rotate.interval.ms"].map(|name| settings.millis(name));
         let mut sink = S3 {
-            bucket: Bucket::of(settings)?,
-            layout: Layout::of(settings, matches!(format, Format::Parquet(_)))?,
+            bucket: Bucket::of(settings, &|name| std::env::var(name).ok())?,
+            layout: Layout::of(settings, matches!(format, Format::Parquet(_) | Format::Avro(_)))?,
             format,
             batching: Batching {
                 records_max: settings.count("flush.size").max(1),
@@ -54,7 +63,6 @@ impl Sink for S3 {
     async fn put(&mut self, records: &[Record], batch: Option<&Batch>) -> Result<(), ConnectError> {
         let batch =
             batch.ok_or_else(|| ConnectError::Config("objects are named after a batch".to_owned()))?;
-        let format = self.format;
         // All objects are encoded before one is sent: a batch with a bad record must leave nothing behind.
         let mut encoded = Vec::new();
         for object in self
@@ -62,10 +70,11 @@ impl Sink for S3 {
             .objects(records, batch)
             .map_err(ConnectError::Record)?
         {
+            let format = self.format.clone();
             let body = tokio::task::spawn_blocking(move || format.encode(&object.values)).await;
             let body = body.map_err(|error| ConnectError::Unavailable(error.to_string()))?;
             encoded.push((
-                object.name + format.extension(),
+                object.name + &self.format.extension(),
                 body.map_err(ConnectError::Record)?,
             ));
         }
@@ -76,54 +85,90 @@ impl Sink for S3 {
     }
 }
 
-#[derive(Clone, Copy)]
+#[derive(Clone)]
 enum Format {
-    Lines { codec: Codec, decimals_as_numbers: bool },
+    Lines {
+        codec: Codec,
+        decimals_as_numbers: bool,
+    },
+    Bytes {
+        codec: Codec,
+        separator: String,
+        extension: String,
+    },
+    Avro(avro::Codec),
     Parquet(Codec),
 }
 
 impl Format {
     fn of(settings: &Settings) -> Format {
-        if settings
+        let codec = Codec::named(settings.text("s3.compression.type"));
+        match settings
             .text("format.class")
             .to_ascii_lowercase()
-            .contains("parquet")
+            .rsplit('.')
+            .next()
         {
-            return Format::Parquet(Codec::named(settings.text("parquet.codec")));
-        }
-        Format::Lines {
-            codec: Codec::named(settings.text("s3.compression.type")),
-            decimals_as_numbers: settings
-                .text("json.decimal.format")
-                .eq_ignore_ascii_case("NUMERIC"),
+            Some("parquetformat") => Format::Parquet(Codec::named(settings.text("parquet.codec"))),
+            Some("avroformat") => Format::Avro(avro::Codec::named(settings.text("avro.codec"))),
+            Some("bytearrayformat") => Format::Bytes {
+                codec,
+                // White space counts here.
+                separator: settings
+                    .given()
+                    .get("format.bytearray.separator")
+                    .map_or("\n", String::as_str)
+                    .to_owned(),
+                extension: settings.text("format.bytearray.extension").to_owned(),
+            },
+            _ => Format::Lines {
+                codec,
+                decimals_as_numbers: settings
+                    .text("json.decimal.format")
+                    .eq_ignore_ascii_case("NUMERIC"),
+            },
         }
     }
 
-    fn extension(self) -> &'static str {
-        match self {
-            Format::Lines {
-                codec: Codec::Gzip, ..
-            } => ".json.gz",
-            Format::Lines { .. } => ".json",
-            Format::Parquet(Codec::None) => ".parquet",
-            Format::Parquet(Codec::Snappy) => ".snappy.parquet",
-            Format::Parquet(Codec::Gzip) => ".gz.parquet",
-            Format::Parquet(Codec::Zstd) => ".zstd.parquet",
-        }
+    fn extension(&self) -> String {
+        let (extension, codec) = match self {
+            Format::Lines { codec, .. } => (".json", *codec),
+            Format::Bytes { codec, extension, .. } => (extension.as_str(), *codec),
+            Format::Avro(_) => (".avro", Codec::None),
+            Format::Parquet(Codec::None) => (".parquet", Codec::None),
+            Format::Parquet(Codec::Snappy) => (".snappy.parquet", Codec::None),
+            Format::Parquet(Codec::Gzip) => (".gz.parquet", Codec::None),
+            Format::Parquet(Codec::Zstd) => (".zstd.parquet", Codec::None),
+        };
+        format!("{extension}{}", if codec == Codec::Gzip { ".gz" } else { "" })
     }
 
     fn encode(self, values: &[Data]) -> Result<Vec<u8>, String> {
+        let mut lines = Vec::new();
         match self {
             Format::Parquet(codec) => parquet::file(values, codec),
+            Format::Avro(codec) => avro::file(values, codec),
             Format::Lines {
                 codec,
                 decimals_as_numbers,
             } => {
                 let json = JsonConverter::new(false).with(decimals_as_numbers, false);
-                let mut lines = Vec::new();
                 for value in values {
                     lines.extend_from_slice(&json.write(value)?.unwrap_or_default());
                     lines.push(b'\n');
+                }
+                codec.compress(lines)
+            }
+            Format::Bytes { codec, separator, .. } => {
+                for data in values {
+                    let Value::Bytes(bytes) = &data.value else {
+                        return Err(format!(
+                            "ByteArrayFormat takes bytes, and this is {}",
+                            data.value.kind()
+                        ));
+                    };
+                    lines.extend_from_slice(bytes);
+                    lines.extend_from_slice(separator.as_bytes());
                 }
                 codec.compress(lines)
             }

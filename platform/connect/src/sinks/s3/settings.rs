@@ -1,5 +1,6 @@
 //! The settings of `io.confluent.connect.s3.S3SinkConnector`.
 
+use crate::names::{Name, USE_KAFKA_CONNECT};
 use crate::settings::{Setting, Type};
 
 pub const SINK: &[Setting] = &[
@@ -41,7 +42,13 @@ pub const SINK: &[Setting] = &[
         "",
         "Keys come from the settings or the environment; roles are not supported.",
     )
-    .one_of(&["", "com.amazonaws.auth.DefaultAWSCredentialsProviderChain"]),
+    .one_of(&[
+        "",
+        "com.amazonaws.auth.DefaultAWSCredentialsProviderChain",
+        "com.amazonaws.auth.EnvironmentVariableCredentialsProvider",
+        "software.amazon.awssdk.auth.credentials.DefaultCredentialsProvider",
+        "software.amazon.awssdk.auth.credentials.EnvironmentVariableCredentialsProvider",
+    ]),
     Setting::new(
         "s3.ssea.name",
         Type::Text,
@@ -61,7 +68,28 @@ pub const SINK: &[Setting] = &[
     Setting::required("format.class", Type::Class, "The format of objects.").one_of(&[
         "io.confluent.connect.s3.format.json.JsonFormat",
         "io.confluent.connect.s3.format.parquet.ParquetFormat",
+        "io.confluent.connect.s3.format.avro.AvroFormat",
+        "io.confluent.connect.s3.format.bytearray.ByteArrayFormat",
     ]),
+    Setting::new(
+        "avro.codec",
+        Type::Text,
+        "null",
+        "The compression of Avro's blocks.",
+    )
+    .one_of(&["null", "deflate", "snappy"]),
+    Setting::new(
+        "format.bytearray.extension",
+        Type::Text,
+        ".bin",
+        "The end of the names of objects with plain bytes.",
+    ),
+    Setting::new(
+        "format.bytearray.separator",
+        Type::Text,
+        "",
+        "The text behind each value in them; a newline by default.",
+    ),
     Setting::new(
         "s3.compression.type",
         Type::Text,
@@ -154,8 +182,7 @@ pub const SINK: &[Setting] = &[
         "-1",
         "TimeBasedPartitioner rounds times down to a multiple of this.",
     ),
-    Setting::new("timezone", Type::Text, "UTC", "The time zone of directories.")
-        .one_of(&["UTC", "Etc/UTC", "GMT"]),
+    Setting::new("timezone", Type::Text, "UTC", "The time zone of directories."),
     Setting::new(
         "timestamp.extractor",
         Type::Text,
@@ -197,4 +224,66 @@ pub const SINK: &[Setting] = &[
         "Only values are stored.",
     )
     .one_of(&["false"]),
+];
+
+pub const NAMES: &[Name] = &[
+    Name::without_effect("s3.send.digest", "every object is sent with its checksum"),
+    Name::without_effect(
+        "s3.part.size s3.elastic.buffer.enable s3.elastic.buffer.init.capacity s3.http.send.expect.continue \
+         partitioner.max.open.files max.write.duration.ms shutdown.timeout.ms",
+        "each object is sent in one request",
+    ),
+    Name::without_effect(
+        "s3.part.retries s3.retry.backoff.ms retry.backoff.ms",
+        "a request is retried for as long as errors.retry.timeout allows",
+    ),
+    Name::without_effect(
+        "enable.conditional.writes max.files.scan.limit",
+        "a repeated batch replaces its own objects",
+    ),
+    Name::without_effect(
+        "rotate.file.on.partition.change",
+        "a batch has one object for each directory",
+    ),
+    Name::without_effect("s3.compression.level", "gzip has its usual level"),
+    Name::without_effect(
+        "schemas.cache.config schema.cache.size",
+        "it is the size of a cache",
+    ),
+    Name::without_effect("locale", "path.format writes numbers only"),
+    Name::without_effect("schema.generator.class", "it is for Hive"),
+    Name::without_effect(
+        "keys.format.class headers.format.class tombstone.encoded.partition s3.object.tagging.key.value.pairs \
+         s3.object.behavior.on.tagging.error s3.proxy.user s3.proxy.password",
+        "the setting that uses it is not served",
+    ),
+    Name::without_effect("enhanced.avro.schema.support", "enums reach the sink as text"),
+    Name::refused("storage.class", USE_KAFKA_CONNECT).unless(&["io.confluent.connect.s3.storage.S3Storage"]),
+    Name::refused(
+        "connect.meta.data",
+        "Avro schemas always have Connect's properties",
+    )
+    .unless(&["true"]),
+    Name::refused(
+        "allow.optional.map.keys",
+        "maps with optional keys are lists of pairs",
+    )
+    .unless(&["false"]),
+    Name::refused(
+        "report.null.values.to.dlq",
+        "ignored tombstones are left out without a trace",
+    )
+    .unless(&["false"]),
+    Name::refused("s3.object.tagging", "select objects by their prefix").unless(&["false"]),
+    Name::refused("s3.wan.mode", "name the accelerated endpoint in store.url").unless(&["false"]),
+    Name::refused(
+        "s3.schema.partition.affix.type",
+        "route each schema to a topic of its own",
+    )
+    .unless(&["NONE"]),
+    Name::refused("s3.proxy.url", "connect without a proxy"),
+    Name::refused(
+        "s3.credentials.provider.*",
+        "set aws.access.key.id and aws.secret.access.key",
+    ),
 ];

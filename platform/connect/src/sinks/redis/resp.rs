@@ -5,7 +5,6 @@
 //! answer   +text · -error · :number · $LENGTH\r\nBYTES (-1: null) · *COUNT, each an answer
 //! ```
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
@@ -15,8 +14,8 @@ use tokio::time::timeout;
 
 use crate::ConnectError;
 
-/// The largest accepted answer, in bytes. Answers to write commands are short.
-const ANSWER_BYTES_MAX: usize = 1 << 20;
+/// The largest accepted answer, in bytes. The longest is that to EXEC, with a line for each command of a batch.
+const ANSWER_BYTES_MAX: usize = 16 << 20;
 
 /// The longest line of an answer: an error's text.
 const LINE_BYTES_MAX: usize = 64 << 10;
@@ -96,10 +95,11 @@ impl Commands {
         Ok(Commands { bytes, words })
     }
 
-    /// The encoded bytes.
-    #[cfg(test)]
-    pub fn bytes(&self) -> &[u8] {
-        &self.bytes
+    /// A single command of text.
+    pub fn of(words: &[&str]) -> Commands {
+        let mut commands = Commands::default();
+        commands.add(words.iter().map(|word| word.as_bytes()));
+        commands
     }
 
     /// The number of commands.
@@ -108,11 +108,14 @@ impl Commands {
     }
 }
 
-/// Takes one complete answer; `None` if it is incomplete. The inner error is the server's error for a command.
-fn take(received: &mut BytesMut) -> Result<Option<Result<(), String>>, ConnectError> {
+/// The texts and numbers in an answer, without its nesting; or the first error in it.
+pub type Answer = Result<Vec<String>, String>;
+
+/// Takes one complete answer; `None` if it is incomplete.
+fn take(received: &mut BytesMut) -> Result<Option<Answer>, ConnectError> {
     let mut at = 0;
     let mut missing = 1usize;
-    let mut fault = None;
+    let (mut words, mut fault) = (Vec::new(), None);
     while missing > 0 {
         let malformed = || ConnectError::Refused("the answer is not Redis's".to_owned());
         let line = &received[at..received.len().min(at + LINE_BYTES_MAX)];
@@ -128,10 +131,12 @@ fn take(received: &mut BytesMut) -> Result<Option<Result<(), String>>, ConnectEr
         at += end + 2;
         missing -= 1;
         match kind {
-            b'+' | b':' => {}
+            b'+' | b':' => words.push(text),
             b'-' => fault = fault.or(Some(text)),
             b'$' => {
                 if let Ok(length) = usize::try_from(text.parse::<i64>().map_err(|_| malformed())?) {
+                    let word = received.get(at..).and_then(|rest| rest.get(..length));
+                    words.extend(word.map(|word| String::from_utf8_lossy(word).into_owned()));
                     at = at
                         .checked_add(length)
                         .and_then(|at| at.checked_add(2))
@@ -149,24 +154,7 @@ fn take(received: &mut BytesMut) -> Result<Option<Result<(), String>>, ConnectEr
         }
     }
     received.advance(at);
-    Ok(Some(fault.map_or(Ok(()), Err)))
-}
-
-/// Where Redis is, and how to log in.
-#[derive(Clone)]
-pub struct Address {
-    /// `HOST:PORT`.
-    pub place: String,
-    /// The user; empty for the default one.
-    pub user: String,
-    /// The password; empty for none.
-    pub password: String,
-    /// The number of the database.
-    pub database: u32,
-    /// The time limit for an answer.
-    pub within: Duration,
-    /// Opens streams, with TLS or without.
-    pub dial: Arc<dyn Dial>,
+    Ok(Some(fault.map_or(Ok(words), Err)))
 }
 
 /// A connection.
@@ -178,50 +166,39 @@ pub struct Client {
 }
 
 impl Client {
-    /// Connects, logs in if a password is given, and selects the database.
+    /// Connects to `HOST:PORT`. `within` limits that, and the wait for each answer.
     ///
     /// # Errors
-    /// [`ConnectError::Unavailable`], or [`ConnectError::Refused`] for a wrong password.
-    pub async fn open(address: &Address) -> Result<Client, ConnectError> {
-        let Address {
-            place,
-            user,
-            password,
-            database,
-            within,
-            dial,
-        } = address;
+    /// [`ConnectError::Unavailable`].
+    pub async fn open(dial: &dyn Dial, place: &str, within: Duration) -> Result<Client, ConnectError> {
         let away = |reason: String| {
             ConnectError::Unavailable(format!("Redis at {place} cannot be reached: {reason}"))
         };
-        let stream = match timeout(*within, dial.dial(place)).await {
+        let stream = match timeout(within, dial.dial(place)).await {
             Ok(stream) => stream.map_err(|error| away(error.to_string()))?,
             Err(_) => return Err(away(format!("no answer within {within:?}"))),
         };
-        let mut client = Client {
+        Ok(Client {
             stream,
             received: BytesMut::new(),
-            within: *within,
-            place: place.clone(),
-        };
-        let mut commands = Commands::default();
-        match (user.as_str(), password.as_str()) {
-            (_, "") => {}
-            ("", password) => commands.add([&b"AUTH"[..], password.as_bytes()]),
-            (user, password) => commands.add([&b"AUTH"[..], user.as_bytes(), password.as_bytes()]),
-        }
-        commands.add([&b"SELECT"[..], database.to_string().as_bytes()]);
-        for answer in client.run(&commands).await? {
-            answer.map_err(|reason| ConnectError::Refused(format!("Redis at {place} says: {reason}")))?;
-        }
-        Ok(client)
+            within,
+            place: place.to_owned(),
+        })
+    }
+
+    /// Sends one command.
+    ///
+    /// # Errors
+    /// As [`Client::run`].
+    pub async fn ask(&mut self, words: &[&str]) -> Result<Answer, ConnectError> {
+        Ok(self.run(&Commands::of(words)).await?.remove(0))
     }
 
     /// Sends commands, and returns the answer to each.
     ///
     /// # Errors
     /// If the connection breaks. It is useless then.
-    pub async fn run(&mut self, commands: &Commands) -> Result<Vec<Result<(), String>>, ConnectError> {
+    pub async fn run(&mut self, commands: &Commands) -> Result<Vec<Answer>, ConnectError> {
         let within = self.within;
         match timeout(within, self.exchange(commands)).await {
             Ok(answers) => answers,
@@ -229,7 +206,7 @@ impl Client {
         }
     }
 
-    async fn exchange(&mut self, commands: &Commands) -> Result<Vec<Result<(), String>>, ConnectError> {
+    async fn exchange(&mut self, commands: &Commands) -> Result<Vec<Answer>, ConnectError> {
         let mut answers = Vec::with_capacity(commands.len());
         let (mut unsent, mut is_sent) = (&commands.bytes[..], false);
         // Read during the write: the server stops reading if its answers are not read.
@@ -282,9 +259,9 @@ mod tests {
     #[test]
     fn answers_are_taken_whole_and_errors_found_in_them() {
         let mut received = BytesMut::from(&b"+OK\r\n*2\r\n$3\r\nabc\r\n-ERR no\r\n$-1\r\n:1"[..]);
-        assert_eq!(take(&mut received).unwrap(), Some(Ok(())));
+        assert_eq!(take(&mut received).unwrap(), Some(Ok(vec!["OK".into()])));
         assert_eq!(take(&mut received).unwrap(), Some(Err("ERR no".into())));
-        assert_eq!(take(&mut received).unwrap(), Some(Ok(())));
+        assert_eq!(take(&mut received).unwrap(), Some(Ok(vec![])));
         assert_eq!(take(&mut received).unwrap(), None);
         assert_eq!(&received[..], b":1");
         let endless = format!("+{}", "a".repeat(LINE_BYTES_MAX));

@@ -1,0 +1,428 @@
+//! Writes rows as JSONEachRow, each value for the type of its column. Pure.
+//!
+//! ClickHouse wraps integers around, cuts decimals off and moves dates into its range, all without an error. So a
+//! value that its column cannot hold is refused here. Only times are cut to the unit of their column.
+
+use std::ops::RangeInclusive;
+
+use chrono::{DateTime, NaiveDate};
+
+use super::types::{Columns, Type};
+use crate::convert::json::text;
+use crate::data::{Schema, Value};
+use crate::decimal;
+use crate::postgres::time::civil_from_days;
+use crate::sinks::row::{
+    DAY_NS, Logical, Row, SECOND_NS, float_text, inner, json_of, logical_text, unscaled,
+};
+
+/// Writes one line.
+///
+/// # Errors
+/// Why a value has no place in its column.
+pub fn write_row(row: &Row, columns: &Columns, out: &mut Vec<u8>) -> Result<(), String> {
+    let fields = row
+        .iter()
+        .filter_map(|(name, data)| Some((name, data, columns.get(name)?.as_ref()?)));
+    let fields =
+        fields.filter(|(_, data, column)| !data.value.is_null() || matches!(column, Type::Nullable(_)));
+    write_list(b"{}", fields, out, |(name, data, column), out| {
+        text(name, out);
+        out.push(b':');
+        write(column, data.schema.as_deref(), &data.value, out)
+            .map_err(|problem| format!("the field {name}: {problem}"))
+    })?;
+    out.push(b'\n');
+    Ok(())
+}
+
+fn write_list<T>(
+    [open, close]: &[u8; 2],
+    items: impl IntoIterator<Item = T>,
+    out: &mut Vec<u8>,
+    mut write_item: impl FnMut(T, &mut Vec<u8>) -> Result<(), String>,
+) -> Result<(), String> {
+    out.push(*open);
+    for (at, item) in items.into_iter().enumerate() {
+        out.extend((at > 0).then_some(b','));
+        write_item(item, out)?;
+    }
+    out.push(*close);
+    Ok(())
+}
+
+fn write(column: &Type, schema: Option<&Schema>, value: &Value, out: &mut Vec<u8>) -> Result<(), String> {
+    match (column, value) {
+        (_, Value::Null) => out.extend(b"null"),
+        (Type::Nullable(column), _) => write(column, schema, value, out)?,
+        (Type::Int { bytes, is_signed }, _) => {
+            out.extend(integer(*bytes, *is_signed, schema, value)?.bytes())
+        }
+        // Old servers take no quotes around a decimal.
+        (Type::Decimal { scale }, _) => {
+            out.extend(decimal::to_text(&unscaled(schema, value, *scale)?, *scale).bytes())
+        }
+        (Type::Float { is_double }, _) => out.extend(float(*is_double, schema, value)?.bytes()),
+        (Type::Bool, Value::Int(number)) if !(0..=1).contains(number) => {
+            return Err(format!("{number} is no boolean"));
+        }
+        (Type::Date(range), _) => text(&date(range, schema, value)?, out),
+        (Type::Instant { digits, days }, _) => write_instant(*digits, days, schema, value, out)?,
+        (Type::Uuid, Value::String(uuid)) if !uuid.chars().all(|c| c.is_ascii_hexdigit() || c == '-') => {
+            return Err(format!("{:.60} is no UUID", &**uuid));
+        }
+        (Type::Array(items), Value::Array(values)) => {
+            write_list(b"[]", values, out, |value, out| {
+                write(items, inner(schema), value, out)
+            })?;
+        }
+        (Type::Map(keys, values), Value::Map(_) | Value::Struct(_)) => {
+            write_list(b"{}", members(schema, value), out, |(key, schema, value), out| {
+                write(keys, None, &key, out)?;
+                out.push(b':');
+                write(values, schema, value, out)
+            })?;
+        }
+        (Type::Tuple { elements, is_object }, Value::Array(_) | Value::Map(_) | Value::Struct(_)) => {
+            write_tuple(elements, *is_object, schema, value, out)?;
+        }
+        (Type::Json, Value::String(json)) => {
+            let object = serde_json::from_str::<&serde_json::value::RawValue>(json);
+            out.extend(
+                object
+                    .map_err(|error| format!("the text is no JSON: {error}"))?
+                    .get()
+                    .bytes(),
+            );
+        }
+        (_, Value::String(string)) => text(string, out),
+        (_, value) => match (logical_text(schema, value), value) {
+            (Some(logical), _) => text(&logical, out),
+            (None, Value::Bytes(bytes)) => write_bytes(bytes, out),
+            (None, _) if *column == Type::Text => text(&json_of(schema, value)?, out),
+            (None, _) => out.extend(json_of(schema, value)?.bytes()),
+        },
+    }
+    Ok(())
+}
+
+fn integer(bytes: usize, is_signed: bool, schema: Option<&Schema>, value: &Value) -> Result<String, String> {
+    let number = unscaled(schema, value, 0)?;
+    let fits = match (is_signed, &number[..]) {
+        (true, _) => number.len() <= bytes,
+        (false, [0, magnitude @ ..]) => magnitude.len() <= bytes,
+        (false, _) => number[0] < 0x80 && number.len() <= bytes,
+    };
+    let digits = decimal::to_text(&number, 0);
+    match fits {
+        true => Ok(digits),
+        false => Err(format!(
+            "{digits:.80} does not fit into {}Int{}",
+            if is_signed { "" } else { "U" },
+            bytes * 8
+        )),
+    }
+}
+
+fn float(is_double: bool, schema: Option<&Schema>, value: &Value) -> Result<String, String> {
+    let number = match value {
+        Value::Float(number) => float_text(schema, *number),
+        Value::String(number) => number.trim().to_owned(),
+        _ => json_of(schema, value).map(|json| logical_number(schema, value).unwrap_or(json))?,
+    };
+    match number
+        .parse::<f64>()
+        .map_err(|_| format!("{number:.60} is no number"))?
+    {
+        // Without quotes, the server expects null after the first letter.
+        parsed if parsed.is_nan() => Ok("\"nan\"".to_owned()),
+        parsed if !is_double && parsed.is_finite() && (parsed as f32).is_infinite() => {
+            Err(format!("{number:.60} does not fit into Float32"))
+        }
+        parsed => Ok(format!("{parsed:?}")),
+    }
+}
+
+fn logical_number(schema: Option<&Schema>, value: &Value) -> Option<String> {
+    match Logical::of(schema, value)? {
+        Logical::Decimal(number) => Some(number),
+        _ => None,
+    }
+}
+
+fn within(range: &RangeInclusive<i64>, days: i128) -> Result<i64, String> {
+    i64::try_from(days)
+        .ok()
+        .filter(|days| range.contains(days))
+        .ok_or_else(|| {
+            let [first, last] = [range.start(), range.end()].map(|days| Logical::Date(*days).text());
+            format!("its column holds only the days from {first} to {last}")
+        })
+}
+
+/// The day of a text that begins with a date of ISO 8601; `None` for other forms, which the server reads or refuses.
+fn leading_day(text: &str) -> Result<Option<i128>, String> {
+    let year = text
+        .trim_start_matches(['+', '-'])
+        .split_once('-')
+        .map_or("", |(year, _)| year);
+    if year.len() < 4 || !year.bytes().all(|digit| digit.is_ascii_digit()) {
+        return Ok(None);
+    }
+    let (date, _) =
+        NaiveDate::parse_and_remainder(text, "%Y-%m-%d").map_err(|_| format!("{text:.60} is no date"))?;
+    Ok(Some((date - DateTime::UNIX_EPOCH.date_naive()).num_days().into()))
+}
+
+fn date(range: &RangeInclusive<i64>, schema: Option<&Schema>, value: &Value) -> Result<String, String> {
+    let days = match (Logical::of(schema, value), value) {
+        (Some(Logical::Instant(ns)), _) => ns.div_euclid(DAY_NS),
+        (Some(Logical::Date(_)) | None, Value::Int(days)) => i128::from(*days),
+        (None, Value::String(text)) => match leading_day(text)? {
+            Some(days) => days,
+            None => return Ok(text.to_string()),
+        },
+        (meaning, _) => {
+            return Err(format!(
+                "{} is no date",
+                meaning.map_or(value.kind().to_owned(), |meaning| meaning.text())
+            ));
+        }
+    };
+    let (year, month, day) = civil_from_days(within(range, days)?);
+    Ok(format!("{year:04}-{month:02}-{day:02}"))
+}
+
+/// Writes a count of the column's unit, which depends on no time zone. A number without a meaning is such a count.
+fn write_instant(
+    digits: u32,
+    days: &RangeInclusive<i64>,
+    schema: Option<&Schema>,
+    value: &Value,
+    out: &mut Vec<u8>,
+) -> Result<(), String> {
+    let unit_ns = 10i128.pow(9 - digits);
+    let ns = match (Logical::of(schema, value), value) {
+        (Some(Logical::Instant(ns) | Logical::Time(ns)), _) => ns,
+        (Some(Logical::Date(days)), _) => i128::from(days) * DAY_NS,
+        (None, Value::Int(count)) => i128::from(*count) * unit_ns,
+        // Seconds. A double of our time has no more digits than those of microseconds.
+        (None, Value::Float(seconds)) if seconds.is_finite() => {
+            ((seconds * 1e6).round() as i128).saturating_mul(1000)
+        }
+        (None, Value::String(written)) => match zoned_ns(written) {
+            Some(ns) => ns,
+            // The time zone is the column's, which only the server knows.
+            None => {
+                leading_day(written)?.map(|day| within(days, day)).transpose()?;
+                text(written, out);
+                return Ok(());
+            }
+        },
+        (meaning, _) => {
+            return Err(format!(
+                "{} is no time",
+                meaning.map_or(value.kind().to_owned(), |meaning| meaning.text())
+            ));
+        }
+    };
+    within(days, ns.div_euclid(DAY_NS))?;
+    let count = i64::try_from(ns.div_euclid(unit_ns))
+        .map_err(|_| "its column holds no time after 2262".to_owned())?;
+    out.extend(count.to_string().bytes());
+    Ok(())
+}
+
+/// Reads a time with an offset, as Java's `ZonedDateTime` and PostgreSQL write it.
+fn zoned_ns(text: &str) -> Option<i128> {
+    let text = text.split('[').next()?.replacen(' ', "T", 1);
+    let patterns = ["%Y-%m-%dT%H:%M:%S%.f%#z", "%Y-%m-%dT%H:%M%#z"];
+    let time = patterns
+        .iter()
+        .find_map(|pattern| DateTime::parse_from_str(&text, pattern).ok())?;
+    Some(i128::from(time.timestamp()) * SECOND_NS + i128::from(time.timestamp_subsec_nanos()))
+}
+
+/// The members of a struct, a map or an array: key, schema and value.
+fn members<'a>(schema: Option<&'a Schema>, value: &'a Value) -> Vec<(Value, Option<&'a Schema>, &'a Value)> {
+    match value {
+        Value::Struct(values) => {
+            let fields = schema.map_or(&[][..], Schema::fields).iter().zip(values);
+            fields
+                .map(|(field, value)| (Value::text(&field.name), Some(&*field.schema), value))
+                .collect()
+        }
+        Value::Map(entries) => entries
+            .iter()
+            .map(|(key, value)| (key.clone(), inner(schema), value))
+            .collect(),
+        Value::Array(values) => values
+            .iter()
+            .map(|value| (Value::Null, inner(schema), value))
+            .collect(),
+        _ => Vec::new(),
+    }
+}
+
+fn write_tuple(
+    elements: &[(String, Type)],
+    is_object: bool,
+    schema: Option<&Schema>,
+    value: &Value,
+    out: &mut Vec<u8>,
+) -> Result<(), String> {
+    let members = members(schema, value);
+    let by_position = matches!(value, Value::Array(_)) || elements.iter().any(|(name, _)| name.is_empty());
+    if by_position && (members.len() != elements.len() || matches!(value, Value::Map(_))) {
+        return Err(format!("a list of {} values is wanted", elements.len()));
+    }
+    write_list(
+        if is_object { b"{}" } else { b"[]" },
+        elements.iter().enumerate(),
+        out,
+        |(at, (name, column)), out| {
+            if is_object {
+                text(name, out);
+                out.push(b':');
+            }
+            let is_named = |key: &Value| matches!(key, Value::String(key) if **key == **name);
+            let member = if by_position {
+                members.get(at)
+            } else {
+                members.iter().find(|(key, ..)| is_named(key))
+            };
+            let (schema, value) = member.map_or((None, &Value::Null), |(_, schema, value)| (*schema, *value));
+            write(column, schema, value, out)
+        },
+    )
+}
+
+/// ClickHouse's strings are any bytes, also in its JSON.
+fn write_bytes(bytes: &[u8], out: &mut Vec<u8>) {
+    out.push(b'"');
+    for &byte in bytes {
+        match byte {
+            b'"' | b'\\' => out.extend([b'\\', byte]),
+            ..0x20 => out.extend(format!("\\u{byte:04x}").bytes()),
+            _ => out.push(byte),
+        }
+    }
+    out.push(b'"');
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use serde_json::json;
+
+    use super::*;
+    use crate::convert::json::free_value;
+    use crate::data::{Data, Kind, logical};
+    use crate::sinks::clickhouse::types::Server;
+
+    fn written(column: &str, data: Data) -> Option<Vec<u8>> {
+        let columns = Server::of("24.8").columns(&format!("x\t{column}"));
+        let row = vec![
+            ("x".to_owned(), data),
+            ("unknown".to_owned(), Data::bare(Value::Int(1))),
+        ];
+        let mut out = Vec::new();
+        write_row(&row, &columns, &mut out).ok()?;
+        Some(out.get(5..out.len() - 2).unwrap_or_default().to_vec())
+    }
+
+    #[test]
+    fn a_column_gets_the_given_value_or_none() {
+        for (column, value, expected) in [
+            ("UInt8", json!(255), Some("255")),
+            ("UInt8", json!(256), None),
+            ("UInt8", json!(-1), None),
+            ("UInt8", json!(true), Some("1")),
+            ("Int8", json!(-128), Some("-128")),
+            ("Int8", json!(128), None),
+            ("Int64", json!(10.75), None),
+            (
+                "UInt64",
+                json!("18446744073709551615"),
+                Some("18446744073709551615"),
+            ),
+            ("Decimal(10, 2)", json!("19.9"), Some("19.90")),
+            ("Decimal(10, 2)", json!(19.999), None),
+            ("Float32", json!(1e300), None),
+            ("Float64", json!("NaN"), Some("\"nan\"")),
+            ("String", json!(1), Some("\"1\"")),
+            ("String", json!(null), Some("")),
+            ("LowCardinality(Nullable(String))", json!(null), Some("null")),
+            ("UUID", json!("z"), None),
+            ("Date", json!("1960-01-01"), None),
+            ("Date", json!("2024-02-31"), None),
+            ("Date32", json!(-5), Some("\"1969-12-27\"")),
+            ("DateTime", json!(1_704_110_400_123i64), None),
+            ("DateTime", json!("1960-01-01 00:00:00"), None),
+            (
+                "DateTime",
+                json!("2024-01-01 00:00:00"),
+                Some("\"2024-01-01 00:00:00\""),
+            ),
+            (
+                "DateTime64(3, \\'UTC\\')",
+                json!(1_704_110_400_123i64),
+                Some("1704110400123"),
+            ),
+            ("DateTime64(3)", json!("1969-12-31T23:59:59.5Z"), Some("-500")),
+            (
+                "DateTime64(3)",
+                json!("1970-01-01T01:00+01:00[Europe/Paris]"),
+                Some("0"),
+            ),
+            ("Array(UInt8)", json!([]), Some("[]")),
+            ("Array(Array(UInt8))", json!([[300]]), None),
+            (
+                "Map(String, Date32)",
+                json!({"a": 0}),
+                Some(r#"{"a":"1970-01-01"}"#),
+            ),
+            (
+                "Tuple(b Int8, a String)",
+                json!({"a": 1, "b": 2}),
+                Some(r#"{"b":2,"a":"1"}"#),
+            ),
+            ("Tuple(Int8, Int8)", json!([1]), None),
+            ("JSON", json!("{\"a\": 1}"), Some("{\"a\": 1}")),
+            ("JSON", json!("{}}\n{\"x\":{}"), None),
+        ] {
+            let found = written(column, Data::bare(free_value(value.clone())));
+            assert_eq!(
+                found.map(|found| String::from_utf8(found).unwrap()).as_deref(),
+                expected,
+                "{column} {value}"
+            );
+        }
+    }
+
+    #[test]
+    fn logical_values_and_bytes_keep_their_meaning() {
+        let at = || Schema::logical(Kind::Int64, logical::TIMESTAMP);
+        let price = || Value::Bytes(vec![7, 207].into());
+        for (column, schema, value, expected) in [
+            ("DateTime", at(), Value::Int(1500), &b"1"[..]),
+            ("Nullable(DateTime64(6))", at(), Value::Int(-1500), b"-1500000"),
+            ("Int64", at(), Value::Int(1500), b"1500"),
+            ("Decimal(10, 3)", Schema::decimal(2), price(), b"19.990"),
+            ("Float64", Schema::decimal(2), price(), b"19.99"),
+            (
+                "String",
+                Schema::new(Kind::Bytes),
+                Value::Bytes(vec![255, 0, b'"'].into()),
+                b"\"\xff\\u0000\\\"\"",
+            ),
+        ] {
+            assert_eq!(
+                written(column, Data::new(Arc::new(schema), value)).unwrap(),
+                expected,
+                "{column}"
+            );
+        }
+    }
+}

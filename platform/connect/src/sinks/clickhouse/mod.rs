@@ -1,0 +1,351 @@
+//! `com.clickhouse.kafka.connect.ClickHouseSinkConnector`: inserts rows over HTTP, in batches.
+//!
+//! `column` converts each value to the type of its column, which the sink reads for each batch. Fields without a
+//! column are left out, and columns without a value get their default. With `exactlyOnce`, each insert carries the id
+//! of its batch as `insert_deduplication_token`, and the table drops an insert whose token it knows.
+
+mod column;
+mod errors;
+mod settings;
+mod types;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use serde_json::value::RawValue;
+
+use self::errors::refusal;
+use self::types::{Columns, Server};
+use super::row::{Row, row_of, samples};
+use crate::ConnectError;
+use crate::connector::{Batch, Batching, Sink};
+use crate::convert::json::free_value;
+use crate::data::{Data, Record, Value};
+use crate::http::{Client, escaped, place_of};
+use crate::names::{Finding, Name};
+use crate::settings::{Given, Setting, Settings};
+use crate::tls::encrypted;
+
+/// Makes a table without replication remember the tokens of this many inserts.
+const WINDOW: &str = "non_replicated_deduplication_window = 10000";
+
+/// Settings of each insert, if the server knows them. `clickhouseSettings` cannot change them.
+const FIXED: [(&str, &str); 2] = [
+    // Otherwise the server answers while the rows are only in its memory.
+    ("wait_for_async_insert", "1"),
+    // A number for a DateTime64 counts in the unit of its column. Servers without this setting read it so anyway.
+    ("input_format_read_datetime_number_as_raw_value", "1"),
+];
+
+/// Inserts rows.
+pub struct ClickHouse {
+    client: Client,
+    server: Server,
+    database: String,
+    /// Settings for each insert.
+    options: BTreeMap<String, String>,
+    tables: BTreeMap<String, String>,
+    /// The tables that are known to deduplicate.
+    checked: BTreeSet<String>,
+    creates: bool,
+    evolves: bool,
+    once: bool,
+}
+
+impl Sink for ClickHouse {
+    const CLASS: &'static str = "com.clickhouse.kafka.connect.ClickHouseSinkConnector";
+    const SETTINGS: &'static [Setting] = settings::SETTINGS;
+    const NAMES: &'static [Name] = settings::NAMES;
+
+    fn review(given: &Given) -> Vec<Finding> {
+        let review = |name| {
+            let is_pair = |entry: &str| entry.trim().is_empty() || entry.contains('=');
+            super::review_value(given, name, |list| match list.split(',').all(is_pair) {
+                true => Ok(()),
+                false => Err(ConnectError::Config(
+                    "each entry needs the form NAME=VALUE".to_owned(),
+                )),
+            })
+        };
+        ["topic2TableMap", "clickhouseSettings"]
+            .into_iter()
+            .filter_map(review)
+            .collect()
+    }
+
+    async fn start(settings: &Settings) -> Result<ClickHouse, ConnectError> {
+        let pairs = |name| {
+            let pairs = settings
+                .list(name)
+                .into_iter()
+                .filter_map(|entry| entry.split_once('='));
+            pairs
+                .map(|(name, value)| (name.trim().to_owned(), value.trim().to_owned()))
+                .collect()
+        };
+        let login = format!("{}:{}", settings.text("username"), settings.text("password"));
+        let mut client = Client::new(
+            place_of(settings.text("hostname"), settings.number("port")),
+            Some(format!("Basic {}", BASE64.encode(login))),
+            Duration::from_secs(u64::try_from(settings.number("timeoutSeconds")).unwrap_or(30)),
+        );
+        if settings.flag("ssl") {
+            client = client.over(encrypted([], "ssl: ")?);
+        }
+        let mut sink = ClickHouse {
+            client,
+            server: Server::of(""),
+            database: settings.text("database").to_owned(),
+            options: pairs("clickhouseSettings"),
+            tables: pairs("topic2TableMap"),
+            checked: BTreeSet::new(),
+            creates: settings.flag("auto.create"),
+            evolves: settings.flag("auto.evolve"),
+            once: settings.flag("exactlyOnce"),
+        };
+        sink.meet_server().await?;
+        Ok(sink)
+    }
+
+    fn batching(&self) -> Option<Batching> {
+        self.once.then_some(Batching::AT_ONCE)
+    }
+
+    async fn put(&mut self, records: &[Record], batch: Option<&Batch>) -> Result<(), ConnectError> {
+        for records in records.chunk_by(|one, next| one.topic == next.topic) {
+            let topic = &*records[0].topic;
+            let table = self.tables.get(topic).map_or(topic, String::as_str).to_owned();
+            // A tombstone has no row.
+            let values = records
+                .iter()
+                .map(|record| &record.value)
+                .filter(|data| !data.value.is_null());
+            let rows = values.map(row).collect::<Result<Vec<_>, _>>()?;
+            if rows.is_empty() {
+                continue;
+            }
+            let columns = self.fitted(&table, &rows).await?;
+            if self.once && !self.checked.contains(&table) {
+                self.check_deduplication(&table).await?;
+                self.checked.insert(table.clone());
+            }
+            let mut body = Vec::new();
+            for row in &rows {
+                column::write_row(row, &columns, &mut body).map_err(ConnectError::Record)?;
+            }
+            self.insert(&table, body, batch).await?;
+        }
+        Ok(())
+    }
+}
+
+impl ClickHouse {
+    /// Finds out which types and settings the server has. It refuses a setting that it does not know.
+    async fn meet_server(&mut self) -> Result<(), ConnectError> {
+        self.server = Server::of(&self.ask("SELECT version()").await?);
+        if self.server.may_have_all_years() {
+            let probe = "SELECT toDate32('1800-01-01'), toDateTime64('1800-01-01 00:00:00', 0, 'UTC')";
+            self.server.has_all_years = self.ask(probe).await?.matches("1800-01-01").count() == 2;
+        }
+        let known = self.ask("SELECT name FROM system.settings").await?;
+        let knows = |name: &str| known.lines().any(|known| known == name);
+        if self.once && !knows("insert_deduplication_token") {
+            return Err(ConnectError::Config(
+                "exactlyOnce needs ClickHouse 22.2 or newer".to_owned(),
+            ));
+        }
+        for (name, value) in FIXED {
+            if knows(name) || self.options.contains_key(name) {
+                self.options.insert(name.to_owned(), value.to_owned());
+            }
+        }
+        // Batches need no buffer in the server. Asynchronous inserts are merged with others, and not deduplicated.
+        if self.once || knows("async_insert") && !self.options.contains_key("async_insert") {
+            self.options.insert("async_insert".to_owned(), "0".to_owned());
+        }
+        Ok(())
+    }
+
+    /// The columns of a table, which is created or extended first if the settings allow it.
+    async fn fitted(&mut self, table: &str, rows: &[Row]) -> Result<Columns, ConnectError> {
+        let server = self.server;
+        let defined = |(name, data): &(&str, &Data)| format!("{} {}", named(name), server.type_of(data));
+        let columns = match self.columns(table).await {
+            Err(ConnectError::Refused(reason)) if errors::code(&reason) == Some(errors::UNKNOWN_TABLE) => {
+                let parts = samples(rows).iter().map(defined).collect::<Vec<_>>().join(", ");
+                let mut creation = format!(
+                    "CREATE TABLE {} ({parts}) ENGINE = MergeTree ORDER BY tuple()",
+                    named(table)
+                );
+                if self.once {
+                    creation.push_str(&format!(" SETTINGS {WINDOW}"));
+                }
+                if !self.creates {
+                    let place = &self.database;
+                    return Err(ConnectError::Config(format!(
+                        "there is no table {table} in {place}: {creation}"
+                    )));
+                }
+                tracing::info!("{creation}");
+                let created = self.ask(&creation).await;
+                // Another task may have been first.
+                self.columns(table)
+                    .await
+                    .map_err(|error| created.err().unwrap_or(error))?
+            }
+            columns => columns?,
+        };
+        let mut missing = if self.evolves { samples(rows) } else { Vec::new() };
+        // The type of a value without a schema is known only from the value.
+        missing.retain(|(name, data)| {
+            !columns.contains_key(*name) && (data.schema.is_some() || !data.value.is_null())
+        });
+        if missing.is_empty() {
+            return Ok(columns);
+        }
+        let added: Vec<String> = missing
+            .iter()
+            .map(|column| format!("ADD COLUMN {}", defined(column)))
+            .collect();
+        let change = format!("ALTER TABLE {} {}", named(table), added.join(", "));
+        tracing::info!("{change}");
+        let changed = self.ask(&change).await;
+        let columns = self.columns(table).await?;
+        if !missing.iter().all(|(name, _)| columns.contains_key(*name)) {
+            changed?;
+        }
+        Ok(columns)
+    }
+
+    async fn columns(&mut self, table: &str) -> Result<Columns, ConnectError> {
+        let described = self
+            .ask(&format!("DESCRIBE TABLE {} FORMAT TabSeparated", named(table)))
+            .await?;
+        Ok(self.server.columns(&described))
+    }
+
+    /// A table that does not deduplicate ignores tokens without an error.
+    async fn check_deduplication(&mut self, table: &str) -> Result<(), ConnectError> {
+        let name = table.replace('\\', "\\\\").replace('\'', "\\'");
+        let engine = format!(
+            "SELECT engine_full FROM system.tables WHERE database = currentDatabase() AND name = '{name}'"
+        );
+        if deduplicates(&self.ask(&engine).await?) {
+            return Ok(());
+        }
+        Err(ConnectError::Config(format!(
+            "exactlyOnce needs a MergeTree table that deduplicates inserts: ALTER TABLE {} MODIFY SETTING {WINDOW}",
+            named(table)
+        )))
+    }
+
+    /// Runs a statement that has no rows of records, so no error is a record's.
+    async fn ask(&mut self, query: &str) -> Result<String, ConnectError> {
+        let path = format!("/?database={}", escaped(&self.database));
+        let (status, answer) = self
+            .client
+            .post(&path, "text/plain", query.to_owned().into())
+            .await?;
+        match refusal(status, &answer) {
+            None => Ok(answer),
+            Some(ConnectError::Record(reason)) => Err(ConnectError::Refused(reason)),
+            Some(error) => Err(error),
+        }
+    }
+
+    async fn insert(
+        &mut self,
+        table: &str,
+        body: Vec<u8>,
+        batch: Option<&Batch>,
+    ) -> Result<(), ConnectError> {
+        let mut options = self.options.clone();
+        options.insert("database".to_owned(), self.database.clone());
+        options.insert(
+            "query".to_owned(),
+            format!("INSERT INTO {} FORMAT JSONEachRow", named(table)),
+        );
+        if let Some(batch) = batch {
+            options.insert("insert_deduplicate".to_owned(), "1".to_owned());
+            options.insert("insert_deduplication_token".to_owned(), batch.id());
+        }
+        let options = options
+            .iter()
+            .map(|(name, value)| format!("{}={}", escaped(name), escaped(value)));
+        let path = format!("/?{}", options.collect::<Vec<_>>().join("&"));
+        let (status, answer) = self.client.post(&path, "text/plain", body.into()).await?;
+        refusal(status, &answer).map_or(Ok(()), Err)
+    }
+}
+
+/// A text is a row in JSON.
+fn row(data: &Data) -> Result<Row, ConnectError> {
+    let Value::String(text) = &data.value else {
+        return row_of(data);
+    };
+    let field = |(name, json): (String, &RawValue)| {
+        let value = match free_value(serde_json::from_str(json.get())?) {
+            // A float would lose some of these digits.
+            Value::Float(_) if json.get().len() > 16 => Value::text(json.get()),
+            value => value,
+        };
+        Ok((name, Data::bare(value)))
+    };
+    serde_json::from_str::<BTreeMap<String, &RawValue>>(text)
+        .and_then(|fields| fields.into_iter().map(field).collect())
+        .map_err(|error| ConnectError::Record(format!("the text is no JSON object: {error}")))
+}
+
+/// Whether a table with this engine and these settings remembers tokens.
+fn deduplicates(engine: &str) -> bool {
+    let is_on = |setting: &str| Some(!engine.split_once(setting)?.1.starts_with('0'));
+    if engine.starts_with("Replicated") || engine.starts_with("Shared") {
+        is_on(" replicated_deduplication_window = ").unwrap_or(true)
+    } else {
+        is_on(" non_replicated_deduplication_window = ").unwrap_or(false)
+    }
+}
+
+fn named(name: &str) -> String {
+    format!("`{}`", name.replace('\\', "\\\\").replace('`', "\\`"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_table_with_a_window_deduplicates() {
+        for (engine, expected) in [
+            ("MergeTree ORDER BY id", false),
+            (
+                "MergeTree SETTINGS non_replicated_deduplication_window = 100",
+                true,
+            ),
+            (
+                "MergeTree SETTINGS non_replicated_deduplication_window = 0",
+                false,
+            ),
+            ("ReplicatedMergeTree ORDER BY id", true),
+            (
+                "SharedMergeTree SETTINGS replicated_deduplication_window = 0",
+                false,
+            ),
+        ] {
+            assert_eq!(deduplicates(engine), expected, "{engine}");
+        }
+    }
+
+    #[test]
+    fn a_text_is_a_row_whose_numbers_keep_their_digits() {
+        let fields = row(&Data::bare(Value::text(
+            r#"{"a": 1.5, "b": 18446744073709551615}"#,
+        )))
+        .unwrap();
+        let values: Vec<Value> = fields.into_iter().map(|(_, data)| data.value).collect();
+        assert_eq!(values, [Value::Float(1.5), Value::text("18446744073709551615")]);
+        assert!(row(&Data::bare(Value::text("1,2"))).is_err());
+    }
+}

@@ -1,0 +1,108 @@
+//! The settings of `com.clickhouse.kafka.connect.ClickHouseSinkConnector`.
+
+use crate::names::{Name, USE_KAFKA_CONNECT};
+use crate::settings::{Setting, Type};
+
+pub const SETTINGS: &[Setting] = &[
+    Setting::required("hostname", Type::Text, "Where ClickHouse is."),
+    Setting::new("port", Type::Number, "8123", "The port of its HTTP interface.").at_least(1),
+    Setting::new(
+        "ssl",
+        Type::Boolean,
+        "false",
+        "Whether the connection is encrypted. The operating system has to trust ClickHouse's certificate.",
+    ),
+    Setting::new("database", Type::Text, "default", "The database."),
+    Setting::new("username", Type::Text, "default", "The user to log in as."),
+    Setting::new("password", Type::Password, "", "The password."),
+    Setting::new(
+        "timeoutSeconds",
+        Type::Number,
+        "30",
+        "The time limit for an answer.",
+    )
+    .at_least(1),
+    Setting::new(
+        "topic2TableMap",
+        Type::List,
+        "",
+        "TOPIC=TABLE for tables that are not named like their topic.",
+    ),
+    Setting::new(
+        "clickhouseSettings",
+        Type::List,
+        "",
+        "NAME=VALUE: settings of ClickHouse for each insert.",
+    ),
+    Setting::new(
+        "auto.create",
+        Type::Boolean,
+        "false",
+        "Whether to create missing tables, with an engine that sorts by nothing.",
+    ),
+    Setting::new(
+        "auto.evolve",
+        Type::Boolean,
+        "false",
+        "Whether to add missing columns.",
+    ),
+    Setting::new(
+        "exactlyOnce",
+        Type::Boolean,
+        "false",
+        "Whether each record is inserted once, also after timeouts and crashes. Tables have to deduplicate inserts.",
+    ),
+];
+
+pub const NAMES: &[Name] = &[
+    Name::without_effect(
+        "retryCount auto.evolve.ddl.refresh.retries",
+        "a request is retried for as long as errors.retry.timeout allows",
+    ),
+    Name::without_effect(
+        "clickhouseClientInsertTimeoutMs",
+        "timeoutSeconds limits every request",
+    ),
+    Name::without_effect("tableRefreshInterval", "the columns are read for each batch"),
+    Name::without_effect(
+        "zkPath zkDatabase keeperOnCluster tolerateStateMismatch",
+        "the state of exactlyOnce is stored with the offsets",
+    ),
+    Name::without_effect(
+        "client_version bypassRowBinary bypassSchemaValidation bypassFieldCleanup customInsertFormat",
+        "there is one way to insert, which checks each value against its column",
+    ),
+    Name::without_effect(
+        "bufferCount bufferFlushTime ignorePartitionsWhenBatching reportInsertedOffsets",
+        "all records that have arrived are inserted together, and then their offsets are committed",
+    ),
+    Name::without_effect(
+        "proxyHost proxyPort dbTopicSplitChar",
+        "the setting that uses it is not served",
+    ),
+    Name::refused("insertFormat", "texts are read as JSON objects").unless(&["none", "json"]),
+    Name::refused("proxyType", "connect without a proxy").unless(&["ignore", "direct", "none"]),
+    Name::refused("ssl_socket_sni", "name the server in hostname"),
+    Name::refused("jdbcConnectionProperties", "use ssl and clickhouseSettings").unless(&[
+        "?ssl=true",
+        "?sslmode=strict",
+        "?ssl=true&sslmode=strict",
+    ]),
+    Name::refused(
+        "dateTimeFormats",
+        "convert such fields with the transformation TimestampConverter",
+    ),
+    Name::refused(
+        "suppressTableExistenceException",
+        "drop such records with the transformation Filter",
+    )
+    .unless(&["false"]),
+    Name::refused(
+        "auto.evolve.struct.to.json",
+        "structs get columns of the type String",
+    )
+    .unless(&["false"]),
+    Name::refused("clusterName", "add columns to the tables of a cluster by hand"),
+    Name::refused("enableDbTopicSplit", "use one connector for each database").unless(&["false"]),
+    Name::unsafe_to_ignore("debeziumCDCEnabled", USE_KAFKA_CONNECT).unless(&["false"]),
+];

@@ -1,0 +1,336 @@
+//! Writes a value for the type of its column, and chooses the types of new columns. Pure.
+//!
+//! Values are quoted text, which the column's type reads. An unquoted number would be cast instead, and casts round.
+
+use std::collections::BTreeMap;
+
+use chrono_tz::Tz;
+
+use crate::data::{Data, Kind, Schema, Value, logical};
+use crate::decimal;
+use crate::postgres::literal;
+use crate::postgres::reading::{declared_numeric, oid};
+use crate::sinks::row::{
+    DAY_NS, LISTED_MICROS, LISTED_NANOS, Logical, VARIABLE_DECIMAL, float_text, inner, json_of, offset_ns,
+    unscaled,
+};
+
+/// The columns of a table by name.
+pub type Columns = BTreeMap<String, Column>;
+
+/// The type of a column, or of its items. A domain counts as its base type.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Column {
+    pub type_oid: u32,
+    pub modifier: i32,
+    pub is_array: bool,
+}
+
+/// The time zones of columns that have none.
+#[derive(Clone, Copy, Debug)]
+pub struct Zones {
+    pub times: Tz,
+    pub dates: Tz,
+}
+
+impl Column {
+    /// A value in SQL.
+    ///
+    /// # Errors
+    /// If the column would hold another value.
+    pub fn sql(self, data: &Data, zones: Zones) -> Result<String, String> {
+        let text = match &data.value {
+            Value::Null => return Ok("NULL".to_owned()),
+            // An array in PostgreSQL's own notation.
+            Value::String(text) if self.is_array => text.to_string(),
+            Value::Array(items) if self.is_array || self.is_text() => {
+                self.array(inner(data.schema.as_deref()), items, zones)?
+            }
+            value if self.is_array => return Err(format!("{} is no array", value.kind())),
+            value => self.text(data.schema.as_deref(), value, zones)?,
+        };
+        if text.contains('\0') {
+            return Err("PostgreSQL has no text with a zero byte".to_owned());
+        }
+        // The text of money depends on the server's locale.
+        let is_amount = self.type_oid == oid::MONEY && decimal::from_text(&text, 2).is_some();
+        Ok(literal(&text) + if is_amount { "::numeric" } else { "" })
+    }
+
+    fn is_text(self) -> bool {
+        [oid::TEXT, oid::VARCHAR, oid::BPCHAR].contains(&self.type_oid)
+    }
+
+    fn is_json(self) -> bool {
+        [oid::JSON, oid::JSONB].contains(&self.type_oid)
+    }
+
+    fn array(self, schema: Option<&Schema>, items: &[Value], zones: Zones) -> Result<String, String> {
+        let item = |value: &Value| match value {
+            Value::Null => Ok("NULL".to_owned()),
+            Value::Array(items) if !self.is_json() => self.array(inner(schema), items, zones),
+            value => {
+                let text = self.text(schema, value, zones)?;
+                Ok(format!("\"{}\"", text.replace('\\', "\\\\").replace('"', "\\\"")))
+            }
+        };
+        Ok(format!(
+            "{{{}}}",
+            items.iter().map(item).collect::<Result<Vec<_>, _>>()?.join(",")
+        ))
+    }
+
+    /// The digits after the point, if the type has a fixed number of them.
+    fn scale(self) -> Option<i32> {
+        match self.type_oid {
+            oid::INT2 | oid::INT4 | oid::INT8 => Some(0),
+            oid::MONEY => Some(2),
+            oid::NUMERIC => declared_numeric(self.modifier).map(|(_, scale)| scale),
+            _ => None,
+        }
+    }
+
+    fn text(self, schema: Option<&Schema>, value: &Value, zones: Zones) -> Result<String, String> {
+        let name = schema.and_then(|schema| schema.name.as_deref()).unwrap_or("");
+        // PostgreSQL reads or refuses these by itself: NaN, or an amount with its currency.
+        let is_no_number = match value {
+            Value::Float(number) => !number.is_finite(),
+            Value::String(text) => text
+                .trim()
+                .parse::<f64>()
+                .ok()
+                .is_none_or(|_| !text.contains(char::is_numeric)),
+            _ => false,
+        };
+        if let Some(scale) = self.scale().filter(|_| !is_no_number) {
+            return Ok(decimal::to_text(&unscaled(schema, value, scale)?, scale));
+        }
+        Ok(match (self.type_oid, value, Logical::of(schema, value)) {
+            (oid::NUMERIC | oid::FLOAT4 | oid::FLOAT8, Value::Int(number), _) => number.to_string(),
+            (oid::INTERVAL, Value::Int(us), _) if name == "io.debezium.time.MicroDuration" => {
+                format!("{} seconds {} microseconds", us / 1_000_000, us % 1_000_000)
+            }
+            (_, _, Some(meaning)) if !self.is_json() => self.local(meaning, name, zones).text(),
+            (
+                oid::DATE | oid::TIME | oid::TIMETZ | oid::TIMESTAMP | oid::TIMESTAMPTZ | oid::INTERVAL,
+                Value::Int(_) | Value::Float(_),
+                _,
+            ) => return Err("a number without a unit is no time; see timestamp.fields.list".to_owned()),
+            (_, Value::String(text), _) if name == "io.debezium.time.ZonedTimestamp" => with_era(text),
+            (_, Value::String(text), _) => text.to_string(),
+            (oid::BIT | oid::VARBIT, Value::Boolean(bit), _) => u8::from(*bit).to_string(),
+            (oid::BIT | oid::VARBIT, Value::Bytes(bytes), _) if name == "io.debezium.data.Bits" => {
+                self.bits(bytes)
+            }
+            (oid::POINT, Value::Struct(parts), _) => match parts[..] {
+                [Value::Float(x), Value::Float(y), ..] => format!("({x:?},{y:?})"),
+                _ => return Err("this struct is no point".to_owned()),
+            },
+            (_, Value::Float(number), _) => float_text(schema, *number),
+            (_, Value::Bytes(bytes), _) if !self.is_json() => {
+                let digits: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+                format!("\\x{digits}")
+            }
+            _ => json_of(schema, value)?,
+        })
+    }
+
+    /// Moves Connect's times into the time zone of a column without one. Debezium's are local times already.
+    fn local(self, meaning: Logical, name: &str, zones: Zones) -> Logical {
+        let shifted = |zone, ns| ns + offset_ns(zone, ns);
+        match (meaning, name) {
+            (meaning, _) if [oid::TIMESTAMPTZ, oid::TIMETZ].contains(&self.type_oid) => meaning,
+            (Logical::Instant(ns), logical::TIMESTAMP | LISTED_MICROS | LISTED_NANOS) => {
+                Logical::Instant(shifted(zones.times, ns))
+            }
+            (Logical::Time(ns), logical::TIME) if zones.times != Tz::UTC => {
+                Logical::Time(shifted(zones.times, ns).rem_euclid(DAY_NS))
+            }
+            (Logical::Date(days), logical::DATE) => {
+                let is_behind = offset_ns(zones.dates, i128::from(days) * DAY_NS) < 0;
+                Logical::Date(days - i64::from(is_behind))
+            }
+            (meaning, _) => meaning,
+        }
+    }
+
+    /// Debezium's bytes begin with the last bits. They do not say how many zeros lead a `bit varying`.
+    fn bits(self, bytes: &[u8]) -> String {
+        let bits: String = bytes.iter().rev().map(|byte| format!("{byte:08b}")).collect();
+        let width = usize::try_from(self.modifier)
+            .ok()
+            .filter(|_| self.type_oid == oid::BIT);
+        let bits = bits.trim_start_matches('0');
+        "0".repeat(width.unwrap_or(1).saturating_sub(bits.len())) + bits
+    }
+}
+
+/// PostgreSQL reads no sign before a year. In ISO 8601, the year 0 is 1 BC.
+fn with_era(text: &str) -> String {
+    let end = text.get(1..).and_then(|rest| rest.find('-'));
+    let parts = end.map(|end| text.split_at(end + 1));
+    match parts.and_then(|(year, rest)| Some((year.parse::<i32>().ok()?, rest))) {
+        Some((year @ ..=0, rest)) => format!("{:04}{rest} BC", 1 - i64::from(year)),
+        _ => text.trim_start_matches('+').to_owned(),
+    }
+}
+
+/// The type of a column for a value and others like it.
+pub fn type_of(data: &Data) -> String {
+    if let Some(schema) = &data.schema {
+        return schema_type(schema);
+    }
+    match data.value {
+        Value::Boolean(_) => "BOOLEAN",
+        Value::Int(_) => "BIGINT",
+        Value::Float(_) => "DOUBLE PRECISION",
+        Value::Bytes(_) => "BYTEA",
+        Value::Map(_) | Value::Array(_) => "JSONB",
+        _ => "TEXT",
+    }
+    .to_owned()
+}
+
+fn schema_type(schema: &Schema) -> String {
+    match (schema.name.as_deref().unwrap_or(""), &schema.kind) {
+        (logical::DECIMAL | VARIABLE_DECIMAL, _) => "DECIMAL",
+        (logical::DATE | "io.debezium.time.Date", _) => "DATE",
+        (
+            logical::TIME
+            | "io.debezium.time.Time"
+            | "io.debezium.time.MicroTime"
+            | "io.debezium.time.NanoTime",
+            _,
+        ) => "TIME",
+        (
+            logical::TIMESTAMP
+            | LISTED_MICROS
+            | LISTED_NANOS
+            | "io.debezium.time.Timestamp"
+            | "io.debezium.time.MicroTimestamp"
+            | "io.debezium.time.NanoTimestamp",
+            _,
+        ) => "TIMESTAMP",
+        ("io.debezium.time.ZonedTimestamp", _) => "TIMESTAMPTZ",
+        ("io.debezium.data.Json", _) => "JSONB",
+        ("io.debezium.data.Uuid", _) => "UUID",
+        (_, Kind::Int8 | Kind::Int16) => "SMALLINT",
+        (_, Kind::Int32) => "INT",
+        (_, Kind::Int64) => "BIGINT",
+        (_, Kind::Float32) => "REAL",
+        (_, Kind::Float64) => "DOUBLE PRECISION",
+        (_, Kind::Boolean) => "BOOLEAN",
+        (_, Kind::String) => "TEXT",
+        (_, Kind::Bytes) => "BYTEA",
+        (_, Kind::Array(items)) => return format!("{}[]", schema_type(items)),
+        (_, Kind::Map(..) | Kind::Struct(_)) => "JSONB",
+    }
+    .to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use serde_json::json;
+
+    use super::*;
+    use crate::convert::json::free_value;
+
+    fn written(type_oid: u32, modifier: i32, is_array: bool, data: Data) -> Option<String> {
+        let zones = Zones {
+            times: Tz::Europe__Paris,
+            dates: Tz::UTC,
+        };
+        Column {
+            type_oid,
+            modifier,
+            is_array,
+        }
+        .sql(&data, zones)
+        .ok()
+    }
+
+    #[test]
+    fn a_column_gets_the_given_value_or_none() {
+        let cents = (10 << 16 | 2) + 4;
+        for (type_oid, modifier, is_array, value, expected) in [
+            (oid::INT8, -1, false, json!(10.0), Some("'10'")),
+            (oid::INT8, -1, false, json!(10.75), None),
+            (oid::NUMERIC, cents, false, json!(10.75), Some("'10.75'")),
+            (oid::NUMERIC, cents, false, json!("10.755"), None),
+            (oid::NUMERIC, cents, false, json!("NaN"), Some("'NaN'")),
+            (oid::NUMERIC, -1, false, json!(10.755), Some("'10.755'")),
+            (oid::MONEY, -1, false, json!(1.5), Some("'1.50'::numeric")),
+            (oid::DATE, -1, false, json!(20240101), None),
+            (oid::TEXT, -1, true, json!([]), Some("'{}'")),
+            (
+                oid::TEXT,
+                -1,
+                true,
+                json!(["NULL", null, "'\"\\"]),
+                Some(r#"'{"NULL",NULL,"''\"\\"}'"#),
+            ),
+            (
+                oid::INT4,
+                -1,
+                true,
+                json!([[1], [null]]),
+                Some(r#"'{{"1"},{NULL}}'"#),
+            ),
+            (oid::INT4, -1, true, json!([1.5]), None),
+            (oid::JSONB, -1, false, json!([1, "a"]), Some(r#"'[1,"a"]'"#)),
+            (oid::TEXT, -1, false, json!("a\0"), None),
+        ] {
+            let found = written(
+                type_oid,
+                modifier,
+                is_array,
+                Data::bare(free_value(value.clone())),
+            );
+            assert_eq!(found.as_deref(), expected, "{value}");
+        }
+    }
+
+    #[test]
+    fn logical_values_follow_the_type_of_their_column() {
+        let zoned = "io.debezium.time.ZonedTimestamp";
+        for (type_oid, name, value, expected) in [
+            (
+                oid::TIMESTAMP,
+                logical::TIMESTAMP,
+                Value::Int(0),
+                "'1970-01-01 01:00:00.000000'",
+            ),
+            (
+                oid::TIMESTAMPTZ,
+                logical::TIMESTAMP,
+                Value::Int(0),
+                "'1970-01-01 00:00:00.000000'",
+            ),
+            (
+                oid::TIMESTAMP,
+                "io.debezium.time.Timestamp",
+                Value::Int(0),
+                "'1970-01-01 00:00:00.000000'",
+            ),
+            (oid::INT4, "io.debezium.time.Date", Value::Int(-5), "'-5'"),
+            (
+                oid::TIMESTAMPTZ,
+                zoned,
+                Value::text("-0043-03-15T00:00:00Z"),
+                "'0044-03-15T00:00:00Z BC'",
+            ),
+            (oid::TIMESTAMPTZ, zoned, Value::text("-infinity"), "'-infinity'"),
+            (
+                oid::BIT,
+                "io.debezium.data.Bits",
+                Value::Bytes(vec![1, 1].into()),
+                "'0100000001'",
+            ),
+        ] {
+            let data = Data::new(Arc::new(Schema::logical(Kind::Int64, name)), value);
+            assert_eq!(written(type_oid, 10, false, data).as_deref(), Some(expected));
+        }
+    }
+}

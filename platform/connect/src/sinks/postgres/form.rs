@@ -1,0 +1,533 @@
+//! Turns records into statements. Pure.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+
+use chrono_tz::Tz;
+
+use super::column::{Column, Columns, Zones, type_of};
+use crate::ConnectError;
+use crate::data::{Data, Kind, Record, Schema, Value, logical};
+use crate::jdbc::quoted;
+use crate::settings::Settings;
+use crate::sinks::row::{LISTED_MICROS, LISTED_NANOS, Row, row_of, samples, zone};
+
+/// PostgreSQL cuts longer names off, so that two fields could share a column.
+const NAME_BYTES_MAX: usize = 63;
+
+/// The key's columns with `pk.mode=kafka`.
+const COORDINATES: [&str; 3] = ["__connect_topic", "__connect_partition", "__connect_offset"];
+
+/// `pk.mode`.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum KeyFrom {
+    Nothing,
+    Coordinates,
+    RecordKey,
+    RecordValue,
+}
+
+/// How a row is written, depending on whether its key exists (`insert.mode`).
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Mode {
+    Insert,
+    Upsert,
+    /// A row whose key does not exist is left out.
+    Update,
+}
+
+/// The change of one row, by the names of columns.
+#[derive(Debug)]
+pub struct Change {
+    key: Row,
+    /// All values, also those of the key; `None` deletes the row.
+    row: Option<Row>,
+}
+
+impl Change {
+    /// The columns that it needs.
+    pub fn names(&self) -> impl Iterator<Item = &String> {
+        self.row
+            .as_ref()
+            .unwrap_or(&self.key)
+            .iter()
+            .map(|(name, _)| name)
+    }
+
+    fn is_key(&self, name: &str) -> bool {
+        self.key.iter().any(|(known, _)| known == name)
+    }
+}
+
+/// The settings for statements.
+#[derive(Debug)]
+pub struct Form {
+    table: String,
+    mode: Mode,
+    deletes: bool,
+    key_from: KeyFrom,
+    key_fields: Vec<String>,
+    fields: Vec<String>,
+    rows_max: usize,
+    folds_names: bool,
+    defaults_for_null: bool,
+    text_column: String,
+    zones: Zones,
+    timestamp_fields: Vec<String>,
+    timestamp: Arc<Schema>,
+}
+
+impl Form {
+    /// # Errors
+    /// [`ConnectError::Config`] for settings that do not fit together.
+    pub fn of(settings: &Settings) -> Result<Form, ConnectError> {
+        let choice = |name| settings.text(name).to_ascii_lowercase();
+        let list = |name| settings.list(name).into_iter().map(str::to_owned).collect();
+        let times = zone("db.timezone", settings.text("db.timezone"))?;
+        let unit = if choice("timestamp.precision.mode") == "nanoseconds" {
+            LISTED_NANOS
+        } else {
+            LISTED_MICROS
+        };
+        let mut form = Form {
+            table: settings.text("table.name.format").to_owned(),
+            mode: match choice("insert.mode").as_str() {
+                "upsert" => Mode::Upsert,
+                "update" => Mode::Update,
+                _ => Mode::Insert,
+            },
+            deletes: settings.flag("delete.enabled"),
+            key_from: match choice("pk.mode").as_str() {
+                "kafka" => KeyFrom::Coordinates,
+                "record_key" => KeyFrom::RecordKey,
+                "record_value" => KeyFrom::RecordValue,
+                _ => KeyFrom::Nothing,
+            },
+            key_fields: list("pk.fields"),
+            fields: list("fields.whitelist"),
+            rows_max: settings.count("batch.size").max(1),
+            folds_names: choice("quote.sql.identifiers") == "never",
+            defaults_for_null: settings.flag("replace.null.with.default"),
+            text_column: settings.text("string.output.value.column.name").to_owned(),
+            zones: Zones {
+                times,
+                dates: if choice("date.timezone") == "utc" {
+                    Tz::UTC
+                } else {
+                    times
+                },
+            },
+            timestamp_fields: list("timestamp.fields.list"),
+            timestamp: Arc::new(Schema::new(Kind::Int64).named(unit).optional(true)),
+        };
+        if form.key_from == KeyFrom::Coordinates && form.key_fields.is_empty() {
+            form.key_fields = COORDINATES.map(str::to_owned).into();
+        }
+        let problem = match form.key_from {
+            KeyFrom::Nothing if form.mode != Mode::Insert => {
+                "insert.mode=upsert or update wants pk.mode=record_key, record_value or kafka"
+            }
+            from if form.deletes && from != KeyFrom::RecordKey => "delete.enabled wants pk.mode=record_key",
+            KeyFrom::Coordinates if form.key_fields.len() != 3 => {
+                "pk.mode=kafka wants three names in pk.fields: for topic, partition and offset"
+            }
+            _ => return Ok(form),
+        };
+        Err(ConnectError::Config(problem.to_owned()))
+    }
+
+    /// The quoted name of a topic's table. The first dot, even in a topic's name, separates the schema.
+    pub fn table(&self, topic: &str) -> String {
+        let mut table = self.table.replace("${topic}", topic);
+        if self.folds_names {
+            table.make_ascii_lowercase();
+        }
+        table.splitn(2, '.').map(quoted).collect::<Vec<_>>().join(".")
+    }
+
+    /// # Errors
+    /// [`ConnectError::Record`] if the record is no row, or lacks its key.
+    pub fn change(&self, record: &Record) -> Result<Change, ConnectError> {
+        let key = self.key(record)?;
+        let mut row = match &record.value.value {
+            Value::Null if self.deletes => {
+                return Ok(Change {
+                    key: self.for_columns(key)?,
+                    row: None,
+                });
+            }
+            Value::Null => {
+                let problem = "a tombstone has no row to write; delete.enabled=true deletes by its key";
+                return Err(ConnectError::Record(problem.to_owned()));
+            }
+            Value::String(_) => vec![(self.text_column.clone(), record.value.clone())],
+            _ => {
+                let mut row = row_of(&record.value)?;
+                row.retain(|(name, _)| self.fields.is_empty() || self.fields.contains(name));
+                row
+            }
+        };
+        for (name, data) in &key {
+            match row.iter_mut().find(|(known, _)| known == name) {
+                Some((_, known)) => known.clone_from(data),
+                None => row.push((name.clone(), data.clone())),
+            }
+        }
+        if row.is_empty() {
+            return Err(ConnectError::Record("it has no field to write".to_owned()));
+        }
+        Ok(Change {
+            key: self.for_columns(key)?,
+            row: Some(self.for_columns(row)?),
+        })
+    }
+
+    fn key(&self, record: &Record) -> Result<Row, ConnectError> {
+        let from = match self.key_from {
+            KeyFrom::Nothing => return Ok(Row::new()),
+            KeyFrom::Coordinates => {
+                let coordinates = [
+                    (Kind::String, Value::String(record.topic.clone())),
+                    (Kind::Int32, Value::Int(record.partition.unwrap_or(0).into())),
+                    (Kind::Int64, Value::Int(record.offset)),
+                ];
+                let coordinates = coordinates.map(|(kind, value)| Data::new(Schema::new(kind).into(), value));
+                return Ok(self.key_fields.iter().cloned().zip(coordinates).collect());
+            }
+            KeyFrom::RecordValue => &record.value,
+            KeyFrom::RecordKey => &record.key,
+        };
+        let row = match (self.key_from, &self.key_fields[..], &from.value) {
+            (KeyFrom::RecordKey, _, Value::Null) => Row::new(),
+            (KeyFrom::RecordValue, ..) | (_, _, Value::Struct(_) | Value::Map(_)) => row_of(from)?,
+            // A key that is not a struct is the value of the single key column.
+            (_, [name], _) => vec![(name.clone(), from.clone())],
+            _ => row_of(from)?,
+        };
+        if row.is_empty() {
+            return Err(ConnectError::Record(
+                "a record without a key, which pk.mode wants".to_owned(),
+            ));
+        }
+        if self.key_fields.is_empty() {
+            return Ok(row);
+        }
+        let field = |name: &String| {
+            let found = row.iter().find(|(known, _)| known == name).cloned();
+            found.ok_or_else(|| {
+                ConnectError::Record(format!("there is no field {name}, which pk.fields names"))
+            })
+        };
+        self.key_fields.iter().map(field).collect()
+    }
+
+    /// Gives fields the names of their columns, and applies the settings about values.
+    fn for_columns(&self, mut row: Row) -> Result<Row, ConnectError> {
+        for (name, data) in &mut row {
+            if name.len() > NAME_BYTES_MAX {
+                return Err(ConnectError::Refused(format!(
+                    "the name of the field {name:.200} has more than the {NAME_BYTES_MAX} bytes that PostgreSQL \
+                     keeps; the transformation ReplaceField renames it"
+                )));
+            }
+            if self.defaults_for_null && data.value.is_null() {
+                data.value = data
+                    .schema
+                    .as_ref()
+                    .and_then(|schema| schema.default.clone())
+                    .unwrap_or_default();
+            }
+            if self.timestamp_fields.contains(name)
+                && !data
+                    .schema
+                    .as_ref()
+                    .is_some_and(|schema| schema.is(logical::TIMESTAMP))
+            {
+                data.schema = Some(Arc::clone(&self.timestamp));
+            }
+            if self.folds_names {
+                name.make_ascii_lowercase();
+            }
+        }
+        Ok(row)
+    }
+
+    /// Statements with the effect of the changes in their order. `columns` has all that they need.
+    ///
+    /// # Errors
+    /// Why a value has no place in its column.
+    pub fn statements(
+        &self,
+        table: &str,
+        columns: &Columns,
+        changes: &[Change],
+    ) -> Result<Vec<String>, String> {
+        let values = |row: &Row| -> Result<Vec<String>, String> {
+            let value = |(name, data): &(String, Data)| {
+                columns[name]
+                    .sql(data, self.zones)
+                    .map_err(|problem| format!("the field {name}: {problem}"))
+            };
+            row.iter().map(value).collect()
+        };
+        let mut statements = Vec::new();
+        // A round has each key once, so the order within it does not matter.
+        let mut round: Vec<Written> = Vec::new();
+        let mut places: HashMap<Vec<String>, usize> = HashMap::new();
+        for change in changes {
+            let written = Written {
+                change,
+                values: values(change.row.as_ref().unwrap_or(&change.key))?,
+            };
+            let has_order = self.mode != Mode::Insert || self.deletes;
+            let key = has_order.then(|| values(&change.key)).transpose()?;
+            let earlier = key.as_ref().and_then(|key| places.get(key).copied());
+            if let Some(at) = earlier.filter(|&at| supersedes(change, round[at].change)) {
+                round[at] = written;
+                continue;
+            }
+            if earlier.is_some() || round.len() == self.rows_max {
+                self.write_round(table, &std::mem::take(&mut round), &mut statements);
+                places.clear();
+            }
+            places.extend(key.map(|key| (key, round.len())));
+            round.push(written);
+        }
+        self.write_round(table, &round, &mut statements);
+        Ok(statements)
+    }
+
+    /// Rows with the same columns are inserted by one statement.
+    fn write_round(&self, table: &str, round: &[Written], statements: &mut Vec<String>) {
+        let mut inserts: BTreeMap<Vec<&String>, (&Change, Vec<String>)> = BTreeMap::new();
+        let mut deletes = Vec::new();
+        for Written { change, values } in round {
+            let terms = |of_key: bool, between: &str| {
+                let terms = change
+                    .names()
+                    .zip(values)
+                    .filter(|(name, _)| change.is_key(name) == of_key);
+                terms
+                    .map(|(name, value)| format!("{}={value}", quoted(name)))
+                    .collect::<Vec<_>>()
+                    .join(between)
+            };
+            if change.row.is_none() {
+                deletes.push(format!("({})", terms(true, " AND ")));
+            } else if self.mode != Mode::Update {
+                let (_, rows) = inserts
+                    .entry(change.names().collect())
+                    .or_insert((change, Vec::new()));
+                rows.push(format!("({})", values.join(",")));
+            } else if values.len() > change.key.len() {
+                statements.push(format!(
+                    "UPDATE {table} SET {} WHERE {}",
+                    terms(false, ","),
+                    terms(true, " AND ")
+                ));
+            }
+        }
+        // Deletions come first: a new row may take over a unique value of a deleted one.
+        if !deletes.is_empty() {
+            statements.push(format!("DELETE FROM {table} WHERE {}", deletes.join(" OR ")));
+        }
+        for (names, (change, rows)) in inserts {
+            let mut sql = format!(
+                "INSERT INTO {table} ({}) VALUES {}",
+                listed(names.iter().copied()),
+                rows.join(",")
+            );
+            if self.mode == Mode::Upsert {
+                let others = names
+                    .iter()
+                    .filter(|name| !change.is_key(name))
+                    .map(|name| quoted(name));
+                let set: Vec<String> = others.map(|name| format!("{name}=EXCLUDED.{name}")).collect();
+                let action = match set.is_empty() {
+                    true => "NOTHING".to_owned(),
+                    false => format!("UPDATE SET {}", set.join(",")),
+                };
+                sql += &format!(
+                    " ON CONFLICT ({}) DO {action}",
+                    listed(change.key.iter().map(|(name, _)| name))
+                );
+            }
+            statements.push(sql);
+        }
+    }
+
+    /// The statement that creates a table without `columns`, or adds the missing ones. `None` if deletions alone
+    /// would create a table: they do not show its columns.
+    pub fn definition(&self, table: &str, columns: &Columns, changes: &[Change]) -> Option<String> {
+        let rows = changes
+            .iter()
+            .map(|change| change.row.as_ref().unwrap_or(&change.key));
+        let written = changes.iter().filter_map(|change| change.row.as_ref());
+        let missing = samples(written.chain(rows))
+            .into_iter()
+            .filter(|(name, _)| !columns.contains_key(*name));
+        let column = |name: &str, data: &Data| {
+            let sql_type = type_of(data);
+            let column = Column {
+                is_array: sql_type.ends_with(']'),
+                ..Column::default()
+            };
+            let default = data.schema.as_ref().and_then(|schema| {
+                column
+                    .sql(
+                        &Data::new(Arc::clone(schema), schema.default.clone()?),
+                        self.zones,
+                    )
+                    .ok()
+            });
+            format!(
+                "{} {sql_type}{}",
+                quoted(name),
+                default.map_or(String::new(), |value| format!(" DEFAULT {value}"))
+            )
+        };
+        if !columns.is_empty() {
+            let added =
+                missing.map(|(name, data)| format!("ADD COLUMN IF NOT EXISTS {}", column(name, data)));
+            return Some(format!(
+                "ALTER TABLE {table} {}",
+                added.collect::<Vec<_>>().join(", ")
+            ));
+        }
+        let first = changes.iter().find(|change| change.row.is_some())?;
+        let required = |name: &str, data: &Data| {
+            data.schema.as_ref().is_some_and(|schema| !schema.optional)
+                && first.names().any(|known| known == name)
+        };
+        let parts = missing
+            .map(|(name, data)| column(name, data) + if required(name, data) { " NOT NULL" } else { "" });
+        let key = listed(first.key.iter().map(|(name, _)| name));
+        let parts = parts.chain((!key.is_empty()).then(|| format!("PRIMARY KEY ({key})")));
+        Some(format!(
+            "CREATE TABLE IF NOT EXISTS {table} ({})",
+            parts.collect::<Vec<_>>().join(", ")
+        ))
+    }
+}
+
+/// A change, and its values in SQL.
+struct Written<'a> {
+    change: &'a Change,
+    values: Vec<String>,
+}
+
+/// Whether a change leaves nothing of an earlier one with the same key.
+fn supersedes(later: &Change, earlier: &Change) -> bool {
+    later.row.is_none() || earlier.row.is_some() && later.names().eq(earlier.names())
+}
+
+fn listed<'a>(names: impl Iterator<Item = &'a String>) -> String {
+    names.map(|name| quoted(name)).collect::<Vec<_>>().join(",")
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value as Json, json};
+
+    use super::*;
+    use crate::convert::json::free_value;
+    use crate::sinks::postgres::settings::SETTINGS;
+
+    const UPSERT: &str = "insert.mode=upsert pk.mode=record_key pk.fields=id delete.enabled=true";
+
+    fn changes(settings: &str, records: &[(i64, Json)]) -> Result<(Form, Vec<Change>), ConnectError> {
+        let form = Form::of(&crate::sinks::settings_of(
+            &[SETTINGS],
+            &format!("connection.url=u {settings}"),
+        ))?;
+        let change = |(key, value): &(i64, Json)| {
+            form.change(&Record {
+                topic: "t".into(),
+                key: Data::bare(Value::Int(*key)),
+                value: Data::bare(free_value(value.clone())),
+                ..Record::default()
+            })
+        };
+        let changes = records.iter().map(change).collect::<Result<_, _>>()?;
+        Ok((form, changes))
+    }
+
+    fn statements(settings: &str, records: &[(i64, Json)]) -> Vec<String> {
+        let (form, changes) = changes(settings, records).unwrap();
+        let columns = changes
+            .iter()
+            .flat_map(Change::names)
+            .map(|name| (name.clone(), Column::default()));
+        let statements = form.statements("t", &columns.collect(), &changes).unwrap();
+        statements.iter().map(|sql| sql.replace('"', "")).collect()
+    }
+
+    #[test]
+    fn of_several_changes_of_a_row_the_last_one_is_written() {
+        let records = [
+            (1, json!({"a": "x"})),
+            (2, json!({"a": "y"})),
+            (1, json!({"a": "it's"})),
+            (2, json!(null)),
+        ];
+        assert_eq!(
+            statements(UPSERT, &records),
+            [
+                "DELETE FROM t WHERE (id='2')",
+                "INSERT INTO t (a,id) VALUES ('it''s','1') ON CONFLICT (id) DO UPDATE SET a=EXCLUDED.a",
+            ]
+        );
+    }
+
+    #[test]
+    fn a_change_that_a_later_one_does_not_cover_is_written_before_it() {
+        let records = [
+            (1, json!({"a": 1})),
+            (1, json!({"b": 2})),
+            (2, json!(null)),
+            (2, json!({"a": 3})),
+        ];
+        assert_eq!(
+            statements(&UPSERT.replace("upsert", "update"), &records),
+            [
+                "UPDATE t SET a='1' WHERE id='1'",
+                "UPDATE t SET b='2' WHERE id='1'",
+                "DELETE FROM t WHERE (id='2')",
+                "UPDATE t SET a='3' WHERE id='2'",
+            ]
+        );
+    }
+
+    #[test]
+    fn without_a_key_every_record_is_a_row() {
+        let records = [(1, json!({"A": 1})), (1, json!({"A": 1})), (1, json!("text"))];
+        assert_eq!(
+            statements("quote.sql.identifiers=never", &records),
+            [
+                "INSERT INTO t (a) VALUES ('1'),('1')",
+                "INSERT INTO t (record_value) VALUES ('text')"
+            ]
+        );
+        assert!(changes("", &[(1, json!(null))]).is_err());
+    }
+
+    #[test]
+    fn a_name_that_postgresql_would_cut_off_is_refused() {
+        let named = |bytes| changes("", &[(1, json!({"a".repeat(bytes): 1}))]);
+        assert!(named(63).is_ok() && matches!(named(64), Err(ConnectError::Refused(_))));
+    }
+
+    #[test]
+    fn a_new_table_fits_all_rows_of_its_batch() {
+        let records = [(1, json!({"price": 10})), (2, json!({"price": 10.75, "at": 5}))];
+        let (form, changes) =
+            changes("pk.mode=kafka pk.fields=t,p,o timestamp.fields.list=at", &records).unwrap();
+        assert_eq!(
+            form.definition("x", &Columns::new(), &changes)
+                .unwrap()
+                .replace('"', ""),
+            "CREATE TABLE IF NOT EXISTS x (price DOUBLE PRECISION, t TEXT NOT NULL, p INT NOT NULL, \
+             o BIGINT NOT NULL, at TIMESTAMP, PRIMARY KEY (t,p,o))"
+        );
+    }
+}

@@ -1,0 +1,159 @@
+//! `io.confluent.connect.jdbc.JdbcSinkConnector` for PostgreSQL.
+//!
+//! The records of a batch are written in one transaction. With `insert.mode=upsert`, repeating a batch changes
+//! nothing. `form` turns records into statements, and `column` writes each value for the type of its column, which
+//! the sink reads from the catalog for each batch.
+
+mod column;
+mod form;
+mod settings;
+
+use self::column::{Column, Columns};
+use self::form::{Change, Form};
+use crate::ConnectError;
+use crate::connector::{Batch, Sink};
+use crate::data::Record;
+use crate::names::{Finding, Name};
+use crate::postgres::{Address, Connection, PgError, Row, literal};
+use crate::settings::{Given, Setting, Settings};
+
+/// Writes rows.
+pub struct JdbcSink {
+    address: Address,
+    /// `None` after a lost connection; the next statement opens another one.
+    connection: Option<Connection>,
+    form: Form,
+    creates: bool,
+    evolves: bool,
+}
+
+impl Sink for JdbcSink {
+    const CLASS: &'static str = "io.confluent.connect.jdbc.JdbcSinkConnector";
+    const SETTINGS: &'static [Setting] = settings::SETTINGS;
+    const NAMES: &'static [Name] = settings::NAMES;
+
+    fn review(given: &Given) -> Vec<Finding> {
+        let url = super::review_value(given, "connection.url", |url| Address::from_url(url, "", ""));
+        let zone = super::review_value(given, "db.timezone", |name| super::row::zone("db.timezone", name));
+        url.into_iter().chain(zone).collect()
+    }
+
+    async fn start(settings: &Settings) -> Result<JdbcSink, ConnectError> {
+        let (user, password) = (
+            settings.text("connection.user"),
+            settings.text("connection.password"),
+        );
+        let address = Address::from_url(settings.text("connection.url"), user, password)?;
+        Ok(JdbcSink {
+            form: Form::of(settings)?,
+            connection: Some(Connection::open(&address, false).await?),
+            address,
+            creates: settings.flag("auto.create"),
+            evolves: settings.flag("auto.evolve"),
+        })
+    }
+
+    async fn put(&mut self, records: &[Record], _: Option<&Batch>) -> Result<(), ConnectError> {
+        let mut statements = vec!["BEGIN".to_owned()];
+        for records in records.chunk_by(|one, next| one.topic == next.topic) {
+            let table = self.form.table(&records[0].topic);
+            let changes = records.iter().map(|record| self.form.change(record));
+            let changes = changes.collect::<Result<Vec<_>, _>>()?;
+            if let Some(columns) = self.fitted(&table, &changes).await? {
+                let more = self.form.statements(&table, &columns, &changes);
+                statements.extend(more.map_err(ConnectError::Record)?);
+            }
+        }
+        // COMMIT waits for the answer. Sent with the rows, it could take effect long after this task has given up
+        // waiting for a lock, and has written them again.
+        for sql in [statements.join("; ").as_str(), "COMMIT"] {
+            match self.ask(sql).await {
+                Err(error) if error.concerns_a_row() => return Err(ConnectError::Record(error.to_string())),
+                result => result?,
+            };
+        }
+        Ok(())
+    }
+}
+
+impl JdbcSink {
+    /// The columns of a table, which is created or extended first if the settings allow it. `None` if the table is
+    /// still to be created, and the changes only delete.
+    async fn fitted(&mut self, table: &str, changes: &[Change]) -> Result<Option<Columns>, ConnectError> {
+        let mut columns = self.columns(table).await?;
+        let mut mendings = [(self.creates, true), (self.evolves, false)].into_iter();
+        loop {
+            let Some(missing) = changes
+                .iter()
+                .flat_map(Change::names)
+                .find(|name| !columns.contains_key(*name))
+            else {
+                return Ok(Some(columns));
+            };
+            let is_new = columns.is_empty();
+            if mendings.find(|&mending| mending == (true, is_new)).is_none() {
+                return Err(ConnectError::Refused(match is_new {
+                    true => format!("the table {table} does not exist; auto.create=true creates it"),
+                    false => {
+                        format!("the column {missing:?} of {table} does not exist; auto.evolve=true adds it")
+                    }
+                }));
+            }
+            let Some(sql) = self.form.definition(table, &columns, changes) else {
+                return Ok(None);
+            };
+            tracing::info!("{sql}");
+            let mended = self.ask(&sql).await;
+            let before = std::mem::replace(&mut columns, self.columns(table).await?);
+            // Another task may have been first.
+            if columns.len() == before.len() {
+                mended?;
+            }
+        }
+    }
+
+    /// Empty if there is no such table.
+    async fn columns(&mut self, table: &str) -> Result<Columns, PgError> {
+        // Each step replaces a domain by its base type, or an array by the type of its items.
+        let wraps = "(typtype = 'd' OR typcategory = 'A' AND typelem <> 0)";
+        let sql = format!(
+            "WITH RECURSIVE c(name, type, modifier, is_array) AS (\
+               SELECT attname, atttypid, atttypmod, false FROM pg_attribute \
+               WHERE attrelid = to_regclass({}) AND attnum > 0 AND NOT attisdropped \
+             UNION ALL \
+               SELECT name, CASE typtype WHEN 'd' THEN typbasetype ELSE typelem END, \
+                 CASE typtype WHEN 'd' THEN typtypmod ELSE modifier END, is_array OR typtype <> 'd' \
+               FROM c JOIN pg_type t ON t.oid = type WHERE {wraps}) \
+             SELECT name, type, modifier, is_array FROM c JOIN pg_type t ON t.oid = type WHERE NOT {wraps}",
+            literal(table)
+        );
+        let column = |row: &Row| Column {
+            type_oid: row.text(1).parse().unwrap_or(0),
+            modifier: row.text(2).parse().unwrap_or(-1),
+            is_array: row.text(3) == "t",
+        };
+        Ok(self
+            .ask(&sql)
+            .await?
+            .iter()
+            .map(|row| (row.text(0), column(row)))
+            .collect())
+    }
+
+    /// An error ends the open transaction.
+    async fn ask(&mut self, sql: &str) -> Result<Vec<Row>, PgError> {
+        let mut connection = match self.connection.take() {
+            Some(connection) => connection,
+            None => Connection::open(&self.address, false).await?,
+        };
+        let answer = connection.rows(sql).await;
+        let is_usable = match &answer {
+            Ok(_) => true,
+            Err(error) if error.concerns_a_row() => connection.run("ROLLBACK").await.is_ok(),
+            // After a failover, only a new connection reaches the server that takes writes.
+            Err(_) => false,
+        };
+        self.connection = is_usable.then_some(connection);
+        answer
+    }
+}

@@ -1,0 +1,165 @@
+"""Sinks store the values that they were given, and outlast the troubles of their servers."""
+
+import base64
+import json
+import subprocess
+from urllib.parse import quote
+
+import pytest
+from databases import ClickHouse, Postgres, Redis
+from test_connect import PLAIN, beside_connect, eventually, produce
+from unanswered import wait_for_offset
+
+import broker as brokers
+
+TYPED = {"value.converter.schemas.enable": True}
+
+
+@pytest.fixture(scope="module")
+def start():
+    """Fills a topic and starts a sink of the same name, which leaves out the records that it cannot write."""
+    klamm, connect = beside_connect()
+
+    def start(name, settings, records):
+        produce(klamm.bootstrap, name, records)
+        connect.ask("PUT", f"/connectors/{name}/config", {"topics": name, "errors.tolerance": "all", **PLAIN, **settings})
+
+    start.produce = lambda name, records: produce(klamm.bootstrap, name, records)
+    start.wait = lambda name, offset: wait_for_offset(connect, name, offset)
+    yield start
+    klamm.remove()
+
+
+@pytest.fixture
+def servers():
+    started = []
+    yield lambda server: (started.append(server), server)[1]
+    for server in reversed(started):
+        server.remove()
+
+
+@pytest.fixture(scope="module")
+def certificates(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("tls")
+    subprocess.run([brokers.klamm_binary(), "tls", "new", "--dir", folder], check=True, capture_output=True)
+    return folder
+
+
+@pytest.fixture(scope="module")
+def postgres(certificates):
+    """It takes encrypted connections alone."""
+    server = Postgres(certificates)
+    yield server
+    server.remove()
+
+
+def jdbc(postgres, options=""):
+    return {"connector.class": "io.confluent.connect.jdbc.JdbcSinkConnector", "connection.user": postgres.role,
+            "connection.password": postgres.password, "connection.url": f"jdbc:postgresql://127.0.0.1:{postgres.port}/monapp{options}"}
+
+
+def typed(**fields):
+    """A record with a schema; each field is its type, its logical name, and its value."""
+    scale = {"parameters": {"scale": "2"}}
+    schema = [{"field": field, "type": kind, "name": name, **scale} for field, (kind, name, _) in fields.items()]
+    return None, {"schema": {"type": "struct", "fields": schema}, "payload": {field: value for field, (*_, value) in fields.items()}}
+
+
+PRICE = ("bytes", "org.apache.kafka.connect.data.Decimal", base64.b64encode(b"\x07\xcf").decode())
+
+
+def test_postgresql_holds_the_given_values_and_no_rounded_ones(start, postgres):
+    postgres.sql("""CREATE SCHEMA "My shop"; CREATE DOMAIN cents AS numeric(10, 2);
+        CREATE TABLE "My shop".exact (n int, price cents, prices cents[], tags text[], "a ""b" jsonb, id uuid[])""")
+    rows = [{"n": 1.0, "price": 10.75, "tags": [], 'a "b': [1]}, {"n": 2.5}, {"n": 3, "price": 10.755}, {"n": 4, "prices": [0.125]},
+            {"n": 5, "prices": [None], "tags": ["NULL", "{,'"], "id": ["00000000-0000-0000-0000-000000000001"]}]
+    start("exact", jdbc(postgres, "?currentSchema=" + quote('"My shop"')), [(None, row) for row in rows])
+    start.wait("exact", len(rows))
+    assert postgres.sql('SELECT * FROM "My shop".exact ORDER BY n') == [
+        ["1", "10.75", "", "{}", "[1]", ""], ["5", "", "{NULL}", '{"NULL","{,\'"}', "", "{00000000-0000-0000-0000-000000000001}"]]
+
+
+def test_postgresql_gets_tables_and_columns_for_logical_types(start, postgres):
+    born = ("int32", "io.debezium.time.Date", -719_528)
+    start("made", {**jdbc(postgres), **TYPED, "auto.create": True, "auto.evolve": True}, [typed(born=born)])
+    start.wait("made", 1)
+    start.produce("made", [typed(born=born, price=PRICE, until=("int64", "io.debezium.time.MicroTimestamp", 9223372036825200000))])
+    start.wait("made", 2)
+    assert postgres.sql("SELECT * FROM made ORDER BY price") == [["0001-01-01 BC", "19.99", "infinity"], ["0001-01-01 BC", "", ""]]
+
+
+def test_a_read_only_moment_costs_no_record(start, postgres):
+    postgres.sql("CREATE TABLE moment (n int); CREATE ROLE moment LOGIN SUPERUSER PASSWORD 'p'; "
+                 "ALTER ROLE moment SET default_transaction_read_only = on")
+    start("moment", {**jdbc(postgres), "connection.user": "moment", "connection.password": "p"}, [(None, {"n": 1})])
+    eventually(lambda: "in a read-only transaction" in (postgres.dir / "log").read_text(), True)
+    postgres.sql("ALTER ROLE moment RESET ALL")
+    eventually(lambda: postgres.sql("SELECT n FROM moment"), [["1"]])
+
+
+def test_a_role_logs_in_by_its_certificate_at_the_host_that_answers(start, postgres, tmp_path):
+    certificate, key = postgres.dir / "client.pem", tmp_path / "client.pk8"
+    for command in (["req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-subj", "/CN=holder",
+                     "-keyout", tmp_path / "key.pem", "-out", certificate],
+                    ["pkcs8", "-topk8", "-nocrypt", "-outform", "DER", "-in", tmp_path / "key.pem", "-out", key]):
+        subprocess.run(["openssl", *command], check=True, capture_output=True)
+    certificate.chmod(0o644)
+    rules = postgres.dir / "data" / "pg_hba.conf"
+    rules.write_text("hostssl all holder 127.0.0.1/32 cert\n" + rules.read_text())
+    postgres.sql(f"""CREATE ROLE holder LOGIN SUPERUSER; CREATE TABLE held (n int, who text DEFAULT current_user);
+        ALTER SYSTEM SET ssl_ca_file = '{certificate}'; SELECT pg_reload_conf()""")
+    hosts = f"127.0.0.1:{brokers.quiet_port()},127.0.0.1:{postgres.port}"
+    url = f"jdbc:postgresql://{hosts}/monapp?targetServerType=primary&sslmode=require&sslcert={certificate}&sslkey={key}"
+    start("held", {**jdbc(postgres), "connection.url": url, "connection.user": "holder", "connection.password": ""}, [(None, {"n": 1})])
+    eventually(lambda: postgres.sql("SELECT * FROM held"), [["1", "holder"]])
+
+
+def test_clickhouse_holds_the_given_values_and_none_that_wrapped_around(start, servers):
+    clickhouse = servers(ClickHouse())
+    clickhouse.ask("CREATE TABLE house (n UInt8, price Decimal(10, 2), day Date, `it's` String, f Float64) ENGINE = Memory")
+    number = lambda value: ("int32", None, value)
+    day = lambda days: ("int32", "org.apache.kafka.connect.data.Date", days)
+    whole = typed(n=number(1), price=PRICE, day=day(1), f=("string", None, "NaN"), **{"it's": ("bytes", None, "/wA=")})
+    settings = {"connector.class": "com.clickhouse.kafka.connect.ClickHouseSinkConnector", "hostname": "127.0.0.1", "port": clickhouse.port}
+    start("house", {**settings, **TYPED}, [whole, typed(n=number(258)), typed(n=number(3), day=day(-3653))])
+    start.wait("house", 3)
+    assert clickhouse.ask("SELECT n, price, day, hex(`it's`), f FROM house") == "1\t19.99\t1970-01-02\tFF00\tnan"
+
+
+class Configured(Redis):
+    def __init__(self, *lines):
+        self.lines = lines
+        super().__init__()
+
+    def prepare(self):
+        (self.dir / "redis.conf").write_text("\n".join(self.lines) + "\n")
+
+    def command(self):
+        server, *options = super().command()
+        return [server, self.dir / "redis.conf", *options, *(["--sentinel"] if self.lines[0].startswith("sentinel") else [])]
+
+
+def redis_sink(uri):
+    return {"connector.class": "com.redis.kafka.connect.RedisSinkConnector", "redis.uri": uri, "redis.type": "STRING", "redis.keyspace": ""}
+
+
+def test_a_sentinels_master_that_refuses_all_writes_costs_no_record(start, servers):
+    master = servers(Configured("min-replicas-to-write 1", "user writer on >p@ss/+ ~* +set"))
+    sentinel = servers(Configured(f"sentinel monitor main 127.0.0.1 {master.port} 1"))
+    uri = f"redis-sentinel://writer:p%40ss%2F+@127.0.0.1:{brokers.quiet_port()},127.0.0.1:{sentinel.port}#main"
+    start("refused", redis_sink(uri), [(f"k{n}", json.dumps(n)) for n in range(5)])
+    eventually(lambda: "NOREPLICAS" in master.ask("INFO", "errorstats"), True)
+    master.ask("CONFIG", "SET", "min-replicas-to-write", "0")
+    eventually(lambda: master.ask("MGET", *(f"k{n}" for n in range(5))).split(), list("01234"))
+
+
+def test_each_node_of_a_cluster_gets_the_keys_of_its_slots(start, servers):
+    buses = [brokers.quiet_port() for _ in range(2)]
+    nodes = [servers(Configured("cluster-enabled yes", f"cluster-port {bus}")) for bus in buses]
+    for node, slots in zip(nodes, (("0", "8191"), ("8192", "16383"))):
+        assert node.ask("CLUSTER", "ADDSLOTSRANGE", *slots) == "OK"
+    nodes[0].ask("CLUSTER", "MEET", "127.0.0.1", str(nodes[1].port), str(buses[1]))
+    eventually(lambda: ["cluster_state:ok" in node.ask("CLUSTER", "INFO") for node in nodes], [True, True])
+    start("spread", {**redis_sink(f"redis://127.0.0.1:{nodes[0].port}"), "redis.cluster": True}, [("foo", "1"), ("bar", "2"), ("x{foo}", "3")])
+    start.wait("spread", 3)
+    assert [sorted(node.ask("KEYS", "*").split()) for node in nodes] == [["bar"], ["foo", "x{foo}"]]
