@@ -386,7 +386,11 @@ pub async fn find_slot(connection: &mut Connection, name: &str) -> Result<Slot, 
 pub async fn create_slot(connection: &mut Connection, name: &str) -> Result<u64, ConnectError> {
     let name = literal(name);
     let lsn = format!("(pg_create_logical_replication_slot({name}, 'pgoutput')).lsn - '0/0'::pg_lsn");
-    Ok(number(connection, &lsn).await?)
+    // The server waits for every open transaction to end, however long that takes.
+    let usual = connection.set_answer_within(None);
+    let position = number(connection, &lsn).await;
+    connection.set_answer_within(usual);
+    Ok(position?)
 }
 
 /// Drops the slot.

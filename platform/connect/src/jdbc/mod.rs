@@ -204,7 +204,7 @@ fn address(settings: &Settings) -> Result<Address, ConnectError> {
         settings.text("connection.user"),
         settings.text("connection.password"),
     );
-    Address::from_url(settings.text("connection.url"), user, password)
+    Address::of_stored_url(settings.text("connection.url"), user, password)
 }
 
 fn criteria(settings: &Settings) -> Result<Criteria, ConnectError> {

@@ -69,6 +69,9 @@ const REFUSED: &[(&str, &[&str], &str)] = &[
     ("sslpasswordcallback", &[], "use sslpassword"),
 ];
 
+/// Decides whether a refused parameter is an error.
+type OnUnserved = fn(ConnectError) -> Result<(), ConnectError>;
+
 /// The address of a database, and the login.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Address {
@@ -152,6 +155,22 @@ impl Address {
     /// # Errors
     /// [`ConnectError::Config`] for other databases, and for unsupported options.
     pub fn from_url(url: &str, user: &str, password: &str) -> Result<Address, ConnectError> {
+        Address::read(url, user, password, Err)
+    }
+
+    /// As [`Address::from_url`], but goes on without an unsupported option. A connector that is stored with one keeps
+    /// running, and its status names the option.
+    ///
+    /// # Errors
+    /// [`ConnectError::Config`] for other databases, and for invalid values.
+    pub fn of_stored_url(url: &str, user: &str, password: &str) -> Result<Address, ConnectError> {
+        Address::read(url, user, password, |unserved| {
+            tracing::warn!("{unserved}");
+            Ok(())
+        })
+    }
+
+    fn read(url: &str, user: &str, password: &str, on_unserved: OnUnserved) -> Result<Address, ConnectError> {
         let rest = url.strip_prefix("jdbc:").unwrap_or(url);
         let rest = ["postgresql:", "postgres:"]
             .iter()
@@ -191,7 +210,7 @@ impl Address {
         };
         let options = options.split('&').filter(|option| !option.is_empty());
         let options = options.map(|option| option.split_once('=').unwrap_or((option, "")));
-        address.read_parameters(options.map(|(name, value)| (name, decoded(value))))?;
+        address.read_parameters(options.map(|(name, value)| (name, decoded(value))), on_unserved)?;
         if address.database.is_empty() {
             address.database.clone_from(&address.user);
         }
@@ -202,6 +221,7 @@ impl Address {
     fn read_parameters<'a>(
         &mut self,
         parameters: impl Iterator<Item = (&'a str, String)>,
+        on_unserved: OnUnserved,
     ) -> Result<(), ConnectError> {
         let [
             mut mode,
@@ -234,7 +254,7 @@ impl Address {
                 "sslcert" => certificate = value,
                 "sslkey" => key = value,
                 "sslpassword" => key_password = value,
-                _ => check_unserved(name, &value)?,
+                _ => check_unserved(name, &value).or_else(on_unserved)?,
             }
         }
         if has_ssl && mode.is_empty() {
@@ -423,6 +443,16 @@ mod tests {
             let error = Address::from_url(url, "", "").unwrap_err().to_string();
             assert!(error.contains(part) && !error.contains("secret"), "{error}");
         }
+    }
+
+    #[test]
+    fn a_stored_url_with_a_refused_parameter_still_names_its_database() {
+        let url = "jdbc:postgresql://db/x?channelBinding=require&sslmode=require";
+        let address = Address::of_stored_url(url, "", "").unwrap();
+        assert_eq!(
+            (&*address.place(), address.encryption),
+            ("db:5432/x", Encryption::Unchecked)
+        );
     }
 
     #[test]

@@ -164,6 +164,11 @@ impl Connection {
         Ok((connection, is_encrypted))
     }
 
+    /// Changes how long the server may stay silent while an answer is due, and returns the former limit.
+    pub fn set_answer_within(&mut self, limit: Option<Duration>) -> Option<Duration> {
+        std::mem::replace(&mut self.answer_within, limit)
+    }
+
     async fn log_in(mut self, address: &Address, replication: bool) -> Result<Connection, PgError> {
         // PgBouncer ends a session that starts with any other parameter.
         let mut parameters = vec![

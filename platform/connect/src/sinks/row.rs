@@ -151,7 +151,12 @@ impl Logical {
                 }
                 _ => return None,
             },
-            (logical::DATE | "io.debezium.time.Date", Value::Int(days)) => Logical::Date(*days),
+            (logical::DATE | "io.debezium.time.Date", Value::Int(days)) => match i32::try_from(*days) {
+                Ok(i32::MAX | i32::MIN) => Logical::Infinity {
+                    is_negative: *days < 0,
+                },
+                _ => Logical::Date(*days),
+            },
             (logical::TIME | "io.debezium.time.Time", Value::Int(ms)) => time(*ms, 1_000_000),
             ("io.debezium.time.MicroTime", Value::Int(us)) => time(*us, 1000),
             ("io.debezium.time.NanoTime", Value::Int(ns)) => time(*ns, 1),

@@ -107,6 +107,12 @@ impl Column {
         }
         Ok(match (self.type_oid, value, Logical::of(schema, value)) {
             (oid::NUMERIC | oid::FLOAT4 | oid::FLOAT8, Value::Int(number), _) => number.to_string(),
+            // Debezium's words for them with decimal.handling.mode=string.
+            (oid::NUMERIC | oid::FLOAT4 | oid::FLOAT8, Value::String(text), _) => match &**text {
+                "POSITIVE_INFINITY" => "Infinity".to_owned(),
+                "NEGATIVE_INFINITY" => "-Infinity".to_owned(),
+                text => text.to_owned(),
+            },
             (oid::INTERVAL, Value::Int(us), _) if name == "io.debezium.time.MicroDuration" => {
                 format!("{} seconds {} microseconds", us / 1_000_000, us % 1_000_000)
             }

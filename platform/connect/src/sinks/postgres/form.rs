@@ -1,6 +1,6 @@
 //! Turns records into statements. Pure.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use chrono_tz::Tz;
@@ -75,6 +75,8 @@ pub struct Form {
     zones: Zones,
     timestamp_fields: Vec<String>,
     timestamp: Arc<Schema>,
+    /// The whole name that each table was first asked for under, by the name that PostgreSQL keeps.
+    tables: HashMap<String, String>,
 }
 
 impl Form {
@@ -83,7 +85,8 @@ impl Form {
     pub fn of(settings: &Settings) -> Result<Form, ConnectError> {
         let choice = |name| settings.text(name).to_ascii_lowercase();
         let list = |name| settings.list(name).into_iter().map(str::to_owned).collect();
-        let times = zone("db.timezone", settings.text("db.timezone"))?;
+        // An unknown zone is refused for a new connector. A stored one goes on in UTC, and its status says so.
+        let times = zone("db.timezone", settings.text("db.timezone")).unwrap_or(Tz::UTC);
         let unit = if choice("timestamp.precision.mode") == "nanoseconds" {
             LISTED_NANOS
         } else {
@@ -119,6 +122,7 @@ impl Form {
             },
             timestamp_fields: list("timestamp.fields.list"),
             timestamp: Arc::new(Schema::new(Kind::Int64).named(unit).optional(true)),
+            tables: HashMap::new(),
         };
         if form.key_from == KeyFrom::Coordinates && form.key_fields.is_empty() {
             form.key_fields = COORDINATES.map(str::to_owned).into();
@@ -137,12 +141,24 @@ impl Form {
     }
 
     /// The quoted name of a topic's table. The first dot, even in a topic's name, separates the schema.
-    pub fn table(&self, topic: &str) -> String {
-        let mut table = self.table.replace("${topic}", topic);
+    ///
+    /// # Errors
+    /// [`ConnectError::Refused`] if another name has led to the same table, since PostgreSQL cuts both off.
+    pub fn claim_table(&mut self, topic: &str) -> Result<String, ConnectError> {
+        let mut name = self.table.replace("${topic}", topic);
         if self.folds_names {
-            table.make_ascii_lowercase();
+            name.make_ascii_lowercase();
         }
-        table.splitn(2, '.').map(quoted).collect::<Vec<_>>().join(".")
+        let parts = name.splitn(2, '.').map(|part| quoted(kept(part)));
+        let table = parts.collect::<Vec<_>>().join(".");
+        let first = self.tables.entry(table.clone()).or_insert_with(|| name.clone());
+        if *first != name {
+            return Err(ConnectError::Refused(format!(
+                "{first} and {name} would share a table: PostgreSQL keeps {NAME_BYTES_MAX} bytes of a name; the \
+                 transformation RegexRouter renames topics"
+            )));
+        }
+        Ok(table)
     }
 
     /// # Errors
@@ -223,13 +239,8 @@ impl Form {
 
     /// Gives fields the names of their columns, and applies the settings about values.
     fn for_columns(&self, mut row: Row) -> Result<Row, ConnectError> {
+        let may_collide = self.folds_names || row.iter().any(|(name, _)| name.len() > NAME_BYTES_MAX);
         for (name, data) in &mut row {
-            if name.len() > NAME_BYTES_MAX {
-                return Err(ConnectError::Refused(format!(
-                    "the name of the field {name:.200} has more than the {NAME_BYTES_MAX} bytes that PostgreSQL \
-                     keeps; the transformation ReplaceField renames it"
-                )));
-            }
             if self.defaults_for_null && data.value.is_null() {
                 data.value = data
                     .schema
@@ -248,6 +259,13 @@ impl Form {
             if self.folds_names {
                 name.make_ascii_lowercase();
             }
+            name.truncate(kept(name).len());
+        }
+        let mut columns = BTreeSet::new();
+        if may_collide && let Some((name, _)) = row.iter().find(|(name, _)| !columns.insert(name)) {
+            return Err(ConnectError::Refused(format!(
+                "two fields would share the column {name}; the transformation ReplaceField renames one"
+            )));
         }
         Ok(row)
     }
@@ -410,6 +428,11 @@ impl Form {
     }
 }
 
+/// What PostgreSQL keeps of a name.
+fn kept(name: &str) -> &str {
+    &name[..name.floor_char_boundary(NAME_BYTES_MAX)]
+}
+
 /// A change, and its values in SQL.
 struct Written<'a> {
     change: &'a Change,
@@ -512,9 +535,15 @@ mod tests {
     }
 
     #[test]
-    fn a_name_that_postgresql_would_cut_off_is_refused() {
-        let named = |bytes| changes("", &[(1, json!({"a".repeat(bytes): 1}))]);
-        assert!(named(63).is_ok() && matches!(named(64), Err(ConnectError::Refused(_))));
+    fn long_names_are_cut_off_unless_two_become_one() {
+        let long = |end| "a".repeat(63) + end;
+        let (mut form, alone) = changes("", &[(1, json!({long("x"): 1}))]).unwrap();
+        assert!(alone[0].names().eq([&long("")]));
+        let both = changes("", &[(1, json!({long("x"): 1, long("y"): 2}))]);
+        assert!(matches!(both, Err(ConnectError::Refused(_))));
+
+        assert_eq!(form.claim_table(&long("x")).unwrap(), quoted(&long("")));
+        assert!(form.claim_table(&long("x")).is_ok() && form.claim_table(&long("y")).is_err());
     }
 
     #[test]

@@ -43,7 +43,7 @@ impl Sink for JdbcSink {
             settings.text("connection.user"),
             settings.text("connection.password"),
         );
-        let address = Address::from_url(settings.text("connection.url"), user, password)?;
+        let address = Address::of_stored_url(settings.text("connection.url"), user, password)?;
         Ok(JdbcSink {
             form: Form::of(settings)?,
             connection: Some(Connection::open(&address, false).await?),
@@ -56,7 +56,7 @@ impl Sink for JdbcSink {
     async fn put(&mut self, records: &[Record], _: Option<&Batch>) -> Result<(), ConnectError> {
         let mut statements = vec!["BEGIN".to_owned()];
         for records in records.chunk_by(|one, next| one.topic == next.topic) {
-            let table = self.form.table(&records[0].topic);
+            let table = self.form.claim_table(&records[0].topic)?;
             let changes = records.iter().map(|record| self.form.change(record));
             let changes = changes.collect::<Result<Vec<_>, _>>()?;
             if let Some(columns) = self.fitted(&table, &changes).await? {

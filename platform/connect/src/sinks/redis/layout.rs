@@ -55,6 +55,8 @@ pub struct Layout {
     separator: String,
     /// Not positive for keys that do not expire; `None` if headers do not count either.
     ttl_seconds: Option<i64>,
+    /// Whether a key with fields is written as JSON, and not as Java prints it.
+    has_json_keys: bool,
 }
 
 impl Layout {
@@ -64,6 +66,7 @@ impl Layout {
         keyspace: String::new(),
         separator: String::new(),
         ttl_seconds: None,
+        has_json_keys: true,
     };
 
     pub fn of(settings: &Settings) -> Layout {
@@ -81,6 +84,7 @@ impl Layout {
             keyspace: settings.text("redis.keyspace").to_owned(),
             separator: settings.text("redis.separator").to_owned(),
             ttl_seconds: Some(settings.number(TTL)),
+            has_json_keys: false,
         }
     }
 
@@ -92,7 +96,13 @@ impl Layout {
         let mut key = self.keyspace.replace("${topic}", &record.topic).into_bytes();
         if self.form.has_own_key() {
             key.extend(self.separator.bytes().filter(|_| !self.keyspace.is_empty()));
-            key.extend(key_of(&record.key)?);
+            // The cache's original takes only text and bytes, so it has no form of other keys to follow.
+            key.extend(match record.key.value {
+                Value::Struct(_) | Value::Map(_) | Value::Array(_) if self.has_json_keys => {
+                    bytes_of(&record.key)?
+                }
+                _ => key_of(&record.key)?,
+            });
         }
         let command = |name: &str, more: Command| {
             [name.into(), key.clone()]
@@ -134,7 +144,16 @@ impl Layout {
             }
             Form::SortedSet => vec![command("ZADD", vec![number(value)?, key_of(&record.key)?])],
             Form::TimeSeries => match record.key.value {
-                Value::Int(ms) => vec![command("TS.ADD", vec![ms.to_string().into(), number(value)?])],
+                // A batch may be written again, and the module refuses a repeated time unless told otherwise.
+                Value::Int(ms) => vec![command(
+                    "TS.ADD",
+                    vec![
+                        ms.to_string().into(),
+                        number(value)?,
+                        b"ON_DUPLICATE".into(),
+                        b"LAST".into(),
+                    ],
+                )],
                 Value::Null => vec![command("TS.ADD", vec![b"*".into(), number(value)?])],
                 _ => return Err("the key of a sample is its time in milliseconds".to_owned()),
             },
@@ -307,7 +326,12 @@ mod tests {
             ),
             ("ZSET", json!("k"), json!(1.5), Some("ZADD users 1.5 k")),
             ("ZSET", json!("k"), json!("v"), None),
-            ("TIMESERIES", json!(1000), json!(2), Some("TS.ADD users 1000 2.0")),
+            (
+                "TIMESERIES",
+                json!(1000),
+                json!(2),
+                Some("TS.ADD users 1000 2.0 ON_DUPLICATE LAST"),
+            ),
         ] {
             assert_eq!(
                 sent(settings, &record(key, value)).as_deref(),

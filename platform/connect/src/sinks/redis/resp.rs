@@ -24,7 +24,12 @@ const LINE_BYTES_MAX: usize = 64 << 10;
 /// the words. MULTI cannot do this: it continues after an error, and would note the id of a batch that was
 /// refused. Redis undoes nothing after an error, so the list then notes where the batch has to resume.
 const ONCE: &str = "\
-if redis.call('LPOS', KEYS[1], ARGV[1]) then return 0 end
+if redis.call('LPOS', KEYS[1], ARGV[1]) then
+  -- WAIT counts only what its own connection has written.
+  redis.call('LPUSH', KEYS[1], '')
+  redis.call('LPOP', KEYS[1])
+  return 0
+end
 local begun = redis.call('LPOS', KEYS[1], ARGV[1] .. '+')
 local first = begun and tonumber(redis.call('LINDEX', KEYS[1], begun + 1)) or 2
 local at = first

@@ -250,7 +250,7 @@ pub const NAMES: &[Name] = &[
         "schemas.cache.config schema.cache.size",
         "it is the size of a cache",
     ),
-    Name::without_effect("locale", "path.format writes numbers only"),
+    Name::without_effect("locale", "path.format writes numbers and English names"),
     Name::without_effect("schema.generator.class", "it is for Hive"),
     Name::without_effect(
         "keys.format.class headers.format.class tombstone.encoded.partition s3.object.tagging.key.value.pairs \
