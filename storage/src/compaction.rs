@@ -14,6 +14,9 @@
 //! finds no other batch of its transaction; from then on the index of aborted transactions omits that
 //! transaction too. An index entry must not outlive the marker: a consumer skips an aborted transaction's
 //! records until it meets the marker.
+//!
+//! Whatever their horizon, tombstones and markers stay while another replica may lack them
+//! ([`CompactJob::replicated_to`]).
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -80,6 +83,8 @@ pub struct CompactJob {
     pub(crate) producers: ProducerMap,
     pub(crate) now_ms: i64,
     pub(crate) delete_retention_ms: i64,
+    /// Tombstones and markers from this offset on stay.
+    pub(crate) replicated_end: i64,
     pub(crate) index_interval_bytes: u64,
     /// Bytes of memory for keys.
     pub(crate) memory_bytes: usize,
@@ -129,6 +134,14 @@ struct Pass<'a> {
 }
 
 impl CompactJob {
+    /// Keeps tombstones and markers from `end` on, as another replica may lack them. That replica may have the records
+    /// that they delete or abort, and would serve those for ever.
+    #[must_use]
+    pub fn replicated_to(mut self, end: i64) -> CompactJob {
+        self.replicated_end = end;
+        self
+    }
+
     /// Runs the compaction, which may take long. Does not change the log.
     ///
     /// # Errors
@@ -333,7 +346,7 @@ impl Pass<'_> {
         };
         let (count, outgrows) = (all.len(), !gone && would_outgrow(header, &all));
         let horizon = header.delete_horizon_ms();
-        let tombstones_stay = *keeps_tombstones || horizon.is_none_or(|horizon_ms| job.now_ms < horizon_ms);
+        let tombstones_stay = *keeps_tombstones || !job.has_expired(header);
         let stays = |record: &Record| {
             let offset = header.base_offset + i64::from(record.offset_delta);
             let Some(key) = &record.key else { return false };
@@ -382,7 +395,7 @@ impl Pass<'_> {
             return Ok(Verdict::Keep);
         }
         Ok(match header.delete_horizon_ms() {
-            Some(horizon_ms) if horizon_ms <= job.now_ms => Verdict::Drop,
+            Some(_) if job.has_expired(header) => Verdict::Drop,
             None if header.base_offset < self.newest.end => {
                 let records = records(scanner, position, header)?.known().unwrap_or_default();
                 Verdict::Replace(Box::new(rebuild(header, &records, Some(job.horizon_ms()))))
@@ -395,6 +408,12 @@ impl Pass<'_> {
 impl CompactJob {
     fn horizon_ms(&self) -> i64 {
         self.now_ms.saturating_add(self.delete_retention_ms)
+    }
+
+    /// Whether the tombstones or the marker of a batch may go: consumers have had their time, and all replicas have it.
+    fn has_expired(&self, header: &BatchHeader) -> bool {
+        let is_over = |horizon_ms| horizon_ms <= self.now_ms;
+        header.delete_horizon_ms().is_some_and(is_over) && header.last_offset() < self.replicated_end
     }
 }
 

@@ -412,6 +412,7 @@ impl Replicas {
                     let limit = Limit::of(cx, cx.config.replication.follower_rate);
                     self.copied_to.add(records.len(), limit, now.elapsed_ms);
                 }
+                partition.leader_replicated_end = data.snapshot_id.end_offset;
                 partition.backlog_end.get_or_insert(data.high_watermark);
                 if copies_backlog(cx, partition, key) {
                     let limit = Limit::of(cx, cx.config.replication.move_rate);

@@ -70,6 +70,8 @@ pub(crate) struct Partition {
     /// The leader's high watermark and log start offset, from its latest answer to this follower.
     leader_high_watermark: i64,
     leader_log_start: i64,
+    /// [`Partition::replicated_end`] of the leader, from its latest answer in this epoch; -1 without one.
+    pub leader_replicated_end: i64,
     /// The leader's high watermark in its first answer to this follower.
     pub backlog_end: Option<i64>,
     /// The end of what this replica had written at the latest check.
@@ -190,6 +192,7 @@ impl Partition {
             high_watermark,
             leader_high_watermark: high_watermark,
             leader_log_start: start,
+            leader_replicated_end: -1,
             backlog_end: None,
             written_seen: end,
             log,
@@ -224,6 +227,9 @@ impl Partition {
             return false;
         }
         let is_new_epoch = state.leader_epoch != self.leader_epoch;
+        if is_new_epoch {
+            self.leader_replicated_end = -1;
+        }
         self.leader_epoch = state.leader_epoch;
         self.partition_epoch = state.partition_epoch;
         self.replicas = state.replicas.len();
@@ -264,6 +270,19 @@ impl Partition {
     /// The end of what every in-sync replica has. Consumers read nothing beyond it.
     pub fn high_watermark(&self) -> i64 {
         self.high_watermark
+    }
+
+    /// The end of what every replica is known to have; -1 if that is unknown. Compaction keeps tombstones and markers from
+    /// here on.
+    ///
+    /// Nothing is known of a replica outside the ISR, not even that it still has what it once fetched: it may have lost
+    /// its power. A follower needs the leader's word, as its own metadata may show an ISR that has shrunk since.
+    pub fn replicated_end(&self) -> i64 {
+        match self.role {
+            _ if self.in_sync_replicas < self.replicas => -1,
+            Role::Leader => self.high_watermark,
+            Role::Follower => self.leader_replicated_end.min(self.high_watermark),
+        }
     }
 
     /// The end of what read_committed consumers may read: no record below it belongs to an open transaction.
@@ -773,7 +792,8 @@ impl Partition {
 
     /// The next compaction of the log, if its topic asks for compaction and one is due.
     pub fn compact(&mut self, now_ms: i64, memory_bytes: usize) -> Option<CompactJob> {
-        self.log.compact(now_ms, self.high_watermark, memory_bytes)
+        let job = self.log.compact(now_ms, self.high_watermark, memory_bytes)?;
+        Some(job.replicated_to(self.replicated_end()))
     }
 }
 

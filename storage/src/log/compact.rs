@@ -112,6 +112,7 @@ impl Log {
             producers: self.producers.snapshot(),
             now_ms,
             delete_retention_ms: self.config.delete_retention_ms,
+            replicated_end: i64::MAX,
             index_interval_bytes: self.config.index_interval_bytes,
             memory_bytes,
         })

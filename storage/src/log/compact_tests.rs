@@ -329,6 +329,43 @@ fn a_marker_goes_when_nothing_is_left_of_its_transaction_and_its_horizon_has_pas
     );
 }
 
+#[test]
+fn tombstones_and_markers_stay_until_every_replica_has_them() {
+    let mut random = Random(5);
+    let mut bench = Bench::open(machine(), &compacted(), |_| {});
+    bench.append(vec![keyed(b"gone", Some(b"value"))]);
+    bench.append(vec![keyed(b"gone", None)]);
+    bench.append(vec![transactional(1, b"aborted")]);
+    bench.append(vec![end_transaction(1000, 1, 0, false, 0)]);
+    // With a new epoch, the producer cannot retry the aborted batch any more.
+    let mut later = BatchBuilder::new(Compression::None);
+    later
+        .producer(1, 1, 0)
+        .append(1000, Some(b"later"), Some(b"value"));
+    bench.append(vec![later.finish()]);
+    let mut now_ms = 0;
+    for (replicated_end, has_tombstone, has_marker) in [(1, true, true), (3, false, true), (4, false, false)]
+    {
+        for _ in 0..4 {
+            fill(&mut bench, &mut random, 160);
+            let end = bench.log.log_end_offset();
+            bench.log.on_high_watermark(end);
+            now_ms += 5000;
+            let job = bench.log.compact(now_ms, end, MEMORY).unwrap();
+            let made = job.replicated_to(replicated_end).run().unwrap();
+            bench.log.on_compacted(made, &mut bench.jobs);
+            bench.settle();
+        }
+        let tombstone = records(&mut bench).contains(&(1, b"gone".to_vec(), None));
+        let found = (tombstone, markers(&bench).0 == [3]);
+        assert_eq!(
+            found,
+            (has_tombstone, has_marker),
+            "replicated to {replicated_end}"
+        );
+    }
+}
+
 fn transactional(id: i64, key: &[u8]) -> Batch {
     let mut builder = BatchBuilder::new(Compression::None);
     builder.producer(id, 0, 0).transactional();

@@ -190,7 +190,7 @@ fn epoch_before(log: &Log, end: i64) -> Option<i32> {
 }
 
 /// The batches of a log from `from` up to `end`, by base offset.
-fn batches(log: &Log, mut from: i64, end: i64) -> Option<BTreeMap<i64, Bytes>> {
+pub(crate) fn batches(log: &Log, mut from: i64, end: i64) -> Option<BTreeMap<i64, Bytes>> {
     let mut found = BTreeMap::new();
     while from < end {
         let extents = match log.read(from, end, 1 << 20, true).ok()? {

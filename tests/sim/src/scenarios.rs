@@ -3,6 +3,8 @@
 //!
 //! [`cluster`]: crate::cluster
 
+mod compaction;
+
 use std::cell::Cell;
 use std::rc::Rc;
 

@@ -101,6 +101,8 @@ pub(crate) struct Outcome {
     high_watermark: i64,
     last_stable_offset: i64,
     log_start_offset: i64,
+    /// For the follower of a compacted partition: [`Partition::replicated_end`]. Otherwise -1.
+    replicated_end: i64,
     diverging: Option<(i32, i64)>,
     /// The consumer should read from this replica, which is nearer.
     nearer: Option<BrokerId>,
@@ -372,6 +374,9 @@ impl Handler<'_> {
             aborted_job: None,
             ..Outcome::failed(None, ErrorCode::NONE)
         };
+        if call.follower.is_some() && partition.config.cleanup_compact {
+            outcome.replicated_end = partition.replicated_end();
+        }
         outcome.diverging = partition.diverges(wanted.offset, wanted.last_fetched_epoch)?;
         outcome.nearer = self.nearer(partition, wanted.offset, &call.near);
         if outcome.diverging.is_some() || outcome.nearer.is_some() {
@@ -664,6 +669,8 @@ impl Handler<'_> {
             records: Some(outcome.records),
             ..PartitionData::default()
         };
+        // Kafka uses this field only for its metadata log. Followers of older releases ignore it.
+        data.snapshot_id.end_offset = outcome.replicated_end;
         if let Some((epoch, end_offset)) = outcome.diverging {
             data.diverging_epoch = EpochEndOffset { epoch, end_offset };
         }
@@ -808,6 +815,7 @@ impl Outcome {
             high_watermark: -1,
             last_stable_offset: -1,
             log_start_offset: -1,
+            replicated_end: -1,
             diverging: None,
             nearer: None,
             bound: -1,

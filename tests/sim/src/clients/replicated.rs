@@ -190,7 +190,7 @@ pub async fn see_through(client: &mut Client, partition: i32, batch: &Batch, val
     }
 }
 
-fn produce(topic_id: Uuid, partition: i32, acks: i16, batch: &Batch) -> ProduceRequest {
+pub(crate) fn produce(topic_id: Uuid, partition: i32, acks: i16, batch: &Batch) -> ProduceRequest {
     ProduceRequest {
         transactional_id: None,
         acks,

@@ -1,0 +1,107 @@
+//! Compaction while a replica is away.
+
+use klamm_protocol::messages::produce::ProduceResponse;
+use klamm_protocol::record::{Batch, INFLATE_LIMIT_BYTES};
+
+use super::*;
+use crate::inspector::batches;
+
+const TABLE: &str = "table";
+const DELETED: &[u8] = b"deleted";
+
+#[test]
+fn a_tombstone_stays_on_leaders_and_followers_until_the_absent_replica_has_it() {
+    for seed in 0..3 {
+        let mut run = cluster::begin(&SEPARATE, false, &Shared::new(seed, false));
+        let creator = run.spawn("creator", |client| Box::pin(create(client)));
+        step_until(&mut run, 60, |run| run.is_done(creator) && is_whole(run));
+        run.spawn("filler", |client| Box::pin(fill(client)));
+        pass_ms(&mut run, 1_000);
+        let absent = seed as HostId;
+        let present = || (0..BROKERS).filter(|host| *host != absent);
+        run.hosts[absent].end(End::Kill);
+        run.hosts[absent].paused = Some(Vec::new());
+        run.spawn("deleter", |mut client| {
+            Box::pin(async move { put(&mut client, DELETED, None).await })
+        });
+        // Each of the two others leads for a time, and compacts before and after a restart.
+        for host in present() {
+            pass_ms(&mut run, 6_000);
+            run.hosts[host].restart();
+        }
+        pass_ms(&mut run, 10_000);
+        for host in present() {
+            assert_eq!(
+                deleted(&run, host),
+                Some(vec![None]),
+                "seed {seed}, broker {host}"
+            );
+        }
+        run.happen(Event::Resume(absent));
+        step_until(&mut run, 30, is_whole);
+        pass_ms(&mut run, 5_000);
+        for host in 0..BROKERS {
+            assert_eq!(
+                deleted(&run, host),
+                Some(Vec::new()),
+                "seed {seed}, broker {host}"
+            );
+        }
+    }
+}
+
+/// The values of the deleted key in a broker's log.
+fn deleted(run: &Run, host: HostId) -> Option<Vec<Option<bytes::Bytes>>> {
+    let node = run.hosts[host].node()?;
+    let key = LogKey {
+        topic_id: node.image().topic_by_name(TABLE)?.id,
+        partition: 0,
+    };
+    let (log, high_watermark) = node.replica(&key)?;
+    let mut values = Vec::new();
+    for bytes in batches(log, 0, high_watermark)?.into_values() {
+        let batch = Batch::parse(bytes).unwrap();
+        let records = batch.records(INFLATE_LIMIT_BYTES).unwrap().map(Result::unwrap);
+        let of_key = records.filter(|record| record.key.as_deref() == Some(DELETED));
+        values.extend(of_key.map(|record| record.value));
+    }
+    Some(values)
+}
+
+async fn create(mut client: Client) {
+    let settings = [
+        ("cleanup.policy", "compact"),
+        ("delete.retention.ms", "500"),
+        ("segment.ms", "200"),
+        ("min.cleanable.dirty.ratio", "0.01"),
+    ];
+    replicated::create_topic(&mut client, TABLE, 1, &settings).await;
+    put(&mut client, DELETED, Some(b"value")).await;
+}
+
+/// Keeps compactions due.
+async fn fill(mut client: Client) {
+    loop {
+        put(&mut client, b"filler", Some(b"value")).await;
+        client.pause(100, 300).await;
+    }
+}
+
+/// Repeats a record until it is acknowledged.
+async fn put(client: &mut Client, key: &[u8], value: Option<&[u8]>) {
+    loop {
+        if let Some((topic_id, leader)) = replicated::leader_of(client, TABLE, 0).await {
+            client.go_to(leader);
+            let mut batch = BatchBuilder::new(Compression::None);
+            batch.append(client.shared().borrow().unix_ms(), Some(key), value);
+            let request = replicated::produce(topic_id, 0, -1, &batch.finish());
+            let answer = client.call::<_, ProduceResponse>(13, &request).await;
+            if answer
+                .is_ok_and(|answer| answer.responses[0].partition_responses[0].error_code == ErrorCode::NONE)
+            {
+                return;
+            }
+        }
+        client.pause(20, 200).await;
+    }
+}
