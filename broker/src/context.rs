@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use klamm_consensus::{ConfigResource, ControllerRequest, MetadataImage, NewTopic, PartitionState};
+use klamm_consensus::{Broker, ConfigResource, ControllerRequest, MetadataImage, NewTopic, PartitionState};
 use klamm_protocol::ids::{BrokerId, TopicId};
 use klamm_protocol::{ErrorCode, Str};
 use klamm_storage::{LaneJob, LogKey};
@@ -46,6 +46,8 @@ pub(crate) struct Context {
     /// When this broker's session with the controller ends at the latest. This is no lease: a controller that suspects
     /// the broker ends the session sooner. Only a committed write proves that the broker still leads a partition.
     pub session_ends_ms: u64,
+    /// Whether the controller has fenced this broker, and no metadata arrives that says so (`node/isolation`).
+    pub is_cut_off: bool,
     /// The connections that have caused writes out of proportion.
     pub allowances: BTreeMap<ConnectionId, Allowance>,
     pub random: Random,
@@ -120,6 +122,7 @@ impl Context {
             metadata_index: 0,
             broker_epoch: -1,
             session_ends_ms: u64::MAX,
+            is_cut_off: false,
             allowances: BTreeMap::new(),
             random,
             loggers: Loggers::default(),
@@ -138,6 +141,11 @@ impl Context {
     /// This broker.
     pub fn broker(&self) -> BrokerId {
         BrokerId(self.config.node_id)
+    }
+
+    /// Whether a broker is fenced, as far as this one knows.
+    pub fn is_fenced(&self, broker: &Broker) -> bool {
+        broker.fenced || (self.is_cut_off && broker.id == self.broker())
     }
 
     /// A partition in the metadata: its replicas and its leader.

@@ -146,7 +146,7 @@ pub(crate) struct Others {
 
 impl Others {
     pub fn new(cx: &Context, replicas: &Replicas) -> Others {
-        let brokers = cx.image.brokers().filter(|broker| !broker.fenced);
+        let brokers = cx.image.brokers().filter(|broker| !cx.is_fenced(broker));
         let present: Vec<BrokerId> = brokers.map(|broker| broker.id).collect();
         Others {
             lost: present

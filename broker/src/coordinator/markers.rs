@@ -21,7 +21,7 @@ use crate::coordinator::remote::{leader_elsewhere, send_marker};
 use crate::coordinator::transaction::{EPOCH_BUMP, Markers};
 use crate::deadlines::{Deadlines, earliest};
 use crate::ids::Waiter;
-use crate::metadata::cluster::is_alone;
+use crate::metadata::cluster::has_session;
 use crate::metadata::internal_topics::CONSUMER_OFFSETS;
 use crate::replica::{Marker, Replicas};
 use crate::waiting::WaitLimit;
@@ -192,7 +192,7 @@ impl Deliveries {
         };
         let markers = &decision.markers;
         // Without a session, this broker may have been replaced and not know it: see `cancel`.
-        if markers.version < EPOCH_BUMP && cx.session_ends_ms < cx.now.elapsed_ms && !is_alone(cx) {
+        if markers.version < EPOCH_BUMP && !has_session(cx) {
             return self.retry_later(cx, number, partition);
         }
         let marker = Marker {

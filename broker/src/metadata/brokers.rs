@@ -25,7 +25,10 @@ pub(crate) fn reachable(cx: &Context, connection: &ConnectionInfo) -> Vec<Reacha
 
 /// The same, and `with_fenced` also the brokers that are registered and do not serve.
 pub(crate) fn registered(cx: &Context, connection: &ConnectionInfo, with_fenced: bool) -> Vec<Reachable> {
-    let brokers = cx.image.brokers().filter(|broker| with_fenced || !broker.fenced);
+    let brokers = cx
+        .image
+        .brokers()
+        .filter(|broker| with_fenced || !cx.is_fenced(broker));
     let is_tunnelled = cx.config.cluster.is_tunnelled(connection);
     let reachable = brokers.filter_map(|broker| {
         let (host, port) = if is_tunnelled {
@@ -45,7 +48,7 @@ pub(crate) fn registered(cx: &Context, connection: &ConnectionInfo, with_fenced:
             host,
             port: i32::from(port),
             rack: broker.rack.clone(),
-            is_fenced: broker.fenced,
+            is_fenced: cx.is_fenced(broker),
         })
     });
     reachable.collect()

@@ -127,6 +127,11 @@ pub(crate) fn is_alone(cx: &Context) -> bool {
     cx.config.cluster.is_alone() && cx.image.brokers().nth(1).is_none()
 }
 
+/// Whether this broker's session with the controller may still last. A broker that is alone needs none.
+pub(crate) fn has_session(cx: &Context) -> bool {
+    cx.now.elapsed_ms <= cx.session_ends_ms || is_alone(cx)
+}
+
 /// The time between two ticks of the quorum, in milliseconds. It is longer if there are no other nodes.
 pub(crate) fn tick_ms(cx: &Context) -> u64 {
     match is_alone(cx) {

@@ -32,7 +32,7 @@ use crate::node::requests::Waiting;
 use crate::replica::OPEN_TIMEOUT_MS;
 use crate::router::nodes::NodeRequest;
 use crate::router::{Inbound, Request, served};
-use crate::{ConnectionId, ConnectionInfo, RequestId};
+use crate::{CloseReason, ConnectionId, ConnectionInfo, RequestId};
 
 impl Node {
     /// A client has sent a request.
@@ -40,6 +40,9 @@ impl Node {
         let Some(connection) = self.connections.get(&id.connection).cloned() else {
             return;
         };
+        if self.turns_away(&connection.listener, &inbound.request) {
+            return self.cx.push(Effect::Close(id.connection, CloseReason::Shutdown));
+        }
         let mut caller = Caller {
             old_use: self.note_use(id.connection, &connection, &inbound.header),
             ..Caller::new(id, inbound.header, inbound.cost.bytes, connection)

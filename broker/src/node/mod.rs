@@ -14,6 +14,7 @@ mod begin;
 mod controller;
 mod cores;
 mod first_users;
+mod isolation;
 mod registration;
 mod requests;
 mod results;
@@ -50,6 +51,7 @@ use crate::telemetry::Telemetry;
 use crate::{ConnectionId, ConnectionInfo, LaneId, Now, RequestId};
 pub use cores::Cores;
 use first_users::FirstUsers;
+use isolation::Isolation;
 use registration::Registration;
 use requests::Requests;
 
@@ -74,6 +76,7 @@ pub struct Node {
     requests: Requests,
     registration: Registration,
     first_users: FirstUsers,
+    isolation: Isolation,
     /// When to send a registration or a heartbeat if one is due, and to retry forwarded requests.
     tick_ms: u64,
     /// How far this broker has joined its cluster.
@@ -267,6 +270,7 @@ impl Node {
             self.tick_ms = now_ms + cluster::tick_ms(&self.cx);
             self.registration.tick(&mut self.cx, self.replicas.dirs());
             self.make_first_users();
+            self.check_isolation();
             self.find_controller();
             self.replicas.recent.forget_gone(self.fetch_sessions.seen());
             let nobody_decides = self.controller.active().is_none();
@@ -485,6 +489,7 @@ impl Node {
             About::Controller(token) => self.on_controller_answer(token, cluster::remote_answer(answer)),
             About::Forwarded(id) => self.on_forwarded(id, answer),
             About::FirstUsers => {}
+            About::Isolation => self.on_isolation(answer),
             About::Records => self.replicas.on_fetched(cx, from, answer),
             About::Marker(number) => self.coordinators.on_remote_marker(cx, number, answer),
             About::DeadLetters(number) => self.shares.on_remote_letters(cx, number, answer),

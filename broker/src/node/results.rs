@@ -17,6 +17,7 @@ use crate::event::Effect;
 use crate::job::labels::LabelsDone;
 use crate::job::report::ReportDone;
 use crate::job::{ConvertDone, FoundAborted, LookUpDone, PrepareDone, ReadFailure};
+use crate::metadata::cluster::has_session;
 use crate::node::Node;
 use crate::node::requests::Waiting;
 use crate::router::{Outbound, Response};
@@ -109,7 +110,7 @@ impl Node {
 
     /// The wait of a request for partitions is over, without success for those in `failed`: logs are open, or offsets
     /// acknowledged.
-    pub(super) fn on_settled(&mut self, id: RequestId, failed: Vec<(LogKey, ErrorCode)>) {
+    pub(super) fn on_settled(&mut self, id: RequestId, mut failed: Vec<(LogKey, ErrorCode)>) {
         let Some((caller, waiting)) = self.requests.waiting.remove(&id) else {
             return;
         };
@@ -137,6 +138,12 @@ impl Node {
                 self.answer(&caller, answer.into());
             }
             Waiting::Produce(produce) if matches!(*produce, Produce::Appended(..)) => {
+                // Without a session, another broker probably leads. After a timeout, librdkafka would not look for it.
+                for (_, code) in &mut failed {
+                    if *code == ErrorCode::REQUEST_TIMED_OUT && !has_session(&self.cx) {
+                        *code = ErrorCode::NOT_LEADER_OR_FOLLOWER;
+                    }
+                }
                 let next = produce.acknowledged(failed);
                 self.apply_next(caller, next.map(Waiting::produce));
             }

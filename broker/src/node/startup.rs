@@ -26,6 +26,7 @@ use crate::metadata::cluster::ControllerChannel;
 use crate::metadata::internal_topics::AutoCreation;
 use crate::metadata::rules::Rules;
 use crate::node::cores::Cores;
+use crate::node::isolation::Isolation;
 use crate::node::registration::Registration;
 use crate::node::requests::Requests;
 use crate::node::{JoinState, Node};
@@ -241,6 +242,7 @@ impl Node {
             requests: Requests::default(),
             registration,
             first_users: Default::default(),
+            isolation: Isolation::default(),
             tick_ms: 0,
             stage: JoinState::Learning,
             stop_by_ms: None,

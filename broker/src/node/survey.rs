@@ -438,7 +438,7 @@ impl Node {
     }
 
     fn survey_facts(&self, survey: &mut Survey) {
-        survey.is_registered = self.is_registered();
+        survey.is_registered = self.is_registered() && !self.cx.is_cut_off;
         survey.is_only_controller = !self.cx.config.cluster.is_broker;
         survey.is_controller = self.controller.active() == Some(self.cx.broker());
         survey.has_controller = self.controller.active().is_some();

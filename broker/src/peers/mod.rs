@@ -67,6 +67,8 @@ pub(crate) enum About {
     Forwarded(RequestId),
     /// The first users. The metadata shows whether the controller has made them.
     FirstUsers,
+    /// Whether the other voter has a leader.
+    Isolation,
     /// A follower's fetch from the other broker.
     Records,
     /// A transaction marker, by its number.

@@ -52,10 +52,18 @@ struct Link {
 pub struct Network {
     links: BTreeMap<LinkId, Link>,
     next: u64,
-    /// Cut directions between brokers.
-    cut: BTreeSet<(HostId, HostId)>,
+    cut: Cuts,
     /// Added to every delay while the network is slow.
     pub slow_us: u64,
+}
+
+/// Where no data passes between brokers.
+#[derive(Default)]
+struct Cuts {
+    /// Directions from one machine to another.
+    ways: BTreeSet<(HostId, HostId)>,
+    /// The machine whose controller's listener is behind a firewall. Connections that it opens itself work.
+    firewall: Option<HostId>,
 }
 
 impl Network {
@@ -108,11 +116,12 @@ impl Network {
 
 impl Link {
     /// Whether the direction to the server, or the one back, is cut.
-    fn is_cut(&self, cut: &BTreeSet<(HostId, HostId)>, to_server: bool) -> bool {
+    fn is_cut(&self, cut: &Cuts, to_server: bool) -> bool {
         match self.opener {
             Opener::Client(_) => false,
-            Opener::Broker(client) if to_server => cut.contains(&(client, self.server)),
-            Opener::Broker(client) => cut.contains(&(self.server, client)),
+            Opener::Broker(_) if self.for_nodes && cut.firewall == Some(self.server) => true,
+            Opener::Broker(client) if to_server => cut.ways.contains(&(client, self.server)),
+            Opener::Broker(client) => cut.ways.contains(&(self.server, client)),
         }
     }
 }
@@ -154,10 +163,20 @@ impl World {
     /// Cuts the direction from one broker to another, or ends the cut, which delivers the waiting data.
     pub fn set_cut(&mut self, from: HostId, to: HostId, is_cut: bool) {
         if is_cut {
-            self.network.cut.insert((from, to));
+            self.network.cut.ways.insert((from, to));
             return;
         }
-        self.network.cut.remove(&(from, to));
+        self.network.cut.ways.remove(&(from, to));
+        self.deliver_held();
+    }
+
+    /// Keeps other brokers from the controller's listener of one machine, or of none.
+    pub fn set_firewall(&mut self, host: Option<HostId>) {
+        self.network.cut.firewall = host;
+        self.deliver_held();
+    }
+
+    fn deliver_held(&mut self) {
         let Network { links, cut, .. } = &mut self.network;
         let mut held = Vec::new();
         for (id, link) in links {

@@ -4,6 +4,7 @@
 //! [`cluster`]: crate::cluster
 
 mod compaction;
+mod isolation;
 
 use std::cell::Cell;
 use std::rc::Rc;
