@@ -140,7 +140,8 @@ impl LogDirs {
         for id in ids.iter().filter(|id| !here.contains(id)) {
             tracing::error!(
                 directory_id = %id,
-                "a log directory of this broker is missing: partitions that only it has are out of service"
+                "a log directory of this broker is missing: partitions that only it has are out of service. Mount it; if it \
+                 is lost, unclean.leader.election.enable=true lets a topic go on without those records"
             );
             self.lost.push(*id);
             self.some_are_missing = true;

@@ -21,6 +21,7 @@ impl Replicas {
             self.host(cx, None, &topic);
         }
         self.dirs.started();
+        self.replace_lost_logs(cx);
         self.has_begun = true;
         self.begin_background_opening();
     }
@@ -51,6 +52,44 @@ impl Replicas {
             {
                 self.reconfigure(cx, &topic);
             }
+        }
+        if !delta.configs.is_empty() {
+            self.replace_lost_logs(cx);
+        }
+    }
+
+    /// The unclean election of a partition whose only replica was in a lost directory: it starts again with an empty
+    /// log, if its topic allows that. The controller has no part in it, as this broker leads already.
+    fn replace_lost_logs(&mut self, cx: &mut Context) {
+        // A disk that gives errors may be mended. It counts as lost once it is replaced, or taken out of log.dirs.
+        if self.dirs.iter().any(|disk| disk.failed) {
+            return;
+        }
+        let failed = self.partitions.failed().keys();
+        let topics = failed.filter_map(|id| cx.image.topic(*id));
+        let topics: Vec<Arc<Topic>> = topics
+            .filter(|topic| allows_unclean(cx, topic))
+            .cloned()
+            .collect();
+        for topic in topics {
+            let mut lost = Vec::new();
+            for (partition, state) in (0..).zip(&topic.partitions) {
+                let key = LogKey {
+                    topic_id: topic.id,
+                    partition,
+                };
+                if state.replicas.len() == 1 && self.partitions.is_missing(&key) {
+                    tracing::warn!(
+                        topic = &*topic.name,
+                        partition,
+                        "the only replica is lost, and starts again empty"
+                    );
+                    self.partitions.remove(&key);
+                    lost.push(key);
+                }
+            }
+            self.host(cx, None, &topic);
+            lost.into_iter().for_each(|key| self.want_own(key));
         }
     }
 
@@ -269,6 +308,14 @@ impl Replicas {
             }
         }
     }
+}
+
+fn allows_unclean(cx: &Context, topic: &Topic) -> bool {
+    const SETTING: &str = "unclean.leader.election.enable";
+    let own = cx.overrides(&ConfigResource::Topic(topic.name.clone()));
+    let value = own.get(SETTING).map(String::as_str);
+    let value = value.or(cx.config.values.find(SETTING).0);
+    value.is_some_and(|value| value.trim().eq_ignore_ascii_case("true"))
 }
 
 /// The part of a topic's settings that a log needs.

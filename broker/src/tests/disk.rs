@@ -661,6 +661,30 @@ fn logs_of_a_directory_that_is_not_there_are_not_made_anew_and_empty() {
     assert_eq!(read(&mut harness, 1).unwrap().len(), 5, "it is mounted again");
 }
 
+#[test]
+fn the_only_replica_of_a_lost_directory_starts_empty_if_its_topic_allows_an_unclean_election() {
+    let allow = |harness: &mut Harness, value| {
+        let code = super::settings::alter(harness, 2, "t", "unclean.leader.election.enable", Some(value));
+        assert_eq!(code, NONE);
+    };
+    for is_allowed_before in [false, true] {
+        let mut harness = with_durable_records();
+        let kept = read(&mut harness, 0);
+        allow(&mut harness, if is_allowed_before { "true" } else { "false" });
+        harness.disk.rename(Path::new("/b"), Path::new("/lost")).unwrap();
+        let mut harness = harness.restart();
+        if !is_allowed_before {
+            assert_eq!(append(&mut harness, 1, "refused"), STORAGE);
+            allow(&mut harness, "true");
+        }
+        assert_eq!(append(&mut harness, 1, "new"), NONE);
+        allow(&mut harness, "false");
+        let mut harness = harness.restart();
+        assert_eq!(read(&mut harness, 1).unwrap().len(), 1);
+        assert_eq!(read(&mut harness, 0), kept);
+    }
+}
+
 /// Copies the files of a log.
 fn copy(harness: &Harness, from: &str, to: &str) {
     harness.make_dir(to);
