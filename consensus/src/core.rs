@@ -393,7 +393,13 @@ impl Core {
     /// Takes messages from another voter.
     pub(crate) fn receive(&mut self, messages: &QuorumMessages) -> Result<(), Rejection> {
         self.check_identity(messages)?;
+        // Before a node knows its cluster, it may have committed the empty entries of other leaders.
+        let is_member = self.directory_of(messages.from_raft_id).is_some();
         for message in &messages.messages {
+            if is_member && self.quorum.contradicts(message) {
+                self.fail(diverged(self.formation.node_id));
+                return Ok(());
+            }
             self.quorum.step(message);
         }
         self.follow_quorum();
@@ -793,6 +799,14 @@ fn failed() -> Refusal {
         ErrorCode::UNKNOWN_SERVER_ERROR,
         "The metadata log of this node has failed.",
     )
+}
+
+fn diverged(own: BrokerId) -> MetadataFailure {
+    MetadataFailure::Forgotten(format!(
+        "the other voters have gone on from older backups than this node's. To keep their state: `klamm cluster \
+         remove-voter {own}`, then start this node with empty log directories. To keep this node's: restore the others \
+         again, start this node, and then the others one at a time"
+    ))
 }
 
 /// The members at the beginning of the log: from the image, else from the entry that formed the cluster, else from

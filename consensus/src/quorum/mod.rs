@@ -423,6 +423,37 @@ impl Quorum {
         self.settle();
     }
 
+    /// Whether a message shows that a leader has another entry than one that is committed here. Raft rules that out
+    /// while disks keep their contents, so it does not check: it would acknowledge entries that this log lacks.
+    pub(crate) fn contradicts(&self, message: &[u8]) -> bool {
+        let Ok(message) = Message::decode(message) else {
+            return false;
+        };
+        let store = self.raw.store();
+        let differs = |index: u64, term: u64| {
+            // Of entries before the origin, only the highest possible term is known.
+            let is_other = store
+                .term(index)
+                .map_or(term > store.origin().term, |own| own != term);
+            index <= self.committed_index() && is_other
+        };
+        match message.msg_type() {
+            _ if message.term < self.raw.raft.term => false,
+            MessageType::MsgAppend => {
+                differs(message.index, message.log_term)
+                    || message
+                        .entries
+                        .iter()
+                        .any(|entry| differs(entry.index, entry.term))
+            }
+            MessageType::MsgSnapshot => {
+                let offered = message.snapshot.and_then(|snapshot| snapshot.metadata);
+                offered.is_some_and(|at| differs(at.index, at.term))
+            }
+            _ => false,
+        }
+    }
+
     /// The leader, if it can catch this node up only with a snapshot. Fetch the snapshot from it; see
     /// [`Quorum::install`].
     pub(crate) fn offered_by(&self) -> Option<BrokerId> {

@@ -168,3 +168,54 @@ fn an_acknowledgement_leaves_when_its_entries_are_durable() {
         [(2, 3)]
     );
 }
+
+/// Two voters were restored from older backups than this one, and have elected a leader.
+#[test]
+fn a_leader_with_other_entries_than_the_committed_ones_is_noticed() {
+    let mut quorum = quorum(1);
+    let append = |term, (index, log_term), terms: &[u64]| {
+        let entry = |(index, term): (u64, &u64)| Entry {
+            index,
+            term: *term,
+            data: some_record(),
+            ..Entry::default()
+        };
+        let message = Message {
+            msg_type: MessageType::MsgAppend as i32,
+            to: 1,
+            from: 2,
+            term,
+            index,
+            log_term,
+            commit: 3,
+            entries: (index + 1..).zip(terms).map(entry).collect(),
+            ..Message::default()
+        };
+        message.encode_to_vec()
+    };
+    quorum.step(&append(2, (0, 0), &[1, 2, 2, 2]));
+    quorum.vote_is_durable(quorum.newest_vote().1);
+    quorum.log_is_durable(4);
+    for forgotten in [0, 3] {
+        quorum.forget_up_to(forgotten);
+        let offer = Message {
+            msg_type: MessageType::MsgSnapshot as i32,
+            term: 3,
+            snapshot: Some(Snapshot {
+                metadata: Some(store::metadata(Origin { index: 2, term: 3 }, Default::default())),
+                ..Snapshot::default()
+            }),
+            ..Message::default()
+        };
+        for (message, contradicts, what) in [
+            (append(3, (1, 1), &[3]), true, "another entry 2"),
+            (append(3, (3, 3), &[]), true, "another entry 3 before its entries"),
+            (offer.encode_to_vec(), true, "a snapshot with another entry 2"),
+            (append(3, (3, 2), &[3]), false, "entry 4 is not committed"),
+            (append(3, (0, 0), &[1, 2]), false, "the same entries again"),
+            (append(1, (1, 1), &[1, 1]), false, "a leader that was replaced"),
+        ] {
+            assert_eq!(quorum.contradicts(&message), contradicts, "{what}");
+        }
+    }
+}
