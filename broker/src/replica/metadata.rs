@@ -310,11 +310,12 @@ impl Replicas {
     }
 }
 
+/// Only the topic's own setting counts. A disk that is just not mounted looks like a lost one, and a default of the
+/// brokers is no decision to give up the records of every topic on it.
 fn allows_unclean(cx: &Context, topic: &Topic) -> bool {
     const SETTING: &str = "unclean.leader.election.enable";
     let own = cx.overrides(&ConfigResource::Topic(topic.name.clone()));
     let value = own.get(SETTING).map(String::as_str);
-    let value = value.or(cx.config.values.find(SETTING).0);
     value.is_some_and(|value| value.trim().eq_ignore_ascii_case("true"))
 }
 
