@@ -141,7 +141,7 @@ impl LogDirs {
             tracing::error!(
                 directory_id = %id,
                 "a log directory of this broker is missing: partitions that only it has are out of service. Mount it; if it \
-                 is lost, set unclean.leader.election.enable=true on each topic that may go on without those records"
+                 is lost, switch unclean.leader.election.enable from false to true on each topic that may go on without those records"
             );
             self.lost.push(*id);
             self.some_are_missing = true;

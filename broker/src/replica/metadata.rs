@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use klamm_consensus::image::Configs;
 use klamm_consensus::{Broker, ConfigResource, MetadataDelta, PartitionState, Topic};
 use klamm_protocol::ErrorCode;
 use klamm_storage::{LogConfig, LogKey};
@@ -21,7 +22,6 @@ impl Replicas {
             self.host(cx, None, &topic);
         }
         self.dirs.started();
-        self.replace_lost_logs(cx);
         self.has_begun = true;
         self.begin_background_opening();
     }
@@ -46,49 +46,46 @@ impl Replicas {
         {
             self.isrs.check_soon(cx.now.elapsed_ms);
         }
-        for resource in delta.configs.keys() {
+        for (resource, change) in &delta.configs {
             if let ConfigResource::Topic(name) = resource
                 && let Some(topic) = cx.image.topic_by_name(name).cloned()
             {
                 self.reconfigure(cx, &topic);
+                if allows_unclean(change.after.as_deref()) && !allows_unclean(change.before.as_deref()) {
+                    self.replace_lost_logs(cx, &topic);
+                }
             }
-        }
-        if !delta.configs.is_empty() {
-            self.replace_lost_logs(cx);
         }
     }
 
-    /// The unclean election of a partition whose only replica was in a lost directory: it starts again with an empty
-    /// log, if its topic allows that. The controller has no part in it, as this broker leads already.
-    fn replace_lost_logs(&mut self, cx: &mut Context) {
+    /// The unclean election of partitions whose only replica was in a lost directory: they start again with an empty
+    /// log. The controller has no part in it, as this broker leads already.
+    ///
+    /// A disk that is just not mounted looks like a lost one. So only an operator who switches the topic's setting on
+    /// while the partition is out of service gives its records up, and no setting that was there before.
+    fn replace_lost_logs(&mut self, cx: &mut Context, topic: &Arc<Topic>) {
         // A disk that gives errors may be mended. It counts as lost once it is replaced, or taken out of log.dirs.
         if self.dirs.iter().any(|disk| disk.failed) {
             return;
         }
-        let failed = self.partitions.failed().keys();
-        let topics = failed.filter_map(|id| cx.image.topic(*id));
-        let topics: Vec<Arc<Topic>> = topics
-            .filter(|topic| allows_unclean(cx, topic))
-            .cloned()
-            .collect();
-        for topic in topics {
-            let mut lost = Vec::new();
-            for (partition, state) in (0..).zip(&topic.partitions) {
-                let key = LogKey {
-                    topic_id: topic.id,
+        let mut lost = Vec::new();
+        for (partition, state) in (0..).zip(&topic.partitions) {
+            let key = LogKey {
+                topic_id: topic.id,
+                partition,
+            };
+            if state.replicas.len() == 1 && self.partitions.is_missing(&key) {
+                tracing::warn!(
+                    topic = &*topic.name,
                     partition,
-                };
-                if state.replicas.len() == 1 && self.partitions.is_missing(&key) {
-                    tracing::warn!(
-                        topic = &*topic.name,
-                        partition,
-                        "the only replica is lost, and starts again empty"
-                    );
-                    self.partitions.remove(&key);
-                    lost.push(key);
-                }
+                    "the only replica is lost, and starts again empty"
+                );
+                self.partitions.remove(&key);
+                lost.push(key);
             }
-            self.host(cx, None, &topic);
+        }
+        if !lost.is_empty() {
+            self.host(cx, None, topic);
             lost.into_iter().for_each(|key| self.want_own(key));
         }
     }
@@ -310,12 +307,8 @@ impl Replicas {
     }
 }
 
-/// Only the topic's own setting counts. A disk that is just not mounted looks like a lost one, and a default of the
-/// brokers is no decision to give up the records of every topic on it.
-fn allows_unclean(cx: &Context, topic: &Topic) -> bool {
-    const SETTING: &str = "unclean.leader.election.enable";
-    let own = cx.overrides(&ConfigResource::Topic(topic.name.clone()));
-    let value = own.get(SETTING).map(String::as_str);
+fn allows_unclean(own: Option<&Configs>) -> bool {
+    let value = own.and_then(|own| own.get("unclean.leader.election.enable"));
     value.is_some_and(|value| value.trim().eq_ignore_ascii_case("true"))
 }
 

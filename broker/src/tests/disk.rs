@@ -662,7 +662,7 @@ fn logs_of_a_directory_that_is_not_there_are_not_made_anew_and_empty() {
 }
 
 #[test]
-fn the_only_replica_of_a_lost_directory_starts_empty_if_its_topic_allows_an_unclean_election() {
+fn the_only_replica_of_a_lost_directory_starts_empty_once_an_unclean_election_is_switched_on() {
     let allow = |harness: &mut Harness, value| {
         let code = super::settings::alter(harness, 2, "t", "unclean.leader.election.enable", Some(value));
         assert_eq!(code, NONE);
@@ -673,10 +673,13 @@ fn the_only_replica_of_a_lost_directory_starts_empty_if_its_topic_allows_an_uncl
         allow(&mut harness, if is_allowed_before { "true" } else { "false" });
         harness.disk.rename(Path::new("/b"), Path::new("/lost")).unwrap();
         let mut harness = harness.restart();
-        if !is_allowed_before {
-            assert_eq!(append(&mut harness, 1, "refused"), STORAGE);
-            allow(&mut harness, "true");
-        }
+        assert_eq!(
+            append(&mut harness, 1, "refused"),
+            STORAGE,
+            "it may just not be mounted"
+        );
+        allow(&mut harness, "false");
+        allow(&mut harness, "true");
         assert_eq!(append(&mut harness, 1, "new"), NONE);
         allow(&mut harness, "false");
         let mut harness = harness.restart();
