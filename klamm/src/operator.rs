@@ -18,6 +18,11 @@ pub struct Operator {
     #[arg(long, value_name = "NAME")]
     namespace: Option<String>,
 
+    /// Does nothing but restart the brokers of this StatefulSet after a change, each while all others are in sync. The
+    /// Helm chart runs this.
+    #[arg(long, value_name = "STATEFULSET")]
+    only_restart: Option<String>,
+
     /// How log lines are written.
     #[arg(long, value_name = "FORMAT", value_enum, default_value_t = LogFormat::Text)]
     log_format: LogFormat,
@@ -34,8 +39,14 @@ pub async fn run(arguments: Operator) -> Result<(), Failure> {
         image: arguments.image,
         namespace: arguments.namespace,
     };
+    let work = async {
+        match &arguments.only_restart {
+            Some(name) => klamm_operator::keep_restarting(name, options.namespace.as_deref()).await,
+            None => klamm_operator::run(options).await,
+        }
+    };
     tokio::select! {
-        ended = klamm_operator::run(options) => ended.map_err(Failure::Said),
+        ended = work => ended.map_err(Failure::Said),
         () = stops.next() => Ok(()),
     }
 }

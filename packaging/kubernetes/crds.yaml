@@ -13,7 +13,7 @@ spec:
     plural: kafkas
     singular: kafka
     shortNames: [k]
-    categories: [strimzi]
+    categories: [strimzi, klamm]
   versions:
     - name: v1beta2
       served: true
@@ -49,7 +49,7 @@ spec:
     plural: kafkanodepools
     singular: kafkanodepool
     shortNames: [knp]
-    categories: [strimzi]
+    categories: [strimzi, klamm]
   versions:
     - name: v1beta2
       served: true
@@ -87,7 +87,7 @@ spec:
     plural: kafkatopics
     singular: kafkatopic
     shortNames: [kt]
-    categories: [strimzi]
+    categories: [strimzi, klamm]
   versions:
     - name: v1beta2
       served: true
@@ -124,7 +124,7 @@ spec:
     plural: kafkausers
     singular: kafkauser
     shortNames: [ku]
-    categories: [strimzi]
+    categories: [strimzi, klamm]
   versions:
     - name: v1beta2
       served: true
@@ -161,7 +161,7 @@ spec:
     plural: kafkaconnects
     singular: kafkaconnect
     shortNames: [kc]
-    categories: [strimzi]
+    categories: [strimzi, klamm]
   versions:
     - name: v1beta2
       served: true
@@ -198,7 +198,7 @@ spec:
     plural: kafkaconnectors
     singular: kafkaconnector
     shortNames: [kctr]
-    categories: [strimzi]
+    categories: [strimzi, klamm]
   versions:
     - name: v1beta2
       served: true
@@ -234,6 +234,7 @@ spec:
     listKind: KafkaList
     plural: kafkas
     singular: kafka
+    categories: [klamm]
   versions:
     - name: v1alpha1
       served: true

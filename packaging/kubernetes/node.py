@@ -455,7 +455,7 @@ class Pod:
         container = self.object["spec"]["containers"][0]
         variables = self.variables(container)
         command = [expand(word, variables) for word in container["command"] + container.get("args", [])]
-        user = self.object["spec"]["securityContext"]["runAsUser"]
+        user = self.object["spec"]["securityContext"].get("runAsUser", 1000)
         root = self.directory / "root"
         mounts = "".join(f"mkdir -p {root}{path}; mount --bind {directory} {root}{path}\n"
                          for path, directory in self.volumes(container))

@@ -29,7 +29,7 @@ rules:
     verbs: [get, list, watch, create, patch, delete]
   - apiGroups: [""]
     resources: [pods]
-    verbs: [list, watch]
+    verbs: [list, watch, delete]
   - apiGroups: [""]
     resources: [events]
     verbs: [create]
@@ -76,9 +76,8 @@ spec:
       serviceAccountName: klamm-operator
       enableServiceLinks: false
       securityContext:
+        # The image has a user, and OpenShift chooses another.
         runAsNonRoot: true
-        runAsUser: 1000
-        runAsGroup: 1000
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: operator

@@ -5,12 +5,13 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::{Value, json};
+use k8s_openapi::api::core::v1::{Service, ServiceSpec};
 
 use crate::declared::{Exposure, Listener, Wishes};
 use crate::layout::{Layout, Node};
 use crate::object::{Id, Kind, Object};
-use crate::plan::Sight;
+use crate::plan::{Sight, USUAL_DOMAIN};
+use crate::templates::service_port;
 
 /// A host and a port. An empty host means the Kubernetes node on which the broker runs.
 pub type Address = (String, u16);
@@ -18,7 +19,7 @@ pub type Address = (String, u16);
 /// A listener of one broker or, without a broker, the listener's bootstrap address.
 pub struct Entrance<'a> {
     layout: &'a Layout<'a>,
-    listener: &'a Listener,
+    pub listener: &'a Listener,
     node: Option<&'a Node>,
 }
 
@@ -34,24 +35,19 @@ impl Layout<'_> {
 
     /// The host names for which a pod's certificate must be valid.
     pub fn hosts(&self, sight: &Sight, node: &Node) -> Vec<String> {
-        let services = [format!("{}-kafka-bootstrap", self.name()), self.name().to_owned()];
-        let namespace = &self.kafka.id.namespace;
-        let services = services.iter().flat_map(|name| {
-            [
-                name.clone(),
-                format!("{name}.{namespace}"),
-                format!("{name}.{namespace}.svc"),
-                format!("{name}.{namespace}.svc.cluster.local"),
-            ]
-        });
-        let own = self.host(&node.pod);
-        let own = [
-            format!("{own}.cluster.local"),
-            own,
-            "localhost".to_owned(),
-            "127.0.0.1".to_owned(),
-        ];
-        let mut hosts: BTreeSet<String> = services.chain(own).collect();
+        let mut hosts = BTreeSet::from(["localhost".to_owned(), "127.0.0.1".to_owned()]);
+        let mut in_domain = vec![self.host(&node.pod)];
+        for ending in ["", "-kafka-bootstrap", "-kafka-brokers"] {
+            let name = format!("{}{ending}", self.name());
+            let in_namespace = format!("{name}.{}", self.kafka.id.namespace);
+            in_domain.push(format!("{in_namespace}.svc"));
+            hosts.extend([name, in_namespace]);
+        }
+        for host in in_domain {
+            // Clusters with a domain of their own often answer to the usual one as well.
+            hosts.extend([&*self.context.domain, USUAL_DOMAIN].map(|domain| format!("{host}.{domain}")));
+            hosts.insert(host);
+        }
         for listener in self.declared.listeners.iter().filter(|listener| listener.tls) {
             hosts.extend(self.entrance(listener, None).hosts(sight));
             hosts.extend(self.entrance(listener, Some(node)).hosts(sight));
@@ -75,7 +71,30 @@ impl Entrance<'_> {
             return asked.bootstrap.clone();
         };
         let own = asked.brokers.iter().find(|each| each.broker == Some(node.id));
-        own.cloned().unwrap_or_default()
+        let mut own = own.cloned().unwrap_or_default();
+        let fill = |text: &String| {
+            text.replace("{nodeId}", &node.id.to_string())
+                .replace("{nodePodName}", &node.pod)
+        };
+        own.advertised_host = own
+            .advertised_host
+            .or(asked.advertised_host_template.as_ref().map(fill));
+        for (given, template) in [
+            (
+                &mut own.metadata.annotations,
+                &asked.per_broker_annotations_template,
+            ),
+            (&mut own.metadata.labels, &asked.per_broker_labels_template),
+        ] {
+            if given.is_empty() {
+                given.extend(
+                    template
+                        .iter()
+                        .map(|(name, text)| (name.clone(), fill(text).into())),
+                );
+            }
+        }
+        own
     }
 
     /// The name of its Service.
@@ -91,54 +110,64 @@ impl Entrance<'_> {
     }
 
     /// Its own Service, if it needs one.
-    pub fn service(&self) -> Option<Value> {
-        let (listener, asked, wishes) = (self.listener, &self.listener.configuration, self.wishes());
-        let mut spec = match listener.exposure {
-            Exposure::Internal => return None,
-            Exposure::ClusterIp => json!({ "type": "ClusterIP" }),
-            Exposure::NodePort => {
-                json!({ "type": "NodePort", "externalTrafficPolicy": asked.external_traffic_policy })
-            }
-            Exposure::LoadBalancer => json!({
-                "type": "LoadBalancer",
-                "externalTrafficPolicy": asked.external_traffic_policy,
-                "loadBalancerClass": asked.class,
-                "loadBalancerIP": wishes.load_balancer_ip,
-                "loadBalancerSourceRanges": asked.load_balancer_source_ranges,
-            }),
-        };
-        spec.as_object_mut()?.retain(|_, value| !value.is_null());
-        let (name, port) = (format!("tcp-{}", listener.name), listener.port);
-        spec["ports"] = json!([{ "name": name, "port": port, "protocol": "TCP", "targetPort": port }]);
-        if let Some(port) = wishes.node_port {
-            spec["ports"][0]["nodePort"] = json!(port);
-        }
-        spec["selector"] = self.layout.selector();
-        if let Some(node) = self.node {
-            spec["selector"]["statefulset.kubernetes.io/pod-name"] = json!(node.pod);
-            // A broker that lags in some partitions is not ready, but still leads others.
-            spec["publishNotReadyAddresses"] = json!(true);
-        }
+    pub fn service(&self) -> Option<Service> {
+        let (listener, asked, wishes) = (self.listener, self.listener.configuration.clone(), self.wishes());
         let mut metadata = self.layout.metadata(&self.name());
-        metadata["annotations"] = json!(wishes.annotations);
-        for (name, value) in wishes.labels {
-            metadata["labels"]
-                .as_object_mut()?
-                .entry(name)
-                .or_insert(value.into());
+        let mut port = service_port(&format!("tcp-{}", listener.name), listener.port);
+        port.node_port = wishes.node_port.map(i32::from);
+        let mut spec = ServiceSpec {
+            ports: Some(vec![port]),
+            external_ips: wishes.external_ips,
+            ip_families: asked.ip_families,
+            ip_family_policy: asked.ip_family_policy,
+            publish_not_ready_addresses: asked.publish_not_ready_addresses.filter(|publishes| *publishes),
+            ..ServiceSpec::default()
+        };
+        match listener.exposure {
+            Exposure::Internal => return None,
+            Exposure::ClusterIp => {}
+            Exposure::NodePort => {
+                spec.type_ = Some("NodePort".to_owned());
+                spec.external_traffic_policy = asked.external_traffic_policy;
+            }
+            Exposure::LoadBalancer => {
+                spec.type_ = Some("LoadBalancer".to_owned());
+                spec.external_traffic_policy = asked.external_traffic_policy;
+                spec.load_balancer_class = asked.class;
+                spec.load_balancer_ip = wishes.load_balancer_ip;
+                spec.load_balancer_source_ranges = asked.load_balancer_source_ranges;
+                spec.allocate_load_balancer_node_ports = asked.allocate_load_balancer_node_ports;
+                metadata.finalizers = asked.finalizers;
+            }
         }
-        Some(json!({ "apiVersion": "v1", "kind": "Service", "metadata": metadata, "spec": spec }))
+        let selector = spec.selector.insert(self.layout.selector());
+        let mut template = &self.layout.template.external_bootstrap_service;
+        if let Some(node) = self.node {
+            selector.insert("statefulset.kubernetes.io/pod-name".to_owned(), node.pod.clone());
+            // A broker that lags in some partitions is not ready, but still leads others.
+            spec.publish_not_ready_addresses = Some(true);
+            template = &self.layout.pool_templates[&node.pool].per_pod_service;
+        }
+        let mut service = template.service(metadata, spec);
+        service.metadata = wishes.metadata.onto(service.metadata);
+        Some(service)
     }
 
     /// The address for clients; `None` until Kubernetes has chosen it.
     pub fn address(&self, sight: &Sight) -> Option<Address> {
         let (name, namespace, wishes) = (self.name(), &self.layout.kafka.id.namespace, self.wishes());
         let service = sight.objects.get(&Id::new(Kind::Service, namespace, &name));
+        let domain = match self.listener.configuration.use_service_dns_domain {
+            true => format!(".{}", self.layout.context.domain),
+            false => String::new(),
+        };
         let host = wishes
             .advertised_host
             .or_else(|| match (self.listener.exposure, self.node) {
-                (Exposure::Internal, Some(node)) => Some(self.layout.host(&node.pod)),
-                (Exposure::Internal | Exposure::ClusterIp, _) => Some(format!("{name}.{namespace}.svc")),
+                (Exposure::Internal, Some(node)) => Some(self.layout.host(&node.pod) + &domain),
+                (Exposure::Internal | Exposure::ClusterIp, _) => {
+                    Some(format!("{name}.{namespace}.svc{domain}"))
+                }
                 (Exposure::NodePort, _) => Some(String::new()),
                 (Exposure::LoadBalancer, _) => {
                     let given = &service?.json["status"]["loadBalancer"]["ingress"][0];

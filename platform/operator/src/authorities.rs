@@ -51,6 +51,7 @@ struct Policy {
     renewal_days: Option<u16>,
     certificate_expiration_policy: Option<Expiration>,
     generate_certificate_authority: Option<bool>,
+    generate_secret_owner_reference: Option<bool>,
 }
 
 #[derive(Deserialize, PartialEq)]
@@ -137,10 +138,17 @@ pub fn plan(
         policy.days(AUTHORITY_DAYS),
     );
     let (own, public) = (secret_id(kafka, which, "ca"), secret_id(kafka, which, "ca-cert"));
+    let metadata = |name: &str| {
+        let mut metadata = layout.metadata(name);
+        metadata
+            .owner_references
+            .take_if(|_| policy.generate_secret_owner_reference == Some(false));
+        metadata
+    };
     let Some(there) = sight.objects.get(&own) else {
         let made = mint.authority(&name, None, now_ms, days)?;
         let texts = [("ca.crt", made.certificate), ("ca.key", made.key)];
-        if let Some(made) = secret(layout.metadata(&own.name), texts) {
+        if let Some(made) = secret(metadata(&own.name), texts) {
             plan.add(&kafka.id, Step::Create(made));
         }
         return Ok(None);
@@ -188,10 +196,19 @@ pub fn plan(
         change["metadata"]["annotations"][CHANGED_AT] = json!(now_ms.to_string());
         plan.patch(&kafka.id, there, change);
     }
-    if let Some(public) = secret(
-        layout.metadata(&public.name),
-        [("ca.crt", authority.trusted.clone())],
-    ) {
+    let owners = metadata(&own.name).owner_references;
+    if owners.is_none() != there.json["metadata"]["ownerReferences"].is_null() {
+        plan.patch(
+            &kafka.id,
+            there,
+            json!({ "metadata": { "ownerReferences": owners } }),
+        );
+    }
+    let mut metadata = metadata(&public.name);
+    if which == "cluster" {
+        metadata = layout.template.cluster_ca_cert.metadata.onto(metadata);
+    }
+    if let Some(public) = secret(metadata, [("ca.crt", authority.trusted.clone())]) {
         plan.want(sight, &kafka.id, public);
     }
     Ok(Some(authority))

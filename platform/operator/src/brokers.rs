@@ -1,28 +1,41 @@
 //! The Kubernetes objects that make up a cluster.
 //!
-//! Names, labels and ports are those that users of Strimzi and Hikube know. Each pool is a StatefulSet: it keeps disks and names, restarts
-//! one pod after the other, and waits until each is in sync.
+//! Names, labels and ports are those that users of Strimzi and Hikube know. Each pool is a StatefulSet, which keeps
+//! disks and names. `restarts` replaces its pods.
 
 use std::collections::BTreeMap;
 
-use serde_json::{Value, json};
+use k8s_openapi::api::apps::v1::{
+    StatefulSet, StatefulSetOrdinals, StatefulSetPersistentVolumeClaimRetentionPolicy, StatefulSetSpec,
+    StatefulSetUpdateStrategy,
+};
+use k8s_openapi::api::core::v1::{
+    ConfigMapVolumeSource, Container, EmptyDirVolumeSource, PersistentVolumeClaimSpec, Service, ServicePort,
+    ServiceSpec, Volume,
+};
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use serde_json::json;
 
 use crate::addresses::written;
 use crate::declared::{Listener, Login, Pool, http_login};
 use crate::layout::{
-    BROKERS_PORT, CONTROLLER_PORT, HTTP_PORTS, Layout, NODE_USER, Node, OPERATOR_USER, VOTERS,
+    ADMIN_LISTENERS, BROKERS_PORT, CONTROLLER_PORT, Layout, NODE_USER, Node, OPERATOR_USER, VOTERS, pool_spec,
 };
-use crate::object::{CLUSTER, Kind, Object, bytes_of, checksum};
-use crate::plan::Sight;
+use crate::object::{CLUSTER, Kind, Object, checksum, labels, parse};
+use crate::plan::{Plan, Sight, Step};
+use crate::pods::{self, Pods};
 use crate::secrets::secret;
-use crate::{connect, pods, policies};
+use crate::templates::{Resource, service_port};
+use crate::{certificates, connect, disks, policies};
 
 impl Layout<'_> {
     /// The objects that depend on no other: Services, budget, network policy and monitor.
     pub fn surroundings(&self, sight: &Sight) -> Vec<Object> {
         let (metadata, selector) = (self.metadata(&format!("{}-kafka", self.name())), self.selector());
+        let budget = pods::budget(metadata.clone(), selector.clone(), &self.template);
         let mut made = vec![
-            (Kind::Budget, pods::budget(&metadata, &selector)),
+            (Kind::Budget, json!(budget)),
             (Kind::NetworkPolicy, policies::of_brokers(self)),
         ];
         if sight.has_pod_monitors {
@@ -49,14 +62,17 @@ impl Layout<'_> {
         let services = self
             .services()
             .chain(self.entrances().filter_map(|entrance| entrance.service()));
-        made.extend(services.map(|service| (Kind::Service, service)));
+        made.extend(services.map(|service| (Kind::Service, json!(service))));
         made.into_iter()
             .filter_map(|(kind, json)| Object::new(kind, json))
             .collect()
     }
 
     /// The StatefulSet of each pool.
-    pub fn stateful_sets(&self, sight: &Sight) -> Vec<Object> {
+    ///
+    /// # Errors
+    /// If a template, a probe or the resources of a pool are invalid.
+    pub fn stateful_sets(&self, sight: &Sight) -> Result<Vec<Object>, String> {
         // Brokers read their settings only at the start. These addresses are part of the pod template, so
         // that a change restarts the brokers.
         let addresses: Vec<_> = self
@@ -69,9 +85,12 @@ impl Layout<'_> {
             pools.retain(|(_, first)| alone.json["spec"]["ordinals"]["start"] == **first);
             pools.iter_mut().for_each(|(pool, _)| pool.replicas = 1);
         }
-        let made = pools.iter().filter_map(|(pool, first)| {
-            Object::new(Kind::StatefulSet, self.pods(sight, pool, **first, &settings))
-        });
+        let mut made = Vec::new();
+        for (pool, first) in pools {
+            let pods = self.stateful_set(sight, &pool, *first, &settings);
+            let pods = pods.map_err(|problem| format!("{}: {problem}", pool.name))?;
+            made.extend(Object::of(Kind::StatefulSet, &pods));
+        }
         let keep_disks = |mut object: Object| {
             // A StatefulSet's volume claim templates apply only to new disks, and cannot be changed.
             if let Some(there) = sight.objects.get(&object.id) {
@@ -80,7 +99,7 @@ impl Layout<'_> {
             }
             object
         };
-        made.map(keep_disks).collect()
+        Ok(made.into_iter().map(keep_disks).collect())
     }
 
     /// Settings that all brokers have.
@@ -107,8 +126,14 @@ impl Layout<'_> {
                 (true, _) => "SSL",
             };
             protocols.push(format!("{}:{protocol}", named(listener)));
+            let prefix = format!("listener.name.{}", listener.name);
+            if let Some(file) = certificates::own_file(listener) {
+                set(
+                    &format!("{prefix}.ssl.keystore.location"),
+                    format!("{CERTIFICATES}/{file}"),
+                );
+            }
             if listener.login == Login::Tls {
-                let prefix = format!("listener.name.{}", listener.name);
                 set(&format!("{prefix}.ssl.client.auth"), "required".to_owned());
                 set(
                     &format!("{prefix}.ssl.truststore.location"),
@@ -151,6 +176,9 @@ impl Layout<'_> {
         }
         // A renewed certificate may have other names, such as the address of another Kubernetes node.
         set("ssl.allow.san.changes", "true".to_owned());
+        if let Some(listeners) = self.metrics_port() {
+            set(ADMIN_LISTENERS, listeners);
+        }
         set("log.dirs", "/var/lib/kafka/data".to_owned());
         let voters: Vec<&Node> = self.nodes.iter().filter(|node| node.votes).collect();
         if voters.len() > 1 {
@@ -205,142 +233,200 @@ impl Layout<'_> {
         Object::new(Kind::ConfigMap, json)
     }
 
-    fn services(&self) -> impl Iterator<Item = Value> {
-        let port = |name: &str, port: u16| json!({ "name": name, "port": port, "protocol": "TCP", "targetPort": port });
-        let inner = [port("tcp-replication", BROKERS_PORT)];
-        let clients: Vec<Value> = self
-            .declared
-            .listeners
-            .iter()
-            .map(|each| port(&format!("tcp-{}", each.name), each.port))
+    fn services(&self) -> impl Iterator<Item = Service> {
+        let clients = self.declared.listeners.iter();
+        let clients: Vec<ServicePort> = clients
+            .map(|each| service_port(&format!("tcp-{}", each.name), each.port))
             .collect();
-        let bootstrap: Vec<Value> = inner.iter().chain(&clients).cloned().collect();
+        let bootstrap = [
+            vec![service_port("tcp-replication", BROKERS_PORT)],
+            clients.clone(),
+        ]
+        .concat();
         let mut brokers = bootstrap.clone();
-        brokers.push(port("tcp-ctrlplane", CONTROLLER_PORT));
+        brokers.push(service_port("tcp-ctrlplane", CONTROLLER_PORT));
         // The ports of the one Service that exposes everything a cluster offers.
         let mut all = clients;
-        all.extend([port("registry", 8081), port("connect", 8083), port("sql", 8088)]);
-        let service = |name: String, ports: Vec<Value>| {
-            json!({
-                "apiVersion": "v1",
-                "kind": "Service",
-                "metadata": self.metadata(&name),
-                "spec": { "type": "ClusterIP", "selector": self.selector(), "ports": ports },
-            })
+        all.extend(
+            [("registry", 8081), ("connect", 8083), ("sql", 8088)]
+                .map(|(name, port)| service_port(name, port)),
+        );
+        let service = |ending: &str, template: &Resource, ports, is_headless: bool| {
+            let spec = ServiceSpec {
+                selector: Some(self.selector()),
+                ports: Some(ports),
+                cluster_ip: is_headless.then(|| "None".to_owned()),
+                publish_not_ready_addresses: is_headless.then_some(true),
+                ..ServiceSpec::default()
+            };
+            template.service(self.metadata(&format!("{}{ending}", self.name())), spec)
         };
-        let mut headless = service(format!("{}-kafka-brokers", self.name()), brokers);
-        headless["spec"]["clusterIP"] = json!("None");
-        headless["spec"]["publishNotReadyAddresses"] = json!(true);
-        let bootstrap = service(format!("{}-kafka-bootstrap", self.name()), bootstrap);
-        [bootstrap, headless, service(self.name().to_owned(), all)].into_iter()
+        [
+            service(
+                "-kafka-bootstrap",
+                &self.template.bootstrap_service,
+                bootstrap,
+                false,
+            ),
+            service("-kafka-brokers", &self.template.brokers_service, brokers, true),
+            service("", &Resource::default(), all, false),
+        ]
+        .into_iter()
     }
 
-    /// The pod of a broker. `data` names the volume with its logs.
-    fn pod(&self, sight: &Sight, pool: &Pool, data: &str) -> Value {
-        let clients = self
-            .declared
-            .listeners
-            .iter()
-            .map(|each| (each.name.as_str(), each.port));
-        let ports = [("replication", BROKERS_PORT)]
-            .into_iter()
-            .chain(HTTP_PORTS)
-            .chain(clients);
-        let ports =
-            ports.map(|(name, port)| json!({ "name": name, "containerPort": port, "protocol": "TCP" }));
+    /// The container of a broker. `data` names the volume with its logs.
+    fn container(&self, sight: &Sight, pool: &Pool, data: &str) -> Result<Container, String> {
+        // As with Strimzi: elsewhere, a volume could hide the broker's data or its certificates.
+        let mut mounts = self.pool_templates[&pool.name].container.volume_mounts.iter();
+        if let Some(mount) = mounts.find(|mount| !mount.mount_path.starts_with("/mnt")) {
+            return Err(format!("volumeMounts: {} is not below /mnt", mount.mount_path));
+        }
+        let mut ports = vec![pods::port("replication", BROKERS_PORT)];
+        ports.extend(self.http_ports().map(|(name, port)| pods::port(name, port)));
+        ports.extend(
+            self.declared
+                .listeners
+                .iter()
+                .map(|each| pods::port(&each.name, each.port)),
+        );
         let mut variables = vec![
             pods::field("POD_NAME", "metadata.name"),
             pods::field("KAFKA_KLAMM_NODE_ADDRESS", "status.hostIP"),
         ];
         variables.extend(connect::variables_of_brokers(sight));
-        let container = json!({
-            "name": "kafka",
-            "image": self.image,
-            "command": ["/usr/bin/klamm", "/etc/klamm/settings/$(POD_NAME).properties"],
-            "env": variables,
-            "ports": ports.collect::<Value>(),
-            "readinessProbe": pods::probe("admin", "/health/in-sync", 3),
-            "livenessProbe": pods::probe("admin", "/health/live", 12),
-            "resources": pool.resources,
-            "volumeMounts": [
-                { "name": data, "mountPath": "/var/lib/kafka/data" },
-                { "name": "settings", "mountPath": "/etc/klamm/settings" },
-                { "name": "certificates", "mountPath": CERTIFICATES },
-            ],
-        });
-        let volumes = [
-            json!({ "name": "settings", "configMap": { "name": format!("{}-kafka-settings", self.name()) } }),
-            json!({ "name": "certificates", "secret": { "secretName": format!("{}-kafka-brokers", self.name()) } }),
+        let asked = &self.kafka.json["spec"]["kafka"];
+        let command = ["/usr/bin/klamm", "/etc/klamm/settings/$(POD_NAME).properties"];
+        Ok(Container {
+            name: "kafka".to_owned(),
+            image: Some(self.image.to_owned()),
+            command: Some(command.map(str::to_owned).into()),
+            env: Some(variables),
+            ports: Some(ports),
+            readiness_probe: Some(pods::probe(
+                "admin",
+                "/health/in-sync",
+                3,
+                &asked["readinessProbe"],
+            )?),
+            liveness_probe: Some(pods::probe("admin", "/health/live", 12, &asked["livenessProbe"])?),
+            resources: Some(parse("resources", &pool.resources)?),
+            volume_mounts: Some(vec![
+                pods::mount(data, "/var/lib/kafka/data"),
+                pods::mount("settings", "/etc/klamm/settings"),
+                pods::mount("certificates", CERTIFICATES),
+            ]),
+            ..Container::default()
+        })
+    }
+
+    /// The volumes of a broker, except one that a claim gives it.
+    fn volumes(&self, sight: &Sight, pool: &Pool, data: &str) -> Vec<Volume> {
+        let settings = Volume {
+            name: "settings".to_owned(),
+            config_map: Some(ConfigMapVolumeSource {
+                name: format!("{}-kafka-settings", self.name()),
+                ..ConfigMapVolumeSource::default()
+            }),
+            ..Volume::default()
+        };
+        let mut volumes = vec![
+            settings,
+            pods::secret_volume("certificates", format!("{}-kafka-brokers", self.name())),
         ];
-        pods::spec(container, &volumes, &self.selector(), &self.declared.pod)
+        if pool.size.is_none() {
+            let spec = pool_spec(sight, self.kafka, pool).unwrap_or(&self.kafka.json["spec"]["kafka"]);
+            let limit =
+                [&spec["storage"]["volumes"][0], &spec["storage"]].map(|disk| disk["sizeLimit"].as_str());
+            volumes.push(Volume {
+                name: data.to_owned(),
+                empty_dir: Some(EmptyDirVolumeSource {
+                    size_limit: limit[0].or(limit[1]).map(|limit| Quantity(limit.to_owned())),
+                    medium: None,
+                }),
+                ..Volume::default()
+            });
+        }
+        volumes
     }
 
-    fn pods(&self, sight: &Sight, pool: &Pool, first: i32, settings: &str) -> Value {
-        let name = format!("{}-{}", self.name(), pool.name);
-        let mut labels = self.labels();
-        labels["strimzi.io/pool-name"] = json!(pool.name);
-        labels["strimzi.io/broker-role"] = json!("true");
-        let mut selector = self.selector();
-        selector["strimzi.io/pool-name"] = json!(pool.name);
+    fn stateful_set(
+        &self,
+        sight: &Sight,
+        pool: &Pool,
+        first: i32,
+        settings: &str,
+    ) -> Result<StatefulSet, String> {
         let data = format!("data-{}", pool.volume);
-        let mut spec = json!({
-            "serviceName": format!("{}-kafka-brokers", self.name()),
-            "replicas": pool.replicas,
-            "ordinals": { "start": first },
-            "podManagementPolicy": "Parallel",
-            "selector": { "matchLabels": selector },
-            "template": {
-                "metadata": { "labels": labels, "annotations": { "klamm/settings": settings } },
-                "spec": self.pod(sight, pool, &data),
-            },
-        });
-        match &pool.size {
-            Some(size) => {
-                let mut claim = json!({ "accessModes": ["ReadWriteOnce"], "resources": { "requests": { "storage": size } } });
-                if let Some(class) = &pool.class {
-                    claim["storageClassName"] = json!(class);
-                }
-                spec["volumeClaimTemplates"] =
-                    json!([{ "metadata": { "name": data, "labels": self.labels() }, "spec": claim }]);
-                let when_deleted = if pool.delete_claim { "Delete" } else { "Retain" };
-                spec["persistentVolumeClaimRetentionPolicy"] =
-                    json!({ "whenDeleted": when_deleted, "whenScaled": "Retain" });
-            }
-            None => {
-                let volumes = spec["template"]["spec"]["volumes"].as_array_mut();
-                volumes
-                    .into_iter()
-                    .for_each(|volumes| volumes.push(json!({ "name": data, "emptyDir": {} })));
-            }
+        let of_pool = labels(&[("strimzi.io/pool-name", &pool.name)]);
+        let mut selector = self.selector();
+        selector.extend(of_pool.clone());
+        let mut spec = StatefulSetSpec {
+            service_name: Some(format!("{}-kafka-brokers", self.name())),
+            replicas: Some(pool.replicas),
+            ordinals: Some(StatefulSetOrdinals { start: Some(first) }),
+            update_strategy: Some(StatefulSetUpdateStrategy {
+                type_: Some("OnDelete".to_owned()),
+                rolling_update: None,
+            }),
+            selector: pods::selecting(selector),
+            ..StatefulSetSpec::default()
+        };
+        if let Some(size) = &pool.size {
+            let mut metadata = self.disk_metadata(pool);
+            metadata.name = Some(data.clone());
+            let claim = PersistentVolumeClaimSpec {
+                access_modes: Some(vec!["ReadWriteOnce".to_owned()]),
+                storage_class_name: pool.class.clone(),
+                ..PersistentVolumeClaimSpec::default()
+            };
+            spec.volume_claim_templates = Some(vec![disks::claim(metadata, size, claim)]);
+            spec.persistent_volume_claim_retention_policy =
+                Some(StatefulSetPersistentVolumeClaimRetentionPolicy {
+                    when_deleted: Some(if pool.delete_claim { "Delete" } else { "Retain" }.to_owned()),
+                    when_scaled: Some("Retain".to_owned()),
+                });
         }
-        let mut metadata = self.metadata(&name);
-        metadata["annotations"] = json!({ (VOTERS): self.voters() });
-        json!({ "apiVersion": "apps/v1", "kind": "StatefulSet", "metadata": metadata, "spec": spec })
+        let mut pods = Pods {
+            context: self.context,
+            template: &self.pool_templates[&pool.name],
+            labels: self.labels(),
+            peers: self.selector(),
+            settings,
+            container: self.container(sight, pool, &data)?,
+            volumes: self.volumes(sight, pool, &data),
+        };
+        pods.labels.extend(of_pool);
+        pods.labels.extend(labels(&[("strimzi.io/broker-role", "true")]));
+        let mut metadata = self.metadata(&format!("{}-{}", self.name(), pool.name));
+        metadata.annotations = Some(labels(&[(VOTERS, &self.voters())]));
+        pods.stateful_set(metadata, spec)
     }
 
-    /// Disks that are to grow.
-    pub fn growing(&self, sight: &Sight) -> Vec<Object> {
-        let mut growing = Vec::new();
-        for pool in &self.declared.pools {
-            let Some(size) = &pool.size else { continue };
-            let prefix = format!("data-{}-{}-{}-", pool.volume, self.name(), pool.name);
-            for claim in sight
-                .of(Kind::Claim)
-                .filter(|claim| claim.id.name.starts_with(&prefix))
-            {
-                let there = claim.text("/spec/resources/requests/storage").and_then(bytes_of);
-                if there < bytes_of(size) {
-                    let wanted = json!({
-                        "apiVersion": "v1",
-                        "kind": "PersistentVolumeClaim",
-                        "metadata": { "name": claim.id.name, "namespace": claim.id.namespace },
-                        "spec": { "resources": { "requests": { "storage": size } } },
-                    });
-                    growing.extend(Object::new(Kind::Claim, wanted));
-                }
+    /// The labels and annotations of a pool's disks.
+    fn disk_metadata(&self, pool: &Pool) -> ObjectMeta {
+        let own = ObjectMeta {
+            labels: Some(self.labels()),
+            annotations: Some(labels(&[(VOTERS, &self.voters())])),
+            ..ObjectMeta::default()
+        };
+        self.pool_templates[&pool.name]
+            .persistent_volume_claim
+            .metadata
+            .onto(own)
+    }
+
+    /// Plans the changes to disks that exist. A StatefulSet gives its claim template only to new ones.
+    pub fn plan_disks(&self, plan: &mut Plan, sight: &Sight) {
+        for disk in disks::of(sight, self.name()) {
+            let mut pools = self.declared.pools.iter();
+            let Some(pool) = pools.find(|pool| pool.name == disk.pool && pool.volume == disk.volume) else {
+                continue;
+            };
+            plan.mark(&self.kafka.id, disk.claim, &self.disk_metadata(pool));
+            if let Some(grown) = disk.grown(pool) {
+                plan.add(&self.kafka.id, Step::Apply(grown));
             }
         }
-        growing
     }
 }
 

@@ -6,10 +6,11 @@
 use serde_json::{Value, json};
 
 use crate::authorities::{self, Authority};
+use crate::declared::Listener;
 use crate::layout::{Layout, NODE_USER};
 use crate::object::{Id, Kind, checksum};
 use crate::plan::{Plan, Sight, Step};
-use crate::secrets::{DAY_MS, Mint, secret};
+use crate::secrets::{DAY_MS, Mint, Pair, secret};
 
 /// When a certificate must be reissued, in milliseconds since 1970.
 const RENEW_AT: &str = "klamm/renew-at";
@@ -33,6 +34,24 @@ pub(crate) fn renewal(sight: &Sight, id: &Id, authority: &Authority, more: &Valu
     let next_ms = sight.now_ms + (authority.days - authority.renewal_days) * DAY_MS;
     let is_due = due_ms.is_none_or(|due_ms| due_ms <= sight.now_ms);
     is_due.then(|| json!({ RENEW_AT: next_ms.to_string(), MADE_FROM: from }))
+}
+
+/// The name of the file with a listener's own certificate and key, if it has them.
+pub(crate) fn own_file(listener: &Listener) -> Option<String> {
+    let has_own = listener.tls && listener.configuration.broker_cert_chain_and_key.is_some();
+    has_own.then(|| format!("{}.listener.pem", listener.name))
+}
+
+/// A listener's own certificate and key, and the version of their Secret.
+pub(crate) fn own<'a>(sight: &'a Sight, layout: &Layout, listener: &Listener) -> Option<(Pair, &'a str)> {
+    let source = listener.configuration.broker_cert_chain_and_key.as_ref()?;
+    let id = Id::new(Kind::Secret, &layout.kafka.id.namespace, &source.secret_name);
+    let secret = sight.objects.get(&id)?;
+    let pair = Pair {
+        certificate: secret.secret(&source.certificate)?,
+        key: secret.secret(&source.key)?,
+    };
+    Some((pair, secret.version()))
 }
 
 /// Plans the Secrets of a cluster. Returns whether all brokers have their certificates already.
@@ -62,13 +81,24 @@ pub(crate) fn plan(
         .iter()
         .map(|node| (&node.pod, layout.hosts(sight, node)))
         .collect();
-    let Some(annotations) = renewal(sight, &id, &cluster, &json!([clients.trusted, hosts])) else {
+    let (mut texts, mut versions) = (Vec::new(), Vec::new());
+    for listener in &layout.declared.listeners {
+        let Some(file) = own_file(listener) else { continue };
+        let own = own(sight, layout, listener).filter(|(pair, _)| mint.ends_ms(pair).is_some());
+        let (pair, version) = own.ok_or_else(|| {
+            let name = &listener.name;
+            format!(
+                "listener {name}: brokerCertChainAndKey names no Secret with a certificate and a key in PEM"
+            )
+        })?;
+        versions.push((file.clone(), version, checksum(&json!(pair.certificate))));
+        texts.push((file, format!("{}\n{}", pair.key, pair.certificate)));
+    }
+    let Some(annotations) = renewal(sight, &id, &cluster, &json!([clients.trusted, hosts, versions])) else {
         return Ok(true);
     };
-    let mut texts = vec![
-        ("cluster-ca.crt".to_owned(), cluster.trusted),
-        ("clients-ca.crt".to_owned(), clients.trusted),
-    ];
+    texts.push(("cluster-ca.crt".to_owned(), cluster.trusted));
+    texts.push(("clients-ca.crt".to_owned(), clients.trusted));
     for (pod, hosts) in hosts {
         let made = mint.issue(&cluster.signing, NODE_USER, &hosts, sight.now_ms, cluster.days)?;
         texts.push((format!("{pod}.pem"), made.key + &made.certificate));

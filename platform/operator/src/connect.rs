@@ -6,15 +6,21 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetSpec};
+use k8s_openapi::api::core::v1::{Container, EnvVar, Service, ServiceSpec, Volume};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::declared::not_applied;
-use crate::object::{CLUSTER, Id, Kind, MANAGED_BY, OPERATOR, Object, as_texts};
-use crate::plan::{Plan, Sight};
+use crate::object::{
+    CLUSTER, Id, Kind, Labels, MANAGED_BY, OPERATOR, Object, PAUSED, as_texts, labels, parse,
+};
+use crate::plan::{Context, Plan, Sight};
+use crate::pods::{self, Pods};
 use crate::secrets::secret;
-use crate::status::{Ready, Warning};
-use crate::{pods, policies};
+use crate::status::Ready;
+use crate::templates::{Resource, Template, service_port};
+use crate::{fields, names, policies};
 
 const PORT: u16 = 8083;
 
@@ -29,25 +35,6 @@ const STORAGE: [(&str, &str, &str); 4] = [
     ("status.storage.topic", "statusStorageTopic", "-status"),
 ];
 
-const NOT_APPLIED: &[(&str, &str)] = &[
-    ("/spec/version", "version: the operator's image is the version"),
-    ("/spec/image", "image: workers run the operator's image"),
-    (
-        "/spec/build",
-        "build: connectors are built in, no plugin is loaded",
-    ),
-    (
-        "/spec/plugins",
-        "plugins: connectors are built in, no plugin is loaded",
-    ),
-    ("/spec/jvmOptions", "jvmOptions: there is no JVM"),
-    ("/spec/jmxOptions", "jmxOptions: there is no JVM"),
-    ("/spec/logging", "logging: logs are lines on standard error"),
-    ("/spec/metricsConfig", "metricsConfig is not served"),
-    ("/spec/rack", "rack is not served"),
-    ("/spec/tracing", "tracing is not served"),
-];
-
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Spec {
@@ -57,6 +44,15 @@ struct Spec {
     authentication: Option<Authentication>,
     #[serde(default)]
     config: BTreeMap<String, Value>,
+    #[serde(default)]
+    external_configuration: External,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct External {
+    env: Vec<EnvVar>,
+    volumes: Vec<Volume>,
 }
 
 #[derive(Deserialize)]
@@ -111,7 +107,7 @@ pub fn url(id: &Id) -> String {
 /// Variables for the workers in brokers. With the defaults, they would join the group of a `KafkaConnect`.
 ///
 /// A cluster that runs without these variables gets none, because its connectors and offsets are in the default topics.
-pub fn variables_of_brokers(sight: &Sight) -> Vec<Value> {
+pub fn variables_of_brokers(sight: &Sight) -> Vec<EnvVar> {
     let has_group = |set: &Object| {
         let variables = set.json["spec"]["template"]["spec"]["containers"][0]["env"].as_array();
         variables.is_some_and(|all| all.iter().any(|each| each["name"] == "CONNECT_GROUP_ID"))
@@ -123,13 +119,17 @@ pub fn variables_of_brokers(sight: &Sight) -> Vec<Value> {
 }
 
 /// A setting of a worker as a variable.
-fn variable(setting: &str, value: &str) -> Value {
+fn variable(setting: &str, value: &str) -> EnvVar {
     let name = setting.replace('_', "__").replace('-', "___").replace('.', "_");
-    json!({ "name": format!("CONNECT_{}", name.to_uppercase()), "value": value })
+    EnvVar {
+        name: format!("CONNECT_{}", name.to_uppercase()),
+        value: Some(value.to_owned()),
+        value_from: None,
+    }
 }
 
 /// Plans the objects and the status of a `KafkaConnect`.
-pub fn plan(plan: &mut Plan, sight: &Sight, connect: &Object, image: &str) {
+pub fn plan(plan: &mut Plan, context: &Context, sight: &Sight, connect: &Object, image: &str) {
     let name = format!("{}-connect", connect.id.name);
     let running = sight
         .objects
@@ -139,24 +139,30 @@ pub fn plan(plan: &mut Plan, sight: &Sight, connect: &Object, image: &str) {
         "replicas": running.and_then(|pods| pods.json["spec"]["replicas"].as_i64()).unwrap_or(0),
         "labelSelector": format!("{CLUSTER}={},strimzi.io/name={name}", connect.id.name),
     });
-    let ready = connect.spec().and_then(|spec| {
-        Workers {
+    let workers = || {
+        names::of_stateful_set(&name)?;
+        Ok(Workers {
+            context,
             connect,
-            spec,
-            name,
+            spec: connect.spec()?,
+            template: Template::read(&[&connect.json["spec"]["template"]])?,
+            name: name.clone(),
             image,
-        }
-        .plan(plan, sight)
-    });
-    let warnings: Vec<Warning> = not_applied(connect, NOT_APPLIED)
-        .map(Warning::not_applied)
-        .collect();
-    plan.tell(sight, connect, ready.unwrap_or_else(Ready::No), &warnings, more);
+        })
+    };
+    let ready = match fields::refusal(connect) {
+        _ if connect.is_marked(PAUSED) => Ok(Ready::Paused),
+        Some(refusal) if running.is_none() => Err(refusal),
+        _ => workers().and_then(|workers: Workers| workers.plan(plan, sight)),
+    };
+    plan.tell(sight, connect, ready.unwrap_or_else(Ready::No), &[], more);
 }
 
 struct Workers<'a> {
+    context: &'a Context,
     connect: &'a Object,
     spec: Spec,
+    template: Template,
     /// The name of the StatefulSet.
     name: String,
     image: &'a str,
@@ -175,13 +181,18 @@ impl Workers<'_> {
                 "the settings of the workers are being written".to_owned(),
             ));
         };
-        let mut headless = self.service(&self.name);
-        headless["spec"]["clusterIP"] = json!("None");
+        let headless = self.service(&self.name, &self.template.brokers_service, Some("None"));
+        let api = self.service(
+            &format!("{}-api", self.name),
+            &self.template.bootstrap_service,
+            None,
+        );
+        let budget = pods::budget(metadata.clone(), self.selector(), &self.template);
         let mut made = vec![
-            (Kind::Service, headless),
-            (Kind::Service, self.service(&format!("{}-api", self.name))),
-            (Kind::Budget, pods::budget(&metadata, &self.selector())),
-            (Kind::StatefulSet, self.pods(client)?),
+            (Kind::Service, json!(headless)),
+            (Kind::Service, json!(api)),
+            (Kind::Budget, json!(budget)),
+            (Kind::StatefulSet, json!(self.pods(client)?)),
         ];
         // The REST interface has no login, and shows the passwords of connectors.
         if self.connect.annotation(USES_CONNECTORS) == Some("true") {
@@ -199,9 +210,11 @@ impl Workers<'_> {
             is_applied &= plan.want(sight, behalf, object);
         }
         sight.remove_others(plan, self.connect, &[Kind::NetworkPolicy], &wanted);
-        Ok(match is_applied {
-            true => pods::unready(sight, &id(Kind::StatefulSet, &self.name)).map_or(Ready::Yes, Ready::Soon),
-            false => Ready::Soon(format!("{} is being changed", self.name)),
+        let own = id(Kind::StatefulSet, &self.name);
+        let is_changing = !is_applied || sight.objects.get(&own).is_some_and(pods::is_rolling);
+        Ok(match is_changing {
+            true => Ready::Soon(format!("{} is being changed", self.name)),
+            false => pods::unready(sight, &own).map_or(Ready::Yes, Ready::Soon),
         })
     }
 
@@ -250,42 +263,36 @@ impl Workers<'_> {
         Ok(settings)
     }
 
-    fn selector(&self) -> Value {
-        json!({ (CLUSTER): self.connect.id.name, "strimzi.io/name": self.name })
+    fn selector(&self) -> Labels {
+        labels(&[(CLUSTER, &self.connect.id.name), ("strimzi.io/name", &self.name)])
     }
 
-    fn metadata(&self, name: &str) -> Value {
-        let id = &self.connect.id;
-        let mut labels = self.selector();
-        labels[MANAGED_BY] = json!(OPERATOR);
-        labels["strimzi.io/kind"] = json!("KafkaConnect");
-        labels["app.kubernetes.io/name"] = json!("kafka-connect");
-        labels["app.kubernetes.io/instance"] = json!(id.name);
-        json!({ "name": name, "namespace": id.namespace, "labels": labels, "ownerReferences": self.connect.as_owner() })
+    fn labels(&self) -> Labels {
+        let mut all = self.selector();
+        all.extend(labels(&[
+            (MANAGED_BY, OPERATOR),
+            ("strimzi.io/kind", "KafkaConnect"),
+            ("app.kubernetes.io/name", "kafka-connect"),
+            ("app.kubernetes.io/instance", &self.connect.id.name),
+        ]));
+        all
     }
 
-    fn service(&self, name: &str) -> Value {
-        let port = json!({ "name": "rest-api", "port": PORT, "protocol": "TCP", "targetPort": PORT });
-        json!({
-            "apiVersion": "v1",
-            "kind": "Service",
-            "metadata": self.metadata(name),
-            "spec": { "type": "ClusterIP", "selector": self.selector(), "ports": [port] },
-        })
+    fn metadata(&self, name: &str) -> ObjectMeta {
+        self.connect.child(name, self.labels())
     }
 
-    /// The elements of a list in the object.
-    fn list(&self, pointer: &str) -> impl Iterator<Item = Value> {
-        self.connect
-            .json
-            .pointer(pointer)
-            .and_then(Value::as_array)
-            .into_iter()
-            .flatten()
-            .cloned()
+    fn service(&self, name: &str, template: &Resource, cluster_ip: Option<&str>) -> Service {
+        let spec = ServiceSpec {
+            selector: Some(self.selector()),
+            ports: Some(vec![service_port("rest-api", PORT)]),
+            cluster_ip: cluster_ip.map(str::to_owned),
+            ..ServiceSpec::default()
+        };
+        template.service(self.metadata(name), spec)
     }
 
-    fn variables(&self) -> Vec<Value> {
+    fn variables(&self) -> Vec<EnvVar> {
         let mut settings = as_texts(&self.spec.config);
         for (setting, field, ending) in STORAGE {
             let value = settings
@@ -299,64 +306,57 @@ impl Workers<'_> {
         settings.insert("rest.advertised.host.name".to_owned(), host);
         let mut variables = vec![pods::field("POD_NAME", "metadata.name")];
         variables.extend(settings.iter().map(|(setting, value)| variable(setting, value)));
-        variables.extend(self.list("/spec/externalConfiguration/env"));
-        variables.extend(self.list("/spec/template/connectContainer/env"));
+        variables.extend(self.spec.external_configuration.env.iter().cloned());
         variables
     }
 
-    fn pods(&self, client: &Object) -> Result<Value, String> {
-        let mut volumes = vec![json!({ "name": "klamm-client", "secret": { "secretName": client.id.name } })];
-        let mut mounts = vec![json!({ "name": "klamm-client", "mountPath": "/etc/klamm/client" })];
-        for volume in self.list("/spec/externalConfiguration/volumes") {
-            let name = volume["name"].as_str().unwrap_or_default();
-            mounts.push(
-                json!({ "name": name, "mountPath": format!("/opt/kafka/external-configuration/{name}") }),
-            );
-            volumes.push(volume);
-        }
-        volumes.extend(self.list("/spec/template/pod/volumes"));
-        mounts.extend(self.list("/spec/template/connectContainer/volumeMounts"));
-        // The right to write a KafkaConnect must not give access to the files of a Kubernetes node.
-        if let Some(other) = volumes
-            .iter()
-            .find(|each| each["secret"].is_null() && each["configMap"].is_null())
-        {
-            return Err(format!(
-                "volume {}: only secret and configMap are served",
-                other["name"]
+    fn pods(&self, client: &Object) -> Result<StatefulSet, String> {
+        let mut volumes = vec![pods::secret_volume("klamm-client", client.id.name.clone())];
+        let mut mounts = vec![pods::mount("klamm-client", "/etc/klamm/client")];
+        for volume in &self.spec.external_configuration.volumes {
+            let name = &volume.name;
+            mounts.push(pods::mount(
+                name,
+                &format!("/opt/kafka/external-configuration/{name}"),
             ));
+            volumes.push(volume.clone());
         }
         let asked = &self.connect.json["spec"];
-        let container = json!({
-            "name": "connect",
-            "image": self.image,
-            "command": [
-                "/usr/bin/klamm", "connect",
+        let container = Container {
+            name: "connect".to_owned(),
+            image: Some(self.image.to_owned()),
+            command: Some(vec![
+                "/usr/bin/klamm".to_owned(),
+                "connect".to_owned(),
                 format!("--bootstrap={}", self.spec.bootstrap_servers),
                 format!("--listen=http://:{PORT}"),
-                "--command-config=/etc/klamm/client/client.properties",
-            ],
-            "env": self.variables(),
-            "ports": [{ "name": "rest-api", "containerPort": PORT, "protocol": "TCP" }],
-            "readinessProbe": pods::probe("rest-api", "/health", 3),
-            "resources": asked["resources"],
-            "volumeMounts": mounts,
-        });
-        let metadata = self.metadata(&self.name);
-        let spec = json!({
-            "serviceName": self.name,
+                "--command-config=/etc/klamm/client/client.properties".to_owned(),
+            ]),
+            env: Some(self.variables()),
+            ports: Some(vec![pods::port("rest-api", PORT)]),
+            readiness_probe: Some(pods::probe("rest-api", "/health", 3, &asked["readinessProbe"])?),
+            resources: Some(parse("resources", &asked["resources"])?),
+            volume_mounts: Some(mounts),
+            ..Container::default()
+        };
+        let pods = Pods {
+            context: self.context,
+            template: &self.template,
+            labels: self.labels(),
+            peers: self.selector(),
+            // The Secret's version: a checksum would leak information about the password to users that may read pods.
+            settings: client.version(),
+            container,
+            volumes,
+        };
+        let spec = StatefulSetSpec {
+            service_name: Some(self.name.clone()),
             // Strimzi's default.
-            "replicas": self.spec.replicas.unwrap_or(3),
-            "podManagementPolicy": "Parallel",
-            "selector": { "matchLabels": self.selector() },
-            "template": {
-                // Use the Secret's version: a checksum would leak information about the password to users
-                // that may read pods.
-                "metadata": { "labels": metadata["labels"], "annotations": { "klamm/settings": client.version() } },
-                "spec": pods::spec(container, &volumes, &self.selector(), &asked["template"]["pod"]),
-            },
-        });
-        Ok(json!({ "apiVersion": "apps/v1", "kind": "StatefulSet", "metadata": metadata, "spec": spec }))
+            replicas: Some(self.spec.replicas.unwrap_or(3).into()),
+            selector: pods::selecting(self.selector()),
+            ..StatefulSetSpec::default()
+        };
+        pods.stateful_set(self.metadata(&self.name), spec)
     }
 }
 

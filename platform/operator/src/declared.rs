@@ -1,12 +1,13 @@
-//! The desired state from a `Kafka` and its `KafkaNodePool`s, parsed once. The rest of the operator sees
-//! neither API versions nor fields that have no effect in Klamm.
+//! The desired state from a `Kafka` and its `KafkaNodePool`s, parsed once. `templates` parses their
+//! templates, and `fields` reports what is not served.
 
 use std::collections::BTreeMap;
 
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::object::{Object, as_texts, bytes_of};
+use crate::object::{Object, as_kafka_texts, bytes_of};
+use crate::templates::Metadata;
 
 /// A cluster as it is to be.
 #[derive(Clone, Debug)]
@@ -21,7 +22,7 @@ pub struct Declared {
     pub authorization: Option<Vec<String>>,
     /// The pod template: `spec.kafka.template.pod`.
     pub pod: Value,
-    /// Messages about declared fields that have no effect.
+    /// Messages about declared settings and pools that have no effect.
     pub warnings: Vec<String>,
 }
 
@@ -87,6 +88,16 @@ pub struct Configuration {
     pub(crate) class: Option<String>,
     pub(crate) external_traffic_policy: Option<String>,
     pub(crate) load_balancer_source_ranges: Option<Vec<String>>,
+    pub(crate) allocate_load_balancer_node_ports: Option<bool>,
+    pub(crate) finalizers: Option<Vec<String>>,
+    pub(crate) ip_families: Option<Vec<String>>,
+    pub(crate) ip_family_policy: Option<String>,
+    pub(crate) publish_not_ready_addresses: Option<bool>,
+    pub(crate) use_service_dns_domain: bool,
+    pub(crate) advertised_host_template: Option<String>,
+    pub(crate) per_broker_annotations_template: BTreeMap<String, String>,
+    pub(crate) per_broker_labels_template: BTreeMap<String, String>,
+    pub(crate) broker_cert_chain_and_key: Option<OwnCertificate>,
     /// The fields that are not applied.
     #[serde(flatten)]
     pub others: BTreeMap<String, Value>,
@@ -103,8 +114,19 @@ pub struct Wishes {
     pub(crate) node_port: Option<u16>,
     #[serde(rename = "loadBalancerIP")]
     pub(crate) load_balancer_ip: Option<String>,
-    pub(crate) annotations: BTreeMap<String, String>,
-    pub(crate) labels: BTreeMap<String, String>,
+    #[serde(rename = "externalIPs")]
+    pub(crate) external_ips: Option<Vec<String>>,
+    #[serde(flatten)]
+    pub(crate) metadata: Metadata,
+}
+
+/// A Secret of the user with the certificate of a listener, and the names of the two texts in it.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct OwnCertificate {
+    pub secret_name: String,
+    pub certificate: String,
+    pub key: String,
 }
 
 /// How clients authenticate.
@@ -190,59 +212,6 @@ struct Authorization {
     super_users: Vec<String>,
 }
 
-/// Fields that apply to Kafka but have no effect in Klamm, each with the reason.
-const NOT_APPLIED: &[(&str, &str)] = &[
-    (
-        "/spec/zookeeper",
-        "zookeeper: brokers keep the metadata themselves, no ZooKeeper is started",
-    ),
-    (
-        "/spec/kafka/version",
-        "kafka.version: the operator's image is the version",
-    ),
-    (
-        "/spec/kafka/metadataVersion",
-        "kafka.metadataVersion: the operator's image is the version",
-    ),
-    (
-        "/spec/kafka/image",
-        "kafka.image: clusters run the image that the operator was told",
-    ),
-    ("/spec/kafka/jvmOptions", "kafka.jvmOptions: there is no JVM"),
-    ("/spec/kafka/jmxOptions", "kafka.jmxOptions: there is no JVM"),
-    (
-        "/spec/kafka/logging",
-        "kafka.logging: logs are lines on standard error",
-    ),
-    ("/spec/kafka/rack", "kafka.rack is not served yet"),
-    (
-        "/spec/kafka/tieredStorage",
-        "kafka.tieredStorage is not served yet",
-    ),
-    (
-        "/spec/kafka/metricsConfig",
-        "kafka.metricsConfig: metrics are at port 9644 of each pod, /metrics and /metrics/kafka",
-    ),
-    (
-        "/spec/kafkaExporter",
-        "kafkaExporter: brokers tell the lag of groups themselves",
-    ),
-    ("/spec/cruiseControl", "cruiseControl is not served yet"),
-    ("/spec/jmxTrans", "jmxTrans: there is no JVM"),
-    (
-        "/spec/kafka/quotas",
-        "kafka.quotas is not served: quotas are those of each KafkaUser",
-    ),
-    (
-        "/spec/maintenanceTimeWindows",
-        "maintenanceTimeWindows: renewed certificates need no restart",
-    ),
-    (
-        "/metadata/annotations/strimzi.io~1pause-reconciliation",
-        "the annotation strimzi.io/pause-reconciliation is not served: changes are applied",
-    ),
-];
-
 /// Prefixes of the settings that the operator derives from the rest of the object. Strimzi refuses the same
 /// ones.
 const OWN_SETTINGS: &[&str] = &[
@@ -265,12 +234,14 @@ const OWN_SETTINGS: &[&str] = &[
     "metadata.log.dir",
 ];
 
-/// The messages from a table of JSON pointers, for the fields that an object has.
-pub(crate) fn not_applied(object: &Object, table: &[(&str, &str)]) -> impl Iterator<Item = String> {
-    let has = move |pointer: &str| object.json.pointer(pointer).is_some_and(|value| !value.is_null());
-    let found = table.iter().filter(move |(pointer, _)| has(pointer));
-    found.map(|(_, sentence)| (*sentence).to_owned())
-}
+/// The settings with those prefixes that users may set all the same, as with Strimzi.
+const EXCEPTIONS: &[&str] = &[
+    "ssl.enabled.protocols",
+    "ssl.cipher.suites",
+    "ssl.protocol",
+    "ssl.secure.random.implementation",
+    "sasl.server.max.receive.size",
+];
 
 impl Declared {
     /// Reads a cluster.
@@ -280,9 +251,10 @@ impl Declared {
     pub fn read(kafka: &Object, pools: &[&Object]) -> Result<Declared, String> {
         let spec: KafkaSpec = kafka.spec()?;
         let brokers = spec.kafka;
-        let mut warnings: Vec<String> = not_applied(kafka, NOT_APPLIED).collect();
-        let settings = as_texts(&brokers.config).into_iter().filter(|(name, _)| {
-            let is_own = OWN_SETTINGS.iter().any(|own| name.starts_with(own));
+        let mut warnings = Vec::new();
+        let settings = as_kafka_texts(&brokers.config)?.into_iter().filter(|(name, _)| {
+            let is_own =
+                OWN_SETTINGS.iter().any(|own| name.starts_with(own)) && !EXCEPTIONS.contains(&&**name);
             if is_own {
                 warnings.push(format!(
                     "kafka.config: {name} follows from the rest of the object"
@@ -294,14 +266,7 @@ impl Declared {
         let has_pools = kafka.annotation("strimzi.io/node-pools") == Some("enabled") || !pools.is_empty();
         let pools = match (has_pools, brokers.replicas, brokers.storage) {
             (false, Some(replicas), Some(storage)) => {
-                vec![Pool::new(
-                    "kafka",
-                    replicas,
-                    true,
-                    storage,
-                    brokers.resources,
-                    &mut warnings,
-                )?]
+                vec![Pool::new("kafka", replicas, true, storage, brokers.resources)?]
             }
             (false, ..) => {
                 return Err(
@@ -326,8 +291,11 @@ impl Declared {
                         spec.replicas,
                         controls,
                         spec.storage,
-                        spec.resources,
-                        &mut warnings,
+                        if spec.resources.is_null() {
+                            brokers.resources.clone()
+                        } else {
+                            spec.resources
+                        },
                     )?);
                 }
                 // If no pool with brokers has the controller role, all of them get it.
@@ -340,10 +308,7 @@ impl Declared {
         if pools.iter().all(|pool| pool.replicas < 1) {
             return Err("there are no brokers".to_owned());
         }
-        let listeners = brokers
-            .listeners
-            .into_iter()
-            .map(|listener| listener.read(&mut warnings));
+        let listeners = brokers.listeners.into_iter().map(ListenerSpec::read);
         let listeners = listeners.collect::<Result<Vec<_>, _>>()?;
         let authorization = match brokers.authorization {
             None => None,
@@ -367,28 +332,17 @@ impl Declared {
 }
 
 impl ListenerSpec {
-    /// `None` for an unsupported type of listener. Unsupported authentication is an error: ignoring it would
-    /// leave the listener open.
-    fn read(self, warnings: &mut Vec<String>) -> Result<Option<Listener>, String> {
+    /// `None` for a type of listener that `fields` refuses. Unsupported authentication is an error: ignoring it
+    /// would leave the listener open.
+    fn read(self) -> Result<Option<Listener>, String> {
         let name = self.name;
         let exposure = match self.r#type.as_str() {
             "internal" => Exposure::Internal,
             "cluster-ip" => Exposure::ClusterIp,
             "nodeport" => Exposure::NodePort,
             "loadbalancer" => Exposure::LoadBalancer,
-            other => {
-                warnings.push(format!("listener {name}: type {other} is not served yet"));
-                return Ok(None);
-            }
+            _ => return Ok(None),
         };
-        let others = self.configuration.others.keys();
-        warnings.extend(others.map(|field| format!("listener {name}: configuration.{field} is not served")));
-        if matches!(self.port, 9090 | 9091 | 8081 | 8083 | 8088 | 9644) {
-            return Err(format!(
-                "listener {name}: port {} is taken by the brokers themselves",
-                self.port
-            ));
-        }
         let login = match self.authentication.as_ref().map(|login| login.r#type.as_str()) {
             None => Login::None,
             Some("tls") if self.tls => Login::Tls,
@@ -415,18 +369,9 @@ impl Pool {
         controls: bool,
         storage: Storage,
         resources: Value,
-        warnings: &mut Vec<String>,
     ) -> Result<Pool, String> {
-        // A pod has one disk.
-        let disk = match storage.volumes.split_first() {
-            Some((first, others)) => {
-                if !others.is_empty() {
-                    warnings.push(format!("{name}: of several volumes, the first is used"));
-                }
-                first.clone()
-            }
-            None => storage,
-        };
+        // A pod has one disk, and `fields` refuses more.
+        let disk = storage.volumes.first().cloned().unwrap_or(storage);
         let size = match disk.r#type.as_str() {
             "ephemeral" => None,
             "persistent-claim" => {
@@ -449,6 +394,15 @@ impl Pool {
             resources,
         })
     }
+}
+
+/// The names of the Secrets with the certificates that a `Kafka` gives its listeners.
+pub(crate) fn given_secrets(kafka: &Object) -> impl Iterator<Item = &str> {
+    let listeners = kafka.json["spec"]["kafka"]["listeners"]
+        .as_array()
+        .into_iter()
+        .flatten();
+    listeners.filter_map(|listener| listener["configuration"]["brokerCertChainAndKey"]["secretName"].as_str())
 }
 
 /// The name and password of the first login that a cluster has for its HTTP ports.

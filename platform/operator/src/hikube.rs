@@ -130,7 +130,14 @@ pub fn made_of(kafka: &Object) -> Result<Vec<Value>, String> {
         "metadata": metadata(&name, json!({ (MANAGED_BY): OPERATOR })),
         "spec": asked,
     })];
+    let mut named = BTreeMap::new();
     for topic in spec.topics {
+        if let Some(other) = named.insert(kebab(&topic.name), topic.name.clone()) {
+            return Err(format!(
+                "the topics {other} and {} would have one KafkaTopic: declare one of them as a KafkaTopic of your own",
+                topic.name
+            ));
+        }
         let mut asked = json!({ "topicName": topic.name, "config": topic.config });
         for (field, value) in [("partitions", topic.partitions), ("replicas", topic.replicas)] {
             if value > 0 {

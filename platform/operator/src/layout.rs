@@ -1,14 +1,17 @@
 //! Which brokers a cluster has, and their ids, names, labels and ports. `brokers` builds the Kubernetes
 //! objects from this.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use serde_json::{Value, json};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use serde_json::Value;
 
 use crate::declared::{Declared, Pool};
-use crate::object::{CLUSTER, Id, Kind, MANAGED_BY, OPERATOR, Object};
-use crate::plan::{Plan, Sight};
-use crate::{placement, pods};
+use crate::disks::{self, Disk};
+use crate::object::{CLUSTER, Id, Kind, Labels, MANAGED_BY, OPERATOR, Object, labels};
+use crate::plan::{Context, Plan, Sight};
+use crate::templates::Template;
+use crate::{placement, restarts};
 
 /// The ports between controllers and between brokers. Both require a certificate from the cluster's own
 /// authority.
@@ -16,15 +19,19 @@ pub const CONTROLLER_PORT: u16 = 9090;
 /// Brokers, and this operator, come in here.
 pub const BROKERS_PORT: u16 = 9091;
 /// The ports of the platform parts, and that of metrics and the console.
-pub const HTTP_PORTS: [(&str, u16); 4] = [
+const HTTP_PORTS: [(&str, u16); 4] = [
     ("registry", 8081),
     ("connect", 8083),
     ("sql", 8088),
     ("admin", 9644),
 ];
+/// The admin port once more, where the monitoring of Strimzi and Hikube looks for metrics.
+const METRICS_PORT: (&str, u16) = ("tcp-prometheus", 9404);
+/// The setting with the addresses of the admin port.
+pub const ADMIN_LISTENERS: &str = "klamm.admin.listeners";
 
-/// The annotation with the ids of the voters, separated by commas. They are fixed once a cluster has several
-/// brokers.
+/// The annotation on StatefulSets and disks with the ids of the voters, separated by commas. They are fixed once a
+/// cluster has several brokers.
 pub const VOTERS: &str = "klamm/voters";
 const VOTERS_MAX: usize = 3;
 
@@ -53,6 +60,14 @@ pub struct Node {
 pub struct Layout<'a> {
     /// The object that declares it.
     pub kafka: &'a Object,
+    /// The Kubernetes cluster around it.
+    pub context: &'a Context,
+    /// Its template.
+    pub template: Template,
+    /// The template of each pool, by its name.
+    pub pool_templates: BTreeMap<String, Template>,
+    /// Why a declared change is not made, if one is not.
+    pub refusal: Option<String>,
     /// Its desired state.
     pub declared: Declared,
     /// The brokers' container image.
@@ -70,59 +85,33 @@ pub struct Layout<'a> {
 impl<'a> Layout<'a> {
     /// Computes a cluster's layout, leaving running brokers where they are. Before brokers are removed, their
     /// partitions move to other brokers.
+    ///
+    /// # Errors
+    /// An invalid template, or pools that do not fit the node ids that the cluster has.
     pub fn new(
         plan: &mut Plan,
+        context: &'a Context,
         sight: &Sight,
         kafka: &'a Object,
         mut declared: Declared,
         image: &'a str,
-    ) -> Layout<'a> {
+    ) -> Result<Layout<'a>, String> {
         let name = &kafka.id.name;
-        let running = |pool: &Pool| {
-            let pods = format!("{name}-{}", pool.name);
-            sight
-                .objects
-                .get(&Id::new(Kind::StatefulSet, &kafka.id.namespace, &pods))
-        };
-        let number = |pool: &Pool, pointer: &str| {
-            let number = running(pool)?.json.pointer(pointer)?.as_i64()?;
-            i32::try_from(number).ok()
-        };
-        let first_id = |pool: &Pool| number(pool, "/spec/ordinals/start");
-        // A new pool gets the first hundred ids that no other pool has, regardless of the order of their
-        // names.
-        let taken: Vec<i32> = declared.pools.iter().filter_map(first_id).collect();
-        let mut free = (0..)
-            .map(|at| at * POOL_IDS)
-            .filter(|first| !taken.contains(first));
-        let firsts = declared
-            .pools
-            .iter()
-            .filter_map(|pool| first_id(pool).or_else(|| free.next()));
-        let first_ids: Vec<i32> = firsts.collect();
-        let ids = |pools: &[Pool], only_controls: bool| -> Vec<i32> {
-            let pools = pools.iter().zip(&first_ids);
-            let pools = pools.filter(|(pool, _)| pool.controls || !only_controls);
-            pools
-                .flat_map(|(pool, first)| *first..*first + pool.replicas)
-                .collect()
-        };
-        // While a single broker grows into a cluster, some StatefulSets may still name it as the only voter.
-        let named = declared
-            .pools
-            .iter()
-            .filter_map(|pool| running(pool)?.annotation(VOTERS));
-        let mut voters: Vec<i32> = match named.max_by_key(|named| named.len()) {
-            Some(settled) => settled.split(',').filter_map(|id| id.parse().ok()).collect(),
-            None => ids(&declared.pools, true).into_iter().take(VOTERS_MAX).collect(),
-        };
-        if voters.len() == 1 {
-            for id in [ids(&declared.pools, true), ids(&declared.pools, false)].concat() {
-                if voters.len() < VOTERS_MAX && !voters.contains(&id) {
-                    voters.push(id);
-                }
-            }
+        let shared = &kafka.json["spec"]["kafka"]["template"];
+        let template = Template::read(&[shared])?;
+        let (mut pool_templates, mut refusal) = (BTreeMap::new(), None);
+        for pool in &mut declared.pools {
+            let own = pool_spec(sight, kafka, pool).map_or(&Value::Null, |spec| &spec["template"]);
+            let own =
+                Template::read(&[shared, own]).map_err(|problem| format!("{}: {problem}", pool.name))?;
+            pool_templates.insert(pool.name.clone(), own);
+            refusal = running(sight, kafka, pool)
+                .and_then(|pods| disks::keep(pool, pods))
+                .or(refusal);
         }
+        let disks = disks::of(sight, name);
+        let first_ids = first_ids(sight, kafka, &declared.pools, &disks)?;
+        let voters = voters(sight, &declared.pools, &first_ids, &disks)?;
         let (mut staying, mut leaving, mut sizes) = (BTreeSet::new(), BTreeSet::new(), Vec::new());
         for (pool, first) in declared.pools.iter_mut().zip(&first_ids) {
             let own = voters
@@ -134,12 +123,12 @@ impl<'a> Layout<'a> {
                 declared.warnings.push(warning);
                 pool.replicas = needed;
             }
-            let there = number(pool, "/spec/replicas").unwrap_or(0);
+            let there = running(sight, kafka, pool).map_or(0, |pods| pods.ordinals().end - first);
             staying.extend(*first..first + there.min(pool.replicas));
             leaving.extend(first + pool.replicas..first + there);
             sizes.push(there.max(pool.replicas));
         }
-        let brokers: BTreeSet<i32> = ids(&declared.pools, false).into_iter().collect();
+        let brokers: BTreeSet<i32> = ids(&declared.pools, &first_ids, false).into_iter().collect();
         let mut waits_for = placement::drain(plan, sight, &kafka.id, &staying, &leaving);
         if waits_for.is_some() {
             for (pool, size) in declared.pools.iter_mut().zip(sizes) {
@@ -157,15 +146,19 @@ impl<'a> Layout<'a> {
                 votes: voters.contains(&id),
             }));
         }
-        Layout {
+        Ok(Layout {
             kafka,
+            context,
+            template,
+            pool_templates,
+            refusal,
             declared,
             image,
             nodes,
             brokers,
             waits_for,
             first_ids,
-        }
+        })
     }
 
     /// The value of the annotation [`VOTERS`].
@@ -176,12 +169,14 @@ impl<'a> Layout<'a> {
     }
 
     /// The StatefulSet of a broker that runs alone, until it has restarted as one of several voters. New pods have to
-    /// wait for that: they are not ready before, and a StatefulSet restarts no pod while another is not ready.
+    /// wait for that: they are not ready before, and no broker restarts while another is not ready.
     pub fn growing_alone<'s>(&self, sight: &'s Sight) -> Option<&'s Object> {
-        let pools = sight.of(Kind::StatefulSet).filter(|pods| pods.is_of_brokers());
-        let running: Vec<&Object> = pools.filter(|pods| pods.json["spec"]["replicas"] != 0).collect();
+        let running: Vec<&Object> = sight
+            .pools()
+            .filter(|pods| pods.json["spec"]["replicas"] != 0)
+            .collect();
         let [only] = running[..] else { return None };
-        let has_restarted = only.annotation(VOTERS) == Some(&self.voters()) && !pods::is_rolling(only);
+        let has_restarted = only.annotation(VOTERS) == Some(&self.voters()) && !restarts::is_due(sight, only);
         (only.json["spec"]["replicas"] == 1 && self.nodes.len() > 1 && !has_restarted).then_some(only)
     }
 
@@ -199,31 +194,138 @@ impl<'a> Layout<'a> {
         )
     }
 
+    /// The names and numbers of its HTTP ports.
+    pub fn http_ports(&self) -> impl Iterator<Item = (&'static str, u16)> + use<> {
+        HTTP_PORTS
+            .into_iter()
+            .chain(self.metrics_port().map(|_| METRICS_PORT))
+    }
+
+    /// The value of [`ADMIN_LISTENERS`] that opens Strimzi's port for metrics, if the cluster has that port. A `Kafka`
+    /// that the operator made from Hikube's has it, as one that Cozystack made.
+    pub fn metrics_port(&self) -> Option<String> {
+        let is_asked = !self.kafka.json["spec"]["kafka"]["metricsConfig"].is_null()
+            || self.kafka.label(MANAGED_BY) == Some(OPERATOR);
+        let [.., (_, admin)] = HTTP_PORTS;
+        (is_asked && !self.declared.settings.contains_key(ADMIN_LISTENERS))
+            .then(|| format!("http://:{admin},http://:{}", METRICS_PORT.1))
+    }
+
     /// Metadata of one of its objects.
-    pub fn metadata(&self, name: &str) -> Value {
-        json!({
-            "name": name,
-            "namespace": self.kafka.id.namespace,
-            "labels": self.labels(),
-            "ownerReferences": self.kafka.as_owner(),
-        })
+    pub fn metadata(&self, name: &str) -> ObjectMeta {
+        self.kafka.child(name, self.labels())
     }
 
     /// The labels of its objects.
-    pub fn labels(&self) -> Value {
-        json!({
-            "app.kubernetes.io/name": "kafka",
-            "app.kubernetes.io/component": "kafka",
-            "app.kubernetes.io/instance": self.name(),
-            (MANAGED_BY): OPERATOR,
-            (CLUSTER): self.name(),
-            "strimzi.io/kind": "Kafka",
-            "strimzi.io/name": format!("{}-kafka", self.name()),
-        })
+    pub fn labels(&self) -> Labels {
+        let mut all = self.selector();
+        all.extend(labels(&[
+            ("app.kubernetes.io/name", "kafka"),
+            ("app.kubernetes.io/component", "kafka"),
+            ("app.kubernetes.io/instance", self.name()),
+            (MANAGED_BY, OPERATOR),
+            ("strimzi.io/kind", "Kafka"),
+        ]));
+        all
     }
 
     /// The labels that select its pods.
-    pub fn selector(&self) -> Value {
-        json!({ (CLUSTER): self.name(), "strimzi.io/name": format!("{}-kafka", self.name()) })
+    pub fn selector(&self) -> Labels {
+        labels(&[
+            (CLUSTER, self.name()),
+            ("strimzi.io/name", &format!("{}-kafka", self.name())),
+        ])
     }
+}
+
+/// The `spec` of a pool's `KafkaNodePool`, if it has one.
+pub fn pool_spec<'a>(sight: &'a Sight, kafka: &Object, pool: &Pool) -> Option<&'a Value> {
+    let id = Id::new(Kind::NodePool, &kafka.id.namespace, &pool.name);
+    sight.objects.get(&id).map(|pool| &pool.json["spec"])
+}
+
+/// The StatefulSet of a pool, if it has one.
+pub fn running<'a>(sight: &'a Sight, kafka: &Object, pool: &Pool) -> Option<&'a Object> {
+    let name = format!("{}-{}", kafka.id.name, pool.name);
+    sight
+        .objects
+        .get(&Id::new(Kind::StatefulSet, &kafka.id.namespace, &name))
+}
+
+/// The first node id of each pool: that of its StatefulSet, or of its disks. A new pool gets the first hundred ids
+/// that neither has, regardless of the order of the pools' names.
+fn first_ids(sight: &Sight, kafka: &Object, pools: &[Pool], disks: &[Disk]) -> Result<Vec<i32>, String> {
+    let hundred = |disk: &Disk| disk.node - disk.node % POOL_IDS;
+    let of_pods = sight.pools().map(|pods| pods.ordinals().start);
+    let taken: BTreeSet<i32> = of_pods.chain(disks.iter().map(hundred)).collect();
+    let mut free = (0..)
+        .map(|at| at * POOL_IDS)
+        .filter(|first| !taken.contains(first));
+    let firsts = pools.iter().filter_map(|pool| {
+        let of_disks = disks
+            .iter()
+            .filter(|disk| disk.pool == pool.name)
+            .map(hundred)
+            .min();
+        let of_pods = running(sight, kafka, pool).map(|pods| pods.ordinals().start);
+        of_pods.or(of_disks).or_else(|| free.next())
+    });
+    let firsts: Vec<i32> = firsts.collect();
+    match pools
+        .iter()
+        .find(|pool| pool.replicas > POOL_IDS && pools.len() > 1)
+    {
+        Some(pool) => Err(format!(
+            "{}: one of several pools has at most {POOL_IDS} brokers",
+            pool.name
+        )),
+        None => Ok(firsts),
+    }
+}
+
+/// The node ids of the pools: the first of each, then the second of each, and so on.
+fn ids(pools: &[Pool], firsts: &[i32], only_controls: bool) -> Vec<i32> {
+    let pools = pools
+        .iter()
+        .zip(firsts)
+        .filter(|(pool, _)| pool.controls || !only_controls);
+    let places = pools.flat_map(|(pool, first)| (0..pool.replicas).map(move |place| (place, first + place)));
+    BTreeSet::from_iter(places)
+        .into_iter()
+        .map(|(_, id)| id)
+        .collect()
+}
+
+/// The ids of the voters. Those of a new cluster are spread over the pools, which often stand for zones.
+fn voters(sight: &Sight, pools: &[Pool], firsts: &[i32], disks: &[Disk]) -> Result<Vec<i32>, String> {
+    let marked = sight.pools().chain(disks.iter().map(|disk| disk.claim));
+    // While a single broker grows into a cluster, some objects may still name it as the only voter.
+    let named = marked
+        .filter_map(|object| object.annotation(VOTERS))
+        .max_by_key(|named| named.len());
+    let mut candidates = ids(pools, firsts, true);
+    let mut voters: Vec<i32> = match named {
+        Some(settled) => settled.split(',').filter_map(|id| id.parse().ok()).collect(),
+        None => {
+            // Disks without the annotation are from an operator that took the lowest ids.
+            if !disks.is_empty() {
+                candidates.sort_unstable();
+            }
+            candidates.iter().copied().take(VOTERS_MAX).collect()
+        }
+    };
+    let has_pool = |id: &i32| firsts.iter().any(|first| (*first..first + POOL_IDS).contains(id));
+    if let Some(id) = voters.iter().find(|id| !has_pool(id)) {
+        return Err(format!(
+            "node {id} keeps the metadata: declare its pool again, or delete the cluster's disks to begin anew"
+        ));
+    }
+    if voters.len() == 1 {
+        for id in [candidates, ids(pools, firsts, false)].concat() {
+            if voters.len() < VOTERS_MAX && !voters.contains(&id) {
+                voters.push(id);
+            }
+        }
+    }
+    Ok(voters)
 }

@@ -1,10 +1,11 @@
 //! The operator: keeps clusters on Kubernetes as the custom resources of Strimzi and Hikube declare them.
 //!
 //! `reconcile` decides: it takes the observed state of one cluster and returns the steps to take. It calls
-//! one module for each kind of object: `brokers` with their `layout`, `addresses`, `authorities`,
-//! `certificates` and `policies`; `topics`, `users`, `connect`, `connectors`, the `placement` of partitions;
-//! and `hikube`, which expands to the others. `declared` parses the users' objects, and `status` reports the
-//! outcome. `shell` watches, queries and executes the steps; no other module does I/O.
+//! one module for each kind of object: `brokers` with their `layout`, `disks`, `restarts`, `addresses`,
+//! `authorities`, `certificates` and `policies`; `topics`, `users`, `connect`, `connectors`, the `placement` of
+//! partitions; and `hikube`, which expands to the others. `declared` and `templates` parse the users' objects,
+//! `fields` and `names` refuse what is not served, and `status` reports the outcome. `shell` watches, queries and
+//! executes the steps; no other module does I/O.
 //!
 //! The operator stores no state of its own: everything that must survive a restart is in the objects.
 
@@ -15,19 +16,24 @@ mod certificates;
 mod connect;
 mod connectors;
 pub mod declared;
+mod disks;
+pub mod fields;
 mod hikube;
 mod layout;
+mod names;
 pub mod object;
 mod placement;
 pub mod plan;
 mod pods;
 mod policies;
 mod reconcile;
+mod restarts;
 pub mod secrets;
 mod shell;
 mod status;
+mod templates;
 mod topics;
 mod users;
 
-pub use reconcile::reconcile;
-pub use shell::{Options, run};
+pub use reconcile::{reconcile, reconcile_in};
+pub use shell::{Options, keep_restarting, run};

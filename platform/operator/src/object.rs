@@ -1,7 +1,10 @@
 //! Kubernetes objects as JSON, and the accessors that all kinds share.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
+use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
@@ -12,6 +15,12 @@ pub const CLUSTER: &str = "strimzi.io/cluster";
 pub const MANAGED_BY: &str = "app.kubernetes.io/managed-by";
 /// Its value.
 pub const OPERATOR: &str = "klamm-operator";
+
+/// The annotation with which Strimzi's users stop the operator from changing anything for an object.
+pub(crate) const PAUSED: &str = "strimzi.io/pause-reconciliation";
+
+/// Labels by their names.
+pub(crate) type Labels = BTreeMap<String, String>;
 
 /// The kinds that the operator reads or writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -46,7 +55,7 @@ pub enum Kind {
     NetworkPolicy,
     /// `PodMonitor` of the Prometheus operator.
     PodMonitor,
-    /// `Pod`, of which the operator reads only the address of its Kubernetes node.
+    /// `Pod`, which the operator reads and deletes.
     Pod,
 }
 
@@ -174,6 +183,11 @@ impl Object {
         Some(Object { id, json })
     }
 
+    /// The same from a type of Kubernetes.
+    pub(crate) fn of(kind: Kind, typed: &impl Serialize) -> Option<Object> {
+        Object::new(kind, json!(typed))
+    }
+
     /// The text at a JSON pointer.
     pub fn text(&self, pointer: &str) -> Option<&str> {
         self.json.pointer(pointer)?.as_str()
@@ -187,6 +201,24 @@ impl Object {
     /// An annotation.
     pub fn annotation(&self, name: &str) -> Option<&str> {
         self.json["metadata"]["annotations"][name].as_str()
+    }
+
+    /// Whether an annotation is `true`, in any letter case.
+    pub(crate) fn is_marked(&self, name: &str) -> bool {
+        self.annotation(name)
+            .is_some_and(|value| value.eq_ignore_ascii_case("true"))
+    }
+
+    /// The numbers of a StatefulSet's pods.
+    pub(crate) fn ordinals(&self) -> Range<i32> {
+        let number = |value: &Value| {
+            value
+                .as_i64()
+                .and_then(|number| number.try_into().ok())
+                .unwrap_or(0)
+        };
+        let first: i32 = number(&self.json["spec"]["ordinals"]["start"]);
+        first..first.saturating_add(number(&self.json["spec"]["replicas"]))
     }
 
     /// How often its specification was changed.
@@ -215,24 +247,34 @@ impl Object {
     /// # Errors
     /// A sentence about the invalid field.
     pub fn spec<T: DeserializeOwned>(&self) -> Result<T, String> {
-        let spec = match &self.json["spec"] {
-            Value::Null => json!({}),
-            spec => spec.clone(),
-        };
-        serde_json::from_value(spec).map_err(|error| format!("spec: {error}"))
+        parse("spec", &self.json["spec"])
     }
 
     /// The `metadata.ownerReferences` entry for objects that are deleted together with this one.
     pub fn as_owner(&self) -> Value {
-        let api = self.id.kind.api();
-        json!([{
-            "apiVersion": self.text("/apiVersion").unwrap_or_default(),
-            "kind": api.kind,
-            "name": self.id.name,
-            "uid": self.text("/metadata/uid").unwrap_or_default(),
-            "controller": true,
-            "blockOwnerDeletion": false,
-        }])
+        json!([self.owner()])
+    }
+
+    fn owner(&self) -> OwnerReference {
+        OwnerReference {
+            api_version: self.text("/apiVersion").unwrap_or_default().to_owned(),
+            kind: self.id.kind.api().kind.to_owned(),
+            name: self.id.name.clone(),
+            uid: self.text("/metadata/uid").unwrap_or_default().to_owned(),
+            controller: Some(true),
+            block_owner_deletion: Some(false),
+        }
+    }
+
+    /// The metadata of an object that is deleted together with this one.
+    pub(crate) fn child(&self, name: &str, labels: Labels) -> ObjectMeta {
+        ObjectMeta {
+            name: Some(name.to_owned()),
+            namespace: Some(self.id.namespace.clone()),
+            labels: Some(labels),
+            owner_references: Some(vec![self.owner()]),
+            ..ObjectMeta::default()
+        }
     }
 
     /// The cluster that it belongs to: its own name for a cluster, else its label.
@@ -263,6 +305,62 @@ impl Object {
         let bytes = base64::prelude::BASE64_STANDARD.decode(self.json["data"][key].as_str()?);
         String::from_utf8(bytes.ok()?).ok()
     }
+}
+
+/// Labels from pairs.
+pub(crate) fn labels(pairs: &[(&str, &str)]) -> Labels {
+    pairs
+        .iter()
+        .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()))
+        .collect()
+}
+
+/// Parses a part of a user's object. A field that is null counts as left out, and so does the part itself.
+///
+/// # Errors
+/// A sentence about the invalid field, after `what`.
+pub(crate) fn parse<T: DeserializeOwned>(what: &str, part: &Value) -> Result<T, String> {
+    let part = if part.is_null() {
+        json!({})
+    } else {
+        without_nulls(part)
+    };
+    serde_json::from_value(part).map_err(|error| format!("{what}: {error}"))
+}
+
+fn without_nulls(value: &Value) -> Value {
+    match value {
+        Value::Object(fields) => {
+            let given = fields.iter().filter(|(_, value)| !value.is_null());
+            given
+                .map(|(name, value)| (name.clone(), without_nulls(value)))
+                .collect()
+        }
+        Value::Array(elements) => elements.iter().map(without_nulls).collect(),
+        scalar => scalar.clone(),
+    }
+}
+
+/// The same as [`as_texts`] for the settings of topics and brokers, where a list is joined with commas.
+///
+/// # Errors
+/// The name of a setting whose value has fields.
+pub(crate) fn as_kafka_texts(settings: &BTreeMap<String, Value>) -> Result<BTreeMap<String, String>, String> {
+    fn text(value: &Value) -> Option<String> {
+        match value {
+            Value::String(text) => Some(text.clone()),
+            Value::Array(elements) => Some(elements.iter().map(text).collect::<Option<Vec<_>>>()?.join(",")),
+            Value::Object(_) => None,
+            other => Some(other.to_string()),
+        }
+    }
+    let texts = settings.iter().map(|(name, value)| match text(value) {
+        Some(text) => Ok((name.clone(), text)),
+        None => Err(format!(
+            "config: {name} has to be a text, a number, a boolean or a list of them"
+        )),
+    });
+    texts.collect()
 }
 
 /// Free-form settings as text: users write numbers and booleans with or without quotes.
@@ -296,8 +394,9 @@ pub fn covers(there: &Value, wanted: &Value) -> bool {
                     .zip(wanted)
                     .all(|(there, wanted)| covers(there, wanted))
         }
-        // An empty map that was sent is not stored.
+        // An empty map or list that was sent is not stored.
         (Value::Null, Value::Object(wanted)) => wanted.is_empty(),
+        (Value::Null, Value::Array(wanted)) => wanted.is_empty(),
         (there, wanted) => there == wanted,
     }
 }

@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use klamm_balance::Goal;
 
-use crate::object::{Id, Kind};
+use crate::object::Id;
 use crate::plan::{Change, Inside, Plan, Sight, Step};
 
 /// Begins the next moves towards a goal, unless others are under way.
@@ -79,8 +79,7 @@ pub fn drain(
 pub fn unregister(plan: &mut Plan, sight: &Sight, behalf: &Id) -> Option<String> {
     let placement = &sight.inside.as_ref()?.placement;
     // A broker that is only down for a moment would register again.
-    let mut pools = sight.of(Kind::StatefulSet).filter(|pods| pods.is_of_brokers());
-    let are_pods_gone = pools.all(|pods| {
+    let are_pods_gone = sight.pools().all(|pods| {
         let (wanted, status) = (&pods.json["spec"]["replicas"], &pods.json["status"]);
         status["observedGeneration"] == pods.generation() && status["replicas"].as_i64() <= wanted.as_i64()
     });

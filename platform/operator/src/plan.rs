@@ -25,6 +25,45 @@ pub struct Sight {
     pub has_pod_monitors: bool,
 }
 
+/// What the operator knows beside a [`Sight`]. The default is an ordinary Kubernetes, and brokers that are in sync.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Context {
+    /// The DNS domain of the Kubernetes cluster.
+    pub domain: String,
+    /// Whether Kubernetes chooses the user id of each pod and refuses others, as OpenShift does.
+    pub assigns_user_ids: bool,
+    /// The brokers that the cluster reports as missing from a partition's in-sync replicas, or as behind in the quorum.
+    pub behind: BTreeSet<i32>,
+}
+
+/// The DNS domain of most Kubernetes clusters.
+pub(crate) const USUAL_DOMAIN: &str = "cluster.local";
+
+impl Default for Context {
+    fn default() -> Context {
+        Context {
+            domain: USUAL_DOMAIN.to_owned(),
+            assigns_user_ids: false,
+            behind: BTreeSet::new(),
+        }
+    }
+}
+
+impl Context {
+    /// Takes the domain from the text of a pod's `/etc/resolv.conf`, where Kubernetes lists `svc.DOMAIN` for search.
+    pub fn find_domain(&mut self, resolver: &str) {
+        let searched = resolver.lines().filter_map(|line| line.strip_prefix("search"));
+        let mut domains = searched
+            .flat_map(str::split_whitespace)
+            .filter_map(|name| name.strip_prefix("svc."));
+        // In a namespace with the name `svc`, the first entry begins the same.
+        if let Some(domain) = domains.find(|domain| !domain.starts_with("svc.")) {
+            domain.trim_end_matches('.').clone_into(&mut self.domain);
+        }
+    }
+}
+
 /// The state that the brokers report.
 #[derive(Clone, Debug, Default)]
 pub struct Inside {
@@ -175,7 +214,7 @@ pub enum Change {
         /// Its settings.
         config: BTreeMap<String, String>,
     },
-    /// Pauses, stops or resumes a connector: `pause`, `stop` or `resume`.
+    /// Steers a connector: `pause`, `stop`, `resume`, or `restart` with its query.
     Steer {
         /// Its name.
         name: String,
@@ -276,6 +315,11 @@ impl Sight {
     /// Its objects of a kind.
     pub fn of(&self, kind: Kind) -> impl Iterator<Item = &Object> {
         self.objects.values().filter(move |object| object.id.kind == kind)
+    }
+
+    /// The StatefulSets of its brokers.
+    pub(crate) fn pools(&self) -> impl Iterator<Item = &Object> {
+        self.of(Kind::StatefulSet).filter(|pods| pods.is_of_brokers())
     }
 
     /// Removes the objects that were created on behalf of an object and are no longer wanted.

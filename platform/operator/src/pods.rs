@@ -3,76 +3,268 @@
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-use serde_json::{Value, json};
+use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetSpec};
+use k8s_openapi::api::core::v1::{
+    Affinity, Capabilities, Container, ContainerPort, EnvVar, EnvVarSource, HTTPGetAction,
+    ObjectFieldSelector, PodAffinityTerm, PodAntiAffinity, PodSecurityContext, PodSpec, PodTemplateSpec,
+    Probe, SeccompProfile, SecretVolumeSource, SecurityContext, TopologySpreadConstraint, Volume,
+    VolumeMount, WeightedPodAffinityTerm,
+};
+use k8s_openapi::api::policy::v1::{PodDisruptionBudget, PodDisruptionBudgetSpec};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
+use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use serde_json::Value;
 
-use crate::object::{Id, Object};
-use crate::plan::Sight;
+use crate::object::{Id, Labels, Object, parse};
+use crate::plan::{Context, Sight};
+use crate::templates::Template;
 
-/// The fields of `template.pod` that are applied.
-const OF_TEMPLATE: [&str; 6] = [
-    "affinity",
-    "tolerations",
-    "imagePullSecrets",
-    "priorityClassName",
-    "topologySpreadConstraints",
-    "securityContext",
-];
+/// The user and group of the image.
+const USER_ID: i64 = 1000;
 
-/// A pod with one container, within Kubernetes' standard "restricted". `template` is the user's `template.pod`.
-pub fn spec(mut container: Value, volumes: &[Value], selector: &Value, template: &Value) -> Value {
-    container["securityContext"] =
-        json!({ "allowPrivilegeEscalation": false, "capabilities": { "drop": ["ALL"] } });
-    if container["resources"].is_null() {
-        container["resources"] = json!({});
-    }
-    let mut pod = json!({
-        "enableServiceLinks": false,
-        "terminationGracePeriodSeconds": 60,
-        "securityContext": {
-            "runAsNonRoot": true, "runAsUser": 1000, "runAsGroup": 1000,
-            "fsGroup": 1000, "fsGroupChangePolicy": "OnRootMismatch",
-            "seccompProfile": { "type": "RuntimeDefault" },
-        },
-        "topologySpreadConstraints": [{
-            "maxSkew": 1, "topologyKey": "kubernetes.io/hostname", "whenUnsatisfiable": "ScheduleAnyway",
-            "labelSelector": { "matchLabels": selector },
-        }],
-        "containers": [container],
-        "volumes": volumes,
-    });
-    for field in OF_TEMPLATE.into_iter().filter(|field| !template[field].is_null()) {
-        pod[field] = template[field].clone();
-    }
-    pod
+/// Pods that are alike, before the user's template is added.
+pub struct Pods<'a> {
+    pub context: &'a Context,
+    pub template: &'a Template,
+    /// Their labels.
+    pub labels: Labels,
+    /// The labels of the pods that they keep their distance from.
+    pub peers: Labels,
+    /// A text that changes with their settings, so that they restart.
+    pub settings: &'a str,
+    pub container: Container,
+    pub volumes: Vec<Volume>,
 }
 
-/// A probe that fails after `patience` failed checks in a row.
-pub fn probe(port: &str, path: &str, patience: i32) -> Value {
-    json!({
-        "httpGet": { "path": path, "port": port, "scheme": "HTTP" },
-        "periodSeconds": 5, "timeoutSeconds": 5, "failureThreshold": patience,
+impl Pods<'_> {
+    /// Their StatefulSet. `spec` has the fields that differ between brokers and workers.
+    ///
+    /// # Errors
+    /// If the template has a volume that is not served.
+    pub fn stateful_set(self, metadata: ObjectMeta, spec: StatefulSetSpec) -> Result<StatefulSet, String> {
+        let template = self.template;
+        let of_pods = ObjectMeta {
+            labels: Some(self.labels.clone()),
+            annotations: Some([("klamm/settings".to_owned(), self.settings.to_owned())].into()),
+            ..ObjectMeta::default()
+        };
+        let spec = StatefulSetSpec {
+            pod_management_policy: Some("Parallel".to_owned()),
+            template: PodTemplateSpec {
+                metadata: Some(template.pod.metadata.onto(of_pods)),
+                spec: Some(self.spec()?),
+            },
+            ..spec
+        };
+        Ok(StatefulSet {
+            metadata: template
+                .pod_set
+                .metadata
+                .onto(template.statefulset.metadata.onto(metadata)),
+            spec: Some(spec),
+            status: None,
+        })
+    }
+
+    /// A pod with one container, within Kubernetes' standard "restricted" unless the template says otherwise.
+    fn spec(mut self) -> Result<PodSpec, String> {
+        let (pod, added) = (self.template.pod.clone(), self.template.container.clone());
+        self.volumes.extend(pod.volumes);
+        self.volumes.iter().try_for_each(check_volume)?;
+        let variables = self.container.env.get_or_insert_default();
+        for variable in added.env {
+            if variables.iter().all(|own| own.name != variable.name) {
+                variables.push(variable);
+            }
+        }
+        self.container
+            .volume_mounts
+            .get_or_insert_default()
+            .extend(added.volume_mounts);
+        self.container.security_context = added.security_context.or(Some(SecurityContext {
+            allow_privilege_escalation: Some(false),
+            capabilities: Some(Capabilities {
+                drop: Some(vec!["ALL".to_owned()]),
+                add: None,
+            }),
+            ..SecurityContext::default()
+        }));
+        let across_machines = TopologySpreadConstraint {
+            max_skew: 1,
+            topology_key: "kubernetes.io/hostname".to_owned(),
+            when_unsatisfiable: "ScheduleAnyway".to_owned(),
+            label_selector: Some(selecting(self.peers.clone())),
+            ..TopologySpreadConstraint::default()
+        };
+        Ok(PodSpec {
+            affinity: pod.affinity.or(Some(across_zones(self.peers))),
+            topology_spread_constraints: pod.topology_spread_constraints.or(Some(vec![across_machines])),
+            security_context: pod.security_context.or(Some(unprivileged(self.context))),
+            termination_grace_period_seconds: pod.termination_grace_period_seconds.or(Some(60)),
+            enable_service_links: Some(pod.enable_service_links),
+            tolerations: pod.tolerations,
+            priority_class_name: pod.priority_class_name,
+            scheduler_name: pod.scheduler_name,
+            image_pull_secrets: pod.image_pull_secrets,
+            dns_policy: pod.dns_policy,
+            dns_config: pod.dns_config,
+            host_aliases: pod.host_aliases,
+            host_users: pod.host_users,
+            containers: vec![self.container],
+            volumes: Some(self.volumes),
+            ..PodSpec::default()
+        })
+    }
+}
+
+/// The right to write a resource of Strimzi must not give access to the files of a Kubernetes node.
+fn check_volume(volume: &Volume) -> Result<(), String> {
+    let is_served = volume.secret.is_some()
+        || volume.config_map.is_some()
+        || volume.empty_dir.is_some()
+        || volume.persistent_volume_claim.is_some()
+        || volume.csi.is_some()
+        || volume.image.is_some();
+    is_served.then_some(()).ok_or_else(|| {
+        format!(
+            "volume {}: only secret and configMap, emptyDir, persistentVolumeClaim, csi and image are served",
+            volume.name
+        )
     })
+}
+
+/// Not a second spread constraint: the scheduler ignores all of those on a machine without a zone.
+fn across_zones(peers: Labels) -> Affinity {
+    let apart = WeightedPodAffinityTerm {
+        weight: 100,
+        pod_affinity_term: PodAffinityTerm {
+            topology_key: "topology.kubernetes.io/zone".to_owned(),
+            label_selector: Some(selecting(peers)),
+            ..PodAffinityTerm::default()
+        },
+    };
+    Affinity {
+        pod_anti_affinity: Some(PodAntiAffinity {
+            preferred_during_scheduling_ignored_during_execution: Some(vec![apart]),
+            required_during_scheduling_ignored_during_execution: None,
+        }),
+        ..Affinity::default()
+    }
+}
+
+fn unprivileged(context: &Context) -> PodSecurityContext {
+    let user = (!context.assigns_user_ids).then_some(USER_ID);
+    PodSecurityContext {
+        run_as_non_root: Some(true),
+        run_as_user: user,
+        run_as_group: user,
+        fs_group: user,
+        fs_group_change_policy: Some("OnRootMismatch".to_owned()),
+        seccomp_profile: Some(SeccompProfile {
+            type_: "RuntimeDefault".to_owned(),
+            localhost_profile: None,
+        }),
+        ..PodSecurityContext::default()
+    }
+}
+
+/// Selects the pods that have these labels.
+pub fn selecting(labels: Labels) -> LabelSelector {
+    LabelSelector {
+        match_labels: Some(labels),
+        match_expressions: None,
+    }
+}
+
+/// A probe that fails after `patience` failed checks in a row, unless the `declared` one has other numbers.
+///
+/// # Errors
+/// If the declared probe is invalid.
+pub fn probe(port: &str, path: &str, patience: i32, declared: &Value) -> Result<Probe, String> {
+    let declared: Probe = parse("probe", declared)?;
+    Ok(Probe {
+        http_get: Some(HTTPGetAction {
+            path: Some(path.to_owned()),
+            port: IntOrString::String(port.to_owned()),
+            scheme: Some("HTTP".to_owned()),
+            ..HTTPGetAction::default()
+        }),
+        // The API server does not store a zero.
+        initial_delay_seconds: declared.initial_delay_seconds.filter(|seconds| *seconds > 0),
+        period_seconds: declared.period_seconds.or(Some(5)),
+        timeout_seconds: declared.timeout_seconds.or(Some(5)),
+        success_threshold: declared.success_threshold,
+        failure_threshold: declared.failure_threshold.or(Some(patience)),
+        ..Probe::default()
+    })
+}
+
+/// A port of a container.
+pub fn port(name: &str, port: u16) -> ContainerPort {
+    ContainerPort {
+        name: Some(name.to_owned()),
+        container_port: port.into(),
+        protocol: Some("TCP".to_owned()),
+        ..ContainerPort::default()
+    }
 }
 
 /// A variable with a field of its pod.
-pub fn field(name: &str, path: &str) -> Value {
-    json!({ "name": name, "valueFrom": { "fieldRef": { "fieldPath": path } } })
+pub fn field(name: &str, path: &str) -> EnvVar {
+    let field = ObjectFieldSelector {
+        field_path: path.to_owned(),
+        api_version: None,
+    };
+    EnvVar {
+        name: name.to_owned(),
+        value: None,
+        value_from: Some(EnvVarSource {
+            field_ref: Some(field),
+            ..EnvVarSource::default()
+        }),
+    }
 }
 
-/// A PodDisruptionBudget under which Kubernetes evicts one of the selected pods at a time.
-pub fn budget(metadata: &Value, selector: &Value) -> Value {
-    json!({
-        "apiVersion": "policy/v1",
-        "kind": "PodDisruptionBudget",
-        "metadata": metadata,
-        "spec": { "maxUnavailable": 1, "selector": { "matchLabels": selector } },
-    })
+/// A volume with the files of a Secret.
+pub fn secret_volume(name: &str, secret: String) -> Volume {
+    Volume {
+        name: name.to_owned(),
+        secret: Some(SecretVolumeSource {
+            secret_name: Some(secret),
+            ..SecretVolumeSource::default()
+        }),
+        ..Volume::default()
+    }
 }
 
-/// Whether a StatefulSet may still restart pods for its latest change.
+/// Where a volume lies in a container.
+pub fn mount(name: &str, path: &str) -> VolumeMount {
+    VolumeMount {
+        name: name.to_owned(),
+        mount_path: path.to_owned(),
+        ..VolumeMount::default()
+    }
+}
+
+/// A PodDisruptionBudget under which Kubernetes evicts one of the selected pods at a time, unless the template has
+/// another number.
+pub fn budget(metadata: ObjectMeta, selector: Labels, template: &Template) -> PodDisruptionBudget {
+    let asked = &template.pod_disruption_budget;
+    PodDisruptionBudget {
+        metadata: asked.metadata.onto(metadata),
+        spec: Some(PodDisruptionBudgetSpec {
+            max_unavailable: Some(IntOrString::Int(asked.max_unavailable.unwrap_or(1))),
+            selector: Some(selecting(selector)),
+            ..PodDisruptionBudgetSpec::default()
+        }),
+        status: None,
+    }
+}
+
+/// Whether a StatefulSet that restarts its pods itself may still do so for its latest change.
 pub fn is_rolling(pods: &Object) -> bool {
     let status = &pods.json["status"];
-    status["observedGeneration"] != pods.generation() || status["currentRevision"] != status["updateRevision"]
+    status["currentRevision"] != status["updateRevision"]
 }
 
 /// Why a StatefulSet is not ready; `None` if it is.
@@ -82,10 +274,8 @@ pub fn unready(sight: &Sight, id: &Id) -> Option<String> {
     };
     let number = |pointer: &str| pods.json.pointer(pointer).and_then(Value::as_i64).unwrap_or(0);
     let (wanted, ready) = (number("/spec/replicas"), number("/status/readyReplicas"));
-    if number("/status/observedGeneration") < pods.generation() || ready < wanted {
-        return Some(format!("{ready} of {wanted} pods of {} are ready", id.name));
-    }
-    is_rolling(pods).then(|| format!("{} is being restarted, one pod after the other", id.name))
+    (number("/status/observedGeneration") < pods.generation() || ready < wanted)
+        .then(|| format!("{ready} of {wanted} pods of {} are ready", id.name))
 }
 
 /// In the format of `server.properties`.

@@ -1,9 +1,10 @@
 //! NetworkPolicies: which pods may connect to which ports of brokers and of Connect's workers.
 
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde_json::{Value, json};
 
-use crate::layout::{BROKERS_PORT, CONTROLLER_PORT, HTTP_PORTS, Layout};
-use crate::object::OPERATOR;
+use crate::layout::{BROKERS_PORT, CONTROLLER_PORT, Layout};
+use crate::object::{Labels, OPERATOR};
 
 /// The policy of a cluster's brokers.
 pub fn of_brokers(layout: &Layout) -> Value {
@@ -23,18 +24,19 @@ pub fn of_brokers(layout: &Layout) -> Value {
     if !peers.is_empty() {
         peers.extend(own);
     }
-    rules.push(rule(&HTTP_PORTS.map(|(_, port)| port), &peers));
+    let http: Vec<u16> = layout.http_ports().map(|(_, port)| port).collect();
+    rules.push(rule(&http, &peers));
     let name = format!("{}-network-policy-kafka", layout.kafka.id.name);
     policy(&layout.metadata(&name), &layout.selector(), &rules)
 }
 
 /// A policy by which only the selected pods themselves and the operator reach their port.
-pub fn closed(metadata: &Value, selector: &Value, port: u16) -> Value {
+pub fn closed(metadata: &ObjectMeta, selector: &Labels, port: u16) -> Value {
     policy(metadata, selector, &[rule(&[port], &own(selector))])
 }
 
 /// The selected pods, and the operator.
-fn own(selector: &Value) -> [Value; 2] {
+fn own(selector: &Labels) -> [Value; 2] {
     let operator = json!({ "app.kubernetes.io/name": OPERATOR });
     [
         json!({ "podSelector": { "matchLabels": selector } }),
@@ -54,7 +56,7 @@ fn rule(ports: &[u16], peers: &[Value]) -> Value {
     }
 }
 
-fn policy(metadata: &Value, selector: &Value, rules: &[Value]) -> Value {
+fn policy(metadata: &ObjectMeta, selector: &Labels, rules: &[Value]) -> Value {
     json!({
         "apiVersion": "networking.k8s.io/v1",
         "kind": "NetworkPolicy",

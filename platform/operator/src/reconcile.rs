@@ -12,15 +12,20 @@ use serde_json::{Value, json};
 use crate::addresses::written;
 use crate::authorities::Authority;
 use crate::declared::{Declared, Exposure, Login};
-use crate::layout::Layout;
-use crate::object::{Kind, Object};
-use crate::plan::{Plan, Sight, Step};
+use crate::layout::{Layout, running};
+use crate::object::{CLUSTER, Kind, Object, PAUSED};
+use crate::plan::{Context, Plan, Sight};
 use crate::secrets::Mint;
 use crate::status::{NO_AUTHENTICATION, Ready, Warning};
-use crate::{certificates, connect, connectors, hikube, pods, topics, users};
+use crate::{certificates, connect, connectors, fields, hikube, names, pods, restarts, topics, users};
 
 /// Plans the steps for the cluster of this name. `image` is its brokers' container image.
 pub fn reconcile(sight: &Sight, name: &str, image: &str, mint: &mut dyn Mint) -> Plan {
+    reconcile_in(&Context::default(), sight, name, image, mint)
+}
+
+/// The same as [`reconcile`], in another context than the default.
+pub fn reconcile_in(context: &Context, sight: &Sight, name: &str, image: &str, mint: &mut dyn Mint) -> Plan {
     let mut plan = Plan::default();
     let named =
         |kind| move |object: &&Object| object.id.kind == kind && object.cluster().as_deref() == Some(name);
@@ -33,11 +38,18 @@ pub fn reconcile(sight: &Sight, name: &str, image: &str, mint: &mut dyn Mint) ->
         .of(Kind::Kafka)
         .find(named(Kind::Kafka))
         .filter(|kafka| !kafka.is_leaving());
-    let brokers = kafka.map(|kafka| cluster(&mut plan, sight, kafka, image, mint));
+    let brokers = kafka.map(|kafka| {
+        cluster(&mut plan, context, sight, kafka, image, mint).unwrap_or_else(|ready| {
+            for object in sight.of(Kind::NodePool).chain([kafka]) {
+                plan.tell(sight, object, ready.clone(), &[], Value::Null);
+            }
+            sight.pools().flat_map(Object::ordinals).collect()
+        })
+    });
     topics::plan(&mut plan, sight, brokers.as_ref());
     users::plan(&mut plan, sight, kafka.map(|_| name), mint);
     for connect in sight.of(Kind::Connect).filter(|connect| !connect.is_leaving()) {
-        connect::plan(&mut plan, sight, connect, image);
+        connect::plan(&mut plan, context, sight, connect, image);
     }
     connectors::plan(&mut plan, sight);
     plan
@@ -68,7 +80,10 @@ fn hikube(plan: &mut Plan, sight: &Sight, kafka: &Object) {
         let conditions: Vec<&Value> = conditions.into_iter().flatten().collect();
         let said = |kind: &'static str| conditions.iter().filter(move |each| each["type"] == kind);
         warnings.extend(said("Warning").filter_map(|each| Warning::deserialize(*each).ok()));
-        if !said("Ready").any(|ready| ready["status"] == "True") {
+        if !said("Ready")
+            .chain(said("Unmanaged"))
+            .any(|ready| ready["status"] == "True")
+        {
             let why = said("Ready")
                 .find_map(|ready| ready["message"].as_str())
                 .unwrap_or("it is being made");
@@ -94,34 +109,44 @@ fn hikube(plan: &mut Plan, sight: &Sight, kafka: &Object) {
     );
 }
 
-/// Plans the objects of a cluster. Returns the ids of its brokers, if they are known.
+/// Plans the objects and the status of a cluster. Returns the ids of its brokers.
+///
+/// # Errors
+/// The status of a cluster that is left as it is.
 fn cluster(
     plan: &mut Plan,
+    context: &Context,
     sight: &Sight,
     kafka: &Object,
     image: &str,
     mint: &mut dyn Mint,
-) -> BTreeSet<i32> {
+) -> Result<BTreeSet<i32>, Ready> {
+    if kafka.is_marked(PAUSED) {
+        return Err(Ready::Paused);
+    }
     let pools: Vec<&Object> = sight
         .of(Kind::NodePool)
         .filter(|pool| !pool.is_leaving())
         .collect();
     let laid_out = Declared::read(kafka, &pools).and_then(|declared| {
+        let refusal = check_fields(sight, kafka, &declared)?;
         check_pools(sight, &declared)?;
-        let layout = Layout::new(plan, sight, kafka, declared, image);
+        let layout = Layout::new(plan, context, sight, kafka, declared, image)?;
+        names::of_cluster(&layout)?;
+        let stateful_sets = layout.stateful_sets(sight)?;
         let has_certificates = certificates::plan(plan, sight, &layout, mint)?;
-        Ok((layout, has_certificates))
+        let waits_for = objects(plan, sight, &layout, stateful_sets, has_certificates);
+        let ready = match refusal.or(layout.refusal.clone()) {
+            Some(refusal) => Ready::No(refusal),
+            None => waits_for.map_or(Ready::Yes, Ready::Soon),
+        };
+        Ok((layout, ready))
     });
-    let (layout, has_certificates) = match laid_out {
-        Ok(laid_out) => laid_out,
-        Err(problem) => {
-            plan.tell(sight, kafka, Ready::No(problem), &[], Value::Null);
-            return BTreeSet::new();
-        }
-    };
-    let ready = objects(plan, sight, &layout, has_certificates).map_or(Ready::Yes, Ready::Soon);
+    let (layout, ready) = laid_out.map_err(Ready::No)?;
+    let named: Value = pools.iter().map(|pool| json!({ "name": pool.id.name })).collect();
     let mut more = json!({
         "listeners": listeners(sight, &layout),
+        "kafkaNodePools": (!pools.is_empty()).then_some(named),
         "kafkaMetadataState": "KRaft",
         "operatorLastSuccessfulVersion": env!("CARGO_PKG_VERSION"),
     });
@@ -132,10 +157,36 @@ fn cluster(
     for pool in pools {
         let nodes = layout.nodes.iter().filter(|node| node.pool == pool.id.name);
         let ids: Vec<i32> = nodes.map(|node| node.id).collect();
-        let more = json!({ "nodeIds": ids, "replicas": ids.len(), "roles": pool.json["spec"]["roles"] });
+        let mut more = json!({
+            "nodeIds": ids,
+            "replicas": ids.len(),
+            "roles": pool.json["spec"]["roles"],
+            "labelSelector": format!("{CLUSTER}={},strimzi.io/pool-name={}", kafka.id.name, pool.id.name),
+        });
+        if let Some(inside) = &sight.inside {
+            more["clusterId"] = json!(inside.cluster_id);
+        }
         plan.tell(sight, pool, Ready::Yes, &[], more);
     }
-    layout.brokers
+    Ok(layout.brokers)
+}
+
+/// The first refusal in a `Kafka`, its pools or its pods. Brokers that run go on in spite of it.
+///
+/// # Errors
+/// The refusal, if a new pool would start without the refused field.
+fn check_fields(sight: &Sight, kafka: &Object, declared: &Declared) -> Result<Option<String>, String> {
+    let refusal = |object: &Object| Some(format!("{}: {}", object.id, fields::refusal(object)?));
+    let pools = |name: &str| sight.of(Kind::NodePool).find(|pool| pool.id.name == name);
+    let mut first = None;
+    for pool in &declared.pools {
+        let found = pools(&pool.name).and_then(refusal).or_else(|| refusal(kafka));
+        match found {
+            Some(found) if running(sight, kafka, pool).is_none() => return Err(found),
+            found => first = first.or(found),
+        }
+    }
+    Ok(first.or_else(|| sight.of(Kind::Pod).find_map(refusal)))
 }
 
 /// The warnings of a cluster. Listeners that are open to the outside come first.
@@ -180,7 +231,13 @@ fn check_pools(sight: &Sight, declared: &Declared) -> Result<(), String> {
 
 /// Plans the objects of a cluster, each after those that it depends on. Returns the reason why the cluster is
 /// not ready yet, if any.
-fn objects(plan: &mut Plan, sight: &Sight, layout: &Layout, has_certificates: bool) -> Option<String> {
+fn objects(
+    plan: &mut Plan,
+    sight: &Sight,
+    layout: &Layout,
+    stateful_sets: Vec<Object>,
+    has_certificates: bool,
+) -> Option<String> {
     let behalf = &layout.kafka.id;
     let mut wanted = BTreeSet::new();
     for object in layout.surroundings(sight) {
@@ -188,9 +245,7 @@ fn objects(plan: &mut Plan, sight: &Sight, layout: &Layout, has_certificates: bo
         plan.want(sight, behalf, object);
     }
     sight.remove_others(plan, layout.kafka, &[Kind::Service], &wanted);
-    for claim in layout.growing(sight) {
-        plan.add(behalf, Step::Apply(claim));
-    }
+    layout.plan_disks(plan, sight);
     if let Some(pending) = layout
         .entrances()
         .find(|entrance| entrance.address(sight).is_none())
@@ -204,34 +259,39 @@ fn objects(plan: &mut Plan, sight: &Sight, layout: &Layout, has_certificates: bo
     if !(has_settings && has_certificates) {
         return Some("the settings and certificates of the brokers are being written".to_owned());
     }
-    let mut waits_for = layout.waits_for.clone();
-    // Pools take turns. Otherwise each would restart a broker at the same time, and two may have the same partition.
-    let mut pools = sight.of(Kind::StatefulSet).filter(|pods| pods.is_of_brokers());
-    let mut is_any_rolling = pools.any(pods::is_rolling);
-    for pods in layout.stateful_sets(sight) {
+    let (mut changing, mut unready) = (None, None);
+    for pods in stateful_sets {
         let id = pods.id.clone();
         wanted.insert(id.clone());
-        if is_any_rolling
-            && sight
-                .objects
-                .get(&id)
-                .is_some_and(|there| !pods::is_rolling(there))
+        let there = sight.objects.get(&id);
+        if !(there.is_none_or(|there| restarts::take_over(plan, behalf, there))
+            && plan.want(sight, behalf, pods))
         {
-            continue;
+            changing = Some(format!("{} is being changed", id.name));
         }
-        let is_applied = plan.want(sight, behalf, pods);
-        is_any_rolling |= !is_applied;
-        waits_for = match is_applied {
-            true => pods::unready(sight, &id).or(waits_for),
-            false => Some(format!("{} is being changed", id.name)),
-        };
+        unready = unready.or_else(|| pods::unready(sight, &id));
     }
+    let restarting = changing.or_else(|| {
+        let pools: Vec<&Object> = sight.pools().collect();
+        restarts::plan(plan, sight, behalf, &pools, behind(sight, layout).as_ref())
+    });
     if layout.growing_alone(sight).is_some() {
         return Some("the first broker restarts before others join it".to_owned());
     }
     // These have no pods: see `check_pools`.
     sight.remove_others(plan, layout.kafka, &[Kind::StatefulSet], &wanted);
-    waits_for.or_else(|| is_any_rolling.then(|| "a pool is being changed".to_owned()))
+    restarting.or(unready).or(layout.waits_for.clone())
+}
+
+/// The brokers that the cluster reports as not in sync, or as gone; `None` if it does not answer.
+fn behind(sight: &Sight, layout: &Layout) -> Option<BTreeSet<i32>> {
+    let alive = &sight.inside.as_ref()?.placement.brokers;
+    let gone = layout
+        .nodes
+        .iter()
+        .map(|node| node.id)
+        .filter(|id| !alive.contains_key(id));
+    Some(gone.chain(layout.context.behind.iter().copied()).collect())
 }
 
 /// `status.listeners`: the bootstrap addresses, and the certificates that clients must trust.
@@ -247,7 +307,8 @@ fn listeners(sight: &Sight, layout: &Layout) -> Value {
         let mut told =
             json!({ "name": listener.name, "addresses": listed, "bootstrapServers": servers.join(",") });
         if let (true, Some(authority)) = (listener.tls, &authority) {
-            told["certificates"] = json!([authority.trusted]);
+            let own = certificates::own(sight, layout, listener).map(|(pair, _)| pair.certificate);
+            told["certificates"] = json!([own.as_ref().unwrap_or(&authority.trusted)]);
         }
         told
     });

@@ -2,6 +2,7 @@
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD as BASE64;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde_json::{Value, json};
 
 use crate::object::{Kind, Object};
@@ -54,7 +55,7 @@ pub(crate) fn encoded(text: &str) -> Value {
 
 /// A Secret with these texts.
 pub(crate) fn secret(
-    metadata: Value,
+    metadata: ObjectMeta,
     texts: impl IntoIterator<Item = (impl Into<String>, String)>,
 ) -> Option<Object> {
     let data: Value = texts

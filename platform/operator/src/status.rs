@@ -4,6 +4,7 @@ use k8s_openapi::jiff::Timestamp;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+use crate::fields;
 use crate::object::{OPERATOR, Object};
 use crate::plan::{Plan, Sight, Step};
 
@@ -16,6 +17,10 @@ pub enum Ready {
     Soon(String),
     /// Not ready until a user changes something.
     No(String),
+    /// An annotation has stopped the operator from changing anything for it.
+    Paused,
+    /// An annotation has detached a `KafkaTopic` from its topic.
+    Unmanaged,
 }
 
 /// A condition of the type `Warning`.
@@ -43,8 +48,16 @@ impl Warning {
 
 impl Plan {
     /// Plans an update of an object's status, unless it is unchanged. `more` has further fields of the
-    /// status.
+    /// status. The names in the object that are not served are added here.
     pub fn tell(&mut self, sight: &Sight, object: &Object, ready: Ready, warnings: &[Warning], more: Value) {
+        let found = fields::check(object);
+        let ready = match ready {
+            Ready::Yes | Ready::Soon(_) | Ready::No(_) if !found.refusals.is_empty() => {
+                Ready::No(found.refusals.join("; "))
+            }
+            ready => ready,
+        };
+        let unapplied = found.warnings.into_iter().map(Warning::not_applied);
         // A failed step shows in the status until it succeeds.
         let ready = match (ready, sight.problems.get(&object.id)) {
             (Ready::Yes | Ready::Soon(_), Some(problem)) => Ready::No(problem.clone()),
@@ -60,16 +73,29 @@ impl Plan {
         };
         let mut conditions: Vec<Value> = warnings
             .iter()
+            .cloned()
+            .chain(unapplied)
             .map(|warning| condition("Warning", true, Some(&warning.reason), Some(&warning.message)))
             .collect();
         conditions.push(match &ready {
             Ready::Yes => condition("Ready", true, None, None),
             Ready::Soon(what) => condition("Ready", false, Some("Creating"), Some(what)),
             Ready::No(what) => condition("Ready", false, Some("NotServed"), Some(what)),
+            Ready::Paused => condition(
+                "ReconciliationPaused",
+                true,
+                Some("Paused"),
+                Some("changes are not applied"),
+            ),
+            Ready::Unmanaged => condition(
+                "Unmanaged",
+                true,
+                Some("Unmanaged"),
+                Some("its topic is left alone"),
+            ),
         });
         let told = &object.json["status"];
-        let now = Timestamp::from_millisecond(sight.now_ms).unwrap_or_default();
-        let now = json!(now.strftime("%Y-%m-%dT%H:%M:%SZ").to_string());
+        let now = json!(timestamp(sight.now_ms));
         // The time of a condition is that of its last change.
         for (at, condition) in conditions.iter_mut().enumerate() {
             let before = told["conditions"].as_array().into_iter().flatten();
@@ -114,15 +140,14 @@ impl Plan {
         false
     }
 
-    /// Lets `object` go.
+    /// Lets `object` go. Strimzi's finalizer is removed too: it stands for the same work, and its operator is gone.
     pub fn release(&mut self, object: &Object) {
         let names = object.finalizers();
-        if names.contains(&FINALIZER) {
-            let others = names
-                .into_iter()
-                .filter(|name| *name != FINALIZER)
-                .map(str::to_owned)
-                .collect();
+        let others = names
+            .iter()
+            .filter(|name| ![FINALIZER, STRIMZI_FINALIZER].contains(name));
+        let others: Vec<String> = others.map(|name| (*name).to_owned()).collect();
+        if others.len() < names.len() {
             self.finalizers(object, others);
         }
     }
@@ -132,12 +157,18 @@ impl Plan {
     }
 }
 
+/// A time as Kubernetes writes it.
+pub fn timestamp(ms: i64) -> String {
+    let time = Timestamp::from_millisecond(ms).unwrap_or_default();
+    time.strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
+}
+
 /// The event for a new condition, as `kubectl describe` shows it. `at` is its place among the conditions.
 fn event(object: &Object, at: usize, condition: &Value, now: &Value) -> Value {
     let reason = condition["reason"].as_str().unwrap_or("Ready");
     let message = condition["message"].as_str().unwrap_or("it is as declared");
     let kind = match reason {
-        "Ready" | "Creating" => "Normal",
+        "Ready" | "Creating" | "Paused" | "Unmanaged" => "Normal",
         _ => "Warning",
     };
     let id = &object.id;
@@ -158,3 +189,4 @@ fn event(object: &Object, at: usize, condition: &Value, now: &Value) -> Value {
 
 /// The name of the operator's finalizer.
 const FINALIZER: &str = "klamm/operator";
+const STRIMZI_FINALIZER: &str = "strimzi.io/topic-operator";

@@ -1,5 +1,5 @@
 //! `KafkaTopic`: keeps topics as these objects declare them, and reverts changes made by other means. Topics
-//! without such an object are left alone.
+//! without such an object are left alone, and so is the topic of one with `strimzi.io/managed: "false"`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,7 +7,7 @@ use klamm_balance::Goal;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::object::{Kind, Object, as_texts};
+use crate::object::{Kind, Object, PAUSED, as_kafka_texts};
 use crate::placement;
 use crate::plan::{Change, Inside, Plan, SeenTopic, Sight};
 use crate::status::Ready;
@@ -15,7 +15,6 @@ use crate::status::Ready;
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 struct Spec {
-    topic_name: Option<String>,
     partitions: Option<i32>,
     replicas: Option<i32>,
     config: BTreeMap<String, Value>,
@@ -31,29 +30,34 @@ pub fn name_of(topic: &Object) -> &str {
 
 /// Plans the changes to topics; `brokers` are those of the cluster, `None` if there is no cluster.
 pub fn plan(plan: &mut Plan, sight: &Sight, brokers: Option<&BTreeSet<i32>>) {
-    let has_cluster = brokers.is_some();
-    let mut topics: Vec<&Object> = sight.of(Kind::Topic).collect();
+    let (mut topics, unmanaged): (Vec<&Object>, _) =
+        sight.of(Kind::Topic).partition(|topic| is_managed(topic));
+    for topic in unmanaged {
+        match topic.is_leaving() {
+            true => plan.release(topic),
+            // Without these, it may name another topic once it is managed again.
+            false => plan.tell(
+                sight,
+                topic,
+                Ready::Unmanaged,
+                &[],
+                json!({ "topicName": null, "topicId": null }),
+            ),
+        }
+    }
     // Of several objects for one topic, the oldest counts.
     topics.sort_by_key(|topic| (topic.text("/metadata/creationTimestamp"), &topic.id.name));
     let mut taken = BTreeSet::new();
     for topic in topics {
-        let is_first = taken.insert(name_of(topic));
         if topic.is_leaving() {
-            let there = sight
-                .inside
-                .as_ref()
-                .map(|inside| inside.topics.contains_key(name_of(topic)));
-            match there {
-                Some(true) if is_first && has_cluster => {
-                    plan.change(&topic.id, Change::DeleteTopic(name_of(topic).to_owned()));
-                }
-                // The brokers cannot be queried, so the topic may still exist.
-                None if has_cluster => {}
-                _ => plan.release(topic),
+            match brokers {
+                Some(_) => delete(plan, sight, topic),
+                None => plan.release(topic),
             }
             continue;
         }
-        let (ready, more) = match is_first {
+        let (ready, more) = match taken.insert(name_of(topic)) {
+            _ if topic.is_marked(PAUSED) => (Ready::Paused, Value::Null),
             true => one(plan, sight, topic, brokers),
             false => (
                 Ready::No(format!("another KafkaTopic is about {} too", name_of(topic))),
@@ -64,11 +68,54 @@ pub fn plan(plan: &mut Plan, sight: &Sight, brokers: Option<&BTreeSet<i32>>) {
     }
 }
 
+fn is_managed(topic: &Object) -> bool {
+    let managed = topic.annotation("strimzi.io/managed");
+    !managed.is_some_and(|value| value.trim().eq_ignore_ascii_case("false"))
+}
+
+/// Why an object that names another topic than before is refused.
+fn renaming(topic: &Object) -> Option<String> {
+    let name = name_of(topic);
+    (topic.text("/spec/topicName").unwrap_or(&topic.id.name) != name)
+        .then(|| format!("the topic is {name}, and cannot get another name"))
+}
+
+/// Deletes the topic of a deleted object, and then lets the object go.
+fn delete(plan: &mut Plan, sight: &Sight, topic: &Object) {
+    let name = name_of(topic);
+    let mut staying = sight
+        .of(Kind::Topic)
+        .filter(|other| !other.is_leaving() && is_managed(other));
+    if staying.any(|other| name_of(other) == name) {
+        return plan.release(topic);
+    }
+    // If the brokers cannot be queried, the topic may still exist.
+    let Some(inside) = &sight.inside else { return };
+    match renaming(topic) {
+        _ if !inside.topics.contains_key(name) => plan.release(topic),
+        // The user may take this for the object of the other topic.
+        Some(problem) => {
+            let advice = "name it again to delete it, or set strimzi.io/managed to false to keep it";
+            plan.tell(
+                sight,
+                topic,
+                Ready::No(format!("{problem}: {advice}")),
+                &[],
+                Value::Null,
+            );
+        }
+        None => plan.change(&topic.id, Change::DeleteTopic(name.to_owned())),
+    }
+}
+
 fn one(plan: &mut Plan, sight: &Sight, topic: &Object, brokers: Option<&BTreeSet<i32>>) -> (Ready, Value) {
     let name = name_of(topic);
     let told = json!({ "topicName": name });
-    let spec: Spec = match topic.spec() {
-        Ok(spec) => spec,
+    let read = topic
+        .spec()
+        .and_then(|spec: Spec| Ok((as_kafka_texts(&spec.config)?, spec)));
+    let (config, spec) = match read {
+        Ok(read) => read,
         Err(problem) => return (Ready::No(problem), told),
     };
     let Some(brokers) = brokers else {
@@ -77,11 +124,8 @@ fn one(plan: &mut Plan, sight: &Sight, topic: &Object, brokers: Option<&BTreeSet
             told,
         );
     };
-    if spec.topic_name.as_deref().unwrap_or(&topic.id.name) != name {
-        return (
-            Ready::No(format!("the topic is {name}, and cannot get another name")),
-            told,
-        );
+    if let Some(problem) = renaming(topic) {
+        return (Ready::No(problem), told);
     }
     let Some(inside) = &sight.inside else {
         return (Ready::Soon("the cluster does not answer yet".to_owned()), told);
@@ -89,7 +133,6 @@ fn one(plan: &mut Plan, sight: &Sight, topic: &Object, brokers: Option<&BTreeSet
     if !plan.hold(topic) {
         return (Ready::Soon("it is being made".to_owned()), told);
     }
-    let config = as_texts(&spec.config);
     let Some(there) = inside.topics.get(name) else {
         let create = Change::CreateTopic {
             name: name.to_owned(),

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use klamm_security::Secret;
 use klamm_security::acl::{Acl, CLUSTER, Operation, PatternType, Permission, ResourceType};
 use serde::Deserialize;
@@ -9,10 +10,12 @@ use serde_json::{Value, json};
 
 use crate::authorities::Authority;
 use crate::certificates::renewal;
-use crate::object::{Id, Kind, MANAGED_BY, OPERATOR, Object};
+use crate::names;
+use crate::object::{Id, Kind, MANAGED_BY, OPERATOR, Object, PAUSED, labels};
 use crate::plan::{Change, Inside, Plan, Sight, Step};
 use crate::secrets::{Mint, secret};
 use crate::status::Ready;
+use crate::templates::Template;
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
@@ -23,8 +26,11 @@ struct Spec {
 }
 
 #[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
 struct Authentication {
     r#type: String,
+    validity_days: Option<u16>,
+    renewal_days: Option<u16>,
 }
 
 #[derive(Deserialize)]
@@ -81,6 +87,7 @@ pub fn plan(plan: &mut Plan, sight: &Sight, cluster: Option<&str>, mint: &mut dy
             continue;
         }
         let ready = match cluster {
+            _ if user.is_marked(PAUSED) => Err(Ready::Paused),
             Some(cluster) => one(plan, sight, user, cluster, mint),
             None => Err(Ready::No(
                 "there is no Kafka of the name in its label strimzi.io/cluster".to_owned(),
@@ -116,6 +123,8 @@ fn one(
     mint: &mut dyn Mint,
 ) -> Result<Value, Ready> {
     let spec: Spec = user.spec().map_err(Ready::No)?;
+    let template = Template::read(&[&user.json["spec"]["template"]]).map_err(Ready::No)?;
+    names::of_user(&user.id.name, cluster).map_err(Ready::No)?;
     let soon = |what: &str| Ready::Soon(what.to_owned());
     let inside = sight
         .inside
@@ -149,8 +158,18 @@ fn one(
         _ if inside.passwords.contains_key(&user.id.name) => {
             plan.change(&user.id, Change::DeletePassword(user.id.name.clone()));
         }
-        Some("tls") => certificate(plan, sight, user, cluster, mint)?,
+        Some("tls") => certificate(plan, sight, user, &spec, cluster, mint)?,
         _ => {}
+    }
+    let own = sight
+        .objects
+        .get(&Id::new(Kind::Secret, &user.id.namespace, &user.id.name));
+    if let Some(own) = own.filter(|own| own.label("strimzi.io/kind") == Some("KafkaUser")) {
+        plan.mark(
+            &user.id,
+            own,
+            &template.secret.metadata.onto(ObjectMeta::default()),
+        );
     }
     if plan.steps.len() > before {
         return Err(soon("it changes"));
@@ -162,13 +181,13 @@ fn one(
     Ok(told)
 }
 
-fn metadata(user: &Object, cluster: &str) -> Value {
-    json!({
-        "name": user.id.name,
-        "namespace": user.id.namespace,
-        "labels": { (crate::object::CLUSTER): cluster, (MANAGED_BY): OPERATOR, "strimzi.io/kind": "KafkaUser" },
-        "ownerReferences": user.as_owner(),
-    })
+fn metadata(user: &Object, cluster: &str) -> ObjectMeta {
+    let own = [
+        (crate::object::CLUSTER, cluster),
+        (MANAGED_BY, OPERATOR),
+        ("strimzi.io/kind", "KafkaUser"),
+    ];
+    user.child(&user.id.name, labels(&own))
 }
 
 fn password(
@@ -233,13 +252,23 @@ fn certificate(
     plan: &mut Plan,
     sight: &Sight,
     user: &Object,
+    spec: &Spec,
     cluster: &str,
     mint: &mut dyn Mint,
 ) -> Result<(), Ready> {
     let id = Id::new(Kind::Secret, &user.id.namespace, &user.id.name);
     let there = sight.objects.get(&id);
     let clients = Authority::of(sight, "clients");
-    let clients = clients.ok_or_else(|| Ready::Soon("the cluster has no authority yet".to_owned()))?;
+    let mut clients = clients.ok_or_else(|| Ready::Soon("the cluster has no authority yet".to_owned()))?;
+    if let Some(own) = &spec.authentication {
+        clients.days = own.validity_days.map_or(clients.days, i64::from);
+        clients.renewal_days = own.renewal_days.map_or(clients.renewal_days, i64::from);
+    }
+    if !(1..clients.days).contains(&clients.renewal_days) {
+        return Err(Ready::No(
+            "renewalDays has to be at least 1, and less than validityDays".to_owned(),
+        ));
+    }
     let Some(annotations) = renewal(sight, &id, &clients, &Value::Null) else {
         return Ok(());
     };

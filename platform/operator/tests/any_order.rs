@@ -4,15 +4,19 @@
 
 mod place;
 mod rules;
+mod safety;
+mod strimzi;
+
+use std::collections::BTreeSet;
 
 use klamm_operator::object::{Id, Kind, Object};
 use klamm_operator::plan::Step;
-use place::Place;
+use place::{Fault, Place};
 use serde_json::{Value, json};
 
 /// `KLAMM_SEEDS` asks for more.
 fn seeds() -> u64 {
-    std::env::var("KLAMM_SEEDS").map_or(20, |seeds| seeds.parse().unwrap())
+    std::env::var("KLAMM_SEEDS").map_or(12, |seeds| seeds.parse().unwrap())
 }
 
 fn kafka(pods: i32, settings: Value) -> Value {
@@ -140,9 +144,13 @@ fn run(seed: u64) -> Place {
     let mut place = Place::new(seed);
     let mut acts = acts().into_iter().peekable();
     // Failures go on for a while after the last act.
-    let mut more = 0..60;
+    let mut more = 0..150;
     while acts.peek().is_some() || more.next().is_some() {
         let before = settled(&place);
+        if place.random.below(8) == 0 {
+            fail_or_mend(&mut place);
+        }
+        let (alive, in_sync) = (place.alive("mine"), place.in_sync("mine"));
         match place.random.below(6) {
             0 => acts.next().into_iter().for_each(|act| act(&mut place)),
             1 => place.control(),
@@ -157,6 +165,7 @@ fn run(seed: u64) -> Place {
                 place.carry_out(plan, true);
             }
         }
+        check_stops(&place, &alive, &in_sync);
         let after = settled(&place);
         assert!(
             before.iter().all(|each| after.contains(each)),
@@ -170,23 +179,65 @@ fn run(seed: u64) -> Place {
             "seed {seed}: a broker went with its partitions"
         );
     }
+    place.faults.clear();
     settle(&mut place);
     place
+}
+
+/// A broker fails, or all are mended.
+fn fail_or_mend(place: &mut Place) {
+    let pod = format!("mine-kafka-{}", place.random.below(4));
+    let faults = [Fault::Crashes, Fault::Lags, Fault::LagsUnnoticed];
+    match faults.get(place.random.below(6)) {
+        Some(fault) => _ = place.faults.insert(pod, *fault),
+        None => place.faults.clear(),
+    }
+    // The Kubernetes node notices at once that a container has ended or started.
+    place.control();
+}
+
+/// A broker that a step has stopped leaves a quorum of two, and `min.insync.replicas` of one less than the replicas.
+/// `alive` and `in_sync` are the brokers from before the step.
+fn check_stops(place: &Place, alive: &BTreeSet<i32>, in_sync: &BTreeSet<i32>) {
+    let seed = place.seed;
+    let (left, left_in_sync) = (place.alive("mine"), place.in_sync("mine"));
+    for stopped in alive.difference(&left) {
+        assert!(
+            *stopped > 2 || left.range(..3).count() >= 2,
+            "seed {seed}: broker {stopped} took the quorum"
+        );
+    }
+    for stopped in in_sync.difference(&left_in_sync) {
+        let topics = place.clusters["mine"].inside.topics.values();
+        for replicas in topics
+            .flat_map(|topic| &topic.placement)
+            .filter(|each| each.contains(stopped))
+        {
+            let missing = replicas.iter().filter(|id| !left_in_sync.contains(id)).count();
+            assert!(
+                missing == 1,
+                "seed {seed}: broker {stopped} left {left_in_sync:?} of {replicas:?} in sync"
+            );
+        }
+    }
+}
+
+/// Kubernetes and the operator each do their work once. Returns whether there was none.
+fn step(place: &mut Place, cluster: &str) -> bool {
+    let version = place.version;
+    place.control();
+    place.hear(true);
+    let plan = place.plan(cluster);
+    let is_done = plan.steps.is_empty() && place.problems.is_empty() && place.version == version;
+    place.carry_out(plan, false);
+    is_done
 }
 
 /// Goes on without failures until there is nothing to do.
 fn settle(place: &mut Place) {
     let seed = place.seed;
     for _ in 0..50 {
-        let mut is_done = true;
-        for cluster in CLUSTERS {
-            place.control();
-            place.hear(true);
-            let plan = place.plan(cluster);
-            is_done &= plan.steps.is_empty() && place.problems.is_empty();
-            place.carry_out(plan, false);
-        }
-        if is_done {
+        if CLUSTERS.map(|cluster| step(place, cluster)) == [true; 2] {
             return;
         }
     }
@@ -269,13 +320,14 @@ fn an_operator_that_is_killed_after_every_step_still_gets_there() {
         act(&mut place);
         for cluster in CLUSTERS {
             let is_done = (0..200).any(|_| {
+                let version = place.version;
                 place.control();
                 place.hear(true);
                 let mut plan = place.plan(cluster);
                 // Events change nothing that the operator sees.
                 plan.steps.retain(|(_, step)| !matches!(step, Step::Event(_)));
                 plan.steps.truncate(1);
-                let is_done = plan.steps.is_empty();
+                let is_done = plan.steps.is_empty() && place.version == version;
                 place.carry_out(plan, false);
                 is_done
             });
@@ -287,11 +339,14 @@ fn an_operator_that_is_killed_after_every_step_still_gets_there() {
         .values()
         .filter(|object| object.id.kind.is_declared());
     assert!(declared.all(|object| object.readiness()["status"] == "True"));
-    assert!(place.objects.keys().eq(run(0).objects.keys()));
+    // Disks stay of every broker that has ever had a pod.
+    let ids =
+        |place: &Place| Vec::from_iter(place.objects.keys().filter(|id| id.kind != Kind::Claim).cloned());
+    assert_eq!(ids(&place), ids(&run(0)));
 }
 
 #[test]
-fn nothing_is_left_of_a_cluster_that_is_deleted() {
+fn nothing_but_retained_disks_is_left_of_a_cluster_that_is_deleted() {
     for seed in 0..seeds() / 4 {
         let mut place = run(seed);
         place.delete(&Id::new(Kind::Kafka, "default", "mine"));
@@ -309,7 +364,10 @@ fn nothing_is_left_of_a_cluster_that_is_deleted() {
             place.carry_out(plan, false);
         }
         assert!(
-            place.objects.is_empty(),
+            place
+                .objects
+                .keys()
+                .all(|id| id.name.starts_with("data-0-mine-kafka-")),
             "seed {seed}: {:?}",
             place.objects.keys()
         );

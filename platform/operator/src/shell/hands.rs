@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::Event;
-use kube::api::{Api, ApiResource, DeleteParams, DynamicObject, Patch, PatchParams, PostParams};
+use kube::api::{Api, ApiResource, DeleteParams, DynamicObject, ListParams, Patch, PatchParams, PostParams};
 use serde_json::{Value, json};
 
 use crate::object::{Id, Kind, MANAGED_BY, OPERATOR, Object};
@@ -44,6 +44,15 @@ impl Hands {
             .transpose()
             .map_err(|error| error.to_string())?;
         Ok(json.and_then(|json| Object::new(id.kind, json)))
+    }
+
+    /// The pods with these labels, as the API server has them at this moment.
+    pub async fn pods(&self, namespace: &str, labels: &str) -> Result<BTreeMap<Id, Object>, String> {
+        let api = self.api(&Id::new(Kind::Pod, namespace, ""))?;
+        let found = api.list(&ListParams::default().labels(labels)).await;
+        let found = found.map_err(|error| error.to_string())?.items.into_iter();
+        let pods = found.filter_map(|pod| Object::new(Kind::Pod, essentials_of_pod(&json!(pod))));
+        Ok(pods.map(|pod| (pod.id.clone(), pod)).collect())
     }
 
     /// Executes one step. `is_known` returns whether the operator has seen an object of this name that it
@@ -131,6 +140,49 @@ impl Hands {
             object.json["apiVersion"] = json!(resource.api_version);
         }
     }
+}
+
+/// Where the API server has a kind in this version.
+pub fn resource(kind: Kind, version: &str) -> ApiResource {
+    let api = kind.api();
+    ApiResource {
+        group: api.group.to_owned(),
+        version: version.to_owned(),
+        api_version: match api.group {
+            "" => version.to_owned(),
+            group => format!("{group}/{version}"),
+        },
+        kind: api.kind.to_owned(),
+        plural: api.plural.to_owned(),
+    }
+}
+
+/// The same for a kind that every API server has.
+pub fn built_in(kind: Kind) -> ApiResource {
+    resource(kind, kind.api().versions[0])
+}
+
+/// The few fields of a pod that the operator reads. The others would take memory, and wake workers when they change.
+pub fn essentials_of_pod(pod: &Value) -> Value {
+    let (of, status) = (&pod["metadata"], &pod["status"]);
+    let annotations = of["annotations"].as_object().into_iter().flatten();
+    let annotations = annotations.filter(|(name, _)| name.starts_with("strimzi.io/"));
+    let annotations: Value = annotations
+        .map(|(name, value)| (name.clone(), value.clone()))
+        .collect();
+    let list = |name: &str| status[name].as_array().into_iter().flatten();
+    let ready: Vec<&Value> = list("conditions")
+        .filter(|each| each["type"] == "Ready")
+        .collect();
+    let containers = list("containerStatuses")
+        .map(|each| json!({ "name": each["name"], "state": { "running": each["state"]["running"] } }));
+    json!({
+        "metadata": {
+            "name": of["name"], "namespace": of["namespace"], "labels": of["labels"], "annotations": annotations,
+            "deletionTimestamp": of["deletionTimestamp"],
+        },
+        "status": { "hostIP": status["hostIP"], "conditions": ready, "containerStatuses": containers.collect::<Value>() },
+    })
 }
 
 fn has_code<T>(done: &Result<T, kube::Error>, code: u16) -> bool {

@@ -1,6 +1,6 @@
 //! Queries and changes the brokers and the Connect of one cluster.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -51,8 +51,9 @@ impl Way {
         }
     }
 
-    /// Adds the state that the cluster's brokers and Connect report, if they are running.
-    pub async fn look(&mut self, sight: &mut Sight) {
+    /// Adds the state that the cluster's brokers and Connect report, if they are running. Returns the
+    /// brokers that are behind.
+    pub async fn look(&mut self, sight: &mut Sight) -> BTreeSet<i32> {
         let runs = |of_brokers: bool| {
             let mut own = sight
                 .of(Kind::StatefulSet)
@@ -60,9 +61,10 @@ impl Way {
             own.any(|pods| pods.json["status"]["readyReplicas"].as_i64() > Some(0))
         };
         let (has_brokers, has_workers) = (runs(true), runs(false));
+        let mut behind = BTreeSet::new();
         if has_brokers {
             match self.ask(sight).await {
-                Ok(inside) => sight.inside = Some(inside),
+                Ok((inside, found)) => (sight.inside, behind) = (Some(inside), found),
                 Err(problem) => tracing::info!("operator: {}/{}: {problem}", self.namespace, self.cluster),
             }
         }
@@ -85,6 +87,7 @@ impl Way {
                 ),
             }
         }
+        behind
     }
 
     /// Closes the connections to the brokers, until they are needed again.
@@ -122,7 +125,7 @@ impl Way {
         Ok(self.admin.insert(Admin::new(cluster)).clone())
     }
 
-    async fn ask(&mut self, sight: &Sight) -> Result<Inside, String> {
+    async fn ask(&mut self, sight: &Sight) -> Result<(Inside, BTreeSet<i32>), String> {
         let admin = self.connect(sight).await?;
         let ask = async {
             let mut inside = Inside {
@@ -205,7 +208,7 @@ impl Way {
                     }
                 }
             }
-            Ok::<_, Error>(inside)
+            Ok::<_, Error>((inside, behind(&admin).await?))
         };
         ask.await.map_err(|error| error.to_string())
     }
@@ -262,10 +265,16 @@ impl Way {
                     .await
                     .map(|_| ())
             }
-            Change::Steer { name, verb } => self
-                .request("PUT", &format!("/{name}/{verb}"), None)
-                .await
-                .map(|_| ()),
+            Change::Steer { name, verb } => {
+                let method = if verb.starts_with("restart") {
+                    "POST"
+                } else {
+                    "PUT"
+                };
+                self.request(method, &format!("/{name}/{verb}"), None)
+                    .await
+                    .map(|_| ())
+            }
             Change::DeleteConnector(name) => self
                 .request("DELETE", &format!("/{name}"), None)
                 .await
@@ -284,6 +293,28 @@ impl Way {
             }
         }
     }
+}
+
+/// The brokers that lack committed metadata as voters, or that are not in sync by the metadata that was read last.
+async fn behind(admin: &Admin) -> Result<BTreeSet<i32>, Error> {
+    let mut behind = BTreeSet::new();
+    if let Some(quorum) = admin.quorum().await? {
+        let voters = quorum.current_voters.iter();
+        behind.extend(
+            voters
+                .filter(|each| each.log_end_offset < quorum.high_watermark)
+                .map(|each| each.replica_id),
+        );
+    }
+    let metadata = admin.cluster().metadata();
+    for partition in metadata
+        .topics
+        .values()
+        .flat_map(|topic| topic.partitions.values())
+    {
+        behind.extend(partition.replicas.iter().filter(|id| !partition.isr.contains(id)));
+    }
+    Ok(behind)
 }
 
 /// Changes the list of drained brokers.

@@ -4,6 +4,7 @@
 mod hands;
 mod inside;
 mod mint;
+mod restarter;
 mod store;
 mod worker;
 
@@ -14,11 +15,12 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use kube::api::{Api, ApiResource, DynamicObject};
 use kube::runtime::{WatchStreamExt, watcher};
-use serde_json::json;
 use tokio::sync::{Notify, Semaphore, mpsc};
 
 use crate::object::{Id, Kind, MANAGED_BY, OPERATOR, Object};
-use hands::Hands;
+use crate::plan::Context;
+use hands::{Hands, built_in, essentials_of_pod, resource};
+pub use restarter::keep_restarting;
 use store::Store;
 
 /// How the operator is started.
@@ -95,6 +97,7 @@ pub async fn run(options: Options) -> Result<(), String> {
         "operator: {} clusters are known",
         world.lock().ids(Kind::Kafka).len()
     );
+    let context = context(&client).await?;
     let hands = Arc::new(Hands::new(client, resources));
     let mut workers: BTreeMap<Key, (Arc<Notify>, tokio::task::JoinHandle<()>)> = BTreeMap::new();
     while let Some(key) = changes.recv().await {
@@ -111,6 +114,7 @@ pub async fn run(options: Options) -> Result<(), String> {
                 Arc::clone(&hands),
                 key.clone(),
                 options.image.clone(),
+                context.clone(),
                 Arc::clone(&wake),
             );
             (wake, tokio::spawn(work))
@@ -125,24 +129,35 @@ pub async fn run(options: Options) -> Result<(), String> {
     Ok(())
 }
 
+/// Finds out how this Kubernetes cluster differs from others.
+async fn context(client: &kube::Client) -> Result<Context, String> {
+    let groups = client
+        .list_api_groups()
+        .await
+        .map_err(|error| error.to_string())?;
+    let mut context = Context {
+        assigns_user_ids: groups
+            .groups
+            .iter()
+            .any(|group| group.name == "security.openshift.io"),
+        ..Context::default()
+    };
+    // Strimzi's variable, for an operator that runs outside of the cluster.
+    let given = std::env::var("KUBERNETES_SERVICE_DNS_DOMAIN").ok();
+    match given.filter(|domain| !domain.is_empty()) {
+        Some(domain) => context.domain = domain,
+        None => context.find_domain(&std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default()),
+    }
+    Ok(context)
+}
+
 /// The kinds that the API server has, in the versions in which it serves them.
 async fn served(client: &kube::Client) -> Result<BTreeMap<Kind, ApiResource>, String> {
     let mut served = BTreeMap::new();
     for kind in Kind::ALL {
         let api = kind.api();
-        let of = |version: &str| ApiResource {
-            group: api.group.to_owned(),
-            version: version.to_owned(),
-            api_version: if api.group.is_empty() {
-                version.to_owned()
-            } else {
-                format!("{}/{version}", api.group)
-            },
-            kind: api.kind.to_owned(),
-            plural: api.plural.to_owned(),
-        };
         if !kind.is_declared() && kind != Kind::PodMonitor {
-            served.insert(kind, of(api.versions[0]));
+            served.insert(kind, built_in(kind));
             continue;
         }
         // The operator handles this kind only if a CRD defines it; Cozystack serves it from its own API
@@ -173,7 +188,7 @@ async fn served(client: &kube::Client) -> Result<BTreeMap<Kind, ApiResource>, St
                 .any(|each| each["name"] == **version && each["served"] == true)
         };
         if let Some(version) = api.versions.iter().find(is_served) {
-            served.insert(kind, of(version));
+            served.insert(kind, resource(kind, version));
         }
     }
     Ok(served)
@@ -197,10 +212,7 @@ async fn watch(
         told.metadata.managed_fields = None;
         let mut json = serde_json::to_value(told).ok()?;
         if kind == Kind::Pod {
-            let of = &json["metadata"];
-            let metadata =
-                json!({ "name": of["name"], "namespace": of["namespace"], "labels": of["labels"] });
-            json = json!({ "metadata": metadata, "status": { "hostIP": json["status"]["hostIP"] } });
+            json = essentials_of_pod(&json);
         }
         json["apiVersion"] = resource.api_version.clone().into();
         json["kind"] = resource.kind.clone().into();

@@ -11,9 +11,9 @@ use super::hands::Hands;
 use super::inside::Way;
 use super::mint::Real;
 use super::{Key, World};
-use crate::object::{Id, Kind};
-use crate::plan::{Sight, Step};
-use crate::{connect, reconcile, users};
+use crate::object::{CLUSTER, Id, Kind, MANAGED_BY, OPERATOR};
+use crate::plan::{Context, Sight, Step};
+use crate::{connect, declared, reconcile_in, restarts, users};
 
 /// The interval at which a worker polls the state inside its cluster when no event arrives.
 const LOOK: Duration = Duration::from_secs(120);
@@ -34,6 +34,7 @@ struct Worker {
     hands: Arc<Hands>,
     key: Key,
     image: String,
+    context: Context,
     way: Way,
     problems: BTreeMap<Id, String>,
     /// The next wait for an object that is not ready.
@@ -41,12 +42,20 @@ struct Worker {
 }
 
 /// Works until its task is aborted.
-pub async fn run(world: Arc<World>, hands: Arc<Hands>, key: Key, image: String, wake: Arc<Notify>) {
+pub async fn run(
+    world: Arc<World>,
+    hands: Arc<Hands>,
+    key: Key,
+    image: String,
+    context: Context,
+    wake: Arc<Notify>,
+) {
     let mut worker = Worker {
         way: Way::new(&key.0, &key.1),
         hands,
         key,
         image,
+        context,
         problems: BTreeMap::new(),
         patience: LOOK_SOON,
     };
@@ -77,18 +86,21 @@ pub async fn run(world: Arc<World>, hands: Arc<Hands>, key: Key, image: String, 
 impl Worker {
     /// Observes, plans and executes once. Returns how long the next round can wait.
     async fn round(&mut self, world: &World) -> Duration {
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let mut sight = Sight {
             objects: world.lock().of(&self.key),
             problems: self.problems.clone(),
-            now_ms: i64::try_from(now.as_millis()).unwrap_or(i64::MAX),
+            now_ms: now_ms(),
             has_pod_monitors: self.hands.knows(Kind::PodMonitor),
             ..Sight::default()
         };
         let known: BTreeSet<Id> = sight.objects.keys().cloned().collect();
         add_given_secrets(&self.hands, &mut sight).await;
-        self.way.look(&mut sight).await;
-        let plan = reconcile(&sight, &self.key.1, &self.image, &mut Real);
+        self.context.behind = self.way.look(&mut sight).await;
+        if let Err(problem) = self.read_pods_again(&mut sight).await {
+            tracing::warn!("operator: the pods of {}/{}: {problem}", self.key.0, self.key.1);
+            return PAUSE_MAX;
+        }
+        let plan = reconcile_in(&self.context, &sight, &self.key.1, &self.image, &mut Real);
         let mut goes_on = !std::mem::take(&mut self.problems).is_empty();
         for (behalf, step) in plan.steps {
             let words = step.in_words();
@@ -124,6 +136,23 @@ impl Worker {
             LOOK
         }
     }
+
+    /// Replaces the watched pods before a restart. The watch may still show a broker that was just stopped as ready.
+    async fn read_pods_again(&self, sight: &mut Sight) -> Result<(), String> {
+        if sight.pools().any(|pool| restarts::is_due(sight, pool)) {
+            let labels = format!("{MANAGED_BY}={OPERATOR},{CLUSTER}={}", self.key.1);
+            let pods = self.hands.pods(&self.key.0, &labels).await?;
+            sight.objects.retain(|id, _| id.kind != Kind::Pod);
+            sight.objects.extend(pods);
+        }
+        Ok(())
+    }
+}
+
+/// Milliseconds since 1970.
+pub fn now_ms() -> i64 {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    i64::try_from(now.as_millis()).unwrap_or(i64::MAX)
 }
 
 /// Adds the Secrets that users name in their objects. No watch covers these.
@@ -132,6 +161,7 @@ async fn add_given_secrets(hands: &Hands, sight: &mut Sight) {
     for object in sight.objects.values() {
         let id = |name: &str| Id::new(Kind::Secret, &object.id.namespace, name);
         match object.id.kind {
+            Kind::Kafka => wanted.extend(declared::given_secrets(object).map(id)),
             Kind::User => wanted.extend(users::given_password(object).map(|(name, _)| id(name))),
             Kind::Connect => wanted.extend(connect::given_secrets(object).iter().map(|name| id(name))),
             _ => {}

@@ -1,12 +1,15 @@
 //! A Kubernetes cluster with brokers inside, as far as the operator can tell: objects, controllers and a Kafka, moved on by a seed.
 
+mod pods;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use klamm_balance::{Broker, Partition};
 use klamm_operator::object::{Id, Kind, Object};
-use klamm_operator::plan::{Change, Inside, Plan, SeenConnector, SeenTopic, Sight, Step};
-use klamm_operator::reconcile;
+use klamm_operator::plan::{Change, Context, Inside, Plan, SeenConnector, SeenTopic, Sight, Step};
+use klamm_operator::reconcile_in;
 use klamm_operator::secrets::{DAY_MS, Mint, Pair};
+pub use pods::Fault;
 use serde_json::{Value, json};
 
 /// Numbers from a seed (splitmix64).
@@ -95,7 +98,7 @@ impl Brokers {
     }
 
     /// These brokers run from now on, and the moves under way arrive.
-    fn run(&mut self, ids: &[i32]) {
+    fn run(&mut self, ids: &BTreeSet<i32>) {
         let broker = Broker {
             rack: None,
             room: u64::MAX,
@@ -126,11 +129,16 @@ pub struct Place {
     pub problems: BTreeMap<Id, String>,
     /// The image that the operator was started with.
     pub image: &'static str,
+    /// How its Kubernetes differs from others.
+    pub context: Context,
+    /// What is wrong with brokers, by the names of their pods.
+    pub faults: BTreeMap<String, Fault>,
     /// The clock.
     pub now_ms: i64,
     /// What it was made with.
     pub seed: u64,
-    version: u64,
+    /// Counts the changes to objects.
+    pub version: u64,
     mint: Counting,
     /// Chance.
     pub random: Random,
@@ -148,6 +156,8 @@ impl Place {
             connectors: BTreeMap::new(),
             problems: BTreeMap::new(),
             image: "klamm",
+            context: Context::default(),
+            faults: BTreeMap::new(),
             now_ms: 0,
             seed,
             version: 0,
@@ -188,13 +198,18 @@ impl Place {
     /// Asks an object to go.
     pub fn delete(&mut self, id: &Id) {
         let Some(there) = self.objects.get(id) else { return };
-        match there.finalizers().is_empty() {
-            true => _ = self.objects.remove(id),
+        match there.finalizers().is_empty() && id.kind != Kind::Pod {
+            true => self.remove(id),
             false => self.apply(
                 id.kind,
                 json!({ "metadata": { "name": id.name, "deletionTimestamp": "now" } }),
             ),
         }
+    }
+
+    fn remove(&mut self, id: &Id) {
+        self.version += 1;
+        self.objects.remove(id);
     }
 
     /// What Kubernetes does by itself: pods become ready, and what belongs to nothing goes.
@@ -205,7 +220,15 @@ impl Place {
                 .iter()
                 .any(|object| object.json["metadata"]["uid"] == *uid)
         };
+        // A StatefulSet may have replaced a pod since `objects` was taken.
+        let is_present = |place: &Place, object: &Object| {
+            let there = place.objects.get(&object.id);
+            there.is_some_and(|there| there.json["metadata"]["uid"] == object.json["metadata"]["uid"])
+        };
         for object in &objects {
+            if !is_present(self, object) {
+                continue;
+            }
             let mut owners = object.json["metadata"]["ownerReferences"]
                 .as_array()
                 .into_iter()
@@ -213,7 +236,7 @@ impl Place {
             let is_done = object.is_leaving() && object.finalizers().is_empty();
             if is_done || owners.any(|owner| !lives(&owner["uid"])) {
                 match is_done {
-                    true => _ = self.objects.remove(&object.id),
+                    true => self.remove(&object.id),
                     false if !object.is_leaving() => self.delete(&object.id),
                     false => {}
                 }
@@ -226,23 +249,14 @@ impl Place {
                     json!({ "metadata": { "name": name }, "status": status }),
                 );
             } else if object.id.kind == Kind::StatefulSet {
-                let status = json!({
-                    "observedGeneration": object.generation(), "readyReplicas": object.json["spec"]["replicas"],
-                    "replicas": object.json["spec"]["replicas"], "currentRevision": "1", "updateRevision": "1",
-                });
-                if object.json["status"] != status {
-                    self.apply(
-                        Kind::StatefulSet,
-                        json!({ "metadata": { "name": object.id.name }, "status": status }),
-                    );
-                }
+                self.control_pool(object);
             }
         }
         let names = objects
             .iter()
             .filter(|object| object.id.kind == Kind::StatefulSet);
         for name in names.filter_map(Object::cluster) {
-            let ids = self.pods(&name);
+            let ids = self.alive(&name);
             self.clusters.entry(name).or_default().run(&ids);
         }
     }
@@ -262,11 +276,24 @@ impl Place {
 
     /// What the operator would do now for a cluster.
     pub fn plan(&mut self, cluster: &str) -> Plan {
+        // The operator reads pods anew before it restarts one.
+        let pods = self.objects.iter().filter(|(id, _)| id.kind == Kind::Pod);
         let own = self
             .heard
             .iter()
+            .filter(|(id, _)| id.kind != Kind::Pod)
+            .chain(pods)
             .filter(|(_, object)| object.cluster().as_deref() == Some(cluster));
-        let objects: BTreeMap<Id, Object> = own.map(|(id, object)| (id.clone(), object.clone())).collect();
+        let mut objects: BTreeMap<Id, Object> =
+            own.map(|(id, object)| (id.clone(), object.clone())).collect();
+        // It also reads the Secrets that a `KafkaConnect` names, which may be those of another cluster.
+        let given = objects.values().filter(|object| object.id.kind == Kind::Connect);
+        let given: String = given.map(|connect| connect.json["spec"].to_string()).collect();
+        let secrets = self
+            .heard
+            .iter()
+            .filter(|(id, _)| id.kind == Kind::Secret && given.contains(&id.name));
+        objects.extend(secrets.map(|(id, secret)| (id.clone(), secret.clone())));
         let runs = objects
             .values()
             .any(|object| object.json["status"]["readyReplicas"].as_i64() > Some(0));
@@ -279,7 +306,8 @@ impl Place {
             now_ms: self.now_ms,
             has_pod_monitors: true,
         };
-        reconcile(&sight, cluster, self.image, &mut self.mint)
+        self.context.behind = &self.alive(cluster) - &self.in_sync(cluster);
+        reconcile_in(&self.context, &sight, cluster, self.image, &mut self.mint)
     }
 
     /// Does it; with `trouble`, steps fail, and the operator is killed between two.
@@ -306,7 +334,14 @@ impl Place {
         match step {
             Step::Create(object) if self.objects.contains_key(&object.id) => {}
             Step::Apply(object) if self.is_outdated(&object) => {}
-            Step::Create(object) | Step::Apply(object) => self.apply(object.id.kind, object.json),
+            Step::Create(object) | Step::Apply(object) => {
+                self.apply(object.id.kind, object.json);
+                let strategy = &self.objects[&object.id].json["spec"]["updateStrategy"];
+                assert!(
+                    strategy["type"] != "OnDelete" || strategy["rollingUpdate"].is_null(),
+                    "the API server refuses {strategy}"
+                );
+            }
             Step::Delete(id) => self.delete(&id),
             Step::Status(status) if self.objects.contains_key(behalf) => {
                 self.apply(
@@ -344,12 +379,7 @@ impl Place {
                 && object.is_of_brokers()
                 && object.cluster().as_deref() == Some(cluster)
         });
-        let ids = pools.flat_map(|pods| {
-            let number = |value: &Value| i32::try_from(value.as_i64().unwrap()).unwrap();
-            let first = number(&pods.json["spec"]["ordinals"]["start"]);
-            first..first + number(&pods.json["spec"]["replicas"])
-        });
-        ids.collect()
+        pools.flat_map(pods::ordinals).collect()
     }
 
     /// A client creates a topic with a partition for every broker, without the operator.
@@ -394,6 +424,9 @@ impl Place {
                 let Some(topic) = inside.topics.get_mut(&name) else {
                     return;
                 };
+                if topic.placement[0].len() > targets.len() {
+                    return;
+                }
                 let more = spread(topic.partitions()..partitions, topic.placement[0].len(), &targets);
                 topic.placement.extend(more);
             }

@@ -8,15 +8,24 @@ use serde_json::{Value, json};
 use crate::place::Place;
 use crate::{connect, hikube, kafka, of_cluster, settle};
 
-fn get<'a>(place: &'a Place, kind: Kind, name: &str) -> &'a Object {
+pub fn get<'a>(place: &'a Place, kind: Kind, name: &str) -> &'a Object {
     &place.objects[&Id::new(kind, "default", name)]
 }
 
-fn text(place: &Place, secret: &str, name: &str) -> String {
+/// Why an object is not ready; empty if it is.
+pub fn said<'a>(place: &'a Place, kind: Kind, name: &str) -> &'a str {
+    let ready = get(place, kind, name).readiness();
+    match ready["status"] == "True" {
+        true => "",
+        false => ready["message"].as_str().unwrap(),
+    }
+}
+
+pub fn text(place: &Place, secret: &str, name: &str) -> String {
     get(place, Kind::Secret, secret).secret(name).unwrap()
 }
 
-fn change(place: &mut Place, spec: &Value) {
+pub fn change(place: &mut Place, spec: &Value) {
     place.apply(
         Kind::Kafka,
         json!({ "metadata": { "name": "mine" }, "spec": spec }),
@@ -25,7 +34,7 @@ fn change(place: &mut Place, spec: &Value) {
 }
 
 /// A cluster with these further fields, and a user with a certificate.
-fn running(seed: u64, spec: &Value) -> Place {
+pub fn running(seed: u64, spec: &Value) -> Place {
     let mut place = Place::new(seed);
     place.apply(Kind::Kafka, kafka(3, json!({})));
     place.apply(
@@ -204,7 +213,7 @@ fn a_broker_is_drained_and_emptied_before_its_pod_goes_and_unregistered_afterwar
     place.create_topic("t", 3);
     place.apply(Kind::Kafka, kafka(3, json!({})));
     let mut seen = Vec::new();
-    for _ in 0..10 {
+    for _ in 0..20 {
         place.hear(true);
         let plan = place.plan("mine");
         seen.extend(plan.steps.iter().filter_map(|(_, step)| match step {
@@ -282,33 +291,6 @@ fn a_single_broker_restarts_as_one_of_three_voters_before_the_others_start() {
     }
     seen.dedup();
     assert_eq!(seen, ["1 of 0", "1 of 0,1,2", "3 of 0,1,2"]);
-}
-
-#[test]
-fn pools_restart_one_after_the_other() {
-    let mut place = running(0, &json!({}));
-    for name in ["kafka", "extra"] {
-        let spec = json!({ "replicas": 3, "roles": ["broker"], "storage": { "type": "ephemeral" } });
-        place.apply(Kind::NodePool, of_cluster("mine", name, spec));
-        settle(&mut place);
-    }
-    place.image = "klamm:next";
-    for changed in [1, 2] {
-        for _ in 0..3 {
-            place.hear(true);
-            let plan = place.plan("mine");
-            place.carry_out(plan, false);
-        }
-        let objects = place.objects.values();
-        assert_eq!(
-            objects
-                .filter(|each| each.json.to_string().contains("klamm:next"))
-                .count(),
-            changed
-        );
-        assert_eq!(get(&place, Kind::Kafka, "mine").readiness()["status"], "False");
-        place.control();
-    }
 }
 
 #[test]

@@ -1,0 +1,131 @@
+//! Restarts the brokers whose pods are older than their template, while the cluster can spare them.
+//!
+//! A StatefulSet cannot be left to do that. Controllers have to start together, so it is `Parallel`, and then it
+//! stops its highest pod without a look at the lower ones, or at other pools. So its strategy is `OnDelete`, and
+//! this module deletes the pods.
+//!
+//! Invariant: a broker that runs is stopped only while every other is ready and in sync. The quorum and each
+//! partition then lack one member, whatever `min.insync.replicas` is.
+
+use std::collections::BTreeSet;
+
+use k8s_openapi::jiff::Timestamp;
+use serde_json::json;
+
+use crate::object::{Id, Kind, Object};
+use crate::plan::{Plan, Sight, Step};
+
+/// The annotation on a pod with which Strimzi's users ask for its restart.
+const MANUAL: &str = "strimzi.io/manual-rolling-update";
+
+/// How long a broker that runs and is not ready may recover its logs and catch up, before a change restarts it.
+const PATIENCE_MS: i64 = 300_000;
+
+/// A broker that a StatefulSet asks for.
+struct Member<'a> {
+    id: i32,
+    name: String,
+    pool: &'a Object,
+    pod: Option<&'a Object>,
+}
+
+/// Gives a StatefulSet the strategy `OnDelete`. Returns whether it has that already.
+///
+/// An apply cannot do this: it would leave the API server's default for `rollingUpdate`, and be refused.
+pub fn take_over(plan: &mut Plan, behalf: &Id, pool: &Object) -> bool {
+    let is_ours = pool.text("/spec/updateStrategy/type") == Some("OnDelete");
+    if !is_ours {
+        let strategy = json!({ "type": "OnDelete", "rollingUpdate": null });
+        plan.patch(behalf, pool, json!({ "spec": { "updateStrategy": strategy } }));
+    }
+    is_ours
+}
+
+/// Whether a pod of this StatefulSet has yet to restart, or may have to.
+pub fn is_due(sight: &Sight, pool: &Object) -> bool {
+    !is_observed(pool) || members(sight, pool).any(|member| member.is_outdated())
+}
+
+/// Plans the next restart in the `pools` of one cluster. Returns the reason why restarts are not finished, if any.
+///
+/// `behind` has the brokers that the cluster reports as not in sync, sooner than their probes do. It is `None` if
+/// the cluster does not answer. The pods in `sight` must be no older than the last deletion of one.
+pub fn plan(
+    plan: &mut Plan,
+    sight: &Sight,
+    behalf: &Id,
+    pools: &[&Object],
+    behind: Option<&BTreeSet<i32>>,
+) -> Option<String> {
+    if let Some(pool) = pools.iter().find(|pool| !is_observed(pool)) {
+        return Some(format!("{} is being changed", pool.id.name));
+    }
+    let members: Vec<Member> = pools.iter().flat_map(|pool| members(sight, pool)).collect();
+    let outdated = || members.iter().filter(|member| member.is_outdated());
+    let last = outdated().max_by_key(|member| member.id)?;
+    let mut missing = behind.cloned().unwrap_or_default();
+    missing.extend(members.iter().filter(|each| !each.is_ready()).map(|each| each.id));
+    // A change may be what mends such a broker, and its restart takes nothing from the cluster.
+    let is_lost = |member: &&Member| {
+        let is_the_only_one = missing.iter().eq([&member.id]);
+        !member.is_running() || is_the_only_one && member.has_had_its_time(sight.now_ms)
+    };
+    let next = match (outdated().find(is_lost), missing.first()) {
+        (Some(lost), _) => lost,
+        _ if members.len() == 1 => last,
+        (None, Some(id)) => return Some(format!("restarts wait until broker {id} is in sync")),
+        (None, None) if behind.is_none() => {
+            return Some("restarts wait until the cluster answers".to_owned());
+        }
+        (None, None) => last,
+    };
+    if let Some(pod) = next.pod.filter(|pod| !pod.is_leaving()) {
+        plan.add(behalf, Step::Delete(pod.id.clone()));
+    }
+    Some(format!("{} restarts", next.name))
+}
+
+/// Whether the status of a StatefulSet names the revision of its present template.
+fn is_observed(pool: &Object) -> bool {
+    pool.json["status"]["observedGeneration"] == pool.generation()
+}
+
+fn members<'a>(sight: &'a Sight, pool: &'a Object) -> impl Iterator<Item = Member<'a>> {
+    pool.ordinals().map(move |id| {
+        let name = format!("{}-{id}", pool.id.name);
+        let pod = sight.objects.get(&Id::new(Kind::Pod, &pool.id.namespace, &name));
+        Member { id, name, pool, pod }
+    })
+}
+
+impl Member<'_> {
+    fn is_outdated(&self) -> bool {
+        self.pod.is_some_and(|pod| {
+            pod.label("controller-revision-hash") != self.pool.text("/status/updateRevision")
+                || pod.is_marked(MANUAL)
+        })
+    }
+
+    fn is_ready(&self) -> bool {
+        self.pod
+            .is_some_and(|pod| !pod.is_leaving() && pod.readiness()["status"] == "True")
+    }
+
+    /// Whether the broker's own container runs. A sidecar may have been added to the pod.
+    fn is_running(&self) -> bool {
+        let name = self.pool.text("/spec/template/spec/containers/0/name");
+        let containers = self
+            .pod
+            .and_then(|pod| pod.json["status"]["containerStatuses"].as_array());
+        let mut containers = containers.into_iter().flatten();
+        containers.any(|each| each["name"].as_str() == name && !each["state"]["running"].is_null())
+    }
+
+    fn has_had_its_time(&self, now_ms: i64) -> bool {
+        let since = self
+            .pod
+            .and_then(|pod| pod.readiness()["lastTransitionTime"].as_str());
+        let since = since.and_then(|since| since.parse::<Timestamp>().ok());
+        !self.is_ready() && since.is_some_and(|since| now_ms - since.as_millisecond() >= PATIENCE_MS)
+    }
+}

@@ -1,0 +1,409 @@
+//! The names of Strimzi's resources: each has a state, and those that are served arrive.
+
+use klamm_operator::fields;
+use klamm_operator::object::{Id, Kind, Object, covers};
+use klamm_operator::plan::{Change, Step};
+use serde_json::{Value, json};
+
+use crate::place::Place;
+use crate::rules::{change, get, running, said, text};
+use crate::{connect, kafka, of_cluster, settle};
+
+#[test]
+fn every_name_of_strimzi_has_a_state() {
+    let mut count = 0;
+    for line in include_str!("names.txt")
+        .lines()
+        .filter(|line| !line.starts_with('#'))
+    {
+        let (parent, names) = line.split_once(": ").unwrap();
+        for name in names.split(' ') {
+            count += 1;
+            let Some((kind, parent)) = parent.split_once(' ') else {
+                let value = if parent == "finalizers" {
+                    json!([name])
+                } else {
+                    json!({ name: "true" })
+                };
+                let json = json!({ "metadata": { "name": "a", "namespace": "b", parent: value } });
+                let found = fields::check(&Object::new(Kind::Topic, json).unwrap());
+                assert!(!found.warnings.concat().contains("not known"), "{found:?}");
+                continue;
+            };
+            let kind = Kind::ALL[1..]
+                .iter()
+                .find(|each| each.api().kind == kind)
+                .unwrap();
+            assert!(
+                fields::has_state(*kind, &format!("{parent}.{name}")),
+                "{kind:?} {parent}.{name}"
+            );
+        }
+    }
+    assert!(count > 1000, "{count}");
+    assert!(!fields::has_state(
+        Kind::Kafka,
+        "spec.kafka.template.pod.nodeName"
+    ));
+    assert!(!fields::has_state(Kind::Kafka, "spec.kafka.replicas.below"));
+}
+
+fn listener(more: &Value) -> Value {
+    let mut listener = json!({ "name": "out", "port": 9094, "type": "loadbalancer", "tls": true });
+    listener
+        .as_object_mut()
+        .unwrap()
+        .extend(more.as_object().unwrap().clone());
+    json!({ "kafka": { "listeners": [listener] } })
+}
+
+#[test]
+fn a_new_cluster_is_refused_with_the_name_and_gets_no_pods() {
+    let two = json!([{ "id": 0, "type": "ephemeral" }, { "id": 1, "type": "ephemeral" }]);
+    let template = |template: Value| json!({ "kafka": { "template": template } });
+    let refused = [
+        (
+            listener(&json!({ "type": "ingress" })),
+            "spec.kafka.listeners[0].type is not served",
+        ),
+        (
+            listener(&json!({ "authentication": { "type": "oauth" } })),
+            "listeners[0].authentication",
+        ),
+        (
+            listener(&json!({ "configuration": { "maxConnections": 1 } })),
+            "configuration.maxConnections",
+        ),
+        (
+            listener(&json!({ "name": "admin" })),
+            "that of admin at port 9644",
+        ),
+        (
+            listener(&json!({ "port": 8081 })),
+            "that of registry at port 8081",
+        ),
+        (listener(&json!({ "name": "Outside" })), "small letters"),
+        (
+            json!({ "kafka": { "rack": { "topologyKey": "zone" } } }),
+            "spec.kafka.rack",
+        ),
+        (
+            json!({ "kafka": { "storage": { "type": "jbod", "volumes": two } } }),
+            "storage.volumes",
+        ),
+        (
+            json!({ "entityOperator": { "userOperator": { "secretPrefix": "a" } } }),
+            "secretPrefix",
+        ),
+        (
+            template(json!({ "pod": { "tolerations": 1 } })),
+            "template: invalid type",
+        ),
+        (
+            template(json!({ "pod": { "volumes": [{ "name": "a", "hostPath": { "path": "/" } }] } })),
+            "volume a",
+        ),
+        (
+            template(json!({ "kafkaContainer": { "volumeMounts": [{ "name": "a", "mountPath": "/etc" }] } })),
+            "/mnt",
+        ),
+    ];
+    for (spec, words) in refused {
+        let place = running(0, &spec);
+        let said = said(&place, Kind::Kafka, "mine");
+        assert!(
+            said.contains(words) && place.pods("mine").is_empty(),
+            "{words}: {said}"
+        );
+    }
+}
+
+#[test]
+fn a_running_cluster_with_a_refused_name_is_not_ready_and_still_follows_changes() {
+    let mut place = running(0, &json!({}));
+    change(
+        &mut place,
+        &json!({ "kafka": { "replicas": 4, "rack": { "topologyKey": "zone" } } }),
+    );
+    assert!(said(&place, Kind::Kafka, "mine").starts_with("spec.kafka.rack is not served"));
+    assert_eq!(place.pods("mine"), [0, 1, 2, 3]);
+}
+
+#[test]
+fn an_unknown_name_gets_a_warning_with_the_nearest_known_one() {
+    let place = running(
+        0,
+        &json!({ "kafka": { "template": { "pod": { "toleration": [{}] } } } }),
+    );
+    let status = get(&place, Kind::Kafka, "mine").json["status"].to_string();
+    assert!(
+        status.contains("spec.kafka.template.pod.toleration is not known: is it tolerations?"),
+        "{status}"
+    );
+    assert_eq!(said(&place, Kind::Kafka, "mine"), "");
+}
+
+#[test]
+fn a_name_that_is_too_long_or_taken_is_refused() {
+    for (length, is_refused) in [(47, false), (48, true)] {
+        let mut place = Place::new(0);
+        let spec = json!({ "replicas": 1, "roles": ["broker"], "storage": { "type": "ephemeral" } });
+        place.apply(Kind::NodePool, of_cluster("mine", &"p".repeat(length), spec));
+        place.apply(Kind::Kafka, kafka(1, json!({})));
+        settle(&mut place);
+        assert_eq!(said(&place, Kind::Kafka, "mine").contains("too long"), is_refused);
+    }
+    let mut place = running(0, &json!({}));
+    for name in ["mine-cluster-ca", "klamm-broker"] {
+        place.apply(
+            Kind::User,
+            of_cluster("mine", name, json!({ "authentication": { "type": "tls" } })),
+        );
+        settle(&mut place);
+        assert!(said(&place, Kind::User, name).contains("uses the name"));
+    }
+}
+
+fn assert_has(place: &Place, kind: Kind, name: &str, pointer: &str, wanted: &Value) {
+    let there = get(place, kind, name).json.pointer(pointer).unwrap();
+    assert!(covers(there, wanted), "{name}{pointer}: {there} lacks {wanted}");
+}
+
+#[test]
+fn templates_arrive_and_a_pool_replaces_the_parts_that_it_has() {
+    let marks = json!({ "labels": { "team": "shop" }, "annotations": { "a": "b" } });
+    let zone = json!({ "matchExpressions": [{ "key": "zone", "operator": "In", "values": ["a"] }] });
+    let pod = json!({
+        "affinity": { "nodeAffinity": { "requiredDuringSchedulingIgnoredDuringExecution": { "nodeSelectorTerms": [zone] } } },
+        "tolerations": [{ "key": "dedicated", "operator": "Exists" }],
+        "terminationGracePeriodSeconds": 120, "priorityClassName": "high", "schedulerName": "other",
+    });
+    let mut own = pod.clone();
+    own["metadata"] = marks.clone();
+    own["metadata"]["labels"]["strimzi.io/cluster"] = json!("other");
+    own["volumes"] = json!([{ "name": "extra", "configMap": { "name": "extra" } }]);
+    let mount = json!({ "name": "extra", "mountPath": "/mnt/extra" });
+    let mut place = Place::new(0);
+    let spec = json!({
+        "replicas": 3, "roles": ["broker"], "storage": { "type": "persistent-claim", "size": "1Gi" },
+        "template": { "pod": own },
+    });
+    place.apply(Kind::NodePool, of_cluster("mine", "a", spec));
+    place.apply(Kind::Kafka, kafka(3, json!({})));
+    let marked = json!({ "metadata": marks });
+    let template = json!({
+        "pod": { "dnsPolicy": "None" }, "kafkaContainer": { "volumeMounts": [mount] },
+        "podDisruptionBudget": { "maxUnavailable": 0, "metadata": marks }, "podSet": marked, "clusterCaCert": marked,
+        "persistentVolumeClaim": marked, "perPodService": marked, "externalBootstrapService": marked,
+        "brokersService": marked, "bootstrapService": { "metadata": marks, "ipFamilyPolicy": "PreferDualStack" },
+    });
+    let (resources, probe) = (json!({ "limits": { "cpu": 2 } }), json!({ "periodSeconds": 1 }));
+    change(
+        &mut place,
+        &json!({ "kafka": { "template": template, "resources": resources, "readinessProbe": probe } }),
+    );
+    let of_pods = |pointer: &str, wanted: &Value| {
+        assert_has(
+            &place,
+            Kind::StatefulSet,
+            "mine-a",
+            &format!("/spec/template/{pointer}"),
+            wanted,
+        );
+    };
+    of_pods("spec", &pod);
+    of_pods("spec", &json!({ "dnsPolicy": null }));
+    of_pods("spec/containers/0/volumeMounts/3", &mount);
+    of_pods(
+        "spec/containers/0",
+        &json!({ "resources": { "limits": { "cpu": "2" } }, "readinessProbe": probe }),
+    );
+    of_pods("metadata/labels", &json!({ "strimzi.io/cluster": "mine" }));
+    assert_has(
+        &place,
+        Kind::Budget,
+        "mine-kafka",
+        "/spec/maxUnavailable",
+        &json!(0),
+    );
+    assert_has(
+        &place,
+        Kind::Service,
+        "mine-kafka-bootstrap",
+        "/spec/ipFamilyPolicy",
+        &json!("PreferDualStack"),
+    );
+    let services = [
+        "mine-kafka-bootstrap",
+        "mine-kafka-brokers",
+        "mine-kafka-external-bootstrap",
+        "mine-a-0",
+    ];
+    let others = [
+        (Kind::Pod, "mine-a-0"),
+        (Kind::StatefulSet, "mine-a"),
+        (Kind::Budget, "mine-kafka"),
+        (Kind::Claim, "data-0-mine-a-0"),
+        (Kind::Secret, "mine-cluster-ca-cert"),
+    ];
+    for (kind, name) in services
+        .map(|name| (Kind::Service, name))
+        .into_iter()
+        .chain(others)
+    {
+        assert_has(&place, kind, name, "/metadata", &marks);
+    }
+}
+
+#[test]
+fn templates_of_workers_and_users_arrive() {
+    let (mut place, mut workers) = (running(0, &json!({})), connect(Value::Null));
+    let marked = json!({ "metadata": { "annotations": { "a": "b" } } });
+    workers["spec"]["template"] = json!({ "pod": marked, "apiService": marked });
+    place.apply(Kind::Connect, workers);
+    place.apply(
+        Kind::User,
+        of_cluster("mine", "carol", json!({ "template": { "secret": marked } })),
+    );
+    settle(&mut place);
+    for (kind, name) in [
+        (Kind::Pod, "mine-connect-0"),
+        (Kind::Service, "mine-connect-api"),
+        (Kind::Secret, "carol"),
+    ] {
+        assert_has(&place, kind, name, "", &marked);
+    }
+}
+
+fn settings(place: &Place) -> &str {
+    get(place, Kind::ConfigMap, "mine-kafka-settings")
+        .text("/data/mine-kafka-1.properties")
+        .unwrap()
+}
+
+#[test]
+fn a_listener_shows_the_users_certificate_with_the_declared_protocols() {
+    let source = json!({ "secretName": "carol", "certificate": "user.crt", "key": "user.key" });
+    let configuration =
+        json!({ "brokerCertChainAndKey": source, "advertisedHostTemplate": "b{nodeId}.example" });
+    let mut spec = listener(&json!({ "configuration": configuration }));
+    spec["kafka"]["config"] = json!({ "ssl.enabled.protocols": "TLSv1.3" });
+    let mut place = running(0, &json!({}));
+    change(&mut place, &spec);
+    for line in [
+        "listener.name.out.ssl.keystore.location=/etc/klamm/certificates/out.listener.pem\n",
+        "ssl.enabled.protocols=TLSv1.3\n",
+        "OUT://b1.example:9094",
+    ] {
+        assert!(settings(&place).contains(line), "{line}");
+    }
+    let own = text(&place, "carol", "user.crt");
+    assert!(text(&place, "mine-kafka-brokers", "out.listener.pem").ends_with(&own));
+    assert_has(
+        &place,
+        Kind::Kafka,
+        "mine",
+        "/status/listeners/0/certificates",
+        &json!([own]),
+    );
+    place.delete(&Id::new(Kind::User, "default", "carol"));
+    settle(&mut place);
+    assert!(said(&place, Kind::Kafka, "mine").contains("brokerCertChainAndKey names no Secret"));
+}
+
+#[test]
+fn authorities_outlive_a_cluster_that_does_not_own_them() {
+    let mut place = running(0, &json!({}));
+    change(
+        &mut place,
+        &json!({ "clientsCa": { "generateSecretOwnerReference": false } }),
+    );
+    place.delete(&Id::new(Kind::Kafka, "default", "mine"));
+    settle(&mut place);
+    let has = |name| {
+        place
+            .objects
+            .contains_key(&Id::new(Kind::Secret, "default", name))
+    };
+    assert_eq!(["mine-clients-ca", "mine-cluster-ca"].map(has), [true, false]);
+}
+
+#[test]
+fn a_list_in_the_config_of_a_topic_is_joined_with_commas() {
+    let mut place = running(0, &json!({}));
+    let config = json!({ "cleanup.policy": ["compact", "delete"] });
+    place.apply(Kind::Topic, of_cluster("mine", "a", json!({ "config": config })));
+    place.apply(
+        Kind::Topic,
+        of_cluster("mine", "b", json!({ "config": { "retention": { "ms": 1 } } })),
+    );
+    settle(&mut place);
+    assert_eq!(
+        place.clusters["mine"].inside.topics["a"].config["cleanup.policy"],
+        "compact,delete"
+    );
+    assert!(said(&place, Kind::Topic, "b").starts_with("config: retention has to be"));
+}
+
+#[test]
+fn a_failed_connector_is_restarted_after_growing_pauses_and_by_an_annotation() {
+    let mut place = running(0, &json!({}));
+    let spec = json!({ "class": "C", "autoRestart": { "maxRestarts": 3 } });
+    place.apply(Kind::Connector, of_cluster("mine", "sink", spec));
+    settle(&mut place);
+    place.connectors.get_mut("sink").unwrap().status["tasks"] = json!([{ "state": "FAILED" }]);
+    let mut restarts = Vec::new();
+    for minute in 0..30 {
+        if minute == 25 {
+            let annotations = json!({ "strimzi.io/restart": "true" });
+            place.apply(
+                Kind::Connector,
+                json!({ "metadata": { "name": "sink", "annotations": annotations } }),
+            );
+        }
+        place.now_ms = minute * 60_000;
+        place.hear(true);
+        let plan = place.plan("mine");
+        if plan
+            .steps
+            .iter()
+            .any(|(_, step)| matches!(step, Step::Change(Change::Steer { .. })))
+        {
+            restarts.push(minute);
+        }
+        place.carry_out(plan, false);
+    }
+    assert_eq!(restarts, [0, 2, 8, 25]);
+}
+
+#[test]
+fn pods_fit_the_domain_the_user_ids_and_the_monitoring_of_their_kubernetes() {
+    let mut place = Place::new(0);
+    place.context.assigns_user_ids = true;
+    place
+        .context
+        .find_domain("nameserver 10.0.0.10\nsearch svc.svc.cozy.local svc.cozy.local cozy.local\n");
+    place.apply(Kind::Kafka, kafka(3, json!({})));
+    let mut spec = listener(&json!({ "type": "internal", "configuration": { "useServiceDnsDomain": true } }));
+    spec["kafka"]["metricsConfig"] = json!({ "type": "jmxPrometheusExporter" });
+    change(&mut place, &spec);
+    let host = "mine-kafka-1.mine-kafka-brokers.default.svc.cozy.local";
+    let certificate = text(&place, "mine-kafka-brokers", "mine-kafka-1.pem");
+    assert!(
+        certificate.contains(host) && certificate.contains("mine-kafka-bootstrap.default.svc.cozy.local")
+    );
+    assert!(
+        settings(&place).contains(&format!("OUT://{host}:9094")) && settings(&place).contains("http://:9404")
+    );
+    let pod = &get(&place, Kind::StatefulSet, "mine-kafka").json["spec"]["template"]["spec"];
+    let no_ids = json!({ "runAsNonRoot": true, "runAsUser": null, "runAsGroup": null, "fsGroup": null });
+    assert!(covers(&pod["securityContext"], &no_ids), "{pod}");
+    let port = json!({ "name": "tcp-prometheus", "containerPort": 9404 });
+    assert!(
+        pod["containers"][0]["ports"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .any(|each| covers(each, &port))
+    );
+}
