@@ -63,7 +63,7 @@ metadata:
 spec:
   serviceName: klamm-brokers
   replicas: 1
-  # None is ready before more than half of the voters have found each other. A change restarts one after the other all the same.
+  # None is ready before more than half of the voters have found each other. The restarter applies changes.
   podManagementPolicy: Parallel
   selector:
     matchLabels:
@@ -78,8 +78,8 @@ spec:
         # Other settings restart the brokers.
         klamm/settings: "44136fa355b3678a"
     spec:
-      enableServiceLinks: false
       terminationGracePeriodSeconds: 60
+      enableServiceLinks: false
       securityContext:
         runAsNonRoot: true
         runAsUser: 1000
@@ -109,7 +109,7 @@ spec:
             - {name: connect, containerPort: 8083}
             - {name: sql, containerPort: 8088}
             - {name: admin, containerPort: 9644}
-          # The next broker is restarted once this one has every partition again.
+          # No other broker is restarted until this one has every partition again.
           readinessProbe:
             httpGet: {path: /health/in-sync, port: admin}
             periodSeconds: 5

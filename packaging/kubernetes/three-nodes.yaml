@@ -45,6 +45,14 @@ spec:
       app.kubernetes.io/name: klamm
       app.kubernetes.io/instance: klamm
 ---
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: klamm-restarter
+  labels:
+    app.kubernetes.io/name: klamm
+    app.kubernetes.io/instance: klamm
+---
 # What each broker reads, by the name of its pod. Clients inside of Kubernetes are told the pod's name. Those that come by
 # `kubectl port-forward` are told localhost, and their broker relays to the others.
 apiVersion: v1
@@ -87,6 +95,45 @@ data:
     node.id=2
 
 ---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: klamm-restarter
+  labels:
+    app.kubernetes.io/name: klamm
+    app.kubernetes.io/instance: klamm
+rules:
+  - apiGroups: [apps]
+    resources: [statefulsets]
+    resourceNames: [klamm]
+    verbs: [get, patch]
+  - apiGroups: [""]
+    resources: [pods]
+    verbs: [list]
+  - apiGroups: [""]
+    resources: [pods]
+    resourceNames:
+      - klamm-0
+      - klamm-1
+      - klamm-2
+    verbs: [delete]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: klamm-restarter
+  labels:
+    app.kubernetes.io/name: klamm
+    app.kubernetes.io/instance: klamm
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: Role
+  name: klamm-restarter
+subjects:
+  - kind: ServiceAccount
+    name: klamm-restarter
+
+---
 # Where clients begin: any broker tells them of all others. Schema registry, Connect and SQL are served by each.
 apiVersion: v1
 kind: Service
@@ -125,6 +172,50 @@ spec:
     - {name: controller, port: 9093, targetPort: controller}
 
 ---
+# By itself, the StatefulSet would stop its last broker for a change even while its first is down. This pod gives it the
+# strategy OnDelete, and restarts each broker while all others are in sync. The strategy is not part of the StatefulSet's
+# manifest, because a server-side apply cannot change that of one that exists.
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: klamm-restarter
+  labels:
+    app.kubernetes.io/name: klamm
+    app.kubernetes.io/instance: klamm
+spec:
+  replicas: 1
+  strategy: {type: Recreate}
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: klamm-restarter
+      app.kubernetes.io/instance: klamm
+  template:
+    metadata:
+      labels:
+        app.kubernetes.io/name: klamm-restarter
+        app.kubernetes.io/instance: klamm
+    spec:
+      serviceAccountName: klamm-restarter
+      enableServiceLinks: false
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 1000
+        runAsGroup: 1000
+        fsGroup: 1000
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: {type: RuntimeDefault}
+      containers:
+        - name: restarter
+          image: klamm:0.1.0
+          imagePullPolicy: IfNotPresent
+          command: [/usr/bin/klamm, operator, --only-restart=klamm]
+          resources:
+            requests: {cpu: 5m, memory: 16Mi}
+            limits: {memory: 64Mi}
+          securityContext:
+            allowPrivilegeEscalation: false
+            capabilities: {drop: [ALL]}
+---
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -135,7 +226,7 @@ metadata:
 spec:
   serviceName: klamm-brokers
   replicas: 3
-  # None is ready before more than half of the voters have found each other. A change restarts one after the other all the same.
+  # None is ready before more than half of the voters have found each other. The restarter applies changes.
   podManagementPolicy: Parallel
   selector:
     matchLabels:
@@ -150,8 +241,8 @@ spec:
         # Other settings restart the brokers.
         klamm/settings: "44136fa355b3678a"
     spec:
-      enableServiceLinks: false
       terminationGracePeriodSeconds: 60
+      enableServiceLinks: false
       securityContext:
         runAsNonRoot: true
         runAsUser: 1000
@@ -191,7 +282,7 @@ spec:
             - {name: connect, containerPort: 8083}
             - {name: sql, containerPort: 8088}
             - {name: admin, containerPort: 9644}
-          # The next broker is restarted once this one has every partition again.
+          # No other broker is restarted until this one has every partition again.
           readinessProbe:
             httpGet: {path: /health/in-sync, port: admin}
             periodSeconds: 5

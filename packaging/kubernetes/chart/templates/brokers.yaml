@@ -7,7 +7,7 @@ metadata:
 spec:
   serviceName: {{ .Release.Name }}-brokers
   replicas: {{ .Values.nodes }}
-  # None is ready before more than half of the voters have found each other. A change restarts one after the other all the same.
+  # None is ready before more than half of the voters have found each other. The restarter applies changes.
   podManagementPolicy: Parallel
   selector:
     matchLabels:
@@ -20,24 +20,8 @@ spec:
         # Other settings restart the brokers.
         klamm/settings: {{ toJson .Values.settings | sha256sum | trunc 16 | quote }}
     spec:
-      enableServiceLinks: false
       terminationGracePeriodSeconds: 60
-      {{- with .Values.imagePullSecrets }}
-      imagePullSecrets: {{ toJson . }}
-      {{- end }}
-      {{- with .Values.nodeSelector }}
-      nodeSelector: {{ toJson . }}
-      {{- end }}
-      {{- with .Values.tolerations }}
-      tolerations: {{ toJson . }}
-      {{- end }}
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 1000
-        runAsGroup: 1000
-        fsGroup: 1000
-        fsGroupChangePolicy: OnRootMismatch
-        seccompProfile: {type: RuntimeDefault}
+      {{- include "pod" . | nindent 6 }}
       {{- if gt (int .Values.nodes) 1 }}
       topologySpreadConstraints:
         - maxSkew: 1
@@ -74,7 +58,7 @@ spec:
             - {name: connect, containerPort: 8083}
             - {name: sql, containerPort: 8088}
             - {name: admin, containerPort: 9644}
-          # The next broker is restarted once this one has every partition again.
+          # No other broker is restarted until this one has every partition again.
           readinessProbe:
             httpGet: {path: /health/in-sync, port: admin}
             periodSeconds: 5

@@ -1,0 +1,78 @@
+{{- if gt (int .Values.nodes) 1 }}
+# By itself, the StatefulSet would stop its last broker for a change even while its first is down. This pod gives it the
+# strategy OnDelete, and restarts each broker while all others are in sync. The strategy is not part of the StatefulSet's
+# manifest, because a server-side apply cannot change that of one that exists.
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: {{ .Release.Name }}-restarter
+  labels:
+    {{- include "labels" . | nindent 4 }}
+spec:
+  replicas: 1
+  strategy: {type: Recreate}
+  selector:
+    matchLabels:
+      {{- include "restarter" . | nindent 6 }}
+  template:
+    metadata:
+      labels:
+        {{- include "restarter" . | nindent 8 }}
+    spec:
+      serviceAccountName: {{ .Release.Name }}-restarter
+      {{- include "pod" . | nindent 6 }}
+      containers:
+        - name: restarter
+          image: {{ .Values.image }}
+          imagePullPolicy: {{ .Values.imagePullPolicy }}
+          command: [/usr/bin/klamm, operator, --only-restart={{ .Release.Name }}]
+          resources:
+            requests: {cpu: 5m, memory: 16Mi}
+            limits: {memory: 64Mi}
+          securityContext:
+            allowPrivilegeEscalation: false
+            capabilities: {drop: [ALL]}
+---
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: {{ .Release.Name }}-restarter
+  labels:
+    {{- include "labels" . | nindent 4 }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: {{ .Release.Name }}-restarter
+  labels:
+    {{- include "labels" . | nindent 4 }}
+rules:
+  - apiGroups: [apps]
+    resources: [statefulsets]
+    resourceNames: [{{ .Release.Name }}]
+    verbs: [get, patch]
+  - apiGroups: [""]
+    resources: [pods]
+    verbs: [list]
+  - apiGroups: [""]
+    resources: [pods]
+    resourceNames:
+      {{- range $node := until (int .Values.nodes) }}
+      - {{ $.Release.Name }}-{{ $node }}
+      {{- end }}
+    verbs: [delete]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: {{ .Release.Name }}-restarter
+  labels:
+    {{- include "labels" . | nindent 4 }}
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: Role
+  name: {{ .Release.Name }}-restarter
+subjects:
+  - kind: ServiceAccount
+    name: {{ .Release.Name }}-restarter
+{{- end }}
