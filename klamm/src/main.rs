@@ -89,6 +89,9 @@ enum Command {
 
 fn main() -> ExitCode {
     memory::keep_out_of_core_dumps();
+    if let Some(result) = klamm_cli::run_script(std::env::args_os()) {
+        return exit_code(result);
+    }
     let cli = Cli::try_parse().unwrap_or_else(|error| mistyped::refuse(&error));
     let result = match cli.command {
         Some(Command::Tool(command)) => command.run(&served_apis()),
@@ -116,6 +119,10 @@ fn main() -> ExitCode {
             None => broker::run(&cli.run),
         },
     };
+    exit_code(result)
+}
+
+fn exit_code(result: Result<(), String>) -> ExitCode {
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(problem) => {

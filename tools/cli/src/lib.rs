@@ -20,6 +20,7 @@ mod produce;
 mod quota;
 #[cfg(feature = "registry")]
 mod schema;
+mod scripts;
 mod sheet;
 mod signals;
 #[cfg(feature = "sql")]
@@ -39,6 +40,7 @@ pub use self::options::{Access, At, Shown};
 use self::options::{Look, assignment, connect};
 pub use self::outcome::run;
 use self::outcome::show_results;
+pub use self::scripts::run_script;
 pub use self::sheet::Format;
 use self::sheet::{Sheet, Table};
 pub use self::signals::Stops;
