@@ -81,21 +81,25 @@ pub(crate) fn plan(
         .iter()
         .map(|node| (&node.pod, layout.hosts(sight, node)))
         .collect();
-    let (mut texts, mut versions) = (Vec::new(), Vec::new());
+    let (mut texts, mut versions, mut outcome) = (Vec::new(), Vec::new(), Ok(()));
     for listener in &layout.declared.listeners {
         let Some(file) = own_file(listener) else { continue };
         let own = own(sight, layout, listener).filter(|(pair, _)| mint.ends_ms(pair).is_some());
-        let (pair, version) = own.ok_or_else(|| {
-            let name = &listener.name;
-            format!(
-                "listener {name}: brokerCertChainAndKey names no Secret with a certificate and a key in PEM"
-            )
-        })?;
+        let Some((pair, version)) = own else {
+            // The other certificates are renewed all the same, and the listener keeps the one that it has.
+            let kept = sight.objects.get(&id).and_then(|there| there.secret(&file));
+            texts.extend(kept.map(|kept| (file, kept)));
+            outcome = Err(format!(
+                "listener {}: brokerCertChainAndKey names no Secret with a certificate and a key in PEM",
+                listener.name
+            ));
+            continue;
+        };
         versions.push((file.clone(), version, checksum(&json!(pair.certificate))));
         texts.push((file, format!("{}\n{}", pair.key, pair.certificate)));
     }
     let Some(annotations) = renewal(sight, &id, &cluster, &json!([clients.trusted, hosts, versions])) else {
-        return Ok(true);
+        return outcome.map(|()| true);
     };
     texts.push(("cluster-ca.crt".to_owned(), cluster.trusted));
     texts.push(("clients-ca.crt".to_owned(), clients.trusted));
@@ -107,5 +111,5 @@ pub(crate) fn plan(
         made.json["metadata"]["annotations"] = annotations;
         plan.add(behalf, Step::Apply(made));
     }
-    Ok(false)
+    outcome.map(|()| false)
 }

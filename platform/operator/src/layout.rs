@@ -311,7 +311,19 @@ fn voters(sight: &Sight, pools: &[Pool], firsts: &[i32], disks: &[Disk]) -> Resu
             if !disks.is_empty() {
                 candidates.sort_unstable();
             }
-            candidates.iter().copied().take(VOTERS_MAX).collect()
+            // Those may lie in a pool that is not declared yet.
+            let undeclared = disks
+                .iter()
+                .filter(|disk| pools.iter().all(|pool| pool.name != disk.pool));
+            let lower = undeclared
+                .map(|disk| disk.node)
+                .min()
+                .filter(|id| Some(id) < candidates.first());
+            lower
+                .into_iter()
+                .chain(candidates.iter().copied())
+                .take(VOTERS_MAX)
+                .collect()
         }
     };
     let has_pool = |id: &i32| firsts.iter().any(|first| (*first..first + POOL_IDS).contains(id));

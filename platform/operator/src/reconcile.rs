@@ -132,9 +132,13 @@ fn cluster(
         let refusal = check_fields(sight, kafka, &declared)?;
         check_pools(sight, &declared)?;
         let layout = Layout::new(plan, context, sight, kafka, declared, image)?;
-        names::of_cluster(&layout)?;
-        let stateful_sets = layout.stateful_sets(sight)?;
+        let checked = names::of_cluster(&layout).and_then(|()| layout.stateful_sets(sight));
+        // The certificates of brokers that run must not expire while a change is refused.
+        if let (Err(problem), None) = (&checked, sight.pools().next()) {
+            return Err(problem.clone());
+        }
         let has_certificates = certificates::plan(plan, sight, &layout, mint)?;
+        let stateful_sets = checked?;
         let waits_for = objects(plan, sight, &layout, stateful_sets, has_certificates);
         let ready = match refusal.or(layout.refusal.clone()) {
             Some(refusal) => Ready::No(refusal),

@@ -12,6 +12,7 @@ use std::collections::BTreeSet;
 use k8s_openapi::jiff::Timestamp;
 use serde_json::json;
 
+use crate::layout::VOTERS;
 use crate::object::{Id, Kind, Object};
 use crate::plan::{Plan, Sight, Step};
 
@@ -20,6 +21,8 @@ const MANUAL: &str = "strimzi.io/manual-rolling-update";
 
 /// How long a broker that runs and is not ready may recover its logs and catch up, before a change restarts it.
 const PATIENCE_MS: i64 = 300_000;
+
+const FORCE: &str = "to restart a broker at once, delete its pod";
 
 /// A broker that a StatefulSet asks for.
 struct Member<'a> {
@@ -61,8 +64,19 @@ pub fn plan(
         return Some(format!("{} is being changed", pool.id.name));
     }
     let members: Vec<Member> = pools.iter().flat_map(|pool| members(sight, pool)).collect();
-    let outdated = || members.iter().filter(|member| member.is_outdated());
-    let last = outdated().max_by_key(|member| member.id)?;
+    let is_pinned = |member: &Member| members.len() > 1 && member.would_lose_its_votes();
+    let outdated = || {
+        members
+            .iter()
+            .filter(|each| each.is_outdated() && !is_pinned(each))
+    };
+    let Some(last) = outdated().max_by_key(|member| member.id) else {
+        let id = members.iter().find(|member| member.is_outdated())?.id;
+        return Some(format!(
+            "broker {id} is a controller on ephemeral storage, and would not start again: delete its pod and run \
+             `klamm cluster remove-voter {id}`"
+        ));
+    };
     let mut missing = behind.cloned().unwrap_or_default();
     missing.extend(members.iter().filter(|each| !each.is_ready()).map(|each| each.id));
     // A change may be what mends such a broker, and its restart takes nothing from the cluster.
@@ -73,9 +87,9 @@ pub fn plan(
     let next = match (outdated().find(is_lost), missing.first()) {
         (Some(lost), _) => lost,
         _ if members.len() == 1 => last,
-        (None, Some(id)) => return Some(format!("restarts wait until broker {id} is in sync")),
+        (None, Some(id)) => return Some(format!("restarts wait until broker {id} is in sync: {FORCE}")),
         (None, None) if behind.is_none() => {
-            return Some("restarts wait until the cluster answers".to_owned());
+            return Some(format!("restarts wait until the cluster answers: {FORCE}"));
         }
         (None, None) => last,
     };
@@ -104,6 +118,13 @@ impl Member<'_> {
             pod.label("controller-revision-hash") != self.pool.text("/status/updateRevision")
                 || pod.is_marked(MANUAL)
         })
+    }
+
+    /// A voter that comes back with an empty disk exits: it must not vote a second time.
+    fn would_lose_its_votes(&self) -> bool {
+        let mut voters = self.pool.annotation(VOTERS).unwrap_or_default().split(',');
+        self.pool.json["spec"]["volumeClaimTemplates"][0].is_null()
+            && voters.any(|id| id.parse() == Ok(self.id))
     }
 
     fn is_ready(&self) -> bool {

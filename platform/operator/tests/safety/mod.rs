@@ -91,6 +91,16 @@ fn a_broker_that_is_down_in_one_pool_holds_up_the_others() {
 }
 
 #[test]
+fn no_controller_on_ephemeral_storage_is_restarted() {
+    let mut place = running(0, &json!({ "kafka": { "storage": { "type": "ephemeral" } } }));
+    assert_eq!(
+        restarted(&mut place, |place| place.image = "klamm:next"),
+        [false; 3]
+    );
+    assert!(said(&place, Kind::Kafka, "mine").contains("remove-voter 0"));
+}
+
+#[test]
 fn an_annotation_restarts_one_pod() {
     let mut place = running(0, &json!({}));
     let asked = json!({ "strimzi.io/manual-rolling-update": "true" });
@@ -157,17 +167,16 @@ fn node_ids_and_votes_stay_with_the_disks_of_a_cluster_that_is_deleted_and_appli
         assert!(place.objects.keys().all(|id| id.kind == Kind::Claim));
         place.apply(Kind::Kafka, kafka(3, json!({})));
         pool(&mut place, "a", 3, "1Gi");
-        if are_marked {
-            settle(&mut place);
-            assert!(said(&place, Kind::Kafka, "mine").contains("node 0 keeps the metadata"));
-            assert_eq!(place.pods("mine"), [0; 0]);
-        } else {
+        if !are_marked {
             let disks = place
                 .objects
                 .values_mut()
                 .filter(|disk| disk.id.kind == Kind::Claim);
             disks.for_each(|disk| disk.json["metadata"]["annotations"] = json!({}));
         }
+        settle(&mut place);
+        assert!(said(&place, Kind::Kafka, "mine").contains("node 0 keeps the metadata"));
+        assert_eq!(place.pods("mine"), [0; 0]);
         pool(&mut place, "b", 3, "1Gi");
         settle(&mut place);
         assert_eq!(ids(&place, &["a", "b"]), before);

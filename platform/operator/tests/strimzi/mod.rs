@@ -3,6 +3,7 @@
 use klamm_operator::fields;
 use klamm_operator::object::{Id, Kind, Object, covers};
 use klamm_operator::plan::{Change, Step};
+use klamm_operator::secrets::DAY_MS;
 use serde_json::{Value, json};
 
 use crate::place::Place;
@@ -127,6 +128,24 @@ fn a_running_cluster_with_a_refused_name_is_not_ready_and_still_follows_changes(
     );
     assert!(said(&place, Kind::Kafka, "mine").starts_with("spec.kafka.rack is not served"));
     assert_eq!(place.pods("mine"), [0, 1, 2, 3]);
+}
+
+#[test]
+fn certificates_are_renewed_while_a_change_is_refused() {
+    let source = json!({ "secretName": "absent", "certificate": "a", "key": "b" });
+    for spec in [
+        listener(&json!({ "configuration": { "brokerCertChainAndKey": source } })),
+        json!({ "kafka": { "template": { "pod": { "volumes": [{ "name": "a", "hostPath": { "path": "/" } }] } } } }),
+    ] {
+        let mut place = running(0, &json!({}));
+        change(&mut place, &spec);
+        place.now_ms = 400 * DAY_MS;
+        settle(&mut place);
+        assert_ne!(said(&place, Kind::Kafka, "mine"), "");
+        let [shown, trusted] =
+            ["mine-kafka-0.pem", "cluster-ca.crt"].map(|name| text(&place, "mine-kafka-brokers", name));
+        assert!(place.verifies(&shown, &trusted), "{shown}");
+    }
 }
 
 #[test]
