@@ -10,7 +10,7 @@ mod worker;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use futures_util::StreamExt;
 use kube::api::{Api, ApiResource, DynamicObject};
@@ -127,6 +127,12 @@ pub async fn run(options: Options) -> Result<(), String> {
         worker.0.notify_one();
     }
     Ok(())
+}
+
+/// Milliseconds since 1970.
+fn now_ms() -> i64 {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    i64::try_from(now.as_millis()).unwrap_or(i64::MAX)
 }
 
 /// Finds out how this Kubernetes cluster differs from others.

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::hands::{Hands, built_in};
-use super::worker::now_ms;
+use super::now_ms;
 use crate::object::{Id, Kind};
 use crate::plan::{Plan, Sight};
 use crate::restarts;

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use tokio::sync::Notify;
 use tokio::time::timeout;
@@ -10,7 +10,7 @@ use tokio::time::timeout;
 use super::hands::Hands;
 use super::inside::Way;
 use super::mint::Real;
-use super::{Key, World};
+use super::{Key, World, now_ms};
 use crate::object::{CLUSTER, Id, Kind, MANAGED_BY, OPERATOR};
 use crate::plan::{Context, Sight, Step};
 use crate::{connect, declared, reconcile_in, restarts, users};
@@ -147,12 +147,6 @@ impl Worker {
         }
         Ok(())
     }
-}
-
-/// Milliseconds since 1970.
-pub fn now_ms() -> i64 {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    i64::try_from(now.as_millis()).unwrap_or(i64::MAX)
 }
 
 /// Adds the Secrets that users name in their objects. No watch covers these.
