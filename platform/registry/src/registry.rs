@@ -17,7 +17,7 @@ use crate::record::{Config, Record};
 use crate::refusal::Refusal;
 use crate::schema::{self, Parsed};
 use crate::state::{Filter, State};
-use crate::subject;
+use crate::{protobuf, subject};
 
 pub use changes::{
     change_config, change_mode, delete_config, delete_context, delete_mode, delete_subject, delete_version,
@@ -204,7 +204,10 @@ fn is_same(state: &State, new: &Read, old: &Version) -> bool {
         return false;
     }
     if one.references == other.references {
-        return one.schema == other.schema;
+        return match one.schema_type {
+            SchemaType::Protobuf => *one.schema == *protobuf::with_exponents(&other.schema),
+            _ => one.schema == other.schema,
+        };
     }
     let is_written_out = one.references.is_empty() && !other.references.is_empty();
     is_written_out

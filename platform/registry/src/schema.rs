@@ -26,6 +26,8 @@ pub type References<'a> = [(&'a str, &'a str)];
 /// # Errors
 /// The first error.
 pub fn parse(kind: SchemaType, text: &str, references: &References, strict: bool) -> Result<Parsed, String> {
+    // Some editors begin a file with a byte order mark.
+    let text = text.trim_start_matches('\u{feff}');
     Ok(match kind {
         SchemaType::Avro => {
             let texts: Vec<&str> = references.iter().map(|(_, text)| *text).collect();

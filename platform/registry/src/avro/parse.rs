@@ -1,7 +1,10 @@
 //! Parses a schema, which may use the names of referenced schemas.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::sync::LazyLock;
 
+use regex::{Captures, Regex};
 use thiserror::Error;
 
 use super::{Field, Kind, Name, Node, NodeId, Primitive, Schema};
@@ -73,6 +76,21 @@ pub fn parse(text: &str, references: &[&str], strict: bool) -> Result<Schema, Pa
     Ok(schema)
 }
 
+/// Avro's Java library accepts `//` and `/* */`. They become spaces, so that errors keep their lines.
+fn without_comments(text: &str) -> Cow<'_, str> {
+    // A string or comment that is not closed matches to the end, so that the text is searched once.
+    static PARTS: LazyLock<Regex> = LazyLock::new(|| {
+        Regex::new(r#"(?s)"(?:\\.|[^"\\])*"?|(//[^\r\n]*|/\*.*?\*/)|/\*.*"#).expect("the pattern is valid")
+    });
+    if !text.contains("//") && !text.contains("/*") {
+        return text.into();
+    }
+    PARTS.replace_all(text, |found: &Captures| match found.get(1) {
+        Some(comment) => comment.as_str().replace(|c| c != '\n', " "),
+        None => found[0].to_owned(),
+    })
+}
+
 struct Parser {
     nodes: Vec<Node>,
     /// By full name.
@@ -84,7 +102,7 @@ struct Parser {
 
 impl Parser {
     fn document(&mut self, text: &str) -> Result<NodeId, ParseError> {
-        let json = Json::parse(text).map_err(|error| ParseError(error.to_string()))?;
+        let json = Json::parse(&without_comments(text)).map_err(|error| ParseError(error.to_string()))?;
         let root = self.schema(&json, None)?;
         let pending = std::mem::take(&mut self.pending);
         if pending.is_empty() {

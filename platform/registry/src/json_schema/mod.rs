@@ -9,6 +9,8 @@ mod compatibility;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
+use percent_encoding::percent_decode_str;
+
 use crate::json::Json;
 
 pub use compatibility::incompatibilities;
@@ -373,11 +375,10 @@ impl<'a> Loader<'a> {
         let documents: &'a [(String, Json)] = self.documents;
         let mut target = &documents[found].1;
         for part in pointer.split('/').skip(1) {
-            let part = part
-                .replace("~1", "/")
-                .replace("~0", "~")
-                .replace("%24", "$")
-                .replace("%25", "%");
+            let unescaped = |part: &str| part.replace("~1", "/").replace("~0", "~");
+            // A pointer is part of a URI, but many schemas have a name with `%` in it as it is.
+            let literal = unescaped(part).replace("%24", "$").replace("%25", "%");
+            let part = unescaped(&percent_decode_str(part).decode_utf8_lossy());
             let next = match target {
                 Json::Array(elements) => part.parse().ok().and_then(|index: usize| elements.get(index)),
                 other => {
@@ -385,7 +386,10 @@ impl<'a> Loader<'a> {
                     let by_name = self.members.entry(std::ptr::from_ref(other));
                     let by_name = by_name
                         .or_insert_with(|| members.map(|(name, json)| (name.as_str(), json)).collect());
-                    by_name.get(part.as_str()).copied()
+                    by_name
+                        .get(literal.as_str())
+                        .or(by_name.get(part.as_str()))
+                        .copied()
                 }
             };
             target = next.ok_or_else(|| format!("the reference {reference} leads nowhere"))?;

@@ -4,6 +4,7 @@ mod compatibility;
 mod custom;
 mod described;
 mod known;
+mod numbers;
 mod value;
 mod write;
 
@@ -16,6 +17,7 @@ use prost_types::{DescriptorProto, FieldDescriptorProto, FileDescriptorProto};
 use protox::file::{ChainFileResolver, File, FileResolver, GoogleFileResolver};
 
 pub use compatibility::incompatibilities;
+pub use numbers::with_exponents;
 pub use value::Messages;
 
 /// The name of the file itself during compilation; no other file imports it.
@@ -131,7 +133,7 @@ fn parse_text(name: &str, text: &str) -> Result<FileDescriptorProto, String> {
     if depth(text) > DEPTH_MAX {
         return Err(format!("it is nested more than {DEPTH_MAX} levels deep"));
     }
-    let file = File::from_source(name, text).map_err(|error| error.to_string())?;
+    let file = File::from_source(name, &with_exponents(text)).map_err(|error| error.to_string())?;
     let mut file = file.file_descriptor_proto().clone();
     // A descriptor has no field for the oldest syntax, only its position.
     let places = file.source_code_info.iter().flat_map(|info| &info.location);
@@ -217,13 +219,13 @@ impl FileResolver for Files {
 impl Schema {
     /// The text that registries store.
     pub fn canonical(&self) -> String {
-        write::file(&self.written, false)
+        with_exponents(&write::file(&self.written, false)).into_owned()
     }
 
     /// A text that is equal for all files with the same meaning: full names of types, sorted wherever the order has
     /// no meaning.
     pub fn normalised(&self) -> String {
-        write::file(&self.resolved, true)
+        with_exponents(&write::file(&self.resolved, true)).into_owned()
     }
 
     /// The full names of all messages.

@@ -247,3 +247,69 @@ fn metadata_and_rules_go_from_version_to_version() {
     );
     assert_eq!(world.register("x", wrong), Err(42210));
 }
+
+fn of_type(language: &str, text: &str) -> Candidate {
+    Candidate {
+        schema_type: Some(language.to_owned()),
+        ..avro(text)
+    }
+}
+
+#[test]
+fn comments_and_a_byte_order_mark_do_not_make_another_schema() {
+    let mut world = World::default();
+    let plain = r#"{"type":"record","name":"R","doc":"http://a/*b*/ \" //","fields":[]}"#;
+    let commented = format!(
+        "// it's \"one\r\n/* two\n */{} // end",
+        plain.replace("[]", "[/* none */]")
+    );
+    assert_eq!(world.register("AVRO", avro(plain)), Ok((1, 1)));
+    assert_eq!(world.register("AVRO", avro(&commented)), Ok((1, 1)));
+    assert_eq!(
+        world.register("AVRO", avro(&format!("{plain} /* open"))),
+        Err(42201)
+    );
+    for (language, text) in [("AVRO", plain), ("JSON", "{}"), ("PROTOBUF", "message A {}")] {
+        let clean = world.register(language, of_type(language, text)).unwrap();
+        let marked = of_type(language, &format!("\u{feff}{text}"));
+        assert_eq!(world.register(language, marked), Ok(clean));
+    }
+}
+
+#[test]
+fn a_reference_may_have_the_escapes_of_a_uri() {
+    let mut world = World::default();
+    for (name, written) in [
+        ("a b<é>", "a%20b%3C%C3%A9%3E"),
+        ("a%20b", "a%20b"),
+        ("a/b", "a~1b"),
+    ] {
+        let text = format!(r##"{{"$ref":"#/definitions/{written}","definitions":{{"{name}":{{}}}}}}"##);
+        world.register(written, of_type("JSON", &text)).unwrap();
+    }
+}
+
+#[test]
+fn a_subject_with_a_large_float_takes_more_versions_in_whichever_form_it_is_stored() {
+    let file = |top: &str, more: &str| {
+        let limit = format!("optional float top = 1 [default = {top}, (low) = -{top}];");
+        let text = r#"optional string text = 2 [default = "340000000000000000000000"];"#;
+        of_type("PROTOBUF", &format!("message A {{ {limit} {text} {more} }}"))
+    };
+    for stored in ["3.4e38".to_owned(), format!("34{}", "0".repeat(37))] {
+        let mut world = World::default();
+        let (first, _) = register(&world.0, "s", file("3.4e38", ""), false, false).unwrap();
+        let mut first = Version::clone(&first);
+        assert_eq!(first.content.schema.matches("3.4e38").count(), 2);
+        assert!(first.content.schema.contains("\"340000000000000000000000\""));
+        first.content.schema = first.content.schema.replace("3.4e38", &stored).into();
+        first.guid = first.content.guid();
+        let record = Record::Schema("s".to_owned(), 1, Some(Box::new(first)));
+        world.carry_out(Ok(((), vec![record]))).unwrap();
+        assert_eq!(world.register("s", file("3.4e38", "")), Ok((1, 1)));
+        assert_eq!(
+            world.register("s", file("3.4e38", "optional int32 n = 3;")),
+            Ok((2, 2))
+        );
+    }
+}

@@ -47,7 +47,7 @@ impl Asked for [(String, String)] {
 
 /// Parses the body of a request.
 pub fn body<T: DeserializeOwned>(bytes: &Bytes) -> Result<T, Refusal> {
-    serde_json::from_slice(bytes)
+    serde_json::from_slice(bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes))
         .map_err(|error| Refusal::BadRequest(format!("Cannot read the request: {error}")))
 }
 
