@@ -77,6 +77,27 @@ impl Sql {
         assert!(answer.starts_with("HTTP/1.1 200"), "{statement}\n{answer}");
     }
 
+    /// The whole answer to a query that ends. Streams are read from their first record.
+    fn selected(&self, query: &str) -> String {
+        let body = json!({ "ksql": query, "streamsProperties": { "auto.offset.reset": "earliest" } });
+        self.post("/query", &body.to_string())
+    }
+
+    /// Checks that the answer to a query has exactly these rows.
+    #[track_caller]
+    fn has_rows(&self, query: &str, wanted: &[&str]) {
+        let answer = self.selected(query);
+        let rows = answer
+            .lines()
+            .filter_map(|line| line.strip_prefix(r#"{"row":{"columns":"#));
+        let rows: Vec<_> = rows.filter_map(|row| Some(row.rsplit_once("}}")?.0)).collect();
+        assert!(
+            answer.starts_with("HTTP/1.1 200") && !answer.contains("\"errorMessage\""),
+            "{answer}"
+        );
+        assert_eq!(rows, wanted, "{query}\n{answer}");
+    }
+
     /// Repeats EXPLAIN until the description of the query is as wanted. Waits as long as the query makes progress.
     #[track_caller]
     fn explains(&self, id: &str, is_wanted: impl Fn(&Value) -> bool) -> Value {
@@ -464,4 +485,83 @@ fn a_replacement_that_the_first_version_accepted_still_holds() {
     );
     sql.explains("CSAS_C_2", |query| query.to_string().contains("PEARS"));
     assert!(sql.run(&replace("plums")).contains("Cannot upgrade query"));
+}
+
+#[test]
+fn a_pull_query_sees_each_change_of_a_table_and_of_its_topic() {
+    let broker = Broker::start(SETTINGS);
+    let sql = Sql::of(&broker);
+    klamm(&broker, "topic create t --partitions 2", "");
+    sql.done(
+        "CREATE TABLE t (k STRUCT<id INT> PRIMARY KEY, v STRING) WITH (KAFKA_TOPIC='t', FORMAT='JSON');",
+    );
+    sql.has_rows("SELECT v FROM t;", &[]);
+    let produce = |lines: &str| klamm(&broker, "produce t --key-separator =", lines);
+    produce("{\"id\": 1}={\"v\":\"old\"}\n");
+    produce("{\"id\":1}={\"v\":\"new\"}\n{\"id\":1}=unreadable\n");
+    sql.has_rows("SELECT v FROM t WHERE k->id = 1;", &[r#"["new"]"#]);
+    assert!(
+        sql.selected("SELECT * FROM t LIMIT 0;")
+            .contains("`K` STRUCT<`ID` INTEGER> KEY, `V` STRING\"")
+    );
+
+    let value = "x".repeat(1000);
+    produce(&String::from_iter(
+        (2..500).map(|id| format!("{{\"id\":{id}}}={{\"v\":\"{value}\"}}\n")),
+    ));
+    assert_eq!(
+        sql.selected("SELECT k->id FROM t;").matches("columns").count(),
+        499
+    );
+    sql.has_rows(
+        "SELECT k->id FROM t WHERE k->id > 400 LIMIT 2;",
+        &["[401]", "[402]"],
+    );
+
+    klamm(&broker, "topic delete t --execute", "");
+    klamm(&broker, "topic create t", "");
+    produce("{\"id\":2}={\"v\":\"other\"}\n");
+    sql.has_rows("SELECT v FROM t;", &[r#"["other"]"#]);
+    sql.done("ALTER TABLE t ADD COLUMN w INT;");
+    sql.has_rows("SELECT v, w FROM t;", &[r#"["other",null]"#]);
+}
+
+#[test]
+fn a_push_query_tells_about_deletions_and_counts_without_groups() {
+    let broker = Broker::start(SETTINGS);
+    let sql = Sql::of(&broker);
+    sql.done("CREATE TABLE t (k STRING PRIMARY KEY, v INT) WITH (KAFKA_TOPIC='t', VALUE_FORMAT='JSON', PARTITIONS=1);");
+    sql.done("INSERT INTO t VALUES ('a', 1); INSERT INTO t VALUES ('b', 0); INSERT INTO t VALUES ('a', 0);");
+    sql.has_rows(
+        "SELECT v, k AS name FROM t WHERE v > 0 EMIT CHANGES LIMIT 2;",
+        &[r#"[1,"a"]"#, r#"[null,"a"],"tombstone":true"#],
+    );
+    sql.has_rows(
+        "SELECT COUNT(*) FROM t EMIT CHANGES LIMIT 3;",
+        &["[1]", "[2]", "[2]"],
+    );
+}
+
+#[test]
+fn a_dropped_row_is_counted_by_its_reason_and_logged_with_a_hint() {
+    let broker = Broker::start(SETTINGS);
+    let sql = Sql::of(&broker);
+    klamm(
+        &broker,
+        "produce s",
+        "{\"kind\":\"a\",\"data\":{\"user_id\":1}}\nnot json\n",
+    );
+    sql.done("CREATE STREAM s (user_id INT, kind STRING) WITH (KAFKA_TOPIC='s', VALUE_FORMAT='JSON');");
+    sql.done("CREATE TABLE c AS SELECT user_id, COUNT(*) AS n FROM s GROUP BY user_id;");
+    let told = sql.explains("CTAS_C_2", |query| query["records"]["faults"] == 2);
+    let sample = "s-0 at offset 0: Skipping a record whose key in GROUP BY is NULL; the field `user_id` is inside `data`";
+    assert_eq!(
+        told["records"]["faultsByReason"]["null_key"],
+        json!({ "count": 1, "sample": sample })
+    );
+    sql.has_rows(
+        "SELECT message->recordProcessingError->errorMessage, message->deserializationError->`topic` \
+         FROM ksql_processing_log EMIT CHANGES LIMIT 2;",
+        &[&json!([sample, null]).to_string(), r#"[null,"s"]"#],
+    );
 }

@@ -572,7 +572,19 @@ impl Out<'_> {
         let help = "1 while a persistent query has an error on this node.";
         self.gauges("klamm_query_failed", help, queries(|one| one.has_failed.into()))?;
         let help = "1 while a persistent query runs on this node; 0 if it is paused or has failed.";
-        self.gauges("klamm_query_running", help, queries(|one| one.running))
+        self.gauges("klamm_query_running", help, queries(|one| one.running))?;
+        #[cfg(feature = "sql")]
+        {
+            let queries = work.iter().filter(|one| one.kind == WorkKind::Query);
+            let faults = queries.flat_map(|one| {
+                let counts = klamm_sql::fault_counts(&one.name).into_iter();
+                counts.map(|(reason, count)| ([("query", one.name.as_str()), ("reason", reason)], count))
+            });
+            let help =
+                "Records that a persistent query skipped or could not use in full on this node, by reason.";
+            self.counters("klamm_query_faults", help, faults)?;
+        }
+        Ok(())
     }
 
     /// Names and meanings are those of Prometheus' own libraries, so common dashboards work.

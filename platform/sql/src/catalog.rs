@@ -5,6 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::format::{Column, Format};
 use crate::language::SourceKind;
 use crate::types::Type;
+use crate::value::Value;
+
+/// The topic of the stream `KSQL_PROCESSING_LOG`.
+pub const PROCESSING_LOG_TOPIC: &str = "default_ksql_processing_log";
 
 /// The kind of window in a windowed key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,6 +70,16 @@ pub struct Source {
     pub statement: String,
     /// The query that writes to it, if one created it.
     pub query: Option<String>,
+}
+
+impl Source {
+    /// The partition and offset of a row as it is read: ROWTIME, ROWPARTITION and ROWOFFSET follow the declared columns.
+    pub fn place_of(&self, row: &[Value]) -> (i32, i64) {
+        match row.get(self.key.len() + self.value.len() + self.headers.len()..) {
+            Some([_, Value::Integer(partition), Value::BigInt(offset), ..]) => (*partition, *offset),
+            _ => (0, 0),
+        }
+    }
 }
 
 #[derive(Clone, Debug, Default)]

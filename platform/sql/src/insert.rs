@@ -98,6 +98,7 @@ fn writable<'a>(catalog: &'a Catalog, target: &str) -> Result<&'a Source, String
             source.kind.name()
         ));
     }
+    crate::guards::writable(&source.topic, "insert values into")?;
     if source.window.is_some() {
         return Err("Cannot insert values into windowed stream/table!".to_owned());
     }

@@ -11,9 +11,11 @@ mod engine;
 mod expression;
 mod format;
 mod function;
+mod guards;
 mod insert;
 mod json;
 mod language;
+mod lookup;
 mod plan;
 mod server;
 mod settings;
@@ -22,8 +24,9 @@ mod types;
 mod value;
 mod world;
 
-pub use language::{keywords, split};
-pub use server::part;
+pub use language::{Intent, Piece, Variables, intent, keywords, script, split};
+pub use server::{fault_counts, part};
+pub use settings::check_property;
 
 #[cfg(test)]
 mod tests;

@@ -134,6 +134,19 @@ impl Type {
         }
     }
 
+    /// The same type with the names of all fields in upper case.
+    pub fn in_upper_case(&self) -> Type {
+        match self {
+            Type::Array(element) => Type::array(element.in_upper_case()),
+            Type::Map(key, value) => Type::map(key.in_upper_case(), value.in_upper_case()),
+            Type::Struct(fields) => {
+                let upper = |field: &Field| (field.name.to_uppercase(), field.ty.in_upper_case());
+                Type::structure(fields.iter().map(upper))
+            }
+            simple => simple.clone(),
+        }
+    }
+
     /// Whether it contains a map, at any depth.
     pub fn has_map(&self) -> bool {
         match self {
@@ -155,7 +168,7 @@ impl Display for Type {
                 out.write_str("STRUCT<")?;
                 for (i, field) in fields.iter().enumerate() {
                     let comma = if i > 0 { ", " } else { "" };
-                    write!(out, "{comma}`{}` {}", field.name, field.ty)?;
+                    write!(out, "{comma}`{}` {}", field.name.replace('`', "``"), field.ty)?;
                 }
                 out.write_str(">")
             }

@@ -4,8 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::catalog::{Catalog, Source};
+use crate::catalog::{Catalog, PROCESSING_LOG_TOPIC, Source};
 use crate::expression::resolve_type;
+use crate::guards;
 use crate::language::{Control, Create, CreateAs, Query as Select, SourceKind, Statement, quoted};
 use crate::plan::{self, Plan, Sink, Topic};
 use crate::settings::Settings;
@@ -30,8 +31,19 @@ pub struct Query {
 pub struct World {
     pub catalog: Catalog,
     pub queries: BTreeMap<String, Query>,
-    /// Set while a command of the first version is applied, in which any query could replace any other.
-    pub allows_any_replacement: bool,
+    /// Those of the command that is being applied.
+    pub rules: Rules,
+}
+
+/// The checks that a command has passed. Commands store the number as their version.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Rules {
+    /// Any query could replace any other.
+    First = 1,
+    /// Without those of [`guards`].
+    Unguarded = 2,
+    #[default]
+    Guarded = 3,
 }
 
 /// The effects of a statement.
@@ -43,7 +55,8 @@ pub struct Applied {
     pub topic: Option<Topic>,
     pub started: Option<String>,
     pub terminated: Vec<String>,
-    pub delete_topic: Option<String>,
+    /// A stream or table whose topic and subjects must be deleted.
+    pub delete_topic: Option<Source>,
 }
 
 impl Applied {
@@ -161,6 +174,12 @@ impl World {
                 self.catalog.get(name).map_or("source", |known| known.kind.name())
             )));
         };
+        if self.rules == Rules::Guarded {
+            guards::topic(&plan::Properties::new(&create.properties)?, &topic)?;
+            self.catalog
+                .get(name)
+                .map_or(Ok(()), |old| guards::replacement(old, &source))?;
+        }
         self.catalog.sources.insert(name.clone(), source);
         Ok(Applied {
             topic: Some(topic),
@@ -192,11 +211,15 @@ impl World {
                 kind.name()
             )));
         };
+        if self.rules == Rules::Guarded {
+            guards::writable(&made.topic.name, "write to")?;
+            guards::topic(&plan::Properties::new(&create.properties)?, &made.topic)?;
+        }
         let replaced = self.catalog.get(name).and_then(|known| known.query.clone());
         let mut kept = "";
         if let Some(old) = replaced.as_ref().and_then(|id| self.queries.get(id)) {
             let checked = plan::check_replacement((&old.plan, &old.sink), (&made.plan, &made.sink));
-            if !self.allows_any_replacement
+            if self.rules != Rules::First
                 && let Err(why) = checked
             {
                 return Err(format!(
@@ -251,6 +274,9 @@ impl World {
             return Err(format!("Query ID '{id}' already exists."));
         }
         let (sink, plan) = plan::insert_into(&self.catalog, settings, target, query)?;
+        if self.rules == Rules::Guarded {
+            guards::writable(&sink.topic, "insert into")?;
+        }
         self.start(Query {
             id: id.clone(),
             statement: text.to_owned(),
@@ -317,6 +343,9 @@ impl World {
         if delete_topic && source.read_only {
             return Err(format!("Cannot delete topic for read-only source: {name}"));
         }
+        if delete_topic && self.rules == Rules::Guarded {
+            guards::deletable(&self.catalog, &source)?;
+        }
         let others = |queries: Option<&BTreeSet<String>>| {
             let all = queries
                 .into_iter()
@@ -341,7 +370,7 @@ impl World {
         self.catalog.sources.remove(name);
         Ok(Applied {
             terminated: terminated.into_iter().collect(),
-            delete_topic: delete_topic.then(|| source.topic.clone()),
+            delete_topic: delete_topic.then(|| source.clone()),
             ..Applied::said(format!(
                 "Source {} (topic: {}) was dropped.",
                 quoted(name),
@@ -381,6 +410,22 @@ impl World {
             },
             ..Applied::said(format!("Query {word}."))
         })
+    }
+
+    /// Whether rows of these streams and tables can come from the processing log, through any queries.
+    pub fn is_fed_by_log(&self, sources: &[String]) -> bool {
+        let (mut waiting, mut seen) = (Vec::from_iter(sources), BTreeSet::new());
+        while let Some(name) = waiting.pop() {
+            let Some(source) = self.catalog.get(name).filter(|source| seen.insert(&source.topic)) else {
+                continue;
+            };
+            let writers = self
+                .queries
+                .values()
+                .filter(|query| query.sink.topic == source.topic);
+            waiting.extend(writers.flat_map(|query| &query.plan.sources));
+        }
+        seen.iter().any(|topic| *topic == PROCESSING_LOG_TOPIC)
     }
 
     /// The stream or table with this name.

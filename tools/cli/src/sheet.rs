@@ -5,6 +5,9 @@ use std::io::{self, Write};
 use clap::ValueEnum;
 use serde_json::{Map, Value};
 
+/// The widest column. A longer value is printed whole, and moves the rest of its row.
+const WIDTH_MAX: usize = 200;
+
 /// The format of an answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Format {
@@ -82,7 +85,8 @@ impl Table {
             .collect();
         let width = |column: usize| {
             let values = rows.iter().map(|row| row[column].chars().count());
-            values.max().unwrap_or(0).max(titles[column].chars().count())
+            let widths = values.chain([titles[column].chars().count()]);
+            widths.max().unwrap_or(0).min(WIDTH_MAX)
         };
         let widths: Vec<usize> = (0..titles.len()).map(width).collect();
         let right: Vec<bool> = (0..titles.len())
@@ -236,5 +240,15 @@ mod tests {
                 {"name": "long\u{1b}", "log_end": 12345, "isr": []},
             ]})
         );
+    }
+
+    #[test]
+    fn a_very_long_value_is_printed_whole_and_does_not_widen_the_other_rows() {
+        let (mut table, mut out) = (table(), Vec::new());
+        table.row([json!("x".repeat(70_000)), json!(1), json!([])]);
+        table.write(&mut out).unwrap();
+        let text = String::from_utf8(out).unwrap();
+        assert_eq!(text.matches('x').count(), 70_000);
+        assert!(text.lines().take(3).all(|line| line.len() < 2 * WIDTH_MAX));
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! The server keeps no sessions, so variables from SET and DEFINE are kept here, and sent with each request.
 
+use std::collections::BTreeMap;
 use std::io::{self, IsTerminal, Read, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -14,21 +15,30 @@ use hyper::body::Incoming;
 use hyper::client::conn::http1::handshake;
 use hyper::{Request, Response, header};
 use hyper_util::rt::TokioIo;
+use klamm_client::Admin;
+use klamm_sql::{Intent, Variables};
 use rustyline::error::ReadlineError;
 use rustyline::history::DefaultHistory;
 use rustyline::{CompletionType, Config, Editor};
 use serde_json::{Map, Value, json};
 use tokio::net::TcpStream;
+use tokio::time::{Instant, timeout_at};
 
 use super::sheet::in_words;
-use super::sql_editor::{LIST_NAMES, Words, pointing};
-use super::{Failure, Format, Shown, Table};
+use super::sql_editor::{LIST_NAMES, Words, in_script, pointing};
+use super::{Access, Failure, Format, Shown, Table, connect};
+
+const LOCAL_SERVER: &str = "http://127.0.0.1:8088";
 
 /// The media type for rows of a running query, one per line.
 const LINES: &str = "application/vnd.ksqlapi.delimited.v1";
 
 /// Columns of streamed rows are padded to the widest value so far, up to this width.
 const WIDTH_MAX: usize = 40;
+
+/// The first rows of a query are collected for this long, or up to this number, to find the widths of the columns.
+const FIRST_ROWS_WITHIN: Duration = Duration::from_secs(1);
+const FIRST_ROWS_MAX: usize = 1000;
 
 /// How many statements the shell remembers.
 const REMEMBERED_MAX: usize = 1000;
@@ -43,14 +53,9 @@ Tab completes words. Ctrl-C drops an unfinished statement and ends a query; exit
 /// Arguments of `klamm sql`.
 #[derive(Debug, clap::Args)]
 pub struct Sql {
-    /// The address of the SQL server.
-    #[arg(
-        long,
-        value_name = "URL",
-        env = "KLAMM_SQL",
-        default_value = "http://127.0.0.1:8088"
-    )]
-    server: String,
+    /// The address of the SQL server; port 8088 of 127.0.0.1 by default.
+    #[arg(long, value_name = "URL", env = "KLAMM_SQL")]
+    server: Option<String>,
 
     /// NAME:PASSWORD, if the server requires a login.
     #[arg(long, value_name = "USER", env = "KLAMM_HTTP_USER", hide_env_values = true)]
@@ -69,7 +74,8 @@ pub struct Sql {
 /// # Errors
 /// The first statement that fails. In a shell, errors are only printed.
 pub async fn run(arguments: Sql) -> Result<(), Failure> {
-    let place = arguments.server.trim_end_matches('/').strip_prefix("http://");
+    let server = arguments.server.as_deref().unwrap_or(LOCAL_SERVER);
+    let place = server.trim_end_matches('/').strip_prefix("http://");
     let place = place.ok_or_else(|| {
         Failure::Said("--server: http://HOST:PORT is expected; this command has no TLS".to_owned())
     })?;
@@ -80,8 +86,11 @@ pub async fn run(arguments: Sql) -> Result<(), Failure> {
             .map(|user| format!("Basic {}", BASE64.encode(user))),
         format: arguments.shown.format,
         settings: Map::new(),
-        variables: Map::new(),
+        variables: Variables::default(),
     };
+    if let (None, Ok(bootstrap)) = (&arguments.server, std::env::var("KLAMM_BOOTSTRAP")) {
+        session.check_cluster(&bootstrap).await?;
+    }
     let mut text = arguments.statements.unwrap_or_default();
     if text.is_empty() {
         if io::stdin().is_terminal() {
@@ -89,10 +98,13 @@ pub async fn run(arguments: Sql) -> Result<(), Failure> {
         }
         io::stdin().read_to_string(&mut text)?;
     }
-    let (statements, rest) = klamm_sql::split(&text);
-    let last = (!rest.is_empty()).then(|| format!("{rest};"));
-    for statement in statements.into_iter().chain(last.as_deref()) {
-        session.run(statement).await?;
+    let pieces = klamm_sql::script(&text).map_err(|error| Failure::Said(pointing(&error, &text)))?;
+    let has_lines = text.trim_end().contains('\n');
+    for piece in pieces {
+        session.run(piece.text).await.map_err(|failure| match failure {
+            Failure::Said(said) if has_lines => Failure::Said(in_script(&said, piece.line)),
+            failure => failure,
+        })?;
     }
     Ok(())
 }
@@ -103,14 +115,7 @@ struct Session {
     login: Option<String>,
     format: Format,
     settings: Map<String, Value>,
-    variables: Map<String, Value>,
-}
-
-/// Parses `'name' = 'value'`, without the quotes.
-fn assigned(text: &str) -> Option<(String, Value)> {
-    let bare = |text: &str| text.trim().trim_matches(['\'', '`', '"']).to_owned();
-    let (name, value) = text.split_once('=')?;
-    Some((bare(name), bare(value).into()))
+    variables: Variables,
 }
 
 /// The file with the statements of earlier shells.
@@ -173,7 +178,8 @@ impl Session {
                     eprintln!("{}", failure.in_words());
                     break;
                 }
-                let upper = statement.to_ascii_uppercase();
+                let pieces = klamm_sql::script(statement).unwrap_or_default();
+                let upper = pieces.first().map_or("", |piece| piece.text).to_ascii_uppercase();
                 if ["CREATE", "ALTER", "DROP", "SHOW"]
                     .iter()
                     .any(|word| upper.starts_with(word))
@@ -181,12 +187,30 @@ impl Session {
                     editor.set_helper(Some(self.words().await));
                 }
             }
-            text = if rest.is_empty() {
+            text = if klamm_sql::intent(rest, &self.variables) == Ok(Intent::Nothing) {
                 String::new()
             } else {
                 format!("{rest}\n")
             };
         }
+    }
+
+    /// Makes sure that the server belongs to the cluster that the user has named for all commands.
+    async fn check_cluster(&self, bootstrap: &str) -> Result<(), Failure> {
+        let info: Value = serde_json::from_slice(&self.ask("/info", "").await?).unwrap_or_default();
+        let command_config = std::env::var_os("KLAMM_COMMAND_CONFIG").map(PathBuf::from);
+        let named = async {
+            let cluster = connect(bootstrap, &Access { command_config }).await?;
+            Ok::<_, Failure>(Admin::new(cluster).describe_cluster().await?.cluster_id)
+        };
+        let why = match named.await {
+            Ok(id) if info["KsqlServerInfo"]["kafkaClusterId"] == id.as_str() => return Ok(()),
+            Ok(_) => format!("SQL at {} belongs to another cluster", self.place),
+            Err(failure) => failure.in_words(),
+        };
+        Err(Failure::Said(format!(
+            "KLAMM_BOOTSTRAP is {bootstrap}, but {why}\nsay where its SQL is: --server http://HOST:PORT"
+        )))
     }
 
     /// The words to complete; only keywords if the server does not answer.
@@ -197,18 +221,25 @@ impl Session {
     }
 
     async fn run(&mut self, statement: &str) -> Result<(), Failure> {
-        let bare = statement.trim_end_matches(';').trim();
-        let (first, rest) = bare.split_once(char::is_whitespace).unwrap_or((bare, ""));
-        let unquoted = rest.trim().trim_matches(['\'', '"']);
-        match first.to_ascii_uppercase().as_str() {
-            "" => {}
-            "SET" => self.settings.extend(assigned(rest)),
-            "DEFINE" => self.variables.extend(assigned(rest)),
-            "UNSET" => drop(self.settings.remove(unquoted)),
-            "UNDEFINE" => drop(self.variables.remove(unquoted)),
-            "SELECT" => self.select(statement).await?,
-            "PRINT" => self.print(statement).await?,
-            _ => {
+        let intent = klamm_sql::intent(statement, &self.variables);
+        match intent.map_err(|error| Failure::Said(pointing(&error, statement)))? {
+            Intent::Nothing => {}
+            Intent::Property(name, value) => {
+                if let Some(warning) =
+                    klamm_sql::check_property(&name, value.as_deref()).map_err(Failure::Said)?
+                {
+                    eprintln!("warning: {warning}");
+                }
+                match value {
+                    Some(value) => self.settings.insert(name, value.into()),
+                    None => self.settings.remove(&name),
+                };
+            }
+            Intent::Variable(name, Some(value)) => self.variables.define(&name, &value),
+            Intent::Variable(name, None) => self.variables.undefine(&name),
+            Intent::Select => self.select(statement).await?,
+            Intent::Print => self.print(statement).await?,
+            Intent::Other => {
                 let answers = self.ask("/ksql", statement).await?;
                 let answers: Value = serde_json::from_slice(&answers).unwrap_or_default();
                 if self.format == Format::Json {
@@ -224,25 +255,37 @@ impl Session {
     /// Prints rows as they arrive, until the query ends or Ctrl-C is pressed.
     async fn select(&self, statement: &str) -> Result<(), Failure> {
         let mut body = self.send("/query-stream", statement).await?.into_body();
-        let (mut received, mut widths) = (Vec::new(), Vec::new());
-        while let Some(data) = arrived(&mut body).await? {
-            received.extend(data);
+        let (mut received, mut rows, mut widths) = (Vec::new(), Vec::new(), Vec::new());
+        let mut collecting_until = Some(Instant::now() + FIRST_ROWS_WITHIN);
+        let ended = 'answer: loop {
+            let next = match collecting_until {
+                Some(deadline) => timeout_at(deadline, arrived(&mut body)).await.ok(),
+                None => Some(arrived(&mut body).await),
+            };
+            match next {
+                None => collecting_until = None,
+                Some(Ok(Some(data))) => received.extend(data),
+                Some(ended) => break ended.map(drop),
+            }
             while let Some(end) = received.iter().position(|&byte| byte == b'\n') {
                 let line: Vec<u8> = received.drain(..=end).collect();
                 let line: Value = serde_json::from_slice(&line).unwrap_or_default();
                 if let Some(message) = line["message"].as_str() {
-                    return Err(Failure::Said(message.to_owned()));
+                    break 'answer Err(Failure::Said(message.to_owned()));
                 }
                 if self.format == Format::Json {
-                    println!("{line}");
+                    writeln!(io::stdout(), "{line}")?;
                 } else {
-                    let row = line["columnNames"].as_array().or(line.as_array());
-                    println!("{}", aligned(row.into_iter().flatten(), &mut widths));
+                    rows.push(cells(&line));
                 }
-                io::stdout().flush()?;
             }
-        }
-        Ok(())
+            collecting_until.take_if(|_| rows.len() >= FIRST_ROWS_MAX);
+            if collecting_until.is_none() {
+                io::stdout().write_all(aligned(&std::mem::take(&mut rows), &mut widths).as_bytes())?;
+            }
+        };
+        io::stdout().write_all(aligned(&rows, &mut widths).as_bytes())?;
+        ended
     }
 
     /// Prints records as they arrive, until Ctrl-C is pressed.
@@ -276,10 +319,14 @@ impl Session {
             .await
             .map_err(|error| away(&error))?;
         tokio::spawn(connection);
+        let variables: BTreeMap<_, _> = self.variables.iter().collect();
         let body = json!({
-            "ksql": statement, "streamsProperties": self.settings, "sessionVariables": self.variables,
+            "ksql": statement, "streamsProperties": self.settings, "sessionVariables": variables,
+            "klammTombstones": self.format == Format::Table,
         });
-        let mut request = Request::post(path)
+        let mut request = Request::builder()
+            .method(if path == "/info" { "GET" } else { "POST" })
+            .uri(path)
             .header(header::HOST, &self.place)
             .header(header::CONTENT_TYPE, "application/json")
             .header(
@@ -328,22 +375,40 @@ async fn arrived(body: &mut Incoming) -> Result<Option<Bytes>, Failure> {
     Ok(frame.map(|frame| frame.into_data().unwrap_or_default()))
 }
 
-/// Formats a streamed row: columns are as wide as the widest value so far.
-fn aligned<'a>(row: impl Iterator<Item = &'a Value>, widths: &mut Vec<usize>) -> String {
-    let mut line = String::new();
-    for (at, value) in row.enumerate() {
-        let value = in_words(value);
-        if widths.len() == at {
-            widths.push(0);
+/// The texts for a line of `/query-stream`: the names of the columns, a row, or the deletion of a row.
+fn cells(line: &Value) -> Vec<String> {
+    let deleted = line["tombstone"].as_array();
+    let row = line["columnNames"].as_array().or(line.as_array()).or(deleted);
+    let cell = |value: &Value| match value {
+        Value::Null if deleted.is_some() => "<TOMBSTONE>".to_owned(),
+        value => in_words(value),
+    };
+    row.into_iter().flatten().map(cell).collect()
+}
+
+/// Formats streamed rows: columns are as wide as the widest value so far.
+fn aligned(rows: &[Vec<String>], widths: &mut Vec<usize>) -> String {
+    for row in rows {
+        widths.resize(widths.len().max(row.len()), 0);
+        for (value, width) in row.iter().zip(&mut *widths) {
+            *width = value.chars().count().clamp(*width, WIDTH_MAX);
         }
-        widths[at] = widths[at].max(value.chars().count()).min(WIDTH_MAX);
-        line.push_str(&format!("{value:<width$}  ", width = widths[at]));
     }
-    line.trim_end().to_owned()
+    let line = |row: &Vec<String>| {
+        let padded = row
+            .iter()
+            .zip(&*widths)
+            .map(|(value, &width)| format!("{value:<width$}  "));
+        format!("{}\n", padded.collect::<String>().trim_end())
+    };
+    rows.iter().map(line).collect()
 }
 
 /// Prints an answer: a message, or a table.
 fn show(answer: &Value) -> io::Result<()> {
+    for warning in answer["warnings"].as_array().into_iter().flatten() {
+        eprintln!("warning: {}", in_words(&warning["message"]));
+    }
     if let Some(message) = answer["commandStatus"]["message"].as_str() {
         println!("{message}");
         return Ok(());
@@ -362,7 +427,7 @@ fn show(answer: &Value) -> io::Result<()> {
     }
     let described = &answer["sourceDescription"];
     let lists = described.as_object().or(answer.as_object()).into_iter().flatten();
-    let mut lists = lists.filter_map(|(_, value)| value.as_array());
+    let mut lists = lists.filter_map(|(name, value)| value.as_array().filter(|_| name != "warnings"));
     let Some(list) = lists.find(|list| list.iter().any(Value::is_object)) else {
         println!("none");
         return Ok(());
@@ -420,6 +485,13 @@ fn show_query(query: &Value) -> io::Result<()> {
             in_words(&records["lastFault"])
         );
     }
+    for (reason, faults) in records["faultsByReason"].as_object().into_iter().flatten() {
+        println!(
+            "  {reason}: {}; the first in {}",
+            faults["count"],
+            in_words(&faults["sample"])
+        );
+    }
     for error in list(&query["queryErrors"]) {
         println!("error: {}", in_words(&error["errorMessage"]));
     }
@@ -431,13 +503,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_and_values_are_taken_out_of_their_quotes() {
-        let pair = |name: &str, value: &str| Some((name.to_owned(), json!(value)));
+    fn the_names_of_columns_stand_above_their_values_and_deletions() {
+        let lines = [
+            json!({ "columnNames": ["K", "V"] }),
+            json!(["long", 1]),
+            json!({ "tombstone": ["a", null] }),
+        ];
+        let rows: Vec<_> = lines.iter().map(cells).collect();
         assert_eq!(
-            assigned("'auto.offset.reset' = 'earliest'"),
-            pair("auto.offset.reset", "earliest")
+            aligned(&rows, &mut Vec::new()),
+            "K     V\nlong  1\na     <TOMBSTONE>\n"
         );
-        assert_eq!(assigned("topic='a=b'"), pair("topic", "a=b"));
-        assert_eq!(assigned("nothing"), None);
     }
 }

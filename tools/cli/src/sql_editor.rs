@@ -97,6 +97,21 @@ pub fn pointing(message: &str, statement: &str) -> String {
     marked().unwrap_or_else(|| message.to_owned())
 }
 
+/// The error of a statement that begins in a line of a script, with the script's line instead of the statement's.
+pub fn in_script(message: &str, first_line: u32) -> String {
+    let moved = || {
+        let (word, end) = if message.starts_with("line ") {
+            ("line ", ':')
+        } else {
+            ("Line: ", ',')
+        };
+        let line: u32 = message.split_once(word)?.1.split_once(end)?.0.parse().ok()?;
+        let moved = line.checked_add(first_line - 1)?;
+        Some(message.replace(&format!("{word}{line}{end}"), &format!("{word}{moved}{end}")))
+    };
+    moved().unwrap_or_else(|| format!("line {first_line}: {message}"))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -118,5 +133,15 @@ mod tests {
         for message in ["line 9:1: no", "Line: 1, Col: 99: no", "line 0:0: no", "no"] {
             assert_eq!(pointing(message, "a;"), message);
         }
+    }
+
+    #[test]
+    fn an_error_in_a_script_has_the_line_of_the_script() {
+        assert_eq!(
+            in_script("line 2:3: near 'x' at line 2:3", 10),
+            "line 11:3: near 'x' at line 11:3"
+        );
+        assert_eq!(in_script("Line: 1, Col: 8: no", 10), "Line: 10, Col: 8: no");
+        assert_eq!(in_script("S does not exist", 10), "line 10: S does not exist");
     }
 }

@@ -6,6 +6,7 @@
 //! ```
 
 use super::event::{Bounds, Event};
+use super::flaw::Reason;
 use super::rows::selected;
 use super::state::{after, entry, key_bytes, time_at, time_bytes, timed};
 use super::work::Work;
@@ -142,7 +143,7 @@ fn table(
         let Some(row) = row else { continue };
         let arguments = arguments(&aggregation.calls, row, work);
         if let Err(fault) = add(&aggregation.calls, &mut states, &arguments, 0, undo) {
-            work.faults.push(fault);
+            work.faults.push(Reason::Expression.with(fault));
             return;
         }
     }
@@ -184,7 +185,7 @@ impl One<'_> {
             self.sequence,
             false,
         ) {
-            work.faults.push(fault);
+            work.faults.push(Reason::Expression.with(fault));
             return;
         }
         states.timestamp = states.timestamp.max(self.event.timestamp);
@@ -224,9 +225,9 @@ impl One<'_> {
             if end > closed {
                 self.group(Some((start, end)), work, made);
             } else {
-                work.faults.push(format!(
+                work.faults.push(Reason::Late.with(format!(
                     "Skipping record for expired window. timestamp=[{timestamp}] window=[{start},{end}) expiration=[{closed}] streamTime=[{time}]"
-                ));
+                )));
             }
         }
     }
@@ -265,10 +266,10 @@ impl One<'_> {
             });
         }
         if window.1 < closed {
-            work.faults.push(format!(
+            work.faults.push(Reason::Late.with(format!(
                 "Skipping record for expired window. timestamp=[{timestamp}] window=[{},{}] expiration=[{closed}] streamTime=[{time}]",
                 window.0, window.1
-            ));
+            )));
             return;
         }
         let mut states = all.unwrap_or_else(|| States::start(self.aggregation));
@@ -279,7 +280,7 @@ impl One<'_> {
             self.sequence,
             false,
         ) {
-            work.faults.push(fault);
+            work.faults.push(Reason::Expression.with(fault));
             return;
         }
         let mut same = None;

@@ -7,12 +7,13 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use crate::expression::{Context, Fault};
+use crate::expression::Context;
 use crate::value::{Row, Value};
 
 mod aggregate;
 mod closing;
 mod event;
+mod flaw;
 mod foreign;
 mod join;
 mod read;
@@ -22,8 +23,9 @@ mod topology;
 mod work;
 mod write;
 
-pub use event::{Event, Headers, Output, Record};
-pub use state::{Memory, State};
+pub use event::{Bounds, Event, Headers, Output, Record};
+pub use flaw::{Flaw, Reason, hint};
+pub use state::{Memory, State, after, time_bytes};
 #[cfg(test)]
 pub use topology::Input;
 pub use topology::{From, Topology};
@@ -54,7 +56,7 @@ pub struct Task {
 pub struct Done {
     pub outputs: Vec<Output>,
     /// Errors for the processing log.
-    pub faults: Vec<Fault>,
+    pub faults: Vec<Flaw>,
 }
 
 impl Task {
@@ -95,6 +97,16 @@ impl Task {
     /// Processes a record of one of the topology's inputs.
     pub fn process(&mut self, input: usize, record: &Record, now_ms: i64, state: &mut dyn State) -> Done {
         let mut done = Done::default();
+        match self.topology.inputs[input].reader.read(record, &mut done.faults) {
+            Ok(event) => self.run(input, event, now_ms, state, &mut done),
+            Err(flaw) => done.faults.push(flaw),
+        }
+        done
+    }
+
+    /// The same for a record that has been read.
+    pub fn run(&mut self, input: usize, event: Event, now_ms: i64, state: &mut dyn State, done: &mut Done) {
+        let input = &self.topology.inputs[input];
         self.context.begin(now_ms);
         let mut state = Counting { state, written: 0 };
         let mut work = Work {
@@ -103,17 +115,14 @@ impl Task {
             context: &self.context,
             outputs: &mut done.outputs,
             faults: &mut done.faults,
+            has_come_through: matches!(input.from, From::Repartition(_)),
             made_bytes: 0,
         };
-        let topology = &self.topology;
-        match topology.inputs[input].read(record) {
-            Ok(Some(event)) => topology.pass(topology.inputs[input].to, event, &mut work),
-            Ok(None) => {}
-            Err(fault) => work.faults.push(fault),
-        }
-        done.faults.extend(self.context.take_faults());
+        self.topology.pass(input.to, event, &mut work);
+        let faults = self.context.take_faults().into_iter();
+        done.faults
+            .extend(faults.map(|fault| Reason::Expression.with(fault)));
         self.written += state.written;
-        done
     }
 
     /// Writes pending progress to the state, and removes expired entries. Call it before each commit.
@@ -178,10 +187,18 @@ impl Topology {
         let step = &self.steps[at];
         let at = step.slot;
         if step.action.has_state() && event.key.as_ref().is_some_and(|key| is_too_large(key)) {
-            work.faults.push(format!(
-                "Skipping a record whose key has more than {KEY_BYTES_MAX} bytes"
-            ));
+            let message = format!("Skipping a record whose key has more than {KEY_BYTES_MAX} bytes");
+            work.faults.push(Reason::TooLarge.with(message));
             return;
+        }
+        let key = event.key.as_deref().unwrap_or(&[Value::Null]);
+        if !std::mem::take(&mut work.has_come_through)
+            && event.row.is_some()
+            && key.iter().any(Value::is_null)
+            && let Some(clause) = self.dropped_by(step, side, key)
+        {
+            let message = format!("Skipping a record whose key in {clause} is NULL");
+            work.faults.push(Reason::NullKey.with(message));
         }
         let mut made = Vec::new();
         match &step.action {

@@ -1,6 +1,7 @@
 //! Converts records to events.
 
 use super::event::{Bounds, Event, Record};
+use super::flaw::{Flaw, Reason};
 use crate::catalog::{HeaderColumn, TimestampColumn, WindowKind};
 use crate::expression::{Context, Fault};
 use crate::format::{Codec, Side};
@@ -64,13 +65,16 @@ impl Reader {
         }))
     }
 
-    /// `None` for records that a table ignores: those without a key.
-    pub fn read(&self, record: &Record) -> Result<Option<Event>, Fault> {
+    /// Adds to `flaws` what is wrong with a record that still has an event.
+    ///
+    /// # Errors
+    /// Why the record is skipped.
+    pub fn read(&self, record: &Record, flaws: &mut Vec<Flaw>) -> Result<Event, Flaw> {
         match self {
-            Reader::Source(reader) => reader.read(record),
-            Reader::Through => through(record)
-                .map(Some)
-                .ok_or_else(|| "a damaged record".to_owned()),
+            Reader::Source(reader) => reader.read(record, flaws),
+            Reader::Through => {
+                through(record).ok_or_else(|| Reason::UnreadableValue.with("a damaged record"))
+            }
         }
     }
 }
@@ -96,31 +100,33 @@ fn through(record: &Record) -> Option<Event> {
 }
 
 impl SourceReader {
-    fn read(&self, record: &Record) -> Result<Option<Event>, Fault> {
+    fn read(&self, record: &Record, flaws: &mut Vec<Flaw>) -> Result<Event, Flaw> {
+        let of_key = |fault| Reason::UnreadableKey.with(format!("Error deserializing KEY: {fault}"));
         let mut window = None;
         let mut key = None;
         if let Some(bytes) = &record.key {
             let mut bytes = &bytes[..];
             if let Some(kind) = self.window {
-                let (rest, bounds) = unwindowed(bytes, kind)?;
+                let (rest, bounds) = unwindowed(bytes, kind).map_err(of_key)?;
                 (bytes, window) = (rest, Some(bounds));
             }
             if self.key_columns > 0 {
-                key = Some(
-                    self.key
-                        .read(bytes)
-                        .map_err(|fault| format!("Error deserializing KEY: {fault}"))?,
-                );
+                key = Some(self.key.read(bytes).map_err(of_key)?);
             }
         }
         if self.kind == SourceKind::Table && key.as_ref().is_none_or(|key| key.iter().all(Value::is_null)) {
-            return Ok(None);
+            return Err(Reason::NullKey.with("Skipping a record whose PRIMARY KEY is NULL"));
         }
         let mut timestamp = record.timestamp;
         let mut row = None;
         if let Some(bytes) = &record.value {
             let value = self.value.read(bytes);
-            let value = value.map_err(|fault| format!("Error deserializing VALUE: {fault}"))?;
+            let value = value.map_err(|fault| {
+                Reason::UnreadableValue.with(format!("Error deserializing VALUE: {fault}"))
+            })?;
+            if !value.is_empty() && value.iter().all(Value::is_null) {
+                flaws.push(Reason::AllNull.with("All columns of the value are NULL"));
+            }
             // Room for the pseudo columns too, so that the row is allocated once.
             let mut all = Row::with_capacity(self.key_columns + value.len() + self.headers.len() + 5);
             all.extend(key.iter().flatten().cloned());
@@ -128,7 +134,8 @@ impl SourceReader {
             all.extend(value);
             all.extend(self.headers.iter().map(|column| header(column, record)));
             if let Some((at, column)) = &self.timestamp {
-                timestamp = column_time(&all[*at], column)?;
+                timestamp =
+                    column_time(&all[*at], column).map_err(|fault| Reason::NoTimestamp.with(fault))?;
             }
             all.extend([
                 Value::BigInt(timestamp),
@@ -142,14 +149,14 @@ impl SourceReader {
             }
             row = Some(all);
         }
-        Ok(Some(Event {
+        Ok(Event {
             key,
             window,
             row,
             before: None,
             timestamp,
             headers: record.headers.clone(),
-        }))
+        })
     }
 }
 

@@ -1,6 +1,7 @@
 //! Steps without state: WHERE, SELECT, table functions and PARTITION BY.
 
 use super::event::Event;
+use super::flaw::Reason;
 use super::work::Work;
 use crate::expression::{Code, Context, Frame};
 use crate::function::table;
@@ -22,7 +23,7 @@ fn frame<'a>(row: &'a [Value], context: &'a Context) -> Frame<'a> {
 
 pub fn holds(row: &Row, code: &Code, work: &mut Work<'_>) -> bool {
     code.holds(&frame(row, work.context)).unwrap_or_else(|fault| {
-        work.faults.push(fault);
+        work.faults.push(Reason::Expression.with(fault));
         false
     })
 }
@@ -50,7 +51,7 @@ pub fn selected(row: &Row, codes: &[Code], work: &mut Work<'_>) -> Row {
             Ok(_) => format!("the row has more than {} MiB", ROW_BYTES_MAX >> 20),
             Err(fault) => fault,
         };
-        work.faults.push(fault);
+        work.faults.push(Reason::Expression.with(fault));
         Value::Null
     };
     let row: Row = codes.iter().map(one).collect();
@@ -70,9 +71,9 @@ pub fn exploded(
         let has_room = work.made_bytes <= MADE_BYTES_MAX;
         if !has_room {
             let mib = MADE_BYTES_MAX >> 20;
-            work.faults.push(format!(
+            work.faults.push(Reason::TooLarge.with(format!(
                 "Skipping rows: those of one record have more than {mib} MiB"
-            ));
+            )));
         }
         has_room
     };
@@ -83,7 +84,7 @@ pub fn exploded(
             return;
         }
         let column = (call.form.run)(&arguments).unwrap_or_else(|fault| {
-            work.faults.push(fault);
+            work.faults.push(Reason::Expression.with(fault));
             Vec::new()
         });
         // CUBE_EXPLODE makes thousands of arrays from a short one.

@@ -6,6 +6,7 @@ use crate::expression::Code;
 use crate::function::table;
 use crate::language::SourceKind;
 use crate::plan::{Aggregation, Closing, ForeignJoin, JoinLayout, Node, Repartition, StreamJoin};
+use crate::value::Value;
 
 use super::event::Side;
 use super::read::Reader;
@@ -40,6 +41,14 @@ pub enum From {
 }
 
 impl From {
+    /// `None` for an internal topic.
+    pub fn source(&self) -> Option<&Source> {
+        match self {
+            From::Source(source) => Some(source),
+            From::Repartition(_) => None,
+        }
+    }
+
     pub fn is_table(&self) -> bool {
         matches!(self, From::Source(source) if source.kind == SourceKind::Table)
     }
@@ -263,19 +272,26 @@ impl Topology {
         at
     }
 
+    /// The clause for which a step, or the one behind its internal topic, drops rows with this key, which lacks a value.
+    pub(super) fn dropped_by(&self, step: &Step, side: Side, key: &[Value]) -> Option<&'static str> {
+        match &step.action {
+            Action::Aggregate(_) => Some("GROUP BY"),
+            Action::Lookup(_) if side == Side::Right => None,
+            Action::JoinStreams(_) | Action::Lookup(_) => key.iter().all(Value::is_null).then_some("JOIN"),
+            Action::Through(writer) => {
+                let is_its =
+                    |input: &&Input| matches!(input.from, From::Repartition(at) if at == writer.repartition);
+                let (at, side) = self.inputs.iter().find(is_its)?.to?;
+                self.dropped_by(&self.steps[at], side, key)
+            }
+            _ => None,
+        }
+    }
+
     /// Whether a part has state.
     pub fn remembers(&self, part: usize) -> bool {
         self.steps
             .iter()
             .any(|step| step.part == part && step.action.has_state())
-    }
-}
-
-impl Input {
-    pub(super) fn read(
-        &self,
-        record: &super::Record,
-    ) -> Result<Option<super::Event>, crate::expression::Fault> {
-        self.reader.read(record)
     }
 }

@@ -1,8 +1,9 @@
 //! The data that a step works with.
 
 use super::event::{Output, Side};
+use super::flaw::Flaw;
 use super::state::State;
-use crate::expression::{Context, Fault};
+use crate::expression::Context;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Progress {
@@ -21,7 +22,9 @@ pub struct Work<'a> {
     pub progress: &'a mut [Progress],
     pub context: &'a Context,
     pub outputs: &'a mut Vec<Output>,
-    pub faults: &'a mut Vec<Fault>,
+    pub faults: &'a mut Vec<Flaw>,
+    /// Whether the next step is the first after an internal topic. The step before that topic has checked the key.
+    pub has_come_through: bool,
     /// The size of all rows that steps have made for this record.
     pub made_bytes: usize,
 }

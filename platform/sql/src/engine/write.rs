@@ -100,7 +100,7 @@ impl Writer {
 /// value has the key, the row and the row before.
 #[derive(Debug)]
 pub(super) struct ThroughWriter {
-    repartition: usize,
+    pub repartition: usize,
     key: Codec,
 }
 

@@ -12,10 +12,10 @@ use klamm_registry::Json;
 use klamm_registry::avro::datum::Datum;
 use klamm_registry::avro::{Kind, Node, NodeId, Primitive, Schema};
 
-use super::{Column, Side};
+use super::column::{Column, Side, place_of, within};
 use crate::expression::Fault;
 use crate::types::{Digits, PARTS_MAX, Type};
-use crate::value::{Row, Value, rounded};
+use crate::value::{Row, Value, double_text, rounded};
 
 /// The name of ksqlDB's record for rows.
 const ROW: &str = "KsqlDataSourceSchema";
@@ -32,7 +32,14 @@ const PRECISION: u32 = 64;
 /// Names a column whose value has another type.
 pub fn row(schema: &Schema, datum: Datum, columns: &[Column], alone: bool) -> Result<Row, Fault> {
     if alone {
-        return Ok(vec![value(schema, schema.root(), datum, &columns[0].ty)?]);
+        let Column { name, ty } = &columns[0];
+        let hint = |fault| match schema.record_name() {
+            Some(_) if !matches!(ty, Type::Struct(_)) => {
+                format!("{fault}: declare {name} as a STRUCT of its fields")
+            }
+            _ => fault,
+        };
+        return Ok(vec![value(schema, schema.root(), datum, ty).map_err(hint)?]);
     }
     let names = columns.iter().map(|column| (column.name.as_str(), &column.ty));
     fields(schema, schema.root(), datum, names)
@@ -42,29 +49,84 @@ fn fields<'a>(
     schema: &Schema,
     id: NodeId,
     datum: Datum,
-    wanted: impl Iterator<Item = (&'a str, &'a Type)>,
+    wanted: impl Iterator<Item = (&'a str, &'a Type)> + Clone,
 ) -> Result<Vec<Value>, Fault> {
     match (&schema.node(id).kind, datum) {
         (Kind::Union(branches), Datum::Union(place, inner)) => {
-            fields(schema, branches[place], *inner, wanted)
+            if !is_by_branch(schema, branches, place, wanted.clone().map(|(name, _)| name)) {
+                return fields(schema, branches[place], *inner, wanted);
+            }
+            let (own, mut inner) = (branch_name(schema, branches[place]), Some(*inner));
+            let one = |(name, ty): (&str, &Type)| match inner.take_if(|_| name.eq_ignore_ascii_case(own)) {
+                Some(datum) => value(schema, branches[place], datum, ty)
+                    .map_err(|fault| within(format_args!(".{name}"), &fault)),
+                None => Ok(Value::Null),
+            };
+            wanted.map(one).collect()
         }
         (Kind::Record { fields, .. }, Datum::Record(values)) => {
             let mut values: Vec<Option<Datum>> = values.into_iter().map(Some).collect();
             let one = |(name, ty): (&str, &Type)| {
-                let Some(at) = fields
-                    .iter()
-                    .position(|field| field.name.eq_ignore_ascii_case(name))
-                else {
+                let Some(at) = place_of(name, fields.iter().map(|field| field.name.as_str())) else {
                     return Ok(Value::Null);
                 };
                 let datum = values[at].take().unwrap_or(Datum::Null);
-                value(schema, fields[at].schema, datum, ty).map_err(|fault| format!("{name}: {fault}"))
+                value(schema, fields[at].schema, datum, ty)
+                    .map_err(|fault| within(format_args!(".{name}"), &fault))
             };
             wanted.map(one).collect()
         }
         (Kind::Primitive(Primitive::Null), _) => Ok(wanted.map(|_| Value::Null).collect()),
         (kind, _) => Err(format!("a record is wanted, and this is {}", kind.name())),
     }
+}
+
+/// The branches of a union besides null.
+pub(super) fn present(schema: &Schema, branches: &[NodeId]) -> impl Iterator<Item = NodeId> + Clone {
+    let is_present = |id: &NodeId| !matches!(schema.node(*id).kind, Kind::Primitive(Primitive::Null));
+    branches.iter().copied().filter(is_present)
+}
+
+/// A union of several types is a STRUCT with a field for each, as in Connect's converter. This is the field's name.
+pub(super) fn branch_name(schema: &Schema, id: NodeId) -> &str {
+    let node = schema.node(id);
+    node.name.as_ref().map_or(node.kind.name(), |name| &name.simple)
+}
+
+/// Whether these are names for the branches of a union, and not for the fields of the record in the branch at `place`.
+fn is_by_branch<'a>(
+    schema: &Schema,
+    branches: &[NodeId],
+    place: usize,
+    mut names: impl Iterator<Item = &'a str> + Clone,
+) -> bool {
+    let present = present(schema, branches);
+    let is_branch = |name: &str| {
+        present
+            .clone()
+            .any(|id| branch_name(schema, id).eq_ignore_ascii_case(name))
+    };
+    let is_field = |name: &str| match &schema.node(branches[place]).kind {
+        Kind::Record { fields, .. } => fields.iter().any(|field| field.name.eq_ignore_ascii_case(name)),
+        _ => false,
+    };
+    present.clone().count() > 1
+        && names.clone().any(is_branch)
+        && !names.any(|name| is_field(name) && !is_branch(name))
+}
+
+/// The scale of a decimal; `None` for other types.
+pub(super) fn scale_of(node: &Node) -> Option<u32> {
+    let has = |name, wanted| property(node, name).and_then(Json::text) == Some(wanted);
+    let is_decimal =
+        has("logicalType", "decimal") || has("connect.name", "org.apache.kafka.connect.data.Decimal");
+    is_decimal.then(|| number_or(node, "scale", 0))
+}
+
+/// Whether a time is counted in smaller units than SQL's milliseconds.
+pub(super) fn is_finer_than_ms(node: &Node) -> bool {
+    let meaning = property(node, "logicalType").and_then(Json::text);
+    meaning.is_some_and(|meaning| meaning.ends_with("-micros") || meaning.ends_with("-nanos"))
 }
 
 fn property<'a>(node: &'a Node, name: &str) -> Option<&'a Json> {
@@ -83,25 +145,36 @@ fn value(schema: &Schema, id: NodeId, datum: Datum, ty: &Type) -> Result<Value, 
     let node = schema.node(id);
     Ok(match (&node.kind, datum, ty) {
         (_, Datum::Null, _) => Value::Null,
+        (Kind::Union(_), Datum::Union(_, inner), _) if matches!(*inner, Datum::Null) => Value::Null,
+        (Kind::Union(_) | Kind::Record { .. }, datum, Type::Struct(wanted)) => {
+            let wanted = wanted.iter().map(|field| (field.name.as_str(), &field.ty));
+            Value::Struct(fields(schema, id, datum, wanted)?.into())
+        }
         (Kind::Union(branches), Datum::Union(place, inner), _) => value(schema, branches[place], *inner, ty)?,
         (Kind::Enum { symbols, .. }, Datum::Whole(place), Type::String) => {
             let symbol = usize::try_from(place).ok().and_then(|place| symbols.get(place));
             symbol.map_or(Value::Null, |symbol| Value::text(symbol.as_str()))
         }
         (_, Datum::Boolean(value), Type::Boolean) => Value::Boolean(value),
-        (_, Datum::Whole(number), ty) => whole(number, ty)?,
+        (Kind::Primitive(_), Datum::Whole(number), ty) => whole(number, ty)?,
+        (_, Datum::Boolean(value), Type::String) => Value::text(value.to_string()),
+        // A float has fewer digits than the double with its value.
+        (Kind::Primitive(Primitive::Float), Datum::Real(number), Type::String) => {
+            Value::text(double_text((number as f32).to_string().parse().unwrap_or(number)))
+        }
+        (_, Datum::Real(number), Type::String) => Value::text(double_text(number)),
         (_, Datum::Real(number), Type::Double) => Value::Double(number),
         (_, Datum::Text(text), Type::String) => Value::text(text.as_str()),
         (_, Datum::Bytes(bytes), Type::Bytes) => Value::Bytes(bytes[..].into()),
         (_, Datum::Bytes(bytes), Type::Decimal(digits)) => {
-            let scale = number_or(node, "scale", 0);
+            let scale = scale_of(node).ok_or("bytes that are no decimal")?;
             let number = BigDecimal::new(BigInt::from_signed_bytes_be(&bytes), i64::from(scale));
             Value::decimal(rounded(&number, digits.scale))
         }
         (Kind::Array(items), Datum::Array(values), Type::Array(element)) => {
-            let values = values
-                .into_iter()
-                .map(|datum| value(schema, *items, datum, element));
+            let values = values.into_iter().enumerate().map(|(at, datum)| {
+                value(schema, *items, datum, element).map_err(|fault| within(format_args!("[{at}]"), &fault))
+            });
             Value::Array(values.collect::<Result<_, _>>()?)
         }
         // Maps with nullable keys are arrays of entries.
@@ -127,10 +200,6 @@ fn value(schema: &Schema, id: NodeId, datum: Datum, ty: &Type) -> Result<Value, 
                 .collect::<Result<BTreeMap<_, _>, Fault>>();
             Value::Map(Arc::new(entries?))
         }
-        (Kind::Record { .. }, datum, Type::Struct(wanted)) => {
-            let wanted = wanted.iter().map(|field| (field.name.as_str(), &field.ty));
-            Value::Struct(fields(schema, id, datum, wanted)?.into())
-        }
         (kind, _, ty) => return Err(format!("{} is no {}", kind.name(), ty.base_name())),
     })
 }
@@ -147,6 +216,7 @@ fn whole(number: i64, ty: &Type) -> Result<Value, Fault> {
         Type::BigInt => Value::BigInt(number),
         #[allow(clippy::cast_precision_loss, reason = "as ksqlDB widens whole numbers")]
         Type::Double => Value::Double(number as f64),
+        Type::String => Value::text(number.to_string()),
         Type::Date => Value::Date(narrow()?),
         Type::Time => Value::Time(narrow()?),
         Type::Timestamp => Value::Timestamp(number),
@@ -282,27 +352,14 @@ fn one(value: &Value, ty: &Type) -> Datum {
     Datum::Union(1, Box::new(plain))
 }
 
-/// The columns of a schema. Fields whose type SQL does not have are left out, as well as those after the
+/// The type of a schema, with its names. Fields whose type SQL does not have are left out, as well as those after the
 /// first [`PARTS_MAX`] parts: a short schema can have billions.
-pub fn columns(schema: &Schema) -> Vec<Column> {
+pub fn root_type(schema: &Schema) -> Option<Type> {
     let mut way = Way {
         inside: Vec::new(),
         left: PARTS_MAX,
     };
-    match &schema.node(schema.root()).kind {
-        Kind::Record { fields, .. } => {
-            way.inside.push(schema.root());
-            let column = |field: &klamm_registry::avro::Field| {
-                let ty = type_of(schema, field.schema, &mut way)?;
-                Some(Column::new(&field.name.to_uppercase(), ty))
-            };
-            fields.iter().filter_map(column).collect()
-        }
-        _ => {
-            let ty = type_of(schema, schema.root(), &mut way);
-            ty.map(|ty| Column::new("ROWVAL", ty)).into_iter().collect()
-        }
-    }
+    type_of(schema, schema.root(), &mut way)
 }
 
 /// The way through a schema.
@@ -342,14 +399,15 @@ fn type_of(schema: &Schema, id: NodeId, way: &mut Way) -> Option<Type> {
         Kind::Primitive(Primitive::Float | Primitive::Double) => Type::Double,
         Kind::Primitive(Primitive::String) | Kind::Enum { .. } => Type::String,
         Kind::Primitive(Primitive::Null) => return None,
-        Kind::Union(branches) => {
-            let null = |branch: &&NodeId| schema.node(**branch).kind != Kind::Primitive(Primitive::Null);
-            let others: Vec<&NodeId> = branches.iter().filter(null).collect();
-            match others[..] {
-                [one] => return type_of(schema, *one, way),
-                _ => return None,
+        Kind::Union(branches) => match present(schema, branches).collect::<Vec<_>>()[..] {
+            [] => return None,
+            [one] => return type_of(schema, one, way),
+            ref several => {
+                let field =
+                    |id: &NodeId| Some((branch_name(schema, *id).to_owned(), type_of(schema, *id, way)?));
+                Type::structure(several.iter().filter_map(field))
             }
-        }
+        },
         Kind::Map(values) => Type::map(Type::String, type_of(schema, *values, way)?),
         Kind::Array(items) => match (type_of(schema, *items, way)?, &schema.node(*items).name) {
             (Type::Struct(fields), Some(_)) if is_entry(schema, *items, &fields) => {
@@ -361,7 +419,7 @@ fn type_of(schema: &Schema, id: NodeId, way: &mut Way) -> Option<Type> {
             way.inside.push(id);
             let fields = fields.iter().filter_map(|field| {
                 let ty = type_of(schema, field.schema, way)?;
-                Some((field.name.to_uppercase(), ty))
+                Some((field.name.clone(), ty))
             });
             let found = Type::structure(fields.collect::<Vec<_>>());
             way.inside.pop();
@@ -379,7 +437,7 @@ fn is_entry(schema: &Schema, id: NodeId, fields: &[crate::types::Field]) -> bool
             .as_ref()
             .is_some_and(|name| name.simple.starts_with(ROW) || name.simple == "MapEntry");
     marked
-        && matches!(fields, [key, value] if key.name == "KEY" && value.name == "VALUE" && key.ty == Type::String)
+        && matches!(fields, [key, value] if key.name.eq_ignore_ascii_case("key") && value.name.eq_ignore_ascii_case("value") && key.ty == Type::String)
 }
 
 #[cfg(test)]
@@ -387,6 +445,10 @@ mod tests {
     use klamm_registry::avro::{datum, parse};
 
     use super::*;
+
+    fn inferred(schema: &Schema) -> Vec<Column> {
+        crate::format::columns_of(&root_type(schema).unwrap().in_upper_case(), Side::Value, false)
+    }
 
     #[test]
     fn rows_come_back_from_avro_and_columns_from_their_schema() {
@@ -417,7 +479,7 @@ mod tests {
         let bytes = datum::write(&schema, &super::datum(&columns, &row, false, Side::Value)).unwrap();
         let read = datum::read(&schema, bytes.into()).unwrap();
         assert_eq!(super::row(&schema, read, &columns, false), Ok(row));
-        assert_eq!(super::columns(&schema), columns);
+        assert_eq!(inferred(&schema), columns);
     }
 
     #[test]
@@ -429,7 +491,7 @@ mod tests {
         let text = format!(
             r#"{{"type":"record","name":"R","fields":[{{"name":"n","type":"int"}},{{"name":"x","type":{doubled}}}]}}"#
         );
-        let columns = super::columns(&parse(&text, &[], true).unwrap());
+        let columns = inferred(&parse(&text, &[], true).unwrap());
         assert_eq!(columns[0], Column::new("N", Type::Integer));
         assert!(columns.iter().all(|column| column.ty.fits(&mut { PARTS_MAX })));
     }
@@ -467,6 +529,65 @@ mod tests {
             )
         };
         assert_eq!(read(Type::BigInt), Ok(vec![Value::BigInt(7), Value::Null]));
-        assert!(read(Type::String).unwrap_err().starts_with("ID: "));
+        assert_eq!(read(Type::String), Ok(vec![Value::text("7"), Value::Null]));
+        assert!(read(Type::Boolean).unwrap_err().ends_with("path: $.ID"));
+    }
+
+    #[test]
+    fn a_union_of_several_types_is_a_struct_with_a_field_for_each() {
+        let point = r#"{"type":"record","name":"geo.Point","fields":[{"name":"x","type":"int"}]}"#;
+        let text = format!(
+            r#"{{"type":"record","name":"R","fields":[{{"name":"v","type":["null","string",{point}]}}]}}"#
+        );
+        let schema = parse(&text, &[], true).unwrap();
+        let columns = inferred(&schema);
+        assert_eq!(
+            columns[0].to_string(),
+            "`V` STRUCT<`STRING` STRING, `POINT` STRUCT<`X` INTEGER>>"
+        );
+        let read = |place, datum, columns: &[Column]| {
+            let record = Datum::Record(vec![Datum::Union(place, Box::new(datum))]);
+            let row = super::row(&schema, record, columns, false).unwrap();
+            String::from_utf8(crate::format::json::write_row(&row, columns, true)).unwrap()
+        };
+        let (text, point) = (
+            || Datum::Text("a".into()),
+            || Datum::Record(vec![Datum::Whole(1)]),
+        );
+        assert_eq!(read(0, Datum::Null, &columns), "null");
+        assert_eq!(read(1, text(), &columns), r#"{"STRING":"a","POINT":null}"#);
+        assert_eq!(read(2, point(), &columns), r#"{"STRING":null,"POINT":{"X":1}}"#);
+        // A column may also have the type of one branch.
+        assert_eq!(read(1, text(), &[Column::new("V", Type::String)]), r#""a""#);
+        let flat = Type::structure([("X".to_owned(), Type::Integer)]);
+        assert_eq!(read(2, point(), &[Column::new("V", flat)]), r#"{"X":1}"#);
+    }
+
+    #[test]
+    fn the_index_of_a_symbol_is_no_number_and_plain_bytes_are_no_decimal() {
+        let read = |schema, datum, ty| {
+            super::row(
+                &parse(schema, &[], true).unwrap(),
+                datum,
+                &[Column::new("A", ty)],
+                true,
+            )
+        };
+        assert!(
+            read(
+                r#"{"type":"enum","name":"E","symbols":["A"]}"#,
+                Datum::Whole(0),
+                Type::Integer
+            )
+            .is_err()
+        );
+        assert!(
+            read(
+                r#""bytes""#,
+                Datum::Bytes("1".into()),
+                Type::Decimal(Digits::new(4, 2))
+            )
+            .is_err()
+        );
     }
 }

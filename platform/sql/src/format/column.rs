@@ -20,7 +20,7 @@ impl Column {
 
 impl Display for Column {
     fn fmt(&self, out: &mut Formatter<'_>) -> fmt::Result {
-        write!(out, "`{}` {}", self.name, self.ty)
+        write!(out, "`{}` {}", self.name.replace('`', "``"), self.ty)
     }
 }
 
@@ -29,4 +29,56 @@ impl Display for Column {
 pub enum Side {
     Key,
     Value,
+}
+
+/// The columns for the type of a schema: one for each field, or a single one if the value stands alone or has no fields.
+pub fn columns_of(ty: &Type, side: Side, alone: bool) -> Vec<Column> {
+    match (ty, side) {
+        (Type::Struct(fields), _) if !alone => {
+            let columns = fields
+                .iter()
+                .map(|field| Column::new(&field.name, field.ty.clone()));
+            columns.collect()
+        }
+        (_, Side::Key) => vec![Column::new("ROWKEY", ty.clone())],
+        (_, Side::Value) => vec![Column::new("ROWVAL", ty.clone())],
+    }
+}
+
+/// The type of a whole key or value with these columns.
+pub fn type_of(columns: &[Column], alone: bool) -> Type {
+    if alone {
+        return columns[0].ty.clone();
+    }
+    Type::structure(
+        columns
+            .iter()
+            .map(|column| (column.name.clone(), column.ty.clone())),
+    )
+}
+
+/// The index of a name among others, in any letter case. A name in the exact case takes precedence.
+pub fn place_of<'a>(name: &str, names: impl Iterator<Item = &'a str> + Clone) -> Option<usize> {
+    let mut first = None;
+    for (at, known) in names
+        .clone()
+        .enumerate()
+        .filter(|(_, known)| known.eq_ignore_ascii_case(name))
+    {
+        if known == name {
+            return Some(at);
+        }
+        first = first.or(Some(at));
+    }
+    if first.is_some() || name.is_ascii() {
+        return first;
+    }
+    let upper = name.to_uppercase();
+    names.map(str::to_uppercase).position(|known| known == upper)
+}
+
+/// Adds a step such as `.PRICE` or `[2]` to the front of the path with which a fault ends.
+pub fn within(step: impl Display, fault: &str) -> String {
+    let (fault, path) = fault.rsplit_once(", path: $").unwrap_or((fault, ""));
+    format!("{fault}, path: ${step}{path}")
 }

@@ -11,7 +11,7 @@ use crate::value::{Row, Value, cast, text};
 
 pub fn read(bytes: &[u8], columns: &[Column], delimiter: char) -> Result<Row, Fault> {
     let line = std::str::from_utf8(bytes).map_err(|_| "no UTF-8".to_owned())?;
-    let fields = split(line, delimiter)?;
+    let fields = split(line.trim_start_matches('\u{feff}'), delimiter)?;
     if fields.len() != columns.len() {
         return Err(format!(
             "Unexpected field count, csvFields:{} schemaFields:{}",

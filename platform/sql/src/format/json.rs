@@ -7,7 +7,7 @@ use std::sync::Arc;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
-use super::Column;
+use super::column::{Column, place_of, within};
 use crate::expression::Fault;
 use crate::json;
 use crate::time;
@@ -42,6 +42,7 @@ pub fn read_special_row(
     special: Special,
 ) -> Result<Row, Fault> {
     let text = std::str::from_utf8(bytes).map_err(|_| "no UTF-8".to_owned())?;
+    let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     if alone {
         if !json::is_valid(text) {
             return Err("no JSON".to_owned());
@@ -56,26 +57,11 @@ pub fn read_special_row(
         };
         match read(value, &columns[at].ty, special, 0) {
             Ok(value) => row[at] = value,
-            Err(error) => fault = Some(format!("{error}, path: $.{}", columns[at].name)),
+            Err(error) => fault = Some(within(format_args!(".{}", columns[at].name), &error)),
         }
     })
     .ok_or("no JSON object")?;
     fault.map_or(Ok(row), Err)
-}
-
-/// The index of a member's name in any case. A name in the exact case takes precedence.
-fn place_of<'a>(name: &str, names: impl Iterator<Item = &'a str>) -> Option<usize> {
-    let mut first = None;
-    for (at, known) in names
-        .enumerate()
-        .filter(|(_, known)| known.eq_ignore_ascii_case(name))
-    {
-        if known == name {
-            return Some(at);
-        }
-        first = first.or(Some(at));
-    }
-    first
 }
 
 /// Converts valid JSON to a type. Equivalent values of other types are converted.
@@ -109,16 +95,19 @@ fn read(text: &str, ty: &Type, special: Special, depth: usize) -> Result<Value, 
         }
         Type::Array(element) => {
             let elements = json::elements(text).ok_or_else(wrong)?;
-            let elements = elements
-                .into_iter()
-                .map(|text| read(text, element, special, depth + 1));
+            let elements = elements.into_iter().enumerate().map(|(at, text)| {
+                read(text, element, special, depth + 1)
+                    .map_err(|fault| within(format_args!("[{at}]"), &fault))
+            });
             Ok(Value::Array(elements.collect::<Result<_, _>>()?))
         }
         Type::Map(_, value) => {
             let members = json::members(text).ok_or_else(wrong)?;
-            let entries = members
-                .into_iter()
-                .map(|(name, text)| Ok((Value::text(name), read(text, value, special, depth + 1)?)));
+            let entries = members.into_iter().map(|(name, text)| {
+                let value = read(text, value, special, depth + 1);
+                let value = value.map_err(|fault| within(format_args!(".{name}"), &fault))?;
+                Ok((Value::text(name), value))
+            });
             Ok(Value::Map(Arc::new(
                 entries.collect::<Result<BTreeMap<_, _>, Fault>>()?,
             )))
@@ -127,7 +116,9 @@ fn read(text: &str, ty: &Type, special: Special, depth: usize) -> Result<Value, 
             let mut values = vec![Value::Null; fields.len()];
             for (name, text) in json::members(text).ok_or_else(wrong)? {
                 if let Some(at) = place_of(&name, fields.iter().map(|field| &*field.name)) {
-                    values[at] = read(text, &fields[at].ty, special, depth + 1)?;
+                    let value = read(text, &fields[at].ty, special, depth + 1);
+                    values[at] =
+                        value.map_err(|fault| within(format_args!(".{}", fields[at].name), &fault))?;
                 }
             }
             Ok(Value::Struct(values.into()))
@@ -153,20 +144,22 @@ fn scalar(text: &str, ty: &Type) -> Option<Value> {
     let whole = || match text.parse::<i64>() {
         Ok(number) => Some(number),
         Err(_) if quoted => None,
-        // 1.0 and 1e3 are whole numbers too.
-        Err(_) => text.parse::<f64>().ok().map(|number| number as i64),
+        // 1.0 and 1e3 are whole numbers too, and ksqlDB cuts off a fraction.
+        Err(_) => {
+            let number = text.parse::<f64>().ok()?;
+            (number.abs() < i64::MAX as f64).then_some(number as i64)
+        }
     };
     Some(match ty {
         Type::Boolean => Value::Boolean(match text {
-            "true" => true,
-            "false" => false,
-            other if quoted => other.eq_ignore_ascii_case("true"),
+            _ if text.eq_ignore_ascii_case("true") => true,
+            _ if text.eq_ignore_ascii_case("false") => false,
             _ => return None,
         }),
         Type::Integer => Value::Integer(i32::try_from(whole()?).ok()?),
         Type::BigInt => Value::BigInt(whole()?),
         Type::Date => Value::Date(i32::try_from(whole()?).ok()?),
-        Type::Time => Value::Time(i32::try_from(whole()?).ok()?),
+        Type::Time => Value::Time(i32::try_from(whole().filter(|ms| (0..time::DAY_MS).contains(ms))?).ok()?),
         Type::Timestamp => Value::Timestamp(whole()?),
         Type::Double | Type::Decimal(_) => {
             if matches!(text, "true" | "false") {

@@ -3,7 +3,7 @@
 use klamm_registry::Json;
 
 use super::Column;
-use crate::types::{Digits, Type};
+use crate::types::{Digits, PARTS_MAX, Type};
 
 /// The precision of a decimal whose schema has none.
 const PRECISION: u32 = 64;
@@ -88,15 +88,41 @@ fn plain(ty: &Type) -> Json {
     }
 }
 
-/// The columns of a schema. Properties whose type SQL does not have are left out.
-pub fn columns(schema: &Json) -> Vec<Column> {
-    match type_of(schema, 0) {
-        Some(Type::Struct(fields)) => fields
-            .iter()
-            .map(|field| Column::new(&field.name, field.ty.clone()))
-            .collect(),
-        ty => ty.map(|ty| Column::new("ROWVAL", ty)).into_iter().collect(),
+/// The type of a schema, with its names. Properties whose type SQL does not have are left out.
+pub fn root_type(schema: &Json) -> Option<Type> {
+    let mut way = Way {
+        root: schema,
+        inside: Vec::new(),
+        left: PARTS_MAX,
+    };
+    type_of(schema, &mut way)
+}
+
+/// The way through a schema.
+struct Way<'a> {
+    root: &'a Json,
+    /// The surrounding schemas: a recursive type cannot be a column.
+    inside: Vec<&'a Json>,
+    /// How many more parts the columns may have: references multiply them.
+    left: usize,
+}
+
+/// The schema that describes a value other than null: behind references within the document, and choices with null.
+pub(super) fn resolved<'a>(root: &'a Json, mut schema: &'a Json) -> &'a Json {
+    for _ in 0..DEPTH_MAX {
+        let pointer = schema
+            .text_of("$ref")
+            .and_then(|reference| reference.strip_prefix('#'));
+        let step = |json: &'a Json, name: &str| json.get(&name.replace("~1", "/").replace("~0", "~"));
+        let pointer = pointer.filter(|pointer| pointer.is_empty() || pointer.starts_with('/'));
+        let target = pointer.and_then(|pointer| pointer.split('/').skip(1).try_fold(root, step));
+        let next = target.unwrap_or_else(|| present(schema));
+        if std::ptr::eq(schema, next) {
+            break;
+        }
+        schema = next;
     }
+    schema
 }
 
 /// The part of a schema that is not for null.
@@ -112,12 +138,25 @@ fn present(schema: &Json) -> &Json {
     }
 }
 
-fn type_of(schema: &Json, depth: usize) -> Option<Type> {
-    if depth > DEPTH_MAX {
+fn type_of<'a>(schema: &'a Json, way: &mut Way<'a>) -> Option<Type> {
+    let schema = resolved(way.root, schema);
+    way.left = way.left.checked_sub(1)?;
+    if way.inside.len() > DEPTH_MAX || way.inside.iter().any(|outer| std::ptr::eq(*outer, schema)) {
         return None;
     }
-    let schema = present(schema);
-    let kind = schema.get("type")?;
+    way.inside.push(schema);
+    let found = own_type(schema, way);
+    way.inside.pop();
+    found
+}
+
+fn own_type<'a>(schema: &'a Json, way: &mut Way<'a>) -> Option<Type> {
+    let Some(kind) = schema.get("type") else {
+        let mut symbols = schema.get("enum")?.elements()?.iter();
+        return symbols
+            .all(|symbol| matches!(symbol, Json::String(_) | Json::Null))
+            .then_some(Type::String);
+    };
     let mut kinds = kind.elements().unwrap_or(std::slice::from_ref(kind)).iter();
     let kind = kinds.find_map(|kind| kind.text().filter(|kind| *kind != "null"))?;
     let connect = schema.text_of("connect.type").unwrap_or_default();
@@ -134,7 +173,7 @@ fn type_of(schema: &Json, depth: usize) -> Option<Type> {
         }
         _ => {}
     }
-    let inner = |name| type_of(schema.get(name)?, depth + 1);
+    let mut inner = |name| type_of(schema.get(name)?, way);
     Some(match (kind, connect) {
         ("boolean", _) => Type::Boolean,
         ("integer", "int8" | "int16" | "int32") => Type::Integer,
@@ -152,9 +191,7 @@ fn type_of(schema: &Json, depth: usize) -> Option<Type> {
                 Some(Json::Number(index)) => index.as_u64().unwrap_or(u64::MAX),
                 _ => u64::MAX,
             });
-            let field = |(name, property): &(String, Json)| {
-                Some((name.to_uppercase(), type_of(property, depth + 1)?))
-            };
+            let field = |(name, property): &'a (String, Json)| Some((name.clone(), type_of(property, way)?));
             Type::structure(fields.into_iter().filter_map(field))
         }
         _ => return None,
@@ -164,6 +201,12 @@ fn type_of(schema: &Json, depth: usize) -> Option<Type> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::format::{Side, columns_of};
+
+    fn inferred(schema: &str) -> Vec<Column> {
+        let ty = root_type(&Json::parse(schema).unwrap()).unwrap();
+        columns_of(&ty.in_upper_case(), Side::Value, false)
+    }
 
     #[test]
     fn columns_come_back_from_their_schema() {
@@ -178,13 +221,13 @@ mod tests {
         .map(|(name, ty)| Column::new(name, ty))
         .collect();
         let schema = super::schema(&columns, false);
-        assert_eq!(super::columns(&Json::parse(&schema).unwrap()), columns);
+        assert_eq!(inferred(&schema), columns);
         let alone = super::schema(&columns[1..2], true);
         assert_eq!(
             alone,
             r#"{"oneOf":[{"type":"null"},{"type":"integer","connect.type":"int32"}]}"#
         );
-        let alone = super::columns(&Json::parse(&alone).unwrap());
+        let alone = inferred(&alone);
         assert_eq!(alone, [Column::new("ROWVAL", Type::Integer)]);
     }
 
@@ -192,8 +235,16 @@ mod tests {
     fn a_schema_that_others_wrote_has_columns_too() {
         let schema = r#"{"type":"object","properties":{"id":{"type":"integer"},"name":{"type":["null","string"]},
                          "tags":{"type":"array","items":{"type":"string"}},"any":{}}}"#;
-        let columns = super::columns(&Json::parse(schema).unwrap());
+        let columns = inferred(schema);
         let shown: Vec<String> = columns.iter().map(ToString::to_string).collect();
         assert_eq!(shown, ["`ID` BIGINT", "`NAME` STRING", "`TAGS` ARRAY<STRING>"]);
+    }
+
+    #[test]
+    fn references_and_enums_are_columns_unless_they_contain_themselves() {
+        let schema = r##"{"type":"object","definitions":{"A":{"type":"object","properties":{"zip":{"type":"string"}}}},
+            "properties":{"at":{"oneOf":[{"type":"null"},{"$ref":"#/definitions/A"}]},"size":{"enum":["S","L"]},"next":{"$ref":"#"}}}"##;
+        let shown: Vec<String> = inferred(schema).iter().map(ToString::to_string).collect();
+        assert_eq!(shown, ["`AT` STRUCT<`ZIP` STRING>", "`SIZE` STRING"]);
     }
 }

@@ -1,5 +1,6 @@
 //! Formats of keys and values: [`Codec`] reads and writes the columns of a key or value. `json`, `delimited`, `kafka`,
-//! `protobuf` and `avro` encode; this module knows which columns each format supports.
+//! `protobuf` and `avro` encode; `registered` writes with a schema of another application. This module knows which
+//! columns each format supports.
 //!
 //! AVRO, JSON_SR and PROTOBUF have their schemas in a registry, which only the server can reach. So their codec uses the
 //! bytes of internal topics, and the server converts when it reads and writes records.
@@ -17,8 +18,9 @@ pub mod json;
 pub mod json_schema;
 mod kafka;
 pub mod protobuf;
+pub mod registered;
 
-pub use column::{Column, Side};
+pub use column::{Column, Side, columns_of, place_of, type_of};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
@@ -90,6 +92,8 @@ pub struct Format {
     pub unwrapped: Option<bool>,
     /// The name of the record in AVRO, with its namespace; `None` for the default.
     pub full_name: Option<String>,
+    /// The registered schema that is written; `None` for one that is made from the columns.
+    pub schema_id: Option<i32>,
 }
 
 impl Format {
@@ -99,6 +103,7 @@ impl Format {
             delimiter: None,
             unwrapped: None,
             full_name: None,
+            schema_id: None,
         }
     }
 

@@ -254,8 +254,15 @@ fn message_value(text: &str, ty: &Type) -> Option<Result<Value, Fault>> {
             let decimal = BigDecimal::new(unscaled, number("scale").clamp(0, 1000));
             Ok(Value::decimal(rounded(&decimal, digits.scale)))
         }
+        Type::BigInt if member("seconds").is_some() => {
+            let at = message_value(text, &Type::Timestamp)?;
+            at.map(|at| at.as_i64().map_or(Value::Null, Value::BigInt))
+        }
         // google.protobuf.Int32Value and the like.
-        ty => read_value(member("value").unwrap_or("null"), ty, message_value),
+        ty => match member("value") {
+            None if !members.is_empty() => Err(format!("a message is no {}", ty.base_name())),
+            value => read_value(value.unwrap_or("null"), ty, message_value),
+        },
     })
 }
 

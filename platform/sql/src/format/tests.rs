@@ -117,3 +117,47 @@ fn what_a_format_cannot_hold_is_named() {
 fn check_format(kind: Kind, columns: &[Column], side: Side) -> Result<(), String> {
     super::check(&Format::new(kind), columns, side)
 }
+
+#[test]
+fn json_that_does_not_fit_is_an_error_with_its_path_and_never_another_value() {
+    let read = |ty: Type, text: &str| {
+        let items = Type::array(Type::structure([("PRICE".to_owned(), ty)]));
+        let codec = Codec::new(
+            &Format::new(Kind::Json),
+            &[Column::new("ITEMS", items)],
+            Side::Value,
+        );
+        codec.read(format!(r#"{{"items":[{{}},{{"price":{text}}}]}}"#).as_bytes())
+    };
+    for (ty, text) in [
+        (Type::Boolean, r#""yes""#),
+        (Type::Boolean, "1"),
+        (Type::BigInt, "9223372036854775808"),
+        (Type::Timestamp, "-1e30"),
+        (Type::Integer, "2147483648"),
+        (Type::Time, "86400000"),
+    ] {
+        let fault = read(ty, text).unwrap_err();
+        assert!(fault.ends_with(", path: $.ITEMS[1].PRICE"), "{fault}");
+    }
+    assert_eq!(
+        read(Type::Boolean, r#""TRUE""#).unwrap(),
+        read(Type::Boolean, "true").unwrap()
+    );
+    assert_eq!(
+        read(Type::Integer, "1e3").unwrap(),
+        read(Type::Integer, "1000").unwrap()
+    );
+}
+
+#[test]
+fn a_byte_order_mark_and_the_case_of_accented_names_change_nothing() {
+    let columns = [Column::new("PRÉNOM", Type::String)];
+    for (kind, text) in [
+        (Kind::Json, "\u{feff}{\"prénom\":\"Zoé\"}"),
+        (Kind::Delimited, "\u{feff}Zoé"),
+    ] {
+        let codec = Codec::new(&Format::new(kind), &columns, Side::Value);
+        assert_eq!(codec.read(text.as_bytes()), Ok(vec![Value::text("Zoé")]));
+    }
+}

@@ -41,23 +41,23 @@ const SYMBOLS: [&str; 31] = [
 /// # Errors
 /// If a quote or comment is not closed, or a character begins no token.
 pub fn tokens(text: &str) -> Result<Vec<Located>, SyntaxError> {
+    each_token(text).collect()
+}
+
+/// The same one by one. The tokens go on after an unexpected character, and end with what is not closed.
+pub fn each_token(text: &str) -> impl Iterator<Item = Result<Located, SyntaxError>> {
     let mut lexer = Lexer {
         text,
         at: 0,
         line: 1,
         column: 1,
     };
-    let mut found = Vec::new();
-    loop {
-        lexer.skip_space()?;
-        let (from, at) = (lexer.at, lexer.position());
-        if from == text.len() {
-            return Ok(found);
-        }
-        let token = lexer.token()?;
-        let to = lexer.at;
-        found.push(Located { token, at, from, to });
-    }
+    std::iter::from_fn(move || lexer.located().transpose())
+}
+
+/// Some editors begin a file with a byte order mark, and scripts are joined from files.
+fn is_space(c: char) -> bool {
+    c.is_whitespace() || c == '\u{feff}'
 }
 
 struct Lexer<'a> {
@@ -67,8 +67,19 @@ struct Lexer<'a> {
     column: u32,
 }
 
-impl Lexer<'_> {
-    fn rest(&self) -> &str {
+impl<'a> Lexer<'a> {
+    fn located(&mut self) -> Result<Option<Located>, SyntaxError> {
+        self.skip_space()?;
+        let (from, at) = (self.at, self.position());
+        if from == self.text.len() {
+            return Ok(None);
+        }
+        let token = self.token()?;
+        let to = self.at;
+        Ok(Some(Located { token, at, from, to }))
+    }
+
+    fn rest(&self) -> &'a str {
         &self.text[self.at..]
     }
 
@@ -79,8 +90,15 @@ impl Lexer<'_> {
         }
     }
 
-    fn error(&self, what: impl Into<String>) -> SyntaxError {
-        SyntaxError::new(self.position(), what)
+    /// An error at the present position. The lexer passes over the bytes that it is about.
+    fn error(&mut self, bytes: usize, what: impl Into<String>) -> SyntaxError {
+        let error = SyntaxError::new(self.position(), what);
+        self.advance(bytes);
+        error
+    }
+
+    fn not_closed(&mut self, what: &str) -> SyntaxError {
+        self.error(self.rest().len(), format!("a {what} that is not closed"))
     }
 
     fn advance(&mut self, bytes: usize) {
@@ -98,14 +116,14 @@ impl Lexer<'_> {
 
     fn skip_space(&mut self) -> Result<(), SyntaxError> {
         loop {
-            let space = self.rest().len() - self.rest().trim_start().len();
+            let space = self.rest().len() - self.rest().trim_start_matches(is_space).len();
             self.advance(space);
             let rest = self.rest();
             let comment = if rest.starts_with("--") {
                 rest.find('\n').unwrap_or(rest.len())
             } else if rest.starts_with("/*") {
                 let end = rest.find("*/");
-                end.ok_or_else(|| self.error("a comment that is not closed"))? + 2
+                end.ok_or_else(|| self.not_closed("comment"))? + 2
             } else {
                 return Ok(());
             };
@@ -122,7 +140,7 @@ impl Lexer<'_> {
             '`' | '"' => Ok(Token::Quoted(self.quoted(first)?)),
             '$' if second == '{' => {
                 let end = rest.find('}');
-                let end = end.ok_or_else(|| self.error("a variable that is not closed"))?;
+                let end = end.ok_or_else(|| self.not_closed("variable"))?;
                 let name = rest[2..end].to_owned();
                 self.advance(end + 1);
                 Ok(Token::Variable(name))
@@ -132,7 +150,13 @@ impl Lexer<'_> {
             _ if first.is_alphabetic() || first == '_' => Ok(self.word()),
             _ => {
                 let symbol = SYMBOLS.iter().find(|symbol| rest.starts_with(**symbol));
-                let symbol = symbol.ok_or_else(|| self.error(format!("unexpected character '{first}'")))?;
+                let Some(symbol) = symbol else {
+                    let hint = match first {
+                        '\u{2018}'..='\u{201f}' => ": text needs straight quotes, as in 'text'",
+                        _ => "",
+                    };
+                    return Err(self.error(first.len_utf8(), format!("unexpected character '{first}'{hint}")));
+                };
                 self.advance(symbol.len());
                 Ok(Token::Symbol(symbol))
             }
@@ -153,7 +177,7 @@ impl Lexer<'_> {
                 return Ok(found);
             }
         }
-        Err(self.error(format!("a {quote} that is not closed")))
+        Err(self.not_closed(&quote.to_string()))
     }
 
     fn word(&mut self) -> Token {

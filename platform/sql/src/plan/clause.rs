@@ -9,8 +9,20 @@ use crate::types::Type;
 pub enum Purpose<'a> {
     /// For a stream or table, whose key must be among the columns.
     Into(&'a str),
-    /// For a client.
-    Client,
+    /// For a client, which may be told when a row of a table is deleted.
+    Client { sees_deletions: bool },
+}
+
+impl Purpose<'_> {
+    pub fn is_client(self) -> bool {
+        matches!(self, Purpose::Client { .. })
+    }
+
+    pub fn sees_deletions(self) -> bool {
+        self != Purpose::Client {
+            sees_deletions: false,
+        }
+    }
 }
 
 /// Completes an error message with the clause.

@@ -22,17 +22,39 @@ pub struct Topic {
     pub partitions: Option<i32>,
     pub replicas: Option<i16>,
     pub retention_ms: Option<i64>,
-    /// Whether it belongs to a table without windows, for which the last record of each key is enough.
-    pub compacted: bool,
+    /// The RETENTION of its windows.
+    pub windows_ms: Option<i64>,
+    /// Its `cleanup.policy`.
+    pub policy: &'static str,
 }
 
-fn topic(properties: &Properties, source: &Source) -> Result<Topic, String> {
+impl Topic {
+    /// Whether records are deleted when they are old.
+    pub fn expires(&self) -> bool {
+        self.policy != "compact"
+    }
+
+    /// Its `retention.ms`, where the query's source has this one. -1 is for ever; `None` leaves it to the broker.
+    pub fn retention_with(&self, source_ms: Option<i64>) -> Option<i64> {
+        let wanted = self.retention_ms.or(source_ms).into_iter().chain(self.windows_ms);
+        wanted
+            .max_by_key(|ms| ms.cast_unsigned())
+            .filter(|_| self.expires())
+    }
+}
+
+fn topic(properties: &Properties, source: &Source, windows_ms: Option<i64>) -> Result<Topic, String> {
     Ok(Topic {
         name: source.topic.clone(),
         partitions: properties.partitions()?,
         replicas: properties.replicas()?,
         retention_ms: properties.retention_ms()?,
-        compacted: source.kind == SourceKind::Table && source.window.is_none(),
+        windows_ms,
+        policy: match (source.kind, source.window) {
+            (SourceKind::Stream, _) => "delete",
+            (SourceKind::Table, None) => "compact",
+            (SourceKind::Table, Some(_)) => "compact,delete",
+        },
     })
 }
 
@@ -120,11 +142,15 @@ pub fn create_source(
     }
     source.value_format.unwrapped = properties.unwrapped(value_kind, source.value.len(), settings)?;
     check(&source)?;
-    let topic = topic(&properties, &source)?;
+    let topic = topic(&properties, &source, None)?;
     Ok(Some((source, topic)))
 }
 
-fn formats(properties: &Properties, settings: &Settings) -> Result<(Kind, Kind), String> {
+/// The formats of key and value in a CREATE with columns.
+///
+/// # Errors
+/// With ksqlDB's messages.
+pub fn formats(properties: &Properties, settings: &Settings) -> Result<(Kind, Kind), String> {
     let (key, value) = properties.formats()?;
     let standard = |name: &str| {
         let given = settings.get(&format!("ksql.persistence.default.format.{name}"));
@@ -308,6 +334,7 @@ pub fn create_as(
         _ => Format {
             unwrapped: None,
             full_name: None,
+            schema_id: None,
             ..inherited.clone()
         },
     };
@@ -337,7 +364,8 @@ pub fn create_as(
     };
     check(&source)?;
     let sink = sink(&source, &plan);
-    let topic = topic(&properties, &source)?;
+    let windows_ms = create.query.window.and_then(|window| window.retention_ms);
+    let topic = topic(&properties, &source, windows_ms)?;
     Ok(Some(Created {
         source,
         sink,

@@ -17,9 +17,10 @@ mod relation;
 mod replace;
 
 pub use clause::Purpose;
-pub use create::{Topic, alter, create_as, create_source, insert_into};
+pub use create::{Topic, alter, create_as, create_source, formats, insert_into};
 pub use node::{
-    Aggregation, Closing, ForeignJoin, JoinLayout, Node, Plan, Read, Repartition, Sink, StreamJoin, Windows,
+    Aggregation, Closing, ForeignJoin, JoinLayout, KeyColumn, Node, Plan, Read, Repartition, Sink,
+    StreamJoin, Windows,
 };
 pub use properties::Properties;
 pub use query::plan;

@@ -22,6 +22,17 @@ pub struct Plan {
     /// All streams and tables that the query reads.
     pub sources: Vec<String>,
     pub limit: Option<u64>,
+    /// For a client that is told about deletions in a table: which columns of `value` a deleted row still has.
+    pub tombstone: Option<Vec<Option<KeyColumn>>>,
+}
+
+/// A part of the key that identifies a row of a table.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum KeyColumn {
+    /// By its index in the key.
+    Part(usize),
+    WindowStart,
+    WindowEnd,
 }
 
 /// A step. Its output is the input of one other step.

@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::clause::Purpose;
-use super::node::{Node, Plan};
+use super::node::{KeyColumn, Node, Plan};
 use super::relation::{KeyPart, PSEUDO, Relation};
 use crate::expression::{Checked, Checker, Code, Refused, Scope, ScopeColumn};
 use crate::format::Column;
-use crate::language::{ColumnName, Expression, LIST_MAX, Position, Query, SelectItem, quoted};
+use crate::language::{ColumnName, Expression, LIST_MAX, Position, Query, SelectItem, SourceKind, quoted};
 use crate::types::Type;
 
 /// A column of the result.
@@ -140,7 +140,7 @@ pub fn wanted(
                 let name = match alias {
                     Some(alias) => {
                         let reserved = PSEUDO.contains(&alias.as_str()) && !relation.joined;
-                        if reserved && purpose != Purpose::Client {
+                        if reserved && !purpose.is_client() {
                             return Err(format!(
                                 "`{alias}` is a reserved column name. You cannot use it as an alias for a column."
                             ));
@@ -154,7 +154,7 @@ pub fn wanted(
         }
     }
     let found = wanted.found;
-    if purpose != Purpose::Client
+    if !purpose.is_client()
         && let Some((name, _)) = found.iter().find(|(name, _)| {
             // ROWTIME and similar columns are allowed if they are the key.
             PSEUDO.contains(&name.as_str()) && !relation.key.iter().any(|part| part.name == *name)
@@ -166,7 +166,7 @@ pub fn wanted(
     }
     let mut seen = BTreeSet::new();
     for (name, _) in &found {
-        if !seen.insert(name) && purpose != Purpose::Client {
+        if !seen.insert(name) && !purpose.is_client() {
             return Err(format!(
                 "The projection contains the column `{name}` more than once."
             ));
@@ -195,7 +195,7 @@ fn all(
         let column = &relation.columns[at];
         let bound = matches!(column.name.as_str(), "WINDOWSTART" | "WINDOWEND");
         if source.is_some_and(|source| column.source != source)
-            || (bound && !relation.joined && purpose != Purpose::Client)
+            || (bound && !relation.joined && !purpose.is_client())
         {
             continue;
         }
@@ -273,6 +273,18 @@ pub fn project(
             return Err("The projection contains no value columns.".to_owned());
         }
     }
+    let key_column = |item: &Item| match (item.name.as_str(), relation.window) {
+        ("WINDOWSTART", Some(_)) => Some(KeyColumn::WindowStart),
+        ("WINDOWEND", Some(_)) => Some(KeyColumn::WindowEnd),
+        _ => relation
+            .key
+            .iter()
+            .position(|part| part.codes.contains(&item.code))
+            .map(KeyColumn::Part),
+    };
+    let has_tombstones =
+        purpose.is_client() && purpose.sees_deletions() && relation.kind == SourceKind::Table;
+    let tombstone = has_tombstones.then(|| items.iter().map(key_column).collect());
     let codes = items.iter().map(|item| item.code.clone()).collect();
     let value = items.iter().map(|item| Column::new(&item.name, item.ty.clone()));
     Ok(Plan {
@@ -286,6 +298,7 @@ pub fn project(
         value_format: relation.value_format,
         sources,
         limit,
+        tombstone,
     })
 }
 

@@ -7,12 +7,13 @@ use crate::format::{Format, Kind};
 use crate::language::{self, Expression, Unit};
 use crate::settings::Settings;
 
-const KNOWN: [&str; 20] = [
+const KNOWN: [&str; 22] = [
     "FORMAT",
     "KAFKA_TOPIC",
     "KEY_DELIMITER",
     "KEY_FORMAT",
     "KEY_SCHEMA_FULL_NAME",
+    "KEY_SCHEMA_ID",
     "PARTITIONS",
     "QUERY_ID",
     "REPLICAS",
@@ -23,6 +24,7 @@ const KNOWN: [&str; 20] = [
     "VALUE_DELIMITER",
     "VALUE_FORMAT",
     "VALUE_SCHEMA_FULL_NAME",
+    "VALUE_SCHEMA_ID",
     "VALUE_AVRO_SCHEMA_FULL_NAME",
     "WINDOW_SIZE",
     "WINDOW_TYPE",
@@ -44,11 +46,8 @@ impl Properties {
             .filter(|name| !KNOWN.contains(name))
             .collect();
         if !unknown.is_empty() {
-            let schema = unknown
-                .iter()
-                .any(|name| name.contains("SCHEMA") || name.contains("PROTOBUF"));
-            let hint = if schema {
-                "\nIds of schemas and representations of NULL cannot be chosen"
+            let hint = if unknown.iter().any(|name| name.contains("PROTOBUF")) {
+                "\nRepresentations of NULL cannot be chosen"
             } else {
                 ""
             };
@@ -74,6 +73,10 @@ impl Properties {
             .transpose()
     }
 
+    pub fn has(&self, name: &str) -> bool {
+        self.0.contains_key(name)
+    }
+
     pub fn topic(&self) -> Option<String> {
         self.text("KAFKA_TOPIC")
     }
@@ -92,6 +95,15 @@ impl Properties {
 
     pub fn retention_ms(&self) -> Result<Option<i64>, String> {
         self.number("RETENTION_MS")
+    }
+
+    pub fn cleanup_policy(&self) -> Option<String> {
+        self.text("CLEANUP_POLICY")
+    }
+
+    /// `side` is `KEY` or `VALUE`.
+    pub fn schema_id(&self, side: &str) -> Result<Option<i32>, String> {
+        self.number(&format!("{side}_SCHEMA_ID"))
     }
 
     /// The formats of key and value; `None` if not given.
@@ -157,6 +169,13 @@ impl Properties {
                 Some(full_name) => format.full_name = Some(full_name),
                 None => {}
             }
+        }
+        format.schema_id = self.schema_id(side)?;
+        if format.schema_id.is_some() && !format.kind.has_schema() {
+            return Err(format!(
+                "{side}_FORMAT should support schema inference when {side}_SCHEMA_ID is provided. Current format is {}.",
+                format.kind.name()
+            ));
         }
         Ok(format)
     }

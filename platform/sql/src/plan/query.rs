@@ -19,6 +19,25 @@ pub fn plan(
     query: &Query,
     purpose: Purpose<'_>,
 ) -> Result<Plan, String> {
+    if purpose.is_client() && aggregates_alone(query).is_some() {
+        if query.emit.is_none() {
+            return Err(
+                "Pull queries don't support aggregate functions. Add EMIT CHANGES if you intended to issue a push query."
+                    .to_owned(),
+            );
+        }
+        // All rows are one group.
+        let group_by = Some(vec![Expression::Integer(1)]);
+        return plan(
+            catalog,
+            settings,
+            &Query {
+                group_by,
+                ..query.clone()
+            },
+            purpose,
+        );
+    }
     let mut found = relation::from(catalog, query)?;
     let scope = Scope {
         columns: found.columns.clone(),
@@ -30,8 +49,8 @@ pub fn plan(
             filter,
             checked.map_err(|refused| in_clause("WHERE", refused))?,
         )?;
-        // Joins know the row before a change, and clients see no deletions.
-        let needs_deletions = purpose != Purpose::Client || query.group_by.is_some();
+        // Joins know the row before a change.
+        let needs_deletions = purpose.sees_deletions() || query.group_by.is_some();
         found.node = if found.kind == SourceKind::Table && !found.joined && needs_deletions {
             Node::KeepMatching(Box::new(found.node), code)
         } else {

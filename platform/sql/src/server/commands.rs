@@ -23,7 +23,7 @@ use super::surroundings::{apart, blocking, deeply};
 use crate::language;
 use crate::plan::Plan;
 use crate::settings::Settings;
-use crate::world::{Applied, Query, World};
+use crate::world::{Applied, Query, Rules, World};
 
 const TOPIC: Str = Str::from_static("_confluent-ksql-default__command_topic");
 
@@ -122,6 +122,7 @@ async fn follow_once(server: &Server) -> Result<std::convert::Infallible, Failur
                 let value = record.value.as_deref().unwrap_or_default();
                 server.apply(&mut world, record.offset, value);
             }
+            server.tables.retain(&world.catalog);
             server.shared().world = Arc::new(world);
         }
         if consumer.is_at_end() {
@@ -155,7 +156,11 @@ impl Server {
         let text = command["statement"].as_str().unwrap_or_default();
         // A replay must accept every statement that was accepted originally, or the replaced query would run
         // again.
-        world.allows_any_replacement = command["klammVersion"].is_null();
+        world.rules = match command["klammVersion"].as_u64() {
+            None => Rules::First,
+            Some(..=2) => Rules::Unguarded,
+            Some(_) => Rules::Guarded,
+        };
         let mut id = String::new();
         let apply = || {
             let parsed = language::statements(text).map_err(|error| error.to_string())?;
@@ -165,7 +170,7 @@ impl Server {
             })
         };
         let result = deeply(apply).and_then(|applied| applied);
-        world.allows_any_replacement = false;
+        world.rules = Rules::default();
         let mut shared = self.shared();
         shared.results.insert(offset, (id, result));
         if shared.results.len() > RESULTS_MAX {
@@ -194,7 +199,7 @@ impl Server {
             if query.paused || shared.runners.contains_key(id) {
                 continue;
             }
-            match Runner::start(&self.means, query) {
+            match Runner::start(&self.means.for_sources(&shared.world, &query.plan.sources), query) {
                 Ok(runner) => drop(shared.runners.insert(id.clone(), runner)),
                 Err(error) => tracing::error!("query {id} cannot start: {error}"),
             }
@@ -271,7 +276,8 @@ fn command(text: &str, settings: &Settings) -> ProducerRecord {
         .iter()
         .map(|(name, value)| (name.to_owned(), Value::from(value)))
         .collect();
-    let command = json!({ "statement": text, "streamsProperties": properties, "klammVersion": 2 });
+    let command =
+        json!({ "statement": text, "streamsProperties": properties, "klammVersion": Rules::default() as u8 });
     ProducerRecord {
         topic: TOPIC,
         partition: Some(0),

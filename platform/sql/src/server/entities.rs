@@ -82,6 +82,25 @@ pub fn row_json(row: &Row, columns: &[Column]) -> Vec<u8> {
     out
 }
 
+/// A row as a message of `/query` and of websockets.
+pub fn row_message(columns: &[u8], is_tombstone: bool) -> Vec<u8> {
+    let mark: &[u8] = if is_tombstone {
+        br#","tombstone":true"#
+    } else {
+        b""
+    };
+    [br#"{"row":{"columns":"#, columns, mark, b"}}"].concat()
+}
+
+/// An answer to a statement.
+pub fn entity(kind: &str, text: &str, rest: Value) -> Value {
+    let mut all = json!({ "@type": kind, "statementText": format!("{text};"), "warnings": [] });
+    if let (Value::Object(all), Value::Object(rest)) = (&mut all, rest) {
+        all.extend(rest);
+    }
+    all
+}
+
 /// `stream/NAME/create`.
 pub fn command_id(statement: &Statement) -> String {
     let kind = |kind: &SourceKind| kind.name();

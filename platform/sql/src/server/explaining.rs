@@ -72,7 +72,16 @@ impl Server {
             Statement::CreateAs(create) => &create.query,
             _ => return Err("The provided statement does not run a ksql query".to_owned()),
         };
-        let for_client = || plan::plan(&world.catalog, settings, select, Purpose::Client);
+        let for_client = || {
+            plan::plan(
+                &world.catalog,
+                settings,
+                select,
+                Purpose::Client {
+                    sees_deletions: false,
+                },
+            )
+        };
         let describe = || {
             if matches!(statement, Statement::Select(_)) {
                 return Ok::<_, String>(description(&for_client()?, text, settings));
@@ -121,7 +130,7 @@ impl Server {
         };
         let (mut rows, mut bytes, mut written) = (Vec::new(), 0, 0_u64);
         while let Some(row) = timeout_at(deadline, started.rows.recv()).await.map_err(late)? {
-            let row = row?;
+            let row = row?.row;
             written += 1;
             if rows.len() < ROWS_MAX && bytes <= ROWS_BYTES_MAX {
                 let row = row_json(&row, &started.columns);
@@ -131,11 +140,12 @@ impl Server {
                 }
             }
         }
-        let tally = started.tally.try_recv().unwrap_or_default();
+        let mut tally = json!(started.tally.try_recv().unwrap_or_default());
+        tally["written"] = written.into();
         Ok(json!({
             "columnNames": started.columns.iter().map(|column| &column.name).collect::<Vec<_>>(),
             "rows": rows,
-            "records": { "read": tally.read, "written": written, "faults": tally.faults, "lastFault": tally.last_fault },
+            "records": tally,
         }))
     }
 }

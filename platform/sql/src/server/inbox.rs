@@ -36,14 +36,6 @@ pub fn consumer(cluster: &Cluster, places: Vec<(Place, Start)>) -> Consumer {
     consumer
 }
 
-/// A fault with the place of its record. It may quote a value of any size, so it is cut short.
-pub fn located(topic: &Str, record: &Record, fault: &str) -> String {
-    format!(
-        "{topic}-{} at offset {}: {fault:.1000}",
-        record.partition, record.offset
-    )
-}
-
 /// See the module.
 pub struct Inbox {
     queues: Vec<Queue>,
@@ -128,6 +120,13 @@ impl Inbox {
                 queue.records = VecDeque::new();
             }
         }
+    }
+
+    /// The offset of the first waiting record of each partition that has one.
+    pub fn firsts(&self) -> impl Iterator<Item = (&Place, i64)> {
+        self.queues
+            .iter()
+            .filter_map(|queue| Some((&queue.place, queue.records.front()?.offset)))
     }
 
     /// How many offsets are not processed yet; `None` if unknown.

@@ -6,8 +6,10 @@ use klamm_client::Options;
 use klamm_registry::{Refusal, Schemas};
 use tokio::runtime::Handle;
 
+use super::faults::Log;
 use super::memory::Budget;
 use super::state_dir::StateDir;
+use crate::world::World;
 
 /// See the module.
 #[derive(Clone)]
@@ -17,8 +19,21 @@ pub struct Means {
     pub registry: Registry,
     /// For the queries of clients.
     pub budget: Arc<Budget>,
-    /// For persistent queries.
+    /// For persistent queries, and the copies of tables.
     pub state: Arc<StateDir>,
+    /// `None` for a query whose faults are only counted.
+    pub log: Option<Log>,
+}
+
+impl Means {
+    /// The means for a query of these streams and tables. If it reads the processing log, each of its own entries there
+    /// could cause another one, without end.
+    pub fn for_sources(&self, world: &World, sources: &[String]) -> Means {
+        Means {
+            log: self.log.clone().filter(|_| !world.is_fed_by_log(sources)),
+            ..self.clone()
+        }
+    }
 }
 
 /// The schema registry. Its state is in memory once, and kept up to date by the runtime that created it.

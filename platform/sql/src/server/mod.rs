@@ -1,9 +1,10 @@
 //! The SQL server: a `node` with statements in a topic that all nodes read (`commands`), `persistent` queries with their
-//! topics (`layout`) and state (`store`, `state_dir`), queries of clients (`reading`, `printing`), and ksqlDB's REST
-//! interface (`rest`, `websocket`, `statements`, `explaining`, `entities`).
+//! topics (`layout`) and state (`store`, `state_dir`), queries of clients (`reading`, `tables`, `printing`), and ksqlDB's
+//! REST interface (`rest`, `websocket`, `statements`, `changes`, `explaining`, `entities`). `faults` counts and logs the
+//! records that queries cannot use.
 
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use klamm_client::Options;
 use klamm_http::Part;
@@ -11,10 +12,12 @@ use klamm_http::Part;
 use self::node::Server;
 
 mod assertions;
+mod changes;
 mod commands;
 mod entities;
 mod explaining;
 mod failure;
+mod faults;
 mod inbox;
 mod layout;
 mod means;
@@ -31,12 +34,27 @@ mod state_dir;
 mod statements;
 mod store;
 mod surroundings;
+mod tables;
 mod websocket;
+
+/// The servers of this process, for its metrics.
+static SERVERS: Mutex<Vec<Weak<Server>>> = Mutex::new(Vec::new());
+
+/// How many records a persistent query of this process could not use since it last started, by reason.
+pub fn fault_counts(query: &str) -> Vec<(&'static str, u64)> {
+    let servers = SERVERS.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    let health = |server: &Weak<Server>| Some(server.upgrade()?.shared().runners.get(query)?.health());
+    let health = servers.iter().find_map(health).unwrap_or_default();
+    health.counts.faults.counts().collect()
+}
 
 /// SQL on this cluster. Existing queries continue as soon as the cluster can be reached. They keep their state in
 /// `state_dir`, which is created with the first one.
 pub fn part(options: Options, state_dir: PathBuf) -> Part {
     let server = Arc::new(Server::new(options, state_dir));
+    let mut servers = SERVERS.lock().unwrap_or_else(PoisonError::into_inner);
+    servers.retain(|server| server.strong_count() > 0);
+    servers.push(Arc::downgrade(&server));
     let following = tokio::spawn(commands::follow(Arc::clone(&server)));
     let mut part = Part::new("SQL", rest::router(Arc::clone(&server)), rest::refuse);
     let watched = Arc::clone(&server);

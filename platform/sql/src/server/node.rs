@@ -13,13 +13,15 @@ use tokio::sync::{Notify, OnceCell, Semaphore, watch};
 
 use super::commands::Runner;
 use super::failure::Failure;
+use super::faults::Log;
 use super::means::{Means, Registry};
 use super::memory::Budget;
 use super::persistent::{Health, RECORD_BYTES_MAX};
-use super::schemas::{Formats, Schemas};
+use super::schemas::Schemas;
 use super::state_dir::StateDir;
 use super::surroundings::deeply;
-use crate::catalog::Source;
+use super::tables::Tables;
+use crate::catalog::{Catalog, Source};
 use crate::engine::Written;
 use crate::world::{Applied, Query, World};
 
@@ -37,6 +39,7 @@ pub struct Server {
     pub producer: OnceCell<Producer>,
     pub schemas: tokio::sync::Mutex<Schemas>,
     pub shared: Mutex<Shared>,
+    pub tables: Arc<Tables>,
     /// A place for each websocket: the HTTP server does not count a connection after its upgrade.
     pub sockets: Arc<Semaphore>,
     /// The offset behind the last applied command.
@@ -66,9 +69,11 @@ impl Server {
             registry: Registry::new(options.clone()),
             budget: Budget::of_clients(),
             state: Arc::new(StateDir::new(state_dir)),
+            log: Some(Log::start(options.clone())),
             options,
         };
         Server {
+            tables: Arc::default(),
             schemas: tokio::sync::Mutex::new(Schemas::new(&means.registry)),
             means,
             cluster: OnceCell::new(),
@@ -92,7 +97,7 @@ impl Server {
     pub async fn insert(&self, source: &Source, mut written: Written) -> Result<(), Failure> {
         if source.key_format.kind.has_schema() || source.value_format.kind.has_schema() {
             let mut schemas = self.schemas.lock().await;
-            written = schemas.written(Formats::of_source(source), written).await?;
+            written = schemas.inserted(source, written).await?;
         }
         let record = ProducerRecord {
             topic: source.topic.as_str().into(),
@@ -174,6 +179,7 @@ impl Server {
     }
 
     pub async fn stop(&self) {
+        self.tables.retain(&Catalog::default());
         let runners = std::mem::take(&mut self.shared().runners);
         for runner in runners.values() {
             runner.tell();

@@ -1,7 +1,7 @@
 //! Queries whose rows go to a client: a push query continues as records arrive, a pull query ends with the present
 //! rows.
 //!
-//! Both read the topics themselves, so any node can answer for all keys.
+//! They read the topics themselves, or a copy of a table on this node (`tables`), so any node can answer for all keys.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -12,25 +12,27 @@ use klamm_client::admin::{Target, TimeSpec};
 use klamm_client::consumer::{Consumer, Start};
 use klamm_client::{Admin, Cluster};
 use klamm_protocol::Str;
+use serde::Serialize;
 use tokio::sync::{mpsc, oneshot};
+use tokio::time::timeout;
 
 use super::entities::Refused;
 use super::failure::Failure;
+use super::faults::{Faults, Origin};
 use super::inbox::{self, IDLE, Inbox, Place};
 use super::means::Means;
-use super::memory::{Budget, Share};
+use super::memory::Share;
 use super::node::{READERS_MAX, Server};
 use super::schemas::Schemas;
 use super::surroundings::{apart, chance, now_ms};
-use crate::engine::{From, Memory, Output, Record, Task, Topology};
-use crate::expression::Fault;
+use super::tables::Tables;
+use crate::catalog::Source;
+use crate::engine::{Done, Event, From, Memory, Output, Record, Task, Topology};
 use crate::format::Column;
-use crate::plan::Plan;
-use crate::value::Row;
-
-/// From this size on, a pull query keeps only the records of a table that match its condition. Below it, the
-/// query saves the work of evaluating records that later ones replace.
-const UNFILTERED_BYTES_MAX: usize = 4 << 20;
+use crate::language::SourceKind;
+use crate::lookup;
+use crate::plan::{KeyColumn, Plan};
+use crate::value::{Row, Value};
 
 /// Which records of streams a query reads. Tables are always read from their first one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,12 +48,21 @@ pub enum Extent {
 }
 
 /// A row, or the error that ended the query.
-pub type Answer = Result<Row, String>;
+pub type Answer = Result<Change, String>;
+
+/// A row for a client.
+pub struct Change {
+    pub row: Row,
+    /// Whether the row was deleted from its table. Only the columns of its key have values then.
+    pub is_tombstone: bool,
+}
 
 /// A client's query that was started.
 pub struct Started {
     pub id: String,
     pub columns: Vec<Column>,
+    /// The names that identify a row, in a pull query of a table.
+    pub key: Vec<String>,
     /// It closes when the query ends.
     pub rows: mpsc::Receiver<Answer>,
     /// Sent before `rows` closes.
@@ -69,11 +80,11 @@ impl Drop for Started {
 }
 
 /// The records that a query has processed.
-#[derive(Default)]
+#[derive(Default, Serialize)]
 pub struct Tally {
-    pub read: u64,
-    pub faults: u64,
-    pub last_fault: Option<Fault>,
+    read: u64,
+    #[serde(flatten)]
+    faults: Faults,
 }
 
 impl Server {
@@ -102,20 +113,45 @@ impl Server {
         let (id, ended) = self.admit()?;
         let (sender, rows) = mpsc::channel(256);
         let (teller, tally) = oneshot::channel();
+        let world = self.world();
+        let table = world.catalog.get(&plan.sources[0]).cloned();
+        let table = table.filter(|source| extent == Extent::Present && source.kind == SourceKind::Table);
+        let key = table.iter().flat_map(|table| {
+            let bounds = table
+                .window
+                .map(|_| ["WINDOWSTART", "WINDOWEND"])
+                .into_iter()
+                .flatten();
+            table.key.iter().map(|column| column.name.as_str()).chain(bounds)
+        });
         let started = Started {
-            id,
+            id: id.clone(),
             columns: plan.value.clone(),
+            key: key.map(str::to_owned).collect(),
             rows,
             tally,
             extent,
             limited: plan.limit.is_some(),
             ended: Arc::clone(&ended),
         };
-        let means = self.means.clone();
+        let (mut means, tables) = (
+            self.means.for_sources(&world, &plan.sources),
+            Arc::clone(&self.tables),
+        );
+        // A dry run writes nothing.
+        means.log.take_if(|_| matches!(extent, Extent::Sample(_)));
         let spawned = apart("sql-client", async move || {
-            let mut reader = Reader::new(&means, &plan, ended, sender);
+            let mut reader = Reader::new(id, &means, &plan, ended, sender);
+            let read = match reader.topology.clone().inputs[0]
+                .from
+                .source()
+                .filter(|_| table.is_some())
+            {
+                Some(table) => reader.look_up(&tables, table).await,
+                None => reader.read(extent).await,
+            };
             // The client may have gone.
-            if let Err(failure) = reader.read(&means, extent).await {
+            if let Err(failure) = read {
                 let _ = reader.rows.send(Err(failure.to_string())).await;
             }
             let _ = teller.send(reader.tally);
@@ -125,7 +161,10 @@ impl Server {
     }
 }
 
-struct Reader {
+struct Reader<'a> {
+    id: String,
+    means: &'a Means,
+    plan: &'a Plan,
     topology: Arc<Topology>,
     schemas: Schemas,
     task: Task,
@@ -138,11 +177,20 @@ struct Reader {
     tally: Tally,
 }
 
-impl Reader {
-    fn new(means: &Means, plan: &Plan, ended: Arc<AtomicBool>, rows: mpsc::Sender<Answer>) -> Reader {
+impl<'a> Reader<'a> {
+    fn new(
+        id: String,
+        means: &'a Means,
+        plan: &'a Plan,
+        ended: Arc<AtomicBool>,
+        rows: mpsc::Sender<Answer>,
+    ) -> Reader<'a> {
         let topology = Arc::new(Topology::new(&plan.root));
         let mut state = Memory::default();
         Reader {
+            id,
+            means,
+            plan,
             task: Task::new(Arc::clone(&topology), chance(), &mut state).until(Arc::clone(&ended)),
             topology,
             schemas: Schemas::new(&means.registry),
@@ -159,16 +207,57 @@ impl Reader {
         self.left == 0 || self.ended.load(Ordering::Relaxed)
     }
 
-    async fn read(&mut self, means: &Means, extent: Extent) -> Result<(), Failure> {
-        let cluster = Cluster::connect(means.options.clone()).await?;
+    /// Answers a pull query from the copy of its table.
+    async fn look_up(&mut self, tables: &Tables, table: &Source) -> Result<(), Failure> {
+        let (mut spans, mut is_first) = (
+            VecDeque::from(lookup::spans(&self.plan.root, table, now_ms())),
+            true,
+        );
+        while !spans.is_empty() && !self.is_over() {
+            let (rows, left) = {
+                let mut page =
+                    std::pin::pin!(tables.read(self.means, table, &spans, std::mem::take(&mut is_first)));
+                loop {
+                    match timeout(IDLE, &mut page).await {
+                        Ok(page) => break page?,
+                        Err(_) if self.is_over() => {
+                            return Err(Failure::Away("The query was ended".to_owned()));
+                        }
+                        Err(_) => {}
+                    }
+                }
+            };
+            spans = left;
+            for row in rows {
+                let (partition, offset) = table.place_of(&row);
+                let record = Record {
+                    partition,
+                    offset,
+                    ..Record::default()
+                };
+                let event = Event {
+                    key: None,
+                    window: None,
+                    row: Some(row),
+                    before: None,
+                    timestamp: 0,
+                    headers: record.headers.clone(),
+                };
+                let mut done = Done::default();
+                self.task.run(0, event, now_ms(), &mut self.state, &mut done);
+                self.deliver(done, &table.topic, Some(table), &record).await;
+            }
+        }
+        Ok(())
+    }
+
+    async fn read(&mut self, extent: Extent) -> Result<(), Failure> {
+        let cluster = Cluster::connect(self.means.options.clone()).await?;
         let admin = Admin::new(cluster.clone());
         let starts = starts(&admin, &self.topology, extent).await?;
         let places: Vec<Place> = starts.iter().map(|(place, _)| place.clone()).collect();
         let mut inbox = Inbox::new(places.clone());
         let mut consumer = inbox::consumer(&cluster, starts);
-        let mut table = Table::new(&means.budget);
-        let is_table =
-            extent == Extent::Present && self.topology.inputs.iter().any(|input| input.from.is_table());
         let is_finite = matches!(extent, Extent::Present | Extent::Sample(_));
         // The ends are fixed first: a topic may be written faster than this query reads it.
         let mut ends = BTreeMap::new();
@@ -179,92 +268,112 @@ impl Reader {
         while !(self.is_over() || is_finite && inbox.lag() == Some(0)) {
             fill(&mut inbox, &mut consumer, &ends).await?;
             while !self.is_over()
-                && let Some((at, mut record)) = inbox.pop()
+                && let Some((at, record)) = inbox.pop()
             {
-                let topic = &places[at].0;
-                if !is_table {
-                    self.send(topic, &record).await?;
-                    continue;
-                }
-                if table.bytes > UNFILTERED_BYTES_MAX && self.rows_of(topic, &record).await?.is_empty() {
-                    record.value = None;
-                }
-                table.take(record)?;
-            }
-        }
-        for record in table.latest.values() {
-            if !self.is_over() {
-                self.send(&places[0].0, record).await?;
+                self.process(&places[at].0, &record).await?;
             }
         }
         Ok(())
     }
 
-    async fn send(&mut self, topic: &Str, record: &Record) -> Result<(), Failure> {
-        for row in self.rows_of(topic, record).await? {
-            if self.is_over() || self.rows.send(Ok(row)).await.is_err() {
-                break;
-            }
-            self.left -= 1;
-        }
-        Ok(())
-    }
-
-    async fn rows_of(&mut self, topic: &Str, first: &Record) -> Result<Vec<Row>, Failure> {
-        let reads = |from: &From| matches!(from, From::Source(source) if *source.topic == **topic);
-        let inputs = self.topology.inputs.iter().enumerate();
-        let (mut waiting, mut rows, mut faults) = (VecDeque::new(), Vec::new(), Vec::new());
-        for (at, input) in inputs.filter(|(_, input)| reads(&input.from)) {
-            match Schemas::concern(&input.from) {
-                None => waiting.push_back((at, first.clone())),
-                Some(source) => match self.schemas.record(source, first).await? {
-                    Ok(record) => waiting.push_back((at, record)),
-                    Err(fault) => faults.push(fault),
-                },
-            }
-        }
+    async fn process(&mut self, topic: &str, first: &Record) -> Result<(), Failure> {
+        let topology = Arc::clone(&self.topology);
+        let inputs = || topology.inputs.iter().map(|input| &input.from).enumerate();
+        let readers = inputs().filter(|(_, from)| from.source().is_some_and(|source| source.topic == topic));
+        let mut waiting: VecDeque<_> = readers.map(|(at, _)| (at, first.clone())).collect();
         while !self.is_over()
             && let Some((input, record)) = waiting.pop_front()
         {
-            let done = self.task.process(input, &record, now_ms(), &mut self.state);
-            faults.extend(done.faults);
-            for output in done.outputs {
-                match output {
-                    // Deletions in a table are no rows.
-                    Output::Row(event) => rows.extend(event.row),
-                    // The same task handles all keys.
-                    Output::Through {
-                        repartition,
-                        key,
-                        value,
-                        timestamp,
-                        headers,
-                    } => {
-                        let to =
-                            |from: &From| matches!(from, From::Repartition(number) if *number == repartition);
-                        let at = self.topology.inputs.iter().position(|input| to(&input.from));
-                        let record = Record {
-                            partition: 0,
-                            offset: 0,
-                            timestamp,
-                            key: key.map(Bytes::from),
-                            value: Some(value.into()),
-                            headers,
-                        };
-                        waiting.extend(at.map(|at| (at, record)));
-                    }
-                }
+            let source = topology.inputs[input].from.source();
+            let process = |record: &Record| self.task.process(input, record, now_ms(), &mut self.state);
+            let done = self.schemas.process(source, &record, process).await?;
+            // The same task handles all keys.
+            for (repartition, record) in self.deliver(done, topic, source, first).await {
+                let to =
+                    inputs().find(|(_, from)| matches!(from, From::Repartition(at) if *at == repartition));
+                waiting.extend(to.map(|(at, _)| (at, record)));
             }
         }
         self.tally.read += 1;
-        self.tally.faults += faults.len() as u64;
-        if let Some(fault) = faults.last() {
-            self.tally.last_fault = Some(inbox::located(topic, first, fault));
-        }
         self.task.settle(&mut self.state);
-        self.share.hold(self.state.bytes()).map_err(Failure::Said)?;
-        Ok(rows)
+        self.share.hold(self.state.bytes()).map_err(Failure::Said)
     }
+
+    /// Sends the rows for a record and notes its faults. Returns its records for internal topics.
+    async fn deliver(
+        &mut self,
+        done: Done,
+        topic: &str,
+        source: Option<&Source>,
+        record: &Record,
+    ) -> Vec<(usize, Record)> {
+        let mut through = Vec::new();
+        // The results of a task that was told to end are invalid.
+        if self.is_over() {
+            return through;
+        }
+        for flaw in &done.faults {
+            let origin = Origin {
+                query: &self.id,
+                topic,
+                source,
+                record,
+            };
+            self.tally
+                .faults
+                .note(flaw, origin, self.means.log.as_ref())
+                .await;
+        }
+        for output in done.outputs {
+            match output {
+                Output::Row(event) => {
+                    if let Some(change) = change(self.plan, event).filter(|_| !self.is_over()) {
+                        // A client that has gone has also ended the query.
+                        let _ = self.rows.send(Ok(change)).await;
+                        self.left -= 1;
+                    }
+                }
+                Output::Through {
+                    repartition,
+                    key,
+                    value,
+                    timestamp,
+                    headers,
+                } => {
+                    let record = Record {
+                        partition: 0,
+                        offset: 0,
+                        timestamp,
+                        key: key.map(Bytes::from),
+                        value: Some(value.into()),
+                        headers,
+                    };
+                    through.push((repartition, record));
+                }
+            }
+        }
+        through
+    }
+}
+
+/// What a client sees of an event; `None` for a deletion that it is not told about.
+fn change(plan: &Plan, event: Event) -> Option<Change> {
+    let is_tombstone = event.row.is_none();
+    let value = |column: &Option<KeyColumn>| match column.as_ref()? {
+        KeyColumn::Part(at) => event.key.as_ref()?.get(*at).cloned(),
+        KeyColumn::WindowStart => Some(Value::BigInt(event.window?.0)),
+        KeyColumn::WindowEnd => Some(Value::BigInt(event.window?.1)),
+    };
+    let row = match event.row {
+        Some(row) => row,
+        None => plan
+            .tombstone
+            .as_ref()?
+            .iter()
+            .map(|column| value(column).unwrap_or_default())
+            .collect(),
+    };
+    Some(Change { row, is_tombstone })
 }
 
 /// Fetches more records. Of a partition in `ends`, only those before that offset count.
@@ -328,42 +437,4 @@ pub async fn partitions(admin: &Admin, topic: &str) -> Result<BTreeSet<Place>, F
         .keys()
         .map(|partition| (topic.clone(), *partition))
         .collect())
-}
-
-/// The last record of each key.
-struct Table {
-    latest: BTreeMap<(i32, Option<Bytes>), Record>,
-    bytes: usize,
-    share: Share,
-}
-
-impl Table {
-    fn new(budget: &Arc<Budget>) -> Table {
-        Table {
-            latest: BTreeMap::new(),
-            bytes: 0,
-            share: Share::new(budget),
-        }
-    }
-
-    fn take(&mut self, mut record: Record) -> Result<(), Failure> {
-        // A copy, as a slice would keep the whole fetched response in memory.
-        let own = |part: Option<Bytes>| part.map(|bytes| Bytes::copy_from_slice(&bytes));
-        (record.key, record.value) = (own(record.key), own(record.value));
-        record.headers = Arc::default();
-        let size = |record: &Record| {
-            let part = |bytes: &Option<Bytes>| bytes.as_ref().map_or(0, Bytes::len);
-            2 * size_of::<Record>() + part(&record.key) + part(&record.value)
-        };
-        let place = (record.partition, record.key.clone());
-        let added = size(&record);
-        let before = if record.value.is_some() {
-            self.bytes += added;
-            self.latest.insert(place, record)
-        } else {
-            self.latest.remove(&place)
-        };
-        self.bytes -= before.as_ref().map_or(0, size);
-        self.share.hold(self.bytes).map_err(Failure::Said)
-    }
 }

@@ -17,7 +17,7 @@ use http_body::Frame;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 
-use super::entities::{Refused, row_json};
+use super::entities::{Refused, row_json, row_message};
 use super::failure::Failure;
 use super::node::{READERS_MAX, Server};
 use super::reading::{Extent, Started};
@@ -26,6 +26,7 @@ use super::surroundings::now_ms;
 use super::websocket::{self, Feed};
 use crate::language::{Emit, Query, Statement};
 use crate::plan::{self, Purpose};
+use crate::settings::check_request_property;
 
 const JSON: &str = "application/json";
 const LINES: &str = "application/vnd.ksqlapi.delimited.v1";
@@ -102,13 +103,16 @@ async fn healthcheck(State(server): Shared) -> Response {
 
 /// Parses a request: its text and session. Waits for the command that it names, which another node may have taken.
 async fn request(server: &Server, body: &[u8]) -> Result<(String, Session), Refused> {
-    let body: Value = serde_json::from_slice(body)
+    let body: Value = serde_json::from_slice(body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body))
         .map_err(|error| Refused::generic(40000, format!("Invalid request: {error}")))?;
     let text = body["ksql"].as_str().or_else(|| body["sql"].as_str());
     let text = text
         .ok_or_else(|| Refused::generic(40000, "The request has no \"ksql\" or \"sql\""))?
         .to_owned();
-    let mut session = Session::default();
+    let mut session = Session {
+        asks_for_tombstones: body["klammTombstones"] == true,
+        ..Session::default()
+    };
     let word = |value: &Value| {
         value
             .as_str()
@@ -116,11 +120,18 @@ async fn request(server: &Server, body: &[u8]) -> Result<(String, Session), Refu
     };
     for name in ["streamsProperties", "properties"] {
         for (name, value) in body[name].as_object().into_iter().flatten() {
+            if value.is_null() {
+                continue;
+            }
+            let warning = check_request_property(name, &word(value));
+            session
+                .warnings
+                .extend(warning.map_err(|error| Refused::generic(40000, error))?);
             session.settings.set(name, &word(value));
         }
     }
     for (name, value) in body["sessionVariables"].as_object().into_iter().flatten() {
-        session.variables.insert(name.clone(), word(value));
+        session.variables.define(name, &word(value));
     }
     if let Some(offset) = body["commandSequenceNumber"].as_i64()
         && !server.has_applied(offset).await
@@ -154,12 +165,19 @@ fn pull_refusal(query: &Query) -> Option<&'static str> {
 }
 
 impl Server {
-    async fn select(&self, text: &str, session: &mut Session) -> Result<Started, Refused> {
+    async fn select(
+        &self,
+        text: &str,
+        session: &mut Session,
+        has_tombstones: bool,
+    ) -> Result<Started, Refused> {
         let mut found = None;
         let mut last = String::new();
         for one in self.parse(text, session).await? {
+            if session.apply(&one)? {
+                continue;
+            }
             match one.statement {
-                Statement::Set { property, value } => session.settings.set(&property, &value),
                 Statement::Select(query) if found.is_none() => found = Some(query),
                 _ => {
                     return Err(Refused::statement(
@@ -182,7 +200,13 @@ impl Server {
         }
         let plan = || {
             let catalog = &self.world().catalog;
-            plan::plan(catalog, &session.settings, &query, Purpose::Client)
+            let sees_deletions = has_tombstones && !pull;
+            plan::plan(
+                catalog,
+                &session.settings,
+                &query,
+                Purpose::Client { sees_deletions },
+            )
         };
         let planned = self.deeply(plan).await.and_then(|plan| plan);
         let plan = planned.map_err(|error| Refused::statement(error, &last))?;
@@ -199,7 +223,8 @@ impl Server {
 struct Rows {
     started: Started,
     before: Option<String>,
-    row: fn(&[u8]) -> Vec<u8>,
+    /// From the columns in JSON, and whether they are a tombstone.
+    row: fn(&[u8], bool) -> Vec<u8>,
     failed: fn(&str) -> Vec<u8>,
     after: Option<Vec<u8>>,
 }
@@ -218,7 +243,10 @@ impl http_body::Body for Rows {
         }
         match self.started.rows.poll_recv(context) {
             Poll::Pending => Poll::Pending,
-            Poll::Ready(Some(Ok(row))) => part((self.row)(&row_json(&row, &self.started.columns))),
+            Poll::Ready(Some(Ok(change))) => part((self.row)(
+                &row_json(&change.row, &self.started.columns),
+                change.is_tombstone,
+            )),
             Poll::Ready(Some(Err(error))) => {
                 self.after = None;
                 part((self.failed)(&error))
@@ -249,14 +277,19 @@ async fn query(State(server): Shared, body: Bytes) -> Result<Response, Refused> 
     if let Some(lines) = server.print(&text, &session).await? {
         return Ok(Body::new(Lines(lines)).into_response());
     }
-    let started = server.select(&text, &mut session).await?;
-    let schema: Vec<_> = started.columns.iter().map(ToString::to_string).collect();
+    let started = server.select(&text, &mut session, true).await?;
+    let mark = |name: &String| if started.key.contains(name) { " KEY" } else { "" };
+    let schema: Vec<_> = started
+        .columns
+        .iter()
+        .map(|column| format!("{column}{}", mark(&column.name)))
+        .collect();
     let header = json!({ "header": { "queryId": started.id, "schema": schema.join(", ") } });
     let rows = if started.extent == Extent::Present {
         Rows {
             started,
             before: Some(format!("[{header}")),
-            row: |columns| [b",\n{\"row\":{\"columns\":", columns, b"}}"].concat(),
+            row: |columns, _| [&b",\n"[..], &row_message(columns, false)].concat(),
             failed: |error| format!(",\n{}]", json!({ "errorMessage": { "message": error } })).into_bytes(),
             after: Some(b"]".to_vec()),
         }
@@ -270,7 +303,7 @@ async fn query(State(server): Shared, body: Bytes) -> Result<Response, Refused> 
         Rows {
             started,
             before: Some(format!("[{header},\n")),
-            row: |columns| [b"{\"row\":{\"columns\":", columns, b"}},\n"].concat(),
+            row: |columns, is_tombstone| [&row_message(columns, is_tombstone)[..], b",\n"].concat(),
             failed: |error| format!("{}]", json!({ "errorMessage": { "message": error } })).into_bytes(),
             after: Some(format!("{}]", json!({ "finalMessage": end })).into_bytes()),
         }
@@ -284,7 +317,9 @@ fn failed(error: &str) -> Value {
 
 async fn query_stream(State(server): Shared, headers: HeaderMap, body: Bytes) -> Result<Response, Refused> {
     let (text, mut session) = request(&server, &body).await?;
-    let started = server.select(&text, &mut session).await?;
+    // ksqlDB's clients expect nothing but rows here.
+    let has_tombstones = session.asks_for_tombstones && !wants_json(&headers);
+    let started = server.select(&text, &mut session, has_tombstones).await?;
     let names: Vec<_> = started.columns.iter().map(|column| column.name.clone()).collect();
     let types: Vec<_> = started
         .columns
@@ -296,7 +331,7 @@ async fn query_stream(State(server): Shared, headers: HeaderMap, body: Bytes) ->
         let rows = Rows {
             started,
             before: Some(format!("[{header}")),
-            row: |columns| [b",\n", columns].concat(),
+            row: |columns, _| [b",\n", columns].concat(),
             failed: |error| format!(",\n{}]", failed(error)).into_bytes(),
             after: Some(b"]".to_vec()),
         };
@@ -305,7 +340,10 @@ async fn query_stream(State(server): Shared, headers: HeaderMap, body: Bytes) ->
     let rows = Rows {
         started,
         before: Some(format!("{header}\n")),
-        row: |columns| [columns, b"\n"].concat(),
+        row: |columns, is_tombstone| match is_tombstone {
+            true => [b"{\"tombstone\":", columns, b"}\n"].concat(),
+            false => [columns, b"\n"].concat(),
+        },
         failed: |error| format!("{}\n", failed(error)).into_bytes(),
         after: None,
     };
@@ -335,7 +373,7 @@ async fn socket_query(
         let (text, mut session) = request(&server, body.as_bytes()).await?;
         match server.print(&text, &session).await? {
             Some(lines) => Ok(Feed::Lines(lines)),
-            None => server.select(&text, &mut session).await.map(Feed::Rows),
+            None => server.select(&text, &mut session, true).await.map(Feed::Rows),
         }
     };
     let feed = feed

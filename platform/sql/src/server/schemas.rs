@@ -10,17 +10,21 @@
 
 use std::collections::BTreeMap;
 
-use bytes::{BufMut, Bytes};
+use bytes::Bytes;
 use klamm_registry::avro::{self, datum};
-use klamm_registry::{Candidate, Decoder, Refusal};
+use klamm_registry::{Candidate, Decoder, Messages, Refusal, SchemaType};
 
 use super::failure::Failure;
 use super::means::Registry;
 use crate::catalog::{Source, WindowKind};
-use crate::engine::{From, Record, Written};
+use crate::engine::{Done, Flaw, Reason, Record, Written};
 use crate::expression::Fault;
-use crate::format::{Column, Format, Kind, Side, avro as avro_rows, json, json_schema, protobuf};
+use crate::format::{
+    Column, Format, Kind, Side, avro as avro_rows, columns_of, json, json_schema, protobuf, registered,
+    type_of,
+};
 use crate::plan::Sink;
+use crate::types::{PARTS_MAX, Type};
 use crate::value::{Row, decode_row, encode_row};
 
 /// Schemas that were read or registered by one query.
@@ -30,6 +34,9 @@ pub struct Schemas {
     /// Schemas for writing, by subject: the id, and in AVRO the schema itself.
     written: BTreeMap<String, (i32, Option<avro::Schema>)>,
 }
+
+/// The id of a schema, and a row in its encoding; or why the row does not fit.
+type Encoded = Result<(i32, Vec<u8>), Fault>;
 
 /// The keys or values of a topic.
 #[derive(Clone, Copy)]
@@ -117,6 +124,42 @@ impl Part<'_> {
         }
     }
 
+    /// Takes its row out of a record; `None` if the key or value is null. The window stays.
+    fn take_row(&self, written: &mut Written) -> Result<Option<Row>, Failure> {
+        let Some(content) = self.of(written) else {
+            return Ok(None);
+        };
+        let window = content.split_off(content.len().saturating_sub(self.window_bytes));
+        let row = decode_row(&std::mem::replace(content, window));
+        Ok(Some(row.ok_or_else(|| "a damaged row".to_owned())?))
+    }
+
+    /// Puts an encoded row in front of the window.
+    fn put(&self, written: &mut Written, id: i32, value: &[u8]) {
+        if let Some(content) = self.of(written) {
+            *content = [&[0], &id.to_be_bytes()[..], value, content].concat();
+        }
+    }
+
+    fn of<'w>(&self, written: &'w mut Written) -> Option<&'w mut Vec<u8>> {
+        match self.side {
+            Side::Key => written.key.as_mut(),
+            Side::Value => written.value.as_mut(),
+        }
+    }
+
+    /// Whether a schema in Protobuf is the one for its columns. That may encode an array in two ways, and a key needs
+    /// the bytes that queries write.
+    fn is_own_key(&self, schema: &Decoder) -> bool {
+        let first = |messages: &Messages| Some(messages.first()?.descriptor_proto().clone());
+        let Decoder::Protobuf(messages) = schema else {
+            return false;
+        };
+        self.side == Side::Key
+            && Messages::parse(&protobuf::schema(self.columns))
+                .is_ok_and(|own| first(&own) == first(messages))
+    }
+
     /// Reads the columns of a value after its schema's id.
     fn read(&self, decoder: &Decoder, value: Bytes) -> Result<Row, Fault> {
         match decoder {
@@ -138,6 +181,29 @@ fn subject(topic: &str, side: Side) -> String {
     format!("{topic}-{side}")
 }
 
+/// Refuses a schema in another language than that of a format.
+fn check_language(schema: &Decoder, kind: Kind) -> Result<(), String> {
+    let found = match schema.schema_type() {
+        SchemaType::Avro => Kind::Avro,
+        SchemaType::Json => Kind::JsonSchema,
+        SchemaType::Protobuf => Kind::Protobuf,
+    };
+    if found == kind {
+        return Ok(());
+    }
+    Err(format!(
+        "The registered schema is for the format {}, not for {}",
+        found.name(),
+        kind.name()
+    ))
+}
+
+fn parts(ty: &Type) -> usize {
+    let mut left = PARTS_MAX;
+    ty.fits(&mut left);
+    PARTS_MAX - left
+}
+
 fn failure(refusal: &Refusal) -> Failure {
     let said = format!("the schema registry says: {refusal}");
     if refusal.status() >= 500 {
@@ -157,37 +223,45 @@ impl Schemas {
         }
     }
 
-    /// The stream or table, if its records need [conversion](Schemas::record) before the engine reads them.
-    pub fn concern(from: &From) -> Option<&Source> {
-        match from {
-            From::Source(source) => {
-                let mut parts = Formats::of_source(source).with_schemas();
-                parts.next().map(|_| &**source)
-            }
-            From::Repartition(_) => None,
-        }
-    }
-
-    /// Converts a record for the engine.
+    /// Converts a record of a stream or table for the engine, and gives it to `process`.
     ///
     /// # Errors
-    /// If the registry is unavailable. An unreadable key or value is an error of its record only.
-    pub async fn record(
+    /// If the registry is unavailable. An unreadable key or value is a fault of its record only.
+    pub async fn process(
         &mut self,
-        source: &Source,
+        source: Option<&Source>,
         record: &Record,
-    ) -> Result<Result<Record, Fault>, Failure> {
+        process: impl FnOnce(&Record) -> Done,
+    ) -> Result<Done, Failure> {
+        let Some(source) = source.filter(|source| Formats::of_source(source).with_schemas().next().is_some())
+        else {
+            return Ok(process(record));
+        };
+        Ok(match self.record(source, record).await? {
+            Ok(record) => process(&record),
+            Err(flaw) => Done {
+                outputs: Vec::new(),
+                faults: vec![flaw],
+            },
+        })
+    }
+
+    async fn record(&mut self, source: &Source, record: &Record) -> Result<Result<Record, Flaw>, Failure> {
         let mut record = record.clone();
         for part in Formats::of_source(source).with_schemas() {
-            let bytes = match part.side {
-                Side::Key => &mut record.key,
-                Side::Value => &mut record.value,
+            let (bytes, reason) = match part.side {
+                Side::Key => (&mut record.key, Reason::UnreadableKey),
+                Side::Value => (&mut record.value, Reason::UnreadableValue),
             };
             let Some(content) = bytes else { continue };
             let window = content.split_off(content.len().saturating_sub(part.window_bytes));
             match self.row(part, content).await? {
                 Ok(row) => *bytes = Some([encode_row(&row), window.to_vec()].concat().into()),
-                Err(fault) => return Ok(Err(format!("Error deserializing {:?}: {fault}", part.side))),
+                Err(fault) => {
+                    return Ok(Err(
+                        reason.with(format!("Error deserializing {:?}: {fault}", part.side))
+                    ));
+                }
             }
         }
         Ok(Ok(record))
@@ -210,7 +284,9 @@ impl Schemas {
         let value = content.slice(5..);
         Ok(match decoder {
             Decoder::Avro(schema) => {
-                let (columns, alone) = (avro_rows::columns(schema), schema.record_name().is_none());
+                let alone = schema.record_name().is_none();
+                let ty = avro_rows::root_type(schema).map(|ty| ty.in_upper_case());
+                let columns = ty.map_or_else(Vec::new, |ty| columns_of(&ty, Side::Value, alone));
                 if columns.is_empty() {
                     return Ok(None);
                 }
@@ -230,7 +306,10 @@ impl Schemas {
         let Some((&[0, a, b, c, d], _)) = content.split_first_chunk() else {
             return Ok(Err("it does not begin with 0 and the id of a schema".to_owned()));
         };
-        let id = i32::from_be_bytes([a, b, c, d]);
+        self.by_id(i32::from_be_bytes([a, b, c, d])).await
+    }
+
+    async fn by_id(&mut self, id: i32) -> Result<Result<&Decoder, Fault>, Failure> {
         if !self.read.contains_key(&id) {
             match self.registry.ask(async move |all| all.decoder(id).await).await {
                 Ok(decoder) => drop(self.read.insert(id, decoder)),
@@ -245,34 +324,112 @@ impl Schemas {
     /// Converts a record for its topic. Registers the schemas with the first one.
     ///
     /// # Errors
-    /// If the registry is unavailable, or refuses a schema.
-    pub async fn written(&mut self, formats: Formats<'_>, mut written: Written) -> Result<Written, Failure> {
+    /// If the registry is unavailable, or refuses a schema. A row that does not fit a given schema is a fault of that
+    /// row only.
+    pub async fn written(
+        &mut self,
+        formats: Formats<'_>,
+        mut written: Written,
+    ) -> Result<Result<Written, Fault>, Failure> {
         for part in formats.with_schemas() {
-            let bytes = match part.side {
-                Side::Key => &mut written.key,
-                Side::Value => &mut written.value,
+            let Some(row) = part.take_row(&mut written)? else {
+                continue;
             };
-            let Some(content) = bytes else { continue };
-            let window = content.split_off(content.len().saturating_sub(part.window_bytes));
-            let row = decode_row(content).ok_or_else(|| Failure::Said("a damaged row".to_owned()))?;
-            let (id, schema) = self.register(part).await?;
-            let value = match schema {
-                Some(schema) => {
-                    let datum = avro_rows::datum(part.columns, &row, part.is_alone(), part.side);
-                    datum::write(schema, &datum).map_err(Failure::Said)?
-                }
-                None if part.format.kind == Kind::Protobuf => {
-                    [vec![0], protobuf::write_row(&row, part.columns)].concat()
-                }
-                None => json::write_row(&row, part.columns, part.is_alone()),
+            match self.encoded(part, &row).await? {
+                Ok((id, value)) => part.put(&mut written, id, &value),
+                Err(fault) => return Ok(Err(fault)),
+            }
+        }
+        Ok(Ok(written))
+    }
+
+    /// The same for a row of a client, which gets the latest schemas of its topic. So its key has the bytes, and the
+    /// partition, that it has in the records of the application that registered them. A value that does not fit
+    /// gets the schema for its columns, as a new version.
+    pub async fn inserted(&mut self, source: &Source, mut written: Written) -> Result<Written, Failure> {
+        for part in Formats::of_source(source).with_schemas() {
+            let Some(row) = part.take_row(&mut written)? else {
+                continue;
             };
-            content.clear();
-            content.put_u8(0);
-            content.put_i32(*id);
-            content.extend(value);
-            content.extend(window);
+            let latest = match part.format.schema_id {
+                None => self.with_latest(part, &row).await?,
+                Some(_) => None,
+            };
+            let (id, value) = match (latest, part.side) {
+                (Some(Ok(encoded)), _) => encoded,
+                (Some(Err(fault)), Side::Key) => {
+                    return Err(Failure::Said(format!(
+                        "Cannot INSERT VALUES into data source `{}`. The key does not fit the existing key schema: {fault}",
+                        source.name
+                    )));
+                }
+                (latest, _) => {
+                    // The subject may have been deleted since.
+                    self.written.remove(&part.subject());
+                    let encoded = self.encoded(part, &row).await.map_err(|failure| match latest {
+                        Some(Err(fault)) => Failure::Said(format!(
+                            "The row does not fit the latest schema: {fault}\nFor a new one, {failure}"
+                        )),
+                        _ => failure,
+                    });
+                    encoded??
+                }
+            };
+            part.put(&mut written, id, &value);
         }
         Ok(written)
+    }
+
+    /// Encodes a row with the latest schema of its subject; `None` if the one for its columns is to be used.
+    async fn with_latest(&mut self, part: Part<'_>, row: &Row) -> Result<Option<Encoded>, Failure> {
+        let Some(id) = self.latest_id(part.subject()).await? else {
+            return Ok(None);
+        };
+        let schema = self.by_id(id).await??;
+        if part.is_own_key(schema) {
+            return Ok(None);
+        }
+        let encoded = check_language(schema, part.format.kind).and_then(|()| {
+            let own = type_of(part.columns, part.is_alone());
+            match registered::root_type(schema).filter(|ty| part.side == Side::Key && parts(ty) > parts(&own))
+            {
+                Some(ty) => Err(format!("it has the type {ty}")),
+                None => registered::write(schema, row, part.columns, part.is_alone()),
+            }
+        });
+        Ok(Some(encoded.map(|value| (id, value))))
+    }
+
+    async fn latest_id(&self, subject: String) -> Result<Option<i32>, Failure> {
+        match self
+            .registry
+            .ask(async move |all| all.version(&subject, -1).await)
+            .await
+        {
+            Ok(version) => Ok(Some(version.id)),
+            Err(refusal) if refusal.status() == 404 => Ok(None),
+            Err(refusal) => Err(failure(&refusal)),
+        }
+    }
+
+    /// Encodes a row with the schema whose id its statement gives, or else with the one for its columns.
+    async fn encoded(&mut self, part: Part<'_>, row: &Row) -> Result<Encoded, Failure> {
+        if let Some(id) = part.format.schema_id {
+            let value = registered::write(self.by_id(id).await??, row, part.columns, part.is_alone());
+            return Ok(value.map(|value| (id, value)));
+        }
+        let (id, schema) = self.register(part).await?;
+        let value = match schema {
+            Some(schema) => datum::write(
+                schema,
+                &avro_rows::datum(part.columns, row, part.is_alone(), part.side),
+            )?,
+            None if part.format.kind == Kind::Protobuf => {
+                [vec![0], protobuf::write_row(row, part.columns)].concat()
+            }
+            None => json::write_row(row, part.columns, part.is_alone()),
+        };
+        Ok(Ok((*id, value)))
     }
 
     async fn register(&mut self, part: Part<'_>) -> Result<&(i32, Option<avro::Schema>), Failure> {
@@ -302,53 +459,102 @@ impl Schemas {
     /// If the registry is unavailable, or refuses a schema.
     pub async fn announce(&mut self, source: &Source) -> Result<(), Failure> {
         for part in Formats::of_source(source).with_schemas() {
-            let subject = part.subject();
-            let known = self
-                .registry
-                .ask(async move |all| all.version(&subject, -1).await)
-                .await;
-            match known {
-                Ok(_) if source.query.is_none() => continue,
-                Err(refusal) if refusal.status() >= 500 => return Err(failure(&refusal)),
-                _ => {}
+            if let Some(id) = part.format.schema_id {
+                self.adopt(part, id).await?;
+            } else if source.query.is_some() || self.latest_id(part.subject()).await?.is_none() {
+                // An earlier registration may have been deleted since.
+                self.written.remove(&part.subject());
+                self.register(part).await?;
             }
-            // An earlier registration may have been deleted since.
-            self.written.remove(&part.subject());
-            self.register(part).await?;
         }
         Ok(())
     }
 
-    /// The columns of a topic's latest schema for keys or values.
+    /// Registers the schema with a given id under the subject of a part, if it has the part's columns.
+    async fn adopt(&mut self, part: Part<'_>, id: i32) -> Result<(), Failure> {
+        let schema = self.by_id(id).await??;
+        check_language(schema, part.format.kind)?;
+        let own = type_of(part.columns, part.is_alone());
+        let known = registered::root_type(schema).unwrap_or_else(|| Type::structure([]));
+        if !registered::takes(&known, &own) {
+            return Err(Failure::Said(format!(
+                "Columns are changed or missing in the schema with id {id}: it has {known}, and the statement {own}"
+            )));
+        }
+        let subject = part.subject();
+        let registered = self.registry.ask(async move |all| {
+            let content = all.by_id(id).await?;
+            let candidate = Candidate {
+                schema: Some(content.schema.to_string()),
+                schema_type: Some(content.schema_type.name().to_owned()),
+                references: Some(content.references),
+                metadata: content.metadata.map(|metadata| *metadata),
+                rule_set: content.rule_set.map(|rules| *rules),
+                ..Candidate::default()
+            };
+            all.register(&subject, candidate).await
+        });
+        registered.await.map(drop).map_err(|refusal| failure(&refusal))
+    }
+
+    /// Deletes the subjects of a stream or table whose topic is deleted, so that a new topic can have other schemas.
+    /// Their ids stay readable.
     ///
     /// # Errors
-    /// If the topic has no schema.
-    pub async fn columns(&self, topic: &str, side: Side) -> Result<Vec<Column>, Failure> {
-        let subject = subject(topic, side);
-        let wanted = subject.clone();
-        let latest = self.registry.ask(async move |all| all.latest(&wanted).await);
-        let latest = latest.await.map_err(|refusal| match refusal.status() {
-            404 => {
-                let parts = if side == Side::Key { "keys" } else { "values" };
-                Failure::Said(format!(
-                    "Schema for message {parts} on topic '{topic}' does not exist in the Schema Registry. Subject: {subject}"
-                ))
+    /// If the registry is unavailable, or other schemas refer to these.
+    pub async fn withdraw(&mut self, source: &Source) -> Result<(), Failure> {
+        for part in Formats::of_source(source).with_schemas() {
+            let subject = part.subject();
+            self.written.remove(&subject);
+            match self
+                .registry
+                .ask(async move |all| all.delete(&subject, false).await)
+                .await
+            {
+                Err(refusal) if refusal.status() != 404 => return Err(failure(&refusal)),
+                _ => {}
             }
-            _ => failure(&refusal),
-        })?;
-        let mut columns = match &latest {
-            Decoder::Avro(schema) => avro_rows::columns(schema),
-            Decoder::Json(schema) => json_schema::columns(schema),
-            Decoder::Protobuf(messages) => {
-                let schema = messages.json_schema();
-                schema.map_or_else(Vec::new, |schema| json_schema::columns(&schema))
-            }
-        };
-        if let ([only], Side::Key) = (&mut columns[..], side)
-            && only.name == "ROWVAL"
-        {
-            "ROWKEY".clone_into(&mut only.name);
         }
-        Ok(columns)
+        Ok(())
+    }
+
+    /// The columns of the schema that a format names, or else of the latest one for the keys or values of a topic.
+    /// As in ksqlDB, only a named schema keeps the case of its names.
+    ///
+    /// # Errors
+    /// If there is no such schema, or it does not fit the format.
+    pub async fn columns(
+        &mut self,
+        topic: &str,
+        side: Side,
+        format: &Format,
+    ) -> Result<Vec<Column>, Failure> {
+        let subject = subject(topic, side);
+        let id = match format.schema_id {
+            Some(id) => id,
+            None => self.latest_id(subject.clone()).await?.ok_or_else(|| {
+                let parts = if side == Side::Key { "keys" } else { "values" };
+                format!(
+                    "Schema for message {parts} on topic '{topic}' does not exist in the Schema Registry. Subject: {subject}"
+                )
+            })?,
+        };
+        let schema = self.by_id(id).await??;
+        check_language(schema, format.kind)?;
+        let ty = registered::root_type(schema)
+            .ok_or_else(|| format!("The schema with id {id} has no type in SQL"))?;
+        let ty = if format.schema_id.is_some() {
+            ty
+        } else {
+            ty.in_upper_case()
+        };
+        let alone = format.is_alone(&columns_of(&ty, side, true), side);
+        if !alone && !matches!(ty, Type::Struct(_)) {
+            return Err(Failure::Said(
+                "Schema returned from schema registry is anonymous type. To use this schema, set 'WRAP_SINGLE_VALUE=false' in the WITH clause properties."
+                    .to_owned(),
+            ));
+        }
+        Ok(columns_of(&ty, side, alone))
     }
 }

@@ -4,6 +4,7 @@
 //! ```text
 //! node-id                                the node's name in groups and transactional ids; locked while it runs
 //! queries/QUERY/THREAD/PART_PARTITION/   the store of a task
+//! tables/NUMBER/                         a copy of a table for pull queries; removed when the node starts
 //! ```
 
 use std::collections::BTreeSet;
@@ -88,6 +89,7 @@ impl StateDir {
             }
             std::fs::TryLockError::Error(error) => error,
         })?;
+        remove_others(&self.path.join("tables"), &BTreeSet::new())?;
         let mut bytes = Vec::new();
         (&file).take(16).read_to_end(&mut bytes)?;
         let known = u64::from_str_radix(&String::from_utf8_lossy(&bytes), 16).ok();
@@ -121,13 +123,18 @@ impl StateDir {
         self.path.join("queries").join(escaped.collect::<String>())
     }
 
+    /// A directory for a new copy of a table.
+    pub fn for_table(&self) -> PathBuf {
+        self.path.join("tables").join(format!("{:016x}", chance()))
+    }
+
     /// Removes the stores of all queries but these.
     ///
     /// # Errors
     /// Those of [`StateDir::claim`].
     pub fn retain<'a>(&self, ids: impl Iterator<Item = &'a String>) -> io::Result<()> {
         let queries = self.path.join("queries");
-        if queries.exists() {
+        if queries.exists() || self.path.join("tables").exists() {
             self.claim()?;
         }
         remove_others(&queries, &ids.map(|id| self.of_query(id)).collect())

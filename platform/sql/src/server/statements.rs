@@ -3,24 +3,17 @@
 use std::collections::BTreeMap;
 
 use klamm_client::Admin;
-use klamm_client::admin::NewTopic;
-use klamm_protocol::Str;
 use serde_json::{Value, json};
 
-use super::entities::{Refused, command_id, fields, schema};
+use super::entities::{Refused, entity, fields, schema};
 use super::failure::Failure;
-use super::layout;
-use super::names::{group_of, owner_of};
 use super::node::Server;
 use super::surroundings::now_ms;
 use crate::catalog::Source;
-use crate::engine::Topology;
-use crate::format::{Kind, Side};
 use crate::function::{self, Signature};
-use crate::language::{self, Constraint, Expression, List, Parsed, SourceKind, Statement};
-use crate::plan::Topic;
-use crate::settings::Settings;
-use crate::world::{Applied, Query, World, is_shared};
+use crate::language::{self, List, Parsed, SourceKind, Statement, Variables};
+use crate::settings::{Settings, check_property};
+use crate::world::{Query, is_shared};
 
 /// How many bytes of answers a request may have before its next statement.
 const ANSWERS_MAX: usize = 16 << 20;
@@ -29,20 +22,41 @@ const ANSWERS_MAX: usize = 16 << 20;
 #[derive(Default)]
 pub struct Session {
     pub settings: Settings,
-    pub variables: BTreeMap<String, String>,
+    pub variables: Variables,
+    /// For the next answer. ksqlDB has no answer to SET, and clients count the answers.
+    pub warnings: Vec<String>,
+    /// Whether `/query-stream` tells about deletions, as `klamm sql` asks it to.
+    pub asks_for_tombstones: bool,
+}
+
+impl Session {
+    /// Runs a statement about the session; `false` if it is another one.
+    ///
+    /// # Errors
+    /// For a property that is unknown or refused.
+    pub fn apply(&mut self, one: &Parsed) -> Result<bool, Refused> {
+        let checked =
+            |name, value| check_property(name, value).map_err(|error| Refused::statement(error, &one.text));
+        match &one.statement {
+            Statement::Set { property, value } => {
+                self.warnings.extend(checked(property, Some(value))?);
+                self.settings.set(property, value);
+            }
+            Statement::Unset(property) => {
+                checked(property, None)?;
+                self.settings.unset(property);
+            }
+            Statement::Define { variable, value } => self.variables.define(variable, value),
+            Statement::Undefine(variable) => self.variables.undefine(variable),
+            _ => return Ok(false),
+        }
+        Ok(true)
+    }
 }
 
 /// The refusal of an ASSERT statement.
 fn not_so(message: String) -> Refused {
     Refused::generic(41700, message)
-}
-
-fn entity(kind: &str, text: &str, rest: Value) -> Value {
-    let mut all = json!({ "@type": kind, "statementText": format!("{text};"), "warnings": [] });
-    if let (Value::Object(all), Value::Object(rest)) = (&mut all, rest) {
-        all.extend(rest);
-    }
-    all
 }
 
 impl Server {
@@ -51,11 +65,14 @@ impl Server {
     /// # Errors
     /// The first unexpected token.
     pub async fn parse(&self, text: &str, session: &Session) -> Result<Vec<Parsed>, Refused> {
-        let parse = || language::statements(&language::substitute(text, &session.variables)?);
+        let parse = || language::statements(&session.variables.substitute(text)?);
         let parsed = self.deeply(parse).await;
-        parsed
+        let parsed = parsed
             .map_err(|error| Refused::statement(error, text))?
-            .map_err(|error| Refused::statement(error.to_string(), text))
+            .map_err(|error| Refused::statement(error.to_string(), text))?;
+        let provided = self.provide_log(&parsed).await;
+        provided.map_err(|failure| Refused::statement(failure.to_string(), text))?;
+        Ok(parsed)
     }
 
     /// Runs all statements of a text; returns a JSON array with their answers.
@@ -72,7 +89,17 @@ impl Server {
                 );
                 return Err(Refused::statement(message, &one.text));
             }
-            if let Some(answer) = self.statement(&one, session).await? {
+            if !session.apply(&one)?
+                && let Some(mut answer) = self.statement(&one, session).await?
+            {
+                if let Some(warnings) = answer["warnings"].as_array_mut() {
+                    warnings.extend(
+                        session
+                            .warnings
+                            .drain(..)
+                            .map(|message| json!({ "message": message })),
+                    );
+                }
                 let comma = if answers.len() > 1 { "," } else { "" };
                 answers += &format!("{comma}{answer}");
             }
@@ -80,12 +107,12 @@ impl Server {
         Ok(answers + "]")
     }
 
-    async fn statement(&self, one: &Parsed, session: &mut Session) -> Result<Option<Value>, Refused> {
+    async fn statement(&self, one: &Parsed, session: &Session) -> Result<Option<Value>, Refused> {
         let text = &one.text;
         let refused = |failure: Failure| Refused::statement(failure.to_string(), text);
         Ok(match &one.statement {
             statement if is_shared(statement) => {
-                let inferred = self.with_columns(one).await.map_err(refused)?;
+                let inferred = self.with_columns(one, &session.settings).await.map_err(refused)?;
                 let one = inferred.as_ref().unwrap_or(one);
                 Some(self.change(one, &session.settings).await.map_err(refused)?)
             }
@@ -102,22 +129,6 @@ impl Server {
                 let row = self.deeply(evaluate).await.and_then(|row| row);
                 let (source, row) = row.map_err(|error| Refused::statement(error, text))?;
                 self.insert(&source, row).await.map_err(refused)?;
-                None
-            }
-            Statement::Set { property, value } => {
-                session.settings.set(property, value);
-                None
-            }
-            Statement::Unset(property) => {
-                session.settings.unset(property);
-                None
-            }
-            Statement::Define { variable, value } => {
-                session.variables.insert(variable.clone(), value.clone());
-                None
-            }
-            Statement::Undefine(variable) => {
-                session.variables.remove(variable);
                 None
             }
             Statement::List(list) => Some(self.list(list, text, session).await.map_err(refused)?),
@@ -177,184 +188,6 @@ impl Server {
             }
             _ => return Err(Refused::statement("This statement is not supported", text)),
         })
-    }
-
-    /// Adds the columns from the schema registry to a CREATE without columns for its key or value.
-    async fn with_columns(&self, one: &Parsed) -> Result<Option<Parsed>, Failure> {
-        let Statement::Create(create) = &one.statement else {
-            return Ok(None);
-        };
-        let property = |name: &str| {
-            let found = create.properties.iter().find(|(known, _)| known == name);
-            found.and_then(|(_, value)| match value {
-                Expression::Text(text) => Some(text.as_str()),
-                _ => None,
-            })
-        };
-        let Some(topic) = property("KAFKA_TOPIC") else {
-            return Ok(None);
-        };
-        let has_schema = |name: &str| {
-            let format = property(name).or(property("FORMAT")).map(Kind::parse);
-            matches!(format, Some(Ok(kind)) if kind.has_schema())
-        };
-        let constraint = match create.kind {
-            SourceKind::Stream => Constraint::Key,
-            SourceKind::Table => Constraint::PrimaryKey,
-        };
-        let has_columns = |constraint: &Constraint| {
-            create
-                .columns
-                .iter()
-                .any(|column| column.constraint == *constraint)
-        };
-        let mut found = Vec::new();
-        if has_schema("KEY_FORMAT") && !has_columns(&constraint) {
-            let mark = if constraint == Constraint::Key {
-                "KEY"
-            } else {
-                "PRIMARY KEY"
-            };
-            let columns = self.schemas.lock().await.columns(topic, Side::Key).await?;
-            found.extend(columns.iter().map(|column| format!("{column} {mark}")));
-        }
-        if has_schema("VALUE_FORMAT") && !has_columns(&Constraint::None) {
-            let columns = self.schemas.lock().await.columns(topic, Side::Value).await?;
-            found.extend(columns.iter().map(ToString::to_string));
-        }
-        if found.is_empty() {
-            return Ok(None);
-        }
-        let text = language::with_columns(&one.text, &found.join(", "));
-        let parsed = self.deeply(|| language::statements(&text)).await?;
-        let parsed = parsed.map_err(|error| Failure::Said(error.to_string()))?;
-        Ok(parsed.into_iter().next())
-    }
-
-    /// Runs a statement that changes the shared catalog.
-    async fn change(&self, one: &Parsed, settings: &Settings) -> Result<Value, Failure> {
-        let cluster = self.cluster().await?;
-        let plan = || {
-            let mut world = World::clone(&self.world());
-            let tried = world.apply(&one.statement, &one.text, settings, 0)?;
-            let created = match &one.statement {
-                Statement::Create(create) => Some(&create.name),
-                Statement::CreateAs(create) => Some(&create.name),
-                _ => None,
-            };
-            // Without a topic, it existed before.
-            let created = created.filter(|_| tried.topic.is_some());
-            let created = created.and_then(|name| world.catalog.get(name)).cloned();
-            let plan = tried.started.as_ref().map(|id| &world.queries[id].plan);
-            let topology = plan.map(|plan| (plan.sources.clone(), Topology::new(&plan.root)));
-            Ok::<_, String>((tried, topology, created))
-        };
-        let (tried, topology, created) = self.deeply(plan).await??;
-        let (mut partitions, mut replicas) = (None, None);
-        if let Some((sources, topology)) = &topology {
-            layout::check(&cluster, topology).await?;
-            let first = sources.first().and_then(|name| {
-                let world = self.world();
-                world.catalog.get(name).map(|source| source.topic.clone())
-            });
-            let first: Str = first.unwrap_or_default().into();
-            // As in ksqlDB, the result is made like its first source.
-            let first = Admin::new(cluster.clone()).topic(&first).await?.partitions;
-            partitions = i32::try_from(first.len()).ok();
-            let copies = first.values().next().map(|partition| partition.replicas.len());
-            replicas = copies.and_then(|copies| i16::try_from(copies).ok());
-        }
-        if let Some(topic) = &tried.topic {
-            self.prepare(topic, partitions, replicas).await?;
-        }
-        if let Some(source) = &created {
-            self.schemas.lock().await.announce(source).await?;
-        }
-        let (offset, applied) = self.submit(&format!("{};", one.text), settings).await?;
-        self.clean(&applied).await?;
-        let status = json!({
-            "status": "SUCCESS",
-            "message": applied.message,
-            "queryId": applied.started,
-        });
-        let answer = json!({
-            "commandId": command_id(&one.statement),
-            "commandStatus": status,
-            "commandSequenceNumber": offset,
-        });
-        Ok(entity("currentStatus", &one.text, answer))
-    }
-
-    /// Creates the topic of a stream or table, if it does not exist.
-    async fn prepare(
-        &self,
-        topic: &Topic,
-        partitions: Option<i32>,
-        replicas: Option<i16>,
-    ) -> Result<(), Failure> {
-        let admin = Admin::new(self.cluster().await?);
-        let name: Str = topic.name.as_str().into();
-        if let Some(known) = admin.topics().await?.get(&name) {
-            let count = i32::try_from(known.partitions.len()).unwrap_or(i32::MAX);
-            return match topic.partitions {
-                Some(wanted) if wanted != count => Err(Failure::Said(format!(
-                    "A Kafka topic with the name '{name}' already exists, with different partition/replica configuration than required. KSQL expects {wanted} partitions (topic has {count})"
-                ))),
-                _ => Ok(()),
-            };
-        }
-        let Some(partitions) = topic.partitions.or(partitions) else {
-            return Err(Failure::Said(format!(
-                "Topic '{name}' does not exist. If you want to create a new topic for the stream/table please re-run the statement providing the required 'PARTITIONS' configuration in the WITH clause (and optionally 'REPLICAS'). For example: WITH (PARTITIONS=1)"
-            )));
-        };
-        let mut configs = Vec::new();
-        if topic.compacted {
-            configs.push(("cleanup.policy".into(), "compact".into()));
-        }
-        if let Some(retention) = topic.retention_ms {
-            configs.push(("retention.ms".into(), retention.to_string().into()));
-        }
-        let topic = NewTopic {
-            name,
-            partitions: Some(partitions),
-            replication_factor: topic.replicas.or(replicas),
-            configs,
-            ..Default::default()
-        };
-        layout::create(&admin, topic).await
-    }
-
-    /// Deletes topics that are no longer needed.
-    async fn clean(&self, applied: &Applied) -> Result<(), Failure> {
-        let admin = Admin::new(self.cluster().await?);
-        let mut gone: Vec<Str> = applied
-            .delete_topic
-            .iter()
-            .map(|name| name.as_str().into())
-            .collect();
-        if !applied.terminated.is_empty() {
-            let world = self.world();
-            let internal = |name: &&Str| {
-                let ids = world.queries.keys().chain(&applied.terminated);
-                owner_of(name.as_str(), ids).is_some_and(|id| applied.terminated.contains(id))
-            };
-            gone.extend(admin.topics().await?.keys().filter(internal).cloned());
-            for id in &applied.terminated {
-                // If another node is still ending the query, the group remains, and its offsets expire.
-                if let Err(error) = admin.delete_group(&group_of(id)).await {
-                    tracing::debug!("{error}");
-                }
-            }
-        }
-        if !gone.is_empty() {
-            for (_, deleted) in admin.delete_topics(&gone).await? {
-                if let Err(error) = deleted {
-                    tracing::warn!("{error}");
-                }
-            }
-        }
-        Ok(())
     }
 
     async fn list(&self, list: &List, text: &str, session: &Session) -> Result<Value, Failure> {

@@ -210,7 +210,7 @@ impl Store {
     }
 
     /// Returns the first error. Unless the disk is only full, the files are removed, as they may be damaged.
-    fn check(&self) -> io::Result<()> {
+    pub fn check(&self) -> io::Result<()> {
         let Some(failure) = &self.failure else {
             return Ok(());
         };

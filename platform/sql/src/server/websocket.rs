@@ -20,7 +20,7 @@ use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Role, WebSocketConfig};
 use tokio_tungstenite::tungstenite::{Error, Message};
 
-use super::entities::{fields, row_json};
+use super::entities::{fields, row_json, row_message};
 use super::reading::Started;
 
 /// Appended to the client's key (RFC 6455, section 1.3).
@@ -44,9 +44,9 @@ pub enum Feed {
 impl Feed {
     async fn next(&mut self) -> Option<Result<String, String>> {
         match self {
-            Feed::Rows(started) => Some(started.rows.recv().await?.map(|row| {
-                let columns = row_json(&row, &started.columns);
-                format!(r#"{{"row":{{"columns":{}}}}}"#, String::from_utf8_lossy(&columns))
+            Feed::Rows(started) => Some(started.rows.recv().await?.map(|change| {
+                let message = row_message(&row_json(&change.row, &started.columns), change.is_tombstone);
+                String::from_utf8_lossy(&message).into_owned()
             })),
             Feed::Lines(lines) => Some(Ok(json!(lines.recv().await?).to_string())),
             Feed::Refused(why) => Some(Err(why.clone())),

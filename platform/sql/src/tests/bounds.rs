@@ -1,7 +1,7 @@
 //! Limits on the work that a short statement can cause.
 
 use super::driver::Driver;
-use crate::engine::{Memory, Record, Task, Topology};
+use crate::engine::{Memory, Reason, Record, Task, Topology};
 
 fn driver() -> Driver {
     let mut driver = Driver::default();
@@ -58,7 +58,7 @@ fn a_key_too_large_for_a_store_costs_only_its_record() {
     assert_eq!(driver.rows("C"), [r#""xx": {"C":1} @0"#]);
     assert_eq!(
         driver.faults,
-        ["Skipping a record whose key has more than 32000 bytes"]
+        [Reason::TooLarge.with("Skipping a record whose key has more than 32000 bytes")]
     );
 }
 
@@ -79,7 +79,7 @@ fn a_table_function_stops_when_the_rows_of_a_record_are_too_large() {
         let done = task.process(0, &record, 0, &mut state);
         (done.outputs.len(), done.faults)
     };
-    let fault = "Skipping rows: those of one record have more than 256 MiB".to_owned();
+    let fault = Reason::TooLarge.with("Skipping rows: those of one record have more than 256 MiB");
     assert_eq!(explode(10_000), (256, vec![fault]));
     assert_eq!(explode(200), (200, vec![]));
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::engine::{From, Memory, Output, Record, Task, Topology, Writer, Written};
+use crate::engine::{Flaw, From, Memory, Output, Reason, Record, Task, Topology, Writer, Written};
 use crate::format::{Codec, Side};
 use crate::language::{self, Statement};
 use crate::settings::Settings;
@@ -27,7 +27,7 @@ pub struct Driver {
     running: BTreeMap<String, Running>,
     /// The records that queries have written, by topic.
     pub written: BTreeMap<String, Vec<Written>>,
-    pub faults: Vec<String>,
+    pub faults: Vec<Flaw>,
     statements: i64,
     offsets: BTreeMap<String, i64>,
     /// `None` until a test commits; before that, each record is a transaction of its own.
@@ -121,7 +121,7 @@ impl Driver {
                                         .push(written.clone());
                                     waiting.push_back((running.sink.clone(), written));
                                 }
-                                Err(fault) => self.faults.push(fault),
+                                Err(fault) => self.faults.push(Reason::Unwritable.with(fault)),
                             },
                             Output::Through {
                                 repartition,

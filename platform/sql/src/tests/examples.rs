@@ -89,7 +89,7 @@ fn events_are_filtered_counted_and_watched_by_the_hour() {
             r#"123 from 0: {"LOGIN_COUNT":12,"WINDOW_END":3600000} @12"#,
         ]
     );
-    assert_eq!(driver.faults, Vec::<String>::new());
+    assert_eq!(driver.faults, []);
 }
 
 /// Trees are processed by recursion, on threads with this much stack.

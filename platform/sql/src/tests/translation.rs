@@ -11,7 +11,7 @@ use serde_json::value::RawValue;
 use super::differences::DIFFERENCES;
 use super::driver::Driver;
 use crate::catalog::{Source, WindowKind};
-use crate::engine::Written;
+use crate::engine::{Flaw, Reason, Written};
 use crate::format::{Codec, Column, Format, Kind, Side};
 use crate::value::{Row, Value};
 
@@ -220,7 +220,8 @@ fn filled(case: &Case, format: Option<&String>, config: Option<&serde_json::Valu
         }
     }
     if case.refused.is_some() {
-        let failed = !driver.faults.is_empty();
+        let is_error = |flaw: &Flaw| !matches!(flaw.reason, Reason::NullKey | Reason::AllNull);
+        let failed = driver.faults.iter().any(is_error);
         return if failed {
             Outcome::Passed
         } else {

@@ -58,12 +58,12 @@ impl Parser<'_> {
     }
 
     fn predicate(&mut self) -> Parsed {
-        let left = self.value()?;
+        let left = self.concatenation()?;
         if let Some(Token::Symbol(symbol)) = self.peek()
             && let Some(comparison) = comparison(symbol)
         {
             self.at += 1;
-            let right = self.value()?;
+            let right = self.concatenation()?;
             return Ok(Expression::Compare(comparison, Box::new(left), Box::new(right)));
         }
         if self.accept(&["IS"]) {
@@ -71,9 +71,9 @@ impl Parser<'_> {
         }
         let not = self.accept(&["NOT"]);
         let found = if self.accept(&["BETWEEN"]) {
-            let low = self.value()?;
+            let low = self.concatenation()?;
             self.expect(&["AND"])?;
-            Expression::Between(Box::new(left), Box::new(low), Box::new(self.value()?))
+            Expression::Between(Box::new(left), Box::new(low), Box::new(self.concatenation()?))
         } else if self.accept(&["IN"]) {
             self.expect_symbol("(")?;
             let list = self.list(Self::expression)?;
@@ -109,11 +109,15 @@ impl Parser<'_> {
         } else {
             Comparison::Distinct
         };
-        Ok(Expression::Compare(comparison, left, Box::new(self.value()?)))
+        Ok(Expression::Compare(
+            comparison,
+            left,
+            Box::new(self.concatenation()?),
+        ))
     }
 
     fn like(&mut self, value: Expression) -> Parsed {
-        let pattern = Box::new(self.value()?);
+        let pattern = Box::new(self.concatenation()?);
         let mut escape = None;
         if self.accept(&["ESCAPE"]) {
             let text = self.text()?;
@@ -132,16 +136,19 @@ impl Parser<'_> {
         })
     }
 
+    /// An expression without predicates.
     pub(super) fn value(&mut self) -> Parsed {
-        self.nested(|parser| {
-            let mut left = parser.sum()?;
-            while parser.accept_symbol("||") {
-                parser.operator()?;
-                let right = parser.sum()?;
-                left = Expression::call("CONCAT", vec![left, right]);
-            }
-            Ok(left)
-        })
+        self.nested(Self::concatenation)
+    }
+
+    fn concatenation(&mut self) -> Parsed {
+        let mut left = self.sum()?;
+        while self.accept_symbol("||") {
+            self.operator()?;
+            let right = self.sum()?;
+            left = Expression::call("CONCAT", vec![left, right]);
+        }
+        Ok(left)
     }
 
     fn binary(&mut self, operators: &[(&str, Arithmetic)], operand: fn(&mut Self) -> Parsed) -> Parsed {

@@ -361,7 +361,8 @@ impl<'a> Parser<'a> {
         &mut self,
         inner: impl FnOnce(&mut Self) -> Result<T, SyntaxError>,
     ) -> Result<T, SyntaxError> {
-        if self.depth == DEPTH_MAX {
+        // The outermost level has no bracket.
+        if self.depth > DEPTH_MAX {
             return Err(self.error(format!("more than {DEPTH_MAX} brackets within each other")));
         }
         self.depth += 1;

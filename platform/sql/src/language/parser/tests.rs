@@ -249,3 +249,13 @@ fn lists_and_texts_have_a_bound() {
         .what;
     assert_eq!(refused, "more than 10000 statements at once");
 }
+
+#[test]
+fn as_many_brackets_are_allowed_as_the_error_says() {
+    let within = |count: usize| expression(&format!("{}n{}", "(".repeat(count), ")".repeat(count)));
+    assert!(within(64).is_ok());
+    assert_eq!(
+        within(65).unwrap_err().what,
+        "more than 64 brackets within each other"
+    );
+}

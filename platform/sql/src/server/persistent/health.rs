@@ -4,6 +4,8 @@ use std::time::{Duration, Instant};
 
 use serde::Serialize;
 
+use crate::server::faults::Faults;
+
 /// The time over which rates are measured.
 const RATE_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -30,9 +32,8 @@ pub struct Counts {
     pub written_per_second: u64,
     /// From changelog topics.
     pub restored: u64,
-    /// Records that were skipped, and values that became NULL.
-    pub faults: u64,
-    pub last_fault: Option<String>,
+    #[serde(flatten)]
+    pub faults: Faults,
     /// When the present interval began, with `read` and `written` at that time.
     #[serde(skip)]
     mark: Option<(Instant, u64, u64)>,
@@ -62,8 +63,7 @@ impl Health {
         counts.read_per_second += more.read_per_second;
         counts.written_per_second += more.written_per_second;
         counts.restored += more.restored;
-        counts.faults += more.faults;
-        counts.last_fault = counts.last_fault.take().or(more.last_fault);
+        counts.faults.add(more.faults);
         self
     }
 }

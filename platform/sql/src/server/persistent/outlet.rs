@@ -79,6 +79,10 @@ impl<'a> Outlet<'a> {
             Output::Row(event) => {
                 let written = match self.writer.write(event) {
                     Ok(written) => schemas.written(Formats::of_sink(self.sink), written).await?,
+                    Err(fault) => Err(fault),
+                };
+                let written = match written {
+                    Ok(written) => written,
                     Err(fault) => return Ok(Err(fault)),
                 };
                 let window_bytes = match self.sink.window {

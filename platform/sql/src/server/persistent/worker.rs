@@ -16,8 +16,9 @@ use super::copies::Copies;
 use super::health::{Counts, Health, TaskHealth};
 use super::member::{self, Member};
 use super::outlet::Outlet;
-use crate::engine::{Done, From, Memory, Output, State, Task, Topology};
+use crate::engine::{Done, Memory, Output, Reason, State, Task, Topology};
 use crate::server::failure::Failure;
+use crate::server::faults::{Log, Origin};
 use crate::server::inbox::{self, IDLE, Inbox, Place};
 use crate::server::layout::Layout;
 use crate::server::means::Means;
@@ -62,6 +63,7 @@ pub struct Worker<'a> {
     copies: Copies,
     outlet: Outlet<'a>,
     counts: Counts,
+    log: Option<Log>,
     commit_due: Instant,
     /// The committed offsets in internal topics, before which records can be deleted.
     purgeable: BTreeMap<Place, i64>,
@@ -108,6 +110,7 @@ impl<'a> Worker<'a> {
             duties: Duties::new(),
             active: BTreeMap::new(),
             counts: Counts::default(),
+            log: means.log.clone(),
             commit_due: Instant::now(),
             purgeable: BTreeMap::new(),
             tidy_due: Instant::now() + TIDY_INTERVAL,
@@ -270,31 +273,28 @@ impl<'a> Worker<'a> {
         while let Some((at, record)) = inbox.pop() {
             let (topic, inputs) = &self.layout.parts[id.part].topics[at];
             for &input in inputs {
-                let from = &self.topology.inputs[input].from;
-                self.counts.read += u64::from(matches!(from, From::Source(_)));
+                let source = self.topology.inputs[input].from.source();
+                self.counts.read += u64::from(source.is_some());
                 let state = state_of(store.as_deref_mut(), &mut none);
-                let Done { outputs, mut faults } = match Schemas::concern(from) {
-                    None => task.process(input, &record, now_ms, state),
-                    Some(source) => match self.schemas.record(source, &record).await? {
-                        Ok(record) => task.process(input, &record, now_ms, state),
-                        Err(fault) => Done {
-                            outputs: Vec::new(),
-                            faults: vec![fault],
-                        },
-                    },
-                };
+                let done = self.schemas.process(source, &record, |record| {
+                    task.process(input, record, now_ms, state)
+                });
+                let Done { outputs, mut faults } = done.await?;
                 for output in outputs {
                     let is_row = matches!(output, Output::Row(_));
                     match self.outlet.send(output, &mut self.schemas).await? {
                         Ok(()) => self.counts.written += u64::from(is_row),
-                        Err(fault) => faults.push(fault),
+                        Err(fault) => faults.push(Reason::Unwritable.with(fault)),
                     }
                 }
-                for fault in faults {
-                    let fault = inbox::located(topic, &record, &fault);
-                    tracing::debug!("query {}: {fault}", self.query.id);
-                    self.counts.faults += 1;
-                    self.counts.last_fault = Some(fault);
+                for flaw in &faults {
+                    let origin = Origin {
+                        query: &self.query.id,
+                        topic,
+                        source,
+                        record: &record,
+                    };
+                    self.counts.faults.note(flaw, origin, self.log.as_ref()).await;
                 }
             }
             done[at] = Some(record.offset + 1);

@@ -1,6 +1,10 @@
-//! [`Settings`]: properties of a session or statement, with ksqlDB's names.
+//! [`Settings`]: properties of a session or statement, with ksqlDB's names. `known` has all names.
 
 use std::collections::BTreeMap;
+
+mod known;
+
+pub use known::{check_property, check_request_property};
 
 /// The default limit of COLLECT_LIST and COLLECT_SET. ksqlDB has none, but a growing list makes each record slower
 /// than the one before.
@@ -60,7 +64,12 @@ impl Settings {
     }
 }
 
-/// Removes the optional prefix `ksql.streams.`.
+/// Removes the optional prefixes that Kafka Streams and its clients have in ksqlDB.
 fn plain(name: &str) -> &str {
-    name.strip_prefix("ksql.streams.").unwrap_or(name)
+    let name = name.strip_prefix("ksql.streams.").unwrap_or(name);
+    let clients = ["consumer.", "main.consumer.", "producer."];
+    clients
+        .iter()
+        .find_map(|client| name.strip_prefix(client))
+        .unwrap_or(name)
 }

@@ -1,0 +1,98 @@
+//! Checks that keep a statement from losing or mixing up data.
+//!
+//! They apply to new statements only. A node replays the command topic, and has to accept every command that was
+//! accepted when it was written.
+
+use crate::catalog::{Catalog, PROCESSING_LOG_TOPIC, Source};
+use crate::plan::{Properties, Topic};
+
+/// The topics of Kafka, the registry and Connect (ksqlDB: `ksql.readonly.topics`).
+const SYSTEM_TOPICS: [&str; 7] = [
+    "__consumer_offsets",
+    "__transaction_state",
+    "_schemas",
+    "connect-configs",
+    "connect-offsets",
+    "connect-status",
+    "connect-statuses",
+];
+
+fn is_of_system(topic: &str) -> bool {
+    SYSTEM_TOPICS.contains(&topic)
+        || ["_confluent", "__confluent"]
+            .iter()
+            .any(|prefix| topic.starts_with(prefix))
+}
+
+/// Refuses to write to a topic that statements may only read. `what` is the verb for the message.
+pub fn writable(topic: &str, what: &str) -> Result<(), String> {
+    if is_of_system(topic) || topic == PROCESSING_LOG_TOPIC {
+        return Err(format!("Cannot {what} read-only topic: {topic}"));
+    }
+    Ok(())
+}
+
+/// Refuses to delete a topic that is still needed.
+pub fn deletable(catalog: &Catalog, source: &Source) -> Result<(), String> {
+    let topic = &source.topic;
+    if is_of_system(topic) {
+        return Err(format!("Cannot delete read-only topic: {topic}"));
+    }
+    let others = catalog
+        .sources
+        .values()
+        .filter(|other| other.topic == *topic && other.name != source.name);
+    let others: Vec<_> = others.map(|other| other.name.as_str()).collect();
+    if others.is_empty() {
+        return Ok(());
+    }
+    Err(format!(
+        "Refusing to delete topic. Found other data sources ({}) using topic {topic}",
+        others.join(", ")
+    ))
+}
+
+/// Refuses properties that the topic would not get.
+pub fn topic(properties: &Properties, topic: &Topic) -> Result<(), String> {
+    if topic.retention_ms.is_some() && !topic.expires() {
+        return Err(
+            "Invalid config variable in the WITH clause: RETENTION_MS. Non-windowed tables do not support retention."
+                .to_owned(),
+        );
+    }
+    // ksqlDB adds the policy to the statements that it shows, and users copy these.
+    match properties.cleanup_policy() {
+        Some(policy) if !policy.eq_ignore_ascii_case(topic.policy) => Err(format!(
+            "Invalid config variable in the WITH clause: CLEANUP_POLICY.\nIt follows from the kind of source, and is '{}' here.",
+            topic.policy
+        )),
+        _ => Ok(()),
+    }
+}
+
+/// CREATE OR REPLACE with columns may only append some: running queries go on with the earlier definition.
+pub fn replacement(old: &Source, new: &Source) -> Result<(), String> {
+    let name = &old.name;
+    if let Some(query) = &old.query {
+        return Err(format!(
+            "Cannot upgrade data source: query {query} writes to `{name}`. Replace it with CREATE OR REPLACE ... AS SELECT."
+        ));
+    }
+    let changed = [
+        (old.topic != new.topic, "topic"),
+        (old.key != new.key || old.window != new.window, "key"),
+        (old.key_format != new.key_format, "key format"),
+        (old.value_format.kind != new.value_format.kind, "value format"),
+        (old.timestamp != new.timestamp, "timestamp column"),
+        (
+            !new.value.starts_with(&old.value) || !new.headers.starts_with(&old.headers),
+            "columns, of which some are changed, missing or reordered",
+        ),
+    ];
+    match changed.into_iter().find(|(is_changed, _)| *is_changed) {
+        Some((_, what)) => Err(format!(
+            "Cannot upgrade data source: `{name}` would differ in its {what}. Only columns can be appended: DROP it first."
+        )),
+        None => Ok(()),
+    }
+}

@@ -1,0 +1,157 @@
+//! What a shell has to know about a text: where its statements end, and where each has to go.
+
+use super::lexer::{Located, Token, each_token, tokens};
+use super::parser::statements;
+use super::tree::Statement;
+use super::variables::Variables;
+
+/// A statement of a script.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Piece<'a> {
+    /// The line in which it begins, counted from 1.
+    pub line: u32,
+    /// Its text, from its first word on.
+    pub text: &'a str,
+}
+
+/// The purpose of a statement, as far as it concerns a shell.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Intent {
+    /// The text has only comments.
+    Nothing,
+    /// Sets a property to a value, or removes it.
+    Property(String, Option<String>),
+    /// Sets a variable to a value, or removes it.
+    Variable(String, Option<String>),
+    /// A query whose rows go to the client.
+    Select,
+    /// Prints a topic.
+    Print,
+    /// Any other statement.
+    Other,
+}
+
+fn is_end(located: &Located) -> bool {
+    located.token == Token::Symbol(";")
+}
+
+/// The complete statements of a text, and the rest after the last one.
+pub fn split(text: &str) -> (Vec<&str>, &str) {
+    let (mut whole, mut from) = (Vec::new(), 0);
+    // A quote or comment that is not closed yet belongs to the rest. The server reports other errors.
+    for located in each_token(text).flatten().filter(is_end) {
+        whole.push(text[from..located.to].trim());
+        from = located.to;
+    }
+    (whole, text[from..].trim())
+}
+
+/// The statements of a whole script. The last one needs no semicolon.
+///
+/// # Errors
+/// If a quote or comment is not closed, or a character belongs to no word: then it is unknown where statements end.
+/// The message begins with `line LINE:COLUMN`.
+pub fn script(text: &str) -> Result<Vec<Piece<'_>>, String> {
+    let (mut pieces, mut begun, mut end) = (Vec::new(), None, 0);
+    let piece = |(line, from): (u32, usize), end: usize| Piece {
+        line,
+        text: &text[from..end],
+    };
+    for located in each_token(text) {
+        let located = located.map_err(|error| error.to_string())?;
+        end = located.to;
+        if is_end(&located) {
+            pieces.extend(begun.take().map(|begun| piece(begun, end)));
+        } else {
+            begun.get_or_insert((located.at.line, located.from));
+        }
+    }
+    pieces.extend(begun.map(|begun| piece(begun, end)));
+    Ok(pieces)
+}
+
+/// The purpose of one statement.
+///
+/// # Errors
+/// If it cannot be split into words, or is a SET, UNSET, DEFINE or UNDEFINE with a syntax error.
+pub fn intent(statement: &str, variables: &Variables) -> Result<Intent, String> {
+    let tokens = tokens(statement).map_err(|error| error.to_string())?;
+    let first = match tokens.first().map(|located| &located.token) {
+        None | Some(Token::Symbol(";")) => return Ok(Intent::Nothing),
+        Some(Token::Word(word)) => word.to_uppercase(),
+        Some(_) => return Ok(Intent::Other),
+    };
+    match first.as_str() {
+        "SET" | "UNSET" | "DEFINE" | "UNDEFINE" => {}
+        "SELECT" => return Ok(Intent::Select),
+        "PRINT" => return Ok(Intent::Print),
+        _ => return Ok(Intent::Other),
+    }
+    let parsed = variables.substitute(statement).and_then(|text| statements(&text));
+    let parsed = parsed.map_err(|error| error.to_string())?;
+    Ok(match parsed.into_iter().next().map(|one| one.statement) {
+        Some(Statement::Set { property, value }) => Intent::Property(property, Some(value)),
+        Some(Statement::Unset(property)) => Intent::Property(property, None),
+        Some(Statement::Define { variable, value }) => Intent::Variable(variable, Some(value)),
+        Some(Statement::Undefine(variable)) => Intent::Variable(variable, None),
+        _ => Intent::Other,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::language::with_columns;
+
+    #[test]
+    fn a_script_has_the_same_statements_with_comments_a_byte_order_mark_and_crlf() {
+        let text = "\u{feff}-- it's; one\r\nSET 'a'=';';; /* two; */\r\n\r\nSELECT é -- why\r\nFROM s -- end";
+        let pieces = script(text).unwrap();
+        let found: Vec<_> = pieces.iter().map(|piece| (piece.line, piece.text)).collect();
+        assert_eq!(found, [(2, "SET 'a'=';';"), (4, "SELECT é -- why\r\nFROM s")]);
+    }
+
+    #[test]
+    fn a_script_whose_statements_have_no_known_end_is_refused_with_the_line() {
+        let refused = |line| script(&format!("SET 'a'='b';\n{line}\n")).unwrap_err();
+        assert_eq!(
+            refused("INSERT INTO s VALUES ('O'Brien');"),
+            "line 2:31: a ' that is not closed"
+        );
+        assert!(refused("SELECT \u{2018}a\u{2019};").starts_with("line 2:8: unexpected character"));
+    }
+
+    #[test]
+    fn a_terminal_waits_only_for_what_can_still_be_closed() {
+        assert_eq!(split("a; 'b;"), (vec!["a;"], "'b;"));
+        assert_eq!(
+            split("a \u{2018}b\u{2019}; c"),
+            (vec!["a \u{2018}b\u{2019};"], "c")
+        );
+    }
+
+    #[test]
+    fn the_intent_of_a_statement_is_found_behind_comments() {
+        let mut variables = Variables::default();
+        variables.define("From", "earliest");
+        let of = |text| intent(text, &variables);
+        let set = Intent::Property("a".to_owned(), Some("earliest='x".to_owned()));
+        assert_eq!(of("-- c\nset /* c */ 'a'='${from}=''x';"), Ok(set));
+        assert_eq!(of("/* c */ select* FROM s;"), Ok(Intent::Select));
+        assert_eq!(of("-- c"), Ok(Intent::Nothing));
+        assert!(of("SET 'a' 'b';").unwrap_err().contains("missing '='"));
+    }
+
+    #[test]
+    fn columns_are_not_added_inside_a_comment() {
+        let added = |text| with_columns(text, "b INT");
+        assert_eq!(
+            added("CREATE STREAM s -- c\nWITH (a=1)"),
+            "CREATE STREAM s (b INT) -- c\nWITH (a=1)"
+        );
+        assert_eq!(
+            added("CREATE STREAM s (a INT -- c\n) -- d\nWITH (a=1)"),
+            "CREATE STREAM s (a INT -- c\n, b INT) -- d\nWITH (a=1)"
+        );
+    }
+}
