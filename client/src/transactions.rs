@@ -101,6 +101,11 @@ impl TransactionalProducer {
         Ok(started)
     }
 
+    /// As [`Producer::allow_records_up_to`].
+    pub fn allow_records_up_to(&mut self, bytes: usize) {
+        self.producer.allow_records_up_to(bytes);
+    }
+
     /// Takes a record, like [`Producer::send`]. Its delivery need not be awaited: if a record fails,
     /// [`TransactionalProducer::commit`] does too.
     ///

@@ -109,6 +109,7 @@ struct Waiting {
 pub struct Producer {
     cluster: Cluster,
     options: ProducerOptions,
+    record_bytes_max: usize,
     /// The task owns it: if the task ends, all deliveries fail.
     shared: Weak<Shared>,
     task: AbortHandle,
@@ -146,10 +147,17 @@ impl Producer {
                 usize::try_from(options.buffer_bytes).unwrap_or(usize::MAX),
             )),
             cluster,
+            record_bytes_max: options.batch_bytes.saturating_sub(BatchHeader::SIZE),
             options,
             spread: Mutex::default(),
             seed: AtomicU32::new(0),
         }
+    }
+
+    /// Sets the largest record, which by default has to fit into [`ProducerOptions::batch_bytes`]. A record above that
+    /// gets a batch of its own. The buffer and the topic's `max.message.bytes` still apply.
+    pub fn allow_records_up_to(&mut self, bytes: usize) {
+        self.record_bytes_max = bytes;
     }
 
     /// Takes a record, after waiting for buffer space. The returned delivery need not be awaited.
@@ -158,10 +166,8 @@ impl Producer {
     /// [`Error::RecordTooLarge`], [`Error::NoTopic`], [`Error::NoPartition`], and those of `Cluster::ask` for the topic.
     pub async fn send(&self, mut record: ProducerRecord) -> Result<Delivery, Error> {
         let size = record.size_bytes();
-        let limit_bytes = self.options.batch_bytes.saturating_sub(BatchHeader::SIZE);
-        let room = u32::try_from(size)
-            .ok()
-            .filter(|&room| size <= limit_bytes && room <= self.options.buffer_bytes);
+        let limit_bytes = self.record_bytes_max.min(self.options.buffer_bytes as usize);
+        let room = u32::try_from(size).ok().filter(|_| size <= limit_bytes);
         let Some(room) = room else {
             return Err(Error::RecordTooLarge {
                 size_bytes: size,
