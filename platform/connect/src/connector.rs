@@ -19,6 +19,9 @@ use crate::settings::{Given, Setting, Settings};
 /// The member of a partition under which a signal is stored.
 pub(crate) const SIGNAL: &str = "klamm.signal";
 
+/// A poll ends with the row that brings it to this size, so that large rows do not fill the memory.
+pub(crate) const POLL_BYTES_MAX: usize = 16 << 20;
+
 /// How a connector's work is divided into tasks.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Plan {
@@ -73,6 +76,13 @@ impl Positions {
     pub fn signals(&self) -> impl Iterator<Item = (&Json, &Json)> {
         self.iter()
             .filter(|(partition, _)| partition.get(SIGNAL).is_some())
+    }
+
+    /// Adds the partitions of `earlier` that have no offset here.
+    pub(crate) fn include(&mut self, earlier: Positions) {
+        for (name, entry) in earlier.0 {
+            self.0.entry(name).or_insert(entry);
+        }
     }
 
     /// Whether there are no positions.
@@ -141,6 +151,19 @@ pub trait Source: Sized + Send + 'static {
     /// After an error, the worker restarts the task at the committed positions. The error determines whether it does
     /// so at once.
     fn poll(&mut self) -> impl Future<Output = Result<Polled, ConnectError>> + Send;
+
+    /// The topic that the task takes signals from at present, and the key of those that are meant for it.
+    fn signal_topic(&self) -> Option<(&str, &str)> {
+        None
+    }
+
+    /// Takes a signal from that topic. The next poll must return positions that contain its effect.
+    ///
+    /// # Errors
+    /// As [`Source::poll`]. An invalid signal is no error, since it would end the task again after each restart.
+    fn signal(&mut self, signal: Json) -> impl Future<Output = Result<(), ConnectError>> + Send {
+        std::future::ready(no_signals(&signal))
+    }
 
     /// Called when everything up to these positions is committed, so the other system may delete it.
     fn committed(&mut self, positions: &Positions) {

@@ -17,6 +17,11 @@ pub(crate) fn whole(pattern: &str) -> Result<Regex, String> {
     Ok(compiled(&[pattern], false)?.remove(0))
 }
 
+/// Compiles a list of such patterns.
+pub(crate) fn whole_list(patterns: &[impl AsRef<str>]) -> Result<Vec<Regex>, String> {
+    compiled(patterns, false)
+}
+
 /// Compiles a list of such patterns that match in upper or lower case.
 pub(crate) fn whole_in_any_case(patterns: &[impl AsRef<str>]) -> Result<Vec<Regex>, String> {
     compiled(patterns, true)

@@ -46,6 +46,9 @@ impl Plugin {
     pub fn review(&self, given: &Given) -> Vec<Finding> {
         let mut findings = names::review(self.tables, self.names, given);
         findings.extend((self.review)(given));
+        findings.extend(crate::convert::review(given, "key.converter"));
+        findings.extend(crate::convert::review(given, "value.converter"));
+        findings.extend(crate::transform::review(given));
         findings
     }
 
@@ -131,5 +134,97 @@ impl Plugins {
             };
             self.0.iter().find(named).filter(|_| bare)
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::names::Verdict::{self, Refused, Unknown, Unsafe, WithoutEffect};
+
+    fn verdicts(class: &str, settings: &str) -> Vec<Verdict> {
+        let pairs = settings
+            .split_whitespace()
+            .filter_map(|pair| pair.split_once('='));
+        let given = pairs
+            .map(|(name, value)| (name.to_owned(), value.to_owned()))
+            .collect();
+        let findings = Plugins::built_in().find(class).unwrap().review(&given);
+        findings.iter().map(|found| found.verdict).collect()
+    }
+
+    #[test]
+    fn a_class_counts_with_its_whole_name_and_a_setting_with_its_class() {
+        let cases: &[(&str, &[Verdict])] = &[
+            (
+                "transforms=t transforms.t.type=org.apache.kafka.connect.transforms.Filter",
+                &[],
+            ),
+            (
+                "transforms=t transforms.t.type=io.debezium.transforms.Filter transforms.t.condition=x",
+                &[Unsafe],
+            ),
+            (
+                "transforms=t transforms.t.type=com.example.Flatten$Value",
+                &[Refused],
+            ),
+            (
+                "transforms=t transforms.t.type=Cast$Key transforms.t.spek=x transforms.u.type=x",
+                &[Unknown, Unknown],
+            ),
+            (
+                "predicates=p predicates.p.type=com.example.HasHeaderKey",
+                &[Refused],
+            ),
+            (
+                "value.converter=io.apicurio.registry.utils.converter.AvroConverter",
+                &[Refused],
+            ),
+            (
+                "key.converter=StringConverter key.converter.schemas.enable=false",
+                &[WithoutEffect],
+            ),
+            (
+                "key.converter=AvroConverter key.converter.rule.executors=x",
+                &[Unsafe],
+            ),
+            ("key.converter.schemas.enable=false", &[Unknown]),
+            (
+                "producer.override.max.request.size=9 topic.creation.default.cleanup.policy=compact",
+                &[],
+            ),
+            (
+                "producer.override.bootstrap.servers=x producer.override.partitioner.class=x",
+                &[Unsafe, Refused],
+            ),
+            (
+                "column.mask.with.4.chars=a column.mask.hash.MD2.with.salt.x=b",
+                &[Unsafe],
+            ),
+            ("table.whitelist=a", &[WithoutEffect, Unsafe]),
+            ("table.whitelist=a table.include.list=a", &[WithoutEffect]),
+        ];
+        for (settings, expected) in cases {
+            assert_eq!(verdicts("PostgresConnector", settings), *expected, "{settings}");
+        }
+        assert_eq!(
+            verdicts("JdbcSourceConnector", "connection.url=jdbc:mysql://h/d"),
+            [Refused]
+        );
+    }
+
+    #[test]
+    fn every_name_of_the_original_sources_is_known() {
+        for (class, names) in [
+            ("PostgresConnector", include_str!("cdc/debezium-3.7.txt")),
+            ("JdbcSourceConnector", include_str!("jdbc/confluent-10.txt")),
+        ] {
+            for name in names.lines() {
+                assert!(
+                    !verdicts(class, &format!("{name}=x")).contains(&Unknown),
+                    "{name}"
+                );
+            }
+        }
     }
 }

@@ -234,9 +234,13 @@ impl Settings {
 
     /// Several values.
     pub fn list(&self, name: &str) -> Vec<&str> {
-        let values = self.text(name).split(',').map(str::trim);
-        values.filter(|value| !value.is_empty()).collect()
+        items(self.text(name)).collect()
     }
+}
+
+/// The values of a list.
+pub(crate) fn items(text: &str) -> impl Iterator<Item = &str> {
+    text.split(',').map(str::trim).filter(|value| !value.is_empty())
 }
 
 /// The errors by setting. Every setting of the tables has an entry.

@@ -199,21 +199,24 @@ impl Incremental {
         let named = copying.table();
         // The lock comes first: a table that is rewritten after the snapshot was taken looks empty.
         connection
-            .run(&format!(
-                "{BEGIN}; LOCK ONLY {} IN ACCESS SHARE MODE",
-                named.quoted()
-            ))
+            .run(&format!("{BEGIN}; LOCK {} IN ACCESS SHARE MODE", named.quoted()))
             .await?;
         let visible = server::visible(connection).await?;
         if !self.admits(&visible) {
             return Ok(None);
         }
         let flushed_lsn = server::number(connection, "pg_current_wal_flush_lsn() - '0/0'::pg_lsn").await?;
-        let id = server::number(
+        let id: u32 = server::number(
             connection,
             &format!("{}::regclass::oid", literal(&named.quoted())),
         )
         .await?;
+        // Tables that inherit from this one have topics of their own; partitions do not.
+        let is_partitioned = format!("count(*) FROM pg_partitioned_table WHERE partrelid = {id}");
+        let from = match server::number(connection, &is_partitioned).await? {
+            0_u8 => format!("ONLY {}", named.quoted()),
+            _ => named.quoted(),
+        };
         let key = server::primary_key(connection, id).await?;
         if key.is_empty() {
             return Err(ConnectError::Refused("the table has no primary key".to_owned()));
@@ -223,12 +226,13 @@ impl Incremental {
         self.table.take_if(|(known, table)| {
             *known != columns || table.schema != named.schema || table.name != named.name
         });
-        let (_, table) = self.table.get_or_insert_with(|| {
-            (
+        let (_, table) = match &mut self.table {
+            Some(known) => known,
+            none => none.insert((
                 columns.clone(),
-                options.table(&named.schema, &named.name, columns),
-            )
-        });
+                options.table(&named.schema, &named.name, columns)?,
+            )),
+        };
         let mut chunk = Chunk {
             records: Vec::new(),
             visible,
@@ -237,17 +241,20 @@ impl Incremental {
         };
         if copying.until.is_empty() {
             let (list, order) = (key.join(","), key.join(" DESC,"));
-            let highest = format!(
-                "SELECT {list} FROM ONLY {} ORDER BY {order} DESC LIMIT 1",
-                named.quoted()
-            );
+            let highest = format!("SELECT {list} FROM {from} ORDER BY {order} DESC LIMIT 1");
             let Some(row) = connection.rows(&highest).await?.pop() else {
                 return Ok(Some(chunk));
             };
             copying.until = (0..key.len()).map(|at| row.text(at)).collect();
         }
         connection
-            .start(&query(&copying, &key, &table.column_list(), options.chunk_rows))
+            .start(&query(
+                &copying,
+                &from,
+                &key,
+                &table.column_list(),
+                options.chunk_rows,
+            ))
             .await?;
         if let Some(last) = chunk.fill(connection, table, key.len()).await? {
             copying.after = last;
@@ -264,7 +271,7 @@ impl Incremental {
 }
 
 /// The query for the next chunk. Each row begins with its key.
-fn query(copying: &Copying, key: &[String], columns: &str, rows: usize) -> String {
+fn query(copying: &Copying, from: &str, key: &[String], columns: &str, rows: usize) -> String {
     let key = key.join(",");
     let values = |values: &[String]| {
         values
@@ -280,8 +287,7 @@ fn query(copying: &Copying, key: &[String], columns: &str, rows: usize) -> Strin
     if let Some(filter) = &copying.filter {
         condition.push_str(&format!(" AND ({filter}\n)"));
     }
-    let table = copying.table().quoted();
-    format!("SELECT {key},{columns} FROM ONLY {table} WHERE {condition} ORDER BY {key} LIMIT {rows}")
+    format!("SELECT {key},{columns} FROM {from} WHERE {condition} ORDER BY {key} LIMIT {rows}")
 }
 
 #[cfg(test)]

@@ -3,14 +3,16 @@
 use std::sync::Arc;
 
 use super::defaults;
+use super::masks::Mask;
 use crate::data::{Field, Kind, Schema, Value, logical};
 use crate::decimal;
-use crate::postgres::reading::{Reading, Unit, declared_numeric, oid};
+use crate::postgres::reading::{Encoding, Reading, Unit, declared_numeric, oid};
 
 /// `decimal.handling.mode`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub enum Decimals {
     /// Connect's Decimal.
+    #[default]
     Precise,
     /// Doubles, which may lose digits.
     Double,
@@ -19,9 +21,10 @@ pub enum Decimals {
 }
 
 /// `time.precision.mode`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub enum Times {
     /// Milliseconds or microseconds, depending on the column's precision.
+    #[default]
     Adaptive,
     /// The same, but microseconds for times of the day.
     AdaptiveMicros,
@@ -40,25 +43,47 @@ pub struct Column {
     pub modifier: i32,
     /// Whether it is NOT NULL.
     pub required: bool,
-    /// Its position in the primary key, from 1; 0 for none.
+    /// Its position in the key, from 1; 0 for none.
     pub key: usize,
+    /// Whether that key is only a unique index, which nobody has declared the identity of rows.
+    pub key_is_guessed: bool,
     /// For an array: the type of its elements.
     pub item_oid: u32,
     /// The labels of an enumeration, or of an array's elements.
     pub labels: Vec<String>,
-    /// The type's name, which types of extensions are known by.
+    /// The name of its type or of its elements' type, which types of extensions are known by.
     pub type_name: String,
     /// The expression for its default.
     pub default: Option<String>,
+    /// Whether the lists of columns keep it out of values. A key still has it.
+    pub is_excluded: bool,
+    /// What hides it in values.
+    pub mask: Option<Mask>,
+}
+
+impl Column {
+    /// The most characters of its values, if its type says so.
+    pub fn length(&self) -> Option<usize> {
+        let has_length = [oid::VARCHAR, oid::BPCHAR].contains(&self.type_oid);
+        usize::try_from(self.modifier - 4).ok().filter(|_| has_length)
+    }
 }
 
 /// How a database's values are mapped.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct Mapping {
     /// For NUMERIC and MONEY columns.
     pub decimals: Decimals,
     /// For dates and times.
     pub times: Times,
+    /// `binary.handling.mode`; `None` for bytes.
+    pub binary: Option<Encoding>,
+    /// `hstore.handling.mode=map`.
+    pub hstore_is_map: bool,
+    /// `interval.handling.mode=string`.
+    pub interval_is_text: bool,
+    /// `include.unknown.datatypes`.
+    pub includes_unknown: bool,
 }
 
 /// One of Debezium's semantic types: text or a number with a name.
@@ -85,14 +110,16 @@ fn point() -> Schema {
 impl Mapping {
     /// A column's schema, and how to read it; `None` for types that Debezium does not support either.
     pub fn field(&self, column: &Column) -> Option<(Arc<Schema>, Reading)> {
-        let (schema, reading) = if column.item_oid == 0 {
-            self.of_type(column.type_oid, column)?
-        } else {
-            let (items, reading) = self.of_type(column.item_oid, column)?;
-            // Debezium makes an exception for enumerations.
-            let items = Arc::new(items.optional(column.labels.is_empty()));
-            (Schema::new(Kind::Array(items)), Reading::Array(Box::new(reading)))
+        let known = match column.item_oid {
+            0 => self.of_type(column.type_oid, column),
+            item_oid => self.of_type(item_oid, column).map(|(items, reading)| {
+                // Debezium makes an exception for enumerations.
+                let items = Arc::new(items.optional(column.labels.is_empty()));
+                (Schema::new(Kind::Array(items)), Reading::Array(Box::new(reading)))
+            }),
         };
+        let (schema, reading) =
+            known.or_else(|| self.includes_unknown.then(|| self.bytes(Reading::TextBytes)))?;
         let mut schema = schema.optional(!column.required);
         if column.item_oid == 0
             && let Some(default) = &column.default
@@ -145,12 +172,15 @@ impl Mapping {
             oid::UUID => (semantic(Kind::String, "data.Uuid"), Reading::Text),
             oid::XML => (semantic(Kind::String, "data.Xml"), Reading::Text),
             oid::POINT => (point(), Reading::Point),
-            oid::BYTEA => (Schema::new(Kind::Bytes), Reading::Bytes),
+            oid::BYTEA => self.bytes(Reading::Bytes),
             oid::BIT | oid::VARBIT if modifier == 1 => (Schema::new(Kind::Boolean), Reading::Boolean),
             oid::BIT | oid::VARBIT => {
                 let length = if modifier > 0 { modifier } else { i32::MAX };
                 let schema = semantic(Kind::Bytes, "data.Bits").with("length", length.to_string());
                 (schema, Reading::Bits)
+            }
+            oid::INTERVAL if self.interval_is_text => {
+                (semantic(Kind::String, "time.Interval"), Reading::IntervalText)
             }
             oid::INTERVAL => (semantic(Kind::Int64, "time.MicroDuration"), Reading::Interval),
             oid::TIMESTAMPTZ => (
@@ -171,10 +201,27 @@ impl Mapping {
             _ => match column.type_name.as_str() {
                 "citext" => (Schema::new(Kind::String), Reading::Text),
                 "ltree" => (semantic(Kind::String, "data.Ltree"), Reading::Text),
+                "hstore" if self.hstore_is_map => {
+                    let text = |optional| Arc::new(Schema::new(Kind::String).optional(optional));
+                    (
+                        Schema::new(Kind::Map(text(false), text(true))),
+                        Reading::HstoreMap,
+                    )
+                }
                 "hstore" => (semantic(Kind::String, "data.Json"), Reading::Hstore),
                 _ => return None,
             },
         })
+    }
+
+    fn bytes(&self, reading: Reading) -> (Schema, Reading) {
+        match self.binary {
+            None => (Schema::new(Kind::Bytes), reading),
+            Some(encoding) => (
+                Schema::new(Kind::String),
+                Reading::Encoded(Box::new(reading), encoding),
+            ),
+        }
     }
 
     fn time(&self, precision: i32) -> (Schema, Reading) {
@@ -198,7 +245,7 @@ impl Mapping {
     fn numeric(&self, modifier: i32) -> (Schema, Reading) {
         match self.decimals {
             Decimals::Double => (Schema::new(Kind::Float64), Reading::Float),
-            Decimals::Text => (Schema::new(Kind::String), Reading::Text),
+            Decimals::Text => (Schema::new(Kind::String), Reading::DecimalText),
             Decimals::Precise => {
                 if let Some((precision, scale)) = declared_numeric(modifier) {
                     let schema = Schema::decimal(scale);
@@ -248,8 +295,8 @@ mod tests {
     #[test]
     fn times_have_the_precision_of_their_column() {
         let mapping = |times| Mapping {
-            decimals: Decimals::Precise,
             times,
+            ..Mapping::default()
         };
         for (times, type_oid, modifier, expected) in [
             (Times::Adaptive, oid::TIMESTAMP, -1, "int64 MicroTimestamp"),
@@ -268,7 +315,7 @@ mod tests {
     fn decimals_keep_their_digits_unless_told_otherwise() {
         let mapping = |decimals| Mapping {
             decimals,
-            times: Times::Adaptive,
+            ..Mapping::default()
         };
         let declared = (10 << 16 | 2) + 4;
         for (decimals, modifier, expected) in [

@@ -7,15 +7,20 @@
 //! slot.
 //!
 //! `start` prepares the database with the queries in `server`. `snapshot` reads the tables, `stream` the log, and
-//! `incremental` tables beside the log. The other modules are pure: `pgoutput` decodes messages; `mapping`, `defaults`
-//! and `table` convert rows; `position` and `signal` are the committed state; `gap` finds changes that are lost.
+//! `incremental` tables beside the log. The other modules are pure: `pgoutput` decodes messages; `mapping`, `defaults`,
+//! `masks`, `placeholder` and `table` convert rows; `transactions` numbers them; `partitions` chooses tables; `position`
+//! and `signal` are the committed state; `gap` finds changes that are lost.
 
 mod defaults;
 mod gap;
 mod incremental;
 mod mapping;
+mod masks;
+mod names;
 mod options;
+mod partitions;
 mod pgoutput;
+mod placeholder;
 mod position;
 mod server;
 mod settings;
@@ -24,6 +29,7 @@ mod snapshot;
 mod start;
 mod stream;
 mod table;
+mod transactions;
 
 use std::time::Duration;
 
@@ -37,8 +43,9 @@ use self::snapshot::Snapshot;
 use self::stream::Stream;
 use crate::ConnectError;
 use crate::connector::{Plan, Polled, Positions, Source};
+use crate::names::{Finding, Name};
 use crate::postgres::{Address, Connection, Encryption};
-use crate::settings::{Setting, Settings};
+use crate::settings::{Given, Setting, Settings};
 
 /// A task; each slot has one.
 pub struct PostgresSource {
@@ -62,6 +69,11 @@ enum Phase {
 impl Source for PostgresSource {
     const CLASS: &'static str = "io.debezium.connector.postgresql.PostgresConnector";
     const SETTINGS: &'static [Setting] = settings::SOURCE;
+    const NAMES: &'static [Name] = names::NAMES;
+
+    fn review(given: &Given) -> Vec<Finding> {
+        names::review(given)
+    }
 
     async fn plan(settings: &Settings, _: usize) -> Result<Plan, ConnectError> {
         Options::of(settings)?;
@@ -120,12 +132,27 @@ impl Source for PostgresSource {
                 Polled::default()
             }
         };
-        for (partition, offset) in std::mem::take(&mut self.noted).iter() {
-            if polled.positions.get(partition).is_none() {
-                polled.positions.set(partition.clone(), offset.clone());
-            }
-        }
+        polled.positions.include(std::mem::take(&mut self.noted));
         Ok(polled)
+    }
+
+    fn signal_topic(&self) -> Option<(&str, &str)> {
+        // During the snapshot, signals wait in their topic.
+        let topic = self
+            .options
+            .signal_topic
+            .as_deref()
+            .filter(|_| matches!(self.phase, Phase::Log(_)));
+        Some((topic?, &self.options.naming.prefix))
+    }
+
+    async fn signal(&mut self, signal: Json) -> Result<(), ConnectError> {
+        match &mut self.phase {
+            Phase::Log(stream) => stream.signal(&self.options, signal).await,
+            _ => Err(ConnectError::Refused(
+                "signals are only taken while the log is read".to_owned(),
+            )),
+        }
     }
 
     fn committed(&mut self, positions: &Positions) {

@@ -4,10 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
+use regex::Regex;
 use serde_json::{Value as Json, json};
 
 use super::gap::Gap;
 use super::mapping::{Column, Decimals, Mapping, Times};
+use super::masks::Masks;
 use super::position::Position;
 use super::server::Wanted;
 use super::table::{Naming, Table};
@@ -15,15 +18,29 @@ use crate::ConnectError;
 use crate::connector::Positions;
 use crate::http::escaped;
 use crate::jdbc::Table as Named;
-use crate::settings::Settings;
+use crate::pattern::whole_in_any_case;
+use crate::postgres::reading::{Encoding, Reading};
+use crate::settings::{Settings, items};
 
 /// The settings, in the form that snapshot and stream need.
 #[derive(Debug)]
 pub struct Options {
     pub naming: Arc<Naming>,
     pub wanted: Wanted,
-    /// `message.key.columns`, by `schema.table`.
-    pub keys: BTreeMap<String, Vec<String>>,
+    /// `message.key.columns`: each `schema.table.column` as text and as a pattern.
+    keys: Vec<(String, Regex)>,
+    masks: Masks,
+    /// The tables that the snapshot reads; empty for all.
+    copied: Vec<Regex>,
+    /// `snapshot.select.statement.overrides`, by `schema.table`.
+    pub selects: BTreeMap<String, String>,
+    /// `replica.identity.autoset.values`: patterns of tables, each with the end of its `ALTER TABLE`.
+    pub identities: Vec<(Regex, String)>,
+    /// The topic for the bounds of transactions.
+    pub transactions: Option<String>,
+    /// Whether the rows of `signal.data.collection` are signals.
+    pub has_signal_table: bool,
+    pub signal_topic: Option<String>,
     /// Operations to skip.
     pub skipped: Vec<String>,
     pub batch_max: usize,
@@ -31,7 +48,9 @@ pub struct Options {
     pub publication: String,
     /// The database's name in offsets.
     pub partition: Json,
+    /// Its interval and its topic.
     pub heartbeat: Option<(Duration, String)>,
+    pub heartbeat_query: Option<String>,
     pub status_interval: Duration,
     pub chunk_rows: usize,
     /// The request that mends a gap.
@@ -42,48 +61,31 @@ pub struct Options {
 
 impl Options {
     pub fn of(settings: &Settings) -> Result<Options, ConnectError> {
-        let prefix = settings.text("topic.prefix").to_owned();
-        let keys = settings
-            .text("message.key.columns")
-            .split(';')
-            .filter(|entry| !entry.trim().is_empty());
-        let key = |entry: &str| match entry.split_once(':') {
-            Some((table, columns)) => {
-                let columns = columns.split(',').map(|column| column.trim().to_owned());
-                Ok((table.trim().to_owned(), columns.collect()))
-            }
-            None => Err(ConnectError::Config(
-                "message.key.columns: schema.table:column is wanted".to_owned(),
-            )),
-        };
-        let mapping = Mapping {
-            decimals: match settings
-                .text("decimal.handling.mode")
-                .to_ascii_lowercase()
-                .as_str()
-            {
-                "double" => Decimals::Double,
-                "string" => Decimals::Text,
-                _ => Decimals::Precise,
-            },
-            times: match settings.text("time.precision.mode").to_ascii_lowercase().as_str() {
-                "connect" => Times::Connect,
-                "adaptive_time_microseconds" => Times::AdaptiveMicros,
-                _ => Times::Adaptive,
-            },
-        };
+        let naming = naming(settings)?;
         let heartbeat = settings.millis("heartbeat.interval.ms");
+        let heartbeat_prefix = settings
+            .optional("topic.heartbeat.prefix")
+            .unwrap_or(settings.text("heartbeat.topics.prefix"));
+        let channels = settings.list("signal.enabled.channels");
+        let signal_topic = settings.optional("signal.kafka.topic").map(str::to_owned);
         Ok(Options {
-            partition: json!({"server": prefix}),
-            naming: Arc::new(Naming {
-                prefix,
-                database: settings.text("database.dbname").to_owned(),
-                mapping,
-                placeholder: settings.text("unavailable.value.placeholder").to_owned(),
-                tombstones: settings.flag("tombstones.on.delete"),
-            }),
+            partition: json!({"server": naming.prefix}),
             wanted: Wanted::of(settings)?,
-            keys: keys.map(key).collect::<Result<_, _>>()?,
+            keys: keys(settings)?,
+            masks: Masks::of(settings.given())?,
+            copied: patterns(
+                "snapshot.include.collection.list",
+                &settings.list("snapshot.include.collection.list"),
+            )?,
+            selects: selects(settings)?,
+            identities: identities(settings)?,
+            transactions: settings
+                .flag("provide.transaction.metadata")
+                .then(|| naming.topic(&[&naming.prefix, settings.text("topic.transaction")])),
+            has_signal_table: channels.contains(&"source"),
+            signal_topic: channels
+                .contains(&"kafka")
+                .then(|| signal_topic.unwrap_or(format!("{}-signal", naming.prefix))),
             skipped: settings
                 .list("skipped.operations")
                 .into_iter()
@@ -93,31 +95,61 @@ impl Options {
             slot: settings.text("slot.name").to_owned(),
             publication: settings.text("publication.name").to_owned(),
             heartbeat: (!heartbeat.is_zero())
-                .then(|| (heartbeat, settings.text("heartbeat.topics.prefix").to_owned())),
+                .then(|| (heartbeat, naming.topic(&[heartbeat_prefix, &naming.prefix]))),
+            heartbeat_query: settings.optional("heartbeat.action.query").map(str::to_owned),
             status_interval: settings.millis("status.update.interval.ms"),
             chunk_rows: settings.count("incremental.snapshot.chunk.size").max(1),
             mend: format!("POST /connectors/{}/mend", escaped(settings.text("name"))),
             mends_unasked: ["when_needed", "always"]
                 .contains(&&*settings.text("snapshot.mode").to_ascii_lowercase()),
+            naming: Arc::new(naming),
         })
     }
 
-    /// A table with its schemas. Columns that are not wanted lose their type, and are left out of the records.
-    pub fn table(&self, schema: &str, name: &str, mut columns: Vec<Column>) -> Table {
+    /// A table with its schemas, under the settings for keys and columns.
+    pub fn table(&self, schema: &str, name: &str, mut columns: Vec<Column>) -> Result<Table, ConnectError> {
+        let mut places = Vec::new();
         for column in &mut columns {
-            if !self.wanted.column(schema, name, &column.name) {
-                (column.type_oid, column.item_oid) = (0, 0);
-                column.labels.clear();
-                column.type_name.clear();
-            } else if self.naming.mapping.field(column).is_none() {
-                let (column, kind) = (&column.name, &column.type_name);
-                tracing::warn!(
-                    "table {schema}.{name}: column {column} has the unknown type {kind}, and is left out"
-                );
+            let whole = format!("{schema}.{name}.{}", column.name);
+            column.is_excluded = !self.wanted.column(schema, name, &column.name);
+            column.mask = self.masks.find(&whole).cloned();
+            places.push(
+                self.keys
+                    .iter()
+                    .position(|(text, pattern)| *text == whole || pattern.is_match(&whole)),
+            );
+        }
+        let exposes = |column: &Column| {
+            column.key > 0 && column.key_is_guessed && (column.is_excluded || column.mask.is_some())
+        };
+        let is_named = places.iter().any(Option::is_some);
+        let is_keyless = !is_named && columns.iter().any(exposes);
+        if is_keyless {
+            tracing::warn!(
+                "table {schema}.{name}: its unique index has a hidden column, so its records have no key; \
+                 message.key.columns sets one"
+            );
+        }
+        if is_named || is_keyless {
+            for (column, place) in columns.iter_mut().zip(places) {
+                column.key = place.map_or(0, |place| place + 1);
             }
         }
-        let key = self.keys.get(&format!("{schema}.{name}"));
-        Table::new(&self.naming, schema, name, columns, key.map(Vec::as_slice))
+        Table::new(&self.naming, schema, name, columns)
+    }
+
+    /// Whether the snapshot reads a table.
+    pub fn copies(&self, table: &Named) -> bool {
+        self.copied.is_empty() || self.copied.iter().any(|pattern| pattern.is_match(&table.plain()))
+    }
+
+    /// Whether the snapshot reads all rows of a table.
+    pub fn copies_whole(&self, table: &Table) -> bool {
+        let named = Named {
+            schema: table.schema.clone(),
+            name: table.name.clone(),
+        };
+        self.copies(&named) && !self.selects.contains_key(&named.plain())
     }
 
     pub fn skips(&self, operation: &str) -> bool {
@@ -152,4 +184,112 @@ impl Options {
         positions.set(self.partition.clone(), position.to_json());
         positions
     }
+}
+
+fn naming(settings: &Settings) -> Result<Naming, ConnectError> {
+    let mode = |name| settings.text(name).to_ascii_lowercase();
+    let mapping = Mapping {
+        decimals: match mode("decimal.handling.mode").as_str() {
+            "double" => Decimals::Double,
+            "string" => Decimals::Text,
+            _ => Decimals::Precise,
+        },
+        times: match mode("time.precision.mode").as_str() {
+            "connect" => Times::Connect,
+            "adaptive_time_microseconds" => Times::AdaptiveMicros,
+            _ => Times::Adaptive,
+        },
+        binary: match mode("binary.handling.mode").as_str() {
+            "base64" => Some(Encoding::Base64),
+            "base64-url-safe" => Some(Encoding::Base64Url),
+            "hex" => Some(Encoding::Hex),
+            _ => None,
+        },
+        hstore_is_map: mode("hstore.handling.mode") == "map",
+        interval_is_text: mode("interval.handling.mode") == "string",
+        includes_unknown: settings.flag("include.unknown.datatypes"),
+    };
+    let placeholder = settings.text("unavailable.value.placeholder");
+    let digits = placeholder
+        .strip_prefix("hex:")
+        .map(|digits| Bytes::from(format!("\\x{digits}")));
+    let placeholder = match digits.map(|digits| Reading::Bytes.read(&digits)) {
+        None => Bytes::from(placeholder.to_owned()),
+        Some(Ok(crate::data::Value::Bytes(bytes))) => bytes,
+        Some(_) => {
+            return Err(wanted(
+                "unavailable.value.placeholder",
+                "pairs of digits after hex:",
+            ));
+        }
+    };
+    Ok(Naming {
+        prefix: settings.text("topic.prefix").to_owned(),
+        database: settings.text("database.dbname").to_owned(),
+        mapping,
+        placeholder,
+        tombstones: settings.flag("tombstones.on.delete"),
+        delimiter: settings.text("topic.delimiter").to_owned(),
+        adjusts_schemas: mode("schema.name.adjustment.mode") == "avro",
+        adjusts_fields: mode("field.name.adjustment.mode") == "avro",
+        skips_unchanged: settings.flag("skip.messages.without.change"),
+        drops_misfits: mode("event.converting.failure.handling.mode") != "fail",
+    })
+}
+
+fn keys(settings: &Settings) -> Result<Vec<(String, Regex)>, ConnectError> {
+    const NAME: &str = "message.key.columns";
+    let mut texts = Vec::new();
+    for entry in settings
+        .text(NAME)
+        .split(';')
+        .filter(|entry| !entry.trim().is_empty())
+    {
+        let (table, columns) = entry
+            .rsplit_once(':')
+            .ok_or_else(|| wanted(NAME, "schema.table:column"))?;
+        texts.extend(items(columns).map(|column| format!("{}.{column}", table.trim())));
+    }
+    let patterns = patterns(NAME, &texts)?;
+    Ok(texts.into_iter().zip(patterns).collect())
+}
+
+fn selects(settings: &Settings) -> Result<BTreeMap<String, String>, ConnectError> {
+    const NAME: &str = "snapshot.select.statement.overrides";
+    let select = |table: &str| {
+        let name = format!("{NAME}.{table}");
+        let query = settings
+            .given()
+            .get(&name)
+            .ok_or_else(|| wanted(&name, "a query"))?;
+        Ok((table.replace('"', ""), query.clone()))
+    };
+    settings.list(NAME).into_iter().map(select).collect()
+}
+
+fn identities(settings: &Settings) -> Result<Vec<(Regex, String)>, ConnectError> {
+    const NAME: &str = "replica.identity.autoset.values";
+    let identity = |entry: &str| {
+        let (table, identity) = entry.rsplit_once(':').unwrap_or_default();
+        let words: Vec<&str> = identity.split_whitespace().collect();
+        let kind = words
+            .first()
+            .map(|kind| kind.to_ascii_uppercase())
+            .unwrap_or_default();
+        let identity = match (kind.as_str(), &words[..]) {
+            ("DEFAULT" | "FULL" | "NOTHING", [_]) => kind,
+            ("INDEX", [_, index]) => format!("USING INDEX {}", crate::jdbc::quoted(index)),
+            _ => return Err(wanted(NAME, "PATTERN:DEFAULT, FULL, NOTHING or INDEX NAME")),
+        };
+        Ok((patterns(NAME, &[table.trim()])?.remove(0), identity))
+    };
+    settings.list(NAME).into_iter().map(identity).collect()
+}
+
+fn patterns(name: &str, texts: &[impl AsRef<str>]) -> Result<Vec<Regex>, ConnectError> {
+    whole_in_any_case(texts).map_err(|error| ConnectError::Config(format!("{name}: {error}")))
+}
+
+fn wanted(name: &str, what: &str) -> ConnectError {
+    ConnectError::Config(format!("{name}: {what} is wanted"))
 }

@@ -8,6 +8,7 @@ use regex::Regex;
 
 use super::gap::{History, Publication, Slot};
 use super::mapping::Column;
+use super::partitions::{self, Found};
 use super::pgoutput::RelationColumn;
 use super::position::{Lineage, Visible};
 use super::signal::Signal;
@@ -24,6 +25,9 @@ pub struct Wanted {
     columns: (Vec<Regex>, Vec<Regex>),
     /// `signal.data.collection`, which is captured whatever the lists say.
     signals: String,
+    /// The publication decides under which names partitions are captured; `via_root` counts until it exists.
+    publication: String,
+    via_root: bool,
 }
 
 impl Wanted {
@@ -53,6 +57,8 @@ impl Wanted {
             tables: both("table")?,
             columns: both("column")?,
             signals: settings.text("signal.data.collection").replace('"', ""),
+            publication: settings.text("publication.name").to_owned(),
+            via_root: settings.flag("publish.via.partition.root"),
         })
     }
 
@@ -98,28 +104,53 @@ pub async fn parse_signal(signal: serde_json::Value) -> Result<Signal, String> {
 }
 
 /// The existing tables that are wanted, with their object ids.
-pub async fn tables(connection: &mut Connection, wanted: &Wanted) -> Result<Vec<(u32, Named)>, PgError> {
+///
+/// # Errors
+/// [`ConnectError::Config`] for a partitioned table whose changes would not be captured.
+pub async fn tables(connection: &mut Connection, wanted: &Wanted) -> Result<Vec<(u32, Named)>, ConnectError> {
     let rows = connection
-        .rows(
-            "SELECT c.oid, n.nspname, c.relname FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
-             WHERE c.relkind = 'r' AND c.relpersistence = 'p' AND n.nspname !~ '^pg_' \
+        .rows(&format!(
+            "WITH p AS (SELECT pubname, pubviaroot FROM pg_publication WHERE pubname = {}) \
+             SELECT c.oid, n.nspname, c.relname, c.relkind = 'p', CASE WHEN c.relispartition THEN \
+             (SELECT string_agg(a::oid::text, ' ') FROM pg_partition_ancestors(c.oid) a WHERE a::oid <> c.oid) END, \
+             c.relispartition AND c.oid IN (SELECT t.relid FROM p, pg_get_publication_tables(p.pubname::text) t), \
+             coalesce((SELECT pubviaroot FROM p), {}) \
+             FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
+             WHERE c.relkind IN ('r', 'p') AND c.relpersistence = 'p' AND n.nspname !~ '^pg_' \
              AND n.nspname <> 'information_schema' ORDER BY 2, 3",
-        )
+            literal(&wanted.publication),
+            wanted.via_root
+        ))
         .await?;
     let found = |row: &crate::postgres::Row| {
-        let table = Named {
-            schema: row.text(1),
-            name: row.text(2),
-        };
-        let wanted = wanted.table(&table.schema, &table.name);
-        wanted.then(|| (row.text(0).parse().unwrap_or(0), table))
+        let (schema, name) = (row.text(1), row.text(2));
+        Found {
+            id: row.text(0).parse().unwrap_or(0),
+            is_partitioned: row.text(3) == "t",
+            ancestors: row.text(4).split(' ').filter_map(|id| id.parse().ok()).collect(),
+            is_published: row.text(5) == "t",
+            is_wanted: wanted.table(&schema, &name),
+            is_listed: wanted.rank(&schema, &name).is_some(),
+            table: Named { schema, name },
+        }
     };
-    let mut tables: Vec<(u32, Named)> = rows.iter().filter_map(found).collect();
+    let found: Vec<Found> = rows.iter().map(found).collect();
+    let via_root = rows.first().is_some_and(|row| row.text(6) == "t");
+    let mut tables = partitions::captured(&found, via_root).map_err(|table| {
+        ConnectError::Config(format!(
+            "the changes of {} come under the names of its partitions, which table.include.list leaves out. List them, \
+             or set publish.via.partition.root=true; for a publication that exists, run \
+             ALTER PUBLICATION {} SET (publish_via_partition_root = true)",
+            table.plain(),
+            quoted(&wanted.publication)
+        ))
+    })?;
     tables.sort_by_key(|(_, table)| wanted.rank(&table.schema, &table.name));
     Ok(tables)
 }
 
-/// The columns of a table that logical replication sends. Domains are replaced by their base types.
+/// The columns of a table that logical replication sends. Domains are replaced by their base types. The key is the
+/// primary key, or else a unique index on plain columns of all rows: the replica identity, or the first by name.
 ///
 /// `told` are the columns of a change in the log. They replace those of the catalog, which may be newer.
 pub async fn columns(
@@ -149,18 +180,26 @@ pub async fn columns(
     };
     let rows = connection
         .rows(&format!(
-            "SELECT c.name, CASE WHEN t.typtype = 'd' THEN t.typbasetype ELSE c.kind END, \
-             CASE WHEN t.typtype = 'd' THEN t.typtypmod ELSE c.modifier END, a.attnotnull OR t.typnotnull, \
-             CASE WHEN a.attnum IS NULL THEN c.identifies ELSE array_position(i.indkey::int2[], a.attnum) + 1 END, \
-             CASE WHEN t.typcategory = 'A' THEN t.typelem ELSE 0 END, \
-             (SELECT string_agg(e.enumlabel, E'\\x01' ORDER BY e.enumsortorder) FROM pg_enum e \
-              WHERE e.enumtypid = c.kind OR t.typcategory = 'A' AND e.enumtypid = t.typelem), \
-             t.typname, CASE WHEN t.typtype <> 'd' AND a.atttypid = c.kind THEN pg_get_expr(d.adbin, d.adrelid) END \
-             FROM ({listed}) c (place, name, kind, modifier, identifies) LEFT JOIN pg_type t ON t.oid = c.kind \
+            "SELECT c.name, b.kind, CASE WHEN b.modifier = -1 THEN coalesce(e.modifier, -1) ELSE b.modifier END, \
+             a.attnotnull OR b.required, \
+             CASE WHEN a.attnum IS NULL THEN c.identifies ELSE array_position(i.columns, a.attnum) END, e.kind, \
+             (SELECT string_agg(enumlabel, E'\\x01' ORDER BY enumsortorder) FROM pg_enum \
+              WHERE enumtypid = coalesce(e.kind, b.kind)), \
+             (SELECT typname FROM pg_type WHERE oid = coalesce(e.kind, b.kind)), \
+             CASE WHEN b.kind = c.kind AND a.atttypid = c.kind THEN pg_get_expr(d.adbin, d.adrelid) END, i.guessed \
+             FROM ({listed}) c (place, name, kind, modifier, identifies) CROSS JOIN LATERAL ({base}) b \
+             LEFT JOIN pg_type t ON t.oid = b.kind AND t.typcategory = 'A' \
+             LEFT JOIN LATERAL ({element}) e ON t.oid IS NOT NULL \
              LEFT JOIN pg_attribute a ON a.attrelid = {table} AND a.attname = c.name \
              LEFT JOIN pg_attrdef d ON d.adrelid = a.attrelid AND d.adnum = a.attnum \
-             LEFT JOIN pg_index i ON i.indrelid = a.attrelid AND i.indisprimary \
-             ORDER BY c.place"
+             LEFT JOIN (SELECT (indkey::int2[])[0:indnkeyatts - 1] AS columns, \
+              NOT (indisprimary OR indisreplident) AS guessed FROM pg_index \
+              JOIN pg_class x ON x.oid = indexrelid WHERE indrelid = {table} AND (indisprimary OR indisunique \
+              AND indisvalid AND indpred IS NULL AND indexprs IS NULL) \
+              ORDER BY indisprimary DESC, indisreplident DESC, x.relname LIMIT 1) i ON true \
+             ORDER BY c.place",
+            base = base_type("c.kind", "c.modifier"),
+            element = base_type("t.typelem", "-1"),
         ))
         .await?;
     let column = |row: &crate::postgres::Row| Column {
@@ -178,8 +217,57 @@ pub async fn columns(
             .collect(),
         type_name: row.text(7),
         default: Some(row.text(8)).filter(|expression| !expression.is_empty()),
+        key_is_guessed: row.text(9) == "t",
+        ..Column::default()
     };
     Ok(rows.iter().map(column).collect())
+}
+
+/// A query for the type below any number of domains.
+fn base_type(kind: &str, modifier: &str) -> String {
+    format!(
+        "WITH RECURSIVE r (kind, modifier, required, depth) AS (SELECT {kind}, {modifier}, false, 0 UNION ALL \
+         SELECT y.typbasetype, y.typtypmod, r.required OR y.typnotnull, r.depth + 1 FROM r \
+         JOIN pg_type y ON y.oid = r.kind AND y.typtype = 'd') SELECT * FROM r ORDER BY depth DESC LIMIT 1"
+    )
+}
+
+/// Applies `replica.identity.autoset.values`. A table that has its identity already is not locked.
+///
+/// # Errors
+/// Those of the server.
+pub async fn set_identities(
+    connection: &mut Connection,
+    identities: &[(Regex, String)],
+    tables: &[(u32, Named)],
+) -> Result<(), PgError> {
+    for (id, table) in tables {
+        let Some((_, identity)) = identities
+            .iter()
+            .find(|(pattern, _)| pattern.is_match(&table.plain()))
+        else {
+            continue;
+        };
+        let present = format!(
+            "SELECT CASE relreplident WHEN 'd' THEN 'DEFAULT' WHEN 'f' THEN 'FULL' WHEN 'n' THEN 'NOTHING' ELSE \
+             (SELECT 'USING INDEX \"' || x.relname || '\"' FROM pg_index JOIN pg_class x ON x.oid = indexrelid \
+             WHERE indrelid = {id} AND indisreplident) END FROM pg_class WHERE oid = {id}"
+        );
+        if connection
+            .rows(&present)
+            .await?
+            .iter()
+            .any(|row| row.text(0) != *identity)
+        {
+            connection
+                .run(&format!(
+                    "ALTER TABLE {} REPLICA IDENTITY {identity}",
+                    table.quoted()
+                ))
+                .await?;
+        }
+    }
+    Ok(())
 }
 
 /// The names of the primary key's columns, in its order.
@@ -298,10 +386,13 @@ pub async fn prepare_publication(
     let list: Vec<String> = tables.iter().map(|(_, table)| table.quoted()).collect();
     let list = list.join(", ");
     let Some(published) = publication(connection, name, tables).await? else {
-        let command = match mode.as_str() {
+        let mut command = match mode.as_str() {
             "all_tables" => format!("CREATE PUBLICATION {} FOR ALL TABLES", quoted(name)),
             _ => format!("CREATE PUBLICATION {} FOR TABLE {list}", quoted(name)),
         };
+        if wanted.via_root {
+            command.push_str(" WITH (publish_via_partition_root = true)");
+        }
         if mode == "disabled" && !mends {
             return Err(ConnectError::Config(format!(
                 "there is no publication {name}: {command}"

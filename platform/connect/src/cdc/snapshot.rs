@@ -9,7 +9,7 @@ use super::server;
 use super::table::{Origin, Table};
 use crate::ConnectError;
 use crate::clock::unix_us;
-use crate::connector::Polled;
+use crate::connector::{POLL_BYTES_MAX, Polled};
 use crate::jdbc::Table as Named;
 use crate::postgres::Connection;
 
@@ -18,6 +18,8 @@ pub struct Snapshot {
     connection: Connection,
     waiting: VecDeque<Table>,
     current: Option<Table>,
+    /// For a query of the user: where its rows have each column of the table.
+    places: Option<Vec<Option<usize>>>,
     /// The next row, held back to know whether another one follows.
     held: Option<Row>,
     /// Whether no row of the current table was read yet. The next field says the same for all tables.
@@ -36,6 +38,13 @@ impl Snapshot {
         tables: Vec<(u32, Named)>,
         mut position: Position,
     ) -> Result<Snapshot, ConnectError> {
+        let is_captured = |name: &str| tables.iter().any(|(_, table)| table.plain() == name);
+        if let Some(name) = options.selects.keys().find(|name| !is_captured(name.as_str())) {
+            // The table that was meant would be copied whole.
+            return Err(ConnectError::Config(format!(
+                "snapshot.select.statement.overrides: {name} is no captured SCHEMA.TABLE"
+            )));
+        }
         // In a transaction of its own: one with an id that lasts as long as the copy would hold up new slots.
         let xid = connection
             .rows("SELECT CASE WHEN pg_is_in_recovery() THEN 0 ELSE txid_current() & 4294967295 END")
@@ -45,9 +54,9 @@ impl Snapshot {
             .await?;
         let visible = server::visible(&mut connection).await?;
         let mut waiting = VecDeque::new();
-        for (id, table) in tables {
+        for (id, table) in tables.into_iter().filter(|(_, table)| options.copies(table)) {
             let columns = server::columns(&mut connection, id, None).await?;
-            waiting.push_back(options.table(&table.schema, &table.name, columns));
+            waiting.push_back(options.table(&table.schema, &table.name, columns)?);
         }
         let origin = Origin {
             committed_us: unix_us(),
@@ -60,6 +69,7 @@ impl Snapshot {
             connection,
             waiting,
             current: None,
+            places: None,
             held: None,
             first_of_table: true,
             first: true,
@@ -72,7 +82,8 @@ impl Snapshot {
     pub async fn poll(&mut self, options: &Options) -> Result<(Polled, Option<Position>), ConnectError> {
         let mut polled = Polled::default();
         self.origin.now_us = unix_us();
-        while polled.records.len() < options.batch_max {
+        let mut bytes = 0;
+        while polled.records.len() < options.batch_max && bytes < POLL_BYTES_MAX {
             let Some(table) = &self.current else {
                 let Some(table) = self.waiting.pop_front() else {
                     self.connection.run("COMMIT").await?;
@@ -84,7 +95,10 @@ impl Snapshot {
                     name: table.name.clone(),
                 };
                 let query = format!("SELECT {} FROM {}", table.column_list(), from.quoted());
-                self.connection.start(&query).await?;
+                let own = options.selects.get(&from.plain());
+                let columns = self.connection.start(own.unwrap_or(&query)).await?;
+                let names: Vec<&str> = columns.iter().map(|column| column.name.as_str()).collect();
+                self.places = own.map(|_| table.places(&names)).transpose()?;
                 self.first_of_table = true;
                 self.current = Some(table);
                 continue;
@@ -92,9 +106,16 @@ impl Snapshot {
             let next = self.connection.next().await?;
             let ended = next.is_none();
             let cells = next.map(|row| {
-                row.values()
+                bytes += row.values().flatten().map(|value| value.len()).sum::<usize>();
+                let cells: Row = row
+                    .values()
                     .map(|value| value.map_or(Cell::Null, Cell::Text))
-                    .collect()
+                    .collect();
+                let placed = |place: &Option<usize>| place.map_or(Cell::Null, |at| cells[at].clone());
+                match &self.places {
+                    Some(places) => places.iter().map(placed).collect(),
+                    None => cells,
+                }
             });
             if let Some(row) = std::mem::replace(&mut self.held, cells) {
                 self.origin.snapshot = Some(match (ended, self.first_of_table) {

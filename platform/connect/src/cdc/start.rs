@@ -55,6 +55,7 @@ pub async fn prepare(
     if is_useless {
         server::drop_slot(connection, &options.slot).await?;
     }
+    server::set_identities(connection, &options.identities, tables).await?;
     server::prepare_publication(connection, settings, &options.wanted, tables, is_asked).await?;
     let publication = server::publication(connection, &options.publication, tables)
         .await?

@@ -16,10 +16,11 @@ use super::options::Options;
 use super::pgoutput::{Cell, Message, Relation, Row, decode};
 use super::position::Position;
 use super::table::{Origin, Table, heartbeat};
+use super::transactions::Transactions;
 use super::{server, start};
 use crate::ConnectError;
 use crate::clock::unix_us;
-use crate::connector::Polled;
+use crate::connector::{POLL_BYTES_MAX, Polled};
 use crate::jdbc::quoted;
 use crate::postgres::{Address, Connection, literal};
 
@@ -46,10 +47,11 @@ pub struct Stream {
     /// The object id of `signal.data.collection`.
     signals: Option<u32>,
     origin: Origin,
+    transactions: Option<Transactions>,
     /// Changes of the present transaction: how many were read, and how many to skip, as they were committed before.
     changes: u64,
     passed_over: u64,
-    /// Whether to skip the whole transaction, because the snapshot contains it.
+    /// Whether the snapshot has seen the transaction.
     seen: bool,
     /// The position of its commit.
     final_lsn: u64,
@@ -87,6 +89,10 @@ impl Stream {
             signals: None,
             position,
             origin: Origin::default(),
+            transactions: options
+                .transactions
+                .as_deref()
+                .map(|topic| Transactions::new(topic.into())),
             changes: 0,
             passed_over: 0,
             seen: false,
@@ -128,7 +134,7 @@ impl Stream {
 
     async fn read(&mut self, options: &Options) -> Result<Polled, ConnectError> {
         let quiet = Instant::now() + QUIET;
-        let mut polled = Polled::default();
+        let (mut polled, mut bytes) = (Polled::default(), 0);
         if self.incremental.waits() {
             self.tell(true).await?;
         }
@@ -139,16 +145,19 @@ impl Stream {
                 self.idle_counts = true;
                 self.tell(false).await?;
             }
-            if let Some((interval, topics)) = &options.heartbeat
+            if let Some((interval, topic)) = &options.heartbeat
                 && now >= self.heartbeat_due
             {
                 self.heartbeat_due = now + *interval;
                 let now_ms = unix_us() / 1000;
                 polled
                     .records
-                    .push(heartbeat(&options.naming.prefix, topics, now_ms));
+                    .push(heartbeat(&options.naming.prefix, topic, now_ms));
+                if let Some(query) = &options.heartbeat_query {
+                    self.beat(query).await?;
+                }
             }
-            let full = polled.records.len() >= options.batch_max;
+            let full = polled.records.len() >= options.batch_max || bytes >= POLL_BYTES_MAX;
             if full || (!polled.records.is_empty() && !self.log.has_more()) || now >= quiet {
                 break;
             }
@@ -176,6 +185,7 @@ impl Stream {
                     let Some(data) = copied? else {
                         return Err(ConnectError::Unavailable("PostgreSQL has ended the replication".to_owned()));
                     };
+                    bytes += data.len();
                     self.take(options, data, &mut polled).await?;
                 }
                 () = sleep_until(quiet.min(self.status_due).min(chunk_due.unwrap_or(quiet))) => {}
@@ -192,6 +202,17 @@ impl Stream {
             self.returned = Some(self.position.clone());
         }
         Ok(polled)
+    }
+
+    /// Runs `heartbeat.action.query`. As in Debezium, its failure does not end the task.
+    async fn beat(&mut self, query: &str) -> Result<(), ConnectError> {
+        match self.catalog.run(query).await {
+            Err(error) if error.code().is_some() => {
+                tracing::error!("heartbeat.action.query has failed: {error}")
+            }
+            ran => ran?,
+        }
+        Ok(())
     }
 
     /// Confirms the position up to which the server may delete its log. With `asks`, the server answers how
@@ -259,23 +280,39 @@ impl Stream {
                     .before(xid, final_lsn, &mut self.position.progress, &mut polled.records);
                 self.begin(final_lsn, committed_us, xid);
             }
-            Message::Commit { end_lsn } => self.commit(end_lsn),
+            Message::Commit { end_lsn } => {
+                let end = self
+                    .transactions
+                    .as_mut()
+                    .and_then(|transactions| transactions.end(&self.origin));
+                polled.records.extend(end);
+                self.commit(end_lsn);
+            }
             Message::Relation(relation) => self.relation(options, relation).await?,
             Message::Origin { lsn, name } => self.origin.replicated = Some((lsn, name.into())),
             Message::Other => {}
             change => {
                 self.changes += 1;
-                if self.seen || self.changes <= self.passed_over {
+                let is_committed = self.changes <= self.passed_over;
+                let is_copied = self.seen && self.concerns_copied(options, &change);
+                if is_copied || is_committed && self.transactions.is_none() {
                     return Ok(());
                 }
                 self.origin.now_us = unix_us();
                 let before = polled.records.len();
                 self.change(options, &change, polled)?;
+                if let Some(transactions) = &mut self.transactions {
+                    transactions.count(&self.origin, &mut polled.records, before);
+                }
+                if is_committed {
+                    polled.records.truncate(before);
+                    return Ok(());
+                }
                 let mut has_effect = polled.records.len() > before;
                 if let Message::Insert { relation, row } = &change
                     && self.signals == Some(*relation)
                 {
-                    self.signal(options, row).await?;
+                    self.signal_row(options, row).await?;
                     has_effect = true;
                 }
                 if has_effect {
@@ -287,8 +324,22 @@ impl Stream {
         Ok(())
     }
 
+    /// Whether the snapshot has read all rows that a change may concern. Other changes must come from the log.
+    fn concerns_copied(&self, options: &Options, change: &Message) -> bool {
+        let relations = match change {
+            Message::Insert { relation, .. }
+            | Message::Update { relation, .. }
+            | Message::Delete { relation, .. } => std::slice::from_ref(relation),
+            Message::Truncate { relations } => &relations[..],
+            _ => return true,
+        };
+        // A truncation that is written after the snapshot would erase the rows of a copied table.
+        let mut tables = relations.iter().filter_map(|id| self.tables.get(id)?.as_ref());
+        tables.any(|table| options.copies_whole(table))
+    }
+
     /// Applies a new row of the table for signals: id, type, data.
-    async fn signal(&mut self, options: &Options, row: &Row) -> Result<(), ConnectError> {
+    async fn signal_row(&mut self, options: &Options, row: &Row) -> Result<(), ConnectError> {
         let [id, kind, data] = [0, 1, 2].map(|at| match row.get(at) {
             Some(Cell::Text(text)) if !text.is_empty() => String::from_utf8_lossy(text),
             _ => "null".into(),
@@ -297,11 +348,22 @@ impl Stream {
         if kind.starts_with("snapshot-window-") {
             return Ok(());
         }
+        match serde_json::from_str::<serde_json::Value>(&data) {
+            Ok(data) => {
+                return self
+                    .signal(options, serde_json::json!({"id": id, "type": kind, "data": data}))
+                    .await;
+            }
+            Err(error) => tracing::error!("the signal {id:.100} is ignored: its data is no JSON: {error}"),
+        }
+        Ok(())
+    }
+
+    /// Applies a signal. An invalid one is logged.
+    pub async fn signal(&mut self, options: &Options, signal: serde_json::Value) -> Result<(), ConnectError> {
+        let id = signal["id"].as_str().unwrap_or("without an id").to_owned();
         let tables = server::tables(&mut self.catalog, &options.wanted).await?;
-        let signal = match serde_json::from_str::<serde_json::Value>(&data) {
-            Ok(data) => server::parse_signal(serde_json::json!({"type": kind, "data": data})).await,
-            Err(error) => Err(format!("its data is no JSON: {error}")),
-        };
+        let signal = server::parse_signal(signal).await;
         match signal.and_then(|signal| self.position.progress.apply(&signal, &tables)) {
             // A chunk that waits may be of a table that is no longer the first.
             Ok(()) => self.incremental = Incremental::default(),
@@ -391,11 +453,11 @@ impl Stream {
             return Ok(());
         }
         let (schema, name) = (&relation.schema, &relation.table);
-        if options.wanted.has_signals(schema, name) {
+        if options.has_signal_table && options.wanted.has_signals(schema, name) {
             self.signals = Some(relation.id);
         }
         let columns = server::columns(&mut self.catalog, relation.id, Some(&relation.columns)).await?;
-        let table = options.table(schema, name, columns);
+        let table = options.table(schema, name, columns)?;
         if let Some(Some(before)) = self.tables.get(&relation.id) {
             for change in table.changes_since(before) {
                 tracing::info!(

@@ -11,13 +11,15 @@ use bytes::Bytes;
 use klamm_protocol::Str;
 
 use super::mapping::{Column, Mapping};
+use super::masks::Mask;
 use super::pgoutput::{Before, Cell, Row};
+use super::placeholder::{unavailable, zero};
 use crate::ConnectError;
 use crate::data::{Data, Field, Kind, Record, Schema, Value};
 use crate::postgres::reading::Reading;
 
 /// Data that all tables of a connector share.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Naming {
     /// `topic.prefix`.
     pub prefix: String,
@@ -26,9 +28,82 @@ pub struct Naming {
     /// How columns are mapped.
     pub mapping: Mapping,
     /// `unavailable.value.placeholder`: replaces a large value that did not change.
-    pub placeholder: String,
+    pub placeholder: Bytes,
     /// `tombstones.on.delete`.
     pub tombstones: bool,
+    /// `topic.delimiter`.
+    pub delimiter: String,
+    /// Whether the names of schemas, and those of fields, are made valid for Avro.
+    pub adjusts_schemas: bool,
+    pub adjusts_fields: bool,
+    /// `skip.messages.without.change`.
+    pub skips_unchanged: bool,
+    /// Whether a value that its schema cannot hold becomes null.
+    pub drops_misfits: bool,
+}
+
+impl Naming {
+    /// The topic with these parts in its name.
+    pub fn topic(&self, parts: &[&str]) -> String {
+        let is_invalid = |c: char| !c.is_ascii_alphanumeric() && !"._-".contains(c);
+        parts.join(&self.delimiter).replace(is_invalid, "_")
+    }
+}
+
+/// A name for Avro, in which `also` may occur.
+fn adjusted(name: &str, also: &str) -> String {
+    let start = if name.starts_with(|c: char| c.is_ascii_digit()) {
+        "_"
+    } else {
+        ""
+    };
+    let name = name.replace(|c: char| !c.is_ascii_alphanumeric() && !also.contains(c), "_");
+    format!("{start}{name}")
+}
+
+/// A column as a field of keys or of values.
+#[derive(Debug)]
+struct Part {
+    /// The column's index.
+    at: usize,
+    schema: Arc<Schema>,
+    reading: Reading,
+    mask: Option<Mask>,
+}
+
+impl Part {
+    /// As in Debezium, a mask applies to text, and a truncation also to bytes.
+    fn masked(mut self, column: &Column, table: &str) -> Part {
+        let Some(mask) = &column.mask else { return self };
+        let schema = Schema::clone(&self.schema);
+        let (schema, applies) = match mask {
+            Mask::Truncate(most) if column.length().is_some_and(|length| length <= *most) => return self,
+            Mask::Truncate(most) => (
+                schema.with("truncateLength", most.to_string()),
+                matches!(
+                    self.reading,
+                    Reading::Text
+                        | Reading::Hstore
+                        | Reading::Bytes
+                        | Reading::TextBytes
+                        | Reading::Encoded(..)
+                ),
+            ),
+            _ => (schema.with("masked", "true"), self.schema.kind == Kind::String),
+        };
+        let name = &column.name;
+        if !applies {
+            tracing::warn!(
+                "table {table}: column {name} is no text, and is not masked; column.exclude.list hides it"
+            );
+            return self;
+        }
+        if column.key > 0 {
+            tracing::warn!("table {table}: column {name} is masked in values, but not in keys");
+        }
+        (self.schema, self.mask) = (Arc::new(schema), Some(mask.clone()));
+        self
+    }
 }
 
 /// The origin of a change.
@@ -58,22 +133,20 @@ pub struct Table {
     /// The name.
     pub name: String,
     columns: Vec<Column>,
-    readings: Vec<Option<Reading>>,
-    /// The indexes of the key's columns, in order.
-    key: Vec<usize>,
+    key: Vec<Part>,
+    row: Vec<Part>,
     key_schema: Arc<Schema>,
-    row_schema: Arc<Schema>,
     envelope: Arc<Schema>,
     topic: Str,
     naming: Arc<Naming>,
 }
 
-fn plain(kind: Kind, optional: bool) -> Arc<Schema> {
+pub fn plain(kind: Kind, optional: bool) -> Arc<Schema> {
     Arc::new(Schema::new(kind).optional(optional))
 }
 
 /// One of Debezium's structs, with fields `(name, kind, whether it may be null)`.
-fn structure(name: &str, fields: &[(&str, Kind, bool)]) -> Schema {
+pub fn structure(name: &str, fields: &[(&str, Kind, bool)]) -> Schema {
     let fields = fields
         .iter()
         .map(|(name, kind, optional)| ((*name).to_owned(), plain(kind.clone(), *optional)));
@@ -139,71 +212,98 @@ fn envelope_schema(topic: &str, row: &Arc<Schema>) -> Schema {
         .versioned(2)
 }
 
+/// Sets the place of a change in its transaction, which `place` computes from `schema.table`. Skips a tombstone.
+pub fn set_transaction(record: &mut Record, place: impl FnOnce(String) -> Value) {
+    if let Value::Struct(envelope) = &mut record.value.value
+        && let [_, _, Value::Struct(source), transaction, ..] = &mut envelope[..]
+        && let [Value::String(schema), Value::String(table)] = &source[9..11]
+    {
+        *transaction = place(format!("{schema}.{table}"));
+    }
+}
+
 impl Table {
-    /// Computes the schemas. `key` names the key's columns if they differ from the primary key.
+    /// Computes the schemas.
+    ///
+    /// # Errors
+    /// [`ConnectError::Config`] if two columns would share a field.
     pub fn new(
         naming: &Arc<Naming>,
         schema: &str,
         name: &str,
         columns: Vec<Column>,
-        key: Option<&[String]>,
-    ) -> Table {
-        let topic: String = format!("{}.{schema}.{name}", naming.prefix)
-            .chars()
-            .map(|c| {
-                if c.is_ascii_alphanumeric() || "._-".contains(c) {
-                    c
-                } else {
-                    '_'
-                }
-            })
-            .collect();
-        let mapped: Vec<_> = columns
-            .iter()
-            .map(|column| naming.mapping.field(column))
-            .collect();
-        let fields = columns.iter().zip(&mapped).filter_map(|(column, mapped)| {
-            let (schema, _) = mapped.as_ref()?;
-            Some((column.name.clone(), Arc::clone(schema)))
-        });
-        let row_schema = Schema::of_fields(fields)
-            .named(format!("{topic}.Value"))
-            .optional(true);
-        let row_schema = Arc::new(row_schema);
-        let key = match key {
-            Some(names) => names
-                .iter()
-                .filter_map(|name| columns.iter().position(|column| column.name == *name))
-                .collect(),
-            None => {
-                let mut key: Vec<usize> = (0..columns.len()).filter(|&at| columns[at].key > 0).collect();
-                key.sort_by_key(|&at| columns[at].key);
-                key
+    ) -> Result<Table, ConnectError> {
+        let (table, topic) = (
+            format!("{schema}.{name}"),
+            naming.topic(&[&naming.prefix, schema, name]),
+        );
+        let (mut key, mut row) = (Vec::new(), Vec::new());
+        for (at, column) in columns.iter().enumerate() {
+            let part = |(schema, reading)| Part {
+                at,
+                schema,
+                reading,
+                mask: None,
+            };
+            let field = naming.mapping.field(column);
+            if column.key > 0 {
+                // Without this column, different rows would have one key.
+                let text = || (plain(Kind::String, !column.required), Reading::Text);
+                key.push(part(field.clone().unwrap_or_else(text)));
             }
+            match field {
+                _ if column.is_excluded && column.key > 0 => {
+                    tracing::warn!(
+                        "table {table}: column {} is left out of values, but not of keys",
+                        column.name
+                    );
+                }
+                _ if column.is_excluded => {}
+                Some(field) => row.push(part(field).masked(column, &table)),
+                None => tracing::warn!(
+                    "table {table}: column {} has the unknown type {}, and is left out",
+                    column.name,
+                    column.type_name
+                ),
+            }
+        }
+        key.sort_by_key(|part| columns[part.at].key);
+        let called = if naming.adjusts_schemas {
+            adjusted(&topic, ".")
+        } else {
+            topic.clone()
         };
-        let key: Vec<usize> = key
-            .into_iter()
-            .filter(|&at: &usize| mapped[at].is_some())
-            .collect();
-        let key_fields = key.iter().filter_map(|&at| {
-            let (schema, _) = mapped[at].as_ref()?;
-            Some((columns[at].name.clone(), Arc::clone(schema)))
-        });
-        Table {
+        let structure = |parts: &[Part], suffix: &str| {
+            let schema = Schema::of_fields(parts.iter().map(|part| {
+                let name = &columns[part.at].name;
+                let name = if naming.adjusts_fields {
+                    adjusted(name, "")
+                } else {
+                    name.clone()
+                };
+                (name, Arc::clone(&part.schema))
+            }));
+            let mut names = std::collections::BTreeSet::new();
+            if let Some(field) = schema.fields().iter().find(|field| !names.insert(&field.name)) {
+                let name = &field.name;
+                return Err(ConnectError::Config(format!(
+                    "table {table}: two columns would become the field {name}"
+                )));
+            }
+            Ok(schema.named(format!("{called}.{suffix}")))
+        };
+        let row_schema = Arc::new(structure(&row, "Value")?.optional(true));
+        Ok(Table {
             schema: schema.to_owned(),
             name: name.to_owned(),
-            key_schema: Arc::new(Schema::of_fields(key_fields).named(format!("{topic}.Key"))),
-            envelope: Arc::new(envelope_schema(&topic, &row_schema)),
-            readings: mapped
-                .into_iter()
-                .map(|mapped| mapped.map(|(_, reading)| reading))
-                .collect(),
-            row_schema,
+            key_schema: Arc::new(structure(&key, "Key")?),
+            envelope: Arc::new(envelope_schema(&called, &row_schema)),
             key,
+            row,
             columns,
             topic: topic.into(),
             naming: Arc::clone(naming),
-        }
+        })
     }
 
     /// How its columns differ from those of an earlier form, in words.
@@ -231,13 +331,32 @@ impl Table {
         changes
     }
 
-    /// The columns that are part of the records, quoted for a query.
+    /// The columns for a query. Those that no record has are not read, so they need no privilege.
     pub fn column_list(&self) -> String {
-        let names = self
-            .columns
-            .iter()
-            .map(|column| crate::jdbc::quoted(&column.name));
-        names.collect::<Vec<_>>().join(",")
+        let mut names = vec!["NULL".to_owned(); self.columns.len()];
+        for part in self.key.iter().chain(&self.row) {
+            names[part.at] = crate::jdbc::quoted(&self.columns[part.at].name);
+        }
+        names.join(",")
+    }
+
+    /// For each column, its index among those of a user's query.
+    ///
+    /// # Errors
+    /// [`ConnectError::Config`] if a column is missing that null cannot stand for.
+    pub fn places(&self, names: &[&str]) -> Result<Vec<Option<usize>>, ConnectError> {
+        let place = |column: &Column| names.iter().position(|name| *name == column.name);
+        let required = self.row.iter().filter(|part| !part.schema.optional);
+        for part in self.key.iter().chain(required) {
+            let column = &self.columns[part.at];
+            if place(column).is_none() {
+                return Err(ConnectError::Config(format!(
+                    "snapshot.select.statement.overrides.{}.{}: the query lacks the column {}",
+                    self.schema, self.name, column.name
+                )));
+            }
+        }
+        Ok(self.columns.iter().map(place).collect())
     }
 
     /// A row from the snapshot.
@@ -246,7 +365,7 @@ impl Table {
     /// [`ConnectError::Record`] for a value that does not fit its schema.
     pub fn read(&self, row: &Row, origin: &Origin) -> Result<Record, ConnectError> {
         let after = self.row(row, None)?;
-        Ok(self.record(self.key(row)?, "r", Value::Null, after, origin))
+        Ok(self.record(self.key(row, None)?, "r", Value::Null, after, origin))
     }
 
     /// A new row.
@@ -255,7 +374,7 @@ impl Table {
     /// As [`Table::read`].
     pub fn insert(&self, row: &Row, origin: &Origin, records: &mut Vec<Record>) -> Result<(), ConnectError> {
         let after = self.row(row, None)?;
-        records.push(self.record(self.key(row)?, "c", Value::Null, after, origin));
+        records.push(self.record(self.key(row, None)?, "c", Value::Null, after, origin));
         Ok(())
     }
 
@@ -275,11 +394,11 @@ impl Table {
             Before::Key(row) | Before::Whole(row) => Some(row),
         };
         let whole = matches!(before, Before::Whole(_));
-        let after = self.row(row, old.filter(|_| whole))?;
-        let key = self.key(row)?;
+        let after = self.row(row, old)?;
+        let key = self.key(row, old)?;
         if let Some(old) = old
             && !self.key.is_empty()
-            && let old_key = self.key(old)?
+            && let old_key = self.key(old, None)?
             && old_key != key
         {
             let from = records.len();
@@ -300,7 +419,9 @@ impl Table {
             Some(old) => self.row(old, None)?,
             None => Value::Null,
         };
-        records.push(self.record(key, "u", before, after, origin));
+        if !self.naming.skips_unchanged || before != after {
+            records.push(self.record(key, "u", before, after, origin));
+        }
         Ok(())
     }
 
@@ -317,7 +438,7 @@ impl Table {
         let (Before::Key(old) | Before::Whole(old)) = before else {
             return Ok(());
         };
-        let key = self.key(old)?;
+        let key = self.key(old, None)?;
         records.push(self.record(key.clone(), "d", self.row(old, None)?, Value::Null, origin));
         if self.naming.tombstones && !self.key.is_empty() {
             records.push(Record {
@@ -334,57 +455,59 @@ impl Table {
         self.record(Data::default(), "t", Value::Null, Value::Null, origin)
     }
 
-    fn key(&self, row: &Row) -> Result<Data, ConnectError> {
+    fn key(&self, row: &Row, old: Option<&Row>) -> Result<Data, ConnectError> {
         if self.key.is_empty() {
             return Ok(Data::default());
         }
-        let values = self.key.iter().map(|&at| self.value(at, row.get(at), None));
+        let values = self.key.iter().map(|part| self.value(part, row, old));
         let values = values.collect::<Result<_, _>>()?;
         Ok(Data::new(Arc::clone(&self.key_schema), Value::Struct(values)))
     }
 
     fn row(&self, row: &Row, old: Option<&Row>) -> Result<Value, ConnectError> {
-        let mut values = Vec::with_capacity(self.row_schema.fields().len());
-        for at in 0..self.columns.len() {
-            if self.readings[at].is_some() {
-                values.push(self.value(at, row.get(at), old.and_then(|old| old.get(at)))?);
-            }
+        let mut values = Vec::with_capacity(self.row.len());
+        for part in &self.row {
+            values.push(match self.value(part, row, old) {
+                Err(error)
+                    if self.naming.drops_misfits
+                        && (part.schema.optional || part.schema.default.is_some()) =>
+                {
+                    tracing::warn!("a value is left out: {error}");
+                    Value::Null
+                }
+                value => value?,
+            });
         }
         Ok(Value::Struct(values))
     }
 
-    fn value(&self, at: usize, cell: Option<&Cell>, old: Option<&Cell>) -> Result<Value, ConnectError> {
-        let (Some(reading), column) = (&self.readings[at], &self.columns[at]) else {
-            return Ok(Value::Null);
-        };
-        let cell = match cell {
-            Some(Cell::Unchanged) => old.unwrap_or(&Cell::Unchanged),
-            Some(cell) => cell,
-            None => &Cell::Null,
-        };
-        match cell {
-            Cell::Text(text) => reading.read(text).map_err(|error| {
-                let (schema, table) = (&self.schema, &self.name);
-                ConnectError::Record(format!("table {schema}.{table}, column {}: {error}", column.name))
-            }),
-            Cell::Unchanged => Ok(match reading {
-                Reading::Text => Value::text(&self.naming.placeholder),
-                Reading::Bytes => Value::Bytes(Bytes::copy_from_slice(self.naming.placeholder.as_bytes())),
-                _ if column.required => self.emptiest(at, reading),
-                _ => Value::Null,
-            }),
+    fn value(&self, part: &Part, row: &Row, old: Option<&Row>) -> Result<Value, ConnectError> {
+        let column = &self.columns[part.at];
+        let value = match (row.get(part.at), old.and_then(|old| old.get(part.at))) {
+            (Some(Cell::Text(text)), _) | (Some(Cell::Unchanged), Some(Cell::Text(text))) => {
+                part.reading.read(text).map_err(|error| {
+                    let (schema, table, name) = (&self.schema, &self.name, &column.name);
+                    let hint = match part.reading {
+                        Reading::Decimal(_) | Reading::VariableDecimal => {
+                            "; decimal.handling.mode=string can hold it"
+                        }
+                        _ => "",
+                    };
+                    ConnectError::Record(format!("table {schema}.{table}, column {name}: {error}{hint}"))
+                })?
+            }
+            // Readers could not recognise the mark if it were hashed or cut.
+            (Some(Cell::Unchanged), _) if !matches!(part.mask, Some(Mask::Fixed(_))) => {
+                return Ok(unavailable(&self.naming.placeholder, &part.schema, &part.reading));
+            }
             // For an old row, the server sends only the key.
-            Cell::Null if column.required => Ok(self.emptiest(at, reading)),
-            Cell::Null => Ok(Value::Null),
-        }
-    }
-
-    /// A value for a column that is not nullable but has no value: its default, or else the type's zero.
-    fn emptiest(&self, at: usize, reading: &Reading) -> Value {
-        let name = &self.columns[at].name;
-        let field = self.row_schema.fields().iter().find(|field| field.name == *name);
-        let default = field.and_then(|field| field.schema.default.clone());
-        default.unwrap_or_else(|| zero(reading))
+            _ if column.required => part.schema.default.clone().unwrap_or_else(|| zero(&part.reading)),
+            _ => Value::Null,
+        };
+        Ok(match &part.mask {
+            Some(mask) => mask.apply(value, column.length()),
+            None => value,
+        })
     }
 
     fn record(&self, key: Data, op: &str, before: Value, after: Value, origin: &Origin) -> Record {
@@ -439,35 +562,8 @@ impl Table {
     }
 }
 
-fn zero(reading: &Reading) -> Value {
-    match reading {
-        Reading::Boolean => Value::Boolean(false),
-        Reading::Int | Reading::Days | Reading::TimeOfDay(_) | Reading::Instant(_) | Reading::Interval => {
-            Value::Int(0)
-        }
-        Reading::Float | Reading::MoneyFloat => Value::Float(0.0),
-        Reading::Text => Value::text(""),
-        Reading::Hstore => Value::text("{}"),
-        Reading::Point => Value::Struct(vec![
-            Value::Float(0.0),
-            Value::Float(0.0),
-            Value::Null,
-            Value::Null,
-        ]),
-        Reading::MoneyText => Value::text("0.00"),
-        Reading::InstantText(_) => Value::text("1970-01-01T00:00:00Z"),
-        Reading::TimeText => Value::text("00:00:00Z"),
-        Reading::Bytes | Reading::Bits | Reading::TextBytes => Value::Bytes(Bytes::new()),
-        Reading::Decimal(_) | Reading::Money(_) => Value::Bytes(Bytes::from_static(&[0])),
-        Reading::VariableDecimal => {
-            Value::Struct(vec![Value::Int(0), Value::Bytes(Bytes::from_static(&[0]))])
-        }
-        Reading::Array(_) => Value::Array(Vec::new()),
-    }
-}
-
-/// The heartbeat of a connector: `__debezium-heartbeat.PREFIX`.
-pub fn heartbeat(prefix: &str, topics: &str, now_ms: i64) -> Record {
+/// The heartbeat of a connector.
+pub fn heartbeat(prefix: &str, topic: &str, now_ms: i64) -> Record {
     let schema = |name: &str, field: &str, kind| {
         let fields = vec![Field {
             name: field.to_owned(),
@@ -477,7 +573,7 @@ pub fn heartbeat(prefix: &str, topics: &str, now_ms: i64) -> Record {
         Arc::new(Schema::new(Kind::Struct(fields)).named(name).versioned(1))
     };
     Record {
-        topic: format!("{topics}.{prefix}").into(),
+        topic: topic.into(),
         key: Data::new(
             schema("ServerNameKey", "serverName", Kind::String),
             Value::Struct(vec![Value::text(prefix)]),
@@ -492,36 +588,39 @@ pub fn heartbeat(prefix: &str, topics: &str, now_ms: i64) -> Record {
 
 #[cfg(test)]
 mod tests {
-    use super::super::mapping::{Decimals, Times};
     use super::*;
     use crate::convert::json::JsonConverter;
     use crate::postgres::reading::oid;
 
-    fn table() -> Table {
-        let column = |name: &str, type_oid, required, key| Column {
+    fn column(name: &str, type_oid: u32, required: bool, key: usize) -> Column {
+        Column {
             name: name.into(),
             type_oid,
             modifier: -1,
             required,
             key,
             ..Column::default()
-        };
+        }
+    }
+
+    fn table_of(columns: Vec<Column>) -> Table {
         let naming = Arc::new(Naming {
             prefix: "shop".into(),
-            database: "db".into(),
-            mapping: Mapping {
-                decimals: Decimals::Precise,
-                times: Times::Adaptive,
-            },
+            delimiter: ".".into(),
             placeholder: "?".into(),
             tombstones: true,
+            drops_misfits: true,
+            ..Naming::default()
         });
-        let columns = vec![
+        Table::new(&naming, "public", "users", columns).unwrap()
+    }
+
+    fn table() -> Table {
+        table_of(vec![
             column("id", oid::INT4, true, 1),
             column("name", oid::TEXT, true, 0),
             column("note", oid::TEXT, false, 0),
-        ];
-        Table::new(&naming, "public", "users", columns, None)
+        ])
     }
 
     fn row(cells: &[&str]) -> Row {
@@ -614,5 +713,90 @@ mod tests {
         assert_eq!(field("sequence"), Value::text("[\"90\",\"99\"]"));
         assert_eq!((field("ts_ms"), field("txId")), (Value::Int(1500), Value::Int(7)));
         assert_eq!(field("snapshot"), Value::text("false"));
+    }
+
+    #[test]
+    fn a_key_stays_whole_whatever_becomes_of_its_columns_in_values() {
+        let table = table_of(vec![
+            Column {
+                is_excluded: true,
+                ..column("tenant", oid::INT4, true, 2)
+            },
+            column("long", oid::TEXT, true, 1),
+            column("odd", 3220, true, 3),
+            Column {
+                is_excluded: true,
+                ..column("secret", oid::TEXT, false, 0)
+            },
+        ]);
+        assert_eq!(table.column_list(), r#""tenant","long","odd",NULL"#);
+        assert!(table.places(&["long", "odd"]).is_err());
+        let (old, mut records) = (Before::Key(row(&["3", "x", "0/1", "-"])), Vec::new());
+        table
+            .update(
+                &old,
+                &row(&["3", "=", "0/1", "s"]),
+                &Origin::default(),
+                &mut records,
+            )
+            .unwrap();
+        assert_eq!(
+            told(&records),
+            [r#"{"long":"x","tenant":3,"odd":"0/1"} "u" null {"long":"x"}"#]
+        );
+    }
+
+    #[test]
+    fn an_unchanged_large_value_is_marked_in_every_type() {
+        let array = |item_oid| Column {
+            item_oid,
+            ..column("c", 1, true, 0)
+        };
+        for (column, expected) in [
+            (array(oid::TEXT), r#"["?"]"#),
+            (array(oid::INT4), "[63]"),
+            (array(oid::FLOAT8), "[63.0]"),
+            (array(oid::BYTEA), r#"["Pw=="]"#),
+            (array(oid::UUID), r#"["d1457b72-c3fb-323a-a671-125aef3eab5d"]"#),
+            (
+                column("c", oid::NUMERIC, false, 0),
+                r#"{"scale":0,"value":"Pw=="}"#,
+            ),
+            (column("c", oid::VARBIT, false, 0), r#""Pw==""#),
+            (
+                Column {
+                    type_name: "hstore".into(),
+                    ..column("c", 99_999, false, 0)
+                },
+                r#""{\"?\":\"?\"}""#,
+            ),
+            (
+                Column {
+                    mask: Some(Mask::Truncate(0)),
+                    ..column("c", oid::TEXT, false, 0)
+                },
+                r#""?""#,
+            ),
+        ] {
+            let mut records = Vec::new();
+            table_of(vec![column])
+                .update(&Before::Same, &row(&["="]), &Origin::default(), &mut records)
+                .unwrap();
+            assert_eq!(told(&records), [format!(r#"- "u" null {{"c":{expected}}}"#)]);
+        }
+    }
+
+    #[test]
+    fn a_decimal_that_is_no_number_becomes_null_where_that_is_allowed() {
+        let read = |required| {
+            table_of(vec![column("c", oid::NUMERIC, required, 0)]).read(&row(&["NaN"]), &Origin::default())
+        };
+        assert_eq!(told(&[read(false).unwrap()]), [r#"- "r" null {"c":null}"#]);
+        assert!(
+            read(true)
+                .unwrap_err()
+                .to_string()
+                .contains("decimal.handling.mode=string")
+        );
     }
 }

@@ -1,6 +1,8 @@
 //! Converters between the bytes in a topic and values, by the Java class names in settings.
 
 mod avro;
+mod classes;
+mod cloud_events;
 pub mod json;
 mod json_schema;
 mod protobuf;
@@ -11,6 +13,8 @@ use bytes::Bytes;
 
 use self::avro::AvroConverter;
 pub(crate) use self::avro::avro_values;
+pub(crate) use self::classes::review;
+use self::cloud_events::CloudEvents;
 use self::json::JsonConverter;
 use self::json_schema::JsonSchemaConverter;
 use self::protobuf::ProtobufConverter;
@@ -66,7 +70,10 @@ impl Converter {
     /// [`ConnectError::Config`].
     pub fn of(given: &Given, role: &str) -> Result<Converter, ConnectError> {
         let class = given.get(role).map_or("JsonConverter", |class| class.trim());
-        let options = below(given, &format!("{role}."));
+        let mut options = below(given, &format!("{role}."));
+        if let Some(login) = options.remove("schema.registry.basic.auth.user.info") {
+            options.entry("basic.auth.user.info".to_owned()).or_insert(login);
+        }
         Ok(match class.rsplit('.').next().unwrap_or(class) {
             "JsonConverter" => {
                 let options = Settings::check(&[JSON], &options)?;
@@ -159,6 +166,42 @@ impl Converter {
                     kind.name()
                 ))),
             },
+        }
+    }
+}
+
+/// A task's converter. Programs match on [`Converter`], so further classes are added here.
+#[derive(Debug)]
+pub(crate) enum Codec {
+    Converter(Converter),
+    CloudEvents(CloudEvents),
+}
+
+impl Codec {
+    /// As [`Converter::of`].
+    pub fn of(given: &Given, role: &str) -> Result<Codec, ConnectError> {
+        let class = given.get(role).map_or("", |class| class.trim());
+        if !crate::names::is_class(class, classes::CLOUD_EVENTS) {
+            return Converter::of(given, role).map(Codec::Converter);
+        }
+        let options = Settings::check(&[cloud_events::SETTINGS], &below(given, &format!("{role}.")))?;
+        Ok(Codec::CloudEvents(CloudEvents::new(&options)))
+    }
+
+    /// As [`Converter::write`].
+    pub async fn write(&self, topic: &str, data: &Data) -> Result<Option<Bytes>, ConnectError> {
+        match self {
+            Codec::Converter(converter) => converter.write(topic, data).await,
+            Codec::CloudEvents(events) => events.write(data).map_err(ConnectError::Record),
+        }
+    }
+
+    /// As [`Converter::read`].
+    pub async fn read(&self, bytes: Option<&Bytes>) -> Result<Data, ConnectError> {
+        match (self, bytes) {
+            (Codec::Converter(converter), _) => converter.read(bytes).await,
+            (Codec::CloudEvents(events), Some(bytes)) => events.read(bytes).map_err(ConnectError::Record),
+            (Codec::CloudEvents(_), None) => Ok(Data::default()),
         }
     }
 }

@@ -2,6 +2,7 @@
 
 use serde_json::{Value as Json, json};
 
+use super::horizon::WRITERS;
 use crate::postgres::time::instant_text;
 
 /// A table by schema and name.
@@ -109,11 +110,36 @@ impl Criteria {
         self.incrementing.is_none() && self.timestamps.is_empty()
     }
 
-    /// The query for the rows after a position. Their order allows reading to stop anywhere.
+    /// The query for the present end of the rows after a position: the highest number if only that counts, the time
+    /// before which rows are read, and the transactions that may still add rows below these.
+    pub fn end_query(&self, select: &str, at: Position) -> String {
+        let highest = match &self.incrementing {
+            Some(id) if self.timestamps.is_empty() => {
+                let id = quoted(id);
+                format!(
+                    "SELECT max({id}) FROM ({select}) AS rows WHERE {id} > {}",
+                    at.incrementing.unwrap_or(-1)
+                )
+            }
+            // It reads no row, but takes the locks that name the tables.
+            _ => format!("SELECT NULL FROM ({select}) AS rows LIMIT 0"),
+        };
+        let delay_ms = self.delay_ms;
+        format!("SELECT ({highest}), CURRENT_TIMESTAMP - INTERVAL '{delay_ms} milliseconds', ({WRITERS})")
+    }
+
+    /// The query for the rows between two positions. Their order allows reading to stop anywhere.
     ///
     /// With both columns, a row is new if its time is later, or equal with a higher number. The time finds updated
     /// rows, and the number distinguishes rows with the same time.
-    pub fn query(&self, select: &str, table: Option<&Table>, at: Position, suffix: &str) -> String {
+    pub fn query(
+        &self,
+        select: &str,
+        table: Option<&Table>,
+        at: Position,
+        until: Position,
+        suffix: &str,
+    ) -> String {
         let column = |name: &str| match table {
             Some(table) => format!("{}.{}", table.quoted(), quoted(name)),
             None => quoted(name),
@@ -125,15 +151,13 @@ impl Criteria {
         };
         let after = instant_text(at.timestamp_us.unwrap_or(0));
         let number = at.incrementing.unwrap_or(-1);
-        let settled = format!(
-            "{time} < CURRENT_TIMESTAMP - INTERVAL '{} milliseconds'",
-            self.delay_ms
-        );
+        let settled = format!("{time} < '{}'", instant_text(until.timestamp_us.unwrap_or(0)));
+        let highest = until.incrementing.unwrap_or(number);
         let criteria = match (&self.incrementing, timestamps.is_empty()) {
             (None, true) => String::new(),
             (Some(id), true) => {
                 let id = column(id);
-                format!(" WHERE {id} > {number} ORDER BY {id} ASC")
+                format!(" WHERE {id} > {number} AND {id} <= {highest} ORDER BY {id} ASC")
             }
             (None, false) => format!(" WHERE {time} > '{after}' AND {settled} ORDER BY {time} ASC"),
             (Some(id), false) => {
@@ -174,20 +198,25 @@ mod tests {
             incrementing: Some(7),
             timestamp_us: Some(1_500_000),
         };
-        let query = |criteria: &Criteria, at| criteria.query("SELECT * FROM t", Some(&users()), at, "");
+        let until = Position {
+            incrementing: Some(9),
+            timestamp_us: Some(2_000_000),
+        };
+        let query =
+            |criteria: &Criteria, at| criteria.query("SELECT * FROM t", Some(&users()), at, until, "");
         assert_eq!(
             query(&criteria, at),
-            r#"SELECT * FROM t WHERE "public"."users"."id" > 7 ORDER BY "public"."users"."id" ASC"#
+            r#"SELECT * FROM t WHERE "public"."users"."id" > 7 AND "public"."users"."id" <= 9 ORDER BY "public"."users"."id" ASC"#
         );
         assert!(query(&criteria, Position::default()).contains("> -1"));
         criteria.timestamps = vec!["a".into(), "b".into()];
-        let both = criteria.query("q", None, at, "LIMIT 5");
+        let both = criteria.query("q", None, at, until, "LIMIT 5");
         assert!(
             both.contains(r#"COALESCE("a","b") = '1970-01-01 00:00:01.500000+00' AND "id" > 7"#),
             "{both}"
         );
         assert!(both.ends_with("ASC LIMIT 5"), "{both}");
-        assert_eq!(Criteria::default().query("q", None, at, ""), "q");
+        assert_eq!(Criteria::default().query("q", None, at, until, ""), "q");
     }
 
     #[test]

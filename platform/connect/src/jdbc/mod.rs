@@ -1,10 +1,11 @@
 //! `io.confluent.connect.jdbc.JdbcSourceConnector` for PostgreSQL: regularly queries tables for new rows.
 //!
-//! `criteria` finds new rows, `mapping` converts their columns, both without a database; this module runs the
+//! `criteria` and `horizon` find new rows, `mapping` converts their columns, all without a database; this module runs the
 //! queries. The connector does not see deletions, and only sees updates that change a timestamp column. `cdc` sees
 //! all changes.
 
 mod criteria;
+mod horizon;
 mod mapping;
 mod reader;
 mod settings;
@@ -23,9 +24,10 @@ use self::reader::Reader;
 use crate::ConnectError;
 use crate::clock::unix_ms;
 use crate::connector::{Plan, Polled, Positions, Source};
+use crate::names::{Finding, Name, Verdict};
 use crate::postgres::reading::Unit;
 use crate::postgres::{Address, Connection};
-use crate::settings::{Setting, Settings};
+use crate::settings::{Given, Setting, Settings};
 
 /// After this time without new rows, a poll returns an empty result.
 const QUIET: Duration = Duration::from_secs(5);
@@ -45,11 +47,22 @@ pub struct JdbcSource {
 impl Source for JdbcSource {
     const CLASS: &'static str = "io.confluent.connect.jdbc.JdbcSourceConnector";
     const SETTINGS: &'static [Setting] = settings::SOURCE;
+    const NAMES: &'static [Name] = settings::NAMES;
+
+    fn review(given: &Given) -> Vec<Finding> {
+        let url = given.get("connection.url").filter(|url| !url.contains("${"));
+        let error = url.and_then(|url| Address::from_url(url.trim(), "", "").err());
+        let refused = |error: ConnectError| {
+            let reason = error.to_string().replacen("connection.url: ", "", 1);
+            Finding::new("connection.url", Verdict::Refused, reason)
+        };
+        error.map(refused).into_iter().collect()
+    }
 
     async fn plan(settings: &Settings, tasks_max: usize) -> Result<Plan, ConnectError> {
         let address = address(settings)?;
-        criteria(settings)?;
-        if settings.optional("query").is_some() {
+        if query(settings).is_some() {
+            criteria(settings, None)?;
             let filters = [
                 "table.whitelist",
                 "table.blacklist",
@@ -72,6 +85,9 @@ impl Source for JdbcSource {
                 address.place()
             )));
         }
+        for table in &tables {
+            criteria(settings, Some(table))?;
+        }
         let groups = tasks_max.clamp(1, tables.len());
         let mut tasks = Vec::new();
         let mut rest = &tables[..];
@@ -93,7 +109,7 @@ impl Source for JdbcSource {
         let address = address(settings)?;
         let connection = Connection::open(&address, false).await?;
         let prefix = settings.text("topic.prefix");
-        let (criteria, mapping) = (criteria(settings)?, mapping(settings));
+        let mapping = mapping(settings);
         let first = first_position(settings);
         let reader = |table: Option<Table>| {
             let (partition, older, topic) = match &table {
@@ -105,16 +121,16 @@ impl Source for JdbcSource {
                 None => (json!({"query": "query"}), json!({}), prefix.to_owned()),
             };
             let stored = positions.get(&partition).or_else(|| positions.get(&older));
-            Reader {
+            Ok::<_, ConnectError>(Reader {
                 select: match &table {
                     Some(table) => format!("SELECT * FROM {}", table.quoted()),
-                    None => settings
-                        .text("query")
+                    None => query(settings)
+                        .unwrap_or_default()
                         .trim_end_matches([';', ' ', '\n'])
                         .to_owned(),
                 },
                 suffix: settings.text("query.suffix").to_owned(),
-                criteria: criteria.clone(),
+                criteria: criteria(settings, table.as_ref())?,
                 position: stored.map_or(first, Position::from_json),
                 checks_null: settings.flag("validate.non.null") && table.is_some(),
                 topic: topic.into(),
@@ -124,14 +140,15 @@ impl Source for JdbcSource {
                 mapping,
                 fields: None,
                 previous_us: None,
-            }
+                horizon: horizon::Horizon::default(),
+            })
         };
-        let readers = match settings.optional("query") {
-            Some(_) => vec![reader(None)],
+        let readers = match query(settings) {
+            Some(_) => vec![reader(None)?],
             None => Table::list(settings.text("tables"))
                 .into_iter()
                 .map(|table| reader(Some(table)))
-                .collect(),
+                .collect::<Result<_, _>>()?,
         };
         Ok(JdbcSource {
             address,
@@ -159,10 +176,11 @@ impl Source for JdbcSource {
                         return Ok(Polled::default());
                     };
                     sleep_until(reader.due).await;
-                    self.readers[at]
-                        .begin(&mut self.connection)
-                        .await
-                        .map_err(|error| self.located(at, error))?;
+                    let begun = self.readers[at].begin(&mut self.connection).await;
+                    if let Some(pause) = begun.map_err(|error| self.located(at, error))? {
+                        self.readers[at].due = Instant::now() + pause.min(self.poll_interval);
+                        continue;
+                    }
                     self.current = Some(at);
                     at
                 }
@@ -207,10 +225,40 @@ fn address(settings: &Settings) -> Result<Address, ConnectError> {
     Address::of_stored_url(settings.text("connection.url"), user, password)
 }
 
-fn criteria(settings: &Settings) -> Result<Criteria, ConnectError> {
+fn query(settings: &Settings) -> Option<&str> {
+    settings.optional("query").or(settings.optional("query.masked"))
+}
+
+/// The text after the first pattern that matches the table, in a list of `PATTERN:TEXT`.
+fn mapped<'a>(
+    settings: &'a Settings,
+    name: &str,
+    table: Option<&Table>,
+) -> Result<Option<&'a str>, ConnectError> {
+    let fault = |reason: &str| ConnectError::Config(format!("{name}: {reason}"));
+    for entry in settings.list(name) {
+        let (pattern, columns) = entry
+            .rsplit_once(':')
+            .ok_or_else(|| fault("PATTERN:COLUMN is wanted"))?;
+        let pattern = crate::pattern::whole(pattern.trim()).map_err(|error| fault(&error))?;
+        if table.is_some_and(|table| pattern.is_match(&table.plain())) {
+            return Ok(Some(columns.trim()));
+        }
+    }
+    Ok(None)
+}
+
+fn criteria(settings: &Settings, table: Option<&Table>) -> Result<Criteria, ConnectError> {
     let mode = settings.text("mode").to_ascii_lowercase();
     let by_time = mode.contains("timestamp");
-    let timestamps = settings.list("timestamp.column.name");
+    let timestamps = match mapped(settings, "timestamp.columns.mapping", table)? {
+        Some(columns) => columns
+            .trim_matches(['[', ']'])
+            .split('|')
+            .map(str::trim)
+            .collect(),
+        None => settings.list("timestamp.column.name"),
+    };
     if mode.is_empty() {
         return Err(ConnectError::Config(
             "mode: one of bulk, timestamp, incrementing, timestamp+incrementing is wanted".to_owned(),
@@ -221,17 +269,11 @@ fn criteria(settings: &Settings) -> Result<Criteria, ConnectError> {
             "mode {mode} wants a timestamp.column.name"
         )));
     }
-    if settings
-        .text("quote.sql.identifiers")
-        .eq_ignore_ascii_case("NEVER")
-    {
-        return Err(ConnectError::Config(
-            "quote.sql.identifiers=NEVER is not served: names are always quoted, and say them as they are"
-                .to_owned(),
-        ));
-    }
     // Empty means PostgreSQL's identity or serial column, which the reader finds.
-    let incrementing = settings.text("incrementing.column.name").to_owned();
+    let incrementing = mapped(settings, "incrementing.column.mapping", table)?;
+    let incrementing = incrementing
+        .unwrap_or(settings.text("incrementing.column.name"))
+        .to_owned();
     Ok(Criteria {
         incrementing: mode.contains("incrementing").then_some(incrementing),
         timestamps: if by_time {

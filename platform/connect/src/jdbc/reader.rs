@@ -1,15 +1,17 @@
 //! Reads the new rows of one table or query.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use klamm_protocol::Str;
 use serde_json::Value as Json;
 use tokio::time::Instant;
 
 use super::criteria::{Criteria, Position, Table};
+use super::horizon::Horizon;
 use super::mapping::{Described, Mapping};
 use crate::ConnectError;
-use crate::connector::Polled;
+use crate::connector::{POLL_BYTES_MAX, Polled};
 use crate::data::{Data, Record, Schema, Value};
 use crate::postgres::reading::{Reading, oid};
 use crate::postgres::{Connection, PgError, time};
@@ -43,12 +45,13 @@ pub struct Reader {
     /// counts.
     pub previous_us: Option<i64>,
     pub fields: Option<Fields>,
+    pub horizon: Horizon,
     pub due: Instant,
 }
 
 impl Reader {
-    /// Starts the query for new rows.
-    pub async fn begin(&mut self, connection: &mut Connection) -> Result<(), ConnectError> {
+    /// Starts the query for new rows, or returns a pause if open transactions have to end first.
+    pub async fn begin(&mut self, connection: &mut Connection) -> Result<Option<Duration>, ConnectError> {
         let columns = self.describe(connection).await?;
         if self
             .fields
@@ -57,12 +60,38 @@ impl Reader {
         {
             self.fields = Some(self.map(columns)?);
         }
-        let query = self
-            .criteria
-            .query(&self.select, self.table.as_ref(), self.position, &self.suffix);
+        let mut until = Position::default();
+        if !self.criteria.is_bulk() {
+            let rows = connection
+                .rows(&self.criteria.end_query(&self.select, self.position))
+                .await?;
+            let text = |at| rows.first().map(|row| row.text(at)).unwrap_or_default();
+            let highest = Some(text(0)).filter(|highest| !highest.is_empty());
+            let highest = highest.map(|highest| {
+                whole(
+                    self.criteria.incrementing.as_deref().unwrap_or(""),
+                    Some(&highest),
+                )
+            });
+            let end = Position {
+                incrementing: highest.transpose()?,
+                timestamp_us: time::instant_us(&text(1)),
+            };
+            match self.horizon.settle(end, &text(2), &self.topic, Instant::now()) {
+                Ok(settled) => until = settled,
+                Err(pause) => return Ok(Some(pause)),
+            }
+        }
+        let query = self.criteria.query(
+            &self.select,
+            self.table.as_ref(),
+            self.position,
+            until,
+            &self.suffix,
+        );
         connection.start(&query).await?;
         self.previous_us = self.position.timestamp_us;
-        Ok(())
+        Ok(None)
     }
 
     /// Reads up to a number of rows; returns whether these were all.
@@ -76,8 +105,8 @@ impl Reader {
             .as_ref()
             .ok_or_else(|| ConnectError::Refused("not begun".to_owned()))?;
         let mut polled = Polled::default();
-        let mut finished = false;
-        while polled.records.len() < rows_max {
+        let (mut finished, mut bytes) = (false, 0);
+        while polled.records.len() < rows_max && bytes < POLL_BYTES_MAX {
             let Some(row) = connection.next().await? else {
                 finished = true;
                 break;
@@ -85,9 +114,10 @@ impl Reader {
             let mut values = Vec::with_capacity(fields.schema.fields().len());
             let mut at = Position::default();
             for (number, (value, reading)) in row.values().zip(&fields.readings).enumerate() {
+                bytes += value.as_ref().map_or(0, bytes::Bytes::len);
                 let text = value.as_deref().and_then(|value| std::str::from_utf8(value).ok());
                 if fields.incrementing == Some(number) {
-                    at.incrementing = Some(self.number(number, text, fields)?);
+                    at.incrementing = Some(whole(&fields.columns[number].name, text)?);
                 }
                 if at.timestamp_us.is_none() && fields.timestamps.contains(&number) {
                     at.timestamp_us = text.and_then(time::instant_us);
@@ -124,15 +154,6 @@ impl Reader {
             polled.positions.set(self.partition.clone(), position.to_json());
         }
         Ok((polled, finished))
-    }
-
-    fn number(&self, column: usize, text: Option<&str>, fields: &Fields) -> Result<i64, ConnectError> {
-        text.and_then(|text| text.parse().ok()).ok_or_else(|| {
-            let (name, value) = (&fields.columns[column].name, text.unwrap_or("null"));
-            ConnectError::Refused(format!(
-                "column {name} is to grow from row to row, and is {value} in one of them"
-            ))
-        })
     }
 
     /// The present columns. A query without rows gives names and types, the catalog the rest.
@@ -256,4 +277,13 @@ impl Reader {
             timestamps,
         })
     }
+}
+
+fn whole(column: &str, text: Option<&str>) -> Result<i64, ConnectError> {
+    text.and_then(|text| text.parse().ok()).ok_or_else(|| {
+        let value = text.unwrap_or("null");
+        ConnectError::Refused(format!(
+            "column {column} is to grow from row to row, and is {value} in one of them"
+        ))
+    })
 }

@@ -1,5 +1,6 @@
 //! The settings of `io.confluent.connect.jdbc.JdbcSourceConnector`.
 
+use crate::names::Name;
 use crate::settings::{Setting, Type};
 
 pub const SOURCE: &[Setting] = &[
@@ -34,6 +35,8 @@ pub const SOURCE: &[Setting] = &[
         "The column with an increasing number; by default the table's identity or serial column.",
     ),
     Setting::new("timestamp.column.name", Type::List, "", "The columns with the time of the last change; the first that is not null counts."),
+    Setting::new("incrementing.column.mapping", Type::List, "", "That column for single tables: PATTERN:COLUMN, matched with schema.table."),
+    Setting::new("timestamp.columns.mapping", Type::List, "", "Those columns for single tables: PATTERN:[COLUMN|COLUMN], matched with schema.table."),
     Setting::new("timestamp.initial", Type::Number, "", "Where to begin, in milliseconds since 1970; -1 for now.").at_least(-1),
     Setting::new(
         "timestamp.delay.interval.ms",
@@ -53,8 +56,9 @@ pub const SOURCE: &[Setting] = &[
     Setting::new("table.types", Type::List, "TABLE", "What counts as a table: TABLE, VIEW, MATERIALIZED VIEW, PARTITIONED TABLE, FOREIGN TABLE."),
     Setting::new("table.poll.interval.ms", Type::Number, "60000", "How often new tables are looked for.").at_least(1),
     Setting::new("query", Type::Text, "", "Read the rows of this query instead of tables; topic.prefix is then the whole topic."),
+    Setting::new("query.masked", Type::Password, "", "The same as query, but never shown."),
     Setting::new("query.suffix", Type::Text, "", "Text to append to each query."),
-    Setting::new("quote.sql.identifiers", Type::Text, "ALWAYS", "Whether names are quoted.").one_of(&["ALWAYS", "NEVER"]),
+    Setting::new("quote.sql.identifiers", Type::Text, "ALWAYS", "Whether names are quoted.").one_of(&["ALWAYS"]),
     Setting::required("topic.prefix", Type::Text, "A table's topic is this and the table's name."),
     Setting::new("poll.interval.ms", Type::Number, "5000", "How often each table is asked for new rows.").at_least(1),
     Setting::new("batch.max.rows", Type::Number, "1000", "How many rows are written and committed together.").at_least(1),
@@ -64,4 +68,34 @@ pub const SOURCE: &[Setting] = &[
     Setting::new("db.timezone", Type::Text, "UTC", "The time zone of columns that have none.").one_of(&["UTC", "Z", "GMT"]),
     Setting::new("dialect.name", Type::Text, "", "The database; there is PostgreSQL.").one_of(&["", "PostgreSqlDatabaseDialect"]),
     Setting::new("tables", Type::Text, "", "The tables of a task; set by the connector."),
+];
+
+/// The other names of the original.
+pub const NAMES: &[Name] = &[
+    Name::without_effect(
+        "max.buffer.size poll.linger.ms",
+        "rows are written as they are read",
+    ),
+    Name::without_effect(
+        "query.retry.attempts table.monitoring.startup.polling.limit.ms",
+        "the task is tried again, as errors.retry.timeout says",
+    ),
+    Name::without_effect("catalog.pattern", "a connection to PostgreSQL sees one database"),
+    Name::without_effect(
+        "transaction.isolation.mode",
+        "each query reads one view of committed rows",
+    ),
+    Name::refused("date.calendar.system", "dates are Gregorian, as in PostgreSQL")
+        .unless(&["PROLEPTIC_GREGORIAN"]),
+    Name::refused(
+        "jdbc.credentials.provider.*",
+        "use a placeholder in connection.password",
+    )
+    .unless(&["io.confluent.connect.jdbc.util.DefaultJdbcCredentialsProvider"]),
+    Name::unsafe_to_ignore(
+        "connection.ssl*",
+        "put the driver's parameter into connection.url",
+    )
+    .unless(&["false", "disable", "allow", "prefer"]),
+    Name::refused("connection.*", "put the driver's parameter into connection.url"),
 ];

@@ -2,6 +2,8 @@
 //!
 //! The connectors choose the reading of a column, because each has the schemas of the original that it replaces.
 
+use base64::Engine;
+use base64::engine::general_purpose::{STANDARD, URL_SAFE};
 use bytes::Bytes;
 
 use super::time;
@@ -73,6 +75,27 @@ impl Unit {
     }
 }
 
+/// A form of bytes as text.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Encoding {
+    Base64,
+    Base64Url,
+    Hex,
+}
+
+impl Encoding {
+    pub fn encode(self, bytes: &[u8]) -> String {
+        let digits = |byte: &u8| {
+            [byte >> 4, byte & 15].map(|digit| char::from(b"0123456789abcdef"[usize::from(digit)]))
+        };
+        match self {
+            Encoding::Base64 => STANDARD.encode(bytes),
+            Encoding::Base64Url => URL_SAFE.encode(bytes),
+            Encoding::Hex => bytes.iter().flat_map(digits).collect(),
+        }
+    }
+}
+
 /// How to parse a value.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Reading {
@@ -88,6 +111,14 @@ pub enum Reading {
     TextBytes,
     /// `\x` and hexadecimal digits.
     Bytes,
+    /// The bytes of another reading, as text.
+    Encoded(Box<Reading>, Encoding),
+    /// A decimal as text, with Debezium's words for NaN and infinity.
+    DecimalText,
+    /// `P1Y2M3DT4H5M6.7S`.
+    IntervalText,
+    /// `"a"=>"1", "b"=>NULL` as a map.
+    HstoreMap,
     /// Bits, such as `0101`, as bytes; the first bit is the lowest.
     Bits,
     /// Unscaled bytes, with this many digits after the point.
@@ -100,7 +131,7 @@ pub enum Reading {
     MoneyFloat,
     /// The same as text.
     MoneyText,
-    /// Days since 1970.
+    /// Days since 1970. Infinity is the highest or lowest number of 32 bits, as within PostgreSQL.
     Days,
     /// Time since midnight.
     TimeOfDay(Unit),
@@ -150,7 +181,25 @@ impl Reading {
                 .and_then(|text| amount(text).parse().ok())
                 .map(Value::Float),
             Reading::MoneyText => text().map(|text| Value::String(amount(text).into())),
-            Reading::Days => text().and_then(time::days).map(Value::Int),
+            Reading::Encoded(inner, encoding) => match inner.read(bytes)? {
+                Value::Bytes(bytes) => Some(Value::String(encoding.encode(&bytes).into())),
+                _ => None,
+            },
+            Reading::DecimalText => match &bytes[..] {
+                b"NaN" => Some(Value::text("NAN")),
+                b"Infinity" => Some(Value::text("POSITIVE_INFINITY")),
+                b"-Infinity" => Some(Value::text("NEGATIVE_INFINITY")),
+                _ => Value::from_utf8(bytes.clone()),
+            },
+            Reading::IntervalText => text()
+                .and_then(interval_text)
+                .map(|text| Value::String(text.into())),
+            Reading::HstoreMap => text().and_then(hstore).map(crate::convert::json::free_value),
+            Reading::Days => match &bytes[..] {
+                b"infinity" => Some(Value::Int(i32::MAX.into())),
+                b"-infinity" => Some(Value::Int(i32::MIN.into())),
+                _ => text().and_then(time::days).map(Value::Int),
+            },
             Reading::TimeOfDay(unit) => {
                 let us = text().and_then(time::time_of_day_us);
                 us.map(|us| Value::Int(unit.of_micros(us)))
@@ -163,7 +212,9 @@ impl Reading {
             Reading::TimeText => text().and_then(time_text),
             Reading::Interval => text().and_then(interval_us).map(Value::Int),
             Reading::Point => text().and_then(point),
-            Reading::Hstore => text().and_then(hstore),
+            Reading::Hstore => text()
+                .and_then(hstore)
+                .map(|json| Value::String(json.to_string().into())),
             Reading::Array(items) => return array(items, bytes),
         };
         value.ok_or_else(|| {
@@ -201,7 +252,7 @@ fn point(text: &str) -> Option<Value> {
     ]))
 }
 
-fn hstore(mut text: &str) -> Option<Value> {
+fn hstore(mut text: &str) -> Option<serde_json::Value> {
     let mut object = serde_json::Map::new();
     while !text.is_empty() {
         let (key, rest) = hstore_word(text)?;
@@ -212,7 +263,7 @@ fn hstore(mut text: &str) -> Option<Value> {
         object.insert(key, value.into());
         text = rest.trim_start_matches([',', ' ']);
     }
-    Some(Value::String(serde_json::Value::from(object).to_string().into()))
+    Some(object.into())
 }
 
 /// A word between quotes, in which a backslash precedes quotes and backslashes; and the text after it.
@@ -264,11 +315,9 @@ fn instant_text(text: &str, digits: usize) -> Option<Value> {
     if text.ends_with("infinity") {
         return Some(Value::text(text));
     }
-    let us = time::instant_us(text)?;
-    let text = time::instant_text(us);
-    let (date, time) = text.split_once(' ')?;
-    let length = if digits == 0 { 8 } else { 9 + digits.min(6) };
-    Some(Value::String(format!("{date}T{}Z", time.get(..length)?).into()))
+    Some(Value::String(
+        time::instant_iso(time::instant_us(text)?, digits).into(),
+    ))
 }
 
 /// The format of Java's `DateTimeFormatter.ISO_OFFSET_TIME`: without a fraction if that is zero.
@@ -287,44 +336,53 @@ fn without_zeros(time: &str) -> &str {
         .unwrap_or(&time[..8])
 }
 
-/// `1 year 2 mons -3 days 04:05:06.789`.
-fn interval_us(text: &str) -> Option<i64> {
-    const DAY_US: f64 = 86_400e6;
-    let mut sum = 0f64;
+/// Years, months, days and microseconds of `1 year 2 mons -3 days 04:05:06.789`.
+fn interval(text: &str) -> Option<[i64; 4]> {
+    let mut parts = [0; 4];
     let mut words = text.split_whitespace();
     while let Some(word) = words.next() {
         if word.contains(':') {
-            let (sign, time) = match word.strip_prefix('-') {
-                Some(time) => (-1, time),
-                None => (1, word.strip_prefix('+').unwrap_or(word)),
-            };
-            #[allow(clippy::cast_precision_loss, reason = "microseconds of a few years are exact")]
-            let us = (sign * time::time_of_day_us(time)?) as f64;
-            sum += us;
+            let sign = if word.starts_with('-') { -1 } else { 1 };
+            parts[3] = sign * time::time_of_day_us(word.trim_start_matches(['-', '+']))?;
             continue;
         }
-        let count: f64 = word.parse().ok()?;
-        sum += count
-            * match words.next()? {
-                "year" | "years" => 365.25 * DAY_US,
-                "mon" | "mons" => 365.25 / 12.0 * DAY_US,
-                "day" | "days" => DAY_US,
-                _ => return None,
-            };
+        let unit = words.next()?.trim_end_matches('s');
+        parts[["year", "mon", "day"].iter().position(|known| *known == unit)?] = word.parse().ok()?;
     }
-    #[allow(
-        clippy::cast_possible_truncation,
-        reason = "a float becomes the nearest number there is"
-    )]
-    Some(sum as i64)
+    Some(parts)
+}
+
+fn interval_us(text: &str) -> Option<i64> {
+    const MONTH_US: i128 = 2_629_800_000_000;
+    let sum = match text {
+        "infinity" => i128::MAX,
+        "-infinity" => i128::MIN,
+        _ => {
+            let [years, months, days, us] = interval(text)?.map(i128::from);
+            (years * 12 + months) * MONTH_US + days * 86_400_000_000 + us
+        }
+    };
+    i64::try_from(sum.clamp(i64::MIN.into(), i64::MAX.into())).ok()
+}
+
+fn interval_text(text: &str) -> Option<String> {
+    if text.ends_with("infinity") {
+        return Some(text.to_owned());
+    }
+    let [years, months, days, us] = interval(text)?;
+    let (hours, minutes, rest) = (us / 3_600_000_000, us / 60_000_000 % 60, us % 60_000_000);
+    let sign = if rest < 0 { "-" } else { "" };
+    let seconds = format!("{sign}{}.{:06}", rest.abs() / 1_000_000, rest.abs() % 1_000_000);
+    let seconds = seconds.trim_end_matches('0').trim_end_matches('.');
+    Some(format!("P{years}Y{months}M{days}DT{hours}H{minutes}M{seconds}S"))
 }
 
 /// Parses one dimension. PostgreSQL writes further ones as nested braces, which become text.
 fn array(items: &Reading, bytes: &Bytes) -> Result<Value, String> {
-    let inner = bytes
-        .strip_prefix(b"{")
-        .and_then(|inner| inner.strip_suffix(b"}"));
-    let inner = inner.ok_or("an array with bounds of its own has no place in a schema")?;
+    // Bounds of its own, as in `[0:1]={a,b}`, have no place in a schema.
+    let start = bytes.iter().position(|&byte| byte == b'{');
+    let inner = start.and_then(|start| bytes[start + 1..].strip_suffix(b"}"));
+    let inner = inner.ok_or("the value is no array")?;
     let mut values = Vec::new();
     let mut item = Vec::new();
     let (mut quoted, mut was_quoted, mut depth) = (false, false, 0);
@@ -382,6 +440,40 @@ mod tests {
                 Value::Bytes(decimal::from_text("-1234.5", 2).unwrap()),
             ),
             (Days, "1970-01-02", Value::Int(1)),
+            (Days, "infinity", Value::Int(i32::MAX.into())),
+            (Days, "-infinity", Value::Int(i32::MIN.into())),
+            (Reading::DecimalText, "NaN", Value::text("NAN")),
+            (
+                InstantText(0),
+                "0044-03-15 12:00:00+00 BC",
+                Value::text("-0043-03-15T12:00:00Z"),
+            ),
+            (
+                InstantText(0),
+                "12345-03-15 12:00:00+00",
+                Value::text("+12345-03-15T12:00:00Z"),
+            ),
+            (
+                Reading::IntervalText,
+                "1 year -3 days -04:05:00.5",
+                Value::text("P1Y0M-3DT-4H-5M-0.5S"),
+            ),
+            (Interval, "1 year 1 mon", Value::Int(34_187_400_000_000)),
+            (
+                Reading::Encoded(Reading::Bytes.into(), Encoding::Base64Url),
+                "\\xfbff",
+                Value::text("-_8="),
+            ),
+            (
+                Reading::HstoreMap,
+                r#""a"=>NULL"#,
+                Value::Map(vec![(Value::text("a"), Value::Null)]),
+            ),
+            (
+                Array(Text.into()),
+                "[0:0]={a}",
+                Value::Array(vec![Value::text("a")]),
+            ),
             (Instant(Unit::Millis), "1969-12-31 23:59:59.9999", Value::Int(-1)),
             (
                 InstantText(6),

@@ -99,6 +99,23 @@ pub fn instant_text(us: i64) -> String {
     format!("{year:04}-{month:02}-{day:02} {hour:02}:{minute:02}:{second:02}.{fraction:06}+00{era}")
 }
 
+/// `2024-02-29T12:34:56.789Z`, with this many digits of the second. As in Java, 1 BC is the year 0.
+pub fn instant_iso(us: i64, digits: usize) -> String {
+    let (days, rest) = (
+        us.div_euclid(DAY_SECONDS * 1_000_000),
+        us.rem_euclid(DAY_SECONDS * 1_000_000),
+    );
+    let (year, month, day) = civil_from_days(days);
+    let sign = match year {
+        ..0 => "-",
+        0..=9999 => "",
+        _ => "+",
+    };
+    let length = if digits == 0 { 8 } else { 9 + digits.min(6) };
+    let time = &instant_text(rest)["1970-01-01 ".len()..][..length];
+    format!("{sign}{:04}-{month:02}-{day:02}T{time}Z", year.abs())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

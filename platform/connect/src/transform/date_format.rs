@@ -1,8 +1,24 @@
 //! The part of Java's `SimpleDateFormat` that settings use, in UTC.
 
-use crate::postgres::time::{civil_from_days, instant_us};
+use crate::clock::unix_ms;
+use crate::postgres::time::{civil_from_days, days_from_civil};
 
 const DAY_MS: i64 = 86_400_000;
+
+const MONTHS: [&str; 12] = [
+    "January",
+    "February",
+    "March",
+    "April",
+    "May",
+    "June",
+    "July",
+    "August",
+    "September",
+    "October",
+    "November",
+    "December",
+];
 
 #[derive(Clone, Debug, PartialEq)]
 enum Part {
@@ -52,6 +68,11 @@ impl DateFormat {
                     let number = match letter {
                         'y' if *width == 2 => year % 100,
                         'y' => year,
+                        'M' if *width >= 3 => {
+                            let name = MONTHS[usize::try_from(month - 1).unwrap_or(0)];
+                            out.push_str(if *width == 3 { &name[..3] } else { name });
+                            continue;
+                        }
                         'M' => month,
                         'd' => day,
                         'H' => rest / 3_600_000,
@@ -78,45 +99,89 @@ impl DateFormat {
         out
     }
 
-    /// Parses a time; `None` if the text does not match the pattern.
+    /// Parses a time; `None` if the text does not match the pattern, or names no time of the calendar.
     pub fn read(&self, text: &str) -> Option<i64> {
+        self.read_in(civil_from_days(unix_ms().div_euclid(DAY_MS)).0, text)
+    }
+
+    fn read_in(&self, this_year: i64, text: &str) -> Option<i64> {
         let mut fields = [1970, 1, 1, 0, 0, 0, 0];
-        let mut offset = "+00".to_owned();
+        let mut offset_minutes = 0;
         let mut rest = text;
         for (at, part) in self.0.iter().enumerate() {
-            match part {
-                Part::Text(text) => rest = rest.strip_prefix(text.as_str())?,
-                Part::Field(letter, width) => {
-                    if let Some(place) = "yMdHmsS".find(*letter) {
-                        // Without a separator, the number of digits is fixed.
-                        let joined = matches!(self.0.get(at + 1), Some(Part::Field(next, _)) if "yMdHmsS".contains(*next));
-                        let digits = rest.bytes().take_while(u8::is_ascii_digit).count();
-                        let digits = if joined { digits.min(*width) } else { digits };
-                        let (number, after) = rest.split_at(digits);
-                        *fields.get_mut(place)? = number.parse().ok()?;
-                        rest = after;
-                    } else {
-                        let length = rest.find(|c: char| c.is_whitespace()).unwrap_or(rest.len());
-                        let (zone, after) = rest.split_at(length);
-                        offset = match zone {
-                            "Z" | "UTC" | "GMT" => "+00".to_owned(),
-                            zone if zone.len() == 5 && !zone.contains(':') => {
-                                format!("{}:{}", &zone[..3], &zone[3..])
-                            }
-                            zone => zone.to_owned(),
-                        };
-                        rest = after;
-                    }
+            let (letter, width) = match part {
+                Part::Text(text) => {
+                    rest = rest.strip_prefix(text.as_str())?;
+                    continue;
                 }
+                Part::Field(letter, width) => (*letter, *width),
+            };
+            let Some(place) = "yMdHmsS".find(letter) else {
+                (offset_minutes, rest) = zone(rest)?;
+                continue;
+            };
+            if letter == 'M' && width >= 3 {
+                (fields[place], rest) = month(rest)?;
+                continue;
             }
+            // Without a separator, the number of digits is fixed.
+            let joined =
+                matches!(self.0.get(at + 1), Some(Part::Field(next, _)) if "yMdHmsS".contains(*next));
+            let digits = rest.bytes().take_while(u8::is_ascii_digit).count();
+            let (digits, after) = rest.split_at(if joined { digits.min(width) } else { digits });
+            let number = i64::from(digits.parse::<u32>().ok()?);
+            fields[place] = match (letter, digits.len()) {
+                // As in Java: within 80 years before and 20 years after the present.
+                ('y', 2) if width <= 2 => this_year - 80 + (number - this_year + 80).rem_euclid(100),
+                ('y', ..=2 | 7..) => return None,
+                ('S', 4..) => digits[..3].parse().ok()?,
+                _ => number,
+            };
+            rest = after;
         }
         let [year, month, day, hour, minute, second, ms] = fields;
-        let text = format!("{year:04}-{month:02}-{day:02} {hour:02}:{minute:02}:{second:02}.{ms:03}{offset}");
-        rest.is_empty()
-            .then(|| instant_us(&text))
-            .flatten()
-            .map(|us| us.div_euclid(1000))
+        let days = days_from_civil(year, month, day);
+        let exists = civil_from_days(days) == (year, month, day) && hour < 24 && minute < 60 && second < 60;
+        let seconds = (hour * 60 + minute - offset_minutes) * 60 + second;
+        (rest.is_empty() && exists).then(|| days * DAY_MS + seconds * 1000 + ms)
     }
+}
+
+/// The number of the month whose English name begins the text, and the text after it.
+fn month(text: &str) -> Option<(i64, &str)> {
+    let after = |name: &str| {
+        text.split_at_checked(name.len())
+            .filter(|(own, _)| own.eq_ignore_ascii_case(name))
+    };
+    (1..)
+        .zip(MONTHS)
+        .find_map(|(number, name)| Some((number, after(name).or_else(|| after(&name[..3]))?.1)))
+}
+
+/// The minutes of `Z`, `UTC`, `+02`, `-0330` or `GMT+02:00` at the start of the text, and the text after it.
+fn zone(text: &str) -> Option<(i64, &str)> {
+    let named = ["Z", "UTC", "GMT"]
+        .iter()
+        .find_map(|name| text.strip_prefix(name));
+    let text = named.unwrap_or(text);
+    let Some(digits) = text.strip_prefix(['+', '-']) else {
+        return named.map(|rest| (0, rest));
+    };
+    let (hours, rest) = two_digits(digits)?;
+    let (minutes, rest) = two_digits(rest.strip_prefix(':').unwrap_or(rest)).unwrap_or((0, rest));
+    let sign = if text.starts_with('-') { -1 } else { 1 };
+    (hours < 24 && minutes < 60).then_some((sign * (hours * 60 + minutes), rest))
+}
+
+fn two_digits(text: &str) -> Option<(i64, &str)> {
+    let (digits, rest) = text.split_at_checked(2)?;
+    Some((
+        digits
+            .parse()
+            .ok()
+            .filter(|_| digits.bytes().all(|byte| byte.is_ascii_digit()))?,
+        rest,
+    ))
 }
 
 #[cfg(test)]
@@ -142,5 +207,32 @@ mod tests {
         );
         assert_eq!(format.read("2024-02-29"), None);
         assert!(DateFormat::of("EEE").is_err());
+    }
+
+    #[test]
+    fn only_times_of_the_calendar_are_read() {
+        let iso = DateFormat::of("yyyy-MM-dd HH:mm:ss.SSS").unwrap();
+        for (pattern, text, expected) in [
+            ("dd/MM/yy", "29/02/24", Some("2024-02-29 00:00:00.000")),
+            ("yyMMdd", "460101", Some("1946-01-01 00:00:00.000")),
+            ("yyMMdd", "450101", Some("2045-01-01 00:00:00.000")),
+            ("dd/MM/yyyy", "29/02/24", None),
+            ("yyyy-MM-dd", "2024-02-31", None),
+            ("yyyy-MM-dd", "2023-02-29", None),
+            ("yyyy-MM-dd", "2024-13-01", None),
+            ("yyyy-MM-dd", "4000000000-01-01", None),
+            ("HH:mm", "25:00", None),
+            ("d MMM yyyy", "1 sep 2024", Some("2024-09-01 00:00:00.000")),
+            ("ss.SSSSSS", "01.000999", Some("1970-01-01 00:00:01.000")),
+            ("HH:mmZ']'", "05:00+0130]", Some("1970-01-01 03:30:00.000")),
+            ("HH z", "05 GMT-02:00", Some("1970-01-01 07:00:00.000")),
+            ("HH z", "05 +1é1", None),
+            ("HH z", "05 abé1", None),
+            ("HH z", "05 CET", None),
+        ] {
+            let ms = DateFormat::of(pattern).unwrap().read_in(2026, text);
+            assert_eq!(ms.map(|ms| iso.write(ms)).as_deref(), expected, "{text}");
+        }
+        assert_eq!(DateFormat::of("MMM MMMM").unwrap().write(0), "Jan January");
     }
 }

@@ -250,10 +250,7 @@ impl Transform for InsertField {
         let given: Vec<Value> = given.collect();
         let data = std::mem::take(self.half.of(&mut record));
         let shape = |schema: &Schema| {
-            let fields = schema.fields().iter().enumerate();
-            let mut picks: Vec<_> = fields
-                .map(|(at, field)| (field.clone(), Pick::Path(vec![at])))
-                .collect();
+            let mut picks = Pick::all(schema);
             for (at, (added, name, optional)) in self.added.iter().enumerate() {
                 let schema = match added {
                     Added::Topic | Added::Text(_) => Schema::new(Kind::String),
@@ -431,14 +428,25 @@ impl Transform for Flatten {
 #[derive(Debug)]
 pub struct ExtractField {
     half: Half,
-    field: String,
+    /// The names of the field and of those around it, from outside.
+    path: Vec<String>,
 }
 
 impl ExtractField {
     pub fn of(options: &Options) -> Result<ExtractField, ConnectError> {
+        let is_nested = options.choice("field.syntax.version", &["V1", "V2"])? == "V2";
+        let (mut path, mut name, mut is_quoted) = (Vec::new(), String::new(), false);
+        for c in options.required("field")?.chars() {
+            match c {
+                '`' if is_nested => is_quoted = !is_quoted,
+                '.' if is_nested && !is_quoted => path.push(std::mem::take(&mut name)),
+                c => name.push(c),
+            }
+        }
+        path.push(name);
         Ok(ExtractField {
             half: options.half()?,
-            field: options.required("field")?.to_owned(),
+            path,
         })
     }
 }
@@ -446,14 +454,17 @@ impl ExtractField {
 impl Transform for ExtractField {
     fn apply(&self, mut record: Record) -> Result<Option<Record>, ConnectError> {
         let data = self.half.of(&mut record);
-        if !data.value.is_null() {
-            let found = data.field(&self.field);
+        for name in &self.path {
+            if data.value.is_null() {
+                break;
+            }
+            let found = data.field(name);
             *data = match (found, &data.schema) {
                 (Some(found), _) => found,
                 // A missing entry of a map is null.
                 (None, None) => Data::default(),
                 (None, Some(_)) => {
-                    return Err(ConnectError::Record(format!("Unknown field: {}", self.field)));
+                    return Err(ConnectError::Record(format!("Unknown field: {name}")));
                 }
             };
         }
@@ -527,12 +538,7 @@ impl SetSchemaMetadata {
 impl Transform for SetSchemaMetadata {
     fn apply(&self, mut record: Record) -> Result<Option<Record>, ConnectError> {
         let data = self.half.of(&mut record);
-        let same = |schema: &Schema| {
-            let fields = schema.fields().iter().enumerate();
-            Ok(fields
-                .map(|(at, field)| (field.clone(), Pick::Path(vec![at])))
-                .collect())
-        };
+        let same = |schema: &Schema| Ok(Pick::all(schema));
         data.schema = match data.schema.take() {
             Some(schema) if matches!(schema.kind, Kind::Struct(_)) => {
                 Some(Arc::clone(&self.shapes.get(&schema, same)?.schema))

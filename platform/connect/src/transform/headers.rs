@@ -35,8 +35,8 @@ impl Transform for InsertHeader {
 pub struct DropHeaders(Vec<String>);
 
 impl DropHeaders {
-    pub fn of(options: &Options) -> DropHeaders {
-        DropHeaders(options.list("headers"))
+    pub fn of(options: &Options) -> Result<DropHeaders, ConnectError> {
+        Ok(DropHeaders(options.list("headers")))
     }
 }
 

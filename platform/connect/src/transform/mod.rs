@@ -1,11 +1,14 @@
 //! Transformations of single records, by the Java class names in settings.
 //!
 //! [`Transforms`] is the chain with its predicates. `fields` changes keys and values, `route` topics, `headers`
-//! headers, `times` the type of a time, and `unwrap` extracts rows from change events.
+//! headers, and `times` the type of a time. `unwrap`, `outbox` and `logical_table` are Debezium's. `classes` lists all.
 
+mod classes;
 pub mod date_format;
 mod fields;
 mod headers;
+mod logical_table;
+mod outbox;
 mod route;
 mod shape;
 mod times;
@@ -14,13 +17,13 @@ mod unwrap;
 
 use regex::Regex;
 
+pub use self::classes::review;
+use self::classes::transform;
+use self::route::TOPIC_BYTES_MAX;
 use self::transformation::{Options, Transform};
 use crate::ConnectError;
 use crate::data::Record;
 use crate::settings::Given;
-
-/// The longest name of a topic. It is checked after each step, since each may multiply the length.
-const TOPIC_BYTES_MAX: usize = 249;
 
 /// A condition for a transformation.
 #[derive(Debug)]
@@ -68,7 +71,7 @@ impl Transforms {
     /// [`ConnectError::Config`].
     pub fn of(given: &Given) -> Result<Transforms, ConnectError> {
         let names = given.get("transforms").map_or("", String::as_str);
-        let names = names.split(',').map(str::trim).filter(|name| !name.is_empty());
+        let names = crate::settings::items(names);
         let step = |name: &str| {
             let options = Options::below(given, &format!("transforms.{name}."));
             let predicate = match options.get("predicate") {
@@ -109,29 +112,6 @@ impl Transforms {
         }
         Ok(Some(record))
     }
-}
-
-fn transform(options: &Options) -> Result<Box<dyn Transform>, ConnectError> {
-    Ok(match options.class()? {
-        "Cast" => Box::new(fields::Cast::of(options)?),
-        "DropHeaders" => Box::new(headers::DropHeaders::of(options)),
-        "ExtractField" => Box::new(fields::ExtractField::of(options)?),
-        "ExtractNewRecordState" => Box::new(unwrap::ExtractNewRecordState::of(options)?),
-        "Filter" => Box::new(route::Filter),
-        "Flatten" => Box::new(fields::Flatten::of(options)?),
-        "HeaderFrom" => Box::new(headers::HeaderFrom::of(options)?),
-        "HoistField" => Box::new(fields::HoistField::of(options)?),
-        "InsertField" => Box::new(fields::InsertField::of(options)?),
-        "InsertHeader" => Box::new(headers::InsertHeader::of(options)?),
-        "MaskField" => Box::new(fields::MaskField::of(options)?),
-        "RegexRouter" => Box::new(route::RegexRouter::of(options)?),
-        "ReplaceField" => Box::new(fields::ReplaceField::of(options)?),
-        "SetSchemaMetadata" => Box::new(fields::SetSchemaMetadata::of(options)?),
-        "TimestampConverter" => Box::new(times::TimestampConverter::of(options)?),
-        "TimestampRouter" => Box::new(route::TimestampRouter::of(options)?),
-        "ValueToKey" => Box::new(fields::ValueToKey::of(options)?),
-        other => return Err(options.fault("type", &format!("there is no transformation {other}"))),
-    })
 }
 
 #[cfg(test)]

@@ -2,15 +2,23 @@
 
 use regex::Regex;
 
-use super::TOPIC_BYTES_MAX;
 use super::date_format::DateFormat;
 use super::transformation::{Options, Transform};
 use crate::ConnectError;
 use crate::data::Record;
 
+/// The longest name of a topic. It is checked after each step, since each may multiply the length.
+pub const TOPIC_BYTES_MAX: usize = 249;
+
 /// Drops every record: for use with a predicate.
 #[derive(Debug)]
 pub struct Filter;
+
+impl Filter {
+    pub fn of(_: &Options) -> Result<Filter, ConnectError> {
+        Ok(Filter)
+    }
+}
 
 impl Transform for Filter {
     fn apply(&self, _: Record) -> Result<Option<Record>, ConnectError> {
@@ -26,36 +34,56 @@ fn checked<'a>(options: &Options, name: &str, template: &'a str) -> Result<&'a s
     Ok(template)
 }
 
-/// Changes the topic's name by a pattern.
+/// A pattern, and the text that replaces a name that it matches.
 #[derive(Debug)]
-pub struct RegexRouter {
+pub struct Replacement {
     pattern: Regex,
     replacement: String,
 }
 
-impl RegexRouter {
-    pub fn of(options: &Options) -> Result<RegexRouter, ConnectError> {
+/// The name of an option, and its default.
+type Named = (&'static str, Option<&'static str>);
+
+impl Replacement {
+    pub fn of(options: &Options, pattern: Named, replacement: Named) -> Result<Replacement, ConnectError> {
+        let text = |(name, default): Named| match options.get(name).or(default) {
+            Some(text) => Ok(text),
+            None => options.required(name),
+        };
         // In Java, `$1x` is the first group and an x; in Rust, it is the group named 1x.
         let group =
-            Regex::new(r"\$(\d)").map_err(|error| options.fault("replacement", &error.to_string()))?;
-        let replacement = group.replace_all(
-            checked(options, "replacement", options.required("replacement")?)?,
-            "$${$1}",
-        );
-        Ok(RegexRouter {
-            pattern: options.pattern("regex")?,
-            replacement: replacement.into_owned(),
+            Regex::new(r"\$(\d)").map_err(|error| options.fault(replacement.0, &error.to_string()))?;
+        let template = checked(options, replacement.0, text(replacement)?)?;
+        Ok(Replacement {
+            pattern: crate::pattern::whole(text(pattern)?)
+                .map_err(|error| options.fault(pattern.0, &error))?,
+            replacement: group.replace_all(template, "$${$1}").into_owned(),
         })
+    }
+
+    /// The new name; `None` if the pattern does not match.
+    pub fn apply(&self, name: &str) -> Option<String> {
+        let mut replaced = String::new();
+        self.pattern
+            .captures(name)?
+            .expand(&self.replacement, &mut replaced);
+        Some(replaced)
+    }
+}
+
+/// Changes the topic's name by a pattern.
+#[derive(Debug)]
+pub struct RegexRouter(Replacement);
+
+impl RegexRouter {
+    pub fn of(options: &Options) -> Result<RegexRouter, ConnectError> {
+        Replacement::of(options, ("regex", None), ("replacement", None)).map(RegexRouter)
     }
 }
 
 impl Transform for RegexRouter {
     fn apply(&self, mut record: Record) -> Result<Option<Record>, ConnectError> {
-        if self.pattern.is_match(&record.topic) {
-            let topic = self
-                .pattern
-                .replace(&record.topic, self.replacement.as_str())
-                .into_owned();
+        if let Some(topic) = self.0.apply(&record.topic) {
             record.topic = topic.into();
         }
         Ok(Some(record))

@@ -22,6 +22,16 @@ pub enum Pick {
     Cast(usize, Kind),
 }
 
+impl Pick {
+    /// All fields of a struct, unchanged.
+    pub fn all(schema: &Schema) -> Vec<(Field, Pick)> {
+        let fields = schema.fields().iter().enumerate();
+        fields
+            .map(|(at, field)| (field.clone(), Pick::Path(vec![at])))
+            .collect()
+    }
+}
+
 /// A schema, and the sources of its values.
 #[derive(Debug)]
 pub struct Shape {
@@ -87,17 +97,30 @@ impl Shapes {
         schema: &Arc<Schema>,
         make: impl FnOnce(&Schema) -> Result<Vec<(Field, Pick)>, ConnectError>,
     ) -> Result<Arc<Shape>, ConnectError> {
+        self.named(schema, None, make)
+    }
+
+    /// As [`Shapes::get`], with a name for the new schema.
+    pub fn named(
+        &self,
+        schema: &Arc<Schema>,
+        name: Option<&str>,
+        make: impl FnOnce(&Schema) -> Result<Vec<(Field, Pick)>, ConnectError>,
+    ) -> Result<Arc<Shape>, ConnectError> {
         let mut shapes = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         // Keep the schema, so that no other gets the same address.
         let address = Arc::as_ptr(schema).addr();
-        if let Some((_, shape)) = shapes.get(&address) {
+        if let Some((_, shape)) = shapes.get(&address)
+            && name.is_none_or(|name| shape.schema.is(name))
+        {
             return Ok(Arc::clone(shape));
         }
         let (fields, picks) = make(schema)?.into_iter().unzip();
-        let made = Schema {
+        let mut made = Schema {
             kind: Kind::Struct(fields),
             ..self.renamed(schema)
         };
+        made.name = name.map(str::to_owned).or(made.name);
         let shape = Arc::new(Shape {
             schema: Arc::new(made),
             picks,

@@ -298,3 +298,131 @@ fn a_topic_s_name_does_not_grow_beyond_kafka_s_limit() {
     settings.insert("transforms.t0.topic.format".to_owned(), "${topic}".repeat(100));
     assert!(Transforms::of(&settings).is_err());
 }
+
+/// A change event with a schema, and the same without one.
+fn changes(op: &str, row: &[(&str, &str)]) -> [Record; 2] {
+    let text = || Schema::new(Kind::String);
+    let fields: Vec<_> = row
+        .iter()
+        .map(|(name, value)| (*name, text(), Value::text(value)))
+        .collect();
+    let row = struct_of(&fields);
+    let schema = Schema::clone(row.schema.as_ref().unwrap()).optional(true);
+    let side = |is_it: bool| if is_it { row.value.clone() } else { Value::Null };
+    let value = struct_of(&[
+        ("before", schema.clone(), side(op == "d")),
+        ("after", schema, side(op != "d" && op != "t")),
+        ("op", text(), Value::text(op)),
+    ]);
+    let free = Data::bare(free_value(serde_json::from_str(&json_of(&value)).unwrap()));
+    [value, free].map(|value| Record {
+        topic: "shop.rows".into(),
+        value,
+        ..Default::default()
+    })
+}
+
+fn json_of(data: &Data) -> String {
+    let bytes = JsonConverter::new(false).write(data).unwrap().unwrap_or_default();
+    let json: serde_json::Value = serde_json::from_slice(&bytes).unwrap_or_default();
+    json.to_string()
+}
+
+/// Topic, key, value and headers after one transformation; the same for both records.
+#[track_caller]
+fn told(options: &[(&str, &str)], records: [Record; 2]) -> Option<String> {
+    let options = options
+        .iter()
+        .map(|(name, value)| (format!("transforms.t.{name}"), (*value).to_owned()));
+    let mut settings: Given = options.collect();
+    settings.insert("transforms".to_owned(), "t".to_owned());
+    assert_eq!(review(&settings), []);
+    let transforms = Transforms::of(&settings).unwrap();
+    let [typed, free] = records.map(|record| {
+        let record = transforms.apply(record).unwrap()?;
+        let headers = record
+            .headers
+            .iter()
+            .map(|(name, data)| format!(" {name}={}", json_of(data)));
+        let headers: Vec<String> = headers.collect();
+        Some(format!(
+            "{} {} {}{}",
+            record.topic,
+            json_of(&record.key),
+            json_of(&record.value),
+            headers.concat()
+        ))
+    });
+    assert_eq!(typed, free);
+    typed
+}
+
+#[test]
+fn a_change_is_unwrapped_in_the_same_way_without_its_schema() {
+    let options = [
+        ("type", "io.debezium.transforms.ExtractNewRecordState"),
+        ("delete.tombstone.handling.mode", "rewrite"),
+        ("add.fields", "op"),
+        ("add.fields.prefix", ""),
+        ("route.by.field", "to"),
+    ];
+    let unwrapped = |op| told(&options, changes(op, &[("to", "there")]));
+    assert_eq!(
+        unwrapped("d").unwrap(),
+        r#"there null {"__deleted":"true","op":"d","to":"there"}"#
+    );
+    assert_eq!(
+        unwrapped("c").unwrap(),
+        r#"there null {"__deleted":"false","op":"c","to":"there"}"#
+    );
+    assert_eq!(unwrapped("t"), None);
+    let rows = changes("c", &[("op", "d")]).map(|record| Record {
+        value: record.value.field("after").unwrap(),
+        ..record
+    });
+    assert_eq!(
+        told(&options, rows).unwrap(),
+        r#"shop.rows null {"op":"d"}"#,
+        "a row is no change"
+    );
+}
+
+#[test]
+fn a_new_row_of_an_outbox_becomes_an_event() {
+    let payload = r#"{"a": [{"b": 1}, {"c": 2.5}], "d": null}"#;
+    let row = [
+        ("id", "1"),
+        ("aggregatetype", "order"),
+        ("aggregateid", "7"),
+        ("type", "made"),
+        ("payload", payload),
+    ];
+    let router = ("type", "io.debezium.transforms.outbox.EventRouter");
+    let plain = format!(r#"outbox.event.order "7" {payload:?} id="1""#);
+    assert_eq!(told(&[router], changes("c", &row)), Some(plain));
+    assert_eq!(
+        ["u", "d"].map(|op| told(&[router], changes(op, &row))),
+        [None, None]
+    );
+    let options = [
+        router,
+        ("table.expand.json.payload", "true"),
+        ("table.fields.additional.placement", "type:header:kind"),
+        ("route.topic.replacement", "${routedByValue}s"),
+    ];
+    let expanded = r#"orders "7" {"a":[{"b":1,"c":null},{"b":null,"c":2.5}]} id="1" kind="made""#;
+    assert_eq!(told(&options, changes("c", &row)).unwrap(), expanded);
+}
+
+#[test]
+fn a_nested_field_is_extracted() {
+    let options = [
+        ("type", "ExtractField$Value"),
+        ("field", "after.`a.b`"),
+        ("field.syntax.version", "V2"),
+    ];
+    assert_eq!(
+        told(&options, changes("c", &[("a.b", "x")])).unwrap(),
+        r#"shop.rows null "x""#
+    );
+}

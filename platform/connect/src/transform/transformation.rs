@@ -4,7 +4,7 @@ use regex::Regex;
 
 use crate::ConnectError;
 use crate::data::{Data, Record};
-use crate::settings::{Given, below};
+use crate::settings::{Given, below, items};
 
 /// A transformation of a record.
 pub trait Transform: Send + Sync + std::fmt::Debug {
@@ -53,11 +53,17 @@ impl Options {
     }
 
     pub fn list(&self, name: &str) -> Vec<String> {
-        let values = self.get(name).unwrap_or("").split(',').map(str::trim);
-        values
-            .filter(|value| !value.is_empty())
-            .map(str::to_owned)
-            .collect()
+        items(self.get(name).unwrap_or("")).map(str::to_owned).collect()
+    }
+
+    /// One of `choices`, in any case; by default the first.
+    pub fn choice(&self, name: &str, choices: &[&'static str]) -> Result<&'static str, ConnectError> {
+        let is_given = |choice: &&str| {
+            self.get(name)
+                .is_none_or(|given| given.eq_ignore_ascii_case(choice))
+        };
+        let found = choices.iter().copied().find(is_given);
+        found.ok_or_else(|| self.fault(name, &format!("one of {} is wanted", choices.join(", "))))
     }
 
     pub fn required(&self, name: &str) -> Result<&str, ConnectError> {

@@ -1,6 +1,9 @@
 //! Debezium's `ExtractNewRecordState`: extracts the new row from a change event.
 
+use std::borrow::Cow;
 use std::sync::Arc;
+
+use klamm_protocol::Str;
 
 use super::shape::{Pick, Shapes};
 use super::transformation::{Options, Transform};
@@ -25,6 +28,8 @@ pub struct ExtractNewRecordState {
     /// The fields to add: their path in the event, and their new name.
     fields: Vec<(Vec<String>, String)>,
     headers: Vec<(Vec<String>, String)>,
+    /// The column that names the topic.
+    route_by: Option<String>,
     shapes: Shapes,
 }
 
@@ -36,21 +41,24 @@ impl ExtractNewRecordState {
         let mode = options
             .get("delete.tombstone.handling.mode")
             .or(options.get("delete.handling.mode"));
-        let deletion = match mode.unwrap_or("tombstone") {
+        let deletion = match mode.unwrap_or("tombstone").to_ascii_lowercase().as_str() {
             "drop" => Deletion::Drop { tombstones: keeps },
-            "tombstone" | "none" => Deletion::Tombstone,
+            "tombstone" | "delete-to-tombstone" | "none" => Deletion::Tombstone,
             "rewrite" => Deletion::Rewrite { tombstones: keeps },
             "rewrite-with-tombstone" => Deletion::Rewrite { tombstones: true },
             _ => return Err(options.fault("delete.tombstone.handling.mode", "there is no such mode")),
         };
         let added = |list: &str, prefix: &str| {
-            let prefix = options.get(prefix).unwrap_or("__").to_owned();
+            let prefix = options.given.get(prefix).map_or("__", |prefix| prefix.trim());
             let one = |entry: String| {
                 let (path, name) = entry.split_once(':').unwrap_or((&entry, ""));
                 // A name without a path is a field of the event or, if there is none, of its source.
                 let path: Vec<String> = match path.split_once('.') {
                     Some((outer, inner)) => vec![outer.to_owned(), inner.to_owned()],
                     None if ["op", "ts_ms", "ts_us", "ts_ns"].contains(&path) => vec![path.to_owned()],
+                    None if ["id", "total_order", "data_collection_order"].contains(&path) => {
+                        vec!["transaction".to_owned(), path.to_owned()]
+                    }
                     None => vec!["source".to_owned(), path.to_owned()],
                 };
                 let name = if name.is_empty() {
@@ -66,60 +74,87 @@ impl ExtractNewRecordState {
             deletion,
             fields: added("add.fields", "add.fields.prefix"),
             headers: added("add.headers", "add.headers.prefix"),
+            route_by: options.get("route.by.field").map(str::to_owned),
             shapes: Shapes::default(),
         })
     }
 
-    /// Adds fields to the row.
+    /// Adds `__deleted` and the other fields to the row.
     fn widened(&self, row: Data, envelope: &Data, deleted: bool) -> Result<Data, ConnectError> {
-        let marks = matches!(self.deletion, Deletion::Rewrite { .. });
-        let (Some(schema), Value::Struct(values)) = (&row.schema, &row.value) else {
-            return Ok(row);
-        };
-        if self.fields.is_empty() && !marks {
-            return Ok(row);
-        }
-        let added: Vec<Data> = self
+        let text = || Arc::new(Schema::new(Kind::String).optional(true));
+        let mark = matches!(self.deletion, Deletion::Rewrite { .. }).then(|| {
+            (
+                "__deleted",
+                Data::bare(Value::text(if deleted { "true" } else { "false" })),
+            )
+        });
+        let fields = self
             .fields
             .iter()
-            .map(|(path, _)| found(envelope, path))
-            .collect();
-        let shape = |schema: &Schema| {
-            let fields = schema.fields().iter().enumerate();
-            let mut picks: Vec<_> = fields
-                .map(|(at, field)| (field.clone(), Pick::Path(vec![at])))
-                .collect();
-            let text = || Arc::new(Schema::new(Kind::String).optional(true));
-            for (at, (data, (_, name))) in added.iter().zip(&self.fields).enumerate() {
-                let schema = data.schema.clone().unwrap_or_else(text);
-                let schema = Arc::new(Schema::clone(&schema).optional(true));
-                picks.push((
-                    Field {
-                        name: name.clone(),
-                        schema,
-                    },
-                    Pick::Given(at),
-                ));
+            .map(|(path, name)| (name.as_str(), found(envelope, path)));
+        let added: Vec<(&str, Data)> = mark.into_iter().chain(fields).collect();
+        match (row.schema, row.value) {
+            (Some(schema), Value::Struct(values)) if !added.is_empty() => {
+                let shape = self.shapes.get(&schema, |schema| {
+                    let mut picks = Pick::all(schema);
+                    for (at, (name, data)) in added.iter().enumerate() {
+                        let schema =
+                            Arc::new(Schema::clone(&data.schema.clone().unwrap_or_else(text)).optional(true));
+                        let name = (*name).to_owned();
+                        picks.push((Field { name, schema }, Pick::Given(at)));
+                    }
+                    Ok(picks)
+                })?;
+                let given: Vec<Value> = added.into_iter().map(|(_, data)| data.value).collect();
+                Ok(Data::new(Arc::clone(&shape.schema), shape.fill(&values, &given)?))
             }
-            if marks {
-                let name = "__deleted".to_owned();
-                picks.push((Field { name, schema: text() }, Pick::Given(added.len())));
+            (None, Value::Map(mut entries)) => {
+                for (name, data) in added {
+                    let name = Value::text(name);
+                    entries.retain(|(key, _)| *key != name);
+                    entries.push((name, data.value));
+                }
+                Ok(Data::bare(Value::Map(entries)))
             }
-            Ok(picks)
-        };
-        let mut given: Vec<Value> = added.iter().map(|data| data.value.clone()).collect();
-        given.push(Value::text(if deleted { "true" } else { "false" }));
-        let shape = self.shapes.get(schema, shape)?;
-        Ok(Data::new(Arc::clone(&shape.schema), shape.fill(values, &given)?))
+            (schema, value) if added.is_empty() || value.is_null() => Ok(Data { schema, value }),
+            (_, value) => Err(ConnectError::Record(format!(
+                "ExtractNewRecordState cannot add fields to {}",
+                value.kind()
+            ))),
+        }
     }
 }
 
-fn found(envelope: &Data, path: &[String]) -> Data {
-    let mut data = Some(envelope.clone());
-    for name in path {
-        data = data.and_then(|data| data.field(name));
+/// The operation of a change event; `None` for any other value, such as a heartbeat or a row with a column `op`.
+pub fn is_change(value: &Data) -> Option<Str> {
+    let has = |name: &str| match (&value.schema, &value.value) {
+        (_, Value::Map(entries)) => entries
+            .iter()
+            .any(|(key, _)| matches!(key, Value::String(key) if **key == *name)),
+        (Some(schema), _) => schema.position(name).is_some(),
+        _ => false,
+    };
+    match value.field("op")?.value {
+        Value::String(op) if has("after") || has("before") || (*op == *"t" && has("source")) => Some(op),
+        _ => None,
     }
-    data.unwrap_or_default()
+}
+
+/// A field of the event. One in a struct that is null keeps its schema.
+fn found(envelope: &Data, path: &[String]) -> Data {
+    path.iter()
+        .fold(Cow::Borrowed(envelope), |data, name| {
+            Cow::Owned(data.field(name).unwrap_or_else(|| {
+                Data {
+                    schema: data
+                        .schema
+                        .as_ref()
+                        .and_then(|outer| Some(Arc::clone(&outer.fields()[outer.position(name)?].schema))),
+                    value: Value::Null,
+                }
+            }))
+        })
+        .into_owned()
 }
 
 impl Transform for ExtractNewRecordState {
@@ -129,23 +164,39 @@ impl Transform for ExtractNewRecordState {
                 Deletion::Drop { tombstones } | Deletion::Rewrite { tombstones } => tombstones,
                 Deletion::Tombstone => false,
             };
+            for (_, name) in self.headers.iter().filter(|(path, _)| *path == ["op"]) {
+                record
+                    .headers
+                    .push((name.as_str().into(), Data::bare(Value::text("d"))));
+            }
             return Ok(Some(record).filter(|_| goes_on));
         }
-        let envelope = std::mem::take(&mut record.value);
-        let Some(op) = envelope.field("op") else {
-            // Not a change event: a heartbeat, or a record of another source.
-            record.value = envelope;
-            return Ok(Some(record));
+        let deleted = match is_change(&record.value).as_deref() {
+            None => return Ok(Some(record)),
+            // A truncation has no row, and no key that a tombstone could have.
+            Some("t") => return Ok(None),
+            Some(op) => op == "d",
         };
+        let envelope = std::mem::take(&mut record.value);
         for (path, name) in &self.headers {
             record
                 .headers
                 .push((name.as_str().into(), found(&envelope, path)));
         }
-        let deleted = op.value == Value::text("d");
         let row = envelope
             .field(if deleted { "before" } else { "after" })
             .unwrap_or_default();
+        if let Some(column) = &self.route_by {
+            match row.field(column).map(|field| field.value) {
+                Some(Value::String(topic)) if !topic.trim().is_empty() => record.topic = topic,
+                Some(Value::String(_) | Value::Null) => {}
+                _ => {
+                    return Err(ConnectError::Record(format!(
+                        "route.by.field: the row has no text in {column}"
+                    )));
+                }
+            }
+        }
         record.value = match self.deletion {
             Deletion::Drop { .. } if deleted => return Ok(None),
             Deletion::Tombstone if deleted => Data::default(),

@@ -10,12 +10,13 @@ use klamm_protocol::Str;
 use serde_json::{Value as Json, json};
 
 use super::Worker;
+use super::producing::TopicGroups;
 use super::sink::group;
 use super::state::{State, Target, Unit};
 use crate::ConnectError;
 use crate::clock::unix_us;
 use crate::connector::{Positions, SIGNAL};
-use crate::convert::Converter;
+use crate::convert::Codec;
 use crate::names::{Finding, USE_KAFKA_CONNECT, Verdict};
 use crate::plugins::{Direction, Plugin};
 use crate::settings::{self, Given};
@@ -258,10 +259,11 @@ impl Worker {
         };
         for role in ["key.converter", "value.converter"] {
             if given.get(role).is_some_and(|class| !class.trim().is_empty()) {
-                note(role, Converter::of(given, role).map(drop));
+                note(role, Codec::of(given, role).map(drop));
             }
         }
         note("transforms", Transforms::of(given).map(drop));
+        note("topic.creation.groups", TopicGroups::of(given).map(drop));
         faults
     }
 

@@ -6,7 +6,7 @@ use klamm_client::producer::ProducerRecord;
 use klamm_protocol::Str;
 
 use crate::ConnectError;
-use crate::convert::{Converter, text_of};
+use crate::convert::{Codec, text_of};
 use crate::data::{Data, Record, Value};
 use crate::settings::{Given, Settings};
 use crate::transform::Transforms;
@@ -14,8 +14,8 @@ use crate::transform::Transforms;
 /// The steps for a task's records.
 #[derive(Debug)]
 pub struct Pipeline {
-    key: Converter,
-    value: Converter,
+    key: Codec,
+    value: Codec,
     transforms: Transforms,
     /// `errors.tolerance=all`.
     pub tolerant: bool,
@@ -31,8 +31,8 @@ impl Pipeline {
     pub fn of(settings: &Settings, defaults: &Given) -> Result<Pipeline, ConnectError> {
         let given = settings.given();
         let converter = |role: &str| match given.get(role) {
-            Some(class) if !class.trim().is_empty() => Converter::of(given, role),
-            _ => Converter::of(defaults, role),
+            Some(class) if !class.trim().is_empty() => Codec::of(given, role),
+            _ => Codec::of(defaults, role),
         };
         Ok(Pipeline {
             key: converter("key.converter")?,

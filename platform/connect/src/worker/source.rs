@@ -7,14 +7,14 @@
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 
-use klamm_client::admin::NewTopic;
-use klamm_client::producer::{ProducerOptions, ProducerRecord};
-use klamm_client::transactions::TransactionOptions;
+use klamm_client::producer::ProducerRecord;
 use klamm_client::{Admin, TransactionalProducer};
 use klamm_protocol::{ErrorCode, Str};
 use serde_json::json;
 
 use super::pipeline::Pipeline;
+use super::producing::{self, TopicGroups};
+use super::signals::SignalTopic;
 use super::task::Context;
 use crate::ConnectError;
 use crate::connector::{Polled, Positions, Source};
@@ -22,7 +22,38 @@ use crate::names::Name;
 use crate::settings::Settings;
 
 /// The other names that Kafka Connect takes for every source.
-pub const NAMES: &[Name] = &[];
+pub const NAMES: &[Name] = &[
+    Name::served("topic.creation.*"),
+    Name::without_effect("transaction.boundary.interval.ms", "each poll is one transaction"),
+    Name::refused("offsets.storage.topic", "the offsets are in the worker's topic"),
+    Name::without_effect(
+        "errors.deadletterqueue.* consumer.override.* topics topics.regex",
+        "as in Kafka Connect, only sinks use it",
+    ),
+    Name::without_effect(
+        "producer.override.acks producer.override.enable.idempotence producer.override.retries \
+         producer.override.max.in.flight.requests.per.connection producer.override.transactional.id",
+        "every source writes each record once and in order, in transactions",
+    ),
+    Name::without_effect(
+        "producer.override.linger.ms producer.override.buffer.memory producer.override.client.id \
+         producer.override.*.buffer.bytes producer.override.compression.*.level producer.override.metric* \
+         producer.override.metadata.* producer.override.connections.max.idle.ms",
+        "it only tunes Java's producer",
+    ),
+    Name::without_effect(
+        "producer.override.max.block.ms producer.override.*.timeout.ms producer.override.*.backoff.*",
+        "the task is tried again, as errors.retry.timeout says",
+    ),
+    Name::unsafe_to_ignore(
+        "producer.override.bootstrap.servers",
+        "a source writes to its worker's cluster; run a worker for the other one",
+    ),
+    Name::refused(
+        "producer.override.* admin.override.*",
+        "a source uses its worker's connection and login, and Kafka's default partitioner",
+    ),
+];
 
 /// Writes for one task.
 struct Writer<'a> {
@@ -31,8 +62,7 @@ struct Writer<'a> {
     producer: TransactionalProducer,
     /// Topics that were written to already.
     known: BTreeSet<Str>,
-    partitions: Option<i32>,
-    replication_factor: Option<i16>,
+    groups: TopicGroups,
 }
 
 /// Runs until the task is stopped.
@@ -44,21 +74,15 @@ pub async fn run<S: Source>(context: Context) -> Result<(), ConnectError> {
         "{}-{}-{}",
         context.shared.options.group, context.connector, context.task
     );
-    let producing = ProducerOptions {
-        create_topics: true,
-        ..Default::default()
-    };
-    let producer =
-        TransactionalProducer::start(cluster, producing, TransactionOptions::new(id.into())).await?;
-    let given = |name| Some(settings.number(name)).filter(|&number| number > 0);
+    let (options, transactions, record_bytes_max) = producing::producer(&settings, id.into());
+    let mut producer = TransactionalProducer::start(cluster, options, transactions).await?;
+    producer.allow_records_up_to(record_bytes_max);
     let mut writer = Writer {
         context: &context,
         pipeline: Pipeline::of(&settings, &context.shared.options.defaults)?,
         producer,
         known: BTreeSet::new(),
-        partitions: given("topic.creation.default.partitions").and_then(|count| i32::try_from(count).ok()),
-        replication_factor: given("topic.creation.default.replication.factor")
-            .and_then(|count| i16::try_from(count).ok()),
+        groups: TopicGroups::of(settings.given())?,
     };
     let mut stopping = context.stopping.clone();
     let ended = tokio::select! {
@@ -72,12 +96,15 @@ pub async fn run<S: Source>(context: Context) -> Result<(), ConnectError> {
 
 async fn copy<S: Source>(settings: &Settings, writer: &mut Writer<'_>) -> Result<Infallible, ConnectError> {
     let positions = writer.context.positions().await?;
+    let mut signals = SignalTopic::new(writer.context.shared.cluster.clone(), positions.clone());
     let mut source = S::start(settings, positions).await?;
     let mut polled = source.poll().await?;
     writer.context.works().await;
     loop {
         let positions = polled.positions.clone();
-        let ((), next) = tokio::try_join!(writer.write(polled), source.poll())?;
+        let signalled = signals.deliver(&mut source).await?;
+        let ((), mut next) = tokio::try_join!(writer.write(polled), source.poll())?;
+        next.positions.include(signalled);
         source.committed(&positions);
         polled = next;
     }
@@ -115,13 +142,7 @@ impl Writer<'_> {
 
     /// Creates a topic if the settings say how, and records that the connector uses it.
     async fn meet(&mut self, topic: &Str) -> Result<(), ConnectError> {
-        if self.partitions.is_some() || self.replication_factor.is_some() {
-            let new = NewTopic {
-                name: topic.clone(),
-                partitions: self.partitions,
-                replication_factor: self.replication_factor,
-                ..Default::default()
-            };
+        if let Some(new) = self.groups.topic(topic) {
             let admin = Admin::new(self.context.shared.cluster.clone());
             for (_, result) in admin.create_topics(&[new], false).await? {
                 match result {

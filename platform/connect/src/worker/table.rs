@@ -103,9 +103,18 @@ pub const CONNECTOR: &[Setting] = &[
 ];
 
 /// The other names that Kafka Connect takes for every connector.
-pub const CONNECTOR_NAMES: &[Name] = &[Name::served(
-    "key.converter.* value.converter.* header.converter.* transforms.* predicates.*",
-)];
+pub const CONNECTOR_NAMES: &[Name] = &[
+    // Their classes know these names.
+    Name::served("key.converter.* value.converter.* transforms.* predicates.*"),
+    Name::without_effect(
+        "header.converter.* connector.plugin.version",
+        "Klamm has only one of its kind",
+    ),
+    Name::without_effect(
+        "config.providers config.providers.* offset.flush.* offset.storage.* bootstrap.servers internal.*.converter*",
+        "it is a setting of the worker",
+    ),
+];
 
 /// Settings of every source.
 pub const SOURCE: &[Setting] = &[
@@ -113,9 +122,8 @@ pub const SOURCE: &[Setting] = &[
         "topic.creation.groups",
         Type::List,
         "",
-        "\"default\" is the only group.",
-    )
-    .one_of(&["", "default"]),
+        "Groups of topics; topic.creation.GROUP.include has the patterns, topic.creation.GROUP.NAME a topic's setting.",
+    ),
     Setting::new(
         "topic.creation.default.partitions",
         Type::Number,
@@ -130,6 +138,35 @@ pub const SOURCE: &[Setting] = &[
         "Replicas of each partition; -1 for the broker's default.",
     )
     .at_least(-1),
+    Setting::new(
+        "producer.override.max.request.size",
+        Type::Number,
+        "",
+        "The largest record, in bytes; by default the topic's limit, up to 32 MiB.",
+    )
+    .at_least(1)
+    .at_most(i32::MAX as i64),
+    Setting::new(
+        "producer.override.batch.size",
+        Type::Number,
+        "",
+        "The size of batches, in bytes; it is kept between 16 and 256 KiB.",
+    )
+    .at_least(0),
+    Setting::new(
+        "producer.override.compression.type",
+        Type::Text,
+        "none",
+        "The codec of batches.",
+    )
+    .one_of(&["none", "gzip", "snappy", "lz4", "zstd"]),
+    Setting::new(
+        "producer.override.transaction.timeout.ms",
+        Type::Number,
+        "",
+        "How long the records of one poll may take to be committed.",
+    )
+    .at_least(1),
     Setting::new(
         "exactly.once.support",
         Type::Text,

@@ -1,0 +1,90 @@
+//! Values for cells that PostgreSQL does not send. Pure.
+
+use bytes::Bytes;
+use md5::{Digest, Md5};
+
+use crate::data::{Kind, Schema, Value};
+use crate::postgres::reading::{Encoding, Reading};
+
+/// Marks a large value that an update did not change. Null or an empty list would say that it was erased.
+///
+/// Text, bytes, hstore and their arrays, and arrays of integers and UUIDs have Debezium's marks. The other types follow
+/// their pattern: the placeholder itself where the type can hold it, otherwise one element for each of its bytes.
+pub fn unavailable(placeholder: &Bytes, schema: &Schema, reading: &Reading) -> Value {
+    let text = String::from_utf8_lossy(placeholder);
+    let each_byte = |element: fn(i8) -> Value| {
+        Value::Array(
+            placeholder
+                .iter()
+                .map(|byte| element(byte.cast_signed()))
+                .collect(),
+        )
+    };
+    match (&schema.kind, reading) {
+        (_, Reading::Hstore) => Value::String(serde_json::json!({&*text: text}).to_string().into()),
+        (_, Reading::Encoded(_, encoding)) => Value::String(encoding.encode(placeholder).into()),
+        (Kind::String, _) if schema.is("io.debezium.data.Uuid") => Value::String(uuid(placeholder).into()),
+        (Kind::String, _) => Value::text(&text),
+        (Kind::Map(..), _) => Value::Map(vec![(Value::text(&text), Value::text(&text))]),
+        (Kind::Bytes, _) => Value::Bytes(placeholder.clone()),
+        (_, Reading::VariableDecimal) => {
+            Value::Struct(vec![Value::Int(0), Value::Bytes(placeholder.clone())])
+        }
+        (Kind::Float32 | Kind::Float64, _) => Value::Float(f64::NAN),
+        (Kind::Array(items), Reading::Array(reading)) => match items.kind {
+            Kind::Int8 | Kind::Int16 | Kind::Int32 | Kind::Int64 => each_byte(|byte| Value::Int(byte.into())),
+            Kind::Float32 | Kind::Float64 => each_byte(|byte| Value::Float(byte.into())),
+            Kind::Boolean => each_byte(|byte| Value::Boolean(byte & 1 == 1)),
+            _ => Value::Array(vec![unavailable(placeholder, items, reading)]),
+        },
+        (_, Reading::Point) => Value::Struct(vec![
+            Value::Float(0.0),
+            Value::Float(0.0),
+            Value::Bytes(placeholder.clone()),
+            Value::Null,
+        ]),
+        // No other type is large enough to be stored out of line.
+        _ => zero(reading),
+    }
+}
+
+/// Java's `UUID.nameUUIDFromBytes`.
+fn uuid(name: &[u8]) -> String {
+    let mut bytes = Md5::digest(name);
+    bytes[6] = bytes[6] & 0x0f | 0x30;
+    bytes[8] = bytes[8] & 0x3f | 0x80;
+    [0..4, 4..6, 6..8, 8..10, 10..16]
+        .map(|part| Encoding::Hex.encode(&bytes[part]))
+        .join("-")
+}
+
+/// Fills a column that is NOT NULL in an old row, of which the server sends only the key.
+pub fn zero(reading: &Reading) -> Value {
+    match reading {
+        Reading::Boolean => Value::Boolean(false),
+        Reading::Int | Reading::Days | Reading::TimeOfDay(_) | Reading::Instant(_) | Reading::Interval => {
+            Value::Int(0)
+        }
+        Reading::Float | Reading::MoneyFloat => Value::Float(0.0),
+        Reading::Text | Reading::Encoded(..) => Value::text(""),
+        Reading::Hstore => Value::text("{}"),
+        Reading::Point => Value::Struct(vec![
+            Value::Float(0.0),
+            Value::Float(0.0),
+            Value::Null,
+            Value::Null,
+        ]),
+        Reading::MoneyText => Value::text("0.00"),
+        Reading::DecimalText => Value::text("0"),
+        Reading::IntervalText => Value::text("P0Y0M0DT0H0M0S"),
+        Reading::HstoreMap => Value::Map(Vec::new()),
+        Reading::InstantText(_) => Value::text("1970-01-01T00:00:00Z"),
+        Reading::TimeText => Value::text("00:00:00Z"),
+        Reading::Bytes | Reading::Bits | Reading::TextBytes => Value::Bytes(Bytes::new()),
+        Reading::Decimal(_) | Reading::Money(_) => Value::Bytes(Bytes::from_static(&[0])),
+        Reading::VariableDecimal => {
+            Value::Struct(vec![Value::Int(0), Value::Bytes(Bytes::from_static(&[0]))])
+        }
+        Reading::Array(_) => Value::Array(Vec::new()),
+    }
+}

@@ -1,0 +1,90 @@
+//! `provide.transaction.metadata`: records for the bounds of each transaction, and the place of each change in it. Pure.
+//!
+//! The counts are in no offset. A task that resumes within a transaction reads it from its start, and counts again.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use klamm_protocol::Str;
+
+use super::table::{Origin, plain, set_transaction, structure};
+use crate::data::{Data, Kind, Record, Schema, Value};
+
+/// Counts the changes of the present transaction.
+#[derive(Debug)]
+pub struct Transactions {
+    topic: Str,
+    key: Arc<Schema>,
+    value: Arc<Schema>,
+    total: i64,
+    /// By `schema.table`.
+    counts: BTreeMap<String, i64>,
+}
+
+impl Transactions {
+    pub fn new(topic: Str) -> Transactions {
+        let name = |part| format!("io.debezium.connector.common.TransactionMetadata{part}");
+        let count = [
+            ("data_collection", Kind::String, false),
+            ("event_count", Kind::Int64, false),
+        ];
+        let counts = Kind::Array(Arc::new(structure("event.collection", &count).optional(true)));
+        let fields = [
+            ("status", plain(Kind::String, false)),
+            ("id", plain(Kind::String, false)),
+            ("event_count", plain(Kind::Int64, true)),
+            ("data_collections", plain(counts, true)),
+            ("ts_ms", plain(Kind::Int64, false)),
+        ];
+        let value = Schema::of_fields(fields.map(|(name, schema)| (name.to_owned(), schema)));
+        Transactions {
+            topic,
+            key: Arc::new(structure(&name("Key"), &[("id", Kind::String, false)])),
+            value: Arc::new(value.named(name("Value")).versioned(1)),
+            total: 0,
+            counts: BTreeMap::new(),
+        }
+    }
+
+    /// Numbers the records of one change, which begin at `from`. The first change gets BEGIN before it, so a transaction
+    /// without captured changes has no records.
+    pub fn count(&mut self, origin: &Origin, records: &mut Vec<Record>, from: usize) {
+        let is_first = self.total == 0;
+        for record in &mut records[from..] {
+            set_transaction(record, |table| {
+                let count = self.counts.entry(table).or_default();
+                *count += 1;
+                self.total += 1;
+                Value::Struct(vec![id(origin), Value::Int(self.total), Value::Int(*count)])
+            });
+        }
+        if is_first && self.total > 0 {
+            records.insert(from, self.bound("BEGIN", origin, Value::Null, Value::Null));
+        }
+    }
+
+    /// The record for a commit.
+    pub fn end(&mut self, origin: &Origin) -> Option<Record> {
+        let total = std::mem::take(&mut self.total);
+        let counts = std::mem::take(&mut self.counts).into_iter();
+        let counts =
+            counts.map(|(table, count)| Value::Struct(vec![Value::String(table.into()), Value::Int(count)]));
+        (total > 0).then(|| self.bound("END", origin, Value::Int(total), Value::Array(counts.collect())))
+    }
+
+    fn bound(&self, status: &str, origin: &Origin, total: Value, counts: Value) -> Record {
+        let committed_ms = Value::Int(origin.committed_us.div_euclid(1000));
+        let value = vec![Value::text(status), id(origin), total, counts, committed_ms];
+        Record {
+            topic: self.topic.clone(),
+            key: Data::new(Arc::clone(&self.key), Value::Struct(vec![id(origin)])),
+            value: Data::new(Arc::clone(&self.value), Value::Struct(value)),
+            ..Record::default()
+        }
+    }
+}
+
+/// As in Debezium, only the part before the colon is the same for the whole transaction.
+fn id(origin: &Origin) -> Value {
+    Value::String(format!("{}:{}", origin.xid.unwrap_or(0), origin.lsn).into())
+}

@@ -1,0 +1,184 @@
+//! The classes of converters, with the names of their settings.
+
+use super::{JSON, avro, cloud_events, json_schema, protobuf, registry};
+use crate::names::{self, Finding, Name, USE_KAFKA_CONNECT, Verdict};
+use crate::settings::{Given, Tables, below};
+
+pub const CLOUD_EVENTS: &str = "io.debezium.converters.CloudEventsConverter";
+
+/// A class, its settings, and its other names.
+type Class = (&'static str, Tables, &'static [&'static [Name]]);
+
+const CLASSES: &[Class] = &[
+    (
+        "org.apache.kafka.connect.json.JsonConverter",
+        &[JSON],
+        &[PLAIN, JSON_NAMES],
+    ),
+    (
+        "io.confluent.connect.avro.AvroConverter",
+        &[registry::SETTINGS, avro::SETTINGS],
+        &[REGISTRY, AVRO],
+    ),
+    (
+        "io.confluent.connect.json.JsonSchemaConverter",
+        &[registry::SETTINGS, json_schema::SETTINGS],
+        &[REGISTRY, JSON_SCHEMA],
+    ),
+    (
+        "io.confluent.connect.protobuf.ProtobufConverter",
+        &[registry::SETTINGS, protobuf::SETTINGS],
+        &[REGISTRY, PROTOBUF],
+    ),
+    (CLOUD_EVENTS, &[cloud_events::SETTINGS], &[cloud_events::NAMES]),
+    (
+        "org.apache.kafka.connect.storage.StringConverter",
+        &[],
+        &[PLAIN, SCHEMALESS, TEXT],
+    ),
+    (
+        "org.apache.kafka.connect.converters.ByteArrayConverter",
+        &[],
+        &[PLAIN, SCHEMALESS],
+    ),
+    (
+        "org.apache.kafka.connect.converters.ShortConverter",
+        &[],
+        &[PLAIN, SCHEMALESS],
+    ),
+    (
+        "org.apache.kafka.connect.converters.IntegerConverter",
+        &[],
+        &[PLAIN, SCHEMALESS],
+    ),
+    (
+        "org.apache.kafka.connect.converters.LongConverter",
+        &[],
+        &[PLAIN, SCHEMALESS],
+    ),
+    (
+        "org.apache.kafka.connect.converters.FloatConverter",
+        &[],
+        &[PLAIN, SCHEMALESS],
+    ),
+    (
+        "org.apache.kafka.connect.converters.DoubleConverter",
+        &[],
+        &[PLAIN, SCHEMALESS],
+    ),
+];
+
+const PLAIN: &[Name] = &[
+    Name::without_effect(
+        "schema.registry.* basic.auth.*",
+        "this converter uses no registry",
+    ),
+    Name::without_effect("converter.type", "the converter's place decides that"),
+];
+
+const SCHEMALESS: &[Name] = &[Name::without_effect(
+    "schemas.enable",
+    "this converter writes no schemas",
+)];
+
+const TEXT: &[Name] = &[Name::refused("converter.encoding", "text is UTF-8").unless(&["UTF-8", "UTF8"])];
+
+const JSON_NAMES: &[Name] = &[
+    Name::without_effect("schemas.cache.size", "the cache has a fixed size"),
+    Name::refused("schema.content", "use a converter with a registry"),
+];
+
+const REGISTRY: &[Name] = &[
+    Name::served("schema.registry.basic.auth.user.info"),
+    Name::without_effect("schemas.enable", "the schemas are always in the registry"),
+    Name::without_effect(
+        "schemas.cache.config schemas.cache.size max.schemas.per.subject latest.cache.size latest.cache.ttl.sec",
+        "the cache has a fixed size",
+    ),
+    Name::without_effect(
+        "http.connect.timeout.ms http.read.timeout.ms max.retries retries.wait.ms retries.max.wait.ms",
+        "a registry that does not answer is asked again, as errors.retry.timeout says",
+    ),
+    Name::without_effect(
+        "latest.compatibility.strict id.compatibility.strict",
+        "schemas always come from the records",
+    ),
+    Name::without_effect(
+        "schema.registry.ssl.truststore.type schema.registry.ssl.keystore.type",
+        "the file shows its type",
+    ),
+    Name::unsafe_to_ignore(
+        "rule.*",
+        "rules, such as the encryption of fields, are not applied",
+    ),
+    Name::refused(
+        "normalize.schemas scrub.invalid.names generalized.sum.type.support schema.reflection",
+        "schemas are registered as the records have them",
+    )
+    .unless(&["false"]),
+    Name::refused("connect.meta.data", "schemas keep Connect's names and parameters").unless(&["true"]),
+    Name::refused("ignore.default.for.nullables", "null stays null").unless(&["true"]),
+    Name::refused(
+        "use.schema.id use.latest.with.metadata",
+        "schemas always come from the records",
+    )
+    .unless(&["-1"]),
+    Name::refused(
+        "context.name.strategy reference.subject.name.strategy schema.format",
+        "subjects are named after their topics",
+    ),
+    Name::refused(
+        "bearer.auth.* proxy.* schema.registry.ssl.*",
+        "the registry is reached directly, with a password or a keystore",
+    ),
+];
+
+const AVRO: &[Name] = &[
+    Name::without_effect("specific.avro.reader avro.use.logical.type.converters", "there are no Java classes"),
+    Name::refused(
+        "discard.type.doc.default allow.optional.map.keys flatten.singleton.unions avro.remove.java.properties",
+        "the mapping to Avro is the default one",
+    )
+    .unless(&["false"]),
+];
+
+const JSON_SCHEMA: &[Name] = &[
+    Name::refused("object.additional.properties", "the mapping to JSON Schema is the default one").unless(&["true"]),
+    Name::refused(
+        "use.optional.for.nonrequired flatten.singleton.unions json.fail.invalid.schema json.write.dates.iso8601",
+        "the mapping to JSON Schema is the default one",
+    )
+    .unless(&["false"]),
+];
+
+const PROTOBUF: &[Name] = &[Name::refused(
+    "enhanced.protobuf.schema.support int.for.enums wrapper.for.raw.primitives generate.struct.for.nulls \
+     generate.index.for.unions",
+    "the mapping to Protobuf is the default one",
+)
+.unless(&["false"])];
+
+/// The names that are not served below `key.converter` or `value.converter`.
+pub fn review(given: &Given, role: &str) -> Vec<Finding> {
+    let prefix = format!("{role}.");
+    let options = below(given, &prefix);
+    let class = given.get(role).map_or("", |class| class.trim());
+    let findings = match CLASSES.iter().find(|(known, ..)| names::is_class(class, known)) {
+        Some((_, tables, rows)) => names::review(tables, rows, &options),
+        None if class.is_empty() => {
+            let reason =
+                format!("it counts only together with {role}; the worker's converter is used as it is");
+            let ignored = |name| Finding::new(name, Verdict::Unknown, reason.clone());
+            options.into_keys().map(ignored).collect()
+        }
+        None if class.contains("${") => Vec::new(),
+        None => {
+            return vec![Finding::new(
+                role,
+                Verdict::Refused,
+                format!("{class}: {USE_KAFKA_CONNECT}"),
+            )];
+        }
+    };
+    findings.into_iter().map(|found| found.below(&prefix)).collect()
+}

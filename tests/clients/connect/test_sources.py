@@ -1,0 +1,175 @@
+"""Sources do what their settings say, or refuse them."""
+
+# ruff: noqa: F811 (fixtures are imported, and named as arguments)
+
+import json
+import subprocess
+
+import pytest
+from confluent_kafka import Producer
+from confluent_kafka.admin import AdminClient, ConfigResource
+from test_connect import (  # noqa: F401 (fixtures)
+    DEBEZIUM,
+    change_capture,
+    connect,
+    eventually,
+    klamm,
+    pair,
+    postgres,
+    seed,
+)
+from worker import Refused, read, value
+
+
+@pytest.fixture
+def capture(connect, postgres):
+    """Starts a capture, which ends with the test."""
+    names = []
+
+    def start(name, settings):
+        names.append(name)
+        connect.ask("PUT", f"/connectors/{name}/config", change_capture(postgres, name, **settings))
+
+    yield start
+    for name in names:
+        connect.ask("DELETE", f"/connectors/{name}")
+
+
+def records(klamm, topic, count, **more):
+    """Keys and values."""
+    messages = read(klamm.bootstrap, topic, count, more=0, **more)
+    return [tuple(part and json.loads(part) for part in (message.key(), message.value())) for message in messages]
+
+
+def produce(klamm, topic, *pairs):
+    producer = Producer({"bootstrap.servers": klamm.bootstrap})
+    for key, text in pairs:
+        producer.produce(topic, text, key, partition=0)
+    assert producer.flush(60) == 0
+
+
+SCRIPT = {"transforms": "keep", "transforms.keep.type": "io.debezium.transforms.Filter"}
+
+
+def test_new_settings_are_refused_by_name_and_stored_ones_only_if_they_lose_data(klamm, connect, postgres):
+    postgres.sql("CREATE TABLE kept (id int PRIMARY KEY); INSERT INTO kept VALUES (1)")
+    settings = change_capture(postgres, "kept", **{"name": "kept", "table.include.list": "public.kept",
+                                                   "slot.failover": True, "slot.nmae": "x", "max.queue.size": 9})
+    with pytest.raises(Refused, match="(?s)400.*slot.failover is not served.*Kafka Connect itself"):
+        connect.ask("PUT", "/connectors/kept/config", settings | SCRIPT)
+    answer = connect.ask("PUT", f"/connector-plugins/{DEBEZIUM}/config/validate", settings)
+    assert [entry["value"]["name"] for entry in answer["configs"] if entry["value"]["errors"]] == ["slot.failover"]
+    assert [text.split(":")[0] for text in answer["warnings"]] == ["max.queue.size has no effect", "slot.nmae is unknown"]
+
+    def store(settings):
+        """Writes the records of a worker that has accepted the settings."""
+        texts = {name: str(setting) for name, setting in settings.items()}
+        record = json.dumps({"properties": texts})
+        produce(klamm, "connect-configs", ("task-kept-0", record), ("commit-kept", '{"tasks": 1}'), ("connector-kept", record))
+
+    store(settings)
+    assert records(klamm, "kept.public.kept", 1)[0][0] == {"id": 1}
+    status = connect.ask("GET", "/connectors/kept/status")["connector"]
+    assert "slot.failover is not served" in status["trace"] and "nearest known name is slot.name" in status["trace"]
+    store(settings | SCRIPT)
+    connect.wait_for("kept", "FAILED", tasks=2, trace="transforms.keep.type is not served")
+    connect.ask("DELETE", "/connectors/kept")
+
+
+def test_columns_are_hidden_and_keys_stay_whole(klamm, postgres, capture):
+    postgres.sql("""
+        CREATE DOMAIN code AS varchar(8); CREATE DOMAIN mail AS code;
+        CREATE TABLE people (tenant int NOT NULL, id int NOT NULL, card text, mail mail, codes code[], body text,
+            PRIMARY KEY (id, tenant) INCLUDE (card));
+        CREATE TABLE cards (card text UNIQUE); INSERT INTO cards VALUES ('clear');
+        CREATE TABLE names (name text UNIQUE); INSERT INTO names VALUES ('Ada');
+        INSERT INTO people VALUES (1, 1, 'clear', 'bc', '{a}', ''), (1, 2, 'left out', '', '{}', '');
+    """)
+    capture("hidden", {
+        "table.include.list": "public.(people|cards|names)",
+        "column.exclude.list": ".*tenant", "column.mask.with.2.chars": ".*card",
+        "column.mask.hash.v2.SHA-256.with.salt.a": "public.people.mail", "replica.identity.autoset.values": ".*:FULL",
+        "snapshot.select.statement.overrides": "public.people",
+        "snapshot.select.statement.overrides.public.people": "SELECT codes, mail, card, id, tenant FROM people WHERE id = 1",
+        "topic.creation.default.max.message.bytes": 3_000_000,
+    })
+    assert [records(klamm, f"hidden.public.{table}", 1)[0][0] for table in ("cards", "names")] == [None, {"name": "Ada"}]
+    row = {"id": 1, "card": "**", "mail": "ba7816bf", "codes": ["a"], "body": None}
+    [(key, change)] = records(klamm, "hidden.public.people", 1)
+    assert (list(key.items()), change["after"]) == ([("id", 1), ("tenant", 1)], row)
+    postgres.sql("UPDATE people SET body = repeat('x', 2000000) WHERE id = 1")
+    _, (_, change) = records(klamm, "hidden.public.people", 2)
+    assert (change["before"], change["after"]) == (row | {"body": ""}, row | {"body": "x" * 2_000_000})
+    admin = AdminClient({"bootstrap.servers": klamm.bootstrap})
+    [configs] = admin.describe_configs([ConfigResource("topic", "hidden.public.people")]).values()
+    assert configs.result()["max.message.bytes"].value == "3000000"
+
+
+def test_a_table_that_the_snapshot_leaves_out_gets_all_changes_of_the_slot(klamm, postgres, capture):
+    postgres.sql("""
+        CREATE TABLE copied (id int PRIMARY KEY); CREATE TABLE followed (id int PRIMARY KEY);
+        CREATE PUBLICATION chosen FOR TABLE copied, followed;
+        SELECT pg_create_logical_replication_slot('chosen', 'pgoutput');
+        BEGIN; INSERT INTO copied VALUES (1); INSERT INTO followed VALUES (1); COMMIT;
+    """)
+    capture("chosen", {"table.include.list": "public.(copied|followed)", "snapshot.include.collection.list": "public.copied"})
+    assert [records(klamm, f"chosen.public.{table}", 1)[0][1]["op"] for table in ("copied", "followed")] == ["r", "c"]
+
+
+def test_a_partitioned_table_is_copied_followed_and_copied_again_on_a_signal_from_a_topic(klamm, connect, postgres, capture):
+    postgres.sql("""
+        CREATE TABLE parts (id int PRIMARY KEY) PARTITION BY RANGE (id);
+        CREATE TABLE low PARTITION OF parts FOR VALUES FROM (0) TO (10);
+        CREATE TABLE high PARTITION OF parts FOR VALUES FROM (10) TO (99);
+        INSERT INTO parts VALUES (1), (11);
+    """)
+    capture("leaves", {"table.include.list": "public.parts"})
+    capture("whole", {"table.include.list": "public.parts", "publish.via.partition.root": True,
+                     "signal.enabled.channels": "kafka"})
+    connect.wait_for("leaves", "FAILED", trace="publish.via.partition.root=true")
+    records(klamm, "whole.public.parts", 2)
+    postgres.sql("INSERT INTO parts VALUES (2)")
+    records(klamm, "whole.public.parts", 3)
+    signal = json.dumps({"type": "execute-snapshot", "data": {"data-collections": ["public.parts"]}})
+    produce(klamm, "whole-signal", ("whole", "no json"), ("other", signal), ("whole", signal))
+    found = [(change["op"], key["id"]) for key, change in records(klamm, "whole.public.parts", 6)]
+    assert found == [("r", 1), ("r", 11), ("c", 2), ("r", 1), ("r", 2), ("r", 11)]
+    offsets = connect.ask("GET", "/connectors/whole/offsets")["offsets"]
+    assert {"partition": {"signal_topic": "whole-signal", "partition": 0}, "offset": {"offset": 3}} in offsets
+
+
+def test_changes_are_numbered_within_their_transaction_and_become_cloud_events(klamm, connect, postgres, capture):
+    postgres.sql("CREATE TABLE steps (id int PRIMARY KEY); INSERT INTO steps VALUES (0)")
+    numbered = {"table.include.list": "public.steps", "provide.transaction.metadata": True, "max.batch.size": 1}
+    capture("plain", numbered)
+    capture("cloud", numbered | {"value.converter": "io.debezium.converters.CloudEventsConverter"})
+    for name in ("plain", "cloud"):
+        records(klamm, f"{name}.public.steps", 1)
+    postgres.sql("BEGIN; INSERT INTO steps VALUES (1); DELETE FROM steps WHERE id = 0; COMMIT")
+    _, (_, insert), (_, delete), _ = records(klamm, "plain.public.steps", 4)
+    (_, begin), (_, end) = records(klamm, "plain.transaction", 2)
+    assert [change["transaction"]["total_order"] for change in (insert, delete)] == [1, 2]
+    assert (begin["status"], begin["id"]) == ("BEGIN", insert["transaction"]["id"])
+    assert (end["status"], end["data_collections"]) == ("END", [{"data_collection": "public.steps", "event_count": 2}])
+    _, (_, event) = records(klamm, "cloud.public.steps", 2)
+    assert (event["specversion"], event["source"]) == ("1.0", "/debezium/postgresql/cloud")
+    assert (event["iodebeziumop"], event["iodebeziumtxtotalorder"]) == ("c", "1")
+    assert event["data"]["payload"] == {"before": None, "after": {"id": 1}}
+
+
+@pytest.mark.parametrize("mode", ["incrementing", "timestamp+incrementing"])
+def test_polling_misses_no_row_that_commits_after_a_later_one(klamm, connect, postgres, mode):
+    name = f"late_{mode[0]}"
+    postgres.sql(f"CREATE TABLE {name} (id serial PRIMARY KEY, at timestamptz NOT NULL DEFAULT now())")
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
+    with subprocess.Popen(["psql", "-XqAt"], env=postgres.environment(), **pipes) as slow:
+        print(f"BEGIN; INSERT INTO {name} DEFAULT VALUES RETURNING id;", file=slow.stdin, flush=True)
+        assert slow.stdout.readline() == "1\n"
+        postgres.sql(f"INSERT INTO {name} DEFAULT VALUES")
+        settings = {"mode": mode, "timestamp.column.name": "at", "table.whitelist": name, "poll.interval.ms": 50}
+        connect.ask("PUT", f"/connectors/{name}/config", seed(postgres) | settings)
+        looked = f"SELECT count(*) FROM pg_stat_activity WHERE query LIKE 'SELECT (%{name}%' AND state = 'idle'"
+        eventually(lambda: postgres.sql(looked), [["1"]])
+        slow.communicate("COMMIT;")
+    assert [value(message)["id"] for message in read(klamm.bootstrap, f"postgres-{name}", 2, more=0)] == [1, 2]
+    connect.ask("DELETE", f"/connectors/{name}")
