@@ -3,7 +3,7 @@
 //! The client sees every broker at the address of its tunnel (`metadata/brokers`). It still sends each broker only what
 //! belongs to that broker, so the first partition, group or transactional id of a request tells which one is meant.
 //!
-//! This module knows no sockets: `server/relay` carries the requests. The reasons are in docs/decisions/relay.md.
+//! This module knows no sockets: `server/relay` carries the requests. The reasons are in docs/internals/decisions/relay.md.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;

@@ -62,7 +62,7 @@ pub fn load(arguments: &Written, container: &Container) -> Result<Loaded, String
         if let Some(set) = assignments.iter().find(is_set) {
             // Neither may win: one has the addresses of the others, the other may have TLS.
             return Err(format!(
-                "{}: --cluster sets {} too. Leave it out here, or write the whole cluster into files: docs/cluster.md",
+                "{}: --cluster sets {} too. Leave it out here, or write the whole cluster into files: docs/operate/cluster.md",
                 set.origin, set.name
             ));
         }

@@ -4,7 +4,7 @@
 //! broker, the client and the platform parts add their sockets. Nothing here knows Kafka's messages: the callers
 //! translate them, so every rule can be tested by itself.
 //!
-//! Names, rules and numbers are Kafka's; `docs/differences.md` lists the exceptions.
+//! Names, rules and numbers are Kafka's; `docs/reference/differences.md` lists the exceptions.
 
 pub mod acl;
 mod identity;

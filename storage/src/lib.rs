@@ -1,7 +1,7 @@
 //! One partition's log: it knows batches and offsets, no replicas and no clients.
 //!
 //! [`Log`] is a core: it decides appends and reads in memory, and hands out the work for the disk as
-//! [`LaneJob`](lane::LaneJob)s for the log directory's [`lane`]. The files are Kafka's own; `docs/formats.md`
+//! [`LaneJob`](lane::LaneJob)s for the log directory's [`lane`]. The files are Kafka's own; `docs/internals/formats.md`
 //! draws them. Every disk access goes through [`sys`].
 //!
 //! Read on in [`log`], then in `recovery` for the start after a crash, and in [`log_dir`] for the directory of all

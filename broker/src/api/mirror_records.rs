@@ -1,5 +1,5 @@
 //! MirrorRecords (key 20005): appends records of another cluster to a mirror, with the offsets that they have there
-//! ([docs/decisions/mirror.md](../../../docs/decisions/mirror.md)).
+//! ([docs/internals/decisions/mirror.md](../../../docs/internals/decisions/mirror.md)).
 //!
 //! The answer leaves once every in-sync replica has the records, and always says where the log ends. The sender keeps no
 //! state of its own: it goes on from there.

@@ -1,5 +1,5 @@
 //! GetTelemetrySubscriptions (key 71) and PushTelemetry (key 72): what clients report about themselves (KIP-714). The
-//! values become metrics of the broker (`docs/metrics.md`).
+//! values become metrics of the broker (`docs/operate/monitoring.md`).
 
 use klamm_protocol::messages::get_telemetry_subscriptions::{
     GetTelemetrySubscriptionsRequest, GetTelemetrySubscriptionsResponse,

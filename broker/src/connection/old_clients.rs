@@ -2,7 +2,7 @@
 //!
 //! Everything here is bounded. Beyond [`USES_MAX`] uses, those seen longest ago are merged into one sum, and a client
 //! is logged once an hour. The driver measures how long conversions take. `klamm cluster` asks for the figures with a
-//! DescribeCluster (docs/decisions/old-clients-in-describe-cluster.md).
+//! DescribeCluster (docs/internals/decisions/old-clients-in-describe-cluster.md).
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

@@ -1,4 +1,4 @@
-//! Metrics in Prometheus' text format. `docs/metrics.md` has the list, which is generated from the descriptions here.
+//! Metrics in Prometheus' text format. `docs/reference/metrics.md` has the list, which is generated from the descriptions here.
 //!
 //! The number of series is bounded: if there are more than [`SERIES_MAX`] topics, or pairs of a group and a topic,
 //! only the most important have series of their own, and another metric counts the rest. Metrics of the whole broker

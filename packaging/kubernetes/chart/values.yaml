@@ -18,7 +18,7 @@ resources:
   limits:
     memory: 1Gi
 
-# Settings of the broker, by their names in docs/configuration.md; they win over those that this chart makes.
+# Settings of the broker, by their names in docs/reference/configuration.md; they win over those that this chart makes.
 settings: {}
 
 nodeSelector: {}

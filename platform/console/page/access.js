@@ -6,7 +6,7 @@ const OPERATIONS = ["read", "write", "create", "delete", "alter", "describe", "d
 const RESOURCES = { topic: t`topic`, group: t`group`, transactional_id: t`transactional id`, cluster: t`the cluster` };
 const EVERY = { topic: t`every topic`, group: t`every group`, transactional_id: t`every transactional id` };
 
-const OPEN = t`There is no authorizer: everybody who reaches the brokers may do everything. docs/security.md says how to change that.`;
+const OPEN = t`There is no authorizer: everybody who reaches the brokers may do everything. docs/operate/security.md says how to change that.`;
 
 export async function access({ signal, again, visitor }) {
   // Where one of them is not for this visitor, the other may be.
@@ -27,7 +27,7 @@ export async function access({ signal, again, visitor }) {
   return [
     head(t`Access`, { under: t`Who may log in, and who may do what` }),
     section(t`Users`, users.problem, people, [[t`Name`], [t`Logs in by`, "wide"], ["", "n"]],
-      [t`There are no users`, t`Their passwords are kept by the brokers. They need a listener with SCRAM: docs/security.md.`], add(t`Add a user`, () => password(null, again))),
+      [t`There are no users`, t`Their passwords are kept by the brokers. They need a listener with SCRAM: docs/operate/security.md.`], add(t`Add a user`, () => password(null, again))),
     section(t`Rules`, rules.problem, allowed, [[t`Who`], [""], [t`Does`], [t`With`], [t`From`, "wide"], ["", "n"]],
       [t`There are no rules`, t`With an authorizer, nobody but super users may do anything then.`], add(t`Add a rule`, () => addRule(again))),
   ];

@@ -285,7 +285,7 @@ impl Access {
             }
             (Trust::Nothing, None) => {
                 "only the machine of the broker is let in, as http://localhost. To let others in, set \
-                 klamm.http.users=NAME:PASSWORD, or make a listener where users log in (docs/security.md)"
+                 klamm.http.users=NAME:PASSWORD, or make a listener where users log in (docs/operate/security.md)"
             }
             (_, Some(_)) => "sign in: the broker accepts no connection without a login",
             (_, None) => {
@@ -299,7 +299,7 @@ impl Access {
             Some(_) => "sign in to change something: without it you can only look",
             None => {
                 "you can only look. To change something, start the broker with klamm.http.users=NAME:PASSWORD, or make a \
-                 listener where users log in (docs/security.md)"
+                 listener where users log in (docs/operate/security.md)"
             }
         }
     }
@@ -406,7 +406,8 @@ async fn sign_in(
     Json(credentials): Json<Credentials>,
 ) -> Result<Response, Failure> {
     let way = access.0.ways.users.clone().ok_or_else(|| {
-        let sentence = "the broker has no listener where users log in: docs/security.md says how to make one";
+        let sentence =
+            "the broker has no listener where users log in: docs/operate/security.md says how to make one";
         Failure::new(StatusCode::CONFLICT, sentence)
     })?;
     let ip = peer(&head).address.ip();

@@ -171,7 +171,7 @@ fn kebab(name: &str) -> String {
     kebab.trim_matches('-').to_owned()
 }
 
-/// Processors and memory of Cozystack's presets (docs/operations/resource-presets.md there).
+/// Processors and memory of Cozystack's presets (operations/resource-presets.md there).
 fn size_of(preset: &str) -> Option<(&'static str, &'static str)> {
     let (series, size) = match preset {
         "nano" | "micro" | "small" => ("t1", preset),

@@ -430,7 +430,7 @@ pub struct UnregisterControllerRecord {
     pub controller_id: i32,
 }
 
-/// Kafka's file `quorum-state` with a node's vote. Our file of that name has another format, see `docs/formats.md`.
+/// Kafka's file `quorum-state` with a node's vote. Our file of that name has another format, see `docs/internals/formats.md`.
 #[derive(Clone, Debug, PartialEq, Message)]
 #[message(kind = "data", versions = "0-1", flexible = "0+")]
 pub struct QuorumStateData {

@@ -2,7 +2,7 @@
 //!
 //! Waking the writer, and being woken by it, costs more than a small write. So while small writes follow each
 //! other closely and are quick, a thread of the caller may do them as a *stand-in*. The writer watches
-//! meanwhile, and notifies the caller if the stand-in is stuck in a write (`docs/decisions/stand-in.md`).
+//! meanwhile, and notifies the caller if the stand-in is stuck in a write (`docs/internals/decisions/stand-in.md`).
 
 #![allow(clippy::disallowed_methods, reason = "this is the one place with threads")]
 

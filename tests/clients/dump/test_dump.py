@@ -22,7 +22,7 @@ pytestmark = pytest.mark.skipif(kafka_launcher() is None, reason="KLAMM_KAFKA na
 
 KINDS = [".log", ".index", ".timeindex", ".txnindex", ".snapshot"]
 INDEX_INTERVAL_BYTES = 4096
-# So many of the newest entries of an active segment may not be in its file yet (docs/formats.md).
+# So many of the newest entries of an active segment may not be in its file yet (docs/internals/formats.md).
 UNWRITTEN_ENTRIES = 15
 
 # Said of the first record of every .log file but that with offset 0 (Kafka 4.3): it means nothing.

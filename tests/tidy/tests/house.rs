@@ -252,6 +252,7 @@ fn anchors_lead_to_headings() {
 
 #[test]
 fn pages_that_code_and_messages_name_exist() {
+    none(page_paths(&root(), &tree()));
     let (root, page) = manual();
     let gone = page.replace("a.md", "gone.md");
     let caught = |text: String| page_paths(root.path(), &one("a.js", &text));

@@ -1,5 +1,5 @@
 //! `klamm top`: a regularly updated view of brokers, groups, topics and clients. It reads the metrics of admin ports,
-//! which `docs/metrics.md` describes.
+//! which `docs/reference/metrics.md` describes.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -180,7 +180,7 @@ fn sheet(before: &Look, now: &Look, rows: usize) -> Sheet {
     {
         sheet.fact(
             "hidden",
-            "topics, groups and clients: name a --user who may see their names (docs/metrics.md)",
+            "topics, groups and clients: name a --user who may see their names (docs/operate/monitoring.md)",
         );
     }
     let mut topics: BTreeMap<String, Topic> = BTreeMap::new();

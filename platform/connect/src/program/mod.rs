@@ -1,6 +1,6 @@
 //! Connectors in any language: each task is a program that answers requests on its standard input and output.
 //!
-//! This module has the messages, which docs/connect-programs.md describes for the authors of programs. `process` has
+//! This module has the messages, which docs/use/connect-programs.md describes for the authors of programs. `process` has
 //! the child process and its pipes.
 
 mod process;

@@ -26,7 +26,8 @@ async fn ask(
     path: &str,
     body: Option<Value>,
 ) -> Result<Response, Failure> {
-    let part = part.ok_or_else(|| Failure::missing("this broker runs without it (docs/configuration.md)"))?;
+    let part = part
+        .ok_or_else(|| Failure::missing("this broker runs without it (docs/reference/configuration.md)"))?;
     let request = Request::builder()
         .method(method)
         .uri(path)

@@ -1,4 +1,4 @@
-//! `klamm mirror`: follows the topics of another cluster until the switch ([docs/mirror.md](../../../../docs/mirror.md)).
+//! `klamm mirror`: follows the topics of another cluster until the switch ([docs/operate/migration.md](../../../../docs/operate/migration.md)).
 //!
 //! `topics` creates the mirrors; `rounds` copies records from all brokers, with `records` for each of them; `groups`
 //! copies committed offsets. All that has to survive a restart is in the mirrors themselves.
