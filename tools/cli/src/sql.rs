@@ -3,7 +3,7 @@
 //! The server keeps no sessions, so variables from SET and DEFINE are kept here, and sent with each request.
 
 use std::collections::BTreeMap;
-use std::io::{self, IsTerminal, Read, Write};
+use std::io::{self, IsTerminal, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -96,7 +96,7 @@ pub async fn run(arguments: Sql) -> Result<(), Failure> {
         if io::stdin().is_terminal() {
             return session.talk().await;
         }
-        io::stdin().read_to_string(&mut text)?;
+        text = klamm_client::text::read(io::stdin())?;
     }
     let pieces = klamm_sql::script(&text).map_err(|error| Failure::Said(pointing(&error, &text)))?;
     let has_lines = text.trim_end().contains('\n');
