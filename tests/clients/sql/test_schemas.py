@@ -33,6 +33,8 @@ def test_a_row_is_inserted_with_the_schemas_of_its_topic_which_go_with_it(url, r
     header, *found = rows("SELECT * FROM users WHERE rowkey->id = 1;")
     assert header["columnNames"] == ["ROWKEY", "ID", "V"]
     assert found == [[{"ID": 1}, 1, {"STRING": "off", "DOUBLE": None}]]
+    with pytest.raises(KSQLError, match="does not fit the latest schema of users-value"):
+        client.ksql("INSERT INTO users (rowkey) VALUES (STRUCT(id := 2));")
     for side in ("key", "value"):
         assert requests.get(f"{registry}/subjects/users-{side}/versions").json() == [1]
 

@@ -123,10 +123,13 @@ pub(super) fn scale_of(node: &Node) -> Option<u32> {
     is_decimal.then(|| number_or(node, "scale", 0))
 }
 
-/// Whether a time is counted in smaller units than SQL's milliseconds.
-pub(super) fn is_finer_than_ms(node: &Node) -> bool {
-    let meaning = property(node, "logicalType").and_then(Json::text);
-    meaning.is_some_and(|meaning| meaning.ends_with("-micros") || meaning.ends_with("-nanos"))
+/// How many of a time's units make one of SQL's milliseconds.
+pub(super) fn units_per_ms(node: &Node) -> i64 {
+    match property(node, "logicalType").and_then(Json::text) {
+        Some(meaning) if meaning.ends_with("-micros") => 1_000,
+        Some(meaning) if meaning.ends_with("-nanos") => 1_000_000,
+        _ => 1,
+    }
 }
 
 fn property<'a>(node: &'a Node, name: &str) -> Option<&'a Json> {
@@ -156,6 +159,9 @@ fn value(schema: &Schema, id: NodeId, datum: Datum, ty: &Type) -> Result<Value, 
             symbol.map_or(Value::Null, |symbol| Value::text(symbol.as_str()))
         }
         (_, Datum::Boolean(value), Type::Boolean) => Value::Boolean(value),
+        (Kind::Primitive(_), Datum::Whole(number), Type::Time | Type::Timestamp) => {
+            whole(number.div_euclid(units_per_ms(node)), ty)?
+        }
         (Kind::Primitive(_), Datum::Whole(number), ty) => whole(number, ty)?,
         (_, Datum::Boolean(value), Type::String) => Value::text(value.to_string()),
         // A float has fewer digits than the double with its value.
@@ -589,5 +595,13 @@ mod tests {
             )
             .is_err()
         );
+    }
+
+    #[test]
+    fn microseconds_are_not_read_as_milliseconds() {
+        let schema = parse(r#"{"type":"long","logicalType":"timestamp-micros"}"#, &[], true).unwrap();
+        let read = |ty| super::row(&schema, Datum::Whole(2500), &[Column::new("A", ty)], true);
+        assert_eq!(read(Type::Timestamp), Ok(vec![Value::Timestamp(2)]));
+        assert_eq!(read(Type::BigInt), Ok(vec![Value::BigInt(2500)]));
     }
 }

@@ -91,9 +91,10 @@ fn to_avro(schema: &Schema, id: NodeId, value: &Value, ty: &Type) -> Result<Datu
         (Kind::Union(branches), ..) => to_branch(schema, branches, value, ty)?,
         (Kind::Primitive(Primitive::Null), Value::Null, _) => Datum::Null,
         (Kind::Primitive(Primitive::Boolean), Value::Boolean(value), _) => Datum::Boolean(*value),
-        (_, Value::Time(_) | Value::Timestamp(_), _) if avro::is_finer_than_ms(node) => {
+        (_, Value::Time(_) | Value::Timestamp(_), _) if avro::units_per_ms(node) > 1 => {
             return Err(no_place(value, ty, "another unit of time"));
         }
+        (Kind::Primitive(Primitive::Long), Value::Date(_), _) => return Err(wrong()),
         (Kind::Primitive(Primitive::Int | Primitive::Long), ..) => {
             Datum::Whole(value.as_i64().ok_or_else(wrong)?)
         }
@@ -158,11 +159,11 @@ fn to_avro(schema: &Schema, id: NodeId, value: &Value, ty: &Type) -> Result<Datu
             let places = places(given, fields.iter().map(|field| field.name.as_str()))?;
             let one = |(at, field): (usize, &klamm_registry::avro::Field)| {
                 let own = places.iter().position(|place| *place == at);
-                let (value, ty) = match own {
-                    Some(own) => (values[own].clone(), given[own].ty.clone()),
-                    None => default_of(field.default.as_ref()),
+                let datum = match own {
+                    Some(own) => to_avro(schema, field.schema, &values[own], &given[own].ty),
+                    None => default_of(schema, field.schema, field.default.as_ref())
+                        .ok_or_else(|| "the field has no column and no default".to_owned()),
                 };
-                let datum = to_avro(schema, field.schema, &value, &ty);
                 datum.map_err(|fault| within(format_args!(".{}", field.name), &fault))
             };
             Datum::Record(fields.iter().enumerate().map(one).collect::<Result<_, _>>()?)
@@ -171,16 +172,84 @@ fn to_avro(schema: &Schema, id: NodeId, value: &Value, ty: &Type) -> Result<Datu
     })
 }
 
-/// The value of a field that no column names: its default if that is simple, else NULL.
-fn default_of(default: Option<&Json>) -> (Value, Type) {
-    match default {
-        Some(Json::Bool(value)) => (Value::Boolean(*value), Type::Boolean),
-        Some(Json::String(text)) => (Value::text(text.as_str()), Type::String),
-        Some(Json::Number(number)) => match number.as_i64() {
-            Some(whole) => (Value::BigInt(whole), Type::BigInt),
-            None => (number.as_f64().map_or(Value::Null, Value::Double), Type::Double),
-        },
-        _ => (Value::Null, Type::String),
+/// The value of a field that no column names: its default, or else null if it may be.
+fn default_of(schema: &Schema, id: NodeId, default: Option<&Json>) -> Option<Datum> {
+    let default = default.unwrap_or(&Json::Null);
+    Some(match (&schema.node(id).kind, default) {
+        (Kind::Union(branches), _) => branches.iter().enumerate().find_map(|(place, id)| {
+            Some(Datum::Union(
+                place,
+                Box::new(default_of(schema, *id, Some(default))?),
+            ))
+        })?,
+        (Kind::Primitive(Primitive::Null), Json::Null) => Datum::Null,
+        (Kind::Primitive(Primitive::Boolean), Json::Bool(value)) => Datum::Boolean(*value),
+        (Kind::Primitive(Primitive::Int | Primitive::Long), Json::Number(number)) => {
+            Datum::Whole(number.as_i64()?)
+        }
+        (Kind::Primitive(Primitive::Float | Primitive::Double), Json::Number(number)) => {
+            Datum::Real(number.as_f64()?)
+        }
+        (Kind::Primitive(Primitive::String), Json::String(text)) => Datum::Text(text.as_str().into()),
+        // Each character stands for one byte.
+        (Kind::Primitive(Primitive::Bytes) | Kind::Fixed(_), Json::String(text)) => {
+            let bytes: Option<Vec<u8>> = text.chars().map(|c| u8::try_from(c).ok()).collect();
+            Datum::Bytes(bytes?.into())
+        }
+        (Kind::Enum { symbols, .. }, Json::String(text)) => {
+            Datum::Whole(i64::try_from(symbols.iter().position(|symbol| symbol == text)?).ok()?)
+        }
+        (Kind::Array(items), Json::Array(values)) => {
+            let values = values.iter().map(|value| default_of(schema, *items, Some(value)));
+            Datum::Array(values.collect::<Option<Vec<_>>>()?)
+        }
+        (Kind::Map(items), Json::Object(members)) => {
+            let mut entries = Vec::new();
+            for (key, value) in members {
+                entries.push((key.as_str().into(), default_of(schema, *items, Some(value))?));
+            }
+            Datum::Map(entries)
+        }
+        (Kind::Record { fields, .. }, Json::Object(_)) => {
+            let values = fields.iter().map(|field| {
+                // The default of a record within a record could contain itself.
+                let own = field
+                    .default
+                    .as_ref()
+                    .filter(|own| !matches!(own, Json::Object(_) | Json::Array(_)));
+                default_of(schema, field.schema, default.get(&field.name).or(own))
+            });
+            Datum::Record(values.collect::<Option<Vec<_>>>()?)
+        }
+        _ => return None,
+    })
+}
+
+/// A field of a schema that needs a value, and that none of these columns names.
+pub fn unfilled<'a>(schema: &'a Decoder, columns: &[Column]) -> Option<&'a str> {
+    let is_unnamed = |name: &str| place_of(name, columns.iter().map(|column| column.name.as_str())).is_none();
+    match schema {
+        Decoder::Avro(schema) => {
+            let Kind::Record { fields, .. } = &schema.node(schema.root()).kind else {
+                return None;
+            };
+            let needed = fields
+                .iter()
+                .filter(|field| default_of(schema, field.schema, field.default.as_ref()).is_none());
+            needed
+                .map(|field| field.name.as_str())
+                .find(|name| is_unnamed(name))
+        }
+        Decoder::Json(schema) => {
+            let required = json_schema::resolved(schema, schema)
+                .get("required")?
+                .elements()?;
+            required
+                .iter()
+                .filter_map(Json::text)
+                .find(|name| is_unnamed(name))
+        }
+        Decoder::Protobuf(_) => None,
     }
 }
 
@@ -479,5 +548,20 @@ mod tests {
                 .unwrap_err()
                 .ends_with("path: $.n")
         );
+    }
+
+    #[test]
+    fn a_default_has_the_type_of_its_field_and_a_field_without_one_needs_a_column() {
+        let schema = in_avro(
+            r#"{"type":"record","name":"R","fields":[{"name":"a","type":"int"},{"name":"b","type":"float","default":0},
+            {"name":"c","type":{"type":"array","items":"int"},"default":[]},{"name":"d","type":"bytes","default":"x"},
+            {"name":"e","type":["null","int"]}]}"#,
+        );
+        let [a, e] = ["A", "E"].map(|name| [Column::new(name, Type::Integer)]);
+        assert_eq!(
+            write(&schema, &[Value::Integer(1)], &a, false),
+            Ok(vec![2, 0, 0, 0, 0, 0, 2, b'x', 0])
+        );
+        assert_eq!((unfilled(&schema, &a), unfilled(&schema, &e)), (None, Some("a")));
     }
 }

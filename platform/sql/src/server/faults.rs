@@ -123,7 +123,7 @@ impl Faults {
     }
 }
 
-/// An entry in ksqlDB's form. As there by default, it does not have the record.
+/// An entry in ksqlDB's form. As there by default, it does not have the record, but its message may quote a value.
 fn entry(reason: Reason, message: &str, origin: Origin<'_>) -> Value {
     let cause = [reason.name()];
     let unreadable = |target| {

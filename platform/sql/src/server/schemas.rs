@@ -344,8 +344,8 @@ impl Schemas {
     }
 
     /// The same for a row of a client, which gets the latest schemas of its topic. So its key has the bytes, and the
-    /// partition, that it has in the records of the application that registered them. A value that does not fit
-    /// gets the schema for its columns, as a new version.
+    /// partition, that it has in the records of the application that registered them. A value whose columns the
+    /// schema lacks gets the schema for its columns, as a new version.
     pub async fn inserted(&mut self, source: &Source, mut written: Written) -> Result<Written, Failure> {
         for part in Formats::of_source(source).with_schemas() {
             let Some(row) = part.take_row(&mut written)? else {
@@ -397,6 +397,17 @@ impl Schemas {
                 None => registered::write(schema, row, part.columns, part.is_alone()),
             }
         });
+        // A mistake in one row is no reason for a new version of another application's schema.
+        if let Err(fault) = &encoded
+            && registered::root_type(schema)
+                .is_some_and(|ty| registered::takes(&ty, &type_of(part.columns, part.is_alone())))
+            && check_language(schema, part.format.kind).is_ok()
+        {
+            return Err(Failure::Said(format!(
+                "The row does not fit the latest schema of {}: {fault}",
+                part.subject()
+            )));
+        }
         Ok(Some(encoded.map(|value| (id, value))))
     }
 
@@ -460,7 +471,7 @@ impl Schemas {
     pub async fn announce(&mut self, source: &Source) -> Result<(), Failure> {
         for part in Formats::of_source(source).with_schemas() {
             if let Some(id) = part.format.schema_id {
-                self.adopt(part, id).await?;
+                self.adopt(part, id, source.query.is_some()).await?;
             } else if source.query.is_some() || self.latest_id(part.subject()).await?.is_none() {
                 // An earlier registration may have been deleted since.
                 self.written.remove(&part.subject());
@@ -471,7 +482,7 @@ impl Schemas {
     }
 
     /// Registers the schema with a given id under the subject of a part, if it has the part's columns.
-    async fn adopt(&mut self, part: Part<'_>, id: i32) -> Result<(), Failure> {
+    async fn adopt(&mut self, part: Part<'_>, id: i32, is_result: bool) -> Result<(), Failure> {
         let schema = self.by_id(id).await??;
         check_language(schema, part.format.kind)?;
         let own = type_of(part.columns, part.is_alone());
@@ -479,6 +490,13 @@ impl Schemas {
         if !registered::takes(&known, &own) {
             return Err(Failure::Said(format!(
                 "Columns are changed or missing in the schema with id {id}: it has {known}, and the statement {own}"
+            )));
+        }
+        if let Some(field) =
+            registered::unfilled(schema, part.columns).filter(|_| is_result && !part.is_alone())
+        {
+            return Err(Failure::Said(format!(
+                "The schema with id {id} requires the field {field}, for which the query has no column"
             )));
         }
         let subject = part.subject();
