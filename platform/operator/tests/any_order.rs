@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 
 /// `KLAMM_SEEDS` asks for more.
 fn seeds() -> u64 {
-    std::env::var("KLAMM_SEEDS").map_or(12, |seeds| seeds.parse().unwrap())
+    std::env::var("KLAMM_SEEDS").map_or(20, |seeds| seeds.parse().unwrap())
 }
 
 fn kafka(pods: i32, settings: Value) -> Value {
