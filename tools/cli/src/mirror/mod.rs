@@ -113,6 +113,28 @@ async fn switch(here: &Admin, mirrors: &[Str]) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Waits until every replica has its leader's log start offset.
+///
+/// A mirror's first batch may have records that the other cluster has deleted. A replica that has crashed shows them
+/// until it hears of the start again, and after the switch nobody would repeat it to a new leader.
+async fn spread_log_starts(here: &Admin, places: impl Iterator<Item = (Str, i32)>) -> Result<(), Failure> {
+    let earliest = places.map(|place| (place, TimeSpec::Earliest)).collect();
+    for ((topic, partition), found) in here.offsets(&earliest).await? {
+        let Some(start) = found.offset.filter(|start| *start > 0) else {
+            continue;
+        };
+        // This deletes nothing at the leader, and is answered once the followers have done the same. A compacted topic or
+        // a missing right is no reason to hold up the switch.
+        let refusals = [ErrorCode::POLICY_VIOLATION, ErrorCode::TOPIC_AUTHORIZATION_FAILED];
+        if let Err(error) = here.delete_records(&topic, partition, start).await
+            && !error.code().is_some_and(|code| refusals.contains(&code))
+        {
+            eprintln!("klamm: {error}");
+        }
+    }
+    Ok(())
+}
+
 fn counted(topics: usize) -> String {
     match topics {
         1 => "1 topic".to_owned(),
@@ -243,6 +265,7 @@ impl Following {
             self.told_of_copying
                 .tell(self.rounds.lasting_troubles().collect());
         }
+        spread_log_starts(&self.topics.here, places.into_keys()).await?;
         let problems = self.groups.copy(&self.topics.mirrors).await?;
         for error in problems.values() {
             // A group with members here keeps its own offsets.
