@@ -75,6 +75,8 @@ KNOWN = [
     r".*\[1\]\[1\].*\.pairs: ",
     # A row with added fields stays optional here.
     r"rows.*\[1\]\.schema\.optional: True",
+    # `__deleted` follows the other added fields here.
+    r"rows.*\[1\]\.schema\.fields\[\d+\]\.field: '__",
     # Debezium's tombstone shares the headers of its deletion, and so gets this one twice.
     r"rows.*\[4\]\[2\]: \[\['__op', 'd'\]\],",
 ]

@@ -168,7 +168,7 @@ def test_polling_misses_no_row_that_commits_after_a_later_one(klamm, connect, po
         postgres.sql(f"INSERT INTO {name} DEFAULT VALUES")
         settings = {"mode": mode, "timestamp.column.name": "at", "table.whitelist": name, "poll.interval.ms": 50}
         connect.ask("PUT", f"/connectors/{name}/config", seed(postgres) | settings)
-        looked = f"SELECT count(*) FROM pg_stat_activity WHERE query LIKE 'SELECT (%{name}%' AND state = 'idle'"
+        looked = f"SELECT count(*) FROM pg_stat_activity WHERE query LIKE '%SELECT (%{name}%' AND state = 'idle'"
         eventually(lambda: postgres.sql(looked), [["1"]])
         slow.communicate("COMMIT;")
     assert [value(message)["id"] for message in read(klamm.bootstrap, f"postgres-{name}", 2, more=0)] == [1, 2]

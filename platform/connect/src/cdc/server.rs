@@ -405,6 +405,8 @@ pub async fn prepare_publication(
                 Some("42501") => ConnectError::Config(format!(
                     "{error}. Run it as a superuser, or set publication.autocreate.mode=filtered"
                 )),
+                // Another connector has made it just now. The next try finds it.
+                Some("42710" | "23505") => ConnectError::Unavailable(error.to_string()),
                 _ => error.into(),
             });
     };

@@ -358,6 +358,25 @@ fn told(options: &[(&str, &str)], records: [Record; 2]) -> Option<String> {
 }
 
 #[test]
+fn the_mark_of_a_deletion_follows_the_other_added_fields() {
+    let settings = [
+        ("transforms", "t"),
+        (
+            "transforms.t.type",
+            "io.debezium.transforms.ExtractNewRecordState",
+        ),
+        ("transforms.t.delete.tombstone.handling.mode", "rewrite"),
+        ("transforms.t.add.fields", "op"),
+    ];
+    let settings = Given::from(settings.map(|(name, value)| (name.to_owned(), value.to_owned())));
+    let [typed, _] = changes("c", &[("to", "there")]);
+    let row = Transforms::of(&settings).unwrap().apply(typed).unwrap().unwrap();
+    let schema = row.value.schema.unwrap();
+    let names: Vec<&str> = schema.fields().iter().map(|field| &*field.name).collect();
+    assert_eq!(names, ["to", "__op", "__deleted"]);
+}
+
+#[test]
 fn a_change_is_unwrapped_in_the_same_way_without_its_schema() {
     let options = [
         ("type", "io.debezium.transforms.ExtractNewRecordState"),

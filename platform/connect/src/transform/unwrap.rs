@@ -92,7 +92,8 @@ impl ExtractNewRecordState {
             .fields
             .iter()
             .map(|(path, name)| (name.as_str(), found(envelope, path)));
-        let added: Vec<(&str, Data)> = mark.into_iter().chain(fields).collect();
+        // Debezium has `__deleted` first. Protobuf numbers fields by their order, and stored connectors have written this one.
+        let added: Vec<(&str, Data)> = fields.chain(mark).collect();
         match (row.schema, row.value) {
             (Some(schema), Value::Struct(values)) if !added.is_empty() => {
                 let shape = self.shapes.get(&schema, |schema| {
