@@ -29,7 +29,7 @@ SKIP = re.compile(r"^(SKIPPED \[\d+\] \S+|(\S+ is )?skipped:) (?P<reason>.*)", r
 # With 127.0.0.1 alone, glibc takes IPv4 for absent, and librdkafka cannot resolve "localhost".
 ISOLATE = ["unshare", "--net", "sh", "-c", 'ip link set lo up && ip address add 127.0.0.2/8 dev lo && exec "$@"', "sh"]
 
-# Each counts as one test. Campaigns run in a short form.
+# Each counts as one test.
 SCRIPTS = {
     "matrix": ["tests/clients/matrix"],
     "kafka-python-own": ["tests/clients/kafka-python-own"],
@@ -39,9 +39,10 @@ SCRIPTS = {
     "prometheus": ["packaging/prometheus/test", BINARY],
     "kubernetes": ["packaging/kubernetes/test", BINARY],
 }
+# Campaigns run in a short form, unless the caller's variables say otherwise.
 SHORT_FORM = {"KLAMM_RECORDS": "40000", "KLAMM_KILLS": "10"}
 # These start first, so that no long suite runs alone at the end.
-LONGEST = ["security", "groups", "kubernetes", "cluster", "connect"]
+LONGEST = ["tools", "matrix", "console", "wire-conversions", "3.0.12", "confluent", "2.1.6", "groups", "registry", "alarms"]
 # The files of these run side by side too, under names such as cluster:test_moves.py.
 SPLIT = ["cluster", "connect"]
 
@@ -132,7 +133,7 @@ class Runner:
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("suites", nargs="*", metavar="SUITE")
-    parser.add_argument("--jobs", type=int, default=3 * len(os.sched_getaffinity(0)), help="suites at once; three for each core")
+    parser.add_argument("--jobs", type=int, default=4 * len(os.sched_getaffinity(0)), help="suites at once; four for each core")
     arguments = parser.parse_args()
     isolated = can_isolate()
     if not isolated:
