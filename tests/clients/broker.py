@@ -112,7 +112,12 @@ class Klamm:
             self.process = subprocess.Popen(
                 [*self.enter, self.binary, config], stdin=subprocess.DEVNULL, stdout=log, stderr=log
             )
+        self.log_start = written
         self.bootstrap = self._bound_address(written)
+
+    def said_since_start(self):
+        """The log of this process alone: an earlier one has listened on other ports."""
+        return self.log.read_bytes()[self.log_start :].decode(errors="replace")
 
     def _bound_address(self, written):
         """Waits for the line that tells where the broker listens."""

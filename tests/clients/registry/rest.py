@@ -57,7 +57,7 @@ def of(broker):
     """The registry beside a broker, from the last line that tells where it listens."""
     deadline = time.monotonic() + 30
     while time.monotonic() < deadline:
-        told = re.findall(r"schema registry: listening on (http://\S+)", broker.log.read_text(errors="replace"))
+        told = re.findall(r"schema registry: listening on (http://\S+)", broker.said_since_start())
         if told:
             return Registry(told[-1])
         time.sleep(0.02)

@@ -17,7 +17,7 @@ def broker():
 
 
 def listens(broker, part):
-    told = lambda: re.findall(rf"{part}: listening on (http://\S+)", broker.log.read_text(errors="replace"))
+    told = lambda: re.findall(rf"{part}: listening on (http://\S+)", broker.said_since_start())
     return eventually(told, f"the broker says where its {part} listens")[-1]
 
 
