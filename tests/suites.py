@@ -133,7 +133,7 @@ class Runner:
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("suites", nargs="*", metavar="SUITE")
-    parser.add_argument("--jobs", type=int, default=4 * len(os.sched_getaffinity(0)), help="suites at once; four for each core")
+    parser.add_argument("--jobs", type=int, default=3 * len(os.sched_getaffinity(0)), help="suites at once; three for each core")
     arguments = parser.parse_args()
     isolated = can_isolate()
     if not isolated:
