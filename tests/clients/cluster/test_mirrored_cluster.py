@@ -40,6 +40,9 @@ def test_replicas_of_a_mirror_have_the_same_records():
             eventually(is_whole, "all replicas are in sync", 180)
         steady.arrive()
         follower.switch()
+        # The switch does not wait for the marker that aborts the open transaction.
+        stable = end(source.bootstrap, "orders", 2)
+        eventually(lambda: end(mirror.bootstrap, "orders", 2) > stable, "the marker is committed")
         # Those that lead now have copied what the others were given.
         mirror.nodes[1].kill9()
         eventually(lambda: all(one.leader in (2, 3) for one in partitions()), "others lead")

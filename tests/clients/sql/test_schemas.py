@@ -9,6 +9,8 @@ from ksql import KSQLAPI
 from ksql.errors import KSQLError
 from ksqldb import KSQLdbClient
 
+from client import eventually
+
 
 def register(registry, subject, schema, language="AVRO"):
     text = schema if isinstance(schema, str) else json.dumps(schema)
@@ -44,7 +46,9 @@ def test_a_row_is_inserted_with_the_schemas_of_its_topic_which_go_with_it(url, r
     with pytest.raises(KSQLError, match=r"Found other data sources \(USERS\)"):
         client.ksql("DROP TABLE other DELETE TOPIC;")
     client.ksql("DROP TABLE other; DROP TABLE users DELETE TOPIC;")
-    assert not {"users-key", "users-value"} & set(requests.get(f"{registry}/subjects").json())
+    # The registry learns of the deletions from its topic.
+    subjects = {"users-key", "users-value"}
+    eventually(lambda: subjects.isdisjoint(requests.get(f"{registry}/subjects").json()), "the subjects are gone")
 
 
 @pytest.mark.parametrize("format, language, schema", [
