@@ -1,8 +1,8 @@
 //! A [`Config`]: the required compatibility of schemas, and metadata and rules to add to them.
 
+use klamm_formats::json::Json;
 use serde_json::Value;
 
-use crate::json::Json;
 use crate::model::{Metadata, RuleSet};
 use crate::record::Config;
 

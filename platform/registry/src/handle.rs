@@ -3,13 +3,15 @@
 use std::sync::Arc;
 
 use klamm_client::Options;
+use klamm_formats::frame::SchemaKey;
+use klamm_formats::json::Json;
+use klamm_formats::protobuf::Messages;
+use klamm_formats::{Codec, avro};
 use klamm_http::Part;
 
-use crate::avro;
-use crate::json::Json;
 use crate::model::{Content, SchemaType, Version};
 use crate::named::NamedSchemas;
-use crate::protobuf::Messages;
+use crate::records::{Codecs, Decoded, Writer};
 use crate::refusal::Refusal;
 use crate::registry::{self, Candidate};
 use crate::rest::{self, rights::Rights};
@@ -49,16 +51,28 @@ impl Decoder {
             Decoder::Protobuf(_) => SchemaType::Protobuf,
         }
     }
+
+    /// One value, without its schema's id, as JSON. [`Schemas::read`] is faster for many.
+    ///
+    /// # Errors
+    /// If it does not fit the schema.
+    pub fn json(&self, body: &[u8]) -> Result<String, String> {
+        match self {
+            Decoder::Avro(schema) => Ok(Codec::of_avro(schema.clone()).to_json(&body.to_vec().into())?),
+            Decoder::Json(_) => Ok(klamm_formats::json::text_of(body)?.to_owned()),
+            Decoder::Protobuf(messages) => messages.json(body),
+        }
+    }
 }
 
 /// The schemas of a cluster.
 #[derive(Clone)]
-pub struct Schemas(Store);
+pub struct Schemas(Store, Arc<Codecs>);
 
 impl Schemas {
     /// The schemas in this cluster's topic.
     pub fn of(cluster: Options) -> Schemas {
-        Schemas(Store::new(cluster))
+        Schemas(Store::new(cluster), Arc::default())
     }
 
     /// The registry's REST interface on the same state. With `rights`, it checks each user's permissions.
@@ -147,6 +161,47 @@ impl Schemas {
             decoder(state, &subject, &version.content)
         };
         self.0.judge(find).await
+    }
+
+    /// The id of the schema that a record names, and the codec for its values.
+    ///
+    /// # Errors
+    /// If it does not exist.
+    pub async fn codec(&self, key: SchemaKey) -> Result<(i32, Arc<Codec>), Refusal> {
+        self.1.get(&self.0, key).await
+    }
+
+    /// A key or value as JSON; `None` if it names no schema. `header` is the value of the record's `__key_schema_id` or
+    /// `__value_schema_id`.
+    ///
+    /// # Errors
+    /// If the schema does not exist, or the bytes do not fit it.
+    pub async fn read(&self, bytes: &[u8], header: Option<&[u8]>) -> Result<Option<Decoded>, String> {
+        self.1.read(&self.0, bytes, header).await
+    }
+
+    /// Encodes with a version of a subject, -1 for the latest.
+    ///
+    /// # Errors
+    /// If it does not exist.
+    pub async fn writer(&self, subject: &str, version: i32) -> Result<Writer, Refusal> {
+        let version = self.version(subject, version).await?;
+        let id = version.id;
+        // The subject may be in a context, which has ids of its own.
+        let parse = move |state: &State| {
+            let content = &version.content;
+            let codec = registry::with_references(state, &version.subject, content, |references| {
+                Codec::parse(
+                    content.schema_type,
+                    &content.schema,
+                    references,
+                    Default::default(),
+                )
+            });
+            codec.map(Arc::new).map_err(Refusal::InvalidSchema)
+        };
+        let codec = self.0.judge(parse).await?;
+        Ok(Writer { id, codec })
     }
 
     /// Registers a schema, or finds the existing version.

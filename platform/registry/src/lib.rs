@@ -2,19 +2,16 @@
 //! the format of Confluent's registry.
 //!
 //! `rest` has the HTTP routes, `store` reads and writes the topic. The other modules are pure: `registry` decides on
-//! a `state`; `avro`, `json_schema` and `protobuf` parse and compare schemas. This crate uses Kafka's protocol and
+//! a `state`; [`klamm_formats`] parses and compares schemas. This crate uses Kafka's protocol and
 //! does not depend on the broker: it works with any Kafka.
 
 mod allowance;
-pub mod avro;
 mod config;
 mod handle;
-mod json;
-mod json_schema;
 mod model;
 mod named;
-mod protobuf;
 mod record;
+mod records;
 mod refusal;
 mod registry;
 mod rest;
@@ -27,10 +24,13 @@ use klamm_client::Options;
 use klamm_http::Part;
 
 pub use handle::{Decoder, Schemas, Subject};
-pub use json::Json;
-pub use model::{Content, Reference, SchemaType, Version};
-pub use named::{NamedSchemas, SchemaKey};
-pub use protobuf::Messages;
+pub use klamm_formats::frame::SchemaKey;
+pub use klamm_formats::json::Json;
+pub use klamm_formats::protobuf::Messages;
+pub use klamm_formats::{SchemaType, avro};
+pub use model::{Content, Reference, Version};
+pub use named::NamedSchemas;
+pub use records::{Decoded, Writer};
 pub use refusal::Refusal;
 pub use registry::Candidate;
 pub use rest::rights::{Operation, Rights};

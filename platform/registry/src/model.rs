@@ -4,42 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
+pub(crate) use klamm_formats::SchemaType;
 use md5::{Digest, Md5};
 use serde::{Deserialize, Serialize};
 
-/// The language of a schema.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "UPPERCASE")]
-pub enum SchemaType {
-    /// Avro, the default.
-    #[default]
-    Avro,
-    /// JSON Schema.
-    Json,
-    /// Protocol Buffers.
-    Protobuf,
-}
-
-impl SchemaType {
-    /// Its name in JSON.
-    pub fn name(self) -> &'static str {
-        match self {
-            SchemaType::Avro => "AVRO",
-            SchemaType::Json => "JSON",
-            SchemaType::Protobuf => "PROTOBUF",
-        }
-    }
-
-    /// Parses a name from a client.
-    pub fn parse(name: &str) -> Option<SchemaType> {
-        [SchemaType::Avro, SchemaType::Json, SchemaType::Protobuf]
-            .into_iter()
-            .find(|known| known.name() == name)
-    }
-
-    fn is_avro(&self) -> bool {
-        *self == SchemaType::Avro
-    }
+fn is_avro(language: &SchemaType) -> bool {
+    *language == SchemaType::Avro
 }
 
 /// A reference to another schema.
@@ -287,13 +257,7 @@ impl Guid {
 
 impl fmt::Display for Guid {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (index, byte) in self.0.iter().enumerate() {
-            if matches!(index, 4 | 6 | 8 | 10) {
-                f.write_str("-")?;
-            }
-            write!(f, "{byte:02x}")?;
-        }
-        Ok(())
+        klamm_formats::frame::SchemaKey::Guid(self.0).fmt(f)
     }
 }
 
@@ -365,7 +329,7 @@ struct StoredVersion {
     subject: Arc<str>,
     version: i32,
     id: i32,
-    #[serde(default, skip_serializing_if = "SchemaType::is_avro")]
+    #[serde(default, skip_serializing_if = "is_avro")]
     schema_type: SchemaType,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     references: Option<Vec<Reference>>,

@@ -4,6 +4,8 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use klamm_formats::frame::SchemaKey;
+
 use crate::model::{Content, Guid};
 use crate::refusal::Refusal;
 use crate::registry;
@@ -13,15 +15,6 @@ use crate::subject::DEFAULT_CONTEXT;
 
 /// Schemas whose names are remembered.
 const REMEMBERED_MAX: usize = 1000;
-
-/// A schema as a record names it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SchemaKey {
-    /// By its id.
-    Id(i32),
-    /// By its guid.
-    Guid([u8; 16]),
-}
 
 /// The texts of schemas, and the names in them, by their ids.
 type Known = BTreeMap<i32, (Arc<str>, Arc<[String]>)>;
@@ -33,14 +26,13 @@ pub struct NamedSchemas {
     names: Mutex<Known>,
 }
 
-impl SchemaKey {
-    fn find(self, state: &State) -> Option<(i32, &Content)> {
-        let id = match self {
-            SchemaKey::Id(id) => id,
-            SchemaKey::Guid(guid) => state.id_of(DEFAULT_CONTEXT, Guid::from(guid))?,
-        };
-        Some((id, state.content(DEFAULT_CONTEXT, id)?))
-    }
+/// The id and content of the schema that a record names.
+pub fn find(key: SchemaKey, state: &State) -> Option<(i32, &Content)> {
+    let id = match key {
+        SchemaKey::Id(id) => id,
+        SchemaKey::Guid(guid) => state.id_of(DEFAULT_CONTEXT, Guid::from(guid))?,
+    };
+    Some((id, state.content(DEFAULT_CONTEXT, id)?))
 }
 
 /// Makes the store look for a record that another node may have just written, before it reports that there is
@@ -72,7 +64,7 @@ impl NamedSchemas {
     /// If the topic cannot be read.
     pub async fn is_under(&self, schema: SchemaKey, subjects: &[String]) -> Result<bool, Refusal> {
         let answer = self.store.ask(|state| {
-            let (id, _) = schema.find(state).ok_or_else(missing)?;
+            let (id, _) = find(schema, state).ok_or_else(missing)?;
             let has = |subject: &String| {
                 let subject = state.meant(subject);
                 let mut versions = state.versions(&subject, Filter::Present).rev();
@@ -89,7 +81,7 @@ impl NamedSchemas {
     /// If the topic cannot be read.
     pub async fn record_names(&self, schema: SchemaKey) -> Result<Option<Arc<[String]>>, Refusal> {
         let answer = self.store.ask(|state| {
-            let (id, content) = schema.find(state).ok_or_else(missing)?;
+            let (id, content) = find(schema, state).ok_or_else(missing)?;
             Ok((id, Arc::clone(&content.schema)))
         });
         let Some((id, text)) = found(answer.await)? else {
@@ -102,7 +94,7 @@ impl NamedSchemas {
             return Ok(Some(Arc::clone(names)));
         }
         let answer = self.store.judge(move |state| {
-            let (_, content) = schema.find(state).ok_or_else(missing)?;
+            let (_, content) = find(schema, state).ok_or_else(missing)?;
             let parsed = registry::parse_stored(state, "", content).map_err(Refusal::InvalidSchema)?;
             Ok(Arc::from(parsed.record_names()))
         });

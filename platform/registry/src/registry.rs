@@ -17,7 +17,7 @@ use crate::record::{Config, Record};
 use crate::refusal::Refusal;
 use crate::schema::{self, Parsed};
 use crate::state::{Filter, State};
-use crate::{protobuf, subject};
+use crate::subject;
 
 pub use changes::{
     change_config, change_mode, delete_config, delete_context, delete_mode, delete_subject, delete_version,
@@ -75,12 +75,27 @@ struct Read {
 /// # Errors
 /// If a reference no longer exists, or the schema is invalid by today's rules.
 pub fn parse_stored(state: &State, subject: &str, content: &Content) -> Result<Parsed, String> {
+    with_references(state, subject, content, |references| {
+        schema::parse(content.schema_type, &content.schema, references, false)
+    })
+}
+
+/// Calls `parse` with the references of a stored schema.
+///
+/// # Errors
+/// If one is missing, or the error of `parse`.
+pub fn with_references<T>(
+    state: &State,
+    subject: &str,
+    content: &Content,
+    parse: impl FnOnce(&klamm_formats::References) -> Result<T, String>,
+) -> Result<T, String> {
     let references = resolve(state, subject, &content.references, Filter::WithDeleted)?;
     let references: Vec<_> = references
         .iter()
         .map(|(name, text)| (name.as_str(), &**text))
         .collect();
-    schema::parse(content.schema_type, &content.schema, &references, false)
+    parse(&references)
 }
 
 /// The texts of all references, each after those that it refers to itself.
@@ -205,7 +220,7 @@ fn is_same(state: &State, new: &Read, old: &Version) -> bool {
     }
     if one.references == other.references {
         return match one.schema_type {
-            SchemaType::Protobuf => *one.schema == *protobuf::with_exponents(&other.schema),
+            SchemaType::Protobuf => *one.schema == *klamm_formats::protobuf::with_exponents(&other.schema),
             _ => one.schema == other.schema,
         };
     }

@@ -1,8 +1,9 @@
 //! [`Parsed`]: a schema in any language, with the operations that all languages have.
 
+use klamm_formats::{References, avro, json_schema, protobuf};
+
 use crate::config::Level;
 use crate::model::{Content, SchemaType};
-use crate::{avro, json_schema, protobuf};
 
 /// How many characters of an earlier schema a message shows.
 const SHOWN_MAX: usize = 10_240;
@@ -17,9 +18,6 @@ pub enum Parsed {
     /// In Protobuf.
     Protobuf(Box<protobuf::Schema>),
 }
-
-/// The texts of referenced schemas, by the names used in references, each after those that it refers to itself.
-pub type References<'a> = [(&'a str, &'a str)];
 
 /// Parses a schema. With `strict`, also applies the checks that are only for new schemas.
 ///

@@ -4,3 +4,5 @@
 pub mod any_bytes;
 #[path = "../../../protocol/tests/codec/codecs.rs"]
 pub mod codecs;
+#[path = "../../../platform/formats/src/tests/any_bytes.rs"]
+pub mod formats;

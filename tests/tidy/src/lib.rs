@@ -82,6 +82,12 @@ const ROOMS: &[Room] = &[
         never: &[],
     },
     Room {
+        folder: "platform/formats",
+        ours: &["klamm-protocol"],
+        tokio: Tokio::Never,
+        never: &[],
+    },
+    Room {
         folder: "platform/http",
         ours: &["klamm-security", "klamm-client"],
         tokio: Tokio::Anywhere,
@@ -89,13 +95,19 @@ const ROOMS: &[Room] = &[
     },
     Room {
         folder: "platform/registry",
-        ours: &["klamm-protocol", "klamm-client", "klamm-http"],
+        ours: &["klamm-protocol", "klamm-client", "klamm-formats", "klamm-http"],
         tokio: Tokio::Anywhere,
         never: &[],
     },
     Room {
         folder: "platform/sql",
-        ours: &["klamm-protocol", "klamm-client", "klamm-http", "klamm-registry"],
+        ours: &[
+            "klamm-protocol",
+            "klamm-client",
+            "klamm-formats",
+            "klamm-http",
+            "klamm-registry",
+        ],
         tokio: Tokio::Under("server"),
         never: &[],
     },
@@ -104,8 +116,8 @@ const ROOMS: &[Room] = &[
         ours: &[
             "klamm-protocol",
             "klamm-client",
+            "klamm-formats",
             "klamm-http",
-            "klamm-registry",
             "klamm-security",
         ],
         tokio: Tokio::Anywhere,

@@ -1,6 +1,6 @@
 //! The classes of converters, with the names of their settings.
 
-use super::{JSON, avro, cloud_events, json_schema, protobuf, registry};
+use super::{JSON, cloud_events, registered, registry};
 use crate::names::{self, Finding, Name, USE_KAFKA_CONNECT, Verdict};
 use crate::settings::{Given, Tables, below};
 
@@ -17,17 +17,17 @@ const CLASSES: &[Class] = &[
     ),
     (
         "io.confluent.connect.avro.AvroConverter",
-        &[registry::SETTINGS, avro::SETTINGS],
+        &[registry::SETTINGS, registered::AVRO],
         &[REGISTRY, AVRO],
     ),
     (
         "io.confluent.connect.json.JsonSchemaConverter",
-        &[registry::SETTINGS, json_schema::SETTINGS],
+        &[registry::SETTINGS, registered::JSON_SCHEMA],
         &[REGISTRY, JSON_SCHEMA],
     ),
     (
         "io.confluent.connect.protobuf.ProtobufConverter",
-        &[registry::SETTINGS, protobuf::SETTINGS],
+        &[registry::SETTINGS, registered::PROTOBUF],
         &[REGISTRY, PROTOBUF],
     ),
     (CLOUD_EVENTS, &[cloud_events::SETTINGS], &[cloud_events::NAMES]),

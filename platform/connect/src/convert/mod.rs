@@ -1,23 +1,18 @@
 //! Converters between the bytes in a topic and values, by the Java class names in settings.
 
-mod avro;
 mod classes;
 mod cloud_events;
 pub mod json;
-mod json_schema;
-mod protobuf;
+mod registered;
 mod registry;
-mod schemas;
 
 use bytes::Bytes;
+use klamm_formats::SchemaType;
 
-use self::avro::AvroConverter;
-pub(crate) use self::avro::avro_values;
 pub(crate) use self::classes::review;
 use self::cloud_events::CloudEvents;
 use self::json::JsonConverter;
-use self::json_schema::JsonSchemaConverter;
-use self::protobuf::ProtobufConverter;
+use self::registered::RegistryConverter;
 use crate::ConnectError;
 use crate::data::{Data, Kind, Schema, Value};
 use crate::settings::{Given, Setting, Settings, Type, below};
@@ -50,11 +45,11 @@ pub enum Converter {
     /// `org.apache.kafka.connect.json.JsonConverter`.
     Json(JsonConverter),
     /// `io.confluent.connect.avro.AvroConverter`.
-    Avro(Box<AvroConverter>),
+    Avro(Box<RegistryConverter>),
     /// `io.confluent.connect.json.JsonSchemaConverter`.
-    JsonSchema(Box<JsonSchemaConverter>),
+    JsonSchema(Box<RegistryConverter>),
     /// `io.confluent.connect.protobuf.ProtobufConverter`.
-    Protobuf(Box<ProtobufConverter>),
+    Protobuf(Box<RegistryConverter>),
     /// `org.apache.kafka.connect.storage.StringConverter`.
     Text,
     /// `org.apache.kafka.connect.converters.ByteArrayConverter`.
@@ -74,6 +69,10 @@ impl Converter {
         if let Some(login) = options.remove("schema.registry.basic.auth.user.info") {
             options.entry("basic.auth.user.info".to_owned()).or_insert(login);
         }
+        let registered = |language, tables| {
+            let options = Settings::check(tables, &options)?;
+            RegistryConverter::new(language, &options, role == "key.converter").map(Box::new)
+        };
         Ok(match class.rsplit('.').next().unwrap_or(class) {
             "JsonConverter" => {
                 let options = Settings::check(&[JSON], &options)?;
@@ -81,22 +80,18 @@ impl Converter {
                 let numeric = options.text("decimal.format").eq_ignore_ascii_case("NUMERIC");
                 Converter::Json(json.with(numeric, options.flag("replace.null.with.default")))
             }
-            "AvroConverter" => {
-                let options = Settings::check(&[registry::SETTINGS, avro::SETTINGS], &options)?;
-                Converter::Avro(Box::new(AvroConverter::new(&options, role == "key.converter")?))
-            }
-            "JsonSchemaConverter" => {
-                let options = Settings::check(&[registry::SETTINGS, json_schema::SETTINGS], &options)?;
-                let converter = JsonSchemaConverter::new(&options, role == "key.converter")?;
-                Converter::JsonSchema(Box::new(converter))
-            }
-            "ProtobufConverter" => {
-                let options = Settings::check(&[registry::SETTINGS, protobuf::SETTINGS], &options)?;
-                Converter::Protobuf(Box::new(ProtobufConverter::new(
-                    &options,
-                    role == "key.converter",
-                )?))
-            }
+            "AvroConverter" => Converter::Avro(registered(
+                SchemaType::Avro,
+                &[registry::SETTINGS, registered::AVRO],
+            )?),
+            "JsonSchemaConverter" => Converter::JsonSchema(registered(
+                SchemaType::Json,
+                &[registry::SETTINGS, registered::JSON_SCHEMA],
+            )?),
+            "ProtobufConverter" => Converter::Protobuf(registered(
+                SchemaType::Protobuf,
+                &[registry::SETTINGS, registered::PROTOBUF],
+            )?),
             "StringConverter" => Converter::Text,
             "ByteArrayConverter" => Converter::Bytes,
             "ShortConverter" => Converter::Number(Kind::Int16),
@@ -124,9 +119,9 @@ impl Converter {
         };
         match (self, &data.value) {
             (Converter::Json(json), _) => json.write(data).map_err(ConnectError::Record),
-            (Converter::Avro(avro), _) => avro.write(topic, data).await,
-            (Converter::JsonSchema(json), _) => json.write(topic, data).await,
-            (Converter::Protobuf(protobuf), _) => protobuf.write(topic, data).await,
+            (Converter::Avro(own) | Converter::JsonSchema(own) | Converter::Protobuf(own), _) => {
+                own.write(topic, data).await
+            }
             (_, Value::Null) => Ok(None),
             (Converter::Text, Value::String(text)) => Ok(Some(text.bytes().clone())),
             (Converter::Text, _) => text_of(data).map(|text| Some(text.into())),
@@ -148,9 +143,9 @@ impl Converter {
             (Converter::Json(json), bytes) => json
                 .read(bytes.map(|bytes| &bytes[..]))
                 .map_err(ConnectError::Record),
-            (Converter::Avro(avro), bytes) => avro.read(bytes).await,
-            (Converter::JsonSchema(json), bytes) => json.read(bytes).await,
-            (Converter::Protobuf(protobuf), bytes) => protobuf.read(bytes).await,
+            (Converter::Avro(own) | Converter::JsonSchema(own) | Converter::Protobuf(own), bytes) => {
+                own.read(bytes).await
+            }
             (Converter::Text, None) => of(Kind::String, Value::Null),
             (Converter::Text, Some(bytes)) => match Value::from_utf8(bytes.clone()) {
                 Some(text) => of(Kind::String, text),
@@ -196,9 +191,15 @@ impl Codec {
         }
     }
 
-    /// As [`Converter::read`].
-    pub async fn read(&self, bytes: Option<&Bytes>) -> Result<Data, ConnectError> {
+    /// As [`Converter::read`], for a record whose header may name the schema.
+    pub async fn read(&self, bytes: Option<&Bytes>, header: Option<&[u8]>) -> Result<Data, ConnectError> {
         match (self, bytes) {
+            (
+                Codec::Converter(
+                    Converter::Avro(own) | Converter::JsonSchema(own) | Converter::Protobuf(own),
+                ),
+                _,
+            ) => own.read_with(bytes, header).await,
             (Codec::Converter(converter), _) => converter.read(bytes).await,
             (Codec::CloudEvents(events), Some(bytes)) => events.read(bytes).map_err(ConnectError::Record),
             (Codec::CloudEvents(_), None) => Ok(Data::default()),

@@ -1,5 +1,7 @@
 //! Converts dates and times in PostgreSQL's text format (DateStyle ISO, TimeZone UTC) to numbers.
 
+use klamm_formats::time;
+
 /// Seconds of a day.
 const DAY_SECONDS: i64 = 86_400;
 
@@ -15,37 +17,8 @@ pub fn days(text: &str) -> Option<i64> {
     let mut parts = text.splitn(3, '-');
     let mut part = || parts.next()?.parse::<i64>().ok();
     let (year, month, day) = (part()?, part()?, part()?);
-    if !(1..=12).contains(&month) || !(1..=31).contains(&day) {
-        return None;
-    }
-    Some(days_from_civil(
-        if before_christ { 1 - year } else { year },
-        month,
-        day,
-    ))
-}
-
-/// Years begin in March, so a leap day is the last day; every 400 years have the same number of days.
-pub fn days_from_civil(year: i64, month: i64, day: i64) -> i64 {
-    let year = if month <= 2 { year - 1 } else { year };
-    let era = year.div_euclid(400);
-    let year_of_era = year.rem_euclid(400);
-    let day_of_year = (153 * ((month + 9) % 12) + 2) / 5 + day - 1;
-    let day_of_era = year_of_era * 365 + year_of_era / 4 - year_of_era / 100 + day_of_year;
-    era * 146_097 + day_of_era - 719_468
-}
-
-/// Year, month and day of a number of days since 1970.
-pub fn civil_from_days(days: i64) -> (i64, i64, i64) {
-    let days = days + 719_468;
-    let era = days.div_euclid(146_097);
-    let day_of_era = days.rem_euclid(146_097);
-    let year_of_era = (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let month = (5 * day_of_year + 2) / 153;
-    let day = day_of_year - (153 * month + 2) / 5 + 1;
-    let year = year_of_era + era * 400 + i64::from(month >= 10);
-    (year, if month < 10 { month + 3 } else { month - 9 }, day)
+    let year = if before_christ { 1 - year } else { year };
+    time::days(year, month.try_into().ok()?, day.try_into().ok()?)
 }
 
 /// Converts `12:34:56.789` to microseconds since midnight; with an offset, to UTC.
@@ -93,7 +66,7 @@ pub fn instant_us(text: &str) -> Option<i64> {
 pub fn instant_text(us: i64) -> String {
     let (seconds, fraction) = (us.div_euclid(1_000_000), us.rem_euclid(1_000_000));
     let (days, seconds) = (seconds.div_euclid(DAY_SECONDS), seconds.rem_euclid(DAY_SECONDS));
-    let (year, month, day) = civil_from_days(days);
+    let (year, month, day) = time::civil(days);
     let (hour, minute, second) = (seconds / 3600, seconds / 60 % 60, seconds % 60);
     let (year, era) = if year > 0 { (year, "") } else { (1 - year, " BC") };
     format!("{year:04}-{month:02}-{day:02} {hour:02}:{minute:02}:{second:02}.{fraction:06}+00{era}")
@@ -105,7 +78,7 @@ pub fn instant_iso(us: i64, digits: usize) -> String {
         us.div_euclid(DAY_SECONDS * 1_000_000),
         us.rem_euclid(DAY_SECONDS * 1_000_000),
     );
-    let (year, month, day) = civil_from_days(days);
+    let (year, month, day) = time::civil(days);
     let sign = match year {
         ..0 => "-",
         0..=9999 => "",

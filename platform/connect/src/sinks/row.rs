@@ -10,10 +10,8 @@ use crate::ConnectError;
 use crate::convert::json::JsonConverter;
 use crate::data::{Data, Kind, Schema, Value, logical};
 use crate::decimal;
-use crate::postgres::time::civil_from_days;
 
-/// Debezium's struct for a decimal whose scale is part of the value.
-pub const VARIABLE_DECIMAL: &str = "io.debezium.data.VariableScaleDecimal";
+pub use klamm_formats::data::logical::VARIABLE_DECIMAL;
 
 /// The types of the numbers in fields that the setting `timestamp.fields.list` names.
 pub const LISTED_MICROS: &str = "klamm.MicroTimestamp";
@@ -187,7 +185,7 @@ impl Logical {
 fn dated(days: i128, time: &str) -> String {
     // No database has years near this bound, so such a date is refused there.
     let days = days.clamp(-1 << 50, 1 << 50) as i64;
-    let (year, month, day) = civil_from_days(days);
+    let (year, month, day) = klamm_formats::time::civil(days);
     let (year, era) = if year > 0 { (year, "") } else { (1 - year, " BC") };
     format!("{year:04}-{month:02}-{day:02}{time}{era}")
 }

@@ -4,7 +4,6 @@
 //! headers, and `times` the type of a time. `unwrap`, `outbox` and `logical_table` are Debezium's. `classes` lists all.
 
 mod classes;
-pub mod date_format;
 mod fields;
 mod headers;
 mod logical_table;

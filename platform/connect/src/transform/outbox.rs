@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-use klamm_registry::Json;
+use klamm_formats::json::Json;
 
 use super::route::Replacement;
 use super::transformation::{Options, Transform};

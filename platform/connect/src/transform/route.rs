@@ -2,7 +2,8 @@
 
 use regex::Regex;
 
-use super::date_format::DateFormat;
+use klamm_formats::time::{Pattern, Zone};
+
 use super::transformation::{Options, Transform};
 use crate::ConnectError;
 use crate::data::Record;
@@ -94,7 +95,7 @@ impl Transform for RegexRouter {
 #[derive(Debug)]
 pub struct TimestampRouter {
     topic: String,
-    format: DateFormat,
+    format: Pattern,
 }
 
 impl TimestampRouter {
@@ -103,7 +104,8 @@ impl TimestampRouter {
         let topic = options.get("topic.format").unwrap_or("${topic}-${timestamp}");
         Ok(TimestampRouter {
             topic: checked(options, "topic.format", topic)?.to_owned(),
-            format: DateFormat::of(format).map_err(|reason| options.fault("timestamp.format", &reason))?,
+            format: Pattern::simple(format, crate::clock::unix_ms())
+                .map_err(|reason| options.fault("timestamp.format", &reason))?,
         })
     }
 }
@@ -114,7 +116,9 @@ impl Transform for TimestampRouter {
             return Err(ConnectError::Record("Timestamp missing on record".to_owned()));
         };
         let topic = self.topic.replace("${topic}", &record.topic);
-        record.topic = topic.replace("${timestamp}", &self.format.write(ms)).into();
+        record.topic = topic
+            .replace("${timestamp}", &self.format.format(ms, Zone::UTC))
+            .into();
         Ok(Some(record))
     }
 }

@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use super::date_format::DateFormat;
+use klamm_formats::time::{Pattern, Zone};
+
 use super::transformation::{Half, Options, Transform};
 use crate::ConnectError;
 use crate::data::{Data, Field, Kind, Record, Schema, Value, logical};
@@ -24,7 +25,7 @@ pub struct TimestampConverter {
     half: Half,
     field: Option<String>,
     target: Target,
-    format: Option<DateFormat>,
+    format: Option<Pattern>,
     /// `unix.precision`: its unit in nanoseconds.
     unix_ns: i64,
     /// The last schema, and its result.
@@ -46,7 +47,10 @@ impl TimestampConverter {
                 ));
             }
         };
-        let format = options.get("format").map(DateFormat::of).transpose();
+        let format = options
+            .get("format")
+            .map(|text| Pattern::simple(text, crate::clock::unix_ms()))
+            .transpose();
         let format = format.map_err(|reason| options.fault("format", &reason))?;
         if format.is_none() && matches!(target, Target::Text) {
             return Err(options.fault("format", "a pattern is wanted for text"));
@@ -86,14 +90,20 @@ impl TimestampConverter {
             }
             Value::String(text) => {
                 let format = self.format.as_ref().ok_or_else(misfit)?;
-                format.read(text).ok_or_else(|| {
+                format.parse(text, Zone::UTC).map_err(|_| {
                     ConnectError::Record(format!("TimestampConverter: {:?} has another format", &**text))
                 })?
             }
             _ => return Err(misfit()),
         };
         Ok(match self.target {
-            Target::Text => Value::String(self.format.as_ref().ok_or_else(misfit)?.write(ms).into()),
+            Target::Text => Value::String(
+                self.format
+                    .as_ref()
+                    .ok_or_else(misfit)?
+                    .format(ms, Zone::UTC)
+                    .into(),
+            ),
             Target::Unix => {
                 let number = i128::from(ms) * 1_000_000 / i128::from(self.unix_ns);
                 Value::Int(i64::try_from(number).map_err(|_| misfit())?)

@@ -3,6 +3,7 @@
 
 use klamm_client::consumer::ConsumedRecord;
 use klamm_client::producer::ProducerRecord;
+use klamm_formats::frame;
 use klamm_protocol::Str;
 
 use crate::ConnectError;
@@ -94,8 +95,15 @@ impl Pipeline {
             };
             (name.clone(), Data::bare(value))
         };
-        let key = self.key.read(consumed.key.as_ref()).await;
-        let value = self.value.read(consumed.value.as_ref()).await;
+        let named = |name| frame::header(&consumed.headers, name);
+        let key = self
+            .key
+            .read(consumed.key.as_ref(), named(frame::KEY_HEADER))
+            .await;
+        let value = self
+            .value
+            .read(consumed.value.as_ref(), named(frame::VALUE_HEADER))
+            .await;
         let record = Record {
             topic: consumed.topic.clone(),
             partition: Some(consumed.partition),

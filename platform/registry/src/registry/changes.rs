@@ -1,8 +1,9 @@
 //! Deletions, and changes of configurations and modes.
 
+use klamm_formats::json::Json;
+
 use super::Decision;
 use crate::config::Invalid;
-use crate::json::Json;
 use crate::record::{Config, DeletedSubject, Mode, Record};
 use crate::refusal::Refusal;
 use crate::state::{Filter, State};

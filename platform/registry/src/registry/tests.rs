@@ -1,7 +1,8 @@
 //! Sequences of the registry's decisions, applied like records from its topic.
 
+use klamm_formats::json::Json;
+
 use super::*;
-use crate::json::Json;
 use crate::record::Mode;
 
 #[derive(Default)]

@@ -2,12 +2,12 @@
 
 use axum::body::Bytes;
 use axum::extract::{Path, Query, State};
+use klamm_formats::json::Json;
 use serde_json::{Value, json};
 
 use super::answer::{Answer, reply};
 use super::asked::{Asked, Parameters, body};
 use crate::config::LEVEL;
-use crate::json::Json;
 use crate::record::{Config, Mode};
 use crate::refusal::Refusal;
 use crate::registry;

@@ -2,6 +2,8 @@
 
 use std::fmt::{self, Display, Formatter};
 
+use klamm_formats::Fault;
+
 use crate::types::Type;
 
 /// A column of a key or value.
@@ -77,8 +79,22 @@ pub fn place_of<'a>(name: &str, names: impl Iterator<Item = &'a str> + Clone) ->
     names.map(str::to_uppercase).position(|known| known == upper)
 }
 
-/// Adds a step such as `.PRICE` or `[2]` to the front of the path with which a fault ends.
-pub fn within(step: impl Display, fault: &str) -> String {
-    let (fault, path) = fault.rsplit_once(", path: $").unwrap_or((fault, ""));
-    format!("{fault}, path: ${step}{path}")
+/// The same for a name that is probably at the index `near`, as in a schema that was made from the columns.
+pub fn place_near<'a>(
+    near: usize,
+    name: &str,
+    names: impl Iterator<Item = &'a str> + Clone,
+) -> Option<usize> {
+    match names.clone().nth(near) == Some(name) {
+        true => Some(near),
+        false => place_of(name, names),
+    }
+}
+
+/// A fault in ksqlDB's form, which ends with the path.
+pub fn said(fault: Fault) -> String {
+    match fault.path.as_str() {
+        "" => fault.problem,
+        path => format!("{}, path: ${path}", fault.problem),
+    }
 }

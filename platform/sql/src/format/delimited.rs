@@ -1,8 +1,8 @@
-//! DELIMITED: columns separated by commas or another character, with the same quoting as Apache Commons CSV, which
-//! ksqlDB uses.
+//! DELIMITED: columns separated by commas or another character.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use klamm_formats::csv;
 
 use super::Column;
 use crate::expression::Fault;
@@ -10,8 +10,7 @@ use crate::types::Type;
 use crate::value::{Row, Value, cast, text};
 
 pub fn read(bytes: &[u8], columns: &[Column], delimiter: char) -> Result<Row, Fault> {
-    let line = std::str::from_utf8(bytes).map_err(|_| "no UTF-8".to_owned())?;
-    let fields = split(line.trim_start_matches('\u{feff}'), delimiter)?;
+    let fields = csv::split(bytes, delimiter)?;
     if fields.len() != columns.len() {
         return Err(format!(
             "Unexpected field count, csvFields:{} schemaFields:{}",
@@ -46,64 +45,13 @@ pub fn read(bytes: &[u8], columns: &[Column], delimiter: char) -> Result<Row, Fa
     fields.into_iter().zip(columns).map(value).collect()
 }
 
-fn split(line: &str, delimiter: char) -> Result<Vec<String>, Fault> {
-    let mut fields = vec![String::new()];
-    let mut chars = line.chars().peekable();
-    let mut quoted = false;
-    let mut begins = true;
-    while let Some(c) = chars.next() {
-        let field = fields.last_mut().expect("there is always a field");
-        match c {
-            '"' if quoted && chars.next_if_eq(&'"').is_some() => field.push('"'),
-            '"' if quoted => quoted = false,
-            '"' if begins => quoted = true,
-            c if c == delimiter && !quoted => {
-                fields.push(String::new());
-                begins = true;
-                continue;
-            }
-            '\r' | '\n' if !quoted => break,
-            c => field.push(c),
-        }
-        begins = false;
-    }
-    if quoted {
-        Err("a quote that is not closed".to_owned())
-    } else {
-        Ok(fields)
-    }
-}
-
 pub fn write(row: &[Value], columns: &[Column], delimiter: char) -> Vec<u8> {
-    let mut out = String::new();
-    for (at, (value, column)) in row.iter().zip(columns).enumerate() {
-        if at > 0 {
-            out.push(delimiter);
-        }
-        let field = match value {
-            Value::Null => continue,
-            Value::Bytes(bytes) => STANDARD.encode(bytes),
-            Value::Date(number) | Value::Time(number) => number.to_string(),
-            Value::Timestamp(number) => number.to_string(),
-            value => text(value, &column.ty),
-        };
-        if needs_quotes(&field, at == 0, delimiter) {
-            out.push('"');
-            out.push_str(&field.replace('"', "\"\""));
-            out.push('"');
-        } else {
-            out.push_str(&field);
-        }
-    }
-    out.into_bytes()
-}
-
-fn needs_quotes(field: &str, first: bool, delimiter: char) -> bool {
-    let Some(begins) = field.chars().next() else {
-        return first;
-    };
-    (first && !begins.is_ascii_alphanumeric())
-        || begins <= '#'
-        || field.contains(['\n', '\r', '"', delimiter])
-        || field.ends_with(|last| last <= ' ')
+    let fields = row.iter().zip(columns).map(|(value, column)| match value {
+        Value::Null => None,
+        Value::Bytes(bytes) => Some(STANDARD.encode(bytes)),
+        Value::Date(number) | Value::Time(number) => Some(number.to_string()),
+        Value::Timestamp(number) => Some(number.to_string()),
+        value => Some(text(value, &column.ty)),
+    });
+    csv::join(fields, delimiter).into_bytes()
 }

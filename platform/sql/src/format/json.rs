@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use klamm_formats::Fault;
 
-use super::column::{Column, place_of, within};
-use crate::expression::Fault;
+use super::column::{Column, place_of, said};
 use crate::json;
 use crate::time;
 use crate::types::Type;
@@ -24,30 +24,19 @@ pub enum Times {
     Text,
 }
 
-/// Converts values that JSON itself does not have; `None` if the text is none of them.
-pub type Special = fn(&str, &Type) -> Option<Result<Value, Fault>>;
-
-pub fn read_row(bytes: &[u8], columns: &[Column], alone: bool) -> Result<Row, Fault> {
-    read_special_row(bytes, columns, alone, |_, _| None)
+/// Converts valid JSON to a type.
+pub fn read_value(text: &str, ty: &Type) -> Result<Value, Fault> {
+    read(text, ty, 0)
 }
 
-pub fn read_value(text: &str, ty: &Type, special: Special) -> Result<Value, Fault> {
-    read(text, ty, special, 0)
-}
-
-pub fn read_special_row(
-    bytes: &[u8],
-    columns: &[Column],
-    alone: bool,
-    special: Special,
-) -> Result<Row, Fault> {
+pub fn read_row(bytes: &[u8], columns: &[Column], alone: bool) -> Result<Row, String> {
     let text = std::str::from_utf8(bytes).map_err(|_| "no UTF-8".to_owned())?;
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     if alone {
         if !json::is_valid(text) {
             return Err("no JSON".to_owned());
         }
-        return Ok(vec![read(text.trim(), &columns[0].ty, special, 0)?]);
+        return Ok(vec![read(text.trim(), &columns[0].ty, 0).map_err(said)?]);
     }
     let (mut row, mut fault) = (vec![Value::Null; columns.len()], None);
     json::each_member(text, |name, value| {
@@ -55,9 +44,9 @@ pub fn read_special_row(
         let Some(at) = place_of(&name, names).filter(|_| fault.is_none()) else {
             return;
         };
-        match read(value, &columns[at].ty, special, 0) {
+        match read(value, &columns[at].ty, 0) {
             Ok(value) => row[at] = value,
-            Err(error) => fault = Some(within(format_args!(".{}", columns[at].name), &error)),
+            Err(error) => fault = Some(said(error.at(&columns[at].name))),
         }
     })
     .ok_or("no JSON object")?;
@@ -65,21 +54,18 @@ pub fn read_special_row(
 }
 
 /// Converts valid JSON to a type. Equivalent values of other types are converted.
-fn read(text: &str, ty: &Type, special: Special, depth: usize) -> Result<Value, Fault> {
+fn read(text: &str, ty: &Type, depth: usize) -> Result<Value, Fault> {
     let wrong = || {
-        format!(
+        Fault::from(format!(
             "Can't convert type. sourceType: {}, requiredType: {ty}",
             kind(text)
-        )
+        ))
     };
     if text == "null" {
         return Ok(Value::Null);
     }
     if depth > DEPTH_MAX {
-        return Err("values nested too deep".to_owned());
-    }
-    if let Some(value) = special(text, ty) {
-        return value;
+        return Err("values nested too deep".into());
     }
     match ty {
         Type::String => Ok(match json::string(text) {
@@ -95,17 +81,17 @@ fn read(text: &str, ty: &Type, special: Special, depth: usize) -> Result<Value, 
         }
         Type::Array(element) => {
             let elements = json::elements(text).ok_or_else(wrong)?;
-            let elements = elements.into_iter().enumerate().map(|(at, text)| {
-                read(text, element, special, depth + 1)
-                    .map_err(|fault| within(format_args!("[{at}]"), &fault))
-            });
+            let elements = elements
+                .into_iter()
+                .enumerate()
+                .map(|(at, text)| read(text, element, depth + 1).map_err(|fault| fault.at_index(at)));
             Ok(Value::Array(elements.collect::<Result<_, _>>()?))
         }
         Type::Map(_, value) => {
             let members = json::members(text).ok_or_else(wrong)?;
             let entries = members.into_iter().map(|(name, text)| {
-                let value = read(text, value, special, depth + 1);
-                let value = value.map_err(|fault| within(format_args!(".{name}"), &fault))?;
+                let value = read(text, value, depth + 1);
+                let value = value.map_err(|fault| fault.at(&name))?;
                 Ok((Value::text(name), value))
             });
             Ok(Value::Map(Arc::new(
@@ -116,9 +102,8 @@ fn read(text: &str, ty: &Type, special: Special, depth: usize) -> Result<Value, 
             let mut values = vec![Value::Null; fields.len()];
             for (name, text) in json::members(text).ok_or_else(wrong)? {
                 if let Some(at) = place_of(&name, fields.iter().map(|field| &*field.name)) {
-                    let value = read(text, &fields[at].ty, special, depth + 1);
-                    values[at] =
-                        value.map_err(|fault| within(format_args!(".{}", fields[at].name), &fault))?;
+                    let value = read(text, &fields[at].ty, depth + 1);
+                    values[at] = value.map_err(|fault| fault.at(&fields[at].name))?;
                 }
             }
             Ok(Value::Struct(values.into()))

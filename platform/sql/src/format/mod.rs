@@ -1,11 +1,9 @@
-//! Formats of keys and values: [`Codec`] reads and writes the columns of a key or value. `json`, `delimited`, `kafka`,
-//! `protobuf` and `avro` encode; `registered` writes with a schema of another application. This module knows which
-//! columns each format supports.
+//! Formats of keys and values: [`Codec`] reads and writes the columns of a key or value. `json`, `delimited` and `kafka`
+//! need only the columns. `avro`, `json_schema` and `protobuf` make schemas for them; `inferred`, `decoded` and `encoded`
+//! take any schema that [`klamm_formats`] has mapped. This module knows which columns each format supports.
 //!
 //! AVRO, JSON_SR and PROTOBUF have their schemas in a registry, which only the server can reach. So their codec uses the
 //! bytes of internal topics, and the server converts when it reads and writes records.
-
-use klamm_registry::Messages;
 
 use crate::expression::Fault;
 use crate::types::Type;
@@ -13,12 +11,14 @@ use crate::value::{Row, Value, decode_row, encode_row};
 
 pub mod avro;
 mod column;
+pub mod decoded;
 mod delimited;
+pub mod encoded;
+pub mod inferred;
 pub mod json;
 pub mod json_schema;
 mod kafka;
 pub mod protobuf;
-pub mod registered;
 
 pub use column::{Column, Side, columns_of, place_of, type_of};
 
@@ -127,7 +127,7 @@ pub struct Codec {
     alone: bool,
     columns: Vec<Column>,
     /// For PROTOBUF_NOSR.
-    messages: Option<Messages>,
+    messages: Option<klamm_formats::Codec>,
 }
 
 impl Codec {
@@ -138,9 +138,15 @@ impl Codec {
             alone: format.is_alone(columns, side),
             columns: columns.to_vec(),
             messages: (format.kind == Kind::PlainProtobuf)
-                .then(|| Messages::parse(&protobuf::schema(columns)).ok())
+                .then(|| protobuf::codec(columns).ok())
                 .flatten(),
         }
+    }
+
+    fn messages(&self) -> Result<&klamm_formats::Codec, &'static str> {
+        self.messages
+            .as_ref()
+            .ok_or("a column's name is no name in PROTOBUF")
     }
 
     /// Decodes columns.
@@ -153,13 +159,13 @@ impl Codec {
             Kind::Kafka => kafka::read(bytes, &self.columns),
             Kind::Delimited => delimited::read(bytes, &self.columns, self.delimiter),
             Kind::Json => json::read_row(bytes, &self.columns, self.alone),
-            Kind::PlainProtobuf => {
-                let messages = self
-                    .messages
-                    .as_ref()
-                    .ok_or("a column's name is no name in PROTOBUF")?;
-                protobuf::read_row(&messages.first_json(bytes)?, &self.columns)
-            }
+            // 0 names the first message of the file.
+            Kind::PlainProtobuf => decoded::read(
+                self.messages()?,
+                &[&[0], bytes].concat().into(),
+                &self.columns,
+                false,
+            ),
             // The server has converted the value to a row.
             Kind::Avro | Kind::JsonSchema | Kind::Protobuf => {
                 decode_row(bytes).ok_or_else(|| "a damaged row".to_owned())
@@ -180,7 +186,7 @@ impl Codec {
             Kind::Kafka => kafka::write(&row[0]),
             Kind::Delimited => delimited::write(row, &self.columns, self.delimiter),
             Kind::Json => json::write_row(row, &self.columns, self.alone),
-            Kind::PlainProtobuf => protobuf::write_row(row, &self.columns),
+            Kind::PlainProtobuf => encoded::write(self.messages()?, row, &self.columns, false)?.split_off(1),
             Kind::Avro | Kind::JsonSchema | Kind::Protobuf => encode_row(row),
         }))
     }
@@ -271,5 +277,7 @@ fn unsupported(kind: Kind, ty: &Type) -> Option<&Type> {
     }
 }
 
+#[cfg(test)]
+mod registered_tests;
 #[cfg(test)]
 mod tests;

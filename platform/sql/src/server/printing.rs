@@ -7,6 +7,7 @@ use bytes::Bytes;
 use klamm_client::admin::TimeSpec;
 use klamm_client::consumer::{ConsumedRecord, Start};
 use klamm_client::{Admin, Cluster};
+use klamm_formats::frame;
 use klamm_protocol::Str;
 use tokio::sync::mpsc;
 
@@ -51,12 +52,17 @@ impl Part {
         }
     }
 
-    async fn text(&mut self, schemas: &mut Schemas, bytes: Option<&Bytes>) -> Result<String, Failure> {
+    async fn text(
+        &mut self,
+        schemas: &mut Schemas,
+        bytes: Option<&Bytes>,
+        header: Option<&[u8]>,
+    ) -> Result<String, Failure> {
         let Some(bytes) = bytes else {
             return Ok("<null>".to_owned());
         };
         let mut texts = plain(bytes);
-        texts.extend(schemas.text(bytes).await?);
+        texts.extend(schemas.text(bytes, header).await?);
         self.formats
             .retain(|format| texts.iter().any(|(fits, _)| fits == format));
         let order = |format: &str| FORMATS.iter().position(|known| *known == format);
@@ -119,8 +125,19 @@ struct Printer {
 
 impl Printer {
     async fn line(&mut self, record: &ConsumedRecord) -> Result<String, Failure> {
-        let key = self.key.text(&mut self.schemas, record.key.as_ref()).await?;
-        let value = self.value.text(&mut self.schemas, record.value.as_ref()).await?;
+        let named = |name| frame::header(&record.headers, name);
+        let key = self
+            .key
+            .text(&mut self.schemas, record.key.as_ref(), named(frame::KEY_HEADER))
+            .await?;
+        let value = self
+            .value
+            .text(
+                &mut self.schemas,
+                record.value.as_ref(),
+                named(frame::VALUE_HEADER),
+            )
+            .await?;
         Ok(format!(
             "{}{}rowtime: {}, key: {key}, value: {value}, partition: {}\n",
             self.key.line(),

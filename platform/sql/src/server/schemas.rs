@@ -1,18 +1,14 @@
 //! [`Schemas`]: converts keys and values whose schemas are in a registry (AVRO, JSON_SR, PROTOBUF) between topics and the
 //! engine, which only knows rows.
-//!
-//! ```text
-//! i8    0
-//! i32   the schema's id
-//! i8    0: the first message of the file; only in PROTOBUF
-//! ...   the value
-//! ```
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
-use klamm_registry::avro::{self, datum};
-use klamm_registry::{Candidate, Decoder, Messages, Refusal, SchemaType};
+use klamm_formats::frame::{self, SchemaKey};
+use klamm_formats::protobuf::Messages;
+use klamm_formats::{Codec, Options, SchemaType};
+use klamm_registry::{Candidate, Refusal};
 
 use super::failure::Failure;
 use super::means::Registry;
@@ -20,7 +16,7 @@ use crate::catalog::{Source, WindowKind};
 use crate::engine::{Done, Flaw, Reason, Record, Written};
 use crate::expression::Fault;
 use crate::format::{
-    Column, Format, Kind, Side, avro as avro_rows, columns_of, json, json_schema, protobuf, registered,
+    Column, Format, Kind, Side, avro, columns_of, decoded, encoded, inferred, json, json_schema, protobuf,
     type_of,
 };
 use crate::plan::Sink;
@@ -30,9 +26,9 @@ use crate::value::{Row, decode_row, encode_row};
 /// Schemas that were read or registered by one query.
 pub struct Schemas {
     registry: Registry,
-    read: BTreeMap<i32, Decoder>,
-    /// Schemas for writing, by subject: the id, and in AVRO the schema itself.
-    written: BTreeMap<String, (i32, Option<avro::Schema>)>,
+    read: BTreeMap<SchemaKey, Arc<Codec>>,
+    /// Schemas for writing, by subject: the id, and a codec unless the values are plain JSON.
+    written: BTreeMap<String, (i32, Option<Codec>)>,
 }
 
 /// The id of a schema, and a row in its encoding; or why the row does not fit.
@@ -110,10 +106,10 @@ impl Part<'_> {
     fn schema(&self) -> Candidate {
         let (text, language) = match self.format.kind {
             Kind::JsonSchema => (json_schema::schema(self.columns, self.is_alone()), "JSON"),
-            Kind::Protobuf => (protobuf::schema(self.columns), "PROTOBUF"),
+            Kind::Protobuf => (protobuf::schema(self.columns, self.side), "PROTOBUF"),
             _ => {
                 let name = self.format.full_name.as_deref();
-                let text = avro_rows::schema(self.columns, self.is_alone(), self.side, self.topic, name);
+                let text = avro::schema(self.columns, self.is_alone(), self.side, self.topic, name);
                 (text, "AVRO")
             }
         };
@@ -137,7 +133,7 @@ impl Part<'_> {
     /// Puts an encoded row in front of the window.
     fn put(&self, written: &mut Written, id: i32, value: &[u8]) {
         if let Some(content) = self.of(written) {
-            *content = [&[0], &id.to_be_bytes()[..], value, content].concat();
+            *content = [&frame::prefix(id), value, content].concat();
         }
     }
 
@@ -150,26 +146,14 @@ impl Part<'_> {
 
     /// Whether a schema in Protobuf is the one for its columns. That may encode an array in two ways, and a key needs
     /// the bytes that queries write.
-    fn is_own_key(&self, schema: &Decoder) -> bool {
+    fn is_own_key(&self, schema: &Codec) -> bool {
         let first = |messages: &Messages| Some(messages.first()?.descriptor_proto().clone());
-        let Decoder::Protobuf(messages) = schema else {
+        let Some(messages) = schema.messages() else {
             return false;
         };
         self.side == Side::Key
-            && Messages::parse(&protobuf::schema(self.columns))
+            && Messages::parse(&protobuf::schema(self.columns, self.side))
                 .is_ok_and(|own| first(&own) == first(messages))
-    }
-
-    /// Reads the columns of a value after its schema's id.
-    fn read(&self, decoder: &Decoder, value: Bytes) -> Result<Row, Fault> {
-        match decoder {
-            Decoder::Avro(schema) => {
-                let datum = datum::read(schema, value)?;
-                avro_rows::row(schema, datum, self.columns, self.is_alone())
-            }
-            Decoder::Json(_) => json::read_row(&value, self.columns, self.is_alone()),
-            Decoder::Protobuf(messages) => protobuf::read_row(&messages.json(&value)?, self.columns),
-        }
     }
 }
 
@@ -181,13 +165,26 @@ fn subject(topic: &str, side: Side) -> String {
     format!("{topic}-{side}")
 }
 
-/// Refuses a schema in another language than that of a format.
-fn check_language(schema: &Decoder, kind: Kind) -> Result<(), String> {
-    let found = match schema.schema_type() {
+/// The header that may name the schema of a key or value.
+fn header(side: Side) -> &'static str {
+    match side {
+        Side::Key => frame::KEY_HEADER,
+        Side::Value => frame::VALUE_HEADER,
+    }
+}
+
+/// The format with the language of a schema.
+fn format_of(schema: &Codec) -> Kind {
+    match schema.language() {
         SchemaType::Avro => Kind::Avro,
         SchemaType::Json => Kind::JsonSchema,
         SchemaType::Protobuf => Kind::Protobuf,
-    };
+    }
+}
+
+/// Refuses a schema in another language than that of a format.
+fn check_language(schema: &Codec, kind: Kind) -> Result<(), String> {
+    let found = format_of(schema);
     if found == kind {
         return Ok(());
     }
@@ -255,7 +252,10 @@ impl Schemas {
             };
             let Some(content) = bytes else { continue };
             let window = content.split_off(content.len().saturating_sub(part.window_bytes));
-            match self.row(part, content).await? {
+            let named = self
+                .named(content, frame::header(&record.headers, header(part.side)))
+                .await?;
+            match named.and_then(|(codec, body)| decoded::read(codec, &body, part.columns, part.is_alone())) {
                 Ok(row) => *bytes = Some([encode_row(&row), window.to_vec()].concat().into()),
                 Err(fault) => {
                     return Ok(Err(
@@ -264,12 +264,19 @@ impl Schemas {
                 }
             }
         }
+        // Results have the headers of their source, but other schemas.
+        let names_schema = |(name, _): &(klamm_protocol::Str, _)| {
+            [frame::KEY_HEADER, frame::VALUE_HEADER].contains(&&**name)
+        };
+        if record.headers.iter().any(names_schema) {
+            record.headers = record
+                .headers
+                .iter()
+                .filter(|header| !names_schema(header))
+                .cloned()
+                .collect();
+        }
         Ok(Ok(record))
-    }
-
-    async fn row(&mut self, part: Part<'_>, content: &Bytes) -> Result<Result<Row, Fault>, Failure> {
-        let decoder = self.decoder(content).await?;
-        Ok(decoder.and_then(|decoder| part.read(decoder, content.slice(5..))))
     }
 
     /// The name of the format, and the text, of a key or value in any format with a schema; `None` if it is in another
@@ -277,48 +284,41 @@ impl Schemas {
     ///
     /// # Errors
     /// If the registry is unavailable.
-    pub async fn text(&mut self, content: &Bytes) -> Result<Option<(&'static str, String)>, Failure> {
-        let Ok(decoder) = self.decoder(content).await? else {
-            return Ok(None);
-        };
-        let value = content.slice(5..);
-        Ok(match decoder {
-            Decoder::Avro(schema) => {
-                let alone = schema.record_name().is_none();
-                let ty = avro_rows::root_type(schema).map(|ty| ty.in_upper_case());
-                let columns = ty.map_or_else(Vec::new, |ty| columns_of(&ty, Side::Value, alone));
-                if columns.is_empty() {
-                    return Ok(None);
-                }
-                let row = datum::read(schema, value)
-                    .and_then(|datum| avro_rows::row(schema, datum, &columns, alone));
-                let text = row.map(|row| json::write_row(&row, &columns, alone));
-                text.ok()
-                    .map(|text| ("AVRO", String::from_utf8_lossy(&text).into_owned()))
-            }
-            Decoder::Json(_) => String::from_utf8(value.into()).ok().map(|text| ("JSON_SR", text)),
-            Decoder::Protobuf(messages) => messages.json(&value).ok().map(|text| ("PROTOBUF", text)),
-        })
+    pub async fn text(
+        &mut self,
+        content: &Bytes,
+        header: Option<&[u8]>,
+    ) -> Result<Option<(&'static str, String)>, Failure> {
+        let named = self.named(content, header).await?.ok();
+        Ok(named.and_then(|(codec, body)| Some((format_of(codec).name(), codec.to_json(&body).ok()?))))
     }
 
-    /// The schema that a key or value names.
-    async fn decoder(&mut self, content: &Bytes) -> Result<Result<&Decoder, Fault>, Failure> {
-        let Some((&[0, a, b, c, d], _)) = content.split_first_chunk() else {
-            return Ok(Err("it does not begin with 0 and the id of a schema".to_owned()));
+    /// The schema that a key or value names, and its body.
+    async fn named(
+        &mut self,
+        content: &Bytes,
+        header: Option<&[u8]>,
+    ) -> Result<Result<(&Codec, Bytes), Fault>, Failure> {
+        let Some((key, body)) = frame::split(content, header) else {
+            return Ok(Err(frame::UNNAMED.to_owned()));
         };
-        self.by_id(i32::from_be_bytes([a, b, c, d])).await
+        Ok(self.by_key(key).await?.map(|codec| (codec, body)))
     }
 
-    async fn by_id(&mut self, id: i32) -> Result<Result<&Decoder, Fault>, Failure> {
-        if !self.read.contains_key(&id) {
-            match self.registry.ask(async move |all| all.decoder(id).await).await {
-                Ok(decoder) => drop(self.read.insert(id, decoder)),
+    async fn by_id(&mut self, id: i32) -> Result<Result<&Codec, Fault>, Failure> {
+        self.by_key(SchemaKey::Id(id)).await
+    }
+
+    async fn by_key(&mut self, key: SchemaKey) -> Result<Result<&Codec, Fault>, Failure> {
+        if !self.read.contains_key(&key) {
+            match self.registry.ask(async move |all| all.codec(key).await).await {
+                Ok((_, codec)) => drop(self.read.insert(key, codec)),
                 // Only this record is affected.
                 Err(refusal) if refusal.status() < 500 => return Ok(Err(refusal.to_string())),
                 Err(refusal) => return Err(failure(&refusal)),
             }
         }
-        Ok(Ok(&self.read[&id]))
+        Ok(Ok(&self.read[&key]))
     }
 
     /// Converts a record for its topic. Registers the schemas with the first one.
@@ -391,16 +391,17 @@ impl Schemas {
         }
         let encoded = check_language(schema, part.format.kind).and_then(|()| {
             let own = type_of(part.columns, part.is_alone());
-            match registered::root_type(schema).filter(|ty| part.side == Side::Key && parts(ty) > parts(&own))
+            match inferred::root_type(schema.mapping())
+                .filter(|ty| part.side == Side::Key && parts(ty) > parts(&own))
             {
                 Some(ty) => Err(format!("it has the type {ty}")),
-                None => registered::write(schema, row, part.columns, part.is_alone()),
+                None => encoded::write(schema, row, part.columns, part.is_alone()),
             }
         });
         // A mistake in one row is no reason for a new version of another application's schema.
         if let Err(fault) = &encoded
-            && registered::root_type(schema)
-                .is_some_and(|ty| registered::takes(&ty, &type_of(part.columns, part.is_alone())))
+            && inferred::root_type(schema.mapping())
+                .is_some_and(|ty| inferred::takes(&ty, &type_of(part.columns, part.is_alone())))
             && check_language(schema, part.format.kind).is_ok()
         {
             return Err(Failure::Said(format!(
@@ -426,24 +427,18 @@ impl Schemas {
     /// Encodes a row with the schema whose id its statement gives, or else with the one for its columns.
     async fn encoded(&mut self, part: Part<'_>, row: &Row) -> Result<Encoded, Failure> {
         if let Some(id) = part.format.schema_id {
-            let value = registered::write(self.by_id(id).await??, row, part.columns, part.is_alone());
+            let value = encoded::write(self.by_id(id).await??, row, part.columns, part.is_alone());
             return Ok(value.map(|value| (id, value)));
         }
         let (id, schema) = self.register(part).await?;
         let value = match schema {
-            Some(schema) => datum::write(
-                schema,
-                &avro_rows::datum(part.columns, row, part.is_alone(), part.side),
-            )?,
-            None if part.format.kind == Kind::Protobuf => {
-                [vec![0], protobuf::write_row(row, part.columns)].concat()
-            }
+            Some(codec) => encoded::write(codec, row, part.columns, part.is_alone())?,
             None => json::write_row(row, part.columns, part.is_alone()),
         };
         Ok(Ok((*id, value)))
     }
 
-    async fn register(&mut self, part: Part<'_>) -> Result<&(i32, Option<avro::Schema>), Failure> {
+    async fn register(&mut self, part: Part<'_>) -> Result<&(i32, Option<Codec>), Failure> {
         let subject = part.subject();
         if !self.written.contains_key(&subject) {
             let (name, schema) = (subject.clone(), part.schema());
@@ -453,10 +448,13 @@ impl Schemas {
             let registered = registered.await;
             let version = registered.map_err(|refusal| failure(&refusal))?;
             let schema = match part.format.kind {
-                Kind::Avro => {
-                    let schema = avro::parse(&version.content.schema, &[], false);
-                    Some(schema.map_err(|error| Failure::Said(error.to_string()))?)
-                }
+                Kind::Avro => Some(Codec::parse(
+                    SchemaType::Avro,
+                    &version.content.schema,
+                    &[],
+                    Options::default(),
+                )?),
+                Kind::Protobuf => Some(protobuf::codec(part.columns)?),
                 _ => None,
             };
             self.written.insert(subject.clone(), (version.id, schema));
@@ -486,14 +484,14 @@ impl Schemas {
         let schema = self.by_id(id).await??;
         check_language(schema, part.format.kind)?;
         let own = type_of(part.columns, part.is_alone());
-        let known = registered::root_type(schema).unwrap_or_else(|| Type::structure([]));
-        if !registered::takes(&known, &own) {
+        let known = inferred::root_type(schema.mapping()).unwrap_or_else(|| Type::structure([]));
+        if !inferred::takes(&known, &own) {
             return Err(Failure::Said(format!(
                 "Columns are changed or missing in the schema with id {id}: it has {known}, and the statement {own}"
             )));
         }
         if let Some(field) =
-            registered::unfilled(schema, part.columns).filter(|_| is_result && !part.is_alone())
+            encoded::unfilled(schema.mapping(), part.columns).filter(|_| is_result && !part.is_alone())
         {
             return Err(Failure::Said(format!(
                 "The schema with id {id} requires the field {field}, for which the query has no column"
@@ -559,7 +557,7 @@ impl Schemas {
         };
         let schema = self.by_id(id).await??;
         check_language(schema, format.kind)?;
-        let ty = registered::root_type(schema)
+        let ty = inferred::root_type(schema.mapping())
             .ok_or_else(|| format!("The schema with id {id} has no type in SQL"))?;
         let ty = if format.schema_id.is_some() {
             ty

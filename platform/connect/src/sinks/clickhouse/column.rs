@@ -11,7 +11,6 @@ use super::types::{Columns, Type};
 use crate::convert::json::text;
 use crate::data::{Schema, Value};
 use crate::decimal;
-use crate::postgres::time::civil_from_days;
 use crate::sinks::row::{
     DAY_NS, Logical, Row, SECOND_NS, float_text, inner, json_of, logical_text, unscaled,
 };
@@ -189,7 +188,7 @@ fn date(range: &RangeInclusive<i64>, schema: Option<&Schema>, value: &Value) -> 
             ));
         }
     };
-    let (year, month, day) = civil_from_days(within(range, days)?);
+    let (year, month, day) = klamm_formats::time::civil(within(range, days)?);
     Ok(format!("{year:04}-{month:02}-{day:02}"))
 }
 

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use crate::data::{Data, Kind, Schema, Value, logical};
-use crate::postgres::time::days_from_civil;
 
 /// Types that are nested more deeply are left to the server.
 const DEPTH_MAX: usize = 32;
@@ -91,7 +90,10 @@ impl Server {
             let is_object = self.version >= (22, 7) && elements.iter().all(|(name, _)| !name.is_empty());
             Type::Tuple { elements, is_object }
         };
-        let years = |first, last| days_from_civil(first, 1, 1)..=days_from_civil(last, 12, 31);
+        let day = |year, month, day| {
+            klamm_formats::time::days(year, month, day).expect("every year has these days")
+        };
+        let years = |first, last| day(first, 1, 1)..=day(last, 12, 31);
         let long = match self.version {
             _ if self.has_all_years => years(0, 9999),
             version if version >= (22, 8) => years(1900, 2299),

@@ -7,9 +7,9 @@
 
 use std::io::Write;
 
+use klamm_formats::SchemaType;
 use md5::{Digest, Md5};
 
-use crate::convert::avro_values;
 use crate::data::Data;
 
 /// A block ends with the value that reaches this size, as in Avro's own writer. Readers hold one block at a time.
@@ -64,9 +64,13 @@ impl Codec {
 /// # Errors
 /// If they have no form in Avro.
 pub fn file(values: &[Data], codec: Codec) -> Result<Vec<u8>, String> {
-    let schema = values.first().and_then(|data| data.schema.as_deref());
+    let schema = values.first().and_then(|data| data.schema.as_ref());
     let schema = schema.ok_or("an Avro file needs values with a schema")?;
-    let (schema, encoded) = avro_values(schema, values.iter().map(|data| &data.value))?;
+    let (avro, schema) = klamm_formats::Codec::describe(SchemaType::Avro, schema, Default::default())?;
+    let mut encoded = vec![Vec::new(); values.len()];
+    for (data, out) in values.iter().zip(&mut encoded) {
+        avro.encode(&data.value, out)?;
+    }
     // The marker is usually random. This one is as unlikely to occur in the data, and the same for a repeated batch.
     let marker = encoded.iter().fold(Md5::new(), Digest::chain_update).finalize();
     let mut out = b"Obj\x01".to_vec();

@@ -13,7 +13,6 @@ use md5::{Digest, Md5};
 use crate::ConnectError;
 use crate::clock::unix_ms;
 use crate::http::{Client, escaped};
-use crate::postgres::time::civil_from_days;
 use crate::settings::Settings;
 use crate::tls::encrypted;
 
@@ -241,7 +240,10 @@ impl Signer {
 
     /// Adds the signature to the headers. `target` has method, path and query, each on a line.
     fn sign(&self, target: &str, headers: &mut Headers, body: &[u8], now_seconds: i64) {
-        let ((year, month, day), rest) = (civil_from_days(now_seconds / 86_400), now_seconds % 86_400);
+        let ((year, month, day), rest) = (
+            klamm_formats::time::civil(now_seconds / 86_400),
+            now_seconds % 86_400,
+        );
         let date = format!("{year:04}{month:02}{day:02}");
         let time = format!("{date}T{:02}{:02}{:02}Z", rest / 3600, rest / 60 % 60, rest % 60);
         let content = sha256(body);

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use chrono_tz::Tz;
+use klamm_formats::time::{Pattern, Zone};
 
 use crate::ConnectError;
 use crate::connector::Batch;
@@ -15,7 +16,6 @@ use crate::data::{Data, Record, Value};
 use crate::postgres::time::instant_us;
 use crate::settings::Settings;
 use crate::sinks::row::{logical_text, offset_ns, zone};
-use crate::transform::date_format::DateFormat;
 
 /// S3 allows 1024 bytes; the rest is for the extension.
 const NAME_BYTES_MAX: usize = 1000;
@@ -31,7 +31,7 @@ enum Partitioner {
     Partition,
     Fields(Vec<String>),
     Time {
-        format: DateFormat,
+        format: Pattern,
         step_ms: i64,
         clock: Clock,
         zone: Tz,
@@ -169,7 +169,7 @@ impl Partitioner {
         if names_zone && ![Tz::UTC, Tz::Etc__UTC, Tz::GMT].contains(&zone) {
             return Err("path.format: the letters X, Z and z need timezone=UTC".to_owned());
         }
-        let format = DateFormat::of(&pattern);
+        let format = Pattern::simple(&pattern, crate::clock::unix_ms());
         Ok(Partitioner::Time {
             format: format.map_err(|problem| format!("path.format: {problem}"))?,
             step_ms,
@@ -203,7 +203,7 @@ impl Partitioner {
                 };
                 let offset_ms = offset_ns(*zone, i128::from(ms) * 1_000_000) / 1_000_000;
                 let ms = ms.saturating_add(i64::try_from(offset_ms).unwrap_or(0));
-                Ok(format.write(ms.saturating_sub(ms.rem_euclid(*step_ms))))
+                Ok(format.format(ms.saturating_sub(ms.rem_euclid(*step_ms)), Zone::UTC))
             }
         }
     }

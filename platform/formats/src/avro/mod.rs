@@ -1,0 +1,223 @@
+//! Avro schemas, parsed, written and compared as in Avro's Java library, so that this registry agrees with
+//! others on which schemas are equal or compatible.
+//!
+//! A [`Schema`] is an arena of [`Node`]s, since schemas refer to themselves.
+
+mod compatibility;
+pub mod datum;
+mod from_model;
+mod parse;
+mod to_model;
+mod values;
+mod write;
+
+use crate::json::Json;
+
+pub use compatibility::{Incompatibility, incompatibilities};
+pub(crate) use from_model::{from_model, type_name};
+pub use parse::parse;
+pub(crate) use to_model::to_model;
+pub(crate) use values::{decode, encode};
+
+/// The namespace that Confluent's converter gives to types without a name.
+const NAMESPACE: &str = "io.confluent.connect.avro";
+
+/// The name of the model's struct for a union of several types: exactly one of its fields has a value.
+const UNION: &str = "io.confluent.connect.avro.Union";
+
+/// The precision of a decimal whose schema in the model has none.
+const PRECISION: i32 = 64;
+
+/// The index of a node in its schema.
+pub type NodeId = usize;
+
+/// A name with its namespace.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Name {
+    /// The last part.
+    pub simple: String,
+    /// The part before that.
+    pub namespace: Option<String>,
+}
+
+impl Name {
+    /// Resolves a written name in the surrounding namespace.
+    pub fn new(written: &str, namespace: Option<&str>) -> Name {
+        let (namespace, simple) = match written.rsplit_once('.') {
+            Some((namespace, simple)) => (Some(namespace), simple),
+            None => (namespace, written),
+        };
+        Name {
+            simple: simple.to_owned(),
+            namespace: namespace.filter(|space| !space.is_empty()).map(str::to_owned),
+        }
+    }
+
+    /// The full name: namespace and name.
+    pub fn full(&self) -> String {
+        match &self.namespace {
+            Some(namespace) => format!("{namespace}.{}", self.simple),
+            None => self.simple.clone(),
+        }
+    }
+}
+
+/// Primitive types.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Primitive {
+    /// Nothing.
+    Null,
+    /// A truth value.
+    Boolean,
+    /// 32 bits.
+    Int,
+    /// 64 bits.
+    Long,
+    /// Single precision.
+    Float,
+    /// Double precision.
+    Double,
+    /// Bytes.
+    Bytes,
+    /// Text.
+    String,
+}
+
+impl Primitive {
+    const ALL: [(Primitive, &'static str); 8] = [
+        (Primitive::Null, "null"),
+        (Primitive::Boolean, "boolean"),
+        (Primitive::Int, "int"),
+        (Primitive::Long, "long"),
+        (Primitive::Float, "float"),
+        (Primitive::Double, "double"),
+        (Primitive::Bytes, "bytes"),
+        (Primitive::String, "string"),
+    ];
+
+    fn of(name: &str) -> Option<Primitive> {
+        Primitive::ALL
+            .into_iter()
+            .find_map(|(primitive, its)| (its == name).then_some(primitive))
+    }
+
+    fn name(self) -> &'static str {
+        Primitive::ALL[self as usize].1
+    }
+}
+
+/// A field of a record.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Field {
+    /// Its name.
+    pub name: String,
+    /// Its type.
+    pub schema: NodeId,
+    /// Its documentation.
+    pub doc: Option<String>,
+    /// The value for readers if the writer's schema has no such field.
+    pub default: Option<Json>,
+    /// `descending` or `ignore`; `None` for ascending.
+    pub order: Option<&'static str>,
+    /// Alternative names.
+    pub aliases: Vec<String>,
+    /// All members that Avro does not define.
+    pub properties: Vec<(String, Json)>,
+}
+
+/// The type of a node.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Kind {
+    /// A primitive type.
+    Primitive(Primitive),
+    /// A list with elements of one type.
+    Array(NodeId),
+    /// A map from strings to values of one type.
+    Map(NodeId),
+    /// One of several types.
+    Union(Vec<NodeId>),
+    /// A fixed number of bytes.
+    Fixed(i32),
+    /// One of several symbols.
+    Enum {
+        /// All of them.
+        symbols: Vec<String>,
+        /// The symbol that a reader uses for an unknown one.
+        default: Option<String>,
+    },
+    /// A record with named fields.
+    Record {
+        /// All of them.
+        fields: Vec<Field>,
+        /// Whether it was written as `error`.
+        is_error: bool,
+    },
+}
+
+impl Kind {
+    /// The type's name, as Avro writes it in schemas.
+    pub fn name(&self) -> &'static str {
+        match self {
+            Kind::Primitive(primitive) => primitive.name(),
+            Kind::Array(_) => "array",
+            Kind::Map(_) => "map",
+            Kind::Union(_) => "union",
+            Kind::Fixed(_) => "fixed",
+            Kind::Enum { .. } => "enum",
+            Kind::Record { .. } => "record",
+        }
+    }
+}
+
+/// A node of a schema: one type.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Node {
+    /// Its type.
+    pub kind: Kind,
+    /// Its name, which records, enums and fixed types have.
+    pub name: Option<Name>,
+    /// Its documentation.
+    pub doc: Option<String>,
+    /// Alternative names.
+    pub aliases: Vec<Name>,
+    /// All members that Avro does not define, and logical types.
+    pub properties: Vec<(String, Json)>,
+}
+
+impl Node {
+    fn property(&self, name: &str) -> Option<&Json> {
+        Some(&self.properties.iter().find(|(known, _)| known == name)?.1)
+    }
+
+    fn is_null(&self) -> bool {
+        matches!(self.kind, Kind::Primitive(Primitive::Null))
+    }
+}
+
+/// A complete schema.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Schema {
+    nodes: Vec<Node>,
+    root: NodeId,
+    /// Full names from referenced schemas, which are written only as names.
+    referenced: Vec<String>,
+}
+
+impl Schema {
+    /// The node with this index.
+    pub fn node(&self, id: NodeId) -> &Node {
+        &self.nodes[id]
+    }
+
+    /// The full name of the outermost type, if that is a record.
+    pub fn record_name(&self) -> Option<String> {
+        let root = self.node(self.root);
+        let is_record = matches!(root.kind, Kind::Record { .. });
+        root.name.as_ref().filter(|_| is_record).map(Name::full)
+    }
+
+    /// The index of the outermost type.
+    pub fn root(&self) -> NodeId {
+        self.root
+    }
+}

@@ -1,0 +1,272 @@
+//! Reads JSON as the values of a schema. Numbers are parsed only once their type is known, so no digit is lost.
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD as BASE64;
+
+use super::{Decimals, Dialect, ONE_OF, raw};
+use crate::data::{Field, Kind, Schema, Value};
+use crate::decimal;
+use crate::fault::{Fault, Room, each};
+use crate::mapping::{Mapping, mark};
+
+/// How much of a wrong value a message quotes.
+const QUOTED_MAX: usize = 100;
+
+/// Reads valid JSON without spaces around it, as [`super::text_of`] gives it.
+///
+/// # Errors
+/// Names the value that does not fit the schema.
+pub fn read(dialect: Dialect, mapping: &Mapping, schema: &Schema, text: &str) -> Result<Value, Fault> {
+    let room = Room::for_bytes(text.len());
+    Reader {
+        dialect,
+        mapping,
+        room,
+    }
+    .value(schema, text, 0)
+}
+
+struct Reader<'a> {
+    dialect: Dialect,
+    mapping: &'a Mapping,
+    room: Room,
+}
+
+impl Reader<'_> {
+    fn value(&mut self, schema: &Schema, text: &str, depth: usize) -> Result<Value, Fault> {
+        // Long text counts too: each level passes over it once more, and so does each branch of a union.
+        self.room.take(1 + text.len() / 64, depth)?;
+        if text == "null" {
+            return match self.dialect.is_strict && schema.has(mark::ABSENT) {
+                true => Err("null where the schema allows none".into()),
+                false => self.null(schema),
+            };
+        }
+        let own = self.mapping.resolve(schema);
+        let found = self.present(own, text, depth);
+        if found.is_err()
+            && self.dialect.is_typed
+            && let Some((place, inner)) = self.named_branch(schema, own, text)
+        {
+            return match place {
+                Some(place) => self.branch(own.fields(), place, inner, depth),
+                None => self.value(schema, inner, depth + 1),
+            };
+        }
+        found
+    }
+
+    fn null(&self, schema: &Schema) -> Result<Value, Fault> {
+        match &schema.default {
+            Some(default) if self.dialect.replaces_null => Ok(default.clone()),
+            _ if schema.optional => Ok(Value::Null),
+            Some(default) if !self.dialect.is_typed => Ok(default.clone()),
+            _ => Err("null where the schema allows none".into()),
+        }
+    }
+
+    fn present(&mut self, schema: &Schema, text: &str, depth: usize) -> Result<Value, Fault> {
+        let misfit = || misfit(text, schema);
+        Ok(match &schema.kind {
+            Kind::Array(items) => {
+                let elements = raw::elements(text).ok_or_else(misfit)?;
+                Value::Array(each(elements, |text| self.value(items, text, depth + 1))?)
+            }
+            Kind::Map(keys, values) => match raw::elements(text) {
+                Some(entries) => Value::Map(each(entries, |entry| self.entry(keys, values, entry, depth))?),
+                None => self.object(keys, values, raw::members(text).ok_or_else(misfit)?, depth)?,
+            },
+            Kind::Struct(fields) if self.dialect.is_plain && is_union(schema) => {
+                self.union(fields, text, depth)?
+            }
+            Kind::Struct(fields) => self.structure(fields, raw::members(text).ok_or_else(misfit)?, depth)?,
+            Kind::Bytes => self.bytes(schema, text)?,
+            _ => scalar(schema, text).ok_or_else(misfit)?,
+        })
+    }
+
+    fn bytes(&self, schema: &Schema, text: &str) -> Result<Value, Fault> {
+        let quoted = raw::string(text);
+        let bytes = match (schema.scale(), &quoted) {
+            (Some(scale), _) if quoted.is_none() || self.dialect.decimals == Decimals::Text => {
+                decimal::from_text(quoted.as_deref().unwrap_or(text), scale).ok_or_else(|| {
+                    format!(
+                        "{} is no decimal with at most {scale} digits after the point",
+                        quote(text)
+                    )
+                })?
+            }
+            (_, Some(quoted)) => BASE64
+                .decode(quoted.as_bytes())
+                .map_err(|_| "bytes that are no base64")?
+                .into(),
+            (_, None) => return Err(misfit(text, schema)),
+        };
+        Ok(Value::Bytes(bytes))
+    }
+
+    fn object(
+        &mut self,
+        keys: &Schema,
+        values: &Schema,
+        members: raw::Members,
+        depth: usize,
+    ) -> Result<Value, Fault> {
+        let mut entries = Vec::with_capacity(members.len());
+        for (name, text) in members {
+            let key = match keys.kind {
+                Kind::String => Value::text(&name),
+                _ => scalar(keys, &name).ok_or_else(|| misfit(&name, keys))?,
+            };
+            entries.push((
+                key,
+                self.value(values, text, depth + 1)
+                    .map_err(|fault| fault.at(&name))?,
+            ));
+        }
+        Ok(Value::Map(entries))
+    }
+
+    /// `[KEY, VALUE]` as Kafka's converter writes it, or `{"key": KEY, "value": VALUE}` as Confluent's do.
+    fn entry(
+        &mut self,
+        keys: &Schema,
+        values: &Schema,
+        text: &str,
+        depth: usize,
+    ) -> Result<(Value, Value), Fault> {
+        let named = || {
+            let members = raw::members(text).filter(|members| members.len() == 2)?;
+            let part = |name: &str| Some(members.iter().find(|(known, _)| known == name)?.1);
+            Some(vec![part("key")?, part("value")?])
+        };
+        match raw::elements(text).or_else(named).as_deref() {
+            Some([key, value]) => Ok((
+                self.value(keys, key, depth + 1)?,
+                self.value(values, value, depth + 1)?,
+            )),
+            _ => Err(format!("{} where an entry of a map should be", quote(text)).into()),
+        }
+    }
+
+    fn structure(&mut self, fields: &[Field], members: raw::Members, depth: usize) -> Result<Value, Fault> {
+        self.room.take(fields.len(), depth)?;
+        let mut texts = vec![None; fields.len()];
+        // Members mostly come in the order of the fields.
+        let mut next = 0;
+        for (name, text) in members {
+            match (next..fields.len())
+                .chain(0..next)
+                .find(|at| fields[*at].name == name)
+            {
+                Some(at) => (texts[at], next) = (Some(text), at + 1),
+                None if self.dialect.is_typed => {
+                    return Err(Fault::from("the schema has no such field").at(&name));
+                }
+                None => {}
+            }
+        }
+        let mut values = Vec::with_capacity(fields.len());
+        for (Field { name, schema }, text) in fields.iter().zip(texts) {
+            let value = match (text, &schema.default) {
+                (Some(text), _) => self.value(schema, text, depth + 1),
+                (None, Some(default)) if self.dialect.is_typed => Ok(default.clone()),
+                (None, _) => self
+                    .null(schema)
+                    .map_err(|_| "it is missing, and the schema requires it".into()),
+            };
+            values.push(value.map_err(|fault| fault.at(name))?);
+        }
+        Ok(Value::Struct(values))
+    }
+
+    /// The first branch that takes the value; of several structs, the one that knows most of its members.
+    fn union(&mut self, branches: &[Field], text: &str, depth: usize) -> Result<Value, Fault> {
+        let members = raw::members(text).unwrap_or_default();
+        let mut places: Vec<usize> = (0..branches.len()).collect();
+        places.sort_by_cached_key(|place| {
+            let branch = self.mapping.resolve(&branches[*place].schema);
+            let known = members.iter().filter(|(name, _)| branch.position(name).is_some());
+            std::cmp::Reverse(known.count())
+        });
+        let mut deepest = Fault::from(format!("{} fits none of the types of its union", quote(text)));
+        for place in places {
+            match self.branch(branches, place, text, depth) {
+                Ok(value) => return Ok(value),
+                Err(fault) if fault.path.len() > deepest.path.len() => deepest = fault,
+                Err(_) => {}
+            }
+        }
+        Err(deepest)
+    }
+
+    fn branch(&mut self, branches: &[Field], place: usize, text: &str, depth: usize) -> Result<Value, Fault> {
+        self.room.take(branches.len(), depth)?;
+        let mut values = vec![Value::Null; branches.len()];
+        values[place] = self.value(&branches[place].schema, text, depth + 1)?;
+        Ok(Value::Struct(values))
+    }
+
+    /// Avro's own JSON puts the value of a union into an object with the name of its type: `{"string": "a"}`. Returns
+    /// the place of that branch, if there are several besides null, and its value.
+    fn named_branch<'t>(
+        &self,
+        schema: &Schema,
+        own: &Schema,
+        text: &'t str,
+    ) -> Option<(Option<usize>, &'t str)> {
+        let members = raw::members(text)?;
+        let [(name, inner)] = &members[..] else {
+            return None;
+        };
+        let simple = name.rsplit('.').next()?;
+        if is_union(own) {
+            return Some((Some(own.position(simple)?), inner));
+        }
+        let is_named = own.name.as_deref() == Some(name) || crate::avro::type_name(&own.kind) == name;
+        (schema.optional && is_named).then_some((None, inner))
+    }
+}
+
+pub(super) fn is_union(schema: &Schema) -> bool {
+    schema.has(mark::UNION) || schema.is(ONE_OF)
+}
+
+fn scalar(schema: &Schema, text: &str) -> Option<Value> {
+    Some(match schema.kind {
+        Kind::Boolean => Value::Boolean(text.parse().ok()?),
+        Kind::Int64 if schema.has(mark::UNSIGNED) => Value::Int(text.parse::<u64>().ok()?.cast_signed()),
+        Kind::Int8 | Kind::Int16 | Kind::Int32 | Kind::Int64 => Value::Int(whole(text)?),
+        Kind::Float32 | Kind::Float64 => Value::Float(match text {
+            "\"NaN\"" => f64::NAN,
+            "\"Infinity\"" => f64::INFINITY,
+            "\"-Infinity\"" => f64::NEG_INFINITY,
+            _ if schema.kind == Kind::Float32 => text
+                .parse()
+                .ok()
+                .filter(|number: &f32| number.is_finite())?
+                .into(),
+            _ => text.parse().ok().filter(|number: &f64| number.is_finite())?,
+        }),
+        Kind::String if schema.has(mark::JSON) => Value::String(raw::compact(text).into()),
+        Kind::String => Value::text(&raw::string(text)?),
+        _ => return None,
+    })
+}
+
+/// `1.0` is a whole number too.
+fn whole(text: &str) -> Option<i64> {
+    let digits = text
+        .split_once('.')
+        .filter(|(_, zeros)| zeros.bytes().all(|digit| digit == b'0'));
+    digits.map_or(text, |(digits, _)| digits).parse().ok()
+}
+
+fn quote(text: &str) -> String {
+    let end = text.floor_char_boundary(QUOTED_MAX);
+    format!("{}{}", &text[..end], if end < text.len() { "..." } else { "" })
+}
+
+fn misfit(text: &str, schema: &Schema) -> Fault {
+    format!("{} where the schema wants {}", quote(text), schema.kind.name()).into()
+}

@@ -1,0 +1,28 @@
+//! Keys and values as typed data. Every part of the platform reads and writes records through this crate, so they all
+//! see the same values. It has no I/O: the caller gets the schemas from a registry.
+//!
+//! [`data`] is the one model of schemas and values, that of Kafka Connect. A [`Codec`] maps a schema in [`avro`],
+//! [`json_schema`] or [`protobuf`] to that model as Confluent's converters do, and converts values in both directions.
+//! [`frame`] finds the id of a record's schema. [`json`] and [`csv`] need no registry.
+
+pub mod avro;
+mod codec;
+pub mod csv;
+pub mod data;
+pub mod decimal;
+mod fault;
+pub mod frame;
+pub mod json;
+pub mod json_schema;
+pub mod mapping;
+pub mod protobuf;
+pub mod time;
+
+pub use codec::{Codec, Options, References, SchemaType};
+pub use fault::Fault;
+
+// The fuzzer includes a file of the tests, which names this crate as others do.
+#[cfg(test)]
+extern crate self as klamm_formats;
+#[cfg(test)]
+mod tests;

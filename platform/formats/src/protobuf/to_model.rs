@@ -1,0 +1,190 @@
+//! Maps the messages of a file to the model, as Confluent's converter does. Every field may be null.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use prost_reflect::{FieldDescriptor, FileDescriptor, Kind as Wire, MapKey, MessageDescriptor};
+
+use super::{DATE, DECIMAL, TIME, TIMESTAMP};
+use crate::data::{Kind, Schema, logical};
+use crate::mapping::{Mapping, Records, mark};
+
+/// How messages become structs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Shape {
+    /// As by Confluent's converter: each `oneof` is a struct before the other fields. Wrappers, times and decimals are
+    /// single values.
+    Grouped,
+    /// The same, but the members of a `oneof` are fields like the others.
+    Flat,
+    /// Every message is a struct of its fields, so that not even a nanosecond is lost.
+    Literal,
+}
+
+/// A file in the model.
+#[derive(Debug)]
+pub struct Model {
+    pub mapping: Mapping,
+    /// The mention of each of the file's messages, by its full name.
+    pub messages: BTreeMap<String, Schema>,
+    /// For each definition of the mapping, where the values of its fields come from.
+    pub slots: Vec<Vec<Slot>>,
+}
+
+#[derive(Debug)]
+pub enum Slot {
+    Field(FieldDescriptor),
+    OneOf(Vec<FieldDescriptor>),
+}
+
+impl Model {
+    pub fn of(file: &FileDescriptor, shape: Shape) -> Model {
+        let records = Records::new();
+        let mut mapper = Mapper { shape, records };
+        let mut mention = |kind: &MessageDescriptor| mapper.records.mention(kind.full_name().to_owned());
+        let mut waiting: Vec<_> = file.messages().collect();
+        let root = waiting
+            .first()
+            .map_or_else(|| Schema::of_fields([]), &mut mention);
+        let mut messages = BTreeMap::new();
+        while let Some(kind) = waiting.pop() {
+            messages.insert(kind.full_name().to_owned(), mention(&kind));
+            waiting.extend(kind.child_messages());
+        }
+        let mut slots = Vec::new();
+        while let Some(name) = mapper.records.undefined() {
+            let kind = file.parent_pool().get_message_by_name(&name);
+            let (definition, own) = mapper.record(&kind.expect("the name is that of a message"));
+            mapper.records.define(definition);
+            slots.push(own);
+        }
+        let mapping = mapper.records.finish(root);
+        Model {
+            mapping,
+            messages,
+            slots,
+        }
+    }
+}
+
+struct Mapper {
+    shape: Shape,
+    records: Records<String>,
+}
+
+impl Mapper {
+    fn record(&mut self, kind: &MessageDescriptor) -> (Schema, Vec<Slot>) {
+        let (mut fields, mut slots) = (Vec::new(), Vec::new());
+        let is_grouped = self.shape == Shape::Grouped;
+        for (at, one_of) in kind
+            .oneofs()
+            .enumerate()
+            .filter(|(_, one_of)| is_grouped && !one_of.is_synthetic())
+        {
+            let schema = Schema::of_fields(one_of.fields().map(|field| self.field(&field)));
+            let schema = schema.named(format!("io.confluent.connect.protobuf.Union.{}", one_of.name()));
+            fields.push((
+                format!("{}_{at}", one_of.name()),
+                Arc::new(schema.optional(true).marked(mark::ONE_OF)),
+            ));
+            slots.push(Slot::OneOf(one_of.fields().collect()));
+        }
+        for field in kind.fields() {
+            if !is_grouped
+                || field
+                    .containing_oneof()
+                    .is_none_or(|one_of| one_of.is_synthetic())
+            {
+                fields.push(self.field(&field));
+                slots.push(Slot::Field(field));
+            }
+        }
+        (Schema::of_fields(fields).named(kind.full_name()), slots)
+    }
+
+    fn field(&mut self, field: &FieldDescriptor) -> (String, Arc<Schema>) {
+        let schema = match field.kind() {
+            Wire::Message(entry) if field.is_map() => {
+                let keys = entry.map_entry_key_field();
+                let keys = self.single(&keys.kind(), &keys);
+                let values = self.single(&entry.map_entry_value_field().kind(), field);
+                Schema::new(Kind::Map(Arc::new(keys), Arc::new(values)))
+            }
+            wire if field.is_list() => Schema::new(Kind::Array(Arc::new(self.single(&wire, field)))),
+            wire => self.single(&wire, field),
+        };
+        (
+            field.name().to_owned(),
+            Arc::new(schema.optional(true).marked(mark::ABSENT)),
+        )
+    }
+
+    fn single(&mut self, wire: &Wire, field: &FieldDescriptor) -> Schema {
+        Schema::new(match wire {
+            Wire::Message(kind) => return self.message(kind, field),
+            Wire::Uint64 | Wire::Fixed64 => return Schema::new(Kind::Int64).marked(mark::UNSIGNED),
+            Wire::Bool => Kind::Boolean,
+            Wire::Float => Kind::Float32,
+            Wire::Double => Kind::Float64,
+            Wire::String | Wire::Enum(_) => Kind::String,
+            Wire::Bytes => Kind::Bytes,
+            Wire::Int32 | Wire::Sint32 | Wire::Sfixed32 => {
+                match parameter(field, "connect.type").as_deref() {
+                    Some("int8") => Kind::Int8,
+                    Some("int16") => Kind::Int16,
+                    _ => Kind::Int32,
+                }
+            }
+            _ => Kind::Int64,
+        })
+    }
+
+    fn message(&mut self, kind: &MessageDescriptor, field: &FieldDescriptor) -> Schema {
+        let number = |name| parameter(field, name)?.parse::<i32>().ok();
+        match (kind.full_name(), wrapped(kind)) {
+            (name, _) if self.shape == Shape::Literal => self.records.mention(name.to_owned()),
+            (DATE, _) => Schema::logical(Kind::Int32, logical::DATE),
+            (TIME, _) => Schema::logical(Kind::Int32, logical::TIME),
+            (TIMESTAMP, _) => Schema::logical(Kind::Int64, logical::TIMESTAMP),
+            (DECIMAL, _) => match (number("scale"), number("precision")) {
+                // Confluent's converter takes the scale for 0, and fails on every value that has another.
+                (None, None) => {
+                    let fields = [("scale", Kind::Int32), ("value", Kind::Bytes)];
+                    let fields = fields.map(|(name, kind)| (name.to_owned(), Arc::new(Schema::new(kind))));
+                    Schema::of_fields(fields)
+                        .named(logical::VARIABLE_DECIMAL)
+                        .versioned(1)
+                }
+                (scale, Some(precision)) => {
+                    Schema::decimal(scale.unwrap_or(0)).with(logical::PRECISION, precision.to_string())
+                }
+                (Some(scale), None) => Schema::decimal(scale),
+            },
+            (_, Some(inner)) => self.single(&inner.kind(), field),
+            (name, None) => self.records.mention(name.to_owned()),
+        }
+    }
+}
+
+/// The only field of `google.protobuf.Int32Value` and similar wrappers.
+pub(super) fn wrapped(kind: &MessageDescriptor) -> Option<FieldDescriptor> {
+    let is_wrapper = kind.package_name() == "google.protobuf" && kind.fields().len() == 1;
+    let field = kind.get_field_by_name("value");
+    field.filter(|field| is_wrapper && !field.is_list() && field.kind().as_message().is_none())
+}
+
+/// A parameter in the option `confluent.field_meta`.
+fn parameter(field: &FieldDescriptor, name: &str) -> Option<String> {
+    let options = field.options();
+    let (_, meta) = options
+        .extensions()
+        .find(|(extension, _)| extension.full_name() == "confluent.field_meta")?;
+    let parameters = meta.as_message()?.get_field_by_name("params")?;
+    Some(
+        parameters
+            .as_map()?
+            .get(&MapKey::String(name.to_owned()))?
+            .as_str()?
+            .to_owned(),
+    )
+}

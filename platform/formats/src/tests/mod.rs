@@ -1,0 +1,5 @@
+//! Tests of whole codecs: examples with the results of Confluent's converters, and random schemas with random values.
+
+mod any_bytes;
+mod examples;
+mod random;

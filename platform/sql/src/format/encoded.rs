@@ -1,0 +1,251 @@
+//! Writes columns with a registered schema. Fields are matched by name, in any letter case. A value for which the schema
+//! has no place is an error, never left out.
+
+use bytes::Bytes;
+use klamm_formats::data::{self, Kind, Schema, logical};
+use klamm_formats::mapping::{Mapping, mark};
+use klamm_formats::{Codec, Fault, SchemaType, decimal};
+
+use super::column::{Column, place_near, place_of, said};
+use super::decoded::{names, units_per_ms};
+use super::inferred::entry;
+use super::json::{self, Times};
+use crate::types::Type;
+use crate::value::{Value, decimal_from_double, rounded};
+
+/// The bytes that follow the schema's id.
+///
+/// # Errors
+/// Names a value that does not fit the schema.
+pub fn write(codec: &Codec, row: &[Value], columns: &[Column], alone: bool) -> Result<Vec<u8>, String> {
+    let mapping = codec.mapping();
+    let writer = Writer {
+        mapping,
+        has_zeros: codec.language() == SchemaType::Protobuf,
+    };
+    let value = match alone {
+        true => writer.value(mapping.root(), &row[0], &columns[0].ty),
+        false => {
+            let given = columns
+                .iter()
+                .zip(row)
+                .map(|(column, value)| (column.name.as_str(), value, &column.ty));
+            writer.record(mapping.root(), &given.collect::<Vec<_>>())
+        }
+    };
+    let mut out = Vec::with_capacity(128);
+    value
+        .and_then(|value| codec.encode(&value, &mut out))
+        .map_err(said)?;
+    Ok(out)
+}
+
+/// A field of a schema that needs a value, and that none of these columns names.
+pub fn unfilled<'a>(mapping: &'a Mapping, columns: &[Column]) -> Option<&'a str> {
+    let fields = mapping.resolve(mapping.root()).fields().iter();
+    let needed = fields.filter(|field| !field.schema.optional && field.schema.default.is_none());
+    let mut names = needed.map(|field| field.name.as_str());
+    names.find(|name| place_of(name, columns.iter().map(|column| column.name.as_str())).is_none())
+}
+
+/// A column or a field of a STRUCT.
+type Given<'a> = (&'a str, &'a Value, &'a Type);
+
+struct Writer<'a> {
+    mapping: &'a Mapping,
+    /// Protobuf has no NULL in arrays and maps. As in ksqlDB, it becomes the zero of its type.
+    has_zeros: bool,
+}
+
+impl Writer<'_> {
+    fn value(&self, mention: &Schema, value: &Value, ty: &Type) -> Result<data::Value, Fault> {
+        use data::Value as Data;
+        let schema = self.mapping.resolve(mention);
+        let wrong = || no_place(value, ty, schema.kind.name());
+        Ok(match (&schema.kind, value, ty) {
+            (_, Value::Null, _) if mention.optional => Data::Null,
+            (_, Value::Null, _) if self.has_zeros => zero(schema),
+            (_, Value::Null, _) => return Err(wrong()),
+            (Kind::Struct(_), Value::Struct(values), Type::Struct(fields)) => {
+                let given = fields
+                    .iter()
+                    .zip(&**values)
+                    .map(|(field, value)| (field.name.as_str(), value, &field.ty));
+                self.record(schema, &given.collect::<Vec<_>>())?
+            }
+            (Kind::Struct(_), ..) if schema.has(mark::UNION) => {
+                branch(schema, |schema| self.value(schema, value, ty))
+                    .ok_or_else(|| no_place(value, ty, "a union of other types"))?
+            }
+            (Kind::Boolean, Value::Boolean(value), _) => Data::Boolean(*value),
+            (_, Value::Time(_) | Value::Timestamp(_), _) if units_per_ms(schema) > 1 => {
+                let count = value.as_i64().and_then(|ms| ms.checked_mul(units_per_ms(schema)));
+                Data::Int(count.ok_or("the time is out of the range of its field")?)
+            }
+            (Kind::Int64, Value::Date(_), _) => return Err(wrong()),
+            (Kind::Int8 | Kind::Int16 | Kind::Int32 | Kind::Int64, ..) => {
+                match value.as_i64().ok_or_else(wrong)? {
+                    number @ ..0 if schema.has(mark::UNSIGNED) => {
+                        return Err(format!("the schema has no place for {number}").into());
+                    }
+                    number => Data::Int(number),
+                }
+            }
+            (Kind::Float32 | Kind::Float64, Value::Double(number), _) => Data::Float(*number),
+            (Kind::Float64, ..) => {
+                let is_exact = |number: &f64| {
+                    decimal_from_double(*number).is_some_and(|digits| Value::decimal(digits) == *value)
+                };
+                Data::Float(value.as_double().filter(is_exact).ok_or_else(wrong)?)
+            }
+            (Kind::String, Value::Text(text), _) => Data::text(text),
+            (Kind::String, ..) if schema.has(mark::JSON) => {
+                let mut text = Vec::new();
+                json::write(&mut text, value, ty, Times::Numbers);
+                Data::from_utf8(text.into()).ok_or_else(wrong)?
+            }
+            (Kind::Bytes, Value::Bytes(bytes), _) => Data::Bytes(Bytes::copy_from_slice(bytes)),
+            (_, Value::Decimal(number), Type::Decimal(digits)) => {
+                let number = rounded(number, digits.scale);
+                let unscaled = |scale| {
+                    let bytes = decimal::at_scale(&number, scale).map(Data::Bytes);
+                    bytes.ok_or_else(|| format!("the schema has too few decimal places for {number}"))
+                };
+                match schema.is(logical::VARIABLE_DECIMAL) {
+                    true => Data::Struct(vec![
+                        Data::Int(digits.scale.into()),
+                        unscaled(digits.scale.cast_signed())?,
+                    ]),
+                    false => unscaled(schema.scale().ok_or_else(wrong)?)?,
+                }
+            }
+            (Kind::Array(items), Value::Array(values), Type::Array(element)) => {
+                Data::Array(each(values.iter(), |value| self.value(items, value, element))?)
+            }
+            (Kind::Map(of_keys, of_values), Value::Map(entries), Type::Map(keys, values)) => {
+                let key =
+                    |key: &Value| match (&of_keys.kind, key.as_text().and_then(|text| text.parse().ok())) {
+                        (Kind::Int32 | Kind::Int64, Some(number)) => {
+                            self.value(of_keys, &Value::BigInt(number), &Type::BigInt)
+                        }
+                        _ => self.value(of_keys, key, keys),
+                    };
+                Data::Map(each(entries.iter(), |(name, value)| {
+                    Ok((key(name)?, self.value(of_values, value, values)?))
+                })?)
+            }
+            // A map may be stored as an array of entries, and a column may declare either.
+            (Kind::Array(items), Value::Map(entries), Type::Map(keys, values)) => {
+                let ty = entry((**keys).clone(), (**values).clone());
+                let one = |(key, value): (&Value, &Value)| {
+                    self.value(items, &Value::Struct([key.clone(), value.clone()].into()), &ty)
+                };
+                Data::Array(each(entries.iter(), one)?)
+            }
+            (Kind::Map(keys, values), Value::Array(entries), Type::Array(element)) => {
+                let schema = Schema::of_fields([
+                    ("key".to_owned(), keys.clone()),
+                    ("value".to_owned(), values.clone()),
+                ]);
+                Data::Map(each(entries.iter(), |entry| {
+                    match self.value(&schema, entry, element)? {
+                        Data::Struct(mut parts) => Ok((parts.remove(0), parts.remove(0))),
+                        _ => Err(wrong()),
+                    }
+                })?)
+            }
+            _ => return Err(wrong()),
+        })
+    }
+
+    fn record(&self, schema: &Schema, given: &[Given]) -> Result<data::Value, Fault> {
+        let schema = self.mapping.resolve(schema);
+        if schema.has(mark::UNION)
+            && given
+                .iter()
+                .any(|(name, ..)| place_of(name, names(schema)).is_none())
+        {
+            let found = branch(schema, |schema| self.record(schema, given));
+            return found.ok_or_else(|| "no record of the union takes the STRUCT".into());
+        }
+        let fields = schema.fields();
+        let mut values = vec![None; fields.len()];
+        for (near, (name, value, ty)) in given.iter().enumerate() {
+            let Some(at) = place_near(near, name, names(schema)) else {
+                self.member(schema, (name, value, ty), &mut values)?;
+                continue;
+            };
+            values[at] = Some(
+                self.value(&fields[at].schema, value, ty)
+                    .map_err(|fault| fault.at(&fields[at].name))?,
+            );
+        }
+        if schema.has(mark::UNION) && values.iter().flatten().filter(|value| !value.is_null()).count() > 1 {
+            return Err("a union takes one of its fields, and the row has several".into());
+        }
+        let filled = fields.iter().zip(values).map(|(field, value)| {
+            let value = value
+                .or_else(|| field.schema.default.clone())
+                .or(field.schema.optional.then_some(data::Value::Null));
+            value.ok_or_else(|| Fault::from("the field has no column and no default").at(&field.name))
+        });
+        filled.collect::<Result<_, _>>().map(data::Value::Struct)
+    }
+
+    /// A column may name a member of a `oneof` directly.
+    fn member(&self, schema: &Schema, given: Given, values: &mut [Option<data::Value>]) -> Result<(), Fault> {
+        let (name, value, ty) = given;
+        let groups = schema
+            .fields()
+            .iter()
+            .zip(values)
+            .filter(|(group, _)| group.schema.has(mark::ONE_OF));
+        for (group, slot) in groups {
+            let members = group.schema.fields();
+            if let Some(at) = place_of(name, names(&group.schema))
+                && let data::Value::Struct(set) = slot.get_or_insert_with(|| zero(&group.schema))
+            {
+                set[at] = self
+                    .value(&members[at].schema, value, ty)
+                    .map_err(|fault| fault.at(&members[at].name))?;
+                return Ok(());
+            }
+        }
+        Err(format!("Schema from Schema Registry misses field with name: {name}").into())
+    }
+}
+
+/// The struct for a union, with the first branch that takes the value.
+fn branch(union: &Schema, convert: impl Fn(&Schema) -> Result<data::Value, Fault>) -> Option<data::Value> {
+    let mut branches = union.fields().iter().enumerate();
+    let (at, value) = branches.find_map(|(at, field)| Some((at, convert(&field.schema).ok()?)))?;
+    let mut values = vec![data::Value::Null; union.fields().len()];
+    values[at] = value;
+    Some(data::Value::Struct(values))
+}
+
+fn each<T, U>(
+    items: impl Iterator<Item = T>,
+    convert: impl Fn(T) -> Result<U, Fault>,
+) -> Result<Vec<U>, Fault> {
+    items
+        .enumerate()
+        .map(|(at, item)| convert(item).map_err(|fault| fault.at_index(at)))
+        .collect()
+}
+
+fn zero(schema: &Schema) -> data::Value {
+    match &schema.kind {
+        Kind::Boolean => data::Value::Boolean(false),
+        Kind::Float32 | Kind::Float64 => data::Value::Float(0.0),
+        Kind::String => data::Value::text(""),
+        Kind::Bytes => data::Value::Bytes(Bytes::new()),
+        Kind::Struct(fields) => data::Value::Struct(vec![data::Value::Null; fields.len()]),
+        _ => data::Value::Int(0),
+    }
+}
+
+fn no_place(value: &Value, ty: &Type, kind: &str) -> Fault {
+    let name = if value.is_null() { "NULL" } else { ty.base_name() };
+    format!("the schema has {kind} where the row has {name}").into()
+}

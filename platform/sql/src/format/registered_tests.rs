@@ -1,0 +1,368 @@
+//! Columns and rows of formats whose schemas are in a registry.
+
+use klamm_formats::{Codec, Options, SchemaType};
+
+use super::{Column, Side, avro, columns_of, decoded, encoded, inferred, json, json_schema, protobuf};
+use crate::types::{Digits, PARTS_MAX, Type};
+use crate::value::Value;
+
+fn codec(language: SchemaType, text: &str) -> Codec {
+    Codec::parse(language, text, &[], Options::default()).unwrap()
+}
+
+fn columns(codec: &Codec) -> Vec<Column> {
+    columns_of(
+        &inferred::root_type(codec.mapping()).unwrap().in_upper_case(),
+        Side::Value,
+        false,
+    )
+}
+
+fn shown(codec: &Codec) -> String {
+    let shown: Vec<String> = columns(codec).iter().map(ToString::to_string).collect();
+    shown.join(", ").replace('`', "")
+}
+
+fn structure<const N: usize>(fields: [(&str, Type); N]) -> Type {
+    Type::structure(fields.map(|(name, ty)| (name.to_owned(), ty)))
+}
+
+/// Writes a row, given in JSON, with the columns that the schema has in SQL. It must read back.
+fn written(codec: &Codec, row: &str) -> Result<Vec<u8>, String> {
+    let columns = columns(codec);
+    let row = json::read_row(row.as_bytes(), &columns, false).unwrap();
+    let bytes = encoded::write(codec, &row, &columns, false)?;
+    assert_eq!(
+        decoded::read(codec, &bytes.clone().into(), &columns, false),
+        Ok(row)
+    );
+    Ok(bytes)
+}
+
+/// The column V, with a declared type, of a value that is given in JSON.
+fn declared(codec: &Codec, value: &str, ty: Type) -> Result<String, String> {
+    let (mut body, columns) = (Vec::new(), [Column::new("V", ty)]);
+    codec.encode_json(value, &mut body).unwrap();
+    let row = decoded::read(codec, &body.into(), &columns, false)?;
+    Ok(String::from_utf8(json::write_row(&row, &columns, true)).unwrap())
+}
+
+fn avro_of(ty: &str) -> Codec {
+    codec(
+        SchemaType::Avro,
+        &format!(r#"{{"type":"record","name":"R","fields":[{{"name":"v","type":{ty}}}]}}"#),
+    )
+}
+
+#[test]
+fn columns_and_rows_come_back_from_the_schemas_that_are_made_for_them() {
+    let all = structure([
+        ("A", Type::Integer),
+        ("B", Type::Decimal(Digits::new(6, 2))),
+        ("C", Type::map(Type::String, Type::Double)),
+        ("D", Type::array(structure([("X", Type::array(Type::BigInt))]))),
+        ("E", Type::Timestamp),
+        ("F", Type::Date),
+        ("G", Type::Time),
+        ("H", Type::Bytes),
+        ("I", Type::String),
+    ]);
+    let own = columns_of(&all, Side::Value, false);
+    let row = r#"{"a":-3,"b":-12.5,"c":{"k":1.5},"d":[{"x":[0,-7]}],"e":-1500,"f":19000,"g":3600001,"h":"AP8=","i":"x"}"#;
+    for codec in [
+        codec(
+            SchemaType::Avro,
+            &avro::schema(&own, false, Side::Value, "S", None),
+        ),
+        codec(SchemaType::Json, &json_schema::schema(&own, false)),
+        codec(SchemaType::Protobuf, &protobuf::schema(&own, Side::Value)),
+    ] {
+        assert_eq!(columns(&codec), own);
+        written(&codec, row).unwrap();
+    }
+    assert_eq!(
+        json_schema::schema(&own[..1], true),
+        r#"{"oneOf":[{"type":"null"},{"type":"integer","connect.type":"int32"}]}"#
+    );
+}
+
+#[test]
+fn a_key_of_avro_is_a_plain_value_or_a_record_with_the_name_of_its_stream() {
+    let columns = [Column::new("A", Type::String), Column::new("B", Type::Integer)];
+    let row = [Value::text("x"), Value::Integer(1)];
+    for (count, name, bytes) in [
+        (1, "\"string\"", &[2, b'x'][..]),
+        (2, "My2ndStreamKey", &[2, 2, b'x', 2, 2]),
+    ] {
+        let (columns, row, alone) = (&columns[..count], &row[..count], count == 1);
+        let text = avro::schema(columns, alone, Side::Key, "MY_2ND_STREAM", None);
+        assert!(text.contains(name), "{text}");
+        let codec = codec(SchemaType::Avro, &text);
+        assert_eq!(encoded::write(&codec, row, columns, alone).unwrap(), bytes);
+        assert_eq!(
+            decoded::read(&codec, &bytes.to_vec().into(), columns, alone).unwrap(),
+            row
+        );
+    }
+}
+
+#[test]
+fn a_key_of_protobuf_has_unpacked_arrays_and_null_is_zero() {
+    let columns = [
+        Column::new("A", Type::array(Type::Integer)),
+        Column::new("B", Type::Decimal(Digits::new(4, 2))),
+        Column::new("C", Type::BigInt),
+        Column::new("D", Type::Date),
+    ];
+    let mut row = json::read_row(br#"{"a":[7,null],"b":1}"#, &columns, false).unwrap();
+    let bytes = encoded::write(&protobuf::codec(&columns).unwrap(), &row, &columns, false).unwrap();
+    assert_eq!(bytes, [0, 8, 7, 8, 0, 0x12, 7, 10, 1, 100, 16, 4, 24, 2]);
+    let registered = protobuf::schema(&columns, Side::Key);
+    assert!(!registered.contains('['), "{registered}");
+    (row[0], row[2]) = (
+        Value::array([Value::Integer(7), Value::Integer(0)]),
+        Value::BigInt(0),
+    );
+    assert_eq!(
+        decoded::read(
+            &codec(SchemaType::Protobuf, &registered),
+            &bytes.into(),
+            &columns,
+            false
+        ),
+        Ok(row)
+    );
+}
+
+#[test]
+fn of_a_short_schema_with_very_many_parts_the_first_columns_are_read() {
+    let doubled = (1..40).map(|n| format!("message A{n} {{ int32 n = 1; A{0} a = 2; A{0} b = 3; }}", n + 1));
+    let file = format!(
+        "syntax = 'proto3'; {} message A40 {{}}",
+        doubled.collect::<String>()
+    );
+    let columns = columns(&codec(SchemaType::Protobuf, &file));
+    assert_eq!(columns[0], Column::new("N", Type::Integer));
+    assert!(columns.iter().all(|column| column.ty.fits(&mut { PARTS_MAX })));
+}
+
+#[test]
+fn a_column_of_another_type_gets_the_same_value_or_an_error_with_its_path() {
+    let cents = Type::Decimal(Digits::new(4, 2));
+    let micros = r#"{"type":"long","logicalType":"timestamp-micros"}"#;
+    let entries = r#"{"type":"array","items":{"type":"record","name":"E","fields":[{"name":"key","type":"string"},{"name":"value","type":"int"}]}}"#;
+    for (schema, value, ty, read) in [
+        ("\"long\"", "7", Type::String, Some("\"7\"")),
+        ("\"long\"", "7", cents.clone(), Some("7.00")),
+        ("\"long\"", "7", Type::Boolean, None),
+        ("\"long\"", "2147483648", Type::Integer, None),
+        ("\"float\"", "0.1", Type::String, Some("\"0.1\"")),
+        ("\"double\"", "1.5", Type::BigInt, None),
+        ("\"string\"", "\"yes\"", Type::Boolean, None),
+        ("\"string\"", "\"1.5\"", Type::Integer, None),
+        ("\"bytes\"", "\"MQ==\"", cents, None),
+        (
+            r#"{"type":"enum","name":"E","symbols":["A"]}"#,
+            "\"A\"",
+            Type::Integer,
+            None,
+        ),
+        (micros, "2500", Type::Timestamp, Some("2")),
+        (micros, "2500", Type::BigInt, Some("2500")),
+        (
+            r#"{"type":"long","connect.name":"io.debezium.time.MicroTimestamp"}"#,
+            "2500",
+            Type::Timestamp,
+            Some("2"),
+        ),
+        (
+            entries,
+            r#"[{"key":"a","value":1}]"#,
+            Type::map(Type::String, Type::Integer),
+            Some(r#"{"a":1}"#),
+        ),
+        (
+            r#"["null","R"]"#,
+            r#"{"v":{"v":null}}"#,
+            structure([("V", structure([("GONE", Type::Date)]))]),
+            Some(r#"{"V":{"GONE":null}}"#),
+        ),
+    ] {
+        match (
+            declared(&avro_of(schema), &format!("{{\"v\":{value}}}"), ty),
+            read,
+        ) {
+            (Err(fault), None) => assert!(fault.ends_with(", path: $.V"), "{fault}"),
+            (found, read) => assert_eq!(found.as_deref().ok(), read, "{schema} {found:?}"),
+        }
+    }
+}
+
+#[test]
+fn a_union_of_several_types_is_a_struct_with_a_field_for_each() {
+    let codec = avro_of(
+        r#"["null","string",{"type":"record","name":"geo.Point","fields":[{"name":"x","type":"int"}]}]"#,
+    );
+    assert_eq!(shown(&codec), "V STRUCT<STRING STRING, POINT STRUCT<X INTEGER>>");
+    let own = columns(&codec).remove(0).ty;
+    let read = |value: &str, ty: &Type| declared(&codec, &format!("{{\"v\":{value}}}"), ty.clone()).unwrap();
+    assert_eq!(read("null", &own), "null");
+    assert_eq!(read("\"a\"", &own), r#"{"STRING":"a","POINT":null}"#);
+    assert_eq!(read(r#"{"x":1}"#, &own), r#"{"STRING":null,"POINT":{"X":1}}"#);
+    // A column may also have the type of one branch.
+    assert_eq!(read("\"a\"", &Type::String), r#""a""#);
+    assert_eq!(
+        read(r#"{"x":1}"#, &structure([("X", Type::Integer)])),
+        r#"{"X":1}"#
+    );
+}
+
+#[test]
+fn avro_has_the_bytes_that_the_owner_of_the_schema_writes() {
+    let schema = codec(
+        SchemaType::Avro,
+        r#"{"type":"record","name":"shop.Item","fields":[{"name":"id","type":"int"},
+        {"name":"size","type":{"type":"enum","name":"Size","symbols":["S","L"]}},
+        {"name":"note","type":["string","null"]},{"name":"v","type":["null","string","long"]},
+        {"name":"price","type":{"type":"fixed","name":"P","size":3,"logicalType":"decimal","precision":5,"scale":2}},
+        {"name":"tags","type":{"type":"map","values":"int"}}]}"#,
+    );
+    let row = r#"{"id":1,"size":"L","v":{"long":3},"price":-0.02,"tags":{"a":1}}"#;
+    assert_eq!(
+        written(&schema, row).unwrap(),
+        [2, 2, 2, 4, 6, 0xff, 0xff, 0xfe, 2, 2, b'a', 2, 0]
+    );
+    let refused = |from, to| written(&schema, &row.replace(from, to)).unwrap_err();
+    assert_eq!(
+        refused(":1,", ":null,"),
+        "the schema has int32 where the row has NULL, path: $.id"
+    );
+    assert!(refused("\"L\"", "\"XL\"").contains("no symbol XL"));
+    assert!(refused("3}", "3,\"string\":\"a\"}").contains("several"));
+}
+
+#[test]
+fn a_column_needs_a_field_and_a_field_without_a_column_has_its_default() {
+    let schema = codec(
+        SchemaType::Avro,
+        r#"{"type":"record","name":"R","fields":[{"name":"a","type":"int"},{"name":"b","type":"float","default":0},
+        {"name":"c","type":{"type":"array","items":"int"},"default":[]},{"name":"d","type":"bytes","default":"x"},
+        {"name":"e","type":["null","int"]}]}"#,
+    );
+    let [a, e, f] = ["A", "E", "F"].map(|name| [Column::new(name, Type::Integer)]);
+    let write = |columns| encoded::write(&schema, &[Value::Integer(1)], columns, false);
+    assert_eq!(write(&a), Ok(vec![2, 0, 0, 0, 0, 0, 2, b'x', 0]));
+    assert!(write(&f).unwrap_err().contains("misses field with name: F"));
+    assert_eq!(
+        [&a, &e].map(|columns| encoded::unfilled(schema.mapping(), columns)),
+        [None, Some("a")]
+    );
+}
+
+#[test]
+fn json_has_the_names_of_the_schema_and_no_null_that_it_forbids() {
+    let schema = codec(
+        SchemaType::Json,
+        r#"{"type":"object","required":["userId"],"properties":{"userId":{"type":"integer"},"name":{"type":"string"},
+        "at":{"type":"array","items":{"type":"object","properties":{"x":{"type":["number","null"]}}}}}}"#,
+    );
+    assert_eq!(
+        written(&schema, r#"{"USERID":1,"AT":[{}]}"#).unwrap(),
+        br#"{"userId":1,"at":[{"x":null}]}"#
+    );
+    assert!(
+        written(&schema, "{}")
+            .unwrap_err()
+            .ends_with("NULL, path: $.userId")
+    );
+}
+
+#[test]
+fn references_enums_choices_and_untyped_properties_are_columns() {
+    let schema = codec(
+        SchemaType::Json,
+        r##"{"type":"object","definitions":{"A":{"type":"object","properties":{"zip":{"type":"string"}}}},
+        "properties":{"at":{"oneOf":[{"type":"null"},{"$ref":"#/definitions/A"}]},"size":{"enum":["S","L"]},"any":{},
+        "v":{"oneOf":[{"type":"integer"},{"type":"string"}]},"next":{"$ref":"#"}}}"##,
+    );
+    let short = |text: String| text.replace("IO.CONFLUENT.CONNECT.JSON.ONEOF.FIELD.", "");
+    assert_eq!(
+        short(shown(&schema)),
+        "AT STRUCT<ZIP STRING>, SIZE STRING, ANY STRING, V STRUCT<0 BIGINT, 1 STRING>"
+    );
+    let choices = columns(&schema).remove(3).ty;
+    assert_eq!(
+        short(declared(&schema, r#"{"v":"a"}"#, choices).unwrap()),
+        r#"{"0":null,"1":"a"}"#
+    );
+    assert_eq!(declared(&schema, r#"{"v":7}"#, Type::String).unwrap(), r#""7""#);
+}
+
+#[test]
+fn protobuf_has_the_numbers_and_encodings_of_the_schema() {
+    let file = r#"syntax = "proto3"; import "google/protobuf/timestamp.proto"; import "google/protobuf/wrappers.proto";
+        message A { sint32 id = 7; E e = 8; google.protobuf.Timestamp at = 9; google.protobuf.BoolValue b = 10;
+                    repeated uint32 n = 11; map<string, int64> m = 12; } enum E { X = 0; Y = 1; }"#;
+    let schema = codec(SchemaType::Protobuf, file);
+    let row = r#"{"id":-1,"e":"Y","at":1000,"b":true,"n":[5],"m":{"k":2}}"#;
+    let bytes = [
+        0, 0x38, 1, 0x40, 1, 0x4a, 2, 8, 1, 0x52, 2, 8, 1, 0x5a, 1, 5, 0x62, 5, 10, 1, b'k', 16, 2,
+    ];
+    assert_eq!(written(&schema, row).unwrap(), bytes);
+    assert!(
+        written(&schema, &row.replace("[5]", "[-5]"))
+            .unwrap_err()
+            .ends_with("path: $.n[0]")
+    );
+}
+
+#[test]
+fn a_oneof_is_a_struct_whose_members_may_also_be_declared_as_columns() {
+    let schema = codec(
+        SchemaType::Protobuf,
+        "syntax = 'proto3'; message A { int32 id = 1; oneof by { string w = 2; uint64 v = 3; } }",
+    );
+    assert_eq!(shown(&schema), "BY_0 STRUCT<W STRING, V BIGINT>, ID INTEGER");
+    assert_eq!(
+        written(&schema, r#"{"by_0":{"v":7},"id":0}"#).unwrap(),
+        [0, 0x18, 7]
+    );
+    let flat = [Column::new("W", Type::String), Column::new("V", Type::BigInt)];
+    assert_eq!(
+        encoded::write(&schema, &[Value::Null, Value::BigInt(7)], &flat, false).unwrap(),
+        [0, 0x18, 7]
+    );
+    assert_eq!(declared(&schema, r#"{"v":7}"#, Type::BigInt).unwrap(), "7");
+    let most = r#"{"v":18446744073709551615}"#;
+    assert!(
+        declared(&schema, most, Type::BigInt)
+            .unwrap_err()
+            .contains("too large")
+    );
+    assert_eq!(
+        declared(&schema, most, Type::Decimal(Digits::new(20, 0))).unwrap(),
+        "18446744073709551615"
+    );
+}
+
+#[test]
+fn a_message_for_one_value_may_be_declared_as_a_struct_or_as_text() {
+    let file = "syntax = 'proto3'; import 'google/protobuf/timestamp.proto'; message A { google.protobuf.Timestamp v = 1; }";
+    let (schema, value) = (
+        codec(SchemaType::Protobuf, file),
+        r#"{"v":{"seconds":1,"nanos":2}}"#,
+    );
+    assert_eq!(declared(&schema, value, Type::BigInt).unwrap(), "1000");
+    assert_eq!(
+        declared(&schema, value, structure([("NANOS", Type::Integer)])).unwrap(),
+        r#"{"NANOS":2}"#
+    );
+    let schema = codec(
+        SchemaType::Protobuf,
+        "syntax = 'proto3'; message A { repeated int32 v = 1; }",
+    );
+    assert_eq!(
+        declared(&schema, r#"{"v":[1]}"#, Type::String).unwrap(),
+        r#""[1]""#
+    );
+}
