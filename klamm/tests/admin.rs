@@ -79,7 +79,11 @@ fn metrics_tell_what_clients_do_and_how_far_groups_are() {
     let lag = r#"kafka_consumergroup_lag_sum{consumergroup="readers",topic="events"} 1"#;
     assert!(of_kafka.lines().any(|line| line == lag), "{of_kafka}");
     assert!(admin.value("process_open_fds") > 3.0);
-    assert!(admin.value("process_cpu_seconds_total") > 0.0);
+    // The kernel counts in steps of 10 ms, and each scrape takes some processor time.
+    let began = std::time::Instant::now();
+    while admin.value("process_cpu_seconds_total") <= 0.0 {
+        assert!(began.elapsed() < PATIENCE, "no processor time is counted");
+    }
 }
 
 #[test]

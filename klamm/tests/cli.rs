@@ -30,7 +30,8 @@ fn command(broker: &Broker, words: &str) -> Command {
 
 fn output(broker: &Broker, words: &str, input: &str) -> Output {
     let mut child = command(broker, words).spawn().unwrap();
-    child.stdin.take().unwrap().write_all(input.as_bytes()).unwrap();
+    // A command that fails may end before it has read its input.
+    let _ = child.stdin.take().unwrap().write_all(input.as_bytes());
     child.wait_with_output().unwrap()
 }
 

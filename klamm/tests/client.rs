@@ -594,7 +594,10 @@ async fn positions_of_a_reader_count_with_the_transaction_they_are_in() {
         let mut reader = Consumer::new(&cluster, options);
         reader.subscribe(vec![topic.clone()], group);
         let records = match left {
-            0 => reader.poll(Duration::from_millis(500)).await.unwrap(),
+            0 => {
+                owns(&mut reader, 1).await;
+                reader.poll(Duration::from_millis(500)).await.unwrap()
+            }
             left => read(&mut reader, left).await,
         };
         assert_eq!(records.len(), left);

@@ -334,14 +334,15 @@ fn connections_beyond_the_limit_may_look_at_settings_and_nothing_else() {
 
 #[test]
 fn an_idle_connection_is_closed_after_its_time() {
-    let broker = Broker::start(&["connections.max.idle.ms=200"]);
+    let broker = Broker::start(&["connections.max.idle.ms=2000"]);
     let mut stream = broker.connect();
+    // The broker's time starts before this thread has read the answer.
+    let began = Instant::now();
     stream.write_all(&api_versions(1)).unwrap();
     assert!(read_frame(&mut stream).is_some());
-    let began = Instant::now();
     assert!(is_closed(&mut stream));
     assert!(
-        began.elapsed() >= Duration::from_millis(150),
+        began.elapsed() >= Duration::from_millis(1500),
         "too early: {:?}",
         began.elapsed()
     );

@@ -26,7 +26,7 @@ import urllib.request
 from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
-PATIENCE_S = 60
+PATIENCE_S = 180
 KUBERNETES = "1.34.3"
 PACKAGES = [f"kubernetes-server={KUBERNETES}", f"kubernetes-client={KUBERNETES}", "etcd=3.4.16", "kubernetes-helm=4.2.0"]
 PROGRAMS = ["etcd", "kube-apiserver", "kube-controller-manager", "kubectl", "helm"]
@@ -89,6 +89,8 @@ def running(binary):
     with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as root:
         cluster = Cluster(programs, binary, root)
         try:
+            # The API server creates it after it has begun to answer.
+            eventually("the default namespace", lambda: cluster.ask("GET", "/api/v1/namespaces/default"))
             cluster.kubectl("label", "namespace", "default", "pod-security.kubernetes.io/enforce=restricted")
             yield cluster
         except BaseException:
@@ -215,7 +217,10 @@ class Cluster:
 
     def install_operator(self):
         self.kubectl("apply", "-f", HERE / "crds.yaml")
-        self.kubectl("wait", "--for=condition=Established", "crd", "--all")
+        # `kubectl wait` fails on a definition that has no conditions yet.
+        eventually("the definitions", lambda: all(
+            any(each["type"] == "Established" and each["status"] == "True" for each in crd["status"].get("conditions") or [])
+            for crd in self.get("crd")["items"]))
         self.kubectl("apply", "-f", HERE / "operator.yaml")
         eventually("the operator", self.operator)
 

@@ -124,13 +124,14 @@ class Klamm:
         deadline = time.monotonic() + START_SECONDS
         listener = "CONTROLLER" if self.settings.get("process.roles") == "controller" else "PLAINTEXT"
         while time.monotonic() < deadline:
+            has_ended = self.process.poll() is not None
             with open(self.log, "rb") as log:
                 log.seek(written)
                 text = log.read().decode(errors="replace")
-            found = re.search(rf"listening on {listener}://([\d.]+:\d+)", text)
+            found = re.search(rf"listening on {listener}://([\d.]+:\d+)\D", text)
             if found:
                 return found[1]
-            if self.process.poll() is not None:
+            if has_ended:
                 raise RuntimeError(f"the broker ended with {self.process.returncode}:\n{text[-4000:]}")
             time.sleep(0.02)
         self.kill9()

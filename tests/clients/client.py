@@ -28,6 +28,7 @@ Offsets, partitions and timestamps (milliseconds) are plain integers, keys and v
 """
 
 import importlib
+import sys
 import time
 from collections import namedtuple
 from dataclasses import dataclass, field
@@ -35,6 +36,12 @@ from dataclasses import dataclass, field
 Read = namedtuple("Read", "partition offset timestamp key value headers")
 
 WAIT_SECONDS = 60
+# What librdkafka raises if it has picked a broker that is gone, or if a leader or a coordinator is not ready yet.
+TRANSIENT = {
+    "_TIMED_OUT", "_TIMED_OUT_QUEUE", "_TRANSPORT", "_ALL_BROKERS_DOWN", "_WAIT_COORD", "NOT_COORDINATOR",
+    "COORDINATOR_NOT_AVAILABLE", "COORDINATOR_LOAD_IN_PROGRESS", "LEADER_NOT_AVAILABLE", "NOT_LEADER_FOR_PARTITION",
+    "OFFSET_NOT_AVAILABLE",
+}
 
 
 @dataclass
@@ -62,12 +69,22 @@ def collect(poll, count, what, seconds=WAIT_SECONDS):
     return got
 
 
+def is_transient(failure):
+    """Whether a failure only says that the server has not answered yet."""
+    if isinstance(failure, getattr(sys.modules.get("confluent_kafka"), "KafkaException", ())):
+        return failure.args[0].name() in TRANSIENT
+    return isinstance(getattr(failure, "reason", failure), ConnectionRefusedError)
+
+
 def eventually(check, what, seconds=WAIT_SECONDS):
-    """Asks again until `check` answers something true, and returns that."""
+    """Asks again until `check` answers something true, and returns that. A transient failure counts as no answer."""
     deadline = time.monotonic() + seconds
     while True:
-        answer = check()
-        if answer:
-            return answer
+        try:
+            if answer := check():
+                return answer
+        except Exception as failure:
+            if not is_transient(failure) or time.monotonic() >= deadline:
+                raise
         assert time.monotonic() < deadline, f"not within {seconds} s: {what}"
         time.sleep(0.05)

@@ -2,7 +2,7 @@
 
 from client import Read, WAIT_SECONDS, collect
 from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
-from confluent_kafka.admin import AdminClient, ConfigResource, NewPartitions, NewTopic, ResourceType
+from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, NewPartitions, NewTopic, ResourceType
 
 
 class Client:
@@ -112,6 +112,11 @@ class Client:
         if protocol == "consumer":  # the broker says how long a session is
             options = {"group.protocol": "consumer"}
         return Member(self._consumer(group, **options), topic)
+
+    def set_session(self, group, session_ms):
+        """For the members of a group of the consumer protocol."""
+        entry = ConfigEntry("consumer.session.timeout.ms", str(session_ms), incremental_operation=AlterConfigOpType.SET)
+        wait(self.admin.incremental_alter_configs([ConfigResource(ResourceType.GROUP, group, incremental_configs=[entry])]))
 
     def committed(self, topic, group, partitions):
         consumer = self._consumer(group)

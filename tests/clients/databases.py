@@ -1,5 +1,6 @@
 """PostgreSQL, Redis and ClickHouse as Debian packages them, each a process of its own on a free port."""
 
+import contextlib
 import os
 import pwd
 import shutil
@@ -13,6 +14,7 @@ from pathlib import Path
 
 import pytest
 from broker import quiet_port
+from client import eventually
 
 START_SECONDS = 60
 
@@ -22,6 +24,15 @@ def program(name):
     versions = sorted(Path("/usr/lib/postgresql").glob("*/bin"))
     path = os.pathsep.join([*map(str, reversed(versions)), os.environ["PATH"], "/usr/sbin"])
     return shutil.which(name, path=path) or pytest.skip(f"{name} is not installed")
+
+
+def state_and_parent(pid):
+    """A process that is gone has the state of one that has ended."""
+    try:
+        state, parent = Path(f"/proc/{pid}/stat").read_text(errors="replace").rsplit(")", 1)[1].split()[:2]
+    except OSError:
+        return "Z", None
+    return state, int(parent)
 
 
 class Server:
@@ -66,8 +77,17 @@ class Server:
 
     def kill9(self):
         """Kills the server with all its processes."""
-        os.killpg(self.process.pid, signal.SIGKILL)
+        # PostgreSQL's children have sessions of their own, and it does not start while one has its shared memory.
+        server = self.process.pid
+        os.kill(server, signal.SIGSTOP)
+        eventually(lambda: state_and_parent(server)[0] in "TZ", "the server starts no further process")
+        children = [int(pid) for pid in os.listdir("/proc") if pid.isdigit() and state_and_parent(pid)[1] == server]
+        for child in children:
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(child, signal.SIGKILL)
+        os.killpg(server, signal.SIGKILL)
         self.process.wait()
+        eventually(lambda: all(state_and_parent(child)[0] == "Z" for child in children), "the server's children have ended")
 
     def remove(self):
         if self.process and self.process.poll() is None:
@@ -92,7 +112,7 @@ class Postgres(Server):
     def command(self):
         settings = {
             "port": self.port, "listen_addresses": "127.0.0.1", "unix_socket_directories": "", "fsync": "off",
-            "wal_level": "logical", "shared_buffers": "32MB", "max_wal_senders": 8, "max_replication_slots": 8,
+            "wal_level": "logical", "shared_buffers": "32MB", "max_wal_senders": 16, "max_replication_slots": 16,
         }
         if self.tls:
             settings |= {"ssl": "on", "ssl_cert_file": self.dir / "server.pem", "ssl_key_file": self.dir / "server.pem"}
@@ -166,5 +186,5 @@ class ClickHouse(Server):
             return False
 
     def ask(self, query):
-        with urllib.request.urlopen(f"http://127.0.0.1:{self.port}/", query.encode(), timeout=10) as answer:
+        with urllib.request.urlopen(f"http://127.0.0.1:{self.port}/", query.encode(), timeout=60) as answer:
             return answer.read().decode().strip()

@@ -8,6 +8,7 @@ Named versions are tried in order and the first one that this machine has is tak
 import contextlib
 import ctypes
 import fcntl
+import functools
 import hashlib
 import os
 import shutil
@@ -56,6 +57,18 @@ def cached(name, pinned, make):
     return home
 
 
+def maven(folder, *arguments):
+    """Copies the dependencies of a POM. Two Mavens that download at once can damage their common repository."""
+    lock = cache() / "apache-kafka/maven.lock"  # tests/kafka/kafka takes it too
+    lock.parent.mkdir(parents=True, exist_ok=True)
+    with open(lock, "w") as held:
+        fcntl.flock(held, fcntl.LOCK_EX)
+        options = f"-XX:TieredStopAtLevel=1 -XX:+UseSerialGC {os.environ.get('MAVEN_OPTS', '')}"
+        command = ["mvn", "-q", "-B", "dependency:copy-dependencies", *arguments]
+        subprocess.run(command, cwd=folder, env={**os.environ, "MAVEN_OPTS": options}, check=True, stdout=sys.stderr)
+
+
+@functools.cache
 def version_of(python):
     """What `python -V` says, such as 3.11.7, or None where it does not run (a shim of a version manager)."""
     try:

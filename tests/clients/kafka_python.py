@@ -8,6 +8,9 @@ from kafka.structs import OffsetAndMetadata
 
 VERSION = tuple(int(part) for part in kafka.__version__.split(".")[:2])
 
+# Before 3.0, a client gives up if no broker has told its version within 2 s.
+PATIENT = {"api_version_auto_timeout_ms": 30_000} if VERSION < (3, 0) else {}
+
 
 def codecs():
     names = ["none", "gzip", "snappy", "lz4"]
@@ -28,7 +31,7 @@ class Client:
     @property
     def admin(self):
         if self._admin is None:
-            self._admin = KafkaAdminClient(bootstrap_servers=self.bootstrap)
+            self._admin = KafkaAdminClient(bootstrap_servers=self.bootstrap, **PATIENT)
         return self._admin
 
     def close(self):
@@ -43,6 +46,7 @@ class Client:
             retries=20,
             linger_ms=5,
             compression_type=None if codec == "none" else codec,
+            **PATIENT,
             **options,
         )
         try:
@@ -66,7 +70,7 @@ class Client:
         return Stream(self.bootstrap, topic)
 
     def _consumer(self, **options):
-        return KafkaConsumer(bootstrap_servers=self.bootstrap, enable_auto_commit=False, **options)
+        return KafkaConsumer(bootstrap_servers=self.bootstrap, enable_auto_commit=False, **PATIENT, **options)
 
     def transactions(self, name):
         return Transactions(self.bootstrap, name)
@@ -148,7 +152,7 @@ class Stream:
     def __init__(self, bootstrap, topic):
         self.topic, self.acked = topic, {}
         self.producer = KafkaProducer(
-            bootstrap_servers=bootstrap, acks="all", retries=1000, metadata_max_age_ms=1000, max_block_ms=5000
+            bootstrap_servers=bootstrap, acks="all", retries=1000, metadata_max_age_ms=1000, max_block_ms=5000, **PATIENT
         )
 
     def send(self, value):
@@ -164,7 +168,7 @@ class Stream:
 
 class Transactions:
     def __init__(self, bootstrap, name):
-        self.producer = KafkaProducer(bootstrap_servers=bootstrap, transactional_id=name)
+        self.producer = KafkaProducer(bootstrap_servers=bootstrap, transactional_id=name, **PATIENT)
         self.producer.init_transactions()
 
     def begin(self):
@@ -201,6 +205,7 @@ class Member:
             session_timeout_ms=session_ms,
             heartbeat_interval_ms=min(1000, session_ms // 3),
             metadata_max_age_ms=1000,
+            **PATIENT,
         )
 
     def poll(self, seconds):
@@ -217,6 +222,9 @@ class Member:
 
 
 def poll(consumer, seconds):
+    # 3.0 loses an assignment that comes between two polls, and does not join again if new metadata was its reason to join.
+    if getattr(consumer._coordinator, "_join_task", None) is not None:
+        consumer._coordinator.request_rejoin()
     batches = consumer.poll(timeout_ms=int(seconds * 1000))
     return [
         Read(r.partition, r.offset, r.timestamp, r.key, r.value, [tuple(header) for header in r.headers])

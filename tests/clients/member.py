@@ -26,7 +26,7 @@ def main():
     member = load(line).Client(bootstrap).member(topic, group, int(session_ms), **options)
     owned = None
     while not leaving:
-        # kafka-python 3.0 loses an assignment that comes just when a poll ends, and does not join again. Long polls end rarely.
+        # kafka-python 3.0 has to join again if its assignment comes just when a poll ends. Long polls end rarely.
         records = member.poll(1.5)
         now = sorted(member.assigned())
         if now != owned:

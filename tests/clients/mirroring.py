@@ -51,6 +51,7 @@ class Follower:
 
     def __init__(self, source, mirror):
         self.arguments = ["mirror", "--from", source.bootstrap, "--bootstrap", mirror.bootstrap]
+        self.source, self.mirror = source, mirror
         self.log = open(source.dir / "mirror.log", "ab")
         self.start()
 
@@ -75,6 +76,9 @@ class Follower:
         well, said = klamm(*self.arguments, "--switch")
         print(f"the switch took {time.monotonic() - began:.1f} s: {said}")
         assert well, said
+        # The switch does not wait for the marker that aborts the open transaction of `fill`.
+        (stable,) = eventually(lambda: {end(self.source.bootstrap, "orders", 2)} - {-1}, "the source answers")
+        eventually(lambda: end(self.mirror.bootstrap, "orders", 2) > stable, "the marker is committed")
 
 
 def fill(bootstrap):
@@ -156,7 +160,7 @@ def compare(source, mirror):
 def end(bootstrap, topic, partition):
     consumer = Consumer({"bootstrap.servers": bootstrap, "group.id": "ends", "log_level": 2})
     try:
-        return consumer.get_watermark_offsets(TopicPartition(topic, partition), 30)[1]
+        return consumer.get_watermark_offsets(TopicPartition(topic, partition), 10)[1]
     except KafkaException:  # the topic or its leader is not there yet
         return -1
     finally:

@@ -1,9 +1,9 @@
 """What a cluster holds, as its clients see it: to compare it with another, or with itself at another time."""
 
 import subprocess
-import time
 
 from broker import klamm_binary
+from client import eventually
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, KafkaException, TopicCollection, TopicPartition
 from confluent_kafka.admin import ConfigResource, ConfigSource, ResourceType
 
@@ -15,16 +15,10 @@ def klamm(*arguments):
 
 
 def patiently(ask):
-    """Asks again where the connection ends before the answer: so does a Kafka whose controller is not there yet."""
+    """Asks again after a transient failure. A Kafka whose controller is not there yet ends connections, for example."""
 
     def answered(*arguments):
-        deadline = time.monotonic() + 30
-        while True:
-            try:
-                return ask(*arguments)
-            except KafkaException as failure:
-                if failure.args[0].code() != KafkaError._TRANSPORT or time.monotonic() > deadline:
-                    raise
+        return eventually(lambda: [ask(*arguments)], ask.__name__, 120)[0]
 
     return answered
 
@@ -54,12 +48,13 @@ def records(bootstrap, topics, isolation):
         TopicPartition(name, index, OFFSET_BEGINNING) for name, (_, count) in topics.items() for index in range(count)
     ]
     consumer.assign(places)
-    found, ended = {}, 0
-    while ended < len(places):
+    found, ended = {}, set()
+    while len(ended) < len(places):
         message = consumer.poll(30)
-        assert message is not None, f"{ended} of {len(places)} partitions were read to their end"
+        assert message is not None, f"{len(ended)} of {len(places)} partitions were read to their end"
         if message.error():
-            ended += 1
+            if message.error().code() == KafkaError._PARTITION_EOF:
+                ended.add((message.topic(), message.partition()))
             continue
         place = (message.topic(), message.partition(), message.offset())
         value = (message.key(), message.value(), message.headers())
@@ -70,6 +65,16 @@ def records(bootstrap, topics, isolation):
     }
     consumer.close()
     return found, ends, committed
+
+
+@patiently
+def watermarks(bootstrap, topic, count):
+    """The first and the next offset of each partition."""
+    consumer = Consumer({"bootstrap.servers": bootstrap, "group.id": "ends"})
+    try:
+        return [consumer.get_watermark_offsets(TopicPartition(topic, index), 10) for index in range(count)]
+    finally:
+        consumer.close()
 
 
 def settings(admin, topics):

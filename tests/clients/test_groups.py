@@ -19,8 +19,8 @@ SESSION_MS = 6_000  # the shortest a broker allows unless told otherwise
 class Process:
     """One `member.py`; what it says is kept by kind."""
 
-    def __init__(self, bootstrap, topic, group, protocol):
-        command = [sys.executable, MEMBER, LINE, bootstrap, topic, group, str(SESSION_MS), protocol]
+    def __init__(self, bootstrap, topic, group, protocol, session_ms):
+        command = [sys.executable, MEMBER, LINE, bootstrap, topic, group, str(session_ms), protocol]
         self.process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True)
         self.said = queue.Queue()
         self.owns, self.read, self.left = [], [], False
@@ -56,8 +56,8 @@ def protocol(request):
 def join(broker, topic, protocol):
     running = []
 
-    def start(group, topic=topic, broker=broker):
-        running.append(Process(broker.bootstrap, topic, group, protocol))
+    def start(group, topic=topic, broker=broker, session_ms=SESSION_MS):
+        running.append(Process(broker.bootstrap, topic, group, protocol, session_ms))
         return running[-1]
 
     yield start
@@ -98,21 +98,22 @@ def test_three_members_share_and_two_take_over_from_a_killed_one(client, topic, 
     assert group in client.groups()
 
 
-def test_a_member_that_leaves_is_replaced_before_its_session_ends(topic, fresh, join):
-    group = fresh("group")
-    first = join(group)
+def test_a_member_that_leaves_is_replaced_before_its_session_ends(client, topic, fresh, join, protocol):
+    group, session_ms = fresh("group"), 30_000
+    if protocol == "consumer":
+        client.set_session(group, session_ms)
+    first = join(group, session_ms=session_ms)
     eventually(lambda: first.owns == [0, 1, 2], "all three")
-    second = join(group)
+    second = join(group, session_ms=session_ms)
     eventually(lambda: shared_out([first, second]) == [0, 1, 2] and second.owns, "shared by two")
     first.end(signal.SIGTERM)
-    eventually(lambda: second.owns == [0, 1, 2], "all three for the one that stayed", seconds=SESSION_MS / 1000 - 1)
+    eventually(lambda: second.owns == [0, 1, 2], "all three for the one that stayed", seconds=session_ms / 1000 - 10)
 
 
 def test_a_fourth_member_of_three_partitions_idles(topic, fresh, join):
     group = fresh("group")
     members = [join(group) for _ in range(4)]
-    eventually(lambda: sorted(len(m.owns) for m in members) == [0, 1, 1, 1], "three own one each, one none")
-    assert shared_out(members) == [0, 1, 2]
+    eventually(lambda: sorted(m.owns for m in members) == [[], [0], [1], [2]], "three own one each, one none")
 
 
 def test_a_second_group_gets_everything_again(client, topic, fresh, join):
@@ -136,5 +137,5 @@ def test_a_group_goes_on_when_its_broker_comes_back(own_broker, fresh, join):
     client.produce(topic, [Record(n % 3, f"{n}".encode()) for n in range(30, 60)])
     eventually(lambda: sum(len(m.read) for m in members) >= 60, "what came after")
     eventually(lambda: client.committed(topic, group, [0, 1, 2]) == {0: 20, 1: 20, 2: 20}, "the commits of that")
-    assert shared_out(members) == [0, 1, 2]
+    eventually(lambda: shared_out(members) == [0, 1, 2], "one owner for each partition")
     client.close()

@@ -1,11 +1,13 @@
 """Where reading starts: by offset, by time, by what a group has committed; and across restarts of the broker."""
 
+import time
+
 import pytest
 from client import Record, collect, eventually, load
 from conftest import LINE, create
 
 HOUR_MS = 3_600_000
-START_MS = 1_700_000_000_000
+START_MS = int(time.time() - 86_400) * 1000  # recent, or retention takes the records away
 
 
 def test_beginning_and_end_of_each_partition(client, topic):

@@ -1,10 +1,12 @@
 """What is produced comes back, byte for byte, in every compression the client knows."""
 
+import time
+
 import pytest
 from client import Record, load
 from conftest import LINE
 
-START_MS = 1_700_000_000_000
+START_MS = int(time.time() - 86_400) * 1000  # recent, or retention takes the records away
 
 
 def varied(count):

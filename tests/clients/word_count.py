@@ -10,7 +10,7 @@ from pathlib import Path
 
 from confluent_kafka import Consumer, Producer
 
-from environment import cached
+from environment import cached, maven
 
 DEADLINE = 120
 VERSION = "4.4.0"
@@ -25,11 +25,8 @@ CAN_BUILD = bool(shutil.which("javac") and shutil.which("mvn"))
 
 def build(home):
     (home / "pom.xml").write_text(POM)
-    for command in (
-        ["mvn", "-q", "-B", "dependency:copy-dependencies", "-DoutputDirectory=jars"],
-        ["javac", "-nowarn", "-cp", "jars/*", "-d", "classes", SOURCE],
-    ):
-        subprocess.run(command, cwd=home, check=True, stdout=sys.stderr)
+    maven(home, "-DoutputDirectory=jars")
+    subprocess.run(["javac", "-nowarn", "-cp", "jars/*", "-d", "classes", SOURCE], cwd=home, check=True, stdout=sys.stderr)
 
 
 def compiled():
@@ -45,7 +42,7 @@ class Application:
         self.folder = tempfile.mkdtemp(prefix="streams-")
         settings = [f"{key.replace('_', '.')}={value}" for key, value in settings.items()]
         self.process = subprocess.Popen(
-            ["java", "-Xmx256m", "-XX:TieredStopAtLevel=1", "-cp", classes, "WordCount",
+            ["java", "-Xmx256m", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-cp", classes, "WordCount",
              name, broker.bootstrap, self.folder, *settings],
             stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
         self.states, self.errors = [], []
@@ -70,7 +67,7 @@ def wait(what, condition, *applications):
 
 
 def write(broker, *lines):
-    producer = Producer({"bootstrap.servers": broker.bootstrap})
+    producer = Producer({"bootstrap.servers": broker.bootstrap, "enable.idempotence": True})
     for number, line in enumerate(lines):
         producer.produce("lines", line, key=str(number), partition=number % 3)
     assert producer.flush(DEADLINE) == 0

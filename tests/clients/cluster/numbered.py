@@ -4,6 +4,7 @@ import threading
 import time
 
 from confluent_kafka import Consumer, Producer, TopicPartition
+from seen import watermarks
 
 
 class Writer:
@@ -57,7 +58,7 @@ def read_all(bootstrap, topic):
     consumer = Consumer({"bootstrap.servers": bootstrap, "group.id": "reader", "enable.partition.eof": False})
     found = []
     try:
-        ends = {index: consumer.get_watermark_offsets(TopicPartition(topic, index), timeout=20)[1] for index in range(3)}
+        ends = [end for _, end in watermarks(bootstrap, topic, 3)]
         consumer.assign([TopicPartition(topic, index, 0) for index in range(3)])
         next_offsets = dict.fromkeys(range(3), 0)
         deadline = time.monotonic() + 60

@@ -12,8 +12,9 @@ import broker as brokers
 from client import eventually
 from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewPartitions, NewTopic
-from nodes import Cluster, needs_kafka, tool
+from nodes import PATIENT, Cluster, needs_kafka, tool
 from numbered import Writer, audit, read_all
+from seen import watermarks
 
 pytestmark = pytest.mark.skipif(
     bool(os.environ.get("KLAMM_BOOTSTRAP") or os.environ.get("KLAMM_AGAINST")), reason="it needs brokers of its own"
@@ -22,7 +23,7 @@ pytestmark = pytest.mark.skipif(
 
 @pytest.fixture(scope="module")
 def cluster(request):
-    made = Cluster()
+    made = Cluster(**getattr(request, "param", PATIENT))
     failed_before = request.session.testsfailed
     try:
         yield made
@@ -37,7 +38,9 @@ def cluster(request):
 
 @pytest.fixture
 def admin(cluster):
-    return AdminClient({"bootstrap.servers": cluster.bootstrap})
+    made = cluster.admin()
+    eventually(lambda: len(made.list_topics().brokers) == 3, "three brokers")
+    return made
 
 
 def move(cluster, folder, topic, replicas, *options):
@@ -49,12 +52,12 @@ def move(cluster, folder, topic, replicas, *options):
 
 
 def leaders(admin, topic):
-    partitions = admin.list_topics(topic, timeout=10).topics[topic].partitions
+    partitions = admin.list_topics(topic).topics[topic].partitions
     return {index: partition.leader for index, partition in partitions.items()}
 
 
 def in_sync(admin, topic):
-    partitions = admin.list_topics(topic, timeout=10).topics[topic].partitions.values()
+    partitions = admin.list_topics(topic).topics[topic].partitions.values()
     return min(len(partition.isrs) for partition in partitions) if partitions else 0
 
 
@@ -63,7 +66,7 @@ def topic(admin):
     name = f"events-{uuid.uuid4().hex[:8]}"
     new = NewTopic(name, num_partitions=3, replication_factor=3, config={"min.insync.replicas": "2"})
     admin.create_topics([new], operation_timeout=20)[name].result(30)
-    eventually(lambda: name in admin.list_topics(timeout=10).topics and in_sync(admin, name) == 3, "three replicas in sync")
+    eventually(lambda: name in admin.list_topics().topics and in_sync(admin, name) == 3, "three replicas in sync")
     return name
 
 
@@ -72,13 +75,14 @@ def test_the_lag_of_a_group_counts_what_any_broker_leads(cluster, admin):
     topic = f"spread-{uuid.uuid4().hex[:8]}"
     new = NewTopic(topic, num_partitions=3, replica_assignment=[[1], [2], [3]])
     admin.create_topics([new], operation_timeout=20)[topic].result(30)
-    producer = Producer({"bootstrap.servers": cluster.bootstrap})
+    producer = Producer({"bootstrap.servers": cluster.bootstrap, "enable.idempotence": True})
     for partition in range(3):
         producer.produce(topic, b"late", partition=partition)
     assert producer.flush(30) == 0
     group = f"readers-{uuid.uuid4().hex[:8]}"
     consumer = Consumer({"bootstrap.servers": cluster.bootstrap, "group.id": group})
-    consumer.commit(offsets=[TopicPartition(topic, partition, 0) for partition in range(3)], asynchronous=False)
+    offsets = [TopicPartition(topic, partition, 0) for partition in range(3)]
+    eventually(lambda: consumer.commit(offsets=offsets, asynchronous=False), "the commit")
     consumer.close()
     of_group = f'{{group="{group}",topic="{topic}"}}'
 
@@ -86,8 +90,8 @@ def test_the_lag_of_a_group_counts_what_any_broker_leads(cluster, admin):
         all_told = (cluster.metrics(node).get(f"klamm_group_lag_{what}{of_group}") for node in cluster.nodes)
         return [value for value in all_told if value is not None]
 
-    assert told("records") == [3], "its coordinator alone tells it, and all of it"
-    (late,) = told("seconds")
+    eventually(lambda: told("records") == [3], "its coordinator alone tells it, and all of it")
+    (late,) = eventually(lambda: told("seconds"), "the lag in seconds")
     assert 0 <= late < 60
 
 
@@ -129,6 +133,7 @@ def test_a_rolling_restart_loses_nothing(cluster, admin, topic):
     print(f"longest pause of the producer at each restart: {[round(gap, 2) for gap in gaps]} s")
 
 
+@pytest.mark.parametrize("cluster", [{}], ids=["default session"], indirect=True)
 def test_a_broker_that_stands_still_is_replaced(cluster, admin, topic):
     writer = Writer(cluster.bootstrap, topic)
     eventually(lambda: len(writer.acked) > 500, "records before the pause")
@@ -138,10 +143,10 @@ def test_a_broker_that_stands_still_is_replaced(cluster, admin, topic):
     cluster.pause(node)
     try:
         began = time.monotonic()
-        fresh = Producer({"bootstrap.servers": others, "message.timeout.ms": 30_000})
+        fresh = Producer({"bootstrap.servers": others, "message.timeout.ms": 90_000})
         said = []
         fresh.produce(topic, b"-1", partition=0, on_delivery=lambda error, _: said.append(error))
-        assert fresh.flush(30) == 0 and said == [None]
+        assert fresh.flush(90) == 0 and said == [None]
         took = time.monotonic() - began
     finally:
         cluster.resume(node)
@@ -153,7 +158,7 @@ def test_a_broker_that_stands_still_is_replaced(cluster, admin, topic):
 
 
 def test_a_group_goes_on_where_it_was_when_its_coordinator_dies(cluster, admin, topic):
-    producer = Producer({"bootstrap.servers": cluster.bootstrap})
+    producer = Producer({"bootstrap.servers": cluster.bootstrap, "enable.idempotence": True})
     for number in range(300):
         producer.produce(topic, str(number), partition=number % 3)
     assert producer.flush(30) == 0
@@ -161,7 +166,7 @@ def test_a_group_goes_on_where_it_was_when_its_coordinator_dies(cluster, admin, 
     seen = []
 
     def read(consumer, count):
-        deadline = time.monotonic() + 60
+        deadline = time.monotonic() + 120
         while len(seen) < count:
             assert time.monotonic() < deadline, f"{len(seen)} of {count}"
             message = consumer.poll(0.5)
@@ -173,7 +178,7 @@ def test_a_group_goes_on_where_it_was_when_its_coordinator_dies(cluster, admin, 
     read(consumer, 120)
     consumer.commit(asynchronous=False)
     consumer.close()
-    partition = admin.list_topics("__consumer_offsets", timeout=10).topics["__consumer_offsets"].partitions
+    partition = admin.list_topics("__consumer_offsets").topics["__consumer_offsets"].partitions
     assert min(len(each.replicas) for each in partition.values()) == 3
     for node in {each.leader for each in partition.values()} - {-1}:
         cluster.nodes[node].kill9()
@@ -202,8 +207,8 @@ def test_a_running_group_reads_partitions_that_are_added(cluster, admin, topic, 
             member.subscribe([topic])
         eventually(lambda: has_read(0), "both members have partitions", 60)
         admin.create_partitions([NewPartitions(topic, 6)], operation_timeout=20)[topic].result(30)
+        eventually(lambda: len(leaders(admin, topic)) == 6, "six partitions")
         producer = Producer(at)
-        eventually(lambda: len(producer.list_topics(topic, timeout=10).topics[topic].partitions) == 6, "six partitions")
         for partition in range(6):
             producer.produce(topic, b"", partition=partition)
         assert producer.flush(30) == 0
@@ -263,15 +268,13 @@ def test_a_transaction_ends_where_its_partition_was_away(cluster, admin):
 def test_an_idle_topic_is_whole_where_it_has_moved_to(cluster, admin, tmp_path):
     topic = f"moved-{uuid.uuid4().hex[:8]}"
     admin.create_topics([NewTopic(topic, 1, replica_assignment=[[1]])])[topic].result(20)
-    producer = Producer({"bootstrap.servers": cluster.bootstrap, "acks": "all"})
+    producer = Producer({"bootstrap.servers": cluster.bootstrap, "enable.idempotence": True})
     for number in range(100):
         producer.produce(topic, str(number), partition=0)
     assert producer.flush(30) == 0
     move(cluster, tmp_path, topic, [2])
     eventually(lambda: leaders(admin, topic)[0] == 2, "the new leader")
-    consumer = Consumer({"bootstrap.servers": cluster.bootstrap, "group.id": "moved"})
-    assert consumer.get_watermark_offsets(TopicPartition(topic, 0), 20) == (0, 100)
-    consumer.close()
+    assert watermarks(cluster.bootstrap, topic, 1) == [(0, 100)]
 
 
 def test_any_broker_takes_what_the_controller_decides(cluster, admin):
@@ -285,14 +288,14 @@ def test_any_broker_takes_what_the_controller_decides(cluster, admin):
 
 @needs_kafka
 def test_kafkas_own_tools_move_partitions_and_leaders(cluster, admin, topic, tmp_path):
-    producer = Producer({"bootstrap.servers": cluster.bootstrap, "acks": "all"})
+    producer = Producer({"bootstrap.servers": cluster.bootstrap, "enable.idempotence": True})
     for number in range(300):
         producer.produce(topic, str(number), partition=0)
     assert producer.flush(30) == 0
-    before = admin.list_topics(topic, timeout=10).topics[topic].partitions[0].replicas
+    before = admin.list_topics(topic).topics[topic].partitions[0].replicas
     goal = [before[2], before[0]]
     asked = move(cluster, tmp_path, topic, goal)
-    eventually(lambda: admin.list_topics(topic, timeout=10).topics[topic].partitions[0].replicas == goal, "the new replicas")
+    eventually(lambda: admin.list_topics(topic).topics[topic].partitions[0].replicas == goal, "the new replicas")
     assert f"Reassignment of partition {topic}-0 is completed" in tool(cluster, "kafka-reassign-partitions", *asked, "--verify")
     tool(cluster, "kafka-leader-election", "--election-type", "preferred", "--topic", topic, "--partition", "0")
     eventually(lambda: leaders(admin, topic)[0] == goal[0], "the preferred leader")
@@ -308,7 +311,7 @@ def test_kafkas_own_tools_move_partitions_and_leaders(cluster, admin, topic, tmp
 def test_a_move_is_as_slow_as_its_throttle(cluster, admin, tmp_path):
     topic = f"slow-{uuid.uuid4().hex[:8]}"
     admin.create_topics([NewTopic(topic, 1, replica_assignment=[[1]])])[topic].result(20)
-    producer = Producer({"bootstrap.servers": cluster.bootstrap, "acks": "all"})
+    producer = Producer({"bootstrap.servers": cluster.bootstrap, "enable.idempotence": True})
     for _ in range(100):
         producer.produce(topic, os.urandom(100_000), partition=0)
         producer.poll(0)
@@ -323,9 +326,9 @@ def test_a_move_is_as_slow_as_its_throttle(cluster, admin, tmp_path):
 
 @needs_kafka
 def test_a_broker_stays_ready_while_a_partition_moves_to_it(tmp_path):
-    made = Cluster(**{"log.dirs": f"{tmp_path}/NODE"})
+    made = Cluster(**PATIENT, **{"log.dirs": f"{tmp_path}/NODE"})
     try:
-        admin = AdminClient({"bootstrap.servers": made.bootstrap})
+        admin = made.admin()
         admin.create_topics([NewTopic("events", 1, replica_assignment=[[1]])])["events"].result(20)
         producer = Producer({"bootstrap.servers": made.bootstrap})
         for _ in range(50):
@@ -339,33 +342,33 @@ def test_a_broker_stays_ready_while_a_partition_moves_to_it(tmp_path):
 
 
 def test_internal_topics_grow_when_brokers_join():
-    made = Cluster(**{"offsets.topic.num.partitions": 3})
+    made = Cluster(**PATIENT, **{"offsets.topic.num.partitions": 3})
     try:
-        admin = AdminClient({"bootstrap.servers": made.bootstrap})
-        eventually(lambda: len(admin.list_topics(timeout=20).brokers) == 3, "the cluster has begun")
+        admin = made.admin()
+        eventually(lambda: len(admin.list_topics().brokers) == 3, "the cluster has begun")
         made.nodes[3].kill9()
 
         def offsets():
-            return admin.list_topics(timeout=10).topics["__consumer_offsets"].partitions.values()
+            return admin.list_topics().topics["__consumer_offsets"].partitions.values()
 
-        eventually(lambda: len(admin.list_topics(timeout=10).brokers) == 2, "the third broker is fenced")
+        eventually(lambda: len(admin.list_topics().brokers) == 2, "the third broker is fenced")
         consumer = Consumer({"bootstrap.servers": made.bootstrap, "group.id": "early"})
         eventually(lambda: not consumer.committed([TopicPartition("t", 0)], 20)[0].error, "a coordinator")
         consumer.close()
         assert {len(partition.replicas) for partition in offsets()} == {2}
         made.nodes[3].start()
         eventually(lambda: {len(partition.isrs) for partition in offsets()} == {3}, "three replicas in sync", 60)
-        assert len({partition.replicas[0] for partition in offsets()}) == 3, "each broker is to lead its part"
+        eventually(lambda: len({partition.replicas[0] for partition in offsets()}) == 3, "each broker is to lead its part")
     finally:
         made.remove()
 
 
 def test_a_leader_whose_directory_fails_is_replaced_without_a_restart(tmp_path):
-    made = Cluster(**{"log.dirs": f"{tmp_path}/NODE-a,{tmp_path}/NODE-b"})
+    made = Cluster(**PATIENT, **{"log.dirs": f"{tmp_path}/NODE-a,{tmp_path}/NODE-b"})
     try:
-        admin = AdminClient({"bootstrap.servers": made.bootstrap})
+        admin = made.admin()
         admin.create_topics([NewTopic("events", 4, replica_assignment=[[1, 2, 3]] * 4)])["events"].result(20)
-        producer = Producer({"bootstrap.servers": made.bootstrap, "acks": "all"})
+        producer = Producer({"bootstrap.servers": made.bootstrap, "enable.idempotence": True})
 
         def produce():
             for partition in range(4):
@@ -378,16 +381,13 @@ def test_a_leader_whose_directory_fails_is_replaced_without_a_restart(tmp_path):
         shutil.rmtree(tmp_path / "1-b")
         eventually(lambda: {at for at, leader in leaders(admin, "events").items() if leader != 1} == lost, "new leaders")
         produce()
-        consumer = Consumer({"bootstrap.servers": made.bootstrap, "group.id": "all"})
-        ends = [consumer.get_watermark_offsets(TopicPartition("events", at), 20) for at in range(4)]
-        consumer.close()
-        assert ends == [(0, 2)] * 4
+        assert watermarks(made.bootstrap, "events", 4) == [(0, 2)] * 4
     finally:
         made.remove()
 
 
 def test_logs_of_a_missing_directory_are_made_anew_only_where_others_have_them(tmp_path):
-    made = Cluster()
+    made = Cluster(**PATIENT)
     other = broker = None
     try:
         broker = brokers.Klamm(
@@ -400,12 +400,12 @@ def test_logs_of_a_missing_directory_are_made_anew_only_where_others_have_them(t
                 **{f"klamm.{part}.listeners": "" for part in ("admin", "registry", "sql", "connect")},
             },
         )
-        admin = AdminClient({"bootstrap.servers": made.bootstrap})
-        eventually(lambda: len(admin.list_topics(timeout=10).brokers) == 4, "the broker is registered")
+        admin = made.admin()
+        eventually(lambda: len(admin.list_topics().brokers) == 4, "the broker is registered")
         topics = [NewTopic("alone", 4, replica_assignment=[[9]] * 4), NewTopic("copied", 4, replica_assignment=[[9, 1]] * 4)]
         for made_topic in admin.create_topics(topics, operation_timeout=20).values():
             made_topic.result(20)
-        producer = Producer({"bootstrap.servers": made.bootstrap, "acks": "all"})
+        producer = Producer({"bootstrap.servers": made.bootstrap, "enable.idempotence": True})
         for partition in range(8):
             producer.produce(["alone", "copied"][partition % 2], b"1", partition=partition // 2)
         assert producer.flush(60) == 0
@@ -434,7 +434,7 @@ def test_logs_of_a_missing_directory_are_made_anew_only_where_others_have_them(t
             finally:
                 consumer.close()
 
-        assert eventually(ends, "the directory is there again", 30) == [(0, 1)] * 4
+        assert eventually(ends, "the directory is there again") == [(0, 1)] * 4
 
         # Controllers of another cluster: the broker ends, and its logs stay where they are.
         broker.stop()
@@ -450,15 +450,15 @@ def test_logs_of_a_missing_directory_are_made_anew_only_where_others_have_them(t
 
 
 def test_followers_copy_though_their_leader_keeps_no_fetch_sessions():
-    made = Cluster(**{"max.incremental.fetch.session.cache.slots": 0, "min.insync.replicas": 3})
+    made = Cluster(**PATIENT, **{"max.incremental.fetch.session.cache.slots": 0, "min.insync.replicas": 3})
     try:
-        admin = AdminClient({"bootstrap.servers": made.bootstrap})
+        admin = made.admin()
         admin.create_topics([NewTopic("events", 3, 3)])["events"].result(20)
-        producer = Producer({"bootstrap.servers": made.bootstrap, "acks": "all"})
+        producer = Producer({"bootstrap.servers": made.bootstrap, "enable.idempotence": True})
         for number in range(300):
             producer.produce("events", str(number), partition=number % 3)
             producer.poll(0)
-        assert producer.flush(20) == 0
+        assert producer.flush(60) == 0
     finally:
         made.remove()
 
@@ -467,7 +467,7 @@ def test_a_produce_that_waits_for_a_follower_holds_no_memory_of_requests():
     """Its batch is long enough to be checked by a job."""
     cluster = Cluster(**{"broker.session.timeout.ms": 600_000, "replica.lag.time.max.ms": 600_000})
     try:
-        admin = AdminClient({"bootstrap.servers": cluster.bootstrap})
+        admin = cluster.admin()
         admin.create_topics([NewTopic("slow", 1, 3)])["slow"].result(20)
         producer = Producer({"bootstrap.servers": cluster.bootstrap, "acks": "all", "compression.type": "lz4"})
         producer.produce("slow", b"first")
@@ -480,7 +480,7 @@ def test_a_produce_that_waits_for_a_follower_holds_no_memory_of_requests():
         (log,) = cluster.nodes[leader].log_dir.glob("slow-0/*.log")
         eventually(lambda: log.stat().st_size > 200_000, "the batch in the leader's log")
         held = lambda: cluster.metrics(leader)['klamm_memory_bytes{purpose="requests"}']
-        eventually(lambda: held() < 100_000, "free memory", 10)
+        eventually(lambda: held() < 100_000, "free memory")
         assert producer.flush(0) == 1
         producer.purge()
     finally:

@@ -59,7 +59,7 @@ def test_the_compose_file_makes_a_cluster(tmp_path):
 
         eventually(brokers_there, "three brokers", 60)
         admin.create_topics([NewTopic("events", 3)], operation_timeout=20)["events"].result(30)
-        partitions = admin.list_topics("events", timeout=10).topics["events"].partitions.values()
+        partitions = eventually(lambda: admin.list_topics(timeout=10).topics.get("events"), "the topic").partitions.values()
         assert {len(partition.replicas) for partition in partitions} == {3}
         producer = Producer({"bootstrap.servers": bootstrap, "acks": "all"})
         producer.produce("events", b"1")

@@ -8,8 +8,8 @@ import time
 import broker as brokers
 import pytest
 from client import eventually
-from confluent_kafka.admin import AdminClient, NewTopic
-from nodes import Cluster
+from confluent_kafka.admin import NewTopic
+from nodes import Admin, Cluster
 
 pytestmark = pytest.mark.skipif(
     bool(os.environ.get("KLAMM_BOOTSTRAP") or os.environ.get("KLAMM_AGAINST")), reason="it needs brokers of its own"
@@ -62,8 +62,8 @@ def fetched(connection):
 
 
 def create_topic(nodes):
-    admin = AdminClient({"bootstrap.servers": ",".join(node.bootstrap for node in nodes.values())})
-    eventually(lambda: len(admin.list_topics(timeout=DEADLINE).brokers) == len(nodes), "all brokers", DEADLINE)
+    admin = Admin(nodes.values())
+    eventually(lambda: len(admin.list_topics().brokers) == len(nodes), "all brokers", DEADLINE)
     admin.create_topics([NewTopic("events", 1, len(nodes))])["events"].result(DEADLINE)
 
 
@@ -139,8 +139,8 @@ def test_offsets_are_read_while_too_few_replicas_are_in_sync_for_a_write():
         asked = ask(cluster.nodes[coordinator], "a")
         cluster.nodes[follower].kill9()
         assert fetched(asked) == (1, 0)
-        admin = AdminClient({"bootstrap.servers": cluster.nodes[coordinator].bootstrap})
-        in_sync = lambda: admin.list_topics(timeout=DEADLINE).topics["__consumer_offsets"].partitions[0].isrs
+        admin = cluster.admin()
+        in_sync = lambda: admin.list_topics().topics["__consumer_offsets"].partitions[0].isrs
         eventually(lambda: len(in_sync()) == 2, "a smaller ISR", DEADLINE)
         assert fetched(ask(cluster.nodes[coordinator], "a")) == (1, 0)
     finally:

@@ -4,9 +4,10 @@ import os
 
 import pytest
 from client import eventually
-from confluent_kafka import Consumer, Producer, TopicPartition
-from confluent_kafka.admin import AdminClient, NewTopic
-from nodes import Cluster
+from confluent_kafka import Producer
+from confluent_kafka.admin import NewTopic
+from nodes import PATIENT, Cluster
+from seen import watermarks
 from small_disk import MIB, SmallDisk
 
 pytestmark = pytest.mark.skipif(
@@ -18,13 +19,13 @@ def test_a_leader_with_a_full_disk_is_replaced(tmp_path):
     disk = SmallDisk(tmp_path / "small")
     made = None
     try:
-        made = Cluster(disks={1: disk}, **{"log.segment.bytes": 4 * MIB})
-        admin = AdminClient({"bootstrap.servers": made.bootstrap})
+        made = Cluster(disks={1: disk}, **PATIENT, **{"log.segment.bytes": 4 * MIB})
+        admin = made.admin()
         new = NewTopic("events", 1, replica_assignment=[[1, 2, 3]], config={"min.insync.replicas": "2"})
         admin.create_topics([new], operation_timeout=20)["events"].result(30)
 
         def partition():
-            return admin.list_topics("events", timeout=10).topics["events"].partitions[0]
+            return admin.list_topics("events").topics["events"].partitions[0]
 
         eventually(lambda: partition().leader == 1 and len(partition().isrs) == 3, "broker 1 leads three in sync")
         producer = Producer({"bootstrap.servers": made.bootstrap, "acks": "all", "enable.idempotence": True})
@@ -43,9 +44,7 @@ def test_a_leader_with_a_full_disk_is_replaced(tmp_path):
 
         disk.make_room()
         eventually(lambda: len(partition().isrs) == 3, "broker 1 has copied the rest", 60)
-        consumer = Consumer({"bootstrap.servers": made.bootstrap, "group.id": "all"})
-        assert consumer.get_watermark_offsets(TopicPartition("events", 0), 20) == (0, 1_000)
-        consumer.close()
+        assert watermarks(made.bootstrap, "events", 1) == [(0, 1_000)]
     finally:
         if made:
             made.remove()

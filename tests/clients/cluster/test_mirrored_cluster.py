@@ -5,9 +5,8 @@ import os
 import pytest
 from broker import Klamm, quiet_port
 from client import eventually
-from confluent_kafka.admin import AdminClient
 from mirroring import RECORDS, SOURCE, Follower, Steady, compare, end, fill
-from nodes import Cluster
+from nodes import PATIENT, Cluster
 
 pytestmark = pytest.mark.skipif(
     bool(os.environ.get("KLAMM_BOOTSTRAP") or os.environ.get("KLAMM_AGAINST")), reason="it needs brokers of its own"
@@ -17,13 +16,13 @@ pytestmark = pytest.mark.skipif(
 def test_replicas_of_a_mirror_have_the_same_records():
     source, mirror, follower = Klamm(quiet_port(), **SOURCE), None, None
     try:
-        mirror = Cluster(**{"default.replication.factor": 3, "min.insync.replicas": 2})
+        mirror = Cluster(**PATIENT, **{"default.replication.factor": 3, "min.insync.replicas": 2})
         transactional = fill(source.bootstrap)
         follower, steady = Follower(source, mirror), Steady(source.bootstrap)
-        admin = AdminClient({"bootstrap.servers": mirror.bootstrap})
+        admin = mirror.admin()
 
         def partitions():
-            topics = admin.list_topics(timeout=10).topics
+            topics = admin.list_topics().topics
             every = [partition for topic in topics.values() for partition in topic.partitions.values()]
             return every if "steady" in topics else []
 
@@ -40,9 +39,6 @@ def test_replicas_of_a_mirror_have_the_same_records():
             eventually(is_whole, "all replicas are in sync", 180)
         steady.arrive()
         follower.switch()
-        # The switch does not wait for the marker that aborts the open transaction.
-        stable = end(source.bootstrap, "orders", 2)
-        eventually(lambda: end(mirror.bootstrap, "orders", 2) > stable, "the marker is committed")
         # Those that lead now have copied what the others were given.
         mirror.nodes[1].kill9()
         eventually(lambda: all(one.leader in (2, 3) for one in partitions()), "others lead")

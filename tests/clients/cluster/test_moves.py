@@ -13,7 +13,7 @@ from client import eventually
 from confluent_kafka import Producer
 from confluent_kafka.admin import AdminClient, NewTopic
 from credentials import Authority
-from nodes import Cluster
+from nodes import Cluster, agree
 from numbered import Writer, audit
 
 pytestmark = pytest.mark.skipif(
@@ -31,6 +31,7 @@ def start():
 
     def start(node, roles, voters, **more):
         started.append(brokers.Klamm(**settings(node, roles, voters, brokers.quiet_port()) | more))
+        started[-1].peers = started
         return started[-1]
 
     yield start
@@ -51,6 +52,8 @@ def settings(node, roles, voters, port):
 
 
 def klamm(node, words, status=0):
+    # The command may ask any broker.
+    agree(getattr(node, "peers", []))
     command = [brokers.klamm_binary(), *words.split(), "--bootstrap", node.bootstrap]
     ended = subprocess.run(command, capture_output=True, text=True, timeout=120)
     assert status in (None, ended.returncode), ended.stdout + ended.stderr

@@ -5,8 +5,8 @@ import os
 import pytest
 from client import eventually
 from confluent_kafka import Consumer, Producer, TopicPartition
-from confluent_kafka.admin import AdminClient, NewTopic
-from nodes import Cluster, needs_kafka, tool
+from confluent_kafka.admin import NewTopic
+from nodes import PATIENT, Cluster, needs_kafka, tool
 
 pytestmark = pytest.mark.skipif(
     bool(os.environ.get("KLAMM_BOOTSTRAP") or os.environ.get("KLAMM_AGAINST")), reason="it needs brokers of its own"
@@ -18,7 +18,7 @@ COUNT = 300
 
 @pytest.fixture(scope="module")
 def cluster():
-    made = Cluster(**{"broker.rack": "rack-NODE", "replica.selector.class": BY_RACK})
+    made = Cluster(**PATIENT, **{"broker.rack": "rack-NODE", "replica.selector.class": BY_RACK})
     try:
         yield made
     finally:
@@ -27,10 +27,10 @@ def cluster():
 
 def filled(cluster, topic):
     """A topic that broker 1 leads and all brokers have, with some records."""
-    admin = AdminClient({"bootstrap.servers": cluster.bootstrap})
+    admin = cluster.admin()
     admin.create_topics([NewTopic(topic, 1, replica_assignment=[[1, 2, 3]])])[topic].result(20)
-    eventually(lambda: len(admin.list_topics(topic, timeout=10).topics[topic].partitions[0].isrs) == 3, "three in sync")
-    producer = Producer({"bootstrap.servers": cluster.bootstrap, "acks": "all"})
+    eventually(lambda: len(admin.list_topics(topic).topics[topic].partitions[0].isrs) == 3, "three in sync")
+    producer = Producer({"bootstrap.servers": cluster.bootstrap, "enable.idempotence": True})
     for number in range(COUNT):
         producer.produce(topic, str(number), partition=0)
     assert producer.flush(30) == 0
@@ -55,7 +55,7 @@ def test_a_consumer_reads_from_the_replica_in_its_rack(cluster):
     assert readers(cluster, "near") == {3}
 
     # Records that come later are read there as well.
-    producer = Producer({"bootstrap.servers": cluster.bootstrap, "acks": "all"})
+    producer = Producer({"bootstrap.servers": cluster.bootstrap, "enable.idempotence": True})
     producer.produce("near", b"later", partition=0)
     assert producer.flush(30) == 0
     assert [message.value() for message in consumer.consume(1, 30)] == [b"later"]

@@ -9,8 +9,8 @@ import broker as brokers
 import pytest
 from client import eventually
 from confluent_kafka import Consumer, Producer, TopicPartition
-from confluent_kafka.admin import AdminClient, NewTopic
-from nodes import Cluster
+from confluent_kafka.admin import NewTopic
+from nodes import PATIENT, Cluster
 
 pytestmark = pytest.mark.skipif(
     bool(os.environ.get("KLAMM_BOOTSTRAP") or os.environ.get("KLAMM_AGAINST")), reason="it needs brokers of its own"
@@ -34,17 +34,17 @@ def test_nodes_replicate_over_tls_with_a_login_and_a_stranger_stays_outside(tmp_
         "authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
         "super.users": "User:ANONYMOUS;User:CN=broker;User:node",
     }
-    cluster = Cluster(between="BROKERS", **settings, **certificates(tmp_path / "ours"))
+    cluster = Cluster(between="BROKERS", **PATIENT, **settings, **certificates(tmp_path / "ours"))
     stranger = None
     try:
-        admin = AdminClient({"bootstrap.servers": cluster.bootstrap})
+        admin = cluster.admin()
         admin.create_topics([NewTopic("events", 1, 3)], operation_timeout=20)["events"].result(30)
 
         def partition():
-            return admin.list_topics("events", timeout=10).topics["events"].partitions[0]
+            return admin.list_topics("events").topics["events"].partitions[0]
 
         eventually(lambda: len(partition().isrs) == 3, "three replicas in sync")
-        producer = Producer({"bootstrap.servers": cluster.bootstrap, "acks": "all"})
+        producer = Producer({"bootstrap.servers": cluster.bootstrap, "enable.idempotence": True})
         for number in range(100):
             producer.produce("events", str(number))
         assert producer.flush(30) == 0
@@ -65,8 +65,8 @@ def test_nodes_replicate_over_tls_with_a_login_and_a_stranger_stays_outside(tmp_
         with open(tmp_path / "log", "wb") as log:
             stranger = subprocess.Popen([brokers.klamm_binary(), tmp_path / "server.properties"], stdout=log, stderr=log)
         eventually(lambda: "is not reached at" in (tmp_path / "log").read_text(), "the stranger says that it stays outside")
-        assert "certificate" in (tmp_path / "log").read_text()
-        assert len(admin.list_topics(timeout=10).brokers) == 3
+        eventually(lambda: "certificate" in (tmp_path / "log").read_text(), "the stranger says why")
+        assert len(admin.list_topics().brokers) == 3
 
         leader = partition().leader
         cluster.nodes[leader].kill9()
@@ -91,18 +91,18 @@ def test_the_console_of_one_broker_reads_what_others_lead_over_tls(tmp_path):
         "sasl.enabled.mechanisms": "SCRAM-SHA-256",
         "klamm.users": "SCRAM-SHA-256=[name=alice,password=wonderland]",
     }
-    cluster = Cluster(between="BROKERS", more=["LOGINS"], **settings, **certificates(tmp_path))
+    cluster = Cluster(between="BROKERS", more=["LOGINS"], **PATIENT, **settings, **certificates(tmp_path))
     try:
-        admin = AdminClient({"bootstrap.servers": cluster.bootstrap})
+        admin = cluster.admin()
         admin.create_topics([NewTopic("events", 3, 1)], operation_timeout=20)["events"].result(30)
-        partitions = admin.list_topics("events", timeout=10).topics["events"].partitions.values()
+        partitions = admin.list_topics("events").topics["events"].partitions.values()
         assert {partition.leader for partition in partitions} == {1, 2, 3}
-        producer = Producer({"bootstrap.servers": cluster.bootstrap})
+        producer = Producer({"bootstrap.servers": cluster.bootstrap, "enable.idempotence": True})
         for partition in range(3):
             producer.produce("events", "x", partition=partition)
         assert producer.flush(30) == 0
 
-        console = cluster.said()[1].rsplit("admin: listening on ", 1)[1].split()[0]
+        console = cluster.admin_url(1)
         credentials = json.dumps({"user": "alice", "password": "wonderland"}).encode()
         signing_in = Request(f"{console}/api/v1/session", credentials, {"content-type": "application/json"})
         with urlopen(signing_in, timeout=30) as session:
@@ -117,7 +117,7 @@ def test_the_console_of_one_broker_reads_what_others_lead_over_tls(tmp_path):
 def test_brokers_that_are_not_the_controller_get_their_first_users_too():
     cluster = Cluster(**{"klamm.users": "SCRAM-SHA-256=[name=userNODE,password=secret]"})
     try:
-        admin = AdminClient({"bootstrap.servers": cluster.bootstrap})
+        admin = cluster.admin()
         wanted = {"user1", "user2", "user3"}
         eventually(lambda: set(admin.describe_user_scram_credentials().result(30)) == wanted, "the first users")
     finally:

@@ -8,8 +8,8 @@ import confluent_kafka
 import pytest
 from client import eventually
 from confluent_kafka import Producer
-from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, NewTopic, ResourceType
-from nodes import Cluster
+from confluent_kafka.admin import AlterConfigOpType, ConfigEntry, ConfigResource, NewTopic, ResourceType
+from nodes import PATIENT, Cluster
 
 pytestmark = [
     pytest.mark.skipif(
@@ -24,7 +24,7 @@ DEADLINE = 90
 
 @pytest.fixture
 def cluster():
-    made = Cluster(**{
+    made = Cluster(**PATIENT, **{
         "share.coordinator.state.topic.num.partitions": 5,
         "group.share.min.heartbeat.interval.ms": 500,
         "group.share.heartbeat.interval.ms": 500,
@@ -36,15 +36,16 @@ def cluster():
 
 
 def test_what_is_acknowledged_never_comes_again_whichever_broker_is_killed(cluster):
-    admin = AdminClient({"bootstrap.servers": cluster.bootstrap})
+    admin = cluster.admin()
     topic = f"share-{uuid.uuid4().hex[:8]}"
-    admin.create_topics([NewTopic(topic, 3, 3, config={"min.insync.replicas": "2"})])[topic].result(30)
     earliest = ConfigEntry("share.auto.offset.reset", "earliest", incremental_operation=AlterConfigOpType.SET)
     for altered in admin.incremental_alter_configs(
         [ConfigResource(ResourceType.GROUP, topic, incremental_configs=[earliest])]
     ).values():
         altered.result(30)
-    producer = Producer({"bootstrap.servers": cluster.bootstrap})
+    # A broker that knows the topic then knows the setting too.
+    admin.create_topics([NewTopic(topic, 3, 3, config={"min.insync.replicas": "2"})])[topic].result(30)
+    producer = Producer({"bootstrap.servers": cluster.bootstrap, "enable.idempotence": True})
     member = confluent_kafka.ShareConsumer({
         "bootstrap.servers": cluster.bootstrap,
         "group.id": topic,
@@ -82,11 +83,11 @@ def test_what_is_acknowledged_never_comes_again_whichever_broker_is_killed(clust
         node.kill9()
         read(wanted)
         node.start()
-        partitions = admin.list_topics(topic, timeout=10).topics[topic].partitions
+        partitions = admin.list_topics(topic).topics[topic].partitions
         assert len(partitions) == 3
         eventually(
             lambda: all(
-                len(partition.isrs) == 3 for partition in admin.list_topics(topic, timeout=10).topics[topic].partitions.values()
+                len(partition.isrs) == 3 for partition in admin.list_topics(topic).topics[topic].partitions.values()
             ),
             "three replicas in sync",
         )

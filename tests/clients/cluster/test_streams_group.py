@@ -4,8 +4,8 @@ import os
 
 import pytest
 from client import eventually
-from confluent_kafka.admin import AdminClient, NewTopic
-from nodes import Cluster
+from confluent_kafka.admin import NewTopic
+from nodes import PATIENT, Cluster
 from word_count import CAN_BUILD, DEADLINE, Application, Counts, compiled, wait, write
 
 pytestmark = [
@@ -18,7 +18,7 @@ pytestmark = [
 
 @pytest.fixture
 def cluster():
-    made = Cluster(**{
+    made = Cluster(**PATIENT, **{
         "default.replication.factor": 3,
         "min.insync.replicas": 2,
         "group.streams.min.heartbeat.interval.ms": 500,
@@ -30,7 +30,7 @@ def cluster():
 
 
 def test_an_application_counts_on_whichever_broker_is_killed(cluster):
-    admin = AdminClient({"bootstrap.servers": cluster.bootstrap})
+    admin = cluster.admin()
     for created in admin.create_topics([NewTopic("lines", 3, 3), NewTopic("counts", 1, 3)]).values():
         created.result(DEADLINE)
     # At least once: a crash may repeat a count. In transactions it does not.
@@ -47,7 +47,7 @@ def test_an_application_counts_on_whichever_broker_is_killed(cluster):
             eventually(
                 lambda: all(
                     len(partition.isrs) == 3
-                    for topic in admin.list_topics(timeout=10).topics.values()
+                    for topic in admin.list_topics().topics.values()
                     for partition in topic.partitions.values()
                 ),
                 "three replicas in sync",

@@ -9,22 +9,29 @@ import time
 import broker as brokers
 import pytest
 from client import eventually
-from confluent_kafka.admin import AdminClient, NewTopic
-from nodes import Cluster, needs_kafka
+from confluent_kafka.admin import NewTopic
+from nodes import PATIENT, Admin, Cluster, needs_kafka
 
 pytestmark = pytest.mark.skipif(
     bool(os.environ.get("KLAMM_BOOTSTRAP") or os.environ.get("KLAMM_AGAINST")), reason="it needs brokers of its own"
 )
 
 
+def voters_of(node):
+    """None are known while a broker that `klamm cluster` asks does not answer."""
+    command = [brokers.klamm_binary(), "cluster", "--bootstrap", node.bootstrap, "--format", "json"]
+    ended = subprocess.run(command, stdout=subprocess.PIPE, timeout=120)
+    return sorted(voter["voter"] for voter in json.loads(ended.stdout)["voters"]) if ended.returncode == 0 else []
+
+
 def test_a_voter_whose_disk_is_lost_is_replaced():
-    cluster = Cluster()
+    cluster = Cluster(**PATIENT)
     try:
-        admin = AdminClient({"bootstrap.servers": cluster.bootstrap})
+        admin = cluster.admin()
         admin.create_topics([NewTopic("events", 3, 3)], operation_timeout=20)["events"].result(30)
 
         def in_sync():
-            return min(len(each.isrs) for each in admin.list_topics("events", timeout=10).topics["events"].partitions.values())
+            return min(len(each.isrs) for each in admin.list_topics("events").topics["events"].partitions.values())
 
         eventually(lambda: in_sync() == 3, "three replicas in sync")
         lost = cluster.nodes[3]
@@ -43,18 +50,18 @@ def test_a_voter_whose_disk_is_lost_is_replaced():
         lost.start()
         eventually(lambda: in_sync() == 3, "three replicas in sync again", 60)
 
-        command[2:] = ["--bootstrap", cluster.nodes[1].bootstrap, "--format", "json"]
-        eventually(lambda: len(json.loads(subprocess.check_output(command, timeout=60))["voters"]) == 3, "three voters")
+        eventually(lambda: voters_of(cluster.nodes[1]) == [1, 2, 3], "three voters")
         # Its vote counts: with it and one other, topics are made.
         cluster.nodes[1].kill9()
-        rest = AdminClient({"bootstrap.servers": f"{cluster.nodes[2].bootstrap},{lost.bootstrap}"})
+        rest = Admin([cluster.nodes[2], lost])
+        eventually(lambda: set(rest.list_topics().brokers) == {2, 3}, "the first broker is fenced")
         rest.create_topics([NewTopic("later", 1, 2)], operation_timeout=20)["later"].result(30)
     finally:
         cluster.remove()
 
 
 def test_voters_are_added():
-    cluster = Cluster()
+    cluster = Cluster(**PATIENT)
     added = {}
     try:
         voters = cluster.nodes[1].settings["controller.quorum.voters"]
@@ -70,15 +77,12 @@ def test_voters_are_added():
             added[node] = brokers.Klamm(port, **{**cluster.nodes[1].settings, **own})
             subprocess.run([brokers.klamm_binary(), "cluster", *at, "add-voter", str(node)], check=True, timeout=60)
 
-        command = [brokers.klamm_binary(), "cluster", *at, "--format", "json"]
-        told = json.loads(subprocess.check_output(command, timeout=60))["voters"]
-        assert sorted(voter["voter"] for voter in told) == [1, 2, 3, 4, 5]
+        assert eventually(lambda: voters_of(cluster.nodes[1]), "the voters") == [1, 2, 3, 4, 5]
         # Three of five are a majority only with their votes.
         cluster.nodes[1].kill9()
         cluster.nodes[2].kill9()
-        rest = ",".join(node.bootstrap for node in (cluster.nodes[3], *added.values()))
-        admin = AdminClient({"bootstrap.servers": rest})
-        eventually(lambda: len(admin.list_topics(timeout=10).brokers) == 3, "the others are fenced", 30)
+        admin = Admin([cluster.nodes[3], *added.values()])
+        eventually(lambda: set(admin.list_topics().brokers) == {3, 4, 5}, "the others are fenced")
         admin.create_topics([NewTopic("later", 1, 3)], operation_timeout=20)["later"].result(30)
     finally:
         for node in added.values():
@@ -90,7 +94,7 @@ def test_voters_are_added():
 
 @needs_kafka
 def test_kafkas_tools_learn_from_a_controller_when_each_voter_was_last_heard_from():
-    cluster = Cluster()
+    cluster = Cluster(**PATIENT)
     try:
         controller = cluster.nodes[1].settings["listeners"].split("CONTROLLER://")[1]
         command = [brokers.kafka_launcher(), "tool", "kafka-metadata-quorum", "--bootstrap-controller", controller]

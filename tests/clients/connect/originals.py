@@ -10,15 +10,14 @@ import os
 import shutil
 import signal
 import subprocess
-import sys
 import tempfile
 import time
 from pathlib import Path
 
 import pytest
 from broker import kafka_launcher, quiet_port
-from environment import cached
-from worker import Connect
+from environment import cached, maven
+from worker import Connect, Refused
 
 START_SECONDS = 120
 JSON = "org.apache.kafka.connect.json.JsonConverter"
@@ -33,8 +32,7 @@ def debezium():
     pom = Path(__file__).with_name("debezium.xml")
 
     def make(home):
-        command = ["mvn", "-q", "-B", "-f", pom, "dependency:copy-dependencies", f"-DoutputDirectory={home}/debezium"]
-        subprocess.run(command, check=True, stdout=sys.stderr)
+        maven(home, "-f", pom, f"-DoutputDirectory={home}/debezium")
 
     try:
         return cached("debezium", pom.read_bytes(), make)
@@ -82,7 +80,7 @@ class Original:
         while True:
             try:
                 return self.connect.ask("GET", "/connectors")
-            except (json.JSONDecodeError, OSError):
+            except (json.JSONDecodeError, OSError, Refused):
                 said = (self.dir / "log").read_text()[-4000:]
                 assert self.process.poll() is None and time.monotonic() < deadline, said
                 time.sleep(0.2)

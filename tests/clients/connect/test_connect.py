@@ -201,6 +201,7 @@ def test_changes_of_a_table_become_debeziums_envelopes(klamm, connect, postgres)
 def test_a_lost_slot_is_told_in_words(klamm, connect, postgres):
     connect.ask("PUT", "/connectors/cdc/pause")
     connect.wait_for("cdc", "PAUSED", tasks=2)
+    eventually(lambda: postgres.sql("SELECT 1 FROM pg_replication_slots WHERE slot_name = 'cdc' AND active"), [])
     postgres.sql("SELECT pg_drop_replication_slot('cdc')")
     connect.ask("PUT", "/connectors/cdc/resume")
     connect.wait_for("cdc", "FAILED", trace="replication slot cdc is lost")
@@ -278,7 +279,7 @@ def test_redis_holds_the_last_value_of_each_key(klamm, connect):
                     "redis.port": redis.port, "redis.type": "HASH", **PLAIN}
         connect.ask("PUT", "/connectors/redis/config", settings)
         eventually(lambda: redis.ask("HGETALL", "people:1"), "name\nEva")
-        assert redis.ask("EXISTS", "people:2") == "0"
+        eventually(lambda: redis.ask("EXISTS", "people:2"), "0")
         redis.kill9()
         produce(klamm.bootstrap, "people", [("3", {"name": "Kim"})])
         redis.start()
@@ -443,14 +444,14 @@ def test_workers_share_the_tasks_and_take_over_those_of_one_that_dies(postgres):
     workers = []
 
     def work():
-        log = open(klamm.dir / f"worker-{len(workers)}.log", "w+")
+        log = klamm.dir / f"worker-{len(workers)}.log"
         command = [klamm.binary, "connect", "--bootstrap-server", klamm.bootstrap, "--listen", "http://127.0.0.1:0"]
-        process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+        with open(log, "w") as out:
+            process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=out, stderr=out)
         workers.append(process)
         deadline = time.monotonic() + PATIENCE
         while time.monotonic() < deadline:
-            log.seek(0)
-            if found := re.search(r"connect: listening on (http://\S+)", log.read()):
+            if found := re.search(r"connect: listening on (http://\S+)\s", log.read_text()):
                 return Connect(found[1]), process
             time.sleep(0.05)
         raise AssertionError("the worker does not listen")
@@ -466,7 +467,8 @@ def test_workers_share_the_tasks_and_take_over_those_of_one_that_dies(postgres):
         first.wait_for("shared", tasks=4)
         # Each worker answers for all, once it has read what the other one wrote.
         tasks = lambda worker: worker.ask("GET", "/connectors/shared/status")["tasks"]
-        eventually(lambda: tasks(second), tasks(first))
+        eventually(lambda: second.ask("GET", "/connectors"), ["shared"])
+        eventually(lambda: tasks(second) == tasks(first), True)
         other.kill()
         other.wait()
         for table in "abcd":

@@ -145,9 +145,11 @@ def test_changes_are_recorded_as_by_debezium(pair, postgres):
                     "value.converter.replace.null.with.default": True, "key.converter.replace.null.with.default": True,
                 })
                 worker.ask("PUT", f"/connectors/{name}/config", settings)
+        # TRUNCATE and ALTER TABLE also change what a snapshot sees that has not reached their table yet.
         for name in modes:
             for broker in (ours, theirs):
-                read(broker.bootstrap, f"{name}.public.pairs", 1, more=0)
+                for table in ("kinds", "pairs", "keyless"):
+                    read(broker.bootstrap, f"{name}.public.{table}", 1, more=0)
         postgres.sql(ROW + """
             UPDATE kinds SET long = 'new' WHERE id = 1;
             UPDATE kinds SET id = 9 WHERE id = 1;

@@ -134,8 +134,8 @@ def test_a_partitioned_table_is_copied_followed_and_copied_again_on_a_signal_fro
     produce(klamm, "whole-signal", ("whole", "no json"), ("other", signal), ("whole", signal))
     found = [(change["op"], key["id"]) for key, change in records(klamm, "whole.public.parts", 6)]
     assert found == [("r", 1), ("r", 11), ("c", 2), ("r", 1), ("r", 2), ("r", 11)]
-    offsets = connect.ask("GET", "/connectors/whole/offsets")["offsets"]
-    assert {"partition": {"signal_topic": "whole-signal", "partition": 0}, "offset": {"offset": 3}} in offsets
+    position = {"partition": {"signal_topic": "whole-signal", "partition": 0}, "offset": {"offset": 3}}
+    eventually(lambda: position in connect.ask("GET", "/connectors/whole/offsets")["offsets"], True)
 
 
 def test_changes_are_numbered_within_their_transaction_and_become_cloud_events(klamm, connect, postgres, capture):

@@ -191,6 +191,8 @@ class Load:
         options = {"bootstrap.servers": bootstrap, "linger.ms": 5, "log_level": 2}
         idempotent = {**options, "enable.idempotence": True}
         self.idempotent = [Producer({**idempotent, "compression.type": codec}) for codec in ["none", "lz4"]]
+        # Two transactions stay open while the tool looks at the files.
+        options["transaction.timeout.ms"] = 600_000
         self.transactional = [Producer({**options, "transactional.id": f"{topic}-{name}"}) for name in "ab"]
         for producer in self.transactional:
             producer.init_transactions()
@@ -207,11 +209,20 @@ class Load:
             number, begins = divmod(self.rounds, lasts)
             if begins == 0:
                 if number > 0:
-                    (producer.abort_transaction if number % 2 else producer.commit_transaction)(1)
+                    self._end(producer.abort_transaction if number % 2 else producer.commit_transaction)
                 producer.begin_transaction()
             # It is taken only when the marker of the transaction before is there.
             self._send(producer, 1)
         self.rounds += 1
+
+    def _end(self, end):
+        """Waits in short steps, so that it notices when the broker was killed."""
+        while True:
+            try:
+                return end(1)
+            except KafkaException as failure:
+                if self.stopping or not failure.args[0].retriable():
+                    raise
 
     def _send(self, producer, count):
         for number in range(count):
@@ -264,8 +275,9 @@ def test_kafka_reads_every_file_of_a_broker_that_runs_is_killed_and_comes_back(o
     assert work.acknowledged == running.records
     assert {path.suffix for path in running.paths if running.rows(path.name)} == set(KINDS)
 
+    sealed = segments()[:-1]
     with work:
-        flowing = Look(directory, segments()[:-1])
+        flowing = Look(directory, sealed)
         assert flowing.complaints == [], "while producers write"
         enough = len(work.acknowledged) + 100
         eventually(lambda: len(work.acknowledged) >= enough, "the producers go on")

@@ -7,7 +7,7 @@ import os
 import threading
 import time
 
-from client import load
+from client import eventually, load
 from confluent_kafka import Consumer, Producer, TopicPartition
 from conftest import create
 
@@ -116,9 +116,8 @@ def commit_progress(bootstrap, topic, group, work):
     offsets = {p: work.acknowledged[p][-1][0] + 1 for p in range(PARTITIONS) if work.acknowledged[p]}
     consumer = Consumer({"bootstrap.servers": bootstrap, "group.id": group, "enable.auto.commit": False})
     try:
-        consumer.commit(
-            offsets=[TopicPartition(topic, p, offset) for p, offset in offsets.items()], asynchronous=False
-        )
+        places = [TopicPartition(topic, p, offset) for p, offset in offsets.items()]
+        eventually(lambda: consumer.commit(offsets=places, asynchronous=False), "the commit")
     finally:
         consumer.close()
     return offsets

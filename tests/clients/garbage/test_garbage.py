@@ -4,6 +4,7 @@ Every test sends its garbage while another client goes on producing and reading;
 no failure, and the broker's own memory (anonymous pages) must be back where it was.
 """
 
+import errno
 import os
 import random
 import socket
@@ -120,8 +121,10 @@ def test_random_bytes(broker):
                 sock.shutdown(socket.SHUT_WR)
                 while answer(sock) is not None:
                     pass
-            except (BrokenPipeError, ConnectionResetError):
-                pass
+            except OSError as error:
+                # A socket whose peer has reset the connection cannot be shut down.
+                if error.errno not in (errno.EPIPE, errno.ECONNRESET, errno.ENOTCONN):
+                    raise
 
 
 def test_frames_cut_off_anywhere(broker):

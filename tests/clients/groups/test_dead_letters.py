@@ -68,7 +68,9 @@ def give_up(broker, admin, group, topic, settings):
 
 def letters(broker, topic, count):
     """The dead letters in a topic, by the offsets of their records: partition, key, value, and the headers about the error."""
-    reader = Consumer({"bootstrap.servers": broker.bootstrap, "group.id": uuid.uuid4().hex, "auto.offset.reset": "earliest"})
+    # The broker may create the topic only after the reader has asked for it.
+    reader = Consumer({"bootstrap.servers": broker.bootstrap, "group.id": uuid.uuid4().hex, "auto.offset.reset": "earliest",
+                       "topic.metadata.refresh.interval.ms": 1000})
     reader.subscribe([topic])
     found, deadline = {}, time.monotonic() + DEADLINE
     while len(found) < count and time.monotonic() < deadline:

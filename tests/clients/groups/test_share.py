@@ -26,8 +26,6 @@ def broker():
     under_test = start(restartable=True, **{
         "klamm.admin.listeners": f"http://127.0.0.1:{quiet_port()}",
         "share.coordinator.state.topic.num.partitions": 3,
-        "group.share.min.record.lock.duration.ms": 1000,
-        "group.share.record.lock.duration.ms": 5000,
         "group.share.min.session.timeout.ms": 6000,
         "group.share.session.timeout.ms": 6000,
         "group.share.min.heartbeat.interval.ms": 500,

@@ -64,6 +64,11 @@ def shares(broker):
     return sorted(len(member["partitions"]) for member in described(broker)["members"])
 
 
+def has_committed(broker):
+    """Without transactions, a crash repeats the counts of records whose offsets are not committed yet."""
+    return not any(row["lag"] for row in klamm_group(broker, "lag", "counter"))
+
+
 def test_an_application_counts_through_failures_of_itself_and_of_the_broker(broker, run):
     first = run()
     counts = Counts(broker)
@@ -82,12 +87,14 @@ def test_an_application_counts_through_failures_of_itself_and_of_the_broker(brok
     wait("an even share", lambda: shares(broker) == [3, 3], first, second)
     write(broker, "a", "b", "c")
     wait("counts of both", lambda: counts.are(a=4, b=3, c=2), first, second)
+    wait("their offsets", lambda: has_committed(broker), first, second)
     # The group survives a crash of the broker.
     broker.kill9()
     broker.start()
     write(broker, "a", "b", "c")
     wait("counts after the crash", lambda: counts.are(a=5, b=4, c=3), first, second)
-    assert shares(broker) == [3, 3]
+    wait("the even share", lambda: shares(broker) == [3, 3], first, second)
+    wait("the offsets after the crash", lambda: has_committed(broker), first, second)
     # When a process is killed, the other one has all tasks again, with the counts so far.
     first.kill()
     wait("all tasks in one process", lambda: shares(broker) == [6], second)

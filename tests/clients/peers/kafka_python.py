@@ -12,6 +12,8 @@ logging.disable(logging.CRITICAL)
 class Peer:
     def __init__(self, bootstrap, version):
         pinned = {} if version == "-" else {"api_version": tuple(map(int, version.split(".")))}
+        if not pinned and "api_version_auto_timeout_ms" in KafkaConsumer.DEFAULT_CONFIG:
+            pinned = {"api_version_auto_timeout_ms": 30000}  # 2 s are too few on a busy machine
         self.base = dict(bootstrap_servers=bootstrap, **pinned)
 
     def produce(self, topic, codec, sent):

@@ -29,7 +29,7 @@ from pathlib import Path
 HERE = Path(__file__).parent
 sys.path.insert(0, str(HERE.parent))
 
-from environment import cached, environment, find_python  # noqa: E402
+from environment import cached, environment, find_python, maven  # noqa: E402
 
 Record = namedtuple("Record", "partition timestamp key value headers", defaults=[()])
 Read = namedtuple("Read", "partition offset timestamp key value headers")
@@ -232,6 +232,10 @@ POM = """<project><modelVersion>4.0.0</modelVersion><groupId>klamm</groupId><art
 """
 
 
+# These JVMs end before the optimising compiler pays.
+QUICK_JVM = ["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"]
+
+
 def java(version, program=HERE / "java/Peer.java"):
     def make():
         if not (shutil.which("javac") and shutil.which("mvn")):
@@ -240,11 +244,11 @@ def java(version, program=HERE / "java/Peer.java"):
 
         def build(home):
             (home / "pom.xml").write_text(pom)
-            run(["mvn", "-q", "-B", "dependency:copy-dependencies", "-DoutputDirectory=jars"], home)
-            run(["javac", "-nowarn", "-cp", "jars/*", "-d", "classes", program], home)
+            maven(home, "-DoutputDirectory=jars")
+            run(["javac", *(f"-J{option}" for option in QUICK_JVM), "-nowarn", "-cp", "jars/*", "-d", "classes", program], home)
 
         home = cached(f"peers-java-{version}", source + pom.encode(), build)
-        return ["java", "-Xmx256m", "-XX:TieredStopAtLevel=1", "-cp", f"{home}/classes:{home}/jars/*", program.stem]
+        return ["java", "-Xmx256m", *QUICK_JVM, "-cp", f"{home}/classes:{home}/jars/*", program.stem]
 
     return make
 

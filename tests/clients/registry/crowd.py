@@ -1,5 +1,6 @@
 """Clients that register the same schemas at the same time, whatever happens to the nodes."""
 
+import http.client
 import threading
 import time
 
@@ -35,7 +36,7 @@ class Crowd:
             node = self.nodes[attempt % len(self.nodes)]
             try:
                 status, answer = node.register(f"subject{number}", schema(number), timeout=10)
-            except OSError as error:  # the node is down
+            except (OSError, http.client.HTTPException) as error:  # the node is down
                 status, answer = 503, error
             if status == 200:
                 return answer

@@ -9,11 +9,10 @@ import random
 import re
 import shutil
 import subprocess
-import sys
 from pathlib import Path
 
 import pytest
-from environment import cached
+from environment import cached, maven
 from rest import record
 
 HERE = Path(__file__).parent / "avro"
@@ -31,8 +30,7 @@ def java():
 
     def make(home):
         shutil.copy(HERE / "pom.xml", home)
-        mvn = ["mvn", "-q", "-B", "dependency:copy-dependencies", "-DoutputDirectory=jars"]
-        subprocess.run(mvn, cwd=home, check=True, stdout=sys.stderr)
+        maven(home, "-DoutputDirectory=jars")
 
     home = cached("avro-oracle", (HERE / "pom.xml").read_bytes(), make)
     return ["java", "-cp", f"{home}/jars/*", HERE / "Oracle.java"]

@@ -4,8 +4,7 @@ import subprocess
 
 import broker as brokers
 import rest
-from cluster.nodes import Cluster
-from confluent_kafka.admin import AdminClient
+from cluster.nodes import PATIENT, Cluster
 from crowd import Crowd, check
 
 
@@ -28,16 +27,17 @@ def test_one_node_is_killed_again_and_again(own_broker):
         crowd.wait_for(part)
         own_broker.kill9()
         own_broker.start()
+    registry.wait()
     check(registry, crowd.finish())
 
 
 def test_the_leader_of_three_nodes_is_killed():
-    cluster = Cluster(**{"klamm.registry.listeners": "http://127.0.0.1:0"})
+    cluster = Cluster(**PATIENT, **{"klamm.registry.listeners": "http://127.0.0.1:0"})
     try:
         nodes = {node: rest.of(broker) for node, broker in cluster.nodes.items()}
         crowd = Crowd([*nodes.values()])
         crowd.wait_for(0.3)
-        topics = AdminClient({"bootstrap.servers": cluster.bootstrap}).list_topics("_schemas", timeout=30).topics
+        topics = cluster.admin().list_topics("_schemas").topics
         leader = topics["_schemas"].partitions[0].leader
         cluster.nodes[leader].kill9()
         ids = crowd.finish()

@@ -39,6 +39,7 @@ class WithZooKeeper:
             "listeners": f"PLAINTEXT://{self.bootstrap}",
             "log.dirs": self.log_dir,
             "zookeeper.connect": f"127.0.0.1:{zookeeper}",
+            "zookeeper.connection.timeout.ms": 120_000,
         }
         properties = self.dir / "server.properties"
         properties.write_text("".join(f"{key}={value}\n" for key, value in settings.items()))
@@ -47,7 +48,7 @@ class WithZooKeeper:
             ["org.apache.zookeeper.server.ZooKeeperServerMain", str(zookeeper), self.dir / "zookeeper"],
             ["kafka.Kafka", properties],
         ]:
-            command = ["java", "-Xmx512m", "-cp", classpath, *main]
+            command = ["java", "-Xmx512m", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-cp", classpath, *main]
             self.processes.append(subprocess.Popen(command, stdout=log, stderr=log))
 
     def stop(self):

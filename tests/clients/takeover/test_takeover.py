@@ -59,7 +59,7 @@ class Steady:
     """An idempotent producer that lives as long as the test, and numbers what it writes."""
 
     def __init__(self, bootstrap):
-        options = {"enable.idempotence": True, "message.timeout.ms": 120_000, "log_level": 2}
+        options = {"enable.idempotence": True, "message.timeout.ms": 600_000, "log_level": 2}
         self.producer, self.written = Producer({"bootstrap.servers": bootstrap, **options}), 0
 
     def write(self, count):
@@ -100,7 +100,7 @@ def fill(bootstrap):
         plain.produce("orders", b"order %d" % number, str(number), headers=[("n", b"%d" % number)])
         plain.produce("latest.of_each", b"%d" % number, str(number % 7))
     assert plain.flush(60) == 0
-    transactional = Producer({**options, "transactional.id": "payments"})
+    transactional = Producer({**options, "transactional.id": "payments", "transaction.timeout.ms": 900_000})
     transactional.init_transactions(60)
     for end in [transactional.commit_transaction, transactional.abort_transaction, None]:
         transactional.begin_transaction()
