@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use klamm_formats::data::{self, Kind, Schema, logical};
-use klamm_formats::json::{ONE_OF, show};
+use klamm_formats::json::{JsonConverter, ONE_OF, show};
 use klamm_formats::mapping::{Mapping, mark};
 use klamm_formats::protobuf::Shape;
 use klamm_formats::{Codec, Fault, SchemaType, decimal};
@@ -51,6 +51,62 @@ fn literal(codec: &Codec, mut body: &[u8], columns: &[Column]) -> Option<Row> {
     }
     .row(schema, &value, columns, false)
     .ok()
+}
+
+/// The columns of the payload, if JSON has the envelope of Connect's `JsonConverter` and the columns do not declare that
+/// envelope themselves.
+pub fn enveloped(
+    converter: &JsonConverter,
+    bytes: &[u8],
+    columns: &[Column],
+    alone: bool,
+) -> Option<Result<Row, String>> {
+    let members = bytes
+        .strip_prefix("\u{feff}".as_bytes())
+        .unwrap_or(bytes)
+        .trim_ascii_start()
+        .strip_prefix(b"{")?;
+    members.trim_ascii_start().strip_prefix(br#""schema""#)?;
+    let is_envelope = |name: &str| {
+        ["schema", "payload"]
+            .iter()
+            .any(|part| part.eq_ignore_ascii_case(name))
+    };
+    let is_declared = match columns {
+        [
+            Column {
+                ty: Type::Struct(fields),
+                ..
+            },
+        ] if alone => fields.iter().any(|field| is_envelope(&field.name)),
+        [
+            Column {
+                ty: Type::String | Type::Map(..),
+                ..
+            },
+        ] if alone => true,
+        _ => columns.iter().any(|column| is_envelope(&column.name)),
+    };
+    if is_declared {
+        return None;
+    }
+    let data = converter.read(Some(bytes)).ok()?;
+    let Some(schema) = data.schema else {
+        let members = crate::json::members(klamm_formats::json::text_of(bytes).ok()?)?;
+        return Some(json::read_row(
+            crate::json::member_of(&members, "payload")?.as_bytes(),
+            columns,
+            alone,
+        ));
+    };
+    let mapping = Mapping::plain(schema);
+    Some(
+        Reader {
+            mapping: &mapping,
+            has_json: true,
+        }
+        .row(mapping.root(), &data.value, columns, alone),
+    )
 }
 
 /// Whether a type has a STRUCT for the choices of a JSON Schema.

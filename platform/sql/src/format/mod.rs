@@ -5,6 +5,10 @@
 //! AVRO, JSON_SR and PROTOBUF have their schemas in a registry, which only the server can reach. So their codec uses the
 //! bytes of internal topics, and the server converts when it reads and writes records.
 
+use std::sync::Arc;
+
+use klamm_formats::json::JsonConverter;
+
 use crate::expression::Fault;
 use crate::types::Type;
 use crate::value::{Row, Value, decode_row, encode_row};
@@ -128,6 +132,8 @@ pub struct Codec {
     columns: Vec<Column>,
     /// For PROTOBUF_NOSR.
     messages: Option<klamm_formats::Codec>,
+    /// For JSON that Connect has written with its schema.
+    envelopes: Arc<JsonConverter>,
 }
 
 impl Codec {
@@ -137,6 +143,7 @@ impl Codec {
             delimiter: format.delimiter.unwrap_or(','),
             alone: format.is_alone(columns, side),
             columns: columns.to_vec(),
+            envelopes: Arc::new(JsonConverter::new(true)),
             messages: (format.kind == Kind::PlainProtobuf)
                 .then(|| protobuf::codec(columns).ok())
                 .flatten(),
@@ -158,7 +165,8 @@ impl Codec {
             Kind::None => Ok(Vec::new()),
             Kind::Kafka => kafka::read(bytes, &self.columns),
             Kind::Delimited => delimited::read(bytes, &self.columns, self.delimiter),
-            Kind::Json => json::read_row(bytes, &self.columns, self.alone),
+            Kind::Json => decoded::enveloped(&self.envelopes, bytes, &self.columns, self.alone)
+                .unwrap_or_else(|| json::read_row(bytes, &self.columns, self.alone)),
             // 0 names the first message of the file.
             Kind::PlainProtobuf => decoded::read(
                 self.messages()?,

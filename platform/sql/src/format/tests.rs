@@ -161,3 +161,34 @@ fn a_byte_order_mark_and_the_case_of_accented_names_change_nothing() {
         assert_eq!(codec.read(text.as_bytes()), Ok(vec![Value::text("Zoé")]));
     }
 }
+
+#[test]
+fn columns_take_the_payload_of_connects_envelope_unless_they_declare_it() {
+    let decimal = r#"{"type":"bytes","name":"org.apache.kafka.connect.data.Decimal","parameters":{"scale":"2"},"field":"d"}"#;
+    let schema = format!(r#"{{"type":"struct","fields":[{{"type":"int32","field":"id"}},{decimal}]}}"#);
+    let read = |columns: &[Column], side, schema: &str, payload: &str| {
+        let text = format!(r#" {{ "schema":{schema},"payload":{payload}}}"#);
+        let row = Codec::new(&Format::new(Kind::Json), columns, side)
+            .read(text.as_bytes())
+            .unwrap();
+        String::from_utf8(json::write_row(&row, columns, false)).unwrap()
+    };
+    let payload = r#"{"id":1,"d":"B88="}"#;
+    assert_eq!(
+        read(&columns(), Side::Value, &schema, payload),
+        r#"{"ID":1,"Name":null,"D":19.99}"#
+    );
+    assert_eq!(
+        read(&columns(), Side::Value, "null", r#"{"id":1}"#),
+        r#"{"ID":1,"Name":null,"D":null}"#
+    );
+    let id = Type::structure([("ID".to_owned(), Type::Integer)]);
+    assert_eq!(
+        read(&[Column::new("K", id.clone())], Side::Key, &schema, payload),
+        r#"{"K":{"ID":1}}"#
+    );
+    assert_eq!(
+        read(&[Column::new("PAYLOAD", id)], Side::Value, &schema, payload),
+        r#"{"PAYLOAD":{"ID":1}}"#
+    );
+}
