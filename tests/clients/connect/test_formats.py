@@ -8,10 +8,11 @@ import subprocess
 import urllib.request
 
 import pytest
-from client import eventually
-from test_connect import beside_connect, change_capture, postgres  # noqa: F401 (a fixture)
+from test_connect import beside_connect, change_capture, postgres
 from test_sinks import jdbc
 from worker import read
+
+from client import eventually
 
 # The type in PostgreSQL, a value, and the type in SQL. Connect's times have milliseconds.
 COLUMNS = {

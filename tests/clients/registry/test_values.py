@@ -10,18 +10,25 @@ import re
 import subprocess
 import urllib.request
 
-import broker as brokers
 import pytest
 import rest
-from client import eventually
 from confluent_kafka import Consumer, Producer, TopicPartition
-from confluent_kafka.schema_registry import SchemaRegistryClient, header_schema_id_serializer
+from confluent_kafka.schema_registry import (
+    SchemaRegistryClient,
+    header_schema_id_serializer,
+)
 from confluent_kafka.schema_registry.avro import AvroDeserializer, AvroSerializer
 from confluent_kafka.schema_registry.json_schema import JSONDeserializer, JSONSerializer
-from confluent_kafka.schema_registry.protobuf import ProtobufDeserializer, ProtobufSerializer
+from confluent_kafka.schema_registry.protobuf import (
+    ProtobufDeserializer,
+    ProtobufSerializer,
+)
 from confluent_kafka.serialization import MessageField, SerializationContext
 from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
-from test_avro_rules import HERE, java  # noqa: F401 (a fixture)
+from test_avro_rules import HERE, java
+
+import broker as brokers
+from client import eventually
 
 SEED = int(os.environ.get("KLAMM_SEED", "1"))
 RECORDS = 20
@@ -74,7 +81,7 @@ class Maker:
 
     def avro(self, depth=3):
         cents = {"logicalType": "decimal", "precision": 20, "scale": 2}
-        price = lambda: decimal.Decimal(self.whole(63)()).scaleb(-2)  # noqa: E731
+        price = lambda: decimal.Decimal(self.whole(63)()).scaleb(-2)
         kind = "record" if depth == 3 else self.chance.choice(["simple", "simple", "record", "array", "map", "null", "union"][: 7 if depth else 1])
         if kind == "simple":
             return self.chance.choice([
