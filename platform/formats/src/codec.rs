@@ -64,7 +64,8 @@ pub struct Codec(Language);
 #[derive(Clone, Debug)]
 enum Language {
     Avro(avro::Schema, Mapping),
-    Json(Dialect, Mapping),
+    /// With [`Codec::is_plain_json`].
+    Json(Dialect, Mapping, bool),
     Protobuf(Messages, Shape),
 }
 
@@ -91,10 +92,8 @@ impl Codec {
                 for (name, text) in references {
                     documents.push((name, parse(text)?));
                 }
-                Codec(Language::Json(
-                    dialect(options),
-                    json_schema::to_model(&documents),
-                ))
+                let (mapping, is_plain) = json_schema::to_model(&documents);
+                Codec(Language::Json(dialect(options), mapping, is_plain))
             }
             SchemaType::Protobuf => {
                 let shape = match options.flattens_one_ofs {
@@ -108,7 +107,7 @@ impl Codec {
 
     /// The codec for a parsed schema of Avro.
     pub fn of_avro(schema: avro::Schema) -> Codec {
-        let mapping = avro::to_model(&schema);
+        let mapping = avro::to_model::to_model(&schema);
         Codec(Language::Avro(schema, mapping))
     }
 
@@ -124,14 +123,14 @@ impl Codec {
         let own = Mapping::plain(Arc::clone(schema));
         Ok(match language {
             SchemaType::Avro => {
-                let parsed = avro::parse(&avro::from_model(schema).to_string(), &[], true);
+                let parsed = avro::parse(&avro::from_model::from_model(schema).to_string(), &[], true);
                 let parsed = parsed.map_err(|error| format!("the schema is no Avro: {error}"))?;
                 let text = parsed.canonical();
                 (Codec(Language::Avro(parsed, own)), text)
             }
             SchemaType::Json => {
                 let text = json_schema::from_model(schema, options.has_numeric_decimals)?.to_string();
-                (Codec(Language::Json(dialect(options), own)), text)
+                (Codec(Language::Json(dialect(options), own, false)), text)
             }
             SchemaType::Protobuf if !matches!(schema.kind, Kind::Struct(_)) => {
                 return Err("Protobuf needs a struct with a schema".to_owned());
@@ -158,9 +157,14 @@ impl Codec {
     /// The schema in the model. In Protobuf, its root is the file's first message.
     pub fn mapping(&self) -> &Mapping {
         match &self.0 {
-            Language::Avro(_, mapping) | Language::Json(_, mapping) => mapping,
+            Language::Avro(_, mapping) | Language::Json(_, mapping, _) => mapping,
             Language::Protobuf(messages, shape) => messages.mapping(*shape),
         }
+    }
+
+    /// Whether the values are JSON that can be understood without the schema.
+    pub fn is_plain_json(&self) -> bool {
+        matches!(self.0, Language::Json(.., true))
     }
 
     /// The messages, if the language is Protobuf.
@@ -178,10 +182,11 @@ impl Codec {
     /// Names the value that does not fit the schema.
     pub fn decode(&self, body: &Bytes) -> Result<(&Schema, Value), Fault> {
         match &self.0 {
-            Language::Avro(schema, mapping) => {
-                Ok((mapping.root(), avro::decode(schema, mapping, body.clone())?))
-            }
-            Language::Json(dialect, mapping) => {
+            Language::Avro(schema, mapping) => Ok((
+                mapping.root(),
+                avro::values::decode(schema, mapping, body.clone())?,
+            )),
+            Language::Json(dialect, mapping, _) => {
                 let root = mapping.root();
                 Ok((root, json::read(*dialect, mapping, root, json::text_of(body)?)?))
             }
@@ -199,8 +204,8 @@ impl Codec {
     /// Names the value that does not fit the schema.
     pub fn encode(&self, value: &Value, out: &mut Vec<u8>) -> Result<(), Fault> {
         match &self.0 {
-            Language::Avro(schema, mapping) => avro::encode(schema, mapping, value, out),
-            Language::Json(dialect, mapping) => {
+            Language::Avro(schema, mapping) => avro::values::encode(schema, mapping, value, out),
+            Language::Json(dialect, mapping, _) => {
                 json::write(*dialect, mapping, Some(mapping.root()), value, out)
             }
             Language::Protobuf(messages, shape) => messages.encode(*shape, value, out),
@@ -232,7 +237,7 @@ impl Codec {
         let read = |dialect, mapping: &Mapping| json::read(dialect, mapping, mapping.root(), text);
         match &self.0 {
             Language::Avro(_, mapping) => self.encode(&read(Dialect::PEOPLE, mapping)?, out),
-            Language::Json(dialect, mapping) => {
+            Language::Json(dialect, mapping, _) => {
                 let is_strict = true;
                 read(
                     Dialect {

@@ -20,7 +20,7 @@ const MENTION: &str = "klamm.mention";
 /// Parameters of schemas that only this crate's readers, writers and callers see. No record carries them.
 pub mod mark {
     /// Their common beginning.
-    pub(super) const PREFIX: &str = "klamm.";
+    pub(crate) const PREFIX: &str = "klamm.";
     /// A struct that stands for one of several types: at most one field has a value.
     pub const UNION: &str = "klamm.union";
     /// A struct for a `oneof` of Protobuf, whose fields belong to the surrounding message.
@@ -180,6 +180,18 @@ impl Schema {
     /// Adds a [`mark`].
     pub(crate) fn marked(self, mark: &str) -> Schema {
         self.with(mark, "")
+    }
+
+    /// How many units of a time make a millisecond.
+    pub fn units_per_ms(&self) -> i64 {
+        let units = self
+            .parameter(mark::UNITS_PER_MS)
+            .and_then(|units| units.parse().ok());
+        match self.name.as_deref() {
+            Some("io.debezium.time.MicroTime" | "io.debezium.time.MicroTimestamp") => 1_000,
+            Some("io.debezium.time.NanoTime" | "io.debezium.time.NanoTimestamp") => 1_000_000,
+            _ => units.unwrap_or(1).max(1),
+        }
     }
 
     /// The number of digits after the point, if it is Connect's Decimal.

@@ -22,8 +22,6 @@ mod types;
 mod value;
 mod world;
 
-use klamm_formats::json::raw as json;
-use klamm_formats::time;
 pub use language::{Intent, Piece, Variables, intent, keywords, script, split};
 pub use server::{fault_counts, part};
 pub use settings::check_property;

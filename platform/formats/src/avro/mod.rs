@@ -5,19 +5,16 @@
 
 mod compatibility;
 pub mod datum;
-mod from_model;
+pub(crate) mod from_model;
 mod parse;
-mod to_model;
-mod values;
+pub(crate) mod to_model;
+pub(crate) mod values;
 mod write;
 
 use crate::json::Json;
 
 pub use compatibility::{Incompatibility, incompatibilities};
-pub(crate) use from_model::{from_model, type_name};
 pub use parse::parse;
-pub(crate) use to_model::to_model;
-pub(crate) use values::{decode, encode};
 
 /// The namespace that Confluent's converter gives to types without a name.
 const NAMESPACE: &str = "io.confluent.connect.avro";

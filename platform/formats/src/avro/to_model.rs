@@ -220,7 +220,7 @@ fn with_properties(mut schema: Schema, node: &Node) -> Schema {
         .and_then(Json::members)
         .unwrap_or_default()
     {
-        if schema.parameter(name).is_none() {
+        if schema.parameter(name).is_none() && !name.starts_with(mark::PREFIX) {
             schema = schema.with(name, value.text().unwrap_or_default());
         }
     }

@@ -12,8 +12,11 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 use serde_json::Value as Json;
 
-use super::{Decimals, Dialect, raw, write_string as text};
+use super::dialect::{Decimals, Dialect};
+use super::raw;
+use super::write::write_string as text;
 use crate::data::{Data, Field, Kind, Schema, Value};
+use crate::fault::Room;
 use crate::mapping::Mapping;
 
 /// How deep a schema may be nested.
@@ -90,7 +93,7 @@ impl JsonConverter {
     /// # Errors
     /// If it is not JSON, or lacks the schema that `schemas.enable` requires.
     pub fn read(&self, bytes: Option<&[u8]>) -> Result<Data, String> {
-        let Some(bytes) = bytes.map(super::without_mark).filter(|bytes| !bytes.is_empty()) else {
+        let Some(bytes) = bytes.map(raw::without_mark).filter(|bytes| !bytes.is_empty()) else {
             return Ok(Data::default());
         };
         if !self.schemas {
@@ -106,7 +109,7 @@ impl JsonConverter {
         let Some(schema) = self.schema(envelope.schema.get())? else {
             return bare(payload.as_bytes());
         };
-        let value = super::read(self.dialect, &self.mapping, &schema, payload)?;
+        let value = super::read::read(self.dialect, &self.mapping, &schema, payload)?;
         Ok(Data::new(schema, value))
     }
 
@@ -198,7 +201,13 @@ impl JsonConverter {
     /// # Errors
     /// As [`JsonConverter::write`].
     pub fn value(&self, schema: Option<&Schema>, value: &Value, out: &mut Vec<u8>) -> Result<(), String> {
-        Ok(super::write(self.dialect, &self.mapping, schema, value, out)?)
+        Ok(super::write::write(
+            self.dialect,
+            &self.mapping,
+            schema,
+            value,
+            out,
+        )?)
     }
 
     fn schema(&self, text: &str) -> Result<Option<Arc<Schema>>, String> {
@@ -209,7 +218,7 @@ impl JsonConverter {
         if let Some(schema) = read.get(text) {
             return Ok(Some(Arc::clone(schema)));
         }
-        let schema = Arc::new(self.parse_schema(text, 0)?);
+        let schema = Arc::new(self.parse_schema(text, 0, &mut Room::for_bytes(text.len()))?);
         if read.len() >= SCHEMAS_MAX {
             read.clear();
         }
@@ -217,7 +226,7 @@ impl JsonConverter {
         Ok(Some(schema))
     }
 
-    fn parse_schema(&self, json: &str, depth: usize) -> Result<Schema, String> {
+    fn parse_schema(&self, json: &str, depth: usize, room: &mut Room) -> Result<Schema, String> {
         if depth > DEPTH_MAX {
             return Err(format!(
                 "a schema that is nested more than {DEPTH_MAX} levels deep"
@@ -227,9 +236,9 @@ impl JsonConverter {
         let member = |name: &str| raw::member_of(&members, name);
         let string = |name: &str| Some(raw::string(member(name)?)?.into_owned());
         let kind = string("type").ok_or("a schema without \"type\"")?;
-        let nested = |name: &str| {
+        let mut nested = |name: &str| {
             let schema = member(name).ok_or_else(|| format!("a schema of {kind} without \"{name}\""))?;
-            self.parse_schema(schema, depth + 1).map(Arc::new)
+            self.parse_schema(schema, depth + 1, room).map(Arc::new)
         };
         let kind = match kind.as_str() {
             "int8" => Kind::Int8,
@@ -250,7 +259,7 @@ impl JsonConverter {
                     let name = raw::members(json)
                         .and_then(|members| raw::string(raw::member_of(&members, "field")?));
                     let name = name.ok_or("a field without \"field\"")?.into_owned();
-                    let schema = Arc::new(self.parse_schema(json, depth + 1)?);
+                    let schema = Arc::new(self.parse_schema(json, depth + 1, room)?);
                     Ok::<_, String>(Field { name, schema })
                 };
                 Kind::Struct(fields.iter().map(field).collect::<Result<_, _>>()?)
@@ -267,7 +276,13 @@ impl JsonConverter {
                 .extend(raw::string(value).map(|value| (name.into_owned(), value.into_owned())));
         }
         if let Some(default) = member("default").filter(|default| *default != "null") {
-            schema.default = Some(super::read(self.dialect, &self.mapping, &schema, default)?);
+            schema.default = Some(super::read::read_within(
+                room,
+                self.dialect,
+                &self.mapping,
+                &schema,
+                default,
+            )?);
         }
         Ok(schema)
     }

@@ -7,6 +7,8 @@ use std::fmt::{self, Formatter};
 use serde::de::{Deserialize, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::value::RawValue;
 
+use crate::fault::Fault;
+
 /// The members of an object, in order.
 pub type Members<'a> = Vec<(Cow<'a, str>, &'a str)>;
 
@@ -85,6 +87,19 @@ pub fn each_member<'a>(text: &'a str, visit: impl FnMut(Cow<'a, str>, &'a str)) 
     let mut parser = serde_json::Deserializer::from_str(text);
     parser.deserialize_map(EachMember(visit)).ok()?;
     parser.end().ok()
+}
+
+/// The JSON in some bytes, without a byte order mark and the spaces around it.
+///
+/// # Errors
+/// If they are not exactly one value in UTF-8.
+pub fn text_of(bytes: &[u8]) -> Result<&str, Fault> {
+    let value = serde_json::from_slice::<&RawValue>(without_mark(bytes));
+    Ok(value.map_err(|error| format!("no JSON: {error}"))?.get())
+}
+
+pub(super) fn without_mark(bytes: &[u8]) -> &[u8] {
+    bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes)
 }
 
 /// The members of an object; `None` for other text.

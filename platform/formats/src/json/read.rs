@@ -3,7 +3,8 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 
-use super::{Decimals, Dialect, ONE_OF, raw};
+use super::dialect::{Decimals, Dialect, ONE_OF};
+use super::raw;
 use crate::data::{Field, Kind, Schema, Value};
 use crate::decimal;
 use crate::fault::{Fault, Room, each};
@@ -17,7 +18,17 @@ const QUOTED_MAX: usize = 100;
 /// # Errors
 /// Names the value that does not fit the schema.
 pub fn read(dialect: Dialect, mapping: &Mapping, schema: &Schema, text: &str) -> Result<Value, Fault> {
-    let room = Room::for_bytes(text.len());
+    read_within(&mut Room::for_bytes(text.len()), dialect, mapping, schema, text)
+}
+
+/// The same for one of several values that share their room.
+pub(super) fn read_within(
+    room: &mut Room,
+    dialect: Dialect,
+    mapping: &Mapping,
+    schema: &Schema,
+    text: &str,
+) -> Result<Value, Fault> {
     Reader {
         dialect,
         mapping,
@@ -29,7 +40,7 @@ pub fn read(dialect: Dialect, mapping: &Mapping, schema: &Schema, text: &str) ->
 struct Reader<'a> {
     dialect: Dialect,
     mapping: &'a Mapping,
-    room: Room,
+    room: &'a mut Room,
 }
 
 impl Reader<'_> {
@@ -56,13 +67,25 @@ impl Reader<'_> {
         found
     }
 
-    fn null(&self, schema: &Schema) -> Result<Value, Fault> {
+    fn null(&mut self, schema: &Schema) -> Result<Value, Fault> {
         match &schema.default {
-            Some(default) if self.dialect.replaces_null => Ok(default.clone()),
+            Some(default) if self.dialect.replaces_null => self.copy(default),
             _ if schema.optional => Ok(Value::Null),
-            Some(default) if !self.dialect.is_typed => Ok(default.clone()),
+            Some(default) if !self.dialect.is_typed => self.copy(default),
             _ => Err("null where the schema allows none".into()),
         }
+    }
+
+    /// A default may be made of other defaults, so each copy counts.
+    fn copy(&mut self, default: &Value) -> Result<Value, Fault> {
+        fn parts(value: &Value) -> usize {
+            1 + match value {
+                Value::Array(values) | Value::Struct(values) => values.iter().map(parts).sum(),
+                Value::Map(entries) => entries.iter().map(|(key, value)| parts(key) + parts(value)).sum(),
+                _ => 0,
+            }
+        }
+        self.room.take(parts(default), 0).map(|()| default.clone())
     }
 
     fn present(&mut self, schema: &Schema, text: &str, depth: usize) -> Result<Value, Fault> {
@@ -170,10 +193,9 @@ impl Reader<'_> {
         for (Field { name, schema }, text) in fields.iter().zip(texts) {
             let value = match (text, &schema.default) {
                 (Some(text), _) => self.value(schema, text, depth + 1),
-                (None, Some(default)) if self.dialect.is_typed => Ok(default.clone()),
-                (None, _) => self
-                    .null(schema)
-                    .map_err(|_| "it is missing, and the schema requires it".into()),
+                (None, Some(default)) if self.dialect.is_typed => self.copy(default),
+                (None, None) if !schema.optional => Err("it is missing, and the schema requires it".into()),
+                (None, _) => self.null(schema),
             };
             values.push(value.map_err(|fault| fault.at(name))?);
         }
@@ -223,7 +245,8 @@ impl Reader<'_> {
         if is_union(own) {
             return Some((Some(own.position(simple)?), inner));
         }
-        let is_named = own.name.as_deref() == Some(name) || crate::avro::type_name(&own.kind) == name;
+        let is_named =
+            own.name.as_deref() == Some(name) || crate::avro::from_model::type_name(&own.kind) == name;
         (schema.optional && is_named).then_some((None, inner))
     }
 }

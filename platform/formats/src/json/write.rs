@@ -3,8 +3,9 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 
+use super::dialect::{Decimals, Dialect};
+use super::raw;
 use super::read::is_union;
-use super::{Decimals, Dialect, raw};
 use crate::data::{Field, Kind, Schema, Value};
 use crate::decimal;
 use crate::fault::Fault;
@@ -27,6 +28,20 @@ pub fn write(
         out,
     }
     .value(schema, value)
+}
+
+/// The text, for people, of a value that was decoded from `length` bytes.
+///
+/// # Errors
+/// If the value does not fit the schema, or long names in the schema make the text out of all proportion.
+pub fn show(mapping: &Mapping, schema: &Schema, value: &Value, length: usize) -> Result<String, Fault> {
+    let dialect = Dialect {
+        bytes_max: length.saturating_mul(128).saturating_add(1 << 20),
+        ..Dialect::PEOPLE
+    };
+    let mut out = Vec::with_capacity(2 * length + 64);
+    write(dialect, mapping, Some(schema), value, &mut out)?;
+    String::from_utf8(out).map_err(|error| error.to_string().into())
 }
 
 struct Writer<'a> {

@@ -16,19 +16,21 @@ const DEPTH_MAX: usize = 32;
 /// How many parts are mapped: references to choices multiply them.
 const PARTS_MAX: usize = 100_000;
 
-/// The first document is the schema, the others are those that it refers to, with their names.
-pub fn to_model(documents: &[(&str, Json)]) -> Mapping {
+/// The first document is the schema, the others are those that it refers to, with their names. Returns also
+/// whether the values mean what their JSON says: no decimal is in base64, no time in microseconds, no map an array.
+pub fn to_model(documents: &[(&str, Json)]) -> (Mapping, bool) {
     let mut mapper = Mapper {
         documents,
         records: Records::new(),
         left: PARTS_MAX,
+        is_plain: true,
     };
     let root = mapper.schema(Part(0, &documents[0].1), 0);
     while let Some(part) = mapper.records.undefined() {
         let definition = mapper.record(part);
         mapper.records.define(definition);
     }
-    mapper.records.finish(root)
+    (mapper.records.finish(root), mapper.is_plain)
 }
 
 /// A schema within the document with this index. Two parts are equal if they are at the same place.
@@ -70,6 +72,7 @@ struct Mapper<'a> {
     documents: &'a [(&'a str, Json)],
     records: Records<Part<'a>>,
     left: usize,
+    is_plain: bool,
 }
 
 impl<'a> Mapper<'a> {
@@ -150,7 +153,10 @@ impl<'a> Mapper<'a> {
             },
             _ => return any(),
         };
-        with_properties(schema, json)
+        let schema = with_properties(schema, json);
+        let is_base64 = schema.scale().is_some() && !schema.has(mark::NUMBER);
+        self.is_plain &= !is_base64 && schema.units_per_ms() == 1 && !schema.has(mark::ENTRIES);
+        schema
     }
 
     /// A schema without `type`, which its other keywords may imply.
@@ -184,10 +190,12 @@ impl<'a> Mapper<'a> {
     /// A schema, and all that apply with it through `allOf` and `$ref`.
     fn conjunction(&mut self, part: Part<'a>) -> Vec<Part<'a>> {
         let (mut found, mut waiting) = (Vec::new(), vec![part]);
-        while let Some(part) = waiting.pop().filter(|_| found.len() < 100) {
+        while let Some(part) = waiting.pop().filter(|_| found.len() < 100 && self.left > 0) {
             if !found.contains(&part) {
                 found.push(part);
-                waiting.extend(part.list("allOf").into_iter().rev());
+                let all = part.list("allOf");
+                self.left = self.left.saturating_sub(all.len());
+                waiting.extend(all.into_iter().rev());
                 waiting.extend(
                     part.1
                         .text_of("$ref")
@@ -202,11 +210,15 @@ impl<'a> Mapper<'a> {
     /// required may be absent.
     fn record(&mut self, part: Part<'a>) -> Schema {
         let all = self.conjunction(part);
-        let required: Vec<&str> = all
+        if self.left == 0 {
+            return any();
+        }
+        let required: std::collections::BTreeSet<&str> = all
             .iter()
             .flat_map(|part| part.list("required"))
             .filter_map(|name| name.1.text())
             .collect();
+        self.left = self.left.saturating_sub(required.len());
         let mut fields = Vec::new();
         let mut names = std::collections::BTreeSet::new();
         for Part(document, json) in all {
@@ -216,7 +228,7 @@ impl<'a> Mapper<'a> {
                 }
                 let index = property.get("connect.index").and_then(Json::whole::<usize>);
                 let mut schema = self.schema(Part(document, property), 0);
-                if !schema.optional && index.is_none() && !required.contains(&name.as_str()) {
+                if !schema.optional && index.is_none() && !required.contains(name.as_str()) {
                     schema = schema.optional(true).marked(mark::ABSENT);
                 }
                 fields.push((index.unwrap_or(usize::MAX), (name.clone(), Arc::new(schema))));
@@ -278,9 +290,12 @@ fn with_properties(mut schema: Schema, json: &Json) -> Schema {
         .and_then(Json::members)
         .unwrap_or_default()
     {
-        schema
-            .parameters
-            .extend(value.text().map(|value| (name.clone(), value.to_owned())));
+        schema.parameters.extend(
+            value
+                .text()
+                .filter(|_| !name.starts_with(mark::PREFIX))
+                .map(|value| (name.clone(), value.to_owned())),
+        );
     }
     schema
 }

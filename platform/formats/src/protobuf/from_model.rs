@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{DATE, DECIMAL, TIME, TIMESTAMP};
+use super::known::{DATE, DECIMAL, TIME, TIMESTAMP};
 use crate::data::{Kind, Schema, logical};
 
 /// A file whose first message is this struct.

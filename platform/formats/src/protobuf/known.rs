@@ -1,6 +1,12 @@
 //! Files that Confluent's tools can import without a reference, besides `google/protobuf`. Numbers and types are
 //! those of the wire format.
 
+// The messages for Connect's logical types.
+pub(super) const DECIMAL: &str = "confluent.type.Decimal";
+pub(super) const DATE: &str = "google.type.Date";
+pub(super) const TIME: &str = "google.type.TimeOfDay";
+pub(super) const TIMESTAMP: &str = "google.protobuf.Timestamp";
+
 /// The text of a file that need not be registered.
 pub(super) fn text(name: &str) -> Option<String> {
     let (_, package, body) = KNOWN.iter().find(|(known, ..)| *known == name)?;

@@ -4,9 +4,9 @@ mod compatibility;
 mod custom;
 mod from_model;
 mod known;
+mod messages;
 mod numbers;
 mod to_model;
-mod value;
 mod values;
 mod write;
 
@@ -20,15 +20,10 @@ use protox::file::{ChainFileResolver, File, FileResolver, GoogleFileResolver};
 
 pub use compatibility::incompatibilities;
 pub(crate) use from_model::from_model;
+pub use messages::Messages;
 pub use numbers::with_exponents;
 pub use to_model::Shape;
-pub use value::Messages;
-
-// The messages for Connect's logical types.
-const DECIMAL: &str = "confluent.type.Decimal";
-const DATE: &str = "google.type.Date";
-const TIME: &str = "google.type.TimeOfDay";
-const TIMESTAMP: &str = "google.protobuf.Timestamp";
+pub use values::single_value as single;
 
 /// The name of the file itself during compilation; no other file imports it.
 const NAME: &str = "__registered.proto";

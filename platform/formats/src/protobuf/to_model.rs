@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use prost_reflect::{FieldDescriptor, FileDescriptor, Kind as Wire, MapKey, MessageDescriptor};
 
-use super::{DATE, DECIMAL, TIME, TIMESTAMP};
+use super::known::{DATE, DECIMAL, TIME, TIMESTAMP};
 use crate::data::{Kind, Schema, logical};
 use crate::mapping::{Mapping, Records, mark};
 
@@ -19,6 +19,8 @@ pub enum Shape {
     Flat,
     /// Every message is a struct of its fields, so that not even a nanosecond is lost.
     Literal,
+    /// Literal, with a struct for each `oneof`: for readers that decide which messages are [single](super::single) values.
+    GroupedLiteral,
 }
 
 /// A file in the model.
@@ -75,7 +77,7 @@ struct Mapper {
 impl Mapper {
     fn record(&mut self, kind: &MessageDescriptor) -> (Schema, Vec<Slot>) {
         let (mut fields, mut slots) = (Vec::new(), Vec::new());
-        let is_grouped = self.shape == Shape::Grouped;
+        let is_grouped = matches!(self.shape, Shape::Grouped | Shape::GroupedLiteral);
         for (at, one_of) in kind
             .oneofs()
             .enumerate()
@@ -142,7 +144,9 @@ impl Mapper {
     fn message(&mut self, kind: &MessageDescriptor, field: &FieldDescriptor) -> Schema {
         let number = |name| parameter(field, name)?.parse::<i32>().ok();
         match (kind.full_name(), wrapped(kind)) {
-            (name, _) if self.shape == Shape::Literal => self.records.mention(name.to_owned()),
+            (name, _) if matches!(self.shape, Shape::Literal | Shape::GroupedLiteral) => {
+                self.records.mention(name.to_owned())
+            }
             (DATE, _) => Schema::logical(Kind::Int32, logical::DATE),
             (TIME, _) => Schema::logical(Kind::Int32, logical::TIME),
             (TIMESTAMP, _) => Schema::logical(Kind::Int64, logical::TIMESTAMP),

@@ -1,13 +1,14 @@
 //! Converts between Protobuf's messages and the model's values.
 
 use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
 
 use prost_reflect::{
     DynamicMessage, FieldDescriptor, Kind as Wire, MessageDescriptor, ReflectMessage, Value as Proto,
 };
 
+use super::known::{DATE, DECIMAL, TIME, TIMESTAMP};
 use super::to_model::{Model, Slot, wrapped};
-use super::{DATE, DECIMAL, TIME, TIMESTAMP};
 use crate::data::{Field, Kind, Schema, Value, logical, single};
 use crate::fault::{Fault, Room, each};
 use crate::mapping::{index_of, mark};
@@ -28,11 +29,13 @@ impl Reader<'_> {
     fn message(&mut self, schema: &Schema, message: &DynamicMessage, depth: usize) -> Result<Value, Fault> {
         let Some(slots) = index_of(schema).and_then(|index| self.model.slots.get(index)) else {
             let kind = message.descriptor();
+            let parts = kind
+                .fields()
+                .map(|field| self.value(&field, schema, &message.get_field(&field), depth));
+            let mut parts = parts.collect::<Result<Vec<_>, _>>()?;
             return match wrapped(&kind) {
-                Some(inner) => self.value(&inner, schema, &message.get_field(&inner), depth),
-                None => logical_value(message, schema).ok_or_else(|| {
-                    format!("the {} does not fit the range or scale of its field", kind.name()).into()
-                }),
+                Some(_) => Ok(parts.remove(0)),
+                None => logical_value(kind.full_name(), &parts, schema.scale()),
             };
         };
         self.room.take(slots.len(), depth)?;
@@ -111,31 +114,48 @@ impl Reader<'_> {
     }
 }
 
-fn logical_value(message: &DynamicMessage, schema: &Schema) -> Option<Value> {
-    let number = |at| message.get_field_by_number(at)?.as_i32().map(i64::from);
-    let small = |at| u32::try_from(number(at)?).ok();
-    let narrow = |number: i64| i32::try_from(number).ok().map(|_| Value::Int(number));
-    let first = message.get_field_by_number(1)?;
-    match message.descriptor().full_name() {
-        DATE => narrow(time::days(number(1)?, small(2)?, small(3)?)?),
-        TIME => narrow((number(1)? * 3600 + number(2)? * 60 + number(3)?) * 1000 + number(4)? / 1_000_000),
-        TIMESTAMP => first
-            .as_i64()?
-            .checked_mul(1000)?
-            .checked_add(number(2)? / 1_000_000)
-            .map(Value::Int),
-        _ => {
-            let (unscaled, scale) = (first.as_bytes()?, i32::try_from(number(3)?).ok()?);
-            Some(match schema.scale() {
-                None => Value::Struct(vec![Value::Int(scale.into()), Value::Bytes(unscaled.clone())]),
-                Some(wanted) if wanted == scale && !unscaled.is_empty() => Value::Bytes(unscaled.clone()),
-                Some(wanted) => Value::Bytes(decimal::at_scale(
-                    &decimal::number(unscaled, scale).ok()?,
-                    wanted,
-                )?),
-            })
+/// The value that a wrapper, a time or a decimal stands for, with its schema; `None` for other messages. `schema` and
+/// `parts` are those of a literal [`super::Shape`].
+pub fn single_value(schema: &Schema, parts: &[Value]) -> Option<Result<(Arc<Schema>, Value), Fault>> {
+    let name = schema.name.as_deref()?;
+    let own = match (name, schema.fields(), parts) {
+        (DATE | TIME | TIMESTAMP, ..) => Schema::new(Kind::Int64),
+        (DECIMAL, _, [_, _, Value::Int(scale)]) => Schema::decimal((*scale).try_into().ok()?),
+        (_, [field], [value]) if name.starts_with("google.protobuf.") && field.name == "value" => {
+            return Some(Ok((Arc::clone(&field.schema), value.clone())));
         }
-    }
+        _ => return None,
+    };
+    Some(logical_value(name, parts, own.scale()).map(|value| (Arc::new(own), value)))
+}
+
+/// The value of a time or a decimal from the fields of its message. Without a `scale`, a decimal keeps its own.
+fn logical_value(name: &str, parts: &[Value], scale: Option<i32>) -> Result<Value, Fault> {
+    use Value::{Bytes, Int};
+    let narrow = |number: i64| i32::try_from(number).ok().map(|_| Int(number));
+    let value = || match (name, parts) {
+        (DATE, &[Int(year), Int(month), Int(day)]) => {
+            narrow(time::days(year, month.try_into().ok()?, day.try_into().ok()?)?)
+        }
+        (TIME, &[Int(hours), Int(minutes), Int(seconds), Int(nanos)]) => narrow(
+            i64::try_from((i128::from(hours) * 3600 + i128::from(minutes) * 60 + i128::from(seconds)) * 1000)
+                .ok()?
+                .checked_add(nanos / 1_000_000)?,
+        ),
+        (TIMESTAMP, &[Int(seconds), Int(nanos)]) => {
+            seconds.checked_mul(1000)?.checked_add(nanos / 1_000_000).map(Int)
+        }
+        (DECIMAL, [Bytes(unscaled), _, Int(own)]) => Some(match scale {
+            None => Value::Struct(vec![Int(*own), Bytes(unscaled.clone())]),
+            Some(scale) if i64::from(scale) == *own && !unscaled.is_empty() => Bytes(unscaled.clone()),
+            Some(scale) => Bytes(decimal::at_scale(
+                &decimal::number(unscaled, (*own).try_into().ok()?).ok()?,
+                scale,
+            )?),
+        }),
+        _ => None,
+    };
+    value().ok_or_else(|| format!("the {name} does not fit the range or scale of its field").into())
 }
 
 /// A struct, or a single value that Protobuf has as a message.

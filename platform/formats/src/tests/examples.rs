@@ -263,3 +263,32 @@ fn an_envelope_keeps_every_digit_of_a_decimal_also_behind_a_byte_order_mark() {
     let written = JsonConverter::new(false).with(true, false).write(&data).unwrap();
     assert_eq!(written.unwrap(), "12345678901234567890.12");
 }
+
+#[test]
+fn short_schemas_never_become_very_large_ones() {
+    let nested = (0..9).fold(r#"{"type":"int8","default":1}"#.to_owned(), |items, _| {
+        format!(
+            r#"{{"type":"array","items":{items},"default":[{}null]}}"#,
+            "null,".repeat(11)
+        )
+    });
+    let fault = JsonConverter::new(true).read(Some(
+        format!(r#"{{"schema":{nested},"payload":null}}"#).as_bytes(),
+    ));
+    assert!(fault.unwrap_err().contains("more values"));
+
+    let properties = |each: &str| Vec::from_iter((0..1500).map(|n| format!(r#""p{n}":{each}"#))).join(",");
+    let (outer, inner) = (properties(r##"{"allOf":[{"$ref":"#/d"}]}"##), properties("{}"));
+    let codec = codec(
+        SchemaType::Json,
+        &format!(r#"{{"properties":{{{outer}}},"d":{{"properties":{{{inner}}}}}}}"#),
+    );
+    let mapping = codec.mapping();
+    let fields = mapping.resolve(mapping.root()).fields().iter();
+    assert!(
+        fields
+            .map(|field| mapping.resolve(&field.schema).fields().len())
+            .sum::<usize>()
+            < 200_000
+    );
+}

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use klamm_formats::json::raw as json;
+
 use super::event::Record;
 use crate::catalog::Source;
 use crate::expression::Fault;
 use crate::format::{Kind, place_of};
-use crate::json;
 
 /// How deep a hint looks for a field, and up to which size of a value.
 const HINT_DEPTH_MAX: usize = 3;

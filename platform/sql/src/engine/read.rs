@@ -1,5 +1,7 @@
 //! Converts records to events.
 
+use klamm_formats::time::Zone;
+
 use super::event::{Bounds, Event, Record};
 use super::flaw::{Flaw, Reason};
 use crate::catalog::{HeaderColumn, TimestampColumn, WindowKind};
@@ -7,7 +9,6 @@ use crate::expression::{Context, Fault};
 use crate::format::{Codec, Side};
 use crate::language::SourceKind;
 use crate::plan::Read;
-use crate::time::Zone;
 use crate::value::{Row, Value, decode_row};
 
 #[derive(Debug)]

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use klamm_formats::time;
+
 use super::{Code, Later};
 use crate::function::{self, Argument, Bound, Shape};
 use crate::language::{Arithmetic, Call, ColumnName, Comparison, Expression, TypeName};
-use crate::time;
 use crate::types::{Digits, PARTS_MAX, Type};
 use crate::value::Value;
 

@@ -1,10 +1,11 @@
 //! The common type of several expressions. Literals are converted more freely than columns: '10' can be a number, and
 //! a number can be text (`docs/use/sql.md` has the rules).
 
+use klamm_formats::time;
+
 use super::Code;
 use super::check::{Checked, Checker, Refused};
 use crate::language::Expression;
-use crate::time;
 use crate::types::{Digits, Type};
 use crate::value::{Value, cast, decimal_from_text};
 

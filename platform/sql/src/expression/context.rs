@@ -5,8 +5,9 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use klamm_formats::time::Pattern;
+
 use super::regex::Compiled;
-use crate::time::Pattern;
 use crate::value::Value;
 
 /// How many patterns of each kind are kept.

@@ -4,11 +4,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use klamm_formats::data::{self, Kind, Schema, logical};
-use klamm_formats::json::{JsonConverter, ONE_OF, show};
+use klamm_formats::json::{JsonConverter, ONE_OF, raw, show};
 use klamm_formats::mapping::{Mapping, mark};
-use klamm_formats::protobuf::Shape;
+use klamm_formats::protobuf::{self, Shape};
 use klamm_formats::{Codec, Fault, SchemaType, decimal};
 
 use super::column::{Column, place_near, place_of, said};
@@ -21,36 +23,30 @@ use crate::value::{Row, Value, decimal_from_double, double_text, rounded};
 /// # Errors
 /// Names a value that cannot be decoded, or has another type than its column.
 pub fn read(codec: &Codec, body: &Bytes, columns: &[Column], alone: bool) -> Result<Row, String> {
-    let mapped = || {
-        let (schema, value) = codec.decode(body).map_err(said)?;
-        let has_json = codec.language() != SchemaType::Avro;
-        Reader {
-            mapping: codec.mapping(),
-            has_json,
-        }
-        .row(schema, &value, columns, alone)
-    };
-    match codec.language() {
-        // JSON has its own names, so columns may also take members that the schema does not describe.
-        SchemaType::Json if !columns.iter().any(|column| has_choices(&column.ty)) => {
-            json::read_row(body, columns, alone).or_else(|fault| mapped().map_err(|_| fault))
-        }
-        // A STRUCT may be declared for a message that otherwise stands for one value.
-        SchemaType::Protobuf => mapped().or_else(|fault| literal(codec, body, columns).ok_or(fault)),
-        _ => mapped(),
+    // JSON has its own names, so columns may also take members that the schema does not describe.
+    if is_plain_json(codec, columns) {
+        return json::read_row(body, columns, alone);
     }
+    let (mapping, decoded) = match codec.messages() {
+        // The columns decide whether a timestamp is one value or a STRUCT, and only those that they name have to be valid.
+        Some(messages) => {
+            let mut bytes = &body[..];
+            let kind = messages.kind(&mut bytes)?;
+            (
+                messages.mapping(Shape::GroupedLiteral),
+                messages.decode(Shape::GroupedLiteral, kind, bytes),
+            )
+        }
+        None => (codec.mapping(), codec.decode(body)),
+    };
+    let (schema, value) = decoded.map_err(said)?;
+    let language = codec.language();
+    Reader { mapping, language }.row(schema, &value, columns, alone)
 }
 
-fn literal(codec: &Codec, mut body: &[u8], columns: &[Column]) -> Option<Row> {
-    let messages = codec.messages()?;
-    let kind = messages.kind(&mut body).ok()?;
-    let (schema, value) = messages.decode(Shape::Literal, kind, body).ok()?;
-    Reader {
-        mapping: messages.mapping(Shape::Literal),
-        has_json: true,
-    }
-    .row(schema, &value, columns, false)
-    .ok()
+/// Whether the JSON of a schema is just that of the columns.
+pub(super) fn is_plain_json(codec: &Codec, columns: &[Column]) -> bool {
+    codec.is_plain_json() && !columns.iter().any(|column| has_choices(&column.ty))
 }
 
 /// The columns of the payload, if JSON has the envelope of Connect's `JsonConverter` and the columns do not declare that
@@ -66,7 +62,10 @@ pub fn enveloped(
         .unwrap_or(bytes)
         .trim_ascii_start()
         .strip_prefix(b"{")?;
-    members.trim_ascii_start().strip_prefix(br#""schema""#)?;
+    let first = members.trim_ascii_start();
+    first
+        .strip_prefix(br#""schema""#)
+        .or(first.strip_prefix(br#""payload""#))?;
     let is_envelope = |name: &str| {
         ["schema", "payload"]
             .iter()
@@ -90,20 +89,25 @@ pub fn enveloped(
     if is_declared {
         return None;
     }
-    let data = converter.read(Some(bytes)).ok()?;
-    let Some(schema) = data.schema else {
-        let members = crate::json::members(klamm_formats::json::text_of(bytes).ok()?)?;
-        return Some(json::read_row(
-            crate::json::member_of(&members, "payload")?.as_bytes(),
-            columns,
-            alone,
-        ));
+    let members =
+        raw::members(klamm_formats::json::text_of(bytes).ok()?).filter(|members| members.len() == 2)?;
+    let [schema, payload] = [
+        raw::member_of(&members, "schema")?,
+        raw::member_of(&members, "payload")?,
+    ];
+    if schema == "null" {
+        return Some(json::read_row(payload.as_bytes(), columns, alone));
+    }
+    let data = match converter.read(Some(bytes)) {
+        Ok(data) => data,
+        Err(fault) => return raw::member_of(&raw::members(schema)?, "type").map(|_| Err(fault)),
     };
+    let schema = data.schema?;
     let mapping = Mapping::plain(schema);
     Some(
         Reader {
             mapping: &mapping,
-            has_json: true,
+            language: SchemaType::Json,
         }
         .row(mapping.root(), &data.value, columns, alone),
     )
@@ -126,11 +130,15 @@ fn has_choices(ty: &Type) -> bool {
 
 struct Reader<'a> {
     mapping: &'a Mapping,
-    /// Whether a STRING takes a struct, an array or a map as its JSON.
-    has_json: bool,
+    language: SchemaType,
 }
 
 impl Reader<'_> {
+    /// Whether values are converted as in JSON: a STRING takes any of them, and a number its text.
+    fn is_lenient(&self) -> bool {
+        self.language != SchemaType::Avro
+    }
+
     fn row(
         &self,
         schema: &Schema,
@@ -203,18 +211,36 @@ impl Reader<'_> {
             (Data::Null, ..) => Value::Null,
             (Data::String(text), _, _) if schema.has(mark::JSON) => json::read_value(text, ty)?,
             (Data::String(text), _, Type::String) => Value::text(text.as_str()),
-            (Data::String(text), _, _) if ty.is_number() && self.has_json => {
+            (Data::String(text), _, _) if ty.is_number() && self.is_lenient() => {
                 json::read_value(&serde_json::Value::from(text.as_str()).to_string(), ty)?
             }
             (Data::Int(number), ..) => whole(*number, schema, ty)?,
             (Data::Boolean(value), _, Type::Boolean) => Value::Boolean(*value),
             (Data::Boolean(value), _, Type::String) => Value::text(value.to_string()),
-            (Data::Float(number), kind, _) => real(*number, kind, ty).ok_or_else(misfit)?,
+            (Data::Float(number), kind, _) => {
+                real(*number, kind, ty, self.is_lenient()).ok_or_else(misfit)?
+            }
             (Data::Bytes(bytes), _, Type::Bytes) => Value::Bytes(bytes[..].into()),
+            (Data::Bytes(bytes), _, Type::String) if self.is_lenient() => Value::text(match schema.scale() {
+                Some(scale) => decimal::checked_text(bytes, scale)?,
+                None => STANDARD.encode(bytes),
+            }),
+            (Data::Bytes(bytes), _, Type::Double) if let Some(scale) = schema.scale() => Value::Double(
+                decimal::checked_text(bytes, scale)?
+                    .parse()
+                    .map_err(|_| misfit())?,
+            ),
             (Data::Bytes(bytes), ..) => exact(bytes, schema.scale().ok_or_else(misfit)?, ty)?,
             (Data::Struct(_) | Data::Map(_), _, Type::Struct(wanted)) => {
                 let wanted = wanted.iter().map(|field| (field.name.as_str(), &field.ty));
                 Value::Struct(self.fields(schema, value, wanted)?.into())
+            }
+            (Data::Struct(parts), ..)
+                if self.language == SchemaType::Protobuf
+                    && let Some(single) = protobuf::single(schema, parts) =>
+            {
+                let (schema, value) = single?;
+                self.value(&schema, &value, ty)?
             }
             (Data::Struct(values), ..) if let Some((branch, value)) = branch(schema, values) => {
                 self.value(branch, value, ty)?
@@ -261,7 +287,7 @@ impl Reader<'_> {
                     ty,
                 )?
             }
-            (Data::Struct(_) | Data::Array(_) | Data::Map(_), _, Type::String) if self.has_json => {
+            (Data::Struct(_) | Data::Array(_) | Data::Map(_), _, Type::String) if self.is_lenient() => {
                 Value::text(show(self.mapping, schema, value, 1 << 16)?)
             }
             _ => return Err(misfit()),
@@ -314,25 +340,13 @@ fn map<T>(entries: &[T], entry: impl Fn(&T) -> Result<(Value, Value), Fault>) ->
     )))
 }
 
-/// How many of a time's units make one of SQL's milliseconds.
-pub(super) fn units_per_ms(schema: &Schema) -> i64 {
-    let units = schema
-        .parameter(mark::UNITS_PER_MS)
-        .and_then(|units| units.parse().ok());
-    match schema.name.as_deref() {
-        Some("io.debezium.time.MicroTime" | "io.debezium.time.MicroTimestamp") => 1_000,
-        Some("io.debezium.time.NanoTime" | "io.debezium.time.NanoTimestamp") => 1_000_000,
-        _ => units.unwrap_or(1).max(1),
-    }
-}
-
 fn whole(number: i64, schema: &Schema, ty: &Type) -> Result<Value, Fault> {
     let wide = match number < 0 && schema.has(mark::UNSIGNED) {
         true => i128::from(number.cast_unsigned()),
         false => i128::from(number),
     };
     let too_large = |_| format!("{wide} is too large for {}", ty.base_name());
-    let ms = || number.div_euclid(units_per_ms(schema));
+    let ms = || number.div_euclid(schema.units_per_ms());
     Ok(match ty {
         Type::Integer => Value::Integer(wide.try_into().map_err(too_large)?),
         Type::BigInt => Value::BigInt(wide.try_into().map_err(too_large)?),
@@ -346,14 +360,19 @@ fn whole(number: i64, schema: &Schema, ty: &Type) -> Result<Value, Fault> {
     })
 }
 
-fn real(number: f64, kind: &Kind, ty: &Type) -> Option<Value> {
+fn real(number: f64, kind: &Kind, ty: &Type, is_lenient: bool) -> Option<Value> {
     // A float has fewer digits than the double with its value.
     let short = || match kind {
         Kind::Float32 => (number as f32).to_string().parse().unwrap_or(number),
         _ => number,
     };
     Some(match ty {
-        Type::Double => Value::Double(number),
+        Type::Double => Value::Double(if is_lenient { short() } else { number }),
+        Type::Integer | Type::BigInt
+            if is_lenient && number.fract() == 0.0 && number.abs() < i64::MAX as f64 =>
+        {
+            whole(number as i64, &Schema::new(Kind::Int64), ty).ok()?
+        }
         Type::String => Value::text(double_text(short())),
         Type::Decimal(digits) => Value::decimal(rounded(&decimal_from_double(short())?, digits.scale)),
         _ => return None,

@@ -3,11 +3,12 @@
 
 use bytes::Bytes;
 use klamm_formats::data::{self, Kind, Schema, logical};
+use klamm_formats::json::raw;
 use klamm_formats::mapping::{Mapping, mark};
 use klamm_formats::{Codec, Fault, SchemaType, decimal};
 
-use super::column::{Column, place_near, place_of, said};
-use super::decoded::{names, units_per_ms};
+use super::column::{Column, place_near, place_of, said, type_of};
+use super::decoded::{is_plain_json, names};
 use super::inferred::entry;
 use super::json::{self, Times};
 use crate::types::Type;
@@ -23,6 +24,22 @@ pub fn write(codec: &Codec, row: &[Value], columns: &[Column], alone: bool) -> R
         mapping,
         has_zeros: codec.language() == SchemaType::Protobuf,
     };
+    let mut out = Vec::with_capacity(128);
+    if is_plain_json(codec, columns) {
+        let value = if alone {
+            row[0].clone()
+        } else {
+            Value::Struct(row.into())
+        };
+        let mut text = Vec::new();
+        writer
+            .json(mapping.root(), &value, &type_of(columns, alone), &mut text)
+            .map_err(said)?;
+        codec
+            .encode_json(&String::from_utf8_lossy(&text), &mut out)
+            .map_err(said)?;
+        return Ok(out);
+    }
     let value = match alone {
         true => writer.value(mapping.root(), &row[0], &columns[0].ty),
         false => {
@@ -33,7 +50,6 @@ pub fn write(codec: &Codec, row: &[Value], columns: &[Column], alone: bool) -> R
             writer.record(mapping.root(), &given.collect::<Vec<_>>())
         }
     };
-    let mut out = Vec::with_capacity(128);
     value
         .and_then(|value| codec.encode(&value, &mut out))
         .map_err(said)?;
@@ -78,8 +94,10 @@ impl Writer<'_> {
                     .ok_or_else(|| no_place(value, ty, "a union of other types"))?
             }
             (Kind::Boolean, Value::Boolean(value), _) => Data::Boolean(*value),
-            (_, Value::Time(_) | Value::Timestamp(_), _) if units_per_ms(schema) > 1 => {
-                let count = value.as_i64().and_then(|ms| ms.checked_mul(units_per_ms(schema)));
+            (_, Value::Time(_) | Value::Timestamp(_), _) if schema.units_per_ms() > 1 => {
+                let count = value
+                    .as_i64()
+                    .and_then(|ms| ms.checked_mul(schema.units_per_ms()));
                 Data::Int(count.ok_or("the time is out of the range of its field")?)
             }
             (Kind::Int64, Value::Date(_), _) => return Err(wrong()),
@@ -158,6 +176,54 @@ impl Writer<'_> {
         })
     }
 
+    /// JSON as queries write it with their own schemas, so that a key has the same bytes, but with the schema's names.
+    fn json(&self, schema: &Schema, value: &Value, ty: &Type, out: &mut Vec<u8>) -> Result<(), Fault> {
+        let schema = self.mapping.resolve(schema);
+        let mut members = Vec::new();
+        match (&schema.kind, value, ty) {
+            (Kind::Array(items), Value::Array(values), Type::Array(element)) => {
+                out.push(b'[');
+                for (at, value) in values.iter().enumerate() {
+                    out.extend((at > 0).then_some(b','));
+                    self.json(items, value, element, out)
+                        .map_err(|fault| fault.at_index(at))?;
+                }
+                out.push(b']');
+                return Ok(());
+            }
+            (Kind::Map(_, own), Value::Map(entries), Type::Map(_, ty)) => {
+                members.extend(
+                    entries
+                        .iter()
+                        .map(|(key, value)| (key.as_text().unwrap_or_default(), own, value, &**ty)),
+                );
+            }
+            (Kind::Struct(own), Value::Struct(values), Type::Struct(fields)) if !schema.has(mark::UNION) => {
+                for (field, value) in fields.iter().zip(&**values) {
+                    let own =
+                        &own[place_of(&field.name, names(schema)).ok_or_else(|| missing(&field.name))?];
+                    if !(value.is_null() && own.schema.has(mark::ABSENT)) {
+                        members.push((own.name.as_str(), &own.schema, value, &field.ty));
+                    }
+                }
+            }
+            _ => {
+                json::write(out, value, ty, Times::Numbers);
+                return Ok(());
+            }
+        }
+        out.push(b'{');
+        for (at, (name, schema, value, ty)) in members.into_iter().enumerate() {
+            out.extend((at > 0).then_some(b','));
+            raw::write_string(out, name);
+            out.push(b':');
+            self.json(schema, value, ty, out)
+                .map_err(|fault| fault.at(name))?;
+        }
+        out.push(b'}');
+        Ok(())
+    }
+
     fn record(&self, schema: &Schema, given: &[Given]) -> Result<data::Value, Fault> {
         let schema = self.mapping.resolve(schema);
         if schema.has(mark::UNION)
@@ -211,7 +277,7 @@ impl Writer<'_> {
                 return Ok(());
             }
         }
-        Err(format!("Schema from Schema Registry misses field with name: {name}").into())
+        Err(missing(name))
     }
 }
 
@@ -243,6 +309,10 @@ fn zero(schema: &Schema) -> data::Value {
         Kind::Struct(fields) => data::Value::Struct(vec![data::Value::Null; fields.len()]),
         _ => data::Value::Int(0),
     }
+}
+
+fn missing(name: &str) -> Fault {
+    format!("Schema from Schema Registry misses field with name: {name}").into()
 }
 
 fn no_place(value: &Value, ty: &Type, kind: &str) -> Fault {

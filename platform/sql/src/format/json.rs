@@ -7,10 +7,10 @@ use std::sync::Arc;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use klamm_formats::Fault;
+use klamm_formats::json::raw as json;
+use klamm_formats::time;
 
 use super::column::{Column, place_of, said};
-use crate::json;
-use crate::time;
 use crate::types::Type;
 use crate::value::{Row, Value, cast, double_text};
 

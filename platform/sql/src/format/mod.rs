@@ -138,15 +138,19 @@ pub struct Codec {
 
 impl Codec {
     pub fn new(format: &Format, columns: &[Column], side: Side) -> Codec {
+        let is_protobuf = format.kind == Kind::PlainProtobuf;
+        let columns = if is_protobuf {
+            protobuf::renamed(columns)
+        } else {
+            columns.to_vec()
+        };
         Codec {
             kind: format.kind,
             delimiter: format.delimiter.unwrap_or(','),
-            alone: format.is_alone(columns, side),
-            columns: columns.to_vec(),
+            alone: format.is_alone(&columns, side),
             envelopes: Arc::new(JsonConverter::new(true)),
-            messages: (format.kind == Kind::PlainProtobuf)
-                .then(|| protobuf::codec(columns).ok())
-                .flatten(),
+            messages: is_protobuf.then(|| protobuf::codec(&columns).ok()).flatten(),
+            columns,
         }
     }
 

@@ -52,6 +52,40 @@ pub fn codec(columns: &[Column]) -> Result<Codec, String> {
     )
 }
 
+/// The same columns with names that Protobuf allows, for messages whose schema nobody sees.
+pub fn renamed(columns: &[Column]) -> Vec<Column> {
+    fn named(at: usize, name: &str, ty: &Type) -> (String, Type) {
+        let is_valid = name.starts_with(|first: char| first.is_ascii_alphabetic())
+            && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
+        (
+            if is_valid {
+                name.to_owned()
+            } else {
+                format!("_{at}")
+            },
+            inner(ty),
+        )
+    }
+    fn inner(ty: &Type) -> Type {
+        match ty {
+            Type::Array(element) => Type::array(inner(element)),
+            Type::Map(keys, values) => Type::map(inner(keys), inner(values)),
+            Type::Struct(fields) => Type::structure(
+                fields
+                    .iter()
+                    .enumerate()
+                    .map(|(at, field)| named(at, &field.name, &field.ty)),
+            ),
+            simple => simple.clone(),
+        }
+    }
+    let columns = columns
+        .iter()
+        .enumerate()
+        .map(|(at, column)| named(at, &column.name, &column.ty));
+    columns.map(|(name, ty)| Column { name, ty }).collect()
+}
+
 fn file(columns: &[Column], mut text: Text) -> String {
     let fields = columns.iter().map(|column| (column.name.as_str(), &column.ty));
     let (_, message) = text.message(fields);

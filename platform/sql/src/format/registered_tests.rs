@@ -273,7 +273,7 @@ fn json_has_the_names_of_the_schema_and_no_null_that_it_forbids() {
     assert!(
         written(&schema, "{}")
             .unwrap_err()
-            .ends_with("NULL, path: $.userId")
+            .ends_with("allows none, path: $.userId")
     );
 }
 
@@ -365,4 +365,76 @@ fn a_message_for_one_value_may_be_declared_as_a_struct_or_as_text() {
         declared(&schema, r#"{"v":[1]}"#, Type::String).unwrap(),
         r#""[1]""#
     );
+}
+
+#[test]
+fn each_column_decides_how_its_message_is_read_and_other_fields_need_not_be_valid() {
+    let file = "syntax = 'proto3'; import 'google/protobuf/timestamp.proto'; import 'google/protobuf/wrappers.proto';
+        import 'google/type/date.proto'; message A { google.type.Date born = 1; google.protobuf.Int64Value n = 2;
+        google.protobuf.Timestamp at = 3; float f = 4; bytes b = 5; double d = 6; }";
+    let (schema, mut body) = (codec(SchemaType::Protobuf, file), Vec::new());
+    let value = r#"{"born":{},"n":{"value":7},"at":{"seconds":1},"f":0.1,"b":"AP8=","d":3.0}"#;
+    schema.encode_json(value, &mut body).unwrap();
+    let at = structure([("SECONDS", Type::BigInt)]);
+    let all = structure([
+        ("N", Type::String),
+        ("AT", at),
+        ("F", Type::Double),
+        ("B", Type::String),
+        ("D", Type::BigInt),
+    ]);
+    let columns = columns_of(&all, Side::Value, false);
+    let row = decoded::read(&schema, &body.into(), &columns, false).unwrap();
+    assert_eq!(
+        json::write_row(&row, &columns, false),
+        br#"{"N":"7","AT":{"SECONDS":1},"F":0.1,"B":"AP8=","D":3}"#
+    );
+}
+
+#[test]
+fn a_json_schema_of_connect_says_what_its_values_mean() {
+    let of = |property| {
+        codec(
+            SchemaType::Json,
+            &format!(r#"{{"properties":{{"v":{property}}}}}"#),
+        )
+    };
+    let decimal = of(
+        r#"{"type":"string","title":"org.apache.kafka.connect.data.Decimal","connect.type":"bytes","connect.parameters":{"scale":"2"}}"#,
+    );
+    assert_eq!(
+        declared(&decimal, r#"{"v":"1234"}"#, Type::Decimal(Digits::new(10, 2))).unwrap(),
+        "-26588.24"
+    );
+    let micros = of(r#"{"type":"integer","title":"io.debezium.time.MicroTimestamp"}"#);
+    assert_eq!(declared(&micros, r#"{"v":2500}"#, Type::Timestamp).unwrap(), "2");
+}
+
+#[test]
+fn a_key_in_json_has_the_order_and_the_numbers_of_its_columns() {
+    let schema = codec(
+        SchemaType::Json,
+        r#"{"properties":{"b":{"type":"integer"},"a":{"type":"number"},"c":{"type":["string","null"]}}}"#,
+    );
+    let columns = [Column::new("A", Type::Double), Column::new("B", Type::Integer)];
+    let bytes = encoded::write(
+        &schema,
+        &[Value::Double(12_345_678.0), Value::Integer(2)],
+        &columns,
+        false,
+    );
+    assert_eq!(bytes.unwrap(), br#"{"a":1.2345678E7,"b":2}"#);
+}
+
+#[test]
+fn protobuf_without_a_registry_takes_any_name() {
+    let columns = [Column::new("a-b", structure([("1", Type::Integer)]))];
+    let codec = super::Codec::new(
+        &super::Format::new(super::Kind::PlainProtobuf),
+        &columns,
+        Side::Value,
+    );
+    let row = [Value::Struct([Value::Integer(7)].into())];
+    assert_eq!(codec.write(&row).unwrap().unwrap(), [10, 2, 8, 7]);
+    assert_eq!(codec.read(&[10, 2, 8, 7]).unwrap(), row);
 }

@@ -191,4 +191,7 @@ fn columns_take_the_payload_of_connects_envelope_unless_they_declare_it() {
         read(&[Column::new("PAYLOAD", id)], Side::Value, &schema, payload),
         r#"{"PAYLOAD":{"ID":1}}"#
     );
+    let codec = Codec::new(&Format::new(Kind::Json), &columns(), Side::Value);
+    let fault = codec.read(format!(r#"{{"payload":{{}},"schema":{schema}}}"#).as_bytes());
+    assert!(fault.unwrap_err().starts_with("id: it is missing"));
 }

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use klamm_formats::json::raw as json;
+
 use super::{Definition, Outcome, Run, array, map, some_text, string};
 use crate::expression::Context;
 use crate::format;
-use crate::json;
 use crate::types::Type;
 use crate::value::Value;
 

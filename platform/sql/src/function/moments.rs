@@ -1,8 +1,9 @@
 //! Functions for dates, times and timestamps.
 
+use klamm_formats::time::{DAY_MS, Zone, day_of, time_of};
+
 use super::{Definition, Outcome, Run, string, whole};
 use crate::expression::{Context, Fault};
-use crate::time::{DAY_MS, Zone, day_of, time_of};
 use crate::value::Value;
 
 pub(super) const ALL: &[Definition] = &[

@@ -267,7 +267,7 @@ fn check_timestamp(timestamp: &TimestampColumn, source: &Source) -> Result<(), S
         format!("The TIMESTAMP column set in the WITH clause does not exist in the schema: '{name}'")
     })?;
     match (&column.ty, &timestamp.pattern) {
-        (Type::String, Some(pattern)) => crate::time::Pattern::new(pattern).map(|_| ()),
+        (Type::String, Some(pattern)) => klamm_formats::time::Pattern::new(pattern).map(|_| ()),
         (Type::BigInt | Type::Timestamp, None) => Ok(()),
         (Type::BigInt | Type::Timestamp, Some(_)) => Err(format!(
             "A TIMESTAMP_FORMAT is only for a column of type STRING, and `{name}` is {}",

@@ -8,6 +8,8 @@ use klamm_client::admin::TimeSpec;
 use klamm_client::consumer::{ConsumedRecord, Start};
 use klamm_client::{Admin, Cluster};
 use klamm_formats::frame;
+use klamm_formats::json::raw as json;
+use klamm_formats::time;
 use klamm_protocol::Str;
 use tokio::sync::mpsc;
 
@@ -21,7 +23,6 @@ use super::schemas::Schemas;
 use super::statements::Session;
 use super::surroundings::apart;
 use crate::language::{Print, Statement};
-use crate::{json, time};
 
 /// The formats of keys and values, in the order of preference where several fit.
 const FORMATS: [&str; 8] = [

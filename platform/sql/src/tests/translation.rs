@@ -251,7 +251,7 @@ fn side(text: &str, format: &Format, columns: &[Column], side: Side) -> Result<O
     }
     match format.kind {
         Kind::Delimited => Ok(Some(
-            crate::json::string(text)
+            klamm_formats::json::raw::string(text)
                 .unwrap_or(text.into())
                 .as_bytes()
                 .to_vec(),
@@ -339,7 +339,7 @@ fn same(
         return Ok(false);
     }
     if format.kind == Kind::Delimited
-        && let Some(text) = crate::json::string(expected)
+        && let Some(text) = klamm_formats::json::raw::string(expected)
     {
         return Ok(text.as_bytes() == found);
     }

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bigdecimal::{BigDecimal, ToPrimitive};
+use klamm_formats::time;
 
 use super::{Value, decimal_from_text, double_text, to_digits};
-use crate::time;
 use crate::types::Type;
 
 /// Converts a value to another type.

@@ -163,8 +163,12 @@ impl Ord for Value {
             (Value::Bytes(a), Value::Bytes(b)) => a.cmp(b),
             (Value::Array(a), Value::Array(b)) | (Value::Struct(a), Value::Struct(b)) => a.cmp(b),
             (Value::Map(a), Value::Map(b)) => a.cmp(b),
-            (Value::Date(days), Value::Timestamp(at)) => (i64::from(*days) * crate::time::DAY_MS).cmp(at),
-            (Value::Timestamp(at), Value::Date(days)) => at.cmp(&(i64::from(*days) * crate::time::DAY_MS)),
+            (Value::Date(days), Value::Timestamp(at)) => {
+                (i64::from(*days) * klamm_formats::time::DAY_MS).cmp(at)
+            }
+            (Value::Timestamp(at), Value::Date(days)) => {
+                at.cmp(&(i64::from(*days) * klamm_formats::time::DAY_MS))
+            }
             _ if self.rank() != other.rank() => self.rank().cmp(&other.rank()),
             _ => match (self.as_i64(), other.as_i64()) {
                 (Some(a), Some(b)) => a.cmp(&b),

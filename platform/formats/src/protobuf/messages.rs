@@ -30,7 +30,7 @@ const NO_MESSAGE: &str = "the file has no message";
 pub struct Messages {
     file: FileDescriptor,
     /// One for each shape, made when it is needed.
-    models: Arc<[OnceLock<Model>; 3]>,
+    models: Arc<[OnceLock<Model>; 4]>,
 }
 
 impl Schema {
