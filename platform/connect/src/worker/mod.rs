@@ -61,8 +61,11 @@ impl Worker {
         let topics = [options.settings.clone(), options.statuses.clone()];
         // A long wait costs nothing, as the broker answers as soon as there is a record.
         let mut ledger = Ledger::open(&cluster, &topics, Duration::from_secs(20)).await?;
+        let mut writer = Producer::start(cluster.clone(), producing);
+        // The topic's `max.message.bytes` is the limit, not the size of a batch.
+        writer.allow_records_up_to(usize::MAX);
         let shared = Arc::new(Shared {
-            writer: Producer::start(cluster.clone(), producing),
+            writer,
             cluster,
             identity: format!("{} {:x} {:x}", options.worker, std::process::id(), unix_ms()),
             options,

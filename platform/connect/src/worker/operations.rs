@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use klamm_client::Admin;
 use klamm_client::producer::ProducerRecord;
 use klamm_http::{Work, WorkKind};
-use klamm_protocol::Str;
+use klamm_protocol::{ErrorCode, Str};
 use serde_json::{Value as Json, json};
 
 use super::Worker;
@@ -24,6 +24,10 @@ use crate::transform::Transforms;
 
 /// How many signals may wait for a connector.
 const SIGNALS_MAX: usize = 100;
+
+/// The settings of a connector, as JSON. They are one record, and so are those of each task, which have a little more. By
+/// default a topic takes 1 MiB.
+const SETTINGS_BYTES_MAX: usize = 1_000_000;
 
 /// Why an operation failed, with the HTTP status.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -52,6 +56,10 @@ impl From<ConnectError> for Failure {
     fn from(error: ConnectError) -> Failure {
         match error {
             ConnectError::Config(message) => Failure::new(400, message),
+            ConnectError::Kafka(error) if error.code() == Some(ErrorCode::MESSAGE_TOO_LARGE) => Failure::new(
+                400,
+                format!("This is more than max.message.bytes of Connect's topic allows: {error}"),
+            ),
             other if other.is_passing() => Failure::new(503, other.to_string()),
             other => Failure::new(500, other.to_string()),
         }
@@ -311,7 +319,12 @@ impl Worker {
         if let Some(target) = only_new.filter(|&target| target != Target::Started) {
             records.push((format!("target-state-{name}"), Some(target.to_json())));
         }
-        records.push((format!("connector-{name}"), Some(json!({"properties": given}))));
+        let stored = json!({"properties": given});
+        if stored.to_string().len() > SETTINGS_BYTES_MAX {
+            let message = format!("The settings of a connector may have {SETTINGS_BYTES_MAX} bytes");
+            return Err(Failure::new(400, message));
+        }
+        records.push((format!("connector-{name}"), Some(stored)));
         self.shared
             .agree(&self.shared.options.settings.name, records)
             .await?;

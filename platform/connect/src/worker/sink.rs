@@ -476,7 +476,10 @@ impl Reading<'_> {
             linger: Duration::ZERO,
             ..Default::default()
         };
-        Ok(Producer::start(cluster, options))
+        let mut producer = Producer::start(cluster, options);
+        // A dead letter is as large as its record, which may be larger than a batch.
+        producer.allow_records_up_to(usize::MAX);
+        Ok(producer)
     }
 }
 
