@@ -1,19 +1,21 @@
 //! `klamm doctor`: finds problems of the broker on this machine, and suggests remedies.
 //!
-//! The command asks a running broker on its admin port (`admin/health`). If none is running, this checks for
-//! anything that would prevent a start with the present settings.
+//! It checks the configuration, in the same way whether or not a broker runs. Then it looks at the present state: it
+//! asks a running broker on its admin port (`admin/health`), or checks the ports if none answers. With a FILE, the
+//! state is only noted, so that the exit code judges that file alone.
 
 use std::io::Write;
 use std::path::Path;
 
+use axum::response::IntoResponse;
 use klamm_broker::config::{BrokerConfig, Values};
-use klamm_broker::server::Bound;
+use klamm_broker::server::{BindError, Bound};
 use klamm_client::web;
-use klamm_http::{Listener, parse_listeners};
+use klamm_http::{HttpServer, Listener, Part, Settings, Tls, parse_listeners};
 use klamm_security::Secret;
 use klamm_storage::sys::{Fs, RealFs};
 use rustix::fs::{Access, access};
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use crate::admin::{LISTENERS, role};
@@ -37,8 +39,19 @@ const FREE_BYTES_MIN: u64 = 1 << 30;
 /// With fewer descriptors, the broker runs out of them after some hundred connections or segments.
 const FILES_MIN: u64 = 4096;
 
+/// The settings of the HTTP ports.
+const HTTP_PORTS: [&str; 4] = [
+    LISTENERS,
+    "klamm.registry.listeners",
+    "klamm.connect.listeners",
+    "klamm.sql.listeners",
+];
+
+const NO_START: &str = "The node does not start before this is put right.";
+const NO_PORT: &str = "The node runs without this port until this is put right.";
+
 /// A problem, in the format of the admin port.
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Deserialize, Serialize)]
 struct Problem {
     name: String,
     problem: String,
@@ -71,17 +84,13 @@ impl Findings {
 /// # Errors
 /// If there is any problem, after printing it.
 pub async fn run(arguments: Doctor) -> Result<(), Failure> {
-    let mut findings = Findings::default();
+    let (mut findings, mut state) = (Findings::default(), Findings::default());
     let container = Container::from_environment();
     let who = match load(&arguments.written, &container) {
         Err(errors) => {
-            for line in errors.lines() {
-                findings.add(
-                    "Settings",
-                    line,
-                    "The node does not start before this is put right.",
-                );
-            }
+            errors
+                .lines()
+                .for_each(|line| findings.add("Settings", line, NO_START));
             "No node can start with these settings.".to_owned()
         }
         Ok(loaded) => {
@@ -92,42 +101,15 @@ pub async fn run(arguments: Doctor) -> Result<(), Failure> {
                     "`klamm settings NAME` shows what a setting means.",
                 );
             }
-            let role = role(loaded.config.cluster.is_broker);
-            match ask(&loaded.config.values).await {
-                Ok(Some(health)) => {
-                    findings.0.extend(health.problems);
-                    format!("A {} runs here.", health.role.as_deref().unwrap_or(role))
-                }
-                Ok(None) => {
-                    findings.add(
-                        "Login",
-                        format!("The {role} that runs here has other users than these settings name."),
-                        "Name its own settings, which have klamm.http.users: `klamm doctor FILE`.",
-                    );
-                    format!("A {role} runs here, and does not say how it is.")
-                }
-                Err(why) => match Failure::certificate_advice(&why) {
-                    // A broker is running, so it is no problem that its ports are in use.
-                    Some(advice) => {
-                        findings.add(
-                            "Certificate",
-                            format!("The certificate of the admin port is not accepted: {why}."),
-                            &format!("{advice}."),
-                        );
-                        format!("The admin port answers, but the {role} cannot be asked how it is.")
-                    }
-                    None => {
-                        look_around(&loaded.config, container.is_one(), &mut findings);
-                        format!(
-                            "No {role} answers here: {why}. Start it, or name its settings: `klamm doctor FILE`."
-                        )
-                    }
-                },
-            }
+            check(&loaded.config, container.is_one(), &mut findings).await;
+            look_at_state(&loaded.config, &mut state).await
         }
     };
-    look_at_clock(&mut findings);
-    show(&who, &findings.0, arguments.shown.format())?;
+    look_at_clock(&mut state);
+    if arguments.written.file.is_none() {
+        findings.0.append(&mut state.0);
+    }
+    show(&who, &findings.0, &state.0, arguments.shown.format())?;
     match findings.0.len() {
         0 => Ok(()),
         1 => Err(Failure::Said("one problem".to_owned())),
@@ -135,27 +117,175 @@ pub async fn run(arguments: Doctor) -> Result<(), Failure> {
     }
 }
 
-fn show(who: &str, problems: &[Problem], format: Format) -> std::io::Result<()> {
+fn show(who: &str, problems: &[Problem], notes: &[Problem], format: Format) -> std::io::Result<()> {
     let mut out = std::io::stdout().lock();
     if format == Format::Json {
-        let problems: Vec<_> = problems
-            .iter()
-            .map(|found| json!({ "name": found.name, "problem": found.problem, "advice": found.advice }))
-            .collect();
-        serde_json::to_writer_pretty(&mut out, &json!({ "broker": who, "problems": problems }))?;
+        let all = json!({ "broker": who, "problems": problems, "notes": notes });
+        serde_json::to_writer_pretty(&mut out, &all)?;
         return writeln!(out);
     }
-    writeln!(out, "{who}")?;
-    for found in problems {
-        writeln!(out, "\n{}\n  {}\n  {}", found.name, found.problem, found.advice)?;
+    let in_words = |found: &Problem| format!("\n{}\n  {}\n  {}\n", found.name, found.problem, found.advice);
+    write!(
+        out,
+        "{who}\n{}",
+        problems.iter().map(in_words).collect::<String>()
+    )?;
+    match (problems.is_empty(), notes.is_empty()) {
+        (true, true) => writeln!(out, "Nothing is wrong.")?,
+        (true, false) => writeln!(out, "Nothing is wrong with the settings.")?,
+        (false, _) => {}
     }
-    if problems.is_empty() {
-        writeln!(out, "Nothing is wrong.")?;
+    if !notes.is_empty() {
+        let notes: String = notes.iter().map(in_words).collect();
+        write!(
+            out,
+            "\nThe present state, which does not count for the exit code:\n{notes}"
+        )?;
     }
     Ok(())
 }
 
-// ---- a running broker
+// ---- the configuration
+
+async fn check(config: &BrokerConfig, in_container: bool, findings: &mut Findings) {
+    if let Err(problem) = parts::plan(config, in_container).and_then(|_| Exporter::plan(config)) {
+        findings.add("Settings", problem, NO_START);
+    }
+    // On free ports, keys and hosts are checked also while a broker has the real ones.
+    let mut trial = config.clone();
+    let mut ports = Vec::new();
+    for listener in trial
+        .listeners
+        .iter_mut()
+        .chain(&mut trial.cluster.controller_listeners)
+    {
+        ports.push((
+            "listeners",
+            listener.host.clone(),
+            std::mem::take(&mut listener.port),
+        ));
+    }
+    if let Err(error) = Bound::bind(&trial) {
+        findings.add("Listeners", format!("{error}."), NO_START);
+    }
+    let set = |name| {
+        config
+            .values
+            .find(name)
+            .0
+            .filter(|value| !value.trim().is_empty())
+    };
+    // A controller has only the admin port.
+    for name in HTTP_PORTS
+        .into_iter()
+        .filter(|name| config.cluster.is_broker || *name == LISTENERS)
+    {
+        let mut listeners = parse_listeners(set(name).unwrap_or_default()).unwrap_or_default();
+        for listener in &mut listeners {
+            ports.push((name, listener.host.clone(), std::mem::take(&mut listener.port)));
+        }
+        let tls = set("klamm.http.keystore.location").map(|keystore| Tls {
+            keystore: keystore.into(),
+            truststore: set("klamm.http.truststore.location").map(Into::into),
+        });
+        let settings = Settings {
+            listeners,
+            tls,
+            ..Default::default()
+        };
+        let empty = Part::new("doctor", axum::Router::new(), |status, _| status.into_response());
+        match HttpServer::open(settings, empty).await {
+            Ok(opened) => opened.stop().await,
+            Err(error) => findings.add("Listeners", format!("{name}: {error}."), NO_PORT),
+        }
+    }
+    check_ports(&ports, findings);
+    for dir in &config.log_dirs {
+        check_dir(dir, findings);
+    }
+    if let Some(file) = set("klamm.audit.file").map(Path::new) {
+        let there = if file.exists() {
+            file
+        } else {
+            nearest(file.parent().unwrap_or(file))
+        };
+        if let Err(error) = access(there, Access::WRITE_OK) {
+            let problem = format!("klamm.audit.file: {} cannot be written: {error}.", file.display());
+            findings.add("Settings", problem, NO_START);
+        }
+    }
+}
+
+/// Finds two listeners, each with its setting, host and port, that want the same address.
+fn check_ports(ports: &[(&str, String, u16)], findings: &mut Findings) {
+    let is_everywhere = |host: &str| matches!(host, "" | "0.0.0.0" | "::");
+    let plain = |host: &str| host.to_ascii_lowercase().replace("localhost", "127.0.0.1");
+    for (index, (name, host, port)) in ports.iter().enumerate().filter(|(_, (.., port))| *port != 0) {
+        let collides = |(_, other, same): &&(&str, String, u16)| {
+            same == port && (is_everywhere(host) || is_everywhere(other) || plain(host) == plain(other))
+        };
+        if let Some((first, ..)) = ports[..index].iter().find(collides) {
+            findings.add(
+                "Listeners",
+                format!("{name} has port {port}, and so has {first}."),
+                NO_PORT,
+            );
+        }
+    }
+}
+
+fn check_dir(dir: &Path, findings: &mut Findings) {
+    let Some(there) = existing(dir) else { return };
+    if !there.is_dir() {
+        let problem = format!("{} is no directory.", there.display());
+        return findings.add("LogDir", problem, "`log.dirs` chooses another place.");
+    }
+    if let Err(error) = access(there, Access::WRITE_OK | Access::EXEC_OK) {
+        findings.add(
+            "LogDir",
+            format!("This user may not write to {}: {error}.", there.display()),
+            "Give the directory to the user that runs Klamm, or choose another with `log.dirs`.",
+        );
+    }
+}
+
+/// The broker creates missing directories, so the nearest existing one counts.
+fn existing(dir: &Path) -> Option<&Path> {
+    dir.ancestors().map(nearest).find(|path| path.exists())
+}
+
+// ---- the present state
+
+/// Returns a sentence about who runs here.
+async fn look_at_state(config: &BrokerConfig, findings: &mut Findings) -> String {
+    let role = role(config.cluster.is_broker);
+    let why = match ask(&config.values).await {
+        Ok(Some(health)) => {
+            findings.0.extend(health.problems);
+            return format!("A {} runs here.", health.role.as_deref().unwrap_or(role));
+        }
+        Ok(None) => {
+            findings.add(
+                "Login",
+                format!("The {role} that runs here has other users than these settings name."),
+                "Name its own settings, which have klamm.http.users: `klamm doctor FILE`.",
+            );
+            return format!("A {role} runs here, and does not say how it is.");
+        }
+        Err(why) => why,
+    };
+    // A broker is running, so it is no problem that its ports are in use.
+    if let Some(advice) = Failure::certificate_advice(&why) {
+        findings.add(
+            "Certificate",
+            format!("The certificate of the admin port is not accepted: {why}."),
+            &format!("{advice}."),
+        );
+        return format!("The admin port answers, but the {role} cannot be asked how it is.");
+    }
+    look_around(config, findings);
+    format!("No {role} answers here: {why}. Start it, or name its settings: `klamm doctor FILE`.")
+}
 
 /// Asks the broker for its health; `None` if it refuses the login.
 async fn ask(values: &Values) -> Result<Option<Health>, String> {
@@ -185,22 +315,14 @@ fn reachable(listener: &Listener) -> Listener {
     listener
 }
 
-// ---- no running broker
-
-fn look_around(config: &BrokerConfig, in_container: bool, findings: &mut Findings) {
-    if let Err(problem) = parts::plan(config, in_container).and_then(|_| Exporter::plan(config)) {
-        findings.add(
-            "Settings",
-            problem,
-            "The node does not start before this is put right.",
-        );
-    }
-    if let Err(error) = Bound::bind(config) {
+/// Looks for what a start would meet now.
+fn look_around(config: &BrokerConfig, findings: &mut Findings) {
+    if let Err(error @ (BindError::InUse { .. } | BindError::NoPermission { .. })) = Bound::bind(config) {
         let advice = "If that is this node, its admin port is off or elsewhere; else `listeners` chooses another port.";
         findings.add("Listeners", format!("{error}."), advice);
     }
     for dir in &config.log_dirs {
-        look_at_dir(dir, findings);
+        look_at_space(dir, findings);
     }
     let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).maximum;
     if let Some(limit) = limit.filter(|limit| *limit < FILES_MIN) {
@@ -212,23 +334,9 @@ fn look_around(config: &BrokerConfig, in_container: bool, findings: &mut Finding
     }
 }
 
-fn look_at_dir(dir: &Path, findings: &mut Findings) {
-    // The broker creates missing directories, so check the nearest existing one.
-    let Some(there) = dir.ancestors().map(nearest).find(|path| path.exists()) else {
-        return;
-    };
-    if !there.is_dir() {
-        let problem = format!("{} is no directory.", there.display());
-        return findings.add("LogDir", problem, "`log.dirs` chooses another place.");
-    }
-    if let Err(error) = access(there, Access::WRITE_OK | Access::EXEC_OK) {
-        findings.add(
-            "LogDir",
-            format!("This user may not write to {}: {error}.", there.display()),
-            "Give the directory to the user that runs Klamm, or choose another with `log.dirs`.",
-        );
-    }
-    if let Ok(space) = RealFs.space(there)
+fn look_at_space(dir: &Path, findings: &mut Findings) {
+    if let Some(there) = existing(dir)
+        && let Ok(space) = RealFs.space(there)
         && space.usable < FREE_BYTES_MIN
     {
         findings.add(
@@ -251,8 +359,6 @@ fn nearest(path: &Path) -> &Path {
         path
     }
 }
-
-// ---- the machine
 
 fn look_at_clock(findings: &mut Findings) {
     // SAFETY: this plain C structure may be all zeros; with no mode set, the call changes nothing.
