@@ -2,14 +2,15 @@
 //!
 //! `settings` reads the file, environment and command line, and `written` combines them. `broker` runs the
 //! broker, `admin` serves its metrics and health, `parts` starts the platform parts, `doctor` finds problems,
-//! `handover` takes over Kafka's data directory, `memory` returns unused memory, `operator` runs clusters on
-//! Kubernetes, `print` shows settings, and `mistyped` suggests corrections for invalid command lines.
+//! `dev` runs throw-away clusters, `handover` takes over Kafka's data directory, `memory` returns unused memory,
+//! `operator` runs clusters on Kubernetes, `print` shows settings, and `mistyped` corrects invalid command lines.
 //! `klamm_cli` has the commands for running clusters, and `klamm_broker::config` defines the settings.
 
 mod admin;
 mod audit;
 mod balance;
 mod broker;
+mod dev;
 mod doctor;
 mod handover;
 mod logging;
@@ -23,9 +24,10 @@ mod settings;
 mod traces;
 mod written;
 
+use std::path::PathBuf;
 use std::process::ExitCode;
 
-use clap::{CommandFactory, Parser, Subcommand};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use klamm_broker::router::SERVED;
 use klamm_cli::ServedApi;
 
@@ -48,6 +50,8 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
+    /// Run a throw-away cluster with all parts, on free ports and with temporary data.
+    Dev(dev::Dev),
     #[command(flatten)]
     Tool(klamm_cli::Command),
     /// Find problems of the broker on this machine, and what to do about them.
@@ -74,6 +78,12 @@ enum Command {
         #[arg(value_enum)]
         shell: clap_complete::Shell,
     },
+    /// Write a manual page for each command.
+    ManPages {
+        /// The directory for them, such as /usr/local/share/man/man1.
+        #[arg(value_name = "DIR")]
+        directory: PathBuf,
+    },
     /// Show this binary's version.
     Version,
     /// Show the settings with their descriptions.
@@ -92,8 +102,12 @@ fn main() -> ExitCode {
     if let Some(result) = klamm_cli::run_script(std::env::args_os()) {
         return exit_code(result);
     }
-    let cli = Cli::try_parse().unwrap_or_else(|error| mistyped::refuse(&error));
+    let cli = match parse() {
+        Ok(cli) => cli,
+        Err(failure) => return exit_code(Err(failure.in_words())),
+    };
     let result = match cli.command {
+        Some(Command::Dev(arguments)) => klamm_cli::run(dev::run(arguments)),
         Some(Command::Tool(command)) => command.run(&served_apis()),
         Some(Command::Doctor(arguments)) => klamm_cli::run(doctor::run(arguments)),
         Some(Command::TakeOver(arguments)) => handover::take_over(&arguments),
@@ -108,7 +122,8 @@ fn main() -> ExitCode {
         Some(Command::Connect(arguments)) => klamm_cli::run(parts::run_alone(&parts::CONNECT, arguments)),
         #[cfg(feature = "operator")]
         Some(Command::Operator(arguments)) => klamm_cli::run(operator::run(arguments)),
-        Some(Command::Completions { shell }) => print::completions(shell, &mut Cli::command()),
+        Some(Command::Completions { shell }) => print::completions(shell, &mut commands()),
+        Some(Command::ManPages { directory }) => print::man_pages(commands(), &directory),
         Some(Command::Version) => {
             println!("klamm {}", env!("CARGO_PKG_VERSION"));
             Ok(())
@@ -120,6 +135,44 @@ fn main() -> ExitCode {
         },
     };
     exit_code(result)
+}
+
+/// All commands with their arguments. Profiles are for tools: a server's cluster does not change with the user's.
+fn commands() -> clap::Command {
+    Cli::command().mut_subcommands(
+        |command| match klamm_cli::Command::has_subcommand(command.get_name()) {
+            true => klamm_cli::with_profile(command),
+            false => command,
+        },
+    )
+}
+
+/// Parses the command line, with the addresses of its profile.
+fn parse() -> Result<Cli, klamm_cli::Failure> {
+    let read = |all: &mut clap::Command| {
+        let matches = all.try_get_matches_from_mut(std::env::args_os());
+        matches.unwrap_or_else(|error| mistyped::refuse(&error))
+    };
+    let mut all = commands();
+    let mut matches = read(&mut all);
+    if let Some((name, arguments)) = matches.subcommand()
+        && let Some(command) = all.find_subcommand(name)
+    {
+        let variables = klamm_cli::profile_variables(command, arguments)?;
+        for (name, value) in &variables {
+            // SAFETY: the process has no other thread yet.
+            unsafe {
+                match value {
+                    Some(value) => std::env::set_var(name, value),
+                    None => std::env::remove_var(name),
+                }
+            }
+        }
+        if !variables.is_empty() {
+            matches = read(&mut commands());
+        }
+    }
+    Ok(Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()))
 }
 
 fn exit_code(result: Result<(), String>) -> ExitCode {

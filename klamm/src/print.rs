@@ -1,6 +1,7 @@
-//! Commands that need no cluster: settings, and completions for shells.
+//! Commands that need no cluster: settings, completions for shells, and manual pages.
 
 use std::io::{self, Write};
+use std::path::Path;
 
 use klamm_broker::config::setting::{Dynamic, Setting, Support};
 use klamm_broker::config::table;
@@ -10,6 +11,13 @@ pub fn completions(shell: clap_complete::Shell, command: &mut clap::Command) -> 
     let mut script = Vec::new();
     clap_complete::generate(shell, command, "klamm", &mut script);
     ended(io::stdout().lock().write_all(&script))
+}
+
+/// Writes `klamm.1`, and a page for each command.
+pub fn man_pages(command: clap::Command, directory: &Path) -> Result<(), String> {
+    let written =
+        std::fs::create_dir_all(directory).and_then(|()| clap_mangen::generate_to(command, directory));
+    written.map_err(|error| format!("cannot write to {}: {error}", directory.display()))
 }
 
 /// Prints the settings whose names contain `part`.

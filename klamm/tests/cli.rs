@@ -11,12 +11,12 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
 /// A broker on which groups start without waiting for more members.
-fn broker() -> Broker {
+pub fn broker() -> Broker {
     Broker::start(&["group.initial.rebalance.delay.ms=0"])
 }
 
 /// Runs `klamm` with these arguments for this broker.
-fn command(broker: &Broker, words: &str) -> Command {
+pub fn command(broker: &Broker, words: &str) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_klamm"));
     command
         .env_clear()
@@ -28,7 +28,7 @@ fn command(broker: &Broker, words: &str) -> Command {
     command
 }
 
-fn output(broker: &Broker, words: &str, input: &str) -> Output {
+pub fn output(broker: &Broker, words: &str, input: &str) -> Output {
     let mut child = command(broker, words).spawn().unwrap();
     child.stdin.take().unwrap().write_all(input.as_bytes()).unwrap();
     child.wait_with_output().unwrap()
@@ -36,25 +36,25 @@ fn output(broker: &Broker, words: &str, input: &str) -> Output {
 
 /// The output of a successful command.
 #[track_caller]
-fn says(broker: &Broker, words: &str) -> String {
+pub fn says(broker: &Broker, words: &str) -> String {
     takes(broker, words, "")
 }
 
 #[track_caller]
-fn takes(broker: &Broker, words: &str, input: &str) -> String {
+pub fn takes(broker: &Broker, words: &str, input: &str) -> String {
     let output = output(broker, words, input);
     assert!(output.status.success(), "{words}: {output:?}");
     String::from_utf8(output.stdout).unwrap()
 }
 
 #[track_caller]
-fn json_of(broker: &Broker, words: &str) -> Value {
+pub fn json_of(broker: &Broker, words: &str) -> Value {
     serde_json::from_str(&says(broker, &format!("{words} --format json"))).unwrap()
 }
 
 /// The error message of a failing command.
 #[track_caller]
-fn fails(broker: &Broker, words: &str) -> String {
+pub fn fails(broker: &Broker, words: &str) -> String {
     let output = output(broker, words, "");
     assert_eq!(output.status.code(), Some(1), "{words}: {output:?}");
     String::from_utf8(output.stderr).unwrap()

@@ -11,12 +11,16 @@ mod configuration;
 mod console;
 #[cfg(feature = "console")]
 mod described;
+#[cfg(all(feature = "registry", feature = "sql", feature = "connect"))]
+mod dev;
+mod doctor;
 mod handover;
 mod hostile;
 mod mirror;
 #[cfg(all(feature = "registry", feature = "sql", feature = "connect"))]
 mod origin;
 mod quirks;
+mod records;
 mod registry;
 mod running;
 mod security;

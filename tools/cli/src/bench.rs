@@ -23,6 +23,7 @@ use tokio::task::JoinSet;
 
 use super::produce::{batch_bytes, codec};
 use super::{At, Failure, Shown, Table, assignment};
+use crate::progress;
 use crate::signals::Stops;
 
 /// Records that are due in this time are left out: connections are opened, and logs created.
@@ -88,6 +89,7 @@ pub async fn run(arguments: Bench) -> Result<(), Failure> {
     let measured = tokio::select! {
         measured = measure(&cluster, &topic, &arguments) => measured,
         () = stops.next() => Err(stopped()),
+        never = progress::of_time(WARM_UP + Duration::from_secs(arguments.seconds)) => match never {},
     };
     let delete = async {
         for (_, deleted) in admin.delete_topics(std::slice::from_ref(&topic)).await? {

@@ -5,14 +5,14 @@ use crate::schema;
 #[cfg(feature = "sql")]
 use crate::sql;
 use crate::{
-    ServedApi, acl, api_versions, bench, cluster, config, consume, group, mirror, produce, quota, run, tls,
-    top, topic, user,
+    ServedApi, acl, api_versions, bench, cluster, config, connector, consume, group, mirror, produce,
+    profile, quota, run, tls, top, topic, user,
 };
 
 /// A command with its arguments.
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
-    /// Create, list, describe, alter and delete topics.
+    /// Create, list, describe, alter, trim and delete topics.
     Topic(topic::Topic),
     /// Write lines of standard input to a topic.
     Produce(produce::Produce),
@@ -35,6 +35,10 @@ pub enum Command {
     /// List, show, register, check and delete schemas.
     #[cfg(feature = "registry")]
     Schema(schema::Schema),
+    /// List, describe, set, pause, restart and delete connectors.
+    Connector(connector::Connector),
+    /// Keep the addresses of several clusters by name.
+    Profile(profile::Profile),
     /// Show, set and remove quotas.
     Quota(quota::Quota),
     /// Show SCRAM users, and set their passwords.
@@ -69,6 +73,8 @@ impl Command {
             Command::ApiVersions(arguments) => run(api_versions::run(arguments, served)),
             #[cfg(feature = "registry")]
             Command::Schema(arguments) => run(schema::run(arguments)),
+            Command::Connector(arguments) => run(connector::run(arguments)),
+            Command::Profile(arguments) => run(profile::run(arguments)),
             Command::Quota(arguments) => run(quota::run(arguments)),
             Command::User(arguments) => run(user::run(arguments)),
             Command::Acl(arguments) => run(acl::run(arguments)),

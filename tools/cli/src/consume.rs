@@ -1,20 +1,28 @@
 //! `klamm consume`: writes records to standard output, one per line.
 
-use std::collections::BTreeMap;
-use std::io::{self, BufWriter, Write};
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, Write};
 use std::time::Duration;
 
-use bytes::Bytes;
 use clap::{ArgGroup, ValueEnum};
-use klamm_client::admin::TimeSpec;
+use klamm_client::admin::{Target, TimeSpec};
 use klamm_client::consumer::{ConsumedRecord, ConsumerOptions, GroupOptions, Start};
 use klamm_client::{Admin, Cluster, Consumer};
 use klamm_protocol::Str;
-use serde_json::{Map, Value, json};
 
 use super::when::timestamp_ms;
 use super::{At, Failure};
+use crate::pattern::Patterns;
+use crate::progress::{Bar, file_size};
 use crate::signals::Stops;
+use crate::template::{self, Template};
+use crate::{json_record, tail};
+
+/// Offsets by topic and partition.
+type Offsets = BTreeMap<(Str, i32), i64>;
+
+/// The output is written in pieces of about this size.
+const WRITE_BYTES: usize = 128 << 10;
 
 /// How long to wait for records before checking whether everything was read.
 const POLL: Duration = Duration::from_millis(200);
@@ -25,13 +33,15 @@ const PATIENCE: Duration = Duration::from_secs(3);
 /// Arguments of `klamm consume`.
 #[derive(Debug, clap::Args)]
 #[group(skip)]
-#[command(group = ArgGroup::new("start").args(["from_beginning", "offset", "timestamp"]))]
+#[command(group = ArgGroup::new("start").args(["from_beginning", "offset", "timestamp", "last"]))]
 pub struct Consume {
     #[command(flatten)]
     at: At,
     /// Names of topics.
     #[arg(value_name = "TOPIC", required = true)]
     topics: Vec<String>,
+    #[command(flatten)]
+    patterns: Patterns,
     /// Read as a member of this group: continue at its committed offsets, and commit what was written.
     #[arg(long)]
     group: Option<String>,
@@ -42,9 +52,12 @@ pub struct Consume {
     #[arg(long, value_name = "OFFSET", conflicts_with = "group",
           value_parser = clap::value_parser!(i64).range(0..))]
     offset: Option<i64>,
-    /// Begin at the first record since a time: milliseconds since 1970, or how long ago: 90s, 15m, 2h, 7d.
+    /// Begin at the first record since a time: 2026-01-31T12:00:00Z, milliseconds since 1970, or how long ago: 90s, 15m, 2h, 7d.
     #[arg(long, value_name = "TIME", value_parser = timestamp_ms)]
     timestamp: Option<i64>,
+    /// Begin with the last NUMBER records of each partition.
+    #[arg(long, visible_alias = "tail", value_name = "NUMBER", conflicts_with = "group")]
+    last: Option<u32>,
     /// Only this partition.
     #[arg(long, value_name = "NUMBER", conflicts_with = "group")]
     partition: Option<i32>,
@@ -57,12 +70,21 @@ pub struct Consume {
     /// End at the last existing record, instead of waiting for more.
     #[arg(long)]
     until_end: bool,
+    /// End each partition before its first record since a time, or at its present end.
+    #[arg(long, value_name = "TIME", value_parser = timestamp_ms, conflicts_with = "group", requires = "start")]
+    until: Option<i64>,
     /// The output format.
     #[arg(long, value_name = "FORMAT", value_enum, default_value_t = Written::Plain)]
     format: Written,
     /// With --format plain: write keys too, with this text between key and value.
     #[arg(long, value_name = "TEXT")]
     key_separator: Option<String>,
+    #[arg(long, short = 'f', value_name = "TEXT", value_parser = Template::parse, help = template::HELP,
+          conflicts_with_all = ["format", "key_separator"])]
+    template: Option<Template>,
+    /// The text for a missing key or value, such as that of a tombstone. In JSON, it is always null.
+    #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
+    null: String,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -90,12 +112,21 @@ enum Written {
 pub async fn run(arguments: Consume) -> Result<(), Failure> {
     let mut stops = Stops::listen()?;
     let cluster = arguments.at.cluster().await?;
-    let mut consumer = consumer(&arguments, &cluster).await?;
+    let places = places(&arguments, &cluster).await?;
+    let mut consumer = consumer(&arguments, &cluster, &places).await?;
+    let limits = match arguments.until {
+        Some(ms) => {
+            let until = Target::Time(TimeSpec::Since(ms));
+            Some(Admin::new(cluster.clone()).targets(&places, until).await?)
+        }
+        None => None,
+    };
+    let mut output = Output::new(&arguments);
     let mut left = arguments.max_messages.unwrap_or(u64::MAX);
     let mut ended = Ok(());
     let mut stopped = false;
     while !stopped && left > 0 {
-        let records = {
+        let mut records = {
             let mut poll = std::pin::pin!(consumer.poll(POLL));
             tokio::select! {
                 records = &mut poll => records?,
@@ -109,13 +140,22 @@ pub async fn run(arguments: Consume) -> Result<(), Failure> {
                 }
             }
         };
-        let (written, result) = write(&records, left, &arguments);
-        left = left.saturating_sub(u64::try_from(written).unwrap_or(u64::MAX));
-        ended = result;
+        if let Some(limits) = &limits {
+            let limit = |record: &ConsumedRecord| limits.get(&(record.topic.clone(), record.partition));
+            records.retain(|record| limit(record).is_some_and(|limit| record.offset < *limit));
+            stopped |= tail::hold_finished(&mut consumer, limits);
+        }
+        let count = records.len().min(usize::try_from(left).unwrap_or(usize::MAX));
+        ended = output.write(&records[..count]);
+        // After an error it is unknown how much arrived, so nothing is committed: duplicates are better than losses.
+        let written = if ended.is_ok() { count } else { 0 };
+        left -= written as u64;
         stopped |= ended.is_err();
         rewind(&mut consumer, &records[written..]);
         stopped |= arguments.until_end && !consumer.positions().is_empty() && consumer.is_at_end();
+        output.show_progress(&consumer, limits.as_ref(), left);
     }
+    drop(output);
     tokio::select! {
         closed = consumer.close() => closed?,
         () = stops.again() => {
@@ -126,10 +166,24 @@ pub async fn run(arguments: Consume) -> Result<(), Failure> {
     Ok(ended?)
 }
 
-async fn consumer(arguments: &Consume, cluster: &Cluster) -> Result<Consumer, Failure> {
+/// The partitions to read.
+async fn places(arguments: &Consume, cluster: &Cluster) -> Result<BTreeSet<(Str, i32)>, Failure> {
+    let admin = Admin::new(cluster.clone());
+    let mut places = BTreeSet::new();
+    for name in arguments.patterns.topics(&admin, &arguments.topics).await? {
+        places.extend(crate::pattern::partitions(&admin, &name, arguments.partition).await?);
+    }
+    Ok(places)
+}
+
+async fn consumer(
+    arguments: &Consume,
+    cluster: &Cluster,
+    places: &BTreeSet<(Str, i32)>,
+) -> Result<Consumer, Failure> {
     let start = match arguments.timestamp {
         Some(ms) => TimeSpec::Since(ms),
-        None if arguments.from_beginning => TimeSpec::Earliest,
+        None if arguments.from_beginning || arguments.last.is_some() => TimeSpec::Earliest,
         None => TimeSpec::Latest,
     };
     let options = ConsumerOptions {
@@ -137,29 +191,19 @@ async fn consumer(arguments: &Consume, cluster: &Cluster) -> Result<Consumer, Fa
         read_committed: arguments.isolation_level == Isolation::ReadCommitted,
         ..Default::default()
     };
-    let mut consumer = Consumer::new(cluster, options);
-    let admin = Admin::new(cluster.clone());
-    let mut places = BTreeMap::new();
-    for name in &arguments.topics {
-        let name = Str::from(name.as_str());
-        let topic = admin.topic(&name).await?;
+    let mut consumer = Consumer::new(cluster, options.clone());
+    if let Some(group) = &arguments.group {
+        let topics: BTreeSet<Str> = places.iter().map(|(topic, _)| topic.clone()).collect();
+        consumer.subscribe(
+            topics.into_iter().collect(),
+            GroupOptions::new(group.as_str().into()),
+        );
+    } else if let Some(count) = arguments.last {
+        let starts = tail::starts(cluster, options, places, count).await?.into_iter();
+        consumer.assign(starts.map(|(place, offset)| (place, Start::Offset(offset))));
+    } else {
         let begin = arguments.offset.map_or(Start::Time(start), Start::Offset);
-        let partitions = topic.partitions.into_keys();
-        let chosen = partitions.filter(|number| arguments.partition.is_none_or(|chosen| chosen == *number));
-        let before = places.len();
-        places.extend(chosen.map(|partition| ((name.clone(), partition), begin)));
-        if let Some(partition) = arguments.partition.filter(|_| places.len() == before) {
-            return Err(Failure::Said(format!(
-                "topic {name} has no partition {partition}\n`klamm topic describe {name}` shows which it has"
-            )));
-        }
-    }
-    match &arguments.group {
-        Some(group) => {
-            let topics = arguments.topics.iter().map(|name| name.as_str().into());
-            consumer.subscribe(topics.collect(), GroupOptions::new(group.as_str().into()));
-        }
-        None => consumer.assign(places),
+        consumer.assign(places.iter().map(|place| (place.clone(), begin)));
     }
     Ok(consumer)
 }
@@ -171,63 +215,67 @@ fn rewind(consumer: &mut Consumer, unwritten: &[ConsumedRecord]) {
     }
 }
 
-/// Writes at most `left` records; returns how many were written.
-fn write(records: &[ConsumedRecord], left: u64, arguments: &Consume) -> (usize, io::Result<()>) {
-    let count = records.len().min(usize::try_from(left).unwrap_or(usize::MAX));
-    let mut out = BufWriter::new(io::stdout().lock());
-    let mut write = || -> io::Result<()> {
-        for record in &records[..count] {
-            match arguments.format {
-                Written::Plain => write_plain(&mut out, record, arguments.key_separator.as_deref())?,
-                Written::Json => {
-                    serde_json::to_writer(&mut out, &in_json(record))?;
-                    writeln!(out)?;
-                }
+/// Standard output.
+struct Output<'a> {
+    arguments: &'a Consume,
+    /// `None` for JSON.
+    template: Option<Template>,
+    buffer: Vec<u8>,
+    records: u64,
+    bar: Bar,
+}
+
+impl Output<'_> {
+    fn new(arguments: &Consume) -> Output<'_> {
+        let plain = || Template::plain(arguments.key_separator.as_deref());
+        let has_end = arguments.until_end || arguments.until.is_some() || arguments.max_messages.is_some();
+        Output {
+            arguments,
+            template: (arguments.format == Written::Plain)
+                .then(|| arguments.template.clone().unwrap_or_else(plain)),
+            buffer: Vec::new(),
+            records: 0,
+            // The other end of a pipe may write to the same terminal.
+            bar: Bar::new(has_end && file_size(io::stdout()).is_some()),
+        }
+    }
+
+    fn write(&mut self, records: &[ConsumedRecord]) -> io::Result<()> {
+        for record in records {
+            match &self.template {
+                Some(template) => template.write(record, &self.arguments.null, &mut self.buffer)?,
+                None => json_record::write(record, &mut self.buffer)?,
+            }
+            if self.buffer.len() >= WRITE_BYTES {
+                self.flush()?;
             }
         }
+        self.records += records.len() as u64;
+        self.flush()
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        let mut out = io::stdout().lock();
+        out.write_all(&self.buffer)?;
+        self.buffer.clear();
         out.flush()
-    };
-    match write() {
-        Ok(()) => (count, Ok(())),
-        // It is unknown how much arrived, so nothing is committed: duplicates are better than losses.
-        Err(error) => (0, Err(error)),
     }
-}
 
-fn write_plain(out: &mut impl Write, record: &ConsumedRecord, separator: Option<&str>) -> io::Result<()> {
-    if let Some(separator) = separator {
-        out.write_all(record.key.as_deref().unwrap_or_default())?;
-        out.write_all(separator.as_bytes())?;
-    }
-    out.write_all(record.value.as_deref().unwrap_or_default())?;
-    out.write_all(b"\n")
-}
-
-fn in_json(record: &ConsumedRecord) -> Value {
-    let mut object = Map::new();
-    object.insert("topic".to_owned(), json!(&*record.topic));
-    object.insert("partition".to_owned(), json!(record.partition));
-    object.insert("offset".to_owned(), json!(record.offset));
-    object.insert("timestamp".to_owned(), json!(record.timestamp_ms));
-    put(&mut object, "key", record.key.as_ref());
-    put(&mut object, "value", record.value.as_ref());
-    let headers = record.headers.iter().map(|(name, value)| {
-        let mut header = Map::new();
-        header.insert("name".to_owned(), json!(&**name));
-        put(&mut header, "value", value.as_ref());
-        Value::Object(header)
-    });
-    object.insert("headers".to_owned(), headers.collect());
-    Value::Object(object)
-}
-
-fn put(object: &mut Map<String, Value>, name: &str, bytes: Option<&Bytes>) {
-    let text = bytes.map(|bytes| std::str::from_utf8(bytes));
-    match (text, bytes) {
-        (Some(Err(_)), Some(bytes)) => {
-            let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-            object.insert(format!("{name}_hex"), json!(hex));
+    fn show_progress(&mut self, consumer: &Consumer, limits: Option<&Offsets>, left: u64) {
+        if !self.bar.is_visible() {
+            return;
         }
-        (text, _) => drop(object.insert(name.to_owned(), json!(text.and_then(Result::ok)))),
+        let behind = consumer
+            .positions()
+            .into_iter()
+            .map(|(place, next)| match limits {
+                Some(limits) => limits.get(&place).map_or(0, |limit| limit - next),
+                None => consumer.lag(&place).unwrap_or(0),
+            });
+        let behind: u64 = behind.map(|count| u64::try_from(count).unwrap_or(0)).sum();
+        let records = self.records;
+        self.bar.show(records, Some(records + behind.min(left)), || {
+            format!("{records} records")
+        });
     }
 }

@@ -6,27 +6,37 @@
 mod acl;
 mod api_versions;
 mod bench;
+mod binary;
 mod cluster;
 mod command;
 mod config;
+mod connector;
 mod consume;
 mod failure;
 mod group;
+mod input;
+mod json_record;
 mod mirror;
 mod moves;
 mod options;
 mod outcome;
+mod pattern;
 mod produce;
+mod profile;
+mod progress;
 mod quota;
 #[cfg(feature = "registry")]
 mod schema;
 mod scripts;
+mod seed;
 mod sheet;
 mod signals;
 #[cfg(feature = "sql")]
 mod sql;
 #[cfg(feature = "sql")]
 mod sql_editor;
+mod tail;
+mod template;
 mod tls;
 mod top;
 mod topic;
@@ -40,7 +50,9 @@ pub use self::options::{Access, At, Shown};
 use self::options::{Look, assignment, connect};
 pub use self::outcome::run;
 use self::outcome::show_results;
+pub use self::profile::{profile_variables, with_profile};
 pub use self::scripts::run_script;
+pub use self::seed::Seed;
 pub use self::sheet::Format;
 use self::sheet::{Sheet, Table};
 pub use self::signals::Stops;

@@ -10,6 +10,7 @@ use klamm_client::admin::{ConfigChange, Resource};
 use serde_json::json;
 
 use super::{Failure, Format, Look, Sheet, Table};
+use crate::progress::Bar;
 
 /// The change that an operator requests.
 #[derive(Clone, Copy, Debug)]
@@ -220,20 +221,24 @@ fn show(moves: &[Move], format: Format) -> Result<(), Failure> {
 
 async fn carry_out(admin: &Admin, moves: &[Move]) -> Result<(), Failure> {
     let mib = |bytes: u64| bytes as f64 / f64::from(1 << 20);
-    let all_mib = mib(moves.iter().map(Move::bytes).sum());
+    let all = moves.iter().map(Move::bytes).sum();
     let mut told = Progress::default();
+    let mut bar = Bar::new(true);
     let tell = |now: Progress| {
-        if std::mem::replace(&mut told, now) != now {
-            eprintln!(
-                "klamm: {} of {} partitions moved, {:.1} of {all_mib:.1} MiB copied",
-                now.partitions,
-                moves.len(),
-                mib(now.bytes)
-            );
+        let (moved, count) = (now.partitions, moves.len());
+        let (copied, size) = (mib(now.bytes), mib(all));
+        let is_news = std::mem::replace(&mut told, now) != now;
+        if bar.is_visible() {
+            bar.show(now.bytes, Some(all), || {
+                format!("{moved} of {count} partitions, {copied:.1} MiB")
+            });
+        } else if is_news {
+            eprintln!("klamm: {moved} of {count} partitions moved, {copied:.1} of {size:.1} MiB copied");
         }
         ControlFlow::Continue(())
     };
     balance::carry_out(admin, moves, tell).await?;
+    drop(bar);
     if told.skipped > 0 {
         eprintln!(
             "klamm: {} partitions were skipped, since they were deleted or changed meanwhile; the same command plans anew",

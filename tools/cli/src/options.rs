@@ -1,11 +1,11 @@
 //! The options that commands share: the cluster's address, the login, and the format of the answer.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use klamm_client::connection::ConnectionError;
-use klamm_client::{Admin, Cluster, Dial, Error, Options, Secured, Tcp};
+use klamm_client::{Admin, Cluster, Dial, Error, Options, Secured, Tcp, text};
 
 use crate::{Failure, Format};
 
@@ -122,6 +122,15 @@ pub(crate) async fn connect(bootstrap: &str, access: &Access) -> Result<Cluster,
 
 const LOGIN: &str = "it may ask for a login: name a file with security.protocol=SASL_PLAINTEXT or SASL_SSL, \
                      sasl.mechanism, sasl.username and sasl.password by --command-config";
+
+/// The text of a file, or of standard input.
+pub(crate) fn read_text(file: Option<&Path>) -> Result<String, Failure> {
+    let Some(file) = file else {
+        return Ok(text::read(std::io::stdin())?);
+    };
+    let text = std::fs::File::open(file).and_then(text::read);
+    text.map_err(|error| Failure::Said(format!("cannot read {}: {error}", file.display())))
+}
 
 /// `NAME=VALUE`; the value may be empty.
 pub(crate) fn assignment(text: &str) -> Result<(String, String), String> {

@@ -1,19 +1,25 @@
 //! `klamm produce`: makes records from the lines of standard input.
 
-use std::io;
+use std::io::{self, IsTerminal, Read};
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytes::Bytes;
+use clap::ValueEnum;
 use klamm_client::admin::Resource;
 use klamm_client::producer::{Delivery, ProducerOptions, ProducerRecord};
-use klamm_client::text::Lines;
-use klamm_client::{Admin, Cluster, Producer};
+use klamm_client::{Admin, Cluster, Error, Producer};
 use klamm_protocol::record::{BatchHeader, Compression};
 use klamm_protocol::{ErrorCode, Str};
 use tokio::sync::mpsc;
 
 use super::{At, Failure, assignment};
+use crate::binary::Encoding;
+use crate::input::{self, Chunk};
+use crate::json_record::{Content, JsonRecord};
+use crate::progress::{Bar, file_size};
 use crate::signals::Stops;
+use crate::when::now_ms;
 
 /// The largest batch. By default, topics accept it.
 const BATCH_BYTES_MAX: usize = 1 << 20;
@@ -21,11 +27,12 @@ const BATCH_BYTES_MAX: usize = 1 << 20;
 /// The longest line, in bytes, unless the topic accepts only smaller batches.
 const LINE_BYTES_MAX: usize = 1_000_000;
 
-/// How many lines are read ahead of the producer.
-const LINES_AHEAD: usize = 64;
+/// The longest line that is larger than its record. In JSON, a byte may take six.
+const SPELT_LINE_BYTES_MAX: usize = 8 * LINE_BYTES_MAX;
 
-/// How many records may wait for their acknowledgement.
-const UNACKNOWLEDGED_MAX: usize = 10_000;
+/// The records that may wait for their acknowledgement, in bytes and in chunks of lines.
+const UNACKNOWLEDGED_BYTES_MAX: u32 = 8 << 20;
+const UNACKNOWLEDGED_CHUNKS_MAX: usize = 1000;
 
 /// Arguments of `klamm produce`.
 #[derive(Debug, clap::Args)]
@@ -34,18 +41,48 @@ pub struct Produce {
     at: At,
     /// Name of the topic; it is created if the broker allows that.
     topic: String,
+    /// The format of the lines.
+    #[arg(long, value_name = "FORMAT", value_enum, default_value_t = Given::Plain,
+          conflicts_with_all = ["key_separator", "null", "key_encoding", "value_encoding", "file"])]
+    format: Given,
     /// The text between key and value in every line; without it, records have no key.
     #[arg(long, value_name = "TEXT", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     key_separator: Option<String>,
+    /// The key of every record that has none.
+    #[arg(long, value_name = "TEXT")]
+    key: Option<String>,
     /// A header of every record; may be given several times.
     #[arg(long = "header", value_name = "NAME=VALUE", value_parser = assignment)]
     headers: Vec<(String, String)>,
+    /// A key or value with this text is left out. With '', an empty value makes a tombstone.
+    #[arg(long, value_name = "TEXT")]
+    null: Option<String>,
+    /// How the bytes of keys are written.
+    #[arg(long, value_name = "ENCODING", value_enum, default_value_t = Encoding::Plain)]
+    key_encoding: Encoding,
+    /// How the bytes of values are written.
+    #[arg(long, value_name = "ENCODING", value_enum, default_value_t = Encoding::Plain)]
+    value_encoding: Encoding,
+    /// Write this whole file as one value, instead of reading lines.
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["key_separator", "null"])]
+    file: Option<PathBuf>,
     /// The compression codec: none, gzip, snappy, lz4, zstd.
     #[arg(long, value_name = "CODEC", default_value = "none", value_parser = codec)]
     compression: Compression,
     /// The partition; by default, it is chosen by the key, or one after another.
     #[arg(long, value_name = "NUMBER")]
     partition: Option<i32>,
+    /// With --format json: choose partitions by the key, whatever the lines say.
+    #[arg(long, conflicts_with = "partition")]
+    repartition: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum Given {
+    /// A value, or a key and a value.
+    Plain,
+    /// An object, as `klamm consume --format json` writes it.
+    Json,
 }
 
 /// Runs `klamm produce` until the end of standard input or Ctrl-C; waits for all acknowledgements.
@@ -54,55 +91,210 @@ pub struct Produce {
 /// The first line that cannot be written. The lines before it are written.
 pub async fn run(arguments: Produce) -> Result<(), Failure> {
     let mut stops = Stops::listen()?;
-    let cluster = arguments.at.cluster().await?;
-    let batch_bytes = batch_bytes(&cluster, &arguments.topic, arguments.compression).await;
-    let longest = longest_line(&arguments, batch_bytes);
-    let options = ProducerOptions {
-        compression: arguments.compression,
-        batch_bytes,
-        delivery_timeout: Duration::from_secs(30),
-        ..Default::default()
+    let mut writer = Writer::start(&arguments).await?;
+    let mut chunks = match &arguments.file {
+        Some(file) => input::one(whole(file, writer.value_bytes_max)?),
+        None => input::read(writer.longest),
     };
-    let producer = Producer::start(cluster.patient(), options);
-    let mut lines = read_lines(longest);
-    let (deliveries, received) = mpsc::channel(UNACKNOWLEDGED_MAX);
+    let (deliveries, received) = mpsc::channel(UNACKNOWLEDGED_CHUNKS_MAX);
     let mut acknowledged = tokio::spawn(acknowledge(received));
-    let mut number = 0;
+    let (mut bar, size) = (Bar::new(!io::stdin().is_terminal()), file_size(io::stdin()));
     let ended = loop {
-        let line = tokio::select! {
-            line = lines.recv() => line,
+        let chunk = tokio::select! {
+            chunk = chunks.recv() => chunk,
             () = stops.next() => None,
             // This branch only ends early after an error.
             result = &mut acknowledged => return finished(result).map(drop),
         };
-        let Some(line) = line else { break Ok(()) };
-        number += 1;
-        let sent = async {
-            let line = line?;
-            if line.len() > longest {
-                return Err(too_long(number, longest));
-            }
-            let record = record(&arguments, Bytes::from(line), number)?;
-            Ok::<_, Failure>(producer.send(record).await?)
+        let chunk = match chunk {
+            Some(Ok(chunk)) => chunk,
+            Some(Err(error)) => break Err(error.into()),
+            None => break Ok(()),
         };
-        tokio::select! {
-            sent = sent => match sent {
-                // The receiver is gone after an error, which the next turn returns.
-                Ok(delivery) => drop(deliveries.send(delivery).await),
-                Err(failure) => break Err(failure),
-            },
-            () = stops.next() => break Err(stopped()),
+        bar.show(chunk.position, size, || format!("{} records", writer.lines));
+        let mut sent = Vec::new();
+        let result = tokio::select! {
+            result = writer.send(chunk, &mut sent) => result,
+            () = stops.next() => Err(stopped()),
+        };
+        // The receiver is gone after an error, which the next turn returns.
+        drop(deliveries.send(sent).await);
+        if result.is_err() {
+            break result;
         }
     };
-    drop(deliveries);
+    drop((deliveries, bar));
     tokio::select! {
-        flushed = producer.flush() => flushed?,
+        flushed = writer.producer.flush() => flushed?,
         () = stops.next() => return Err(stopped()),
     }
     let count = finished(acknowledged.await)?;
     ended?;
     println!("{count} {} written to {}", plural(count), arguments.topic);
     Ok(())
+}
+
+/// Makes records from lines, and sends them.
+struct Writer<'a> {
+    arguments: &'a Produce,
+    producer: Producer,
+    /// What all records have in common.
+    empty: ProducerRecord,
+    value_bytes_max: usize,
+    longest: usize,
+    /// The number of the present line.
+    lines: u64,
+}
+
+impl Writer<'_> {
+    async fn start(arguments: &Produce) -> Result<Writer<'_>, Failure> {
+        let cluster = arguments.at.cluster().await?;
+        let batch_bytes = batch_bytes(&cluster, &arguments.topic, arguments.compression).await;
+        let options = ProducerOptions {
+            compression: arguments.compression,
+            batch_bytes,
+            buffer_bytes: UNACKNOWLEDGED_BYTES_MAX,
+            delivery_timeout: Duration::from_secs(30),
+            ..Default::default()
+        };
+        let header =
+            |(name, value): &(String, String)| (Str::from(name.as_str()), Some(value.clone().into()));
+        let key = arguments
+            .key
+            .as_ref()
+            .map(|key| arguments.key_encoding.read(key.as_bytes()));
+        let key = key
+            .transpose()
+            .map_err(|problem| Failure::Said(format!("--key {problem}")))?;
+        let empty = ProducerRecord {
+            topic: arguments.topic.as_str().into(),
+            partition: arguments.partition,
+            key: key.map(Bytes::from),
+            headers: arguments.headers.iter().map(header).collect(),
+            ..Default::default()
+        };
+        // In a batch, the lengths of key and value take up to three bytes each, and one if they are empty.
+        let around = BatchHeader::SIZE + empty.size_bytes() + 4;
+        let value_bytes_max = batch_bytes.saturating_sub(around).min(LINE_BYTES_MAX);
+        let is_spelt = arguments.format == Given::Json
+            || [arguments.key_encoding, arguments.value_encoding] != [Encoding::Plain; 2];
+        Ok(Writer {
+            arguments,
+            producer: Producer::start(cluster.patient(), options),
+            empty,
+            value_bytes_max,
+            longest: if is_spelt {
+                SPELT_LINE_BYTES_MAX
+            } else {
+                value_bytes_max
+            },
+            lines: 0,
+        })
+    }
+
+    /// Sends the lines up to the first wrong one.
+    async fn send(&mut self, chunk: Chunk, sent: &mut Vec<Delivery>) -> Result<(), Failure> {
+        let (lines, now_ms) = (chunk.lines(), now_ms());
+        sent.reserve(lines.len());
+        for line in lines {
+            self.lines += 1;
+            if line.len() > self.longest {
+                return Err(self.too_long());
+            }
+            let mut record = match self.arguments.format {
+                Given::Plain => self.plain(line)?,
+                Given::Json if line.trim_ascii().is_empty() => continue,
+                Given::Json => self.json(&line)?,
+            };
+            record.timestamp_ms.get_or_insert(now_ms);
+            // A line's partition is only a wish, as this topic may have fewer than the one that was read.
+            let anywhere = (record.partition != self.empty.partition).then(|| ProducerRecord {
+                partition: None,
+                ..record.clone()
+            });
+            let delivery = match (self.producer.send(record).await, anywhere) {
+                (Err(Error::NoPartition { .. }), Some(record)) => self.producer.send(record).await,
+                (delivery, _) => delivery,
+            };
+            sent.push(delivery.map_err(|error| match error {
+                Error::RecordTooLarge { .. } => self.wrong(&format!("is too large: {error}")),
+                error => error.into(),
+            })?);
+        }
+        Ok(())
+    }
+
+    fn plain(&self, mut value: Bytes) -> Result<ProducerRecord, Failure> {
+        let mut record = self.empty.clone();
+        if let Some(separator) = &self.arguments.key_separator {
+            let mut windows = value.windows(separator.len());
+            let at = windows.position(|window| window == separator.as_bytes());
+            let missing = || format!("has no \"{}\" between key and value", separator.escape_debug());
+            let key = value.split_to(at.ok_or_else(|| self.wrong(&missing()))?);
+            value = value.split_off(separator.len());
+            record.key = self
+                .bytes(key, "key", self.arguments.key_encoding)?
+                .or(record.key);
+        }
+        record.value = self.bytes(value, "value", self.arguments.value_encoding)?;
+        Ok(record)
+    }
+
+    fn bytes(&self, text: Bytes, name: &str, encoding: Encoding) -> Result<Option<Bytes>, Failure> {
+        if self.arguments.null.as_ref().is_some_and(|null| *null == text) {
+            return Ok(None);
+        }
+        if encoding == Encoding::Plain {
+            return Ok(Some(text));
+        }
+        let bytes = encoding.read(&text).map(|bytes| Some(bytes.into()));
+        bytes.map_err(|problem| self.wrong(&format!("has a {name} that {problem}")))
+    }
+
+    fn json(&self, line: &[u8]) -> Result<ProducerRecord, Failure> {
+        let wrong = |problem: String| self.wrong(&format!("is no record: {problem}"));
+        let JsonRecord {
+            mut record,
+            key,
+            value,
+        } = JsonRecord::parse(line).map_err(wrong)?;
+        let common = self.empty.clone();
+        record.topic = common.topic;
+        record.partition = common
+            .partition
+            .or(record.partition.filter(|_| !self.arguments.repartition));
+        record.headers.extend(common.headers);
+        record.key = Content::plain(key, "key").map_err(wrong)?.or(common.key);
+        record.value = Content::plain(value, "value").map_err(wrong)?;
+        Ok(record)
+    }
+
+    fn too_long(&self) -> Failure {
+        let why = match self.longest {
+            LINE_BYTES_MAX.. => "",
+            _ => ", the most that fits into a batch of this topic (max.message.bytes)",
+        };
+        self.wrong(&format!("is longer than {} bytes{why}", self.longest))
+    }
+
+    fn wrong(&self, problem: &str) -> Failure {
+        Failure::Said(format!(
+            "line {} {problem}\nthe lines before it were written",
+            self.lines
+        ))
+    }
+}
+
+/// The bytes of a file that fits into a record.
+fn whole(file: &Path, most: usize) -> Result<Vec<u8>, Failure> {
+    let (name, mut bytes) = (file.display(), Vec::new());
+    let read = std::fs::File::open(file).and_then(|file| file.take(most as u64 + 1).read_to_end(&mut bytes));
+    if read.map_err(|error| Failure::Said(format!("cannot read {name}: {error}")))? > most {
+        return Err(Failure::Said(format!(
+            "{name} has more than the {most} bytes that a value may have here"
+        )));
+    }
+    Ok(bytes)
 }
 
 /// The largest batch for a topic, in bytes before compression. A user who may not read the topic's configuration gets
@@ -131,23 +323,6 @@ pub(super) async fn batch_bytes(cluster: &Cluster, topic: &str, compression: Com
     }
 }
 
-/// The longest line whose record fits into a batch.
-fn longest_line(arguments: &Produce, batch_bytes: usize) -> usize {
-    // In a batch, the lengths of key and value take up to three bytes each, and one if they are empty.
-    let around = BatchHeader::SIZE + empty_record(arguments).size_bytes() + 4;
-    batch_bytes.saturating_sub(around).min(LINE_BYTES_MAX)
-}
-
-fn too_long(number: u64, longest: usize) -> Failure {
-    let why = match longest {
-        LINE_BYTES_MAX => "",
-        _ => ", the most that fits into a batch of this topic (max.message.bytes)",
-    };
-    Failure::Said(format!(
-        "line {number} is longer than {longest} bytes{why}\nthe lines before it were written"
-    ))
-}
-
 fn finished(result: Result<Result<u64, Failure>, tokio::task::JoinError>) -> Result<u64, Failure> {
     result.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
 }
@@ -161,71 +336,15 @@ fn plural(count: u64) -> &'static str {
 }
 
 /// Counts acknowledged records, up to the first failed one.
-async fn acknowledge(mut deliveries: mpsc::Receiver<Delivery>) -> Result<u64, Failure> {
+async fn acknowledge(mut chunks: mpsc::Receiver<Vec<Delivery>>) -> Result<u64, Failure> {
     let mut count = 0;
-    while let Some(delivery) = deliveries.recv().await {
-        delivery.written().await?;
-        count += 1;
+    while let Some(deliveries) = chunks.recv().await {
+        for delivery in deliveries {
+            delivery.written().await?;
+            count += 1;
+        }
     }
     Ok(count)
-}
-
-fn record(arguments: &Produce, line: Bytes, number: u64) -> Result<ProducerRecord, Failure> {
-    let (key, value) = match &arguments.key_separator {
-        None => (None, line),
-        Some(separator) => {
-            let separator = separator.as_bytes();
-            let at = line
-                .windows(separator.len())
-                .position(|window| window == separator);
-            let at = at.ok_or_else(|| {
-                let separator = String::from_utf8_lossy(separator).escape_debug().to_string();
-                Failure::Said(format!(
-                    "line {number} has no \"{separator}\" between key and value\nthe lines before it were written"
-                ))
-            })?;
-            (Some(line.slice(..at)), line.slice(at + separator.len()..))
-        }
-    };
-    Ok(ProducerRecord {
-        key,
-        value: Some(value),
-        ..empty_record(arguments)
-    })
-}
-
-/// What all records have in common.
-fn empty_record(arguments: &Produce) -> ProducerRecord {
-    let header = |(name, value): &(String, String)| {
-        let value = Bytes::copy_from_slice(value.as_bytes());
-        (Str::from(name.as_str()), Some(value))
-    };
-    ProducerRecord {
-        topic: arguments.topic.as_str().into(),
-        partition: arguments.partition,
-        headers: arguments.headers.iter().map(header).collect(),
-        ..Default::default()
-    }
-}
-
-/// Lines without their ends, read on a separate thread, because reading from a terminal cannot be cancelled.
-fn read_lines(longest: usize) -> mpsc::Receiver<io::Result<Vec<u8>>> {
-    let (sender, lines) = mpsc::channel(LINES_AHEAD);
-    std::thread::spawn(move || {
-        let mut input = Lines::new(io::stdin().lock());
-        loop {
-            let line = match input.next_line(longest) {
-                Ok(None) => return,
-                Ok(Some(line)) => Ok(line),
-                Err(error) => Err(error),
-            };
-            let failed = !line.as_ref().is_ok_and(|line| line.len() <= longest);
-            if sender.blocking_send(line).is_err() || failed {
-                return;
-            }
-        }
-    });
-    lines
 }
 
 pub(super) fn codec(name: &str) -> Result<Compression, String> {

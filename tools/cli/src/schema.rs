@@ -5,11 +5,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Subcommand;
-use klamm_client::{Options, text};
+use klamm_client::Options;
 use klamm_registry::{Candidate, Refusal, Schemas};
 use serde_json::json;
 
 use super::{At, Failure, Format, Look, Shown, Table};
+use crate::options::read_text;
 
 /// Arguments of `klamm schema`.
 #[derive(Debug, clap::Args)]
@@ -68,27 +69,24 @@ struct Sent {
 
 impl Sent {
     fn candidate(&self) -> Result<Candidate, Failure> {
-        let text = match &self.file {
-            Some(file) => {
-                let unreadable = |error| Failure::Said(format!("cannot read {}: {error}", file.display()));
-                std::fs::File::open(file)
-                    .and_then(text::read)
-                    .map_err(unreadable)?
-            }
-            None => text::read(std::io::stdin())?,
-        };
-        let extension = self.file.as_deref().and_then(Path::extension);
-        let extension = extension.map(std::ffi::OsStr::to_ascii_lowercase);
-        let told = match extension.as_ref().and_then(|extension| extension.to_str()) {
-            Some("json") => "json",
-            Some("proto") => "protobuf",
-            _ => "avro",
-        };
-        Ok(Candidate {
-            schema: Some(text),
-            schema_type: Some(self.kind.as_deref().unwrap_or(told).to_ascii_uppercase()),
-            ..Default::default()
-        })
+        let file = self.file.as_deref();
+        Ok(candidate(read_text(file)?, self.kind.as_deref(), file))
+    }
+}
+
+/// A schema in the language `kind`, or else in the one that the name of its file shows.
+pub fn candidate(text: String, kind: Option<&str>, file: Option<&Path>) -> Candidate {
+    let extension = file.and_then(Path::extension);
+    let extension = extension.map(std::ffi::OsStr::to_ascii_lowercase);
+    let told = match extension.as_ref().and_then(|extension| extension.to_str()) {
+        Some("json") => "json",
+        Some("proto") => "protobuf",
+        _ => "avro",
+    };
+    Candidate {
+        schema: Some(text),
+        schema_type: Some(kind.unwrap_or(told).to_ascii_uppercase()),
+        ..Default::default()
     }
 }
 

@@ -3,12 +3,14 @@
 use std::collections::BTreeMap;
 
 use clap::{ArgGroup, Subcommand};
-use klamm_client::admin::{ConfigChange, NewTopic, Resource, TimeSpec};
+use klamm_client::admin::{ConfigChange, NewTopic, Resource, Target, TimeSpec};
 use klamm_client::{Admin, Error, TopicMetadata};
 use klamm_protocol::{ErrorCode, Str};
 use serde_json::json;
 
 use super::{At, Failure, Format, Look, Sheet, Shown, Table, assignment, show_results};
+use crate::pattern::{self, Patterns};
+use crate::when::timestamp_ms;
 
 const RESULTS: &[&str; 2] = &["topic", "result"];
 
@@ -29,6 +31,9 @@ enum Verb {
     Create(Create),
     /// List topics.
     List {
+        /// Only topics whose whole name matches this regular expression.
+        #[arg(value_name = "PATTERN")]
+        pattern: Option<String>,
         /// Include internal topics.
         #[arg(long)]
         internal: bool,
@@ -38,14 +43,20 @@ enum Verb {
         /// Names of topics.
         #[arg(value_name = "TOPIC", required = true)]
         names: Vec<String>,
+        #[command(flatten)]
+        patterns: Patterns,
     },
     /// Add partitions, change configurations.
     Alter(Alter),
+    /// Show how many of the oldest records would go; with --execute, delete them.
+    Trim(Trim),
     /// Show how many records topics have; with --execute, delete the topics.
     Delete {
         /// Names of topics.
         #[arg(value_name = "TOPIC", required = true)]
         names: Vec<String>,
+        #[command(flatten)]
+        patterns: Patterns,
         #[command(flatten)]
         look: Look,
     },
@@ -88,6 +99,30 @@ struct Alter {
     unset: Vec<String>,
 }
 
+#[derive(Debug, clap::Args)]
+#[group(skip)]
+#[command(group = ArgGroup::new("end").required(true).args(["before_offset", "before", "all"]))]
+struct Trim {
+    /// Name of the topic.
+    #[arg(value_name = "TOPIC")]
+    name: String,
+    /// The records before this offset.
+    #[arg(long, value_name = "OFFSET", value_parser = clap::value_parser!(i64).range(0..))]
+    before_offset: Option<i64>,
+    /// The records before the first one since a time: 2026-01-31T12:00:00Z, milliseconds since 1970, or how long ago:
+    /// 90s, 15m, 2h, 7d.
+    #[arg(long, value_name = "TIME", value_parser = timestamp_ms)]
+    before: Option<i64>,
+    /// All records.
+    #[arg(long)]
+    all: bool,
+    /// Only this partition.
+    #[arg(long, value_name = "NUMBER")]
+    partition: Option<i32>,
+    #[command(flatten)]
+    look: Look,
+}
+
 /// Runs `klamm topic`.
 ///
 /// # Errors
@@ -97,11 +132,23 @@ pub async fn run(arguments: Topic) -> Result<(), Failure> {
     let format = arguments.shown.format;
     match arguments.verb {
         Verb::Create(create) => create_topics(&admin, create, format).await,
-        Verb::List { internal } => list(&admin, internal, format).await,
-        Verb::Describe { names } => describe(&admin, names, format).await,
+        Verb::List { pattern, internal } => list(&admin, pattern.as_deref(), internal, format).await,
+        Verb::Describe { names, patterns } => {
+            describe(&admin, patterns.topics(&admin, &names).await?, format).await
+        }
         Verb::Alter(alter) => change(&admin, alter, format).await,
-        Verb::Delete { names, look } if look.execute => delete(&admin, names, format).await,
-        Verb::Delete { names, .. } => show_doomed(&admin, names, format).await,
+        Verb::Trim(trim) => delete_oldest(&admin, trim, format).await,
+        Verb::Delete {
+            names,
+            patterns,
+            look,
+        } => {
+            let names = patterns.topics(&admin, &names).await?;
+            match look.execute {
+                true => delete(&admin, names, format).await,
+                false => show_doomed(&admin, names, format).await,
+            }
+        }
     }
 }
 
@@ -130,10 +177,13 @@ async fn create_topics(admin: &Admin, create: Create, format: Format) -> Result<
     show_results(RESULTS, results, format)
 }
 
-async fn list(admin: &Admin, internal: bool, format: Format) -> Result<(), Failure> {
+async fn list(admin: &Admin, pattern: Option<&str>, internal: bool, format: Format) -> Result<(), Failure> {
+    let pattern = pattern.map(pattern::whole).transpose()?;
     let mut table = Table::new(&["topic", "partitions", "replicas", "id"]);
     for (name, topic) in admin.topics().await? {
-        if topic.is_internal && !internal {
+        if (topic.is_internal && !internal)
+            || pattern.as_ref().is_some_and(|pattern| !pattern.is_match(&name))
+        {
             continue;
         }
         let replicas = topic
@@ -150,11 +200,11 @@ async fn list(admin: &Admin, internal: bool, format: Format) -> Result<(), Failu
     Ok(table.show(format)?)
 }
 
-async fn describe(admin: &Admin, names: Vec<String>, format: Format) -> Result<(), Failure> {
+async fn describe(admin: &Admin, names: Vec<Str>, format: Format) -> Result<(), Failure> {
     let mut sheets = Vec::new();
     let mut failed = None;
     for name in names {
-        match describe_one(admin, name.into()).await {
+        match describe_one(admin, name).await {
             Ok(sheet) => sheets.push(sheet),
             Err(failure) => failed = failed.or(Some(failure)),
         }
@@ -249,18 +299,51 @@ async fn change(admin: &Admin, alter: Alter, format: Format) -> Result<(), Failu
     show_results(RESULTS, [(name, Ok("changed"))], format)
 }
 
-async fn delete(admin: &Admin, names: Vec<String>, format: Format) -> Result<(), Failure> {
-    let names: Vec<Str> = names.into_iter().map(Str::from).collect();
+async fn delete_oldest(admin: &Admin, trim: Trim, format: Format) -> Result<(), Failure> {
+    let places = pattern::partitions(admin, &trim.name.into(), trim.partition).await?;
+    let target = match (trim.before_offset, trim.before) {
+        (Some(offset), _) => Target::Offset(offset),
+        (_, Some(ms)) => Target::Time(TimeSpec::Since(ms)),
+        (None, None) => Target::Time(TimeSpec::Latest),
+    };
+    let firsts = admin.targets(&places, Target::Time(TimeSpec::Earliest)).await?;
+    let targets = admin.targets(&places, target).await?;
+    // A mistyped offset must not empty a partition.
+    if let Some(((topic, partition), end)) = targets.iter().find(|(_, to)| trim.before_offset > Some(**to)) {
+        return Err(Failure::Said(format!(
+            "{topic}-{partition} ends at offset {end}; nothing was deleted\n--partition chooses a partition, --all deletes all records"
+        )));
+    }
+    let mut table = Table::new(&["partition", "first", "new_first", "records"]);
+    let mut failed = None;
+    for (place, first) in firsts {
+        let to = targets.get(&place).map_or(first, |to| first.max(*to));
+        if trim.look.execute
+            && to > first
+            && let Err(error) = admin.delete_records(&place.0, place.1, to).await
+        {
+            failed = failed.or(Some(error));
+            continue;
+        }
+        table.row([json!(place.1), json!(first), json!(to), json!(to - first)]);
+    }
+    table.show(format)?;
+    if !trim.look.execute {
+        Look::tell("deleted");
+    }
+    failed.map_or(Ok(()), |error| Err(error.into()))
+}
+
+async fn delete(admin: &Admin, names: Vec<Str>, format: Format) -> Result<(), Failure> {
     let results = admin.delete_topics(&names).await?.into_iter();
     let results = results.map(|(name, deleted)| (name, deleted.map(|()| "deleted")));
     show_results(RESULTS, results, format)
 }
 
 /// Shows what `delete --execute` would delete.
-async fn show_doomed(admin: &Admin, names: Vec<String>, format: Format) -> Result<(), Failure> {
+async fn show_doomed(admin: &Admin, names: Vec<Str>, format: Format) -> Result<(), Failure> {
     let mut table = Table::new(&["topic", "partitions", "records"]);
     for name in names {
-        let name = Str::from(name);
         let topic = admin.topic(&name).await?;
         let extents = extents(admin, &name, &topic).await?;
         let records = extents

@@ -1,0 +1,364 @@
+//! `klamm dev`, and the commands that need its other parts: connectors and profiles.
+
+use std::io::Write;
+use std::net::TcpStream;
+use std::path::Path;
+use std::process::{Child, Command, Output, Stdio};
+use std::sync::mpsc::{Receiver, RecvTimeoutError};
+use std::time::{Duration, Instant};
+
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use crate::running::lines;
+
+const KLAMM: &str = env!("CARGO_BIN_EXE_klamm");
+const PATIENCE: Duration = Duration::from_secs(180);
+
+/// `klamm dev`, with a folder that is its TMPDIR and the HOME of commands.
+struct Dev {
+    child: Child,
+    said: Receiver<String>,
+    told: Value,
+    home: TempDir,
+}
+
+fn dev_in(mut command: Command, home: &Path) -> Command {
+    command
+        .env_clear()
+        .envs(std::env::var_os("PATH").map(|path| ("PATH", path)))
+        .env("TMPDIR", home)
+        .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/.."))
+        .args(["dev", "--format", "json"])
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped());
+    command
+}
+
+impl Dev {
+    fn start(words: &[&str]) -> Dev {
+        Dev::start_by(Command::new(KLAMM), words)
+    }
+
+    fn start_by(command: Command, words: &[&str]) -> Dev {
+        let home = tempfile::tempdir().unwrap();
+        let mut command = dev_in(command, home.path());
+        // The user's shell may have settings for a real broker.
+        command.env("KAFKA_LOG_RETENTION_HOURS", "never");
+        let mut child = command.args(words).spawn().unwrap();
+        let said = lines(child.stdout.take().unwrap());
+        let told = serde_json::from_str(&said.recv_timeout(PATIENCE).unwrap()).unwrap();
+        Dev {
+            child,
+            said,
+            told,
+            home,
+        }
+    }
+
+    fn at(&self, name: &str) -> &str {
+        self.told[name].as_str().unwrap()
+    }
+
+    fn control(&mut self, line: &str) -> Value {
+        writeln!(self.child.stdin.as_mut().unwrap(), "{line}").unwrap();
+        serde_json::from_str(&self.said.recv_timeout(PATIENCE).unwrap()).unwrap()
+    }
+
+    /// Runs a command whose environment names these parts.
+    fn run(&self, parts: &[&str], words: &str, input: impl AsRef<[u8]>) -> Output {
+        let variable = |part: &&str| (format!("KLAMM_{}", part.to_uppercase()), self.at(part));
+        let mut child = Command::new(KLAMM)
+            .env_clear()
+            .env("HOME", self.home.path())
+            .envs(parts.iter().map(variable))
+            .args(words.split(' '))
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .spawn()
+            .unwrap();
+        child.stdin.take().unwrap().write_all(input.as_ref()).unwrap();
+        child.wait_with_output().unwrap()
+    }
+
+    #[track_caller]
+    fn takes(&self, words: &str, input: impl AsRef<[u8]>) -> String {
+        said(self.run(&["bootstrap", "connect", "sql"], words, input))
+    }
+
+    #[track_caller]
+    fn json(&self, words: &str) -> Value {
+        serde_json::from_str(&self.takes(&format!("{words} --format json"), "")).unwrap()
+    }
+}
+
+impl Drop for Dev {
+    fn drop(&mut self) {
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}
+
+#[track_caller]
+fn said(output: Output) -> String {
+    assert!(output.status.success(), "{output:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+#[track_caller]
+fn refused(output: Output) -> String {
+    assert!(!output.status.success(), "{output:?}");
+    String::from_utf8(output.stderr).unwrap()
+}
+
+#[track_caller]
+fn until(mut holds: impl FnMut() -> bool) {
+    let began = Instant::now();
+    while !holds() {
+        assert!(began.elapsed() < PATIENCE);
+        std::thread::park_timeout(Duration::from_millis(100));
+    }
+}
+
+fn listens(address: &str) -> bool {
+    TcpStream::connect(address.trim_start_matches("http://")).is_ok()
+}
+
+#[test]
+fn all_parts_answer_at_the_first_line_and_everything_ends_with_the_parent() {
+    let mut shell = Command::new("/bin/sh");
+    shell.args(["-c", r#""$0" "$@" & wait"#, KLAMM]);
+    let mut dev = Dev::start_by(shell, &[]);
+    for part in ["bootstrap", "registry", "connect", "sql", "console"] {
+        assert!(
+            dev.at(part).contains("127.0.0.1:") && listens(dev.at(part)),
+            "{part}"
+        );
+    }
+    assert!(Path::new(dev.at("directory")).is_dir());
+    dev.child.kill().unwrap();
+    assert_eq!(
+        dev.said.recv_timeout(PATIENCE),
+        Err(RecvTimeoutError::Disconnected)
+    );
+    assert!(!Path::new(dev.at("directory")).exists());
+    assert!(!Path::new(&format!("/proc/{}", dev.told["nodes"][0]["pid"])).exists());
+}
+
+#[test]
+fn after_a_kill_the_node_ends_too_and_the_next_start_removes_only_that_data() {
+    let mut dev = Dev::start(&[]);
+    let another = |home: &Path| {
+        said(
+            dev_in(Command::new(KLAMM), home)
+                .arg("--control")
+                .stdin(Stdio::null())
+                .output()
+                .unwrap(),
+        )
+    };
+    another(dev.home.path());
+    assert!(Path::new(dev.at("directory")).is_dir());
+    dev.child.kill().unwrap();
+    dev.child.wait().unwrap();
+    let state = format!("/proc/{}/stat", dev.told["nodes"][0]["pid"]);
+    until(|| !std::fs::read_to_string(&state).is_ok_and(|state| !state.contains(") Z ")));
+    let foreign = dev.home.path().join("klamm-dev-notes");
+    std::fs::create_dir(&foreign).unwrap();
+    another(dev.home.path());
+    assert!(!Path::new(dev.at("directory")).exists() && foreign.exists());
+}
+
+#[test]
+fn nodes_come_back_on_their_ports_with_their_data_in_any_order() {
+    let mut dev = Dev::start(&["--nodes", "3", "--control"]);
+    dev.takes("produce t", "kept\n");
+    assert_eq!(dev.json("topic list")[0]["replicas"], 3);
+    for line in ["kill 1", "kill 2", "kill 3"] {
+        assert_eq!(dev.control(line).get("pid"), Some(&Value::Null));
+    }
+    for line in ["kill 4", "pause 1", ""] {
+        assert!(
+            dev.control(line)["error"]
+                .as_str()
+                .unwrap()
+                .contains("from 1 to 3")
+        );
+    }
+    for node in [3, 1, 2] {
+        let again = dev.control(&format!("start {node}"));
+        assert_eq!(
+            again["bootstrap"],
+            dev.told["nodes"][node - 1]["bootstrap"],
+            "{again}"
+        );
+    }
+    until(|| {
+        dev.run(&["bootstrap"], "consume t --from-beginning --until-end", "")
+            .stdout
+            == b"kept\n"
+    });
+    drop(dev.child.stdin.take());
+    assert!(dev.child.wait().unwrap().success());
+}
+
+#[test]
+fn a_wrong_seed_or_setting_is_told_by_its_place_and_leaves_nothing() {
+    let home = tempfile::tempdir().unwrap();
+    let file = home.path().join("seed.yaml");
+    let start = |words: &[&str]| {
+        let mut command = dev_in(Command::new(KLAMM), home.path());
+        let output = command
+            .arg("--control")
+            .args(words)
+            .stdin(Stdio::null())
+            .output()
+            .unwrap();
+        assert!(output.stdout.is_empty(), "{output:?}");
+        refused(output)
+    };
+    for (seed, problem) in [
+        ("topics:\n  - name: t\n    partition: 3\n", "line 3"),
+        ("topics: [{name: t, config: {retention.ms: soon}}]", "topic t: "),
+        (
+            "records: [{topic: t, value: 1}, {topic: t, valu: 1}]",
+            "record 2: unknown field `valu`",
+        ),
+        (
+            "schemas: [{subject: s, file: gone.avsc}]",
+            "schema s: cannot read",
+        ),
+        ("sql: SELECT * FROM gone;", "GONE"),
+    ] {
+        std::fs::write(&file, seed).unwrap();
+        let said = start(&["--seed", file.to_str().unwrap()]);
+        assert!(said.contains("seed.yaml: ") && said.contains(problem), "{said}");
+    }
+    assert!(start(&["--override", "log.dirs=/data"]).contains("chooses log.dirs itself"));
+    assert!(start(&["--override", "num.partitions=many"]).contains("num.partitions"));
+    assert_eq!(std::fs::read_dir(home.path()).unwrap().count(), 1);
+}
+
+#[test]
+fn the_manual_s_seed_tells_its_whole_story() {
+    let dev = Dev::start(&["--seed", "docs/use/shop.yaml"]);
+    let events = dev.takes(r"consume events --from-beginning --until-end -f %k:%h:%v\n", "");
+    assert!(
+        events.contains("ada:source=web:{\"action\":\"login\",\"user_id\":123}\n"),
+        "{events}"
+    );
+    assert_eq!(dev.json("group lag billing")[0]["lag"], 2);
+    let purchase = dev.json("consume purchases --last 1 --until-end --decode");
+    assert_eq!(
+        purchase["value"],
+        json!({"user_id": 123, "product": "bulb", "amount": 3.25})
+    );
+    until(|| dev.json("connector list")[0]["running"] == 1);
+    until(|| {
+        let rows = dev.run(&["sql"], "sql", "SELECT total FROM spending WHERE user_id = 123;");
+        String::from_utf8_lossy(&rows.stdout).contains("27.75")
+    });
+}
+
+#[test]
+fn a_connector_is_set_from_any_ordinary_file_paused_and_deleted() {
+    let dev = Dev::start(&[]);
+    // Its topic gets no record, and its name needs escapes in a URL.
+    let settings =
+        json!({"connector.class": "ProgramSink", "program": "none", "topics": "t", "name": "a?b#"});
+    let properties = "\u{feff}# A sink\r\nconnector.class = ProgramSink \r\nprogram: none\r\ntopics=t\r\n";
+    for file in [
+        settings.to_string(),
+        json!({"name": "x", "config": settings}).to_string(),
+        properties.to_owned(),
+    ] {
+        dev.takes("connector set a?b#", file);
+        let shown = dev.json("connector describe a?b#")["settings"].take();
+        let pair = |row: &Value| (row["setting"].as_str().unwrap().to_owned(), row["value"].clone());
+        assert_eq!(
+            shown.as_array().unwrap().iter().map(pair).collect::<Value>(),
+            settings
+        );
+    }
+    dev.takes("connector stop a?b#", "");
+    until(|| dev.json("connector list")[0]["state"] == "STOPPED");
+    for verb in ["pause", "resume", "restart --failed", "delete"] {
+        dev.takes(&format!("connector {verb} a?b#"), "");
+    }
+    assert_eq!(dev.json("connector list")[0]["connector"], "a?b#");
+    dev.takes("connector delete a?b# --execute", "");
+    assert!(refused(dev.run(&["connect"], "connector pause a?b#", "")).contains("not found"));
+    assert!(dev.takes("connector plugins", "").contains("S3SinkConnector"));
+}
+
+#[test]
+fn a_connector_s_settings_may_be_as_large_as_the_manual_says() {
+    let dev = Dev::start(&[]);
+    let set = |name: &str, bytes: usize| {
+        let settings = json!({"connector.class": "ProgramSink", "program": "none", "topics": "t", "list": "x".repeat(bytes)});
+        dev.run(
+            &["connect"],
+            &format!("connector set {name}"),
+            settings.to_string(),
+        )
+    };
+    said(set("large", 999_000));
+    until(|| dev.json("connector list")[0]["tasks"] == 1);
+    assert!(refused(set("larger", 1_000_000)).contains("may have 1000000 bytes"));
+}
+
+#[test]
+fn a_dead_letter_may_be_as_large_as_its_record() {
+    let mut command = Command::new("env");
+    command.args(["CONNECT_PROGRAM_PATH=platform/connect/examples/programs", KLAMM]);
+    let dev = Dev::start_by(command, &[]);
+    let record = format!("no JSON {}\n", "x".repeat(300_000));
+    dev.takes("produce large", &record);
+    let settings = json!({
+        "connector.class": "ProgramSink", "program": "sqlite.py", "database": ":memory:", "topics": "large",
+        "value.converter": "org.apache.kafka.connect.json.JsonConverter",
+        "errors.tolerance": "all", "errors.deadletterqueue.topic.name": "dead",
+    });
+    dev.takes("connector set sink", settings.to_string());
+    until(|| {
+        dev.run(&["bootstrap"], "consume dead --from-beginning --until-end", "")
+            .stdout
+            == record.as_bytes()
+    });
+}
+
+#[test]
+fn a_profile_names_the_cluster_unless_the_command_names_another() {
+    let dev = Dev::start(&[]);
+    let plain = |words: &str| dev.run(&[], words, "");
+    let login = dev.home.path().join("login.properties");
+    std::fs::write(&login, "security.protocol=UNKNOWN\n").unwrap();
+    let (bootstrap, login) = (dev.at("bootstrap"), login.display());
+    said(plain(&format!(
+        "profile set near --bootstrap {bootstrap} --connect {}",
+        dev.at("connect")
+    )));
+    said(plain(&format!(
+        "profile set locked --bootstrap {bootstrap} --command-config {login}"
+    )));
+    said(plain("topic create t --profile near"));
+    said(plain("connector --profile near list"));
+    assert!(refused(plain("connector list --profile locked")).contains("--connect"));
+    assert!(refused(plain("topic list --profile far")).contains("no profile far"));
+
+    said(plain("profile use locked"));
+    assert!(refused(plain("topic list")).contains("login.properties"));
+    // Another cluster does not get the login of the current profile.
+    said(plain(&format!("topic list --bootstrap {bootstrap}")));
+    said(dev.run(&["bootstrap"], "topic list", ""));
+    assert!(refused(dev.run(&["bootstrap"], "topic list --profile locked", "")).contains("login.properties"));
+
+    said(plain("profile use near"));
+    assert!(said(plain("topic describe t")).contains("PARTITION"));
+    let left: Value = serde_json::from_str(&said(plain("profile delete near --format json"))).unwrap();
+    assert_eq!(
+        (&left[0]["profile"], &left[0]["current"]),
+        (&json!("locked"), &json!(false))
+    );
+}

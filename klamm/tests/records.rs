@@ -1,0 +1,194 @@
+//! Records on the command line: which are read, how they are spelt, and how they are deleted.
+
+use klamm_client::producer::{ProducerOptions, ProducerRecord};
+use klamm_client::transactions::TransactionOptions;
+use klamm_client::{Cluster, Options, TransactionalProducer};
+use serde_json::{Value, json};
+
+use crate::cli::{broker, fails, json_of, output, says, takes};
+use crate::running::Broker;
+
+fn all(broker: &Broker, words: &str) -> String {
+    says(broker, &format!("consume {words} --from-beginning --until-end"))
+}
+
+#[track_caller]
+fn refuses(broker: &Broker, words: &str, input: &str) -> String {
+    let output = output(broker, words, input);
+    assert_eq!(output.status.code(), Some(1), "{words}: {output:?}");
+    String::from_utf8(output.stderr).unwrap()
+}
+
+/// A record for each of the first three days of 2026.
+fn write_days(broker: &Broker) {
+    let day = |day: i64| {
+        format!(
+            "{}\n",
+            json!({"value": day, "timestamp": 1_767_225_600_000 + (day - 1) * 86_400_000})
+        )
+    };
+    says(
+        broker,
+        "topic create days --config retention.ms=-1 --config message.timestamp.after.max.ms=9999999999999",
+    );
+    takes(broker, "produce days --format json", &[1, 2, 3].map(day).concat());
+}
+
+#[test]
+fn a_copy_through_json_has_the_same_records_in_the_same_partitions() {
+    let broker = broker();
+    says(&broker, "topic create from to --partitions 3");
+    let spelt = "--key-separator : --key-encoding hex --value-encoding base64 --null -";
+    takes(
+        &broker,
+        &format!("produce from --partition 2 --header a=1 {spelt}"),
+        "ff00:/wAK\n6b:-\n-:\n",
+    );
+    let read = |topic: &str| {
+        all(
+            &broker,
+            &format!(r"{topic} --null NULL -f %p:%k{{hex}}:%v{{hex}}:%V:%h\n"),
+        )
+    };
+    assert_eq!(
+        read("from"),
+        "2:ff00:ff000a:3:a=1\n2:6b:NULL:-1:a=1\n2:NULL::0:a=1\n"
+    );
+    let lines = all(&broker, "from --format json");
+    takes(&broker, "produce to --format json", &format!("{lines}\n"));
+    assert_eq!(
+        all(&broker, "to --format json"),
+        lines.replace("\"from\"", "\"to\"")
+    );
+    takes(&broker, "produce narrow --format json", &lines);
+    assert_eq!(read("narrow"), read("from").replace("2:", "0:"));
+
+    let said = refuses(
+        &broker,
+        "produce t --format json",
+        "{\"value\":1}\n{\"key\":2}\n{\"value\":3}\n",
+    );
+    assert!(said.starts_with("klamm: line 2 is no record"), "{said}");
+    assert!(
+        refuses(&broker, "produce t --value-encoding hex", "3\n").contains("line 1 has a value that is not")
+    );
+    assert_eq!(all(&broker, "t"), "1\n");
+}
+
+#[test]
+fn a_file_becomes_one_value_byte_by_byte() {
+    let broker = broker();
+    let file = broker.data.path().join("value");
+    std::fs::write(&file, b"\xff\xfe\r\n\0").unwrap();
+    let produce = format!("produce t --key k --file {}", file.display());
+    says(&broker, &produce);
+    assert_eq!(all(&broker, "t -f %k=%v{hex}"), "k=fffe0d0a00");
+    std::fs::write(&file, vec![0; 1_000_001]).unwrap();
+    assert!(fails(&broker, &produce).contains("more than the 1000000 bytes"));
+}
+
+#[tokio::test]
+async fn the_last_records_are_counted_without_markers_and_aborted_ones() {
+    let broker = broker();
+    says(&broker, "topic create t --partitions 2");
+    let options = Options {
+        bootstrap: broker.address.to_string(),
+        ..Default::default()
+    };
+    let cluster = Cluster::connect(options).await.unwrap();
+    let transactions = TransactionOptions::new("writer".into());
+    let producer = TransactionalProducer::start(cluster, ProducerOptions::default(), transactions);
+    let mut producer = producer.await.unwrap();
+    for value in ["a", "b", "c", "aborted"] {
+        let record = ProducerRecord {
+            topic: "t".into(),
+            partition: Some(0),
+            value: Some(value.into()),
+            ..Default::default()
+        };
+        producer.send(record).await.unwrap().written().await.unwrap();
+        match value {
+            "aborted" => producer.abort().await.unwrap(),
+            _ => producer.commit().await.unwrap(),
+        }
+    }
+    for (words, expected) in [
+        ("--last 0", ""),
+        ("--last 1", "aborted\n"),
+        ("--last 2 --isolation-level read_committed", "b\nc\n"),
+        ("--last 5", "a\nb\nc\naborted\n"),
+        ("--last 4000000000", "a\nb\nc\naborted\n"),
+    ] {
+        assert_eq!(
+            says(&broker, &format!("consume t --until-end {words}")),
+            expected,
+            "{words}"
+        );
+    }
+}
+
+#[test]
+fn reading_begins_and_ends_at_dates() {
+    let broker = broker();
+    write_days(&broker);
+    for (words, expected) in [
+        ("--timestamp 2026-01-02 --until-end", "2\n3\n"),
+        ("--timestamp 2026-01-02 --until 2026-01-03T01:00+01:00", "2\n"),
+        ("--from-beginning --until 2026-01-01", ""),
+        (
+            "--last 1 --until 2999-01-01 -f %d{iso}",
+            "2026-01-03T00:00:00.000Z",
+        ),
+    ] {
+        assert_eq!(
+            says(&broker, &format!("consume days {words}")),
+            expected,
+            "{words}"
+        );
+    }
+}
+
+#[test]
+fn a_topic_is_trimmed_only_on_execute_and_never_beyond_its_end() {
+    let broker = broker();
+    write_days(&broker);
+    let planned = json!([{"partition": 0, "first": 0, "new_first": 1, "records": 1}]);
+    assert_eq!(json_of(&broker, "topic trim days --before 2026-01-02"), planned);
+    assert!(fails(&broker, "topic trim days --before-offset 4 --execute").contains("ends at offset 3"));
+    assert_eq!(all(&broker, "days"), "1\n2\n3\n");
+    for (words, left) in [
+        ("--before 2026-01-02", "2\n3\n"),
+        ("--before-offset 0", "2\n3\n"),
+        ("--before-offset 2", "3\n"),
+        ("--all", ""),
+    ] {
+        says(&broker, &format!("topic trim days {words} --execute"));
+        assert_eq!(all(&broker, "days"), left, "{words}");
+    }
+}
+
+#[test]
+fn a_pattern_matches_whole_names_and_no_internal_topic() {
+    let broker = broker();
+    for topic in ["a-1", "a-2", "data-1"] {
+        takes(&broker, &format!("produce {topic}"), "x\n");
+    }
+    let read = all(&broker, r"--regex a-\d --group g -f %t\n");
+    let mut topics: Vec<&str> = read.lines().collect();
+    topics.sort_unstable();
+    assert_eq!(topics, ["a-1", "a-2"]);
+    let names = |words| -> Value {
+        let rows = json_of(&broker, words);
+        rows.as_array()
+            .unwrap()
+            .iter()
+            .map(|row| row["topic"].clone())
+            .collect()
+    };
+    assert_eq!(names("topic list .*-1"), json!(["a-1", "data-1"]));
+    assert!(fails(&broker, "topic delete --regex a --execute").contains("no topic matches a"));
+    assert_eq!(
+        names("topic delete --regex .* --execute"),
+        json!(["a-1", "a-2", "data-1"])
+    );
+}

@@ -1,0 +1,271 @@
+//! `klamm connector`: connectors, by the REST interface of Klamm's or Kafka's Connect.
+
+use std::path::{Path, PathBuf};
+
+use clap::Subcommand;
+use klamm_client::{Admin, properties, web};
+use klamm_security::Secret;
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use serde_json::{Value, json};
+
+use crate::options::read_text;
+use crate::{Access, Failure, Format, Look, Sheet, Shown, Table, connect, show_results};
+
+const LOCAL_SERVER: &str = "http://127.0.0.1:8083";
+
+/// Arguments of `klamm connector`.
+#[derive(Debug, clap::Args)]
+pub struct Connector {
+    /// The address of Connect; port 8083 of 127.0.0.1 by default.
+    #[arg(long, global = true, value_name = "URL", env = "KLAMM_CONNECT")]
+    server: Option<String>,
+    /// NAME:PASSWORD, if the server requires a login.
+    #[arg(
+        long,
+        global = true,
+        value_name = "USER",
+        env = "KLAMM_HTTP_USER",
+        hide_env_values = true
+    )]
+    user: Option<String>,
+    #[command(flatten)]
+    shown: Shown,
+    #[command(subcommand)]
+    verb: Verb,
+}
+
+#[derive(Debug, Subcommand)]
+enum Verb {
+    /// List connectors with their states.
+    List,
+    /// Show the tasks of a connector, why they have failed, and its settings.
+    Describe(Named),
+    /// Create a connector, or replace its settings.
+    Set {
+        #[command(flatten)]
+        named: Named,
+        /// Its settings, as JSON or as Java's properties; standard input by default.
+        #[arg(value_name = "FILE")]
+        file: Option<PathBuf>,
+    },
+    /// Pause a connector.
+    Pause(Named),
+    /// End the tasks of a connector; it keeps its settings and positions.
+    Stop(Named),
+    /// Resume a connector that is paused or stopped.
+    Resume(Named),
+    /// Restart a connector and its tasks.
+    Restart {
+        #[command(flatten)]
+        named: Named,
+        /// Only what has failed.
+        #[arg(long)]
+        failed: bool,
+    },
+    /// Show a connector; with --execute, delete it.
+    Delete {
+        #[command(flatten)]
+        named: Named,
+        #[command(flatten)]
+        look: Look,
+    },
+    /// List the classes of connectors that the server has.
+    Plugins,
+}
+
+#[derive(Debug, clap::Args)]
+struct Named {
+    /// Name of the connector.
+    #[arg(value_name = "CONNECTOR", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    name: String,
+}
+
+/// Runs `klamm connector`.
+///
+/// # Errors
+/// If the server refuses the request.
+pub async fn run(arguments: Connector) -> Result<(), Failure> {
+    let url = arguments.server.as_deref().unwrap_or(LOCAL_SERVER);
+    let server = Server::new(url, arguments.user.as_deref());
+    if let (None, Ok(bootstrap)) = (&arguments.server, std::env::var("KLAMM_BOOTSTRAP")) {
+        server.check_cluster(&bootstrap).await?;
+    }
+    let format = arguments.shown.format;
+    let (named, method, rest, result) = match arguments.verb {
+        Verb::List => {
+            let all = server.ask("GET", "/connectors?expand=status", None).await?;
+            let all = all.as_object().into_iter().flatten();
+            return Ok(summary(all.map(|(_, one)| &one["status"])).show(format)?);
+        }
+        Verb::Describe(named) => return Ok(describe(&server, &named.name).await?.show(format)?),
+        Verb::Plugins => {
+            let mut table = Table::new(&["class", "type", "version"]);
+            let plugins = server.ask("GET", "/connector-plugins", None).await?;
+            for plugin in plugins.as_array().into_iter().flatten() {
+                table.row(["class", "type", "version"].map(|name| plugin[name].clone()));
+            }
+            return Ok(table.show(format)?);
+        }
+        Verb::Set { named, file } => {
+            server.set(&named.name, &settings(file.as_deref())?).await?;
+            return done(named, "set", format);
+        }
+        Verb::Delete { named, look } if !look.execute => {
+            summary([&server.ask("GET", &path(&named.name, "/status"), None).await?]).show(format)?;
+            Look::tell("deleted");
+            return Ok(());
+        }
+        Verb::Delete { named, .. } => (named, "DELETE", String::new(), "deleted"),
+        Verb::Pause(named) => (named, "PUT", "/pause".to_owned(), "pausing"),
+        Verb::Stop(named) => (named, "PUT", "/stop".to_owned(), "stopping"),
+        Verb::Resume(named) => (named, "PUT", "/resume".to_owned(), "resuming"),
+        Verb::Restart { named, failed } => {
+            let rest = format!("/restart?includeTasks=true&onlyFailed={failed}");
+            (named, "POST", rest, "restarting")
+        }
+    };
+    server.ask(method, &path(&named.name, &rest), None).await?;
+    done(named, result, format)
+}
+
+fn done(named: Named, result: &'static str, format: Format) -> Result<(), Failure> {
+    show_results(
+        &["connector", "result"],
+        [(named.name.into(), Ok(result))],
+        format,
+    )
+}
+
+fn summary<'a>(statuses: impl IntoIterator<Item = &'a Value>) -> Table {
+    let mut table = Table::new(&["connector", "type", "state", "tasks", "running", "failed"]);
+    for status in statuses {
+        let tasks = status["tasks"].as_array().map(Vec::as_slice).unwrap_or_default();
+        let count = |state: &str| json!(tasks.iter().filter(|task| task["state"] == state).count());
+        table.row([
+            status["name"].clone(),
+            status["type"].clone(),
+            status["connector"]["state"].clone(),
+            json!(tasks.len()),
+            count("RUNNING"),
+            count("FAILED"),
+        ]);
+    }
+    table
+}
+
+async fn describe(server: &Server, name: &str) -> Result<Sheet, Failure> {
+    let status = server.ask("GET", &path(name, "/status"), None).await?;
+    let mut sheet = Sheet::default();
+    sheet.fact("connector", name);
+    sheet.fact("type", status["type"].clone());
+    sheet.fact("state", status["connector"]["state"].clone());
+    sheet.fact("trace", status["connector"]["trace"].clone());
+    let mut tasks = Table::new(&["task", "state", "worker", "trace"]);
+    for task in status["tasks"].as_array().into_iter().flatten() {
+        tasks.row(["id", "state", "worker_id", "trace"].map(|name| task[name].clone()));
+    }
+    sheet.table("tasks", tasks);
+    let mut settings = Table::new(&["setting", "value"]);
+    let config = server.ask("GET", &path(name, "/config"), None).await?;
+    for (name, value) in config.as_object().into_iter().flatten() {
+        settings.row([json!(name), value.clone()]);
+    }
+    sheet.table("settings", settings);
+    Ok(sheet)
+}
+
+/// The settings in a file: properties, a JSON object, or one that has them as `config`, as for `POST /connectors`.
+fn settings(file: Option<&Path>) -> Result<Value, Failure> {
+    let text = read_text(file)?;
+    let name = file.map_or("standard input".into(), Path::to_string_lossy);
+    if !text.trim_start().starts_with('{') {
+        let all = properties::parse(&name, text.as_bytes()).map_err(Failure::Said)?;
+        if all.iter().all(|set| set.name != "connector.class") {
+            let problem = format!("{name} is neither a JSON object nor properties with connector.class");
+            return Err(Failure::Said(problem));
+        }
+        // Kafka's parser of settings drops the blanks at the end of a value too.
+        return Ok(all.iter().map(|set| (&*set.name, set.value.trim_end())).collect());
+    }
+    let json = serde_json::from_str(&text);
+    let mut json: Value = json.map_err(|error| Failure::Said(format!("{name}: {error}")))?;
+    if !json["config"].is_object() {
+        return Ok(json);
+    }
+    let mut members = json.as_object().into_iter().flat_map(|members| members.keys());
+    match members.find(|member| !matches!(member.as_str(), "name" | "config" | "tasks" | "type")) {
+        Some(member) => Err(Failure::Said(format!(
+            "{name}: this command does not serve `{member}`"
+        ))),
+        None => Ok(json["config"].take()),
+    }
+}
+
+fn path(name: &str, rest: &str) -> String {
+    format!(
+        "/connectors/{}{rest}",
+        utf8_percent_encode(name, NON_ALPHANUMERIC)
+    )
+}
+
+/// A worker of Connect.
+pub struct Server {
+    url: String,
+    user: Option<(String, Secret)>,
+}
+
+impl Server {
+    /// `user` is NAME:PASSWORD.
+    pub fn new(url: &str, user: Option<&str>) -> Server {
+        let scheme = if url.contains("://") { "" } else { "http://" };
+        let user = user.map(|user| user.split_once(':').unwrap_or((user, "")));
+        Server {
+            url: format!("{scheme}{}", url.trim_end_matches('/')),
+            user: user.map(|(name, password)| (name.to_owned(), Secret::new(password))),
+        }
+    }
+
+    /// Creates a connector, or replaces its settings.
+    pub async fn set(&self, name: &str, settings: &Value) -> Result<(), Failure> {
+        self.ask("PUT", &path(name, "/config"), Some(settings))
+            .await
+            .map(drop)
+    }
+
+    /// Makes sure that the server belongs to the cluster that the user has named for all commands.
+    async fn check_cluster(&self, bootstrap: &str) -> Result<(), Failure> {
+        let own = self.ask("GET", "/", None).await?;
+        let command_config = std::env::var_os("KLAMM_COMMAND_CONFIG").map(PathBuf::from);
+        let named = Admin::new(connect(bootstrap, &Access { command_config }).await?);
+        if own["kafka_cluster_id"] == named.describe_cluster().await?.cluster_id.as_str() {
+            return Ok(());
+        }
+        Err(Failure::Said(format!(
+            "Connect at {} does not belong to the cluster at {bootstrap}\nsay where its Connect is: --server URL",
+            self.url
+        )))
+    }
+
+    async fn ask(&self, method: &str, path: &str, body: Option<&Value>) -> Result<Value, Failure> {
+        let (url, body) = (&self.url, body.map(Value::to_string));
+        let answer = web::send(
+            self.user.as_ref(),
+            method,
+            &format!("{url}{path}"),
+            body.as_deref(),
+        )
+        .await;
+        let (status, answer) = answer.map_err(|why| {
+            let advice = "start a broker with `klamm`, or say where Connect is: --server URL";
+            let advice = Failure::certificate_advice(&why).unwrap_or(advice);
+            Failure::Said(format!("no answer from Connect at {url}: {why}\n{advice}"))
+        })?;
+        let json: Value = serde_json::from_slice(&answer).unwrap_or_default();
+        Err(Failure::Said(match (status, json["message"].as_str()) {
+            (200..=299, _) if answer.is_empty() || !json.is_null() => return Ok(json),
+            (401, _) => format!("Connect at {url}: {}", Failure::HTTP_LOGIN),
+            (_, Some(message)) => message.to_owned(),
+            (_, None) => format!("what answers at {url} is not Connect (status {status})"),
+        }))
+    }
+}

@@ -1,0 +1,286 @@
+//! A record as a JSON object: `klamm consume` writes it, and `klamm produce` and seeds read it.
+
+use std::collections::BTreeMap;
+use std::io::{self, Write};
+
+use bytes::Bytes;
+use klamm_client::consumer::ConsumedRecord;
+use klamm_client::producer::ProducerRecord;
+use klamm_protocol::Str;
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+use serde_json::value::RawValue;
+
+use crate::binary::Encoding;
+
+/// Appends a record, and a line end.
+pub fn write(record: &ConsumedRecord, out: &mut Vec<u8>) -> io::Result<()> {
+    out.extend_from_slice(b"{\"topic\":");
+    serde_json::to_writer(&mut *out, &*record.topic)?;
+    let (partition, offset, timestamp) = (record.partition, record.offset, record.timestamp_ms);
+    write!(
+        out,
+        ",\"partition\":{partition},\"offset\":{offset},\"timestamp\":{timestamp}"
+    )?;
+    write_bytes("key", record.key.as_deref(), out)?;
+    write_bytes("value", record.value.as_deref(), out)?;
+    out.extend_from_slice(b",\"headers\":[");
+    for (index, (name, value)) in record.headers.iter().enumerate() {
+        out.extend_from_slice(if index == 0 { b"{\"name\":" } else { b",{\"name\":" });
+        serde_json::to_writer(&mut *out, &**name)?;
+        write_bytes("value", value.as_deref(), out)?;
+        out.push(b'}');
+    }
+    out.write_all(b"]}\n")
+}
+
+fn write_bytes(name: &str, bytes: Option<&[u8]>, out: &mut Vec<u8>) -> io::Result<()> {
+    out.extend_from_slice(b",\"");
+    out.extend_from_slice(name.as_bytes());
+    match bytes.map(std::str::from_utf8).transpose() {
+        Ok(text) => {
+            out.extend_from_slice(b"\":");
+            Ok(serde_json::to_writer(out, &text)?)
+        }
+        Err(_) => {
+            out.extend_from_slice(b"_hex\":\"");
+            Encoding::Hex.write(bytes.unwrap_or_default(), out);
+            out.write_all(b"\"")
+        }
+    }
+}
+
+/// A record that was read. Its key and its value are apart, since a schema may turn them into bytes.
+pub struct JsonRecord {
+    /// The topic is empty if the object names none.
+    pub record: ProducerRecord,
+    pub key: Option<Content>,
+    pub value: Option<Content>,
+}
+
+/// A key or a value.
+pub enum Content {
+    /// From `key_hex` or `value_hex`.
+    Bytes(Bytes),
+    /// JSON text.
+    Json(String),
+    /// JSON text that `klamm consume --decode` has made with a schema.
+    Decoded(String),
+}
+
+/// A misspelt member must not turn a record into a tombstone, so unknown ones are refused.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields, expecting = "an object with key and value")]
+struct Members<'a> {
+    topic: Option<String>,
+    partition: Option<i32>,
+    timestamp: Option<i64>,
+    #[serde(borrow)]
+    key: Option<&'a RawValue>,
+    key_hex: Option<String>,
+    key_schema_id: Option<i32>,
+    #[serde(borrow, default, deserialize_with = "present")]
+    value: Option<&'a RawValue>,
+    value_hex: Option<String>,
+    value_schema_id: Option<i32>,
+    #[serde(borrow)]
+    headers: Option<&'a RawValue>,
+    #[serde(rename = "offset")]
+    _offset: Option<IgnoredAny>,
+    #[serde(rename = "key_error")]
+    _key_error: Option<IgnoredAny>,
+    #[serde(rename = "value_error")]
+    _value_error: Option<IgnoredAny>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Header<'a> {
+    name: String,
+    #[serde(borrow)]
+    value: Option<&'a RawValue>,
+    value_hex: Option<String>,
+}
+
+/// Tells `null` from a missing member.
+fn present<'de, D: serde::Deserializer<'de>>(input: D) -> Result<Option<&'de RawValue>, D::Error> {
+    <&RawValue>::deserialize(input).map(Some)
+}
+
+impl JsonRecord {
+    /// Parses one object.
+    ///
+    /// # Errors
+    /// What is wrong with it.
+    pub fn parse(text: &[u8]) -> Result<JsonRecord, String> {
+        // serde would take the elements of an array for the members.
+        if !text.trim_ascii_start().starts_with(b"{") {
+            return Err("an object with key and value is expected".to_owned());
+        }
+        let members: Members = serde_json::from_slice(text).map_err(in_words)?;
+        if members.value.is_none() && members.value_hex.is_none() {
+            return Err("it has no `value`; that of a tombstone is null".to_owned());
+        }
+        Ok(JsonRecord {
+            record: ProducerRecord {
+                topic: members.topic.map(Str::from).unwrap_or_default(),
+                partition: members.partition,
+                timestamp_ms: members.timestamp.filter(|ms| *ms >= 0),
+                headers: members.headers.map(headers).transpose()?.unwrap_or_default(),
+                ..Default::default()
+            },
+            key: Content::of("key", members.key, members.key_hex, members.key_schema_id)?,
+            value: Content::of("value", members.value, members.value_hex, members.value_schema_id)?,
+        })
+    }
+}
+
+/// Headers are a list, in which names may repeat, or an object.
+fn headers(json: &RawValue) -> Result<Vec<(Str, Option<Bytes>)>, String> {
+    let listed: Result<Vec<Header>, _> = if json.get().starts_with('{') {
+        let header = |(name, value)| Header {
+            name,
+            value,
+            value_hex: None,
+        };
+        let named = serde_json::from_str::<BTreeMap<String, Option<&RawValue>>>(json.get());
+        named.map(|named| named.into_iter().map(header).collect())
+    } else {
+        serde_json::from_str(json.get())
+    };
+    let header = |header: Header| {
+        let value = Content::of("value", header.value, header.value_hex, None)?;
+        Ok((header.name.into(), Content::plain(value, "value")?))
+    };
+    let headers = listed.map_err(in_words);
+    let headers = headers.and_then(|listed| listed.into_iter().map(header).collect());
+    headers.map_err(|problem: String| format!("headers: {problem}"))
+}
+
+impl Content {
+    fn of(
+        name: &str,
+        json: Option<&RawValue>,
+        hex: Option<String>,
+        schema_id: Option<i32>,
+    ) -> Result<Option<Content>, String> {
+        let json = json.map(RawValue::get).filter(|json| *json != "null");
+        Ok(match (json, hex) {
+            (Some(_), Some(_)) => return Err(format!("it has both `{name}` and `{name}_hex`")),
+            (None, Some(hex)) => {
+                let bytes = Encoding::Hex.read(hex.as_bytes());
+                Some(Content::Bytes(
+                    bytes.map_err(|problem| format!("{name}_hex {problem}"))?.into(),
+                ))
+            }
+            // A schema's null is no tombstone.
+            (json, None) if schema_id.is_some() => Some(Content::Decoded(json.unwrap_or("null").to_owned())),
+            (json, None) => json.map(|json| Content::Json(json.to_owned())),
+        })
+    }
+
+    /// The bytes without a schema: a string's text, and any other value as it is written.
+    ///
+    /// # Errors
+    /// If it needs its schema.
+    pub fn plain(content: Option<Content>, name: &str) -> Result<Option<Bytes>, String> {
+        let bytes = |content| match content {
+            Content::Bytes(bytes) => Ok(bytes),
+            Content::Json(json) if json.starts_with('"') => serde_json::from_str::<String>(&json)
+                .map(Bytes::from)
+                .map_err(in_words),
+            Content::Json(json) => Ok(json.into()),
+            Content::Decoded(_) => Err(format!(
+                "its {name} was decoded with a schema: add --encode, or copy the records without --decode"
+            )),
+        };
+        content.map(bytes).transpose()
+    }
+}
+
+/// The parser counts lines within the object, which would contradict the caller's count.
+fn in_words(error: serde_json::Error) -> String {
+    let said = error.to_string();
+    said.rsplit_once(" at line ")
+        .map_or(&*said, |(problem, _)| problem)
+        .to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn read(text: &str) -> Result<ProducerRecord, String> {
+        let JsonRecord { record, key, value } = JsonRecord::parse(text.as_bytes())?;
+        Ok(ProducerRecord {
+            key: Content::plain(key, "key")?,
+            value: Content::plain(value, "value")?,
+            ..record
+        })
+    }
+
+    #[test]
+    fn every_record_is_read_as_it_was_written() {
+        let contents = [
+            &b""[..],
+            b"null",
+            b"\"a\"\n\\",
+            b"\xff\x00",
+            "\u{20ac}".as_bytes(),
+        ];
+        for content in contents
+            .map(|bytes| Some(Bytes::from(bytes)))
+            .into_iter()
+            .chain([None])
+        {
+            let record = ConsumedRecord {
+                topic: "t".into(),
+                partition: 3,
+                offset: 7,
+                timestamp_ms: 11,
+                key: content.clone(),
+                value: content.clone(),
+                headers: vec![("h".into(), content), ("h".into(), None)],
+            };
+            let mut line = Vec::new();
+            write(&record, &mut line).unwrap();
+            let read = read(std::str::from_utf8(&line).unwrap()).unwrap();
+            assert_eq!(
+                (&*read.topic, read.partition, read.timestamp_ms),
+                ("t", Some(3), Some(11))
+            );
+            assert_eq!(
+                (read.key, read.value, read.headers),
+                (record.key, record.value, record.headers)
+            );
+        }
+    }
+
+    #[test]
+    fn a_value_that_is_no_string_keeps_its_digits_and_its_order() {
+        let record =
+            read(r#"{"key": 1, "value": {"b": 0.10000000000000000001,"a":1}, "headers": {"h": 2}}"#).unwrap();
+        assert_eq!(record.key.unwrap(), "1");
+        assert_eq!(record.value.unwrap(), r#"{"b": 0.10000000000000000001,"a":1}"#);
+        assert_eq!(record.headers, [("h".into(), Some("2".into()))]);
+    }
+
+    #[test]
+    fn a_mistake_never_becomes_a_tombstone() {
+        for (line, problem) in [
+            (r#"{"key": "a"}"#, "no `value`"),
+            (r#"{"key": "a", "payload": "b"}"#, "unknown field `payload`"),
+            (r#"{"value": "a", "value_hex": "00"}"#, "both"),
+            (r#"{"value_hex": "0"}"#, "hexadecimal"),
+            (r#"{"value": null, "value_schema_id": 1}"#, "--encode"),
+            (
+                r#"{"value": "a", "headers": [{"key": "a"}]}"#,
+                "headers: unknown field",
+            ),
+            (r#"["t", 0, 0, "k"]"#, "an object"),
+        ] {
+            let said = read(line).unwrap_err();
+            assert!(said.contains(problem), "{line}: {said}");
+        }
+    }
+}

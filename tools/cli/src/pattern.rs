@@ -1,0 +1,65 @@
+//! The topics and partitions that a command line names.
+
+use std::collections::BTreeSet;
+
+use klamm_client::Admin;
+use klamm_protocol::Str;
+use regex::Regex;
+
+use crate::Failure;
+
+/// The option that makes patterns of the names of topics.
+#[derive(Debug, clap::Args)]
+pub struct Patterns {
+    /// Each TOPIC is a regular expression for whole names. Internal topics never match.
+    #[arg(long, short = 'r')]
+    regex: bool,
+}
+
+impl Patterns {
+    /// The named topics, or those that match now.
+    pub async fn topics(&self, admin: &Admin, names: &[String]) -> Result<Vec<Str>, Failure> {
+        if !self.regex {
+            return Ok(names.iter().map(|name| name.as_str().into()).collect());
+        }
+        let mut all = admin.topics().await?;
+        all.retain(|_, topic| !topic.is_internal);
+        let mut found = BTreeSet::new();
+        for name in names {
+            let pattern = whole(name)?;
+            let mut matching = all.keys().filter(|topic| pattern.is_match(topic)).peekable();
+            if matching.peek().is_none() {
+                return Err(Failure::Said(format!(
+                    "no topic matches {name}\na pattern has to match the whole name, as orders.* does"
+                )));
+            }
+            found.extend(matching.cloned());
+        }
+        Ok(found.into_iter().collect())
+    }
+}
+
+/// A pattern that has to match a whole name.
+pub fn whole(pattern: &str) -> Result<Regex, Failure> {
+    // On its own first: `a)|(b` would break out of the brackets.
+    let whole = Regex::new(pattern).and_then(|_| Regex::new(&format!("^(?:{pattern})$")));
+    whole.map_err(|error| Failure::Said(error.to_string()))
+}
+
+/// All partitions of a topic, or the chosen one.
+pub async fn partitions(
+    admin: &Admin,
+    name: &Str,
+    chosen: Option<i32>,
+) -> Result<BTreeSet<(Str, i32)>, Failure> {
+    let all = admin.topic(name).await?.partitions;
+    if let Some(partition) = chosen.filter(|partition| !all.contains_key(partition)) {
+        return Err(Failure::Said(format!(
+            "topic {name} has no partition {partition}\n`klamm topic describe {name}` shows which it has"
+        )));
+    }
+    let numbers = all
+        .into_keys()
+        .filter(|number| chosen.is_none_or(|chosen| chosen == *number));
+    Ok(numbers.map(|number| (name.clone(), number)).collect())
+}

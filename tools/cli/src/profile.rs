@@ -1,0 +1,240 @@
+//! `klamm profile`: the addresses of clusters, by name.
+//!
+//! A profile is a set of values for the environment variables that the commands read anyway.
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use clap::parser::ValueSource;
+use clap::{Arg, ArgMatches, Subcommand};
+use klamm_client::text;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use crate::{Failure, Shown, Table};
+
+/// The arguments by which commands say where their cluster is.
+const PLACES: [&str; 3] = ["bootstrap", "server", "admin"];
+
+/// Arguments of `klamm profile`.
+#[derive(Debug, clap::Args)]
+pub struct Profile {
+    #[command(flatten)]
+    shown: Shown,
+    #[command(subcommand)]
+    verb: Verb,
+}
+
+#[derive(Debug, Subcommand)]
+enum Verb {
+    /// List profiles.
+    List,
+    /// Create or replace a profile.
+    Set {
+        /// Name of the profile.
+        #[arg(value_parser = clap::builder::NonEmptyStringValueParser::new())]
+        name: String,
+        #[command(flatten)]
+        addresses: Addresses,
+    },
+    /// Choose the profile for commands that name no cluster.
+    Use {
+        /// Name of the profile.
+        #[arg(required_unless_present = "none")]
+        name: Option<String>,
+        /// Go back to the broker on this machine.
+        #[arg(long, conflicts_with = "name")]
+        none: bool,
+    },
+    /// Delete a profile.
+    Delete {
+        /// Name of the profile.
+        name: String,
+    },
+}
+
+#[derive(Debug, clap::Args, Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
+struct Addresses {
+    /// HOST:PORT of a broker, several separated by commas.
+    #[arg(long, visible_alias = "bootstrap-server", value_name = "HOST:PORT")]
+    bootstrap: String,
+    /// Settings of a Kafka client for TLS and the login. The profile has only the path.
+    #[arg(long, value_name = "FILE")]
+    command_config: Option<PathBuf>,
+    /// The address of Connect, for `klamm connector`.
+    #[arg(long, value_name = "URL")]
+    connect: Option<String>,
+    /// The address of the SQL server, for `klamm sql`.
+    #[arg(long, value_name = "URL")]
+    sql: Option<String>,
+    /// The admin ports, separated by commas, for `klamm top`.
+    #[arg(long, value_name = "URL")]
+    admin: Option<String>,
+}
+
+/// The user's file.
+#[derive(Debug, Default, Deserialize, Serialize)]
+#[serde(default, deny_unknown_fields)]
+struct Profiles {
+    current: Option<String>,
+    profiles: BTreeMap<String, Addresses>,
+}
+
+/// Runs `klamm profile`, and shows the profiles as they are then.
+///
+/// # Errors
+/// If the profile does not exist, or the file cannot be read or written.
+pub async fn run(arguments: Profile) -> Result<(), Failure> {
+    let mut all = Profiles::read()?;
+    let is_changed = !matches!(arguments.verb, Verb::List);
+    match arguments.verb {
+        Verb::List => {}
+        Verb::Set { name, mut addresses } => {
+            if let Some(file) = &mut addresses.command_config {
+                klamm_client::properties::read(file).map_err(Failure::Said)?;
+                *file = std::path::absolute(&*file)?;
+            }
+            all.profiles.insert(name, addresses);
+        }
+        Verb::Use { name, .. } => {
+            name.as_deref().map(|name| all.get(name)).transpose()?;
+            all.current = name;
+        }
+        Verb::Delete { name } => {
+            all.get(&name)?;
+            all.profiles.remove(&name);
+            all.current.take_if(|current| *current == name);
+        }
+    }
+    if is_changed {
+        all.write()?;
+    }
+    let mut table = Table::new(&[
+        "profile",
+        "current",
+        "bootstrap",
+        "command_config",
+        "connect",
+        "sql",
+        "admin",
+    ]);
+    for (name, one) in &all.profiles {
+        table.row([
+            json!(name),
+            json!(all.current.as_ref() == Some(name)),
+            json!(one.bootstrap),
+            json!(one.command_config.as_deref().map(Path::to_string_lossy)),
+            json!(one.connect),
+            json!(one.sql),
+            json!(one.admin),
+        ]);
+    }
+    Ok(table.show(arguments.shown.format)?)
+}
+
+/// Gives `--profile` to a command that takes its cluster from the environment.
+pub fn with_profile(command: clap::Command) -> clap::Command {
+    let is_place =
+        |argument: &Arg| PLACES.contains(&argument.get_id().as_str()) && argument.get_env().is_some();
+    if !command.get_arguments().any(is_place) {
+        return command;
+    }
+    let help = "The cluster, by its name in `klamm profile`";
+    let profile = Arg::new("profile").long("profile").value_name("NAME");
+    command.arg(profile.env("KLAMM_PROFILE").global(true).help(help))
+}
+
+/// The environment variables that a command's profile stands for; `None` removes one. Empty if no profile applies.
+///
+/// The current profile does not apply to a command that names a cluster in another way, which would get its login.
+///
+/// # Errors
+/// If the profile does not exist, or lacks the address for this command.
+pub fn profile_variables(
+    command: &clap::Command,
+    arguments: &ArgMatches,
+) -> Result<Vec<(&'static str, Option<OsString>)>, Failure> {
+    if command
+        .get_arguments()
+        .all(|argument| argument.get_id() != "profile")
+    {
+        return Ok(Vec::new());
+    }
+    let source = |id: &str| {
+        arguments
+            .ids()
+            .any(|known| known == id)
+            .then(|| arguments.value_source(id))?
+    };
+    let place = PLACES.into_iter().filter_map(source).max();
+    let is_typed = place == Some(ValueSource::CommandLine);
+    let is_placed = place > Some(ValueSource::DefaultValue) || std::env::var_os("KLAMM_BOOTSTRAP").is_some();
+    let named = arguments.get_one::<String>("profile");
+    let named = named.filter(|name| !name.is_empty() && (!is_typed || source("profile") == place));
+    if named.is_none() && is_placed {
+        return Ok(Vec::new());
+    }
+    let all = Profiles::read()?;
+    let Some(name) = named.or(all.current.as_ref()) else {
+        return Ok(Vec::new());
+    };
+    let one = all.get(name)?;
+    let lacking = match command.get_name() {
+        "connector" => one.connect.is_none().then_some("connect"),
+        "sql" => one.sql.is_none().then_some("sql"),
+        "top" => one.admin.is_none().then_some("admin"),
+        _ => None,
+    };
+    if let Some(option) = lacking.filter(|_| !is_typed) {
+        return Err(Failure::Said(format!(
+            "profile {name} has no address for this command\n`klamm profile set` takes it as --{option}"
+        )));
+    }
+    Ok(vec![
+        ("KLAMM_BOOTSTRAP", Some(one.bootstrap.clone().into())),
+        ("KLAMM_COMMAND_CONFIG", one.command_config.clone().map(Into::into)),
+        ("KLAMM_CONNECT", one.connect.clone().map(Into::into)),
+        ("KLAMM_SQL", one.sql.clone().map(Into::into)),
+        ("KLAMM_ADMIN", one.admin.clone().map(Into::into)),
+    ])
+}
+
+impl Profiles {
+    fn file() -> Option<PathBuf> {
+        let set = |name| std::env::var_os(name).filter(|value| !value.is_empty());
+        let folder = set("XDG_CONFIG_HOME").map(PathBuf::from);
+        let folder = folder.or_else(|| Some(Path::new(&set("HOME")?).join(".config")))?;
+        Some(folder.join("klamm/profiles.json"))
+    }
+
+    fn read() -> Result<Profiles, Failure> {
+        // Under `sudo` and in containers, HOME may name a folder that this user cannot look into.
+        let Some(file) = Profiles::file().filter(|file| file.exists()) else {
+            return Ok(Profiles::default());
+        };
+        let text = std::fs::File::open(&file).and_then(text::read);
+        let all = text.and_then(|text| Ok(serde_json::from_str(&text)?));
+        all.map_err(|error| Failure::Said(format!("{}: {error}", file.display())))
+    }
+
+    fn write(&self) -> Result<(), Failure> {
+        let no_home = || Failure::Said("profiles need HOME or XDG_CONFIG_HOME".to_owned());
+        let file = Profiles::file().ok_or_else(no_home)?;
+        let write = || -> io::Result<()> {
+            std::fs::create_dir_all(file.with_file_name(""))?;
+            // Other commands never see half a file.
+            let next = file.with_extension(std::process::id().to_string());
+            std::fs::write(&next, serde_json::to_string_pretty(self)? + "\n")?;
+            std::fs::rename(next, &file)
+        };
+        write().map_err(|error| Failure::Said(format!("cannot write {}: {error}", file.display())))
+    }
+
+    fn get(&self, name: &str) -> Result<&Addresses, Failure> {
+        let unknown = || format!("there is no profile {name}\n`klamm profile list` shows which there are");
+        self.profiles.get(name).ok_or_else(|| Failure::Said(unknown()))
+    }
+}

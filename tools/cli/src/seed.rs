@@ -1,0 +1,292 @@
+//! [`Seed`]: a file with the data that `klamm dev` begins with. `docs/use/clients.md` describes it.
+
+use std::collections::BTreeMap;
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::pin::Pin;
+use std::process::{Command, Stdio};
+
+use klamm_client::admin::NewTopic;
+use klamm_client::producer::{ProducerOptions, ProducerRecord};
+use klamm_client::{Admin, Cluster, Options, Producer, text};
+use klamm_protocol::Str;
+use klamm_protocol::record::Compression;
+use serde::Deserialize;
+use serde_json::Value;
+
+use crate::Failure;
+use crate::connector::Server;
+use crate::json_record::{Content, JsonRecord};
+use crate::produce::batch_bytes;
+
+/// Topics, schemas, records, groups, connectors and SQL, which are created in this order.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Seed {
+    topics: Vec<Topic>,
+    schemas: Vec<Schema>,
+    records: Vec<Value>,
+    groups: Vec<Group>,
+    programs: Option<PathBuf>,
+    connectors: Vec<Connector>,
+    sql: String,
+    #[serde(skip)]
+    file: PathBuf,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Topic {
+    name: String,
+    partitions: Option<i32>,
+    replication_factor: Option<i16>,
+    #[serde(default)]
+    config: BTreeMap<String, Value>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[cfg_attr(not(feature = "registry"), allow(dead_code, reason = "schemas are refused"))]
+struct Schema {
+    subject: String,
+    #[serde(rename = "type")]
+    kind: Option<String>,
+    schema: Option<Value>,
+    file: Option<PathBuf>,
+    references: Option<Value>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Group {
+    name: String,
+    topic: String,
+    #[serde(default)]
+    offset: u32,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Connector {
+    name: String,
+    config: Value,
+}
+
+impl Seed {
+    /// Reads a file in YAML or JSON.
+    ///
+    /// # Errors
+    /// A message with the file's name, and the line if possible.
+    pub fn read(file: &Path) -> Result<Seed, Failure> {
+        let wrong = |problem: String| Failure::Said(format!("{}: {problem}", file.display()));
+        let text = std::fs::File::open(file).and_then(text::read);
+        let text = text.map_err(|error| wrong(error.to_string()))?;
+        // As in YAML 1.2, the country `NO` is no boolean.
+        let options = serde_saphyr::options! { strict_booleans: true };
+        let seed: Option<Seed> = serde_saphyr::from_str_with_options(&text, options)
+            .map_err(|error| wrong(error.without_snippet().to_string()))?;
+        let mut seed = seed.unwrap_or_default();
+        file.clone_into(&mut seed.file);
+        if let Some(programs) = &seed.programs {
+            let found = seed.beside(programs).canonicalize();
+            seed.programs = Some(found.map_err(|error| wrong(format!("programs: {error}")))?);
+        }
+        Ok(seed)
+    }
+
+    /// The folder with the programs that its connectors run.
+    pub fn programs(&self) -> Option<&Path> {
+        self.programs.as_deref()
+    }
+
+    /// Creates everything in a cluster with these URLs of Connect and SQL.
+    ///
+    /// It is boxed so that it is compiled in this crate, which is optimised for size.
+    ///
+    /// # Errors
+    /// The first entry that is refused, by its place in the file.
+    pub fn plant(
+        &self,
+        bootstrap: String,
+        connect: Option<String>,
+        sql: Option<String>,
+    ) -> Pin<Box<dyn Future<Output = Result<(), Failure>> + '_>> {
+        Box::pin(async move {
+            let options = Options {
+                bootstrap,
+                ..Default::default()
+            };
+            let admin = Admin::new(Cluster::connect(options).await?);
+            for topic in &self.topics {
+                let created = topic.create(&admin).await;
+                created.map_err(self.at(format!("topic {}", topic.name)))?;
+            }
+            for schema in &self.schemas {
+                let registered = self.register(schema, admin.cluster()).await;
+                registered.map_err(self.at(format!("schema {}", schema.subject)))?;
+            }
+            self.write_records(admin.cluster()).await?;
+            for group in &self.groups {
+                let committed = group.commit(&admin).await;
+                committed.map_err(self.at(format!("group {}", group.name)))?;
+            }
+            for Connector { name, config } in &self.connectors {
+                let server = Server::new(connect.as_deref().ok_or_else(|| missing("Connect"))?, None);
+                let set = server.set(name, config).await;
+                set.map_err(self.at(format!("connector {name}")))?;
+            }
+            if !self.sql.trim().is_empty() {
+                let server = sql.ok_or_else(|| missing("SQL"))?;
+                run_sql(server, self.sql.clone())
+                    .await
+                    .map_err(self.at("sql".to_owned()))?;
+            }
+            Ok(())
+        })
+    }
+
+    #[cfg(feature = "registry")]
+    async fn register(&self, schema: &Schema, cluster: &Cluster) -> Result<(), Failure> {
+        let file = schema.file.as_deref().map(|file| self.beside(file));
+        let text = match (&schema.schema, &file) {
+            (Some(value), None) => as_text(value),
+            (None, Some(file)) => crate::options::read_text(Some(file))?,
+            _ => return Err(Failure::Said("it needs either `schema` or `file`".to_owned())),
+        };
+        let mut candidate = crate::schema::candidate(text, schema.kind.as_deref(), file.as_deref());
+        let references = schema.references.clone().map(serde_json::from_value).transpose();
+        candidate.references = references.map_err(|error| Failure::Said(format!("references: {error}")))?;
+        let schemas = klamm_registry::Schemas::of(cluster.options().clone());
+        schemas.register(&schema.subject, candidate).await?;
+        Ok(())
+    }
+
+    #[cfg(not(feature = "registry"))]
+    async fn register(&self, _: &Schema, _: &Cluster) -> Result<(), Failure> {
+        Err(missing("the registry"))
+    }
+
+    async fn write_records(&self, cluster: &Cluster) -> Result<(), Failure> {
+        // Each topic has its own limit for batches.
+        let mut producers = BTreeMap::new();
+        let mut deliveries = Vec::new();
+        for (number, record) in (1..).zip(&self.records) {
+            let send = async {
+                let record = self.record(record).await?;
+                let topic = record.topic.clone();
+                if !producers.contains_key(&topic) {
+                    let options = ProducerOptions {
+                        batch_bytes: batch_bytes(cluster, &topic, Compression::None).await,
+                        ..Default::default()
+                    };
+                    producers.insert(topic.clone(), Producer::start(cluster.clone(), options));
+                }
+                Ok(producers[&topic].send(record).await?)
+            };
+            deliveries.push(send.await.map_err(self.at(format!("record {number}")))?);
+        }
+        for (number, delivery) in (1..).zip(deliveries) {
+            let written = delivery.written().await.map_err(Failure::from);
+            written.map_err(self.at(format!("record {number}")))?;
+        }
+        Ok(())
+    }
+
+    async fn record(&self, record: &Value) -> Result<ProducerRecord, Failure> {
+        let JsonRecord {
+            mut record,
+            key,
+            value,
+        } = JsonRecord::parse(record.to_string().as_bytes()).map_err(Failure::Said)?;
+        if record.topic.is_empty() {
+            return Err(Failure::Said("it has no `topic`".to_owned()));
+        }
+        record.key = Content::plain(key, "key").map_err(Failure::Said)?;
+        record.value = Content::plain(value, "value").map_err(Failure::Said)?;
+        Ok(record)
+    }
+
+    /// A path that the file names.
+    fn beside(&self, path: &Path) -> PathBuf {
+        self.file.with_file_name("").join(path)
+    }
+
+    /// Puts the file and a place in it before an error.
+    fn at(&self, place: String) -> impl FnOnce(Failure) -> Failure {
+        move |failure| {
+            Failure::Said(format!(
+                "{}: {place}: {}",
+                self.file.display(),
+                failure.in_words()
+            ))
+        }
+    }
+}
+
+impl Topic {
+    async fn create(&self, admin: &Admin) -> Result<(), Failure> {
+        let config = |(name, value): (&String, &Value)| (name.as_str().into(), as_text(value).into());
+        let topic = NewTopic {
+            name: self.name.as_str().into(),
+            partitions: self.partitions,
+            replication_factor: self.replication_factor,
+            configs: self.config.iter().map(config).collect(),
+            ..Default::default()
+        };
+        for (_, created) in admin.create_topics(&[topic], false).await? {
+            created?;
+        }
+        Ok(())
+    }
+}
+
+impl Group {
+    async fn commit(&self, admin: &Admin) -> Result<(), Failure> {
+        let topic = Str::from(self.topic.as_str());
+        let partitions = admin.topic(&topic).await?.partitions.into_keys();
+        let places = partitions.map(|partition| (topic.clone(), partition)).collect();
+        let target = klamm_client::admin::Target::Offset(self.offset.into());
+        let offsets = admin.targets(&places, target).await?;
+        Ok(admin.commit(&self.name.as_str().into(), &offsets).await?)
+    }
+}
+
+/// Runs a script with `klamm sql`, in a process of its own: its tables must not appear in this one's output.
+async fn run_sql(server: String, script: String) -> Result<(), Failure> {
+    let run = move || {
+        let mut process = Command::new(std::env::current_exe()?)
+            .args(["sql", "--server", &server])
+            .stdin(Stdio::piped())
+            .stdout(Stdio::null())
+            .stderr(Stdio::piped())
+            .spawn()?;
+        if let Some(mut input) = process.stdin.take() {
+            // Queries are to see the seed's records. The script keeps the numbers of its lines.
+            write!(input, "SET 'auto.offset.reset'='earliest'; {script}")?;
+        }
+        process.wait_with_output()
+    };
+    let output = tokio::task::spawn_blocking(run)
+        .await
+        .map_err(std::io::Error::from)??;
+    if output.status.success() {
+        return Ok(());
+    }
+    let said = String::from_utf8_lossy(&output.stderr);
+    let lines: Vec<&str> = said
+        .lines()
+        .map(|line| line.trim_start_matches("klamm: "))
+        .collect();
+    Err(Failure::Said(lines.join("\n")))
+}
+
+/// Text as it is, and any other value as JSON.
+fn as_text(value: &Value) -> String {
+    value.as_str().map_or_else(|| value.to_string(), str::to_owned)
+}
+
+fn missing(part: &str) -> Failure {
+    Failure::Said(format!(
+        "the seed needs {part}, and this binary was built without it"
+    ))
+}

@@ -1,0 +1,214 @@
+//! [`Template`]: how `klamm consume` writes a record, in the notation of kcat and rpk.
+
+use std::io::{self, Write};
+
+use klamm_client::consumer::ConsumedRecord;
+
+use crate::binary::Encoding;
+use crate::when;
+
+/// The help text of `--template`.
+pub const HELP: &str = r"The text for each record, such as '%o %k=%v\n'.
+
+%t topic, %p partition, %o offset, %k key, %v or %s value, %h headers as NAME=VALUE,...
+%K, %V or %S: the length of key or value, -1 for none; %R the value's length in four bytes
+%T or %d: milliseconds since 1970; %d{iso}: the time in UTC
+{hex} or {base64} after %k, %v, %s or %h encodes the bytes
+%% %{ %} \n \r \t \\ \xNN: these characters";
+
+/// Text with the fields of a record in it.
+#[derive(Clone, Debug)]
+pub struct Template(Vec<Piece>);
+
+#[derive(Clone, Debug)]
+enum Piece {
+    Text(Vec<u8>),
+    Topic,
+    Partition,
+    Offset,
+    Key(Encoding),
+    Value(Encoding),
+    Headers(Encoding),
+    KeyLength,
+    ValueLength,
+    BinaryValueLength,
+    Milliseconds,
+    Time,
+}
+
+impl Template {
+    /// The value and a line end; with a separator, the key before them.
+    pub fn plain(separator: Option<&str>) -> Template {
+        let key = separator.map(|text| [Piece::Key(Encoding::Plain), Piece::Text(text.into())]);
+        let value = [Piece::Value(Encoding::Plain), Piece::Text(b"\n".into())];
+        Template(key.into_iter().flatten().chain(value).collect())
+    }
+
+    /// # Errors
+    /// The first field or escape that is unknown.
+    pub fn parse(mut text: &str) -> Result<Template, String> {
+        let mut pieces = Vec::new();
+        while let Some(at) = text.find(['%', '\\']) {
+            let (before, rest) = text.split_at(at);
+            let mut letters = rest[1..].chars();
+            let letter = letters.next().ok_or_else(|| format!("it ends with {rest}"))?;
+            text = letters.as_str();
+            let piece = match rest.starts_with('%') {
+                true => field(letter, &mut text)?,
+                false => Piece::Text(escape(letter, &mut text)?),
+            };
+            pieces.extend([Piece::Text(before.into()), piece]);
+        }
+        pieces.push(Piece::Text(text.into()));
+        Ok(Template(pieces))
+    }
+
+    /// Appends a record. `null` stands for a missing key or value.
+    pub fn write(&self, record: &ConsumedRecord, null: &str, out: &mut Vec<u8>) -> io::Result<()> {
+        let put = |encoding: &Encoding, bytes: Option<&[u8]>, out: &mut Vec<u8>| match bytes {
+            Some(bytes) => encoding.write(bytes, out),
+            None => out.extend_from_slice(null.as_bytes()),
+        };
+        let length =
+            |bytes: Option<&[u8]>| bytes.map_or(-1, |bytes| bytes.len().try_into().unwrap_or(i32::MAX));
+        let (key, value) = (record.key.as_deref(), record.value.as_deref());
+        for piece in &self.0 {
+            match piece {
+                Piece::Text(text) => out.extend_from_slice(text),
+                Piece::Topic => out.extend_from_slice(record.topic.as_bytes()),
+                Piece::Partition => write!(out, "{}", record.partition)?,
+                Piece::Offset => write!(out, "{}", record.offset)?,
+                Piece::Key(encoding) => put(encoding, key, out),
+                Piece::Value(encoding) => put(encoding, value, out),
+                Piece::Headers(encoding) => {
+                    for (index, (name, value)) in record.headers.iter().enumerate() {
+                        write!(out, "{}{name}=", if index == 0 { "" } else { "," })?;
+                        put(encoding, value.as_deref(), out);
+                    }
+                }
+                Piece::KeyLength => write!(out, "{}", length(key))?,
+                Piece::ValueLength => write!(out, "{}", length(value))?,
+                Piece::BinaryValueLength => out.extend(length(value).to_be_bytes()),
+                Piece::Milliseconds => write!(out, "{}", record.timestamp_ms)?,
+                Piece::Time => out.extend_from_slice(when::iso(record.timestamp_ms).as_bytes()),
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The field of a letter after `%`. Takes its modifier from `rest`.
+fn field(letter: char, rest: &mut &str) -> Result<Piece, String> {
+    if matches!(letter, '%' | '{' | '}') {
+        return Ok(Piece::Text(letter.to_string().into()));
+    }
+    let mut modifier = None;
+    if let Some(opened) = rest.strip_prefix('{') {
+        let (inside, after) = opened
+            .split_once('}')
+            .ok_or("a { is not closed; %{ is the character")?;
+        (modifier, *rest) = (Some(inside), after);
+    }
+    let encoding = match modifier {
+        None => Some(Encoding::Plain),
+        Some("hex") => Some(Encoding::Hex),
+        Some("base64") => Some(Encoding::Base64),
+        Some(_) => None,
+    };
+    Ok(match (letter, modifier, encoding) {
+        ('k', _, Some(encoding)) => Piece::Key(encoding),
+        ('v' | 's', _, Some(encoding)) => Piece::Value(encoding),
+        ('h', _, Some(encoding)) => Piece::Headers(encoding),
+        ('t', None, _) => Piece::Topic,
+        ('p', None, _) => Piece::Partition,
+        ('o', None, _) => Piece::Offset,
+        ('K', None, _) => Piece::KeyLength,
+        ('V' | 'S', None, _) => Piece::ValueLength,
+        ('R', None, _) => Piece::BinaryValueLength,
+        ('T' | 'd', None, _) => Piece::Milliseconds,
+        ('T' | 'd', Some("iso"), _) => Piece::Time,
+        _ => {
+            let modifier = modifier.map(|inside| format!("{{{inside}}}")).unwrap_or_default();
+            return Err(format!(
+                "there is no %{letter}{modifier}; --help lists the fields"
+            ));
+        }
+    })
+}
+
+/// The byte of a letter after `\`. Takes the digits of `\xNN` from `rest`.
+fn escape(letter: char, rest: &mut &str) -> Result<Vec<u8>, String> {
+    Ok(match letter {
+        'n' => b"\n".into(),
+        'r' => b"\r".into(),
+        't' => b"\t".into(),
+        '\\' => b"\\".into(),
+        'x' => {
+            let wrong = r"\x takes two hexadecimal digits";
+            let digits;
+            (digits, *rest) = rest.split_at_checked(2).ok_or(wrong)?;
+            let byte = Encoding::Hex.read(digits.as_bytes()).ok();
+            byte.filter(|byte| byte.len() == 1).ok_or(wrong)?
+        }
+        _ => return Err(format!("there is no \\{letter}; --help lists the escapes")),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn written(template: &str) -> Result<String, String> {
+        let record = ConsumedRecord {
+            topic: "t".into(),
+            partition: 1,
+            offset: 22,
+            timestamp_ms: 1_767_225_600_123,
+            key: None,
+            value: Some("abc".into()),
+            headers: vec![("a".into(), Some("1".into())), ("b".into(), None)],
+        };
+        let mut out = Vec::new();
+        Template::parse(template)?
+            .write(&record, "NULL", &mut out)
+            .unwrap();
+        Ok(String::from_utf8(out).unwrap())
+    }
+
+    #[test]
+    fn fields_and_escapes_are_those_of_kcat_and_rpk() {
+        for (template, expected) in [
+            (
+                r"Topic %t [%p] at offset %o: key %k: %s\n",
+                "Topic t [1] at offset 22: key NULL: abc\n",
+            ),
+            ("%K %S %V %R", "-1 3 3 \0\0\0\u{3}"),
+            (
+                "%v{hex} %s{base64} %h %h{hex}",
+                "616263 YWJj a=1,b=NULL a=31,b=NULL",
+            ),
+            (
+                "%T %d %d{iso}",
+                "1767225600123 1767225600123 2026-01-01T00:00:00.123Z",
+            ),
+            (r#"{"é":%o}%%%v%{\x41\t\\"#, "{\"é\":22}%abc{A\t\\"),
+        ] {
+            assert_eq!(written(template).unwrap(), expected);
+        }
+    }
+
+    #[test]
+    fn what_is_not_served_is_refused_by_name() {
+        for (template, problem) in [
+            ("%e", "no %e"),
+            ("%o{big64}", "no %o{big64}"),
+            ("%€", "no %€"),
+            ("%v{hex", "not closed"),
+            ("100%", "ends with %"),
+            (r"\q", r"no \q"),
+            (r"\x€", "two hexadecimal digits"),
+        ] {
+            assert!(written(template).unwrap_err().contains(problem), "{template}");
+        }
+    }
+}
