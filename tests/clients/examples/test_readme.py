@@ -43,7 +43,7 @@ def test_tour(own_broker, tmp_path):
     (tmp_path / "target/release").mkdir(parents=True)
     (tmp_path / "target/release/klamm").symlink_to(klamm_binary().resolve())
     (tmp_path / "klamm-data").symlink_to(own_broker.log_dir)
-    environment = {"PATH": os.environ["PATH"], "KLAMM_BOOTSTRAP": own_broker.bootstrap}
+    environment = {"PATH": f"{tmp_path}/target/release:{os.environ['PATH']}", "KLAMM_BOOTSTRAP": own_broker.bootstrap}
     done = subprocess.run(
         ["bash", "-e"], input=shell, cwd=tmp_path, env=environment, capture_output=True, text=True, timeout=60
     )
