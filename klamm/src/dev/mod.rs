@@ -12,7 +12,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use klamm_cli::{Failure, Format, Seed, Shown, Stops};
-use klamm_client::{Admin, Cluster, Options, web};
+use klamm_client::{Admin, Cluster, Error, Options, web};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
@@ -146,7 +146,11 @@ async fn ask(nodes: &[Node], node: &Node) -> Result<(), Failure> {
     // The first group would wait for the topic of offsets, and clients pause long before they ask again. While a node
     // is down, a coordinator may have to wait for it.
     if started == nodes.len() {
-        Admin::new(cluster).committed(&"klamm-dev".into()).await?;
+        match Admin::new(cluster).committed(&"klamm-dev".into()).await {
+            // The user's settings may have access rules.
+            Ok(_) | Err(Error::Refused { .. }) => {}
+            Err(error) => return Err(error.into()),
+        }
     }
     Ok(())
 }

@@ -1,6 +1,8 @@
 //! `klamm connector`: connectors, by the REST interface of Klamm's or Kafka's Connect.
 
+use std::ops::Range;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 use clap::Subcommand;
 use klamm_client::{Admin, properties, web};
@@ -12,6 +14,9 @@ use crate::options::read_text;
 use crate::{Access, Failure, Format, Look, Sheet, Shown, Table, connect, show_results};
 
 const LOCAL_SERVER: &str = "http://127.0.0.1:8083";
+
+/// A request that fails after such a time has met a slow server, and not a missing one.
+const SLOW: Range<Duration> = Duration::from_secs(5)..Duration::from_secs(40);
 
 /// Arguments of `klamm connector`.
 #[derive(Debug, clap::Args)]
@@ -248,13 +253,14 @@ impl Server {
 
     async fn ask(&self, method: &str, path: &str, body: Option<&Value>) -> Result<Value, Failure> {
         let (url, body) = (&self.url, body.map(Value::to_string));
-        let answer = web::send(
-            self.user.as_ref(),
-            method,
-            &format!("{url}{path}"),
-            body.as_deref(),
-        )
-        .await;
+        let (whole, began) = (format!("{url}{path}"), Instant::now());
+        let send = || web::send(self.user.as_ref(), method, &whole, body.as_deref());
+        let mut answer = send().await;
+        // The first request waits for a worker that creates its topics. These methods may be repeated.
+        while answer.is_err() && matches!(method, "GET" | "PUT") && SLOW.contains(&began.elapsed()) {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            answer = send().await;
+        }
         let (status, answer) = answer.map_err(|why| {
             let advice = "start a broker with `klamm`, or say where Connect is: --server URL";
             let advice = Failure::certificate_advice(&why).unwrap_or(advice);

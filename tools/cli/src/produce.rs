@@ -42,8 +42,7 @@ pub struct Produce {
     /// Name of the topic; it is created if the broker allows that.
     topic: String,
     /// The format of the lines.
-    #[arg(long, value_name = "FORMAT", value_enum, default_value_t = Given::Plain,
-          conflicts_with_all = ["key_separator", "null", "key_encoding", "value_encoding", "file"])]
+    #[arg(long, value_name = "FORMAT", value_enum, default_value_t = Given::Plain)]
     format: Given,
     /// The text between key and value in every line; without it, records have no key.
     #[arg(long, value_name = "TEXT", value_parser = clap::builder::NonEmptyStringValueParser::new())]
@@ -90,6 +89,12 @@ enum Given {
 /// # Errors
 /// The first line that cannot be written. The lines before it are written.
 pub async fn run(arguments: Produce) -> Result<(), Failure> {
+    let is_binary = [arguments.key_encoding, arguments.value_encoding] != [Encoding::Plain; 2];
+    let is_plain = is_binary || arguments.key_separator.is_some() || arguments.null.is_some();
+    if arguments.format == Given::Json && (is_plain || arguments.file.is_some()) {
+        let said = "--format json does not go with --key-separator, --null, --file, --key-encoding or --value-encoding";
+        return Err(Failure::Said(said.to_owned()));
+    }
     let mut stops = Stops::listen()?;
     let mut writer = Writer::start(&arguments).await?;
     let mut chunks = match &arguments.file {
