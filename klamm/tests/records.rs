@@ -192,3 +192,98 @@ fn a_pattern_matches_whole_names_and_no_internal_topic() {
         json!(["a-1", "a-2", "data-1"])
     );
 }
+
+#[cfg(feature = "registry")]
+const ORDER: &str = r#"{"type":"record","name":"Order","fields":[{"name":"id","type":"long"},{"name":"item","type":"string"}]}"#;
+
+#[cfg(feature = "registry")]
+#[test]
+fn json_is_encoded_by_each_kind_of_schema_and_decoded_again() {
+    let broker = broker();
+    let proto = "syntax = \"proto3\"; message Order { int32 id = 1; string item = 2; }";
+    let order = r#"{"id":1,"item":"a"}"#;
+    // A zero, the schema's id, and the value as the format's specification has it.
+    for (kind, schema, bytes) in [
+        ("avro", ORDER, "0000000001020261"),
+        ("protobuf", proto, "0000000002000801120161"),
+        (
+            "json",
+            r#"{"type":"object"}"#,
+            "00000000037b226964223a312c226974656d223a2261227d",
+        ),
+    ] {
+        takes(
+            &broker,
+            &format!("schema register {kind}-value --type {kind}"),
+            schema,
+        );
+        takes(
+            &broker,
+            &format!("produce {kind} --encode"),
+            &format!("{order}\r\n\r\n"),
+        );
+        assert_eq!(all(&broker, &format!("{kind} -f %v{{hex}}")), bytes);
+        assert_eq!(all(&broker, &format!("{kind} --decode")), format!("{order}\n"));
+    }
+    let said = refuses(&broker, "produce avro --encode", r#"{"id":1,"item":[]}"#);
+    assert!(
+        said.starts_with("klamm: line 1 has a value that avro-value") && said.contains("item"),
+        "{said}"
+    );
+    assert!(refuses(&broker, "produce other --encode", order).contains("other-value"));
+}
+
+#[cfg(feature = "registry")]
+#[test]
+fn decoded_records_are_copied_with_their_keys_tombstones_and_damaged_values() {
+    let broker = broker();
+    for topic in ["from", "to"] {
+        takes(&broker, &format!("schema register {topic}-value"), ORDER);
+        takes(&broker, &format!("schema register {topic}-key"), "\"long\"");
+    }
+    let lines = "7|{\"id\":1,\"item\":\"a\"}\n7|\n";
+    takes(
+        &broker,
+        "produce from --encode --encode-key --key-separator | --null=",
+        lines,
+    );
+    assert_eq!(all(&broker, "from --decode --key-separator |"), lines);
+    takes(&broker, "produce from --value-encoding hex", "000000006300\n");
+
+    let decoded = output(
+        &broker,
+        "consume from --from-beginning --until-end --decode --format json",
+        "",
+    );
+    assert_eq!(decoded.status.code(), Some(1));
+    assert!(String::from_utf8_lossy(&decoded.stderr).contains("from-0 at offset 2"));
+    let lines = String::from_utf8(decoded.stdout).unwrap();
+    let first: Value = serde_json::from_str(lines.lines().next().unwrap()).unwrap();
+    assert_eq!(
+        (&first["key"], &first["value"]["item"], &first["value_schema_id"]),
+        (&json!(7), &json!("a"), &json!(1))
+    );
+    assert!(refuses(&broker, "produce to --format json", &lines).contains("add --encode"));
+    takes(&broker, "produce to --format json --encode", &lines);
+    let bytes = |topic: &str| all(&broker, &format!(r"{topic} --null - -f %k{{hex}}:%v{{hex}}\n"));
+    assert_eq!(bytes("to"), bytes("from"));
+}
+
+#[cfg(feature = "registry")]
+#[test]
+fn a_subject_s_compatibility_is_set_and_goes_back_to_the_default() {
+    let broker = broker();
+    let level =
+        |words: &str| json_of(&broker, &format!("schema compatibility {words}"))[0]["compatibility"].take();
+    takes(&broker, "schema register s", "\"string\"");
+    assert_eq!(level("s"), "BACKWARD");
+    refuses(&broker, "schema register s", "\"int\"");
+    assert_eq!(level("s --set none"), "NONE");
+    takes(&broker, "schema register s", "\"int\"");
+    assert_eq!(level("--set FULL"), "FULL");
+    assert_eq!(
+        [level("s"), level("s --unset"), level("s --unset")],
+        ["NONE", "FULL", "FULL"]
+    );
+    assert_eq!(level("--unset"), "BACKWARD");
+}

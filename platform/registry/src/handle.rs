@@ -238,6 +238,43 @@ impl Schemas {
     }
 }
 
+impl Schemas {
+    /// The compatibility that new versions of a subject need; for `None`, the default.
+    ///
+    /// # Errors
+    /// If the topic cannot be read.
+    pub async fn level(&self, subject: Option<&str>) -> Result<String, Refusal> {
+        let scope = subject
+            .map(crate::subject::normalise)
+            .filter(|scope| !scope.is_empty());
+        self.0
+            .ask(|state| Ok(state.config_for(scope.as_deref()).level_name().to_owned()))
+            .await
+    }
+
+    /// Sets that compatibility, or removes it. The other members of the configuration stay.
+    ///
+    /// # Errors
+    /// If there is no such level, or the subject is read-only.
+    pub async fn change_level(&self, subject: Option<&str>, level: Option<&str>) -> Result<(), Refusal> {
+        let scope = subject
+            .map(crate::subject::normalise)
+            .filter(|scope| !scope.is_empty());
+        let level = level.map_or(Json::Null, |level| Json::String(level.to_owned()));
+        let change = Json::Object(vec![("compatibility".to_owned(), level)]);
+        let change = move |state: &State| {
+            let (config, records) = registry::change_config(state, scope.as_deref(), &change)?;
+            match state.config(scope.as_deref()) {
+                // A configuration without members is removed, as by `DELETE /config`.
+                Some(_) if config.0.is_empty() => registry::delete_config(state, scope.as_deref()),
+                None if config.0.is_empty() => Ok((config, Vec::new())),
+                _ => Ok((config, records)),
+            }
+        };
+        self.0.change(change).await.map(drop)
+    }
+}
+
 fn decoder(state: &State, subject: &str, content: &Content) -> Result<Decoder, Refusal> {
     let parsed = registry::parse_stored(state, subject, content).map_err(Refusal::InvalidSchema)?;
     Ok(match parsed {

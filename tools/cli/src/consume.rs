@@ -12,6 +12,7 @@ use klamm_protocol::Str;
 
 use super::when::timestamp_ms;
 use super::{At, Failure};
+use crate::codec::{Codec, Decoded, Field};
 use crate::pattern::Patterns;
 use crate::progress::{Bar, file_size};
 use crate::signals::Stops;
@@ -23,6 +24,9 @@ type Offsets = BTreeMap<(Str, i32), i64>;
 
 /// The output is written in pieces of about this size.
 const WRITE_BYTES: usize = 128 << 10;
+
+/// How many values that cannot be decoded are named.
+const WARNINGS_MAX: u64 = 10;
 
 /// How long to wait for records before checking whether everything was read.
 const POLL: Duration = Duration::from_millis(200);
@@ -73,6 +77,9 @@ pub struct Consume {
     /// End each partition before its first record since a time, or at its present end.
     #[arg(long, value_name = "TIME", value_parser = timestamp_ms, conflicts_with = "group", requires = "start")]
     until: Option<i64>,
+    /// Write keys and values that name a schema of the registry as JSON.
+    #[arg(long)]
+    decode: bool,
     /// The output format.
     #[arg(long, value_name = "FORMAT", value_enum, default_value_t = Written::Plain)]
     format: Written,
@@ -121,7 +128,10 @@ pub async fn run(arguments: Consume) -> Result<(), Failure> {
         }
         None => None,
     };
-    let mut output = Output::new(&arguments);
+    let mut output = Output::new(
+        &arguments,
+        arguments.decode.then(|| Codec::open(&cluster)).transpose()?,
+    );
     let mut left = arguments.max_messages.unwrap_or(u64::MAX);
     let mut ended = Ok(());
     let mut stopped = false;
@@ -146,7 +156,7 @@ pub async fn run(arguments: Consume) -> Result<(), Failure> {
             stopped |= tail::hold_finished(&mut consumer, limits);
         }
         let count = records.len().min(usize::try_from(left).unwrap_or(usize::MAX));
-        ended = output.write(&records[..count]);
+        ended = output.write(&mut records[..count]).await;
         // After an error it is unknown how much arrived, so nothing is committed: duplicates are better than losses.
         let written = if ended.is_ok() { count } else { 0 };
         left -= written as u64;
@@ -155,7 +165,7 @@ pub async fn run(arguments: Consume) -> Result<(), Failure> {
         stopped |= arguments.until_end && !consumer.positions().is_empty() && consumer.is_at_end();
         output.show_progress(&consumer, limits.as_ref(), left);
     }
-    drop(output);
+    let decoded = output.finish();
     tokio::select! {
         closed = consumer.close() => closed?,
         () = stops.again() => {
@@ -163,7 +173,8 @@ pub async fn run(arguments: Consume) -> Result<(), Failure> {
             return Err(Failure::Said(said.to_owned()));
         }
     }
-    Ok(ended?)
+    ended?;
+    decoded
 }
 
 /// The partitions to read.
@@ -220,19 +231,24 @@ struct Output<'a> {
     arguments: &'a Consume,
     /// `None` for JSON.
     template: Option<Template>,
+    codec: Option<Codec>,
+    /// How many values could not be decoded.
+    undecoded: u64,
     buffer: Vec<u8>,
     records: u64,
     bar: Bar,
 }
 
 impl Output<'_> {
-    fn new(arguments: &Consume) -> Output<'_> {
+    fn new(arguments: &Consume, codec: Option<Codec>) -> Output<'_> {
         let plain = || Template::plain(arguments.key_separator.as_deref());
         let has_end = arguments.until_end || arguments.until.is_some() || arguments.max_messages.is_some();
         Output {
             arguments,
             template: (arguments.format == Written::Plain)
                 .then(|| arguments.template.clone().unwrap_or_else(plain)),
+            codec,
+            undecoded: 0,
             buffer: Vec::new(),
             records: 0,
             // The other end of a pipe may write to the same terminal.
@@ -240,11 +256,31 @@ impl Output<'_> {
         }
     }
 
-    fn write(&mut self, records: &[ConsumedRecord]) -> io::Result<()> {
-        for record in records {
+    async fn write(&mut self, records: &mut [ConsumedRecord]) -> io::Result<()> {
+        let mut decoded = <[Decoded; 2]>::default();
+        for record in &mut *records {
+            if let Some(codec) = &self.codec {
+                decoded = [
+                    codec.decode(record, Field::Key).await,
+                    codec.decode(record, Field::Value).await,
+                ];
+            }
+            // Keys do not count: a number as a key often begins like the id of a schema.
+            if let Decoded::Failed(problem) = &decoded[1] {
+                self.undecoded += 1;
+                if self.undecoded <= WARNINGS_MAX {
+                    let ConsumedRecord {
+                        topic,
+                        partition,
+                        offset,
+                        ..
+                    } = &record;
+                    eprintln!("klamm: {topic}-{partition} at offset {offset}: {problem}");
+                }
+            }
             match &self.template {
                 Some(template) => template.write(record, &self.arguments.null, &mut self.buffer)?,
-                None => json_record::write(record, &mut self.buffer)?,
+                None => json_record::write(record, &decoded, &mut self.buffer)?,
             }
             if self.buffer.len() >= WRITE_BYTES {
                 self.flush()?;
@@ -252,6 +288,16 @@ impl Output<'_> {
         }
         self.records += records.len() as u64;
         self.flush()
+    }
+
+    /// Fails if a value could not be decoded.
+    fn finish(self) -> Result<(), Failure> {
+        match self.undecoded {
+            0 => Ok(()),
+            count => Err(Failure::Said(format!(
+                "{count} of the values could not be decoded, and were written unchanged"
+            ))),
+        }
     }
 
     fn flush(&mut self) -> io::Result<()> {

@@ -12,9 +12,10 @@ use serde::de::IgnoredAny;
 use serde_json::value::RawValue;
 
 use crate::binary::Encoding;
+use crate::codec::Decoded;
 
-/// Appends a record, and a line end.
-pub fn write(record: &ConsumedRecord, out: &mut Vec<u8>) -> io::Result<()> {
+/// Appends a record, and a line end. `decoded` tells of its key and its value.
+pub fn write(record: &ConsumedRecord, decoded: &[Decoded; 2], out: &mut Vec<u8>) -> io::Result<()> {
     out.extend_from_slice(b"{\"topic\":");
     serde_json::to_writer(&mut *out, &*record.topic)?;
     let (partition, offset, timestamp) = (record.partition, record.offset, record.timestamp_ms);
@@ -22,8 +23,8 @@ pub fn write(record: &ConsumedRecord, out: &mut Vec<u8>) -> io::Result<()> {
         out,
         ",\"partition\":{partition},\"offset\":{offset},\"timestamp\":{timestamp}"
     )?;
-    write_bytes("key", record.key.as_deref(), out)?;
-    write_bytes("value", record.value.as_deref(), out)?;
+    write_decoded("key", record.key.as_deref(), &decoded[0], out)?;
+    write_decoded("value", record.value.as_deref(), &decoded[1], out)?;
     out.extend_from_slice(b",\"headers\":[");
     for (index, (name, value)) in record.headers.iter().enumerate() {
         out.extend_from_slice(if index == 0 { b"{\"name\":" } else { b",{\"name\":" });
@@ -32,6 +33,25 @@ pub fn write(record: &ConsumedRecord, out: &mut Vec<u8>) -> io::Result<()> {
         out.push(b'}');
     }
     out.write_all(b"]}\n")
+}
+
+fn write_decoded(name: &str, bytes: Option<&[u8]>, decoded: &Decoded, out: &mut Vec<u8>) -> io::Result<()> {
+    match decoded {
+        Decoded::Unchanged => write_bytes(name, bytes, out),
+        Decoded::Json(id) => {
+            write!(out, ",\"{name}_schema_id\":{id},\"{name}\":")?;
+            out.write_all(bytes.unwrap_or_default())
+        }
+        Decoded::Failed(problem) => {
+            write!(
+                out,
+                ",\"{name}_error\":{},\"{name}_hex\":\"",
+                serde_json::to_string(problem)?
+            )?;
+            Encoding::Hex.write(bytes.unwrap_or_default(), out);
+            out.write_all(b"\"")
+        }
+    }
 }
 
 fn write_bytes(name: &str, bytes: Option<&[u8]>, out: &mut Vec<u8>) -> io::Result<()> {
@@ -243,7 +263,7 @@ mod tests {
                 headers: vec![("h".into(), content), ("h".into(), None)],
             };
             let mut line = Vec::new();
-            write(&record, &mut line).unwrap();
+            write(&record, &Default::default(), &mut line).unwrap();
             let read = read(std::str::from_utf8(&line).unwrap()).unwrap();
             assert_eq!(
                 (&*read.topic, read.partition, read.timestamp_ms),

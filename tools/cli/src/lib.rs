@@ -8,6 +8,7 @@ mod api_versions;
 mod bench;
 mod binary;
 mod cluster;
+mod codec;
 mod command;
 mod config;
 mod connector;

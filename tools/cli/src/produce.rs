@@ -8,13 +8,14 @@ use bytes::Bytes;
 use clap::ValueEnum;
 use klamm_client::admin::Resource;
 use klamm_client::producer::{Delivery, ProducerOptions, ProducerRecord};
-use klamm_client::{Admin, Cluster, Error, Producer};
+use klamm_client::{Admin, Cluster, Error, Producer, text};
 use klamm_protocol::record::{BatchHeader, Compression};
 use klamm_protocol::{ErrorCode, Str};
 use tokio::sync::mpsc;
 
 use super::{At, Failure, assignment};
 use crate::binary::Encoding;
+use crate::codec::{Codec, Field};
 use crate::input::{self, Chunk};
 use crate::json_record::{Content, JsonRecord};
 use crate::progress::{Bar, file_size};
@@ -62,6 +63,18 @@ pub struct Produce {
     /// How the bytes of values are written.
     #[arg(long, value_name = "ENCODING", value_enum, default_value_t = Encoding::Plain)]
     value_encoding: Encoding,
+    /// Values are JSON, which the latest schema of the subject TOPIC-value encodes.
+    #[arg(long, conflicts_with = "value_encoding")]
+    encode: bool,
+    /// The same for keys, with TOPIC-key.
+    #[arg(long, conflicts_with_all = ["key_encoding", "key"])]
+    encode_key: bool,
+    /// Another subject for the values.
+    #[arg(long, value_name = "SUBJECT", requires = "encode")]
+    subject: Option<String>,
+    /// Another version of the values' subject.
+    #[arg(long, value_name = "NUMBER", requires = "encode", value_parser = clap::value_parser!(i32).range(1..))]
+    schema_version: Option<i32>,
     /// Write this whole file as one value, instead of reading lines.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["key_separator", "null"])]
     file: Option<PathBuf>,
@@ -145,6 +158,7 @@ struct Writer<'a> {
     producer: Producer,
     /// What all records have in common.
     empty: ProducerRecord,
+    codec: Option<Codec>,
     value_bytes_max: usize,
     longest: usize,
     /// The number of the present line.
@@ -181,12 +195,17 @@ impl Writer<'_> {
         // In a batch, the lengths of key and value take up to three bytes each, and one if they are empty.
         let around = BatchHeader::SIZE + empty.size_bytes() + 4;
         let value_bytes_max = batch_bytes.saturating_sub(around).min(LINE_BYTES_MAX);
+        let codec = (arguments.encode || arguments.encode_key)
+            .then(|| Codec::open(&cluster))
+            .transpose()?;
         let is_spelt = arguments.format == Given::Json
+            || codec.is_some()
             || [arguments.key_encoding, arguments.value_encoding] != [Encoding::Plain; 2];
         Ok(Writer {
             arguments,
             producer: Producer::start(cluster.patient(), options),
             empty,
+            codec,
             value_bytes_max,
             longest: if is_spelt {
                 SPELT_LINE_BYTES_MAX
@@ -206,10 +225,13 @@ impl Writer<'_> {
             if line.len() > self.longest {
                 return Err(self.too_long());
             }
-            let mut record = match self.arguments.format {
-                Given::Plain => self.plain(line)?,
-                Given::Json if line.trim_ascii().is_empty() => continue,
-                Given::Json => self.json(&line)?,
+            let arguments = self.arguments;
+            let is_json = arguments.format == Given::Json || (arguments.encode && arguments.null.is_none());
+            let mut record = match arguments.format {
+                _ if is_json && line.trim_ascii().is_empty() => continue,
+                Given::Plain if self.codec.is_none() => self.plain(line)?,
+                Given::Plain => self.encoded(line).await?,
+                Given::Json => self.json(&line).await?,
             };
             record.timestamp_ms.get_or_insert(now_ms);
             // A line's partition is only a wish, as this topic may have fewer than the one that was read.
@@ -256,22 +278,74 @@ impl Writer<'_> {
         bytes.map_err(|problem| self.wrong(&format!("has a {name} that {problem}")))
     }
 
-    fn json(&self, line: &[u8]) -> Result<ProducerRecord, Failure> {
-        let wrong = |problem: String| self.wrong(&format!("is no record: {problem}"));
+    /// A plain line whose key or value is JSON for a schema.
+    async fn encoded(&mut self, line: Bytes) -> Result<ProducerRecord, Failure> {
+        let mut record = self.plain(line)?;
+        for field in [Field::Key, Field::Value] {
+            if self.has_schema(field)
+                && let Some(bytes) = field.of(&mut record).take()
+            {
+                let json =
+                    text::decode(&bytes).map_err(|error| self.wrong(&format!("is no JSON: {error}")))?;
+                self.encode(&mut record, field, &json).await?;
+            }
+        }
+        Ok(record)
+    }
+
+    async fn json(&mut self, line: &[u8]) -> Result<ProducerRecord, Failure> {
+        let wrong = |writer: &Writer, problem| writer.wrong(&format!("is no record: {problem}"));
         let JsonRecord {
             mut record,
             key,
             value,
-        } = JsonRecord::parse(line).map_err(wrong)?;
+        } = JsonRecord::parse(line).map_err(|problem| wrong(self, problem))?;
         let common = self.empty.clone();
         record.topic = common.topic;
         record.partition = common
             .partition
             .or(record.partition.filter(|_| !self.arguments.repartition));
         record.headers.extend(common.headers);
-        record.key = Content::plain(key, "key").map_err(wrong)?.or(common.key);
-        record.value = Content::plain(value, "value").map_err(wrong)?;
+        for (field, content) in [(Field::Key, key), (Field::Value, value)] {
+            match content {
+                Some(Content::Decoded(json)) if self.codec.is_some() => {
+                    self.encode(&mut record, field, &json).await?
+                }
+                Some(Content::Json(json)) if self.has_schema(field) => {
+                    self.encode(&mut record, field, &json).await?
+                }
+                content => {
+                    *field.of(&mut record) =
+                        Content::plain(content, field.name()).map_err(|problem| wrong(self, problem))?;
+                }
+            }
+        }
+        record.key = record.key.or(common.key);
         Ok(record)
+    }
+
+    fn has_schema(&self, field: Field) -> bool {
+        match field {
+            Field::Key => self.arguments.encode_key,
+            Field::Value => self.arguments.encode,
+        }
+    }
+
+    async fn encode(&mut self, record: &mut ProducerRecord, field: Field, json: &str) -> Result<(), Failure> {
+        let arguments = self.arguments;
+        let (subject, version) = match field {
+            Field::Key => (None, None),
+            Field::Value => (arguments.subject.clone(), arguments.schema_version),
+        };
+        let subject = subject.unwrap_or_else(|| field.subject(&arguments.topic));
+        let codec = self
+            .codec
+            .as_mut()
+            .expect("it is opened for --encode and --encode-key");
+        let encoded = codec
+            .encode(record, field, (&subject, version.unwrap_or(-1)), json)
+            .await;
+        encoded.map_err(|problem| self.wrong(&format!("has {problem}")))
     }
 
     fn too_long(&self) -> Failure {

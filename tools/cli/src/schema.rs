@@ -40,6 +40,20 @@ enum Verb {
     Register(Sent),
     /// Check whether a schema could be registered.
     Check(Sent),
+    /// Show or change the compatibility that new versions need.
+    Compatibility {
+        /// Name of the subject; without it, the default of all subjects.
+        #[arg(value_name = "SUBJECT", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+        subject: Option<String>,
+        /// The new level.
+        #[arg(long, value_name = "LEVEL", ignore_case = true, value_parser = [
+            "NONE", "BACKWARD", "BACKWARD_TRANSITIVE", "FORWARD", "FORWARD_TRANSITIVE", "FULL", "FULL_TRANSITIVE",
+        ])]
+        set: Option<String>,
+        /// Go back to the default.
+        #[arg(long, conflicts_with = "set")]
+        unset: bool,
+    },
     /// Show the versions of a subject; with --execute, delete all of them.
     Delete {
         /// Name of the subject.
@@ -135,6 +149,14 @@ pub async fn run(arguments: Schema) -> Result<(), Failure> {
                 return Ok(());
             }
             Err(Failure::Said(complaints.join("\n")))
+        }
+        Verb::Compatibility { subject, set, unset } => {
+            if set.is_some() || unset {
+                schemas.change_level(subject.as_deref(), set.as_deref()).await?;
+            }
+            let mut table = Table::new(&["subject", "compatibility"]);
+            table.row([json!(subject), json!(schemas.level(subject.as_deref()).await?)]);
+            Ok(table.show(format)?)
         }
         Verb::Delete { subject, look, .. } if !look.execute => {
             let version = schemas.version(&subject, -1).await?;

@@ -15,6 +15,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use crate::Failure;
+use crate::codec::{Codec, Field};
 use crate::connector::Server;
 use crate::json_record::{Content, JsonRecord};
 use crate::produce::batch_bytes;
@@ -170,9 +171,12 @@ impl Seed {
         // Each topic has its own limit for batches.
         let mut producers = BTreeMap::new();
         let mut deliveries = Vec::new();
+        let mut codec = (!self.schemas.is_empty())
+            .then(|| Codec::open(cluster))
+            .transpose()?;
         for (number, record) in (1..).zip(&self.records) {
             let send = async {
-                let record = self.record(record).await?;
+                let record = self.record(record, codec.as_mut()).await.map_err(Failure::Said)?;
                 let topic = record.topic.clone();
                 if !producers.contains_key(&topic) {
                     let options = ProducerOptions {
@@ -192,17 +196,28 @@ impl Seed {
         Ok(())
     }
 
-    async fn record(&self, record: &Value) -> Result<ProducerRecord, Failure> {
+    async fn record(&self, record: &Value, mut codec: Option<&mut Codec>) -> Result<ProducerRecord, String> {
         let JsonRecord {
             mut record,
             key,
             value,
-        } = JsonRecord::parse(record.to_string().as_bytes()).map_err(Failure::Said)?;
+        } = JsonRecord::parse(record.to_string().as_bytes())?;
         if record.topic.is_empty() {
-            return Err(Failure::Said("it has no `topic`".to_owned()));
+            return Err("it has no `topic`".to_owned());
         }
-        record.key = Content::plain(key, "key").map_err(Failure::Said)?;
-        record.value = Content::plain(value, "value").map_err(Failure::Said)?;
+        for (field, content) in [(Field::Key, key), (Field::Value, value)] {
+            let subject = field.subject(&record.topic);
+            let has_schema = self.schemas.iter().any(|schema| schema.subject == subject);
+            match (content, codec.as_deref_mut().filter(|_| has_schema)) {
+                (Some(Content::Json(json) | Content::Decoded(json)), Some(codec)) => {
+                    codec.encode(&mut record, field, (&subject, -1), &json).await?;
+                }
+                (Some(Content::Decoded(_)), None) => {
+                    return Err(format!("the seed has no schema {subject} for it"));
+                }
+                (content, _) => *field.of(&mut record) = Content::plain(content, field.name())?,
+            }
+        }
         Ok(record)
     }
 

@@ -1,0 +1,156 @@
+//! [`Codec`]: keys and values to and from JSON, by the registry's schemas.
+
+use bytes::Bytes;
+use klamm_client::Cluster;
+use klamm_client::consumer::ConsumedRecord;
+use klamm_client::producer::ProducerRecord;
+use klamm_protocol::Str;
+
+use crate::Failure;
+
+/// A part of a record that may have a schema.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Field {
+    Key,
+    Value,
+}
+
+impl Field {
+    pub fn name(self) -> &'static str {
+        match self {
+            Field::Key => "key",
+            Field::Value => "value",
+        }
+    }
+
+    /// The subject that serialisers use by default.
+    pub fn subject(self, topic: &str) -> String {
+        format!("{topic}-{}", self.name())
+    }
+
+    pub fn of(self, record: &mut ProducerRecord) -> &mut Option<Bytes> {
+        match self {
+            Field::Key => &mut record.key,
+            Field::Value => &mut record.value,
+        }
+    }
+
+    /// The header that may name its schema.
+    fn header(self) -> Str {
+        Str::from_static(match self {
+            Field::Key => "__key_schema_id",
+            Field::Value => "__value_schema_id",
+        })
+    }
+}
+
+/// What decoding has made of a key or value.
+#[derive(Clone, Debug, Default)]
+#[cfg_attr(not(feature = "registry"), allow(dead_code, reason = "nothing is decoded"))]
+pub enum Decoded {
+    /// It names no schema.
+    #[default]
+    Unchanged,
+    /// It is JSON now, by the schema with this id.
+    Json(i32),
+    /// It names a schema, and is unchanged for this reason.
+    Failed(String),
+}
+
+/// The schemas of a cluster.
+#[cfg(feature = "registry")]
+pub struct Codec {
+    schemas: klamm_registry::Schemas,
+    /// By subject, so that one run uses one version.
+    writers: std::collections::BTreeMap<String, klamm_registry::Writer>,
+}
+
+#[cfg(feature = "registry")]
+impl Codec {
+    pub fn open(cluster: &Cluster) -> Result<Codec, Failure> {
+        Ok(Codec {
+            schemas: klamm_registry::Schemas::of(cluster.options().clone()),
+            writers: Default::default(),
+        })
+    }
+
+    async fn read(&self, bytes: &mut Bytes, header: Option<&[u8]>) -> Decoded {
+        match self.schemas.read(bytes, header).await {
+            Ok(None) => Decoded::Unchanged,
+            Ok(Some(decoded)) => {
+                // A record is one line. Within JSON's strings, line ends are escaped.
+                *bytes = decoded.json.replace(['\n', '\r'], " ").into();
+                Decoded::Json(decoded.id)
+            }
+            Err(problem) => Decoded::Failed(problem),
+        }
+    }
+
+    async fn write(&mut self, subject: &str, version: i32, json: &str) -> Result<Vec<u8>, String> {
+        if !self.writers.contains_key(subject) {
+            let writer = self.schemas.writer(subject, version).await;
+            self.writers
+                .insert(subject.to_owned(), writer.map_err(|refusal| refusal.to_string())?);
+        }
+        self.writers[subject].write(json)
+    }
+}
+
+/// A binary without the registry has no schemas.
+#[cfg(not(feature = "registry"))]
+pub enum Codec {}
+
+#[cfg(not(feature = "registry"))]
+impl Codec {
+    pub fn open(_: &Cluster) -> Result<Codec, Failure> {
+        Err(Failure::Said(
+            "schemas need the registry, and this binary was built without it".to_owned(),
+        ))
+    }
+
+    async fn read(&self, _: &mut Bytes, _: Option<&[u8]>) -> Decoded {
+        match *self {}
+    }
+
+    async fn write(&mut self, _: &str, _: i32, _: &str) -> Result<Vec<u8>, String> {
+        match *self {}
+    }
+}
+
+impl Codec {
+    /// Replaces a key or value that names a schema by its JSON.
+    pub async fn decode(&self, record: &mut ConsumedRecord, field: Field) -> Decoded {
+        let header = record.headers.iter().rfind(|(name, _)| *name == field.header());
+        let content = match field {
+            Field::Key => &mut record.key,
+            Field::Value => &mut record.value,
+        };
+        match content {
+            Some(bytes) => {
+                self.read(bytes, header.and_then(|(_, value)| value.as_deref()))
+                    .await
+            }
+            None => Decoded::Unchanged,
+        }
+    }
+
+    /// Sets a key or value to this JSON, in the format of a subject's version; -1 is the latest.
+    ///
+    /// # Errors
+    /// If the schema does not exist, or the JSON does not fit it.
+    pub async fn encode(
+        &mut self,
+        record: &mut ProducerRecord,
+        field: Field,
+        (subject, version): (&str, i32),
+        json: &str,
+    ) -> Result<(), String> {
+        let bytes = self.write(subject, version, json).await;
+        let bytes =
+            bytes.map_err(|problem| format!("a {} that {subject} cannot encode: {problem}", field.name()))?;
+        // Readers would prefer the header of a copied record to the id in these bytes.
+        record.headers.retain(|(name, _)| *name != field.header());
+        *field.of(record) = Some(bytes.into());
+        Ok(())
+    }
+}
