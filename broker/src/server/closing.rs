@@ -107,6 +107,8 @@ pub(super) enum Ending {
     TooManyLogins,
     #[error("the broker shuts down")]
     Shutdown,
+    #[error("this broker is cut off from the controller")]
+    CutOff,
 }
 
 /// Names of the counters, by [`Ending::kind`].
@@ -149,7 +151,7 @@ impl Ending {
             Ending::SlowReader | Ending::Unread => 10,
             Ending::TooMany | Ending::TooManyOfIp | Ending::TooManyNodes | Ending::NoDescriptors => 11,
             Ending::UnacknowledgedProduceFailed => 12,
-            Ending::Shutdown => 13,
+            Ending::Shutdown | Ending::CutOff => 13,
             Ending::Tls(_) => 14,
             Ending::Login(_) | Ending::LoginTime | Ending::TooManyLogins => 15,
             Ending::TooOften => 16,
@@ -184,7 +186,9 @@ impl From<CloseReason> for Ending {
             CloseReason::UnacknowledgedProduceFailed => Ending::UnacknowledgedProduceFailed,
             CloseReason::NoNode => Ending::NoNode,
             CloseReason::RelayFailed => Ending::RelayFailed,
-            CloseReason::Shutdown => Ending::Shutdown,
+            // At a real shutdown the driver closes connections itself, and they wait for their answers. A core that acts as
+            // if it were down gives none.
+            CloseReason::Shutdown => Ending::CutOff,
         }
     }
 }

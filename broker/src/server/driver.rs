@@ -15,7 +15,7 @@ use tokio::sync::{Notify, watch};
 use super::answers::Unsent;
 use super::certificates::Certificates;
 use super::clients::Clients;
-use super::closing::Endings;
+use super::closing::{Ending, Endings};
 use super::jwks::Jwks;
 use super::lanes::{LANE_BYTES, Lanes};
 use super::login_limits::Logins;
@@ -32,8 +32,7 @@ use crate::loggers::Loggers;
 use crate::peers::{Channel, PeerReply};
 use crate::router::{Outbound, served};
 use crate::{
-    CloseReason, ConnectionId, ConnectionInfo, Cores, Effect, Event, Job, LaneId, Node, Now, ProduceStage,
-    Quorum,
+    ConnectionId, ConnectionInfo, Cores, Effect, Event, Job, LaneId, Node, Now, ProduceStage, Quorum,
 };
 
 /// Ticks that follow each other for this long are followed by a pause.
@@ -204,7 +203,7 @@ struct MailboxContent {
     stages: Vec<(u64, ProduceStage, Instant)>,
     /// Whether the connection is woken for [`ProduceStage::Written`], to free the memory of a request.
     awaits_writes: bool,
-    closing: Option<CloseReason>,
+    closing: Option<Ending>,
 }
 
 impl Mailbox {
@@ -214,13 +213,13 @@ impl Mailbox {
         &self,
         awaits_writes: bool,
         mut reached: impl FnMut(u64, ProduceStage, Instant),
-    ) -> (Vec<(u64, Option<Outbound>)>, Option<CloseReason>) {
+    ) -> (Vec<(u64, Option<Outbound>)>, Option<Ending>) {
         let mut content = lock(&self.content);
         content.awaits_writes = awaits_writes;
         for (sequence, stage, at) in std::mem::take(&mut content.stages) {
             reached(sequence, stage, at);
         }
-        (std::mem::take(&mut content.answers), content.closing)
+        (std::mem::take(&mut content.answers), content.closing.take())
     }
 
     pub(super) fn answer(&self, sequence: u64, answer: Option<Outbound>) {
@@ -228,8 +227,8 @@ impl Mailbox {
         self.wake.notify_one();
     }
 
-    pub(super) fn close(&self, reason: CloseReason) {
-        lock(&self.content).closing = Some(reason);
+    pub(super) fn close(&self, reason: impl Into<Ending>) {
+        lock(&self.content).closing = Some(reason.into());
         self.wake.notify_one();
     }
 }
@@ -644,7 +643,7 @@ impl Driver {
     /// Closes all connections once their pending answers are sent.
     pub(super) fn close_all(&self) {
         for mailbox in lock(&self.mailboxes).values() {
-            mailbox.close(CloseReason::Shutdown);
+            mailbox.close(Ending::Shutdown);
         }
     }
 

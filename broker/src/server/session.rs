@@ -420,7 +420,7 @@ impl Session {
                 }
             }
         }
-        match closing.map(Ending::from) {
+        match closing {
             Some(Ending::Shutdown) if self.ending.is_none() => self.end(Ending::Shutdown),
             Some(Ending::Shutdown) | None => {}
             Some(ending) => return Err(ending),
