@@ -12,6 +12,7 @@ use klamm_protocol::ids::{BrokerId, TopicId};
 use klamm_protocol::{ErrorCode, Str};
 use klamm_storage::{LaneJob, LogKey};
 
+use crate::addresses::Addresses;
 use crate::allowance::Allowance;
 use crate::audit::Audit;
 use crate::config::{BrokerConfig, misfits, table};
@@ -48,6 +49,8 @@ pub(crate) struct Context {
     pub session_ends_ms: u64,
     /// Whether the controller has fenced this broker, and no metadata arrives that says so (`node/isolation`).
     pub is_cut_off: bool,
+    /// Which addresses of controllers to use.
+    pub addresses: Addresses,
     /// The connections that have caused writes out of proportion.
     pub allowances: BTreeMap<ConnectionId, Allowance>,
     pub random: Random,
@@ -63,8 +66,8 @@ pub(crate) struct Context {
     lanes: BTreeMap<LaneId, Vec<LaneJob>>,
     notifications: VecDeque<Notification>,
     to_controller: Vec<ToController>,
-    /// Requests to other brokers without a reply yet.
-    calls: BTreeMap<u64, About>,
+    /// Requests to other brokers without a reply yet, with the address if it is a controller's.
+    calls: BTreeMap<u64, (About, Option<Peer>)>,
     next_call: u64,
 }
 
@@ -117,6 +120,7 @@ impl Context {
     pub fn new(now: Now, config: Arc<BrokerConfig>, image: Arc<MetadataImage>, random: Random) -> Context {
         Context {
             now,
+            addresses: Addresses::new(&config, &image),
             config,
             image,
             metadata_index: 0,
@@ -261,7 +265,8 @@ impl Context {
     ) {
         let id = self.next_call;
         self.next_call += 1;
-        self.calls.insert(id, about);
+        let controller = channel.is_to_controller().then(|| to.clone());
+        self.calls.insert(id, (about, controller));
         self.push(Effect::Send(Box::new(PeerCall {
             to,
             channel,
@@ -273,7 +278,11 @@ impl Context {
 
     /// Which request of this broker a reply belongs to.
     pub fn replied(&mut self, reply: &PeerReply) -> Option<About> {
-        self.calls.remove(&reply.id)
+        let (about, controller) = self.calls.remove(&reply.id)?;
+        if let Some(to) = controller {
+            self.addresses.on_reply(&self.image, to, reply);
+        }
+        Some(about)
     }
 
     pub fn has_notifications(&self) -> bool {

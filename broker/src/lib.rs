@@ -7,6 +7,7 @@
 //!
 //! Read on in [`router`] (which APIs are served), [`node`] (the loop) and `api/` (one file per API).
 
+mod addresses;
 mod allowance;
 pub mod api;
 mod audit;

@@ -344,6 +344,7 @@ impl Core {
             tracing::warn!(%broker, "the broker does not show itself and is fenced");
             self.run(Task::Fence(broker));
         }
+        self.record_own_address();
         if self.ticks.is_multiple_of(GROW_TICKS) {
             self.run(Task::Grow);
         }

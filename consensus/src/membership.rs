@@ -4,8 +4,8 @@
 //! Every member that joins gets a new Raft id, made from the index of its record in the log. So a node with a wiped
 //! disk, or one that was removed while it was down, cannot vote twice in a term.
 
-use klamm_protocol::ErrorCode;
 use klamm_protocol::ids::BrokerId;
+use klamm_protocol::{ErrorCode, Str};
 
 use crate::core::Core;
 use crate::image::{MetadataDelta, Voter};
@@ -32,9 +32,14 @@ impl Core {
             .iter()
             .find(|voter| voter.node_id == member.node_id)
             .cloned();
+        let is_moving = same
+            .as_ref()
+            .is_some_and(|same| has_moved(same, &(member.host.clone(), member.port)));
         let refuse = |code, message: String| Err(Refusal::new(code, message));
         let id = member.node_id;
+        let address = (member.host.detached(), member.port);
         let change = match (same, other) {
+            (Some(same), _) if has_moved(&same, &address) => Ok(Some(moved(&same, address))),
             (Some(same), _) if !same.is_learner || !member.wants_vote => Ok(None),
             (Some(same), _) if !self.quorum.is_caught_up(same.raft_id) => refuse(
                 ErrorCode::REQUEST_TIMED_OUT,
@@ -63,7 +68,7 @@ impl Core {
             let step = change.as_ref().map(|change| change.change);
             step.is_none_or(|step| step == QUORUM_VOTES || (step == QUORUM_LEARNS && !member.wants_vote))
         });
-        let response = match is_last_step {
+        let response = match is_last_step && !is_moving {
             true => ControllerResponse::JoinQuorum,
             false => ControllerResponse::Refused(Refusal::new(
                 ErrorCode::REQUEST_TIMED_OUT,
@@ -116,10 +121,7 @@ impl Core {
             Ok(None) => return self.wait(token, 0, response),
             Err(refusal) => refusal,
             Ok(Some(change)) => {
-                if self.quorum.propose_change(&change) {
-                    let record = change.into();
-                    let changed = replay(self.decided_mut(), &mut MetadataDelta::default(), &record);
-                    assert!(changed.is_ok(), "it was decided against this image");
+                if self.propose_change(change) {
                     return self.wait(token, 0, response);
                 }
                 let message = "Another change of the quorum is under way, or its leader is new.";
@@ -127,6 +129,33 @@ impl Core {
             }
         };
         self.wait(token, 0, ControllerResponse::Refused(refusal));
+    }
+
+    /// Returns `false` while another change is under way.
+    fn propose_change(&mut self, change: QuorumChanged) -> bool {
+        let is_taken = self.quorum.propose_change(&change);
+        if is_taken {
+            let changed = replay(self.decided_mut(), &mut MetadataDelta::default(), &change.into());
+            assert!(changed.is_ok(), "it was decided against this image");
+        }
+        is_taken
+    }
+
+    /// The record of this node's new address, if the log has another one than its settings.
+    fn own_move(&self) -> Option<QuorumChanged> {
+        let mut members = self.decided().voters.iter();
+        let own = members.find(|voter| voter.raft_id == self.formation.raft_id)?;
+        let address = self.formation.address.clone()?;
+        // A node that runs alone has no address in the log.
+        let is_alone = own.host.is_empty() && self.formation.voters.len() == 1;
+        (!is_alone && has_moved(own, &address)).then(|| moved(own, address))
+    }
+
+    /// A leader records its own new address. Other members send theirs when they ask to join.
+    pub(crate) fn record_own_address(&mut self) {
+        if let Some(change) = self.own_move() {
+            self.propose_change(change);
+        }
     }
 
     /// Continues under the Raft id that the quorum has given to this node. Votes under an earlier id do not bind it
@@ -159,6 +188,7 @@ impl Core {
         // No leader contacts a node that was removed while it was down. So every node asks to join, except a
         // voter that has a leader. The request changes nothing if the node is still a member.
         let is_due = self.is_disowned
+            || self.own_move().is_some()
             || match is_learner {
                 Some(is_learner) => is_learner || self.quorum.leader().0.is_none(),
                 None => {
@@ -187,6 +217,27 @@ impl Core {
         };
         Some((to, member))
     }
+}
+
+fn has_moved(voter: &Voter, (host, port): &(Str, u16)) -> bool {
+    !host.is_empty() && (&voter.host, &voter.port) != (host, port)
+}
+
+/// The member in the role that it has, at another address. For Raft that is no change.
+fn moved(voter: &Voter, (host, port): (Str, u16)) -> QuorumChanged {
+    let role = if voter.is_learner {
+        QUORUM_LEARNS
+    } else {
+        QUORUM_VOTES
+    };
+    change(
+        role,
+        &Voter {
+            host,
+            port,
+            ..voter.clone()
+        },
+    )
 }
 
 fn change(change: i8, voter: &Voter) -> QuorumChanged {

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 
 use klamm_client::connection::ConnectionError;
 use klamm_consensus::{ControllerResponse, Refusal, TICK_MS};
+use klamm_protocol::ErrorCode;
 use klamm_protocol::ids::BrokerId;
-use klamm_protocol::{ErrorCode, Str};
 
 use crate::context::{Context, ToController};
 use crate::deadlines::Deadlines;
@@ -142,15 +142,5 @@ pub(crate) fn tick_ms(cx: &Context) -> u64 {
 
 /// The address of a controller, for other nodes.
 pub(crate) fn controller_at(cx: &Context, id: BrokerId) -> Option<Peer> {
-    let known = cx.image.voters.iter().find(|voter| voter.node_id == id);
-    let known = known
-        .filter(|voter| !voter.host.is_empty())
-        .map(|voter| (voter.host.clone(), voter.port));
-    let first = || {
-        let mut voters = cx.config.cluster.voters.iter();
-        let voter = voters.find(|voter| voter.id == id.0)?;
-        Some((Str::from(voter.host.as_str()), voter.port))
-    };
-    let (host, port) = known.or_else(first)?;
-    Some(Peer { id, host, port })
+    cx.addresses.of(&cx.config, &cx.image, id)
 }

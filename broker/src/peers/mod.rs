@@ -52,6 +52,14 @@ impl Channel {
     pub fn is_of_quorum(self) -> bool {
         matches!(self, Channel::Quorum | Channel::Metadata)
     }
+
+    /// Whether the channel leads to a controller's listener.
+    pub(crate) fn is_to_controller(self) -> bool {
+        match self {
+            Channel::Quorum | Channel::Controller | Channel::Forward | Channel::Metadata => true,
+            Channel::Coordinator | Channel::Replica => false,
+        }
+    }
 }
 
 /// What a request to another broker was for. It decides which room gets the reply.

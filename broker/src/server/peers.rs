@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use super::driver::{Driver, lock};
 use crate::config::NodeClientSettings;
-use crate::peers::{Channel, PeerCall, PeerResponse};
+use crate::peers::{Channel, Peer, PeerCall, PeerResponse};
 
 /// The maximum number of requests that wait for a connection. Further ones fail at once.
 const WAITING_MAX: usize = 64;
@@ -111,11 +111,9 @@ impl Peers {
             }
             *lock(&self.connectors) = connectors.clone();
         }
-        match channel {
-            Channel::Quorum | Channel::Controller | Channel::Forward | Channel::Metadata => {
-                connectors.controllers
-            }
-            Channel::Coordinator | Channel::Replica => connectors.brokers,
+        match channel.is_to_controller() {
+            true => connectors.controllers,
+            false => connectors.brokers,
         }
     }
 
@@ -144,10 +142,21 @@ impl Peers {
 /// Sends the requests of one channel in order. The connection is kept until it fails or the broker's address changes.
 async fn serve(driver: Weak<Driver>, mut calls: mpsc::Receiver<PeerCall>) {
     let mut connection: Option<(String, Connection)> = None;
+    // A controller's address that took no connection, and how many requests had queued up by then. Each would wait for
+    // that address again, and hold up the requests to the controller's other one.
+    let (mut silent, mut queued): (Option<Peer>, usize) = (None, 0);
     while let Some(call) = calls.recv().await {
-        let answer = ask(&driver, &mut connection, &call).await;
-        if answer.is_err() {
-            connection = None;
+        let is_hopeless = queued > 0 && silent.as_ref() == Some(&call.to);
+        queued = queued.saturating_sub(1);
+        let answer = match is_hopeless {
+            true => Err(ConnectionError::Closed),
+            false => ask(&driver, &mut connection, &call).await,
+        };
+        if answer.is_err() && !is_hopeless {
+            let is_unreached = connection.take().is_none();
+            if is_unreached && call.channel.is_to_controller() {
+                (silent, queued) = (Some(call.to.clone()), calls.len());
+            }
         }
         let Some(driver) = driver.upgrade() else { return };
         driver.submit_reply(call.reply(answer));
@@ -165,6 +174,7 @@ async fn ask(
     let open = match connection {
         Some((known, open)) if *known == address && !open.is_broken() => open,
         _ => {
+            *connection = None;
             let driver = driver.upgrade().ok_or(ConnectionError::Closed)?;
             let ways = &driver.config().security.nodes;
             let open = driver.peers.open(ways, call, &address, within).await?;

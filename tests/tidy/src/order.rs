@@ -7,7 +7,7 @@ use crate::{Source, code_lines};
 const BROKER: &str = "broker/src/";
 
 /// The rooms from top to bottom. A room is a directory or file in `broker/src`.
-pub const ORDER: [&str; 28] = [
+pub const ORDER: [&str; 29] = [
     "server",
     "node",
     "quorum",
@@ -22,6 +22,7 @@ pub const ORDER: [&str; 28] = [
     "metadata",
     "telemetry",
     "context",
+    "addresses",
     "event",
     "peers",
     "job",

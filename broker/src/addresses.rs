@@ -1,0 +1,88 @@
+//! Chooses the address of a controller. The metadata has one and `controller.quorum.voters` has one, and either may be
+//! outdated.
+//!
+//! A controller that has moved tells the leader, so the metadata is right as long as there is a quorum, and comes first.
+//! When its address does not answer, the two take turns.
+
+use std::collections::BTreeMap;
+
+use klamm_consensus::MetadataImage;
+use klamm_protocol::ErrorCode;
+use klamm_protocol::ids::BrokerId;
+
+use crate::config::BrokerConfig;
+use crate::peers::{Peer, PeerReply, PeerResponse};
+
+/// What one core has learnt about the addresses of controllers.
+pub(crate) struct Addresses {
+    /// The addresses in the metadata at the start, if this node itself has moved. They are not tried where the settings have
+    /// another one: this may be a copy of a cluster that still runs there.
+    left: Vec<Peer>,
+    /// The address of each controller that has failed last.
+    failed: BTreeMap<BrokerId, Peer>,
+}
+
+impl Addresses {
+    pub fn new(config: &BrokerConfig, image: &MetadataImage) -> Addresses {
+        let own = BrokerId(config.node_id);
+        let both = stored(image, own).zip(configured(config, own));
+        let has_moved = both.is_some_and(|(stored, configured)| stored != configured);
+        let voters = image.voters.iter().filter(|_| has_moved);
+        Addresses {
+            left: voters.filter_map(|voter| stored(image, voter.node_id)).collect(),
+            failed: BTreeMap::new(),
+        }
+    }
+
+    /// The address for the next request to a controller.
+    pub fn of(&self, config: &BrokerConfig, image: &MetadataImage, id: BrokerId) -> Option<Peer> {
+        let is_doubted = |peer: &Peer| self.failed.get(&id) == Some(peer) || self.left.contains(peer);
+        match stored(image, id) {
+            Some(peer) if !is_doubted(&peer) => Some(peer),
+            stored => configured(config, id).or(stored),
+        }
+    }
+
+    /// Notes the result of a request to a controller at this address.
+    pub fn on_reply(&mut self, image: &MetadataImage, to: Peer, reply: &PeerReply) {
+        let has_failed = match &reply.answer {
+            // Another node may listen at an outdated address of the settings.
+            Ok(answer) => is_from_another(answer) && stored(image, to.id).as_ref() != Some(&to),
+            Err(_) => true,
+        };
+        if has_failed {
+            self.failed.insert(to.id, to);
+        }
+    }
+}
+
+fn stored(image: &MetadataImage, id: BrokerId) -> Option<Peer> {
+    let mut voters = image.voters.iter();
+    let voter = voters.find(|voter| voter.node_id == id && !voter.host.is_empty())?;
+    let (host, port) = (voter.host.clone(), voter.port);
+    Some(Peer { id, host, port })
+}
+
+fn configured(config: &BrokerConfig, id: BrokerId) -> Option<Peer> {
+    let voter = config.cluster.voters.iter().find(|voter| voter.id == id.0)?;
+    let (host, port) = (voter.host.as_str().into(), voter.port);
+    Some(Peer { id, host, port })
+}
+
+/// Whether an answer may come from another node than the one that was meant.
+fn is_from_another(answer: &PeerResponse) -> bool {
+    let code = match answer {
+        PeerResponse::QuorumMessages(answer) => answer.error_code,
+        PeerResponse::FollowMetadata(answer) => answer.error_code,
+        PeerResponse::FetchImage(answer) => answer.error_code,
+        PeerResponse::JoinQuorum(answer) => answer.error_code,
+        PeerResponse::BrokerRegistration(answer) => answer.error_code,
+        PeerResponse::BrokerHeartbeat(answer) => answer.error_code,
+        PeerResponse::Forward(answer) => answer.error_code,
+        _ => ErrorCode::NONE,
+    };
+    matches!(
+        code,
+        ErrorCode::NOT_CONTROLLER | ErrorCode::INVALID_VOTER_KEY | ErrorCode::INCONSISTENT_CLUSTER_ID
+    )
+}
