@@ -12,15 +12,17 @@ use klamm_protocol::ids::BrokerId;
 use klamm_protocol::{ErrorCode, Str, Uuid};
 
 use crate::applied::{Applied, MetadataFailure, Published, apply};
-use crate::controller::{Controller, Decision, Sessions, Task};
+use crate::controller::{Controller, Decision, SAFE_DEFAULTS, SAFE_REPLICAS, Sessions, Task};
 use crate::download::{Download, Offers, SnapshotQuestion};
 use crate::follower::{LogAnswer, LogContent};
-use crate::image::{MetadataDelta, MetadataImage, Voter};
+use crate::image::{ConfigResource, MetadataDelta, MetadataImage, Voter};
 use crate::output::Question;
 use crate::peers::{QuorumMessages, Rejection};
 use crate::quorum::{LogEntry, Members, Origin, Quorum, QuorumError, Start, Vote, node_of};
 use crate::random::Random;
-use crate::record::{ClusterFormed, FeatureRecord, MAX_RECORD_BYTES, MetadataRecord};
+use crate::record::{
+    ClusterFormed, ConfigRecord, ConfigsChanged, FeatureRecord, MAX_RECORD_BYTES, MetadataRecord,
+};
 use crate::refusal::Refusal;
 use crate::replay::replay;
 use crate::request::{ControllerRequest, ControllerResponse};
@@ -631,11 +633,19 @@ impl Core {
                 })
                 .collect(),
         });
-        let formed = replay(&mut leading.decided, &mut MetadataDelta::default(), &record);
-        assert!(
-            formed.is_ok() && self.quorum.propose(&record.encode()),
-            "a leader that has just begun takes proposals"
-        );
+        let rules = self.controller.rules();
+        let is_safe = voters.len() >= SAFE_REPLICAS && !rules.is_set(SAFE_DEFAULTS);
+        if is_safe && rules.is_broker() {
+            leading.sessions.gather();
+        }
+        // The setting comes first, so that no change of the leader leaves the cluster without it.
+        for record in is_safe.then(safe_defaults).into_iter().chain([record]) {
+            let formed = replay(&mut leading.decided, &mut MetadataDelta::default(), &record);
+            assert!(
+                formed.is_ok() && self.quorum.propose(&record.encode()),
+                "a leader that has just begun takes proposals"
+            );
+        }
         self.follow_quorum();
     }
 
@@ -793,6 +803,18 @@ impl Core {
     pub(crate) fn take_failure(&mut self) -> Option<MetadataFailure> {
         self.failure.take()
     }
+}
+
+fn safe_defaults() -> MetadataRecord {
+    let all = ConfigResource::Broker(None);
+    MetadataRecord::from(ConfigsChanged {
+        resource_type: all.resource_type(),
+        resource_name: all.name(),
+        configs: vec![ConfigRecord {
+            name: SAFE_DEFAULTS.into(),
+            value: Some("true".into()),
+        }],
+    })
 }
 
 fn failed() -> Refusal {

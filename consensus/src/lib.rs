@@ -31,7 +31,7 @@ mod snapshot;
 
 pub use applied::{MetadataFailure, Published};
 pub use beginning::{Beginning, BeginningError};
-pub use controller::{ConfigRules, MIRROR_SOURCE, PRODUCER_ID_REGION, TopicDefaults};
+pub use controller::{ConfigRules, MIRROR_SOURCE, PRODUCER_ID_REGION, SAFE_DEFAULTS, TopicDefaults};
 pub use download::SnapshotQuestion;
 pub use follower::{LogAnswer, LogContent, MetadataFollower};
 pub use image::{

@@ -59,6 +59,14 @@ groups:
           summary: "{{ $value }} partitions that {{ $labels.instance }} leads lack a replica for ten minutes: the next loss may take records."
           advice: "Start the broker that is missing. If all run, look at the disk and the network of the one that lags: `klamm topic describe`."
 
+      - alert: KlammSingleReplica
+        expr: klamm_topics_with_one_replica > 0
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $value }} topics have partitions whose only replica is on {{ $labels.instance }}."
+          advice: "They are offline while it is down, and lost with its disk. `klamm cluster balance --replication-factor 3` adds replicas."
+
       - alert: KlammLogDirFailed
         expr: klamm_log_dir_failed == 1
         labels: { severity: critical }

@@ -187,7 +187,16 @@ tests:
       - { series: 'klamm_partitions_under_replicated{job="klamm",instance="a"}', values: "0x5 4x35" }
       - { series: 'klamm_partitions_under_min_isr{job="klamm",instance="a"}', values: "0x20 4x20" }
       - { series: 'klamm_partitions_without_leader{job="klamm",instance="a"}', values: "0x20 2x20" }
+      - { series: 'klamm_topics_with_one_replica{job="klamm",instance="a"}', values: "2x70" }
     alert_rule_test:
+      - { eval_time: 30m, alertname: KlammSingleReplica }
+      - eval_time: 65m
+        alertname: KlammSingleReplica
+        exp_alerts:
+          - exp_labels: { severity: warning, job: klamm, instance: a }
+            exp_annotations:
+              summary: "2 topics have partitions whose only replica is on a."
+              advice: "They are offline while it is down, and lost with its disk. `klamm cluster balance --replication-factor 3` adds replicas."
       - eval_time: 18m
         alertname: KlammBrokerGone
         exp_alerts:

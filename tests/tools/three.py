@@ -40,6 +40,8 @@ class Klamms:
                 port = brokers.quiet_port()
                 listeners = f"PLAINTEXT://127.0.0.1:{port},CONTROLLER://{controller}"
                 own = {"node.id": node, "controller.quorum.voters": voters, "listeners": listeners}
+                # Kafka's defaults, so that both sides describe the same settings.
+                own["klamm.cluster.safe.defaults"] = "false"
                 self.nodes.append(brokers.Klamm(port, **own, **parts, **SETTINGS))
                 stack.callback(self.nodes[-1].remove)
             self.remove = stack.pop_all().close

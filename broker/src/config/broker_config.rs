@@ -359,6 +359,15 @@ impl BrokerConfig {
         }
     }
 
+    /// The replication factor that the broker asks for when it creates a client's topic. Under the safe defaults it is -1:
+    /// the controller knows how many brokers there are.
+    pub(crate) fn replication_factor_to_ask(&self) -> i16 {
+        match self.values.has_safe_defaults() && self.values.set("default.replication.factor").is_none() {
+            true => -1,
+            false => self.default_replication_factor,
+        }
+    }
+
     /// Divides the descriptors of the process. The broker's own needs come first, then a few files of logs. Connections
     /// share the rest: HTTP ports, which want `http_wanted`, get a quarter at most, and Kafka clients all others.
     /// Returns the limit for all HTTP ports together.

@@ -50,7 +50,7 @@ impl AutoCreation {
             NewTopic {
                 name,
                 partitions: cx.config.num_partitions,
-                replication_factor: cx.config.default_replication_factor,
+                replication_factor: cx.config.replication_factor_to_ask(),
                 ..NewTopic::default()
             }
         };

@@ -91,6 +91,14 @@ impl ConfigRules for Rules {
         }
     }
 
+    fn is_set(&self, name: &str) -> bool {
+        self.config.values.set(name).is_some()
+    }
+
+    fn is_broker(&self) -> bool {
+        self.config.cluster.is_broker
+    }
+
     fn partitions_max(&self) -> usize {
         self.config.cluster.partitions_max
     }

@@ -48,6 +48,9 @@ pub struct Survey {
     pub active_brokers: usize,
     /// Partitions of the cluster that have no leader, once [`Survey::add_placement`] was called.
     pub leaderless: usize,
+    /// In a cluster of three or more brokers: the topics of which this broker has the only replica of a partition, once
+    /// [`Survey::add_placement`] was called. The names are empty after [`Survey::forget_names`].
+    pub unreplicated: Vec<Str>,
     /// The metadata of the cluster.
     image: Option<Arc<MetadataImage>>,
     /// Leader and ISR changes of partitions that this broker leads.
@@ -125,6 +128,7 @@ pub struct Placement {
     image: Weak<MetadataImage>,
     topics: Vec<(TopicId, Topic)>,
     leaderless: usize,
+    unreplicated: Vec<Str>,
 }
 
 impl Placement {
@@ -133,6 +137,7 @@ impl Placement {
             image: Arc::downgrade(image),
             ..Placement::default()
         };
+        let has_three_brokers = image.brokers().nth(2).is_some();
         for known in image.topics() {
             let mut topic = Topic::default();
             for state in &known.partitions {
@@ -147,6 +152,9 @@ impl Placement {
                 topic.leading += usize::from(leads);
                 topic.under_replicated += usize::from(leads && state.replicas.iter().any(lags));
                 topic.behind += usize::from(follows && lags(&broker));
+            }
+            if has_three_brokers && known.partitions.iter().any(|state| state.replicas == [broker]) {
+                placement.unreplicated.push(known.name.clone());
             }
             if topic.partitions > 0 {
                 topic.name = known.name.clone();
@@ -296,6 +304,7 @@ impl Survey {
             *kept = Placement::count(image, broker);
         }
         self.leaderless = kept.leaderless;
+        self.unreplicated.clone_from(&kept.unreplicated);
         let complete = |(id, placed): &(TopicId, Topic)| Topic {
             name: placed.name.clone(),
             partitions: placed.partitions,
@@ -331,6 +340,7 @@ impl Survey {
     /// Removes the names of topics and groups, and what clients have reported. All sums stay as they are.
     pub fn forget_names(&mut self) {
         self.lacks_names = true;
+        self.unreplicated.fill(Str::default());
         for topic in &mut self.topics {
             topic.name = Str::default();
         }

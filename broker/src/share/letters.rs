@@ -113,7 +113,7 @@ fn destination(cx: &mut Context, (log, group): &ShareKey) -> Result<Destination,
         let topic = NewTopic {
             name: rules.topic.as_str().into(),
             partitions: cx.config.num_partitions,
-            replication_factor: cx.config.default_replication_factor,
+            replication_factor: cx.config.replication_factor_to_ask(),
             configs: configs
                 .map(|(name, value)| (name.into(), Some(value.into())))
                 .into(),

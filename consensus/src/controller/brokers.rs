@@ -192,7 +192,7 @@ impl Draft<'_> {
         if broker.fenced {
             if request.wants_stop {
                 answer.may_stop = true;
-            } else if !request.wants_fence && is_caught_up {
+            } else if !request.wants_fence && is_caught_up && !self.sessions.is_gathering(&self.image) {
                 answer.is_fenced = false;
                 self.unfence(id);
             }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use klamm_protocol::{ErrorCode, Str};
 
 use super::topics::check_topic_name;
-use super::{Draft, MAX_CONFIG_VALUE_BYTES, MIN_ISR, invalid_request};
+use super::{Draft, MAX_CONFIG_VALUE_BYTES, MIN_ISR, SAFE_DEFAULTS, invalid_request};
 use crate::image::{ConfigResource, Configs};
 use crate::record::{ConfigRecord, ConfigsChanged};
 use crate::refusal::Refusal;
@@ -132,7 +132,13 @@ impl Draft<'_> {
         }
         self.check_configs(resource, &after, &changed)?;
         let sets_min_isr = changed.contains(&MIN_ISR) || steps.iter().any(|(name, _, _)| ***name == *MIN_ISR);
-        if matches!(resource, ConfigResource::Broker(Some(_))) && after.contains_key(MIN_ISR) {
+        let changed_default = changed.contains(&SAFE_DEFAULTS);
+        let is_of_one = matches!(resource, ConfigResource::Broker(Some(_)));
+        if is_of_one && after.contains_key(SAFE_DEFAULTS) {
+            let message = format!("{SAFE_DEFAULTS} can only be set for all brokers.");
+            return Err(Refusal::new(ErrorCode::INVALID_CONFIG, message));
+        }
+        if is_of_one && after.contains_key(MIN_ISR) {
             // The high watermark must not depend on which broker leads (KIP-966).
             let message = "Broker-level min.insync.replicas cannot be altered while ELR is enabled.";
             return Err(Refusal::new(ErrorCode::INVALID_CONFIG, message));
@@ -145,7 +151,7 @@ impl Draft<'_> {
             });
             self.part_producer_ids(&after);
         }
-        if sets_min_isr {
+        if sets_min_isr || changed_default {
             self.clear_eligible(resource);
         }
         Ok(())

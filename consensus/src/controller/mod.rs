@@ -20,8 +20,8 @@ mod topics;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use klamm_protocol::ErrorCode;
 use klamm_protocol::ids::{BrokerId, TopicId};
+use klamm_protocol::{ErrorCode, Str};
 use klamm_storage::bug::Bug;
 
 use crate::image::{ConfigResource, Configs, MetadataDelta, MetadataImage, PartitionState, Topic};
@@ -42,6 +42,10 @@ pub const PRODUCER_ID_BLOCK: i32 = 1_000;
 pub const MIRROR_SOURCE: &str = "klamm.mirror.source";
 /// The cluster-wide setting with the ids of the drained brokers.
 pub const DRAINED_BROKERS: &str = "klamm.drained.brokers";
+/// The cluster-wide setting that gives topics three replicas and `min.insync.replicas=2`, unless a setting says otherwise.
+pub const SAFE_DEFAULTS: &str = "klamm.cluster.safe.defaults";
+/// The replicas of a topic under [`SAFE_DEFAULTS`].
+pub(crate) const SAFE_REPLICAS: usize = 3;
 /// Producer ids in a region. Every cluster begins in the first one.
 pub const PRODUCER_ID_REGION: i64 = 1 << 40;
 /// How many regions there are.
@@ -65,6 +69,16 @@ pub trait ConfigRules: Send + Sync {
     /// # Errors
     /// The error for the client: INVALID_CONFIG for a topic, INVALID_REQUEST for a broker.
     fn check(&self, resource: &ConfigResource, configs: &Configs, changed: &[&str]) -> Result<(), Refusal>;
+
+    /// Whether this node's own settings give a broker's setting a value.
+    fn is_set(&self, _name: &str) -> bool {
+        true
+    }
+
+    /// Whether this node is a broker too.
+    fn is_broker(&self) -> bool {
+        false
+    }
 
     /// The internal topics, each with its intended number of replicas.
     fn internal_topics(&self) -> Vec<(&'static str, i16)> {
@@ -117,6 +131,11 @@ impl Controller {
     /// See [`ConfigRules::leader_balance_ms`].
     pub(crate) fn leader_balance_ms(&self) -> Option<u64> {
         self.rules.leader_balance_ms()
+    }
+
+    /// The node's rules for settings.
+    pub(crate) fn rules(&self) -> &dyn ConfigRules {
+        &*self.rules
     }
 
     /// Decides one request. `next_index` is the Raft index that the first record will have.
@@ -350,21 +369,37 @@ impl Draft<'_> {
         }
     }
 
+    /// The value that is set for all brokers while they run.
+    fn of_all(&self, name: &str) -> Option<&Str> {
+        self.image.configs(&ConfigResource::Broker(None))?.get(name)
+    }
+
+    /// Whether a broker's setting has its default.
+    fn is_unset(&self, name: &str) -> bool {
+        self.of_all(name).is_none() && !self.rules.is_set(name)
+    }
+
+    fn has_safe_defaults(&self) -> bool {
+        let own = || {
+            self.rules
+                .default_value(&ConfigResource::Broker(None), SAFE_DEFAULTS)
+        };
+        let value = self.of_all(SAFE_DEFAULTS).map(ToString::to_string).or_else(own);
+        value.is_some_and(|value| value.trim().eq_ignore_ascii_case("true"))
+    }
+
     fn policy(&self, topic: &Topic) -> ReplicaPolicy {
         let resource = ConfigResource::Topic(topic.name.clone());
-        let value = |name: &str| {
-            let own = self
-                .image
-                .configs(&resource)
-                .and_then(|configs| configs.get(name));
-            let of_all = || self.image.configs(&ConfigResource::Broker(None))?.get(name);
-            match own.or_else(of_all) {
-                Some(value) => Some(value.to_string()),
-                None => self.rules.default_value(&resource, name),
-            }
+        let own = |name: &str| self.image.configs(&resource)?.get(name);
+        let value = |name: &str| match own(name).or_else(|| self.of_all(name)) {
+            Some(value) => Some(value.to_string()),
+            None => self.rules.default_value(&resource, name),
         };
         ReplicaPolicy {
-            min_isr: value(MIN_ISR).and_then(|value| value.parse().ok()).unwrap_or(1),
+            min_isr: match own(MIN_ISR).is_none() && self.is_unset(MIN_ISR) {
+                true => 1 + usize::from(self.has_safe_defaults()),
+                false => value(MIN_ISR).and_then(|value| value.parse().ok()).unwrap_or(1),
+            },
             allows_unclean: value(UNCLEAN).is_some_and(|value| value == "true") || Bug::UncleanLeader.is_on(),
         }
     }

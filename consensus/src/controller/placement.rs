@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use klamm_protocol::ErrorCode;
 use klamm_protocol::ids::BrokerId;
 
-use super::{DRAINED_BROKERS, Draft};
+use super::{DRAINED_BROKERS, Draft, SAFE_REPLICAS};
 use crate::image::{ConfigResource, MetadataImage, PartitionState};
 use crate::refusal::Refusal;
 
@@ -16,6 +16,7 @@ struct UsableBroker<'a> {
     fenced: bool,
     /// The broker is shutting down or drained, and gets no more replicas.
     leaves: bool,
+    is_drained: bool,
     leaders: usize,
     replicas: usize,
 }
@@ -28,14 +29,36 @@ impl Draft<'_> {
         partitions: i32,
         replication_factor: i16,
     ) -> Result<Vec<PartitionState>, Refusal> {
+        let image = self.image.clone();
+        let mut places = places(&image);
+        places.retain(|place| !place.leaves);
+        self.place_on(places, partitions, replication_factor)
+    }
+
+    /// Places three replicas, or as many as there are brokers. Brokers that are down or shutting down count, so that a
+    /// restart of one does not leave a topic with fewer.
+    pub(super) fn place_safely(&mut self, partitions: i32) -> Result<Vec<PartitionState>, Refusal> {
+        let image = self.image.clone();
+        let mut places = places(&image);
+        places.retain(|place| !place.is_drained);
+        for place in &mut places {
+            place.fenced |= place.leaves;
+        }
+        let copies = i16::try_from(places.len().clamp(1, SAFE_REPLICAS)).unwrap_or(1);
+        self.place_on(places, partitions, copies)
+    }
+
+    fn place_on(
+        &mut self,
+        mut places: Vec<UsableBroker<'_>>,
+        partitions: i32,
+        replication_factor: i16,
+    ) -> Result<Vec<PartitionState>, Refusal> {
         let refuse = |message: &str| {
             let message =
                 format!("Unable to replicate the partition {replication_factor} time(s): {message}");
             Err(Refusal::new(ErrorCode::INVALID_REPLICATION_FACTOR, message))
         };
-        let image = self.image.clone();
-        let mut places = places(&image);
-        places.retain(|place| !place.leaves);
         let copies = usize::try_from(replication_factor).unwrap_or(0);
         if places.iter().all(|place| place.fenced) {
             return refuse("All brokers are currently fenced, or have all their log directories cordoned.");
@@ -44,7 +67,7 @@ impl Draft<'_> {
             return refuse(&format!(
                 "The target replication factor of {replication_factor} cannot be reached because only \
                  {} broker(s) are registered or some brokers have all their log directories cordoned.",
-                image.brokers().count()
+                self.image.brokers().count()
             ));
         }
         // Ties are broken by the order of brokers, so shuffle them for each request.
@@ -114,6 +137,7 @@ fn places(image: &MetadataImage) -> Vec<UsableBroker<'_>> {
         rack: broker.rack.as_deref(),
         fenced: broker.fenced,
         leaves: broker.stopping || drained.contains(&broker.id.0),
+        is_drained: drained.contains(&broker.id.0),
         leaders: 0,
         replicas: 0,
     });

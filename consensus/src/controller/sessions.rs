@@ -8,16 +8,22 @@ use std::collections::BTreeMap;
 
 use klamm_protocol::ids::BrokerId;
 
+use super::SAFE_REPLICAS;
 use crate::image::MetadataImage;
 
 /// A broker has this many ticks for a heartbeat after its connection closed, or after its node lost the leadership of
 /// the quorum.
 const SUSPICION_TICKS: u64 = 6;
 
+/// How long the first brokers of a new cluster wait for the others.
+const GATHER_TICKS: u64 = 100;
+
 /// The state of each broker since this controller became active.
 pub struct Sessions {
     now: u64,
     session_ticks: u64,
+    /// See [`Sessions::gather`].
+    gathers_until: u64,
     brokers: BTreeMap<BrokerId, Session>,
 }
 
@@ -37,6 +43,7 @@ impl Sessions {
         let mut sessions = Sessions {
             now: 0,
             session_ticks,
+            gathers_until: 0,
             brokers: BTreeMap::new(),
         };
         for broker in image.brokers().filter(|broker| !broker.fenced) {
@@ -47,6 +54,16 @@ impl Sessions {
 
     pub(crate) fn tick(&mut self) {
         self.now += 1;
+    }
+
+    /// The cluster has just been formed. For a moment no broker is unfenced until three are registered: the first topics
+    /// would get fewer replicas.
+    pub(crate) fn gather(&mut self) {
+        self.gathers_until = self.now + GATHER_TICKS;
+    }
+
+    pub(super) fn is_gathering(&self, image: &MetadataImage) -> bool {
+        self.now < self.gathers_until && image.brokers().count() < SAFE_REPLICAS
     }
 
     /// Call when the broker sent a heartbeat.

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use klamm_protocol::ids::{BrokerId, TopicId};
 use klamm_protocol::{ErrorCode, Str, Uuid};
 
-use super::{Draft, MAX_PARTITIONS_PER_REQUEST, invalid_request};
+use super::{Draft, MAX_PARTITIONS_PER_REQUEST, MIN_ISR, invalid_request};
 use crate::image::{ConfigResource, Configs, MetadataImage, PartitionState};
 use crate::record::{PartitionsAdded, TopicCreated, TopicDeleted};
 use crate::refusal::Refusal;
@@ -76,16 +76,21 @@ impl Draft<'_> {
             let message = format!("Topic '{name}' collides with existing topic: {other}");
             return Err(Refusal::new(ErrorCode::INVALID_TOPIC_EXCEPTION, message));
         }
-        let configs = self.check_new_configs(&name, &topic.configs)?;
-        if !self
-            .rules
-            .internal_topics()
-            .iter()
-            .any(|(internal, _)| name == *internal)
-        {
+        let mut configs = self.check_new_configs(&name, &topic.configs)?;
+        let internal = self.rules.internal_topics();
+        let is_internal = internal.iter().any(|(internal, _)| name == *internal);
+        if !is_internal {
             self.check_partition_count(self.partitions_of(topic))?;
         }
         let partitions = self.place_new_topic(topic)?;
+        // With the safe default, the loss of either of two replicas would stop producers. Internal topics get a third.
+        if partitions[0].replicas.len() == 2
+            && !is_internal
+            && self.has_safe_defaults()
+            && self.is_unset(MIN_ISR)
+        {
+            configs.entry(MIN_ISR.into()).or_insert_with(|| "1".into());
+        }
         let created = CreatedTopic {
             id: self.free_topic_id(),
             partitions: i32::try_from(partitions.len()).unwrap_or(i32::MAX),
@@ -150,6 +155,9 @@ impl Draft<'_> {
             return Err(Refusal::new(ErrorCode::INVALID_PARTITIONS, message));
         }
         let replication_factor = match topic.replication_factor {
+            -1 if self.has_safe_defaults() && self.is_unset("default.replication.factor") => {
+                return self.place_safely(self.partitions_of(topic));
+            }
             -1 => self.defaults.replication_factor,
             factor => factor,
         };

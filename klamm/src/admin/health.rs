@@ -40,6 +40,9 @@ const CERTIFICATE_MS: i64 = 14 * 24 * 3_600_000;
 /// How many failed connectors and queries are named.
 const FAILED_MAX: usize = 20;
 
+/// How many topics with one replica are named.
+const TOPICS_MAX: usize = 10;
+
 /// Receives a problem: its name, description and advice.
 type Tell<'a> = &'a mut dyn FnMut(&'static str, String, &'static str);
 
@@ -73,6 +76,7 @@ pub fn problems(figures: &Figures, work: &[Work]) -> Vec<Problem> {
     of_connections(figures, &mut tell);
     of_clients(figures, &mut tell);
     of_work(work, &mut tell);
+    of_replicas(survey, &mut tell);
     if survey.lacks_names {
         tell(
             "KlammNamesHidden",
@@ -176,6 +180,27 @@ fn of_cluster(survey: &Survey, tell: Tell<'_>) {
             "Start the broker that is missing. If all run, look at the disk and the network of the one that lags: `klamm topic describe`.",
         );
     }
+}
+
+fn of_replicas(survey: &Survey, tell: Tell<'_>) {
+    let topics = &survey.unreplicated;
+    if topics.is_empty() {
+        return;
+    }
+    let names: Vec<&str> = topics.iter().take(TOPICS_MAX).map(|name| &**name).collect();
+    let named = match (survey.lacks_names, topics.len() > TOPICS_MAX) {
+        (true, _) => String::new(),
+        (false, false) => format!(": {}", names.join(", ")),
+        (false, true) => format!(": {} and others", names.join(", ")),
+    };
+    tell(
+        "KlammSingleReplica",
+        format!(
+            "{} topics have partitions whose only replica is on this broker{named}.",
+            topics.len()
+        ),
+        "They are offline while it is down, and lost with its disk. `klamm cluster balance --replication-factor 3` adds replicas.",
+    );
 }
 
 fn of_connections(figures: &Figures, tell: Tell<'_>) {
@@ -369,6 +394,7 @@ mod tests {
         figures.survey.has_controller = false;
         (figures.survey.brokers, figures.survey.active_brokers) = (3, 2);
         figures.survey.leaderless = 1;
+        figures.survey.unreplicated = vec!["t".into()];
         figures.survey.topics = vec![Topic {
             under_min_isr: 1,
             under_replicated: 1,
@@ -380,6 +406,7 @@ mod tests {
             "KlammPartitionsWithoutLeader",
             "KlammUnderMinIsr",
             "KlammUnderReplicated",
+            "KlammSingleReplica",
         ];
         assert_eq!(names(&figures), expected);
         expected

@@ -216,6 +216,8 @@ impl Out<'_> {
             help,
             sum(|topic| topic.under_min_isr),
         )?;
+        let help = "Topics with a partition whose only replica is on this broker, in a cluster of three or more brokers.";
+        self.gauge("klamm_topics_with_one_replica", help, survey.unreplicated.len())?;
         let help = "Times that a partition that this broker leads lost in-sync replicas.";
         self.counter("klamm_isr_shrinks", help, survey.changes.isr_shrinks)?;
         let help = "Times that a replica of a partition that this broker leads was in sync again.";

@@ -29,6 +29,10 @@ pub(super) const SETTINGS: &[Setting] = &[
         "Lets a broker that has run alone start as the first node of the cluster that controller.quorum.voters names. The \
          other nodes have to start with empty directories.",
     ),
+    boolean("klamm.cluster.safe.defaults", "false").cluster_wide().doc(
+        "Whether default.replication.factor is 3 and min.insync.replicas is 2 where they are not set. A cluster that is formed \
+         with three or more voters switches it on for all brokers, unless it is set.",
+    ),
     boolean("klamm.balance.enable", "false").cluster_wide().doc(
         "Whether the cluster moves replicas by itself, so that racks, bytes and leaders are balanced. `klamm cluster \
          balance` shows what would move.",
