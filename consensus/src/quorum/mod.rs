@@ -444,7 +444,7 @@ impl Quorum {
                     || message
                         .entries
                         .iter()
-                        .any(|entry| differs(entry.index, entry.term))
+                        .any(|entry| differs(entry.index, entry.term) || store.has_other_data(entry))
             }
             MessageType::MsgSnapshot => {
                 let offered = message.snapshot.and_then(|snapshot| snapshot.metadata);

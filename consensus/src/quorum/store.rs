@@ -2,8 +2,9 @@
 //! slightly behind. A voter that is further behind gets a snapshot.
 
 use std::collections::VecDeque;
+use std::hash::{DefaultHasher, Hasher};
 
-use raft::eraftpb::{ConfState, Entry, HardState, Snapshot, SnapshotMetadata};
+use raft::eraftpb::{ConfState, Entry, EntryType, HardState, Snapshot, SnapshotMetadata};
 use raft::{GetEntriesContext, RaftState, Storage, StorageError};
 
 use super::{Members, Origin};
@@ -22,6 +23,15 @@ pub(super) struct Store {
     /// Without a gap, from `origin.index + 1` on.
     entries: VecDeque<Entry>,
     bytes: usize,
+    /// Index, term and hash of the entries that this node started with. They outlast `entries`.
+    started_with: Vec<(Origin, u64)>,
+}
+
+fn fingerprint(entry: &Entry) -> (Origin, u64) {
+    let mut hasher = DefaultHasher::new();
+    hasher.write(&entry.data);
+    let (index, term) = (entry.index, entry.term);
+    (Origin { index, term }, hasher.finish())
 }
 
 pub(super) fn conf_state(members: &Members) -> ConfState {
@@ -47,7 +57,11 @@ impl Store {
         origin: Origin,
         entries: Vec<Entry>,
     ) -> Store {
+        let is_change = |entry: &Entry| entry.entry_type() == EntryType::EntryConfChangeV2;
+        let has_others = members.voters.len() > 1 || entries.iter().any(is_change);
+        let compared = entries.iter().filter(|_| has_others);
         Store {
+            started_with: compared.map(fingerprint).collect(),
             hard_state,
             members: conf_state(members),
             applied: origin,
@@ -95,6 +109,7 @@ impl Store {
         self.applied = self.origin;
         self.members = metadata.conf_state.unwrap_or_default();
         self.entries.clear();
+        self.started_with = Vec::new();
         self.bytes = 0;
     }
 
@@ -153,6 +168,19 @@ impl Store {
             .unwrap_or(usize::MAX)
             .min(self.entries.len());
         self.entries.range(skip..)
+    }
+
+    /// Whether this node has had another entry with the same index and term. Only voters that were restored from backups
+    /// repeat a term.
+    pub(super) fn has_other_data(&self, entry: &Entry) -> bool {
+        let (index, term) = (entry.index, entry.term);
+        let place = Origin { index, term };
+        let known = self
+            .started_with
+            .binary_search_by_key(&place, |(place, _)| *place);
+        let own = self.from(index).next();
+        known.is_ok_and(|at| self.started_with[at] != fingerprint(entry))
+            || own.is_some_and(|own| (own.index, own.term) == (index, term) && own.data != entry.data)
     }
 
     fn last(&self) -> u64 {

@@ -196,6 +196,28 @@ fn a_leader_with_other_entries_than_the_committed_ones_is_noticed() {
     quorum.step(&append(2, (0, 0), &[1, 2, 2, 2]));
     quorum.vote_is_durable(quorum.newest_vote().1);
     quorum.log_is_durable(4);
+    let mut repeated = Message::decode(&*append(2, (1, 1), &[2])).unwrap();
+    repeated.entries[0].data.clear();
+    assert!(
+        quorum.contradicts(&repeated.encode_to_vec()),
+        "another entry 2 of the same term"
+    );
+    let members = Members {
+        voters: vec![1, 2, 3],
+        learners: Vec::new(),
+    };
+    let start = Start {
+        applied: 0,
+        ..quorum.as_start(1, members)
+    };
+    let mut restarted = Quorum::start(start, Random::new(1)).unwrap();
+    restarted.forget_up_to(3);
+    assert_eq!(restarted.entries_from(0).len(), 1);
+    assert!(
+        restarted.contradicts(&repeated.encode_to_vec()),
+        "also one that has left the memory"
+    );
+    assert!(!restarted.contradicts(&append(2, (1, 1), &[2])));
     for forgotten in [0, 3] {
         quorum.forget_up_to(forgotten);
         let offer = Message {
