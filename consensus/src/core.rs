@@ -23,6 +23,7 @@ use crate::random::Random;
 use crate::record::{
     ClusterFormed, ConfigRecord, ConfigsChanged, FeatureRecord, MAX_RECORD_BYTES, MetadataRecord,
 };
+use crate::recovery::is_retired;
 use crate::refusal::Refusal;
 use crate::replay::replay;
 use crate::request::{ControllerRequest, ControllerResponse};
@@ -43,6 +44,8 @@ const UNCLEAN_TICKS: u64 = 6_000;
 const GROW_TICKS: u64 = 200;
 /// The metadata counts as quiet after this many ticks without an entry.
 const QUIET_TICKS: u64 = 100;
+/// Ticks between two log lines of a node that waits to be let in.
+const WARNING_TICKS: u64 = 600;
 /// Bytes of entries in one response to an observer.
 const FOLLOW_BYTES: usize = 1024 * 1024;
 
@@ -98,6 +101,10 @@ pub(crate) struct Core {
     pub(crate) ticks: u64,
     /// A leader has answered that this node is not a member of its quorum.
     pub(crate) is_disowned: bool,
+    /// This process has started without a cluster on its disk.
+    began_empty: bool,
+    /// The tick from which this node may log again that it waits to be let in.
+    next_warning: u64,
     /// The tick at which this node last asked to join.
     pub(crate) asked_to_join: u64,
     /// The image comes from a snapshot that is not durable yet.
@@ -132,6 +139,8 @@ impl LastContact {
 /// The state of a leader, for one term.
 struct Leading {
     term: u64,
+    /// The tick at which it began.
+    since: u64,
     /// The image with all proposals applied.
     decided: MetadataImage,
     sessions: Sessions,
@@ -192,6 +201,8 @@ impl Core {
             led_before: None,
             ticks: 0,
             is_disowned: false,
+            began_empty: false,
+            next_warning: 0,
             asked_to_join: 0,
             installed: false,
             answers: Vec::new(),
@@ -199,6 +210,7 @@ impl Core {
             failed: false,
         };
         core.follow_quorum();
+        core.began_empty = core.image().cluster_id.is_empty();
         match core.failure.take() {
             Some(failure) => Err(failure.into()),
             None => Ok(core),
@@ -400,7 +412,7 @@ impl Core {
         let is_member = self.directory_of(messages.from_raft_id).is_some();
         for message in &messages.messages {
             if is_member && self.quorum.contradicts(message) {
-                self.fail(diverged(self.formation.node_id));
+                self.fail(diverged());
                 return Ok(());
             }
             self.quorum.step(message);
@@ -421,6 +433,10 @@ impl Core {
         let (ours, theirs) = (self.cluster_id(), &messages.cluster_id);
         if !ours.is_empty() && !theirs.is_empty() && ours != theirs {
             return Err(Rejection::OtherCluster);
+        }
+        let is_member = self.directory_of(messages.from_raft_id) == Some(messages.from_directory);
+        if !is_member && is_retired(self.image(), messages.from_directory) {
+            return Err(Rejection::OtherSender);
         }
         let (own, directory) = (self.formation.raft_id, self.formation.directory_id);
         let is_named = messages.to_directory == directory;
@@ -472,12 +488,14 @@ impl Core {
     /// Another voter rejects this node's messages: it knows another directory or incarnation.
     pub(crate) fn rejected(&mut self, by: BrokerId, rejection: Rejection) {
         match rejection {
+            Rejection::OtherSender if self.began_empty => self.await_replacement(by),
             Rejection::OtherSender => {
                 let (own, directory) = (self.formation.node_id, self.formation.directory_id);
                 let reason = format!(
-                    "node {by} knows another log directory of it than {directory}, so its disk was replaced or emptied. It \
-                     has forgotten how it voted and must not vote again. Give it back the log directory that it had; if that \
-                     is lost, `klamm cluster remove-voter {own}` at another node lets this one begin anew"
+                    "node {by} does not accept its log directory {directory}: another one has taken its place, or the \
+                     cluster was recovered without it. Start this node with empty log directories. If another one has \
+                     taken its place and this one is to count again: `klamm cluster remove-voter {own}`, start this \
+                     node, `klamm cluster add-voter {own}`"
                 );
                 self.fail(MetadataFailure::Forgotten(reason));
             }
@@ -488,6 +506,24 @@ impl Core {
             _ => {
                 tracing::warn!(node = %by, reason = %rejection, "messages to a voter of the quorum are refused")
             }
+        }
+    }
+
+    /// This node's disk was replaced. It has forgotten its votes, so it asks to join under a new Raft id.
+    fn await_replacement(&mut self, by: BrokerId) {
+        // The answer may be older than this node's admission.
+        if !self.image().cluster_id.is_empty() {
+            return;
+        }
+        self.is_disowned = true;
+        if self.ticks >= self.next_warning {
+            self.next_warning = self.ticks + WARNING_TICKS;
+            let own = self.formation.node_id;
+            tracing::warn!(
+                "node {by} knows another log directory of this node, whose disk is empty. It joins anew once a majority of \
+                 the voters runs without it, and no other process is node {own}. If it does not, `klamm cluster \
+                 remove-voter {own}` lets it in. If the majority is lost for good, run `klamm cluster recover` on a survivor"
+            );
         }
     }
 
@@ -590,6 +626,7 @@ impl Core {
             .for_each(|node| sessions.suspect(node));
         self.leading = Some(Leading {
             term,
+            since: self.ticks,
             decided,
             sessions,
             heard: BTreeMap::new(),
@@ -752,6 +789,12 @@ impl Core {
         }
     }
 
+    /// For how many ticks this leader has not heard from a member.
+    pub(crate) fn silent_ticks(&self, raft_id: u64) -> u64 {
+        let since = self.leading.as_ref().map_or(self.ticks, |leading| leading.since);
+        self.ticks - self.heard(raft_id).map_or(since, |heard| heard.last)
+    }
+
     /// Whether the image comes from a snapshot that is not durable yet. Until it is, the log is not written.
     pub(crate) fn installed(&self) -> bool {
         self.installed
@@ -824,12 +867,12 @@ fn failed() -> Refusal {
     )
 }
 
-fn diverged(own: BrokerId) -> MetadataFailure {
-    MetadataFailure::Forgotten(format!(
-        "the other voters have gone on from older backups than this node's. To keep their state: `klamm cluster \
-         remove-voter {own}`, then start this node with empty log directories. To keep this node's: restore the others \
-         again, start this node, and then the others one at a time"
-    ))
+fn diverged() -> MetadataFailure {
+    let advice = "the voters were restored from backups of different times, and the leader's log contradicts this node's. \
+                  To keep this node's state: stop the others, run `klamm cluster recover` on this node's directory, and \
+                  start them with empty log directories. To keep the leader's: start this node with empty log directories, \
+                  and set unclean.leader.election.enable=true for topics that stay offline";
+    MetadataFailure::Forgotten(advice.to_owned())
 }
 
 /// The members at the beginning of the log: from the image, else from the entry that formed the cluster, else from

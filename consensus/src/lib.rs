@@ -24,6 +24,7 @@ mod node;
 mod output;
 mod peers;
 mod quorum;
+mod recovery;
 mod refusal;
 mod replay;
 mod replay_error;
@@ -44,6 +45,7 @@ pub use node::{
 pub use output::{MetadataOutput, Question};
 pub use peers::{QuorumMessages, Rejection};
 pub use quorum::LogEntry;
+pub use recovery::{RETIRED_DIRECTORIES, Recovery, RecoveryError};
 pub use refusal::Refusal;
 pub use replay::replay;
 pub use replay_error::ReplayError;

@@ -12,6 +12,7 @@ use crate::image::{MetadataDelta, Voter};
 use crate::quorum::{Quorum, raft_id};
 use crate::random::Random;
 use crate::record::{QUORUM_LEARNS, QUORUM_REMOVED, QUORUM_VOTES, QuorumChanged};
+use crate::recovery::is_retired;
 use crate::refusal::Refusal;
 use crate::replay::replay;
 use crate::request::{ControllerResponse, NewMember};
@@ -19,6 +20,9 @@ use crate::snapshot::voter_record;
 
 /// Ticks between two requests to join.
 const ASK_TICKS: u64 = 20;
+/// A voter's disk counts as lost when its node comes with another one, and the leader has not heard from the old one for
+/// this many ticks. Until then, the newcomer may be a second process with the same id.
+const LOST_TICKS: u64 = 100;
 
 impl Core {
     /// Adds a node as a learner, or promotes a learner to voter.
@@ -39,6 +43,10 @@ impl Core {
         let id = member.node_id;
         let address = (member.host.detached(), member.port);
         let change = match (same, other) {
+            (None, _) if is_retired(self.decided(), member.directory_id) => refuse(
+                ErrorCode::DUPLICATE_VOTER,
+                format!("The cluster was recovered without this directory of node {id}."),
+            ),
             (Some(same), _) if has_moved(&same, &address) => Ok(Some(moved(&same, address))),
             (Some(same), _) if !same.is_learner || !member.wants_vote => Ok(None),
             (Some(same), _) if !self.quorum.is_caught_up(same.raft_id) => refuse(
@@ -46,6 +54,11 @@ impl Core {
                 format!("Node {id} does not have the whole log of the quorum yet."),
             ),
             (Some(same), _) => Ok(Some(change(QUORUM_VOTES, &same))),
+            // The other voters commit the removal without the lost one, so their majority has all that it acknowledged.
+            (None, Some(other)) if member.wants_vote && self.silent_ticks(other.raft_id) >= LOST_TICKS => {
+                tracing::warn!(node = %id, "a voter has come back with an empty disk, and joins anew");
+                Ok(Some(change(QUORUM_REMOVED, &other)))
+            }
             (None, Some(other)) if !other.is_learner => refuse(
                 ErrorCode::DUPLICATE_VOTER,
                 format!("Node {id} votes with directory {} already.", other.directory_id),

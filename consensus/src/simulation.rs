@@ -129,8 +129,6 @@ struct World {
     loss: u64,
     facts: Facts,
     next_token: u64,
-    /// A node that was restarted with an empty disk, and has not noticed yet.
-    replaced: Option<usize>,
     /// How many snapshots voters have fetched, and how often one had to remove entries that it had written.
     snapshots: u64,
     cuts: u64,
@@ -152,7 +150,6 @@ impl World {
             loss: 0,
             facts: Facts::default(),
             next_token: 0,
-            replaced: None,
             snapshots: 0,
             cuts: 0,
             trace: 0,
@@ -236,15 +233,7 @@ impl World {
             question,
             failure,
         } = node.drain();
-        if let Some(failure) = failure {
-            let (expected, reason) = (self.replaced == Some(number), failure.to_string());
-            assert!(
-                expected && reason.contains("its disk was replaced"),
-                "node {number}: {reason}"
-            );
-            self.replaced = None;
-            return;
-        }
+        assert!(failure.is_none(), "node {number}: {failure:?}");
         self.facts.committed(node.take_applied());
         self.cuts += std::mem::take(&mut node.cuts);
         // Only some, as each check reads all topics.
@@ -716,15 +705,25 @@ fn a_node_whose_disk_was_emptied_does_not_vote_again() {
         world.crash(wiped);
         let kept = (world.hosts[wiped].fs.clone(), world.hosts[wiped].directory_id);
         (world.hosts[wiped].fs, world.hosts[wiped].directory_id) = (empty_disk(), Uuid([7; 16]));
-        world.replaced = Some(wiped);
         world.start(wiped);
         // One more node is down: two of three could elect a leader, but one of these has lost its state.
         let gone = (wiped + 1) % 3;
         world.crash(gone);
+        let term = world.facts.leaders.keys().last().copied();
         (0..2_000).for_each(|_| world.step());
         assert_eq!(
-            world.replaced, None,
-            "node {wiped} takes part as if nothing had happened"
+            world.facts.leaders.keys().last().copied(),
+            term,
+            "node {wiped} has voted"
+        );
+        assert!(
+            world.hosts[wiped]
+                .node
+                .as_ref()
+                .unwrap()
+                .image()
+                .cluster_id
+                .is_empty()
         );
         (world.hosts[wiped].fs, world.hosts[wiped].directory_id) = kept;
         world.hosts[wiped].node = None;
@@ -761,28 +760,51 @@ fn voters_come_and_go_while_the_quorum_works() {
 }
 
 #[test]
-fn a_voter_with_another_disk_votes_again_once_the_old_one_is_given_up() {
-    let mut world = World::new(3, 3);
-    world.heal();
-    // The second time, the settings name former voters, and one node loses its disk again.
-    for (lost, directory) in [(1, 7), (2, 8), (1, 9)] {
-        world.crash(lost);
-        let old = world.removal(lost);
-        (world.hosts[lost].fs, world.hosts[lost].directory_id) = (empty_disk(), Uuid([directory; 16]));
-        // The node starts before it was removed, and learns that it has lost its votes.
-        world.replaced = Some(lost);
-        world.start(lost);
-        (0..2_000).for_each(|_| world.step());
-        assert_eq!(world.replaced, None, "it takes part as if nothing had happened");
-        world.hosts[lost].node = None;
-        world.insist(&old);
+fn a_voter_with_another_disk_votes_again_by_itself() {
+    for seed in seeds(3) {
+        let mut world = World::new(seed, 3);
         world.heal();
-        let votes_again = (0..5_000).any(|_| {
-            world.step();
-            world.voters() == [0, 1, 2]
-        });
-        let image = world.facts.images.last().expect("it is formed");
-        assert!(votes_again, "it has no vote: {:?}", image.voters);
-        world.heal();
+        // The second time, the settings name former voters, and one node loses its disk again.
+        for (lost, directory) in [(1, 7), (2, 8), (1, 9)] {
+            let directory = Uuid([directory; 16]);
+            world.crash(lost);
+            (world.hosts[lost].fs, world.hosts[lost].directory_id) = (empty_disk(), directory);
+            world.start(lost);
+            world.loss = 5;
+            let votes_again = (0..20_000).any(|_| {
+                world.step();
+                if world.random.below(1_500) == 0 {
+                    let number = world.some_node();
+                    world.crash(number);
+                    world.start(number);
+                }
+                let mut voters = world.facts.images.last().expect("it is formed").voters.iter();
+                voters.any(|voter| voter.directory_id == directory && !voter.is_learner)
+            });
+            assert!(votes_again, "seed {seed}: node {lost} has no vote");
+            world.heal();
+            assert_eq!(world.voters(), [0, 1, 2]);
+        }
     }
+}
+
+#[test]
+fn a_second_process_with_the_id_of_a_living_voter_does_not_replace_it() {
+    let mut world = World::new(4, 3);
+    world.heal();
+    let before = Arc::clone(&world.facts.images.last().unwrap().voters);
+    for _ in 0..30 {
+        for (asked, id) in (0..3).flat_map(|asked| (0..3).map(move |id| (asked, id))) {
+            let second = ControllerRequest::JoinQuorum(NewMember {
+                node_id: BrokerId(id),
+                directory_id: Uuid([7; 16]),
+                host: "elsewhere".into(),
+                port: 9093,
+                wants_vote: true,
+            });
+            world.request(asked, second, Asked::Any);
+        }
+        (0..100).for_each(|_| world.step());
+    }
+    assert_eq!(world.facts.images.last().unwrap().voters, before);
 }

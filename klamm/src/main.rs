@@ -4,6 +4,7 @@
 //! broker, `admin` serves its metrics and health, `parts` starts the platform parts, `doctor` finds problems,
 //! `handover` takes over Kafka's data directory, `memory` returns unused memory, `operator` runs clusters on
 //! Kubernetes, `print` shows settings, and `mistyped` suggests corrections for invalid command lines.
+//! `recover` rescues a cluster that has lost its majority.
 //! `klamm_cli` has the commands for running clusters, and `klamm_broker::config` defines the settings.
 
 mod admin;
@@ -19,17 +20,19 @@ mod mistyped;
 mod operator;
 mod parts;
 mod print;
+mod recover;
 mod settings;
 mod traces;
 mod written;
 
 use std::process::ExitCode;
 
-use clap::{CommandFactory, Parser, Subcommand};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use klamm_broker::router::SERVED;
 use klamm_cli::ServedApi;
 
 use self::broker::Run;
+use self::recover::Recover;
 
 /// A Kafka-compatible broker in one binary.
 ///
@@ -92,7 +95,12 @@ fn main() -> ExitCode {
     if let Some(result) = klamm_cli::run_script(std::env::args_os()) {
         return exit_code(result);
     }
-    let cli = Cli::try_parse().unwrap_or_else(|error| mistyped::refuse(&error));
+    let matches = Recover::add_to(Cli::command()).try_get_matches();
+    let matches = matches.unwrap_or_else(|error| mistyped::refuse(&error));
+    if let Some(recover) = Recover::of(&matches) {
+        return exit_code(recover.run());
+    }
+    let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| mistyped::refuse(&error));
     let result = match cli.command {
         Some(Command::Tool(command)) => command.run(&served_apis()),
         Some(Command::Doctor(arguments)) => klamm_cli::run(doctor::run(arguments)),
@@ -108,7 +116,9 @@ fn main() -> ExitCode {
         Some(Command::Connect(arguments)) => klamm_cli::run(parts::run_alone(&parts::CONNECT, arguments)),
         #[cfg(feature = "operator")]
         Some(Command::Operator(arguments)) => klamm_cli::run(operator::run(arguments)),
-        Some(Command::Completions { shell }) => print::completions(shell, &mut Cli::command()),
+        Some(Command::Completions { shell }) => {
+            print::completions(shell, &mut Recover::add_to(Cli::command()))
+        }
         Some(Command::Version) => {
             println!("klamm {}", env!("CARGO_PKG_VERSION"));
             Ok(())

@@ -7,7 +7,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use klamm_consensus::{
-    FirstVoter, MetadataFollower, MetadataImage, MetadataNode, MetadataOptions, TopicDefaults,
+    ConfigResource, FirstVoter, MetadataFollower, MetadataImage, MetadataNode, MetadataOptions,
+    RETIRED_DIRECTORIES, TopicDefaults,
 };
 use klamm_protocol::Str;
 use klamm_protocol::ids::{BrokerId, TopicId};
@@ -58,7 +59,7 @@ pub enum StartError {
     #[error(
         "{path} belongs to a cluster whose controllers are {known}, and controller.quorum.voters names {named}: name the \
          same, or another directory in log.dirs. A broker that has run alone becomes the first of several with \
-         klamm.cluster.grow=true; one of several cannot go on alone"
+         klamm.cluster.grow=true; one of several goes on alone only after `klamm cluster recover`"
     )]
     OtherVoters {
         /// The directory of the metadata log.
@@ -282,7 +283,7 @@ fn own_address(config: &BrokerConfig) -> Option<(Str, u16)> {
 }
 
 /// Refuses to start if a single node was made one of several, or the other way round: it would not know the other
-/// voters, or would decide without them. With `klamm.cluster.grow`, a single node may become one of several: the others
+/// voters, or would decide without them. With `klamm.cluster.grow`, or after a recovery, a single node may become one of several: the others
 /// then join its quorum. In a cluster, the voters in the metadata count, and the settings name those that may become
 /// voters.
 fn check_voters(config: &BrokerConfig, image: &MetadataImage) -> Result<(), StartError> {
@@ -291,7 +292,10 @@ fn check_voters(config: &BrokerConfig, image: &MetadataImage) -> Result<(), Star
         true => [config.node_id].into(),
         false => config.cluster.voters.iter().map(|voter| voter.id).collect(),
     };
-    if known.is_empty() || known == named || (config.cluster.may_grow && known.is_subset(&named)) {
+    let of_all = image.configs(&ConfigResource::Broker(None));
+    let was_recovered = of_all.is_some_and(|configs| configs.contains_key(RETIRED_DIRECTORIES));
+    let may_grow = config.cluster.may_grow || was_recovered;
+    if known.is_empty() || known == named || (may_grow && known.is_subset(&named)) {
         return Ok(());
     }
     if known.len() > 1 && named.len() > 1 {

@@ -306,6 +306,7 @@ fn every_valid_broker_value_is_valid_for_topics_that_inherit_it() {
 const NOT_IN_BROKER_CONFIG: &[&str] = &[
     // The controller reads these from the metadata.
     "klamm.drained.brokers",
+    "klamm.retired.directories",
     "unclean.leader.election.enable",
     // The binary reads these at its start.
     "klamm.admin.listeners",

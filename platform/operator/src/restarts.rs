@@ -73,8 +73,8 @@ pub fn plan(
     let Some(last) = outdated().max_by_key(|member| member.id) else {
         let id = members.iter().find(|member| member.is_outdated())?.id;
         return Some(format!(
-            "broker {id} is a controller on ephemeral storage, and would not start again: delete its pod and run \
-             `klamm cluster remove-voter {id}`"
+            "broker {id} is a controller on ephemeral storage, and loses its vote for a while when it restarts: delete its \
+             pod while the others are ready, and `klamm cluster` lists at least three voters"
         ));
     };
     let mut missing = behind.cloned().unwrap_or_default();
@@ -120,7 +120,7 @@ impl Member<'_> {
         })
     }
 
-    /// A voter that comes back with an empty disk exits: it must not vote a second time.
+    /// A voter that comes back with an empty disk has lost its votes, and joins again only through a majority of the others.
     fn would_lose_its_votes(&self) -> bool {
         let mut voters = self.pool.annotation(VOTERS).unwrap_or_default().split(',');
         self.pool.json["spec"]["volumeClaimTemplates"][0].is_null()

@@ -30,20 +30,11 @@ def test_a_voter_whose_disk_is_lost_is_replaced():
         lost = cluster.nodes[3]
         lost.kill9()
         shutil.rmtree(lost.log_dir)
-        # It starts, learns that it has forgotten its votes, and ends.
-        try:
-            lost.start()
-        except RuntimeError:
-            pass
-        lost.process.wait(60)
-        assert "klamm cluster remove-voter 3" in lost.log.read_text()
-
-        command = [brokers.klamm_binary(), "cluster", "--bootstrap", cluster.nodes[1].bootstrap, "remove-voter", "3"]
-        subprocess.run(command, check=True, timeout=60)
+        eventually(lambda: in_sync() == 2, "its replicas out of sync", 60)
         lost.start()
         eventually(lambda: in_sync() == 3, "three replicas in sync again", 60)
 
-        command[2:] = ["--bootstrap", cluster.nodes[1].bootstrap, "--format", "json"]
+        command = [brokers.klamm_binary(), "cluster", "--bootstrap", cluster.nodes[1].bootstrap, "--format", "json"]
         eventually(lambda: len(json.loads(subprocess.check_output(command, timeout=60))["voters"]) == 3, "three voters")
         # Its vote counts: with it and one other, topics are made.
         cluster.nodes[1].kill9()

@@ -208,6 +208,12 @@ impl Host {
         self.fs = MemoryFs::new();
     }
 
+    /// The disk, for an operator's commands while the broker is down.
+    #[cfg(test)]
+    pub fn disk(&mut self) -> &mut MemoryFs {
+        &mut self.fs
+    }
+
     /// Whether clients can connect.
     pub fn is_listening(&self) -> bool {
         self.running.as_ref().is_some_and(|running| running.listening)

@@ -99,6 +99,11 @@ impl Line {
         match &mut self.connection {
             None => {
                 let (to, for_nodes) = settings::host_at(call.to.port);
+                let is_former = |(host, name): &(HostId, &str)| *host == to && *call.to.host == **name;
+                if for_nodes && world.former_names.iter().any(is_former) {
+                    // Nothing answers there, so the request times out.
+                    return None;
+                }
                 self.connection = Some(Connection {
                     link: world.connect(Opener::Broker(from), to, for_nodes),
                     core: Core::new("klamm-broker".into()),

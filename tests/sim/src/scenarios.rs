@@ -5,6 +5,7 @@
 
 mod compaction;
 mod isolation;
+mod rescue;
 
 use std::cell::Cell;
 use std::rc::Rc;

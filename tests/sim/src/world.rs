@@ -10,6 +10,7 @@ use std::rc::Rc;
 
 use crate::checker::Checker;
 use crate::event::Event;
+use crate::ids::HostId;
 use crate::network::Network;
 use crate::random::Random;
 use crate::trace::Trace;
@@ -34,6 +35,8 @@ pub struct World {
     pub calm: bool,
     /// The number of brokers.
     pub brokers: usize,
+    /// Host names at which a controller no longer answers.
+    pub(crate) former_names: Vec<(HostId, &'static str)>,
 }
 
 /// A reference to the world.
@@ -57,6 +60,7 @@ impl Shared {
             network: Network::default(),
             calm: false,
             brokers: 1,
+            former_names: Vec::new(),
         })))
     }
 

@@ -33,6 +33,10 @@ pub(super) const SETTINGS: &[Setting] = &[
         "Whether default.replication.factor is 3 and min.insync.replicas is 2 where they are not set. A cluster that is formed \
          with three or more voters switches it on for all brokers, unless it is set.",
     ),
+    list("klamm.retired.directories", "").cluster_wide().doc(
+        "Ids of the log directories of voters that `klamm cluster recover` has given up. A node with one of them is refused. \
+         Only the value that is set for all brokers while they run counts.",
+    ),
     boolean("klamm.balance.enable", "false").cluster_wide().doc(
         "Whether the cluster moves replicas by itself, so that racks, bytes and leaders are balanced. `klamm cluster \
          balance` shows what would move.",

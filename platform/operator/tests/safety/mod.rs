@@ -97,7 +97,7 @@ fn no_controller_on_ephemeral_storage_is_restarted() {
         restarted(&mut place, |place| place.image = "klamm:next"),
         [false; 3]
     );
-    assert!(said(&place, Kind::Kafka, "mine").contains("remove-voter 0"));
+    assert!(said(&place, Kind::Kafka, "mine").contains("broker 0 is a controller on ephemeral storage"));
 }
 
 #[test]

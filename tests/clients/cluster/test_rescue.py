@@ -1,0 +1,182 @@
+"""Accidents of operators: other addresses, a lost majority, and backups of different times."""
+
+import contextlib
+import json
+import os
+import shutil
+import subprocess
+
+import pytest
+from confluent_kafka import Producer
+from confluent_kafka.admin import AdminClient, NewTopic
+from nodes import Cluster
+from numbered import read_all
+
+import broker as brokers
+from client import eventually
+
+pytestmark = pytest.mark.skipif(
+    bool(os.environ.get("KLAMM_BOOTSTRAP") or os.environ.get("KLAMM_AGAINST")), reason="it needs brokers of its own"
+)
+
+
+@pytest.fixture
+def cluster():
+    """Three nodes with thirty records. A busy machine must take no replica out of sync."""
+    made = Cluster(**{"broker.session.timeout.ms": 9000})
+    try:
+        assert klamm(made.nodes[1], "topic create events --partitions 3 --config min.insync.replicas=3").returncode == 0
+        write(made, range(30))
+        yield made
+    finally:
+        print(*(text[-3000:] for text in made.said().values()), sep="\n")
+        made.remove()
+
+
+def klamm(node, words):
+    command = [brokers.klamm_binary(), *words.split(), "--bootstrap", node.bootstrap]
+    return subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
+
+
+def recover(node, *options):
+    command = [brokers.klamm_binary(), "cluster", "recover", node.log_dir, *options]
+    return subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
+
+
+def write(cluster, numbers):
+    """All three nodes have these records afterwards."""
+    producer, errors = Producer({"bootstrap.servers": cluster.bootstrap, "enable.idempotence": True}), []
+    for number in numbers:
+        producer.produce("events", str(number), partition=number % 3, on_delivery=lambda error, _: errors.append(error))
+    assert producer.flush(120) == 0 and not any(errors), errors
+
+
+def holds(cluster, numbers):
+    assert sorted(number for number, _ in read_all(cluster.bootstrap, "events")) == [*numbers]
+
+
+def wait_for_voters(node):
+    def voters():
+        shown = klamm(node, "cluster --format json")
+        return json.loads(shown.stdout)["voters"] if shown.returncode == 0 else []
+
+    eventually(lambda: len(voters()) == 3, "three voters", 120)
+
+
+def create_once_it_is_possible(node, topic):
+    def exists():
+        done = klamm(node, f"topic create {topic} --replication-factor 1")
+        return done.returncode == 0 or "exists" in done.stderr
+
+    eventually(exists, "a majority", 120)
+
+
+def kill(*nodes):
+    for node in nodes:
+        node.process.kill()
+    for node in nodes:
+        node.process.wait()
+
+
+def last_words(node):
+    """Starts a node that has to end by itself."""
+    with contextlib.suppress(RuntimeError):
+        node.start()
+    assert node.process.wait(120) == 1
+    return node.said_since_start().splitlines()[-1]
+
+
+def test_a_cluster_starts_at_other_ports(cluster):
+    kill(*cluster.nodes.values())
+    ports = {id: brokers.quiet_port() for id in cluster.nodes}
+    for id, node in cluster.nodes.items():
+        node.port = brokers.quiet_port()
+        node.settings["listeners"] = f"PLAINTEXT://127.0.0.1:{node.port},CONTROLLER://127.0.0.1:{ports[id]}"
+        node.settings["controller.quorum.voters"] = ",".join(f"{id}@127.0.0.1:{port}" for id, port in ports.items())
+        node.start()
+    write(cluster, range(30, 60))
+    holds(cluster, range(60))
+
+
+def test_a_survivor_is_recovered_and_the_old_disks_stay_out(cluster):
+    survivor, *lost = cluster.nodes.values()
+    assert klamm(survivor, "topic create single --partitions 3 --replication-factor 1").returncode == 0
+    assert "stop it first" in recover(survivor, "--execute").stderr
+    kill(*cluster.nodes.values())
+
+    def contents():
+        return {file: file.read_bytes() for file in survivor.log_dir.rglob("*") if file.is_file()}
+
+    before = contents()
+    shown = recover(survivor).stdout
+    assert "nodes 2, 3" in shown and "2 partitions have no surviving replica, and stay offline:\n  single: " in shown
+    assert "is a majority" in recover(survivor, "--keep", "2", "--execute").stderr
+    assert contents() == before
+    assert recover(survivor, "--execute").returncode == 0
+    survivor.start()
+
+    for node in lost:
+        assert "Start this node with empty log directories" in last_words(node)
+    for node in lost:
+        shutil.rmtree(node.log_dir)
+        node.start()
+    write(cluster, range(30, 60))
+    holds(cluster, range(60))
+    wait_for_voters(survivor)
+
+
+def test_a_second_survivor_keeps_its_replicas():
+    made = Cluster(4, **{"broker.session.timeout.ms": 9000})
+    try:
+        first, second, *_ = made.nodes.values()
+        assert klamm(first, "topic create events --partitions 3 --replication-factor 4").returncode == 0
+        write(made, range(30))
+        kill(*made.nodes.values())
+        assert "nodes 3, 4" in recover(first, "--keep", "2", "--execute").stdout
+        first.start()
+        second.start()
+        eventually(lambda: klamm(first, "cluster add-voter 2").returncode == 0, "a vote for the second", 120)
+        write(made, range(30, 60))
+        holds(made, range(60))
+    finally:
+        made.remove()
+
+
+def test_the_node_with_the_newest_backup_ends_and_its_advice_keeps_all_records(cluster):
+    *older, newest = cluster.nodes.values()
+    kill(*cluster.nodes.values())
+    for node in older:
+        shutil.copytree(node.log_dir, node.dir / "backup")
+    # The three go on in a later term, with entries that the backups lack.
+    for node in cluster.nodes.values():
+        node.start()
+    write(cluster, range(30, 60))
+    admin = AdminClient({"bootstrap.servers": cluster.bootstrap})
+    for created in admin.create_topics([NewTopic(f"newer-{number}", 1, 1) for number in range(200)], operation_timeout=60).values():
+        created.result(120)
+    # This file says how much of the log is committed, and is written a moment later.
+    state = newest.log_dir / "klamm-metadata/quorum-state"
+    before = state.read_bytes()
+    assert klamm(newest, "topic create last").returncode == 0
+    eventually(lambda: state.read_bytes() != before, "the committed entries on the disk", 60)
+    kill(*cluster.nodes.values())
+    for node in older:
+        shutil.rmtree(node.log_dir)
+        (node.dir / "backup").rename(node.log_dir)
+        node.settings["broker.session.timeout.ms"] = 3000
+    # Each start is a term. The newest node would take the leadership if its own were later.
+    for number in range(3):
+        kill(*older)
+        for node in older:
+            node.start()
+        create_once_it_is_possible(older[0], f"later-{number}")
+
+    assert "klamm cluster recover" in last_words(newest)
+    kill(*older)
+    assert recover(newest, "--execute").returncode == 0
+    newest.start()
+    for node in older:
+        shutil.rmtree(node.log_dir)
+        node.start()
+    write(cluster, range(60, 90))
+    holds(cluster, range(90))
