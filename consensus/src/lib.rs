@@ -24,6 +24,7 @@ mod node;
 mod output;
 mod peers;
 mod quorum;
+mod recovery;
 mod refusal;
 mod replay;
 mod replay_error;
@@ -31,7 +32,7 @@ mod snapshot;
 
 pub use applied::{MetadataFailure, Published};
 pub use beginning::{Beginning, BeginningError};
-pub use controller::{ConfigRules, MIRROR_SOURCE, PRODUCER_ID_REGION, TopicDefaults};
+pub use controller::{ConfigRules, MIRROR_SOURCE, PRODUCER_ID_REGION, SAFE_DEFAULTS, TopicDefaults};
 pub use download::SnapshotQuestion;
 pub use follower::{LogAnswer, LogContent, MetadataFollower};
 pub use image::{
@@ -44,6 +45,7 @@ pub use node::{
 pub use output::{MetadataOutput, Question};
 pub use peers::{QuorumMessages, Rejection};
 pub use quorum::LogEntry;
+pub use recovery::{RETIRED_DIRECTORIES, Recovery, RecoveryError};
 pub use refusal::Refusal;
 pub use replay::replay;
 pub use replay_error::ReplayError;

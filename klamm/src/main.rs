@@ -4,6 +4,7 @@
 //! broker, `admin` serves its metrics and health, `parts` starts the platform parts, `doctor` finds problems,
 //! `dev` runs throw-away clusters, `handover` takes over Kafka's data directory, `memory` returns unused memory,
 //! `operator` runs clusters on Kubernetes, `print` shows settings, and `mistyped` corrects invalid command lines.
+//! `recover` rescues a cluster that has lost its majority.
 //! `klamm_cli` has the commands for running clusters, and `klamm_broker::config` defines the settings.
 
 mod admin;
@@ -20,6 +21,7 @@ mod mistyped;
 mod operator;
 mod parts;
 mod print;
+mod recover;
 mod settings;
 mod traces;
 mod written;
@@ -32,6 +34,7 @@ use klamm_broker::router::SERVED;
 use klamm_cli::ServedApi;
 
 use self::broker::Run;
+use self::recover::Recover;
 
 /// A Kafka-compatible broker in one binary.
 ///
@@ -102,10 +105,14 @@ fn main() -> ExitCode {
     if let Some(result) = klamm_cli::run_script(std::env::args_os()) {
         return exit_code(result);
     }
-    let cli = match parse() {
-        Ok(cli) => cli,
+    let matches = match parse() {
+        Ok(matches) => matches,
         Err(failure) => return exit_code(Err(failure.in_words())),
     };
+    if let Some(recover) = Recover::of(&matches) {
+        return exit_code(recover.run());
+    }
+    let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| mistyped::refuse(&error));
     let result = match cli.command {
         Some(Command::Dev(arguments)) => klamm_cli::run(dev::run(arguments)),
         Some(Command::Tool(command)) => command.run(&served_apis()),
@@ -139,7 +146,7 @@ fn main() -> ExitCode {
 
 /// All commands with their arguments. Profiles are for tools: a server's cluster does not change with the user's.
 fn commands() -> clap::Command {
-    Cli::command().mut_subcommands(
+    Recover::add_to(Cli::command()).mut_subcommands(
         |command| match klamm_cli::Command::has_subcommand(command.get_name()) {
             true => klamm_cli::with_profile(command),
             false => command,
@@ -148,7 +155,7 @@ fn commands() -> clap::Command {
 }
 
 /// Parses the command line, with the addresses of its profile.
-fn parse() -> Result<Cli, klamm_cli::Failure> {
+fn parse() -> Result<clap::ArgMatches, klamm_cli::Failure> {
     let read = |all: &mut clap::Command| {
         let matches = all.try_get_matches_from_mut(std::env::args_os());
         matches.unwrap_or_else(|error| mistyped::refuse(&error))
@@ -172,7 +179,7 @@ fn parse() -> Result<Cli, klamm_cli::Failure> {
             matches = read(&mut commands());
         }
     }
-    Ok(Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()))
+    Ok(matches)
 }
 
 fn exit_code(result: Result<(), String>) -> ExitCode {
