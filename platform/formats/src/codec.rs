@@ -145,6 +145,20 @@ impl Codec {
         })
     }
 
+    /// The same codec for writing the message with this name. Other languages have only one type.
+    ///
+    /// # Errors
+    /// If the file has no such message.
+    pub fn choose(&self, name: &str) -> Result<Codec, String> {
+        let Language::Protobuf(messages, shape) = &self.0 else {
+            return Ok(self.clone());
+        };
+        let chosen = messages
+            .choose(name)
+            .ok_or_else(|| format!("the schema has no message {name}"))?;
+        Ok(Codec(Language::Protobuf(chosen, *shape)))
+    }
+
     /// The language of the schema.
     pub fn language(&self) -> SchemaType {
         match self.0 {

@@ -89,3 +89,13 @@ def test_a_script_runs_as_people_write_it_and_a_mistake_has_its_line(broker, url
     for mistake in ("SELECT 'O'Brien';", "SET 'auto.offset.reset' = 'earlyest';", "SET 'a' 'b';", "SELECT FROM;"):
         failed = run(f"SET 'auto.offset.reset' = 'earliest';\n\n{mistake}\n")
         assert failed.returncode != 0 and b"line 3:" in failed.stderr, failed.stderr
+
+
+def test_a_message_is_chosen_by_its_name(url, registry):
+    register(registry, "second-value", 'syntax = "proto3"; package shop; message A { string id = 1; } message B { sint32 n = 1; }', "PROTOBUF")
+    client, named = KSQLAPI(url), "kafka_topic='second', partitions=1, value_format='PROTOBUF', value_schema_full_name"
+    client.ksql(f"CREATE STREAM second WITH ({named}='shop.B'); INSERT INTO second VALUES (-3);")
+    assert KSQLdbClient(url).query_sync("SELECT n FROM second;")[1:] == [[-3]]
+    assert requests.get(f"{registry}/subjects/second-value/versions").json() == [1]
+    with pytest.raises(KSQLError, match="no message shop.C"):
+        client.ksql(f"CREATE STREAM third WITH ({named}='shop.C');")

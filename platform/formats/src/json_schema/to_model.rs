@@ -219,15 +219,40 @@ impl<'a> Mapper<'a> {
             .filter_map(|name| name.1.text())
             .collect();
         self.left = self.left.saturating_sub(required.len());
-        let mut fields = Vec::new();
-        let mut names = std::collections::BTreeSet::new();
-        for Part(document, json) in all {
+        // Properties that only some values have are fields too.
+        let mut conditional = Vec::new();
+        for part in &all {
+            let choices = ["oneOf", "anyOf"].into_iter().flat_map(|name| part.list(name));
+            for choice in choices.chain(["then", "else"].into_iter().filter_map(|name| part.get(name))) {
+                self.left = self.left.saturating_sub(1);
+                conditional.extend(self.conjunction(choice));
+            }
+        }
+        let mut fields: Vec<(usize, (String, Arc<Schema>))> = Vec::new();
+        let mut places = std::collections::BTreeMap::new();
+        let parts = all
+            .into_iter()
+            .map(|part| (part, false))
+            .chain(conditional.into_iter().map(|part| (part, true)));
+        for (Part(document, json), is_conditional) in parts {
             for (name, property) in json.get("properties").and_then(Json::members).unwrap_or_default() {
-                if !names.insert(name) {
-                    continue;
+                if self.left == 0 {
+                    return any();
                 }
                 let index = property.get("connect.index").and_then(Json::whole::<usize>);
                 let mut schema = self.schema(Part(document, property), 0);
+                let (place, first, was_conditional) =
+                    *places
+                        .entry(name)
+                        .or_insert((fields.len(), property, is_conditional));
+                if let Some((_, (_, known))) = fields.get_mut(place) {
+                    // A second description mostly narrows the first. If it may add to it, only JSON has all of the value.
+                    let is_simple = !matches!(schema.kind, Kind::Struct(_) | Kind::Array(_) | Kind::Map(..));
+                    if first != property && (!is_simple || (was_conditional && schema.kind != known.kind)) {
+                        *known = Arc::new(any());
+                    }
+                    continue;
+                }
                 if !schema.optional && index.is_none() && !required.contains(name.as_str()) {
                     schema = schema.optional(true).marked(mark::ABSENT);
                 }

@@ -14,7 +14,7 @@ use prost_reflect::{DescriptorPool, DynamicMessage, FileDescriptor, MessageDescr
 use prost_types::{DescriptorProto, UninterpretedOption};
 
 use super::to_model::{Model, Shape};
-use super::{NAME, Schema, values};
+use super::{NAME, Schema, custom, values};
 use crate::data::{self, Value};
 use crate::fault::Fault;
 use crate::json::{self, Json};
@@ -23,12 +23,16 @@ use crate::mapping::Mapping;
 /// How deep types may be nested.
 const DEPTH_MAX: u64 = 32;
 
+const META: &str = "confluent/meta.proto";
+
 const NO_MESSAGE: &str = "the file has no message";
 
 /// Decodes and encodes the values of a schema.
 #[derive(Clone, Debug)]
 pub struct Messages {
     file: FileDescriptor,
+    /// The message that is written, and that is the root of the mappings: the first one, unless another was chosen.
+    chosen: Option<MessageDescriptor>,
     /// One for each shape, made when it is needed.
     models: Arc<[OnceLock<Model>; 4]>,
 }
@@ -39,19 +43,67 @@ impl Schema {
     /// # Errors
     /// If its types are inconsistent.
     pub fn messages(&self) -> Result<Messages, String> {
-        let mut pool = DescriptorPool::new();
-        let mut own = self.resolved.clone();
-        own.message_type.iter_mut().for_each(interpret_packed);
-        let files = self.imports.iter().cloned().chain([own]);
-        pool.add_file_descriptor_protos(files)
-            .map_err(|error| error.to_string())?;
-        pool.get_file_by_name(NAME)
-            .map(|file| Messages {
-                file,
-                models: Arc::default(),
-            })
-            .ok_or_else(|| "the file itself is missing".to_owned())
+        // Custom options need no definition. Only Confluent's own, which has the scale of a decimal, changes a value.
+        let mut bare = self.resolved.clone();
+        custom::remove(&mut bare);
+        bare.message_type.iter_mut().for_each(interpret_packed);
+        let (mut own, mut imports) = (bare.clone(), self.imports.clone());
+        let mut has_meta = false;
+        for (message, written) in own.message_type.iter_mut().zip(&self.resolved.message_type) {
+            has_meta |= restore_meta(message, written);
+        }
+        if has_meta && !own.dependency.iter().any(|import| import == META) {
+            own.dependency.push(META.to_owned());
+            let more = super::parse(&format!("import \"{META}\";"), &[])?.imports;
+            imports.extend(
+                more.into_iter()
+                    .filter(|file| self.imports.iter().all(|known| known.name != file.name)),
+            );
+        }
+        let file = |imports: Vec<_>, own| {
+            let mut pool = DescriptorPool::new();
+            pool.add_file_descriptor_protos(imports.into_iter().chain([own]))
+                .map_err(|error| error.to_string())?;
+            pool.get_file_by_name(NAME)
+                .ok_or_else(|| "the file itself is missing".to_owned())
+        };
+        let file = file(imports, own).or_else(|_| file(self.imports.clone(), bare))?;
+        let chosen = file.messages().next();
+        Ok(Messages {
+            file,
+            chosen,
+            models: Arc::default(),
+        })
     }
+}
+
+/// Puts the option `confluent.field_meta` back; returns whether any field has it.
+fn restore_meta(message: &mut DescriptorProto, written: &DescriptorProto) -> bool {
+    let mut has_meta = false;
+    for (field, written) in message.field.iter_mut().zip(&written.field) {
+        for option in written
+            .options
+            .iter()
+            .flat_map(|options| &options.uninterpreted_option)
+        {
+            if option
+                .name
+                .first()
+                .is_some_and(|name| name.name_part.trim_start_matches('.') == "confluent.field_meta")
+            {
+                field
+                    .options
+                    .get_or_insert_default()
+                    .uninterpreted_option
+                    .push(option.clone());
+                has_meta = true;
+            }
+        }
+    }
+    for (nested, written) in message.nested_type.iter_mut().zip(&written.nested_type) {
+        has_meta |= restore_meta(nested, written);
+    }
+    has_meta
 }
 
 /// The pool decides how an array is written before it interprets options.
@@ -119,13 +171,13 @@ impl Messages {
         crate::json_schema::from_model(&mapping.tree(mapping.root()).ok()?, true).ok()
     }
 
-    /// The file in the model, with its first message as the root.
+    /// The file in the model, with its first or the chosen message as the root.
     pub fn mapping(&self, shape: Shape) -> &Mapping {
         &self.model(shape).mapping
     }
 
     fn model(&self, shape: Shape) -> &Model {
-        self.models[shape as usize].get_or_init(|| Model::of(&self.file, shape))
+        self.models[shape as usize].get_or_init(|| Model::of(&self.file, self.chosen.as_ref(), shape))
     }
 
     /// Decodes a message of this file, without indexes in front. Returns its schema in the mapping too.
@@ -147,20 +199,45 @@ impl Messages {
         Ok((schema, values::read(model, schema, &message, bytes.len())?))
     }
 
-    /// Appends a value of the file's first message, with its index in front.
+    /// Appends a value of the first or the chosen message, with its indexes in front.
     ///
     /// # Errors
     /// Names the value that does not fit the schema.
     pub fn encode(&self, shape: Shape, value: &Value, out: &mut Vec<u8>) -> Result<(), Fault> {
         let model = self.model(shape);
-        let message = values::message(
-            model,
-            &self.first().ok_or(NO_MESSAGE)?,
-            model.mapping.root(),
-            value,
-        )?;
-        out.push(0);
+        let kind = self.chosen.as_ref().ok_or(NO_MESSAGE)?;
+        let message = values::message(model, kind, model.mapping.root(), value)?;
+        // A path has the number of a field of the descriptor before each index.
+        match kind.path() {
+            [_, 0] => out.push(0),
+            path => {
+                let indexes = path
+                    .iter()
+                    .skip(1)
+                    .step_by(2)
+                    .map(|index| index.unsigned_abs().into());
+                for number in std::iter::once(path.len() as u64 / 2).chain(indexes) {
+                    prost::encoding::encode_varint(number * 2, out);
+                }
+            }
+        }
         message.encode(out).map_err(|error| error.to_string().into())
+    }
+
+    /// The same file for writing the message with this name, with or without the package; `None` if it has none.
+    pub fn choose(&self, name: &str) -> Option<Messages> {
+        let find = |name: &str| {
+            self.file
+                .parent_pool()
+                .get_message_by_name(name)
+                .filter(|kind| kind.parent_file() == self.file)
+        };
+        let chosen = find(name).or_else(|| find(&format!("{}.{name}", self.file.package_name())))?;
+        Some(Messages {
+            file: self.file.clone(),
+            chosen: Some(chosen),
+            models: Arc::default(),
+        })
     }
 
     /// The file's first message.

@@ -40,14 +40,12 @@ pub enum Slot {
 }
 
 impl Model {
-    pub fn of(file: &FileDescriptor, shape: Shape) -> Model {
+    pub fn of(file: &FileDescriptor, root: Option<&MessageDescriptor>, shape: Shape) -> Model {
         let records = Records::new();
         let mut mapper = Mapper { shape, records };
         let mut mention = |kind: &MessageDescriptor| mapper.records.mention(kind.full_name().to_owned());
         let mut waiting: Vec<_> = file.messages().collect();
-        let root = waiting
-            .first()
-            .map_or_else(|| Schema::of_fields([]), &mut mention);
+        let root = root.map_or_else(|| Schema::of_fields([]), &mut mention);
         let mut messages = BTreeMap::new();
         while let Some(kind) = waiting.pop() {
             messages.insert(kind.full_name().to_owned(), mention(&kind));

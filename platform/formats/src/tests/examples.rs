@@ -292,3 +292,29 @@ fn short_schemas_never_become_very_large_ones() {
             < 200_000
     );
 }
+
+#[test]
+fn properties_of_choices_and_of_several_descriptions_are_kept() {
+    let of = |name| format!(r#"{{"properties":{{"{name}":{{"type":"integer"}}}}}}"#);
+    let (b, c, x, y) = (of("b"), of("c"), of("x"), of("y"));
+    let text = format!(
+        r#"{{"properties":{{"d":{x}}},"allOf":[{{"properties":{{"d":{y}}}}}],"oneOf":[{b}],"then":{c}}}"#
+    );
+    let read = in_connect(&codec(SchemaType::Json, &text), br#"{"d":{"x":1,"y":2},"c":3}"#);
+    assert_eq!(read.unwrap(), r#"{"d":"{\"x\":1,\"y\":2}","b":null,"c":3}"#);
+}
+
+#[test]
+fn options_need_no_import_and_any_message_of_a_file_can_be_written() {
+    let text = "syntax = 'proto3'; package shop; import 'confluent/type/decimal.proto'; message A {}
+        message B { message C { confluent.type.Decimal c = 1 [(tool.rule) = 1, (confluent.field_meta) = {params: [{key: 'scale', value: '2'}]}]; } }";
+    let file = codec(SchemaType::Protobuf, text);
+    let mut body = Vec::new();
+    file.choose("B.C")
+        .unwrap()
+        .encode(&Value::Struct(vec![Value::Bytes(vec![5].into())]), &mut body)
+        .unwrap();
+    assert_eq!(body[..3], [4, 2, 0]);
+    assert_eq!(in_connect(&file, &body).unwrap(), r#"{"c":0.05}"#);
+    assert!(file.choose("shop.A").is_ok() && file.choose("confluent.type.Decimal").is_err());
+}

@@ -46,7 +46,7 @@ pub fn read(codec: &Codec, body: &Bytes, columns: &[Column], alone: bool) -> Res
 
 /// Whether the JSON of a schema is just that of the columns.
 pub(super) fn is_plain_json(codec: &Codec, columns: &[Column]) -> bool {
-    codec.is_plain_json() && !columns.iter().any(|column| has_choices(&column.ty))
+    codec.is_plain_json() && !columns.iter().any(|column| has_choices(&column.name, &column.ty))
 }
 
 /// The columns of the payload, if JSON has the envelope of Connect's `JsonConverter` and the columns do not declare that
@@ -113,19 +113,15 @@ pub fn enveloped(
     )
 }
 
-/// Whether a type has a STRUCT for the choices of a JSON Schema.
-fn has_choices(ty: &Type) -> bool {
-    match ty {
-        Type::Array(inner) | Type::Map(_, inner) => has_choices(inner),
-        Type::Struct(fields) => fields.iter().any(|field| {
-            field
-                .name
-                .get(..ONE_OF.len())
-                .is_some_and(|name| name.eq_ignore_ascii_case(ONE_OF))
-                || has_choices(&field.ty)
-        }),
-        _ => false,
-    }
+/// Whether a column or field stands for a choice of a JSON Schema, or has one inside.
+fn has_choices(name: &str, ty: &Type) -> bool {
+    name.get(..ONE_OF.len())
+        .is_some_and(|name| name.eq_ignore_ascii_case(ONE_OF))
+        || match ty {
+            Type::Array(inner) | Type::Map(_, inner) => has_choices("", inner),
+            Type::Struct(fields) => fields.iter().any(|field| has_choices(&field.name, &field.ty)),
+            _ => false,
+        }
 }
 
 struct Reader<'a> {
@@ -151,6 +147,16 @@ impl Reader<'_> {
             return self.fields(schema, value, wanted).map_err(said);
         }
         let Column { name, ty } = &columns[0];
+        // As its JSON, such a key would match no other.
+        if !self.is_lenient()
+            && *ty == Type::String
+            && !self.mapping.resolve(schema).has(mark::UNION)
+            && matches!(value, data::Value::Struct(_))
+        {
+            return Err(format!(
+                "a struct is no STRING: declare {name} as a STRUCT of its fields"
+            ));
+        }
         let value = self.value(schema, value, ty).map_err(|fault| match (value, ty) {
             (_, Type::Struct(_)) => said(fault),
             (data::Value::Struct(_), _) => {
@@ -287,7 +293,7 @@ impl Reader<'_> {
                     ty,
                 )?
             }
-            (Data::Struct(_) | Data::Array(_) | Data::Map(_), _, Type::String) if self.is_lenient() => {
+            (Data::Struct(_) | Data::Array(_) | Data::Map(_), _, Type::String) => {
                 Value::text(show(self.mapping, schema, value, 1 << 16)?)
             }
             _ => return Err(misfit()),

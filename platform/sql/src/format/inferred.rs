@@ -11,8 +11,8 @@ const PRECISION: u32 = 64;
 /// How deep types may be nested.
 const DEPTH_MAX: usize = 32;
 
-/// The type of a schema's values, with its names. A field that contains itself is left out, as well as those after the
-/// first [`PARTS_MAX`] parts: a short schema can have billions.
+/// The type of a schema's values, with its names. A record within itself is a STRING with its JSON. Fields after the first
+/// [`PARTS_MAX`] parts are left out: a short schema can have billions.
 pub fn root_type(mapping: &Mapping) -> Option<Type> {
     let mut way = Way {
         mapping,
@@ -36,7 +36,7 @@ impl<'a> Way<'a> {
         let schema = self.mapping.resolve(schema);
         self.left = self.left.checked_sub(1)?;
         if self.inside.len() > DEPTH_MAX || self.inside.iter().any(|outer| std::ptr::eq(*outer, schema)) {
-            return None;
+            return Some(Type::String);
         }
         self.inside.push(schema);
         let found = self.own(schema);

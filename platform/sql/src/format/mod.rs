@@ -94,7 +94,7 @@ pub struct Format {
     pub delimiter: Option<char>,
     /// Whether a single column has no object around it; `None` for the default.
     pub unwrapped: Option<bool>,
-    /// The name of the record in AVRO, with its namespace; `None` for the default.
+    /// The name of the record in AVRO or of the message in PROTOBUF, with its namespace; `None` for the default.
     pub full_name: Option<String>,
     /// The registered schema that is written; `None` for one that is made from the columns.
     pub schema_id: Option<i32>,

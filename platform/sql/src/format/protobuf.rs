@@ -15,6 +15,8 @@ use crate::types::{Digits, Type};
 struct Text {
     imports: BTreeSet<&'static str>,
     messages: usize,
+    /// That of the outermost message.
+    full_name: Option<String>,
     /// Whether a decimal's field has its digits.
     has_digits: bool,
     /// Whether each number in an array is a field of its own.
@@ -23,12 +25,13 @@ struct Text {
 
 /// The schema for columns. That of a key leaves out the digits of decimals: another text would get another id, which is
 /// part of the key, and so move the key to another partition.
-pub fn schema(columns: &[Column], side: Side) -> String {
+pub fn schema(columns: &[Column], side: Side, full_name: Option<&str>) -> String {
     let has_digits = side == Side::Value;
     file(
         columns,
         Text {
             has_digits,
+            full_name: full_name.map(str::to_owned),
             ..Text::default()
         },
     )
@@ -88,17 +91,25 @@ pub fn renamed(columns: &[Column]) -> Vec<Column> {
 
 fn file(columns: &[Column], mut text: Text) -> String {
     let fields = columns.iter().map(|column| (column.name.as_str(), &column.ty));
+    let package = text.full_name.as_deref().and_then(|name| name.rsplit_once('.'));
+    let package = package
+        .map(|(package, _)| format!("package {package}; "))
+        .unwrap_or_default();
     let (_, message) = text.message(fields);
     let imports = text.imports.iter();
     let imports: String = imports.map(|file| format!("import \"{file}\"; ")).collect();
-    format!("syntax = \"proto3\"; {imports}{message}")
+    format!("syntax = \"proto3\"; {package}{imports}{message}")
 }
 
 impl Text {
     /// A message's name and text. Messages are named by their number, as by Connect's converter.
     fn message<'a>(&mut self, fields: impl Iterator<Item = (&'a str, &'a Type)>) -> (String, String) {
         self.messages += 1;
-        let name = format!("ConnectDefault{}", self.messages);
+        let given = self
+            .full_name
+            .take()
+            .and_then(|name| name.rsplit('.').next().map(str::to_owned));
+        let name = given.unwrap_or_else(|| format!("ConnectDefault{}", self.messages));
         let mut text = format!("message {name} {{ ");
         for (at, (field, ty)) in fields.enumerate() {
             let kind = match ty {

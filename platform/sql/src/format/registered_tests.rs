@@ -75,7 +75,10 @@ fn columns_and_rows_come_back_from_the_schemas_that_are_made_for_them() {
             &avro::schema(&own, false, Side::Value, "S", None),
         ),
         codec(SchemaType::Json, &json_schema::schema(&own, false)),
-        codec(SchemaType::Protobuf, &protobuf::schema(&own, Side::Value)),
+        codec(
+            SchemaType::Protobuf,
+            &protobuf::schema(&own, Side::Value, Some("shop.Row")),
+        ),
     ] {
         assert_eq!(columns(&codec), own);
         written(&codec, row).unwrap();
@@ -117,7 +120,7 @@ fn a_key_of_protobuf_has_unpacked_arrays_and_null_is_zero() {
     let mut row = json::read_row(br#"{"a":[7,null],"b":1}"#, &columns, false).unwrap();
     let bytes = encoded::write(&protobuf::codec(&columns).unwrap(), &row, &columns, false).unwrap();
     assert_eq!(bytes, [0, 8, 7, 8, 0, 0x12, 7, 10, 1, 100, 16, 4, 24, 2]);
-    let registered = protobuf::schema(&columns, Side::Key);
+    let registered = protobuf::schema(&columns, Side::Key, None);
     assert!(!registered.contains('['), "{registered}");
     (row[0], row[2]) = (
         Value::array([Value::Integer(7), Value::Integer(0)]),
@@ -288,7 +291,7 @@ fn references_enums_choices_and_untyped_properties_are_columns() {
     let short = |text: String| text.replace("IO.CONFLUENT.CONNECT.JSON.ONEOF.FIELD.", "");
     assert_eq!(
         short(shown(&schema)),
-        "AT STRUCT<ZIP STRING>, SIZE STRING, ANY STRING, V STRUCT<0 BIGINT, 1 STRING>"
+        "AT STRUCT<ZIP STRING>, SIZE STRING, ANY STRING, V STRUCT<0 BIGINT, 1 STRING>, NEXT STRING"
     );
     let choices = columns(&schema).remove(3).ty;
     assert_eq!(
@@ -437,4 +440,21 @@ fn protobuf_without_a_registry_takes_any_name() {
     let row = [Value::Struct([Value::Integer(7)].into())];
     assert_eq!(codec.write(&row).unwrap().unwrap(), [10, 2, 8, 7]);
     assert_eq!(codec.read(&[10, 2, 8, 7]).unwrap(), row);
+}
+
+#[test]
+fn choices_at_the_root_and_records_within_themselves_keep_their_values() {
+    let read = |codec: &Codec, value| {
+        let (mut body, columns) = (Vec::new(), columns(codec));
+        codec.encode_json(value, &mut body).unwrap();
+        let row = decoded::read(codec, &body.into(), &columns, false).unwrap();
+        String::from_utf8(json::write_row(&row, &columns, false)).unwrap()
+    };
+    let choices =
+        r#"{"oneOf":[{"properties":{"a":{"type":"integer"}}},{"properties":{"b":{"type":"integer"}}}]}"#;
+    assert!(read(&codec(SchemaType::Json, choices), r#"{"b":2}"#).ends_with(r#"FIELD.1":{"B":2}}"#));
+    assert_eq!(
+        read(&avro_of(r#"["null","R"]"#), r#"{"v":{"v":null}}"#),
+        r#"{"V":"{\"v\":null}"}"#
+    );
 }

@@ -163,8 +163,11 @@ impl Properties {
             format!("{side}_SCHEMA_FULL_NAME"),
         ] {
             match self.text(&name) {
-                Some(_) if format.kind != Kind::Avro => {
-                    return Err(format!("{name} is supported only for AVRO"));
+                Some(_)
+                    if format.kind != Kind::Avro
+                        && (format.kind != Kind::Protobuf || name.contains("AVRO")) =>
+                {
+                    return Err(format!("{name} is not supported for {}", format.kind.name()));
                 }
                 Some(full_name) => format.full_name = Some(full_name),
                 None => {}

@@ -27,6 +27,8 @@ use crate::value::{Row, decode_row, encode_row};
 pub struct Schemas {
     registry: Registry,
     read: BTreeMap<SchemaKey, Arc<Codec>>,
+    /// The same for a message of Protobuf that a statement names.
+    chosen: BTreeMap<(i32, String), Codec>,
     /// Schemas for writing, by subject: the id, and a codec unless the values are plain JSON.
     written: BTreeMap<String, (i32, Option<Codec>)>,
 }
@@ -106,7 +108,10 @@ impl Part<'_> {
     fn schema(&self) -> Candidate {
         let (text, language) = match self.format.kind {
             Kind::JsonSchema => (json_schema::schema(self.columns, self.is_alone()), "JSON"),
-            Kind::Protobuf => (protobuf::schema(self.columns, self.side), "PROTOBUF"),
+            Kind::Protobuf => (
+                protobuf::schema(self.columns, self.side, self.format.full_name.as_deref()),
+                "PROTOBUF",
+            ),
             _ => {
                 let name = self.format.full_name.as_deref();
                 let text = avro::schema(self.columns, self.is_alone(), self.side, self.topic, name);
@@ -152,8 +157,12 @@ impl Part<'_> {
             return false;
         };
         self.side == Side::Key
-            && Messages::parse(&protobuf::schema(self.columns, self.side))
-                .is_ok_and(|own| first(&own) == first(messages))
+            && Messages::parse(&protobuf::schema(
+                self.columns,
+                self.side,
+                self.format.full_name.as_deref(),
+            ))
+            .is_ok_and(|own| first(&own) == first(messages))
     }
 }
 
@@ -216,6 +225,7 @@ impl Schemas {
         Schemas {
             registry: registry.clone(),
             read: BTreeMap::new(),
+            chosen: BTreeMap::new(),
             written: BTreeMap::new(),
         }
     }
@@ -305,8 +315,27 @@ impl Schemas {
         Ok(self.by_key(key).await?.map(|codec| (codec, body)))
     }
 
-    async fn by_id(&mut self, id: i32) -> Result<Result<&Codec, Fault>, Failure> {
-        self.by_key(SchemaKey::Id(id)).await
+    /// A schema for writing, or for inferring columns.
+    async fn by_id(&mut self, id: i32, format: &Format) -> Result<Result<&Codec, Fault>, Failure> {
+        let Some(name) = format
+            .full_name
+            .as_ref()
+            .filter(|_| format.kind == Kind::Protobuf)
+        else {
+            return self.by_key(SchemaKey::Id(id)).await;
+        };
+        let key = (id, name.clone());
+        if !self.chosen.contains_key(&key) {
+            match self
+                .by_key(SchemaKey::Id(id))
+                .await?
+                .and_then(|codec| codec.choose(name))
+            {
+                Ok(codec) => drop(self.chosen.insert(key.clone(), codec)),
+                Err(fault) => return Ok(Err(fault)),
+            }
+        }
+        Ok(Ok(&self.chosen[&key]))
     }
 
     async fn by_key(&mut self, key: SchemaKey) -> Result<Result<&Codec, Fault>, Failure> {
@@ -385,7 +414,7 @@ impl Schemas {
         let Some(id) = self.latest_id(part.subject()).await? else {
             return Ok(None);
         };
-        let schema = self.by_id(id).await??;
+        let schema = self.by_id(id, part.format).await??;
         if part.is_own_key(schema) {
             return Ok(None);
         }
@@ -427,7 +456,12 @@ impl Schemas {
     /// Encodes a row with the schema whose id its statement gives, or else with the one for its columns.
     async fn encoded(&mut self, part: Part<'_>, row: &Row) -> Result<Encoded, Failure> {
         if let Some(id) = part.format.schema_id {
-            let value = encoded::write(self.by_id(id).await??, row, part.columns, part.is_alone());
+            let value = encoded::write(
+                self.by_id(id, part.format).await??,
+                row,
+                part.columns,
+                part.is_alone(),
+            );
             return Ok(value.map(|value| (id, value)));
         }
         let (id, schema) = self.register(part).await?;
@@ -481,7 +515,7 @@ impl Schemas {
 
     /// Registers the schema with a given id under the subject of a part, if it has the part's columns.
     async fn adopt(&mut self, part: Part<'_>, id: i32, is_result: bool) -> Result<(), Failure> {
-        let schema = self.by_id(id).await??;
+        let schema = self.by_id(id, part.format).await??;
         check_language(schema, part.format.kind)?;
         let own = type_of(part.columns, part.is_alone());
         let known = inferred::root_type(schema.mapping()).unwrap_or_else(|| Type::structure([]));
@@ -555,7 +589,7 @@ impl Schemas {
                 )
             })?,
         };
-        let schema = self.by_id(id).await??;
+        let schema = self.by_id(id, format).await??;
         check_language(schema, format.kind)?;
         let ty = inferred::root_type(schema.mapping())
             .ok_or_else(|| format!("The schema with id {id} has no type in SQL"))?;
