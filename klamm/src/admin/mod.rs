@@ -1,8 +1,8 @@
 //! The admin port: HTTP for operators, about the broker in this process.
 //!
 //! `/metrics` (`metrics`) is for Prometheus, `/health/live` and `/health/ready` are for the orchestrator and the load
-//! balancer, `/health/in-sync` is for rolling restarts, `/health` (`health`) for people, `/history` (`history`) for
-//! charts. No request changes anything. `viewer` decides which visitors see names.
+//! balancer, `/health/in-sync` is for rolling restarts, `/health` (`health`) for people, `/history` (`history`,
+//! `traffic`) for charts. No request changes anything. `viewer` decides which visitors see names.
 
 mod elsewhere;
 mod health;
@@ -10,6 +10,7 @@ mod history;
 mod kafka_names;
 mod metrics;
 mod process;
+mod traffic;
 mod viewer;
 
 use std::convert::Infallible;
@@ -54,6 +55,9 @@ pub fn part(observer: Observer, rights: Rights, parts: Arc<[ListWork]>, options:
     let charts = Router::new()
         .route("/history", get(history::tell))
         .with_state((history.clone(), sources.clone()));
+    let traffic = Router::new()
+        .route("/history/traffic", get(traffic::tell))
+        .with_state((traffic::Traffic::start(sources.observer.clone()), sources.clone()));
     let health = Router::new()
         .route("/health", get(tell_health))
         .with_state((Default::default(), sources.clone()));
@@ -65,6 +69,7 @@ pub fn part(observer: Observer, rights: Rights, parts: Arc<[ListWork]>, options:
         .route("/health/in-sync", get(tell_whether_in_sync))
         .with_state(sources)
         .merge(health)
+        .merge(traffic)
         .merge(charts);
     let mut part = Part::new("admin", router, refuse);
     part.probes = &["/health/live", "/health/in-sync"];

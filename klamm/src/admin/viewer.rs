@@ -41,6 +41,10 @@ impl Viewers {
         self.sees_names(head) || self.describes(head, (ResourceType::Group, group))
     }
 
+    pub fn sees_topic(&self, head: &Parts, topic: &str) -> bool {
+        self.sees_names(head) || self.describes(head, (ResourceType::Topic, topic))
+    }
+
     /// An alert about lag is silent without its series, so the log says why they are missing.
     pub fn warn_once(&self) {
         if !self.has_warned.swap(true, Ordering::Relaxed) {

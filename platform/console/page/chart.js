@@ -1,6 +1,6 @@
 // Lines over time, from what the broker remembers of the last hours.
 import { h, ask, query } from "./dom.js";
-import { clock } from "./words.js";
+import { bytes, clock, number } from "./words.js";
 import { t } from "./texts.js";
 
 const [WIDTH, HEIGHT] = [300, 60];
@@ -46,5 +46,28 @@ export const history = (signal, group) => ask("/history" + query({ group }), { s
 /** What a column that only grows, as long as the broker runs, has grown by in a second. */
 export function rates(samples, column) {
   const pairs = samples.slice(1).map((sample, at) => [sample, samples[at]]);
-  return pairs.map(([after, before]) => [after[0], Math.max(0, ((after[column] - before[column]) * 1000) / (after[0] - before[0]))]);
+  const points = pairs.map(([after, before]) => [after[0], Math.max(0, ((after[column] - before[column]) * 1000) / Math.max(1, after[0] - before[0]))]);
+  return points.length ? [[samples[0][0], points[0][1]], ...points] : [];
+}
+
+/** The traffic of the cluster or of one topic: records on all brokers, and bytes on this one since its start. */
+export async function traffic(signal, topic) {
+  const [all, own] = await Promise.all(["/api/v1/traffic", "/history/traffic"].map((path) => ask(path + query({ topic }), { signal }).catch(() => null)));
+  const pace = (value) => `${bytes(value)}/s`;
+  const total = (column) => h("p.quiet.small", t`${bytes(own.samples.at(-1)[column])} since the broker’s start`);
+  const more = (drawn, note) => (drawn.append(note), drawn);
+  const records = all?.samples.length > 0 && chart(t`Records in 5 minutes`, all.samples, number);
+  const sum = records && number(all.samples.reduce((sum, [, count]) => sum + count, 0));
+  return {
+    topics: all?.topics ?? [],
+    records: records && more(records, h("p.quiet.small", all.is_complete ? t`${sum} in the last hour` : t`${sum} in the last hour, without the partitions that are not served`)),
+    bytes: own?.samples ? [more(chart(t`Written`, rates(own.samples, 2), pace), total(2)), more(chart(t`Read`, rates(own.samples, 3), pace), total(3))] : [],
+  };
+}
+
+/** With several brokers, the bytes are those of one, and say so. */
+export function trafficPanels({ records, bytes: own }, hasOthers, ...more) {
+  const panel = (title, charts) => charts.length > 0 && h("section.panel", { "aria-label": title }, h("header", h("h2", title)), h(".charts", charts));
+  const all = records ? [records] : [];
+  return hasOthers ? [panel(t`Traffic of all brokers`, all), panel(t`Traffic of this broker`, own)] : panel(t`Traffic`, [...all, ...own, ...more.filter(Boolean)]);
 }

@@ -102,6 +102,12 @@ export const tabs = (label, list) =>
 
 export const figure = (label, value, href) => h(href ? "a" : "div", { href }, h("span.label", label), h("b", value));
 
+/** The title of a column that sorts its list, the largest first, or ends that. */
+export function sorter(title, sort, chosen, to) {
+  const isOn = sort === chosen;
+  return h("button.sort", { "aria-label": t`Sort by: ${title}`, "aria-pressed": String(isOn), onclick: () => to({ sort: isOn ? "" : sort, page: "" }) }, title, isOn ? " ↓" : " ↕");
+}
+
 /** Pages of a list. */
 export function pager(page, rows, all, go) {
   if (all <= rows) return null;

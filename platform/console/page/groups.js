@@ -1,5 +1,5 @@
 // Consumer groups: the list, one with its lag, and a reset of its offsets.
-import { h, ask, dialog, empty, field, figure, head, named, pager, panel, query, say, search, select, table } from "./dom.js";
+import { h, ask, dialog, empty, field, figure, head, named, pager, panel, query, say, search, select, sorter, table } from "./dom.js";
 import { local, number } from "./words.js";
 import { chart, history } from "./chart.js";
 import { t } from "./texts.js";
@@ -15,13 +15,16 @@ export function state(name) {
 const KINDS = { share: t`shares records`, streams: t`Kafka Streams` };
 const kind = ({ kind: name }) => KINDS[name] && [" ", h("span.tag", KINDS[name])];
 
+/** A lag. While a leader or a coordinator is missing, only a part of it is known. */
+export const lag = ({ lag: records, is_complete: isComplete }) => (isComplete ? number(records) : records ? t`at least ${number(records)}` : t`unknown`);
+
 export async function groups({ query: asked, signal, go }) {
   const at = Number(asked.page ?? 0);
   const to = (changes) => go("/groups" + query({ ...asked, ...changes }), { replace: true });
-  const list = await ask("/api/v1/groups" + query({ search: asked.search, page: at }), { signal });
+  const list = await ask("/api/v1/groups" + query({ search: asked.search, page: at, sort: asked.sort }), { signal });
   const rows = list.groups.map((group) => [
     [h("a.name", { href: named("/groups/", group.group) }, group.group), kind(group)], state(group.state),
-    group.topics.slice(0, 5).join(", ") + (group.topics.length > 5 ? t`, and ${group.topics.length - 5} more` : ""), number(group.lag),
+    group.topics.slice(0, 5).join(", ") + (group.topics.length > 5 ? t`, and ${group.topics.length - 5} more` : ""), lag(group),
   ]);
   const none = asked.search
     ? empty(t`No group is called so`, t`No name has “${asked.search}” in it.`)
@@ -29,9 +32,10 @@ export async function groups({ query: asked, signal, go }) {
       h("pre", "klamm consume events --group readers"));
   return [
     head(t`Groups`),
+    !list.is_complete && h("p.news.warn", t`Groups or their lag may be missing: not all brokers have answered.`),
     h(".panel",
       h(".tools.row", search(t`Search groups`, asked.search ?? "", (text) => to({ search: text, page: "" }))),
-      rows.length ? table([[t`Name`], [t`State`], [t`Reads`, "wide"], [t`Lag`, "n"]], rows) : none,
+      rows.length ? table([[t`Name`], [t`State`], [t`Reads`, "wide"], [sorter(t`Lag`, "lag", asked.sort, to), "n"]], rows) : none,
       pager(at, list.rows, list.count, (page) => to({ page }))),
   ];
 }
@@ -54,7 +58,7 @@ export async function group({ names: [name], signal, go, again, visitor }) {
     head(name, { crumb: [t`Groups`, "/groups"], under: KINDS[told.kind], actions }),
     h(".panel.figures",
       figure(t`State`, state(told.state)),
-      figure(t`Lag`, number(told.lag)),
+      figure(t`Lag`, lag(told)),
       figure(t`Members`, number(told.members.length)),
       figure(t`Coordinator`, t`Broker ${told.coordinator}`, `/brokers/${told.coordinator}`)),
     samples.length > 1 && h("section.panel.charts", { "aria-label": t`The last hours` }, chart(t`Lag over time`, samples, number)),

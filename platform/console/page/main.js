@@ -6,15 +6,19 @@ import { topics, topic } from "./topics.js";
 import { groups, group } from "./groups.js";
 import { schemas, schema } from "./schemas.js";
 import { connectors, connector } from "./connectors.js";
-import { sql } from "./sql.js";
-import { access } from "./access.js";
 import { jump, listen } from "./jump.js";
 import { choose, language, others, t, translator } from "./texts.js";
+
+/** A page whose script is loaded with its first visit. A browser never repeats a failed import, so the broker is tried first. */
+const late = (name) => async (page) => {
+  await ask("/api/v1/session", { signal: page.signal });
+  return (await import(`./${name}.js`))[name](page);
+};
 
 /** The first part of an address, the page there, and the page of one thing there. */
 const PAGES = {
   "": [overview], replicas: [replicas], disks: [disks], quorum: [quorum], brokers: [overview, broker], topics: [topics, topic], groups: [groups, group], schemas: [schemas, schema],
-  connectors: [connectors, connector], sql: [sql], access: [access], "sign-in": [signIn],
+  connectors: [connectors, connector], sql: [late("sql")], access: [late("access")], "sign-in": [signIn],
 };
 
 /** Places in the rail. Where a third word is, the visitor has to have it. */

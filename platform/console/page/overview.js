@@ -1,27 +1,40 @@
 // The cluster at a glance, and one broker with its settings.
-import { h, ask, empty, figure, head, panel, table } from "./dom.js";
-import { bytes, count, number } from "./words.js";
+import { h, ask, empty, figure, head, named, panel, table } from "./dom.js";
+import { count, number } from "./words.js";
 import { brokerLink, disk, views } from "./cluster.js";
 import { settings } from "./settings.js";
-import { chart, history, rates } from "./chart.js";
+import { chart, history, traffic, trafficPanels } from "./chart.js";
+import { lag } from "./groups.js";
 import { t, translator } from "./texts.js";
 
 export async function overview({ signal, visitor }) {
-  const [cluster, health, samples] = await Promise.all([
+  const [cluster, health, groups, moved, samples] = await Promise.all([
     ask("/api/v1/cluster", { signal }),
     ask("/health", { signal }).catch(() => ({ problems: [] })),
+    ask("/api/v1/groups?sort=lag&rows=5", { signal }).catch(() => ({ groups: [] })),
+    traffic(signal),
     history(signal),
   ]);
+  const brokers = [...cluster.brokers, ...cluster.gone.map((one) => ({ ...one, is_gone: true }))].sort((a, b) => a.id - b.id);
+  const running = brokers.filter((one) => !one.is_gone && !one.is_silent).length;
+  // A broker samples the groups that it coordinates, so only a single one has the past of all.
+  const past = [...samples.map((sample) => [sample[0], sample[4]]), [Math.max(Date.now(), (samples.at(-1)?.[0] ?? 0) + 1), groups.lag]];
+  const busy = moved.topics.map(({ name, records }) => [h("a.name", { href: `${named("/topics/", name)}/traffic` }, name), number(records)]);
+  const behind = groups.groups.filter((one) => one.lag > 0).map((one) => [h("a.name", { href: named("/groups/", one.group) }, one.group), lag(one)]);
   return [
     head(t`Overview`, { under: cluster.id && [t`Cluster`, " ", h("span.mono", cluster.id)] }),
     views(""),
-    await problems(cluster, health.problems),
+    await problems(cluster, brokers, health.problems),
     h(".panel.figures",
-      figure(t`Brokers`, number(cluster.brokers.length)),
+      figure(t`Brokers`, running < brokers.length ? t`${running} of ${brokers.length}` : number(running)),
       figure(t`Topics`, number(cluster.topics), "/topics"),
-      figure(t`Partitions`, number(cluster.partitions), "/replicas")),
-    cluster.topics === 0 ? first(visitor) : charts(samples, cluster.brokers.length > 1),
-    panel(t`Brokers`, table([[t`Broker`], [t`Address`, "wide"], [t`Disk`]], cluster.brokers.map((broker) => row(broker, cluster.quorum)))),
+      figure(t`Partitions`, number(cluster.partitions), "/replicas"),
+      figure(t`Lag of all groups`, lag(groups), "/groups?sort=lag")),
+    cluster.topics === 0 ? first(visitor) : trafficPanels(moved, brokers.length > 1, groups.count > 0 && chart(t`Lag over time`, past, number)),
+    h(".two",
+      busy.length > 0 && panel(t`Busiest topics`, table([[t`Topic`], [t`Records in the last hour`, "n"]], busy)),
+      behind.length > 0 && panel(t`Groups that are behind`, table([[t`Group`], [t`Lag`, "n"]], behind))),
+    panel(t`Brokers`, table([[t`Broker`], [t`Address`, "wide"], [t`Disk`]], brokers.map((broker) => row(broker, cluster.quorum)))),
   ];
 }
 
@@ -36,18 +49,6 @@ export async function controller({ signal, visitor }) {
   ];
 }
 
-/** What this broker does: others are asked at their own consoles. */
-function charts(samples, hasOthers) {
-  const pace = (value) => `${bytes(value)}/s`;
-  const lag = samples.map((sample) => [sample[0], sample[4]]);
-  return h("section.panel", { "aria-label": t`The last hours` },
-    hasOthers && h("header", h("h2", t`This broker`)),
-    h(".charts", chart(t`Written`, rates(samples, 2), pace), chart(t`Read`, rates(samples, 3), pace), chart(t`Lag of all groups`, lag, number)));
-}
-
-/** Problems of this broker that the overview counts for the whole cluster itself. */
-const COUNTED = ["KlammUnderReplicated"];
-
 /** The place that has the details of a problem. */
 const DETAILS = {
   KlammConnectorFailed: ["/connectors", t`Connectors`], KlammQueryFailed: ["/sql", "SQL"], KlammConsumersBehind: ["/groups", t`Groups`],
@@ -55,32 +56,57 @@ const DETAILS = {
 };
 
 /** What is wrong, the worst first; or that all is well. */
-async function problems(cluster, told) {
+async function problems(cluster, brokers, told) {
   const translated = told.length > 0 && (await translator());
   const link = ([href, title] = []) => href && [" ", h("a.keep", { href }, title, " →")];
-  // Problems of one kind share their advice.
-  const found = [...new Set(told.map(({ name }) => name))].filter((name) => !COUNTED.includes(name)).map((name) => {
-    const all = told.filter((one) => one.name === name);
-    return ["warn", all.map(({ problem }) => translated(problem)).join("\n"), [translated(all[0].advice), link(DETAILS[name])]];
+  const found = [];
+  // The health is that of this broker. It is left out where the same is said of the whole cluster.
+  const said = ["KlammUnderReplicated"];
+  const add = (names, kind, lines, advice, details) => {
+    if (!lines.length) return;
+    said.push(...names);
+    found.push([kind, lines.join("\n"), [advice, link(details)]]);
+  };
+  const partitions = (state, say) => {
+    const { own, internal } = cluster.trouble[state];
+    const all = [own && t`${number(own)} of ${count(cluster.partitions, t`partition`, t`partitions`)}`, internal && count(internal, t`internal partition`, t`internal partitions`)].filter(Boolean);
+    return all.length ? [say(all.length > 1 ? t`${all[0]} and ${all[1]}` : all[0])] : [];
+  };
+  const dead = brokers.filter((one) => one.is_gone || one.is_silent).map(({ id, address, is_gone: isGone }) => {
+    const name = address ? `${id} (${address})` : id;
+    return isGone ? t`Broker ${name} is gone.` : t`Broker ${name} does not answer.`;
   });
-  if (cluster.under_replicated) {
-    found.unshift(["warn", t`${count(cluster.under_replicated, t`partition`, t`partitions`)} with replicas that are behind`, t`They catch up by themselves when their brokers run.`]);
+  const disks = (isBad, say) => (brokers.length > 1 ? cluster.brokers.flatMap(({ id, dirs }) => dirs.filter(isBad).map(({ path }) => say(id, path))) : []);
+  const [replicas, single] = [DETAILS.KlammUnderMinIsr, cluster.unreplicated];
+  const names = single.topics.join(", ") + (single.count > single.topics.length ? t`, and ${single.count - single.topics.length} more` : "");
+  add(["KlammBrokerGone"], "bad", dead, t`Start it again. The other brokers take over where they have a replica.`);
+  add(["KlammPartitionsWithoutLeader"], "bad", partitions("without_leader", (all) => t`Without a leader: ${all}`), t`They can be neither read nor written until a broker with a replica is back.`, replicas);
+  add(["KlammLogDirFailed"], "bad", disks((dir) => dir.problem, (id, path) => t`Broker ${id} cannot use ${path}.`), t`Its log has the reason.`, DETAILS.KlammLogDirFull);
+  add(["KlammUnderMinIsr"], "bad", partitions("under_min_isr", (all) => t`Too few replicas in sync: ${all}`), t`They refuse producers with acks=all until min.insync.replicas is met.`, replicas);
+  add(["KlammLogDirNearlyFull"], "warn", disks((dir) => dir.bytes > 0 && dir.free_bytes < dir.bytes / 20, (id, path) => t`Broker ${id} has little room left in ${path}.`), t`Delete topics, shorten their retention.ms, or enlarge the disk.`, DETAILS.KlammLogDirFull);
+  add([], "warn", partitions("behind", (all) => t`A replica is behind: ${all}`), t`They catch up by themselves when their brokers run.`, replicas);
+  // Problems of one kind share their advice.
+  for (const name of new Set(told.map((one) => one.name))) {
+    const all = told.filter((one) => one.name === name);
+    if (!said.includes(name)) add([], "warn", all.map(({ problem }) => translated(problem)), translated(all[0].advice), DETAILS[name]);
   }
-  if (cluster.without_leader) {
-    found.unshift(["bad", t`${count(cluster.without_leader, t`partition`, t`partitions`)} without a leader`, t`They can be neither read nor written until a broker with a replica is back.`]);
-  }
-  if (!found.length) return h("p.well", t`All partitions are served, and all replicas are in sync.`);
-  return found.map(([kind, problem, advice]) => h(`.news.${kind}`, h("p", h("b", problem)), h("p", advice)));
+  const isWell = !found.length;
+  add([], "warn", single.count ? [t`Only one replica: ${names}`] : [], t`Such a topic stops with its broker, and loses its records with one disk.`);
+  return [
+    isWell && h("p.well", t`All partitions are served, and all replicas are in sync.`),
+    found.map(([kind, problem, advice]) => h(`.news.${kind}`, h("p", h("b", problem)), h("p", advice))),
+  ];
 }
 
 function row(broker, quorum) {
   const isLeader = quorum?.leader === broker.id;
   const voter = quorum?.voters.find(({ id }) => id === broker.id);
+  if (broker.is_gone) return [h("span.keep", t`Broker ${broker.id}`), h("span.mono.keep", broker.address), h("span.tag.bad", t`gone`)];
   const dirs = broker.dirs.map(disk);
   return [
     [brokerLink(broker.id), " ", isLeader && h("span.tag.good", t`controller`), voter?.behind > 1000 && h("span.tag.warn", t`metadata is behind`)],
     h("span.mono", h("span.keep", broker.address), broker.rack && ` · ${broker.rack}`),
-    broker.problem ? h("span.tag.bad", { title: broker.problem }, t`does not answer`) : dirs,
+    broker.problem ? h(broker.is_silent ? "span.tag.bad" : "span.tag", { title: broker.problem }, broker.is_silent ? t`does not answer` : t`unknown`) : dirs,
   ];
 }
 

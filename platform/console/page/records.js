@@ -9,7 +9,7 @@ import { t } from "./texts.js";
 export async function records(page) {
   const { api, own, query: asked, signal, go, topic, visitor } = page;
   const to = (changes) => go(own + query({ ...asked, ...changes }), { replace: true });
-  const wanted = { partition: asked.partition, from: asked.from, offset: asked.offset, time: asked.time, search: asked.search, limit: asked.limit };
+  const wanted = { partition: asked.partition, from: asked.from, offset: asked.offset, time: asked.time, search: asked.search, filter: asked.filter, limit: asked.limit };
   const read = (changes) => ask(`${api}/records${query({ ...wanted, ...changes })}`, { signal });
   const list = h(".records");
   const foot = h(".more");
@@ -39,16 +39,42 @@ export async function records(page) {
   const isLive = asked.from === "now";
   const titles = [t`Time`, topic.partitions.length > 1 ? t`Partition · offset` : t`Offset`, t`Key`, t`Value`];
   const view = h("section.panel", { "aria-label": t`Records` },
-    tools(asked, topic, to, visitor.may_change && (() => produce(page))),
+    tools(asked, topic, to, visitor.may_change && (() => produce(page)), () => save(page, wanted)),
     isLive && foot,
     h(".titles", { "aria-hidden": "true" }, titles.map((title) => h("span", title))),
     list, !isLive && foot);
-  if (isLive) await follow({ read, rows, list, foot, signal });
-  else show(await read());
+  try {
+    if (isLive) await follow({ read, rows, list, foot, signal });
+    else show(await read());
+  } catch (error) {
+    // The field with a wrong filter has to stay, so that it can be corrected.
+    if (error.status !== 400 || !asked.filter) throw error;
+    foot.replaceChildren(h("span.tag.bad.long", { role: "alert" }, error.message));
+  }
   return view;
 }
 
-function tools(asked, topic, to, produce) {
+/** Asks how to export the records that the page has chosen. */
+function save({ api, topic, signal }, wanted) {
+  const { box } = dialog(t`Export ${topic.name}`, [
+    h("p.above", t`The file has the records of this list, in its order, with its search and filter.`),
+    field(t`Format`, select({ name: "format" }, [["csv", "CSV"], ["json", "JSON"]])),
+    field(t`Records`, h("input", { name: "most", type: "number", min: 1, max: 100_000, value: 1000, required: true }), t`at most`),
+  ], t`Export`, async (form) => {
+    const { gather, file, save } = await import("./export.js");
+    const closed = new AbortController();
+    box.addEventListener("close", () => closed.abort());
+    const get = (values) => ask(`${api}/records${query(values)}`, { signal: AbortSignal.any([signal, closed.signal]) });
+    const read = (changes) => get({ ...wanted, from: wanted.from === "now" ? "" : wanted.from, ...changes });
+    const whole = async (record) => (await get({ partition: record.partition, offset: record.offset, whole: true })).records.find(({ offset }) => offset === record.offset) ?? record;
+    const { records, hasAll } = await gather(read, whole, Number(form.get("most")));
+    save(`${topic.name}.${form.get("format")}`, file(records, form.get("format")));
+    const all = count(records.length, t`record`, t`records`);
+    say(hasAll ? t`Exported: ${all}.` : t`Exported: ${all}. The list goes on.`);
+  });
+}
+
+function tools(asked, topic, to, produce, save) {
   const from = asked.offset !== undefined ? "offset" : asked.time !== undefined ? "time" : asked.from ?? "end";
   const begin = ({ target }) => {
     const clear = { from: "", offset: "", time: "", limit: "" };
@@ -65,17 +91,22 @@ function tools(asked, topic, to, produce) {
     from === "offset" && h("input.offset", { type: "number", min: 0, "aria-label": t`Offset`, value: asked.offset, onchange: ({ target }) => to({ offset: target.value || 0, limit: "" }) }),
     topic.partitions.length > 1 && select({ "aria-label": t`Partition`, onchange: ({ target }) => to({ partition: target.value, limit: "" }) }, partitions, asked.partition ?? ""),
     search(t`Search keys, values, headers`, asked.search ?? "", (text) => to({ search: text, limit: "" })),
-    produce && h("button.main", { onclick: produce }, t`Produce a record`));
+    h("input.filter.mono", { ...exact, "aria-label": t`Filter on fields`, placeholder: t`Filter: user_id = 123`, value: asked.filter, onchange: ({ target }) => to({ filter: target.value.trim(), limit: "" }) }),
+    h(".row.last", h("button", { onclick: save }, t`Export`), produce && h("button.main", { onclick: produce }, t`Produce a record`)));
 }
 
 function nothing({ query: asked, topic, visitor, ...page }) {
+  if (asked.filter) return empty(t`Nothing was found`, t`No record matches “${asked.filter}”.`);
   if (asked.search) return empty(t`Nothing was found`, t`No key, value or header has “${asked.search}” in it.`);
   if (asked.time || asked.offset || asked.partition) return empty(t`No records here`, t`Begin earlier, or look at all partitions.`);
   return empty(t`No records yet`, t`They appear here once something is written. From a shell:`,
     h("pre", `echo '{"user_id": 1}' | klamm produce ${topic.name}`));
 }
 
-const plain = (content) => (content ? content.text ?? content.number ?? content.base64 : "");
+const plain = (content) => (content ? content.payload?.text ?? content.text ?? content.number ?? content.base64 : "");
+
+const FORMATS = { text: t`text`, json: "JSON", connect: t`Connect`, binary: t`bytes` };
+const format = (content) => LANGUAGES[content.schema?.language] ?? FORMATS[content.format];
 
 /** A record: a line, and all of it once it is opened. */
 function row(record, page) {
@@ -86,7 +117,7 @@ function row(record, page) {
       h("span.small.quiet", { title: when(time) }, soon(time)),
       h("span.small.quiet.mono", { title: t`Partition ${partition}, offset ${offset}` }, page.topic.partitions.length > 1 ? `${partition} · ${offset}` : offset),
       h("span.mono", plain(key).slice(0, 100)),
-      problem ? h("span", h("span.tag.bad", t`cannot be read`)) : value === null ? h("span", h("span.tag", t`no value`)) : h("span.mono", plain(value).slice(0, 400))));
+      problem ? h("span", h("span.tag.bad", t`cannot be read`)) : value === null ? h("span", h("span.tag", t`no value`)) : h("span", h("span.tag.format", format(value)), h("span.mono", plain(value).slice(0, 400)))));
   details.open = isAlone;
   return details;
 }
@@ -107,7 +138,7 @@ function opened(record, page) {
 }
 
 /** Whether all of it can be written again by hand. */
-const isText = (content) => !content || (content.text !== undefined && !content.schema && !content.is_cut);
+const isText = (content) => !content || (content.text !== undefined && !content.is_cut);
 
 function content(record, link, page) {
   const { key, value, headers, headers_left_out: leftOut, problem } = record;
@@ -127,9 +158,10 @@ function content(record, link, page) {
 }
 
 function part(title, content) {
-  const told = content && [bytes(content.bytes), content.schema && t`${LANGUAGES[content.schema.language]}, schema ${content.schema.id}`, content.base64 !== undefined && t`not text, shown as base64`, content.is_cut && t`only the beginning is shown`];
+  const told = content && [bytes(content.bytes), content.schema ? t`${format(content)}, schema ${content.schema.id}` : content.base64 === undefined ? format(content) : t`not text, shown as base64`, content.is_cut && t`only the beginning is shown`];
   return h(".part", h(".label", title, told && h("span", told.filter(Boolean).join(" · "))),
-    h("pre", { tabindex: "0", "aria-label": title }, content === null ? h("span.quiet", t`no value: where the topic is compacted, this deletes the key`) : shown(content)));
+    h("pre", { tabindex: "0", "aria-label": title }, content === null ? h("span.quiet", t`no value: where the topic is compacted, this deletes the key`) : shown(content.payload ?? content)),
+    content?.payload && h("details", h("summary.small", t`With Connect’s envelope`), h("pre", { tabindex: "0" }, shown(content))));
 }
 
 /** What was no text is shown as base64; JSON on lines of its own. */
@@ -138,14 +170,30 @@ function shown(content) {
   return content.is_cut ? content.text : pretty(content.text);
 }
 
+/** The choice of no subject. No subject has this name, since it does not begin with that of the topic. */
+const PLAIN = " ";
+
 /** Asks for a record to write; another one may be the draft. */
-function produce({ api, topic, again }, draft) {
+async function produce({ api, topic, again }, draft) {
+  const { schemas: found } = await ask("/api/v1/schemas" + query({ search: `${topic.name}-`, rows: 200 })).catch(() => ({ schemas: [] }));
+  const subjects = found.filter(({ subject }) => subject.startsWith(`${topic.name}-`));
+  const schema = (label, part) => {
+    const own = subjects.find(({ subject }) => subject === `${topic.name}-${part}`);
+    // Other subjects of a topic are named after a record's type, and none of them is the obvious one.
+    const choices = subjects.filter((one) => one === own || !/-(key|value)$/.test(one.subject));
+    const options = choices.map((one) => [one.subject, `${t`${one.subject}, version ${one.version}`} (${LANGUAGES[one.language]})`]);
+    const isPlain = draft?.[part] && !draft[part].schema;
+    // A decoded draft must not become plain text unnoticed.
+    const none = draft?.[part]?.schema && !own ? [["", "–"], [PLAIN, t`none: written as it is`]] : [[PLAIN, t`none: written as it is`]];
+    const input = select({ name: `${part}_subject`, required: true }, [...none, ...options], own && !isPlain ? own.subject : none[0][0]);
+    return (options.length > 0 || none.length > 1) && field(label, input, t`encodes JSON`);
+  };
   const named = (draft?.headers ?? []).filter(({ name, value }) => isText(name) && isText(value));
   const headers = named.map(({ name, value }) => (value ? `${name.text}: ${value.text}` : name.text)).join("\n");
   const hint = h("p.small.quiet.hint", { "aria-live": "polite" });
-  const check = ({ target: { value } }) => {
+  const check = ({ target: { value, form } }) => {
     hint.textContent = "";
-    if (!/^\s*[[{]/.test(value)) return;
+    if (!/^\s*[[{]/.test(value) || form.elements.value_subject?.value.trim()) return;
     try {
       JSON.parse(value);
     } catch {
@@ -155,6 +203,7 @@ function produce({ api, topic, again }, draft) {
   dialog(t`Produce to ${topic.name}`, [
     field(t`Key`, h("input", { ...exact, name: "key", autofocus: true, value: draft?.key?.text }), t`records with the same key keep their order; empty for none`),
     field(t`Value`, h("textarea", { ...exact, name: "value", oninput: check, value: draft?.value?.text })), hint,
+    schema(t`Schema of the value`, "value"), schema(t`Schema of the key`, "key"),
     h("details", h("summary.small", t`Headers, partition, no value`),
       field(t`Headers`, h("textarea.low", { ...exact, name: "headers", value: headers }), t`one a line, as name: value`),
       field(t`Partition`, h("input", { name: "partition", type: "number", min: 0, max: topic.partitions.length - 1 }), t`empty for the one that the key leads to`),
@@ -167,7 +216,9 @@ function produce({ api, topic, again }, draft) {
     const partition = form.get("partition") === "" ? null : Number(form.get("partition"));
     // A form turns every end of a line into two characters.
     const value = form.get("null") ? null : form.get("value").replaceAll("\r\n", "\n");
-    const written = await ask(`${api}/records`, { method: "POST", body: { key: form.get("key") || null, value, headers, partition } });
+    const subject = (part) => (form.get(`${part}_subject`) === PLAIN ? undefined : form.get(`${part}_subject`) ?? undefined);
+    const body = { key: form.get("key") || null, value, headers, partition, key_subject: subject("key"), value_subject: subject("value") };
+    const written = await ask(`${api}/records`, { method: "POST", body });
     say(t`Written to partition ${written.partition} at offset ${number(written.offset)}.`);
     again();
   });

@@ -38,23 +38,58 @@ export async function schemas({ query: asked, signal, go, visitor }) {
   ];
 }
 
-export async function schema({ names: [subject], query: asked, signal, go, visitor }) {
-  const own = named("/schemas/", subject);
-  const told = await ask(named("/api/v1/schemas/", subject) + query({ version: asked.version }), { signal });
+export async function schema({ names: [subject], query: asked, signal, go, again, visitor }) {
+  const [own, api] = [named("/schemas/", subject), named("/api/v1/schemas/", subject)];
+  const [told, other] = await Promise.all([ask(api + query({ version: asked.version }), { signal }), asked.against && ask(api + query({ version: asked.against }), { signal })]);
   const versions = told.versions.toReversed().map((version) => [version, t`Version ${version}`]);
-  const choose = ({ target }) => go(own + query({ version: target.value }), { replace: true });
+  const others = [["", t`No comparison`], ...versions.filter(([version]) => version !== told.version).map(([version]) => [version, t`Compared with version ${version}`])];
+  const to = (changes) => go(own + query({ version: told.version, ...changes }), { replace: true });
   const references = told.references.map((one) => [one.name, h("a.name", { href: named("/schemas/", one.subject) + query({ version: one.version }) }, t`${one.subject}, version ${one.version}`)]);
+  const actions = visitor.may_change_parts && [
+    h("button", { onclick: () => register(go, told) }, t`New version`),
+    h("button", { onclick: () => setCompatibility(told, api, again) }, t`Compatibility`),
+    h("button", { onclick: () => remove(told, api, go) }, t`Delete`),
+  ];
   return [
-    head(subject, { crumb: [t`Schemas`, "/schemas"], under: COMPATIBILITY[told.compatibility], actions: visitor.may_change_parts && h("button", { onclick: () => register(go, told) }, t`New version`) }),
+    head(subject, { crumb: [t`Schemas`, "/schemas"], under: COMPATIBILITY[told.compatibility], actions }),
     h(".panel.figures",
       figure(t`Language`, LANGUAGES[told.language] ?? told.language),
       figure(t`Id`, number(told.id)),
       figure(t`Versions`, number(told.versions.length))),
     panel(null,
-      h(".tools.row", select({ "aria-label": t`Version`, onchange: choose }, versions, told.version)),
-      h(".inside", h("pre.all", { tabindex: "0", "aria-label": t`Schema` }, pretty(told.schema)))),
+      h(".tools.row",
+        select({ "aria-label": t`Version`, onchange: ({ target }) => to({ version: target.value }) }, versions, told.version),
+        others.length > 1 && select({ "aria-label": t`Comparison`, onchange: ({ target }) => to({ against: target.value }) }, others, asked.against)),
+      h(".inside", h("pre.all", { tabindex: "0", "aria-label": t`Schema` }, other ? await difference(other, told) : pretty(told.schema)))),
     references.length > 0 && panel(t`It refers to`, table([[t`Name`], [t`Schema`]], references)),
   ];
+}
+
+/** What the later of two versions has changed. */
+async function difference(...both) {
+  const { compare } = await import("./compare.js");
+  const [before, after] = both.sort((a, b) => a.version - b.version).map((one) => plain(one.schema));
+  return compare(before, after).map(([mark, line]) => h({ "-": "del", "+": "ins" }[mark] ?? "span", `${mark} ${line}\n`));
+}
+
+function setCompatibility({ subject, compatibility }, api, again) {
+  const meaning = h("p.quiet.small", COMPATIBILITY[compatibility]);
+  const levels = select({ name: "level", onchange: ({ target }) => (meaning.textContent = COMPATIBILITY[target.value]) }, Object.keys(COMPATIBILITY).map((level) => [level, level]), compatibility);
+  dialog(subject, [field(t`Compatibility`, levels), meaning], t`Change`, async (form) => {
+    await ask(api, { method: "PATCH", body: { compatibility: form.get("level") } });
+    again();
+  });
+}
+
+function remove({ subject, version, versions }, api, go) {
+  const all = [["", t`All versions`]];
+  dialog(t`Delete ${subject}?`, [
+    h("p.above", t`Records that were written with a deleted schema can still be read.`),
+    field(t`Versions`, select({ name: "version" }, versions.length > 1 ? [[version, t`Version ${version}`], ...all] : all)),
+  ], t`Delete`, async (form) => {
+    await ask(api + query({ version: form.get("version") }), { method: "DELETE" });
+    go(form.get("version") ? named("/schemas/", subject) : "/schemas");
+  }, { danger: true });
 }
 
 /** Asks for a schema; another version may be the draft. */
@@ -65,7 +100,7 @@ function register(go, draft) {
     field(t`Schema`, h("textarea.high", { ...exact, name: "schema", required: true, value: draft && plain(draft.schema) })),
   ], t`Register`, async (form) => {
     const subject = draft?.subject ?? form.get("subject").trim();
-    const body = { schema: form.get("schema").replaceAll("\r\n", "\n"), language: form.get("language") };
+    const body = { schema: form.get("schema").replaceAll("\r\n", "\n"), language: form.get("language"), references: draft?.references };
     const made = await ask(named("/api/v1/schemas/", subject), { method: "POST", body }).catch(explain);
     say(t`It is version ${made.version}, with the id ${made.id}.`);
     go(named("/schemas/", subject));

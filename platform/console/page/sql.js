@@ -1,6 +1,6 @@
 // SQL over topics: what there is, and a place to ask. Rows appear as they come.
 import { h, Failure, ask, empty, exact, head, named, panel, refusal, query, table } from "./dom.js";
-import { count } from "./words.js";
+import { count, number } from "./words.js";
 import { pretty } from "./json.js";
 import { t, translator } from "./texts.js";
 
@@ -20,22 +20,29 @@ export async function sql({ query: asked, signal, visitor }) {
   ];
 }
 
+/** Any name may be a keyword, or have small letters and other signs, so it stands in backquotes. */
+const everything = (name) => "SELECT * FROM `" + name.replaceAll("`", "``") + "` EMIT CHANGES LIMIT 20;";
+
 /** What to begin with: rows of what is there, or how to make a stream. */
 function first({ streams: [stream] }) {
-  if (stream) return `SELECT * FROM ${stream.name} EMIT CHANGES LIMIT 20;`;
+  if (stream) return everything(stream.name);
   return "CREATE STREAM orders (id VARCHAR KEY, amount DOUBLE)\n  WITH (KAFKA_TOPIC='orders', VALUE_FORMAT='JSON', PARTITIONS=1);";
 }
 
 function show({ streams, tables, queries }) {
-  const source = (kind) => (one) => [h("a.name", { href: "/sql" + query({ sql: `SELECT * FROM ${one.name} EMIT CHANGES LIMIT 20;` }) }, one.name), kind, h("a", { href: named("/topics/", one.topic) }, one.topic), one.format];
+  const source = (kind) => (one) => [h("a.name", { href: "/sql" + query({ sql: everything(one.name) }) }, one.name), kind, h("a", { href: named("/topics/", one.topic) }, one.topic), one.format];
   const sources = [...streams.map(source(t`stream`)), ...tables.map(source(t`table`))];
   const words = { RUNNING: t`running`, ERROR: t`failed`, PAUSED: t`paused` };
   const state = (name) => h(`span.tag.${{ RUNNING: "good", ERROR: "bad" }[name] ?? "warn"}`, words[name] ?? name.toLowerCase());
+  const faults = queries.flatMap(({ id, faults: all }) => all.map((one) => [id, h("span.mono", one.reason), number(one.count), h("span.mono.small", one.sample)]));
   return [
     panel(t`Streams and tables`, sources.length
       ? table([[t`Name`], [t`Type`, "keep"], [t`Topic`, "wide"], [t`Format`, "wide"]], sources)
       : empty(t`There are no streams yet`, t`A stream gives the records of a topic columns.`)),
     queries.length > 0 && panel(t`Queries that run on`, table([[t`Id`, "keep"], [t`State`], [t`Statement`, "wide"]], queries.map((one) => [one.id, state(one.state), h("span.mono.small", one.sql)]))),
+    faults.length > 0 && panel(t`Dropped rows`,
+      table([[t`Query`], [t`Reason`, "keep"], [t`Records`, "n"], [t`The first`, "wide"]], faults),
+      h("p.inside.quiet.small", t`Records that were skipped or not used in full, on this broker.`, " ", h("a", { href: "/sql" + query({ sql: everything("KSQL_PROCESSING_LOG") }) }, t`Those of all brokers`))),
   ].filter(Boolean);
 }
 
@@ -78,23 +85,42 @@ function editor(text, signal, again) {
   ];
 }
 
+const cell = (value) => (value === null ? null : typeof value === "object" ? JSON.stringify(value) : String(value));
+
 /** Reads lines as they come: the columns, then rows. */
 async function rows(body, result, signal) {
-  const answer = await fetch("/api/v1/sql/rows", { method: "POST", signal, headers: { "content-type": "application/json" }, body: JSON.stringify(body) });
+  const answer = await fetch("/api/v1/sql/rows", { method: "POST", signal, headers: { "content-type": "application/json" }, body: JSON.stringify({ ...body, tombstones: true }) });
   if (!answer.ok) throw await refusal(answer);
   const translated = await translator();
   const list = h("tbody");
-  const foot = h("p.inside.small.quiet.live", t`Waiting for rows`);
-  let [shown, rest] = [0, ""];
+  const foot = h("p.small.quiet.live", t`Waiting for rows`);
+  let [shown, rest, names] = [0, "", []];
+  const kept = [];
+  const save = (kind) => h("button.plain.small", { onclick: async () => {
+    const file = await import("./export.js");
+    const hasDeleted = kept.some(([, isDeleted]) => isDeleted);
+    const titles = hasDeleted ? [...names, "tombstone"] : names;
+    const all = kept.map(([values, isDeleted]) => (hasDeleted ? [...values, isDeleted] : values));
+    file.save(`rows.${kind}`, kind === "csv" ? file.csv([titles, ...all.map((values) => values.map(cell))]) : file.json(all.map((values) => titles.map((name, at) => [name, JSON.stringify(values[at])]))));
+  } }, t`Export ${kind.toUpperCase()}`);
   const take = (line) => {
-    const told = JSON.parse(line);
-    if (Array.isArray(told)) {
+    // Numbers keep their digits where the browser can do that.
+    const told = JSON.parse(line, (_, value, found) => (typeof value === "number" && JSON.rawJSON ? JSON.rawJSON(found.source) : value));
+    const values = told.tombstone ?? told;
+    if (Array.isArray(values)) {
       shown += 1;
-      list.append(h("tr", told.map((value) => h("td.mono", value === null ? h("span.quiet", "null") : typeof value === "object" ? JSON.stringify(value) : String(value)))));
-      if (list.children.length > ROWS_MAX) list.firstChild.remove();
+      kept.push([values, values !== told]);
+      const row = h("tr", values.map((value) => h("td.mono", cell(value) ?? h("span.quiet", "null"))));
+      if (values !== told) row.firstChild.append(" ", h("span.tag.warn", t`deleted`));
+      list.append(row);
+      if (kept.length > ROWS_MAX) {
+        kept.shift();
+        list.firstChild.remove();
+      }
     } else if (told.columnNames) {
-      const titles = told.columnNames.map((name, at) => h("th", { scope: "col", title: told.columnTypes[at] }, name));
-      result.replaceChildren(h("section.panel", { "aria-label": t`Rows` }, h(".table", h("table", h("thead", h("tr", titles)), list)), foot));
+      names = told.columnNames;
+      const titles = names.map((name, at) => h("th", { scope: "col", title: told.columnTypes[at] }, name));
+      result.replaceChildren(h("section.panel", { "aria-label": t`Rows` }, h(".table", h("table", h("thead", h("tr", titles)), list)), h(".more", foot, h(".row", save("csv"), save("json")))));
     } else if (told.message) throw new Failure(500, translated(told.message));
   };
   try {
@@ -117,6 +143,5 @@ function entity(told, translated) {
   const list = Object.values(told).find((value) => Array.isArray(value) && value.length && typeof value[0] === "object");
   if (!list) return panel(null, h(".inside", h("pre", pretty(JSON.stringify(told)))));
   const names = Object.keys(list[0]);
-  const cell = (value) => (value === null ? null : typeof value === "object" ? JSON.stringify(value) : String(value));
   return panel(null, table(names.map((name) => [name]), list.map((one) => names.map((name) => cell(one[name])))));
 }

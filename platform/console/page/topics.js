@@ -1,10 +1,11 @@
 // Topics: the list, and one of them with partitions, groups and settings. Its records are in records.js.
-import { h, ask, dialog, empty, exact, field, head, named, pager, panel, query, say, search, table, tabs } from "./dom.js";
+import { h, ask, dialog, empty, exact, field, head, named, pager, panel, query, say, search, sorter, table, tabs } from "./dom.js";
 import { bytes, count, number } from "./words.js";
 import { records } from "./records.js";
 import { inSync } from "./cluster.js";
 import { settings } from "./settings.js";
-import { state } from "./groups.js";
+import { lag, state } from "./groups.js";
+import { traffic, trafficPanels } from "./chart.js";
 import { t } from "./texts.js";
 
 /** What is wrong with partitions, in a word; nothing when all is well. */
@@ -17,13 +18,13 @@ function trouble(topic) {
 export async function topics({ query: asked, signal, go, visitor }) {
   const at = Number(asked.page ?? 0);
   const to = (changes) => go("/topics" + query({ ...asked, ...changes }), { replace: true });
-  const list = await ask("/api/v1/topics" + query({ search: asked.search, page: at, internal: asked.internal }), { signal });
+  const list = await ask("/api/v1/topics" + query({ search: asked.search, page: at, internal: asked.internal, sort: asked.sort }), { signal });
   const create = () => visitor.may_change && h("button.main", { onclick: () => createTopic(go) }, t`Create a topic`);
   const rows = list.topics.map((topic) => [
     [h("a.name", { href: named("/topics/", topic.name) }, topic.name), " ", trouble(topic)],
-    number(topic.partitions), number(topic.replicas), number(topic.offsets), bytes(topic.bytes),
+    number(topic.partitions), number(topic.replicas), number(topic.records), bytes(topic.bytes),
   ]);
-  const columns = [[t`Name`], [t`Partitions`, "n"], [t`Replicas`, "n.wide"], [t`Records`, "n"], [t`On disk`, "n.wide"]];
+  const columns = [[t`Name`], [t`Partitions`, "n"], [t`Replicas`, "n.wide"], [t`Records`, "n"], [sorter(t`On disk`, "size", asked.sort, to), "n.wide"]];
   const none = asked.search
     ? empty(t`No topic is called so`, t`No name has “${asked.search}” in it.`)
     : empty(t`There are no topics yet`, t`A topic holds records. A program creates one by writing to it.`, create() || h("pre", `echo '{"user_id": 1}' | klamm produce events`));
@@ -58,20 +59,39 @@ export async function topic(page) {
   const own = named("/topics/", name);
   const api = named("/api/v1/topics/", name);
   const told = await ask(api, { signal });
-  const views = { records, partitions, groups: readers, settings: (page) => settings(page, `${api}/settings`, visitor.may_change) };
+  const views = { records, traffic: moved, partitions, groups: readers, settings: (page) => settings(page, `${api}/settings`, visitor.may_change) };
   const content = await (views[view] ?? records)({ ...page, api, own, topic: told });
-  const offsets = told.partitions.reduce((sum, one) => sum + (one.end - one.start), 0);
-  const titles = { records: t`Records`, partitions: t`Partitions`, groups: t`Groups`, settings: t`Settings` };
+  const titles = { records: t`Records`, traffic: t`Traffic`, partitions: t`Partitions`, groups: t`Groups`, settings: t`Settings` };
   const tab = ([key, title]) => [title, key === "records" ? own : `${own}/${key}`, key === view];
   return [
     head(name, {
       crumb: [t`Topics`, "/topics"],
-      under: [count(told.partitions.length, t`partition`, t`partitions`), count(offsets, t`record`, t`records`), bytes(told.bytes)].join(" · "),
-      actions: told.is_internal ? h("span.tag", t`internal`) : visitor.may_change && h("button", { onclick: () => deleteTopic(name, go) }, t`Delete`),
+      under: [count(told.partitions.length, t`partition`, t`partitions`), count(told.records, t`record`, t`records`), bytes(told.bytes)].join(" · "),
+      actions: told.is_internal ? h("span.tag", t`internal`) : visitor.may_change && [
+        h("button", { onclick: () => emptyTopic(name, api, page.again) }, t`Empty`),
+        h("button", { onclick: () => deleteTopic(name, go) }, t`Delete`),
+      ],
     }),
     tabs(t`Views of the topic`, Object.entries(titles).map(tab)),
     content,
   ];
+}
+
+async function moved({ topic, signal }) {
+  const [found, cluster] = await Promise.all([traffic(signal, topic.name), ask("/api/v1/cluster", { signal })]);
+  return trafficPanels(found, cluster.brokers.length + cluster.gone.length > 1);
+}
+
+function emptyTopic(name, api, again) {
+  dialog(t`Empty ${name}?`, [
+    h("p.above", t`All of its records are deleted. The topic and its settings stay. This cannot be undone.`),
+    field(t`Write its name to confirm`, h("input", { ...exact, name: "name", autofocus: true })),
+  ], t`Empty`, async (form) => {
+    if (form.get("name") !== name) throw new Error(t`This is another name.`);
+    await ask(`${api}/records`, { method: "DELETE" });
+    say(t`Topic ${name} is empty.`);
+    again();
+  }, { danger: true });
 }
 
 function deleteTopic(name, go) {
@@ -116,6 +136,6 @@ async function readers({ api, signal }) {
   const { groups, left_out: leftOut } = await ask(`${api}/groups`, { signal });
   const note = leftOut > 0 && h("p.inside.quiet.small", t`Groups that were not looked at: ${number(leftOut)}`);
   if (!groups.length) return h(".panel", empty(t`No group reads this topic`, t`A consumer with a group.id appears here once it has committed an offset.`), note);
-  const rows = groups.map((group) => [h("a.name", { href: named("/groups/", group.group) }, group.group), state(group.state), number(group.lag)]);
+  const rows = groups.map((group) => [h("a.name", { href: named("/groups/", group.group) }, group.group), state(group.state), lag(group)]);
   return panel(null, table([[t`Group`], [t`State`], [t`Lag`, "n"]], rows), note);
 }

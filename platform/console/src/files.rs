@@ -45,8 +45,6 @@ pub const FILES: &[(&str, &str, &str)] = &files! {
     "chart.js" JAVASCRIPT;
     "schemas.js" JAVASCRIPT;
     "connectors.js" JAVASCRIPT;
-    "sql.js" JAVASCRIPT;
-    "access.js" JAVASCRIPT;
     "overview.js" JAVASCRIPT;
     "cluster.js" JAVASCRIPT;
     "topics.js" JAVASCRIPT;
@@ -57,7 +55,11 @@ pub const FILES: &[(&str, &str, &str)] = &files! {
 };
 
 /// Files that a browser loads when it needs them.
-const LATE_FILES: &[(&str, &str, &str)] = &files! {
+pub const LATE_FILES: &[(&str, &str, &str)] = &files! {
+    "sql.js" JAVASCRIPT;
+    "access.js" JAVASCRIPT;
+    "export.js" JAVASCRIPT;
+    "compare.js" JAVASCRIPT;
     "fr-broker.js" JAVASCRIPT;
     "fr-parts.js" JAVASCRIPT;
 };

@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use regex::Regex;
 
-use crate::files::FILES;
+use crate::files::{FILES, LATE_FILES};
 
 const FRENCH: &str = "fr.js";
 
 /// Scripts without texts of their own.
-const NO_PAGES: [&str; 2] = [FRENCH, "texts.js"];
+const NO_PAGES: [&str; 4] = [FRENCH, "fr-broker.js", "fr-parts.js", "texts.js"];
 
 /// Strings that look like texts for readers but need no translation: names of errors, keys and states, and
 /// commands.
@@ -73,6 +73,7 @@ fn french() -> BTreeMap<&'static str, &'static str> {
 fn pages() -> impl Iterator<Item = (&'static str, &'static str)> {
     let scripts = FILES
         .iter()
+        .chain(LATE_FILES)
         .filter(|(name, ..)| name.ends_with(".js") && !NO_PAGES.contains(name));
     scripts.map(|(name, _, script)| (*name, *script))
 }

@@ -36,6 +36,13 @@ def console():
 
 
 @pytest.fixture
+def picture():
+    """Saves a picture of a page, if KLAMM_SCREENSHOTS names a directory."""
+    directory = os.environ.get("KLAMM_SCREENSHOTS")
+    return lambda page, name: directory and page.screenshot(path=f"{directory}/{name}.png", full_page=True)
+
+
+@pytest.fixture
 def open_page(chromium):
     """Opens pages in a new browser each; at the end, none may have had an error or a refused script."""
     contexts, complaints = [], []

@@ -23,7 +23,7 @@ class Console:
 
     @property
     def url(self):
-        told = lambda: re.findall(r"admin: listening on (http://\S+)", self.broker.log.read_text(errors="replace"))
+        told = lambda: re.findall(r"admin: listening on (http://\S+)\s", self.broker.said_since_start())
         return eventually(told, "the broker says where its admin port listens")[-1]
 
     def klamm(self, *words, given=""):

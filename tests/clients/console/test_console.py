@@ -2,6 +2,7 @@
 
 import json
 import subprocess
+import time
 from base64 import b64encode
 
 import broker as brokers
@@ -21,6 +22,24 @@ def choose(page, button, **fields):
 
 def figure(page, label):
     return page.locator(".figures > *", has_text=label).locator("b")
+
+
+def until(page, check):
+    """Loads the page again until `check` has no failed expectation. On a busy machine, pages look again only each minute."""
+    deadline = time.monotonic() + 120
+    while True:
+        page.reload()
+        expect(page.locator("main :is(h1, h2)").first).to_be_visible(timeout=60_000)
+        try:
+            return check()
+        except AssertionError:
+            if time.monotonic() > deadline:
+                raise
+            page.wait_for_timeout(1000)
+
+
+def shows(locator, *texts):
+    assert locator.all_text_contents() == list(texts)
 
 
 def test_from_a_new_topic_to_a_group_that_fell_behind_and_was_reset(console, open_page):
@@ -244,6 +263,7 @@ def test_replicas_disks_and_the_quorum_are_shown(console, open_page):
     page.get_by_role("link", name="Replicas", exact=True).click()
     expect(page.get_by_role("heading", name="All replicas are in sync")).to_be_visible()
     page.get_by_role("link", name="Disks", exact=True).click()
+    expect(page.get_by_role("heading", name="Disks", exact=True)).to_be_visible()
     expect(page.get_by_role("row", name="heavy")).to_contain_text("100.")
     page.get_by_role("link", name="Quorum").click()
     expect(figure(page, "Active controller")).to_have_text("Broker 1")
@@ -254,7 +274,7 @@ def test_every_page_fits_and_everything_on_it_has_a_name(console, open_page, loc
     console.klamm("produce", "shapes", given="a\n")
     console.klamm("consume", "shapes", "--group", "eyes", "--from-beginning", "--until-end")
     page = open_page(console.url, locale=locale)
-    views = ["", "/partitions", "/groups", "/settings"]
+    views = ["", "/traffic", "/partitions", "/groups", "/settings"]
     lists = ["/", "/replicas", "/disks", "/quorum", "/topics", "/groups", "/schemas", "/connectors", "/sql", "/access"]
     for place in [*lists, "/groups/eyes", "/brokers/1", *(f"/topics/shapes{view}" for view in views)]:
         page.goto(console.url + place)

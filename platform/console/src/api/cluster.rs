@@ -10,7 +10,10 @@ use klamm_protocol::messages::describe_log_dirs::{
 };
 use klamm_protocol::messages::describe_quorum::{QuorumPartitionData, ReplicaState};
 use serde_json::{Value, json};
+use tokio::time::timeout;
 
+use super::reach::PATIENCE;
+use super::trouble;
 use crate::access::Visitor;
 use crate::failure::Failure;
 
@@ -35,10 +38,18 @@ async fn overview(admin: &Admin) -> Result<Value, Failure> {
     let metadata = admin.cluster().metadata();
     let mut brokers = Vec::new();
     for broker in metadata.brokers.values() {
+        let mut is_silent = false;
         // With no topics, the answer describes only the directories themselves.
-        let (dirs, problem) = match log_dirs(admin, broker.id, Some(Vec::new())).await {
-            Ok(dirs) => (dirs.iter().map(dir).collect(), None),
-            Err(error) => (Vec::new(), Some(error.to_string())),
+        let (dirs, problem) = match timeout(PATIENCE, log_dirs(admin, broker.id, Some(Vec::new()))).await {
+            Ok(Ok(dirs)) => (dirs.iter().map(dir).collect(), None),
+            Ok(Err(error)) => {
+                is_silent = error.code().is_none();
+                (Vec::new(), Some(error.to_string()))
+            }
+            Err(_) => {
+                is_silent = true;
+                (Vec::new(), Some(format!("broker {} does not answer", broker.id)))
+            }
         };
         brokers.push(json!({
             "id": broker.id,
@@ -46,8 +57,17 @@ async fn overview(admin: &Admin) -> Result<Value, Failure> {
             "rack": broker.rack.as_deref(),
             "dirs": dirs,
             "problem": problem,
+            "is_silent": is_silent,
         }));
     }
+    let gone = trouble::gone(admin, &topics, &metadata.brokers.keys().copied().collect()).await;
+    let troubled = trouble::partitions(admin, &topics).await;
+    // Other Kafka versions may have none, or the visitor may not see it. A dead controller must not delay the page.
+    let quorum = timeout(PATIENCE, admin.quorum())
+        .await
+        .ok()
+        .and_then(Result::ok)
+        .flatten();
     let own = || {
         let own = topics.iter().filter(|(name, topic)| !is_internal(name, topic));
         own.map(|(_, topic)| topic)
@@ -61,8 +81,10 @@ async fn overview(admin: &Admin) -> Result<Value, Failure> {
         "partitions": own().map(|topic| topic.partitions.len()).sum::<usize>(),
         "without_leader": partitions().filter(|partition| partition.leader < 0).count(),
         "under_replicated": behind.count(),
-        // Other Kafka versions may have none, or the visitor may not see it.
-        "quorum": admin.quorum().await.ok().flatten().map(|quorum| described(&quorum, admin)),
+        "gone": gone,
+        "trouble": troubled,
+        "unreplicated": trouble::unreplicated(&topics, metadata.brokers.len() + gone.len()),
+        "quorum": quorum.map(|quorum| described(&quorum, admin)),
     }))
 }
 

@@ -1,7 +1,9 @@
 //! Consumer groups: the list, members and lag of one group, and resetting its offsets.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use axum::Extension;
 use axum::extract::{Json, Path, Query};
 use klamm_client::admin::{GroupListing, Target, TimeSpec};
 use klamm_client::{Admin, Error};
@@ -9,17 +11,20 @@ use klamm_protocol::Str;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+use super::markers::{Marked, Markers};
 use super::page::Page;
+use super::reach::{Place, Reach};
 use crate::access::Visitor;
 use crate::failure::Failure;
 
 /// How many groups are searched for those that read a topic.
 const SEARCHED_MAX: usize = 200;
 
+/// How many groups are sorted by their lag. Each costs two requests.
+const SORTED_MAX: usize = 1000;
+
 /// Groups whose members share records (KIP-932).
 const SHARE: &str = "share";
-
-type Place = (Str, i32);
 
 /// How far a group is in a partition.
 struct Position {
@@ -29,14 +34,10 @@ struct Position {
     lag: Option<i64>,
 }
 
-impl Position {
-    fn lag(&self, end: Option<i64>) -> Option<i64> {
-        self.lag.or_else(|| Some((end? - self.offset).max(0)))
-    }
-}
+type Positions = BTreeMap<Place, Position>;
 
 /// The positions of a group of any kind.
-async fn positions(admin: &Admin, group: &Str, kind: &str) -> Result<BTreeMap<Place, Position>, Error> {
+async fn positions(admin: &Admin, group: &Str, kind: &str) -> Result<Positions, Error> {
     if kind == SHARE {
         let positions = admin.share_positions(group).await?.into_iter();
         let positions = positions.map(|(place, at)| {
@@ -53,14 +54,45 @@ async fn positions(admin: &Admin, group: &Str, kind: &str) -> Result<BTreeMap<Pl
     Ok(positions.collect())
 }
 
-pub async fn list(visitor: Visitor, Query(page): Query<Page>) -> Result<Json<Value>, Failure> {
-    let admin = &visitor.admin;
-    let mut groups = admin.groups().await?;
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum Sort {
+    #[default]
+    Name,
+    /// The largest first.
+    Lag,
+}
+
+/// The parameters of the list besides the page.
+#[derive(Debug, Deserialize)]
+pub struct Shown {
+    #[serde(default)]
+    sort: Sort,
+}
+
+pub async fn list(
+    visitor: Visitor,
+    Extension(markers): Extension<Markers>,
+    Query(page): Query<Page>,
+    Query(shown): Query<Shown>,
+) -> Result<Json<Value>, Failure> {
+    let reach = Reach::of(&visitor.admin).await?;
+    let (mut groups, has_all) = reach.groups().await?;
     groups.retain(|group| page.has(&group.group));
     let count = groups.len();
-    let groups: Vec<GroupListing> = page.of(groups).collect();
-    let lags = lags(admin, &groups).await?;
-    let rows = groups.iter().zip(&lags).map(|(group, lag)| {
+    if shown.sort == Sort::Name {
+        groups = page.of(groups).collect();
+    }
+    let mut lags = lags(&reach, &markers, &groups[..groups.len().min(SORTED_MAX)]).await?;
+    lags.resize_with(groups.len(), || None);
+    let is_complete = has_all && lags.iter().all(|lag| lag.as_deref().is_some_and(is_known));
+    let sum: i64 = lags.iter().flatten().map(|lag| total(lag)).sum();
+    let mut rows: Vec<_> = groups.into_iter().zip(lags).collect();
+    if shown.sort == Sort::Lag {
+        rows.sort_by_cached_key(|(_, lag)| Reverse(lag.as_deref().map(total)));
+        rows = page.of(rows).collect();
+    }
+    let rows = rows.iter().map(|(group, lag)| {
         let topics = lag.iter().flatten().map(|row| &*row.place.0);
         json!({
             "group": &*group.group,
@@ -68,12 +100,16 @@ pub async fn list(visitor: Visitor, Query(page): Query<Page>) -> Result<Json<Val
             "kind": &*group.kind,
             "topics": topics.collect::<BTreeSet<&str>>(),
             "lag": lag.as_deref().map(total),
+            "is_complete": lag.as_deref().is_some_and(is_known),
         })
     });
-    let rows: Vec<Value> = rows.collect();
-    Ok(Json(
-        json!({ "groups": rows, "count": count, "rows": page.rows() }),
-    ))
+    Ok(Json(json!({
+        "groups": rows.collect::<Vec<_>>(),
+        "count": count,
+        "rows": page.rows(),
+        "lag": (shown.sort == Sort::Lag).then_some(sum),
+        "is_complete": is_complete,
+    })))
 }
 
 /// The lag in a partition; `None` while its end is unknown.
@@ -86,46 +122,79 @@ fn total(lag: &[Lag]) -> i64 {
     lag.iter().filter_map(|row| row.records).sum()
 }
 
+fn is_known(lag: &[Lag]) -> bool {
+    lag.iter().all(|row| row.records.is_some())
+}
+
 /// The lag of each group; `None` where the visitor may not see it.
-async fn lags(admin: &Admin, groups: &[GroupListing]) -> Result<Vec<Option<Vec<Lag>>>, Error> {
+async fn lags(
+    reach: &Reach<'_>,
+    markers: &Markers,
+    groups: &[GroupListing],
+) -> Result<Vec<Option<Vec<Lag>>>, Error> {
     let mut all = Vec::new();
     for group in groups {
-        all.push(positions(admin, &group.group, &group.kind).await.ok());
+        all.push(positions(reach.admin, &group.group, &group.kind).await.ok());
     }
-    let places = all.iter().flatten().flat_map(BTreeMap::keys).cloned();
-    let ends = ends(admin, places.collect()).await?;
-    let lags = all
-        .iter()
-        .map(|positions| Some(behind(positions.as_ref()?, &ends)));
+    let mut firsts: BTreeMap<Place, i64> = BTreeMap::new();
+    for (place, position) in all.iter().flatten().flatten() {
+        let first = firsts.entry(place.clone()).or_insert(i64::MAX);
+        *first = position.offset.min(*first);
+    }
+    let ends = Ends::of(reach, markers, firsts).await?;
+    let lags = all.iter().map(|positions| Some(ends.behind(positions.as_ref()?)));
     Ok(lags.collect())
 }
 
-/// The end offsets of those of these partitions that still exist; `None` while an end is unknown.
-async fn ends(admin: &Admin, places: BTreeSet<Place>) -> Result<BTreeMap<Place, Option<i64>>, Error> {
-    let there = admin.still_there(places).await?;
-    let metadata = admin.cluster().metadata();
-    let led = there
-        .iter()
-        .filter(|place| metadata.leader(&place.0, place.1).is_some());
-    let wanted = led.map(|place| (place.clone(), TimeSpec::Latest));
-    let found = admin.offsets(&wanted.collect()).await.unwrap_or_default();
-    let end = |place: Place| {
-        let end = found.get(&place).and_then(|found| found.offset);
-        (place, end)
-    };
-    Ok(there.into_iter().map(end).collect())
+/// What lies behind the positions of groups.
+struct Ends {
+    /// The end offsets of the partitions that still exist; `None` while an end is unknown.
+    offsets: BTreeMap<Place, Option<i64>>,
+    marked: Marked,
 }
 
-fn behind(positions: &BTreeMap<Place, Position>, ends: &BTreeMap<Place, Option<i64>>) -> Vec<Lag> {
-    let lag = |(place, position): (&Place, &Position)| {
-        let records = position.lag(*ends.get(place)?);
-        let place = place.clone();
-        Some(Lag { place, records })
-    };
-    positions.iter().filter_map(lag).collect()
+impl Ends {
+    /// `firsts` has the lowest position in each partition.
+    async fn of(reach: &Reach<'_>, markers: &Markers, firsts: BTreeMap<Place, i64>) -> Result<Ends, Error> {
+        let there = reach.admin.still_there(firsts.keys().cloned().collect()).await?;
+        let there: Vec<Place> = there.into_iter().collect();
+        let found = reach.offsets(&there, TimeSpec::Latest).await;
+        let (mut offsets, mut ranges) = (BTreeMap::new(), BTreeMap::new());
+        for place in there {
+            let end = found.get(&place).and_then(|found| found.offset);
+            if let Some(range) = firsts.get(&place).copied().zip(end) {
+                ranges.insert(place.clone(), range);
+            }
+            offsets.insert(place, end);
+        }
+        let marked = markers.within(reach.admin.cluster(), &ranges).await;
+        Ok(Ends { offsets, marked })
+    }
+
+    fn lag(&self, place: &Place, position: &Position) -> Option<i64> {
+        let end = self.offsets.get(place).copied().flatten();
+        position
+            .lag
+            .or_else(|| Some(self.marked.records(place, (position.offset, end?))))
+    }
+
+    fn behind(&self, positions: &Positions) -> Vec<Lag> {
+        let there = positions
+            .iter()
+            .filter(|(place, _)| self.offsets.contains_key(*place));
+        let lag = there.map(|(place, position)| Lag {
+            place: place.clone(),
+            records: self.lag(place, position),
+        });
+        lag.collect()
+    }
 }
 
-pub async fn tell(visitor: Visitor, Path(name): Path<String>) -> Result<Json<Value>, Failure> {
+pub async fn tell(
+    visitor: Visitor,
+    Extension(markers): Extension<Markers>,
+    Path(name): Path<String>,
+) -> Result<Json<Value>, Failure> {
     let (admin, group) = (&visitor.admin, Str::from(name));
     let described = admin.group(&group).await?;
     let described = described.ok_or_else(|| Failure::missing(format!("there is no group {group}")))?;
@@ -137,8 +206,10 @@ pub async fn tell(visitor: Visitor, Path(name): Path<String>) -> Result<Json<Val
             readers.extend(places.map(|place| (place, &*member.member)));
         }
     }
-    let places = positions.keys().chain(readers.keys()).cloned();
-    let ends = ends(admin, places.collect()).await?;
+    let mut firsts: BTreeMap<Place, i64> = readers.keys().map(|place| (place.clone(), i64::MAX)).collect();
+    firsts.extend(positions.iter().map(|(place, at)| (place.clone(), at.offset)));
+    let ends = Ends::of(&Reach::of(admin).await?, &markers, firsts).await?;
+    let behind = ends.behind(&positions);
     let members = described.members.iter().map(|member| {
         json!({
             "member": &*member.member,
@@ -148,14 +219,14 @@ pub async fn tell(visitor: Visitor, Path(name): Path<String>) -> Result<Json<Val
             "partitions": member.partitions.values().map(Vec::len).sum::<usize>(),
         })
     });
-    let partitions = ends.iter().map(|(place, end)| {
+    let partitions = ends.offsets.iter().map(|(place, end)| {
         let position = positions.get(place);
         json!({
             "topic": &*place.0,
             "partition": place.1,
             "committed": position.map(|position| position.offset),
             "end": end,
-            "lag": position.and_then(|position| position.lag(*end)),
+            "lag": position.and_then(|position| ends.lag(place, position)),
             "member": readers.get(place),
         })
     });
@@ -168,22 +239,28 @@ pub async fn tell(visitor: Visitor, Path(name): Path<String>) -> Result<Json<Val
         "coordinator": described.coordinator,
         "members": members.collect::<Vec<_>>(),
         "partitions": partitions,
-        "lag": total(&behind(&positions, &ends)),
+        "lag": total(&behind),
+        "is_complete": is_known(&behind),
     })))
 }
 
 /// Groups with committed offsets for a topic.
-pub async fn of_topic(visitor: Visitor, Path(name): Path<String>) -> Result<Json<Value>, Failure> {
+pub async fn of_topic(
+    visitor: Visitor,
+    Extension(markers): Extension<Markers>,
+    Path(name): Path<String>,
+) -> Result<Json<Value>, Failure> {
     let (admin, topic) = (&visitor.admin, Str::from(name));
     admin.topic(&topic).await?;
-    let mut groups = admin.groups().await?;
+    let reach = Reach::of(admin).await?;
+    let (mut groups, _) = reach.groups().await?;
     let left_out = groups.len().saturating_sub(SEARCHED_MAX);
     groups.truncate(SEARCHED_MAX);
-    let lags = lags(admin, &groups).await?;
+    let lags = lags(&reach, &markers, &groups).await?;
     let rows = groups.iter().zip(lags).filter_map(|(group, lag)| {
         let mut lag = lag?;
         lag.retain(|row| row.place.0 == topic);
-        let row = json!({ "group": &*group.group, "state": &*group.state, "lag": total(&lag) });
+        let row = json!({ "group": &*group.group, "state": &*group.state, "lag": total(&lag), "is_complete": is_known(&lag) });
         (!lag.is_empty()).then_some(row)
     });
     let rows: Vec<Value> = rows.collect();

@@ -2,10 +2,14 @@
 
 mod avro;
 mod cluster;
+mod decoding;
+mod filter;
 mod groups;
+mod markers;
 mod merge;
 mod page;
 mod parts;
+mod reach;
 mod reader;
 mod records;
 mod replicas;
@@ -14,14 +18,16 @@ mod settings;
 mod shown;
 mod state;
 mod topics;
+mod traffic;
+mod trouble;
 mod users;
 
 use std::sync::Arc;
 
-use axum::Router;
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, get, post, put};
+use axum::{Extension, Router};
 use klamm_registry::Schemas;
 use tokio::sync::Semaphore;
 
@@ -35,10 +41,11 @@ const OPENAPI: &str = include_str!("../../openapi.json");
 const READERS_MAX: usize = 2;
 
 /// Every path with its methods.
-fn routes() -> [(&'static str, MethodRouter<Shared>); 27] {
+fn routes() -> [(&'static str, MethodRouter<Shared>); 28] {
     [
         ("/api/v1/openapi.json", get(describe)),
         ("/api/v1/cluster", get(cluster::tell)),
+        ("/api/v1/traffic", get(traffic::tell)),
         ("/api/v1/quorum", get(cluster::quorum)),
         ("/api/v1/replicas", get(replicas::tell)),
         ("/api/v1/disks", get(replicas::disks)),
@@ -51,7 +58,7 @@ fn routes() -> [(&'static str, MethodRouter<Shared>); 27] {
         ),
         (
             "/api/v1/topics/{topic}/records",
-            get(records::read).post(records::produce),
+            get(records::read).post(records::produce).delete(topics::empty),
         ),
         ("/api/v1/topics/{topic}/partitions", post(topics::add_partitions)),
         ("/api/v1/topics/{topic}/groups", get(groups::of_topic)),
@@ -64,7 +71,10 @@ fn routes() -> [(&'static str, MethodRouter<Shared>); 27] {
         ("/api/v1/schemas", get(schemas::list)),
         (
             "/api/v1/schemas/{subject}",
-            get(schemas::tell).post(schemas::register),
+            get(schemas::tell)
+                .post(schemas::register)
+                .patch(schemas::change)
+                .delete(schemas::delete),
         ),
         ("/api/v1/users", get(users::list)),
         ("/api/v1/users/{user}", put(users::set).delete(users::delete)),
@@ -94,6 +104,7 @@ pub fn router(schemas: Option<Schemas>, parts: Parts) -> Router {
     let router = routes.fold(Router::new(), |router, (path, methods)| {
         router.route(path, methods)
     });
+    let router = router.layer(Extension(markers::Markers::default()));
     let readers = Arc::new(Semaphore::new(READERS_MAX));
     router.with_state(Shared {
         readers,

@@ -20,7 +20,7 @@ use crate::failure::Failure;
 const ANSWER_BYTES: usize = 16 << 20;
 
 /// Sends a request to a part; turns its errors into a [`Failure`] with the same message.
-async fn ask(
+pub async fn ask(
     part: Option<&Router>,
     method: Method,
     path: &str,
@@ -51,7 +51,7 @@ async fn read(answer: Response) -> Result<Value, Failure> {
 }
 
 /// Encodes a name for a path.
-fn encoded(name: &str) -> String {
+pub fn encoded(name: &str) -> String {
     let letter = |byte: u8| match byte {
         b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'_' | b'~' => char::from(byte).to_string(),
         _ => format!("%{byte:02X}"),
@@ -191,12 +191,25 @@ pub async fn plugin(
 /// Streams, tables and persistent queries.
 pub async fn queries(visitor: Visitor, State(shared): State<Shared>) -> Result<Json<Value>, Failure> {
     visitor.may_use_parts(false)?;
-    let statements = json!({ "ksql": "LIST STREAMS; LIST TABLES; LIST QUERIES;" });
+    let statements = json!({ "ksql": "LIST STREAMS; LIST TABLES; LIST QUERIES; LIST QUERIES EXTENDED;" });
     let told = read(ask(shared.parts.sql.as_ref(), Method::POST, "/ksql", Some(statements)).await?).await?;
     let source =
         |told: &Value| json!({ "name": told["name"], "topic": told["topic"], "format": told["valueFormat"] });
-    let query =
-        |told: &Value| json!({ "id": told["id"], "state": told["state"], "sql": told["queryString"] });
+    let query = |listed: &Value| {
+        let mut described = told[3]["queryDescriptions"].as_array().into_iter().flatten();
+        let described = described.find(|one| one["id"] == listed["id"]);
+        let reasons = described.and_then(|one| one["records"]["faultsByReason"].as_object());
+        let faults = reasons
+            .into_iter()
+            .flatten()
+            .map(|(reason, of)| json!({ "reason": reason, "count": of["count"], "sample": of["sample"] }));
+        json!({
+            "id": listed["id"],
+            "state": listed["state"],
+            "sql": listed["queryString"],
+            "faults": faults.collect::<Vec<_>>(),
+        })
+    };
     let list = |at: usize, name: &str, each: &dyn Fn(&Value) -> Value| -> Vec<Value> {
         told[at][name]
             .as_array()
@@ -219,6 +232,9 @@ pub struct Text {
     sql: String,
     #[serde(default)]
     settings: serde_json::Map<String, Value>,
+    /// Whether a push query of a table sends deleted rows too.
+    #[serde(default)]
+    tombstones: bool,
 }
 
 /// Runs statements, like ksqlDB's `/ksql`.
@@ -239,7 +255,7 @@ pub async fn select(
     Json(text): Json<Text>,
 ) -> Result<Response, Failure> {
     visitor.may_use_parts(true)?;
-    let body = json!({ "sql": text.sql, "properties": text.settings });
+    let body = json!({ "sql": text.sql, "properties": text.settings, "klammTombstones": text.tombstones });
     let answer = ask(
         shared.parts.sql.as_ref(),
         Method::POST,

@@ -8,10 +8,11 @@ use std::time::Duration;
 
 use klamm_client::{Cluster, Error};
 use klamm_protocol::messages::fetch::{FetchPartition, FetchRequest, FetchTopic, PartitionData};
-use klamm_protocol::record::{Batch, Batches, INFLATE_LIMIT_BYTES, RecordsError};
+use klamm_protocol::record::{Batches, INFLATE_LIMIT_BYTES};
 use klamm_protocol::{ErrorCode, Str};
 use tokio::time::{Instant, sleep, timeout_at};
 
+use super::decoding::Decoding;
 use super::merge::{Order, Range};
 use super::shown::{Row, Search, Size};
 use crate::failure::Failure;
@@ -26,6 +27,7 @@ const PAUSE: Duration = Duration::from_millis(50);
 pub struct Reader {
     pub cluster: Cluster,
     pub topic: Str,
+    pub decoding: Decoding,
     pub search: Search,
     pub size: Size,
     pub order: Order,
@@ -55,7 +57,7 @@ impl Reader {
     /// Reads a range of each partition, and keeps up to `rows_max` matching rows. When time runs out, ranges are
     /// shortened or left out.
     pub async fn read(
-        &self,
+        &mut self,
         ranges: &BTreeMap<i32, Range>,
         rows_max: usize,
     ) -> Result<BTreeMap<i32, Found>, Failure> {
@@ -85,7 +87,7 @@ impl Reader {
                     continue;
                 };
                 let partition = data.partition_index;
-                match self.keep(data, from, found, rows_max) {
+                match self.keep(data, from, found, rows_max).await {
                     Some(next) if next < found.range.1 => at.insert(partition, next),
                     _ => at.remove(&partition),
                 };
@@ -156,7 +158,13 @@ impl Reader {
     }
 
     /// Adds a partition's records; returns where to continue, `None` if no more are needed.
-    fn keep(&self, data: PartitionData, from: i64, found: &mut Found, rows_max: usize) -> Option<i64> {
+    async fn keep(
+        &mut self,
+        data: PartitionData,
+        from: i64,
+        found: &mut Found,
+        rows_max: usize,
+    ) -> Option<i64> {
         if data.error_code == ErrorCode::OFFSET_OUT_OF_RANGE {
             // Retention has removed the first records meanwhile.
             return Some(data.log_start_offset).filter(|start| *start > from);
@@ -172,35 +180,36 @@ impl Reader {
             if batch.header().is_control() {
                 continue;
             }
-            let rows = self.rows(data.partition_index, from, &batch);
-            let range = (found.range.0.max(from), found.range.1);
-            for row in rows.filter(|row| (range.0..range.1).contains(&row.offset)) {
+            let (first, time) = (batch.header().base_offset, batch.header().base_timestamp_ms);
+            let range = found.range.0.max(from)..found.range.1;
+            let (records, problem) = match batch.records(INFLATE_LIMIT_BYTES) {
+                Ok(records) => (Some(records), None),
+                Err(problem) => (None, Some(Err(problem))),
+            };
+            for record in records.into_iter().flatten().chain(problem) {
+                let row = match record {
+                    Ok(record) => {
+                        let offset = first.saturating_add(i64::from(record.offset_delta));
+                        if !range.contains(&offset) {
+                            continue;
+                        }
+                        let plain = self.decoding.record(&record).await;
+                        if !self.search.finds(&record, &plain) {
+                            continue;
+                        }
+                        Row::of(data.partition_index, offset, &record, &plain, self.size)
+                    }
+                    Err(problem) => {
+                        Row::unreadable(data.partition_index, first.max(from), time, &problem.to_string())
+                    }
+                };
                 let offset = row.offset;
-                if !found.take(row, self.order, rows_max) {
+                if range.contains(&offset) && !found.take(row, self.order, rows_max) {
                     found.range.1 = offset + 1;
                     return None;
                 }
             }
         }
         Some(next)
-    }
-
-    /// The matching records of a batch. If it cannot be read, one row has the error.
-    fn rows<'a>(&'a self, partition: i32, from: i64, batch: &Batch) -> impl Iterator<Item = Row> + use<'a> {
-        let first = batch.header().base_offset;
-        let (time, at) = (batch.header().base_timestamp_ms, first.max(from));
-        let unreadable =
-            move |problem: RecordsError| Row::unreadable(partition, at, time, &problem.to_string());
-        let (records, problem) = match batch.records(INFLATE_LIMIT_BYTES) {
-            Ok(records) => (Some(records), None),
-            Err(problem) => (None, Some(problem)),
-        };
-        let records = records.into_iter().flatten();
-        let rows = records.filter_map(move |record| match record {
-            Ok(record) if !self.search.finds(&record) => None,
-            Ok(record) => Some(Row::of(partition, first, &record, self.size)),
-            Err(problem) => Some(unreadable(problem)),
-        });
-        rows.chain(problem.map(unreadable))
     }
 }

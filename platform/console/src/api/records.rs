@@ -22,11 +22,13 @@ use tokio::runtime::Handle;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout};
 
+use super::decoding::Decoding;
+use super::filter::Filter;
 use super::merge::{Merge, Order, Range};
 use super::reader::Reader;
 use super::shown::{Row, Search, Size};
 use super::state::Shared;
-use super::{schemas, topics};
+use super::topics;
 use crate::access::Visitor;
 use crate::failure::Failure;
 
@@ -82,6 +84,7 @@ pub struct Wanted {
     /// The position from an earlier answer.
     at: Option<String>,
     search: String,
+    filter: String,
     limit: Option<usize>,
     /// A single record, complete.
     whole: bool,
@@ -107,15 +110,19 @@ pub async fn read(
     Path(name): Path<String>,
     Query(wanted): Query<Wanted>,
 ) -> Result<Json<Value>, Failure> {
-    let (order, search) = (wanted.order(), Search::new(&wanted.search)?);
+    let (order, search) = (
+        wanted.order(),
+        Search::new(&wanted.search, Filter::new(&wanted.filter)?)?,
+    );
     let Ok(Ok(turn)) = timeout(READING, Arc::clone(&shared.readers).acquire_owned()).await else {
         return Err(Failure::busy());
     };
     let topic = Str::from(name);
     let unread = unread(&visitor.admin, &topic, &wanted, order).await?;
-    let reader = Reader {
+    let mut reader = Reader {
         cluster: visitor.admin.cluster().clone(),
         topic,
+        decoding: Decoding::new(shared, visitor.admin),
         search,
         size: if wanted.whole { Size::Whole } else { Size::Glance },
         order,
@@ -124,13 +131,9 @@ pub async fn read(
     // Inflating and searching take processor time, which must not block the threads for the broker's clients.
     let runtime = Handle::current();
     let work = spawn_blocking(move || {
-        let answer = runtime.block_on(async {
-            let mut list = list(&reader, unread, wanted.limit()).await?;
-            schemas::explain(&shared, &visitor.admin, &mut list.rows, reader.deadline).await;
-            Ok::<_, Failure>(list.told(order))
-        });
+        let answer = runtime.block_on(list(&mut reader, unread, wanted.limit()));
         drop(turn);
-        answer
+        answer.map(|list| list.told(order))
     });
     let answer = work.await.map_err(|_| Failure::busy())?;
     Ok(Json(answer?))
@@ -155,7 +158,7 @@ impl List {
 }
 
 /// Merges the records of these ranges into one list, until it is long enough.
-async fn list(reader: &Reader, unread: BTreeMap<i32, Range>, limit: usize) -> Result<List, Failure> {
+async fn list(reader: &mut Reader, unread: BTreeMap<i32, Range>, limit: usize) -> Result<List, Failure> {
     let partitions = unread.len().max(1);
     let rows_max = (ROWS_MAX / partitions).clamp(1, limit);
     let is_search = !reader.search.is_for_all();

@@ -1,39 +1,24 @@
-//! Schemas of the registry, and decoded keys and values that begin with a schema's id.
-//!
-//! ```text
-//! u8   0
-//! i32  id of the schema
-//! ...  the value: in Avro's binary encoding, in JSON, or a message in Protobuf with its place in the file
-//! ```
+//! Schemas of the registry: subjects with their versions, and changing them.
 //!
 //! The schemas are in a topic. A visitor that may read it sees the schemas, and decoded values.
 
-use std::collections::BTreeMap;
-
 use axum::extract::{Json, Path, Query, State};
-use axum::http::StatusCode;
-use bytes::Bytes;
+use axum::http::{Method, StatusCode};
 use klamm_client::{Admin, Error};
 use klamm_protocol::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
 use klamm_protocol::{ErrorCode, Str};
-use klamm_registry::avro::datum;
-use klamm_registry::{Candidate, Decoder, Refusal, Schemas};
+use klamm_registry::{Candidate, Reference, Refusal, Schemas};
 use serde::Deserialize;
 use serde_json::{Value, json};
-use tokio::time::{Instant, timeout_at};
 
-use super::avro;
 use super::page::Page;
-use super::shown::Row;
+use super::parts;
 use super::state::Shared;
 use crate::access::Visitor;
 use crate::failure::Failure;
 
 /// The registry's topic.
 const TOPIC: Str = Str::from_static("_schemas");
-
-/// How many different schemas are looked up for one answer.
-const LOOKED_UP_MAX: usize = 50;
 
 impl From<Refusal> for Failure {
     fn from(refusal: Refusal) -> Failure {
@@ -72,7 +57,6 @@ pub async fn list(
 
 #[derive(Debug, Deserialize)]
 pub struct Which {
-    /// The latest by default.
     version: Option<i32>,
 }
 
@@ -111,6 +95,7 @@ pub struct Wanted {
     schema: String,
     /// AVRO by default.
     language: Option<String>,
+    references: Option<Vec<Reference>>,
 }
 
 /// Registers the next version of a subject, or finds the version that has this schema.
@@ -120,12 +105,11 @@ pub async fn register(
     Path(subject): Path<String>,
     Json(wanted): Json<Wanted>,
 ) -> Result<(StatusCode, Json<Value>), Failure> {
-    visitor.may_use_parts(true)?;
-    let none = || Failure::missing("this broker has no schema registry");
-    let schemas = shared.schemas.as_ref().ok_or_else(none)?;
+    let schemas = changeable(&visitor, &shared)?;
     let candidate = Candidate {
         schema: Some(wanted.schema),
         schema_type: wanted.language,
+        references: wanted.references,
         ..Candidate::default()
     };
     let version = schemas.register(&subject, candidate).await?;
@@ -133,55 +117,54 @@ pub async fn register(
     Ok((StatusCode::CREATED, Json(answer)))
 }
 
-/// Decodes the keys and values of rows, if the visitor may see their schemas.
-pub async fn explain(shared: &Shared, admin: &Admin, rows: &mut [Row], deadline: Instant) {
-    if rows.iter().all(|row| row.framed.is_empty()) {
-        return;
-    }
-    let Ok(Some(schemas)) = open(shared, admin).await else {
-        return;
-    };
-    let mut known: BTreeMap<i32, Option<Decoder>> = BTreeMap::new();
-    for row in rows {
-        for (part, content, most) in std::mem::take(&mut row.framed) {
-            let Some((&[0, a, b, c, d], _)) = content.split_first_chunk() else {
-                continue;
-            };
-            let id = i32::from_be_bytes([a, b, c, d]);
-            if !known.contains_key(&id) && known.len() < LOOKED_UP_MAX {
-                let found = timeout_at(deadline, schemas.decoder(id)).await;
-                known.insert(id, found.ok().and_then(Result::ok));
-            }
-            let Some(Some(decoder)) = known.get(&id) else {
-                continue;
-            };
-            if let Some((text, is_cut)) = say(decoder, &content, most) {
-                row.json[part] = json!({ "text": text, "bytes": content.len(), "is_cut": is_cut });
-                row.json[part]["schema"] = json!({ "id": id, "language": decoder.schema_type().name() });
-            }
-        }
-    }
+/// A subject's new settings.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Change {
+    compatibility: String,
 }
 
-/// Decodes the value after the id; `None` if it does not fit the schema, as the bytes may only look like an
-/// id.
-fn say(decoder: &Decoder, content: &Bytes, most: usize) -> Option<(String, bool)> {
-    let value = content.slice(5..);
-    match decoder {
-        Decoder::Avro(schema) => Some(avro::text(schema, &datum::read(schema, value).ok()?, most)),
-        Decoder::Json(_) => Some((String::from_utf8(value.to_vec()).ok()?, false)),
-        Decoder::Protobuf(messages) => {
-            let mut text = messages.json(&value).ok()?;
-            let is_cut = text.len() > most;
-            text.truncate(text.floor_char_boundary(most));
-            Some((text, is_cut))
-        }
-    }
+pub async fn change(
+    visitor: Visitor,
+    State(shared): State<Shared>,
+    Path(subject): Path<String>,
+    Json(change): Json<Change>,
+) -> Result<Json<Value>, Failure> {
+    let registry = changeable(&visitor, &shared)?.part(None).router;
+    let path = format!("/config/{}", parts::encoded(&subject));
+    let body = json!({ "compatibility": change.compatibility });
+    parts::ask(Some(&registry), Method::PUT, &path, Some(body)).await?;
+    Ok(Json(json!({ "subject": subject })))
+}
+
+/// Deletes a version, or all. The registry keeps their ids, so records that have them can still be read.
+pub async fn delete(
+    visitor: Visitor,
+    State(shared): State<Shared>,
+    Path(subject): Path<String>,
+    Query(which): Query<Which>,
+) -> Result<Json<Value>, Failure> {
+    let registry = changeable(&visitor, &shared)?.part(None).router;
+    let version = which.version.map(|version| format!("/versions/{version}"));
+    let path = format!(
+        "/subjects/{}{}",
+        parts::encoded(&subject),
+        version.unwrap_or_default()
+    );
+    parts::ask(Some(&registry), Method::DELETE, &path, None).await?;
+    Ok(Json(json!({ "subject": subject })))
+}
+
+/// The schemas, if the visitor may change them.
+fn changeable<'a>(visitor: &Visitor, shared: &'a Shared) -> Result<&'a Schemas, Failure> {
+    visitor.may_use_parts(true)?;
+    let none = || Failure::missing("this broker has no schema registry");
+    shared.schemas.as_ref().ok_or_else(none)
 }
 
 /// The schemas, if the visitor may read their topic. Checks first that the topic exists, because the registry would
 /// create it.
-async fn open<'a>(shared: &'a Shared, admin: &Admin) -> Result<Option<&'a Schemas>, Failure> {
+pub async fn open<'a>(shared: &'a Shared, admin: &Admin) -> Result<Option<&'a Schemas>, Failure> {
     let leader = match admin.cluster().leader(&TOPIC, 0).await {
         Ok(leader) => leader,
         Err(Error::NoTopic { .. }) => return Ok(None),

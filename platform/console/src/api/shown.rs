@@ -5,16 +5,18 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use klamm_protocol::record::Record;
 use regex::bytes::{Regex, RegexBuilder};
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
+use super::decoding::{Decoded, Plain, READ_MAX};
+use super::filter::Filter;
 use super::merge::Placed;
 use crate::failure::Failure;
 
 /// How many headers of a record are shown.
 const HEADERS_MAX: usize = 100;
-
-/// The largest key or value that is decoded with a schema, in bytes: the decoded form takes many times as much.
-const READ_MAX: usize = 1 << 20;
 
 /// The longest search text, in characters.
 const SEARCH_MAX: usize = 200;
@@ -54,8 +56,6 @@ pub struct Row {
     pub json: Value,
     /// The approximate size in an answer, in bytes.
     pub bytes: usize,
-    /// Key and value, if they may begin with a schema's id: the name in `json`, the bytes, and how many may be shown.
-    pub framed: Vec<(&'static str, Bytes, usize)>,
 }
 
 impl Placed for Row {
@@ -69,43 +69,29 @@ impl Placed for Row {
 }
 
 impl Row {
-    /// A record of the batch at this offset.
-    pub fn of(partition: i32, first: i64, record: &Record, size: Size) -> Row {
-        let offset = first.saturating_add(i64::from(record.offset_delta));
-        let mut bytes = 200;
-        let mut show = |content: &Option<Bytes>, most: usize| {
-            let content = content.as_ref()?;
-            bytes += content.len().min(most) + 50;
-            Some(shown(content, most))
+    /// A record at this offset, with what its schemas make of it.
+    pub fn of(partition: i32, offset: i64, record: &Record, plain: &Plain, size: Size) -> Row {
+        let header = |content: &[u8]| shown(content, size.header());
+        let headers = record.headers.iter().take(HEADERS_MAX).map(
+            |(name, value)| json!({ "name": header(name.as_bytes()), "value": value.as_deref().map(header) }),
+        );
+        let part = |content: &Option<Bytes>, decoded: &Option<Decoded>| {
+            Some(part(content.as_ref()?, decoded.as_ref(), size.content()))
         };
-        let headers = record.headers.iter().take(HEADERS_MAX).map(|(name, value)| {
-            let name = Some(Bytes::copy_from_slice(name.as_bytes()));
-            json!({ "name": show(&name, size.header()), "value": show(value, size.header()) })
-        });
-        let headers: Vec<Value> = headers.collect();
         let json = json!({
             "partition": partition,
             "offset": offset,
             "time": (record.timestamp_ms >= 0).then_some(record.timestamp_ms),
-            "key": show(&record.key, size.content()),
-            "value": show(&record.value, size.content()),
-            "headers": headers,
+            "key": part(&record.key, &plain.key),
+            "value": part(&record.value, &plain.value),
+            "headers": headers.collect::<Vec<_>>(),
             "headers_left_out": record.headers.len().saturating_sub(HEADERS_MAX),
-        });
-        let most = size.content();
-        let parts = [("key", &record.key), ("value", &record.value)].into_iter();
-        let framed = parts.filter_map(|(name, content)| {
-            let content = content.as_ref()?;
-            let is_framed = content.first() == Some(&0) && (5..=most.min(READ_MAX)).contains(&content.len());
-            // A copy, as a slice would keep the whole batch in memory.
-            is_framed.then(|| (name, Bytes::copy_from_slice(content), 2 * most))
         });
         Row {
             offset,
             timestamp_ms: record.timestamp_ms,
+            bytes: weight(&json),
             json,
-            bytes,
-            framed: framed.collect(),
         }
     }
 
@@ -118,13 +104,62 @@ impl Row {
             timestamp_ms,
             json,
             bytes: 200 + problem.len(),
-            framed: Vec::new(),
         }
     }
 }
 
+/// About the length of the JSON text, in bytes.
+fn weight(json: &Value) -> usize {
+    match json {
+        Value::String(text) => text.len(),
+        Value::Array(items) => items.iter().map(weight).sum(),
+        Value::Object(members) => members
+            .iter()
+            .map(|(name, one)| name.len() + 6 + weight(one))
+            .sum(),
+        _ => 8,
+    }
+}
+
+/// What Connect's JsonConverter writes with `schemas.enable`.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Envelope<'a> {
+    #[serde(rename = "schema")]
+    _schema: IgnoredAny,
+    #[serde(borrow)]
+    payload: &'a RawValue,
+}
+
+/// A key or a value, with its format.
+fn part(content: &[u8], decoded: Option<&Decoded>, most: usize) -> Value {
+    let cut = |text: &str, most: usize| json!({ "text": &text[..text.floor_char_boundary(most)], "bytes": text.len(), "is_cut": text.len() > most });
+    if let Some(decoded) = decoded {
+        // JSON is longer than the bytes that it stands for.
+        let mut part = cut(&decoded.json, 2 * most);
+        part["bytes"] = content.len().into();
+        part["schema"] = json!({ "id": decoded.id, "language": decoded.schema_type.name() });
+        part["format"] = "schema".into();
+        return part;
+    }
+    let mut part = shown(content, most);
+    let first = content.trim_ascii_start().first();
+    let format = if part.get("text").is_none() {
+        "binary"
+    } else if let (Some(b'{'), Ok(envelope)) = (first, serde_json::from_slice::<Envelope<'_>>(content)) {
+        part["payload"] = cut(envelope.payload.get(), most);
+        "connect"
+    } else if matches!(first, Some(b'{' | b'[')) && serde_json::from_slice::<IgnoredAny>(content).is_ok() {
+        "json"
+    } else {
+        "text"
+    };
+    part["format"] = format.into();
+    part
+}
+
 /// Text as text, other bytes as base64. Short content may be a number, which is added.
-fn shown(content: &Bytes, most: usize) -> Value {
+fn shown(content: &[u8], most: usize) -> Value {
     let is_cut = content.len() > most;
     let part = &content[..content.len().min(most)];
     let text = match std::str::from_utf8(part) {
@@ -157,14 +192,17 @@ fn shown(content: &Bytes, most: usize) -> Value {
     })
 }
 
-/// A case-insensitive search in keys, values and headers.
-pub struct Search(Option<Regex>);
+/// A case-insensitive search in keys, values and headers, also in their decoded form; and a filter on fields.
+pub struct Search {
+    text: Option<Regex>,
+    filter: Filter,
+}
 
 impl Search {
     /// An empty text matches everything.
-    pub fn new(text: &str) -> Result<Search, Failure> {
+    pub fn new(text: &str, filter: Filter) -> Result<Search, Failure> {
         if text.is_empty() {
-            return Ok(Search(None));
+            return Ok(Search { text: None, filter });
         }
         if text.chars().count() > SEARCH_MAX {
             return Err(Failure::wrong(format!(
@@ -175,23 +213,35 @@ impl Search {
             .case_insensitive(true)
             .build();
         let pattern = pattern.map_err(|_| Failure::wrong("this cannot be searched for"))?;
-        Ok(Search(Some(pattern)))
+        Ok(Search {
+            text: Some(pattern),
+            filter,
+        })
     }
 
     pub fn is_for_all(&self) -> bool {
-        self.0.is_none()
+        self.text.is_none() && self.filter.is_for_all()
     }
 
-    pub fn finds(&self, record: &Record) -> bool {
-        let Some(pattern) = &self.0 else { return true };
-        let is_in = |content: &Option<Bytes>| {
-            let content = content.as_ref();
-            content.is_some_and(|content| pattern.is_match(content))
-        };
-        let mut headers = record.headers.iter();
-        is_in(&record.key)
-            || is_in(&record.value)
-            || headers.any(|(name, value)| pattern.is_match(name.as_bytes()) || is_in(value))
+    pub fn finds(&self, record: &Record, plain: &Plain) -> bool {
+        let texts = [(&record.key, &plain.key), (&record.value, &plain.value)];
+        let [key, value] = texts.map(|(content, decoded)| match decoded {
+            Some(decoded) => Some(decoded.json.as_bytes()),
+            // Parsed JSON takes many times the room of its text.
+            None => content
+                .as_deref()
+                .map(|content| &content[..content.len().min(READ_MAX)]),
+        });
+        let has_text = self.text.as_ref().is_none_or(|pattern| {
+            let is_in = |content: Option<&[u8]>| content.is_some_and(|content| pattern.is_match(content));
+            let mut headers = record.headers.iter();
+            is_in(record.key.as_deref())
+                || is_in(record.value.as_deref())
+                || (plain.key.is_some() && is_in(key))
+                || (plain.value.is_some() && is_in(value))
+                || headers.any(|(name, value)| pattern.is_match(name.as_bytes()) || is_in(value.as_deref()))
+        });
+        has_text && self.filter.keeps(key, value)
     }
 }
 
@@ -201,12 +251,36 @@ mod tests {
 
     #[test]
     fn bytes_are_shown_as_text_only_where_they_are_text() {
-        let see = |content: &'static [u8]| shown(&Bytes::from_static(content), 6);
+        let see = |content: &'static [u8]| shown(content, 6);
         assert_eq!(see("zwölf".as_bytes())["text"], "zwölf");
         // Cut between the two bytes of ö.
         assert_eq!(see("fünf ölf".as_bytes())["text"], "fünf ");
         assert_eq!(see(b"\0\0\0\x05")["number"], "5");
         assert_eq!(see(b"\xff\xfe")["base64"], "//4=");
+    }
+
+    #[test]
+    fn a_content_has_its_format_even_if_it_is_cut() {
+        let see = |content: &str| part(content.as_bytes(), None, 8);
+        for (content, format) in [
+            ("plain words", "text"),
+            ("{not JSON}", "text"),
+            (r#" {"a": [1, 2, 3]}"#, "json"),
+            ("[null, 1]", "json"),
+            (r#"{"schema": 1, "payload": 2, "more": 3}"#, "json"),
+            ("\0\x01", "binary"),
+        ] {
+            assert_eq!(see(content)["format"], format, "{content}");
+        }
+        let enveloped = see(r#"{"schema": {"type": "struct"}, "payload": {"id":1}}"#);
+        assert_eq!(
+            (&enveloped["format"], &enveloped["is_cut"]),
+            (&"connect".into(), &true.into())
+        );
+        assert_eq!(
+            enveloped["payload"],
+            json!({ "text": r#"{"id":1}"#, "bytes": 8, "is_cut": false })
+        );
     }
 
     #[test]
@@ -220,7 +294,7 @@ mod tests {
             offset_delta: 0,
             timestamp_ms: 1,
         };
-        let row = Row::of(0, 7, &record, Size::Glance);
+        let row = Row::of(0, 7, &record, &Plain::default(), Size::Glance);
         assert_eq!((row.offset, &row.json["headers_left_out"]), (7, &900.into()));
         let bytes = row.json.to_string().len();
         assert!(bytes < 80_000, "{bytes}");

@@ -1,7 +1,9 @@
-//! Topics: the list, one of them, create and delete.
+//! Topics: the list, one of them, create, empty and delete.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use axum::Extension;
 use axum::extract::{Json, Path, Query};
 use axum::http::StatusCode;
 use klamm_client::admin::{Found, NewTopic, TimeSpec};
@@ -11,12 +13,24 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::cluster;
+use super::markers::Markers;
+use super::merge::Range;
 use super::page::Page;
+use super::reach::{Place, Reach};
 use crate::access::Visitor;
 use crate::failure::Failure;
 
 /// For how many partitions an answer looks up offsets.
 const OFFSETS_MAX: usize = 2000;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum Sort {
+    #[default]
+    Name,
+    /// The largest first.
+    Size,
+}
 
 /// The parameters of the list besides the page.
 #[derive(Debug, Deserialize)]
@@ -24,10 +38,13 @@ pub struct Shown {
     /// Whether to include internal topics.
     #[serde(default)]
     internal: bool,
+    #[serde(default)]
+    sort: Sort,
 }
 
 pub async fn list(
     visitor: Visitor,
+    Extension(markers): Extension<Markers>,
     Query(page): Query<Page>,
     Query(shown): Query<Shown>,
 ) -> Result<Json<Value>, Failure> {
@@ -38,13 +55,26 @@ pub async fn list(
     };
     let all = || topics.iter().map(|(name, topic)| (name, &**topic));
     let found = || all().filter(|(name, topic)| is_wanted(name, topic));
-    let rows: Vec<(&Str, &TopicMetadata)> = page.of(found()).collect();
+    let mut rows: Vec<(&Str, &TopicMetadata)> = match shown.sort {
+        Sort::Name => page.of(found()).collect(),
+        Sort::Size => found().collect(),
+    };
     let places = rows
         .iter()
         .map(|(name, topic)| ((*name).clone(), topic.partitions.keys().copied().collect()));
     // Without a leader, or if the visitor may not see them, offsets and sizes are left out.
     let sizes = cluster::sizes(admin, &places.collect()).await.unwrap_or_default();
-    let counts = counts(admin, &rows).await.unwrap_or_default();
+    if shown.sort == Sort::Size {
+        rows.sort_by_cached_key(|(name, _)| Reverse(sizes.get(*name).copied()));
+        rows = page.of(rows).collect();
+    }
+    let places = rows.iter().flat_map(|(name, topic)| led(name, topic));
+    let places: Vec<Place> = places.take(OFFSETS_MAX + 1).collect();
+    let ranges = match places.len() {
+        ..=OFFSETS_MAX => ranges(admin, &places).await.unwrap_or_default(),
+        _ => BTreeMap::new(),
+    };
+    let counts = counts(admin, &markers, &ranges).await;
     let rows = rows.iter().map(|(name, topic)| {
         let partitions = || topic.partitions.values();
         let behind = partitions().filter(|partition| partition.isr.len() < partition.replicas.len());
@@ -55,7 +85,8 @@ pub async fn list(
             "replicas": partitions().map(|partition| partition.replicas.len()).max(),
             "under_replicated": behind.count(),
             "without_leader": partitions().filter(|partition| partition.leader < 0).count(),
-            "offsets": counts.get(*name),
+            "offsets": counts.get(*name).map(|count| count.offsets),
+            "records": counts.get(*name).map(|count| count.records),
             "bytes": sizes.get(*name),
         })
     });
@@ -65,21 +96,35 @@ pub async fn list(
     ))
 }
 
-/// The number of offsets between each topic's first record and its end; empty if there are too many partitions.
-async fn counts(admin: &Admin, topics: &[(&Str, &TopicMetadata)]) -> Result<BTreeMap<Str, i64>, Error> {
-    let places = topics.iter().flat_map(|(name, topic)| led(name, topic));
-    let places: Vec<(Str, i32)> = places.take(OFFSETS_MAX + 1).collect();
-    if places.len() > OFFSETS_MAX {
-        return Ok(BTreeMap::new());
+/// The first and end offsets of those of these partitions whose leaders answer.
+async fn ranges(admin: &Admin, places: &[Place]) -> Result<BTreeMap<Place, Range>, Error> {
+    let reach = Reach::of(admin).await?;
+    let starts = reach.offsets(places, TimeSpec::Earliest).await;
+    let ends = reach.offsets(places, TimeSpec::Latest).await;
+    let ranges = ends.into_iter().filter_map(|(place, end)| {
+        let range = starts.get(&place)?.offset.zip(end.offset)?;
+        Some((place, range))
+    });
+    Ok(ranges.collect())
+}
+
+/// What lies between a topic's first record and its end.
+#[derive(Default)]
+struct Count {
+    offsets: i64,
+    /// The offsets without the markers of transactions.
+    records: i64,
+}
+
+async fn counts(admin: &Admin, markers: &Markers, ranges: &BTreeMap<Place, Range>) -> BTreeMap<Str, Count> {
+    let marked = markers.within(admin.cluster(), ranges).await;
+    let mut counts: BTreeMap<Str, Count> = BTreeMap::new();
+    for (place, range) in ranges {
+        let count = counts.entry(place.0.clone()).or_default();
+        count.offsets += range.1 - range.0;
+        count.records += marked.records(place, *range);
     }
-    let (starts, ends) = bounds(admin, &places).await?;
-    let mut counts = BTreeMap::new();
-    for (place, end) in ends {
-        let start = starts.get(&place).and_then(|found| found.offset);
-        let count = end.offset.zip(start).map_or(0, |(end, start)| end - start);
-        *counts.entry(place.0).or_insert(0) += count;
-    }
-    Ok(counts)
+    counts
 }
 
 /// The partitions that have a leader.
@@ -105,30 +150,36 @@ pub async fn bounds(admin: &Admin, places: &[(Str, i32)]) -> Result<(Offsets, Of
     ))
 }
 
-pub async fn tell(visitor: Visitor, Path(name): Path<String>) -> Result<Json<Value>, Failure> {
+pub async fn tell(
+    visitor: Visitor,
+    Extension(markers): Extension<Markers>,
+    Path(name): Path<String>,
+) -> Result<Json<Value>, Failure> {
     let (admin, name) = (&visitor.admin, Str::from(name));
     let topic = admin.topic(&name).await?;
     let places: Vec<(Str, i32)> = led(&name, &topic).take(OFFSETS_MAX).collect();
     // Offsets are optional: the rest of the page is useful without them, for instance to visitors that may
     // not read the topic.
-    let (starts, ends) = bounds(admin, &places).await.unwrap_or_default();
+    let ranges = ranges(admin, &places).await.unwrap_or_default();
+    let counts = counts(admin, &markers, &ranges).await;
     let all = BTreeMap::from([(name.clone(), topic.partitions.keys().copied().collect())]);
     let sizes = cluster::sizes(admin, &all).await.unwrap_or_default();
-    let offset = |found: &Offsets, partition: i32| found.get(&(name.clone(), partition))?.offset;
+    let range = |partition: i32| ranges.get(&(name.clone(), partition));
     let partitions = topic.partitions.iter().map(|(&id, partition)| {
         json!({
             "partition": id,
             "leader": (partition.leader >= 0).then_some(partition.leader),
             "replicas": partition.replicas,
             "in_sync": partition.isr,
-            "start": offset(&starts, id),
-            "end": offset(&ends, id),
+            "start": range(id).map(|range| range.0),
+            "end": range(id).map(|range| range.1),
         })
     });
     Ok(Json(json!({
         "name": &*name,
         "is_internal": cluster::is_internal(&name, &topic),
         "bytes": sizes.get(&name),
+        "records": counts.get(&name).map(|count| count.records),
         "partitions": partitions.collect::<Vec<_>>(),
     })))
 }
@@ -177,6 +228,20 @@ pub async fn add_partitions(
     let topic = name.as_str().into();
     visitor.admin.create_partitions(&topic, raised.count).await?;
     Ok(Json(json!({ "name": name, "partitions": raised.count })))
+}
+
+/// Deletes all records, and keeps the topic with its settings and offsets.
+pub async fn empty(visitor: Visitor, Path(name): Path<String>) -> Result<Json<Value>, Failure> {
+    let (admin, topic) = (&visitor.admin, Str::from(name));
+    let partitions = admin.topic(&topic).await?.partitions;
+    // A partition without a leader would leave the work half done.
+    for &partition in partitions.keys() {
+        admin.cluster().leader(&topic, partition).await?;
+    }
+    for &partition in partitions.keys() {
+        admin.delete_records(&topic, partition, -1).await?;
+    }
+    Ok(Json(json!({ "name": &*topic })))
 }
 
 pub async fn delete(visitor: Visitor, Path(name): Path<String>) -> Result<Json<Value>, Failure> {

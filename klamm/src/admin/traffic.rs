@@ -1,0 +1,203 @@
+//! This broker's traffic in the last hours, in all and by topic, for charts without Prometheus.
+//!
+//! Sampling starts with the process, since nobody opens a chart before something has happened. It reads counters of
+//! this broker alone. `history` also asks other brokers, and so waits for its first visitor.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use axum::extract::{Query, State};
+use axum::http::request::Parts;
+use axum::response::Json;
+use klamm_broker::server::{Figures, Observer};
+use klamm_protocol::Str;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use tokio::task::JoinHandle;
+use tokio::time::sleep;
+
+use super::Sources;
+
+const EVERY: Duration = Duration::from_secs(15);
+
+/// Three hours.
+const SAMPLES_MAX: usize = 720;
+
+/// How many topics have samples: those with the most bytes.
+const TOPICS_MAX: usize = 100;
+
+/// The samples; clones share them. Sampling ends with the last clone.
+#[derive(Clone)]
+pub struct Traffic(Arc<Shared>);
+
+struct Shared {
+    samples: Mutex<Samples>,
+    sampling: JoinHandle<()>,
+}
+
+impl Drop for Shared {
+    fn drop(&mut self) {
+        self.sampling.abort();
+    }
+}
+
+#[derive(Default)]
+struct Samples {
+    all: VecDeque<Sample>,
+    topics: BTreeMap<Str, VecDeque<Sample>>,
+}
+
+/// Time in milliseconds since 1970; records and bytes from producers, and bytes to consumers, since the broker's start.
+type Sample = (i64, u64, u64, u64);
+
+impl Traffic {
+    pub fn start(observer: Observer) -> Traffic {
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let mut samples = Samples::default();
+        samples
+            .all
+            .push_back((i64::try_from(now.as_millis()).unwrap_or(0), 0, 0, 0));
+        Traffic(Arc::new_cyclic(|shared| Shared {
+            samples: Mutex::new(samples),
+            sampling: tokio::spawn(sample(shared.clone(), observer)),
+        }))
+    }
+}
+
+async fn sample(shared: Weak<Shared>, observer: Observer) {
+    loop {
+        sleep(EVERY).await;
+        let figures = observer.figures().await;
+        let Some(shared) = shared.upgrade() else { return };
+        shared
+            .samples
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .take(&figures);
+    }
+}
+
+/// The present sample of the broker, or of a topic.
+fn present(figures: &Figures, topic: Option<&str>) -> Sample {
+    let moved = match topic {
+        None => figures.survey.moved,
+        Some(name) => {
+            let topic = figures.survey.topics.iter().find(|topic| &*topic.name == name);
+            topic.map(|topic| topic.moved).unwrap_or_default()
+        }
+    };
+    (
+        figures.now_ms,
+        moved.produced_records,
+        moved.produced_bytes,
+        moved.fetched_bytes,
+    )
+}
+
+fn push(samples: &mut VecDeque<Sample>, sample: Sample) {
+    if samples.len() == SAMPLES_MAX {
+        samples.pop_front();
+    }
+    samples.push_back(sample);
+}
+
+impl Samples {
+    fn take(&mut self, figures: &Figures) {
+        let topics = figures.survey.topics.iter();
+        let topics = topics.map(|topic| (topic.moved.produced_bytes + topic.moved.fetched_bytes, topic));
+        let mut busy: Vec<_> = topics.filter(|(bytes, _)| *bytes > 0).collect();
+        busy.sort_by_key(|(bytes, _)| Reverse(*bytes));
+        let idle = self.idle();
+        let mut before = std::mem::take(&mut self.topics);
+        for (_, topic) in busy.into_iter().take(TOPICS_MAX) {
+            let mut samples = before.remove(&topic.name).unwrap_or_else(|| idle.clone());
+            let moved = topic.moved;
+            push(
+                &mut samples,
+                (
+                    figures.now_ms,
+                    moved.produced_records,
+                    moved.produced_bytes,
+                    moved.fetched_bytes,
+                ),
+            );
+            self.topics.insert(topic.name.clone(), samples);
+        }
+        push(&mut self.all, present(figures, None));
+    }
+
+    /// The past of a topic that has no samples: it had no traffic, unless it was left out.
+    fn idle(&self) -> VecDeque<Sample> {
+        let last = self.all.back().filter(|_| self.topics.len() < TOPICS_MAX);
+        last.map(|last| (last.0, 0, 0, 0)).into_iter().collect()
+    }
+
+    fn of(&self, topic: Option<&str>) -> VecDeque<Sample> {
+        let Some(name) = topic else {
+            return self.all.clone();
+        };
+        let samples = self.topics.get(&Str::from(name));
+        samples.cloned().unwrap_or_else(|| self.idle())
+    }
+}
+
+#[derive(Deserialize)]
+pub struct Which {
+    topic: Option<String>,
+}
+
+/// The samples of the whole broker or of one topic, and then the present.
+pub async fn tell(
+    State((traffic, sources)): State<(Traffic, Sources)>,
+    Query(which): Query<Which>,
+    head: Parts,
+) -> Json<Value> {
+    let topic = which.topic.as_deref();
+    let present = present(&sources.observer.figures().await, topic);
+    let mut samples = traffic
+        .0
+        .samples
+        .lock()
+        .unwrap_or_else(PoisonError::into_inner)
+        .of(topic);
+    // A rate over a moment would be noise.
+    if samples.len() > 1 && samples.back().is_some_and(|last| present.0 - last.0 < 5000) {
+        samples.pop_back();
+    }
+    samples.push_back(present);
+    let is_seen = topic.is_none_or(|topic| sources.viewers.sees_topic(&head, topic));
+    let columns = ["time", "produced_records", "produced_bytes", "fetched_bytes"];
+    Json(json!({ "columns": columns, "samples": is_seen.then_some(samples) }))
+}
+
+#[cfg(test)]
+mod tests {
+    use klamm_broker::node::survey::Topic;
+
+    use super::*;
+
+    #[test]
+    fn a_topic_begins_at_zero_and_only_the_last_samples_are_kept() {
+        let mut samples = Samples::default();
+        let mut figures = Figures::default();
+        figures.survey.topics = vec![Topic {
+            name: "t".into(),
+            ..Topic::default()
+        }];
+        samples.take(&figures);
+        figures.now_ms = 15;
+        figures.survey.topics[0].moved.produced_bytes = 7;
+        samples.take(&figures);
+        assert_eq!(samples.of(Some("t")), [(0, 0, 0, 0), (15, 0, 7, 0)]);
+        assert_eq!(samples.of(Some("other")), [(15, 0, 0, 0)]);
+        for _ in 0..SAMPLES_MAX {
+            samples.take(&figures);
+        }
+        assert_eq!(
+            [None, Some("t")].map(|topic| samples.of(topic).len()),
+            [SAMPLES_MAX; 2]
+        );
+    }
+}

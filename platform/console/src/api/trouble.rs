@@ -1,0 +1,81 @@
+//! What is wrong in the whole cluster: brokers that are gone, partitions in trouble, and topics without a second
+//! replica.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use klamm_client::{Admin, PartitionMetadata, TopicMetadata};
+use klamm_protocol::Str;
+use klamm_protocol::messages::describe_cluster::DescribeClusterRequest;
+use serde_json::{Value, json};
+
+use super::cluster::is_internal;
+
+/// How many topics are named.
+const NAMED_MAX: usize = 10;
+
+/// For how many topics `min.insync.replicas` is looked up.
+const LOOKED_UP_MAX: usize = 500;
+
+type Topics = BTreeMap<Str, Arc<TopicMetadata>>;
+
+/// The brokers that are registered or hold replicas, and are not `active`.
+pub async fn gone(admin: &Admin, topics: &Topics, active: &BTreeSet<i32>) -> Vec<Value> {
+    let partitions = topics.values().flat_map(|topic| topic.partitions.values());
+    let holders: BTreeSet<i32> = partitions.flat_map(|one| one.replicas.iter().copied()).collect();
+    let mut all: BTreeMap<i32, Option<String>> = holders.into_iter().map(|id| (id, None)).collect();
+    let request = DescribeClusterRequest {
+        include_fenced_brokers: true,
+        ..DescribeClusterRequest::default()
+    };
+    if let Ok(answer) = admin.cluster().ask_any(&request).await {
+        for broker in answer.brokers.into_iter().filter(|broker| broker.is_fenced) {
+            all.insert(broker.broker_id, Some(format!("{}:{}", broker.host, broker.port)));
+        }
+    }
+    let gone = all.into_iter().filter(|(id, _)| !active.contains(id));
+    gone.map(|(id, address)| json!({ "id": id, "address": address }))
+        .collect()
+}
+
+/// The partitions in trouble, each counted once, in its worst state. Those of internal topics are counted apart, as the
+/// number of partitions leaves them out.
+pub async fn partitions(admin: &Admin, topics: &Topics) -> Value {
+    let is_behind = |one: &PartitionMetadata| one.isr.len() < one.replicas.len();
+    let mut behind: Vec<&Str> = Vec::new();
+    for (name, topic) in topics {
+        if behind.len() < LOOKED_UP_MAX && topic.partitions.values().any(is_behind) {
+            behind.push(name);
+        }
+    }
+    let configs = admin.topic_configs(behind.into_iter()).await.unwrap_or_default();
+    let min_isr = |name: &Str| -> Option<usize> {
+        let mut entries = configs.get(name)?.as_ref().ok()?.iter();
+        let entry = entries.find(|entry| &*entry.name == "min.insync.replicas")?;
+        entry.value.as_deref()?.parse().ok()
+    };
+    let mut counts = [[0_usize; 2]; 3];
+    for (name, topic) in topics {
+        let (min_isr, kind) = (min_isr(name).unwrap_or(0), usize::from(is_internal(name, topic)));
+        for one in topic.partitions.values() {
+            if one.leader < 0 {
+                counts[0][kind] += 1;
+            } else if is_behind(one) {
+                counts[if one.isr.len() < min_isr { 1 } else { 2 }][kind] += 1;
+            }
+        }
+    }
+    let [without_leader, under_min_isr, behind] =
+        counts.map(|[own, internal]| json!({ "own": own, "internal": internal }));
+    json!({ "without_leader": without_leader, "under_min_isr": under_min_isr, "behind": behind })
+}
+
+/// The topics that have a partition with one replica, the internal ones last. A single broker cannot have more.
+pub fn unreplicated(topics: &Topics, brokers: usize) -> Value {
+    let is_single = |topic: &TopicMetadata| topic.partitions.values().any(|one| one.replicas.len() == 1);
+    let found = topics.iter().filter(|(_, topic)| brokers > 1 && is_single(topic));
+    let mut found: Vec<_> = found.collect();
+    found.sort_by_key(|(name, topic)| is_internal(name, topic));
+    let names = found.iter().take(NAMED_MAX).map(|(name, _)| &***name);
+    json!({ "count": found.len(), "topics": names.collect::<Vec<&str>>() })
+}
