@@ -90,6 +90,8 @@ fn without_a_login_this_machine_may_look_and_change_nothing() {
     for (line, body) in [
         ("POST /api/v1/topics", json!({ "name": "other" })),
         ("DELETE /api/v1/topics/events", Value::Null),
+        ("DELETE /api/v1/topics/events/records", Value::Null),
+        ("DELETE /api/v1/schemas/events-value", Value::Null),
         ("POST /api/v1/topics/events/records", json!({ "value": "b" })),
         (
             "PATCH /api/v1/topics/events/settings",
@@ -378,6 +380,85 @@ fn values_in_avro_are_json_for_who_may_read_the_schemas() {
     assert_eq!(read(&alice)["records"][0]["value"]["text"], r#"{"n":1}"#);
 }
 
+#[test]
+fn schemas_encode_what_is_written_and_their_fields_are_searched() {
+    let broker = Broker::start(&[PORT, "klamm.http.users=ops:secret"]);
+    let console = Console::of(&broker);
+    let schema = r#"{"type":"record","name":"E","fields":[{"name":"n","type":["null","long"]}]}"#;
+    klamm(&broker, "schema register events-value", schema);
+    klamm(&broker, "schema register events-key", "\"int\"");
+    klamm(&broker, "topic create events", "");
+    let write = |key: &str, value: Option<&str>| {
+        let record = json!({ "key": key, "value": value, "key_subject": "events-key", "value_subject": "events-value" });
+        console.ask("POST /api/v1/topics/events/records", OPS, &record)
+    };
+    for (key, value) in [
+        ("1", Some(r#"{"n":4711}"#)),
+        ("2", Some(r#"{"n":5}"#)),
+        ("3", None),
+    ] {
+        let written = write(key, value);
+        assert_eq!(written.status, 201, "{}", written.body);
+    }
+    assert_eq!(write("4", Some(r#"{"n":"many"}"#)).status, 400);
+    let keys = |query: &str| -> Vec<Value> {
+        let line = format!("GET /api/v1/topics/events/records?from=start&{query}");
+        let answer = console.ask(&line, OPS, &Value::Null).body;
+        let records = answer["records"].as_array().unwrap().iter();
+        records.map(|record| record["key"]["text"].clone()).collect()
+    };
+    assert_eq!(keys("search=4711"), ["1"]);
+    assert_eq!(keys("filter=n%3C10"), ["2"]);
+    assert_eq!(keys("filter=@value=null"), ["3"]);
+
+    let change = |level: &str| {
+        console.ask(
+            "PATCH /api/v1/schemas/events-key",
+            OPS,
+            &json!({ "compatibility": level }),
+        )
+    };
+    assert_eq!([change("FULL").status, change("SOME").status], [200, 422]);
+    assert_eq!(
+        console
+            .ask("DELETE /api/v1/schemas/events-key", OPS, &Value::Null)
+            .status,
+        200
+    );
+    assert_eq!(write("4", None).status, 404);
+    assert_eq!(
+        keys("filter=@key%3E1"),
+        ["2", "3"],
+        "a deleted schema still decodes"
+    );
+    assert_eq!(
+        console
+            .ask("DELETE /api/v1/topics/events/records", OPS, &Value::Null)
+            .status,
+        200
+    );
+    assert_eq!(keys(""), [""; 0]);
+}
+
+#[test]
+fn traffic_before_the_first_visit_is_counted() {
+    let broker = Broker::start(&[PORT]);
+    let console = Console::of(&broker);
+    klamm(&broker, "produce events", "a\nb\n");
+    klamm(&broker, "produce others", "c\n");
+    for (query, records) in [("", 3), ("?topic=events", 2)] {
+        let own = console.get(&format!("/history/traffic{query}")).body;
+        let own = own["samples"].as_array().unwrap();
+        assert_eq!((&own[0][1], &own[own.len() - 1][1]), (&0.into(), &records.into()));
+        let all = console.get(&format!("/api/v1/traffic{query}")).body;
+        assert_eq!(
+            (&all["samples"][10][1], &all["samples"][11][1]),
+            (&0.into(), &records.into())
+        );
+        assert_eq!(all["topics"][0], json!({ "name": "events", "records": 2 }));
+    }
+}
+
 const PARTS: [&str; 2] = [
     "klamm.connect.listeners=http://127.0.0.1:0",
     "klamm.sql.listeners=http://127.0.0.1:0",
@@ -506,6 +587,9 @@ fn metrics_and_health_name_no_topic_or_group_to_a_visitor_without_the_right() {
     assert!(console.ask("POST /api/v1/rules", &alice, &deny).status < 300);
     assert_eq!((has_names(remote), has_names("")), ([false; 2], [true; 2]));
     assert!(!has_chart(remote));
+    klamm(&broker, "acl allow bob describe --topic hidden-topic", "");
+    let has_traffic = |headers| !text("/history/traffic?topic=hidden-topic", headers).contains("null");
+    assert_eq!([remote, ""].map(has_traffic), [false, true]);
     assert!(text("/metrics", remote).contains("klamm_produced_records_total"));
     assert!(text("/metrics", remote).contains("klamm_names_hidden 1"));
     assert!(text("/health/ready", remote).contains("KlammNamesHidden"));

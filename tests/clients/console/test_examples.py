@@ -7,7 +7,7 @@ from base64 import b64encode
 import pytest
 from databases import Postgres
 from playwright.sync_api import expect
-from test_console import choose, figure
+from test_console import choose, figure, shows, until
 
 EVENTS = [("user_login", 123), ("purchase", 123), ("user_login", 456)]
 
@@ -31,7 +31,7 @@ def create_topic(console, page, name, partitions):
     expect(page.get_by_role("heading", name=name)).to_be_visible()
 
 
-def test_events_their_group_and_a_query(console, open_page):
+def test_events_their_group_and_a_query(console, open_page, picture):
     page = open_page(console.url)
     create_topic(console, page, "events", 3)
     for count, (kind, user) in enumerate(EVENTS, 1):
@@ -55,8 +55,26 @@ def test_events_their_group_and_a_query(console, open_page):
     expect(rows).to_have_count(2)
     assert sorted(rows.all_text_contents()) == ["123", "456"]
 
+    # The query writes in transactions, whose markers have offsets too.
+    def ends_with_a_marker():
+        partitions = page.request.get(f"{console.url}/api/v1/topics/LOGIN_EVENTS").json()["partitions"]
+        assert sum(one["end"] for one in partitions) > 2
+        assert "2 records" in page.locator(".head").text_content()
 
-def test_a_schema_that_producers_and_the_console_share(console, open_page):
+    page.goto(f"{console.url}/topics/LOGIN_EVENTS")
+    until(page, ends_with_a_marker)
+    assert page.request.post(f"{console.url}/api/v1/groups/logins/reset", data={"to": "start", "topic": "LOGIN_EVENTS"}).ok
+    page.goto(f"{console.url}/groups/logins")
+    until(page, lambda: shows(figure(page, "Lag"), "2"))
+    page.goto(f"{console.url}/topics/LOGIN_EVENTS/traffic")
+    expect(page.get_by_label("Traffic", exact=True)).to_contain_text("2 in the last hour")
+    picture(page, "traffic")
+    page.goto(console.url)
+    expect(page.get_by_role("heading", name="Busiest topics")).to_be_visible()
+    picture(page, "overview")
+
+
+def test_a_schema_that_producers_and_the_console_share(console, open_page, picture):
     page = open_page(f"{console.url}/schemas")
     window = choose(page, "Register a schema", Subject="events-avro-value")
     window.get_by_role("textbox", name="Schema").fill(json.dumps(SCHEMA))
@@ -68,6 +86,20 @@ def test_a_schema_that_producers_and_the_console_share(console, open_page):
     assert written.ok, written.text()
     page.reload()
     expect(page.locator(".record")).to_contain_text('{"user_id":123,"event_type":"login"}')
+    expect(page.locator(".record .format")).to_have_text("Avro")
+
+    window = choose(page, "Produce a record", Value='{"user_id": "many", "event_type": "purchase"}')
+    window.get_by_role("button", name="Produce").click()
+    expect(window.get_by_role("alert")).to_contain_text("user_id")
+    picture(page, "produce")
+    window.get_by_label("Value").first.fill('{"user_id": 456, "event_type": "purchase"}')
+    window.get_by_role("button", name="Produce").click()
+    expect(page.locator(".record .format")).to_have_text(["Avro", "Avro"])
+    picture(page, "avro")
+    page.get_by_role("searchbox").fill("123")
+    expect(page.locator(".record .mono:last-child")).to_have_text(['{"user_id":123,"event_type":"login"}'])
+    page.goto(f"{console.url}/topics/events-avro?filter=user_id>200")
+    expect(page.locator(".record .mono:last-child")).to_have_text(['{"user_id":456,"event_type":"purchase"}'])
 
     # Consumers with the new schema could not read what was written with the last one.
     page.goto(f"{console.url}/schemas/events-avro-value")
@@ -108,5 +140,6 @@ def test_a_connector_brings_the_rows_of_a_database(console, open_page, postgres)
     # The page looks again by itself, on a busy machine after a minute.
     expect(figure(page, "State")).to_have_text("running", timeout=90_000)
     page.get_by_role("link", name="postgres-users").click(timeout=90_000)
-    expect(page.locator(".record")).to_have_count(2)
-    expect(page.locator(".record").first).to_contain_text("Bob")
+    # The topic is there before its records.
+    until(page, lambda: shows(page.locator(".record .format"), "Connect", "Connect"))
+    expect(page.locator(".record").first).to_contain_text('Connect{"id":2,"name":"Bob"}')

@@ -139,6 +139,7 @@ const ROOMS: &[Room] = &[
         ours: &[
             "klamm-protocol",
             "klamm-client",
+            "klamm-formats",
             "klamm-http",
             "klamm-registry",
             "klamm-security",

@@ -1,34 +1,29 @@
 //! [`Decoding`]: keys and values as JSON, by the registry's schemas, for one answer of the API.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use klamm_client::Admin;
+use klamm_formats::Codec;
+use klamm_formats::frame::{self, KEY_HEADER, SchemaKey, VALUE_HEADER};
 use klamm_protocol::record::Record;
-use klamm_registry::avro::datum;
-use klamm_registry::{Decoder, SchemaType};
+use klamm_registry::{Decoded, Schemas};
 use tokio::time::timeout;
 
-use super::avro;
 use super::schemas;
 use super::state::Shared;
 
 /// The largest key or value that is decoded, in bytes: the decoded form takes many times as much.
 pub const READ_MAX: usize = 1 << 20;
 
-/// How long the registry may take to find a schema.
-const PATIENCE: Duration = Duration::from_secs(4);
+/// How long the registry may take to find a schema. After that, the answer has bytes.
+const PATIENCE: Duration = Duration::from_secs(10);
 
-/// How many different schemas are looked up.
-const LOOKED_UP_MAX: usize = 50;
-
-/// A value that names a schema.
-pub struct Decoded {
-    pub id: i32,
-    pub schema_type: SchemaType,
-    pub json: String,
-}
+/// How many schemas may be missing before no more are looked up. Each costs a request, and every record of a binary
+/// topic may seem to name another one.
+const MISSING_MAX: usize = 50;
 
 /// The key and value of a record, as far as they name a schema and fit it.
 #[derive(Default)]
@@ -41,51 +36,89 @@ pub struct Plain {
 pub struct Decoding {
     shared: Shared,
     admin: Admin,
-    known: BTreeMap<i32, Option<Decoder>>,
+    /// The registry, once the visitor's right to it was checked.
+    schemas: Option<Schemas>,
+    found: BTreeMap<SchemaKey, Option<(i32, Arc<Codec>)>>,
+    missing: usize,
 }
 
 impl Decoding {
     pub fn new(shared: Shared, admin: Admin) -> Decoding {
-        let known = BTreeMap::new();
-        Decoding { shared, admin, known }
+        Decoding {
+            shared,
+            admin,
+            schemas: None,
+            found: BTreeMap::new(),
+            missing: 0,
+        }
     }
 
     pub async fn record(&mut self, record: &Record) -> Plain {
+        let header = |name| frame::header(&record.headers, name);
         Plain {
-            key: self.content(record.key.as_ref()).await,
-            value: self.content(record.value.as_ref()).await,
+            key: self.content(record.key.as_ref(), header(KEY_HEADER)).await,
+            value: self.content(record.value.as_ref(), header(VALUE_HEADER)).await,
         }
     }
 
-    async fn content(&mut self, content: Option<&Bytes>) -> Option<Decoded> {
-        let content = content.filter(|content| content.len() <= READ_MAX)?;
-        let Some((&[0, a, b, c, d], _)) = content.split_first_chunk() else {
-            return None;
-        };
-        let id = i32::from_be_bytes([a, b, c, d]);
-        if !self.known.contains_key(&id) && self.known.len() < LOOKED_UP_MAX {
-            let find = async {
-                schemas::open(&self.shared, &self.admin)
-                    .await
-                    .ok()??
-                    .decoder(id)
-                    .await
-                    .ok()
-            };
-            let found = timeout(PATIENCE, find).await.ok().flatten();
-            self.known.insert(id, found);
+    /// `None` also for bytes that do not fit their schema, as they may only look like an id.
+    async fn content(&mut self, content: Option<&Bytes>, header: Option<&[u8]>) -> Option<Decoded> {
+        let (key, body) = frame::split(content.filter(|content| content.len() <= READ_MAX)?, header)?;
+        if !self.found.contains_key(&key) && self.missing < MISSING_MAX {
+            let found = timeout(PATIENCE, self.look_up(key)).await;
+            match (&found, &self.schemas) {
+                (Ok(Some(_)), _) => {}
+                (Ok(None), Some(_)) => self.missing += 1,
+                // The registry is closed to this visitor, or does not answer.
+                _ => self.missing = MISSING_MAX,
+            }
+            self.found.insert(key, found.ok().flatten());
         }
-        let (decoder, value) = (self.known.get(&id)?.as_ref()?, content.slice(5..));
-        let json = match decoder {
-            Decoder::Avro(schema) => avro::text(schema, &datum::read(schema, value).ok()?, 8 * READ_MAX).0,
-            Decoder::Json(_) => String::from_utf8(value.to_vec()).ok()?,
-            Decoder::Protobuf(messages) => messages.json(&value).ok()?,
-        };
-        let schema_type = decoder.schema_type();
+        let (id, codec) = self.found.get(&key)?.as_ref()?;
         Some(Decoded {
-            id,
-            schema_type,
-            json,
+            id: *id,
+            schema_type: codec.language(),
+            json: codec.to_json(&body).ok()?,
         })
+    }
+
+    async fn look_up(&mut self, key: SchemaKey) -> Option<(i32, Arc<Codec>)> {
+        if self.schemas.is_none() {
+            self.schemas = schemas::open(&self.shared, &self.admin).await.ok()?.cloned();
+        }
+        self.schemas.as_ref()?.codec(key).await.ok()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use klamm_formats::avro::datum::{self, Datum};
+    use klamm_formats::avro::parse;
+
+    use super::*;
+
+    const SCHEMA: &str = r#"{"type":"record","name":"R","fields":[
+        {"name":"id","type":"long"},{"name":"name","type":["null","string"]},
+        {"name":"price","type":{"type":"bytes","logicalType":"decimal","precision":9,"scale":2}},
+        {"name":"kind","type":{"type":"enum","name":"E","symbols":["A","B"]}},
+        {"name":"tags","type":{"type":"map","values":"double"}}]}"#;
+
+    /// Programs read this text from the API.
+    #[test]
+    fn a_value_is_json_with_every_digit() {
+        let schema = parse(SCHEMA, &[], true).unwrap();
+        let value = Datum::Record(vec![
+            Datum::Whole(i64::MAX),
+            Datum::Union(1, Box::new(Datum::Text("a \"b\"".into()))),
+            Datum::Bytes(vec![0xff, 0x85].into()),
+            Datum::Whole(1),
+            Datum::Map(vec![
+                ("x".into(), Datum::Real(0.5)),
+                ("y".into(), Datum::Real(f64::INFINITY)),
+            ]),
+        ]);
+        let bytes = datum::write(&schema, &value).unwrap();
+        let expected = r#"{"id":9223372036854775807,"name":"a \"b\"","price":"-1.23","kind":"B","tags":{"x":0.5,"y":"inf"}}"#;
+        assert_eq!(Codec::of_avro(schema).to_json(&bytes.into()).unwrap(), expected);
     }
 }

@@ -1,6 +1,5 @@
 //! `/api/v1`: its routes, which `openapi.json` describes.
 
-mod avro;
 mod cluster;
 mod decoding;
 mod filter;

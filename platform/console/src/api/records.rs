@@ -28,7 +28,7 @@ use super::merge::{Merge, Order, Range};
 use super::reader::Reader;
 use super::shown::{Row, Search, Size};
 use super::state::Shared;
-use super::topics;
+use super::{schemas, topics};
 use crate::access::Visitor;
 use crate::failure::Failure;
 
@@ -269,15 +269,17 @@ fn parse_positions(text: &str) -> Result<BTreeMap<i32, i64>, Failure> {
     positions.ok_or_else(|| Failure::wrong("at is what an earlier answer said"))
 }
 
-/// A record to write. Binary content is given in base64.
+/// A record to write. Binary content is given in base64, and content with a subject in JSON.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Written {
     partition: Option<i32>,
     key: Option<String>,
     key_base64: Option<String>,
+    key_subject: Option<String>,
     value: Option<String>,
     value_base64: Option<String>,
+    value_subject: Option<String>,
     headers: Vec<(String, Option<String>)>,
     time: Option<i64>,
 }
@@ -297,8 +299,31 @@ fn content(text: Option<String>, encoded: Option<String>) -> Result<Option<Bytes
     }
 }
 
+/// The key or value, encoded with the latest schema of its subject if it has one. A missing one stays missing.
+async fn encoded(
+    (shared, admin): (&Shared, &Admin),
+    part: &str,
+    content: Option<Bytes>,
+    subject: Option<String>,
+) -> Result<Option<Bytes>, Failure> {
+    let (Some(json), Some(subject)) = (&content, subject) else {
+        return Ok(content);
+    };
+    let missing = || Failure::missing(format!("there is no subject {subject}"));
+    let schemas = schemas::open(shared, admin).await?.ok_or_else(missing)?;
+    let writer = schemas.writer(&subject, -1).await?;
+    let json = json.clone();
+    let bytes =
+        spawn_blocking(move || writer.write(std::str::from_utf8(&json).map_err(|error| error.to_string())?));
+    let bytes = bytes.await.map_err(|_| Failure::busy())?;
+    let bytes =
+        bytes.map_err(|fault| Failure::wrong(format!("the {part} does not fit {subject}: {fault}")))?;
+    Ok(Some(bytes.into()))
+}
+
 pub async fn produce(
     visitor: Visitor,
+    State(shared): State<Shared>,
     Path(name): Path<String>,
     Json(written): Json<Written>,
 ) -> Result<(StatusCode, Json<Value>), Failure> {
@@ -307,11 +332,14 @@ pub async fn produce(
         .headers
         .into_iter()
         .map(|(name, value)| (name.into(), value.map(Bytes::from)));
+    let key = content(written.key, written.key_base64)?;
+    let value = content(written.value, written.value_base64)?;
+    let registry = (&shared, &visitor.admin);
     let record = ProducerRecord {
         topic: topic.clone(),
         partition: written.partition,
-        key: content(written.key, written.key_base64)?,
-        value: content(written.value, written.value_base64)?,
+        key: encoded(registry, "key", key, written.key_subject).await?,
+        value: encoded(registry, "value", value, written.value_subject).await?,
         headers: headers.collect(),
         timestamp_ms: written.time,
     };

@@ -4,13 +4,14 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use klamm_protocol::record::Record;
+use klamm_registry::Decoded;
 use regex::bytes::{Regex, RegexBuilder};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
-use super::decoding::{Decoded, Plain, READ_MAX};
+use super::decoding::{Plain, READ_MAX};
 use super::filter::Filter;
 use super::merge::Placed;
 use crate::failure::Failure;
