@@ -291,6 +291,7 @@ export default {
   "Connect": "Connect",
   "With Connect’s envelope": "Avec l’enveloppe de Connect",
   "none: written as it is": "aucun : écrit tel quel",
+  "No schema is used, because the schemas cannot be read: {0}": "Aucun schéma n’est utilisé, car les schémas sont illisibles : {0}",
   "encodes JSON": "encode le JSON",
   "Schema of the value": "Schéma de la valeur",
   "Schema of the key": "Schéma de la clé",

@@ -175,7 +175,7 @@ const PLAIN = " ";
 
 /** Asks for a record to write; another one may be the draft. */
 async function produce({ api, topic, again }, draft) {
-  const { schemas: found } = await ask("/api/v1/schemas" + query({ search: `${topic.name}-`, rows: 200 })).catch(() => ({ schemas: [] }));
+  const { schemas: found, problem } = await ask("/api/v1/schemas" + query({ search: `${topic.name}-`, rows: 200 })).catch((error) => ({ schemas: [], problem: error.message }));
   const subjects = found.filter(({ subject }) => subject.startsWith(`${topic.name}-`));
   const schema = (label, part) => {
     const own = subjects.find(({ subject }) => subject === `${topic.name}-${part}`);
@@ -204,6 +204,7 @@ async function produce({ api, topic, again }, draft) {
     field(t`Key`, h("input", { ...exact, name: "key", autofocus: true, value: draft?.key?.text }), t`records with the same key keep their order; empty for none`),
     field(t`Value`, h("textarea", { ...exact, name: "value", oninput: check, value: draft?.value?.text })), hint,
     schema(t`Schema of the value`, "value"), schema(t`Schema of the key`, "key"),
+    problem && h("p.above.quiet.small", t`No schema is used, because the schemas cannot be read: ${problem}`),
     h("details", h("summary.small", t`Headers, partition, no value`),
       field(t`Headers`, h("textarea.low", { ...exact, name: "headers", value: headers }), t`one a line, as name: value`),
       field(t`Partition`, h("input", { name: "partition", type: "number", min: 0, max: topic.partitions.length - 1 }), t`empty for the one that the key leads to`),

@@ -10,7 +10,7 @@ use klamm_formats::Codec;
 use klamm_formats::frame::{self, KEY_HEADER, SchemaKey, VALUE_HEADER};
 use klamm_protocol::record::Record;
 use klamm_registry::{Decoded, Schemas};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::schemas;
 use super::state::Shared;
@@ -18,8 +18,8 @@ use super::state::Shared;
 /// The largest key or value that is decoded, in bytes: the decoded form takes many times as much.
 pub const READ_MAX: usize = 1 << 20;
 
-/// How long the registry may take to find a schema. After that, the answer has bytes.
-const PATIENCE: Duration = Duration::from_secs(10);
+/// How long the registry may take to find all schemas. After that, the answer has bytes.
+const PATIENCE: Duration = Duration::from_secs(5);
 
 /// How many schemas may be missing before no more are looked up. Each costs a request, and every record of a binary
 /// topic may seem to name another one.
@@ -40,6 +40,8 @@ pub struct Decoding {
     schemas: Option<Schemas>,
     found: BTreeMap<SchemaKey, Option<(i32, Arc<Codec>)>>,
     missing: usize,
+    /// The time that look-ups have taken.
+    pub waited: Duration,
 }
 
 impl Decoding {
@@ -50,6 +52,7 @@ impl Decoding {
             schemas: None,
             found: BTreeMap::new(),
             missing: 0,
+            waited: Duration::ZERO,
         }
     }
 
@@ -65,7 +68,9 @@ impl Decoding {
     async fn content(&mut self, content: Option<&Bytes>, header: Option<&[u8]>) -> Option<Decoded> {
         let (key, body) = frame::split(content.filter(|content| content.len() <= READ_MAX)?, header)?;
         if !self.found.contains_key(&key) && self.missing < MISSING_MAX {
-            let found = timeout(PATIENCE, self.look_up(key)).await;
+            let began = Instant::now();
+            let found = timeout(PATIENCE.saturating_sub(self.waited), self.look_up(key)).await;
+            self.waited += began.elapsed();
             match (&found, &self.schemas) {
                 (Ok(Some(_)), _) => {}
                 (Ok(None), Some(_)) => self.missing += 1,
@@ -118,7 +123,7 @@ mod tests {
             ]),
         ]);
         let bytes = datum::write(&schema, &value).unwrap();
-        let expected = r#"{"id":9223372036854775807,"name":"a \"b\"","price":"-1.23","kind":"B","tags":{"x":0.5,"y":"inf"}}"#;
+        let expected = r#"{"id":9223372036854775807,"name":"a \"b\"","price":"-1.23","kind":"B","tags":{"x":0.5,"y":"Infinity"}}"#;
         assert_eq!(Codec::of_avro(schema).to_json(&bytes.into()).unwrap(), expected);
     }
 }

@@ -54,6 +54,11 @@ impl Found {
 }
 
 impl Reader {
+    /// Waiting for the registry does not count: without it, records are still shown as bytes.
+    pub fn deadline(&self) -> Instant {
+        self.deadline + self.decoding.waited
+    }
+
     /// Reads a range of each partition, and keeps up to `rows_max` matching rows. When time runs out, ranges are
     /// shortened or left out.
     pub async fn read(
@@ -74,7 +79,7 @@ impl Reader {
             .map(|(partition, range)| (*partition, range.0))
             .collect();
         while !at.is_empty() {
-            let answers = match timeout_at(self.deadline, self.fetch(&at)).await {
+            let answers = match timeout_at(self.deadline(), self.fetch(&at)).await {
                 Ok(answers) => answers?,
                 Err(_) => break,
             };
@@ -92,7 +97,7 @@ impl Reader {
                     _ => at.remove(&partition),
                 };
             }
-            if Instant::now() >= self.deadline {
+            if Instant::now() >= self.deadline() {
                 break;
             }
             if at == before {
@@ -171,7 +176,7 @@ impl Reader {
         }
         let mut next = from;
         for batch in Batches::new(data.records.unwrap_or_default().to_bytes()) {
-            if next >= found.range.1 || Instant::now() >= self.deadline {
+            if next >= found.range.1 || Instant::now() >= self.deadline() {
                 break;
             }
             // The last batch may be incomplete.

@@ -173,7 +173,7 @@ async fn list(reader: &mut Reader, unread: BTreeMap<i32, Range>, limit: usize) -
             break "limit";
         } else if bytes >= ANSWER_BYTES {
             break "bytes";
-        } else if Instant::now() >= reader.deadline {
+        } else if Instant::now() >= reader.deadline() {
             break "time";
         }
         if let Some(row) = merge.next() {
