@@ -378,6 +378,17 @@ fn values_in_avro_are_json_for_who_may_read_the_schemas() {
     assert!([403, 404].contains(&hidden.status), "{}", hidden.body);
     klamm(&broker, "acl allow alice read --topic _schemas", "");
     assert_eq!(read(&alice)["records"][0]["value"]["text"], r#"{"n":1}"#);
+
+    for (line, body) in [
+        ("DELETE /api/v1/schemas/events-value", Value::Null),
+        ("DELETE /api/v1/schemas/events-value?version=1", Value::Null),
+        (
+            "PATCH /api/v1/schemas/others-value",
+            json!({ "compatibility": "NONE" }),
+        ),
+    ] {
+        assert_eq!(console.ask(line, &alice, &body).status, 403, "{line}");
+    }
 }
 
 #[test]

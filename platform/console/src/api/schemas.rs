@@ -2,6 +2,7 @@
 //!
 //! The schemas are in a topic. A visitor that may read it sees the schemas, and decoded values.
 
+use axum::Router;
 use axum::extract::{Json, Path, Query, State};
 use axum::http::{Method, StatusCode};
 use klamm_client::{Admin, Error};
@@ -130,7 +131,7 @@ pub async fn change(
     Path(subject): Path<String>,
     Json(change): Json<Change>,
 ) -> Result<Json<Value>, Failure> {
-    let registry = changeable(&visitor, &shared)?.part(None).router;
+    let registry = registry(&visitor, &shared)?;
     let path = format!("/config/{}", parts::encoded(&subject));
     let body = json!({ "compatibility": change.compatibility });
     parts::ask(Some(&registry), Method::PUT, &path, Some(body)).await?;
@@ -144,7 +145,7 @@ pub async fn delete(
     Path(subject): Path<String>,
     Query(which): Query<Which>,
 ) -> Result<Json<Value>, Failure> {
-    let registry = changeable(&visitor, &shared)?.part(None).router;
+    let registry = registry(&visitor, &shared)?;
     let version = which.version.map(|version| format!("/versions/{version}"));
     let path = format!(
         "/subjects/{}{}",
@@ -153,6 +154,11 @@ pub async fn delete(
     );
     parts::ask(Some(&registry), Method::DELETE, &path, None).await?;
     Ok(Json(json!({ "subject": subject })))
+}
+
+/// The registry's REST interface, for this visitor's changes.
+fn registry(visitor: &Visitor, shared: &Shared) -> Result<Router, Failure> {
+    Ok(changeable(visitor, shared)?.part(None).router)
 }
 
 /// The schemas, if the visitor may change them.
