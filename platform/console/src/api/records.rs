@@ -22,6 +22,8 @@ use tokio::runtime::Handle;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout};
 
+use super::decoding::Decoding;
+use super::filter::Filter;
 use super::merge::{Merge, Order, Range};
 use super::reader::Reader;
 use super::shown::{Row, Search, Size};
@@ -82,6 +84,7 @@ pub struct Wanted {
     /// The position from an earlier answer.
     at: Option<String>,
     search: String,
+    filter: String,
     limit: Option<usize>,
     /// A single record, complete.
     whole: bool,
@@ -107,15 +110,19 @@ pub async fn read(
     Path(name): Path<String>,
     Query(wanted): Query<Wanted>,
 ) -> Result<Json<Value>, Failure> {
-    let (order, search) = (wanted.order(), Search::new(&wanted.search)?);
+    let (order, search) = (
+        wanted.order(),
+        Search::new(&wanted.search, Filter::new(&wanted.filter)?)?,
+    );
     let Ok(Ok(turn)) = timeout(READING, Arc::clone(&shared.readers).acquire_owned()).await else {
         return Err(Failure::busy());
     };
     let topic = Str::from(name);
     let unread = unread(&visitor.admin, &topic, &wanted, order).await?;
-    let reader = Reader {
+    let mut reader = Reader {
         cluster: visitor.admin.cluster().clone(),
         topic,
+        decoding: Decoding::new(shared, visitor.admin),
         search,
         size: if wanted.whole { Size::Whole } else { Size::Glance },
         order,
@@ -124,13 +131,9 @@ pub async fn read(
     // Inflating and searching take processor time, which must not block the threads for the broker's clients.
     let runtime = Handle::current();
     let work = spawn_blocking(move || {
-        let answer = runtime.block_on(async {
-            let mut list = list(&reader, unread, wanted.limit()).await?;
-            schemas::explain(&shared, &visitor.admin, &mut list.rows, reader.deadline).await;
-            Ok::<_, Failure>(list.told(order))
-        });
+        let answer = runtime.block_on(list(&mut reader, unread, wanted.limit()));
         drop(turn);
-        answer
+        answer.map(|list| list.told(order))
     });
     let answer = work.await.map_err(|_| Failure::busy())?;
     Ok(Json(answer?))
@@ -155,7 +158,7 @@ impl List {
 }
 
 /// Merges the records of these ranges into one list, until it is long enough.
-async fn list(reader: &Reader, unread: BTreeMap<i32, Range>, limit: usize) -> Result<List, Failure> {
+async fn list(reader: &mut Reader, unread: BTreeMap<i32, Range>, limit: usize) -> Result<List, Failure> {
     let partitions = unread.len().max(1);
     let rows_max = (ROWS_MAX / partitions).clamp(1, limit);
     let is_search = !reader.search.is_for_all();
@@ -170,7 +173,7 @@ async fn list(reader: &Reader, unread: BTreeMap<i32, Range>, limit: usize) -> Re
             break "limit";
         } else if bytes >= ANSWER_BYTES {
             break "bytes";
-        } else if Instant::now() >= reader.deadline {
+        } else if Instant::now() >= reader.deadline() {
             break "time";
         }
         if let Some(row) = merge.next() {
@@ -266,15 +269,17 @@ fn parse_positions(text: &str) -> Result<BTreeMap<i32, i64>, Failure> {
     positions.ok_or_else(|| Failure::wrong("at is what an earlier answer said"))
 }
 
-/// A record to write. Binary content is given in base64.
+/// A record to write. Binary content is given in base64, and content with a subject in JSON.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Written {
     partition: Option<i32>,
     key: Option<String>,
     key_base64: Option<String>,
+    key_subject: Option<String>,
     value: Option<String>,
     value_base64: Option<String>,
+    value_subject: Option<String>,
     headers: Vec<(String, Option<String>)>,
     time: Option<i64>,
 }
@@ -294,8 +299,31 @@ fn content(text: Option<String>, encoded: Option<String>) -> Result<Option<Bytes
     }
 }
 
+/// The key or value, encoded with the latest schema of its subject if it has one. A missing one stays missing.
+async fn encoded(
+    (shared, admin): (&Shared, &Admin),
+    part: &str,
+    content: Option<Bytes>,
+    subject: Option<String>,
+) -> Result<Option<Bytes>, Failure> {
+    let (Some(json), Some(subject)) = (&content, subject) else {
+        return Ok(content);
+    };
+    let missing = || Failure::missing(format!("there is no subject {subject}"));
+    let schemas = schemas::open(shared, admin).await?.ok_or_else(missing)?;
+    let writer = schemas.writer(&subject, -1).await?;
+    let json = json.clone();
+    let bytes =
+        spawn_blocking(move || writer.write(std::str::from_utf8(&json).map_err(|error| error.to_string())?));
+    let bytes = bytes.await.map_err(|_| Failure::busy())?;
+    let bytes =
+        bytes.map_err(|fault| Failure::wrong(format!("the {part} does not fit {subject}: {fault}")))?;
+    Ok(Some(bytes.into()))
+}
+
 pub async fn produce(
     visitor: Visitor,
+    State(shared): State<Shared>,
     Path(name): Path<String>,
     Json(written): Json<Written>,
 ) -> Result<(StatusCode, Json<Value>), Failure> {
@@ -304,11 +332,14 @@ pub async fn produce(
         .headers
         .into_iter()
         .map(|(name, value)| (name.into(), value.map(Bytes::from)));
+    let key = content(written.key, written.key_base64)?;
+    let value = content(written.value, written.value_base64)?;
+    let registry = (&shared, &visitor.admin);
     let record = ProducerRecord {
         topic: topic.clone(),
         partition: written.partition,
-        key: content(written.key, written.key_base64)?,
-        value: content(written.value, written.value_base64)?,
+        key: encoded(registry, "key", key, written.key_subject).await?,
+        value: encoded(registry, "value", value, written.value_subject).await?,
         headers: headers.collect(),
         timestamp_ms: written.time,
     };

@@ -1,0 +1,129 @@
+//! [`Decoding`]: keys and values as JSON, by the registry's schemas, for one answer of the API.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use klamm_client::Admin;
+use klamm_formats::Codec;
+use klamm_formats::frame::{self, KEY_HEADER, SchemaKey, VALUE_HEADER};
+use klamm_protocol::record::Record;
+use klamm_registry::{Decoded, Schemas};
+use tokio::time::{Instant, timeout};
+
+use super::schemas;
+use super::state::Shared;
+
+/// The largest key or value that is decoded, in bytes: the decoded form takes many times as much.
+pub const READ_MAX: usize = 1 << 20;
+
+/// How long the registry may take to find all schemas. After that, the answer has bytes.
+const PATIENCE: Duration = Duration::from_secs(5);
+
+/// How many schemas may be missing before no more are looked up. Each costs a request, and every record of a binary
+/// topic may seem to name another one.
+const MISSING_MAX: usize = 50;
+
+/// The key and value of a record, as far as they name a schema and fit it.
+#[derive(Default)]
+pub struct Plain {
+    pub key: Option<Decoded>,
+    pub value: Option<Decoded>,
+}
+
+/// Decodes if the visitor may see the schemas.
+pub struct Decoding {
+    shared: Shared,
+    admin: Admin,
+    /// The registry, once the visitor's right to it was checked.
+    schemas: Option<Schemas>,
+    found: BTreeMap<SchemaKey, Option<(i32, Arc<Codec>)>>,
+    missing: usize,
+    /// The time that look-ups have taken.
+    pub waited: Duration,
+}
+
+impl Decoding {
+    pub fn new(shared: Shared, admin: Admin) -> Decoding {
+        Decoding {
+            shared,
+            admin,
+            schemas: None,
+            found: BTreeMap::new(),
+            missing: 0,
+            waited: Duration::ZERO,
+        }
+    }
+
+    pub async fn record(&mut self, record: &Record) -> Plain {
+        let header = |name| frame::header(&record.headers, name);
+        Plain {
+            key: self.content(record.key.as_ref(), header(KEY_HEADER)).await,
+            value: self.content(record.value.as_ref(), header(VALUE_HEADER)).await,
+        }
+    }
+
+    /// `None` also for bytes that do not fit their schema, as they may only look like an id.
+    async fn content(&mut self, content: Option<&Bytes>, header: Option<&[u8]>) -> Option<Decoded> {
+        let (key, body) = frame::split(content.filter(|content| content.len() <= READ_MAX)?, header)?;
+        if !self.found.contains_key(&key) && self.missing < MISSING_MAX {
+            let began = Instant::now();
+            let found = timeout(PATIENCE.saturating_sub(self.waited), self.look_up(key)).await;
+            self.waited += began.elapsed();
+            match (&found, &self.schemas) {
+                (Ok(Some(_)), _) => {}
+                (Ok(None), Some(_)) => self.missing += 1,
+                // The registry is closed to this visitor, or does not answer.
+                _ => self.missing = MISSING_MAX,
+            }
+            self.found.insert(key, found.ok().flatten());
+        }
+        let (id, codec) = self.found.get(&key)?.as_ref()?;
+        Some(Decoded {
+            id: *id,
+            schema_type: codec.language(),
+            json: codec.to_json(&body).ok()?,
+        })
+    }
+
+    async fn look_up(&mut self, key: SchemaKey) -> Option<(i32, Arc<Codec>)> {
+        if self.schemas.is_none() {
+            self.schemas = schemas::open(&self.shared, &self.admin).await.ok()?.cloned();
+        }
+        self.schemas.as_ref()?.codec(key).await.ok()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use klamm_formats::avro::datum::{self, Datum};
+    use klamm_formats::avro::parse;
+
+    use super::*;
+
+    const SCHEMA: &str = r#"{"type":"record","name":"R","fields":[
+        {"name":"id","type":"long"},{"name":"name","type":["null","string"]},
+        {"name":"price","type":{"type":"bytes","logicalType":"decimal","precision":9,"scale":2}},
+        {"name":"kind","type":{"type":"enum","name":"E","symbols":["A","B"]}},
+        {"name":"tags","type":{"type":"map","values":"double"}}]}"#;
+
+    /// Programs read this text from the API.
+    #[test]
+    fn a_value_is_json_with_every_digit() {
+        let schema = parse(SCHEMA, &[], true).unwrap();
+        let value = Datum::Record(vec![
+            Datum::Whole(i64::MAX),
+            Datum::Union(1, Box::new(Datum::Text("a \"b\"".into()))),
+            Datum::Bytes(vec![0xff, 0x85].into()),
+            Datum::Whole(1),
+            Datum::Map(vec![
+                ("x".into(), Datum::Real(0.5)),
+                ("y".into(), Datum::Real(f64::INFINITY)),
+            ]),
+        ]);
+        let bytes = datum::write(&schema, &value).unwrap();
+        let expected = r#"{"id":9223372036854775807,"name":"a \"b\"","price":"-1.23","kind":"B","tags":{"x":0.5,"y":"Infinity"}}"#;
+        assert_eq!(Codec::of_avro(schema).to_json(&bytes.into()).unwrap(), expected);
+    }
+}
