@@ -95,10 +95,12 @@ pub(crate) struct Undecided {
 /// Most changes of one request. Other clients wait while the keys are computed.
 const CHANGES_MAX: usize = 10_000;
 
-/// Handles AlterUserScramCredentials. Each user succeeds or fails on its own.
+/// Handles AlterUserScramCredentials. Each user succeeds or fails on its own. A node asks in its own name only for its
+/// first users, which replace no others.
 pub(crate) fn alter(
     cx: &mut Context,
     id: RequestId,
+    is_of_node: bool,
     request: AlterUserScramCredentialsRequest,
 ) -> Next<Undecided> {
     let mut wrong: BTreeMap<Str, Rejection> = BTreeMap::new();
@@ -163,6 +165,7 @@ pub(crate) fn alter(
     // One refused change of a user refuses all of its changes.
     changes.retain(|change| !wrong.contains_key(&change.user));
     let altered: Vec<Str> = changes.iter().map(|change| change.user.clone()).collect();
+    changes.extend(is_of_node.then(ScramChange::only_new));
     let request = ControllerRequest::Security(SecurityRequest::AlterScram(changes));
     cx.ask_controller(Waiter::Request(id), request, TIMEOUT_MS);
     Next::Wait(Undecided {

@@ -244,7 +244,9 @@ impl Node {
                 Next::answer(scram_credentials::describe(cx, request))
             }
             Request::AlterUserScramCredentials(request) => {
-                scram_credentials::alter(cx, id, request).map(Waiting::Scram)
+                let is_of_node =
+                    caller.connection.identity.is_ourselves() && caller.connection.listener.is_empty();
+                scram_credentials::alter(cx, id, is_of_node, request).map(Waiting::Scram)
             }
             Request::DescribeQuorum(request) => {
                 cx.pass(Event::ToQuorum(ToQuorum::Describe(id)));

@@ -38,8 +38,8 @@ pub(super) struct FirstUsers {
 }
 
 impl FirstUsers {
-    /// Asks the active controller for the missing users, if that is due. The metadata must have this broker's
-    /// registration: an older image could lack a user, whose password would then be replaced.
+    /// Asks the active controller for the missing users, if that is due. The controller changes no user that it
+    /// knows, so a late or repeated request does no harm.
     pub fn make(&mut self, cx: &mut Context, controller: Option<BrokerId>) {
         if self.are_made {
             return;
@@ -89,6 +89,7 @@ fn ask<'a>(cx: &mut Context, controller: BrokerId, users: impl Iterator<Item = &
         });
     }
     if controller == cx.broker() {
+        changes.push(ScramChange::only_new());
         let request = ControllerRequest::Security(SecurityRequest::AlterScram(changes));
         return cx.ask_controller(Waiter::Nobody, request, RETRY_MS);
     }

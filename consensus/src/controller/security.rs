@@ -116,8 +116,13 @@ impl Draft<'_> {
     fn alter_scram(&mut self, changes: &[ScramChange]) -> SecurityResponse {
         let mut results = Vec::with_capacity(changes.len());
         let mut credentials = Vec::new();
+        let only_new = changes.contains(&ScramChange::only_new());
         for change in changes {
             let is_there = self.image.security.scram(&change.user, change.hash).is_some();
+            if only_new && (is_there || self.image.security.was_deleted(&change.user)) {
+                results.push(Ok(()));
+                continue;
+            }
             if change.credential.is_none() && !is_there {
                 let message = "Attempt to delete a user credential that does not exist";
                 results.push(Err(Refusal::new(ErrorCode::RESOURCE_NOT_FOUND, message)));

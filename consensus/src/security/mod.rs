@@ -61,6 +61,18 @@ impl SecurityImage {
     }
 }
 
+impl ScramChange {
+    /// Marks a request that only creates: the controller leaves out its credentials that exist, or whose user was
+    /// deleted. No client can send it, as no user has an empty name.
+    pub fn only_new() -> ScramChange {
+        ScramChange {
+            user: "".into(),
+            hash: ScramHash::Sha256,
+            credential: None,
+        }
+    }
+}
+
 /// Requests about security. The broker has already checked the client's permission and validated the rules
 /// and limits.
 #[derive(Clone, Debug, PartialEq)]

@@ -83,6 +83,37 @@ fn credential(hash: ScramHash) -> ScramCredential {
 }
 
 #[test]
+fn a_late_request_for_first_users_undoes_no_change_and_no_deletion() {
+    let mut log = Log::default();
+    let hash = ScramHash::Sha256;
+    let set = |user: &'static str, password: Option<&str>| ScramChange {
+        user: user.into(),
+        hash,
+        credential: password.map(|password| ScramCredential::new(hash, password, b"salt", 1)),
+    };
+    let first = |users: &[&'static str]| {
+        let changes = users.iter().map(|user| set(user, Some("first")));
+        SecurityRequest::AlterScram(changes.chain([ScramChange::only_new()]).collect())
+    };
+    log.ask(first(&["ann", "bob"]));
+    log.ask(SecurityRequest::AlterScram(vec![
+        set("ann", Some("changed")),
+        set("bob", None),
+    ]));
+    log.ask(first(&["ann", "bob", "eve"]));
+    let has = |user, password| {
+        log.image
+            .security
+            .scram(user, hash)
+            .map(|known| known.is_for(hash, password))
+    };
+    assert_eq!(
+        [has("ann", "changed"), has("bob", "first"), has("eve", "first")],
+        [Some(true), None, Some(true)]
+    );
+}
+
+#[test]
 fn security_metadata_survives_a_snapshot() {
     let mut log = Log::default();
     log.done(SecurityRequest::CreateAcls(

@@ -97,6 +97,12 @@ impl ScramCredential {
         }
     }
 
+    /// Whether this is the credential for a password. Takes as long as [`ScramHash::salt`].
+    pub fn is_for(&self, hash: ScramHash, password: &str) -> bool {
+        let other = ScramCredential::new(hash, password, &self.salt, self.iterations);
+        secret::equal(&other.stored_key, &self.stored_key)
+    }
+
     /// Whether a proof shows that the client knows the password.
     pub(super) fn is_proved(&self, hash: ScramHash, proof: &[u8], messages: &[u8]) -> bool {
         let signature = hash.hmac(&self.stored_key, messages);
