@@ -29,7 +29,7 @@ const OWN: &[&[&str]] = &[
     &["KRAFT_CLUSTER_ID"],
     // These have no effect: they are for the image's own tools, and for formatting a directory.
     &["CLIENT_LISTENER_NAME", "CLIENT_LISTENER"],
-    &["CLIENT_SASL_MECHANISM"],
+    &["CLIENT_SASL_MECHANISM", "CLIENT_SASL_MECHANISMS"],
     &["ENABLE_KRAFT"],
     &["KRAFT_BOOTSTRAP_SCRAM_USERS"],
     &["SKIP_KRAFT_STORAGE_INIT"],

@@ -41,6 +41,7 @@ fn each_user_gets_in_only_where_the_image_lets_it() {
         "INTER_BROKER_PASSWORD=tunnel",
         "CONTROLLER_PASSWORD=vote",
         "CLIENT_LISTENER_NAME=CLIENT",
+        "CLIENT_SASL_MECHANISMS=PLAIN,SCRAM-SHA-512",
     ];
     let security = configure(&variables, root.path()).unwrap().security;
     let users = |listener: &str| Vec::from_iter(security.sasl[listener].plain_users.keys().cloned());
