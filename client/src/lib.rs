@@ -22,6 +22,7 @@ mod error;
 mod file;
 pub mod group;
 mod metadata;
+pub mod outside;
 pub mod producer;
 pub mod properties;
 mod renewed;

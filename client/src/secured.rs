@@ -417,7 +417,7 @@ impl Settings {
         let tls = ClientTls {
             key: self.key()?,
             trusted: if trusted.is_empty() && !is_unchecked {
-                web::system_authorities()
+                crate::outside::authorities().map_err(|problem| wrong("ssl.truststore.location", problem))?
             } else {
                 trusted
             },

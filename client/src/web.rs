@@ -1,4 +1,5 @@
-//! A single HTTP request, for identity providers, Connect and collectors of traces.
+//! The HTTP client of the whole platform: [`Client`] for one server, and functions for a single request. It connects by
+//! [`outside`](crate::outside).
 
 use std::io;
 use std::sync::Arc;
@@ -8,16 +9,20 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD as BASE64;
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full, Limited};
+use hyper::body::Incoming;
+use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper::http::request::Builder;
 use hyper::{Method, Request, Response, Uri, header};
 use hyper_util::rt::TokioIo;
 use klamm_security::Secret;
 use klamm_security::tls::{ClientTls, client_config};
+use rustls::ClientConfig;
 use rustls::pki_types::{CertificateDer, ServerName};
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
+
+use crate::dial::{Dial, Dialing, Stream};
+use crate::outside::{Outside, authorities, host_of};
 
 /// The time limit for an answer. The next constant limits its size.
 const ANSWER_TIME: Duration = Duration::from_secs(10);
@@ -27,6 +32,134 @@ const ANSWER_BYTES: usize = 4 << 20;
 const REDIRECTS_MAX: usize = 5;
 
 const SILENT: &str = "it does not answer";
+
+/// A client for one server, with one request at a time. The caller sets the time limit.
+#[derive(Debug)]
+pub struct Client {
+    /// `HOST:PORT`.
+    place: String,
+    /// For the header `Host`.
+    host: String,
+    dial: Arc<dyn Dial>,
+    kept: Option<SendRequest<Full<Bytes>>>,
+}
+
+impl Client {
+    /// A client for `HOST:PORT`; it connects with the first request.
+    pub fn new(place: String, dial: Arc<dyn Dial>) -> Client {
+        Client {
+            host: place.clone(),
+            place,
+            dial,
+            kept: None,
+        }
+    }
+
+    /// A client for the server of an `http` or `https` URL. `trusted` is as for [`ask`].
+    ///
+    /// # Errors
+    /// If the URL has no host, or the authorities cannot be used.
+    pub fn of(url: &Uri, trusted: Option<Vec<CertificateDer<'static>>>) -> Result<Client, String> {
+        let authority = url.authority().ok_or("the address names no host")?;
+        let (dial, usual_port): (Arc<dyn Dial>, _) = match url.scheme_str() {
+            Some("https") => {
+                let config = client_config(ClientTls {
+                    trusted: trusted.map_or_else(authorities, Ok)?,
+                    ..ClientTls::default()
+                });
+                (
+                    Arc::new(Https(Arc::new(config.map_err(|error| error.to_string())?))),
+                    443,
+                )
+            }
+            _ => (Arc::new(Outside), 80),
+        };
+        let place = format!("{}:{}", authority.host(), url.port_u16().unwrap_or(usual_port));
+        Ok(Client {
+            host: authority.to_string(),
+            ..Client::new(place, dial)
+        })
+    }
+
+    /// Sends a request on a new connection, and returns the answer before its body has arrived.
+    ///
+    /// # Errors
+    /// Why there is no answer.
+    pub async fn stream(&self, request: Request<Full<Bytes>>) -> Result<Response<Incoming>, String> {
+        self.send(&mut self.connect().await?, request).await
+    }
+
+    /// Sends a request, returns the whole answer, and keeps the connection.
+    ///
+    /// # Errors
+    /// Why there is no answer, or none of at most 4 MiB. The server may have handled the request.
+    pub async fn ask(&mut self, request: Request<Full<Bytes>>) -> Result<Response<Bytes>, String> {
+        // A server may close a kept connection just as the next request is sent: then try again with a new one.
+        if let Some(kept) = self.kept.take()
+            && let Ok(answer) = self.exchange(kept, request.clone()).await
+        {
+            return Ok(answer);
+        }
+        let sender = self.connect().await?;
+        self.exchange(sender, request).await
+    }
+
+    async fn connect(&self) -> Result<SendRequest<Full<Bytes>>, String> {
+        let stream = self
+            .dial
+            .dial(&self.place)
+            .await
+            .map_err(|error| error.to_string())?;
+        let (sender, connection) = handshake(TokioIo::new(stream))
+            .await
+            .map_err(|error| error.to_string())?;
+        tokio::spawn(connection);
+        Ok(sender)
+    }
+
+    async fn send(
+        &self,
+        sender: &mut SendRequest<Full<Bytes>>,
+        mut request: Request<Full<Bytes>>,
+    ) -> Result<Response<Incoming>, String> {
+        let host = header::HeaderValue::from_str(&self.host).map_err(|error| error.to_string())?;
+        request.headers_mut().entry(header::HOST).or_insert(host);
+        sender.ready().await.map_err(|error| error.to_string())?;
+        sender
+            .send_request(request)
+            .await
+            .map_err(|error| error.to_string())
+    }
+
+    async fn exchange(
+        &mut self,
+        mut sender: SendRequest<Full<Bytes>>,
+        request: Request<Full<Bytes>>,
+    ) -> Result<Response<Bytes>, String> {
+        let (head, body) = self.send(&mut sender, request).await?.into_parts();
+        let body = Limited::new(body, ANSWER_BYTES).collect().await;
+        let body = body.map_err(|_| "its answer is too large or breaks off")?;
+        self.kept = Some(sender);
+        Ok(Response::from_parts(head, body.to_bytes()))
+    }
+}
+
+/// Opens streams with TLS.
+#[derive(Debug)]
+struct Https(Arc<ClientConfig>);
+
+impl Dial for Https {
+    fn dial<'a>(&'a self, place: &'a str) -> Dialing<'a> {
+        Box::pin(async move {
+            let name = ServerName::try_from(host_of(place).to_owned()).map_err(io::Error::other)?;
+            let stream = Outside::connect(place).await?;
+            let stream = TlsConnector::from(Arc::clone(&self.0))
+                .connect(name, stream)
+                .await?;
+            Ok(Box::new(stream) as Box<dyn Stream>)
+        })
+    }
+}
 
 /// A form, with the name and password of the client that sends it.
 #[derive(Clone, Debug)]
@@ -176,57 +309,13 @@ async fn exchange(
     body: &str,
 ) -> Result<Response<Vec<u8>>, String> {
     let uri: Uri = url.parse().map_err(|_| "the address is none".to_owned())?;
-    let host = uri
-        .host()
-        .ok_or("the address names no host")?
-        .trim_matches(['[', ']'])
-        .to_owned();
-    let is_secure = uri.scheme_str() == Some("https");
-    let port = uri.port_u16().unwrap_or(if is_secure { 443 } else { 80 });
-    let stream = TcpStream::connect((host.as_str(), port))
-        .await
-        .map_err(|error| error.to_string())?;
     let path = uri.path_and_query().map_or("/", |path| path.as_str());
-    let authority = uri.authority().map_or("", |authority| authority.as_str());
     let request = request
         .uri(path)
-        .header(header::HOST, authority)
-        .header(header::ACCEPT, "application/json");
-    let request = request
+        .header(header::ACCEPT, "application/json")
         .body(Full::new(Bytes::from(body.to_owned())))
         .map_err(|error| error.to_string())?;
-    if !is_secure {
-        return talk(stream, request).await;
-    }
-    let tls = ClientTls {
-        trusted: trusted.unwrap_or_else(system_authorities),
-        ..ClientTls::default()
-    };
-    let config = client_config(tls).map_err(|error| error.to_string())?;
-    let name = ServerName::try_from(host).map_err(|error| error.to_string())?;
-    let stream = TlsConnector::from(Arc::new(config)).connect(name, stream).await;
-    talk(stream.map_err(|error| error.to_string())?, request).await
-}
-
-/// The authorities that the operating system trusts.
-pub(crate) fn system_authorities() -> Vec<CertificateDer<'static>> {
-    rustls_native_certs::load_native_certs().certs
-}
-
-async fn talk(
-    stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
-    request: Request<Full<Bytes>>,
-) -> Result<Response<Vec<u8>>, String> {
-    let broken = |error: hyper::Error| error.to_string();
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
-        .await
-        .map_err(broken)?;
-    tokio::spawn(connection);
-    let response = sender.send_request(request).await.map_err(broken)?;
-    let (head, body) = response.into_parts();
-    let body = Limited::new(body, ANSWER_BYTES).collect().await;
-    let body = body.map_err(|_| "its answer is too large or breaks off")?;
-    Ok(Response::from_parts(head, body.to_bytes().to_vec()))
+    Ok(Client::of(&uri, trusted)?.ask(request).await?.map(Vec::from))
 }
 
 #[cfg(test)]

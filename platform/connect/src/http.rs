@@ -1,4 +1,4 @@
-//! A small HTTP client: one connection, one request at a time, answers that fit into memory.
+//! The platform's HTTP client with a connector's login, time limit and errors, and the parts of URLs.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,17 +6,12 @@ use std::time::Duration;
 use axum::http::request::Builder;
 use axum::http::{Request, header};
 use bytes::Bytes;
-use http_body_util::{BodyExt, Full, Limited};
-use hyper::client::conn::http1::{SendRequest, handshake};
-use hyper_util::rt::TokioIo;
-use klamm_client::Dial;
+use http_body_util::Full;
+use klamm_client::{Dial, web};
 use tokio::time::timeout;
 
 use crate::ConnectError;
 use crate::tls::Plain;
-
-/// The largest answer, in bytes. Answers are short: results of queries about tables, and errors.
-const ANSWER_BYTES_MAX: usize = 4 << 20;
 
 /// A client for one server.
 #[derive(Debug)]
@@ -24,26 +19,25 @@ pub struct Client {
     place: String,
     authorization: Option<String>,
     within: Duration,
-    dial: Arc<dyn Dial>,
-    sender: Option<SendRequest<Full<Bytes>>>,
+    web: web::Client,
 }
 
 impl Client {
     /// A client for `HOST:PORT`; it connects with the first request.
     pub fn new(place: String, authorization: Option<String>, within: Duration) -> Client {
         Client {
+            web: web::Client::new(place.clone(), Arc::new(Plain)),
             place,
             authorization,
             within,
-            dial: Arc::new(Plain),
-            sender: None,
         }
     }
 
     /// The same over streams with TLS.
     #[must_use]
     pub fn over(self, dial: Arc<dyn Dial>) -> Client {
-        Client { dial, ..self }
+        let web = web::Client::new(self.place.clone(), dial);
+        Client { web, ..self }
     }
 
     /// Sends a GET request for a path.
@@ -68,12 +62,6 @@ impl Client {
     /// # Errors
     /// As [`Client::post`].
     pub async fn ask(&mut self, mut request: Builder, body: Bytes) -> Result<(u16, String), ConnectError> {
-        if request
-            .headers_ref()
-            .is_some_and(|headers| !headers.contains_key(header::HOST))
-        {
-            request = request.header(header::HOST, &self.place);
-        }
         if let Some(authorization) = &self.authorization {
             request = request.header(header::AUTHORIZATION, authorization);
         }
@@ -81,42 +69,14 @@ impl Client {
             .body(Full::new(body))
             .map_err(|error| ConnectError::Config(format!("{} cannot be asked: {error}", self.place)))?;
         let within = self.within;
-        // A server may close a kept connection just as the next request is sent: then try again with a new one.
-        let kept = self.sender.is_some();
-        let exchange = async {
-            match self.exchange(request.clone()).await {
-                Err(_) if kept => self.exchange(request).await,
-                answer => answer,
-            }
-        };
-        let answer = timeout(within, exchange).await;
+        let answer = timeout(within, self.web.ask(request)).await;
         let answer = answer.unwrap_or_else(|_| Err(format!("no answer within {within:?}")));
-        answer.map_err(|reason| {
-            self.sender = None;
-            ConnectError::Unavailable(format!("{} cannot be reached: {reason}", self.place))
-        })
-    }
-
-    async fn exchange(&mut self, request: Request<Full<Bytes>>) -> Result<(u16, String), String> {
-        let said = |error: &dyn std::fmt::Display| error.to_string();
-        let mut sender = match self.sender.take().filter(|sender| !sender.is_closed()) {
-            Some(sender) => sender,
-            None => {
-                let stream = self.dial.dial(&self.place).await.map_err(|error| said(&error))?;
-                let (sender, connection) = handshake(TokioIo::new(stream))
-                    .await
-                    .map_err(|error| said(&error))?;
-                tokio::spawn(connection);
-                sender
-            }
-        };
-        sender.ready().await.map_err(|error| said(&error))?;
-        let answer = sender.send_request(request).await.map_err(|error| said(&error))?;
-        let status = answer.status().as_u16();
-        let body = Limited::new(answer.into_body(), ANSWER_BYTES_MAX).collect().await;
-        let body = body.map_err(|error| said(&error))?.to_bytes();
-        self.sender = Some(sender);
-        Ok((status, String::from_utf8_lossy(&body).into_owned()))
+        let away = |reason| ConnectError::Unavailable(format!("{} cannot be reached: {reason}", self.place));
+        let answer = answer.map_err(away)?;
+        Ok((
+            answer.status().as_u16(),
+            String::from_utf8_lossy(answer.body()).into_owned(),
+        ))
     }
 }
 

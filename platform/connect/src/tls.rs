@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use klamm_client::outside::{self, Outside};
 use klamm_client::{Dial, Dialing, Secured, Stream, read_setting_file};
 use klamm_security::Secret;
 use klamm_security::tls::{ClientTls, KeyAndChain, ServerCheck, client_config, explain, store};
@@ -30,8 +31,7 @@ pub struct Plain;
 
 impl Plain {
     async fn open(place: &str) -> io::Result<TcpStream> {
-        let stream = TcpStream::connect(place).await?;
-        stream.set_nodelay(true)?;
+        let stream = Outside::connect(place).await?;
         sockopt::set_socket_keepalive(&stream, true)?;
         sockopt::set_tcp_keepidle(&stream, PROBE_AFTER)?;
         sockopt::set_tcp_keepintvl(&stream, PROBE_INTERVAL)?;
@@ -123,7 +123,7 @@ impl Tls {
     ) -> Result<Tls, String> {
         let trusted = match (check, authorities) {
             (ServerCheck::Nothing, _) => Vec::new(),
-            (_, None) => rustls_native_certs::load_native_certs().certs,
+            (_, None) => outside::authorities()?,
             (_, Some(file)) => {
                 store::read_certificates(&read(file)?, None).map_err(|error| format!("{file}: {error}"))?
             }

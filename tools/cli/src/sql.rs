@@ -12,16 +12,13 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
-use hyper::client::conn::http1::handshake;
 use hyper::{Request, Response, header};
-use hyper_util::rt::TokioIo;
-use klamm_client::Admin;
+use klamm_client::{Admin, web};
 use klamm_sql::{Intent, Variables};
 use rustyline::error::ReadlineError;
 use rustyline::history::DefaultHistory;
 use rustyline::{CompletionType, Config, Editor};
 use serde_json::{Map, Value, json};
-use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout_at};
 
 use super::sheet::in_words;
@@ -53,13 +50,17 @@ Tab completes words. Ctrl-C drops an unfinished statement and ends a query; exit
 /// Arguments of `klamm sql`.
 #[derive(Debug, clap::Args)]
 pub struct Sql {
-    /// The address of the SQL server; port 8088 of 127.0.0.1 by default.
+    /// The address of the SQL server, with http or https; port 8088 of 127.0.0.1 by default.
     #[arg(long, value_name = "URL", env = "KLAMM_SQL")]
     server: Option<String>,
 
     /// NAME:PASSWORD, if the server requires a login.
     #[arg(long, value_name = "USER", env = "KLAMM_HTTP_USER", hide_env_values = true)]
     user: Option<String>,
+
+    /// A token of the brokers' identity provider, instead of a password.
+    #[arg(long, value_name = "TOKEN", env = "KLAMM_HTTP_TOKEN", hide_env_values = true)]
+    token: Option<String>,
 
     #[command(flatten)]
     shown: Shown,
@@ -75,15 +76,18 @@ pub struct Sql {
 /// The first statement that fails. In a shell, errors are only printed.
 pub async fn run(arguments: Sql) -> Result<(), Failure> {
     let server = arguments.server.as_deref().unwrap_or(LOCAL_SERVER);
-    let place = server.trim_end_matches('/').strip_prefix("http://");
-    let place = place.ok_or_else(|| {
-        Failure::Said("--server: http://HOST:PORT is expected; this command has no TLS".to_owned())
+    let is_web = |url: &hyper::Uri| matches!(url.scheme_str(), Some("http" | "https")) && url.path() == "/";
+    let url = server.trim_end_matches('/').parse().ok().filter(is_web);
+    let url = url.ok_or_else(|| {
+        Failure::Said("--server: http://HOST:PORT or https://HOST:PORT is expected".to_owned())
     })?;
+    let password = arguments
+        .user
+        .map(|user| format!("Basic {}", BASE64.encode(user)));
     let mut session = Session {
-        place: place.to_owned(),
-        login: arguments
-            .user
-            .map(|user| format!("Basic {}", BASE64.encode(user))),
+        place: url.authority().map(ToString::to_string).unwrap_or_default(),
+        client: web::Client::of(&url, None).map_err(Failure::Said)?,
+        login: password.or(arguments.token.map(|token| format!("Bearer {}", token.trim()))),
         format: arguments.shown.format,
         settings: Map::new(),
         variables: Variables::default(),
@@ -112,6 +116,7 @@ pub async fn run(arguments: Sql) -> Result<(), Failure> {
 struct Session {
     /// `HOST:PORT` of the server.
     place: String,
+    client: web::Client,
     login: Option<String>,
     format: Format,
     settings: Map<String, Value>,
@@ -307,18 +312,11 @@ impl Session {
     /// Sends a statement; returns the answer unless it is an error.
     async fn send(&self, path: &str, statement: &str) -> Result<Response<Incoming>, Failure> {
         let away = |error: &dyn std::fmt::Display| {
-            Failure::Said(format!(
-                "no SQL at {}: {error}\nstart a broker with `klamm`, or say where it is: --server http://HOST:PORT",
-                self.place
-            ))
+            let advice = Failure::certificate_advice(&error.to_string());
+            let advice = advice
+                .unwrap_or("start a broker with `klamm`, or say where it is: --server http://HOST:PORT");
+            Failure::Said(format!("no SQL at {}: {error}\n{advice}", self.place))
         };
-        let stream = TcpStream::connect(&self.place)
-            .await
-            .map_err(|error| away(&error))?;
-        let (mut sender, connection) = handshake(TokioIo::new(stream))
-            .await
-            .map_err(|error| away(&error))?;
-        tokio::spawn(connection);
         let variables: BTreeMap<_, _> = self.variables.iter().collect();
         let body = json!({
             "ksql": statement, "streamsProperties": self.settings, "sessionVariables": variables,
@@ -327,7 +325,6 @@ impl Session {
         let mut request = Request::builder()
             .method(if path == "/info" { "GET" } else { "POST" })
             .uri(path)
-            .header(header::HOST, &self.place)
             .header(header::CONTENT_TYPE, "application/json")
             .header(
                 header::ACCEPT,
@@ -342,7 +339,7 @@ impl Session {
         }
         let request = request.body(Full::new(Bytes::from(body.to_string())));
         let request = request.map_err(|error| away(&error))?;
-        let answer = sender.send_request(request).await.map_err(|error| away(&error))?;
+        let answer = self.client.stream(request).await.map_err(|error| away(&error))?;
         if answer.status().is_success() {
             return Ok(answer);
         }

@@ -81,7 +81,8 @@ pub const NAMES: &[Name] = &[
         "the setting that uses it is not served",
     ),
     Name::refused("insertFormat", "texts are read as JSON objects").unless(&["none", "json"]),
-    Name::refused("proxyType", "connect without a proxy").unless(&["ignore", "direct", "none"]),
+    Name::refused("proxyType", "name the proxy in the worker's variable KLAMM_PROXY")
+        .unless(&["ignore", "direct", "none"]),
     Name::refused("ssl_socket_sni", "name the server in hostname"),
     Name::refused("jdbcConnectionProperties", "use ssl and clickhouseSettings").unless(&[
         "?ssl=true",

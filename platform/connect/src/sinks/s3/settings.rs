@@ -281,7 +281,10 @@ pub const NAMES: &[Name] = &[
         "route each schema to a topic of its own",
     )
     .unless(&["NONE"]),
-    Name::refused("s3.proxy.url", "connect without a proxy"),
+    Name::refused(
+        "s3.proxy.url",
+        "name the proxy in the worker's variable KLAMM_PROXY",
+    ),
     Name::refused(
         "s3.credentials.provider.*",
         "set aws.access.key.id and aws.secret.access.key",

@@ -1,0 +1,186 @@
+//! Connections to other systems: the proxy that they pass, and the authorities that they trust.
+//!
+//! | variable | |
+//! |---|---|
+//! | `KLAMM_PROXY` | `http://[NAME:PASSWORD@]HOST:PORT` of a proxy that serves CONNECT |
+//! | `KLAMM_NO_PROXY`, or else `NO_PROXY` | hosts, domains and ranges of addresses that are reached directly, like this machine |
+//! | `KLAMM_CA_FILE` | authorities besides those of the operating system |
+//!
+//! `HTTPS_PROXY` does not count: Java ignores it, and Docker sets it for containers whose neighbours no proxy reaches.
+
+use std::io;
+use std::net::IpAddr;
+
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD as BASE64;
+use klamm_security::acl::HostRule;
+use klamm_security::tls::store;
+use rustls::pki_types::CertificateDer;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+
+use crate::dial::{Dial, Dialing, Stream};
+
+/// The longest head of a proxy's answer, in bytes.
+const HEAD_BYTES: usize = 16 << 10;
+
+fn variable(name: &str) -> Option<String> {
+    std::env::var(name).ok().filter(|value| !value.trim().is_empty())
+}
+
+/// The authorities for a connection whose settings name none.
+///
+/// # Errors
+/// If `KLAMM_CA_FILE` cannot be read.
+pub fn authorities() -> Result<Vec<CertificateDer<'static>>, String> {
+    let mut all = rustls_native_certs::load_native_certs().certs;
+    if let Some(file) = variable("KLAMM_CA_FILE") {
+        let bytes = crate::read_setting_file(&file).map_err(|error| error.to_string());
+        let more =
+            bytes.and_then(|bytes| store::read_certificates(&bytes, None).map_err(|error| error.to_string()));
+        all.extend(more.map_err(|problem| format!("KLAMM_CA_FILE: {file}: {problem}"))?);
+    }
+    Ok(all)
+}
+
+/// Unencrypted TCP, through the proxy if there is one.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Outside;
+
+impl Outside {
+    /// Connects to `HOST:PORT`.
+    ///
+    /// # Errors
+    /// Those of the socket, an invalid `KLAMM_PROXY`, and the proxy's refusal.
+    pub async fn connect(place: &str) -> io::Result<TcpStream> {
+        let exempt = ["KLAMM_NO_PROXY", "NO_PROXY", "no_proxy"]
+            .into_iter()
+            .find_map(variable);
+        let stream = match variable("KLAMM_PROXY") {
+            Some(proxy) if !is_direct(place, &exempt.unwrap_or_default()) => tunnel(&proxy, place).await?,
+            _ => TcpStream::connect(place).await?,
+        };
+        stream.set_nodelay(true)?;
+        Ok(stream)
+    }
+}
+
+impl Dial for Outside {
+    fn dial<'a>(&'a self, place: &'a str) -> Dialing<'a> {
+        Box::pin(async move { Ok(Box::new(Outside::connect(place).await?) as Box<dyn Stream>) })
+    }
+}
+
+/// The host of `HOST:PORT`, without brackets.
+pub(crate) fn host_of(place: &str) -> &str {
+    let host = place.rsplit_once(':').map_or(place, |(host, _)| host);
+    host.trim_matches(['[', ']'])
+}
+
+fn is_direct(place: &str, exempt: &str) -> bool {
+    let host = host_of(place).to_ascii_lowercase();
+    let address = host.parse::<IpAddr>().ok();
+    let covers = |entry: &str| match address {
+        _ if entry == "*" => true,
+        Some(address) => HostRule::parse(entry).is_ok_and(|rule| rule.covers(address)),
+        None => {
+            let domain = entry.trim_start_matches(['*', '.']).to_ascii_lowercase();
+            let rest = host.strip_suffix(&domain).filter(|_| !domain.is_empty());
+            rest.is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
+        }
+    };
+    let mut entries = exempt.split(',').map(str::trim).chain(["localhost"]);
+    address.is_some_and(|address| address.is_loopback()) || entries.any(covers)
+}
+
+/// Asks a proxy for a tunnel (RFC 9110, 9.3.6).
+async fn tunnel(proxy: &str, place: &str) -> io::Result<TcpStream> {
+    // The value may have a password, so no message repeats it.
+    let proxy = proxy.trim().trim_end_matches('/').strip_prefix("http://");
+    let proxy = proxy.ok_or_else(|| io::Error::other("KLAMM_PROXY is not of the form http://HOST:PORT"))?;
+    if !place.bytes().all(|byte| byte.is_ascii_graphic()) {
+        return Err(io::Error::other("the address is none"));
+    }
+    let mut request = format!("CONNECT {place} HTTP/1.1\r\nHost: {place}\r\n");
+    let (login, proxy) = proxy.rsplit_once('@').unwrap_or(("", proxy));
+    if !login.is_empty() {
+        let login: Vec<u8> = percent_encoding::percent_decode_str(login).collect();
+        request += &format!("Proxy-Authorization: Basic {}\r\n", BASE64.encode(login));
+    }
+    let exchange = async {
+        let mut stream = TcpStream::connect(proxy).await?;
+        stream.write_all((request + "\r\n").as_bytes()).await?;
+        // Byte by byte, since the server's own bytes may follow the head.
+        let mut head = Vec::new();
+        while !head.ends_with(b"\r\n\r\n") {
+            if head.len() == HEAD_BYTES {
+                return Err(io::Error::other("its answer is too long"));
+            }
+            head.push(stream.read_u8().await?);
+        }
+        let head = String::from_utf8_lossy(&head);
+        match head
+            .split_whitespace()
+            .nth(1)
+            .and_then(|status| status.parse().ok())
+        {
+            Some(200..=299_u16) => Ok(stream),
+            Some(status) => Err(io::Error::other(format!("it answers {status}"))),
+            None => Err(io::Error::other("it does not speak HTTP")),
+        }
+    };
+    let named = |error: io::Error| io::Error::new(error.kind(), format!("the proxy {proxy}: {error}"));
+    exchange.await.map_err(named)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn this_machine_and_the_exempt_hosts_are_reached_directly() {
+        let exempt = "db, .corp.example,10.0.0.0/8";
+        for direct in [
+            "localhost:1",
+            "[::1]:1",
+            "DB:1",
+            "a.corp.example:1",
+            "corp.example:1",
+            "10.2.3.4:1",
+        ] {
+            assert!(is_direct(direct, exempt), "{direct}");
+        }
+        for other in ["mydb:1", "xcorp.example:1", "192.0.2.1:1"] {
+            assert!(!is_direct(other, exempt) && !is_direct(other, ""), "{other}");
+            assert!(is_direct(other, "*"));
+        }
+    }
+
+    #[tokio::test]
+    async fn a_tunnel_has_the_login_and_keeps_the_first_bytes_of_the_server() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let place = listener.local_addr().unwrap();
+        tokio::spawn(async move {
+            while let Ok((mut stream, _)) = listener.accept().await {
+                let mut head = Vec::new();
+                while !head.ends_with(b"\r\n\r\n") {
+                    head.push(stream.read_u8().await.unwrap());
+                }
+                let right = b"CONNECT db.test:5 HTTP/1.1\r\nHost: db.test:5\r\nProxy-Authorization: Basic YTpA\r\n\r\n";
+                let status = if head == right { 200 } else { 407 };
+                let answer = format!("HTTP/1.1 {status} So\r\n\r\nhello");
+                stream.write_all(answer.as_bytes()).await.unwrap();
+            }
+        });
+        let mut stream = tunnel(&format!("http://a:%40@{place}/"), "db.test:5")
+            .await
+            .unwrap();
+        let mut said = String::new();
+        stream.read_to_string(&mut said).await.unwrap();
+        assert_eq!(said, "hello");
+        let refused = tunnel(&format!("http://a:wrong@{place}"), "db.test:5")
+            .await
+            .unwrap_err();
+        assert_eq!(refused.to_string(), format!("the proxy {place}: it answers 407"));
+    }
+}
