@@ -250,6 +250,11 @@ pub(crate) fn introduced(
         },
         software: None,
     };
+    // A part of another broker acts for its user on the listener between brokers.
+    if !config.cluster.is_alone() && client.listener == sender.listener && !client.identity.is_ourselves() {
+        let local = sender.local;
+        return Some(ConnectionInfo { local, ..client });
+    }
     config.cluster.is_tunnelled(&client).then_some(client)
 }
 

@@ -161,7 +161,11 @@ fn show(who: &str, problems: &[Problem], format: Format) -> std::io::Result<()> 
 async fn ask(values: &Values) -> Result<Option<Health>, String> {
     let listeners = parse_listeners(values.find(LISTENERS).0.unwrap_or_default())?;
     let listener = listeners.first().ok_or("its admin port is off")?;
-    let users = values.find("klamm.http.users").0.unwrap_or_default();
+    let users = ["klamm.admin.users", "klamm.http.users"].map(|name| values.find(name).0.unwrap_or_default());
+    let users = users
+        .into_iter()
+        .find(|users| !users.trim().is_empty())
+        .unwrap_or_default();
     let user = users
         .split(',')
         .next()

@@ -75,8 +75,59 @@ impl Console {
 }
 
 #[test]
-fn without_a_login_this_machine_may_look_and_change_nothing() {
-    let broker = Broker::start(&[PORT]);
+fn a_broker_without_logins_lets_this_machine_write_and_others_by_a_setting() {
+    let remote = "X-Forwarded-For: 192.0.2.1\r\nHost: broker:9644\r\n";
+    for (is_open, of_remote) in [(false, 401), (true, 201)] {
+        let open = format!("klamm.console.open={is_open}");
+        let broker = Broker::start(&[PORT, &open]);
+        let console = Console::of(&broker);
+        let session = console.get("/api/v1/session").body;
+        assert!(session["may_change"] == true && session["may_change_parts"] == true);
+        for (name, headers, status) in [
+            ("a", "", 201),
+            ("b", remote, of_remote),
+            ("c", "Host: rebound.example\r\n", 403),
+            ("d", "Origin: http://evil.example\r\n", 403),
+        ] {
+            let answer = console.ask("POST /api/v1/topics", headers, &json!({ "name": name }));
+            assert_eq!(answer.status, status, "{open} {headers}");
+        }
+    }
+}
+
+#[test]
+fn users_of_the_admin_port_lock_no_other_port() {
+    let broker = Broker::start(&[
+        PORT,
+        PARTS[1],
+        "klamm.admin.users=ops:secret",
+        "klamm.console.open=true",
+    ]);
+    let console = Console::of(&broker);
+    assert_eq!(console.get("/api/v1/topics").status, 401);
+    assert_eq!(
+        console
+            .ask("POST /api/v1/topics", OPS, &json!({ "name": "a" }))
+            .status,
+        201
+    );
+    let line = broker.next_line_with("SQL: listening on http://");
+    klamm(
+        &broker,
+        &format!("sql --server {}", line.rsplit(' ').next().unwrap()),
+        "SHOW TOPICS;",
+    );
+}
+
+/// A listener with logins beside the open one.
+const LOGINS: [&str; 2] = [
+    "listeners=PLAINTEXT://127.0.0.1:0,SASL_PLAINTEXT://127.0.0.1:0",
+    "sasl.enabled.mechanisms=SCRAM-SHA-512",
+];
+
+#[test]
+fn on_a_broker_with_logins_this_machine_may_look_and_change_nothing() {
+    let broker = Broker::start(&[PORT, LOGINS[0], LOGINS[1], "klamm.console.open=true"]);
     let console = Console::of(&broker);
     klamm(&broker, "produce events", "a\n");
     let topics = console.get("/api/v1/topics");
@@ -99,10 +150,7 @@ fn without_a_login_this_machine_may_look_and_change_nothing() {
         let answer = console.ask(line, "", &body);
         assert_eq!(answer.status, 403, "{line}");
         assert!(
-            answer.body["error"]
-                .as_str()
-                .unwrap()
-                .contains("klamm.http.users"),
+            answer.body["error"].as_str().unwrap().contains("sign in"),
             "{line}"
         );
     }
@@ -385,7 +433,7 @@ const PARTS: [&str; 2] = [
 
 #[test]
 fn without_a_login_connectors_and_queries_can_be_seen_and_not_changed() {
-    let broker = Broker::start(&[PORT, PARTS[0], PARTS[1]]);
+    let broker = Broker::start(&[PORT, PARTS[0], PARTS[1], LOGINS[0], LOGINS[1]]);
     let console = Console::of(&broker);
     assert_eq!(
         console.get("/api/v1/connectors").body,

@@ -1,4 +1,4 @@
-# The compose file of a single Kafka, with nothing but the name of the image changed (apache/kafka before).
+# The compose file of a single Kafka, with another image (apache/kafka before), and the console at localhost:9644.
 #
 #   packaging/image/build && docker load < target/image/klamm.docker.tar
 #   docker compose -f packaging/image/compose.yaml up
@@ -10,6 +10,7 @@ services:
     hostname: broker
     ports:
       - "9092:9092"
+      - "127.0.0.1:9644:9644"
     environment:
       KAFKA_NODE_ID: 1
       KAFKA_PROCESS_ROLES: broker,controller
@@ -22,6 +23,7 @@ services:
       KAFKA_OFFSETS_TOPIC_REPLICATION_FACTOR: 1
       KAFKA_GROUP_INITIAL_REBALANCE_DELAY_MS: 0
       KAFKA_LOG_DIRS: /var/lib/kafka/data
+      KAFKA_KLAMM_CONSOLE_OPEN: "true"
     volumes:
       - data:/var/lib/kafka/data
 volumes:

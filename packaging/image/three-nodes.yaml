@@ -15,6 +15,7 @@ x-settings: &settings
   KAFKA_DEFAULT_REPLICATION_FACTOR: 3
   KAFKA_MIN_INSYNC_REPLICAS: 2
   KAFKA_LOG_DIRS: /var/lib/kafka/data
+  KAFKA_KLAMM_CONSOLE_OPEN: "true"
 x-node: &node
   image: klamm:0.1.0
   restart: unless-stopped
@@ -22,7 +23,7 @@ services:
   node-1:
     <<: *node
     hostname: node-1
-    ports: ["9092:9092", "8081:8081", "9644:9644"]
+    ports: ["9092:9092", "8081:8081", "127.0.0.1:9644:9644"]
     environment:
       <<: *settings
       KAFKA_NODE_ID: 1

@@ -4,11 +4,16 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
+use crate::acl::{Operation, PatternType, ResourceType};
+
 /// The user name of an unauthenticated client.
 pub const ANONYMOUS: &str = "ANONYMOUS";
 
 /// The principal of the broker's own process.
 const OURSELVES: &str = "Service:klamm";
+
+/// What the principals of [`Identity::granted`] begin with. No login results in such a principal.
+const GRANT: &str = "Grant:";
 
 /// A user, with the groups from the user's login.
 ///
@@ -82,6 +87,38 @@ impl Identity {
         &self.principals
     }
 
+    /// The same user with one more right, whatever the access rules say. A query or a connector gets such rights to its
+    /// own group, transactional id and internal topics. A right includes DESCRIBE.
+    #[must_use]
+    pub fn granted(
+        self,
+        operation: Operation,
+        (kind, pattern, name): (ResourceType, PatternType, &str),
+    ) -> Identity {
+        let grant = Arc::from(format!("{GRANT}{operation}:{kind}:{pattern}:{name}"));
+        Identity {
+            principals: self.principals.iter().cloned().chain([grant]).collect(),
+            ..self
+        }
+    }
+
+    /// Whether [`Identity::granted`] has given this right.
+    pub fn has_grant(&self, operation: Operation, kind: ResourceType, name: &str) -> bool {
+        let covers = |principal: &Arc<str>| {
+            let (granted, rest) = principal.strip_prefix(GRANT)?.split_once(':')?;
+            let (pattern, own) = rest
+                .strip_prefix(kind.name())?
+                .strip_prefix(':')?
+                .split_once(':')?;
+            let is_named = name == own || (pattern == PatternType::Prefixed.name() && name.starts_with(own));
+            let is_included = [operation.name(), Operation::All.name()].contains(&granted);
+            Some(is_named && (is_included || operation == Operation::Describe))
+        };
+        self.principals[1..]
+            .iter()
+            .any(|principal| covers(principal) == Some(true))
+    }
+
     /// The same user, after a login with a delegation token.
     #[must_use]
     pub fn by_token(self) -> Identity {
@@ -116,5 +153,26 @@ impl fmt::Debug for Identity {
 impl fmt::Display for Identity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.principal())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_grant_covers_its_own_resources_and_no_group_of_a_login_is_one() {
+        let (topic, group) = (ResourceType::Topic, ResourceType::Group);
+        let ann = Identity::user("ann")
+            .granted(Operation::Write, (topic, PatternType::Literal, "offsets"))
+            .granted(Operation::All, (group, PatternType::Prefixed, "a:"));
+        assert!(ann.has_grant(Operation::Write, topic, "offsets"));
+        assert!(ann.has_grant(Operation::Describe, topic, "offsets"));
+        assert!(ann.has_grant(Operation::Delete, group, "a:b"));
+        assert!(!ann.has_grant(Operation::Read, topic, "offsets"));
+        assert!(!ann.has_grant(Operation::Write, topic, "offsets2"));
+        assert!(!ann.has_grant(Operation::Read, topic, "a:b"));
+        let forged = Identity::member("ann", &[ann.principals()[1].to_string()]);
+        assert!(!forged.has_grant(Operation::Write, topic, "offsets"));
     }
 }

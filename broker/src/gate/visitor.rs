@@ -90,7 +90,7 @@ impl<'a> Visitor<'a> {
     }
 
     fn judge(&self, operation: Operation, resource_type: ResourceType, name: &str) -> bool {
-        if self.is_super() {
+        if self.is_super() || self.identity.has_grant(operation, resource_type, name) {
             return true;
         }
         let question = Question {

@@ -22,6 +22,7 @@ use super::socket::Socket;
 use crate::ConnectionInfo;
 use crate::config::{BrokerConfig, Listener};
 use crate::login::{LoginRules, Renewal};
+use crate::relay;
 
 /// Pause after the operating system had no descriptor or memory for a connection.
 const EXHAUSTED_PAUSE: Duration = Duration::from_millis(100);
@@ -593,6 +594,23 @@ impl Pipe {
             identity,
             ..self.clone()
         }
+    }
+
+    /// The first frame on a connection with this broker's own login, after which another broker serves it like a client
+    /// of this pipe.
+    ///
+    /// # Errors
+    /// If a name is too long for the protocol.
+    pub fn introduction(&self) -> io::Result<Vec<u8>> {
+        let request = relay::introduction(&ConnectionInfo {
+            listener: Arc::clone(&self.listener),
+            peer: SocketAddr::new(self.peer, 0),
+            local: self.local,
+            identity: self.identity.clone(),
+            software: None,
+        });
+        let parts = klamm_protocol::frame::encode_request(relay::INTRODUCTION, 0, 0, None, &request);
+        Ok(parts.map_err(io::Error::other)?.concat())
     }
 
     /// This broker's address in its responses to clients of the pipe. A client that is directed to this

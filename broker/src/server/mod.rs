@@ -12,6 +12,7 @@
 )]
 
 mod accept;
+mod accounts;
 mod answers;
 mod certificates;
 mod clients;
@@ -43,12 +44,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use klamm_security::Identity;
-use klamm_security::tls::ClientAuth;
 use klamm_storage::sys::Fs;
 use tokio::task::JoinSet;
 
 use accept::ConnectionQuotas;
 pub use accept::{BindError, Bound, Pipe};
+pub use accounts::Logins;
 pub use certificates::CertificateError;
 use certificates::Certificates;
 pub use clients::Client;
@@ -170,29 +171,39 @@ impl Server {
         Pipe::new(Arc::clone(&self.driver), Arc::clone(&self.gate), name, *bound)
     }
 
+    /// The listeners for clients, with their addresses.
+    fn of_clients(&self) -> impl Iterator<Item = &(String, SocketAddr)> {
+        let config = self.driver.config();
+        let cluster = &config.cluster;
+        // In a cluster, the listener between brokers is not for clients, unless it is the only one.
+        let is_between = |name: &str| !cluster.is_alone() && *name == *cluster.between_brokers.name;
+        let open = self
+            .addresses
+            .iter()
+            .filter(|(name, _)| !cluster.is_for_nodes(name));
+        let (between, others): (Vec<_>, Vec<_>) = open.partition(|(name, _)| is_between(name));
+        if others.is_empty() { between } else { others }.into_iter()
+    }
+
+    /// The users, for platform parts.
+    pub fn logins(&self) -> Logins {
+        Logins {
+            driver: Arc::clone(&self.driver),
+            listeners: self.of_clients().map(|(name, _)| name.clone()).collect(),
+        }
+    }
+
     /// Pipes for the clients of a platform part, through the listeners that they would use over the network.
     pub fn part_pipes(&self) -> PartPipes {
         let config = self.driver.config();
-        let cluster = &config.cluster;
-        // In a cluster, the listener between brokers is not for clients.
-        let is_between = |name: &str| !cluster.is_alone() && *name == *cluster.between_brokers.name;
-        let is_open = |name: &str| !cluster.is_for_nodes(name);
-        let has_others = self
-            .addresses
-            .iter()
-            .any(|(name, _)| is_open(name) && !is_between(name));
         let pipe_to = |is_it: &dyn Fn(&str) -> bool| {
-            let of_clients = |name: &str| is_open(name) && !(has_others && is_between(name));
-            let found = (self.addresses.iter()).find(|(name, _)| of_clients(name) && is_it(name));
+            let found = self.of_clients().find(|(name, _)| is_it(name));
             found.map(|(name, bound)| {
                 Pipe::new(Arc::clone(&self.driver), Arc::clone(&self.gate), name, *bound)
             })
         };
         let security = &config.security;
-        let wants_certificate = |name: &str| {
-            let tls = security.tls.get(name);
-            tls.is_some_and(|tls| tls.client_auth == ClientAuth::Required)
-        };
+        let wants_certificate = |name: &str| accounts::wants_certificate(security, name);
         let open = pipe_to(&|name| !security.sasl.contains_key(name) && !wants_certificate(name));
         PartPipes {
             anonymous: open.map(|pipe| pipe.acting_for(Identity::anonymous())),

@@ -19,15 +19,45 @@ impl Rights {
         user: &str,
         from: IpAddr,
         operation: Operation,
+        resource: (ResourceType, &str),
+    ) -> bool {
+        self.permit(&Identity::user(user), from, operation, resource)
+    }
+
+    /// Whether there is an authorizer, and this is one of its super users.
+    pub fn is_super(&self, identity: &Identity) -> bool {
+        let config = self.0.config();
+        let authorizer = config.security.authorizer.as_ref();
+        authorizer.is_some_and(|authorizer| authorizer.is_super(identity))
+    }
+
+    /// Whether there is an authorizer, and a rule gives a user exactly this right.
+    pub fn name(
+        &self,
+        identity: &Identity,
+        from: IpAddr,
+        operation: Operation,
+        resource: (ResourceType, &str),
+    ) -> bool {
+        let (config, image) = (self.0.config(), self.0.image());
+        let rules = &image.security.acls;
+        config.security.authorizer.is_some() && rules.names(identity.principals(), from, operation, resource)
+    }
+
+    /// [`Rights::allow`] for a user with groups.
+    pub fn permit(
+        &self,
+        identity: &Identity,
+        from: IpAddr,
+        operation: Operation,
         (resource_type, name): (ResourceType, &str),
     ) -> bool {
         let (config, image) = (self.0.config(), self.0.image());
         let Some(authorizer) = &config.security.authorizer else {
             return true;
         };
-        let identity = Identity::user(user);
         let rules = &image.security.acls;
-        authorizer.is_super(&identity)
+        authorizer.is_super(identity)
             || authorizer.allows(&rules.ask(identity.principals(), from, operation, resource_type, name))
     }
 }

@@ -309,10 +309,12 @@ const NOT_IN_BROKER_CONFIG: &[&str] = &[
     "unclean.leader.election.enable",
     // The binary reads these at its start.
     "klamm.admin.listeners",
+    "klamm.admin.users",
     "klamm.audit.file",
     "klamm.audit.file.bytes",
     "klamm.audit.topic",
     "klamm.connect.listeners",
+    "klamm.console.open",
     "klamm.http.keystore.location",
     "klamm.http.truststore.location",
     "klamm.http.users",

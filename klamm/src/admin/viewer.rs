@@ -5,8 +5,8 @@
 //!
 //! | visitor | sees |
 //! |---|---|
-//! | one of `klamm.http.users` | all names |
-//! | signed in to the console | all names if that user may describe the cluster, which shows them in Kafka too |
+//! | one of `klamm.http.users` or `klamm.admin.users` | all names |
+//! | a user of the brokers, also in a session of the console | all names if that user may describe the cluster, which shows them in Kafka too |
 //! | on this machine | all names |
 //! | any other | all names if `User:ANONYMOUS` may describe the cluster from that address |
 
@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use axum::http::request::Parts;
 use klamm_broker::server::Rights;
-use klamm_http::{Peer, User, origin};
+use klamm_http::{Account, Peer, User, origin};
 use klamm_security::acl::{CLUSTER, Operation, ResourceType};
 
 /// Decides by the access rules; without an authorizer, every visitor sees everything.
@@ -63,6 +63,9 @@ impl Viewers {
         #[cfg(feature = "console")]
         if let Some(klamm_console::SignedIn(user)) = head.extensions.get() {
             return may(user);
+        }
+        if let Some(account) = head.extensions.get::<Account>() {
+            return account.may(Operation::Describe, resource);
         }
         origin::is_local(from, &head.uri, &head.headers) || may("ANONYMOUS")
     }

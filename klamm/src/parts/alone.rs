@@ -92,7 +92,7 @@ pub async fn run(offered: &Offered, arguments: Alone) -> Result<(), Failure> {
     };
     let http_server = HttpServer::open(
         settings,
-        admin::with_metrics((offered.part)(options, arguments.state_dir)),
+        admin::with_metrics((offered.part)(None, options, arguments.state_dir)),
     )
     .await;
     let http_server = http_server.map_err(|error| Failure::Said(error.to_string()))?;

@@ -4,19 +4,34 @@ use std::io;
 
 use klamm_broker::server::Pipe;
 use klamm_client::{Dial, Dialing, Secured, Stream};
+use tokio::io::AsyncWriteExt;
 
 /// Opens a pipe to the broker in this process, and sockets to all others, with TLS if necessary.
 #[derive(Debug)]
 pub struct Inside {
     pipe: Pipe,
     address: String,
+    /// The broker's own pipe, if other brokers get its login and are told the user of `pipe`.
+    sponsor: Option<Pipe>,
 }
 
 impl Inside {
     /// Uses this pipe to the broker.
     pub fn new(pipe: Pipe) -> Inside {
         let address = pipe.address();
-        Inside { pipe, address }
+        Inside {
+            pipe,
+            address,
+            sponsor: None,
+        }
+    }
+
+    /// Acts as the user of this pipe at all brokers, without that user's credentials.
+    pub fn for_user(pipe: Pipe, sponsor: Pipe) -> Inside {
+        Inside {
+            sponsor: Some(sponsor),
+            ..Inside::new(pipe)
+        }
     }
 }
 
@@ -26,10 +41,15 @@ impl Dial for Inside {
             if address == self.address {
                 return Ok(Box::new(self.pipe.open().await?) as Box<dyn Stream>);
             }
-            let settings = self.pipe.elsewhere();
+            let settings = self.sponsor.as_ref().unwrap_or(&self.pipe).elsewhere();
             // Read the files for each connection, as certificates are renewed.
             let secured = tokio::task::spawn_blocking(move || Secured::from_settings(&settings)).await?;
-            secured.map_err(io::Error::other)?.dial(address).await
+            let mut stream = secured.map_err(io::Error::other)?.dial(address).await?;
+            if self.sponsor.is_some() {
+                // A broker that does not accept it closes the connection.
+                stream.write_all(&self.pipe.introduction()?).await?;
+            }
+            Ok(stream)
         })
     }
 }

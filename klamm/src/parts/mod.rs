@@ -9,6 +9,7 @@ mod alone;
 mod inside;
 #[cfg(feature = "registry")]
 mod schemas;
+mod users;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -16,7 +17,7 @@ use std::sync::Arc;
 use klamm_broker::config::{BrokerConfig, SecurityProtocol};
 use klamm_broker::server::{Pipe, Server};
 use klamm_client::Options;
-use klamm_http::{HttpServer, Limits, Part, Settings, Tls, Users, parse_listeners};
+use klamm_http::{Brokers, HttpServer, Limits, Part, Settings, Tls, Users, parse_listeners};
 use klamm_protocol::Str;
 
 #[cfg(any(feature = "registry", feature = "connect"))]
@@ -27,6 +28,9 @@ pub use alone::run as run_alone;
 
 use crate::admin;
 
+/// The users of the broker in this process, if they count.
+type Known = Option<Arc<dyn Brokers>>;
+
 /// A part that this binary includes.
 pub struct Offered {
     /// The client id of its connections.
@@ -34,7 +38,7 @@ pub struct Offered {
     /// The setting with its listeners.
     listeners: &'static str,
     /// Creates it for a cluster. Only SQL uses the directory, for its state.
-    part: fn(Options, PathBuf) -> Part,
+    part: fn(Known, Options, PathBuf) -> Part,
 }
 
 /// The schema registry.
@@ -42,7 +46,7 @@ pub struct Offered {
 pub const REGISTRY: Offered = Offered {
     client_id: "klamm-registry",
     listeners: "klamm.registry.listeners",
-    part: |options, _| klamm_registry::part(options),
+    part: |_, options, _| klamm_registry::part(options),
 };
 
 /// Streaming SQL.
@@ -50,7 +54,7 @@ pub const REGISTRY: Offered = Offered {
 pub const SQL: Offered = Offered {
     client_id: "klamm-sql",
     listeners: "klamm.sql.listeners",
-    part: klamm_sql::part,
+    part: klamm_sql::part_for,
 };
 
 /// Connect.
@@ -58,7 +62,7 @@ pub const SQL: Offered = Offered {
 pub const CONNECT: Offered = Offered {
     client_id: "klamm-connect",
     listeners: "klamm.connect.listeners",
-    part: |options, _| klamm_connect::part(options),
+    part: |brokers, options, _| klamm_connect::part_for(brokers, options),
 };
 
 /// All parts.
@@ -78,6 +82,9 @@ pub struct Planned {
     /// The most connections of each part.
     connections: usize,
     state_dir: PathBuf,
+    is_broker: bool,
+    /// `klamm.console.open`.
+    is_console_open: bool,
 }
 
 /// Reads which parts to start, and their settings. In a container, only published ports are reachable, so parts whose
@@ -115,17 +122,24 @@ pub fn plan(config: &BrokerConfig, in_container: bool) -> Result<Planned, String
             parts.push((offered, settings));
         }
     }
-    let admin = settings(admin::LISTENERS)?;
+    let mut admin = settings(admin::LISTENERS)?;
+    if let Some(own) = set("klamm.admin.users") {
+        let both = format!("{own},{}", set("klamm.http.users").unwrap_or_default());
+        admin.users = Some(Users::parse(&both).map_err(|problem| format!("klamm.admin.users: {problem}"))?);
+    }
     Ok(Planned {
         admin,
         parts,
         connections: Limits::default().connections,
         state_dir: config.log_dirs[0].join(klamm_handover::SQL_STATE_DIR),
+        is_broker: config.cluster.is_broker,
+        is_console_open: set("klamm.console.open")
+            .is_some_and(|value| value.trim().eq_ignore_ascii_case("true")),
     })
 }
 
-/// Whether clients of the broker need a login. The parts use the broker with all rights, so they must not be a way around
-/// it.
+/// Whether clients of the broker need a login. A request without a user has all rights in the parts, so they must not be
+/// a way around it.
 fn asks_for_logins(config: &BrokerConfig) -> bool {
     let between = &config.cluster.between_brokers.name;
     let is_shared = config.listeners.iter().all(|listener| listener.name == *between);
@@ -164,6 +178,13 @@ impl Planned {
                  as in klamm.admin.listeners=https://:9644"
             );
         }
+        let has_logins = server.logins().exist();
+        if self.is_console_open && has_logins {
+            tracing::warn!("klamm.console.open has no effect, as the broker has logins or access rules");
+        }
+        // Stored queries and connectors keep their owners, whatever the settings are now.
+        let owners: Known = Some(Arc::new(users::Users::of(server)));
+        let brokers = owners.clone().filter(|_| has_logins && self.is_broker);
         let pipe = server.pipe();
         let connections = self.connections;
         // The broker asks the same registry that clients reach over HTTP, so the schemas are in memory once.
@@ -177,7 +198,11 @@ impl Planned {
                 listeners if listeners == REGISTRY.listeners => {
                     registry.part(Some(Arc::new(schemas::OfTopics(server.rights()))))
                 }
-                _ => (offered.part)(way(&pipe, offered.client_id), self.state_dir.clone()),
+                _ => (offered.part)(
+                    owners.clone(),
+                    way(&pipe, offered.client_id),
+                    self.state_dir.clone(),
+                ),
             };
             (settings, part, offered.listeners)
         };
@@ -190,13 +215,29 @@ impl Planned {
             way(&pipe, "klamm-admin"),
         );
         #[cfg(feature = "console")]
-        let admin = Part {
-            router: klamm_console::router(console_ways(server, &parts), admin.router),
-            ..admin
+        let admin = {
+            use klamm_console::{Admission, Writers};
+            let writers = match (has_logins, self.is_console_open) {
+                (true, _) => Writers::Nobody,
+                (false, false) => Writers::ThisMachine,
+                (false, true) => Writers::Everybody,
+            };
+            let brokers = brokers.clone();
+            let router = klamm_console::router_for(
+                Admission { brokers, writers },
+                console_ways(server, &parts),
+                admin.router,
+            );
+            Part { router, ..admin }
         };
-        let mut doors = Vec::from_iter(open(self.admin, admin, connections, admin::LISTENERS).await);
+        let mut doors =
+            Vec::from_iter(open(brokers.clone(), self.admin, admin, connections, admin::LISTENERS).await);
         for (settings, part, listeners) in parts {
-            doors.extend(open(settings, part, connections, listeners).await);
+            // A port that is open to all ignores credentials: they could only take rights away.
+            let brokers = brokers
+                .clone()
+                .filter(|_| settings.local_only || settings.users.is_some());
+            doors.extend(open(brokers, settings, part, connections, listeners).await);
         }
         Parts(doors)
     }
@@ -236,13 +277,19 @@ pub fn way(pipe: &Pipe, client_id: &'static str) -> Options {
 }
 
 /// Opens the listeners of a part, if it has any.
-async fn open(settings: Settings, mut part: Part, connections: usize, setting: &str) -> Option<HttpServer> {
+async fn open(
+    brokers: Known,
+    settings: Settings,
+    mut part: Part,
+    connections: usize,
+    setting: &str,
+) -> Option<HttpServer> {
     if settings.listeners.is_empty() {
         return None;
     }
     part.limits.connections = part.limits.connections.min(connections);
     let name = part.name;
-    let http_server = HttpServer::open(settings, part).await;
+    let http_server = HttpServer::open_for(brokers, settings, part).await;
     http_server
         .inspect_err(|error| {
             tracing::warn!("{name}: not served, as {error}; {setting} chooses where it listens");

@@ -6,10 +6,8 @@ use std::net::IpAddr;
 use klamm_broker::config::SubjectNames;
 use klamm_broker::server::{SchemaName, SchemaRegistry, SchemaUse, Verdicts};
 use klamm_registry::{NamedSchemas, Refusal, SchemaKey};
-use klamm_security::acl::{CLUSTER, Operation, ResourceType};
 
-/// Applies the access rules of a subject's topic to the subject. A subject that is named after a record
-/// counts as a topic of that name.
+/// Applies the access rules of a subject's topic to the subject.
 pub struct OfTopics(pub klamm_broker::server::Rights);
 
 impl klamm_registry::Rights for OfTopics {
@@ -20,21 +18,8 @@ impl klamm_registry::Rights for OfTopics {
         operation: klamm_registry::Operation,
         subject: Option<&str>,
     ) -> bool {
-        let Some(subject) = subject else {
-            let cluster = (ResourceType::Cluster, CLUSTER);
-            return self.0.allow(user, from, Operation::AlterConfigs, cluster);
-        };
-        // Without the context.
-        let name = subject.strip_prefix(":.").and_then(|rest| rest.split_once(':'));
-        let name = name.map_or(subject, |(_, name)| name);
-        let topic = name.strip_suffix("-value").or(name.strip_suffix("-key"));
-        let operation = match operation {
-            klamm_registry::Operation::Read => Operation::Describe,
-            klamm_registry::Operation::Write => Operation::Write,
-            klamm_registry::Operation::Delete => Operation::Delete,
-        };
-        let topic = (ResourceType::Topic, topic.unwrap_or(name));
-        self.0.allow(user, from, operation, topic)
+        let (operation, resource) = operation.right(subject);
+        self.0.allow(user, from, operation, resource)
     }
 }
 

@@ -29,5 +29,5 @@ mod transform;
 pub mod worker;
 
 pub use error::ConnectError;
-pub use rest::{part, serve};
+pub use rest::{part, part_for, serve};
 pub use worker::{Options, Worker};

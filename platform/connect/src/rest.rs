@@ -7,18 +7,20 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use axum::extract::{Path, Query, State};
-use axum::http::{StatusCode, header};
+use axum::extract::{Extension, Path, Query, RawPathParams, Request, State};
+use axum::http::{Method, StatusCode, header};
+use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post, put};
 use axum::{Json as Body, Router};
 use klamm_client::{Admin, Cluster};
-use klamm_http::Part;
+use klamm_http::{Account, Brokers, Part};
 use serde_json::{Value as Json, json};
 use tokio::sync::Mutex;
 
 use crate::plugins::{Plugin, Plugins};
 use crate::settings::{self, Given};
+use crate::worker::owner::{REQUEST, require_right};
 use crate::worker::state::Target;
 use crate::worker::{Failure, Options, Worker};
 
@@ -45,6 +47,7 @@ fn refuse(status: StatusCode, message: &str) -> Response {
 
 /// Starts the worker when it is needed.
 struct Rest {
+    brokers: Option<Arc<dyn Brokers>>,
     client: klamm_client::Options,
     options: Options,
     plugins: Plugins,
@@ -61,7 +64,13 @@ impl Rest {
             return Ok(Arc::clone(worker));
         }
         let cluster = Cluster::connect(self.client.clone()).await?;
-        let started = Worker::start(cluster, self.options.clone(), self.plugins.clone()).await?;
+        let started = Worker::start_for(
+            self.brokers.clone(),
+            cluster,
+            self.options.clone(),
+            self.plugins.clone(),
+        )
+        .await?;
         let started = worker.insert(Arc::new(started));
         self.started.get_or_init(|| Arc::downgrade(started));
         Ok(Arc::clone(started))
@@ -94,12 +103,27 @@ impl Rest {
 /// Connect for a cluster. The worker's settings come from environment variables, such as `CONNECT_GROUP_ID`, as in
 /// Confluent's image.
 pub fn part(client: klamm_client::Options) -> Part {
-    serve(client, Options::from_environment(), Plugins::built_in())
+    part_for(None, client)
+}
+
+/// The same beside a broker: the connectors of a user of these brokers have that user's rights.
+pub fn part_for(brokers: Option<Arc<dyn Brokers>>, client: klamm_client::Options) -> Part {
+    serve_for(brokers, client, Options::from_environment(), Plugins::built_in())
 }
 
 /// Connect with other connectors.
 pub fn serve(client: klamm_client::Options, options: Options, plugins: Plugins) -> Part {
+    serve_for(None, client, options, plugins)
+}
+
+fn serve_for(
+    brokers: Option<Arc<dyn Brokers>>,
+    client: klamm_client::Options,
+    options: Options,
+    plugins: Plugins,
+) -> Part {
     let rest = Arc::new(Rest {
+        brokers,
         client,
         options,
         plugins,
@@ -128,6 +152,7 @@ pub fn serve(client: klamm_client::Options, options: Options, plugins: Plugins) 
 type Answer = Result<Response, Failure>;
 type RestState = State<Arc<Rest>>;
 type Named = Path<String>;
+type User = Option<Extension<Account>>;
 
 fn router(rest: Arc<Rest>) -> Router {
     Router::new()
@@ -158,9 +183,40 @@ fn router(rest: Arc<Rest>) -> Router {
         .route("/connector-plugins", get(plugins))
         .route("/connector-plugins/{class}/config", get(definitions))
         .route("/connector-plugins/{class}/config/validate", put(validate))
+        .route_layer(from_fn_with_state(Arc::clone(&rest), guard))
         .fallback(|| async { Failure::new(404, "HTTP 404 Not Found") })
         .method_not_allowed_fallback(|| async { Failure::new(405, "HTTP 405 Method Not Allowed") })
         .with_state(rest)
+}
+
+/// Keeps a user of the brokers to that user's own connectors, and writes changes to the audit log.
+async fn guard(
+    State(rest): RestState,
+    user: User,
+    params: RawPathParams,
+    request: Request,
+    next: Next,
+) -> Answer {
+    let Some(Extension(account)) = user else {
+        return Ok(next.run(request).await);
+    };
+    let (method, path) = (request.method().clone(), request.uri().path().to_owned());
+    // An owner who has lost the right can still clean up.
+    let is_deletion = method == Method::DELETE && path.matches('/').count() == 2;
+    if !method.is_safe() && !is_deletion {
+        require_right(&account, &rest.options).map_err(|denial| Failure::new(403, denial))?;
+    }
+    let name = params.iter().find(|(key, _)| *key == "name");
+    if let Some((_, name)) = name
+        && rest.worker().await?.hides(name, &account)
+    {
+        return Err(Failure::unknown(name));
+    }
+    let answer = next.run(request).await;
+    if !method.is_safe() && name.is_some() {
+        account.audit(REQUEST, &format!("{method} {path}"), answer.status());
+    }
+    Ok(answer)
 }
 
 fn answer(json: Json) -> Answer {
@@ -189,7 +245,7 @@ async fn health(State(rest): RestState) -> Answer {
     }
 }
 
-async fn list(State(rest): RestState, Query(query): Query<Vec<(String, String)>>) -> Answer {
+async fn list(State(rest): RestState, user: User, Query(query): Query<Vec<(String, String)>>) -> Answer {
     let expand: Vec<&str> = query
         .iter()
         .filter(|(name, _)| name == "expand")
@@ -200,11 +256,13 @@ async fn list(State(rest): RestState, Query(query): Query<Vec<(String, String)>>
         return answer(if expand.is_empty() { json!([]) } else { json!({}) });
     }
     let worker = rest.worker().await?;
+    let mut names = worker.names();
+    names.retain(|name| user.iter().all(|account| !worker.hides(name, account)));
     if expand.is_empty() {
-        return answer(worker.names().into());
+        return answer(names.into());
     }
     let mut all = json!({});
-    for name in worker.names() {
+    for name in names {
         // Skips connectors that were deleted meanwhile.
         if expand.contains(&"status")
             && let Ok(status) = worker.status(&name)
@@ -247,7 +305,7 @@ fn set(given: BTreeMap<String, Option<String>>) -> Given {
         .collect()
 }
 
-async fn create(State(rest): RestState, Body(request): Body<Json>) -> Answer {
+async fn create(State(rest): RestState, user: User, Body(request): Body<Json>) -> Answer {
     let settings = set(given(&request["config"])?);
     let name = request["name"]
         .as_str()
@@ -265,7 +323,12 @@ async fn create(State(rest): RestState, Body(request): Body<Json>) -> Answer {
         })?,
     };
     let worker = rest.worker().await?;
-    worker.configure(&name, settings, Some(target)).await?;
+    worker
+        .configure_as(user.as_deref(), &name, settings, Some(target))
+        .await?;
+    if let Some(account) = &user {
+        account.audit(REQUEST, &format!("POST /connectors/{name}"), StatusCode::CREATED);
+    }
     let place = [(header::LOCATION, format!("/connectors/{name}"))];
     Ok((StatusCode::CREATED, place, Body(worker.info(&name)?)).into_response())
 }
@@ -283,9 +346,16 @@ async fn config(State(rest): RestState, Path(name): Named) -> Answer {
     answer(json!(rest.worker().await?.settings(&name)?))
 }
 
-async fn configure(State(rest): RestState, Path(name): Named, Body(request): Body<Json>) -> Answer {
+async fn configure(
+    State(rest): RestState,
+    user: User,
+    Path(name): Named,
+    Body(request): Body<Json>,
+) -> Answer {
     let worker = rest.worker().await?;
-    let is_new = worker.configure(&name, set(given(&request)?), None).await?;
+    let is_new = worker
+        .configure_as(user.as_deref(), &name, set(given(&request)?), None)
+        .await?;
     let status = if is_new {
         StatusCode::CREATED
     } else {

@@ -339,7 +339,7 @@ export default {
   "{0} is changed.": "{0} est modifié.",
   "Back to the broker's default": "Revenir au réglage du broker",
   "Streams and tables over topics, in the language of ksqlDB": "Des streams et des tables sur les topics, dans le langage de ksqlDB",
-  "This is read-only. To run statements, start the broker with klamm.http.users=NAME:PASSWORD.": "Lecture seule. Pour exécuter des instructions, démarrez le broker avec klamm.http.users=NOM:MOT_DE_PASSE.",
+  "This is read-only. To run statements, start the broker with klamm.admin.users=NAME:PASSWORD.": "Lecture seule. Pour exécuter des instructions, démarrez le broker avec klamm.admin.users=NOM:MOT_DE_PASSE.",
   "stream": "stream",
   "table": "table",
   "Streams and tables": "Streams et tables",

@@ -126,7 +126,7 @@ async function comeBack(signal) {
 
 function signIn({ visitor }) {
   if (visitor.may_change && !visitor.has_users) return [head(t`Sign in`), h(".panel", empty(t`You are signed in`, [], h("a.button", { href: "/" }, t`Overview`)))];
-  if (!visitor.has_users) return [head(visitor.may_look ? t`Read-only` : t`Sign in`), h(".panel", empty(t`The broker has no users`, [visitor.advice], h("pre", "klamm --override klamm.http.users=NAME:PASSWORD")))];
+  if (!visitor.has_users) return [head(visitor.may_look ? t`Read-only` : t`Sign in`), h(".panel", empty(t`The broker has no users`, [visitor.advice], h("pre", "klamm --override klamm.admin.users=NAME:PASSWORD")))];
   const problem = h("p.news.bad", { role: "alert", hidden: true });
   const send = async (event) => {
     event.preventDefault();

@@ -15,7 +15,7 @@ export async function sql({ query: asked, signal, visitor }) {
     head("SQL", { under: t`Streams and tables over topics, in the language of ksqlDB` }),
     visitor.may_change_parts
       ? editor(asked.sql ?? first(there), signal, again)
-      : h(".news", t`This is read-only. To run statements, start the broker with klamm.http.users=NAME:PASSWORD.`),
+      : h(".news", t`This is read-only. To run statements, start the broker with klamm.admin.users=NAME:PASSWORD.`),
     lists,
   ];
 }

@@ -3,8 +3,10 @@
 //! | visitor | rights |
 //! |---|---|
 //! | signed in, as a user of the brokers | those of the user; the console connects to the brokers with the user's SASL login |
-//! | authenticated by `klamm.http.users` | those of a client without a login |
-//! | on this machine | those of a client without a login, but only to read |
+//! | a user of the brokers by password, token or certificate in the request | those of the user |
+//! | a user of the port | those of a client without a login |
+//! | one of the [`Writers`] | the same |
+//! | on this machine | the same, but only to read |
 //! | any other | none |
 //!
 //! Visitors are remembered for some time, by a key in a cookie or by their address. Only the most recent ones keep
@@ -24,14 +26,15 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use klamm_client::{Admin, Cluster, Error, Options, Secured};
-use klamm_http::{Kept, Peer, User, origin};
+use klamm_http::{Account, Kept, Peer, User, origin};
+use klamm_security::Identity;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
 
 use crate::failure::{Failure, is_refused_login};
-use crate::ways::{Way, Ways};
+use crate::ways::{Admission, Way, Ways, Writers};
 
 /// How many visitors are remembered; the least recent one is dropped.
 const VISITORS_MAX: usize = 200;
@@ -60,6 +63,7 @@ const MECHANISMS: [&str; 3] = ["SCRAM-SHA-256", "SCRAM-SHA-512", "PLAIN"];
 pub struct Access(Arc<Inner>);
 
 struct Inner {
+    admission: Admission,
     ways: Ways,
     known: Mutex<BTreeMap<Key, Known>>,
     /// Addresses with a login attempt in progress: one from each, and `BUSY_MAX` in all.
@@ -72,6 +76,8 @@ enum Key {
     /// The hash of the cookie's key, so that the time of a look-up reveals nothing about a key.
     Cookie([u8; 32]),
     Address(IpAddr),
+    /// The hash of a user with groups and address.
+    Account([u8; 32]),
 }
 
 #[derive(Clone)]
@@ -89,18 +95,21 @@ pub struct Visitor {
     pub admin: Admin,
     /// The cluster as this visitor sees it. All browsers with the same rights share it.
     pub overview: Kept<Value>,
+    /// The user whose rights count in Connect, SQL and the registry.
+    pub account: Option<Account>,
     /// The visitor's rights without a session.
     trust: Trust,
 }
 
 impl Visitor {
-    /// Checks whether the visitor may read from, or change, the parts beside the broker. The rules are those of the
-    /// parts' own ports, which know only the users of `klamm.http.users`.
+    /// Checks whether the visitor may read from, or change, the parts beside the broker. The parts check the rights
+    /// of an account themselves.
     pub fn may_use_parts(&self, is_change: bool) -> Result<(), Failure> {
         let sentence = match (self.trust, is_change) {
+            _ if self.account.is_some() => return Ok(()),
             (Trust::All, _) | (Trust::Look, false) => return Ok(()),
             (Trust::Look, true) => {
-                "to change something here, start the broker with klamm.http.users=NAME:PASSWORD"
+                "to change something here, start the broker with klamm.admin.users=NAME:PASSWORD"
             }
             (Trust::Nothing, _) => {
                 "the parts beside the broker know no users of the brokers: start it with klamm.http.users=NAME:PASSWORD"
@@ -176,18 +185,6 @@ enum Trust {
     Nothing,
 }
 
-impl Trust {
-    fn of(head: &Parts) -> Trust {
-        if head.extensions.get::<User>().is_some() {
-            Trust::All
-        } else if origin::is_local(peer(head).address.ip(), &head.uri, &head.headers) {
-            Trust::Look
-        } else {
-            Trust::Nothing
-        }
-    }
-}
-
 /// Without an address from the server, no visitor is trusted.
 fn peer(head: &Parts) -> Peer {
     let nowhere = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
@@ -198,13 +195,43 @@ fn peer(head: &Parts) -> Peer {
 }
 
 impl Access {
-    pub fn new(ways: Ways) -> Access {
+    pub fn new(admission: Admission, ways: Ways) -> Access {
         Access(Arc::new(Inner {
+            admission,
             ways,
             known: Mutex::default(),
             signing_in: Mutex::default(),
             turns: Semaphore::new(BUSY_MAX),
         }))
+    }
+
+    fn trust(&self, head: &Parts) -> Trust {
+        let is_local = origin::is_local(peer(head).address.ip(), &head.uri, &head.headers);
+        let may_write = match self.0.admission.writers {
+            Writers::Nobody => false,
+            Writers::ThisMachine => is_local,
+            Writers::Everybody => origin::is_named_here(&head.uri, &head.headers, &[]),
+        };
+        if may_write || head.extensions.get::<User>().is_some() {
+            Trust::All
+        } else if is_local {
+            Trust::Look
+        } else {
+            Trust::Nothing
+        }
+    }
+
+    /// The user of a session, or else of the request itself.
+    fn account(&self, head: &Parts, signed_in: Option<&str>) -> Option<Account> {
+        let Some(user) = signed_in else {
+            return head.extensions.get().cloned();
+        };
+        let brokers = self.0.admission.brokers.as_ref()?;
+        Some(Account::new(
+            brokers,
+            Identity::user(user),
+            peer(head).address.ip(),
+        ))
     }
 
     fn known(&self) -> MutexGuard<'_, BTreeMap<Key, Known>> {
@@ -246,33 +273,44 @@ impl Access {
             None => self.without_session(head)?,
         };
         let overview = known.overview.clone();
+        let trust = self.trust(head);
+        let account = self
+            .account(head, known.user.as_deref())
+            .filter(|_| trust != Trust::All);
         let admin = Admin::new(self.cluster(key, known).await?);
-        let trust = Trust::of(head);
         Ok(Visitor {
             admin,
             overview,
+            account,
             trust,
         })
     }
 
-    /// A visitor without a session, with the rights of the address.
+    /// A visitor without a session, with the rights of the request's user, or else of its address.
     fn without_session(&self, head: &Parts) -> Result<(Key, Known), Failure> {
-        let trust = Trust::of(head);
+        if let Some(account) = head.extensions.get::<Account>() {
+            let key = Key::Account(hash(&account.stored()));
+            return Ok(self.find_or_begin(key, || account.options("klamm-console", &[])));
+        }
+        let trust = self.trust(head);
         let way = self.0.ways.anonymous.as_ref().filter(|_| trust != Trust::Nothing);
         let way = way.ok_or_else(|| Failure::new(StatusCode::UNAUTHORIZED, self.how_to_come_in(trust)))?;
         if trust == Trust::Look && !head.method.is_safe() {
             return Err(Failure::new(StatusCode::FORBIDDEN, self.how_to_write()));
         }
         let ip = peer(head).address.ip();
-        let key = Key::Address(ip);
+        Ok(self.find_or_begin(Key::Address(ip), || way(ip)))
+    }
+
+    fn find_or_begin(&self, key: Key, way: impl FnOnce() -> Options) -> (Key, Known) {
         let known = self.find(key).unwrap_or_else(|| Known {
             user: None,
-            way: patient(way(ip)),
+            way: patient(way()),
             cluster: None,
             overview: Kept::default(),
             used: Instant::now(),
         });
-        Ok((key, known))
+        (key, known)
     }
 
     fn how_to_come_in(&self, trust: Trust) -> &'static str {
@@ -285,7 +323,7 @@ impl Access {
             }
             (Trust::Nothing, None) => {
                 "only the machine of the broker is let in, as http://localhost. To let others in, set \
-                 klamm.http.users=NAME:PASSWORD, or make a listener where users log in (docs/operate/security.md)"
+                 klamm.admin.users=NAME:PASSWORD, or klamm.console.open=true for a forwarded port (docs/use/console.md)"
             }
             (_, Some(_)) => "sign in: the broker accepts no connection without a login",
             (_, None) => {
@@ -298,7 +336,7 @@ impl Access {
         match self.0.ways.users {
             Some(_) => "sign in to change something: without it you can only look",
             None => {
-                "you can only look. To change something, start the broker with klamm.http.users=NAME:PASSWORD, or make a \
+                "you can only look. To change something, start the broker with klamm.admin.users=NAME:PASSWORD, or make a \
                  listener where users log in (docs/operate/security.md)"
             }
         }
@@ -374,26 +412,30 @@ impl Drop for Attempt {
 }
 
 async fn tell(State(access): State<Access>, head: Parts) -> Result<Response, Failure> {
-    let session = access.session(&head);
-    let trust = match (&session, &access.0.ways.anonymous) {
+    let signed_in = access.session(&head).and_then(|(_, known)| known.user);
+    let account = access.account(&head, signed_in.as_deref());
+    let user = signed_in
+        .as_deref()
+        .or(account.as_ref().map(|account| account.identity().name()));
+    let trust = match (user, &access.0.ways.anonymous) {
         (Some(_), _) => Trust::All,
-        (None, Some(_)) => Trust::of(&head),
+        (None, Some(_)) => access.trust(&head),
         (None, None) => Trust::Nothing,
     };
     let advice = match trust {
         Trust::All => None,
         Trust::Look => Some(access.how_to_write()),
-        Trust::Nothing => Some(access.how_to_come_in(Trust::of(&head))),
+        Trust::Nothing => Some(access.how_to_come_in(access.trust(&head))),
     };
     let answer = json!({
-        "user": session.and_then(|(_, known)| known.user).as_deref(),
+        "user": user,
         "may_look": trust != Trust::Nothing,
         "may_change": trust == Trust::All,
         "is_controller": access.0.ways.is_controller,
         "has_users": access.0.ways.users.is_some(),
         "has_connect": access.0.ways.parts.connect.is_some(),
         "has_sql": access.0.ways.parts.sql.is_some(),
-        "may_change_parts": Trust::of(&head) == Trust::All,
+        "may_change_parts": account.is_some() || access.trust(&head) == Trust::All,
         "advice": advice,
         "version": env!("CARGO_PKG_VERSION"),
     });
@@ -446,11 +488,14 @@ async fn sign_out(State(access): State<Access>, head: Parts) -> Result<Response,
 
 impl Key {
     fn of(secret: &str) -> Key {
-        let hash = digest::digest(&digest::SHA256, secret.as_bytes());
-        let mut key = [0; 32];
-        key.copy_from_slice(hash.as_ref());
-        Key::Cookie(key)
+        Key::Cookie(hash(secret))
     }
+}
+
+fn hash(text: &str) -> [u8; 32] {
+    let mut hash = [0; 32];
+    hash.copy_from_slice(digest::digest(&digest::SHA256, text.as_bytes()).as_ref());
+    hash
 }
 
 fn cookie(head: &Parts, secret: &str) -> String {
@@ -482,4 +527,35 @@ fn session_key(head: &Parts) -> Option<Key> {
         .flat_map(|line| line.split(';'));
     let secret = cookies.find_map(|cookie| cookie.trim().strip_prefix(name.as_str())?.strip_prefix('='));
     secret.map(Key::of)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_forwarded_port_needs_the_setting_and_a_name_that_cannot_be_rebound() {
+        let trust = |writers, from: &str, host: &str| {
+            let peer = Peer {
+                address: SocketAddr::new(from.parse().unwrap(), 1),
+                has_tls: false,
+            };
+            let request = Request::builder().header(header::HOST, host).extension(peer);
+            let admission = Admission {
+                brokers: None,
+                writers,
+            };
+            Access::new(admission, Ways::default()).trust(&request.body(()).unwrap().into_parts().0)
+        };
+        assert_eq!(trust(Writers::Nobody, "127.0.0.1", "localhost"), Trust::Look);
+        assert_eq!(trust(Writers::ThisMachine, "127.0.0.1", "localhost"), Trust::All);
+        assert_eq!(
+            trust(Writers::ThisMachine, "192.0.2.1", "localhost"),
+            Trust::Nothing
+        );
+        assert_eq!(trust(Writers::Everybody, "192.0.2.1", "localhost"), Trust::All);
+        for writers in [Writers::ThisMachine, Writers::Everybody] {
+            assert_eq!(trust(writers, "127.0.0.1", "rebound.example"), Trust::Nothing);
+        }
+    }
 }

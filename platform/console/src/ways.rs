@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use axum::Router;
 use klamm_client::Options;
+use klamm_http::Brokers;
 
 /// Returns the connection options for a visitor with this address.
 pub type Way = Arc<dyn Fn(IpAddr) -> Options + Send + Sync>;
@@ -31,6 +32,33 @@ impl fmt::Debug for Ways {
         let (anonymous, users) = (self.anonymous.is_some(), self.users.is_some());
         write!(f, "Ways(anonymous: {anonymous}, users: {users})")
     }
+}
+
+/// Who may use the console.
+#[derive(Clone, Default)]
+pub struct Admission {
+    /// With these, a user who has signed in also uses Connect, SQL and the registry, with that user's rights.
+    pub brokers: Option<Arc<dyn Brokers>>,
+    /// Who may change things without a login.
+    pub writers: Writers,
+}
+
+impl fmt::Debug for Admission {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Admission({:?})", self.writers)
+    }
+}
+
+/// The visitors who may change things without a login.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Writers {
+    /// None; those on this machine may look.
+    #[default]
+    Nobody,
+    /// Those on this machine.
+    ThisMachine,
+    /// All who use an address, or a host name that no foreign name server can give.
+    Everybody,
 }
 
 /// The routers of the parts on this broker.

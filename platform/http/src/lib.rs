@@ -2,7 +2,7 @@
 //!
 //! A [`Part`] provides an [`axum::Router`], and the user provides the [`Settings`]. An [`HttpServer`] serves
 //! it over HTTP/1.1 and HTTP/2 (by prior knowledge without TLS, by ALPN with TLS), authenticates clients
-//! (`users`), bounds the resources of each client (`limits`), and gives the router's own errors the part's
+//! (`users`, `account`), bounds the resources of each client (`limits`), and gives the router's own errors the part's
 //! format. An idle server has no timer and runs nothing.
 //!
 //! A part formats its own errors. Error answers in plain text, like those of axum's extractors, are converted here
@@ -10,6 +10,7 @@
 //!
 //! Each request is logged at the level debug: `KLAMM_LOG=info,klamm_http=debug` shows them.
 
+mod account;
 mod kept;
 mod limits;
 mod listener;
@@ -31,7 +32,9 @@ use axum::Router;
 use axum::http::StatusCode;
 use axum::response::Response;
 
+pub use account::{Account, Brokers, Credential, LoggingIn, Resource};
 pub use kept::Kept;
+pub use klamm_security::acl;
 pub use limits::Limits;
 pub use listener::{Listener, parse_listeners};
 pub use server::{HttpServer, OpenError};
@@ -49,7 +52,7 @@ pub struct Settings {
     pub tls: Option<Tls>,
     /// Users for basic authentication; `None` to allow everyone.
     pub users: Option<Users>,
-    /// Whether only clients on this machine are allowed while there are no users.
+    /// Whether clients on other machines need a login while there are no users.
     pub local_only: bool,
 }
 

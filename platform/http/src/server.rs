@@ -21,7 +21,7 @@ use tokio_rustls::TlsAcceptor;
 
 use crate::service::{Activity, Peer, Shared, answer};
 use crate::tls::Keys;
-use crate::{Listener, Part, Settings, TlsError};
+use crate::{Brokers, Listener, Part, Settings, TlsError};
 
 /// Pause after the operating system had no descriptor or memory for a connection.
 const EXHAUSTED_PAUSE: Duration = Duration::from_millis(100);
@@ -88,6 +88,18 @@ impl HttpServer {
     /// # Errors
     /// The first listener that cannot be opened; none is open then.
     pub async fn open(settings: Settings, part: Part) -> Result<HttpServer, OpenError> {
+        HttpServer::open_for(None, settings, part).await
+    }
+
+    /// The same for the users of these brokers too. Their requests have an [`Account`](crate::Account).
+    ///
+    /// # Errors
+    /// As for [`HttpServer::open`].
+    pub async fn open_for(
+        brokers: Option<Arc<dyn Brokers>>,
+        settings: Settings,
+        part: Part,
+    ) -> Result<HttpServer, OpenError> {
         let tls = match &settings.tls {
             Some(tls) if settings.listeners.iter().any(|listener| listener.tls) => Some(tls.load()?),
             _ => None,
@@ -126,6 +138,7 @@ impl HttpServer {
             limits: part.limits,
             probes: part.probes,
             users: settings.users,
+            brokers,
             local_only: settings.local_only,
             names,
         });
@@ -220,7 +233,7 @@ async fn secure(
         has_tls: tls.is_some(),
     };
     let Some(tls) = tls else {
-        return serve(stream, peer, shared, stop).await;
+        return serve(stream, peer, None, shared, stop).await;
     };
     let handshake = timeout(HANDSHAKE, TlsAcceptor::from(tls.current().await).accept(stream));
     let secured = tokio::select! {
@@ -228,7 +241,11 @@ async fn secure(
         () = shared.makes_room(Instant::now()) => return,
     };
     match secured {
-        Ok(Ok(stream)) => serve(stream, peer, shared, stop).await,
+        Ok(Ok(stream)) => {
+            let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+            let name = certificate.and_then(klamm_security::tls::distinguished_name);
+            serve(stream, peer, name.map(Arc::from), shared, stop).await;
+        }
         Ok(Err(error)) => tracing::debug!("{}: {}: TLS: {error}", shared.name, peer.address),
         Err(_) => tracing::debug!("{}: {}: TLS took too long", shared.name, peer.address),
     }
@@ -237,6 +254,7 @@ async fn secure(
 async fn serve<S: AsyncRead + AsyncWrite + Send + 'static>(
     stream: S,
     peer: Peer,
+    certificate: Option<Arc<str>>,
     shared: Arc<Shared>,
     mut stop: watch::Receiver<bool>,
 ) {
@@ -246,7 +264,15 @@ async fn serve<S: AsyncRead + AsyncWrite + Send + 'static>(
     let activity = Activity::new();
     let service = {
         let (shared, activity) = (Arc::clone(&shared), Arc::clone(&activity));
-        service_fn(move |request| answer(Arc::clone(&shared), peer, Arc::clone(&activity), request))
+        service_fn(move |request| {
+            answer(
+                Arc::clone(&shared),
+                peer,
+                certificate.clone(),
+                Arc::clone(&activity),
+                request,
+            )
+        })
     };
     let mut builder = auto::Builder::new(TokioExecutor::new());
     builder.http1().max_buf_size(HEAD_BYTES);

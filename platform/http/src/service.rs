@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::body::Body;
+use axum::http::request::Parts;
 use axum::http::{HeaderValue, Request, Response, StatusCode, header};
 use bytes::Bytes;
 use http_body::{Body as _, Frame, SizeHint};
@@ -20,7 +21,7 @@ use tokio::time::{Instant, timeout};
 use tower::ServiceExt;
 
 use crate::limits::{Charged, Charges};
-use crate::{Limits, Users, origin};
+use crate::{Account, Brokers, Credential, Limits, Users, origin};
 
 /// How much of an error answer is read to convert its format, in bytes.
 const REFUSAL_BYTES: usize = 16 << 10;
@@ -40,6 +41,7 @@ pub struct Shared {
     pub limits: Limits,
     pub probes: &'static [&'static str],
     pub users: Option<Users>,
+    pub brokers: Option<Arc<dyn Brokers>>,
     /// See [`Settings::local_only`](crate::Settings::local_only).
     pub local_only: bool,
     /// The hosts of the listeners, if only this machine reaches them.
@@ -129,10 +131,11 @@ impl http_body::Body for Leaving {
     }
 }
 
-/// Answers one request, whatever it is.
+/// Answers one request, whatever it is. `certificate` is the name in that of the client.
 pub async fn answer(
     shared: Arc<Shared>,
     peer: Peer,
+    certificate: Option<Arc<str>>,
     activity: Arc<Activity>,
     request: Request<Incoming>,
 ) -> Result<Response<Body>, Infallible> {
@@ -140,7 +143,7 @@ pub async fn answer(
     let began = Instant::now();
     let asked = tracing::enabled!(tracing::Level::DEBUG)
         .then(|| format!("{} {}", request.method(), request.uri().path()));
-    let (answer, charge) = shared.charge(shared.route(peer, request).await);
+    let (answer, charge) = shared.charge(shared.route(peer, certificate, request).await);
     if let Some(asked) = asked {
         let (name, status, took) = (shared.name, answer.status().as_u16(), began.elapsed().as_micros());
         let peer = peer.address;
@@ -192,7 +195,62 @@ impl Shared {
         }
     }
 
-    async fn route(&self, peer: Peer, request: Request<Incoming>) -> Response<Body> {
+    /// Adds the user to a request; returns the refusal of one that may not enter.
+    async fn admit(
+        &self,
+        peer: Peer,
+        certificate: Option<Arc<str>>,
+        head: &mut Parts,
+    ) -> Option<Response<Body>> {
+        let (header, from) = (
+            head.headers.get(header::AUTHORIZATION),
+            peer.address.ip().to_canonical(),
+        );
+        if let Some(user) = self.users.as_ref().and_then(|users| users.check(header)) {
+            head.extensions.insert(user);
+            return None;
+        }
+        let credential = match header {
+            Some(header) => Credential::of(header),
+            // With users, a certificate only opens the connection, and a password is needed too.
+            None => certificate
+                .filter(|_| self.users.is_none())
+                .map(Credential::Certificate),
+        };
+        // A wrong password must not get the rights of this machine.
+        let has_failed = header.is_some() && self.brokers.is_some();
+        if let (Some(brokers), Some(credential)) = (&self.brokers, credential)
+            && let Some(identity) = brokers.log_in(credential, peer.address).await
+        {
+            head.extensions.insert(Account::new(brokers, identity, from));
+            return None;
+        }
+        let is_stranger = || has_failed || !origin::is_local(from, &head.uri, &head.headers);
+        if self.users.is_some() || (self.local_only && is_stranger()) {
+            if self.users.is_none() && self.brokers.is_none() {
+                let sentence = "the broker asks its clients for a login, so other machines need one here too: set \
+                                klamm.http.users=NAME:PASSWORD";
+                return Some((self.refuse)(StatusCode::FORBIDDEN, sentence));
+            }
+            let sentence = "a user name and its password are needed";
+            let mut answer = (self.refuse)(StatusCode::UNAUTHORIZED, sentence);
+            let how = HeaderValue::from_static("Basic realm=\"klamm\"");
+            answer.headers_mut().insert(header::WWW_AUTHENTICATE, how);
+            return Some(answer);
+        }
+        let names = self.names.as_ref()?;
+        let sentence = "this port answers only its own machine, so it accepts only that machine's names, as in \
+                        http://localhost, until klamm.http.users=NAME:PASSWORD is set";
+        let is_named_here = origin::is_named_here(&head.uri, &head.headers, names);
+        (!is_named_here).then(|| (self.refuse)(StatusCode::FORBIDDEN, sentence))
+    }
+
+    async fn route(
+        &self,
+        peer: Peer,
+        certificate: Option<Arc<str>>,
+        request: Request<Incoming>,
+    ) -> Response<Body> {
         let refuse = self.refuse;
         let (mut parts, body) = request.into_parts();
         parts.extensions.insert(peer);
@@ -202,31 +260,10 @@ impl Shared {
                 "pages of other sites may not send requests here",
             );
         }
-        if self.probes.contains(&parts.uri.path()) {
-            // This path needs no login.
-        } else if let Some(users) = &self.users {
-            let Some(user) = users.check(parts.headers.get(header::AUTHORIZATION)) else {
-                let mut answer = refuse(
-                    StatusCode::UNAUTHORIZED,
-                    "a user name and its password are needed",
-                );
-                let how = HeaderValue::from_static("Basic realm=\"klamm\"");
-                answer.headers_mut().insert(header::WWW_AUTHENTICATE, how);
-                return answer;
-            };
-            parts.extensions.insert(user);
-        } else if self.local_only
-            && !origin::is_local(peer.address.ip().to_canonical(), &parts.uri, &parts.headers)
+        if !self.probes.contains(&parts.uri.path())
+            && let Some(refusal) = self.admit(peer, certificate, &mut parts).await
         {
-            let sentence = "the broker asks its clients for a login, so other machines need one here too: set \
-                            klamm.http.users=NAME:PASSWORD";
-            return refuse(StatusCode::FORBIDDEN, sentence);
-        } else if let Some(names) = &self.names
-            && !origin::is_named_here(&parts.uri, &parts.headers, names)
-        {
-            let sentence = "this port answers only its own machine, so it accepts only that machine's names, as in \
-                            http://localhost, until klamm.http.users=NAME:PASSWORD is set";
-            return refuse(StatusCode::FORBIDDEN, sentence);
+            return refusal;
         }
         let limits = &self.limits;
         let too_large = || {

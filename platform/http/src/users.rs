@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use aws_lc_rs::constant_time::verify_slices_are_equal;
 use axum::http::HeaderValue;
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
+
+use crate::Credential;
 
 /// The authenticated user of a request; a request extension for handlers.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -48,15 +48,12 @@ impl Users {
 
     /// The user that an `Authorization` header authenticates.
     pub(crate) fn check(&self, header: Option<&HeaderValue>) -> Option<User> {
-        let header = header?.to_str().ok()?;
-        let (scheme, token) = header.split_once(' ')?;
-        if !scheme.eq_ignore_ascii_case("basic") {
+        let Credential::Password(name, password) = Credential::of(header?)? else {
             return None;
-        }
-        let decoded = String::from_utf8(STANDARD.decode(token.trim()).ok()?).ok()?;
-        let (name, password) = decoded.split_once(':')?;
+        };
+        let password = password.reveal();
         // Compare in constant time, so that the time reveals nothing about the password.
-        let expected = self.0.get(name)?;
+        let expected = self.0.get(&name)?;
         let is_right = verify_slices_are_equal(expected.as_bytes(), password.as_bytes()).is_ok();
         is_right.then(|| User(name.into()))
     }
@@ -64,6 +61,9 @@ impl Users {
 
 #[cfg(test)]
 mod tests {
+    use base64::Engine;
+    use base64::engine::general_purpose::STANDARD;
+
     use super::*;
 
     #[test]

@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
+use axum::http::StatusCode;
 use klamm_client::Options;
-use klamm_http::Part;
+use klamm_http::{Account, Part};
 
 use crate::avro;
 use crate::json::Json;
@@ -12,7 +13,8 @@ use crate::named::NamedSchemas;
 use crate::protobuf::Messages;
 use crate::refusal::Refusal;
 use crate::registry::{self, Candidate};
-use crate::rest::{self, rights::Rights};
+use crate::rest;
+use crate::rest::rights::{self, Asker, Operation, Rights};
 use crate::schema::Parsed;
 use crate::state::{Filter, State};
 use crate::store::Store;
@@ -53,12 +55,47 @@ impl Decoder {
 
 /// The schemas of a cluster.
 #[derive(Clone)]
-pub struct Schemas(Store);
+pub struct Schemas(Store, Option<Asker>);
 
 impl Schemas {
     /// The schemas in this cluster's topic.
     pub fn of(cluster: Options) -> Schemas {
-        Schemas(Store::new(cluster))
+        Schemas(Store::new(cluster), None)
+    }
+
+    /// The same schemas with the rights of a user of the brokers.
+    #[must_use]
+    pub fn for_account(&self, account: Account) -> Schemas {
+        Schemas(self.0.clone(), Some(Asker::OfBrokers(account)))
+    }
+
+    /// Checks a right of the user. Each method that names a subject begins with this.
+    ///
+    /// # Errors
+    /// [`Refusal::Denied`].
+    pub fn require(&self, operation: Operation, subject: &str) -> Result<(), Refusal> {
+        let mut asker = self.1.iter();
+        asker.try_for_each(|asker| asker.require(operation, Some(subject)))
+    }
+
+    async fn require_schema(&self, id: i32) -> Result<(), Refusal> {
+        let Some(asker) = &self.1 else { return Ok(()) };
+        let id = id.to_string();
+        let check = |state: &State| asker.require_schema(&id, &rights::subjects(state, &id, None));
+        self.0.ask(check).await
+    }
+
+    fn require_references(&self, candidate: &Candidate) -> Result<(), Refusal> {
+        let mut asker = self.1.iter();
+        asker.try_for_each(|asker| asker.require_references(candidate))
+    }
+
+    fn audited<T>(&self, what: &str, result: Result<T, Refusal>) -> Result<T, Refusal> {
+        if let Some(asker) = &self.1 {
+            let status = result.as_ref().map_or_else(Refusal::status, |_| 200);
+            asker.audit(what, StatusCode::from_u16(status).unwrap_or_default());
+        }
+        result
     }
 
     /// The registry's REST interface on the same state. With `rights`, it checks each user's permissions.
@@ -79,14 +116,21 @@ impl Schemas {
     pub async fn subjects(&self) -> Result<Vec<Subject>, Refusal> {
         let subjects = self.0.ask(|state| {
             let subjects = state.with_prefix(ANY_CONTEXT).into_iter();
-            let subjects = subjects.filter_map(|subject| {
-                let versions = state.versions(subject, Filter::Present);
-                Some(Subject {
-                    versions: versions.map(|version| version.version).collect(),
-                    latest: Arc::clone(state.version(subject, -1, Filter::Present)?),
-                    compatibility: state.config_for(Some(subject)).level_name().to_owned(),
-                })
-            });
+            let is_shown = |subject: &str| {
+                self.1
+                    .iter()
+                    .all(|asker| asker.may(Operation::Read, Some(subject)))
+            };
+            let subjects = subjects
+                .filter(|subject| is_shown(subject))
+                .filter_map(|subject| {
+                    let versions = state.versions(subject, Filter::Present);
+                    Some(Subject {
+                        versions: versions.map(|version| version.version).collect(),
+                        latest: Arc::clone(state.version(subject, -1, Filter::Present)?),
+                        compatibility: state.config_for(Some(subject)).level_name().to_owned(),
+                    })
+                });
             Ok(subjects.collect())
         });
         subjects.await
@@ -97,6 +141,7 @@ impl Schemas {
     /// # Errors
     /// If it does not exist.
     pub async fn version(&self, subject: &str, number: i32) -> Result<Arc<Version>, Refusal> {
+        self.require(Operation::Read, subject)?;
         let version = self.0.ask(|state| {
             let version = state.version(subject, number, Filter::Present);
             version.cloned().ok_or_else(|| {
@@ -115,6 +160,7 @@ impl Schemas {
     /// # Errors
     /// If it does not exist.
     pub async fn by_id(&self, id: i32) -> Result<Content, Refusal> {
+        self.require_schema(id).await?;
         let content = self.0.ask(|state| {
             let content = state.content(DEFAULT_CONTEXT, id).cloned();
             content.ok_or_else(|| Refusal::IdNotFound(id.to_string()))
@@ -127,6 +173,7 @@ impl Schemas {
     /// # Errors
     /// If it does not exist.
     pub async fn decoder(&self, id: i32) -> Result<Decoder, Refusal> {
+        self.require_schema(id).await?;
         let find = move |state: &State| {
             let content = state.content(DEFAULT_CONTEXT, id);
             let content = content.ok_or_else(|| Refusal::IdNotFound(id.to_string()))?;
@@ -140,6 +187,7 @@ impl Schemas {
     /// # Errors
     /// If it does not exist.
     pub async fn latest(&self, subject: &str) -> Result<Decoder, Refusal> {
+        self.require(Operation::Read, subject)?;
         let subject = subject.to_owned();
         let find = move |state: &State| {
             let version = state.version(&subject, -1, Filter::Present);
@@ -154,9 +202,12 @@ impl Schemas {
     /// # Errors
     /// Why it cannot be registered.
     pub async fn register(&self, subject: &str, candidate: Candidate) -> Result<Arc<Version>, Refusal> {
+        self.require(Operation::Write, subject)?;
+        self.require_references(&candidate)?;
+        let what = format!("POST /subjects/{subject}/versions");
         let subject = subject.to_owned();
         let register = move |state: &_| registry::register(state, &subject, candidate.clone(), false, false);
-        self.0.change(register).await
+        self.audited(&what, self.0.change(register).await)
     }
 
     /// The incompatibilities that would prevent registering a schema now.
@@ -164,6 +215,8 @@ impl Schemas {
     /// # Errors
     /// If the schema is invalid.
     pub async fn check(&self, subject: &str, candidate: Candidate) -> Result<Vec<String>, Refusal> {
+        self.require(Operation::Read, subject)?;
+        self.require_references(&candidate)?;
         let subject = subject.to_owned();
         let check = move |state: &State| {
             let versions: Vec<_> = state.versions(&subject, Filter::Present).cloned().collect();
@@ -177,9 +230,11 @@ impl Schemas {
     /// # Errors
     /// Why it cannot be deleted.
     pub async fn delete(&self, subject: &str, for_good: bool) -> Result<Vec<i32>, Refusal> {
+        self.require(Operation::Delete, subject)?;
+        let what = format!("DELETE /subjects/{subject}");
         let subject = subject.to_owned();
         let delete = move |state: &_| registry::delete_subject(state, &subject, for_good);
-        self.0.change(delete).await
+        self.audited(&what, self.0.change(delete).await)
     }
 }
 

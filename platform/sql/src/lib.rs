@@ -25,7 +25,7 @@ mod value;
 mod world;
 
 pub use language::{Intent, Piece, Variables, intent, keywords, script, split};
-pub use server::{fault_counts, part};
+pub use server::{fault_counts, part, part_for};
 pub use settings::check_property;
 
 #[cfg(test)]

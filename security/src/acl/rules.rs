@@ -145,6 +145,24 @@ impl AclRules {
         }
     }
 
+    /// Whether an allowing rule has exactly this operation and name, and none denies it. Rules for ALL, for a prefix
+    /// or for `*` do not count, as they may be older than the meaning of this right.
+    pub fn names(
+        &self,
+        principals: &[Arc<str>],
+        host: IpAddr,
+        operation: Operation,
+        (resource_type, name): (ResourceType, &str),
+    ) -> bool {
+        let patterns = self.concerning(principals, resource_type);
+        let mut rules = patterns.filter_map(|patterns| patterns.literal(name)).flatten();
+        rules.any(|rule| rule.acl.operation == operation && rule.host.covers(host))
+            && matches!(
+                self.ask(principals, host, operation, resource_type, name),
+                Answer::Allowed(_)
+            )
+    }
+
     /// Checks whether the operation is allowed on any possible resource of a type, even one that does not exist
     /// (Kafka: `Authorizer.authorizeByResourceType`). [`Answer::Uncovered`]: no rule matches every resource.
     pub fn ask_any(

@@ -19,7 +19,7 @@ FILE = Path(__file__).parents[3] / "packaging/image/three-nodes.yaml"
 
 
 def variables(text):
-    return dict(re.findall(r"^ +(KAFKA_\w+): (.+)$", text, re.MULTILINE))
+    return dict(re.findall(r'^ +(KAFKA_\w+): "?(.+?)"?$', text, re.MULTILINE))
 
 
 def test_the_compose_file_makes_a_cluster(tmp_path):

@@ -88,6 +88,13 @@ pub(super) const SETTINGS: &[Setting] = &[
         "Where the admin port listens, with metrics for Prometheus and the broker's health: http://:9644 opens it to other \
          machines, an empty value turns it off.",
     ),
+    password("klamm.admin.users").doc(
+        "Users of the admin port and the console alone, written like klamm.http.users. The other HTTP ports stay as they are.",
+    ),
+    boolean("klamm.console.open", "false").doc(
+        "Whether all visitors of the console may change things without a login, as a forwarded port needs. It has no effect \
+         on a broker with logins or access rules.",
+    ),
     password("klamm.users").doc(
         "Users that the cluster begins with, where it does not know them yet, as kafka-storage --add-scram has them: \
          SCRAM-SHA-256=[name=alice,password=secret];... Later changes are made with klamm user or kafka-configs.",

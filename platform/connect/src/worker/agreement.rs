@@ -1,11 +1,12 @@
 //! The data that all workers share, as one of them knows it: read from their topics, and written there.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use klamm_client::producer::ProducerRecord;
 use klamm_client::{Cluster, Producer};
+use klamm_http::Brokers;
 use klamm_protocol::Str;
 use serde_json::{Value as Json, json};
 use tokio::sync::watch;
@@ -13,7 +14,7 @@ use tokio::sync::watch;
 use super::ledger::{Ledger, Offsets, has_reached};
 use super::options::Options;
 use super::providers;
-use super::state::{Restart, State, Unit};
+use super::state::{Restart, State, Unit, without_owner};
 use crate::ConnectError;
 use crate::clock::unix_ms;
 use crate::connector::Positions;
@@ -26,6 +27,8 @@ const AGREEMENT: Duration = Duration::from_secs(30);
 pub(crate) struct Shared {
     pub cluster: Cluster,
     pub options: Options,
+    /// For the owners of connectors; `None` without a broker in this process.
+    pub brokers: Option<Arc<dyn Brokers>>,
     /// Its unique name for the other workers, as two may have the same address.
     pub identity: String,
     pub(super) state: Mutex<State>,
@@ -146,6 +149,6 @@ impl Shared {
     /// # Errors
     /// [`ConnectError::Config`] if there is no such secret.
     pub fn resolved(&self, given: &Given) -> Result<Given, ConnectError> {
-        providers::resolve(given, &self.options.defaults)
+        providers::resolve(&without_owner(given), &self.options.defaults)
     }
 }

@@ -13,6 +13,7 @@ use tokio::time::{sleep, timeout};
 
 use super::agreement::Shared;
 use super::group::Colleague;
+use super::owner::require_right;
 use super::state::{Duty, Restart, Target, Unit};
 use super::task::{Context, Stopping, describe, supervise};
 use crate::ConnectError;
@@ -24,6 +25,9 @@ const ENDING: Duration = Duration::from_secs(10);
 
 /// The pause before a connector without a plan is tried again.
 const PLAN_AGAIN: Duration = Duration::from_secs(10);
+
+/// How often a unit checks that its owner may still have connectors.
+const RIGHT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A unit that is running, or has failed.
 struct Running {
@@ -131,13 +135,67 @@ fn start(
             // The same unit must not run twice on one worker.
             let _ = before.await;
         }
-        work(shared, &plugins, unit, given, Stopping(receiver)).await;
+        work_as_owner(shared, &plugins, unit, given, Stopping(receiver)).await;
     });
     Running {
         duty,
         _stopping: sender,
         work,
     }
+}
+
+/// Works while the connector's owner may have connectors. Then the unit is FAILED until it is restarted.
+async fn work_as_owner(
+    shared: Arc<Shared>,
+    plugins: &Plugins,
+    unit: Unit,
+    duty: Duty,
+    mut stopping: Stopping,
+) {
+    let error = match shared.owner(&duty.settings) {
+        _ if duty.target != Target::Started => return work(shared, plugins, unit, duty, stopping).await,
+        Ok(None) => return work(shared, plugins, unit, duty, stopping).await,
+        Ok(Some(owner)) => {
+            let (sender, receiver) = watch::channel(());
+            let guard = async {
+                let _stops_the_work = sender;
+                loop {
+                    require_right(&owner, &shared.options)?;
+                    if timeout(RIGHT_INTERVAL, stopping.requested()).await.is_ok() {
+                        return Ok(());
+                    }
+                }
+            };
+            let mut guard = std::pin::pin!(guard);
+            let mut working = std::pin::pin!(work(
+                Arc::clone(&shared),
+                plugins,
+                unit.clone(),
+                duty,
+                Stopping(receiver)
+            ));
+            let allowed: Result<(), String> = match require_right(&owner, &shared.options) {
+                Err(denial) => Err(denial),
+                Ok(()) => tokio::select! {
+                    allowed = &mut guard => {
+                        let _ = timeout(ENDING, working).await;
+                        allowed
+                    }
+                    // A connector's own unit ends once its tasks are planned.
+                    () = &mut working => guard.await,
+                },
+            };
+            let Err(denial) = allowed else { return };
+            ConnectError::Refused(denial)
+        }
+        Err(error) => error,
+    };
+    let task = match unit {
+        Unit::Task(_, task) => Some(task),
+        Unit::Connector(_) => None,
+    };
+    let trace = describe(unit.connector(), task, &error);
+    shared.report(&unit, "FAILED", Some(trace)).await;
 }
 
 async fn work(shared: Arc<Shared>, plugins: &Plugins, unit: Unit, duty: Duty, stopping: Stopping) {

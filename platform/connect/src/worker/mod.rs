@@ -11,6 +11,7 @@ mod herd;
 mod ledger;
 mod operations;
 mod options;
+pub(crate) mod owner;
 pub(crate) mod pipeline;
 mod producing;
 mod providers;
@@ -26,6 +27,7 @@ use std::time::Duration;
 
 use klamm_client::producer::ProducerOptions;
 use klamm_client::{Cluster, Producer};
+use klamm_http::Brokers;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 
@@ -53,6 +55,16 @@ impl Worker {
     /// # Errors
     /// Those of reading the topics.
     pub async fn start(cluster: Cluster, options: Options, plugins: Plugins) -> Result<Worker, ConnectError> {
+        Worker::start_for(None, cluster, options, plugins).await
+    }
+
+    /// The same with connectors that act as users of these brokers.
+    pub(crate) async fn start_for(
+        brokers: Option<Arc<dyn Brokers>>,
+        cluster: Cluster,
+        options: Options,
+        plugins: Plugins,
+    ) -> Result<Worker, ConnectError> {
         let producing = ProducerOptions {
             linger: Duration::ZERO,
             create_topics: false,
@@ -66,6 +78,7 @@ impl Worker {
             cluster,
             identity: format!("{} {:x} {:x}", options.worker, std::process::id(), unix_ms()),
             options,
+            brokers,
             state: Mutex::default(),
             read: watch::channel(Offsets::new()).0,
             positions: tokio::sync::Mutex::default(),

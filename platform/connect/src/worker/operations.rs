@@ -5,14 +5,15 @@ use std::collections::BTreeMap;
 
 use klamm_client::Admin;
 use klamm_client::producer::ProducerRecord;
-use klamm_http::{Work, WorkKind};
+use klamm_http::{Account, Work, WorkKind};
 use klamm_protocol::Str;
 use serde_json::{Value as Json, json};
 
 use super::Worker;
+use super::owner;
 use super::producing::TopicGroups;
 use super::sink::group;
-use super::state::{State, Target, Unit};
+use super::state::{OWNER, State, Target, Unit, without_owner};
 use crate::ConnectError;
 use crate::clock::unix_us;
 use crate::connector::{Positions, SIGNAL};
@@ -43,7 +44,7 @@ impl Failure {
         }
     }
 
-    fn unknown(name: &str) -> Failure {
+    pub(crate) fn unknown(name: &str) -> Failure {
         Failure::new(404, format!("Connector {name} not found"))
     }
 }
@@ -84,7 +85,7 @@ impl Worker {
         let task = |task| json!({"connector": name, "task": task});
         Ok(json!({
             "name": name,
-            "config": connector.settings,
+            "config": without_owner(&connector.settings),
             "tasks": (0..connector.tasks.len()).map(task).collect::<Vec<_>>(),
             "type": self.direction(&connector.settings).map_or("unknown", Direction::name),
         }))
@@ -95,6 +96,17 @@ impl Worker {
     /// # Errors
     /// 404.
     pub fn settings(&self, name: &str) -> Result<Given, Failure> {
+        self.stored(name).map(|given| without_owner(&given))
+    }
+
+    /// Whether a connector exists that this user may not see.
+    pub(crate) fn hides(&self, name: &str, account: &Account) -> bool {
+        self.stored(name)
+            .is_ok_and(|given| !owner::is_of(account, &given))
+    }
+
+    /// The settings of a connector with its owner.
+    fn stored(&self, name: &str) -> Result<Given, Failure> {
         let state = self.shared.state();
         let connector = state.connector(name).ok_or_else(|| Failure::unknown(name))?;
         Ok(connector.settings.clone())
@@ -107,7 +119,7 @@ impl Worker {
     pub fn tasks(&self, name: &str) -> Result<Json, Failure> {
         let state = self.shared.state();
         let connector = state.connector(name).ok_or_else(|| Failure::unknown(name))?;
-        let task = |(task, settings): (usize, &Given)| json!({"id": {"connector": name, "task": task}, "config": settings});
+        let task = |(task, settings): (usize, &Given)| json!({"id": {"connector": name, "task": task}, "config": without_owner(settings)});
         Ok(connector.tasks.iter().enumerate().map(task).collect())
     }
 
@@ -128,7 +140,7 @@ impl Worker {
         let trace = own["trace"].as_str().map(str::to_owned);
         let lines: Vec<String> = trace
             .into_iter()
-            .chain(self.warnings(&connector.settings))
+            .chain(self.warnings(&without_owner(&connector.settings)))
             .collect();
         if !lines.is_empty() {
             own["trace"] = lines.join("\n").into();
@@ -274,9 +286,26 @@ impl Worker {
     pub async fn configure(
         &self,
         name: &str,
+        given: Given,
+        only_new: Option<Target>,
+    ) -> Result<bool, Failure> {
+        self.configure_as(None, name, given, only_new).await
+    }
+
+    /// The same for a user, who owns the connector if it is new. A change keeps the owner, so it adds no rights.
+    pub(crate) async fn configure_as(
+        &self,
+        account: Option<&Account>,
+        name: &str,
         mut given: Given,
         only_new: Option<Target>,
     ) -> Result<bool, Failure> {
+        if given.contains_key(OWNER) {
+            return Err(Failure::new(
+                400,
+                format!("{OWNER} cannot be set: the login decides who owns a connector"),
+            ));
+        }
         if name.trim().is_empty() || name.contains(['/', '\n']) {
             return Err(Failure::new(400, format!("{name:?} is no name for a connector")));
         }
@@ -303,10 +332,24 @@ impl Worker {
             ));
         };
         self.check(plugin, &given)?;
-        let is_new = self.shared.state().connector(name).is_none();
-        if only_new.is_some() && !is_new {
+        let before = self.stored(name).ok();
+        let is_new = before.is_none();
+        let is_foreign = account
+            .zip(before.as_ref())
+            .is_some_and(|(account, before)| !owner::is_of(account, before));
+        if is_foreign || (only_new.is_some() && !is_new) {
             return Err(Failure::new(409, format!("Connector {name} already exists")));
         }
+        let owner = before.and_then(|mut before| before.remove(OWNER));
+        // The owner's groups and address may have changed.
+        let account =
+            account.filter(|account| is_new || owner.as_ref().is_some_and(|owner| account.is(owner)));
+        given.extend(
+            account
+                .map(Account::stored)
+                .or(owner)
+                .map(|owner| (OWNER.to_owned(), owner)),
+        );
         let mut records = Vec::new();
         if let Some(target) = only_new.filter(|&target| target != Target::Started) {
             records.push((format!("target-state-{name}"), Some(target.to_json())));
@@ -447,9 +490,9 @@ impl Worker {
     /// # Errors
     /// 404, and those of reading.
     pub async fn offsets(&self, name: &str) -> Result<Json, Failure> {
-        let given = self.settings(name)?;
+        let given = self.stored(name)?;
         let offsets: Vec<Json> = if self.direction(&given) == Some(Direction::Sink) {
-            let admin = Admin::new(self.shared.cluster.clone());
+            let admin = Admin::new(self.shared.cluster_of_sink(name, &given).await?);
             let committed = admin.committed(&group(name, &given)).await?;
             let offset = |((topic, partition), committed): (&(Str, i32), &klamm_client::admin::Committed)| {
                 json!({
@@ -471,7 +514,7 @@ impl Worker {
     /// # Errors
     /// 400, 404, and those of writing.
     pub async fn move_to(&self, name: &str, offsets: Option<&Json>) -> Result<String, Failure> {
-        let given = self.settings(name)?;
+        let given = self.stored(name)?;
         let target = self
             .shared
             .state()
@@ -537,7 +580,7 @@ impl Worker {
     }
 
     async fn move_sink(&self, name: &str, given: &Given, listed: &[Json]) -> Result<(), Failure> {
-        let admin = Admin::new(self.shared.cluster.clone());
+        let admin = Admin::new(self.shared.cluster_of_sink(name, given).await?);
         let group = group(name, given);
         if listed.is_empty() {
             return Ok(admin.delete_group(&group).await?);

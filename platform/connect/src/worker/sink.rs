@@ -13,11 +13,13 @@ use klamm_client::admin::{NewTopic, TimeSpec};
 use klamm_client::consumer::{ConsumedRecord, ConsumerOptions, GroupOptions};
 use klamm_client::producer::{ProducerOptions, ProducerRecord};
 use klamm_client::{Admin, Consumer, Producer};
+use klamm_http::acl::{Operation, ResourceType};
 use klamm_protocol::{ErrorCode, Str};
 use regex::Regex;
 use tokio::time::{Instant, sleep};
 
 use super::batches::{Batches, announcement};
+use super::owner::REQUEST;
 use super::pipeline::Pipeline;
 use super::task::{Context, PATIENCE};
 use crate::ConnectError;
@@ -72,6 +74,8 @@ struct Reading<'a> {
     pattern: Option<Regex>,
     topics: Vec<Str>,
     topics_due: Instant,
+    /// With the rights of the connector's owner.
+    cluster: klamm_client::Cluster,
     /// Created when the first record is left out.
     dead_letters: Option<Producer>,
     noted: BTreeSet<Str>,
@@ -91,6 +95,15 @@ pub async fn run<S: Sink>(context: Context) -> Result<(), ConnectError> {
             "one of topics and topics.regex is wanted".to_owned(),
         ));
     }
+    // A group gives its members no partitions of a topic that they may not see, and no error.
+    if let Some(owner) = context.shared.owner(&context.settings)? {
+        let may_read =
+            |topic: &Str| owner.require(REQUEST, Operation::Read, (ResourceType::Topic, topic.as_str()));
+        topics
+            .iter()
+            .try_for_each(may_read)
+            .map_err(ConnectError::Refused)?;
+    }
     let latest = settings
         .text("consumer.override.auto.offset.reset")
         .eq_ignore_ascii_case("latest");
@@ -103,9 +116,14 @@ pub async fn run<S: Sink>(context: Context) -> Result<(), ConnectError> {
         },
         ..Default::default()
     };
+    let cluster = context
+        .shared
+        .cluster_of_sink(&context.connector, &context.settings)
+        .await?;
     let mut reading = Reading {
         pipeline: Pipeline::of(&settings, &context.shared.options.defaults)?,
-        consumer: Consumer::new(&context.shared.cluster, options),
+        consumer: Consumer::new(&cluster, options),
+        cluster,
         context: &context,
         settings: &settings,
         pattern,
@@ -155,7 +173,7 @@ async fn copy_batches<S: Sink>(
     sink: &mut S,
     batching: Batching,
 ) -> Result<Infallible, ConnectError> {
-    let admin = Admin::new(reading.context.shared.cluster.clone());
+    let admin = Admin::new(reading.cluster.clone());
     let mut assignment = reading.consumer.assignment_number();
     // `None` while the task waits for its next assignment.
     let mut held: Option<Batches> = None;
@@ -377,7 +395,7 @@ impl Reading<'_> {
             return Ok(());
         }
         self.topics_due = Instant::now() + TOPICS_AFTER;
-        let topics = Admin::new(self.context.shared.cluster.clone()).topics().await?;
+        let topics = Admin::new(self.cluster.clone()).topics().await?;
         let topics: Vec<Str> = topics
             .into_keys()
             .filter(|topic| pattern.is_match(topic))
@@ -465,7 +483,7 @@ impl Reading<'_> {
             replication_factor: i16::try_from(factor).ok().filter(|&factor| factor > 0),
             ..Default::default()
         };
-        let cluster = self.context.shared.cluster.clone();
+        let cluster = self.cluster.clone();
         for (_, result) in Admin::new(cluster.clone()).create_topics(&[new], false).await? {
             match result {
                 Err(error) if error.code() == Some(ErrorCode::TOPIC_ALREADY_EXISTS) => {}

@@ -8,10 +8,12 @@ use std::collections::BTreeSet;
 use std::convert::Infallible;
 
 use klamm_client::producer::ProducerRecord;
-use klamm_client::{Admin, TransactionalProducer};
+use klamm_client::{Admin, Cluster, TransactionalProducer};
+use klamm_http::acl::{Operation, ResourceType};
 use klamm_protocol::{ErrorCode, Str};
 use serde_json::json;
 
+use super::owner::REQUEST;
 use super::pipeline::Pipeline;
 use super::producing::{self, TopicGroups};
 use super::signals::SignalTopic;
@@ -58,6 +60,8 @@ pub const NAMES: &[Name] = &[
 /// Writes for one task.
 struct Writer<'a> {
     context: &'a Context,
+    /// With the rights of the connector's owner.
+    cluster: Cluster,
     pipeline: Pipeline,
     producer: TransactionalProducer,
     /// Topics that were written to already.
@@ -68,17 +72,26 @@ struct Writer<'a> {
 /// Runs until the task is stopped.
 pub async fn run<S: Source>(context: Context) -> Result<(), ConnectError> {
     let settings = context.checked()?;
-    let cluster = context.shared.cluster.clone();
     // The same id as in Kafka. It does not depend on the worker, so each task has only one producer.
     let id = format!(
         "{}-{}-{}",
         context.shared.options.group, context.connector, context.task
     );
+    let own = [
+        (Operation::Write, ResourceType::TransactionalId, id.as_str()),
+        (
+            Operation::Write,
+            ResourceType::Topic,
+            context.shared.options.offsets.name.as_str(),
+        ),
+    ];
+    let cluster = context.shared.cluster_of(&context.settings, &own).await?;
     let (options, transactions, record_bytes_max) = producing::producer(&settings, id.into());
-    let mut producer = TransactionalProducer::start(cluster, options, transactions).await?;
+    let mut producer = TransactionalProducer::start(cluster.clone(), options, transactions).await?;
     producer.allow_records_up_to(record_bytes_max);
     let mut writer = Writer {
         context: &context,
+        cluster,
         pipeline: Pipeline::of(&settings, &context.shared.options.defaults)?,
         producer,
         known: BTreeSet::new(),
@@ -96,7 +109,7 @@ pub async fn run<S: Source>(context: Context) -> Result<(), ConnectError> {
 
 async fn copy<S: Source>(settings: &Settings, writer: &mut Writer<'_>) -> Result<Infallible, ConnectError> {
     let positions = writer.context.positions().await?;
-    let mut signals = SignalTopic::new(writer.context.shared.cluster.clone(), positions.clone());
+    let mut signals = SignalTopic::new(writer.cluster.clone(), positions.clone());
     let mut source = S::start(settings, positions).await?;
     let mut polled = source.poll().await?;
     writer.context.works().await;
@@ -142,8 +155,13 @@ impl Writer<'_> {
 
     /// Creates a topic if the settings say how, and records that the connector uses it.
     async fn meet(&mut self, topic: &Str) -> Result<(), ConnectError> {
+        // The task's right to the topic of offsets is not for records.
+        if let Some(owner) = self.context.shared.owner(&self.context.settings)? {
+            let allowed = owner.require(REQUEST, Operation::Write, (ResourceType::Topic, topic.as_str()));
+            allowed.map_err(ConnectError::Refused)?;
+        }
         if let Some(new) = self.groups.topic(topic) {
-            let admin = Admin::new(self.context.shared.cluster.clone());
+            let admin = Admin::new(self.cluster.clone());
             for (_, result) in admin.create_topics(&[new], false).await? {
                 match result {
                     Err(error) if error.code() == Some(ErrorCode::TOPIC_ALREADY_EXISTS) => {}

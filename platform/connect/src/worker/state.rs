@@ -22,6 +22,16 @@ use serde_json::{Value as Json, json};
 
 use crate::settings::Given;
 
+/// The setting in which a connector and its tasks store their owner.
+pub(crate) const OWNER: &str = "klamm.owner";
+
+/// The settings as their user gave them.
+pub(crate) fn without_owner(given: &Given) -> Given {
+    let mut given = given.clone();
+    given.remove(OWNER);
+    given
+}
+
 /// The wanted state of a connector.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Target {

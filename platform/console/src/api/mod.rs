@@ -92,7 +92,7 @@ fn routes() -> [(&'static str, MethodRouter<Shared>); 27] {
 pub fn router(schemas: Option<Schemas>, parts: Parts) -> Router {
     let routes = routes().into_iter();
     let router = routes.fold(Router::new(), |router, (path, methods)| {
-        router.route(path, methods)
+        router.route(path, state::for_visitor(methods))
     });
     let readers = Arc::new(Semaphore::new(READERS_MAX));
     router.with_state(Shared {

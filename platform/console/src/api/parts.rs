@@ -1,7 +1,7 @@
 //! Connect and SQL on this broker, through their usual REST interfaces.
 //!
-//! They do not know the brokers' users, and have rights of their own. So a visitor may read where the parts' own
-//! ports would allow it, and change something only as a user of `klamm.http.users` ([`Visitor::may_use_parts`]).
+//! A user of the brokers has that user's rights there. Any other visitor has those of the parts themselves, so each
+//! handler begins with [`Visitor::may_use_parts`].
 
 use axum::Router;
 use axum::body::{Body, to_bytes};

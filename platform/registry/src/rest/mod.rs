@@ -25,11 +25,11 @@ use crate::store::Store;
 
 /// All paths. With `rights`, they check each user's permissions.
 pub fn router(store: Store, rights: Option<Arc<dyn Rights>>) -> Router {
-    let guard = rights.map(|rights| Guard {
+    let guard = Guard {
         store: store.clone(),
         rights,
-    });
-    let mut router = Router::new()
+    };
+    let router = Router::new()
         .route("/", get(empty).post(empty))
         .route("/schemas", get(schemas::all))
         .route("/schemas/types", get(schemas::types))
@@ -102,9 +102,7 @@ pub fn router(store: Store, rights: Option<Arc<dyn Rights>>) -> Router {
         .route("/v1/metadata/version", get(settings::server_version))
         .with_state(store)
         .fallback(async || (StatusCode::NOT_FOUND, "HTTP 404 Not Found"));
-    if let Some(guard) = guard {
-        router = router.layer(middleware::from_fn_with_state(guard, rights::check));
-    }
+    let router = router.layer(middleware::from_fn_with_state(guard, rights::check));
     let router = router.layer(middleware::from_fn(negotiate));
     // Must run before the router looks up the path.
     Router::new().fallback_service(MapRequest::new(router, context::into_subject))

@@ -6,17 +6,20 @@ use std::sync::Arc;
 
 use axum::body::{Body, to_bytes};
 use axum::extract::rejection::RawPathParamsRejection;
-use axum::extract::{RawPathParams, Request, State};
-use axum::http::Method;
+use axum::extract::{Query, RawPathParams, Request, State};
+use axum::http::{Method, StatusCode};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
-use klamm_http::{Peer, User};
+use klamm_http::acl::{self, CLUSTER, ResourceType};
+use klamm_http::{Account, Peer, Resource, User};
 use serde_json::Value;
 
+use super::asked::{Asked as _, body};
 use crate::model::Guid;
 use crate::refusal::Refusal;
-use crate::state;
+use crate::registry::Candidate;
 use crate::store::Store;
+use crate::{state, subject};
 
 /// The operation that a request performs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,6 +40,24 @@ impl Operation {
             Operation::Delete => "Delete",
         }
     }
+
+    /// The right of Kafka's that this takes: one to the subject's topic, or to the cluster for the whole registry. A
+    /// subject that is named after a record counts as a topic of that name.
+    pub fn right(self, subject: Option<&str>) -> (acl::Operation, Resource<'_>) {
+        let Some(subject) = subject else {
+            return (acl::Operation::AlterConfigs, (ResourceType::Cluster, CLUSTER));
+        };
+        let name = subject
+            .strip_prefix(subject::ANY_CONTEXT)
+            .unwrap_or(subject::split(subject).1);
+        let topic = name.strip_suffix("-value").or(name.strip_suffix("-key"));
+        let operation = match self {
+            Operation::Read => acl::Operation::Describe,
+            Operation::Write => acl::Operation::Write,
+            Operation::Delete => acl::Operation::Delete,
+        };
+        (operation, (ResourceType::Topic, topic.unwrap_or(name)))
+    }
 }
 
 /// Checks the users' permissions.
@@ -49,8 +70,81 @@ pub trait Rights: Send + Sync {
 #[derive(Clone)]
 pub struct Guard {
     pub store: Store,
-    pub rights: Arc<dyn Rights>,
+    /// For the users of the port itself.
+    pub rights: Option<Arc<dyn Rights>>,
 }
+
+/// A user whose rights count.
+#[derive(Clone)]
+pub enum Asker {
+    OfPort(Arc<dyn Rights>, Arc<str>, IpAddr),
+    OfBrokers(Account),
+}
+
+impl Asker {
+    fn of(guard: &Guard, request: &Request) -> Option<Asker> {
+        if let Some(account) = request.extensions().get::<Account>() {
+            return Some(Asker::OfBrokers(account.clone()));
+        }
+        let User(user) = request.extensions().get::<User>()?.clone();
+        let peer = request.extensions().get::<Peer>();
+        let from = peer.map_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED), |peer| peer.address.ip());
+        Some(Asker::OfPort(guard.rights.clone()?, user, from))
+    }
+
+    pub fn may(&self, operation: Operation, subject: Option<&str>) -> bool {
+        match self {
+            Asker::OfPort(rights, user, from) => rights.allow(user, *from, operation, subject),
+            Asker::OfBrokers(account) => {
+                let (operation, resource) = operation.right(subject);
+                account.may(operation, resource)
+            }
+        }
+    }
+
+    pub fn require(&self, operation: Operation, subject: Option<&str>) -> Result<(), Refusal> {
+        if self.may(operation, subject) {
+            return Ok(());
+        }
+        if let Asker::OfBrokers(account) = self {
+            let (operation, resource) = operation.right(subject);
+            account.deny(REQUEST, operation, resource);
+        }
+        let place = subject.map_or("the registry".to_owned(), |subject| format!("Subject: {subject}"));
+        Err(denied(operation, &place))
+    }
+
+    /// A schema is readable with any of its subjects. The refusal names none of them.
+    pub fn require_schema(&self, schema: &str, subjects: &[Arc<str>]) -> Result<(), Refusal> {
+        if subjects
+            .iter()
+            .any(|subject| self.may(Operation::Read, Some(subject)))
+        {
+            return Ok(());
+        }
+        let first = subjects
+            .first()
+            .ok_or_else(|| Refusal::IdNotFound(schema.to_owned()))?;
+        self.require(Operation::Read, Some(first))
+            .map_err(|_| denied(Operation::Read, &format!("Schema: {schema}")))
+    }
+
+    /// A schema shows the content of those that it refers to.
+    pub fn require_references(&self, candidate: &Candidate) -> Result<(), Refusal> {
+        let mut references = candidate.references.iter().flatten();
+        references.try_for_each(|reference| self.require(Operation::Read, Some(&reference.subject)))
+    }
+
+    /// Writes a change to the audit log.
+    pub fn audit(&self, what: &str, status: StatusCode) {
+        if let Asker::OfBrokers(account) = self {
+            account.audit(REQUEST, what, status);
+        }
+    }
+}
+
+/// The name of the registry's requests in the audit log.
+const REQUEST: &str = "SchemaRegistry";
 
 /// The resource that a request accesses.
 #[derive(Debug, PartialEq, Eq)]
@@ -97,38 +191,55 @@ pub async fn check(
     request: Request,
     next: Next,
 ) -> Response {
-    let Some(User(user)) = request.extensions().get::<User>().cloned() else {
+    let Some(asker) = Asker::of(&guard, &request) else {
         return next.run(request).await;
     };
-    let peer = request.extensions().get::<Peer>();
-    let from = peer.map_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED), |peer| peer.address.ip());
-    let allow = |operation, subject: Option<&str>| guard.rights.allow(&user, from, operation, subject);
-    let path = request.uri().path().to_owned();
+    let (method, path) = (request.method().clone(), request.uri().path().to_owned());
     let asked = match &params {
-        Ok(params) => asked(request.method(), &path, params.iter()),
+        Ok(params) => asked(&method, &path, params.iter()),
         // There is no such path.
         Err(_) => Asked::Open,
     };
-    let refusal = match &asked {
-        Asked::Open => None,
-        Asked::Registry => (!allow(Operation::Write, None)).then(|| denied(Operation::Write, None)),
-        Asked::Subject(operation, subject) => {
-            (!allow(*operation, Some(subject))).then(|| denied(*operation, Some(subject)))
-        }
-        Asked::Schema(schema) => match guard.store.ask(|state| subjects(state, schema)).await {
-            Ok(subjects) => {
-                let may_read = subjects
-                    .iter()
-                    .any(|subject| allow(Operation::Read, Some(subject)));
-                (!may_read).then(|| denied(Operation::Read, subjects.first().map(String::as_str)))
-            }
-            Err(refusal) => Some(refusal),
-        },
+    let (head, content) = request.into_parts();
+    // The server bounds the body.
+    let Ok(content) = to_bytes(content, usize::MAX).await else {
+        return StatusCode::PAYLOAD_TOO_LARGE.into_response();
     };
-    if let Some(refusal) = refusal {
+    let checked = async {
+        match &asked {
+            Asked::Open => Ok(()),
+            Asked::Registry => asker.require(Operation::Write, None),
+            Asked::Subject(operation, subject) => {
+                asker.require(*operation, Some(subject))?;
+                if matches!(asker, Asker::OfPort(..)) {
+                    return Ok(());
+                }
+                // Any user who may write a subject can make it an alias of any other.
+                let meant = guard.store.ask(|state| Ok(state.meant(subject))).await?;
+                let of_alias = |_| denied(*operation, &format!("Subject: {subject}"));
+                asker.require(*operation, Some(&meant)).map_err(of_alias)?;
+                body(&content).map_or(Ok(()), |candidate| asker.require_references(&candidate))
+            }
+            Asked::Schema(schema) => {
+                let parameters = Query::<Vec<(String, String)>>::try_from_uri(&head.uri);
+                let parameters = parameters.map(|Query(all)| all).unwrap_or_default();
+                let check = |state: &_| {
+                    asker.require_schema(schema, &subjects(state, schema, parameters.text("subject")))
+                };
+                guard.store.ask(check).await
+            }
+        }
+    };
+    if let Err(refusal) = checked.await {
         return refusal.into_response();
     }
-    let answer = next.run(request).await;
+    let answer = next.run(Request::from_parts(head, Body::from(content))).await;
+    if matches!(
+        asked,
+        Asked::Registry | Asked::Subject(Operation::Write | Operation::Delete, _)
+    ) {
+        asker.audit(&format!("{method} {path}"), answer.status());
+    }
     let is_list = matches!(asked, Asked::Schema(_)) || matches!(path.as_str(), "/subjects" | "/schemas");
     if !is_list || !answer.status().is_success() {
         return answer;
@@ -141,32 +252,34 @@ pub async fn check(
     };
     items.retain(|item| {
         let subject = item.as_str().or_else(|| item["subject"].as_str());
-        subject.is_none_or(|subject| allow(Operation::Read, Some(subject)))
+        subject.is_none_or(|subject| asker.may(Operation::Read, Some(subject)))
     });
     head.headers.remove(axum::http::header::CONTENT_LENGTH);
     Response::from_parts(head, Body::from(Value::Array(items).to_string()))
 }
 
-fn denied(operation: Operation, subject: Option<&str>) -> Refusal {
-    let place = subject.map_or("the registry".to_owned(), |subject| format!("Subject: {subject}"));
+fn denied(operation: Operation, place: &str) -> Refusal {
     Refusal::Denied(format!(
         "User is denied operation {} on {place}",
         operation.name()
     ))
 }
 
-/// The subjects of the schema with this id or guid, in all contexts.
-fn subjects(state: &state::State, schema: &str) -> Result<Vec<String>, Refusal> {
-    let (id, guid) = (schema.parse().ok(), Guid::parse(schema));
-    let versions = state.contexts().flat_map(|context| {
-        let id = id.or_else(|| state.id_of(context, guid?));
-        id.into_iter().flat_map(move |id| state.versions_of(context, id))
-    });
-    let subjects: Vec<String> = versions.map(|version| version.subject.to_string()).collect();
-    match subjects.is_empty() {
-        true => Err(Refusal::IdNotFound(schema.to_owned())),
-        false => Ok(subjects),
+/// The subjects of the schema with this guid, or with this id in the context that a request for `subject` gets.
+pub fn subjects(state: &state::State, schema: &str, subject: Option<&str>) -> Vec<Arc<str>> {
+    let of = |context: &str, id| -> Vec<Arc<str>> {
+        let versions = state.versions_of(context, id);
+        versions.map(|version| Arc::clone(&version.subject)).collect()
+    };
+    if let Some(guid) = Guid::parse(schema) {
+        let ids = state
+            .contexts()
+            .filter_map(|context| Some((context, state.id_of(context, guid)?)));
+        return ids.flat_map(|(context, id)| of(context, id)).collect();
     }
+    let subject = subject.map(|subject| state.meant(subject));
+    let found = |id| Some(of(&state.context_with(id, subject.as_deref())?, id));
+    schema.parse().ok().and_then(found).unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use klamm_client::Admin;
 use klamm_protocol::Str;
-use klamm_registry::SchemaKey;
+use klamm_registry::{Operation, SchemaKey};
 use tokio::time::sleep;
 
 use super::node::Server;
@@ -89,7 +89,10 @@ impl Server {
     async fn schema_is(&self, subject: Option<&str>, id: Option<i32>, exists: bool) -> Result<(), String> {
         let named = subject.map(ToOwned::to_owned);
         let found = self.means.registry.ask(async move |all| match (named, id) {
-            (Some(subject), Some(id)) => all.named().is_under(SchemaKey::Id(id), &[subject]).await,
+            (Some(subject), Some(id)) => {
+                all.require(Operation::Read, &subject)?;
+                all.named().is_under(SchemaKey::Id(id), &[subject]).await
+            }
             (Some(subject), None) => all.version(&subject, -1).await.map(|_| true),
             (None, Some(id)) => all.by_id(id).await.map(|_| true),
             (None, None) => Ok(true),

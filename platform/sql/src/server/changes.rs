@@ -1,7 +1,9 @@
 //! The effects of statements on topics and subjects: what a CREATE takes from them and creates, and what a DROP deletes.
 
+use axum::http::StatusCode;
 use klamm_client::Admin;
 use klamm_client::admin::{NewTopic, Resource};
+use klamm_http::acl::Operation;
 use klamm_protocol::{ErrorCode, Str};
 use serde_json::{Value, json};
 
@@ -11,6 +13,8 @@ use super::faults::{LOG_STREAM, create_log_topic, log_statement};
 use super::layout;
 use super::names::{group_of, owner_of};
 use super::node::Server;
+use super::rights;
+use crate::catalog::PROCESSING_LOG_TOPIC;
 use crate::engine::Topology;
 use crate::format::{Format, Side};
 use crate::language::{self, Constraint, Explained, Parsed, SourceKind, Statement};
@@ -97,10 +101,13 @@ impl Server {
             |one: &Parsed| matches!(&one.statement, Statement::Create(create) if create.name == LOG_STREAM);
         let mut before = statements.iter().take_while(|one| !creates(one));
         if before.any(|one| reads(&one.statement, LOG_STREAM))
-            && self.world().catalog.get(LOG_STREAM).is_none()
+            && self.itself().world().catalog.get(LOG_STREAM).is_none()
+            && self.require(Operation::Describe, PROCESSING_LOG_TOPIC).is_ok()
         {
-            create_log_topic(&self.cluster().await?).await?;
-            self.submit(&log_statement(), &Settings::default()).await?;
+            create_log_topic(&self.itself().cluster().await?).await?;
+            self.itself()
+                .submit(&log_statement(), &Settings::default())
+                .await?;
         }
         Ok(())
     }
@@ -160,10 +167,30 @@ impl Server {
 
     /// Runs a statement that changes the shared catalog.
     pub async fn change(&self, one: &Parsed, settings: &Settings) -> Result<Value, Failure> {
+        let changed = self.try_change(one, settings).await;
+        if let Some(account) = &self.means.account {
+            let status = changed
+                .as_ref()
+                .map_or(StatusCode::BAD_REQUEST, |_| StatusCode::OK);
+            // The statement's text may have values.
+            account.audit(rights::REQUEST, &command_id(&one.statement), status);
+        }
+        changed
+    }
+
+    async fn try_change(&self, one: &Parsed, settings: &Settings) -> Result<Value, Failure> {
+        if self.means.account.is_some() {
+            // A node that has just started would miss another user's stream, and let this one replace it.
+            self.catch_up().await?;
+        }
         let cluster = self.cluster().await?;
         let plan = || {
             let mut world = World::clone(&self.world());
             let tried = world.apply(&one.statement, &one.text, settings, 0)?;
+            if let Some(account) = &self.means.account {
+                let (whole, owners) = self.whole_world();
+                rights::check(account, (&whole, &owners), one, settings)?;
+            }
             let created = match &one.statement {
                 Statement::Create(create) => Some(&create.name),
                 Statement::CreateAs(create) => Some(&create.name),
@@ -220,7 +247,8 @@ impl Server {
     /// Deletes the topics and subjects that are no longer needed.
     async fn clean(&self, admin: &Admin, applied: &Applied) -> Result<(), Failure> {
         if !applied.terminated.is_empty() {
-            let world = self.world();
+            // A query's own topics and group are the server's.
+            let (world, admin) = (self.itself().world(), &Admin::new(self.itself().cluster().await?));
             let internal = |name: &&Str| {
                 let ids = world.queries.keys().chain(&applied.terminated);
                 owner_of(name.as_str(), ids).is_some_and(|id| applied.terminated.contains(id))

@@ -5,9 +5,10 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use klamm_client::Admin;
-use klamm_client::admin::NewTopic;
+use klamm_client::admin::{NewTopic, TimeSpec};
 use klamm_client::consumer::{Consumer, ConsumerOptions, Start};
 use klamm_client::producer::ProducerRecord;
+use klamm_http::Account;
 use klamm_protocol::Str;
 use serde_json::{Value, json};
 use tokio::sync::watch;
@@ -17,8 +18,9 @@ use super::entities::command_id;
 use super::failure::Failure;
 use super::layout;
 use super::means::Means;
-use super::node::Server;
+use super::node::{Outcome, Server};
 use super::persistent::{self, Health};
+use super::rights::Owners;
 use super::surroundings::{apart, blocking, deeply};
 use crate::language;
 use crate::plan::Plan;
@@ -117,13 +119,15 @@ async fn follow_once(server: &Server) -> Result<std::convert::Infallible, Failur
     loop {
         let records = consumer.poll(Duration::from_secs(5)).await?;
         if !records.is_empty() {
-            let mut world = World::clone(&server.world());
+            let (world, owners) = server.whole_world();
+            let (mut world, mut owners) = (World::clone(&world), Owners::clone(&owners));
             for record in &records {
                 let value = record.value.as_deref().unwrap_or_default();
-                server.apply(&mut world, record.offset, value);
+                server.apply(&mut world, &mut owners, record.offset, value);
             }
             server.tables.retain(&world.catalog);
-            server.shared().world = Arc::new(world);
+            let mut shared = server.shared();
+            (shared.world, shared.owners) = (Arc::new(world), Arc::new(owners));
         }
         if consumer.is_at_end() {
             // Start queries only now: a later command may have terminated them.
@@ -132,8 +136,14 @@ async fn follow_once(server: &Server) -> Result<std::convert::Infallible, Failur
                 server.remove_unused_state().await;
             }
         }
-        if let Some(last) = records.last() {
-            server.applied.send_replace(last.offset + 1);
+        // ksqlDB writes its commands in transactions, so a marker may follow the last one.
+        let behind_markers = consumer
+            .positions()
+            .into_values()
+            .filter(|_| consumer.is_at_end());
+        let behind_records = records.last().map(|last| last.offset + 1);
+        if let Some(next) = behind_markers.chain(behind_records).max() {
+            server.applied.send_replace(next);
         }
     }
 }
@@ -150,7 +160,7 @@ fn settings_of(command: &Value) -> Settings {
 }
 
 impl Server {
-    fn apply(&self, world: &mut World, offset: i64, bytes: &[u8]) {
+    fn apply(&self, world: &mut World, owners: &mut Owners, offset: i64, bytes: &[u8]) {
         let command: Value = serde_json::from_slice(bytes).unwrap_or_default();
         let settings = settings_of(&command);
         let text = command["statement"].as_str().unwrap_or_default();
@@ -161,18 +171,21 @@ impl Server {
             Some(..=2) => Rules::Unguarded,
             Some(_) => Rules::Guarded,
         };
+        let owner = command.get("klammOwner").map(Value::to_string);
         let mut id = String::new();
         let apply = || {
             let parsed = language::statements(text).map_err(|error| error.to_string())?;
             parsed.into_iter().try_fold(Applied::default(), |_, one| {
                 id = command_id(&one.statement);
-                world.apply(&one.statement, &one.text, &settings, offset + 1)
+                let applied = world.apply(&one.statement, &one.text, &settings, offset + 1)?;
+                owners.note(world, &one.statement, &applied, owner.as_deref());
+                Ok(applied)
             })
         };
         let result = deeply(apply).and_then(|applied| applied);
         world.rules = Rules::default();
         let mut shared = self.shared();
-        shared.results.insert(offset, (id, result));
+        shared.results.insert(offset, Outcome { id, owner, result });
         if shared.results.len() > RESULTS_MAX {
             shared.results.pop_first();
         }
@@ -199,7 +212,16 @@ impl Server {
             if query.paused || shared.runners.contains_key(id) {
                 continue;
             }
-            match Runner::start(&self.means.for_sources(&shared.world, &query.plan.sources), query) {
+            let means = self.means.for_sources(&shared.world, &query.plan.sources);
+            let means = match shared.owners.of_query(id) {
+                Some(owner) => Account::restore(self.brokers.as_ref(), owner)
+                    .map(|account| means.for_account(account, Some(id))),
+                None => Ok(means),
+            };
+            match means
+                .map_err(std::io::Error::other)
+                .and_then(|means| Runner::start(&means, query))
+            {
                 Ok(runner) => drop(shared.runners.insert(id.clone(), runner)),
                 Err(error) => tracing::error!("query {id} cannot start: {error}"),
             }
@@ -222,9 +244,25 @@ impl Server {
         timeout(PATIENCE, is_applied).await.is_ok()
     }
 
+    /// Waits until this node has applied all present commands.
+    pub async fn catch_up(&self) -> Result<(), Failure> {
+        let admin = Admin::new(self.itself().cluster().await?);
+        if !admin.topics().await?.contains_key(&TOPIC) {
+            return Ok(());
+        }
+        let ends = admin.offsets(&[((TOPIC, 0), TimeSpec::Latest)].into()).await?;
+        let end = ends.values().find_map(|found| found.offset).unwrap_or(0);
+        match self.has_applied(end - 1).await {
+            true => Ok(()),
+            false => Err(Failure::Away(
+                "This node has not read all statements yet: try again".to_owned(),
+            )),
+        }
+    }
+
     /// Writes a command, and waits until this node has applied it.
     pub async fn submit(&self, text: &str, settings: &Settings) -> Result<(i64, Applied), Failure> {
-        let cluster = self.cluster().await?;
+        let cluster = self.itself().cluster().await?;
         let topic = NewTopic {
             name: TOPIC,
             partitions: Some(1),
@@ -235,7 +273,8 @@ impl Server {
             ..Default::default()
         };
         layout::create_safely(&Admin::new(cluster.clone()), topic).await?;
-        let offset = self.write(command(text, settings)).await?;
+        let command = command(text, settings, self.means.account.as_ref());
+        let offset = self.itself().write(command).await?;
         if !self.has_applied(offset).await {
             return Err(Failure::Said(
                 "The statement was accepted, and is not applied yet: SHOW STREAMS, SHOW TABLES and SHOW QUERIES tell when it is"
@@ -246,7 +285,7 @@ impl Server {
             .shared()
             .results
             .get(&offset)
-            .map(|(_, result)| result.clone());
+            .map(|outcome| outcome.result.clone());
         let unknown = || Err("The statement was applied long ago".to_owned());
         let applied = result.unwrap_or_else(unknown)?;
         if let Some(id) = &applied.started {
@@ -271,13 +310,16 @@ impl Server {
     }
 }
 
-fn command(text: &str, settings: &Settings) -> ProducerRecord {
+fn command(text: &str, settings: &Settings, owner: Option<&Account>) -> ProducerRecord {
     let properties: serde_json::Map<_, _> = settings
         .iter()
         .map(|(name, value)| (name.to_owned(), Value::from(value)))
         .collect();
-    let command =
+    let mut command =
         json!({ "statement": text, "streamsProperties": properties, "klammVersion": Rules::default() as u8 });
+    if let Some(owner) = owner {
+        command["klammOwner"] = serde_json::from_str(&owner.stored()).unwrap_or_default();
+    }
     ProducerRecord {
         topic: TOPIC,
         partition: Some(0),

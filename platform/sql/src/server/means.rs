@@ -3,13 +3,18 @@
 use std::sync::Arc;
 
 use klamm_client::Options;
+use klamm_http::Account;
+use klamm_http::acl::{Operation, PatternType, ResourceType};
 use klamm_registry::{Refusal, Schemas};
 use tokio::runtime::Handle;
 
 use super::faults::Log;
 use super::memory::Budget;
+use super::names::{group_of, internal_prefix};
 use super::state_dir::StateDir;
 use crate::world::World;
+
+const CLIENT_ID: &str = "klamm-sql";
 
 /// See the module.
 #[derive(Clone)]
@@ -23,9 +28,37 @@ pub struct Means {
     pub state: Arc<StateDir>,
     /// `None` for a query whose faults are only counted.
     pub log: Option<Log>,
+    /// The user whose rights `options` and `registry` have; `None` for those of the server.
+    pub account: Option<Account>,
 }
 
 impl Means {
+    /// The means of a user. A persistent query of that user may also use its own group, transactions and topics.
+    pub fn for_account(&self, account: Account, query: Option<&str>) -> Means {
+        let names = query.map(|id| (group_of(id), internal_prefix(id)));
+        let own = names.iter().flat_map(|(group, prefix)| {
+            [
+                (ResourceType::Group, PatternType::Literal, group.as_str()),
+                (
+                    ResourceType::TransactionalId,
+                    PatternType::Prefixed,
+                    prefix.as_str(),
+                ),
+                (ResourceType::Topic, PatternType::Prefixed, prefix.as_str()),
+            ]
+        });
+        let own: Vec<_> = own.map(|resource| (Operation::All, resource)).collect();
+        Means {
+            options: account.options(CLIENT_ID, &own),
+            registry: Registry {
+                schemas: self.registry.schemas.for_account(account.clone()),
+                home: self.registry.home.clone(),
+            },
+            account: Some(account),
+            ..self.clone()
+        }
+    }
+
     /// The means for a query of these streams and tables. If it reads the processing log, each of its own entries there
     /// could cause another one, without end.
     pub fn for_sources(&self, world: &World, sources: &[String]) -> Means {

@@ -1,13 +1,13 @@
 //! The SQL server: a `node` with statements in a topic that all nodes read (`commands`), `persistent` queries with their
 //! topics (`layout`) and state (`store`, `state_dir`), queries of clients (`reading`, `tables`, `printing`), and ksqlDB's
 //! REST interface (`rest`, `websocket`, `statements`, `changes`, `explaining`, `entities`). `faults` counts and logs the
-//! records that queries cannot use.
+//! records that queries cannot use. `rights` decides what a user of the brokers sees and changes.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use klamm_client::Options;
-use klamm_http::Part;
+use klamm_http::{Brokers, Part};
 
 use self::node::Server;
 
@@ -29,6 +29,7 @@ mod printing;
 mod reading;
 mod recent;
 mod rest;
+mod rights;
 mod schemas;
 mod state_dir;
 mod statements;
@@ -51,7 +52,12 @@ pub fn fault_counts(query: &str) -> Vec<(&'static str, u64)> {
 /// SQL on this cluster. Existing queries continue as soon as the cluster can be reached. They keep their state in
 /// `state_dir`, which is created with the first one.
 pub fn part(options: Options, state_dir: PathBuf) -> Part {
-    let server = Arc::new(Server::new(options, state_dir));
+    part_for(None, options, state_dir)
+}
+
+/// The same beside a broker: a user of these brokers runs statements and queries with that user's rights.
+pub fn part_for(brokers: Option<Arc<dyn Brokers>>, options: Options, state_dir: PathBuf) -> Part {
+    let server = Arc::new(Server::new(brokers, options, state_dir));
     let mut servers = SERVERS.lock().unwrap_or_else(PoisonError::into_inner);
     servers.retain(|server| server.strong_count() > 0);
     servers.push(Arc::downgrade(&server));

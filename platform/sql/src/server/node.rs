@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use klamm_client::producer::{ProducerOptions, ProducerRecord};
 use klamm_client::{Cluster, Options, Producer};
-use klamm_http::{Work, WorkKind};
+use klamm_http::acl::Operation;
+use klamm_http::{Account, Brokers, Work, WorkKind};
 use tokio::sync::{Notify, OnceCell, Semaphore, watch};
 
 use super::commands::Runner;
@@ -17,6 +18,7 @@ use super::faults::Log;
 use super::means::{Means, Registry};
 use super::memory::Budget;
 use super::persistent::{Health, RECORD_BYTES_MAX};
+use super::rights::{self, Owners};
 use super::schemas::Schemas;
 use super::state_dir::StateDir;
 use super::surroundings::deeply;
@@ -31,23 +33,27 @@ const THINKERS_MAX: usize = 4;
 /// How many queries of clients may run at once.
 pub const READERS_MAX: usize = 100;
 
-/// State shared by all requests.
+/// State shared by all requests. The request of a user gets a copy with connections of its own
+/// ([`Server::for_account`]).
 pub struct Server {
+    /// The server that this one is a user's copy of.
+    original: Option<Arc<Server>>,
+    pub brokers: Option<Arc<dyn Brokers>>,
     pub means: Means,
     pub cluster: OnceCell<Cluster>,
     /// For commands, and for rows that clients insert.
     pub producer: OnceCell<Producer>,
     pub schemas: tokio::sync::Mutex<Schemas>,
-    pub shared: Mutex<Shared>,
+    pub shared: Arc<Mutex<Shared>>,
     pub tables: Arc<Tables>,
     /// A place for each websocket: the HTTP server does not count a connection after its upgrade.
     pub sockets: Arc<Semaphore>,
     /// The offset behind the last applied command.
     pub applied: watch::Sender<i64>,
     /// Notified when the first command exists.
-    pub begun: Notify,
+    pub begun: Arc<Notify>,
     /// Turns of [`Server::deeply`].
-    thinkers: Semaphore,
+    thinkers: Arc<Semaphore>,
 }
 
 /// Threads that serve the broker's clients wait for this lock, so never plan or process records while holding
@@ -56,34 +62,71 @@ pub struct Server {
 pub struct Shared {
     /// Replaced as a whole after each change.
     pub world: Arc<World>,
-    /// The ids and results of the latest commands, by their offsets.
-    pub results: BTreeMap<i64, (String, Result<Applied, String>)>,
+    /// Replaced together with the world.
+    pub owners: Arc<Owners>,
+    /// The latest commands, by their offsets.
+    pub results: BTreeMap<i64, Outcome>,
     pub runners: BTreeMap<String, Runner>,
     /// Queries of clients; `true` ends one.
     pub transient: BTreeMap<String, Arc<AtomicBool>>,
 }
 
+/// A command that was applied.
+pub struct Outcome {
+    pub id: String,
+    /// Its user, as stored.
+    pub owner: Option<String>,
+    pub result: Result<Applied, String>,
+}
+
 impl Server {
-    pub fn new(options: Options, state_dir: PathBuf) -> Server {
+    pub fn new(brokers: Option<Arc<dyn Brokers>>, options: Options, state_dir: PathBuf) -> Server {
         let means = Means {
             registry: Registry::new(options.clone()),
             budget: Budget::of_clients(),
             state: Arc::new(StateDir::new(state_dir)),
             log: Some(Log::start(options.clone())),
             options,
+            account: None,
         };
         Server {
+            original: None,
+            brokers,
             tables: Arc::default(),
             schemas: tokio::sync::Mutex::new(Schemas::new(&means.registry)),
             means,
             cluster: OnceCell::new(),
             producer: OnceCell::new(),
-            shared: Mutex::default(),
+            shared: Arc::default(),
             sockets: Arc::new(Semaphore::new(READERS_MAX)),
             applied: watch::channel(0).0,
-            begun: Notify::new(),
-            thinkers: Semaphore::new(THINKERS_MAX),
+            begun: Arc::default(),
+            thinkers: Arc::new(Semaphore::new(THINKERS_MAX)),
         }
+    }
+
+    /// The same server with the rights of a user: its connections, its schemas and its world are that user's.
+    pub fn for_account(self: &Arc<Self>, account: Account) -> Server {
+        let means = self.means.for_account(account, None);
+        Server {
+            original: Some(Arc::clone(self)),
+            brokers: self.brokers.clone(),
+            schemas: tokio::sync::Mutex::new(Schemas::new(&means.registry)),
+            means,
+            cluster: OnceCell::new(),
+            producer: OnceCell::new(),
+            shared: Arc::clone(&self.shared),
+            tables: Arc::clone(&self.tables),
+            sockets: Arc::clone(&self.sockets),
+            applied: self.applied.clone(),
+            begun: Arc::clone(&self.begun),
+            thinkers: Arc::clone(&self.thinkers),
+        }
+    }
+
+    /// The server with its own rights, for its own topics.
+    pub fn itself(&self) -> &Server {
+        self.original.as_deref().unwrap_or(self)
     }
 
     pub async fn cluster(&self) -> Result<Cluster, Failure> {
@@ -95,6 +138,7 @@ impl Server {
 
     /// Writes a row for a client.
     pub async fn insert(&self, source: &Source, mut written: Written) -> Result<(), Failure> {
+        self.require(Operation::Write, &source.topic)?;
         if source.key_format.kind.has_schema() || source.value_format.kind.has_schema() {
             let mut schemas = self.schemas.lock().await;
             written = schemas.inserted(source, written).await?;
@@ -128,9 +172,24 @@ impl Server {
         self.shared.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A snapshot of the current world. Using it holds no lock.
+    /// A snapshot of the current world, as far as the user may see it. Using it holds no lock.
     pub fn world(&self) -> Arc<World> {
-        Arc::clone(&self.shared().world)
+        let (world, owners) = self.whole_world();
+        match &self.means.account {
+            Some(account) => Arc::new(rights::seen_by(account, &world, &owners)),
+            None => world,
+        }
+    }
+
+    pub fn whole_world(&self) -> (Arc<World>, Arc<Owners>) {
+        let shared = self.shared();
+        (Arc::clone(&shared.world), Arc::clone(&shared.owners))
+    }
+
+    /// Checks a right of the user to a topic.
+    pub fn require(&self, operation: Operation, topic: &str) -> Result<(), String> {
+        let mut account = self.means.account.iter();
+        account.try_for_each(|account| rights::require(account, operation, topic))
     }
 
     /// The state of a query in ksqlDB's words, and this node's part in it.

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use klamm_client::admin::{Target, TimeSpec};
 use klamm_client::consumer::{Consumer, Start};
 use klamm_client::{Admin, Cluster};
+use klamm_http::acl::Operation;
 use klamm_protocol::Str;
 use serde::Serialize;
 use tokio::sync::{mpsc, oneshot};
@@ -108,8 +109,17 @@ impl Server {
     /// Runs a query in its own thread.
     ///
     /// # Errors
-    /// If too many are running.
+    /// If too many are running, or the user may not read a source.
     pub fn start_reading(&self, plan: Plan, extent: Extent) -> Result<Started, Refused> {
+        // The copy of a table answers without a Fetch, which the brokers would refuse.
+        for source in Topology::new(&plan.root)
+            .inputs
+            .iter()
+            .filter_map(|input| input.from.source())
+        {
+            let allowed = self.require(Operation::Read, &source.topic);
+            allowed.map_err(|denial| Refused::generic(40300, denial))?;
+        }
         let (id, ended) = self.admit()?;
         let (sender, rows) = mpsc::channel(256);
         let (teller, tally) = oneshot::channel();

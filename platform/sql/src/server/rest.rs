@@ -9,17 +9,19 @@ use std::task::{Context, Poll};
 
 use axum::Router;
 use axum::body::{Body, Bytes};
-use axum::extract::{self, Path, Request, State};
+use axum::extract::{self, FromRequestParts, Path, Request};
+use axum::http::request::Parts;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::{get, post};
 use http_body::Frame;
+use klamm_http::Account;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 
 use super::entities::{Refused, row_json, row_message};
 use super::failure::Failure;
-use super::node::{READERS_MAX, Server};
+use super::node::{Outcome, READERS_MAX, Server};
 use super::reading::{Extent, Started};
 use super::statements::Session;
 use super::surroundings::now_ms;
@@ -27,6 +29,7 @@ use super::websocket::{self, Feed};
 use crate::language::{Emit, Query, Statement};
 use crate::plan::{self, Purpose};
 use crate::settings::check_request_property;
+use crate::world::World;
 
 const JSON: &str = "application/json";
 const LINES: &str = "application/vnd.ksqlapi.delimited.v1";
@@ -75,9 +78,21 @@ fn told(body: &Value) -> Response {
     ([(header::CONTENT_TYPE, JSON)], body.to_string()).into_response()
 }
 
-type Shared = State<Arc<Server>>;
+/// The server with the rights of a request's user.
+struct Shared(Arc<Server>);
 
-async fn info(State(server): Shared) -> Result<Response, Refused> {
+impl FromRequestParts<Arc<Server>> for Shared {
+    type Rejection = Infallible;
+
+    async fn from_request_parts(head: &mut Parts, server: &Arc<Server>) -> Result<Shared, Infallible> {
+        Ok(Shared(match head.extensions.get::<Account>() {
+            Some(account) => Arc::new(server.for_account(account.clone())),
+            None => Arc::clone(server),
+        }))
+    }
+}
+
+async fn info(Shared(server): Shared) -> Result<Response, Refused> {
     let cluster = server
         .cluster()
         .await
@@ -92,7 +107,7 @@ async fn info(State(server): Shared) -> Result<Response, Refused> {
     }})))
 }
 
-async fn healthcheck(State(server): Shared) -> Response {
+async fn healthcheck(Shared(server): Shared) -> Response {
     let healthy = match server.cluster().await {
         Ok(cluster) => klamm_client::Admin::new(cluster).describe_cluster().await.is_ok(),
         Err(_) => false,
@@ -144,7 +159,7 @@ async fn request(server: &Server, body: &[u8]) -> Result<(String, Session), Refu
     Ok((text, session))
 }
 
-async fn ksql(State(server): Shared, body: Bytes) -> Result<Response, Refused> {
+async fn ksql(Shared(server): Shared, body: Bytes) -> Result<Response, Refused> {
     let (text, mut session) = request(&server, &body).await?;
     let answers = server.run(&text, &mut session).await?;
     Ok(([(header::CONTENT_TYPE, JSON)], answers).into_response())
@@ -272,7 +287,7 @@ impl http_body::Body for Lines {
     }
 }
 
-async fn query(State(server): Shared, body: Bytes) -> Result<Response, Refused> {
+async fn query(Shared(server): Shared, body: Bytes) -> Result<Response, Refused> {
     let (text, mut session) = request(&server, &body).await?;
     if let Some(lines) = server.print(&text, &session).await? {
         return Ok(Body::new(Lines(lines)).into_response());
@@ -315,7 +330,7 @@ fn failed(error: &str) -> Value {
     json!({ "@type": "generic_error", "error_code": 50000, "message": error })
 }
 
-async fn query_stream(State(server): Shared, headers: HeaderMap, body: Bytes) -> Result<Response, Refused> {
+async fn query_stream(Shared(server): Shared, headers: HeaderMap, body: Bytes) -> Result<Response, Refused> {
     let (text, mut session) = request(&server, &body).await?;
     // ksqlDB's clients expect nothing but rows here.
     let has_tombstones = session.asks_for_tombstones && !wants_json(&headers);
@@ -352,7 +367,7 @@ async fn query_stream(State(server): Shared, headers: HeaderMap, body: Bytes) ->
 
 /// `/ws/query?request=`, with the JSON that `/query` takes as its body.
 async fn socket_query(
-    State(server): Shared,
+    Shared(server): Shared,
     extract::Query(parameters): extract::Query<BTreeMap<String, String>>,
     handshake: Request,
 ) -> Result<Response, Refused> {
@@ -386,28 +401,34 @@ async fn socket_query(
     Ok(answer)
 }
 
-async fn statuses(State(server): Shared) -> Response {
+async fn statuses(Shared(server): Shared) -> Response {
     let shared = server.shared();
     let all = shared
         .results
         .values()
-        .map(|(id, result)| (id, if result.is_ok() { "SUCCESS" } else { "ERROR" }));
+        .filter(|outcome| server.shows(outcome))
+        .map(|Outcome { id, result, .. }| (id, if result.is_ok() { "SUCCESS" } else { "ERROR" }));
     told(&json!({ "commandStatuses": all.collect::<BTreeMap<_, _>>() }))
 }
 
-async fn status(State(server): Shared, Path(command): Path<String>) -> Result<Response, Refused> {
+async fn status(Shared(server): Shared, Path(command): Path<String>) -> Result<Response, Refused> {
     // ksqlDB has the names of streams and tables in back-quotes there.
     let command = command.replace('`', "");
-    match server.shared().results.values().rfind(|(id, _)| *id == command) {
-        Some((_, Ok(applied))) => Ok(told(
+    let shared = server.shared();
+    let found = shared
+        .results
+        .values()
+        .rfind(|outcome| outcome.id == command && server.shows(outcome));
+    match found.map(|outcome| &outcome.result) {
+        Some(Ok(applied)) => Ok(told(
             &json!({ "status": "SUCCESS", "message": applied.message, "queryId": applied.started }),
         )),
-        Some((_, Err(error))) => Ok(told(&json!({ "status": "ERROR", "message": error }))),
+        Some(Err(error)) => Ok(told(&json!({ "status": "ERROR", "message": error }))),
         None => Err(Refused::generic(40400, "Command not found")),
     }
 }
 
-async fn close_query(State(server): Shared, body: Bytes) -> Result<Response, Refused> {
+async fn close_query(Shared(server): Shared, body: Bytes) -> Result<Response, Refused> {
     let body: Value = serde_json::from_slice(&body).unwrap_or_default();
     let id = body["queryId"].as_str().unwrap_or_default();
     match server.shared().transient.remove(id) {
@@ -426,7 +447,11 @@ fn wants_json(headers: &HeaderMap) -> bool {
 }
 
 /// The first line names the stream; every further line is a row.
-async fn inserts_stream(State(server): Shared, headers: HeaderMap, body: Bytes) -> Result<Response, Refused> {
+async fn inserts_stream(
+    Shared(server): Shared,
+    headers: HeaderMap,
+    body: Bytes,
+) -> Result<Response, Refused> {
     let mut lines = body
         .split(|byte| *byte == b'\n')
         .filter(|line| !line.trim_ascii().is_empty());
@@ -438,9 +463,9 @@ async fn inserts_stream(State(server): Shared, headers: HeaderMap, body: Bytes) 
         Some(name) => name.to_owned(),
         None => target.to_uppercase(),
     };
-    let mut answers = Vec::new();
+    let (world, mut answers) = (server.world(), Vec::new());
     for (number, line) in lines.enumerate() {
-        let answer = match server.insert_line(&target, line).await {
+        let answer = match server.insert_line(&world, &target, line).await {
             Ok(()) => json!({ "status": "ok", "seq": number }),
             Err(failure) => {
                 json!({ "status": "error", "seq": number, "error_code": 50000, "message": failure.to_string() })
@@ -456,12 +481,17 @@ async fn inserts_stream(State(server): Shared, headers: HeaderMap, body: Bytes) 
 }
 
 impl Server {
-    async fn insert_line(&self, target: &str, line: &[u8]) -> Result<(), Failure> {
-        let (source, row) = {
-            let world = self.world();
-            let row = crate::insert::line(&world.catalog, target, line, now_ms())?;
-            (world.source(target)?.clone(), row)
-        };
-        self.insert(&source, row).await
+    async fn insert_line(&self, world: &World, target: &str, line: &[u8]) -> Result<(), Failure> {
+        let row = crate::insert::line(&world.catalog, target, line, now_ms())?;
+        self.insert(world.source(target)?, row).await
+    }
+
+    /// Users see the results of their own commands.
+    fn shows(&self, outcome: &Outcome) -> bool {
+        let is_own = |account: &Account| outcome.owner.as_deref().is_some_and(|owner| account.is(owner));
+        self.means
+            .account
+            .iter()
+            .all(|account| account.is_super() || is_own(account))
     }
 }

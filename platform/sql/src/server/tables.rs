@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use klamm_client::admin::TimeSpec;
 use klamm_client::consumer::{Consumer, Start};
 use klamm_client::{Admin, Cluster, Error};
+use klamm_http::Account;
 use klamm_protocol::Str;
 use klamm_protocol::messages::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
 use tokio::sync::{mpsc, oneshot};
@@ -64,19 +65,24 @@ struct Handle {
     used: Instant,
 }
 
-/// By the name of the table. Each query has one request at a time, which bounds the channels.
+/// By the name of the table, and the user whose rights and quotas the copy has. Each query has one request at a time, which bounds the channels.
 #[derive(Default)]
-pub struct Tables(Mutex<BTreeMap<String, Handle>>);
+pub struct Tables(Mutex<BTreeMap<Key, Handle>>);
+
+type Key = (String, Option<String>);
 
 impl Tables {
-    fn all(&self) -> MutexGuard<'_, BTreeMap<String, Handle>> {
+    fn all(&self) -> MutexGuard<'_, BTreeMap<Key, Handle>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Ends the copies of tables that were dropped or changed.
     pub fn retain(&self, catalog: &Catalog) {
-        self.all()
-            .retain(|name, handle| catalog.get(name) == Some(&handle.source));
+        self.all().retain(|(name, _), handle| {
+            catalog
+                .get(name)
+                .is_some_and(|source| is_same(source, &handle.source))
+        });
     }
 
     /// The first rows in these spans.
@@ -105,30 +111,40 @@ impl Tables {
 
     fn send(&self, means: &Means, source: &Source, request: Request) -> std::io::Result<()> {
         let mut all = self.all();
-        let known = all.remove(&source.name);
-        let mut handle = match known.filter(|handle| handle.source == *source && !handle.requests.is_closed())
-        {
-            Some(handle) => handle,
-            None => {
-                let (requests, waiting) = mpsc::unbounded_channel();
-                let (means, table) = (means.clone(), source.clone());
-                apart("sql-table", async move || run(&means, &table, waiting).await)?;
-                Handle {
-                    source: source.clone(),
-                    requests,
-                    used: Instant::now(),
+        let key = (source.name.clone(), means.account.as_ref().map(Account::stored));
+        let known = all.remove(&key);
+        let mut handle =
+            match known.filter(|handle| is_same(&handle.source, source) && !handle.requests.is_closed()) {
+                Some(handle) => handle,
+                None => {
+                    let (requests, waiting) = mpsc::unbounded_channel();
+                    let (means, table) = (means.clone(), source.clone());
+                    apart("sql-table", async move || run(&means, &table, waiting).await)?;
+                    Handle {
+                        source: source.clone(),
+                        requests,
+                        used: Instant::now(),
+                    }
                 }
-            }
-        };
+            };
         handle.used = Instant::now();
         // If the copy has ended, the request is dropped, and repeated.
         let _ = handle.requests.send(request);
-        all.insert(source.name.clone(), handle);
+        all.insert(key, handle);
         if all.len() > COPIES_MAX {
             let oldest = all.values().map(|handle| handle.used).min();
             all.retain(|_, handle| Some(handle.used) != oldest);
         }
         Ok(())
+    }
+}
+
+/// A user may not see the statement of a table.
+fn is_same(one: &Source, other: &Source) -> bool {
+    let statement = one.statement.clone();
+    *one == Source {
+        statement,
+        ..other.clone()
     }
 }
 

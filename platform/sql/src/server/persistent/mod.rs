@@ -14,6 +14,7 @@ mod worker;
 
 use std::time::Duration;
 
+use klamm_http::acl::Operation;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
@@ -22,6 +23,8 @@ pub use self::outlet::RECORD_BYTES_MAX;
 use self::worker::{ENDING, Worker};
 use super::failure::Failure;
 use super::means::Means;
+use super::rights;
+use crate::engine::Topology;
 use crate::world::Query;
 
 /// The pause before a failed query is restarted.
@@ -48,6 +51,19 @@ pub async fn run(
     }
 }
 
+/// Refuses to start while the owner lacks a right. The query's rights to its own topics do not count here.
+fn check_owner(means: &Means, query: &Query) -> Result<(), Failure> {
+    let Some(owner) = &means.account else {
+        return Ok(());
+    };
+    let topology = Topology::new(&query.plan.root);
+    let sources = topology.inputs.iter().filter_map(|input| input.from.source());
+    let read = sources.map(|source| (Operation::Read, &source.topic));
+    read.chain([(Operation::Write, &query.sink.topic)])
+        .try_for_each(|(operation, topic)| rights::require(owner, operation, topic))
+        .map_err(Failure::Away)
+}
+
 /// Restarts the query when a broker or the disk fails. After an error of the query itself, a restart is useless:
 /// waits until it is stopped.
 async fn go_on(
@@ -58,11 +74,14 @@ async fn go_on(
     health: &watch::Sender<Health>,
 ) {
     while !*stop.borrow() {
-        let ended = match Worker::start(means, query, thread, health).await {
-            Ok(worker) => worker.run(&mut stop).await,
-            Err(failure) => Err(failure),
+        let work = async {
+            check_owner(means, query)?;
+            Worker::start(means, query, thread, health)
+                .await?
+                .run(&mut stop)
+                .await
         };
-        let Err(failure) = ended else { return };
+        let Err(failure) = work.await else { return };
         health.send_modify(|health| {
             health.failure = Some(failure.to_string());
             health.tasks.clear();

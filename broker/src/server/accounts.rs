@@ -1,0 +1,111 @@
+//! [`Logins`]: checks the credentials that clients show to the HTTP ports, as the listeners for clients would.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use klamm_security::Identity;
+use klamm_security::sasl::{Mechanism, ScramCredential};
+use klamm_security::tls::ClientAuth;
+
+use super::closing::{Ending, RemoteEnd};
+use super::driver::Driver;
+use super::login::{failed_login_delay, with_judge};
+use crate::config::{SaslConfig, SecurityConfig};
+use crate::login::{Judge, LoginFailure};
+
+/// Kafka's default number of iterations, which a missing user costs too.
+const USUAL_ITERATIONS: u32 = 4096;
+
+/// The users of a running broker. Asking takes no lock of the core.
+#[derive(Clone)]
+pub struct Logins {
+    pub(super) driver: Arc<Driver>,
+    /// The listeners for clients.
+    pub(super) listeners: Arc<[String]>,
+}
+
+/// Whether a listener accepts no client without a certificate.
+pub(super) fn wants_certificate(security: &SecurityConfig, listener: &str) -> bool {
+    let tls = security.tls.get(listener);
+    tls.is_some_and(|tls| tls.client_auth == ClientAuth::Required)
+}
+
+impl Logins {
+    /// Whether a listener for clients has logins or certificates, or there is an authorizer.
+    pub fn exist(&self) -> bool {
+        let config = self.driver.config();
+        let has_sasl = |name: &String| config.security.sasl.contains_key(name);
+        config.security.authorizer.is_some()
+            || self.listeners.iter().any(has_sasl)
+            || self.take_certificates()
+    }
+
+    fn take_certificates(&self) -> bool {
+        let config = self.driver.config();
+        self.listeners.iter().any(|name| {
+            let tls = config.security.tls.get(name);
+            tls.is_some_and(|tls| tls.client_auth != ClientAuth::None)
+                && !config.security.sasl.contains_key(name)
+        })
+    }
+
+    /// The first user that `check` finds at a listener where a login alone is enough.
+    fn find(&self, check: impl Fn(&SaslConfig, &Judge<'_>) -> Option<Identity>) -> Option<Identity> {
+        let config = self.driver.config();
+        self.listeners.iter().find_map(|name| {
+            let sasl = config.security.sasl.get(name);
+            let sasl = sasl.filter(|_| !wants_certificate(&config.security, name))?;
+            with_judge(&self.driver, name, |judge| check(sasl, judge))
+        })
+    }
+
+    /// The user of PLAIN or SCRAM with this password. Computes for some milliseconds, also for a missing user.
+    pub fn by_password(&self, name: &str, password: &str) -> Option<Identity> {
+        self.find(|sasl, judge| {
+            let is_right = sasl.mechanisms.iter().any(|mechanism| match *mechanism {
+                Mechanism::Plain => !password.is_empty() && judge.accounts.has_password(name, password),
+                Mechanism::Scram(hash) => match judge.accounts.scram(hash, name) {
+                    Some(credential) => credential.is_for(hash, password),
+                    None => {
+                        std::hint::black_box(ScramCredential::new(hash, password, &[0], USUAL_ITERATIONS));
+                        false
+                    }
+                },
+                Mechanism::OAuthBearer => false,
+            });
+            is_right.then(|| Identity::user(name))
+        })
+    }
+
+    /// The user of an identity provider's token. Anybody can make an unsigned token, so those do not count.
+    pub fn by_token(&self, token: &str) -> Option<Identity> {
+        self.find(|sasl, judge| {
+            let is_signed = sasl.oauth.as_ref().is_some_and(|oauth| oauth.jwks_url.is_some());
+            if !is_signed || !sasl.mechanisms.contains(&Mechanism::OAuthBearer) {
+                return None;
+            }
+            let claims = judge.accounts.check_jwt(token).ok()?;
+            Some(Identity::member(&claims.principal, &claims.groups))
+        })
+    }
+
+    /// The user of a verified certificate with this distinguished name, if a listener knows users by certificates.
+    pub fn by_certificate(&self, name: &str) -> Option<Identity> {
+        let user = self.driver.config().security.certificate_names.apply(name)?;
+        self.take_certificates().then(|| Identity::user(&user))
+    }
+
+    /// Logs a failed login, and delays its answer.
+    pub async fn refuse(&self, address: SocketAddr, mechanism: Mechanism, user: Option<String>) {
+        let ending = Ending::Login(LoginFailure::Refused {
+            mechanism,
+            user,
+            reason: "no listener accepts what was sent to an HTTP port".into(),
+        });
+        let software = None;
+        self.driver
+            .endings
+            .note(&RemoteEnd { address, software }, &ending);
+        tokio::time::sleep(failed_login_delay(&self.driver)).await;
+    }
+}

@@ -1,0 +1,95 @@
+//! [`Users`]: the users and access rules of the broker in this process, for the HTTP ports.
+
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+
+use klamm_broker::server::{Logins, Pipe, Rights, Server};
+use klamm_client::Options;
+use klamm_http::{Brokers, Credential, LoggingIn, Resource};
+use klamm_protocol::Str;
+use klamm_security::Identity;
+use klamm_security::acl::Operation;
+use klamm_security::sasl::Mechanism;
+use tokio::sync::Semaphore;
+
+use super::inside::Inside;
+
+/// How many passwords are checked at once. Each takes a thread for some milliseconds, also a wrong one.
+const CHECKS_MAX: usize = 2;
+
+pub struct Users {
+    logins: Logins,
+    rights: Rights,
+    pipe: Pipe,
+    checks: Arc<Semaphore>,
+}
+
+impl Users {
+    pub fn of(server: &Server) -> Users {
+        Users {
+            logins: server.logins(),
+            rights: server.rights(),
+            pipe: server.pipe(),
+            checks: Arc::new(Semaphore::new(CHECKS_MAX)),
+        }
+    }
+
+    async fn by_password(&self, name: String, password: klamm_security::Secret) -> Option<Identity> {
+        let (turn, logins) = (
+            Arc::clone(&self.checks).acquire_owned().await,
+            self.logins.clone(),
+        );
+        let check = move || {
+            let _turn = turn;
+            logins.by_password(&name, password.reveal())
+        };
+        tokio::task::spawn_blocking(check).await.ok()?
+    }
+}
+
+impl Brokers for Users {
+    fn log_in(&self, credential: Credential, from: SocketAddr) -> LoggingIn<'_> {
+        Box::pin(async move {
+            let (identity, mechanism, name) = match credential {
+                Credential::Certificate(name) => return self.logins.by_certificate(&name),
+                Credential::Token(token) => {
+                    (self.logins.by_token(token.reveal()), Mechanism::OAuthBearer, None)
+                }
+                Credential::Password(name, password) => {
+                    let logged = format!("{name:.100}");
+                    (
+                        self.by_password(name, password).await,
+                        Mechanism::Plain,
+                        Some(logged),
+                    )
+                }
+            };
+            if identity.is_none() {
+                self.logins.refuse(from, mechanism, name).await;
+            }
+            identity
+        })
+    }
+
+    fn allow(&self, user: &Identity, from: IpAddr, operation: Operation, resource: Resource<'_>) -> bool {
+        self.rights.permit(user, from, operation, resource)
+    }
+
+    fn name(&self, user: &Identity, from: IpAddr, operation: Operation, resource: Resource<'_>) -> bool {
+        self.rights.name(user, from, operation, resource)
+    }
+
+    fn is_super(&self, user: &Identity) -> bool {
+        self.rights.is_super(user)
+    }
+
+    fn options(&self, user: Identity, from: IpAddr, client_id: &'static str) -> Options {
+        let of_user = self.pipe.acting_for(user).for_client_at(from);
+        Options {
+            bootstrap: self.pipe.address(),
+            client_id: Str::from_static(client_id),
+            dial: Arc::new(Inside::for_user(of_user, self.pipe.clone())),
+            ..Default::default()
+        }
+    }
+}

@@ -1,0 +1,255 @@
+//! [`Account`]: a user of the brokers at an HTTP port, and [`Brokers`], which knows such users.
+//!
+//! A part does an account's work over connections with that user's rights and quotas, so the brokers decide. It checks
+//! rights itself only for what it holds in memory. It stores an account as the owner of lasting work, without any
+//! credential.
+
+use std::fmt;
+use std::net::{IpAddr, SocketAddr};
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use axum::http::{HeaderValue, StatusCode};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use klamm_client::Options;
+use klamm_security::acl::{Operation, PatternType, ResourceType};
+use klamm_security::{Identity, Secret};
+use serde_json::{Value, json};
+
+/// Denials that are logged in one second; further ones are only counted.
+const DENIALS_PER_SECOND: u32 = 50;
+
+/// A resource by its type and name.
+pub type Resource<'a> = (ResourceType, &'a str);
+
+/// What a client shows to prove who it is.
+#[derive(Clone, Debug)]
+pub enum Credential {
+    /// A name and a password (RFC 7617).
+    Password(String, Secret),
+    /// A bearer token (RFC 6750).
+    Token(Secret),
+    /// The distinguished name in a certificate that the listener has verified.
+    Certificate(Arc<str>),
+}
+
+impl Credential {
+    /// Reads an `Authorization` header.
+    pub(crate) fn of(header: &HeaderValue) -> Option<Credential> {
+        let (scheme, token) = header.to_str().ok()?.split_once(' ')?;
+        match scheme.to_ascii_lowercase().as_str() {
+            "bearer" => Some(Credential::Token(Secret::new(token.trim()))),
+            "basic" => {
+                let decoded = String::from_utf8(STANDARD.decode(token.trim()).ok()?).ok()?;
+                let (name, password) = decoded.split_once(':')?;
+                Some(Credential::Password(name.to_owned(), Secret::new(password)))
+            }
+            _ => None,
+        }
+    }
+}
+
+/// A login while it is being checked.
+pub type LoggingIn<'a> = Pin<Box<dyn Future<Output = Option<Identity>> + Send + 'a>>;
+
+/// The users and access rules of the broker in this process.
+pub trait Brokers: Send + Sync {
+    /// The user with this credential.
+    fn log_in(&self, credential: Credential, from: SocketAddr) -> LoggingIn<'_>;
+
+    /// Whether a user may do this. Without an authorizer, every user may do everything.
+    fn allow(&self, user: &Identity, from: IpAddr, operation: Operation, resource: Resource<'_>) -> bool;
+
+    /// Whether a rule gives a user exactly this right. Without an authorizer, none does.
+    fn name(&self, user: &Identity, from: IpAddr, operation: Operation, resource: Resource<'_>) -> bool;
+
+    /// Whether this is a super user. Without an authorizer, there is none.
+    fn is_super(&self, user: &Identity) -> bool;
+
+    /// How to reach all brokers as this user.
+    fn options(&self, user: Identity, from: IpAddr, client_id: &'static str) -> Options;
+}
+
+/// A user of the brokers; a request extension for handlers.
+#[derive(Clone)]
+pub struct Account {
+    identity: Identity,
+    from: IpAddr,
+    brokers: Arc<dyn Brokers>,
+}
+
+impl fmt::Debug for Account {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Account({} at {})", self.identity, self.from)
+    }
+}
+
+impl Account {
+    /// A user whose login was checked, at the address that access rules may name.
+    pub fn new(brokers: &Arc<dyn Brokers>, identity: Identity, from: IpAddr) -> Account {
+        Account {
+            identity,
+            from,
+            brokers: Arc::clone(brokers),
+        }
+    }
+
+    /// The form in which an owner is stored: `{"principals":["User:ann","Group:ops"],"host":"10.0.0.1"}`.
+    pub fn stored(&self) -> String {
+        let principals: Vec<&str> = self.identity.principals().iter().map(|one| &**one).collect();
+        json!({ "principals": principals, "host": self.from.to_string() }).to_string()
+    }
+
+    /// The account of a stored owner.
+    ///
+    /// # Errors
+    /// If it cannot be read, or this process has no broker. Its work must not run then.
+    pub fn restore(brokers: Option<&Arc<dyn Brokers>>, stored: &str) -> Result<Account, String> {
+        let (identity, from) = parse(stored).ok_or("its owner cannot be read")?;
+        let brokers =
+            brokers.ok_or_else(|| format!("only a broker's own process can act as its owner {identity}"))?;
+        Ok(Account::new(brokers, identity, from))
+    }
+
+    /// Whether a stored owner is this user, from any address and with any groups.
+    pub fn is(&self, stored: &str) -> bool {
+        parse(stored).is_some_and(|(identity, _)| identity.principal() == self.identity.principal())
+    }
+
+    /// The user.
+    pub fn identity(&self) -> &Identity {
+        &self.identity
+    }
+
+    /// See [`Brokers::is_super`].
+    pub fn is_super(&self) -> bool {
+        self.brokers.is_super(&self.identity)
+    }
+
+    /// Whether the user may do this now. Nothing is logged.
+    pub fn may(&self, operation: Operation, resource: Resource<'_>) -> bool {
+        self.brokers.allow(&self.identity, self.from, operation, resource)
+    }
+
+    /// The same for a right that only super users have without a rule that names it.
+    pub fn may_by_name(&self, operation: Operation, resource: Resource<'_>) -> bool {
+        self.is_super() || self.brokers.name(&self.identity, self.from, operation, resource)
+    }
+
+    /// Checks a right for a kind of request.
+    ///
+    /// # Errors
+    /// That of [`Account::deny`].
+    pub fn require(&self, request: &str, operation: Operation, resource: Resource<'_>) -> Result<(), String> {
+        match self.may(operation, resource) {
+            true => Ok(()),
+            false => Err(self.deny(request, operation, resource)),
+        }
+    }
+
+    /// Writes a missing right to the audit log, and returns a sentence that names it.
+    pub fn deny(&self, request: &str, operation: Operation, (kind, name): Resource<'_>) -> String {
+        if let Some(left_out) = may_log_denial() {
+            tracing::info!(
+                target: "kafka.authorizer.logger",
+                principal = &**self.identity.principal(),
+                host = %self.from,
+                operation = operation.name(),
+                resource = kind.name(),
+                name = format!("{name:.250}"),
+                request,
+                left_out,
+                "denied: the principal lacks this right"
+            );
+        }
+        format!("{} lacks the right {operation} on {kind} {name}", self.identity)
+    }
+
+    /// Writes a change to the audit log, with the status of its answer.
+    pub fn audit(&self, request: &str, what: &str, status: StatusCode) {
+        let (result, message) = match status.as_u16() {
+            ..400 => ("NONE", "changed"),
+            400..500 => (status.as_str(), "not changed"),
+            _ => (status.as_str(), "perhaps changed"),
+        };
+        tracing::info!(
+            target: "klamm.audit",
+            principal = &**self.identity.principal(),
+            host = %self.from,
+            request,
+            what = format!("{what:.250}"),
+            result,
+            "{message}"
+        );
+    }
+
+    /// How to reach the brokers as this user, with further rights to the resources of one query or connector.
+    pub fn options(
+        &self,
+        client_id: &'static str,
+        own: &[(Operation, (ResourceType, PatternType, &str))],
+    ) -> Options {
+        let grant = |identity: Identity, &(operation, resource)| identity.granted(operation, resource);
+        let identity = own.iter().fold(self.identity.clone(), grant);
+        self.brokers.options(identity, self.from, client_id)
+    }
+}
+
+fn parse(stored: &str) -> Option<(Identity, IpAddr)> {
+    let stored: Value = serde_json::from_str(stored).ok()?;
+    let principals = stored["principals"].as_array()?.iter();
+    let principals: Vec<Arc<str>> = principals
+        .map(|one| one.as_str().map(Arc::from))
+        .collect::<Option<_>>()?;
+    let (user, groups) = principals.split_first()?;
+    if !user.starts_with("User:") || !groups.iter().all(|group| group.starts_with("Group:")) {
+        return None;
+    }
+    Some((
+        Identity::of_principals(principals),
+        stored["host"].as_str()?.parse().ok()?,
+    ))
+}
+
+/// How many denials were left out before this one; `None` if this one is left out too.
+fn may_log_denial() -> Option<u64> {
+    static SECOND: Mutex<Option<(Instant, u32, u64)>> = Mutex::new(None);
+    let mut second = SECOND.lock().unwrap_or_else(PoisonError::into_inner);
+    let (began, lines, left_out) = second.get_or_insert((Instant::now(), 0, 0));
+    if began.elapsed() >= Duration::from_secs(1) {
+        (*began, *lines) = (Instant::now(), 0);
+    }
+    if *lines == DENIALS_PER_SECOND {
+        *left_out += 1;
+        return None;
+    }
+    *lines += 1;
+    Some(std::mem::take(left_out))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stored_owner_is_a_user_with_groups_and_nothing_more() {
+        let read = |principals: &str| parse(&format!(r#"{{"principals":[{principals}],"host":"::1"}}"#));
+        let ann = Identity::member("ann", &["ops".to_owned()]);
+        assert_eq!(
+            read(r#""User:ann","Group:ops""#),
+            Some((ann, "::1".parse().unwrap()))
+        );
+        for wrong in [
+            "",
+            r#""Service:klamm""#,
+            r#""User:ann","Grant:ALL:TOPIC:PREFIXED:""#,
+            "1",
+        ] {
+            assert_eq!(read(wrong), None, "{wrong}");
+        }
+        let stored = r#"{"principals":["User:ann"],"host":"::1"}"#;
+        assert!(Account::restore(None, stored).unwrap_err().contains("User:ann"));
+    }
+}

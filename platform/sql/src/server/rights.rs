@@ -1,0 +1,177 @@
+//! What a user of the brokers may see and change in the world that all users share.
+//!
+//! The brokers decide about topics and records, since each user has connections of their own. This module covers what
+//! the server knows without asking them.
+//!
+//! | to | right |
+//! |---|---|
+//! | see a stream or table | DESCRIBE of its topic |
+//! | see a query | being its owner, or READ of its sources and DESCRIBE of its sink |
+//! | start a query | READ of its sources, WRITE of its sink |
+//! | replace, alter, drop, pause or terminate | being the owner, or ALTER of the topic or sink |
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use klamm_http::Account;
+use klamm_http::acl::{Operation, ResourceType};
+
+use crate::catalog::Source;
+use crate::language::{Parsed, Statement};
+use crate::settings::Settings;
+use crate::world::{Applied, Query, World};
+
+/// The name of SQL's requests in the audit log.
+pub const REQUEST: &str = "SQL";
+
+/// The users whose commands made the world, as stored. What the server's own rights made has no entry.
+#[derive(Clone, Debug, Default)]
+pub struct Owners {
+    sources: BTreeMap<String, String>,
+    queries: BTreeMap<String, String>,
+    /// The topics that a stream or table was selected from. Its statement tells about them.
+    origins: BTreeMap<String, Vec<String>>,
+}
+
+impl Owners {
+    /// Notes the owner of a statement that was applied to `world`.
+    pub fn note(&mut self, world: &World, statement: &Statement, applied: &Applied, owner: Option<&str>) {
+        let set = |owners: &mut BTreeMap<String, String>, name: &str| match owner {
+            Some(owner) => owners.insert(name.to_owned(), owner.to_owned()),
+            None => owners.remove(name),
+        };
+        let started = applied.started.as_ref().and_then(|id| world.queries.get(id));
+        if let Some(query) = started {
+            set(&mut self.queries, &query.id);
+        }
+        for id in &applied.terminated {
+            self.queries.remove(id);
+        }
+        let Some(name) = source_of(statement) else { return };
+        // Without a topic, the statement has created nothing.
+        if applied.topic.is_some() {
+            set(&mut self.sources, name);
+            let origins = started.into_iter().flat_map(|query| inputs(world, query));
+            self.origins
+                .insert(name.to_owned(), origins.map(str::to_owned).collect());
+        } else if world.catalog.get(name).is_none() {
+            self.sources.remove(name);
+            self.origins.remove(name);
+        }
+    }
+
+    pub fn of_query(&self, id: &str) -> Option<&str> {
+        self.queries.get(id).map(String::as_str)
+    }
+}
+
+/// The stream or table that a statement creates, changes or drops.
+fn source_of(statement: &Statement) -> Option<&str> {
+    match statement {
+        Statement::Create(create) => Some(&create.name),
+        Statement::CreateAs(create) => Some(&create.name),
+        Statement::Drop { name, .. } | Statement::AlterSource { name, .. } => Some(name),
+        _ => None,
+    }
+}
+
+/// The topics of a query's sources.
+pub fn inputs<'a>(world: &'a World, query: &'a Query) -> impl Iterator<Item = &'a str> {
+    let sources = query
+        .plan
+        .sources
+        .iter()
+        .filter_map(|name| world.catalog.get(name));
+    sources.map(|source| source.topic.as_str())
+}
+
+pub fn may(account: &Account, operation: Operation, topic: &str) -> bool {
+    account.may(operation, (ResourceType::Topic, topic))
+}
+
+pub fn require(account: &Account, operation: Operation, topic: &str) -> Result<(), String> {
+    account.require(REQUEST, operation, (ResourceType::Topic, topic))
+}
+
+/// The part of the world that a user may see.
+pub fn seen_by(account: &Account, world: &World, owners: &Owners) -> World {
+    let describes = |topic: &str| may(account, Operation::Describe, topic);
+    let mut seen = world.clone();
+    // The faults of a query quote the records that it reads.
+    seen.queries.retain(|id, query| {
+        owners.of_query(id).is_some_and(|owner| account.is(owner))
+            || (describes(&query.sink.topic)
+                && inputs(world, query).all(|topic| may(account, Operation::Read, topic)))
+    });
+    seen.catalog.sources.retain(|_, source| describes(&source.topic));
+    for (name, source) in &mut seen.catalog.sources {
+        if !owners
+            .origins
+            .get(name)
+            .into_iter()
+            .flatten()
+            .all(|topic| describes(topic))
+        {
+            source.statement.clear();
+        }
+    }
+    for users in [&mut seen.catalog.readers, &mut seen.catalog.writers] {
+        users.retain(|_, ids: &mut BTreeSet<String>| {
+            ids.retain(|id| seen.queries.contains_key(id));
+            !ids.is_empty()
+        });
+    }
+    seen
+}
+
+/// Checks a statement that succeeds in the user's part of the world against the whole world, where all nodes apply it.
+///
+/// # Errors
+/// A missing right. The message names nothing that the user may not see.
+pub fn check(
+    account: &Account,
+    (world, owners): (&World, &Owners),
+    one: &Parsed,
+    settings: &Settings,
+) -> Result<(), String> {
+    let hidden = || {
+        format!(
+            "The statement concerns a stream, table or query that {} may not see",
+            account.identity()
+        )
+    };
+    let controls = |owner: Option<&String>, topic: &str| match owner {
+        Some(owner) if account.is(owner) => Ok(()),
+        _ if may(account, Operation::Describe, topic) => require(account, Operation::Alter, topic),
+        _ => require(account, Operation::Describe, topic).map_err(|_| hidden()),
+    };
+    let before: Option<&Source> = source_of(&one.statement).and_then(|name| world.catalog.get(name));
+    if let Some(source) = before {
+        require(account, Operation::Describe, &source.topic).map_err(|_| hidden())?;
+    }
+    let mut after = world.clone();
+    let applied = after
+        .apply(&one.statement, &one.text, settings, 0)
+        .map_err(|_| hidden())?;
+    let is_creation = matches!(one.statement, Statement::Create(_) | Statement::CreateAs(_));
+    if let Some(source) = before.filter(|_| !is_creation || applied.topic.is_some()) {
+        controls(owners.sources.get(&source.name), &source.topic)?;
+    }
+    if let Statement::Control { query: id, .. } = &one.statement {
+        for query in world
+            .queries
+            .values()
+            .filter(|query| id.iter().all(|id| *id == query.id))
+        {
+            controls(owners.queries.get(&query.id), &query.sink.topic)?;
+        }
+    }
+    if let Some(topic) = &applied.topic {
+        require(account, Operation::Describe, &topic.name)?;
+    }
+    if let Some(query) = applied.started.as_ref().and_then(|id| after.queries.get(id)) {
+        inputs(&after, query).try_for_each(|topic| require(account, Operation::Read, topic))?;
+        require(account, Operation::Write, &query.sink.topic)?;
+    }
+    let mut deleted = applied.delete_topic.iter();
+    deleted.try_for_each(|source| require(account, Operation::Delete, &source.topic))
+}
