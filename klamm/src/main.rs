@@ -146,12 +146,12 @@ fn main() -> ExitCode {
 
 /// All commands with their arguments. Profiles are for tools: a server's cluster does not change with the user's.
 fn commands() -> clap::Command {
-    Recover::add_to(Cli::command()).mut_subcommands(
-        |command| match klamm_cli::Command::has_subcommand(command.get_name()) {
+    Recover::add_to(Cli::command()).mut_subcommands(|command| {
+        match klamm_cli::Command::has_subcommand(command.get_name()) {
             true => klamm_cli::with_profile(command),
             false => command,
-        },
-    )
+        }
+    })
 }
 
 /// Parses the command line, with the addresses of its profile.

@@ -11,6 +11,7 @@ use klamm_formats::{Codec, Options, SchemaType};
 use crate::named;
 use crate::refusal::Refusal;
 use crate::registry;
+use crate::rest::rights::{self, Asker};
 use crate::state::State;
 use crate::store::Store;
 
@@ -71,10 +72,19 @@ impl Codecs {
         known
     }
 
-    pub async fn get(&self, store: &Store, key: SchemaKey) -> Result<(i32, Arc<Codec>), Refusal> {
+    pub async fn get(
+        &self,
+        store: &Store,
+        asker: Option<&Asker>,
+        key: SchemaKey,
+    ) -> Result<(i32, Arc<Codec>), Refusal> {
         let missing = move || Refusal::IdNotFound(key.to_string());
         let current = store.ask(|state| {
             let (id, content) = named::find(key, state).ok_or_else(missing)?;
+            if let Some(asker) = asker {
+                let id = id.to_string();
+                asker.require_schema(&id, &rights::subjects(state, &id, None))?;
+            }
             Ok((id, Arc::clone(&content.schema)))
         });
         let (id, text) = current.await?;
@@ -103,6 +113,7 @@ impl Codecs {
     pub async fn read(
         &self,
         store: &Store,
+        asker: Option<&Asker>,
         bytes: &[u8],
         header: Option<&[u8]>,
     ) -> Result<Option<Decoded>, String> {
@@ -123,7 +134,7 @@ impl Codecs {
         {
             return Err(Refusal::IdNotFound(key.to_string()).to_string());
         }
-        let (id, codec) = self.get(store, key).await.map_err(|refusal| {
+        let (id, codec) = self.get(store, asker, key).await.map_err(|refusal| {
             if refusal.status() == 404 {
                 self.known().missing.insert(key, Instant::now());
             }

@@ -101,7 +101,7 @@ fn routes() -> [(&'static str, MethodRouter<Shared>); 28] {
 pub fn router(schemas: Option<Schemas>, parts: Parts) -> Router {
     let routes = routes().into_iter();
     let router = routes.fold(Router::new(), |router, (path, methods)| {
-        router.route(path, methods)
+        router.route(path, state::for_visitor(methods))
     });
     let router = router.layer(Extension(markers::Markers::default()));
     let readers = Arc::new(Semaphore::new(READERS_MAX));
