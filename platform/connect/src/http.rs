@@ -8,6 +8,7 @@ use axum::http::{Request, header};
 use bytes::Bytes;
 use http_body_util::Full;
 use klamm_client::{Dial, web};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use tokio::time::timeout;
 
 use crate::ConnectError;
@@ -82,11 +83,12 @@ impl Client {
 
 /// Escapes text for a query string.
 pub fn escaped(text: &str) -> String {
-    let escape = |byte: u8| match byte {
-        b'A'..=b'Z' | b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_' | b'.' | b'~' => char::from(byte).to_string(),
-        byte => format!("%{byte:02X}"),
-    };
-    text.bytes().map(escape).collect()
+    const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
+        .remove(b'-')
+        .remove(b'_')
+        .remove(b'.')
+        .remove(b'~');
+    utf8_percent_encode(text, ESCAPED).to_string()
 }
 
 /// Decodes `%41`. A percent sign without two hexadecimal digits stands for itself.

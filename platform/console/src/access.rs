@@ -465,7 +465,7 @@ async fn sign_in(
             "the system gives no random numbers",
         )
     })?;
-    let secret: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+    let secret = hex::encode(bytes);
     let user = credentials.user;
     let known = Known {
         user: Some(user.as_str().into()),

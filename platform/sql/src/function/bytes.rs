@@ -2,6 +2,7 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use md5::{Digest, Md5};
 
 use super::{Definition, Outcome, Run, octets, some_text, string};
 use crate::expression::{Context, Fault};
@@ -70,7 +71,7 @@ pub(super) const ALL: &[Definition] = &[
         about: "The MD5 checksum of a text, in hex",
         forms: &[(
             "STRING -> STRING",
-            Run::Strict(|a, _| Ok(Value::text(md5(string(a, 0).as_bytes())))),
+            Run::Strict(|a, _| Ok(Value::text(hex::encode(Md5::digest(string(a, 0).as_bytes()))))),
         )],
     },
 ];
@@ -135,7 +136,7 @@ fn encoded(bytes: &[u8], encoding: &str) -> Result<String, Fault> {
             Ok(bytes.iter().map(char).collect())
         }
         "base64" => Ok(STANDARD.encode(bytes)),
-        "hex" => Ok(bytes.iter().map(|byte| format!("{byte:02x}")).collect()),
+        "hex" => Ok(hex::encode(bytes)),
         _ => Err(format!(
             "Supported input and output encodings are: hex, utf8, ascii, and base64, and not {encoding}"
         )),
@@ -193,44 +194,4 @@ fn real(bytes: Vec<u8>) -> Value {
     bytes
         .try_into()
         .map_or(Value::Null, |bytes| Value::Double(f64::from_be_bytes(bytes)))
-}
-
-/// RFC 1321. Not used for security.
-fn md5(message: &[u8]) -> String {
-    const SHIFTS: [[u32; 4]; 4] = [[7, 12, 17, 22], [5, 9, 14, 20], [4, 11, 16, 23], [6, 10, 15, 21]];
-    let mut state = [0x6745_2301u32, 0xefcd_ab89, 0x98ba_dcfe, 0x1032_5476];
-    let mut padded = message.to_vec();
-    padded.push(0x80);
-    padded.resize((padded.len() + 8).next_multiple_of(64) - 8, 0);
-    padded.extend_from_slice(&(message.len() as u64 * 8).to_le_bytes());
-    for block in padded.chunks(64) {
-        let words: Vec<u32> = block
-            .chunks(4)
-            .map(|word| u32::from_le_bytes([word[0], word[1], word[2], word[3]]))
-            .collect();
-        let [mut a, mut b, mut c, mut d] = state;
-        for i in 0..64usize {
-            let (mixed, word) = match i / 16 {
-                0 => ((b & c) | (!b & d), i),
-                1 => ((d & b) | (!d & c), (5 * i + 1) % 16),
-                2 => (b ^ c ^ d, (3 * i + 5) % 16),
-                _ => (c ^ (b | !d), (7 * i) % 16),
-            };
-            let sine = ((i as f64 + 1.0).sin().abs() * 4_294_967_296.0) as u32;
-            let sum = a.wrapping_add(mixed).wrapping_add(sine).wrapping_add(words[word]);
-            (a, d, c) = (d, c, b);
-            b = b.wrapping_add(sum.rotate_left(SHIFTS[i / 16][i % 4]));
-        }
-        state = [
-            state[0].wrapping_add(a),
-            state[1].wrapping_add(b),
-            state[2].wrapping_add(c),
-            state[3].wrapping_add(d),
-        ];
-    }
-    state
-        .iter()
-        .flat_map(|word| word.to_le_bytes())
-        .map(|byte| format!("{byte:02x}"))
-        .collect()
 }

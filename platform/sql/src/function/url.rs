@@ -1,5 +1,7 @@
 //! Parts of URLs (RFC 3986), and parameters as `application/x-www-form-urlencoded` writes them.
 
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+
 use super::{Definition, Outcome, Run, some_text, string};
 use crate::expression::Context;
 use crate::value::Value;
@@ -167,14 +169,11 @@ fn decoded(text: &str, plus: bool) -> Option<String> {
 }
 
 fn encoded(text: &str) -> String {
-    let mut found = String::with_capacity(text.len());
-    for byte in text.bytes() {
-        match byte {
-            b' ' => found.push('+'),
-            b'.' | b'-' | b'*' | b'_' => found.push(char::from(byte)),
-            _ if byte.is_ascii_alphanumeric() => found.push(char::from(byte)),
-            _ => found.push_str(&format!("%{byte:02X}")),
-        }
-    }
-    found
+    const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
+        .remove(b'.')
+        .remove(b'-')
+        .remove(b'*')
+        .remove(b'_')
+        .remove(b' ');
+    utf8_percent_encode(text, ESCAPED).to_string().replace(' ', "+")
 }

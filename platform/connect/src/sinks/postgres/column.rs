@@ -134,8 +134,7 @@ impl Column {
             },
             (_, Value::Float(number), _) => float_text(schema, *number),
             (_, Value::Bytes(bytes), _) if !self.is_json() => {
-                let digits: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-                format!("\\x{digits}")
+                format!("\\x{}", hex::encode(bytes))
             }
             _ => json_of(schema, value)?,
         })

@@ -265,7 +265,7 @@ impl Signer {
             let key = hmac::Key::new(hmac::HMAC_SHA256, &signature);
             signature = hmac::sign(&key, part.as_bytes()).as_ref().to_vec();
         }
-        let (key, signature) = (&self.key, hex(&signature));
+        let (key, signature) = (&self.key, hex::encode(&signature));
         let value = format!(
             "AWS4-HMAC-SHA256 Credential={key}/{scope}, SignedHeaders={names}, Signature={signature}"
         );
@@ -274,11 +274,7 @@ impl Signer {
 }
 
 fn sha256(bytes: &[u8]) -> String {
-    hex(digest::digest(&digest::SHA256, bytes).as_ref())
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(digest::digest(&digest::SHA256, bytes).as_ref())
 }
 
 #[cfg(test)]
