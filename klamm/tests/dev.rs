@@ -346,6 +346,11 @@ fn a_profile_names_the_cluster_unless_the_command_names_another() {
     said(plain("connector --profile near list"));
     assert!(refused(plain("connector list --profile locked")).contains("--connect"));
     assert!(refused(plain("topic list --profile far")).contains("no profile far"));
+    for part in ["connect", "sql", "admin"] {
+        let words = format!("profile set far --bootstrap {bootstrap} --{part} http://me:secret@127.0.0.1:1");
+        assert!(refused(plain(&words)).contains("keeps no login"));
+    }
+    assert!(!said(plain("profile list")).contains("secret"));
 
     said(plain("profile use locked"));
     assert!(refused(plain("topic list")).contains("login.properties"));

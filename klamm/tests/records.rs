@@ -173,6 +173,10 @@ fn a_pattern_matches_whole_names_and_no_internal_topic() {
     for topic in ["a-1", "a-2", "data-1"] {
         takes(&broker, &format!("produce {topic}"), "x\n");
     }
+    says(
+        &broker,
+        "topic create _schemas _confluent-ksql-default__command_topic connect-configs",
+    );
     let read = all(&broker, r"--regex a-\d --group g -f %t\n");
     let mut topics: Vec<&str> = read.lines().collect();
     topics.sort_unstable();
@@ -267,6 +271,18 @@ fn decoded_records_are_copied_with_their_keys_tombstones_and_damaged_values() {
     takes(&broker, "produce to --format json --encode", &lines);
     let bytes = |topic: &str| all(&broker, &format!(r"{topic} --null - -f %k{{hex}}:%v{{hex}}\n"));
     assert_eq!(bytes("to"), bytes("from"));
+}
+
+#[cfg(feature = "registry")]
+#[test]
+fn encoded_bytes_that_look_like_text_are_not_encoded_again() {
+    let broker = broker();
+    takes(&broker, "schema register t-value", "\"string\"");
+    takes(&broker, "produce t --encode", "\"hi\"");
+    let lines = all(&broker, "t --format json");
+    assert!(refuses(&broker, "produce t --format json --encode", &lines).contains("encoded already"));
+    takes(&broker, "produce t --format json", &lines);
+    assert_eq!(all(&broker, "t --decode"), "\"hi\"\n\"hi\"\n");
 }
 
 #[cfg(feature = "registry")]

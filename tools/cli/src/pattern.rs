@@ -11,7 +11,7 @@ use crate::Failure;
 /// The option that makes patterns of the names of topics.
 #[derive(Debug, clap::Args)]
 pub struct Patterns {
-    /// Each TOPIC is a regular expression for whole names. Internal topics never match.
+    /// Each TOPIC is a regular expression for whole names. Names that begin with _ and Connect's topics never match.
     #[arg(long, short = 'r')]
     regex: bool,
 }
@@ -23,20 +23,33 @@ impl Patterns {
             return Ok(names.iter().map(|name| name.as_str().into()).collect());
         }
         let mut all = admin.topics().await?;
-        all.retain(|_, topic| !topic.is_internal);
+        all.retain(|name, topic| !topic.is_internal && !is_of_a_part(name));
         let mut found = BTreeSet::new();
         for name in names {
             let pattern = whole(name)?;
             let mut matching = all.keys().filter(|topic| pattern.is_match(topic)).peekable();
             if matching.peek().is_none() {
                 return Err(Failure::Said(format!(
-                    "no topic matches {name}\na pattern has to match the whole name, as orders.* does"
+                    "no topic matches {name}\na pattern has to match the whole name, as orders.* does, \
+                     and skips names that begin with _ and Connect's topics"
                 )));
             }
             found.extend(matching.cloned());
         }
         Ok(found.into_iter().collect())
     }
+}
+
+/// Whether the registry, SQL or Connect would keep their state under this name. Brokers take these for users' topics.
+fn is_of_a_part(name: &str) -> bool {
+    name.starts_with('_')
+        || matches!(
+            name.rsplit_once('-'),
+            Some((
+                "connect" | "klamm-connect" | "connect-cluster",
+                "configs" | "offsets" | "status"
+            ))
+        )
 }
 
 /// A pattern that has to match a whole name.

@@ -312,6 +312,13 @@ impl Writer<'_> {
                     self.encode(&mut record, field, &json).await?
                 }
                 Some(Content::Json(json)) if self.has_schema(field) => {
+                    // Encoded bytes begin with a zero and are often UTF-8. A schema for strings would take them again.
+                    if json.starts_with(r#""\u0000"#) {
+                        return Err(self.wrong(&format!(
+                            "has a {} that is encoded already: copy it as it is, or read it with --decode",
+                            field.name()
+                        )));
+                    }
                     self.encode(&mut record, field, &json).await?
                 }
                 content => {

@@ -93,6 +93,18 @@ pub async fn run(arguments: Profile) -> Result<(), Failure> {
     match arguments.verb {
         Verb::List => {}
         Verb::Set { name, mut addresses } => {
+            // Others may read the file, and `profile list` shows it.
+            let urls = [&addresses.connect, &addresses.sql, &addresses.admin];
+            if urls
+                .into_iter()
+                .flatten()
+                .chain([&addresses.bootstrap])
+                .any(|url| url.contains('@'))
+            {
+                let said = "a profile keeps no login, so its addresses may have no NAME:PASSWORD@\n\
+                            commands take it from KLAMM_HTTP_USER, KLAMM_ADMIN_USER or --command-config";
+                return Err(Failure::Said(said.to_owned()));
+            }
             if let Some(file) = &mut addresses.command_config {
                 klamm_client::properties::read(file).map_err(Failure::Said)?;
                 *file = std::path::absolute(&*file)?;
