@@ -2,13 +2,14 @@
 the command line show them alike."""
 
 import decimal
+import functools
 import json
 import re
 import subprocess
 import urllib.request
 
 import pytest
-from test_connect import beside_connect, change_capture, postgres
+from test_connect import beside_connect, change_capture, postgres  # noqa: F401 (a fixture)
 from test_sinks import jdbc
 from worker import read
 
@@ -110,3 +111,12 @@ def test_rows_are_the_same_after_capture_a_query_and_a_sink(platform, postgres, 
 
     eventually(lambda: len(rows(f"out_{name}")) >= len(rows("every")), "the sink has the rows", 120)
     assert rows(f"out_{name}") == rows("every")
+
+    if not declared:
+        command = [broker.binary, "consume", topic, "--bootstrap-server", broker.bootstrap, "--from-beginning", "--decode", "--max-messages", "2"]
+        printed = subprocess.run(command, stdout=subprocess.PIPE, text=True, timeout=120, check=True).stdout
+        shown = ask(url(broker, "admin") + f"/api/v1/topics/{topic}/records")["records"]
+        exact = functools.partial(json.loads, parse_float=decimal.Decimal)
+        printed = [exact(line) for line in printed.splitlines()]
+        assert sorted((exact(record["value"]["text"]) for record in shown), key=lambda row: row["id"]) == printed
+        assert [str(printed[0][name]) for name in ("large", "single", "words")] == [COLUMNS[name][1] for name in ("large", "single", "words")]

@@ -25,7 +25,7 @@ from confluent_kafka.schema_registry.protobuf import (
 )
 from confluent_kafka.serialization import MessageField, SerializationContext
 from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
-from test_avro_rules import HERE, java
+from test_avro_rules import HERE, java  # noqa: F401 (a fixture)
 
 import broker as brokers
 from client import eventually
