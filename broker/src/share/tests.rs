@@ -413,14 +413,14 @@ fn play(seeds: std::ops::Range<u64>, holds: ShareHolds) {
 #[test]
 fn records_that_fail_again_and_again_are_given_out_by_themselves() {
     let mut window = Window::begin(0);
-    let found = [FetchedBatch {
-        first: 0,
-        last: 39,
+    let found = [(0, 2), (3, 29), (30, 39)].map(|(first, last)| FetchedBatch {
+        first,
+        last,
         counts: true,
-    }];
+    });
     let member: Str = "m".into();
     let mut sizes = Vec::new();
-    for _ in 0..4 {
+    for _ in 0..24 {
         let want = Want {
             member: &member,
             now_ms: 0,
@@ -433,9 +433,9 @@ fn records_that_fail_again_and_again_are_given_out_by_themselves() {
         sizes.push(acquired.iter().map(|one| one.last - one.first + 1).sum::<i64>());
         window.release(&member, &RULES);
     }
-    // Delivered for the last time, the first of them is archived alone.
-    assert_eq!(sizes, [40, 40, 20, 1]);
-    assert_eq!(window.start(), 1);
+    // The last delivery of each record is alone. Then the second half comes as a whole.
+    assert_eq!(sizes, [&[40, 40, 20][..], &[1; 20], &[20]].concat());
+    assert_eq!(window.start(), 20);
 }
 
 #[test]

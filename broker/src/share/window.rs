@@ -67,6 +67,8 @@ struct Run {
     deliveries: i16,
     /// Whether the share coordinator does not have this state yet.
     is_unsaved: bool,
+    /// How many records were first delivered together with these; 0 if that is unknown. It is not stored.
+    together: i64,
 }
 
 impl Run {
@@ -259,13 +261,15 @@ impl Window {
         }
         let (bound, reach) = self.reach(rules);
         self.notice(bound, from, found);
-        let most = match want.is_strict {
+        let mut most = match want.is_strict {
             true => self.locks_left(rules).min(want.records_max),
             false => self.locks_left(rules),
         };
         let until_ms = want.now_ms.saturating_add(rules.lock_ms);
         let mut given: Vec<Acquired> = Vec::new();
         let mut count = 0;
+        // Set if the member gets records that have failed this often, and so no others.
+        let mut failures = None;
         'batches: for batch in found.iter().filter(|batch| batch.counts) {
             if count >= want.records_max || batch.first >= reach {
                 break;
@@ -281,12 +285,15 @@ impl Window {
                     );
                     continue;
                 }
-                let left = most - count;
-                let careful = allowed_again(last - first + 1, deliveries, rules.deliveries_max);
-                if left == 0 || (careful.is_some() && count > 0) {
+                let together = self.runs.get(&first).map_or(0, |run| run.together);
+                let careful = allowed_again(together.max(last - first + 1), deliveries, rules.deliveries_max);
+                if let Some(allowed) = careful.filter(|_| count == 0) {
+                    (most, failures) = (most.min(allowed), Some(deliveries));
+                }
+                if count == most || failures != careful.map(|_| deliveries) {
                     break 'batches;
                 }
-                let last = last.min(first.saturating_add(left.min(careful.unwrap_or(i64::MAX)) - 1));
+                let last = last.min(first.saturating_add(most - count - 1));
                 let next = Acquired {
                     first,
                     last,
@@ -309,17 +316,23 @@ impl Window {
                     }
                     _ => given.push(next),
                 }
-                if careful.is_some() {
-                    break 'batches;
-                }
             }
         }
+        self.note_first_deliveries(&given);
         // The first batch may begin before the requested offset.
         self.tidy(
             found.first().map_or(from, |batch| batch.first.min(from)),
             i64::MAX,
         );
         given
+    }
+
+    fn note_first_deliveries(&mut self, given: &[Acquired]) {
+        for one in given.iter().filter(|one| one.deliveries == 1) {
+            for (_, run) in self.runs.range_mut(one.first..=one.last) {
+                run.together = one.last - one.first + 1;
+            }
+        }
     }
 
     /// Takes over the batches of the log from `from` on, up to `bound`. Offsets between them were removed by compaction.
@@ -355,6 +368,7 @@ impl Window {
             is_unsaved: state.is_final(),
             state,
             deliveries: 0,
+            together: 0,
         };
         self.runs.insert(self.end, run);
         self.end = end;
@@ -582,6 +596,7 @@ impl Window {
                 && let Some(before) = self.runs.get_mut(&before)
             {
                 before.last = run.last;
+                before.together = before.together.max(run.together);
             } else {
                 kept = Some(first);
             }
@@ -643,7 +658,7 @@ fn given_up(cause: DeadLetterCause, rules: &ShareRules) -> State {
     }
 }
 
-/// How many of these adjacent records to deliver together after several failed deliveries. One of them may be
+/// How many of `count` records that came together to deliver at once after several failures. One of them may be
 /// what makes members fail. So members get fewer each time, without any other records, and finally one at a
 /// time. `None`: the records have not failed that often.
 fn allowed_again(count: i64, deliveries: i16, deliveries_max: i16) -> Option<i64> {
