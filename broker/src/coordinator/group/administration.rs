@@ -28,7 +28,7 @@ impl GroupShard {
         let (groups, cx, _) = self.parts(call.now);
         let mut described = match groups.get(&group_id).and_then(Group::classic) {
             Some(group) => group.describe(),
-            None => unknown_group(group_id, call.version),
+            None => unknown_group(groups, group_id, call.version),
         };
         if with_operations && described.error_code == ErrorCode::NONE {
             described.authorized_operations = ALL_GROUP_OPERATIONS;
@@ -126,7 +126,15 @@ impl Filter<'_> {
     }
 }
 
-fn unknown_group(group_id: Str, version: i16) -> DescribedGroup {
+/// The message of GROUP_ID_NOT_FOUND for a request that needs a group of this kind.
+pub(super) fn not_found(groups: &BTreeMap<Str, Group>, group_id: &Str, kind: &str) -> Str {
+    Str::from(match groups.contains_key(group_id) {
+        true => format!("Group {group_id} is not a {kind} group."),
+        false => format!("Group {group_id} not found."),
+    })
+}
+
+fn unknown_group(groups: &BTreeMap<Str, Group>, group_id: Str, version: i16) -> DescribedGroup {
     let is_error = version >= FIRST_VERSION_WITH_GROUP_NOT_FOUND;
     DescribedGroup {
         error_code: if is_error {
@@ -134,7 +142,7 @@ fn unknown_group(group_id: Str, version: i16) -> DescribedGroup {
         } else {
             ErrorCode::NONE
         },
-        error_message: is_error.then(|| Str::from(format!("Group {group_id} not found."))),
+        error_message: is_error.then(|| not_found(groups, &group_id, "classic")),
         group_id,
         group_state: Str::from_static(DEAD),
         ..DescribedGroup::default()

@@ -31,10 +31,20 @@ pub(super) fn invalid(message: impl Into<String>) -> Refusal {
     Refusal(ErrorCode::INVALID_REQUEST, Some(message.into()))
 }
 
-/// A member sends an epoch other than its current one.
-pub(super) fn wrong_epoch(present: i32, sent: i32) -> Refusal {
-    let message = format!("The member is in epoch {present}, not {sent}.");
+/// A member of this kind of group sends an epoch other than its current one.
+pub(super) fn wrong_epoch(kind: &str, present: i32, sent: i32) -> Refusal {
+    let other = if sent > present { "greater" } else { "smaller" };
+    let message = format!(
+        "The {kind} group member has a {other} member epoch ({sent}) than the one known by the group coordinator \
+         ({present}). The member must abandon all its partitions and rejoin."
+    );
     Refusal(ErrorCode::FENCED_MEMBER_EPOCH, Some(message))
+}
+
+/// The group has no such member, and the sender does not join.
+pub(super) fn unknown_member(group_id: &str, member_id: &str) -> Refusal {
+    let message = format!("Member {member_id} is not a member of group {group_id}.");
+    Refusal(ErrorCode::UNKNOWN_MEMBER_ID, Some(message))
 }
 
 /// The sender of a heartbeat.
@@ -53,6 +63,7 @@ impl Sender {
     /// `is_known`: whether the group has a member with this id. `instance`: the instance id of a static
     /// member, and the member that has it now. `may_be_taken`: whether the sender may replace that member.
     pub fn find(
+        group_id: &Str,
         member_id: &Str,
         joins: bool,
         is_known: bool,
@@ -64,7 +75,7 @@ impl Sender {
                 // A member without an instance id may join again with one.
                 (true, _) if joins || instance.is_none() => Ok(Sender::Known),
                 (_, true) => Ok(Sender::New),
-                _ => Err(ErrorCode::UNKNOWN_MEMBER_ID.into()),
+                _ => Err(unknown_member(group_id, member_id)),
             };
         };
         if !joins {
@@ -90,6 +101,7 @@ impl Sender {
 /// assignment, and the member does not report an empty one. `has_no_more`: the member reports only what it
 /// got in the previous epoch.
 pub(super) fn check_sent(
+    kind: &str,
     epochs: [i32; 2],
     sent: i32,
     is_lost: bool,
@@ -105,7 +117,7 @@ pub(super) fn check_sent(
     if sent == JOINING || sent == present || has_missed_one() {
         return Ok(());
     }
-    Err(wrong_epoch(present, sent))
+    Err(wrong_epoch(kind, present, sent))
 }
 
 /// The least time between two assignments of a group that takes this much memory, whatever its settings say. Other clients

@@ -282,7 +282,12 @@ impl GroupShard {
                 .map(|group| fetch_all(group, by_id, topics))
                 .unwrap_or_default(),
         };
-        let mut topics = topics;
+        let mut topics: Vec<OffsetFetchResponseTopics> = topics;
+        // As in Kafka, topics with unknown ids come last.
+        topics.sort_by_key(|topic| {
+            let first = topic.partitions.first();
+            first.is_some_and(|partition| partition.error_code == ErrorCode::UNKNOWN_TOPIC_ID)
+        });
         if let Some(group) = group.filter(|group| require_stable && !group.pending.is_empty()) {
             hide_unstable(group, &mut topics, by_id, names);
         }

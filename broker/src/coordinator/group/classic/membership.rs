@@ -98,14 +98,6 @@ impl GroupShard {
             let member_id = request.member_id.detached();
             return cx.refuse_join(call.waiter(), member_id, ErrorCode::UNKNOWN_MEMBER_ID);
         }
-        if cx.config.consumer.downgrades
-            && let Some(group) = groups.get_mut(&request.group_id)
-            && let Some(last) = group
-                .consumer()
-                .and_then(|group| group.last_replaced_by(&request))
-        {
-            group.remove_members(&[last], &mut cx);
-        }
         let is_mixed = |group: &Group| group.consumer().is_some() && !group.is_empty();
         if groups.get(&request.group_id).is_some_and(is_mixed) {
             let mut group = groups.remove(&request.group_id);

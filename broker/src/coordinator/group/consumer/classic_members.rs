@@ -49,7 +49,7 @@ pub(in crate::coordinator::group) fn join(
     };
     let refuse = |error| match error {
         ErrorCode::MEMBER_ID_REQUIRED => (member_id.clone(), error),
-        _ => (request.member_id.clone(), error),
+        _ => (Str::EMPTY, error),
     };
     let group = slot.as_ref().and_then(Group::consumer);
     if let Some(instance_id) = request.group_instance_id.as_deref().filter(|_| !is_new)
@@ -58,7 +58,8 @@ pub(in crate::coordinator::group) fn join(
     {
         return Err(refuse(ErrorCode::FENCED_INSTANCE_ID));
     }
-    if !cx.config.consumer.upgrades || !group.is_some_and(|group| group.takes_protocols_of(request)) {
+    let may_mix = cx.config.consumer.upgrades || cx.config.consumer.downgrades;
+    if !may_mix || !group.is_some_and(|group| group.takes_protocols_of(request)) {
         return Err(refuse(ErrorCode::INCONSISTENT_GROUP_PROTOCOL));
     }
     if is_new && requires_id(call.version, request) {
@@ -99,10 +100,17 @@ pub(in crate::coordinator::group) fn join(
             .map(|protocol| (protocol.name.detached(), detached(&protocol.metadata)))
             .collect(),
     };
-    let protocol_name = side.protocols.first().map(|(name, _)| name.clone());
+    let mut protocol_name = side.protocols.first().map(|(name, _)| name.clone());
+    let was_mixed = group.is_some_and(|group| group.members.len() > group.classic_members);
     let answer = follow(slot, call, &joining, Some(side), view, cx).map_err(|refusal| refuse(refusal.0))?;
     if let Some(group) = slot.as_ref().and_then(Group::consumer) {
         group.time_next_step(&member_id, cx);
+    }
+    // The member may have replaced the last one of the consumer protocol. Then its SyncGroup tells it to join again.
+    if let Some(group) = slot.as_mut().filter(|_| was_mixed)
+        && group.downgrade_without(&[], cx)
+    {
+        protocol_name = group.classic().and_then(|group| group.protocol.clone());
     }
     Ok(JoinGroupResponse {
         generation_id: answer.member_epoch,
@@ -128,21 +136,6 @@ impl ConsumerGroup {
         };
         *request.protocol_type == *CONSUMER_PROTOCOL_TYPE
             && request.protocols.iter().any(|protocol| is_common(&protocol.name))
-    }
-
-    /// The last member of the consumer protocol, if a JoinGroup replaces it. A process with an outdated member id
-    /// replaces none.
-    pub fn last_replaced_by(&self, request: &JoinGroupRequest) -> Option<Str> {
-        if !self.takes_protocols_of(request) {
-            return None;
-        }
-        let instance_id = request.group_instance_id.as_deref();
-        let owner = instance_id.and_then(|instance_id| self.static_members.get(instance_id));
-        let member_id = owner.unwrap_or(&request.member_id);
-        let (member_id, member) = self.members.get_key_value(member_id)?;
-        let is_last = self.members.len() == self.classic_members + 1;
-        let may_replace = request.member_id.is_empty() || request.member_id == *member_id;
-        (is_last && may_replace && member.profile.classic.is_none()).then(|| member_id.clone())
     }
 
     /// SyncGroup: returns the partitions of a member of the classic protocol.

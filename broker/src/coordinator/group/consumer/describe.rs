@@ -5,6 +5,7 @@ use klamm_protocol::messages::consumer_group_describe::{
 };
 use klamm_protocol::{ErrorCode, Str};
 
+use super::super::administration::not_found;
 use super::super::interface::{Call, Part, Reply, Topics};
 use super::super::shard::GroupShard;
 use super::super::state::Group;
@@ -54,7 +55,7 @@ impl GroupShard {
             }
             None => DescribedGroup {
                 error_code: ErrorCode::GROUP_ID_NOT_FOUND,
-                error_message: Some(format!("Group {group_id} is not a consumer group.").into()),
+                error_message: Some(not_found(groups, &group_id, "consumer")),
                 group_id,
                 ..DescribedGroup::default()
             },
@@ -87,7 +88,7 @@ impl ConsumerGroup {
                 client_id: profile.client_id.clone(),
                 client_host: profile.client_host.clone(),
                 subscribed_topic_names: profile.subscription.names.shared(),
-                subscribed_topic_regex: profile.subscription.pattern.clone(),
+                subscribed_topic_regex: Some(profile.subscription.pattern.clone().unwrap_or_default()),
                 assignment: assignment(held.into_iter(), topics),
                 target_assignment: assignment(member.target.iter(), topics),
                 member_type: match profile.classic {

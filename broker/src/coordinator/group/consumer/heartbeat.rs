@@ -19,6 +19,7 @@ use super::records::Kind;
 use super::{
     ClassicSide, ConsumerGroup, Holding, Member, Names, Profile, Subscription, TopicsView, by_topic, records,
 };
+use crate::config::CONSUMER;
 use crate::job::pattern::{Pattern, TOPICS_MAX, TopicSearch};
 use crate::random::random_uuid;
 
@@ -228,9 +229,13 @@ fn check_epoch(
     owned: Option<&BTreeSet<TopicIdPartition>>,
 ) -> Result<(), Refusal> {
     let is_lost = holding.state == MemberState::Unknown && owned.is_none_or(|owned| !owned.is_empty());
-    check_sent([holding.epoch, holding.previous_epoch], epoch, is_lost, || {
-        owned.is_some_and(|owned| owned.iter().all(|place| holding.assigned.contains_key(place)))
-    })
+    check_sent(
+        CONSUMER,
+        [holding.epoch, holding.previous_epoch],
+        epoch,
+        is_lost,
+        || owned.is_some_and(|owned| owned.iter().all(|place| holding.assigned.contains_key(place))),
+    )
 }
 
 /// Bytes of a subscription that a heartbeat leaves out.
@@ -261,6 +266,7 @@ impl ConsumerGroup {
             |owner: &Str| is_classic || self.is_classic(owner) || self.members[owner].holding.epoch == AWAY;
         let instance = request.instance_id.as_ref();
         Sender::find(
+            &request.group_id,
             &request.member_id,
             request.member_epoch == JOINING,
             self.members.contains_key(&request.member_id),

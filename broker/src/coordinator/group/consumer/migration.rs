@@ -28,6 +28,10 @@ const LATEST_VERSION: i16 = 3;
 /// A classic group with more bytes than this switches only while it is stable.
 const SMALL_GROUP_BYTES: usize = 64 << 10;
 
+/// Why a group whose assignments have user data cannot switch.
+const OWN_ASSIGNOR: &str = "an unsupported custom assignor is in use. Please refer to the documentation or switch to a \
+                            default assignor before re-attempting the upgrade";
+
 /// Reads a message of the consumers' embedded protocol, in any version.
 pub(super) fn read<M: Message>(mut bytes: Bytes) -> Option<M> {
     let version = take_version(&mut bytes).ok().filter(|version| *version >= 0)?;
@@ -47,19 +51,19 @@ impl ClassicGroup {
     ) -> Result<ConsumerGroup, Refusal> {
         let refuse = |reason: &str| {
             let message = format!(
-                "Group {} has members of the classic protocol, and {reason}.",
+                "Cannot upgrade classic group {} to consumer group because {reason}.",
                 self.id
             );
             Refusal(ErrorCode::GROUP_ID_NOT_FOUND, Some(message))
         };
         if !cx.config.consumer.upgrades {
-            return Err(refuse("group.consumer.migration.policy does not let it change"));
+            return Err(refuse("online upgrade is disabled"));
         }
         if !self.has_consumers() {
-            return Err(refuse("they are no consumers"));
+            return Err(refuse("the group does not use the consumer embedded protocol"));
         }
         if self.members.len() > cx.config.consumer.size_max {
-            return Err(refuse("more than group.consumer.max.size allows"));
+            return Err(refuse("the group size exceeds the consumer group maximum size"));
         }
         // A switch reads and writes all members, for a heartbeat of a few bytes.
         let members = self.members.iter();
@@ -67,7 +71,9 @@ impl ClassicGroup {
             .map(|(id, member)| id.len() + member.size() + member.assignment.len())
             .sum();
         if bytes > 2 * cx.config.batch_bytes_max {
-            return Err(refuse("they are too large together to switch while they run"));
+            return Err(refuse(
+                "its members are too large together to switch while they run",
+            ));
         }
         // Clients retry this error. Right after a switch back, the new member would get partitions that others still read.
         if self.has_switched_back || (bytes > SMALL_GROUP_BYTES && self.state != State::Stable) {
@@ -80,9 +86,9 @@ impl ClassicGroup {
         group.times = cx.config.consumer.times;
         let mut taken = BTreeSet::new();
         for (member_id, member) in &self.members {
-            let profile = profile_of(member).ok_or_else(|| refuse("one has an unreadable subscription"))?;
-            let mut places = places_of(&member.assignment, topics)
-                .ok_or_else(|| refuse("their assignment has data of an assignor of their own"))?;
+            let profile =
+                profile_of(member).ok_or_else(|| refuse("the embedded consumer protocol is malformed"))?;
+            let mut places = places_of(&member.assignment, topics).ok_or_else(|| refuse(OWN_ASSIGNOR))?;
             places.retain(|place| taken.insert(*place));
             let holding = Holding {
                 epoch: self.generation,
@@ -196,14 +202,22 @@ impl Group {
 
     /// Removes members of a consumer group. If only members of the classic protocol are left, the group switches back.
     pub fn remove_members(&mut self, member_ids: &[Str], cx: &mut GroupContext<'_>) {
-        let Some(group) = self.consumer_mut() else {
-            return;
-        };
-        if !group.can_downgrade_without(member_ids, cx) {
-            return group.remove_members(member_ids, cx);
+        if !self.downgrade_without(member_ids, cx)
+            && let Some(group) = self.consumer_mut()
+        {
+            group.remove_members(member_ids, cx);
         }
+    }
+
+    /// Switches back without these members, if all others are of the classic protocol. Returns whether it did.
+    pub(super) fn downgrade_without(&mut self, member_ids: &[Str], cx: &mut GroupContext<'_>) -> bool {
+        let group = self.consumer_mut();
+        let Some(group) = group.filter(|group| group.can_downgrade_without(member_ids, cx)) else {
+            return false;
+        };
         let classic = group.downgraded(member_ids, cx);
         self.members = Members::Classic(Box::new(classic));
+        true
     }
 }
 
@@ -220,7 +234,8 @@ impl ConsumerGroup {
     }
 
     /// The group as a classic group, without these members. All others have to join again, and keep their partitions
-    /// until then.
+    /// until then. Kafka skips that rebalance for a static member, but then no member knows that it is the leader, and
+    /// none watches for new partitions.
     fn downgraded(&mut self, without: &[Str], cx: &mut GroupContext<'_>) -> ClassicGroup {
         tracing::info!(group = %self.id, "group changes to the classic protocol");
         self.write_tombstones(cx);

@@ -8,11 +8,11 @@ use super::super::shard::GroupShard;
 use super::super::state::Group;
 use super::matching::{Matching, Resolved};
 use super::topics::TopicChanges;
-use super::{ConsumerGroup, Names, records};
+use super::{ConsumerGroup, Member, Names, records};
 use crate::job::pattern::{Matched, TOPICS_MAX, TopicSearch};
 use crate::{Now, RequestId};
 
-/// Least time between two such jobs for one group.
+/// Least time between two such jobs for one group, unless its members have given up all that the last one matched.
 const MATCHING_INTERVAL_MS: u64 = 10_000;
 
 /// Most different expressions in one group: each is matched with every topic.
@@ -98,8 +98,11 @@ impl ConsumerGroup {
             if known.is_some_and(|known| known.topics == topics) {
                 continue;
             }
-            // Also if it matches nothing: its subscribers may have had topics before, and others get those now.
-            has_changed = true;
+            // Also if it matches nothing, when its subscribers have had partitions: others get those now.
+            let has_had = |member: &Member| {
+                member.profile.subscription.pattern.as_ref() == Some(&pattern) && !member.target.is_empty()
+            };
+            has_changed = has_changed || known.is_some() || count > 0 || self.members.values().any(has_had);
             let resolved = Resolved { topics };
             let record = records::pattern(cx.now.unix_ms, &self.id, &pattern, Some(&resolved));
             // If it does not fit into a record, it is matched again after a restart.
@@ -128,6 +131,10 @@ impl ConsumerGroup {
             }
             let record = records::pattern(cx.now.unix_ms, &self.id, &pattern, None);
             cx.outbox.record_or_fail(record);
+            if self.patterns.is_empty() && !self.matching.is_running {
+                // A consumer that changes its expression has no partitions until the new one is matched.
+                self.matching = Matching::default();
+            }
         }
     }
 }

@@ -153,6 +153,8 @@ fn member_of_share(value: ShareGroupMemberMetadataValue) -> ConsumerGroupMemberM
         client_id: value.client_id,
         client_host: value.client_host,
         subscribed_topic_names: value.subscribed_topic_names,
+        // The default is a member of the classic protocol whose session is over at once.
+        classic_member_metadata: None,
         ..ConsumerGroupMemberMetadataValue::default()
     }
 }

@@ -3,7 +3,7 @@
 use klamm_protocol::messages::share_group_describe::{Assignment, DescribedGroup, Member, TopicPartitions};
 use klamm_protocol::{ErrorCode, Str};
 
-use super::super::administration::ALL_GROUP_OPERATIONS;
+use super::super::administration::{ALL_GROUP_OPERATIONS, not_found};
 use super::super::consumer::by_topic;
 use super::super::consumer::describe::{DESCRIBED_TOPICS_MAX, TOO_MANY_TOPICS};
 use super::super::interface::{Call, Part, Reply, Topics};
@@ -39,7 +39,7 @@ impl GroupShard {
             }
             None => DescribedGroup {
                 error_code: ErrorCode::GROUP_ID_NOT_FOUND,
-                error_message: Some(format!("Group {group_id} is not a share group.").into()),
+                error_message: Some(not_found(groups, &group_id, "share")),
                 group_id,
                 ..DescribedGroup::default()
             },

@@ -8,11 +8,12 @@ use klamm_protocol::messages::share_group_heartbeat::{
 };
 use klamm_protocol::{ErrorCode, Str};
 
+use super::super::consumer::heartbeat::MemberChanges;
 use super::super::consumer::records::{self, Kind};
 use super::super::consumer::{Holding, TopicsView};
 use super::super::context::GroupContext;
 use super::super::heartbeat::{
-    IDS_BYTES_MAX, JOINING, LEAVING, Refusal, SOON_MS, Sender, invalid, wrong_epoch,
+    IDS_BYTES_MAX, JOINING, LEAVING, Refusal, SOON_MS, Sender, invalid, unknown_member, wrong_epoch,
 };
 use super::super::interface::{Call, GroupResponse};
 use super::super::shard::GroupShard;
@@ -20,6 +21,7 @@ use super::super::state::{Group, Members};
 use super::ShareGroup;
 use super::assignor::new_targets;
 use super::states::Readable;
+use crate::config::SHARE;
 
 /// Member ids are UUIDs as text.
 const MEMBER_ID_MAX: usize = 36;
@@ -104,7 +106,7 @@ fn follow(
     let known = &share.unwrap_or(&none_yet).core;
     let before = known.members.get(&request.member_id);
     match before {
-        None if !joins => return Err(ErrorCode::UNKNOWN_MEMBER_ID.into()),
+        None if !joins => return Err(unknown_member(&request.group_id, &request.member_id)),
         None if known.members.len() >= cx.config.share.size_max => {
             return Err(ErrorCode::GROUP_MAX_SIZE_REACHED.into());
         }
@@ -148,26 +150,10 @@ fn follow(
         share.complete_as_of = share.complete_as_of.filter(|_| !changes.subscription);
     }
     share.core.renew_session(&member_id, cx);
-    let topics = view.topics;
-    let readable = Readable {
-        topics: view.topics,
-        states: &share.states,
-    };
-    let view = &TopicsView {
-        topics: &readable,
-        ..*view
-    };
-    share.core.follow_topics(changes.group, view, cx);
-    share.core.assign_by(|core, _| new_targets(core, &readable), cx)?;
-    // In a share group, members need not give up a partition before others get it.
-    let owned = BTreeSet::new();
-    let gets = share
-        .core
-        .reconcile(&member_id, Some(&owned), changes.subscription, view, cx);
+    let (gets, initializes) = share.advance(&member_id, changes, view, cx)?;
     let says_topics = request.subscribed_topic_names.is_some();
     let answer = share.core.answer(&member_id, joins || says_topics || gets);
-    let waits =
-        share.initialize(topics, view.changes.count(), cx) || share.core.epoch > share.core.assignment_epoch;
+    let waits = initializes || share.core.epoch > share.core.assignment_epoch;
     let interval_ms = answer.heartbeat_interval_ms;
     Ok(ShareGroupHeartbeatResponse {
         member_id: answer.member_id,
@@ -191,10 +177,57 @@ fn follow(
     })
 }
 
+impl ShareGroup {
+    /// Follows changes of topics and subscriptions, and gives the member its target assignment. Returns whether its
+    /// partitions have changed, and whether others are being initialized.
+    fn advance(
+        &mut self,
+        member_id: &Str,
+        changes: MemberChanges,
+        view: &TopicsView<'_>,
+        cx: &mut GroupContext<'_>,
+    ) -> Result<(bool, bool), ErrorCode> {
+        let (epoch, known) = (self.core.epoch, self.states.count());
+        let topics = view.topics;
+        let readable = Readable {
+            topics,
+            states: &self.states,
+        };
+        self.core.follow_topics(
+            changes.group,
+            &TopicsView {
+                topics: &readable,
+                ..*view
+            },
+            cx,
+        );
+        let initializes = self.initialize(topics, view.changes.count(), cx);
+        if self.states.count() > known && self.core.epoch == self.core.assignment_epoch {
+            // As in Kafka, new partitions begin an epoch even before they can be assigned.
+            self.core.raise_epoch(cx);
+        }
+        let readable = Readable {
+            topics,
+            states: &self.states,
+        };
+        self.core.assign_by(|core, _| new_targets(core, &readable), cx)?;
+        // In a share group, members need not give up a partition before others get it.
+        let owned = BTreeSet::new();
+        // The member loses the partitions of a deleted topic without waiting for the next assignment.
+        let may_lose = changes.subscription || self.core.epoch > epoch;
+        let view = &TopicsView {
+            topics: &readable,
+            ..*view
+        };
+        let gets = self.core.reconcile(member_id, Some(&owned), may_lose, view, cx);
+        Ok((gets, initializes))
+    }
+}
+
 /// Whether a member may stay with the epoch that it sends. It may have missed the answer with the current one.
 fn check_epoch(holding: &Holding, epoch: i32) -> Result<(), Refusal> {
     if [JOINING, holding.epoch, holding.previous_epoch].contains(&epoch) {
         return Ok(());
     }
-    Err(wrong_epoch(holding.epoch, epoch))
+    Err(wrong_epoch(SHARE, holding.epoch, epoch))
 }

@@ -8,6 +8,7 @@ use klamm_protocol::messages::delete_share_group_offsets::*;
 use klamm_protocol::messages::describe_share_group_offsets::*;
 use klamm_protocol::{ErrorCode, Str, Uuid};
 
+use super::super::administration::not_found;
 use super::super::context::GroupContext;
 use super::super::interface::{Call, GroupResponse, Part, Reply, Topics, WaitingMember};
 use super::super::shard::GroupShard;
@@ -32,7 +33,7 @@ impl GroupShard {
         };
         let Some(share) = groups.get_mut(&answer.group_id).and_then(Group::share_mut) else {
             answer.error_code = ErrorCode::GROUP_ID_NOT_FOUND;
-            answer.error_message = Some(format!("Group {} is not a share group.", answer.group_id).into());
+            answer.error_message = Some(not_found(groups, &answer.group_id, "share"));
             return cx
                 .outbox
                 .reply(Reply::Part(call.id, slot, Part::DescribedShareOffsets(answer)));

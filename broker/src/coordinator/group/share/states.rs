@@ -44,7 +44,7 @@ impl States {
     }
 
     /// The number of partitions that the share coordinator may have state for.
-    fn count(&self) -> usize {
+    pub fn count(&self) -> usize {
         let initialized = self.initialized.values().map(|(_, partitions)| partitions.len());
         let new = self.initializing.iter().map(|(topic, (_, partitions))| {
             let is_new = |partition: &&i32| !self.is_initialized(*topic, **partition);

@@ -9,7 +9,7 @@ use klamm_protocol::messages::streams_group_heartbeat::{Endpoint, KeyValue, Task
 use klamm_protocol::stored::streams_group as stored;
 use klamm_protocol::{ErrorCode, Str};
 
-use super::super::administration::ALL_GROUP_OPERATIONS;
+use super::super::administration::{ALL_GROUP_OPERATIONS, not_found};
 use super::super::interface::{Call, Part, Reply, Topics};
 use super::super::shard::GroupShard;
 use super::super::state::Group;
@@ -53,7 +53,7 @@ impl GroupShard {
             }
             None => DescribedGroup {
                 error_code: ErrorCode::GROUP_ID_NOT_FOUND,
-                error_message: Some(format!("Group {group_id} is not a streams group.").into()),
+                error_message: Some(not_found(groups, &group_id, "streams")),
                 group_id,
                 ..DescribedGroup::default()
             },

@@ -20,6 +20,7 @@ use super::assignor::{Roles, Task, TaskRole};
 use super::reconcile::{Holding, ReconcileInput};
 use super::topology::{SUBTOPOLOGY_ID_BYTES_MAX, Topology, checked, kept_bytes};
 use super::{Member, Profile, RefusedTopics, StateOffsets, StreamsGroup, records};
+use crate::config::STREAMS;
 use crate::coordinator::encoding::read_value;
 use crate::coordinator::outbox::StoredRecord;
 
@@ -240,9 +241,13 @@ fn check_epoch(holding: &Holding, epoch: i32, owned: Option<&Roles>) -> Result<(
         let held = holding.assigned.get(task);
         held.is_some_and(|held| held.role == *role)
     };
-    check_sent([holding.epoch, holding.previous_epoch], epoch, is_lost, || {
-        owned.is_some_and(|owned| owned.iter().all(has))
-    })
+    check_sent(
+        STREAMS,
+        [holding.epoch, holding.previous_epoch],
+        epoch,
+        is_lost,
+        || owned.is_some_and(|owned| owned.iter().all(has)),
+    )
 }
 
 impl StreamsGroup {
@@ -250,6 +255,7 @@ impl StreamsGroup {
     fn find(&self, request: &StreamsGroupHeartbeatRequest) -> Result<Sender, Refusal> {
         let instance = request.instance_id.as_ref();
         Sender::find(
+            &request.group_id,
             &request.member_id,
             request.member_epoch == JOINING,
             self.members.contains_key(&request.member_id),

@@ -33,7 +33,10 @@ impl StreamsGroup {
             self.plan = Some(plan);
             self.topics_hash = hash_topics(topology.topics(), view.topics);
         }
-        self.standbys = rules.standbys;
+        if std::mem::replace(&mut self.standbys, rules.standbys) != rules.standbys {
+            // The interval gathers members that join or leave together. A changed setting need not wait for them.
+            self.assigned_at_ms = 0;
+        }
         if has_changed || before != (self.topics_hash, self.validated_epoch, self.standbys) {
             self.raise_epoch(cx);
         }

@@ -126,7 +126,7 @@ impl Topology {
         let absent = outer.filter(|topic| !inner.contains_key(topic.as_str()) && count(topic) == 0);
         let absent: BTreeSet<&str> = absent.map(Str::as_str).collect();
         if !absent.is_empty() {
-            let detail = format!("Source topics are missing: {}.", list_some(absent.into_iter()));
+            let detail = format!("Source topics {} are missing.", list_some(absent.into_iter()));
             return Err(Unready::new(MISSING_SOURCE_TOPICS, detail));
         }
         align(parts, &mut inner, count)?;
@@ -546,7 +546,7 @@ mod tests {
 
     #[test]
     fn internal_topics_follow_those_that_the_application_reads() {
-        check(word_count(), "", "1 Source topics are missing: lines.");
+        check(word_count(), "", "1 Source topics lines are missing.");
         let missing = "3 Internal topics are missing: words, counts. words=4 counts=4";
         check(word_count(), "lines=4", missing);
         check(

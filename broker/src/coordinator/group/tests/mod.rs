@@ -37,6 +37,14 @@ fn written_bytes(world: &world::World) -> usize {
     world.logs.values().flatten().map(Batch::size).sum()
 }
 
+#[test]
+fn a_missing_group_is_told_from_one_of_another_kind() {
+    let groups = [("g".into(), super::state::Group::empty("g".into(), None))].into();
+    let message = |id: &'static str| super::administration::not_found(&groups, &id.into(), "share");
+    assert_eq!(&*message("g"), "Group g is not a share group.");
+    assert_eq!(&*message("h"), "Group h not found.");
+}
+
 /// A group may be large, and its members come back one by one.
 #[test]
 fn a_returning_member_causes_no_larger_write_than_its_request() {

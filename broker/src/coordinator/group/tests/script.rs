@@ -202,6 +202,7 @@ impl Stage {
                 config.initial_rebalance_delay_ms = words.number("initial_delay", 3_000);
                 config.group_size_max = words.number("max_size", 1_000);
                 config.batch_bytes_max = words.number("batch_bytes", 1_048_588);
+                config.consumer.upgrades = words.number::<u8>("upgrades", 1) == 1;
                 *self = Stage::new(config.clone());
             }
             // Milliseconds pass.
