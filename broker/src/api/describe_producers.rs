@@ -1,4 +1,5 @@
-//! DescribeProducers (key 61): the state of the producers that write to a partition (KIP-664).
+//! DescribeProducers (key 61): the state of the producers that write to a partition (KIP-664), at its leader
+//! or a follower.
 
 use klamm_protocol::ErrorCode;
 use klamm_protocol::messages::describe_producers::{
@@ -24,7 +25,7 @@ pub(crate) fn answer(
         };
         let partitions = topic.partition_indexes.into_iter().map(|partition_index| {
             let found = topic_id.and_then(|topic_id| {
-                replicas.leader(&LogKey {
+                replicas.replica(&LogKey {
                     topic_id,
                     partition: partition_index,
                 })

@@ -297,6 +297,12 @@ impl BrokerConfig {
         Ok(BrokerConfig::read(values, listeners.clients, cluster, security))
     }
 
+    /// The time between two searches for idle producers. They are as frequent as those for old segments, at least.
+    pub(crate) fn producer_check_interval_ms(&self) -> u64 {
+        let interval_ms = self.values.span("producer.id.expiration.check.interval.ms");
+        interval_ms.min(self.log.retention_check_interval_ms).max(1)
+    }
+
     /// Reads the settings, at the start and after each AlterConfigs, so a dynamic setting needs no further
     /// code. `listeners` and `cluster` are read only at the start.
     fn read(

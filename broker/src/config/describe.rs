@@ -142,6 +142,13 @@ fn describe_overridden(
         .map(|setting| {
             let named = setting.broker_names.first();
             let mut considered = named.map_or_else(Vec::new, |name| synonyms(name, values, false));
+            if source == Source::Group && named.is_none() {
+                considered.extend(setting.default.map(|default| Synonym {
+                    name: setting.name.to_owned(),
+                    value: Some(default.to_owned()),
+                    source: Source::Default,
+                }));
+            }
             let own = overrides.get(setting.name);
             let value = match own.filter(|value| setting.check(value).is_ok()) {
                 Some(value) => {
@@ -273,6 +280,38 @@ mod tests {
             .map(|described| described.synonyms)
             .collect();
         assert_eq!(synonyms, [[only]]);
+    }
+
+    #[test]
+    fn a_setting_that_only_groups_have_names_its_default() {
+        let name = "share.auto.offset.reset";
+        let overrides = BTreeMap::from([(name.to_owned(), "earliest".to_owned())]);
+        let described = describe_group(&Values::default(), &overrides);
+        let reset = described.iter().find(|one| one.setting.name == name).unwrap();
+        let synonyms = reset
+            .synonyms
+            .iter()
+            .map(|one| (one.value.as_deref(), one.source));
+        let expected = [
+            (Some("earliest"), Source::Group),
+            (Some("latest"), Source::Default),
+        ];
+        assert_eq!(synonyms.collect::<Vec<_>>(), expected);
+    }
+
+    #[test]
+    fn a_throttle_is_shown_once_it_is_set() {
+        let name = "leader.replication.throttled.rate";
+        let shown = |values: &Values| {
+            let found = describe_broker(values)
+                .into_iter()
+                .find(|one| one.setting.name == name);
+            found.map(|one| one.value)
+        };
+        let mut values = Values::default();
+        assert_eq!(shown(&values), None);
+        values.own.insert(name.to_owned(), "1000".to_owned());
+        assert_eq!(shown(&values), Some(Some("1000".to_owned())));
     }
 
     #[test]

@@ -276,7 +276,8 @@ impl Setting {
 
     /// Whether a value may be shown.
     pub fn is_sensitive(&self) -> bool {
-        self.kind == Kind::Password || self.unlisted
+        // Kafka hides what its table does not list, except for the throttles of a reassignment.
+        self.kind == Kind::Password || (self.unlisted && !self.name.ends_with(".throttled.rate"))
     }
 
     /// Checks a value as it was entered.

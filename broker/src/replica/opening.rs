@@ -345,6 +345,7 @@ impl Replicas {
         }
         // The logs that were opened have missed their periodic work so far.
         self.upkeep.retention.hurry(now_ms);
+        self.upkeep.producers.hurry(now_ms);
         self.upkeep.compaction.hurry(now_ms);
     }
 }

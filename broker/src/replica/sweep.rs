@@ -1,7 +1,7 @@
 //! Periodic work on logs: scheduled syncs, retention, compaction, checkpoints.
 //!
-//! A sweep goes through the partitions in steps, one step for each event. Retention and compaction each have their own.
-//! Only writing checkpoints looks at all partitions at once, and that is rare.
+//! A sweep goes through the partitions in steps, one step for each event. Retention, the expiry of producers and
+//! compaction each have their own. Only writing checkpoints looks at all partitions at once, and that is rare.
 
 use std::io;
 
@@ -48,6 +48,9 @@ impl Replicas {
             self.open_idle_logs(cx);
         }
         self.check_lagging_followers(cx);
+        if self.upkeep.producers.at_ms <= now_ms {
+            self.expire_some_producers(cx);
+        }
         if self.upkeep.retention.at_ms <= now_ms {
             self.retain_some(cx);
         }
@@ -65,7 +68,31 @@ impl Replicas {
         }
     }
 
-    /// One step of the sweep that deletes old segments and expires producers.
+    /// One step of the sweep that forgets idle producers.
+    fn expire_some_producers(&mut self, cx: &Context) {
+        let now_ms = cx.now.elapsed_ms;
+        let sweep = &mut self.upkeep.producers;
+        if sweep.behind.is_none() {
+            sweep.again_ms = now_ms + cx.config.producer_check_interval_ms();
+        }
+        sweep.at_ms = now_ms + SWEEP_PAUSE_MS;
+        let keys = self.partitions.keys_after(sweep.behind, STEP);
+        let mut producers = STEP_PRODUCERS;
+        for key in keys.iter().copied() {
+            if let Some(HostedPartition::Online(partition)) = self.partitions.get_mut(&key)
+                && !partition.log.expire_producers(cx.now.unix_ms, &mut producers)
+            {
+                // The next step begins with this partition.
+                return;
+            }
+            sweep.behind = Some(key);
+        }
+        if keys.len() < STEP {
+            sweep.end(now_ms);
+        }
+    }
+
+    /// One step of the sweep that deletes old segments.
     fn retain_some(&mut self, cx: &mut Context) {
         let now_ms = cx.now.elapsed_ms;
         let sweep = &mut self.upkeep.retention;
@@ -74,13 +101,8 @@ impl Replicas {
         }
         sweep.at_ms = now_ms + SWEEP_PAUSE_MS;
         let keys = self.partitions.keys_after(sweep.behind, STEP);
-        let mut producers = STEP_PRODUCERS;
         for key in keys.iter().copied() {
             if let Some(HostedPartition::Online(partition)) = self.partitions.get_mut(&key) {
-                if !partition.log.expire_producers(cx.now.unix_ms, &mut producers) {
-                    // The next step begins with this partition.
-                    return;
-                }
                 let before = partition.log.log_start_offset();
                 partition.retain(cx.now.unix_ms, cx.lane(partition.lane));
                 if partition.log.log_start_offset() > before {

@@ -17,6 +17,7 @@ const DELETED_FLUSH_MS: u64 = 1_000;
 /// See the module.
 pub(super) struct Upkeep {
     pub retention: Sweep,
+    pub producers: Sweep,
     pub compaction: Sweep,
     pub checkpoint_ms: u64,
     pub background: BackgroundOpening,
@@ -83,6 +84,7 @@ impl Upkeep {
     pub fn new() -> Upkeep {
         Upkeep {
             retention: Sweep::default(),
+            producers: Sweep::default(),
             compaction: Sweep::default(),
             checkpoint_ms: 0,
             background: BackgroundOpening {
@@ -101,6 +103,7 @@ impl Upkeep {
         let flush_ms = self.flushes.first_ms().unwrap_or(u64::MAX);
         self.retention
             .at_ms
+            .min(self.producers.at_ms)
             .min(self.compaction.at_ms)
             .min(self.checkpoint_ms)
             .min(self.background.at_ms)

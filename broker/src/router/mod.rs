@@ -354,6 +354,10 @@ fn not_served(key: i16, version: i16) -> String {
 const PRODUCE: i16 = 0;
 const API_VERSIONS: i16 = 18;
 
+/// InitProducerId 6 is answered but not offered: Kafka serves it only with `unstable.api.versions.enable`. It adds
+/// two-phase commit (KIP-939), which the coordinator refuses.
+const UNRELEASED: (i16, i16) = (22, 6);
+
 /// Fetch versions below this one get their records converted.
 pub(crate) const CONVERTED_BELOW: i16 = 4;
 
@@ -397,7 +401,8 @@ pub fn decode(frame: Bytes) -> Result<Inbound, FrameError> {
     if cost.bytes > SHARED_TEXTS_BYTES_MAX {
         input.copy_texts();
     }
-    if !served(key).is_some_and(|row| (row.min..=row.max).contains(&version)) {
+    let is_offered = served(key).is_some_and(|row| (row.min..=row.max).contains(&version));
+    if !is_offered && (key, version) != UNRELEASED {
         // Headers of version 1 and above begin alike.
         let header = RequestHeader::decode_version(&mut input, 1);
         let client_id = header.ok().and_then(|header| header.client_id);

@@ -472,7 +472,7 @@ fn a_deleted_topics_log_is_put_aside_where_its_namesake_needs_the_directory() {
 fn one_event_expires_few_producers_and_a_sweep_expires_all() {
     let mut node = Harness::new(&[
         ("producer.id.expiration.ms", "1"),
-        ("log.retention.check.interval.ms", "1000"),
+        ("producer.id.expiration.check.interval.ms", "1000"),
     ]);
     node.create_topic("t", 2, &[]);
     for id in 0..1_200 {

@@ -304,6 +304,8 @@ fn every_valid_broker_value_is_valid_for_topics_that_inherit_it() {
 
 /// Served settings that [`BrokerConfig`] does not read.
 const NOT_IN_BROKER_CONFIG: &[&str] = &[
+    // The sweep of idle producers reads this when it begins.
+    "producer.id.expiration.check.interval.ms",
     // The controller reads these from the metadata.
     "klamm.drained.brokers",
     "unclean.leader.election.enable",

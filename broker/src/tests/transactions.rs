@@ -831,6 +831,22 @@ fn producers_are_described_of_partitions_that_are_there() {
 }
 
 #[test]
+fn init_producer_id_6_is_answered_without_two_phase_commit() {
+    let mut harness = broker();
+    let mut ask = |enable2_pc| {
+        let request = InitProducerIdRequest {
+            transactional_id: Some("x".into()),
+            transaction_timeout_ms: 1_000,
+            enable2_pc,
+            ..Default::default()
+        };
+        answered!(InitProducerId, harness.ask(6, &request)).error_code
+    };
+    assert_eq!(ask(false), ErrorCode::NONE);
+    assert_eq!(ask(true), ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED);
+}
+
+#[test]
 fn a_transaction_that_its_coordinator_knows_outlives_the_process() {
     for client in [OLD, NEW] {
         let mut harness = broker();

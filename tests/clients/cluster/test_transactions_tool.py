@@ -79,6 +79,10 @@ def test_an_operator_ends_the_transactions_that_hold_readers_up(cluster):
     assert sorted(described["TopicPartitions"].split(",")) == [f"{TOPIC}-{partition}" for partition in range(3)]
     (hanging,) = rows(f"find-hanging --topic {TOPIC} --max-transaction-timeout 0")
     assert (hanging["Partition"], hanging["ProducerId"], hanging["StartOffset"]) == ("0", str(STRAY), "0")
+    partition = admin.list_topics(TOPIC, DEADLINE).topics[TOPIC].partitions[0]
+    follower = next(node for node in partition.replicas if node != partition.leader)
+    at_follower = f"describe-producers --topic {TOPIC} --partition 0 --broker-id {follower}"
+    eventually(lambda: str(STRAY) in [row["ProducerId"] for row in rows(at_follower)], "the producer at a follower")
 
     rows(f"abort --topic {TOPIC} --partition 0 --start-offset 0")
     rows("forceTerminateTransaction --transactionalId a")

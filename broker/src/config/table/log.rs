@@ -221,7 +221,6 @@ pub(super) const SETTINGS: &[Setting] = &[
         ),
     int("producer.id.expiration.check.interval.ms", "600000")
         .at_least(1)
-        .inert(reason::DEADLINES)
         .internal()
         .doc("How often to look for expired producers, in milliseconds."),
 ];
