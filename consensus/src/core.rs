@@ -141,6 +141,8 @@ struct Leading {
     term: u64,
     /// The tick at which it began.
     since: u64,
+    /// The last tick at which each member was answering this leader.
+    answered: BTreeMap<u64, u64>,
     /// The image with all proposals applied.
     decided: MetadataImage,
     sessions: Sessions,
@@ -423,6 +425,9 @@ impl Core {
         {
             let heard = leading.heard.entry(messages.from_raft_id).or_default();
             heard.again(self.ticks, index >= self.quorum.committed_index());
+            if self.quorum.is_active(messages.from_raft_id) {
+                leading.answered.insert(messages.from_raft_id, self.ticks);
+            }
         }
         Ok(())
     }
@@ -627,6 +632,7 @@ impl Core {
         self.leading = Some(Leading {
             term,
             since: self.ticks,
+            answered: BTreeMap::new(),
             decided,
             sessions,
             heard: BTreeMap::new(),
@@ -793,6 +799,14 @@ impl Core {
     pub(crate) fn silent_ticks(&self, raft_id: u64) -> u64 {
         let since = self.leading.as_ref().map_or(self.ticks, |leading| leading.since);
         self.ticks - self.heard(raft_id).map_or(since, |heard| heard.last)
+    }
+
+    /// For how many ticks a member has not answered this leader. One that cannot be reached may still be heard.
+    pub(crate) fn unanswered_ticks(&self, raft_id: u64) -> u64 {
+        let leading = self.leading.as_ref().filter(|_| raft_id != self.quorum.raft_id());
+        leading.map_or(0, |leading| {
+            self.ticks - leading.answered.get(&raft_id).unwrap_or(&leading.since)
+        })
     }
 
     /// Whether the image comes from a snapshot that is not durable yet. Until it is, the log is not written.

@@ -23,6 +23,8 @@ const ASK_TICKS: u64 = 20;
 /// A voter's disk counts as lost when its node comes with another one, and the leader has not heard from the old one for
 /// this many ticks. Until then, the newcomer may be a second process with the same id.
 const LOST_TICKS: u64 = 100;
+/// A member has left its address when it has not answered there for this many ticks.
+const LEFT_TICKS: u64 = 40;
 
 impl Core {
     /// Adds a node as a learner, or promotes a learner to voter.
@@ -36,18 +38,16 @@ impl Core {
             .iter()
             .find(|voter| voter.node_id == member.node_id)
             .cloned();
-        let is_moving = same
-            .as_ref()
-            .is_some_and(|same| has_moved(same, &(member.host.clone(), member.port)));
         let refuse = |code, message: String| Err(Refusal::new(code, message));
         let id = member.node_id;
         let address = (member.host.detached(), member.port);
+        let is_moving = same.as_ref().is_some_and(|same| self.may_move(same, &address));
         let change = match (same, other) {
             (None, _) if is_retired(self.decided(), member.directory_id) => refuse(
                 ErrorCode::DUPLICATE_VOTER,
                 format!("The cluster was recovered without this directory of node {id}."),
             ),
-            (Some(same), _) if has_moved(&same, &address) => Ok(Some(moved(&same, address))),
+            (Some(same), _) if is_moving => Ok(Some(moved(&same, address))),
             (Some(same), _) if !same.is_learner || !member.wants_vote => Ok(None),
             (Some(same), _) if !self.quorum.is_caught_up(same.raft_id) => refuse(
                 ErrorCode::REQUEST_TIMED_OUT,
@@ -89,6 +89,15 @@ impl Core {
             )),
         };
         self.change_members(token, change, response);
+    }
+
+    /// Whether a member gets this address. While it answers at its old one, the request may come from a copy of its
+    /// directory, and two disks would take turns as one voter. At the address in the leader's settings it may answer already.
+    fn may_move(&self, member: &Voter, address: &(Str, u16)) -> bool {
+        let is_named = |voter: &Voter| voter.node_id == member.node_id && !has_moved(voter, address);
+        has_moved(member, address)
+            && (self.unanswered_ticks(member.raft_id) >= LEFT_TICKS
+                || self.formation.voters.iter().any(is_named))
     }
 
     /// Removes a voter. If its node is alive, it continues as an observer.

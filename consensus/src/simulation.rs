@@ -794,17 +794,25 @@ fn a_second_process_with_the_id_of_a_living_voter_does_not_replace_it() {
     world.heal();
     let before = Arc::clone(&world.facts.images.last().unwrap().voters);
     for _ in 0..30 {
-        for (asked, id) in (0..3).flat_map(|asked| (0..3).map(move |id| (asked, id))) {
-            let second = ControllerRequest::JoinQuorum(NewMember {
-                node_id: BrokerId(id),
-                directory_id: Uuid([7; 16]),
-                host: "elsewhere".into(),
-                port: 9093,
-                wants_vote: true,
-            });
-            world.request(asked, second, Asked::Any);
+        for (asked, voter) in (0..3).flat_map(|asked| before.iter().map(move |voter| (asked, voter))) {
+            // With an empty disk, and with a copy of the voter's.
+            for directory_id in [Uuid([7; 16]), voter.directory_id] {
+                let second = ControllerRequest::JoinQuorum(NewMember {
+                    node_id: voter.node_id,
+                    directory_id,
+                    host: "elsewhere".into(),
+                    port: 9093,
+                    wants_vote: true,
+                });
+                world.request(asked, second, Asked::Any);
+            }
         }
         (0..100).for_each(|_| world.step());
     }
-    assert_eq!(world.facts.images.last().unwrap().voters, before);
+    let mut since = world
+        .facts
+        .images
+        .iter()
+        .skip_while(|image| image.voters != before);
+    assert!(since.all(|image| image.voters == before));
 }

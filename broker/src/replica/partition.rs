@@ -46,6 +46,8 @@ pub(crate) struct Partition {
     pub leader_epoch: i32,
     /// The number of replicas, and of in-sync ones, this broker included.
     pub replicas: usize,
+    /// Those of the replicas that a reassignment is adding.
+    adding: usize,
     pub in_sync_replicas: usize,
     /// Grows with every change of the replicas. Requests for another ISR name it.
     pub partition_epoch: i32,
@@ -183,6 +185,7 @@ impl Partition {
             directory,
             leader_epoch: -1,
             replicas: 0,
+            adding: 0,
             in_sync_replicas: 0,
             stable_ms: 0,
             partition_epoch: -1,
@@ -211,9 +214,11 @@ impl Partition {
     }
 
     /// The smallest ISR for a write with acks=all; never more than there are replicas (Kafka:
-    /// `Partition.effectiveMinIsr`).
+    /// `Partition.effectiveMinIsr`). Unlike in Kafka, those that a reassignment adds do not count: a partition with one
+    /// replica would refuse records for as long as it is copied. The controller chooses eligible replicas by the same rule.
     pub fn in_sync_replicas_min(&self) -> usize {
-        self.replicas.min(self.config.min_insync_replicas as usize)
+        let settled = self.replicas.saturating_sub(self.adding).max(1);
+        settled.min(self.config.min_insync_replicas as usize)
     }
 
     /// Applies the metadata of the replicas. Returns whether the role of this broker (`broker`) has changed.
@@ -233,6 +238,7 @@ impl Partition {
         self.leader_epoch = state.leader_epoch;
         self.partition_epoch = state.partition_epoch;
         self.replicas = state.replicas.len();
+        self.adding = state.adding().len();
         self.in_sync_replicas = state.isr.len();
         let role = if state.leader == broker {
             Role::Leader

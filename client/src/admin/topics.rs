@@ -11,6 +11,7 @@ use klamm_protocol::messages::delete_records::{
     DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic,
 };
 use klamm_protocol::messages::delete_topics::DeleteTopicsRequest;
+use klamm_protocol::messages::describe_cluster::DescribeClusterRequest;
 use klamm_protocol::{ErrorCode, Str};
 
 use super::{Admin, by_topic};
@@ -80,6 +81,45 @@ impl Admin {
             (topic.name, result)
         });
         Ok(results.collect())
+    }
+
+    /// Creates a topic unless it exists. Without a replication factor it gets three replicas, or one for each broker if
+    /// there are fewer. Brokers that are down count, where the cluster names them and takes replicas for them.
+    ///
+    /// # Errors
+    /// [`Error::Refused`], those of `Cluster::ask`.
+    pub async fn create_replicated(&self, mut topic: NewTopic) -> Result<(), Error> {
+        let (mut copies, fewest) = match topic.replication_factor {
+            Some(copies) => (copies, copies),
+            None => {
+                let running = self.cluster.refresh(Some(&[]), false).await?.brokers.len();
+                let request = DescribeClusterRequest {
+                    include_fenced_brokers: true,
+                    ..Default::default()
+                };
+                // Kafka before 4.0 cannot be asked for them.
+                let all = self.cluster.ask_any(&request).await;
+                let all = all.map_or(0, |answer| answer.brokers.len());
+                let copies = |brokers: usize| i16::try_from(brokers.clamp(1, 3)).unwrap_or(1);
+                (copies(all.max(running)), copies(running))
+            }
+        };
+        loop {
+            topic.replication_factor = Some(copies);
+            let created = self
+                .create_topics(std::slice::from_ref(&topic), false)
+                .await?
+                .pop();
+            let Some((_, Err(error))) = created else {
+                return Ok(());
+            };
+            match error.code() {
+                Some(ErrorCode::TOPIC_ALREADY_EXISTS) => return Ok(()),
+                // A broker that is down may be drained.
+                Some(ErrorCode::INVALID_REPLICATION_FACTOR) if copies > fewest => copies -= 1,
+                _ => return Err(error),
+            }
+        }
     }
 
     /// Deletes topics and their records.

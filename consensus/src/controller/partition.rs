@@ -139,7 +139,9 @@ impl<'a> Change<'a> {
     /// Replicas outside the ISR that have all acknowledged records. While the ISR is smaller than
     /// `min.insync.replicas`, the high watermark does not move, so a replica that leaves the ISR then lacks nothing.
     fn eligible(&self) -> Vec<BrokerId> {
-        if self.isr.len() >= self.min_isr.min(self.replicas.len()) {
+        // The leader does not count the replicas that a reassignment adds.
+        let settled = self.replicas.len().saturating_sub(self.adding.len()).max(1);
+        if self.isr.len() >= self.min_isr.min(settled) {
             return Vec::new();
         }
         let had_all = |id: &BrokerId| self.before.isr.contains(id) || self.before.elr().contains(id);

@@ -78,14 +78,15 @@ impl Draft<'_> {
         }
         let mut configs = self.check_new_configs(&name, &topic.configs)?;
         let internal = self.rules.internal_topics();
-        let is_internal = internal.iter().any(|(internal, _)| name == *internal);
-        if !is_internal {
+        let internal = internal.iter().find(|(internal, _)| name == *internal);
+        if internal.is_none() {
             self.check_partition_count(self.partitions_of(topic))?;
         }
         let partitions = self.place_new_topic(topic)?;
-        // With the safe default, the loss of either of two replicas would stop producers. Internal topics get a third.
+        // With the safe default, the loss of either of two replicas would stop producers. An internal topic may still
+        // get a third.
         if partitions[0].replicas.len() == 2
-            && !is_internal
+            && internal.is_none_or(|(_, wanted)| *wanted <= 2)
             && self.has_safe_defaults()
             && self.is_unset(MIN_ISR)
         {

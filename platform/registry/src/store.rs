@@ -27,9 +27,6 @@ use crate::state::State;
 /// The default topic of Confluent's registry.
 pub const TOPIC: Str = Str::from_static("_schemas");
 
-/// Replicas of the topic, if there are enough brokers.
-const REPLICAS: usize = 3;
-
 /// All registries on one topic share this id, and so compete for the same claim.
 const TRANSACTIONAL_ID: Str = Str::from_static("klamm-registry");
 
@@ -390,21 +387,13 @@ fn written(records: &[Record]) -> Vec<KeyValue> {
 }
 
 async fn create_topic(admin: &Admin) -> Result<(), Error> {
-    let brokers = admin.cluster().refresh(Some(&[]), false).await?.brokers.len();
     let topic = NewTopic {
         name: TOPIC,
         partitions: Some(1),
-        replication_factor: i16::try_from(brokers.clamp(1, REPLICAS)).ok(),
         configs: vec![(Str::from_static("cleanup.policy"), Str::from_static("compact"))],
         ..Default::default()
     };
-    for (_, result) in admin.create_topics(&[topic], false).await? {
-        match result {
-            // Another node has created it first.
-            Err(error) if error.code() == Some(ErrorCode::TOPIC_ALREADY_EXISTS) => {}
-            result => result?,
-        }
-    }
+    admin.create_replicated(topic).await?;
     admin.topic(&TOPIC).await.map(|_| ())
 }
 

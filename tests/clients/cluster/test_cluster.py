@@ -334,6 +334,10 @@ def test_a_broker_stays_ready_while_a_partition_moves_to_it(tmp_path):
         move(made, tmp_path, "events", [2], "--throttle", "1000")
         eventually((tmp_path / "2/events-0").exists, "the new replica")
         assert '"partitions_behind":0' in made.get(2, "/health/in-sync")
+        # The replica that is being added does not count for min.insync.replicas=2.
+        errors = []
+        producer.produce("events", b"1", on_delivery=lambda error, _: errors.append(error))
+        assert producer.flush(60) == 0 and errors == [None]
     finally:
         made.remove()
 

@@ -2,9 +2,10 @@
 
 import json
 import os
+import urllib.request
 
 import pytest
-from confluent_kafka import Producer
+from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, ConfigResource, NewTopic, ResourceType
 from nodes import Cluster
 
@@ -66,5 +67,52 @@ def test_a_setting_wins_over_the_defaults_also_after_the_first_start():
         admin = AdminClient({"bootstrap.servers": cluster.bootstrap})
         create(admin, NewTopic("created", 1))
         assert placed(admin, "created") == (1, 1)
+    finally:
+        cluster.remove()
+
+
+def test_the_registry_gets_three_replicas_while_a_node_is_down():
+    cluster = Cluster()
+    try:
+        first, second, third = cluster.nodes.values()
+        third.kill9()
+        admin = AdminClient({"bootstrap.servers": f"{first.bootstrap},{second.bootstrap}"})
+        eventually(lambda: len(admin.list_topics(timeout=30).brokers) == 2, "two brokers", 60)
+        first.kill9()
+        first.settings["klamm.registry.listeners"] = "http://127.0.0.1:0"
+        first.start()
+        at = eventually(lambda: first.said_since_start().split("registry: listening on ")[1:], "the registry", 60)[0].split()[0]
+        schema = json.dumps({"schema": '"string"'}).encode()
+        request = urllib.request.Request(f"{at}/subjects/s/versions", schema, {"Content-Type": "application/json"})
+
+        def registered():
+            try:
+                with urllib.request.urlopen(request, timeout=60):
+                    return True
+            except OSError:
+                return False
+
+        eventually(registered, "a schema", 120)
+        assert placed(admin, "_schemas") == (3, 2)
+    finally:
+        cluster.remove()
+
+
+def test_offsets_with_two_replicas_need_only_one():
+    cluster = Cluster(**{"offsets.topic.replication.factor": 2})
+    try:
+        admin = AdminClient({"bootstrap.servers": cluster.bootstrap})
+        create(admin, NewTopic("events", 1))
+        consumer = Consumer({"bootstrap.servers": cluster.bootstrap, "group.id": "g"})
+
+        def asked():
+            try:
+                return consumer.committed([TopicPartition("events", 0)], 30)
+            except KafkaException:
+                return None
+
+        eventually(asked, "a coordinator", 120)
+        consumer.close()
+        assert placed(admin, "__consumer_offsets") == (2, 1)
     finally:
         cluster.remove()

@@ -48,7 +48,7 @@ impl Ledger {
                 .get(&topic.name)
                 .is_none_or(|topic| topic.partitions.is_empty())
             {
-                create(&admin, topic, metadata.brokers.len()).await?;
+                create(&admin, topic).await?;
             } else if admin.is_mirror(&topic.name).await? {
                 // The connectors run in the other cluster. Here, they would do everything a second time.
                 return Err(Error::Refused {
@@ -126,25 +126,13 @@ pub fn has_reached(positions: &Offsets, ends: &Offsets) -> bool {
         .all(|(place, end)| *end == 0 || positions.get(place).is_some_and(|position| position >= end))
 }
 
-async fn create(admin: &Admin, topic: &LedgerTopic, brokers: usize) -> Result<(), Error> {
-    let copies = i16::try_from(brokers.clamp(1, 3)).unwrap_or(1);
+async fn create(admin: &Admin, topic: &LedgerTopic) -> Result<(), Error> {
     let new = NewTopic {
         name: topic.name.clone(),
         partitions: Some(topic.partitions),
-        replication_factor: Some(if topic.replication_factor > 0 {
-            topic.replication_factor
-        } else {
-            copies
-        }),
+        replication_factor: (topic.replication_factor > 0).then_some(topic.replication_factor),
         configs: vec![("cleanup.policy".into(), "compact".into())],
         ..Default::default()
     };
-    for (_, result) in admin.create_topics(&[new], false).await? {
-        match result {
-            // Another worker has created it first.
-            Err(error) if error.code() == Some(ErrorCode::TOPIC_ALREADY_EXISTS) => {}
-            result => result?,
-        }
-    }
-    Ok(())
+    admin.create_replicated(new).await
 }

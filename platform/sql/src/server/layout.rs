@@ -118,12 +118,13 @@ async fn create_internal(
 
 /// Creates a topic of this server, unless it exists: with three replicas, or one per broker if there are fewer.
 pub async fn create_safely(admin: &Admin, topic: NewTopic) -> Result<(), Failure> {
-    let brokers = admin.cluster().refresh(Some(&[]), false).await?.brokers.len();
+    let name = topic.name.clone();
     let topic = NewTopic {
-        replication_factor: i16::try_from(brokers.clamp(1, 3)).ok(),
+        replication_factor: None,
         ..topic
     };
-    create(admin, topic).await
+    admin.create_replicated(topic).await?;
+    look_up(admin, &name).await.map(drop)
 }
 
 /// Creates a topic, unless it exists.
