@@ -61,7 +61,7 @@ async function problems(cluster, brokers, told) {
   const link = ([href, title] = []) => href && [" ", h("a.keep", { href }, title, " →")];
   const found = [];
   // The health is that of this broker. It is left out where the same is said of the whole cluster.
-  const said = ["KlammUnderReplicated"];
+  const said = ["KlammUnderReplicated", cluster.unreplicated.count > 0 && "KlammSingleReplica"];
   const add = (names, kind, lines, advice, details) => {
     if (!lines.length) return;
     said.push(...names);
@@ -91,7 +91,7 @@ async function problems(cluster, brokers, told) {
     if (!said.includes(name)) add([], "warn", all.map(({ problem }) => translated(problem)), translated(all[0].advice), DETAILS[name]);
   }
   const isWell = !found.length;
-  add([], "warn", single.count ? [t`Only one replica: ${names}`] : [], t`Such a topic stops with its broker, and loses its records with one disk.`);
+  add([], "warn", single.count ? [t`Only one replica: ${names}`] : [], t`Such a topic stops with its broker, and loses its records with one disk. “klamm cluster balance --replication-factor 3” adds replicas.`);
   return [
     isWell && h("p.well", t`All partitions are served, and all replicas are in sync.`),
     found.map(([kind, problem, advice]) => h(`.news.${kind}`, h("p", h("b", problem)), h("p", advice))),

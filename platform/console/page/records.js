@@ -38,7 +38,9 @@ export async function records(page) {
   };
   const isLive = asked.from === "now";
   const titles = [t`Time`, topic.partitions.length > 1 ? t`Partition · offset` : t`Offset`, t`Key`, t`Value`];
+  const gap = missing(topic, wanted);
   const view = h("section.panel", { "aria-label": t`Records` },
+    gap && h(".inside", h("p.news.bad", gap)),
     tools(asked, topic, to, visitor.may_change && (() => produce(page)), () => save(page, wanted)),
     isLive && foot,
     h(".titles", { "aria-hidden": "true" }, titles.map((title) => h("span", title))),
@@ -52,6 +54,12 @@ export async function records(page) {
     foot.replaceChildren(h("span.tag.bad.long", { role: "alert" }, error.message));
   }
   return view;
+}
+
+/** A sentence about the partitions that a list of all partitions skips, if there are any. */
+function missing({ partitions }, wanted) {
+  const skipped = partitions.filter(({ leader }) => leader === null).map(({ partition }) => partition);
+  return !wanted.partition && skipped.length > 0 && t`Records are missing, because these partitions have no leader: ${skipped.join(", ")}`;
 }
 
 /** Asks how to export the records that the page has chosen. */
@@ -70,7 +78,8 @@ function save({ api, topic, signal }, wanted) {
     const { records, hasAll } = await gather(read, whole, Number(form.get("most")));
     save(`${topic.name}.${form.get("format")}`, file(records, form.get("format")));
     const all = count(records.length, t`record`, t`records`);
-    say(hasAll ? t`Exported: ${all}.` : t`Exported: ${all}. The list goes on.`);
+    const gap = missing(topic, wanted) || missing(await ask(api, { signal }), wanted);
+    say([hasAll ? t`Exported: ${all}.` : t`Exported: ${all}. The list goes on.`, gap].filter(Boolean).join(" "));
   });
 }
 
@@ -190,6 +199,7 @@ async function produce({ api, topic, again }, draft) {
   };
   const named = (draft?.headers ?? []).filter(({ name, value }) => isText(name) && isText(value));
   const headers = named.map(({ name, value }) => (value ? `${name.text}: ${value.text}` : name.text)).join("\n");
+  const leftOut = draft ? draft.headers.length + draft.headers_left_out - named.length : 0;
   const hint = h("p.small.quiet.hint", { "aria-live": "polite" });
   const check = ({ target: { value, form } }) => {
     hint.textContent = "";
@@ -200,27 +210,32 @@ async function produce({ api, topic, again }, draft) {
       hint.textContent = t`This is not valid JSON. It is written as it is.`;
     }
   };
-  dialog(t`Produce to ${topic.name}`, [
+  const { box } = dialog(t`Produce to ${topic.name}`, [
     field(t`Key`, h("input", { ...exact, name: "key", autofocus: true, value: draft?.key?.text }), t`records with the same key keep their order; empty for none`),
     field(t`Value`, h("textarea", { ...exact, name: "value", oninput: check, value: draft?.value?.text })), hint,
     schema(t`Schema of the value`, "value"), schema(t`Schema of the key`, "key"),
     problem && h("p.above.quiet.small", t`No schema is used, because the schemas cannot be read: ${problem}`),
+    leftOut > 0 && h("p.news.warn", t`Headers that are left out, because they are not text or too large: ${number(leftOut)}`),
     h("details", h("summary.small", t`Headers, partition, no value`),
       field(t`Headers`, h("textarea.low", { ...exact, name: "headers", value: headers }), t`one a line, as name: value`),
       field(t`Partition`, h("input", { name: "partition", type: "number", min: 0, max: topic.partitions.length - 1 }), t`empty for the one that the key leads to`),
       h("label.check", h("input", { type: "checkbox", name: "null", checked: draft?.value === null }), t`No value: where the topic is compacted, this deletes the key`)),
   ], t`Produce`, async (form) => {
-    const headers = form.get("headers").split(/\r?\n/).filter((line) => line.trim()).map((line) => {
+    // Fields lose line ends and blanks, and an empty key looks like none. So what was not edited comes from the draft.
+    const isKept = (name) => draft && form.get(name) === drafted.get(name);
+    const headers = isKept("headers") ? named.map(({ name, value }) => [name.text, value?.text ?? null]) : form.get("headers").split(/\r?\n/).filter((line) => line.trim()).map((line) => {
       const at = line.indexOf(":");
       return at < 0 ? [line.trim(), null] : [line.slice(0, at).trim(), line.slice(at + 1).trim()];
     });
     const partition = form.get("partition") === "" ? null : Number(form.get("partition"));
     // A form turns every end of a line into two characters.
-    const value = form.get("null") ? null : form.get("value").replaceAll("\r\n", "\n");
+    const value = form.get("null") ? null : isKept("value") ? draft.value?.text ?? "" : form.get("value").replaceAll("\r\n", "\n");
+    const key = isKept("key") ? draft.key?.text ?? null : form.get("key") || null;
     const subject = (part) => (form.get(`${part}_subject`) === PLAIN ? undefined : form.get(`${part}_subject`) ?? undefined);
-    const body = { key: form.get("key") || null, value, headers, partition, key_subject: subject("key"), value_subject: subject("value") };
+    const body = { key, value, headers, partition, key_subject: subject("key"), value_subject: subject("value") };
     const written = await ask(`${api}/records`, { method: "POST", body });
     say(t`Written to partition ${written.partition} at offset ${number(written.offset)}.`);
     again();
   });
+  const drafted = new FormData(box.querySelector("form"));
 }

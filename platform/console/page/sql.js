@@ -1,5 +1,5 @@
 // SQL over topics: what there is, and a place to ask. Rows appear as they come.
-import { h, Failure, ask, empty, exact, head, named, panel, refusal, query, table } from "./dom.js";
+import { h, Failure, ask, empty, exact, head, named, panel, refusal, query, say, table } from "./dom.js";
 import { count, number } from "./words.js";
 import { pretty } from "./json.js";
 import { t, translator } from "./texts.js";
@@ -96,12 +96,15 @@ async function rows(body, result, signal) {
   const foot = h("p.small.quiet.live", t`Waiting for rows`);
   let [shown, rest, names] = [0, "", []];
   const kept = [];
+  const tally = () => count(shown, t`row`, t`rows`) + (shown > ROWS_MAX ? t`, the last ${ROWS_MAX} are shown` : "");
   const save = (kind) => h("button.plain.small", { onclick: async () => {
     const file = await import("./export.js");
     const hasDeleted = kept.some(([, isDeleted]) => isDeleted);
     const titles = hasDeleted ? [...names, "tombstone"] : names;
     const all = kept.map(([values, isDeleted]) => (hasDeleted ? [...values, isDeleted] : values));
     file.save(`rows.${kind}`, kind === "csv" ? file.csv([titles, ...all.map((values) => values.map(cell))]) : file.json(all.map((values) => titles.map((name, at) => [name, JSON.stringify(values[at])]))));
+    const saved = count(all.length, t`row`, t`rows`);
+    say(t`Exported: ${shown > all.length ? t`${number(all.length)} of ${count(shown, t`row`, t`rows`)}` : saved}.`);
   } }, t`Export ${kind.toUpperCase()}`);
   const take = (line) => {
     // Numbers keep their digits where the browser can do that.
@@ -128,11 +131,11 @@ async function rows(body, result, signal) {
       const lines = (rest + part).split("\n");
       rest = lines.pop();
       lines.filter(Boolean).forEach(take);
-      foot.textContent = count(shown, t`row`, t`rows`);
+      foot.textContent = tally();
     }
   } finally {
     foot.classList.remove("live");
-    foot.textContent = count(shown, t`row`, t`rows`) + (shown > ROWS_MAX ? t`, the last ${ROWS_MAX} are shown` : "");
+    foot.textContent = tally();
   }
 }
 

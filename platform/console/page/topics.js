@@ -22,7 +22,7 @@ export async function topics({ query: asked, signal, go, visitor }) {
   const create = () => visitor.may_change && h("button.main", { onclick: () => createTopic(go) }, t`Create a topic`);
   const rows = list.topics.map((topic) => [
     [h("a.name", { href: named("/topics/", topic.name) }, topic.name), " ", trouble(topic)],
-    number(topic.partitions), number(topic.replicas), number(topic.records), bytes(topic.bytes),
+    number(topic.partitions), number(topic.replicas), topic.without_leader && topic.records !== null ? t`at least ${number(topic.records)}` : number(topic.records), bytes(topic.bytes),
   ]);
   const columns = [[t`Name`], [t`Partitions`, "n"], [t`Replicas`, "n.wide"], [t`Records`, "n"], [sorter(t`On disk`, "size", asked.sort, to), "n.wide"]];
   const none = asked.search
@@ -62,11 +62,13 @@ export async function topic(page) {
   const views = { records, traffic: moved, partitions, groups: readers, settings: (page) => settings(page, `${api}/settings`, visitor.may_change) };
   const content = await (views[view] ?? records)({ ...page, api, own, topic: told });
   const titles = { records: t`Records`, traffic: t`Traffic`, partitions: t`Partitions`, groups: t`Groups`, settings: t`Settings` };
+  const counted = count(told.records, t`record`, t`records`);
+  const isPart = told.records !== null && told.partitions.some(({ end }) => end === null);
   const tab = ([key, title]) => [title, key === "records" ? own : `${own}/${key}`, key === view];
   return [
     head(name, {
       crumb: [t`Topics`, "/topics"],
-      under: [count(told.partitions.length, t`partition`, t`partitions`), count(told.records, t`record`, t`records`), bytes(told.bytes)].join(" · "),
+      under: [count(told.partitions.length, t`partition`, t`partitions`), isPart ? t`at least ${counted}` : counted, bytes(told.bytes)].join(" · "),
       actions: told.is_internal ? h("span.tag", t`internal`) : visitor.may_change && [
         h("button", { onclick: () => emptyTopic(name, api, page.again) }, t`Empty`),
         h("button", { onclick: () => deleteTopic(name, go) }, t`Delete`),

@@ -54,6 +54,22 @@ def test_records_have_their_format_and_are_filtered_and_deleted(console, open_pa
     expect(page.get_by_role("heading", name="No records yet")).to_be_visible()
 
 
+def test_a_record_is_produced_again_as_it_was(console, open_page):
+    page = open_page(console.url)
+    for at, key in enumerate(["", "two\nlines", None]):
+        api = f"{console.url}/api/v1/topics/again-{at}/records"
+        console.klamm("topic", "create", f"again-{at}")
+        headers = [["a:b", " c\nd "], ["none", None]]
+        assert page.request.post(api, data={"key": key, "value": "a\r\nb\r", "headers": [*headers, ["binary", "\x01"]]}).ok
+        page.goto(f"{console.url}/topics/again-{at}?limit=1")
+        window = choose(page, "Produce it again")
+        expect(window).to_contain_text("not text or too large: 1")
+        window.get_by_role("button", name="Produce").click()
+        expect(window).to_be_hidden()
+        copy, first = page.request.get(api).json()["records"]
+        assert (copy["key"], copy["value"], copy["headers"]) == (first["key"], first["value"], first["headers"][:2])
+
+
 def test_topics_are_sorted_by_size_and_groups_by_lag(console, open_page):
     page = open_page(console.url)
     for name, records in [("sorted-a", 1), ("sorted-b", 300), ("sorted-c", 20)]:

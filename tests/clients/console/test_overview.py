@@ -4,6 +4,7 @@ from contextlib import ExitStack
 
 import pytest
 from consoles import started
+from playwright.sync_api import expect
 from test_console import figure, shows, until
 
 import broker as brokers
@@ -73,3 +74,8 @@ def test_the_overview_names_a_killed_broker_and_keeps_the_figures_of_the_cluster
         page.goto(nodes[node].url)
         until(page, lambda: is_shown("2 of 3", *wrong))
     picture(page, "cluster-with-a-killed-broker")
+
+    page.goto(f"{nodes[2].url}/topics/alone")
+    expect(page.locator(".head")).to_contain_text("at least 0 records")
+    expect(page.get_by_label("Records", exact=True)).to_contain_text("these partitions have no leader")
+    picture(page, "topic-with-a-killed-broker")

@@ -134,10 +134,11 @@ fn text(value: &Value) -> String {
     value.as_str().map_or_else(|| value.to_string(), str::to_owned)
 }
 
-/// A number also compares with a string of digits: decimals, and Protobuf's 64 bits, are strings in JSON.
+/// A number also compares with a string of digits: decimals, and Protobuf's 64 bits, are strings in JSON, and a
+/// key of digits is read as a number.
 fn compare(value: &Value, literal: &Value) -> Option<Ordering> {
     match (value, literal) {
-        (Value::Number(_) | Value::String(_), Value::Number(_)) => {
+        (Value::Number(_) | Value::String(_), Value::Number(_)) | (Value::Number(_), Value::String(_)) => {
             let (value, literal) = (text(value), text(literal));
             match (value.parse::<i128>(), literal.parse::<i128>()) {
                 (Ok(value), Ok(literal)) => Some(value.cmp(&literal)),
@@ -192,6 +193,7 @@ mod tests {
             );
         }
         assert!(keeps("@value ~ json", "no JSON"));
+        assert!(keeps("@value = \"123\"", "123") && !keeps("@value != \"123\"", "123"));
     }
 
     #[test]
