@@ -33,7 +33,8 @@ class Console:
 
 @contextmanager
 def started(port=0, **settings):
-    broker = brokers.Klamm(port, **{**SETTINGS, **settings})
+    given = {name: value for name, value in {**SETTINGS, **settings}.items() if value is not None}
+    broker = brokers.Klamm(port, **given)
     try:
         yield Console(broker)
         said = broker.log.read_text(errors="replace")

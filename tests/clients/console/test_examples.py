@@ -5,6 +5,7 @@ import json
 from base64 import b64encode
 
 import pytest
+from consoles import started
 from databases import Postgres
 from playwright.sync_api import expect
 from test_console import choose, figure, shows, until
@@ -24,6 +25,13 @@ SCHEMA = {
 AVRO = b"\xf6\x01\x0alogin"
 
 
+@pytest.fixture(scope="module")
+def console():
+    """A broker without users. Its only settings for HTTP are free ports."""
+    with started(**{"klamm.http.users": None}) as console:
+        yield console
+
+
 def create_topic(console, page, name, partitions):
     page.goto(f"{console.url}/topics")
     window = choose(page, "Create a topic", Name=name, Partitions=str(partitions))
@@ -32,7 +40,7 @@ def create_topic(console, page, name, partitions):
 
 
 def test_events_their_group_and_a_query(console, open_page, picture):
-    page = open_page(console.url)
+    page = open_page(console.url, credentials=None)
     create_topic(console, page, "events", 3)
     for count, (kind, user) in enumerate(EVENTS, 1):
         value = json.dumps({"user_id": user, "event_type": kind, "timestamp": "2026-12-24T10:00:00"})
@@ -75,7 +83,7 @@ def test_events_their_group_and_a_query(console, open_page, picture):
 
 
 def test_a_schema_that_producers_and_the_console_share(console, open_page, picture):
-    page = open_page(f"{console.url}/schemas")
+    page = open_page(f"{console.url}/schemas", credentials=None)
     window = choose(page, "Register a schema", Subject="events-avro-value")
     window.get_by_role("textbox", name="Schema").fill(json.dumps(SCHEMA))
     window.get_by_role("button", name="Register").click()
@@ -129,7 +137,7 @@ def test_a_connector_brings_the_rows_of_a_database(console, open_page, postgres)
         "incrementing.column.name": "id",
         "table.whitelist": "users",
     }
-    page = open_page(f"{console.url}/connectors")
+    page = open_page(f"{console.url}/connectors", credentials=None)
     page.get_by_role("button", name="Create a connector").click()
     window = page.get_by_role("dialog")
     # The window fills in first what the chosen kind needs.
