@@ -10,9 +10,9 @@ from contextlib import contextmanager
 import https
 import pytest
 from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
-from confluent_kafka.admin import AdminClient, NewTopic
+from confluent_kafka.admin import NewTopic
 from credentials import Authority
-from nodes import Cluster
+from nodes import PATIENT, Cluster
 
 import broker as brokers
 from client import eventually
@@ -136,13 +136,14 @@ def replace(file, *others):
 @pytest.fixture(scope="module")
 def locked(tmp_path_factory):
     site, acked = Site(tmp_path_factory.mktemp("site")), []
-    cluster = Cluster(**{"transaction.state.log.num.partitions": 3, "klamm.sql.listeners": "http://127.0.0.1:0"})
+    cluster = Cluster(**PATIENT, **{"transaction.state.log.num.partitions": 3, "klamm.sql.listeners": "http://127.0.0.1:0"})
     try:
         for node, each in cluster.nodes.items():
             site.ports[node, 9092] = each.port
             site.ports[node, 9093] = int(each.settings["listeners"].rsplit(":", 1)[1])
-        admin = AdminClient({"bootstrap.servers": cluster.bootstrap})
+        admin = cluster.admin()
         admin.create_topics([NewTopic("events", 3, 3)], operation_timeout=20)["events"].result(30)
+        eventually(lambda: "events" in admin.list_topics().topics, "all brokers know the topic")
         del admin
         add, switch, close = steps()
         with load({"bootstrap.servers": cluster.bootstrap}, acked):
@@ -185,7 +186,8 @@ def test_a_query_acts_as_its_owner_on_all_nodes(locked):
     users = [https.User(node, "alice:wonderland", authority=site.trusted) for node in cluster.nodes.values()]
     eventually(lambda: all(user.ask("sql", "GET", "/info")[0] == 200 for user in users), "all nodes know the user")
     create = "CREATE STREAM IF NOT EXISTS a (k INT KEY, n INT) WITH (KAFKA_TOPIC='hers', FORMAT='JSON', PARTITIONS=3);"
-    eventually(lambda: users[0].ask("sql", "POST", "/ksql", https.statement(create))[0] == 200, "the rule has arrived")
+    for user in users:
+        eventually(lambda user=user: user.ask("sql", "POST", "/ksql", https.statement(create))[0] == 200, "the rule has arrived")
     last = users[0].sql("CREATE TABLE b WITH (KAFKA_TOPIC='hers-sums') AS SELECT n, COUNT(*) AS c FROM a GROUP BY n;")[0]
     users[0].sql("".join(f"INSERT INTO a VALUES ({key}, 7);" for key in range(12)))
     query = last["commandStatus"]["queryId"]
