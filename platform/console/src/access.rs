@@ -445,8 +445,10 @@ async fn tell(State(access): State<Access>, head: Parts) -> Result<Response, Fai
 async fn sign_in(
     State(access): State<Access>,
     head: Parts,
-    Json(credentials): Json<Credentials>,
+    Json(mut credentials): Json<Credentials>,
 ) -> Result<Response, Failure> {
+    // The login drops spaces around the name. With them, the session would escape the rules that deny this user.
+    credentials.user = credentials.user.trim().to_owned();
     let way = access.0.ways.users.clone().ok_or_else(|| {
         let sentence =
             "the broker has no listener where users log in: docs/operate/security.md says how to make one";

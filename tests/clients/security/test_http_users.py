@@ -231,6 +231,17 @@ def test_a_user_is_known_by_password_token_or_certificate(broker, provider):
         assert signed_in.ask("admin", "POST", f"/api/v1/schemas/{subject}", {"schema": '"long"'})[0] == status
 
 
+def test_a_session_has_the_name_that_the_broker_checked(broker):
+    klamm(broker, "acl allow User:* write --topic common")
+    klamm(broker, "acl deny alice all --topic common")
+    assert User(broker, "bob:builder").ask("admin", "POST", "/api/v1/schemas/common-value", {"schema": '"long"'})[0] == 201
+    for name in ("alice", "alice ", "\talice", "alice\u00a0"):
+        with User(broker).open("admin", "POST", "/api/v1/session", {"user": name, "password": "wonderland"}) as answer:
+            signed_in = User(broker, headers={"Cookie": answer.headers["set-cookie"].split(";")[0], **REMOTE})
+        assert signed_in.ask("admin", "POST", "/api/v1/schemas/common-value", {"schema": '"long"'})[0] == 403, name
+        assert signed_in.done("admin", "GET", "/api/v1/session")["user"] == "alice"
+
+
 def test_connectors_need_a_right_of_their_own_and_get_no_more_than_their_owner(broker):
     alice, bob = User(broker, "alice:wonderland"), User(broker, "bob:builder")
     klamm(broker, "acl allow bob all --group *")
