@@ -143,7 +143,7 @@ def locked(tmp_path_factory):
             site.ports[node, 9093] = int(each.settings["listeners"].rsplit(":", 1)[1])
         admin = cluster.admin()
         admin.create_topics([NewTopic("events", 3, 3)], operation_timeout=20)["events"].result(30)
-        eventually(lambda: "events" in admin.list_topics().topics, "all brokers know the topic")
+        eventually(lambda: "events" in cluster.admin().list_topics().topics, "all brokers know the topic")
         del admin
         add, switch, close = steps()
         with load({"bootstrap.servers": cluster.bootstrap}, acked):
