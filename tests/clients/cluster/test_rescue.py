@@ -25,7 +25,7 @@ def cluster():
     """Three nodes with thirty records. A busy machine must take no replica out of sync."""
     made = Cluster(**{"broker.session.timeout.ms": 9000})
     try:
-        assert klamm(made.nodes[1], "topic create events --partitions 3 --config min.insync.replicas=3").returncode == 0
+        create_and_wait_for_disks("events --partitions 3 --config min.insync.replicas=3", *made.nodes.values())
         write(made, range(30))
         yield made
     finally:
@@ -69,6 +69,14 @@ def create_once_it_is_possible(node, topic):
         return done.returncode == 0 or "exists" in done.stderr
 
     eventually(exists, "a majority", 120)
+
+
+def create_and_wait_for_disks(words, *nodes):
+    """A node notes a moment later how much of its log is committed. Before its first note, it restarts as a new one."""
+    states = {node.log_dir / "klamm-metadata/quorum-state" for node in nodes}
+    before = {state: state.read_bytes() for state in states}
+    assert klamm(nodes[0], f"topic create {words}").returncode == 0
+    eventually(lambda: all(state.read_bytes() != before[state] for state in states), "the committed entries on the disks", 60)
 
 
 def kill(*nodes):
@@ -129,7 +137,7 @@ def test_a_second_survivor_keeps_its_replicas():
     made = Cluster(4, **{"broker.session.timeout.ms": 9000})
     try:
         first, second, *_ = made.nodes.values()
-        assert klamm(first, "topic create events --partitions 3 --replication-factor 4").returncode == 0
+        create_and_wait_for_disks("events --partitions 3 --replication-factor 4", *made.nodes.values())
         write(made, range(30))
         kill(*made.nodes.values())
         assert "nodes 3, 4" in recover(first, "--keep", "2", "--execute").stdout
@@ -154,11 +162,7 @@ def test_the_node_with_the_newest_backup_ends_and_its_advice_keeps_all_records(c
     admin = AdminClient({"bootstrap.servers": cluster.bootstrap})
     for created in admin.create_topics([NewTopic(f"newer-{number}", 1, 1) for number in range(200)], operation_timeout=60).values():
         created.result(120)
-    # This file says how much of the log is committed, and is written a moment later.
-    state = newest.log_dir / "klamm-metadata/quorum-state"
-    before = state.read_bytes()
-    assert klamm(newest, "topic create last").returncode == 0
-    eventually(lambda: state.read_bytes() != before, "the committed entries on the disk", 60)
+    create_and_wait_for_disks("last", newest)
     kill(*cluster.nodes.values())
     for node in older:
         shutil.rmtree(node.log_dir)

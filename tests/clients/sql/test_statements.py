@@ -232,7 +232,7 @@ def test_an_avro_record_gets_the_name_that_its_readers_know(url, registry):
     client = KSQLAPI(url)
     create = ("CREATE STREAM named (n INT, more STRUCT<m INT>) "
               "WITH (kafka_topic='named', value_format='{}', value_schema_full_name='com.example.Order', partitions=1);")
-    with pytest.raises(KSQLError, match="only for AVRO"):
+    with pytest.raises(KSQLError, match="not supported for JSON"):
         client.ksql(create.format("JSON"))
     client.ksql(create.format("AVRO") + "INSERT INTO named VALUES (1, STRUCT(m := 2));")
     schema = json.loads(requests.get(f"{registry}/subjects/named-value/versions/latest").json()["schema"])
