@@ -16,7 +16,7 @@ use base64::prelude::BASE64_STANDARD as BASE64;
 use klamm_security::acl::HostRule;
 use klamm_security::tls::store;
 use rustls::pki_types::CertificateDer;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use crate::dial::{Dial, Dialing, Stream};
@@ -63,6 +63,50 @@ impl Outside {
         stream.set_nodelay(true)?;
         Ok(stream)
     }
+
+    /// Asks the proxy that `connect` reaches for a tunnel to `HOST:PORT` (RFC 9110, 9.3.6). `login` is
+    /// `NAME:PASSWORD`, or empty.
+    ///
+    /// # Errors
+    /// Those of the socket, and the proxy's refusal. They name it as `proxy`.
+    pub async fn tunnel<S: AsyncRead + AsyncWrite + Unpin>(
+        proxy: &str,
+        connect: impl Future<Output = io::Result<S>>,
+        login: &[u8],
+        place: &str,
+    ) -> io::Result<S> {
+        if !place.bytes().all(|byte| byte.is_ascii_graphic()) {
+            return Err(io::Error::other("the address is none"));
+        }
+        let mut request = format!("CONNECT {place} HTTP/1.1\r\nHost: {place}\r\n");
+        if !login.is_empty() {
+            request += &format!("Proxy-Authorization: Basic {}\r\n", BASE64.encode(login));
+        }
+        let exchange = async {
+            let mut stream = connect.await?;
+            stream.write_all((request + "\r\n").as_bytes()).await?;
+            // Byte by byte, since the server's own bytes may follow the head.
+            let mut head = Vec::new();
+            while !head.ends_with(b"\r\n\r\n") {
+                if head.len() == HEAD_BYTES {
+                    return Err(io::Error::other("its answer is too long"));
+                }
+                head.push(stream.read_u8().await?);
+            }
+            let head = String::from_utf8_lossy(&head);
+            match head
+                .split_whitespace()
+                .nth(1)
+                .and_then(|status| status.parse().ok())
+            {
+                Some(200..=299_u16) => Ok(stream),
+                Some(status) => Err(io::Error::other(format!("it answers {status}"))),
+                None => Err(io::Error::other("it does not speak HTTP")),
+            }
+        };
+        let named = |error: io::Error| io::Error::new(error.kind(), format!("the proxy {proxy}: {error}"));
+        exchange.await.map_err(named)
+    }
 }
 
 impl Dial for Outside {
@@ -93,44 +137,14 @@ fn is_direct(place: &str, exempt: &str) -> bool {
     address.is_some_and(|address| address.is_loopback()) || entries.any(covers)
 }
 
-/// Asks a proxy for a tunnel (RFC 9110, 9.3.6).
+/// Connects through the proxy with this URL.
 async fn tunnel(proxy: &str, place: &str) -> io::Result<TcpStream> {
     // The value may have a password, so no message repeats it.
     let proxy = proxy.trim().trim_end_matches('/').strip_prefix("http://");
     let proxy = proxy.ok_or_else(|| io::Error::other("KLAMM_PROXY is not of the form http://HOST:PORT"))?;
-    if !place.bytes().all(|byte| byte.is_ascii_graphic()) {
-        return Err(io::Error::other("the address is none"));
-    }
-    let mut request = format!("CONNECT {place} HTTP/1.1\r\nHost: {place}\r\n");
     let (login, proxy) = proxy.rsplit_once('@').unwrap_or(("", proxy));
-    if !login.is_empty() {
-        let login: Vec<u8> = percent_encoding::percent_decode_str(login).collect();
-        request += &format!("Proxy-Authorization: Basic {}\r\n", BASE64.encode(login));
-    }
-    let exchange = async {
-        let mut stream = TcpStream::connect(proxy).await?;
-        stream.write_all((request + "\r\n").as_bytes()).await?;
-        // Byte by byte, since the server's own bytes may follow the head.
-        let mut head = Vec::new();
-        while !head.ends_with(b"\r\n\r\n") {
-            if head.len() == HEAD_BYTES {
-                return Err(io::Error::other("its answer is too long"));
-            }
-            head.push(stream.read_u8().await?);
-        }
-        let head = String::from_utf8_lossy(&head);
-        match head
-            .split_whitespace()
-            .nth(1)
-            .and_then(|status| status.parse().ok())
-        {
-            Some(200..=299_u16) => Ok(stream),
-            Some(status) => Err(io::Error::other(format!("it answers {status}"))),
-            None => Err(io::Error::other("it does not speak HTTP")),
-        }
-    };
-    let named = |error: io::Error| io::Error::new(error.kind(), format!("the proxy {proxy}: {error}"));
-    exchange.await.map_err(named)
+    let login: Vec<u8> = percent_encoding::percent_decode_str(login).collect();
+    Outside::tunnel(proxy, TcpStream::connect(proxy), &login, place).await
 }
 
 #[cfg(test)]
