@@ -45,6 +45,12 @@ pub enum MetadataFailure {
     /// The disk lacks votes or entries that this voter has acknowledged to the others.
     #[error("this node does not have what the metadata quorum knows of it: {0}")]
     Forgotten(String),
+    /// The other voters have gone on from another state, and the next start sets this node's directories aside.
+    #[error(
+        "this node was restored from a backup of another time than the majority. At its next start it sets the contents of \
+         its directories aside, and joins as an empty one"
+    )]
+    GivesWay,
 }
 
 pub(crate) struct Applied {

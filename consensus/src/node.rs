@@ -20,6 +20,7 @@ use bytes::Bytes;
 use klamm_protocol::ids::{BrokerId, TopicId};
 use klamm_protocol::record::{Batch, BatchBuilder, Compression};
 use klamm_protocol::{Str, Uuid};
+use klamm_storage::log_dir::set_aside;
 use klamm_storage::{LaneDone, LaneError, LaneJob, Log, LogKey};
 
 use crate::applied::MetadataFailure;
@@ -151,6 +152,8 @@ enum Saving {
     State { vote: u64, committed: u64 },
     /// `image`, with its index, and whether it came from another node.
     Image { index: u64, installed: bool },
+    /// The order for the next start to set the directories aside.
+    SetAside,
 }
 
 impl MetadataNode {
@@ -253,6 +256,7 @@ impl MetadataNode {
         match (saved, saving) {
             (Err(LaneError::Disk(reason)), _) => self.core.fail(MetadataFailure::Log(reason.clone())),
             (Err(_), _) => self.is_full = true,
+            (Ok(()), Saving::SetAside) => self.core.fail(MetadataFailure::GivesWay),
             (Ok(()), Saving::State { vote, committed }) => {
                 self.saved = (committed, 0);
                 self.core.vote_is_durable(vote);
@@ -393,7 +397,13 @@ impl MetadataNode {
         let entries = index.saturating_sub(self.image_index);
         let is_long =
             entries > SNAPSHOT_AFTER || (entries > 0 && self.bytes_since_image > SNAPSHOT_AFTER_BYTES);
-        if self.core.quorum.vote().is_some() || (is_behind && !installed) {
+        if self.core.gives_way {
+            let path = self.path.with_file_name(set_aside::ORDER_FILE);
+            let order = set_aside::order(self.core.formation.directory_id);
+            self.jobs
+                .push(LaneJob::save(METADATA_LOG, path, Box::new(move || order)));
+            self.saving = Some(Saving::SetAside);
+        } else if self.core.quorum.vote().is_some() || (is_behind && !installed) {
             let (vote, number) = self.core.quorum.newest_vote();
             let committed = if installed { self.saved.0 } else { index };
             let state = SavedState {

@@ -11,8 +11,9 @@ use std::sync::Arc;
 
 use klamm_protocol::ids::BrokerId;
 use klamm_protocol::{ErrorCode, Str, Uuid};
-use klamm_storage::sys::Fs as _;
+use klamm_storage::log_dir::METADATA_DIR;
 use klamm_storage::sys::memory::MemoryFs;
+use klamm_storage::sys::{self, Fs as _};
 use klamm_storage::{LaneJob, lane};
 
 use crate::controller::TopicDefaults;
@@ -26,7 +27,7 @@ use crate::random::Random;
 use crate::record::MetadataRecord;
 use crate::replay::replay;
 use crate::request::{ControllerRequest, ControllerResponse, NewMember, NewTopic};
-use crate::snapshot::SnapshotPiece;
+use crate::snapshot::{STATE_FILE, SavedState, SnapshotPiece, decode_state, encode_state};
 use crate::tests::{AnyConfig, any_request, register, seeds};
 
 const DIR: &str = "/data";
@@ -729,6 +730,27 @@ fn a_node_whose_disk_was_emptied_does_not_vote_again() {
         world.hosts[wiped].node = None;
         world.heal();
     }
+}
+
+#[test]
+fn a_voter_that_was_killed_before_it_noted_a_commit_is_no_empty_node() {
+    let mut world = World::new(1, 3);
+    world.heal();
+    world.crash(0);
+    let path = Path::new(DIR).join(METADATA_DIR).join(STATE_FILE);
+    let fs = &world.hosts[0].fs;
+    let state = decode_state(sys::read_all(fs, &path, 1 << 16).unwrap().into()).unwrap();
+    let early = SavedState {
+        durable_index: 0,
+        ..state
+    };
+    sys::replace(fs, &path, encode_state(early)).unwrap();
+    world.start(0);
+    let node = world.hosts[0].node.as_mut().unwrap();
+    assert!(node.image().cluster_id.is_empty());
+    node.rejected(BrokerId(1), Rejection::OtherSender);
+    let failure = node.drain().failure.expect("it does not wait to be let in");
+    assert!(failure.to_string().contains("empty log directories"), "{failure}");
 }
 
 #[test]

@@ -13,7 +13,10 @@
 //!   partition.metadata                version: 0, topic_id: its topic's id
 //! TOPIC-PARTITION.ID-delete/          a log that is being deleted
 //! TOPIC-PARTITION.ID-stray/           a log whose topic the cluster does not know
+//! klamm-set-aside.ID/                 the former contents                        (see `set_aside`)
 //! ```
+
+pub mod set_aside;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -360,8 +363,7 @@ impl LogDir {
     /// written.
     pub fn mark_clean(&self, broker_epoch: i64) -> io::Result<()> {
         self.is_unmarked.store(false, Ordering::Release);
-        let text = format!("{{\"version\":0,\"brokerEpoch\":{broker_epoch}}}");
-        sys::replace(&*self.fs, &self.path.join(CLEAN_FILE), text.into())
+        write_clean_marker(&*self.fs, &self.path, broker_epoch)
     }
 
     /// Checks that the directory still exists.
@@ -505,6 +507,11 @@ fn parse_name(name: &str) -> Option<(&str, i32)> {
     let (topic, partition) = name.rsplit_once('-')?;
     let plain = !partition.is_empty() && partition.bytes().all(|byte| byte.is_ascii_digit());
     Some((topic, partition.parse().ok()?)).filter(|(topic, _)| plain && !topic.is_empty())
+}
+
+fn write_clean_marker(fs: &dyn Fs, path: &Path, broker_epoch: i64) -> io::Result<()> {
+    let text = format!("{{\"version\":0,\"brokerEpoch\":{broker_epoch}}}");
+    sys::replace(fs, &path.join(CLEAN_FILE), text.into())
 }
 
 /// The broker epoch under which a directory was last shut down cleanly, -1 if it is unknown. `None` after a crash,

@@ -3,6 +3,7 @@
 use klamm_protocol::ids::BrokerId;
 use klamm_protocol::{ErrorCode, Uuid};
 use klamm_storage::bug::Bug;
+use klamm_storage::log_dir::set_aside;
 
 use super::partition::Candidates;
 use super::{Draft, MIRROR_SOURCE, PRODUCER_ID_BLOCK, PRODUCER_ID_REGION, PRODUCER_ID_REGIONS};
@@ -40,6 +41,9 @@ impl Draft<'_> {
             && let Some(before) = &before
             && !Bug::TrustedCrash.is_on()
         {
+            if request.previous_epoch == set_aside::BROKER_EPOCH {
+                self.give_up_replicas(id);
+            }
             let is_clean = before.epoch == request.previous_epoch;
             self.remove_from_isrs(id, !is_clean, request.is_ready);
         }
@@ -265,6 +269,15 @@ impl Draft<'_> {
         };
         self.change_partitions(Some((id, is_ready)), concerns, |mut change| {
             change.distrusted = has_crashed.then_some(id);
+            change.without(id)
+        });
+    }
+
+    /// A broker has set its logs aside, so no partition waits for it. Unlike a disk that is not mounted, they do not return.
+    fn give_up_replicas(&mut self, id: BrokerId) {
+        let concerns = |partition: &PartitionState| partition.replicas.contains(&id);
+        self.change_partitions(Some((id, false)), concerns, |mut change| {
+            (change.distrusted, change.given_up) = (Some(id), Some(id));
             change.without(id)
         });
     }

@@ -30,6 +30,8 @@ pub(super) struct Change<'a> {
     pub(super) is_recovering: bool,
     /// A replica that may have lost the end of its log. It does not become eligible, even if it was in sync.
     pub(super) distrusted: Option<BrokerId>,
+    /// A replica that has given up its log for good. The partition does not wait for it as its last leader.
+    pub(super) given_up: Option<BrokerId>,
 }
 
 /// Which kind of replica became leader.
@@ -53,6 +55,7 @@ impl<'a> Change<'a> {
             removing: before.removing().to_vec(),
             is_recovering: before.is_recovering,
             distrusted: None,
+            given_up: None,
         }
     }
 
@@ -94,8 +97,10 @@ impl<'a> Change<'a> {
                 // A single replica has no others to compare its log with.
                 after.is_recovering = self.replicas.len() > 1;
             }
-        } else if self.before.leader != NO_LEADER {
-            rare.last_leader = Some(self.before.leader);
+        } else {
+            let led = (self.before.leader != NO_LEADER).then_some(self.before.leader);
+            let last = led.or(rare.last_leader);
+            rare.last_leader = last.map(|last| self.heir_of(last, &rare.elr, &is_alive));
         }
         let leaves = |id: &BrokerId| !self.replicas.contains(id);
         let has_left = self.before.replicas.iter().any(leaves);
@@ -172,6 +177,7 @@ impl<'a> Change<'a> {
             .before
             .last_leader()
             .or((present != NO_LEADER).then_some(present));
+        let last = last.map(|last| self.heir_of(last, elr, is_alive));
         let last = last.filter(|id| self.isr.is_empty() && elr.is_empty() && self.replicas.contains(id));
         let any = self
             .replicas
@@ -180,5 +186,15 @@ impl<'a> Change<'a> {
         let mut rest = last.iter().chain(any);
         rest.find(|id| is_alive(**id))
             .map(|leader| (*leader, Found::Unclean))
+    }
+
+    /// The replica that counts as the last leader: that one itself, unless it has given up its log.
+    fn heir_of(&self, last: BrokerId, elr: &[BrokerId], is_alive: &impl Fn(BrokerId) -> bool) -> BrokerId {
+        if self.given_up != Some(last) {
+            return last;
+        }
+        let others = self.replicas.iter().filter(|id| **id != last);
+        let best = others.min_by_key(|id| (!elr.contains(id), self.adding.contains(id), !is_alive(**id)));
+        best.copied().unwrap_or(last)
     }
 }

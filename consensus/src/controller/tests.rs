@@ -603,3 +603,25 @@ fn internal_topics_get_their_replicas_once_there_are_brokers_for_them() {
         "the topics of users stay as they are"
     );
 }
+
+#[test]
+fn a_partition_does_not_wait_for_a_last_leader_that_has_set_its_logs_aside() {
+    use klamm_storage::log_dir::set_aside::BROKER_EPOCH;
+    // The other replica of the second topic is down when the third broker returns.
+    for (previous_epoch, leader, later) in [(-1, 3, 3), (BROKER_EPOCH, 1, 2)] {
+        let mut world = World::new(3);
+        world.create("all", &[1, 2, 3], &[]);
+        world.create("two", &[2, 3], &[]);
+        world.create("one", &[3], &[]);
+        world.start(1, 11, -1);
+        world.start(2, 12, -1);
+        world.fence(3);
+        world.fence(2);
+        assert_eq!(world.partition("all").last_leader(), Some(BrokerId(3)));
+        world.start(3, 13, previous_epoch);
+        assert_eq!(world.partition("all").leader, BrokerId(leader));
+        world.start(2, 22, -1);
+        assert_eq!(world.partition("two").leader, BrokerId(later));
+        assert_eq!(world.partition("one").leader, BrokerId(3));
+    }
+}

@@ -4,6 +4,7 @@
 //! It knows no disk. The caller writes the log from [`Quorum::unwritten`] and [`Quorum::entries_from`], and reports
 //! how far it is durable. Votes and acknowledgements are sent only after that.
 
+mod conflicts;
 mod entry;
 mod store;
 mod terms;
@@ -20,6 +21,7 @@ use raft::{Config, ProgressState, RawNode, SnapshotStatus, StateRole, Storage as
 
 use crate::random::Random;
 use crate::record::QuorumChanged;
+pub(crate) use conflicts::{Conflict, Purpose};
 use entry::{change_of, log_entry, raft_entry};
 use store::Store;
 
@@ -139,7 +141,6 @@ pub(crate) struct Quorum {
     snapshots: BTreeMap<u64, u32>,
     /// The leader's message that offers this node a snapshot.
     offer: Option<Message>,
-    has_forgotten: bool,
 }
 
 /// A step of Raft that takes effect once it is durable.
@@ -212,7 +213,6 @@ impl Quorum {
             messages: Vec::new(),
             snapshots: BTreeMap::new(),
             offer: None,
-            has_forgotten: false,
         };
         if alone {
             quorum.raw.campaign().map_err(refused)?;
@@ -423,37 +423,6 @@ impl Quorum {
         self.settle();
     }
 
-    /// Whether a message shows that a leader has another entry than one that is committed here. Raft rules that out
-    /// while disks keep their contents, so it does not check: it would acknowledge entries that this log lacks.
-    pub(crate) fn contradicts(&self, message: &[u8]) -> bool {
-        let Ok(message) = Message::decode(message) else {
-            return false;
-        };
-        let store = self.raw.store();
-        let differs = |index: u64, term: u64| {
-            // Of entries before the origin, only the highest possible term is known.
-            let is_other = store
-                .term(index)
-                .map_or(term > store.origin().term, |own| own != term);
-            index <= self.committed_index() && is_other
-        };
-        match message.msg_type() {
-            _ if message.term < self.raw.raft.term => false,
-            MessageType::MsgAppend => {
-                differs(message.index, message.log_term)
-                    || message
-                        .entries
-                        .iter()
-                        .any(|entry| differs(entry.index, entry.term) || store.has_other_data(entry))
-            }
-            MessageType::MsgSnapshot => {
-                let offered = message.snapshot.and_then(|snapshot| snapshot.metadata);
-                offered.is_some_and(|at| differs(at.index, at.term))
-            }
-            _ => false,
-        }
-    }
-
     /// The leader, if it can catch this node up only with a snapshot. Fetch the snapshot from it; see
     /// [`Quorum::install`].
     pub(crate) fn offered_by(&self) -> Option<BrokerId> {
@@ -476,12 +445,6 @@ impl Quorum {
         let _ = self.raw.step(offer);
         self.settle();
         self.raw.store().origin() != before
-    }
-
-    /// Whether the leader knows of entries that this log lacks: the disk has lost entries that this node
-    /// acknowledged.
-    pub(crate) fn has_forgotten(&self) -> bool {
-        self.has_forgotten
     }
 
     /// Call when the snapshot is durable.
@@ -684,11 +647,7 @@ impl Quorum {
             MessageType::MsgAppend => {
                 (message.index == 0) == (message.log_term == 0) && follow(&message.entries)
             }
-            MessageType::MsgHeartbeat => {
-                let forgotten = message.term >= raft.term && message.commit > last_index;
-                self.has_forgotten |= forgotten;
-                !forgotten
-            }
+            MessageType::MsgHeartbeat => message.term < raft.term || message.commit <= last_index,
             MessageType::MsgAppendResponse => {
                 message.term < raft.term || (message.index <= last_index && message.request_snapshot == 0)
             }

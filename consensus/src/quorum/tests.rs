@@ -169,6 +169,10 @@ fn an_acknowledgement_leaves_when_its_entries_are_durable() {
     );
 }
 
+fn contradicts_log(quorum: &Quorum, message: &[u8]) -> bool {
+    matches!(quorum.conflict(message), Some((Conflict::Diverged, _)))
+}
+
 /// Two voters were restored from older backups than this one, and have elected a leader.
 #[test]
 fn a_leader_with_other_entries_than_the_committed_ones_is_noticed() {
@@ -199,7 +203,7 @@ fn a_leader_with_other_entries_than_the_committed_ones_is_noticed() {
     let mut repeated = Message::decode(&*append(2, (1, 1), &[2])).unwrap();
     repeated.entries[0].data.clear();
     assert!(
-        quorum.contradicts(&repeated.encode_to_vec()),
+        contradicts_log(&quorum, &repeated.encode_to_vec()),
         "another entry 2 of the same term"
     );
     let members = Members {
@@ -214,10 +218,10 @@ fn a_leader_with_other_entries_than_the_committed_ones_is_noticed() {
     restarted.forget_up_to(3);
     assert_eq!(restarted.entries_from(0).len(), 1);
     assert!(
-        restarted.contradicts(&repeated.encode_to_vec()),
+        contradicts_log(&restarted, &repeated.encode_to_vec()),
         "also one that has left the memory"
     );
-    assert!(!restarted.contradicts(&append(2, (1, 1), &[2])));
+    assert!(!contradicts_log(&restarted, &append(2, (1, 1), &[2])));
     for forgotten in [0, 3] {
         quorum.forget_up_to(forgotten);
         let offer = Message {
@@ -237,7 +241,7 @@ fn a_leader_with_other_entries_than_the_committed_ones_is_noticed() {
             (append(3, (0, 0), &[1, 2]), false, "the same entries again"),
             (append(1, (1, 1), &[1, 1]), false, "a leader that was replaced"),
         ] {
-            assert_eq!(quorum.contradicts(&message), contradicts, "{what}");
+            assert_eq!(contradicts_log(&quorum, &message), contradicts, "{what}");
         }
     }
 }

@@ -1,0 +1,312 @@
+//! The leader's part: decides requests, proposes their records, and answers once these are committed and applied.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use klamm_protocol::ErrorCode;
+use klamm_protocol::ids::BrokerId;
+
+use super::{Core, TICK_MS, failed};
+use crate::applied::apply;
+use crate::controller::{Decision, Sessions, Task};
+use crate::image::{MetadataDelta, MetadataImage};
+use crate::record::{MAX_RECORD_BYTES, MetadataRecord};
+use crate::refusal::Refusal;
+use crate::request::{ControllerRequest, ControllerResponse};
+
+/// The maximum number of requests that may wait for their records to be committed. The next constant limits
+/// their bytes.
+const MAX_WAITING: usize = 10_000;
+const MAX_WAITING_BYTES: usize = 64 * 1024 * 1024;
+/// Ticks between two rounds of unclean elections (Kafka: `unclean.leader.election.interval.ms`, five minutes).
+const UNCLEAN_TICKS: u64 = 6_000;
+/// Ticks between two checks whether internal topics have all their replicas.
+const GROW_TICKS: u64 = 200;
+
+/// When a leader last heard from another node, in ticks.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct LastContact {
+    pub(crate) last: u64,
+    /// The last time that the node had all committed entries.
+    pub(crate) caught_up: Option<u64>,
+}
+
+impl LastContact {
+    pub(super) fn again(&mut self, now: u64, is_caught_up: bool) {
+        self.last = now;
+        self.caught_up = is_caught_up.then_some(now).or(self.caught_up);
+    }
+}
+
+/// The state of a leader, for one term.
+pub(super) struct Leading {
+    pub(super) term: u64,
+    /// The tick at which it began.
+    since: u64,
+    /// The last tick at which each member was answering this leader.
+    answered: BTreeMap<u64, u64>,
+    /// The image with all proposals applied.
+    pub(super) decided: MetadataImage,
+    pub(super) sessions: Sessions,
+    /// The other members, by Raft id.
+    heard: BTreeMap<u64, LastContact>,
+    waiting: VecDeque<Waiting>,
+    waiting_bytes: usize,
+}
+
+/// An answer to be sent once `index` is applied, if this node still leads then.
+struct Waiting {
+    index: u64,
+    bytes: usize,
+    token: u64,
+    response: ControllerResponse,
+}
+
+impl Core {
+    /// Takes a request; the answer carries `token`.
+    pub(crate) fn request(&mut self, token: u64, request: ControllerRequest) {
+        // This heartbeat may wait for a busy controller, so count it now: the broker must not be fenced
+        // because of that wait.
+        if let (ControllerRequest::Heartbeat(heartbeat), Some(leading)) = (&request, &mut self.leading)
+            && let Some(broker) = leading.decided.broker(heartbeat.broker_id)
+            && broker.epoch == heartbeat.broker_epoch
+        {
+            leading.sessions.heard_from(heartbeat.broker_id);
+        }
+        let busy = |l: &Leading| l.waiting.len() >= MAX_WAITING || l.waiting_bytes >= MAX_WAITING_BYTES;
+        let refusal = if self.failed {
+            failed()
+        } else if !self.quorum.takes_proposals() || !self.is_formed() {
+            Refusal::code(ErrorCode::NOT_CONTROLLER)
+        } else if self.leading.as_ref().is_some_and(busy) {
+            Refusal::new(
+                ErrorCode::REQUEST_TIMED_OUT,
+                "Too many requests wait for the metadata log.",
+            )
+        } else {
+            return self.decide(token, request);
+        };
+        self.answers.push((token, ControllerResponse::Refused(refusal)));
+    }
+
+    fn is_formed(&self) -> bool {
+        self.leading
+            .as_ref()
+            .is_some_and(|leading| !leading.decided.cluster_id.is_empty())
+    }
+
+    fn decide(&mut self, token: u64, request: ControllerRequest) {
+        match &request {
+            ControllerRequest::JoinQuorum(member) => return self.join_quorum(token, member),
+            ControllerRequest::RemoveVoter {
+                node_id,
+                directory_id,
+            } => {
+                return self.remove_voter(token, *node_id, *directory_id);
+            }
+            _ => {}
+        }
+        let leading = self.leading.as_mut().expect("it takes proposals, so it leads");
+        let next_index = self.quorum.next_index();
+        let Decision {
+            records,
+            response,
+            image,
+        } = self.controller.decide(
+            &leading.decided,
+            &mut leading.sessions,
+            request,
+            next_index,
+            &mut self.random,
+        );
+        let values: Vec<_> = records.iter().map(MetadataRecord::encode).collect();
+        if values.iter().any(|value| value.len() > MAX_RECORD_BYTES) {
+            let refusal = Refusal::new(
+                ErrorCode::POLICY_VIOLATION,
+                "The request asks for too much at once.",
+            );
+            self.answers.push((token, ControllerResponse::Refused(refusal)));
+            return;
+        }
+        for value in &values {
+            assert!(
+                self.quorum.propose(value),
+                "a leader without a limit on what waits takes every proposal"
+            );
+        }
+        leading.decided = image;
+        self.wait(token, values.iter().map(|value| value.len()).sum(), response);
+    }
+
+    /// Holds an answer back until every proposal that it is based on is committed. This applies to answers
+    /// without records too: the controller must not report that a topic exists while a crash may still remove
+    /// it.
+    pub(crate) fn wait(&mut self, token: u64, bytes: usize, response: ControllerResponse) {
+        let Some(leading) = &mut self.leading else {
+            let response = ControllerResponse::Refused(Refusal::code(ErrorCode::NOT_CONTROLLER));
+            return self.answers.push((token, response));
+        };
+        leading.waiting_bytes += bytes;
+        leading.waiting.push_back(Waiting {
+            index: self.quorum.next_index() - 1,
+            bytes,
+            token,
+            response,
+        });
+        self.follow_quorum();
+    }
+
+    /// Runs a leader's periodic tasks.
+    pub(super) fn work(&mut self) {
+        let Some(leading) = self
+            .leading
+            .as_mut()
+            .filter(|_| self.quorum.takes_proposals() && !self.failed)
+        else {
+            return;
+        };
+        leading.sessions.tick();
+        // A single broker runs with its controller in one process, and sends no heartbeats. A broker whose
+        // settings name other voters does send them, and after a crash it cannot register before its old
+        // session has ended.
+        if self.formation.voters.len() == 1 && leading.decided.brokers().nth(1).is_none() {
+            leading.sessions.heard_from(self.formation.node_id);
+        }
+        // One at a time: each decision builds on the one before.
+        while let Some(broker) = self.leading.as_ref().and_then(|l| l.sessions.overdue(&l.decided)) {
+            tracing::warn!(%broker, "the broker does not show itself and is fenced");
+            self.run(Task::Fence(broker));
+        }
+        self.record_own_address();
+        if self.ticks.is_multiple_of(GROW_TICKS) {
+            self.run(Task::Grow);
+        }
+        let balance_ms = self.controller.leader_balance_ms();
+        if balance_ms.is_some_and(|ms| self.ticks.is_multiple_of(ms / TICK_MS)) {
+            self.run(Task::Balance);
+        }
+        if self.ticks.is_multiple_of(UNCLEAN_TICKS) {
+            self.run(Task::ElectUncleanly);
+        }
+    }
+
+    fn run(&mut self, task: Task) {
+        let Some(leading) = &mut self.leading else {
+            return;
+        };
+        let next_index = self.quorum.next_index();
+        let (records, image) = self.controller.decide_task(
+            &leading.decided,
+            &mut leading.sessions,
+            task,
+            next_index,
+            &mut self.random,
+        );
+        leading.decided = image;
+        for record in records {
+            assert!(
+                self.quorum.propose(&record.encode()),
+                "a leader takes every proposal"
+            );
+        }
+    }
+
+    /// A broker's connection closed: it is fenced soon, unless it sends a heartbeat on another one.
+    pub(crate) fn suspect(&mut self, broker: BrokerId) {
+        if let Some(leading) = &mut self.leading {
+            leading.sessions.suspect(broker);
+        }
+    }
+
+    pub(super) fn begin_leading(&mut self, term: u64) {
+        // The log of a new leader has every committed entry, and all its other entries will be committed too.
+        let mut decided = MetadataImage::clone(self.applied.image());
+        for entry in self.quorum.entries_from(self.applied.at().index + 1) {
+            if let Err(failure) = apply(&mut decided, &mut MetadataDelta::default(), &entry) {
+                return self.fail(failure);
+            }
+        }
+        let mut sessions = Sessions::new(&decided, self.formation.session_ticks);
+        // The last leader has probably crashed, and its broker with it: end that session soon.
+        self.led_before
+            .into_iter()
+            .for_each(|node| sessions.suspect(node));
+        self.leading = Some(Leading {
+            term,
+            since: self.ticks,
+            answered: BTreeMap::new(),
+            decided,
+            sessions,
+            heard: BTreeMap::new(),
+            waiting: VecDeque::new(),
+            waiting_bytes: 0,
+        });
+    }
+
+    pub(super) fn stop_leading(&mut self, refusal: &Refusal) {
+        let waiting = self.leading.take().map(|leading| leading.waiting);
+        for waiting in waiting.into_iter().flatten() {
+            let response = ControllerResponse::Refused(refusal.clone());
+            self.answers.push((waiting.token, response));
+        }
+    }
+
+    pub(super) fn answer(&mut self) {
+        let Some(leading) = &mut self.leading else {
+            return;
+        };
+        let applied = self.applied.at().index;
+        while let Some(done) = leading.waiting.pop_front_if(|w| w.index <= applied) {
+            leading.waiting_bytes -= done.bytes;
+            self.answers.push((done.token, done.response));
+        }
+    }
+
+    /// A member has sent messages.
+    pub(super) fn heard_from(&mut self, raft_id: u64) {
+        if let Some(leading) = &mut self.leading
+            && let Some(index) = self.quorum.matched_index(raft_id)
+        {
+            let heard = leading.heard.entry(raft_id).or_default();
+            heard.again(self.ticks, index >= self.quorum.committed_index());
+            if self.quorum.is_active(raft_id) {
+                leading.answered.insert(raft_id, self.ticks);
+            }
+        }
+    }
+
+    /// When this leader last heard from a member. The leader itself is always caught up.
+    pub(crate) fn heard(&self, raft_id: u64) -> Option<LastContact> {
+        let leading = self.leading.as_ref()?;
+        let own = LastContact {
+            last: self.ticks,
+            caught_up: Some(self.ticks),
+        };
+        match raft_id == self.formation.raft_id {
+            true => Some(own),
+            false => leading.heard.get(&raft_id).copied(),
+        }
+    }
+
+    /// For how many ticks this leader has not heard from a member.
+    pub(crate) fn silent_ticks(&self, raft_id: u64) -> u64 {
+        let since = self.leading.as_ref().map_or(self.ticks, |leading| leading.since);
+        self.ticks - self.heard(raft_id).map_or(since, |heard| heard.last)
+    }
+
+    /// For how many ticks a member has not answered this leader. One that cannot be reached may still be heard.
+    pub(crate) fn unanswered_ticks(&self, raft_id: u64) -> u64 {
+        let leading = self.leading.as_ref().filter(|_| raft_id != self.quorum.raft_id());
+        leading.map_or(0, |leading| {
+            self.ticks - leading.answered.get(&raft_id).unwrap_or(&leading.since)
+        })
+    }
+
+    /// The image with all proposals applied, while this node leads.
+    pub(crate) fn decided(&self) -> &MetadataImage {
+        self.leading.as_ref().map_or(self.applied.image(), |l| &l.decided)
+    }
+
+    pub(crate) fn decided_mut(&mut self) -> &mut MetadataImage {
+        &mut self.leading.as_mut().expect("it leads").decided
+    }
+}

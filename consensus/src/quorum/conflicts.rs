@@ -1,0 +1,83 @@
+//! Messages that show a disk from a backup. Raft rules them out while disks keep their contents, so it does not check: it
+//! would acknowledge entries that this log lacks.
+
+use prost::Message as _;
+use raft::Storage as _;
+use raft::eraftpb::{Message, MessageType};
+
+use super::Quorum;
+
+/// How a leader's log does not fit this node's.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Conflict {
+    /// The leader has another entry than one that is committed here.
+    Diverged,
+    /// This log ends before entries that this node has acknowledged to the leader.
+    Forgotten,
+}
+
+/// What a message is for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    /// A leader's heartbeat.
+    Heartbeat,
+    /// A leader's entries, snapshot or handover.
+    Leading,
+    /// A request for a vote.
+    Campaign,
+    /// The answer to one.
+    Vote,
+    /// The answer to a leader.
+    Answer,
+}
+
+impl Purpose {
+    /// The purpose of a message, and its term.
+    pub(crate) fn of(message: &[u8]) -> Option<(Purpose, u64)> {
+        let message = Message::decode(message).ok()?;
+        let purpose = match message.msg_type() {
+            MessageType::MsgHeartbeat => Purpose::Heartbeat,
+            MessageType::MsgAppend | MessageType::MsgSnapshot | MessageType::MsgTimeoutNow => {
+                Purpose::Leading
+            }
+            MessageType::MsgRequestVote | MessageType::MsgRequestPreVote => Purpose::Campaign,
+            MessageType::MsgRequestVoteResponse | MessageType::MsgRequestPreVoteResponse => Purpose::Vote,
+            _ => Purpose::Answer,
+        };
+        Some((purpose, message.term))
+    }
+}
+
+impl Quorum {
+    /// The conflict that a leader's message shows, and the leader's term.
+    pub(crate) fn conflict(&self, message: &[u8]) -> Option<(Conflict, u64)> {
+        let message = Message::decode(message).ok()?;
+        let (store, term) = (self.raw.store(), message.term);
+        let differs = |index: u64, term: u64| {
+            // Of entries before the origin, only the highest possible term is known.
+            let is_other = store
+                .term(index)
+                .map_or(term > store.origin().term, |own| own != term);
+            index <= self.committed_index() && is_other
+        };
+        let has_diverged = match message.msg_type() {
+            _ if term < self.raw.raft.term => false,
+            MessageType::MsgHeartbeat if message.commit >= self.next_index() => {
+                return Some((Conflict::Forgotten, term));
+            }
+            MessageType::MsgAppend => {
+                differs(message.index, message.log_term)
+                    || message
+                        .entries
+                        .iter()
+                        .any(|entry| differs(entry.index, entry.term) || store.has_other_data(entry))
+            }
+            MessageType::MsgSnapshot => {
+                let offered = message.snapshot.and_then(|snapshot| snapshot.metadata);
+                offered.is_some_and(|at| differs(at.index, at.term))
+            }
+            _ => false,
+        };
+        has_diverged.then_some((Conflict::Diverged, term))
+    }
+}
