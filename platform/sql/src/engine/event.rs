@@ -21,6 +21,13 @@ pub struct Record {
     pub headers: Headers,
 }
 
+/// The columns of a record's key and value, where they were read with a schema of a registry.
+#[derive(Debug, Default)]
+pub struct Decoded {
+    pub key: Option<Row>,
+    pub value: Option<Row>,
+}
+
 /// The bounds of a window. Its end is included only in sessions.
 pub type Bounds = (i64, i64);
 

@@ -23,7 +23,7 @@ mod topology;
 mod work;
 mod write;
 
-pub use event::{Bounds, Event, Headers, Output, Record};
+pub use event::{Bounds, Decoded, Event, Headers, Output, Record};
 pub use flaw::{Flaw, Reason, hint};
 pub use state::{Memory, State, after, time_bytes};
 #[cfg(test)]
@@ -95,9 +95,19 @@ impl Task {
     }
 
     /// Processes a record of one of the topology's inputs.
-    pub fn process(&mut self, input: usize, record: &Record, now_ms: i64, state: &mut dyn State) -> Done {
+    pub fn process(
+        &mut self,
+        input: usize,
+        record: &Record,
+        decoded: Decoded,
+        now_ms: i64,
+        state: &mut dyn State,
+    ) -> Done {
         let mut done = Done::default();
-        match self.topology.inputs[input].reader.read(record, &mut done.faults) {
+        match self.topology.inputs[input]
+            .reader
+            .read(record, decoded, &mut done.faults)
+        {
             Ok(event) => self.run(input, event, now_ms, state, &mut done),
             Err(flaw) => done.faults.push(flaw),
         }

@@ -2,7 +2,7 @@
 
 use klamm_formats::time::Zone;
 
-use super::event::{Bounds, Event, Record};
+use super::event::{Bounds, Decoded, Event, Record};
 use super::flaw::{Flaw, Reason};
 use crate::catalog::{HeaderColumn, TimestampColumn, WindowKind};
 use crate::expression::{Context, Fault};
@@ -70,9 +70,9 @@ impl Reader {
     ///
     /// # Errors
     /// Why the record is skipped.
-    pub fn read(&self, record: &Record, flaws: &mut Vec<Flaw>) -> Result<Event, Flaw> {
+    pub fn read(&self, record: &Record, decoded: Decoded, flaws: &mut Vec<Flaw>) -> Result<Event, Flaw> {
         match self {
-            Reader::Source(reader) => reader.read(record, flaws),
+            Reader::Source(reader) => reader.read(record, decoded, flaws),
             Reader::Through => {
                 through(record).ok_or_else(|| Reason::UnreadableValue.with("a damaged record"))
             }
@@ -101,7 +101,7 @@ fn through(record: &Record) -> Option<Event> {
 }
 
 impl SourceReader {
-    fn read(&self, record: &Record, flaws: &mut Vec<Flaw>) -> Result<Event, Flaw> {
+    fn read(&self, record: &Record, decoded: Decoded, flaws: &mut Vec<Flaw>) -> Result<Event, Flaw> {
         let of_key = |fault| Reason::UnreadableKey.with(format!("Error deserializing KEY: {fault}"));
         let mut window = None;
         let mut key = None;
@@ -112,7 +112,8 @@ impl SourceReader {
                 (bytes, window) = (rest, Some(bounds));
             }
             if self.key_columns > 0 {
-                key = Some(self.key.read(bytes).map_err(of_key)?);
+                let columns = decoded.key.map_or_else(|| self.key.read(bytes), Ok);
+                key = Some(columns.map_err(of_key)?);
             }
         }
         if self.kind == SourceKind::Table && key.as_ref().is_none_or(|key| key.iter().all(Value::is_null)) {
@@ -121,7 +122,7 @@ impl SourceReader {
         let mut timestamp = record.timestamp;
         let mut row = None;
         if let Some(bytes) = &record.value {
-            let value = self.value.read(bytes);
+            let value = decoded.value.map_or_else(|| self.value.read(bytes), Ok);
             let value = value.map_err(|fault| {
                 Reason::UnreadableValue.with(format!("Error deserializing VALUE: {fault}"))
             })?;

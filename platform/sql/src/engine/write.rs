@@ -1,5 +1,7 @@
 //! Converts events to records.
 
+use std::borrow::Cow;
+
 use super::event::{Event, Headers, Output};
 use super::read::column_time;
 use crate::catalog::{TimestampColumn, WindowKind};
@@ -57,17 +59,29 @@ impl Writer {
         }
     }
 
+    /// The columns that the record of an event has in its key or value.
+    pub fn columns<'e>(&self, event: &'e Event, side: Side) -> Option<Cow<'e, [Value]>> {
+        match (side, &self.key_order[..]) {
+            (Side::Value, _) => event.row.as_deref().map(Cow::Borrowed),
+            (Side::Key, []) => None,
+            (Side::Key, &[at]) => Some(Cow::Borrowed(&event.key.as_ref()?[at..=at])),
+            (Side::Key, order) => {
+                let values = event.key.as_ref()?;
+                Some(order.iter().map(|&at| values[at].clone()).collect())
+            }
+        }
+    }
+
+    /// `encoded` has the key and the value, where they were written with a schema of a registry.
+    ///
     /// # Errors
     /// If the format cannot express the row, or the row has no valid time.
-    pub fn write(&self, event: Event) -> Result<Written, Fault> {
-        let mut key = None;
-        if let Some(values) = event.key.as_ref().filter(|_| !self.key_order.is_empty()) {
-            key = match self.key_order[..] {
-                [at] => self.key.write(&values[at..=at])?,
-                ref order => self
-                    .key
-                    .write(&order.iter().map(|&at| values[at].clone()).collect::<Vec<_>>())?,
-            };
+    pub fn write(&self, event: Event, encoded: [Option<Vec<u8>>; 2]) -> Result<Written, Fault> {
+        let [mut key, mut value] = encoded;
+        if key.is_none()
+            && let Some(columns) = self.columns(&event, Side::Key)
+        {
+            key = self.key.write(&columns)?;
         }
         if let (Some(bytes), Some((start, end)), Some(kind)) = (&mut key, event.window, self.window) {
             if kind == WindowKind::Session {
@@ -76,9 +90,10 @@ impl Writer {
             bytes.extend_from_slice(&start.to_be_bytes());
         }
         let mut timestamp = event.timestamp;
-        let mut value = None;
         if let Some(row) = &event.row {
-            value = self.value.write(row)?;
+            if value.is_none() {
+                value = self.value.write(row)?;
+            }
             if let Some((at, column)) = &self.timestamp {
                 let told = match at {
                     Column::Value(at) => &row[*at],

@@ -191,8 +191,11 @@ impl Reader<'_> {
                         return self.fields(branch, value, wanted);
                     }
                 }
-                let one = |(at, (name, ty))| found(name, ty, field(schema, values, name, at));
-                wanted.enumerate().map(one).collect()
+                let mut row = Row::with_capacity(wanted.size_hint().0);
+                for (at, (name, ty)) in wanted.enumerate() {
+                    row.push(found(name, ty, field(schema, values, name, at))?);
+                }
+                Ok(row)
             }
             (Kind::Map(_, of_values), data::Value::Map(entries)) => {
                 let keys = entries.iter().map(|(key, _)| {

@@ -19,10 +19,10 @@ use crate::value::{Value, decimal_from_double, rounded};
 /// # Errors
 /// Names a value that does not fit the schema.
 pub fn write(codec: &Codec, row: &[Value], columns: &[Column], alone: bool) -> Result<Vec<u8>, String> {
-    write_side(Side::Value, codec, row, columns, alone)
+    write_side(Side::Value, codec, row, columns, alone, Vec::new())
 }
 
-/// The same for a key or a value.
+/// The same for a key or a value, appended to `out`.
 ///
 /// # Errors
 /// Names a value that does not fit the schema.
@@ -32,6 +32,7 @@ pub fn write_side(
     row: &[Value],
     columns: &[Column],
     alone: bool,
+    mut out: Vec<u8>,
 ) -> Result<Vec<u8>, String> {
     let mapping = codec.mapping();
     let writer = Writer {
@@ -39,7 +40,6 @@ pub fn write_side(
         has_zeros: codec.language() == SchemaType::Protobuf,
         side,
     };
-    let mut out = Vec::with_capacity(128);
     if is_plain_json(codec, columns) {
         let value = if alone {
             row[0].clone()
@@ -62,7 +62,7 @@ pub fn write_side(
                 .iter()
                 .zip(row)
                 .map(|(column, value)| (column.name.as_str(), value, &column.ty));
-            writer.record(mapping.root(), &given.collect::<Vec<_>>())
+            writer.record(mapping.root(), given)
         }
     };
     value
@@ -106,7 +106,7 @@ impl Writer<'_> {
                     .iter()
                     .zip(&**values)
                     .map(|(field, value)| (field.name.as_str(), value, &field.ty));
-                self.record(schema, &given.collect::<Vec<_>>())?
+                self.record(schema, given)?
             }
             (Kind::Struct(_), ..) if schema.has(mark::UNION) => {
                 branch(schema, |schema| self.value(schema, value, ty))
@@ -243,19 +243,23 @@ impl Writer<'_> {
         Ok(())
     }
 
-    fn record(&self, schema: &Schema, given: &[Given]) -> Result<data::Value, Fault> {
+    fn record<'g>(
+        &self,
+        schema: &Schema,
+        given: impl Iterator<Item = Given<'g>> + Clone,
+    ) -> Result<data::Value, Fault> {
         let schema = self.mapping.resolve(schema);
         if schema.has(mark::UNION)
             && given
-                .iter()
+                .clone()
                 .any(|(name, ..)| place_of(name, names(schema)).is_none())
         {
-            let found = branch(schema, |schema| self.record(schema, given));
+            let found = branch(schema, |schema| self.record(schema, given.clone()));
             return found.ok_or_else(|| "no record of the union takes the STRUCT".into());
         }
         let fields = schema.fields();
         let mut values = vec![None; fields.len()];
-        for (near, (name, value, ty)) in given.iter().enumerate() {
+        for (near, (name, value, ty)) in given.enumerate() {
             let Some(at) = place_near(near, name, names(schema)) else {
                 self.member(schema, (name, value, ty), &mut values)?;
                 continue;

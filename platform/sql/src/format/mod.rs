@@ -2,8 +2,8 @@
 //! need only the columns. `avro`, `json_schema` and `protobuf` make schemas for them; `inferred`, `decoded` and `encoded`
 //! take any schema that [`klamm_formats`] has mapped. This module knows which columns each format supports.
 //!
-//! AVRO, JSON_SR and PROTOBUF have their schemas in a registry, which only the server can reach. So their codec uses the
-//! bytes of internal topics, and the server converts when it reads and writes records.
+//! AVRO, JSON_SR and PROTOBUF have their schemas in a registry, which only the server can reach. So the server reads
+//! and writes their records, and their codec here has the bytes of internal topics.
 
 use std::sync::Arc;
 
@@ -178,7 +178,6 @@ impl Codec {
                 &self.columns,
                 false,
             ),
-            // The server has converted the value to a row.
             Kind::Avro | Kind::JsonSchema | Kind::Protobuf => {
                 decode_row(bytes).ok_or_else(|| "a damaged row".to_owned())
             }

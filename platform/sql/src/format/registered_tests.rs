@@ -264,6 +264,7 @@ fn a_column_needs_a_field_and_a_field_without_a_column_has_its_default() {
         &[Value::Integer(1), Value::Null],
         &a_and_b,
         false,
+        Vec::new(),
     );
     assert!(key.unwrap_err().contains("the row has NULL, path: $.b"));
     assert!(with_null(Value::Null).unwrap_err().contains("the row has NULL"));

@@ -320,7 +320,10 @@ impl<'a> Reader<'a> {
             && let Some((input, record)) = waiting.pop_front()
         {
             let source = topology.inputs[input].from.source();
-            let process = |record: &Record| self.task.process(input, record, now_ms(), &mut self.state);
+            let process = |record: &Record, decoded| {
+                self.task
+                    .process(input, record, decoded, now_ms(), &mut self.state)
+            };
             let done = self.schemas.process(source, &record, process).await?;
             // The same task handles all keys.
             for (repartition, record) in self.deliver(done, topic, source, first).await {

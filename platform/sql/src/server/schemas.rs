@@ -13,7 +13,7 @@ use klamm_registry::{Candidate, Operation, Refusal};
 use super::failure::Failure;
 use super::means::Registry;
 use crate::catalog::{Source, WindowKind};
-use crate::engine::{Done, Flaw, Reason, Record, Written};
+use crate::engine::{Decoded, Done, Event, Flaw, Reason, Record, Writer, Written};
 use crate::expression::Fault;
 use crate::format::{
     Column, Format, Kind, Side, avro, columns_of, decoded, encoded, inferred, json, json_schema, protobuf,
@@ -21,7 +21,7 @@ use crate::format::{
 };
 use crate::plan::Sink;
 use crate::types::{PARTS_MAX, Type};
-use crate::value::{Row, decode_row, encode_row};
+use crate::value::{Row, Value, decode_row};
 
 /// Schemas that were read or registered by one query.
 pub struct Schemas {
@@ -29,12 +29,12 @@ pub struct Schemas {
     read: BTreeMap<SchemaKey, Arc<Codec>>,
     /// The same for a message of Protobuf that a statement names.
     chosen: BTreeMap<(i32, String), Codec>,
-    /// Schemas for writing, by subject: the id, and a codec unless the values are plain JSON.
-    written: BTreeMap<String, (i32, Option<Codec>)>,
+    /// Schemas for writing keys and values, by topic: the id, and a codec unless the values are plain JSON.
+    written: [BTreeMap<String, (i32, Option<Codec>)>; 2],
 }
 
-/// The id of a schema, and a row in its encoding; or why the row does not fit.
-type Encoded = Result<(i32, Vec<u8>), Fault>;
+/// A row in the encoding of a schema, behind that schema's id; or why the row does not fit.
+type Encoded = Result<Vec<u8>, Fault>;
 
 /// The keys or values of a topic.
 #[derive(Clone, Copy)]
@@ -136,10 +136,21 @@ impl Part<'_> {
     }
 
     /// Puts an encoded row in front of the window.
-    fn put(&self, written: &mut Written, id: i32, value: &[u8]) {
+    fn put(&self, written: &mut Written, value: &[u8]) {
         if let Some(content) = self.of(written) {
-            *content = [&frame::prefix(id), value, content].concat();
+            *content = [value, content].concat();
         }
+    }
+
+    fn encode(&self, id: i32, schema: &Codec, row: &[Value]) -> Encoded {
+        encoded::write_side(
+            self.side,
+            schema,
+            row,
+            self.columns,
+            self.is_alone(),
+            frame::prefix(id),
+        )
     }
 
     fn of<'w>(&self, written: &'w mut Written) -> Option<&'w mut Vec<u8>> {
@@ -226,11 +237,11 @@ impl Schemas {
             registry: registry.clone(),
             read: BTreeMap::new(),
             chosen: BTreeMap::new(),
-            written: BTreeMap::new(),
+            written: Default::default(),
         }
     }
 
-    /// Converts a record of a stream or table for the engine, and gives it to `process`.
+    /// Reads what has a schema in a record of a stream or table, and gives both to `process`.
     ///
     /// # Errors
     /// If the registry is unavailable. An unreadable key or value is a fault of its record only.
@@ -238,35 +249,50 @@ impl Schemas {
         &mut self,
         source: Option<&Source>,
         record: &Record,
-        process: impl FnOnce(&Record) -> Done,
+        process: impl FnOnce(&Record, Decoded) -> Done,
     ) -> Result<Done, Failure> {
         let Some(source) = source.filter(|source| Formats::of_source(source).with_schemas().next().is_some())
         else {
-            return Ok(process(record));
+            return Ok(process(record, Decoded::default()));
         };
-        Ok(match self.record(source, record).await? {
-            Ok(record) => process(&record),
-            Err(flaw) => Done {
-                outputs: Vec::new(),
-                faults: vec![flaw],
-            },
-        })
+        let decoded = match self.decoded(source, record).await? {
+            Ok(decoded) => decoded,
+            Err(flaw) => {
+                return Ok(Done {
+                    outputs: Vec::new(),
+                    faults: vec![flaw],
+                });
+            }
+        };
+        // Results have the headers of their source, but other schemas.
+        let names_schema = |(name, _): &(klamm_protocol::Str, _)| {
+            [frame::KEY_HEADER, frame::VALUE_HEADER].contains(&&**name)
+        };
+        if !record.headers.iter().any(names_schema) {
+            return Ok(process(record, decoded));
+        }
+        let others = record.headers.iter().filter(|header| !names_schema(header));
+        let record = Record {
+            headers: others.cloned().collect(),
+            ..record.clone()
+        };
+        Ok(process(&record, decoded))
     }
 
-    async fn record(&mut self, source: &Source, record: &Record) -> Result<Result<Record, Flaw>, Failure> {
-        let mut record = record.clone();
+    async fn decoded(&mut self, source: &Source, record: &Record) -> Result<Result<Decoded, Flaw>, Failure> {
+        let mut all = Decoded::default();
         for part in Formats::of_source(source).with_schemas() {
-            let (bytes, reason) = match part.side {
-                Side::Key => (&mut record.key, Reason::UnreadableKey),
-                Side::Value => (&mut record.value, Reason::UnreadableValue),
+            let (bytes, columns, reason) = match part.side {
+                Side::Key => (&record.key, &mut all.key, Reason::UnreadableKey),
+                Side::Value => (&record.value, &mut all.value, Reason::UnreadableValue),
             };
-            let Some(content) = bytes else { continue };
-            let window = content.split_off(content.len().saturating_sub(part.window_bytes));
+            let Some(bytes) = bytes else { continue };
+            let content = bytes.slice(..bytes.len().saturating_sub(part.window_bytes));
             let named = self
-                .named(content, frame::header(&record.headers, header(part.side)))
+                .named(&content, frame::header(&record.headers, header(part.side)))
                 .await?;
             match named.and_then(|(codec, body)| decoded::read(codec, &body, part.columns, part.is_alone())) {
-                Ok(row) => *bytes = Some([encode_row(&row), window.to_vec()].concat().into()),
+                Ok(row) => *columns = Some(row),
                 Err(fault) => {
                     return Ok(Err(
                         reason.with(format!("Error deserializing {:?}: {fault}", part.side))
@@ -274,19 +300,7 @@ impl Schemas {
                 }
             }
         }
-        // Results have the headers of their source, but other schemas.
-        let names_schema = |(name, _): &(klamm_protocol::Str, _)| {
-            [frame::KEY_HEADER, frame::VALUE_HEADER].contains(&&**name)
-        };
-        if record.headers.iter().any(names_schema) {
-            record.headers = record
-                .headers
-                .iter()
-                .filter(|header| !names_schema(header))
-                .cloned()
-                .collect();
-        }
-        Ok(Ok(record))
+        Ok(Ok(all))
     }
 
     /// The name of the format, and the text, of a key or value in any format with a schema; `None` if it is in another
@@ -340,7 +354,8 @@ impl Schemas {
 
     async fn by_key(&mut self, key: SchemaKey) -> Result<Result<&Codec, Fault>, Failure> {
         if !self.read.contains_key(&key) {
-            match self.registry.ask(async move |all| all.codec(key).await).await {
+            // Boxed, since each record would otherwise move the large future of a question that it seldom asks.
+            match Box::pin(self.registry.ask(async move |all| all.codec(key).await)).await {
                 Ok((_, codec)) => drop(self.read.insert(key, codec)),
                 // Only this record is affected.
                 Err(refusal) if refusal.status() < 500 => return Ok(Err(refusal.to_string())),
@@ -350,7 +365,7 @@ impl Schemas {
         Ok(Ok(&self.read[&key]))
     }
 
-    /// Converts a record for its topic. Registers the schemas with the first one.
+    /// The record for a result. Registers the schemas with the first one.
     ///
     /// # Errors
     /// If the registry is unavailable, or refuses a schema. A row that does not fit a given schema is a fault of that
@@ -358,18 +373,21 @@ impl Schemas {
     pub async fn written(
         &mut self,
         formats: Formats<'_>,
-        mut written: Written,
+        writer: &Writer,
+        event: Event,
     ) -> Result<Result<Written, Fault>, Failure> {
+        let mut all = [None, None];
         for part in formats.with_schemas() {
-            let Some(row) = part.take_row(&mut written)? else {
+            let row = writer.columns(&event, part.side);
+            let Some(row) = row.filter(|row| !(part.is_alone() && row[0].is_null())) else {
                 continue;
             };
             match self.encoded(part, &row).await? {
-                Ok((id, value)) => part.put(&mut written, id, &value),
+                Ok(bytes) => all[part.side as usize] = Some(bytes),
                 Err(fault) => return Ok(Err(fault)),
             }
         }
-        Ok(Ok(written))
+        Ok(writer.write(event, all))
     }
 
     /// The same for a row of a client, which gets the latest schemas of its topic. So its key has the bytes, and the
@@ -384,7 +402,7 @@ impl Schemas {
                 None => self.with_latest(part, &row).await?,
                 Some(_) => None,
             };
-            let (id, value) = match (latest, part.side) {
+            let value = match (latest, part.side) {
                 (Some(Ok(encoded)), _) => encoded,
                 (Some(Err(fault)), Side::Key) => {
                     return Err(Failure::Said(format!(
@@ -394,7 +412,7 @@ impl Schemas {
                 }
                 (latest, _) => {
                     // The subject may have been deleted since.
-                    self.written.remove(&part.subject());
+                    self.forget(part);
                     let encoded = self.encoded(part, &row).await.map_err(|failure| match latest {
                         Some(Err(fault)) => Failure::Said(format!(
                             "The row does not fit the latest schema: {fault}\nFor a new one, {failure}"
@@ -404,7 +422,7 @@ impl Schemas {
                     encoded??
                 }
             };
-            part.put(&mut written, id, &value);
+            part.put(&mut written, &value);
         }
         Ok(written)
     }
@@ -424,7 +442,7 @@ impl Schemas {
                 .filter(|ty| part.side == Side::Key && parts(ty) > parts(&own))
             {
                 Some(ty) => Err(format!("it has the type {ty}")),
-                None => encoded::write_side(part.side, schema, row, part.columns, part.is_alone()),
+                None => part.encode(id, schema, row),
             }
         });
         // A mistake in one row is no reason for a new version of another application's schema.
@@ -438,7 +456,7 @@ impl Schemas {
                 part.subject()
             )));
         }
-        Ok(Some(encoded.map(|value| (id, value))))
+        Ok(Some(encoded))
     }
 
     async fn latest_id(&self, subject: String) -> Result<Option<i32>, Failure> {
@@ -454,47 +472,45 @@ impl Schemas {
     }
 
     /// Encodes a row with the schema whose id its statement gives, or else with the one for its columns.
-    async fn encoded(&mut self, part: Part<'_>, row: &Row) -> Result<Encoded, Failure> {
+    async fn encoded(&mut self, part: Part<'_>, row: &[Value]) -> Result<Encoded, Failure> {
         if let Some(id) = part.format.schema_id {
-            let value = encoded::write_side(
-                part.side,
-                self.by_id(id, part.format).await??,
-                row,
-                part.columns,
-                part.is_alone(),
-            );
-            return Ok(value.map(|value| (id, value)));
+            return Ok(part.encode(id, self.by_id(id, part.format).await??, row));
         }
-        let (id, schema) = self.register(part).await?;
-        let value = match schema {
-            Some(codec) => encoded::write_side(part.side, codec, row, part.columns, part.is_alone())?,
-            None => json::write_row(row, part.columns, part.is_alone()),
-        };
-        Ok(Ok((*id, value)))
+        if !self.written[part.side as usize].contains_key(part.topic) {
+            Box::pin(self.register(part)).await?;
+        }
+        Ok(Ok(match &self.written[part.side as usize][part.topic] {
+            (id, Some(codec)) => part.encode(*id, codec, row)?,
+            (id, None) => [
+                frame::prefix(*id),
+                json::write_row(row, part.columns, part.is_alone()),
+            ]
+            .concat(),
+        }))
     }
 
-    async fn register(&mut self, part: Part<'_>) -> Result<&(i32, Option<Codec>), Failure> {
-        let subject = part.subject();
-        if !self.written.contains_key(&subject) {
-            let (name, schema) = (subject.clone(), part.schema());
-            let registered = self
-                .registry
-                .ask(async move |all| all.register(&name, schema).await);
-            let registered = registered.await;
-            let version = registered.map_err(|refusal| failure(&refusal))?;
-            let schema = match part.format.kind {
-                Kind::Avro => Some(Codec::parse(
-                    SchemaType::Avro,
-                    &version.content.schema,
-                    &[],
-                    Options::default(),
-                )?),
-                Kind::Protobuf => Some(protobuf::codec(part.columns)?),
-                _ => None,
-            };
-            self.written.insert(subject.clone(), (version.id, schema));
-        }
-        Ok(&self.written[&subject])
+    async fn register(&mut self, part: Part<'_>) -> Result<(), Failure> {
+        let (subject, schema) = (part.subject(), part.schema());
+        let registered = self
+            .registry
+            .ask(async move |all| all.register(&subject, schema).await);
+        let version = registered.await.map_err(|refusal| failure(&refusal))?;
+        let schema = match part.format.kind {
+            Kind::Avro => Some(Codec::parse(
+                SchemaType::Avro,
+                &version.content.schema,
+                &[],
+                Options::default(),
+            )?),
+            Kind::Protobuf => Some(protobuf::codec(part.columns)?),
+            _ => None,
+        };
+        self.written[part.side as usize].insert(part.topic.to_owned(), (version.id, schema));
+        Ok(())
+    }
+
+    fn forget(&mut self, part: Part<'_>) {
+        self.written[part.side as usize].remove(part.topic);
     }
 
     /// Refuses a new stream or table whose schemas cannot be registered, before anything is made for it.
@@ -521,9 +537,11 @@ impl Schemas {
     /// # Errors
     /// If the registry is unavailable, or refuses a schema.
     pub async fn announce(&mut self, source: &Source) -> Result<(), Failure> {
+        // An earlier registration may have been deleted since.
+        for part in Formats::of_source(source).with_schemas() {
+            self.forget(part);
+        }
         for (subject, candidate) in self.announcements(source).await? {
-            // An earlier registration may have been deleted since.
-            self.written.remove(&subject);
             let registered = self
                 .registry
                 .ask(async move |all| all.register(&subject, candidate).await);
@@ -586,7 +604,7 @@ impl Schemas {
     pub async fn withdraw(&mut self, source: &Source) -> Result<(), Failure> {
         for part in Formats::of_source(source).with_schemas() {
             let subject = part.subject();
-            self.written.remove(&subject);
+            self.forget(part);
             match self
                 .registry
                 .ask(async move |all| all.delete(&subject, false).await)

@@ -384,8 +384,8 @@ impl<'a> TableCopy<'a> {
         while let Some((_, record)) = self.inbox.pop() {
             let done = self
                 .schemas
-                .process(Some(source), &record, |record| {
-                    self.task.process(0, record, 0, &mut none)
+                .process(Some(source), &record, |record, decoded| {
+                    self.task.process(0, record, decoded, 0, &mut none)
                 })
                 .await?;
             for flaw in &done.faults {

@@ -76,7 +76,7 @@ fn a_table_function_stops_when_the_rows_of_a_record_are_too_large() {
             value: Some(format!("{count},{}", "x".repeat(1 << 20)).into()),
             ..Record::default()
         };
-        let done = task.process(0, &record, 0, &mut state);
+        let done = task.process(0, &record, Default::default(), 0, &mut state);
         (done.outputs.len(), done.faults)
     };
     let fault = Reason::TooLarge.with("Skipping rows: those of one record have more than 256 MiB");

@@ -109,11 +109,14 @@ impl Driver {
                     }
                 }
                 while let Some((input, record)) = inputs.pop_front() {
-                    let done = running.task.process(input, &record, NOW_MS, &mut running.state);
+                    let done =
+                        running
+                            .task
+                            .process(input, &record, Default::default(), NOW_MS, &mut running.state);
                     self.faults.extend(done.faults);
                     for output in done.outputs {
                         match output {
-                            Output::Row(event) => match running.writer.write(event) {
+                            Output::Row(event) => match running.writer.write(event, [None, None]) {
                                 Ok(written) => {
                                     self.written
                                         .entry(running.sink.clone())

@@ -77,11 +77,8 @@ impl<'a> Outlet<'a> {
     ) -> Result<Result<(), Fault>, Failure> {
         let record = match output {
             Output::Row(event) => {
-                let written = match self.writer.write(event) {
-                    Ok(written) => schemas.written(Formats::of_sink(self.sink), written).await?,
-                    Err(fault) => Err(fault),
-                };
-                let written = match written {
+                let formats = Formats::of_sink(self.sink);
+                let written = match schemas.written(formats, &self.writer, event).await? {
                     Ok(written) => written,
                     Err(fault) => return Ok(Err(fault)),
                 };

@@ -353,8 +353,8 @@ impl<'a> Worker<'a> {
                 let source = self.topology.inputs[input].from.source();
                 self.counts.read += u64::from(source.is_some());
                 let state = state_of(store.as_deref_mut(), &mut none);
-                let done = self.schemas.process(source, &record, |record| {
-                    task.process(input, record, now_ms, state)
+                let done = self.schemas.process(source, &record, |record, decoded| {
+                    task.process(input, record, decoded, now_ms, state)
                 });
                 let Done { outputs, mut faults } = done.await?;
                 for output in outputs {
