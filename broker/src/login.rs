@@ -221,9 +221,20 @@ impl Login {
                     },
                 }
             }
-            _ => {
+            (state, request) => {
+                let error_code = ErrorCode::ILLEGAL_SASL_STATE;
+                let reply = match (state, request) {
+                    (State::Wrapped(_), Request::ApiVersions(_)) => {
+                        Some(Reply::to(inbound, api_versions::refused(error_code)))
+                    }
+                    (State::Wrapped(_), Request::SaslHandshake(_)) => {
+                        Some(Reply::to(inbound, handshake(error_code, &[])))
+                    }
+                    _ => None,
+                };
                 let name = router::served(inbound.header.api_key).map_or("a request", |row| row.name);
-                out(LoginFailure::Request(format!("{name} came out of turn,")))
+                let failure = LoginFailure::Request(format!("{name} came out of turn,"));
+                LoginStep::Out { reply, failure }
             }
         }
     }

@@ -26,8 +26,10 @@ pub struct MetadataImage {
     pub cluster_id: Str,
     /// The members of the metadata quorum.
     pub voters: Arc<Vec<Voter>>,
-    /// Features and the levels they are finalized at.
+    /// Features and the levels they are finalized at. One that was turned off stays here, with level 0.
     pub features: Arc<BTreeMap<Str, i16>>,
+    /// How often levels have changed. Clients know the later of two brokers' lists by it.
+    pub features_epoch: i64,
     /// The first producer id that is not allocated yet.
     pub next_producer_id: i64,
     /// Access rules, credentials, quotas and tokens.

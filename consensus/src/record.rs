@@ -255,6 +255,9 @@ pub struct ChangedPartitionRecord {
 pub struct FeaturesChanged {
     /// The changed features; level 0 turns one off.
     pub features: Vec<FeatureRecord>,
+    /// How many such changes there have been, with this one.
+    #[field(tagged = "0+", tag = 0)]
+    pub epoch: i64,
 }
 
 /// A setting and its value.

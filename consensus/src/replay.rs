@@ -272,12 +272,8 @@ fn change_partitions(
 
 fn change_features(image: &mut MetadataImage, r: &FeaturesChanged) {
     let mut features = BTreeMap::clone(&image.features);
-    for feature in &r.features {
-        match feature.level {
-            0 => features.remove(&*feature.name),
-            level => features.insert(feature.name.detached(), level),
-        };
-    }
+    features.extend(r.features.iter().map(|f| (f.name.detached(), f.level)));
+    image.features_epoch = r.epoch;
     image.features = Arc::new(features);
 }
 

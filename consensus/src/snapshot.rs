@@ -22,7 +22,7 @@ use crate::image::{Broker, ConfigResource, MetadataDelta, MetadataImage, Partiti
 use crate::quorum::{Origin, Vote};
 use crate::record::{
     BrokerRegistered, ClusterFormed, ConfigRecord, ConfigsChanged, EndpointRecord, FeatureRangeRecord,
-    FeatureRecord, MAX_RECORD_BYTES, MetadataRecord, PartitionRecord, ProducerIdsAllocated,
+    FeatureRecord, FeaturesChanged, MAX_RECORD_BYTES, MetadataRecord, PartitionRecord, ProducerIdsAllocated,
     ReplicaDirectoryRecord, TopicCreated, VoterRecord,
 };
 use crate::replay::replay;
@@ -274,6 +274,10 @@ fn rest_of(image: &MetadataImage) -> Vec<MetadataRecord> {
     let mut records = Vec::new();
     if !image.cluster_id.is_empty() {
         records.push(formed(image).into());
+    }
+    if image.features_epoch > 0 {
+        let (features, epoch) = (Vec::new(), image.features_epoch);
+        records.push(FeaturesChanged { features, epoch }.into());
     }
     records.extend(
         image

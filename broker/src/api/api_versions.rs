@@ -7,21 +7,10 @@ use klamm_protocol::messages::api_versions::{
 };
 use klamm_protocol::{ErrorCode, Str};
 
-use crate::coordinator::transaction::EPOCH_BUMP;
+use crate::config::Values;
+use crate::config::features::{FEATURES, first_levels};
 use crate::router::nodes::{BETWEEN_NODES, FOR_TOOLS};
 use crate::router::{SERVED, Served};
-
-/// The feature that tells clients how transactions end (KIP-890). From level 2 on, each transaction has its own epoch.
-const TRANSACTION_VERSION: &str = "transaction.version";
-
-/// The feature for groups of the consumer protocol (KIP-848), from level 1 on.
-const GROUP_VERSION: &str = "group.version";
-
-/// The feature for share groups (KIP-932), from level 1 on; from level 2 on with dead letters (KIP-1191).
-const SHARE_VERSION: &str = "share.version";
-
-/// The feature for streams groups (KIP-1071), from level 1 on.
-const STREAMS_VERSION: &str = "streams.version";
 
 const API_VERSIONS: i16 = 18;
 
@@ -36,47 +25,9 @@ const OWN_SINCE: i16 = 20_000;
 /// The name that `klamm_client` gives itself.
 const OWN_CLIENT: &str = "klamm";
 
-/// A feature whose level is the same in the whole cluster (KIP-584).
-pub(crate) struct Feature {
-    /// Kafka's name for it.
-    pub name: &'static str,
-    /// The lowest level that this broker can run at.
-    pub min: i16,
-    /// The highest level, which a new cluster starts with.
-    pub max: i16,
-}
-
-/// Features that this broker knows. Clients start using KIP-890 because of this list, so it only has features that
-/// work.
-pub(crate) const FEATURES: &[Feature] = &[
-    Feature {
-        name: GROUP_VERSION,
-        min: 0,
-        max: 1,
-    },
-    Feature {
-        name: SHARE_VERSION,
-        min: 0,
-        max: 2,
-    },
-    Feature {
-        name: STREAMS_VERSION,
-        min: 0,
-        max: 1,
-    },
-    Feature {
-        name: TRANSACTION_VERSION,
-        min: 0,
-        max: EPOCH_BUMP,
-    },
-];
-
-/// Features and the levels that a new cluster begins with.
+/// Features and the levels that a new cluster begins with, unless its settings name others.
 pub fn first_features() -> Vec<(Str, i16)> {
-    let levels = FEATURES
-        .iter()
-        .map(|feature| (Str::from(feature.name), feature.max));
-    levels.collect()
+    first_levels(&Values::default()).expect("no setting names a level")
 }
 
 /// Java clients before Kafka 3.9 fail on a feature with minimum level 0 (KAFKA-17011). They do not use version 4.
@@ -115,10 +66,13 @@ pub fn answer(
     let supported = FEATURES
         .iter()
         .filter(|feature| version >= MIN_0_SINCE || feature.min > 0);
-    let finalized = image.features.iter().map(|(name, level)| FinalizedFeatureKey {
-        name: name.clone(),
-        max_version_level: *level,
-        min_version_level: *level,
+    let finalized = FEATURES.iter().filter_map(|feature| {
+        let level = feature.level(image);
+        (level > 0).then(|| FinalizedFeatureKey {
+            name: Str::from(feature.name),
+            max_version_level: level,
+            min_version_level: level,
+        })
     });
     ApiVersionsResponse {
         api_keys: match for_nodes {
@@ -138,14 +92,13 @@ pub fn answer(
                 max_version: feature.max,
             })
             .collect(),
-        // Levels only rise, so their sum grows with every change.
-        finalized_features_epoch: image.features.values().copied().map(i64::from).sum(),
+        finalized_features_epoch: image.features_epoch,
         finalized_features: finalized.collect(),
         ..ApiVersionsResponse::default()
     }
 }
 
-fn refused(error_code: ErrorCode) -> ApiVersionsResponse {
+pub(crate) fn refused(error_code: ErrorCode) -> ApiVersionsResponse {
     ApiVersionsResponse {
         error_code,
         ..ApiVersionsResponse::default()
@@ -190,7 +143,8 @@ mod tests {
     fn image() -> MetadataImage {
         let mut image = MetadataImage::default();
         image.cluster_id = "c".into();
-        image.features = Arc::new([(Str::from("transaction.version"), 2)].into());
+        let levels = [("transaction.version", 1), ("share.version", 0)];
+        image.features = Arc::new(levels.map(|(name, level)| (Str::from(name), level)).into());
         image
     }
 
@@ -263,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn finalized_features_are_listed_with_an_epoch() {
+    fn features_are_listed_unless_they_are_recorded_as_off() {
         let answer = ask(&request("kcat"), 4);
         let told: Vec<_> = answer
             .finalized_features
@@ -276,7 +230,15 @@ mod tests {
                 )
             })
             .collect();
-        assert_eq!(told, [("transaction.version", 2, 2)]);
+        let expected = [
+            ("eligible.leader.replicas.version", 1, 1),
+            ("group.version", 1, 1),
+            ("kraft.version", 1, 1),
+            ("metadata.version", 33, 33),
+            ("streams.version", 1, 1),
+            ("transaction.version", 1, 1),
+        ];
+        assert_eq!(told, expected);
         assert!(answer.finalized_features_epoch >= 0);
         assert_eq!(answer.supported_features.len(), FEATURES.len());
     }

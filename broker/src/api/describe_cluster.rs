@@ -25,9 +25,9 @@ pub(crate) fn answer(
     connection: &ConnectionInfo,
     request: &DescribeClusterRequest,
 ) -> DescribeClusterResponse {
-    let (endpoint_type, owner) = match cx.config.cluster.is_for_nodes(&connection.listener) {
-        true => (CONTROLLERS, "This listener belongs to a controller."),
-        false => (BROKERS, "This listener belongs to a broker."),
+    let (endpoint_type, own, other) = match cx.config.cluster.is_for_nodes(&connection.listener) {
+        true => (CONTROLLERS, "CONTROLLER", "BROKER"),
+        false => (BROKERS, "BROKER", "CONTROLLER"),
     };
     let mut response = DescribeClusterResponse {
         endpoint_type,
@@ -37,11 +37,19 @@ pub(crate) fn answer(
     if request.endpoint_type != endpoint_type {
         // Version 0 has no field for the kind.
         response.endpoint_type = BROKERS;
-        response.error_code = match request.endpoint_type {
-            BROKERS | CONTROLLERS => ErrorCode::MISMATCHED_ENDPOINT_TYPE,
-            _ => ErrorCode::UNSUPPORTED_ENDPOINT_TYPE,
+        let (error_code, message) = match request.endpoint_type {
+            BROKERS | CONTROLLERS => (
+                ErrorCode::MISMATCHED_ENDPOINT_TYPE,
+                format!(
+                    "The request was sent to an endpoint of type {own}, but we wanted an endpoint of type {other}"
+                ),
+            ),
+            unknown => (
+                ErrorCode::UNSUPPORTED_ENDPOINT_TYPE,
+                format!("Unsupported endpoint type {unknown}"),
+            ),
         };
-        response.error_message = Some(Str::from(owner));
+        (response.error_code, response.error_message) = (error_code, Some(Str::from(message)));
         return response;
     }
     response.cluster_id = cx.image.cluster_id.clone();

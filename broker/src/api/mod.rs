@@ -38,6 +38,7 @@ pub(crate) mod remove_voter;
 pub(crate) mod sasl;
 pub(crate) mod scram_credentials;
 pub(crate) mod share;
+pub(crate) mod switches;
 pub(crate) mod telemetry;
 pub(crate) mod unregister_broker;
 pub(crate) mod update_features;

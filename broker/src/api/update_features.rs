@@ -1,6 +1,4 @@
-//! UpdateFeatures (key 57): raises the levels of features after an upgrade of all brokers (KIP-584).
-//!
-//! Levels never go down: the logs may have records that only the higher level knows.
+//! UpdateFeatures (key 57): raises and lowers the levels of features (KIP-584).
 
 use klamm_consensus::{ControllerRequest, ControllerResponse, FeatureUpdate, Refusal};
 use klamm_protocol::messages::update_features::{
@@ -10,12 +8,17 @@ use klamm_protocol::{ErrorCode, Str};
 
 use crate::RequestId;
 use crate::api::next::Next;
+use crate::config::features::{Effect, Feature, METADATA_VERSION};
 use crate::context::Context;
 use crate::ids::Waiter;
 use crate::metadata::refusal;
 
 /// Longer than the name of any feature. Messages repeat the name.
 const NAME_BYTES_MAX: usize = 255;
+
+/// Kinds of updates: up, down without a loss of metadata, and down at any price (KIP-778).
+const UPGRADE: i8 = 1;
+const UNSAFE_DOWNGRADE: i8 = 3;
 
 /// A request that waits for the controller's decision, with the names of its features.
 #[derive(Debug)]
@@ -32,14 +35,19 @@ pub(crate) fn begin(cx: &mut Context, id: RequestId, request: UpdateFeaturesRequ
                 "No feature has such a long name.",
             )));
         }
-        if let Some(present) = cx.image.features.get(&name).filter(|present| level < **present) {
-            let message = format!("The level of {name} is {present}, and levels cannot be lowered.");
+        let may_lower = update.allow_downgrade || update.upgrade_type != UPGRADE;
+        let obstacle = match (UPGRADE..=UNSAFE_DOWNGRADE).contains(&update.upgrade_type) {
+            true => against_downgrade(cx, &name, level).filter(|_| may_lower),
+            false => Some("The controller does not support the given upgrade type."),
+        };
+        if let Some(obstacle) = obstacle {
+            let message = format!("Invalid update version {level} for feature {name}. {obstacle}");
             return Next::answer(refused(Refusal::new(ErrorCode::INVALID_UPDATE_VERSION, message)));
         }
         updates.push(FeatureUpdate {
             name,
             level,
-            may_lower: false,
+            may_lower,
         });
     }
     let names = updates.iter().map(|update| update.name.clone()).collect();
@@ -53,6 +61,18 @@ pub(crate) fn begin(cx: &mut Context, id: RequestId, request: UpdateFeaturesRequ
     };
     cx.ask_controller(Waiter::Request(id), request, timeout_ms);
     Next::Wait(Undecided(names))
+}
+
+/// Why a feature cannot go down to this level.
+fn against_downgrade(cx: &Context, name: &str, level: i16) -> Option<&'static str> {
+    let feature = Feature::named(name).filter(|feature| level < feature.level(&cx.image))?;
+    if feature.effect == Effect::AlwaysOn {
+        return Some("Can't downgrade the version of this feature. It is always on.");
+    }
+    // Brokers without this feature serve everything at any level, and forget that a feature is off.
+    let mut brokers = cx.image.brokers();
+    let has_old = brokers.any(|broker| !broker.features.contains_key(METADATA_VERSION.name));
+    has_old.then_some("Can't downgrade the version of this feature. Upgrade all nodes first.")
 }
 
 impl Undecided {
@@ -75,9 +95,13 @@ impl Undecided {
 }
 
 fn refused(refusal: Refusal) -> UpdateFeaturesResponse {
+    let error_message = refusal.message.map(|message| {
+        format!("The update failed for all features since the following feature had an error: {message}")
+            .into()
+    });
     UpdateFeaturesResponse {
         error_code: refusal.code,
-        error_message: refusal.message,
+        error_message,
         ..UpdateFeaturesResponse::default()
     }
 }

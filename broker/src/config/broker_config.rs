@@ -365,13 +365,13 @@ impl BrokerConfig {
         }
     }
 
-    /// The replication factor that the broker asks for when it creates a client's topic. Under the safe defaults it is -1:
-    /// the controller knows how many brokers there are.
-    pub(crate) fn replication_factor_to_ask(&self) -> i16 {
-        match self.values.has_safe_defaults() && self.values.set("default.replication.factor").is_none() {
-            true => -1,
-            false => self.default_replication_factor,
-        }
+    /// The partitions and the replication factor that the broker asks for when it creates a client's topic. As in Kafka,
+    /// what this broker does not set is -1, and left to the controller.
+    pub(crate) fn size_to_ask(&self) -> (i32, i16) {
+        let is_set = |name| self.values.set(name).is_some();
+        let partitions = is_set("num.partitions").then_some(self.num_partitions);
+        let factor = is_set("default.replication.factor").then_some(self.default_replication_factor);
+        (partitions.unwrap_or(-1), factor.unwrap_or(-1))
     }
 
     /// Divides the descriptors of the process. The broker's own needs come first, then a few files of logs. Connections

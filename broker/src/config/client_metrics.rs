@@ -61,9 +61,19 @@ impl ClientMetricsConfig {
     pub fn read(overrides: &BTreeMap<String, String>) -> Result<ClientMetricsConfig, (ErrorCode, String)> {
         let invalid = |problem| (ErrorCode::INVALID_REQUEST, problem);
         for (name, value) in overrides {
-            let setting = table::client_metrics_setting(name)
-                .ok_or_else(|| invalid(unknown("client metrics", table::CLIENT_METRICS, name)))?;
-            check_value(setting, value).map_err(invalid)?;
+            let setting = table::client_metrics_setting(name).ok_or_else(|| {
+                invalid(unknown(
+                    "client metrics configuration",
+                    table::CLIENT_METRICS,
+                    name,
+                ))
+            })?;
+            // Kafka has one code for a number out of bounds, and another for a value that is no number.
+            let code = match value.trim().parse::<i32>() {
+                Ok(_) => ErrorCode::INVALID_REQUEST,
+                Err(_) => ErrorCode::INVALID_CONFIG,
+            };
+            check_value(setting, value).map_err(|problem| (code, problem))?;
         }
         let value = |name: &str| {
             let default = || table::client_metrics_setting(name).and_then(|setting| setting.default);
@@ -122,7 +132,7 @@ mod tests {
         let (invalid, bad_value) = (ErrorCode::INVALID_REQUEST, ErrorCode::INVALID_CONFIG);
         for (name, value, code) in [
             ("interval.ms", "99", invalid),
-            ("interval.ms", "soon", invalid),
+            ("interval.ms", "soon", bad_value),
             ("metric", "*", invalid),
             ("match", "client_software_name", bad_value),
             ("match", "colour=blue", bad_value),

@@ -134,10 +134,10 @@ fn describe_overridden(
 ) -> Vec<Described> {
     settings
         .iter()
-        .filter(|setting| !setting.internal)
-        // Kafka does not have them: described only where they are set.
+        // Kafka hides these or does not have them, so they are described only where they are set.
         .filter(|setting| {
-            !(setting.foreign || setting.name.starts_with("klamm.")) || overrides.contains_key(setting.name)
+            let is_hidden = setting.internal || setting.foreign || setting.name.starts_with("klamm.");
+            !is_hidden || overrides.contains_key(setting.name)
         })
         .map(|setting| {
             let named = setting.broker_names.first();
@@ -148,6 +148,15 @@ fn describe_overridden(
                     value: Some(default.to_owned()),
                     source: Source::Default,
                 }));
+            }
+            // Kafka stores this default for all brokers when a cluster is formed, and tools expect it among the settings
+            // that are not defaults. Here it is only described so: a stored one would override the brokers' files.
+            if let [default] = &considered[..]
+                && (setting.name, default.source) == ("min.insync.replicas", Source::Default)
+            {
+                let mut of_all = default.clone();
+                of_all.source = Source::BrokerDefault;
+                considered.insert(0, of_all);
             }
             let own = overrides.get(setting.name);
             let value = match own.filter(|value| setting.check(value).is_ok()) {
@@ -297,6 +306,23 @@ mod tests {
             (Some("latest"), Source::Default),
         ];
         assert_eq!(synonyms.collect::<Vec<_>>(), expected);
+    }
+
+    #[test]
+    fn a_topics_least_isr_is_never_a_mere_default_and_an_internal_setting_shows_once_it_is_set() {
+        let source = |values: &Values, overrides: &BTreeMap<String, String>, name: &str| {
+            let described = describe_topic(values, overrides);
+            let found = described.iter().find(|one| one.setting.name == name);
+            found.map(|one| one.source)
+        };
+        let (mut values, none) = (Values::default(), BTreeMap::new());
+        let (least, internal) = ("min.insync.replicas", "internal.segment.bytes");
+        assert_eq!(source(&values, &none, least), Some(Source::BrokerDefault));
+        values.fixed = Arc::new([(least.to_owned(), "2".to_owned())].into());
+        assert_eq!(source(&values, &none, least), Some(Source::Static));
+        assert_eq!(source(&values, &none, internal), None);
+        let own = [(internal.to_owned(), "1000".to_owned())].into();
+        assert_eq!(source(&values, &own, internal), Some(Source::Topic));
     }
 
     #[test]

@@ -226,7 +226,8 @@ fn bounds(values: &Values, name: &str) -> (i32, i32) {
 /// One sentence that names the setting, its value, and what is allowed.
 pub fn check_group_configs(values: &Values, overrides: &BTreeMap<String, String>) -> Result<(), String> {
     for (name, value) in overrides {
-        let setting = table::group_setting(name).ok_or_else(|| unknown("group", table::GROUP, name))?;
+        let setting =
+            table::group_setting(name).ok_or_else(|| unknown("group config name", table::GROUP, name))?;
         check_value(setting, value)?;
         if name == "share.auto.offset.reset" && ShareReset::parse(value).is_none() {
             return Err(format!(
@@ -309,7 +310,7 @@ mod tests {
         );
         assert_eq!(
             check(&[("consumer.session.timeout", "1")]),
-            "there is no group setting consumer.session.timeout; did you mean consumer.session.timeout.ms?"
+            "Unknown group config name: consumer.session.timeout. Did you mean consumer.session.timeout.ms?"
         );
         assert!(check(&[("consumer.heartbeat.interval.ms", "x")]).contains("a whole number"));
         assert_eq!(

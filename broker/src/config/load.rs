@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::broker_config::BrokerConfig;
+use super::features::{FIRST_LEVELS, first_levels};
 use super::setting::{Dynamic, Setting, Support, split_list};
 use super::table;
 use super::unknown;
@@ -192,6 +193,7 @@ fn contradictions(values: &Values) -> Vec<(&'static str, String)> {
             "it names no role: use broker,controller".to_owned(),
         ));
     }
+    found.extend(first_levels(values).err().map(|problem| (FIRST_LEVELS, problem)));
     let id = if values.set("node.id").is_some() {
         "node.id"
     } else {
@@ -302,17 +304,19 @@ pub fn check_broker_config(name: &str, value: &str, one_broker: bool) -> Result<
     match setting.dynamic {
         Dynamic::ReadOnly => {
             return Err(format!(
-                "{name} takes a restart: write it where the broker starts from"
+                "Cannot update these configs dynamically: [{name}]. Write it where the broker starts from, and restart it"
             ));
         }
         Dynamic::PerBroker if !one_broker => {
-            return Err(format!("{name} can only be set for one broker, not for all"));
+            return Err(format!(
+                "Cannot update these configs at default cluster level, broker id must be specified: [{name}]"
+            ));
         }
         _ => {}
     }
     setting
         .check(value)
-        .map_err(|invalid| format!("{value} is not a value of {name}; {invalid}"))?;
+        .map_err(|invalid| format!("Invalid value {value} for configuration {name}: {invalid}"))?;
     match setting.support {
         Support::Refused(why) => Err(format!("{name} cannot be set: {why}")),
         _ => Ok(()),
@@ -415,6 +419,14 @@ mod tests {
     }
 
     #[test]
+    fn first_levels_name_features_and_stay_within_their_bounds() {
+        let refusal = |value| errors(&[line(1, "klamm.features", value)]).concat();
+        assert!(refusal("shares.version=0").contains("shares.version is no feature"));
+        assert!(refusal("metadata.version=6").contains("from 7 to 33"));
+        assert!(refusal("share.version").contains("write share.version=LEVEL"));
+    }
+
+    #[test]
     fn the_last_of_two_lines_wins() {
         let command_line = Assignment {
             name: "node.id".into(),
@@ -462,12 +474,12 @@ mod tests {
         assert!(
             check_broker_config("sasl.kerberos.kinit.cmd", "x", false)
                 .unwrap_err()
-                .contains("one broker")
+                .contains("broker id must be specified")
         );
         assert!(
             check_broker_config("num.partitions", "5", true)
                 .unwrap_err()
-                .contains("restart")
+                .starts_with("Cannot update these configs dynamically: [num.partitions]")
         );
         assert!(
             check_broker_config("message.max.bytes", "x", true)

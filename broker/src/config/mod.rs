@@ -8,6 +8,7 @@ mod broker_config;
 mod client_metrics;
 mod cluster;
 mod describe;
+pub(crate) mod features;
 mod group_config;
 mod listener;
 mod load;

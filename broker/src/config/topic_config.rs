@@ -230,7 +230,8 @@ fn percent(share: &str) -> u8 {
 /// One sentence that names the setting, its value, and what is allowed.
 pub fn check_topic_configs(values: &Values, overrides: &BTreeMap<String, String>) -> Result<(), String> {
     for (name, value) in overrides {
-        let setting = table::topic_setting(name).ok_or_else(|| unknown("topic", table::TOPIC, name))?;
+        let setting =
+            table::topic_setting(name).ok_or_else(|| unknown("topic config name", table::TOPIC, name))?;
         check_value(setting, value)?;
         if let Support::Refused(why) = setting.support
             && setting.default != Some(value.trim())
@@ -249,7 +250,7 @@ pub fn check_topic_configs(values: &Values, overrides: &BTreeMap<String, String>
 const NEAR: usize = 3;
 
 /// Says that a topic or group has no such setting, and suggests the most similar one of `settings`.
-pub(super) fn unknown(whose: &str, settings: &[Setting], name: &str) -> String {
+pub(super) fn unknown(what: &str, settings: &[Setting], name: &str) -> String {
     // A difference in length above [`NEAR`] rules a name out without the slow comparison.
     let may_be_near = |setting: &&Setting| setting.name.len().abs_diff(name.len()) <= NEAR;
     let near = settings
@@ -259,8 +260,8 @@ pub(super) fn unknown(whose: &str, settings: &[Setting], name: &str) -> String {
         .min()
         .filter(|(distance, _)| *distance <= NEAR);
     match near {
-        Some((_, near)) => format!("there is no {whose} setting {name}; did you mean {near}?"),
-        None => format!("there is no {whose} setting {name}"),
+        Some((_, near)) => format!("Unknown {what}: {name}. Did you mean {near}?"),
+        None => format!("Unknown {what}: {name}"),
     }
 }
 
@@ -269,7 +270,12 @@ pub(super) fn unknown(whose: &str, settings: &[Setting], name: &str) -> String {
 /// # Errors
 /// One sentence that names the setting, its value, and what is allowed.
 pub(super) fn check_value(setting: &Setting, value: &str) -> Result<(), String> {
-    let describe = |invalid: Invalid| format!("{value} is not a value of {}; {invalid}", setting.name);
+    let describe = |invalid: Invalid| {
+        format!(
+            "Invalid value {value} for configuration {}: {invalid}",
+            setting.name
+        )
+    };
     setting.check(value).map_err(describe)
 }
 
@@ -438,11 +444,11 @@ mod tests {
         let check = |name, value| check_topic_configs(&Values::default(), &map(&[(name, value)]));
         assert_eq!(
             check("cleanup.policy", "wipe").unwrap_err(),
-            "wipe is not a value of cleanup.policy; allowed: a list, between commas, of: compact, delete"
+            "Invalid value wipe for configuration cleanup.policy: allowed: a list, between commas, of: compact, delete"
         );
         assert_eq!(
             check("retention.sm", "1").unwrap_err(),
-            "there is no topic setting retention.sm; did you mean retention.ms?"
+            "Unknown topic config name: retention.sm. Did you mean retention.ms?"
         );
         assert_eq!(
             check("remote.storage.enable", "true").unwrap_err(),

@@ -153,7 +153,8 @@ fn each_frame_is_answered_or_closes_the_connection_as_in_kafka() {
         (std::slice::from_ref(&other), "closed"),
         (std::slice::from_ref(&good), "closed"),
         (&[plain(), other.clone()], "0 closed"),
-        (&[plain(), plain()], "0 closed"),
+        (&[plain(), plain()], "0 34 closed"),
+        (&[plain(), versions(3, "java")], "0 34 closed"),
         (&[Bytes::from_static(b"GET / HTTP/1.1")], "closed"),
         (
             &[

@@ -47,10 +47,11 @@ impl AutoCreation {
         } else if *name == *SHARE_STATE {
             share_topic(cx)
         } else {
+            let (partitions, replication_factor) = cx.config.size_to_ask();
             NewTopic {
                 name,
-                partitions: cx.config.num_partitions,
-                replication_factor: cx.config.replication_factor_to_ask(),
+                partitions,
+                replication_factor,
                 ..NewTopic::default()
             }
         };

@@ -4,6 +4,7 @@ use klamm_consensus::image::Configs;
 use klamm_consensus::{ConfigResource, ConfigRules, MIRROR_SOURCE, Refusal};
 use klamm_protocol::ErrorCode;
 
+use crate::config::features::Feature;
 use crate::config::setting::{Kind, Setting};
 use crate::config::{
     BrokerConfig, ClientMetricsConfig, check_broker_config, check_group_configs, check_topic_configs,
@@ -93,6 +94,10 @@ impl ConfigRules for Rules {
 
     fn is_set(&self, name: &str) -> bool {
         self.config.values.set(name).is_some()
+    }
+
+    fn unrecorded_level(&self, feature: &str) -> i16 {
+        Feature::named(feature).map_or(0, |feature| feature.unrecorded)
     }
 
     fn is_broker(&self) -> bool {

@@ -16,7 +16,7 @@ use crate::api::{
     create_partitions, create_topics, delegation_tokens, delete_records, delete_topics, describe_cluster,
     describe_configs, describe_log_dirs, describe_producers, describe_topic_partitions, elect_leaders,
     find_coordinator, list_config_resources, list_offsets, metadata, mirror_records, offset_for_leader_epoch,
-    partition_reassignments, remove_voter, sasl, scram_credentials, telemetry, unregister_broker,
+    partition_reassignments, remove_voter, sasl, scram_credentials, switches, telemetry, unregister_broker,
     update_features,
 };
 use crate::connection::Caller;
@@ -52,6 +52,9 @@ impl Node {
             caller.held_until_ms = self.cx.now.elapsed_ms.saturating_add(wait_ms);
             self.cx
                 .push(Effect::Throttle(id.connection, caller.held_until_ms));
+        }
+        if let Some(refusal) = switches::refusal(&self.cx, &inbound.request) {
+            return self.answer(&caller, refusal);
         }
         if let Some(audited) = Audited::new(&caller, &inbound.request) {
             self.requests.finishing.insert(id, vec![Finish::Audit(audited)]);

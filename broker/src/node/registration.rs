@@ -11,8 +11,8 @@ use klamm_consensus::{
 };
 use klamm_protocol::{ErrorCode, Str, Uuid};
 
-use crate::api::api_versions::FEATURES;
 use crate::config::SecurityProtocol;
+use crate::config::features::FEATURES;
 use crate::context::Context;
 use crate::event::Effect;
 use crate::ids::Waiter;

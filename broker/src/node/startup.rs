@@ -15,9 +15,9 @@ use klamm_protocol::ids::{BrokerId, TopicId};
 use klamm_storage::log_dir::{Checkpoint, Identity, LogDir, LogDirError};
 use klamm_storage::sys::Fs;
 
-use crate::api::api_versions::first_features;
 use crate::api::fetch::session::FetchSessions;
 use crate::config::BrokerConfig;
+use crate::config::features::first_levels;
 use crate::connection::old_clients::OldClients;
 use crate::context::Context;
 use crate::coordinator::Coordinators;
@@ -181,7 +181,7 @@ impl Node {
                     address: own_address(&config),
                     directory_id,
                     cluster_id: config.cluster_id.as_deref().map(Str::from),
-                    features: first_features(),
+                    features: first_levels(&config.values).expect("checked with the settings"),
                     rules: Arc::new(Rules::new(&config)),
                     defaults: TopicDefaults {
                         partitions: config.num_partitions,

@@ -110,10 +110,11 @@ fn destination(cx: &mut Context, (log, group): &ShareKey) -> Result<Destination,
             ("errors.deadletterqueue.group.enable", "true"),
             ("message.timestamp.type", "CreateTime"),
         ];
+        let (partitions, replication_factor) = cx.config.size_to_ask();
         let topic = NewTopic {
             name: rules.topic.as_str().into(),
-            partitions: cx.config.num_partitions,
-            replication_factor: cx.config.replication_factor_to_ask(),
+            partitions,
+            replication_factor,
             configs: configs
                 .map(|(name, value)| (name.into(), Some(value.into())))
                 .into(),

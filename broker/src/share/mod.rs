@@ -28,6 +28,7 @@ pub(crate) use window::{AcknowledgeType, AcknowledgementBatch, Acquired, Fetched
 
 use crate::allowance::Allowance;
 use crate::config::ShareRules;
+use crate::config::features::SHARE_VERSION;
 use crate::context::{Context, Notification};
 use crate::coordinator::Coordinators;
 use crate::coordinator::share::{StateAnswer, StateBatch, StateChange, StateKey, StateRequest};
@@ -142,12 +143,19 @@ pub(crate) enum Closed {
     Failed(ErrorCode),
 }
 
+/// The first level of `share.version` with dead letters.
+const DEAD_LETTERS_SINCE: i16 = 2;
+
 /// The settings of a group.
 pub(crate) fn rules_of(cx: &Context, group: &Str) -> ShareRules {
     let resource = ConfigResource::Group(group.clone());
     match cx.image.configs(&resource) {
         None => cx.config.group.share.rules,
-        Some(_) => ShareRules::resolve(&cx.config.values, &cx.overrides(&resource)),
+        Some(_) => {
+            let mut rules = ShareRules::resolve(&cx.config.values, &cx.overrides(&resource));
+            rules.has_dead_letters &= SHARE_VERSION.level(&cx.image) >= DEAD_LETTERS_SINCE;
+            rules
+        }
     }
 }
 

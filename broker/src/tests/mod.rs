@@ -4,6 +4,7 @@ mod admin;
 mod controller;
 mod disk;
 mod faults;
+mod features;
 mod fetch;
 mod first_users;
 mod gate;

@@ -310,6 +310,8 @@ const NOT_IN_BROKER_CONFIG: &[&str] = &[
     "klamm.drained.brokers",
     "klamm.retired.directories",
     "unclean.leader.election.enable",
+    // Only a node that forms the cluster reads this.
+    "klamm.features",
     // The binary reads these at its start.
     "klamm.admin.listeners",
     "klamm.admin.users",

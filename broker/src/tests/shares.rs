@@ -533,6 +533,19 @@ fn a_dead_letter_has_the_contents_of_its_record_if_the_group_asks_for_that_and_t
 }
 
 #[test]
+fn below_level_2_of_the_feature_a_rejected_record_gets_no_dead_letter() {
+    let mut harness = harness_with(&[("klamm.features", "share.version=1")]);
+    harness.create_topic("dlq.t", 1, &[ENABLED]);
+    set(&mut harness, "errors.deadletterqueue.topic.name", "dlq.t");
+    produce(&mut harness, &["a"]);
+    join(&mut harness, "one");
+    assert_eq!(acquired(fetch(&mut harness, "one", 0, &[])), [(0, 0, 1)]);
+    let code = acknowledge(&mut harness, "one", 1, (0, 0, REJECT));
+    assert_eq!(code, ErrorCode::NONE);
+    assert_eq!(letters(&mut harness, "dlq.t"), []);
+}
+
+#[test]
 fn a_topic_without_its_setting_takes_no_dead_letters_and_stops_no_group() {
     let mut harness = harness();
     harness.create_topic("dlq.closed", 1, &[]);

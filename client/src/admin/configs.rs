@@ -110,7 +110,15 @@ impl ConfigSource {
         }
     }
 
-    /// Whether the value is set on the resource itself, so that it can be unset.
+    /// Whether a client has set the value for this resource. A topic only inherits what is set for brokers.
+    pub fn is_set_for(self, resource: &Resource) -> bool {
+        match resource {
+            Resource::Topic(_) => self == ConfigSource::Topic,
+            _ => self.is_own(),
+        }
+    }
+
+    /// Whether a client has set the value, so that it can be unset.
     pub fn is_own(self) -> bool {
         !matches!(
             self,

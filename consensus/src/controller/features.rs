@@ -21,8 +21,9 @@ impl Draft<'_> {
         if let Err(refusal) = checked {
             return ControllerResponse::Refused(refusal);
         }
-        let present = |update: &&FeatureUpdate| self.image.features.get(&update.name).copied().unwrap_or(0);
-        let changed = updates.iter().filter(|update| present(update) != update.level);
+        let changed = updates
+            .iter()
+            .filter(|update| self.level_of(&update.name) != update.level);
         let features: Vec<FeatureRecord> = changed
             .map(|update| FeatureRecord {
                 name: update.name.detached(),
@@ -30,9 +31,15 @@ impl Draft<'_> {
             })
             .collect();
         if !features.is_empty() {
-            self.record(FeaturesChanged { features });
+            let epoch = self.image.features_epoch + 1;
+            self.record(FeaturesChanged { features, epoch });
         }
         ControllerResponse::UpdateFeatures
+    }
+
+    fn level_of(&self, feature: &str) -> i16 {
+        let recorded = self.image.features.get(feature).copied();
+        recorded.unwrap_or_else(|| self.rules.unrecorded_level(feature))
     }
 
     fn check_feature(&self, update: &FeatureUpdate) -> Result<(), Refusal> {
@@ -42,7 +49,7 @@ impl Draft<'_> {
             Err(Refusal::new(ErrorCode::INVALID_UPDATE_VERSION, message))
         };
         if *level < 0 {
-            return refuse("A level is not negative.".to_owned());
+            return refuse("A feature version cannot be less than 0.".to_owned());
         }
         for broker in self.image.brokers() {
             let range = broker.features.get(name).copied();
@@ -54,12 +61,16 @@ impl Draft<'_> {
                 return refuse(format!("Broker {} only supports versions {min}-{max}", broker.id));
             }
         }
-        let present = self.image.features.get(name).copied().unwrap_or(0);
+        let present = self.level_of(name);
         if *level < present && !update.may_lower {
-            return refuse(format!(
+            return refuse(
                 "Can't downgrade the version of this feature without setting the upgrade type to either safe or unsafe \
-                 downgrade: it is {present}."
-            ));
+                 downgrade."
+                    .to_owned(),
+            );
+        }
+        if *level > present && update.may_lower {
+            return refuse("Can't downgrade to a newer version.".to_owned());
         }
         Ok(())
     }

@@ -75,6 +75,11 @@ pub trait ConfigRules: Send + Sync {
         true
     }
 
+    /// The level of a feature that the metadata has no record of.
+    fn unrecorded_level(&self, _feature: &str) -> i16 {
+        0
+    }
+
     /// Whether this node is a broker too.
     fn is_broker(&self) -> bool {
         false

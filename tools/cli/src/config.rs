@@ -119,7 +119,7 @@ pub async fn run(arguments: Config) -> Result<(), Failure> {
                     "there is no configuration {name} here\n`klamm config get` without a name shows all of them"
                 )));
             }
-            entries.retain(|entry| !own || entry.source.is_own());
+            entries.retain(|entry| !own || entry.source.is_set_for(&resource));
             return show(entries, format);
         }
         Verb::Set { of, configs } => {

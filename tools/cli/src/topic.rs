@@ -223,8 +223,9 @@ async fn describe_one(admin: &Admin, name: Str) -> Result<Sheet, Failure> {
     sheet.fact("internal", topic.is_internal);
     sheet.table("partitions", partitions(admin, &name, &topic).await?);
     let mut configs = Table::new(&["config", "value"]);
-    for entry in admin.configs(&Resource::Topic(name), None, false).await? {
-        if entry.source.is_own() {
+    let resource = Resource::Topic(name);
+    for entry in admin.configs(&resource, None, false).await? {
+        if entry.source.is_set_for(&resource) {
             configs.row([json!(&*entry.name), json!(entry.value.as_deref())]);
         }
     }

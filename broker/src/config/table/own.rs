@@ -103,6 +103,10 @@ pub(super) const SETTINGS: &[Setting] = &[
         "Whether all visitors of the console may change things without a login, as a forwarded port needs. It has no effect \
          on a broker with logins or access rules.",
     ),
+    list("klamm.features", "").doc(
+        "Feature levels that a new cluster begins with in place of the highest, as kafka-storage format --feature has them: \
+         share.version=0,transaction.version=1. Later changes are made with kafka-features.",
+    ),
     password("klamm.users").doc(
         "Users that the cluster begins with, where it does not know them yet, as kafka-storage --add-scram has them: \
          SCRAM-SHA-256=[name=alice,password=secret];... Later changes are made with klamm user or kafka-configs.",

@@ -43,8 +43,6 @@ pub struct CoordinatorConfig {
 /// Settings of streams groups.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StreamsConfig {
-    /// Whether such groups are allowed. `group.coordinator.rebalance.protocols`.
-    pub is_on: bool,
     /// Timeouts and intervals, as for consumer groups. `group.streams.session.timeout.ms` and others.
     pub times: GroupTimes,
     /// The most members that a group may have. `group.streams.max.size`.
@@ -59,7 +57,6 @@ pub struct StreamsConfig {
 impl Default for StreamsConfig {
     fn default() -> StreamsConfig {
         StreamsConfig {
-            is_on: true,
             times: ConsumerConfig::default().times,
             size_max: i32::MAX as usize,
             acceptable_recovery_lag: 10_000,
@@ -89,8 +86,6 @@ impl Default for ShareConfig {
 /// Settings of groups of the consumer protocol.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConsumerConfig {
-    /// Whether such groups are allowed. `group.coordinator.rebalance.protocols`.
-    pub is_on: bool,
     /// Timeouts and intervals of a group until its first request. From then on, the current configuration applies.
     /// `group.consumer.session.timeout.ms` and others.
     pub times: GroupTimes,
@@ -124,7 +119,6 @@ impl From<&BrokerConfig> for ConsumerConfig {
         let group = &broker.group.consumer;
         let assignors = group.assignors.iter().filter_map(|name| Assignor::named(name));
         ConsumerConfig {
-            is_on: group.is_on,
             times: group.times,
             size_max: group.max_size,
             assignors: assignors.collect(),
@@ -138,7 +132,6 @@ impl From<&BrokerConfig> for ConsumerConfig {
 impl Default for ConsumerConfig {
     fn default() -> ConsumerConfig {
         ConsumerConfig {
-            is_on: true,
             times: GroupTimes {
                 session_timeout_ms: 45_000,
                 heartbeat_interval_ms: 5_000,
@@ -172,7 +165,6 @@ impl From<&BrokerConfig> for CoordinatorConfig {
                 size_max: broker.group.share.max_size,
             },
             streams: StreamsConfig {
-                is_on: broker.group.streams.is_on,
                 times: broker.group.streams.times,
                 size_max: broker.group.streams.max_size,
                 acceptable_recovery_lag: broker.group.streams.acceptable_recovery_lag,

@@ -289,20 +289,6 @@ impl Coordinator {
         }
     }
 
-    fn check_consumer_protocol(&self) -> Result<(), ErrorCode> {
-        match self.config.consumer.is_on {
-            true => Ok(()),
-            false => Err(ErrorCode::UNSUPPORTED_VERSION),
-        }
-    }
-
-    fn check_streams_protocol(&self) -> Result<(), ErrorCode> {
-        match self.config.streams.is_on {
-            true => Ok(()),
-            false => Err(ErrorCode::UNSUPPORTED_VERSION),
-        }
-    }
-
     fn streams_heartbeat(
         &mut self,
         call: &Call,
@@ -315,10 +301,7 @@ impl Coordinator {
             changes: &self.topic_changes,
             times: topics.times_of(STREAMS, &request.group_id),
         };
-        let shard = self
-            .check_streams_protocol()
-            .and_then(|()| self.shards.active(partition));
-        match shard {
+        match self.shards.active(partition) {
             Ok(shard) => {
                 let missing = shard.streams_heartbeat(call, request, view, &self.refused_topics);
                 if !missing.is_empty() {
@@ -341,15 +324,10 @@ impl Coordinator {
         };
         self.gather(call, Kind::DescribeStreams, request.group_ids.len());
         for (slot, group) in request.group_ids.into_iter().enumerate() {
-            let mut refused = Part::DescribedStreams(streams_group_describe::DescribedGroup {
+            let refused = Part::DescribedStreams(streams_group_describe::DescribedGroup {
                 group_id: group.clone(),
                 ..Default::default()
             });
-            if let Err(error) = self.check_streams_protocol() {
-                refused.refuse(error);
-                self.emit(Reply::Part(call.id, slot, refused));
-                continue;
-            }
             self.ask_part(call, slot, &group.clone(), refused, |shard| {
                 shard.describe_streams(call, slot, group, options, topics);
             });
@@ -384,10 +362,7 @@ impl Coordinator {
             changes: &self.topic_changes,
             times: topics.times_of(CONSUMER, &request.group_id),
         };
-        let shard = self
-            .check_consumer_protocol()
-            .and_then(|()| self.shards.active(partition));
-        match shard {
+        match self.shards.active(partition) {
             Ok(shard) => {
                 let search = shard.consumer_heartbeat(call, request, view);
                 self.outputs.extend(search.map(Output::Match));
@@ -412,15 +387,10 @@ impl Coordinator {
         let with_operations = request.include_authorized_operations;
         self.gather(call, Kind::DescribeConsumers, request.group_ids.len());
         for (slot, group) in request.group_ids.into_iter().enumerate() {
-            let mut refused = Part::DescribedConsumers(consumer_group_describe::DescribedGroup {
+            let refused = Part::DescribedConsumers(consumer_group_describe::DescribedGroup {
                 group_id: group.clone(),
                 ..Default::default()
             });
-            if let Err(error) = self.check_consumer_protocol() {
-                refused.refuse(error);
-                self.emit(Reply::Part(call.id, slot, refused));
-                continue;
-            }
             self.ask_part(call, slot, &group.clone(), refused, |shard| {
                 shard.describe_consumers(call, slot, group, with_operations, topics);
             });

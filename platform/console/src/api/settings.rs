@@ -27,7 +27,7 @@ async fn described(admin: &Admin, resource: &Resource) -> Result<Value, Error> {
             "name": &*setting.name,
             "value": setting.value.as_deref(),
             "source": setting.source.name(),
-            "is_own": setting.source.is_own(),
+            "is_own": setting.source.is_set_for(resource),
             "is_read_only": setting.is_read_only,
             "is_secret": setting.is_sensitive,
             "meaning": setting.documentation.as_deref(),
