@@ -450,6 +450,8 @@ class Pod:
             else:
                 directory = self.directory / volume["name"]
                 directory.mkdir(exist_ok=True)
+                if "emptyDir" in volume:
+                    directory.chmod(0o777)
                 if "configMap" in volume:
                     files = self.find("configmaps", volume["configMap"]["name"])
                 elif "secret" in volume:
