@@ -1,12 +1,15 @@
 //! `klamm` without a subcommand: runs the broker, from reading its settings to its end.
 
+use std::os::unix::process::CommandExt;
 use std::path::Path;
+use std::process::Command;
 use std::sync::Arc;
 
 use klamm_broker::Node;
 use klamm_broker::config::{BrokerConfig, Values};
 use klamm_broker::loggers::Loggers;
 use klamm_broker::server::{self, ApplyLoggers, Bound, Server};
+use klamm_storage::log_dir::set_aside;
 use klamm_storage::sys::{Fs, RealFs};
 
 use crate::audit::{AuditLog, AuditTopic};
@@ -38,11 +41,37 @@ pub struct Run {
     log_format: LogFormat,
 }
 
+/// How the broker has ended without an error.
+enum Ended {
+    /// A signal has stopped it.
+    Stopped,
+    /// It joins its cluster anew, which takes another start.
+    ToStartAgain,
+}
+
 /// Runs the broker until a signal stops it.
 ///
 /// # Errors
 /// Why it cannot start, one sentence per line.
 pub fn run(arguments: &Run) -> Result<(), String> {
+    match run_once(arguments)? {
+        Ended::Stopped => Ok(()),
+        Ended::ToStartAgain => Err(format!(
+            "cannot start again ({}): start this node by hand",
+            start_again()
+        )),
+    }
+}
+
+/// Replaces this process by a new one with the same id and arguments. Returns only if that fails.
+fn start_again() -> std::io::Error {
+    match std::env::current_exe() {
+        Ok(program) => Command::new(program).args(std::env::args_os().skip(1)).exec(),
+        Err(error) => error,
+    }
+}
+
+fn run_once(arguments: &Run) -> Result<Ended, String> {
     memory::limit_heaps();
     let log = start_logging(arguments.log_format)?;
     let container = Container::from_environment();
@@ -60,6 +89,8 @@ pub fn run(arguments: &Run) -> Result<(), String> {
     if let Some(limit) = crate::descriptors::raise_limit() {
         planned.share_connections(|wanted| config.share_descriptors(limit, wanted));
     }
+    set_aside::carry_out(&RealFs, &config.metadata_log_dir, &config.log_dirs)
+        .map_err(|error| error.to_string())?;
     if container.takes_over {
         handover::take_over_at_start(&config)?;
     }
@@ -102,7 +133,7 @@ async fn serve(
     planned: parts::Planned,
     in_container: bool,
     (loggers, apply_loggers): (Loggers, ApplyLoggers),
-) -> Result<(), String> {
+) -> Result<Ended, String> {
     let mut stops = Stops::listen().map_err(|error| format!("cannot listen for signals: {error}"))?;
     let exporter = Exporter::plan(&config)?;
     let bound = Bound::bind(&config).map_err(|error| error.to_string())?;
@@ -138,7 +169,10 @@ async fn serve(
     }
     tokio::select! {
         () = stops.next() => {}
-        why = server.failed() => return Err(why),
+        why = server.failed() => {
+            let gives_way = set_aside::is_ordered(&RealFs, &config.metadata_log_dir);
+            return if gives_way { Ok(Ended::ToStartAgain) } else { Err(why) };
+        }
     }
     let refused = server.refused_requests();
     if !refused.is_empty() {
@@ -163,7 +197,7 @@ async fn serve(
     tokio::select! {
         result = stop => {
             tracing::info!("stopped");
-            result
+            result.map(|()| Ended::Stopped)
         }
         () = stops.again() => {
             tracing::warn!("stopped at once; the next start recovers the logs");

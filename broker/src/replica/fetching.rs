@@ -4,6 +4,8 @@
 //! records are written, as durably as the topic asks. If the log has diverged from a new leader's, the leader says
 //! where, and the rest is truncated (KIP-101, KIP-595).
 
+mod outdated;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use klamm_client::connection::ConnectionError;
@@ -25,6 +27,7 @@ use crate::replica::followers::with_view;
 use crate::replica::partition::{Followed, Partition};
 use crate::replica::throttle::Limit;
 use crate::replica::{HostedPartition, Replicas};
+use outdated::Outdated;
 
 /// How long an answer may take, in addition to the time that it waits for records.
 const ANSWER_MS: u64 = 10_000;
@@ -45,6 +48,7 @@ pub(super) struct Fetching {
     leaders: BTreeMap<BrokerId, Fetcher>,
     /// The leader of each partition, and its epoch.
     followed: BTreeMap<LogKey, (BrokerId, i32)>,
+    outdated: Outdated,
 }
 
 /// The partitions that are fetched from one leader.
@@ -98,6 +102,7 @@ impl Fetching {
     /// This broker leads the partition now, or no longer has it.
     pub fn stop(&mut self, key: LogKey) {
         self.follow(key, NO_LEADER, -1);
+        self.outdated.forget(key);
     }
 
     /// All records of a partition are written.
@@ -418,7 +423,13 @@ impl Replicas {
                     let limit = Limit::of(cx, cx.config.replication.move_rate);
                     self.moved_to.add(records.len(), limit, now.elapsed_ms);
                 }
+                let outdated = &mut self.fetching.outdated;
                 match batches(&records) {
+                    Some(batches) if outdated.is_shown_by(cx, key, partition, &batches) => {
+                        let start = data.log_start_offset.max(partition.log.log_start_offset());
+                        partition.truncate_fully_and_start_at(start, cx.lane(lane));
+                        Followed::Cut
+                    }
                     Some(batches) => {
                         let ends = (data.high_watermark, data.log_start_offset);
                         partition.append_followed(batches, ends, now.unix_ms, cx.lane(lane))
