@@ -33,6 +33,7 @@ ISOLATE = ["unshare", "--net", "sh", "-c", 'ip link set lo up && ip address add 
 SCRIPTS = {
     "matrix": ["tests/clients/matrix"],
     "kafka-python-own": ["tests/clients/kafka-python-own"],
+    "kafka-integration": ["tests/kafka/integration"],
     "tools": ["tests/tools/compare"],
     "wire-random": ["tests/wire/random", "--each", "2"],
     "wire-conversions": ["tests/wire/conversions"],
@@ -42,7 +43,7 @@ SCRIPTS = {
 # Campaigns run in a short form, unless the caller's variables say otherwise.
 SHORT_FORM = {"KLAMM_RECORDS": "40000", "KLAMM_KILLS": "10"}
 # These start first, so that no long suite runs alone at the end.
-LONGEST = ["tools", "matrix", "console", "wire-conversions", "3.0.12", "confluent", "2.1.6", "groups", "registry", "alarms"]
+LONGEST = ["tools", "matrix", "console", "wire-conversions", "kafka-integration", "3.0.12", "confluent", "2.1.6", "groups", "registry", "alarms"]
 # The files of these run side by side too, under names such as cluster:test_moves.py.
 SPLIT = ["cluster", "connect"]
 
