@@ -49,11 +49,13 @@ pub enum Bug {
     ForgottenDecision,
     /// A follower reports records as copied that it has not written yet.
     EarlyFetch,
+    /// A replica serves batches from its disk without checking them.
+    UncheckedRead,
 }
 
 impl Bug {
     /// Every bug, with its name on the command line.
-    pub const ALL: [(&'static str, Bug); 20] = [
+    pub const ALL: [(&'static str, Bug); 21] = [
         ("early-ack", Bug::EarlyAck),
         ("torn-batch", Bug::TornBatch),
         ("lost-sequence", Bug::LostSequence),
@@ -74,6 +76,7 @@ impl Bug {
         ("early-marker", Bug::EarlyMarker),
         ("forgotten-decision", Bug::ForgottenDecision),
         ("early-fetch", Bug::EarlyFetch),
+        ("unchecked-read", Bug::UncheckedRead),
     ];
 
     /// Whether this thread's broker has this bug.

@@ -31,6 +31,7 @@ use klamm_protocol::record::{
 use sha2::{Digest, Sha256};
 
 use crate::bug::Bug;
+use crate::check::Rules;
 use crate::files::Directory;
 use crate::index::Indexer;
 use crate::producers::{EndedTransaction, ProducerMap};
@@ -88,6 +89,9 @@ pub struct CompactJob {
     pub(crate) index_interval_bytes: u64,
     /// Bytes of memory for keys.
     pub(crate) memory_bytes: usize,
+    /// If other replicas have the log, its batches are checked first. Damage would otherwise get a valid CRC, or make the
+    /// compaction remove the wrong records.
+    pub(crate) rules: Option<Rules>,
 }
 
 /// The result of a compaction, for [`Log::on_compacted`](crate::Log::on_compacted).
@@ -145,7 +149,8 @@ impl CompactJob {
     /// Runs the compaction, which may take long. Does not change the log.
     ///
     /// # Errors
-    /// Errors of the disk. `InvalidData` when the log is damaged: trying again is useless. `NotFound` and
+    /// Errors of the disk. `InvalidData` or a [`Damage`](crate::Damage) when the log is damaged: trying again is useless.
+    /// `NotFound` and
     /// `UnexpectedEof` when segments were removed during the read.
     pub fn run(self) -> io::Result<Compacted> {
         let compacted = self.compact();
@@ -158,6 +163,13 @@ impl CompactJob {
     }
 
     fn compact(&self) -> io::Result<Compacted> {
+        if let Some(mut rules) = self.rules.clone() {
+            let extents = self.groups.iter().flatten();
+            let nexts = extents.clone().skip(1).map(|next| next.segment.base_offset);
+            for (extent, end) in extents.zip(nexts.chain([self.end])) {
+                rules.check_segment(&*self.fs, extent, end)?;
+            }
+        }
         let aborted = self.aborted()?;
         let newest = self.newest(&aborted)?;
         let compacted_to = newest.end;

@@ -73,6 +73,8 @@ pub(crate) struct Directory {
     broken_generation: AtomicU64,
     /// The log is being removed.
     going: AtomicBool,
+    /// See [`Log::set_replicated`](crate::Log::set_replicated).
+    replicated: AtomicBool,
 }
 
 impl Directory {
@@ -82,7 +84,17 @@ impl Directory {
             open_files,
             broken_generation: AtomicU64::new(0),
             going: AtomicBool::new(false),
+            replicated: AtomicBool::new(false),
         }
+    }
+
+    pub(crate) fn set_replicated(&self, is_replicated: bool) {
+        self.replicated.store(is_replicated, Ordering::Relaxed);
+    }
+
+    /// Whether batches are checked before they are used.
+    pub(crate) fn is_replicated(&self) -> bool {
+        self.replicated.load(Ordering::Relaxed)
     }
 
     pub(crate) fn go(&self) {

@@ -8,6 +8,7 @@
 //! logs.
 
 pub mod bug;
+mod check;
 pub mod checkpoint;
 mod compaction;
 mod epochs;
@@ -21,8 +22,10 @@ pub mod log_dir;
 mod log_key;
 mod producers;
 mod recovery;
+pub mod repair;
 mod replay;
 mod scan;
+mod scrub;
 mod segment;
 mod sidecars;
 pub mod sys;
@@ -30,6 +33,7 @@ mod tail;
 mod transactions;
 mod write_time;
 
+pub use check::Damage;
 pub use compaction::{CompactJob, Compacted};
 pub use epochs::LeaderEpochs;
 pub use files::OpenFiles;
@@ -42,6 +46,7 @@ pub use log::{Log, LogConfig, OpenOptions};
 pub use log_key::LogKey;
 pub use producers::{ProducerCheck, ProducerError, ProducerState};
 pub use recovery::OpenError;
+pub use scrub::{ScrubCursor, ScrubJob};
 pub use tail::Tail;
 pub use transactions::AbortedTransaction;
 pub use write_time::written_at;

@@ -15,6 +15,7 @@ use thiserror::Error;
 use tracing::{info, warn};
 
 use crate::bug::Bug;
+use crate::check::{READ_ALL, fits_segment};
 use crate::checkpoint;
 use crate::compaction::{self, COMPACTED_FILE};
 use crate::epochs::LeaderEpochs;
@@ -24,6 +25,7 @@ use crate::lane::{EPOCHS_FILE, RECOVERY_BOUND_FILE};
 use crate::log::OpenOptions;
 use crate::log_dir::{PARTITION_FILE, PartitionMetadata};
 use crate::producers::Producers;
+use crate::repair::{is_of_copy, settle_copy};
 use crate::replay::{Damaged, newest_snapshot, replay, replay_while};
 use crate::scan::{ScanError, Scanner};
 use crate::segment::{
@@ -32,9 +34,6 @@ use crate::segment::{
 use crate::sidecars::{Extent, READ_HEADS, Rebuilt, SegmentFacts, facts, sidecars_fit, start_position};
 use crate::sys::{self, DirEntry, File, Fs, Mode, Shortage};
 use crate::transactions;
-
-/// Read-ahead when every byte is checked.
-const READ_ALL: usize = 256 * 1024;
 
 /// Why a log cannot be opened. Concerns one partition, never the whole process.
 #[derive(Debug, Error)]
@@ -103,11 +102,12 @@ pub(crate) struct Recovered {
     pub(crate) is_settled: bool,
 }
 
-/// Opens or creates a log.
+/// Opens or creates a log. For `repaired_end`, see [`Log::open_replica`](crate::Log::open_replica).
 pub(crate) fn open(
     fs: &dyn Fs,
     directory: &Arc<Directory>,
     options: &OpenOptions,
+    repaired_end: Option<i64>,
 ) -> Result<Recovered, OpenError> {
     let path = directory.path();
     let in_path = |error| OpenError::Io {
@@ -126,6 +126,9 @@ pub(crate) fn open(
         let path = path.join(&entry.name);
         return Err(OpenError::NotAFile { path });
     }
+    if entries.iter().any(|entry| is_of_copy(&entry.name)) {
+        settle_copy(fs, &path).map_err(in_path)?;
+    }
     let exists = |name: &str| fs.exists(&path.join(name)).map_err(in_path);
     // After a crash during a truncation, as after a failed sync, the disk may differ from the page cache.
     let bound = recovery_bound(fs, &path).map_err(in_path)?;
@@ -141,6 +144,7 @@ pub(crate) fn open(
         gaps,
         clean: options.clean && !in_doubt,
         in_doubt,
+        repaired_end,
     };
     recovery.run(is_missing).map_err(|failure| match failure {
         Failure::Io(error) => {
@@ -155,7 +159,7 @@ pub(crate) fn open(
 }
 
 /// Whether a log may give this name to a file, also to a temporary one.
-fn is_of_log(name: &str) -> bool {
+pub(crate) fn is_of_log(name: &str) -> bool {
     let named = [
         PARTITION_FILE,
         EPOCHS_FILE,
@@ -209,6 +213,8 @@ struct Recovery<'a> {
     /// Recovery rewrites everything from the recovery point on, because the disk failed (see [`DOUBT_FILE`])
     /// or a truncation was in progress.
     in_doubt: bool,
+    /// The log is opened again after a repair, and had all records below this offset.
+    repaired_end: Option<i64>,
 }
 
 /// The result of checking the segments.
@@ -254,6 +260,13 @@ impl Recovery<'_> {
         let end = checked.end;
         let first_base = checked.kept[0].segment.base_offset;
         let mut log_start_offset = believed(self.options.log_start_offset).max(first_base);
+        if self.repaired_end.is_some() {
+            // The offset comes from the log itself, and not from a checkpoint.
+            log_start_offset = self
+                .options
+                .log_start_offset
+                .clamp(first_base, end.max(first_base));
+        }
         if log_start_offset > end {
             // A crash during a truncation can leave checkpoints from before it.
             if bound.is_none() {
@@ -279,7 +292,8 @@ impl Recovery<'_> {
         let had_producers = has_snapshot || producers.len() > 0;
         // Before the crash, the log may have been compacted beyond its present end.
         let compacted_to = believed(self.options.compacted_to).min(end);
-        let bound = if created {
+        // After a repair, the checkpoints on the disk may be older than the options.
+        let bound = if created || self.repaired_end.is_some() {
             bound
         } else {
             self.settle_bound(bound, end)?
@@ -467,6 +481,13 @@ impl Recovery<'_> {
             let next_base = rest.peek().map(|next| next.segment.base_offset);
             let gap = base_offset > walk.end && !self.gaps;
             if base_offset >= trusted && (gap || base_offset < walk.end) {
+                if let Some(last) = kept.last().filter(|_| Some(base_offset) < self.repaired_end) {
+                    return Err(Failure::Corrupt {
+                        file: last.segment.log.path(),
+                        offset: walk.end,
+                        reason: "the next segment does not follow".to_owned(),
+                    });
+                }
                 warn!(path = %self.path.display(), base_offset, end = walk.end, "a segment does not follow");
                 self.drop_segments(std::iter::once(extent).chain(rest.by_ref()))?;
                 break;
@@ -622,6 +643,9 @@ impl Recovery<'_> {
                     scanner = Scanner::new(&*log, at, extent.size, READ_ALL);
                     continue;
                 }
+                Ok(Some((_, header))) if !fits_segment(segment.base_offset, &header) => {
+                    "its offsets lie outside the segment".to_owned()
+                }
                 Ok(Some((at, header))) => match walk.step(&header, true, self.gaps) {
                     Ok(()) => {
                         rebuilt.batch(&header, at, self.interval);
@@ -639,7 +663,7 @@ impl Recovery<'_> {
             break Some(reason);
         };
         if let Some(reason) = &damage {
-            if walk.end < trusted {
+            if walk.end < trusted || Some(walk.end) < self.repaired_end {
                 return Err(Failure::Corrupt {
                     file: segment.log.path(),
                     offset: walk.end,
@@ -718,10 +742,18 @@ impl Recovery<'_> {
             .filter(|offset| (log_start_offset..known_end).contains(offset))
         {
             let mut fits = true;
-            replay_while(self.fs, kept, offset, |_, header, _| {
+            replay_while(self.fs, kept, offset, |segment, header, _| {
                 // Compaction may have removed the batch, and the next one may have a later epoch.
                 let gone = compact && header.base_offset > offset;
                 fits = gone || epochs.epoch_of(offset) == Some(header.leader_epoch);
+                if !fits && epochs.epoch_of(offset).is_some() && self.directory.is_replicated() {
+                    // Either the file or the batch is damaged, and another replica can tell which.
+                    return Err(io::Error::other(Damaged {
+                        file: segment.log.path(),
+                        base_offset: offset,
+                        reason: "its leader epoch does not fit".to_owned(),
+                    }));
+                }
                 Ok(false)
             })?;
             if !fits {

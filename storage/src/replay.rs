@@ -10,6 +10,7 @@ use klamm_protocol::record::{Batch, BatchError, BatchHeader};
 use thiserror::Error;
 use tracing::warn;
 
+use crate::check::{Order, Rules};
 use crate::producers::Producers;
 use crate::scan::{ScanError, Scanner};
 use crate::segment::{self, SNAPSHOT, Segment};
@@ -18,6 +19,9 @@ use crate::sys::{self, Fs, Mode};
 
 /// Larger than any snapshot of producers: room for 5 million of them.
 const SNAPSHOT_LIMIT: usize = 256 * 1024 * 1024;
+
+/// Read-ahead when the CRCs are checked. Many replays end after a single batch.
+const READ_CHECKED: usize = 64 * 1024;
 
 /// A segment cannot be read to its end. Wrapped in an [`io::Error`].
 #[derive(Debug, Error)]
@@ -136,9 +140,22 @@ pub(crate) fn replay_while(
         }
         let log = segment.log.open(fs, Mode::Write)?;
         let start = start_position(fs, segment, &*log, *size, from)?;
-        let mut scanner = Scanner::new(&*log, start, *size, READ_HEADS);
+        let is_checked = segment.directory.is_replicated();
+        let mut scanner = Scanner::new(
+            &*log,
+            start,
+            *size,
+            if is_checked { READ_CHECKED } else { READ_HEADS },
+        );
+        // Gaps are left to the scrubber: the topic's settings are not known here.
+        let mut rules = Rules::new(&segment.directory.path(), true);
+        let mut order = Order::at(segment.base_offset, start);
         loop {
-            let (position, header) = match scanner.next_header() {
+            let next = match is_checked {
+                true => scanner.next_checked(),
+                false => scanner.next_header(),
+            };
+            let (position, header) = match next {
                 Ok(None) => break,
                 Ok(Some(found)) => found,
                 Err(ScanError::Io(error)) => return Err(error),
@@ -146,6 +163,10 @@ pub(crate) fn replay_while(
                     return Err(damaged(segment, position, &error));
                 }
             };
+            if is_checked {
+                let follows = rules.step(fs, &mut order, (position, &header));
+                follows.map_err(|error| error.in_segment(segment))?;
+            }
             if header.last_offset() < from {
                 continue;
             }

@@ -76,6 +76,12 @@ impl<'a> Scanner<'a> {
         let Some((at, header)) = self.next_header()? else {
             return Ok(None);
         };
+        self.check(at, &header)?;
+        Ok(Some((at, header)))
+    }
+
+    /// Checks the CRC of a batch that was found at `at`.
+    pub(crate) fn check(&mut self, at: u64, header: &BatchHeader) -> Result<(), ScanError> {
         let end = at + header.total_size() as u64;
         let mut computed = 0;
         let mut from = at + CRC_COVERS_FROM as u64;
@@ -93,7 +99,7 @@ impl<'a> Scanner<'a> {
             };
             return Err(ScanError::Batch { position: at, error });
         }
-        Ok(Some((at, header)))
+        Ok(())
     }
 
     /// All bytes of a batch that was found at `at`.
@@ -101,6 +107,14 @@ impl<'a> Scanner<'a> {
         let mut bytes = vec![0; header.total_size()];
         read_exact_at(self.file, at, &mut bytes)?;
         Ok(bytes.into())
+    }
+
+    /// The same, from the read-ahead if the batch fits into it.
+    pub(crate) fn short(&mut self, at: u64, header: &BatchHeader) -> io::Result<Bytes> {
+        match header.total_size() {
+            size if size <= self.read_ahead => self.bytes(at, size).map(Bytes::copy_from_slice),
+            _ => self.whole(at, header),
+        }
     }
 
     /// `len` bytes from `at` on, from the buffer; `len` is at most the read-ahead.

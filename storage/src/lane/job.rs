@@ -119,6 +119,8 @@ pub(crate) enum Outcome {
         snapshots_to: Option<i64>,
     },
     Truncated(Box<Truncated>),
+    /// A truncation of a log with other replicas found damage, and may be half done.
+    Damaged(crate::Damage),
     Deleted,
     /// The compacted segments that are now in place, and whether the swap completed for all of them.
     Swapped(Vec<Merged>, bool),

@@ -9,6 +9,7 @@ use bytes::Bytes;
 
 use super::job::{LaneError, Outcome, Task, Work};
 use crate::bug::Bug;
+use crate::check::Damage;
 use crate::files::Directory;
 use crate::producers::{ProducerMap, Producers};
 use crate::replay;
@@ -142,6 +143,11 @@ pub(super) fn run(fs: &dyn Fs, mut work: Work) -> Outcome {
         }
         Work::Append(_) | Work::Save(_) => unreachable!("they are not done again"),
     };
+    if let Some(damage) = result.as_ref().err().and_then(Damage::of)
+        && directory.is_replicated()
+    {
+        return Outcome::Damaged(damage);
+    }
     match result.map_err(|error| LaneError::of(&error, &directory.path())) {
         Ok(outcome) => outcome,
         Err(error @ LaneError::Short(..)) => Outcome::PutOff { work, error },
@@ -189,6 +195,15 @@ impl TruncateJob {
     /// crash leaves a log without a gap.
     fn cut(&mut self, fs: &dyn Fs) -> io::Result<Truncated> {
         let directory = self.directory.path();
+        if let Some(last) = self.kept.last().filter(|_| self.directory.is_replicated()) {
+            // Otherwise the cut would come at a damaged batch, and remove sound ones after it.
+            let mut beyond = 0;
+            replay::replay_while(fs, std::slice::from_ref(last), self.offset - 1, |_, header, _| {
+                // The next batch vouches for the offset of the first one that is cut off.
+                beyond += usize::from(header.last_offset() >= self.offset);
+                Ok(beyond < 2)
+            })?;
+        }
         let bound = Bytes::from(format!("0\n{}\n", self.bound));
         sys::replace(fs, &directory.join(RECOVERY_BOUND_FILE), bound)?;
         for segment in self.doomed.iter().rev() {

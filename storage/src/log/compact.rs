@@ -115,6 +115,7 @@ impl Log {
             replicated_end: i64::MAX,
             index_interval_bytes: self.config.index_interval_bytes,
             memory_bytes,
+            rules: self.directory.is_replicated().then(|| self.rules()),
         })
     }
 

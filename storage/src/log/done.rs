@@ -54,6 +54,10 @@ impl Log {
                 self.synced(end_offset, current);
             }
             Outcome::Truncated(truncated) => progress.lost_from = self.truncated(*truncated, jobs),
+            Outcome::Damaged(damage) => {
+                self.set_offline(&damage.to_string());
+                self.damage = Some(Box::new(damage));
+            }
             Outcome::Deleted => self.deletes -= 1,
             Outcome::Swapped(merged, all) => self.swapped(merged, all),
             Outcome::Removed => self.phase = Phase::Deleted,

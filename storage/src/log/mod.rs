@@ -12,6 +12,7 @@
 
 pub(crate) mod append;
 mod compact;
+mod damage;
 pub(crate) mod done;
 pub(crate) mod read;
 pub(crate) mod since;
@@ -32,6 +33,8 @@ mod producer_tests;
 #[cfg(test)]
 mod recovery_tests;
 #[cfg(test)]
+mod repair_tests;
+#[cfg(test)]
 mod tests;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -42,6 +45,7 @@ use klamm_protocol::record::{Batch, BatchHeader};
 
 use crate::LogKey;
 use crate::bug::Bug;
+use crate::check::Damage;
 use crate::epochs::LeaderEpochs;
 use crate::files::{Directory, OpenFiles};
 use crate::lane::{LaneJob, Work};
@@ -185,6 +189,8 @@ pub struct Log {
     swapping: bool,
     /// A compaction found damage.
     uncleanable: bool,
+    /// A truncation found damage.
+    damage: Option<Box<Damage>>,
     phase: Phase,
     /// When the log was opened, its files were as [`Log::close`] leaves them.
     was_settled: bool,
@@ -370,9 +376,33 @@ impl Log {
     /// # Errors
     /// [`OpenError`]; none of them changes anything below the recovery point.
     pub fn open(fs: &Arc<dyn Fs>, options: OpenOptions) -> Result<Log, OpenError> {
+        Log::recover(fs, options, false, None)
+    }
+
+    /// Opens a log that other replicas have too: see [`Log::set_replicated`]. After a repair, `repaired_end` is
+    /// [`DamagedLog::end`](crate::repair::DamagedLog::end): no crash has torn a write, so damage below it is an error
+    /// even beyond the recovery point.
+    ///
+    /// # Errors
+    /// As for [`Log::open`].
+    pub fn open_replica(
+        fs: &Arc<dyn Fs>,
+        options: OpenOptions,
+        repaired_end: Option<i64>,
+    ) -> Result<Log, OpenError> {
+        Log::recover(fs, options, true, repaired_end)
+    }
+
+    fn recover(
+        fs: &Arc<dyn Fs>,
+        options: OpenOptions,
+        is_replicated: bool,
+        repaired_end: Option<i64>,
+    ) -> Result<Log, OpenError> {
         let directory = Directory::new(options.directory.clone(), Arc::clone(&options.open_files));
+        directory.set_replicated(is_replicated);
         let directory = Arc::new(directory);
-        let recovered = recovery::open(&**fs, &directory, &options)?;
+        let recovered = recovery::open(&**fs, &directory, &options, repaired_end)?;
         let Recovered {
             log_start_offset,
             log_end_offset,
@@ -422,6 +452,7 @@ impl Log {
             deletes: 0,
             swapping: false,
             uncleanable: false,
+            damage: None,
             phase: Phase::Open,
             was_settled: recovered.is_settled,
             sync_follows: false,

@@ -2,19 +2,23 @@
 
 use std::fmt;
 use std::io;
+use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::BytesMut;
 use klamm_protocol::Records;
-use klamm_protocol::record::Batch;
+use klamm_protocol::record::{Batch, BatchHeader};
 use thiserror::Error;
 
 use super::{Log, Phase};
 use crate::LogKey;
 use crate::bug::Bug;
+use crate::check::{Order, READ_ALL, Rules};
 use crate::index::{OffsetIndex, TimeIndex, TimestampOffset};
+use crate::replay::Damaged;
 use crate::scan::{ScanError, Scanner};
+use crate::segment::Segment;
 use crate::sidecars::{Extent, READ_HEADS, is_time_of, start_position};
 use crate::sys::{File, Fs, Mode, in_file, read_exact_at};
 use crate::tail::TailRead;
@@ -77,7 +81,7 @@ pub enum ReadError {
 }
 
 /// An error while one segment is read.
-pub(super) enum SegmentError {
+pub(crate) enum SegmentError {
     Io(io::Error),
     Damage(String),
 }
@@ -103,9 +107,21 @@ impl From<ScanError> for SegmentError {
 }
 
 impl SegmentError {
+    /// The error for recovery, a compaction or a truncation.
+    pub(crate) fn in_segment(self, segment: &Segment) -> io::Error {
+        match self {
+            SegmentError::Io(error) => error,
+            SegmentError::Damage(reason) => io::Error::other(Damaged {
+                file: segment.log.path(),
+                base_offset: segment.base_offset,
+                reason,
+            }),
+        }
+    }
+
     /// The error for a reader at `offset`. Files that were truncated, replaced or removed during the read are
     /// not damaged, but gone.
-    pub(super) fn at(self, extent: &Extent, offset: i64) -> ReadError {
+    pub(crate) fn at(self, extent: &Extent, offset: i64) -> ReadError {
         let segment = &extent.segment;
         if !segment.is_unchanged_since(extent.version) || segment.directory.is_being_removed() {
             return ReadError::Gone;
@@ -161,7 +177,14 @@ impl Log {
         }
         let extents = self.extents_from(from);
         let fs = Arc::clone(&self.fs);
+        let checks = (self.directory.is_replicated() && !Bug::UncheckedRead.is_on()).then(|| {
+            let ends = extents
+                .iter()
+                .map(|extent| self.end_of(extent.segment.base_offset));
+            Box::new((self.rules(), ends.collect()))
+        });
         Ok(Read::Job(ReadJob {
+            checks,
             key: self.key,
             fs,
             extents,
@@ -243,6 +266,8 @@ pub struct ReadJob {
     max_bytes: usize,
     at_least_one: bool,
     copies: bool,
+    /// If other replicas have the log: what its batches have to agree with, and the offset after each extent.
+    checks: Option<Box<(Rules, Vec<Option<i64>>)>>,
 }
 
 impl ReadJob {
@@ -268,9 +293,13 @@ impl ReadJob {
     ///
     /// # Errors
     /// [`ReadError::Gone`], [`ReadError::Damaged`] or [`ReadError::Io`].
-    pub fn run(self) -> Result<Extents, ReadError> {
-        for extent in &self.extents {
-            let read = self.read_segment(extent);
+    pub fn run(mut self) -> Result<Extents, ReadError> {
+        let mut checks = self.checks.take();
+        for (number, extent) in self.extents.iter().enumerate() {
+            let read = match checks.as_deref_mut() {
+                Some((rules, ends)) => self.read_checked(extent, rules, ends[number]),
+                None => self.read_segment(extent),
+            };
             if let Some(extents) = read.map_err(|error| error.at(extent, self.from))? {
                 return Ok(extents);
             }
@@ -332,7 +361,61 @@ impl ReadJob {
             }
             (end, next_offset) = (behind, header.last_offset() + 1);
         }
-        let len = usize::try_from(end - position).expect("what was asked for fits into memory");
+        self.take(log, position..end, next_offset).map(Some)
+    }
+
+    /// As [`ReadJob::read_segment`], but checks each batch, and that its neighbours fit. `end` is the offset after the
+    /// extent.
+    fn read_checked(
+        &self,
+        extent: &Extent,
+        rules: &mut Rules,
+        end: Option<i64>,
+    ) -> Result<Option<Extents>, SegmentError> {
+        let (fs, segment, size) = (&*self.fs, &extent.segment, extent.size);
+        let log = &*segment.log.open(fs, Mode::Read)?;
+        // A batch before the wanted one vouches for its offset.
+        let mut start = start_position(fs, segment, log, size, self.from)?;
+        if let Some((_, first)) = Scanner::new(log, start, size, BatchHeader::SIZE).next_header()?
+            && first.last_offset() >= self.from
+        {
+            start = start_position(fs, segment, log, size, first.base_offset.clamp(0, self.from) - 1)?;
+        }
+        let mut scanner = Scanner::new(log, start, size, self.max_bytes.clamp(READ_HEADS, READ_ALL));
+        let mut order = Order::at(segment.base_offset, start);
+        let (mut taken, mut next_offset) = (None::<Range<u64>>, self.from);
+        loop {
+            let Some((position, header)) = scanner.next_header()? else {
+                if let Some(end) = end {
+                    rules.finish(fs, &order, end)?;
+                }
+                break;
+            };
+            rules.step(fs, &mut order, (position, &header))?;
+            let is_first = taken.is_none();
+            let range =
+                taken.as_ref().map_or(position, |taken| taken.start)..position + header.total_size() as u64;
+            let fits = range.end - range.start <= self.max_bytes as u64 || (is_first && self.at_least_one);
+            let is_before = header.last_offset() < self.from;
+            let is_taken = !is_before && fits && header.last_offset() < self.bound;
+            // A damaged count of offsets may hide a batch in a gap, or push it beyond the bound.
+            if is_taken || (is_first && (fits && !is_before || is_before && rules.has_gaps)) {
+                scanner.check(position, &header)?;
+            }
+            if is_taken {
+                (taken, next_offset) = (Some(range), header.last_offset() + 1);
+            } else if !is_before {
+                taken.get_or_insert(position..position);
+                break;
+            }
+        }
+        taken.map(|range| self.take(log, range, next_offset)).transpose()
+    }
+
+    /// The batches in a range of positions.
+    fn take(&self, log: &dyn File, range: Range<u64>, next_offset: i64) -> Result<Extents, SegmentError> {
+        let position = range.start;
+        let len = usize::try_from(range.end - position).expect("what was asked for fits into memory");
         let bytes = if self.copies {
             let mut bytes = BytesMut::zeroed(len);
             read_exact_at(log, position, &mut bytes)?;
@@ -340,10 +423,10 @@ impl ReadJob {
         } else {
             log.map(position, len)?
         };
-        Ok(Some(Extents {
+        Ok(Extents {
             records: Records::from(bytes),
             next_offset,
-        }))
+        })
     }
 
     /// The end of the last indexed batch that ends at or below `limit`, and the offset after it. Saves a

@@ -65,6 +65,15 @@ pub trait Fs: Send + Sync {
     /// `NotFound` where the mode asks for a file that is not there, or a directory on the way is missing.
     fn open(&self, path: &Path, mode: Mode) -> io::Result<Arc<dyn File>>;
 
+    /// Opens a file for reads that go to the disk, and leave the page cache as it is. Where the file system cannot do
+    /// that, they are ordinary reads.
+    ///
+    /// # Errors
+    /// As for [`Fs::open`].
+    fn open_uncached(&self, path: &Path) -> io::Result<Arc<dyn File>> {
+        self.open(path, Mode::Read)
+    }
+
     /// The names in a directory, sorted.
     fn list_dir(&self, path: &Path) -> io::Result<Vec<DirEntry>>;
 

@@ -21,6 +21,8 @@ const COPY_MAX: usize = 32 * 1024;
 /// Mappings begin and end on multiples of this, so that a growing file is seldom mapped anew. It costs address
 /// space only: pages beyond the end of the file are never touched.
 const MAP_STEP: u64 = 64 * 1024 * 1024;
+/// With `O_DIRECT`, buffer, position and length of a read are multiples of the disk's block size, and so of this.
+const DIRECT_ALIGN: usize = 4096;
 
 /// The file system of the machine.
 #[derive(Clone, Copy, Debug, Default)]
@@ -37,8 +39,21 @@ impl Fs for RealFs {
         let fd = rustix::fs::open(path, flags | OFlags::CLOEXEC, Permissions::from_raw_mode(0o644))?;
         Ok(Arc::new(RealFile {
             fd,
+            is_direct: false,
             mappings: Mutex::default(),
         }))
+    }
+
+    fn open_uncached(&self, path: &Path) -> io::Result<Arc<dyn File>> {
+        let flags = OFlags::RDONLY | OFlags::DIRECT | OFlags::CLOEXEC;
+        match rustix::fs::open(path, flags, Permissions::empty()) {
+            Err(Errno::INVAL) => self.open(path, Mode::Read),
+            fd => Ok(Arc::new(RealFile {
+                fd: fd?,
+                is_direct: true,
+                mappings: Mutex::default(),
+            })),
+        }
     }
 
     fn list_dir(&self, path: &Path) -> io::Result<Vec<DirEntry>> {
@@ -144,6 +159,8 @@ impl FileLock for RealLock {}
 
 struct RealFile {
     fd: OwnedFd,
+    /// Opened with `O_DIRECT`.
+    is_direct: bool,
     /// Also locked while the file is truncated, so that nothing is lent meanwhile.
     mappings: Mutex<Mappings>,
 }
@@ -203,6 +220,30 @@ impl RealFile {
         self.mappings.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Reads the aligned blocks around the wanted bytes.
+    fn read_direct(&self, position: u64, into: &mut [u8]) -> Result<usize, Errno> {
+        let before = usize::try_from(position % DIRECT_ALIGN as u64).expect("it is below the alignment");
+        let len = (before + into.len()).next_multiple_of(DIRECT_ALIGN);
+        let mut buffer = vec![0; len + DIRECT_ALIGN];
+        let start = buffer.as_ptr().addr().wrapping_neg() % DIRECT_ALIGN;
+        let blocks = &mut buffer[start..start + len];
+        let read = rustix::io::pread(&self.fd, &mut *blocks, position - before as u64)?;
+        let count = read.saturating_sub(before).min(into.len());
+        into[..count].copy_from_slice(&blocks[before..before + count]);
+        Ok(count)
+    }
+
+    fn pread(&self, position: u64, into: &mut [u8]) -> Result<usize, Errno> {
+        if self.is_direct {
+            match self.read_direct(position, into) {
+                // This file system needs another alignment.
+                Err(Errno::INVAL) => rustix::fs::fcntl_setfl(&self.fd, OFlags::empty())?,
+                read => return read,
+            }
+        }
+        rustix::io::pread(&self.fd, into, position)
+    }
+
     fn copy(&self, position: u64, len: usize) -> io::Result<Bytes> {
         let mut bytes = BytesMut::zeroed(len);
         super::read_exact_at(self, position, &mut bytes)?;
@@ -219,7 +260,7 @@ impl File for RealFile {
     fn read_at(&self, position: u64, into: &mut [u8]) -> io::Result<usize> {
         let mut done = 0;
         while done < into.len() {
-            match rustix::io::pread(&self.fd, &mut into[done..], position + done as u64) {
+            match self.pread(position + done as u64, &mut into[done..]) {
                 Ok(0) => break,
                 Ok(read) => done += read,
                 Err(Errno::INTR) => {}
@@ -402,6 +443,7 @@ mod tests {
     fn what_cannot_be_mapped_is_copied() {
         let memory = rustix::fs::memfd_create("f", rustix::fs::MemfdFlags::CLOEXEC).unwrap();
         let file = RealFile {
+            is_direct: false,
             fd: memory,
             mappings: Mutex::default(),
         };

@@ -1,0 +1,165 @@
+//! Tells sound batches from damaged ones.
+//!
+//! A batch's CRC does not cover its offset and its leader epoch. So the offset has to follow on the batch before, and the
+//! epoch has to be the one that the log knows for that offset. In a log with gaps, an offset that has changed and still
+//! lies between its neighbours cannot be noticed.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use klamm_protocol::record::BatchHeader;
+use thiserror::Error;
+
+use crate::compaction::COMPACTED_FILE;
+use crate::epochs::LeaderEpochs;
+use crate::log::read::SegmentError;
+use crate::replay::Damaged;
+use crate::scan::Scanner;
+use crate::sidecars::Extent;
+use crate::sys::{Fs, Mode};
+
+/// Read-ahead when every byte is checked.
+pub(crate) const READ_ALL: usize = 256 * 1024;
+
+/// Bytes of a log have changed since they were written.
+#[derive(Clone, Debug, PartialEq, Eq, Error)]
+#[error("{file} is damaged: {reason}")]
+pub struct Damage {
+    /// The `.log` file of the segment, also if the damage is in one of its indexes; or another file of the log.
+    pub file: PathBuf,
+    /// The kind of damage, and its position.
+    pub reason: String,
+}
+
+impl Damage {
+    /// The damage that an error of a compaction or a truncation reports, if it knows the file.
+    pub fn of(error: &io::Error) -> Option<Damage> {
+        let Damaged { file, reason, .. } = error.get_ref()?.downcast_ref()?;
+        Some(Damage {
+            file: file.clone(),
+            reason: reason.clone(),
+        })
+    }
+}
+
+/// What the batches of a log have to agree with.
+#[derive(Clone, Debug)]
+pub(crate) struct Rules {
+    directory: PathBuf,
+    /// Offsets may be missing. If not, [`COMPACTED_FILE`] is looked for at the first gap.
+    pub(crate) has_gaps: bool,
+    /// The leader epochs, and the offset below which they are known.
+    pub(crate) epochs: Option<(LeaderEpochs, i64)>,
+}
+
+/// How far a walk through one segment has got.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Order {
+    base_offset: i64,
+    /// The offset after the last batch; `None` before the first batch of a walk that begins in the middle.
+    pub(crate) end: Option<i64>,
+    epoch: i32,
+}
+
+impl Order {
+    /// Before the batch at `position` of a segment.
+    pub(crate) fn at(base_offset: i64, position: u64) -> Order {
+        Order {
+            base_offset,
+            end: (position == 0).then_some(base_offset),
+            epoch: -1,
+        }
+    }
+}
+
+impl Rules {
+    pub(crate) fn new(directory: &Path, is_compacted: bool) -> Rules {
+        Rules {
+            directory: directory.to_owned(),
+            has_gaps: is_compacted,
+            epochs: None,
+        }
+    }
+
+    /// The leader epoch of the record at `offset`, if it is known.
+    pub(crate) fn epoch_of(&self, offset: i64) -> Option<i32> {
+        let (epochs, known_end) = self.epochs.as_ref()?;
+        epochs.epoch_of(offset).filter(|_| offset < *known_end)
+    }
+
+    pub(crate) fn allows_gaps(&mut self, fs: &dyn Fs) -> io::Result<bool> {
+        self.has_gaps = self.has_gaps || fs.exists(&self.directory.join(COMPACTED_FILE))?;
+        Ok(self.has_gaps)
+    }
+
+    /// Checks the fields of the next batch that its CRC does not cover.
+    pub(crate) fn step(
+        &mut self,
+        fs: &dyn Fs,
+        order: &mut Order,
+        (position, header): (u64, &BatchHeader),
+    ) -> Result<(), SegmentError> {
+        let damaged = |reason| Err(SegmentError::Damage(format!("at position {position}: {reason}")));
+        if !fits_segment(order.base_offset, header) {
+            return damaged("its offsets lie outside the segment");
+        }
+        let end = order.end.unwrap_or(header.base_offset);
+        if header.base_offset < end || (header.base_offset > end && !self.allows_gaps(fs)?) {
+            return damaged("its offset does not follow");
+        }
+        let differs = |offset| {
+            self.epoch_of(offset)
+                .is_some_and(|epoch| epoch != header.leader_epoch)
+        };
+        if header.leader_epoch < order.epoch || differs(header.base_offset) || differs(header.last_offset()) {
+            return damaged("its leader epoch does not fit");
+        }
+        (order.end, order.epoch) = (Some(header.last_offset() + 1), header.leader_epoch);
+        Ok(())
+    }
+
+    /// The next batch, checked in every way.
+    pub(crate) fn next(
+        &mut self,
+        fs: &dyn Fs,
+        order: &mut Order,
+        scanner: &mut Scanner<'_>,
+    ) -> Result<Option<(u64, BatchHeader)>, SegmentError> {
+        let next = scanner.next_checked()?;
+        if let Some((position, header)) = &next {
+            self.step(fs, order, (*position, header))?;
+        }
+        Ok(next)
+    }
+
+    /// Checks that a segment whose last batch was seen ends at the offset `end`.
+    pub(crate) fn finish(&mut self, fs: &dyn Fs, order: &Order, end: i64) -> Result<(), SegmentError> {
+        match order.end {
+            Some(found) if found > end || (found < end && !self.allows_gaps(fs)?) => Err(
+                SegmentError::Damage(format!("it ends at offset {found}, and not at {end}")),
+            ),
+            _ => Ok(()),
+        }
+    }
+
+    /// Checks all batches of a segment that ends at the offset `end`. Damage is an error for [`Damage::of`].
+    pub(crate) fn check_segment(&mut self, fs: &dyn Fs, extent: &Extent, end: i64) -> io::Result<()> {
+        let log = extent.segment.log.open(fs, Mode::Read)?;
+        let mut scanner = Scanner::new(&*log, 0, extent.size, READ_ALL);
+        let mut order = Order::at(extent.segment.base_offset, 0);
+        let in_segment = |error: SegmentError| error.in_segment(&extent.segment);
+        while self
+            .next(fs, &mut order, &mut scanner)
+            .map_err(in_segment)?
+            .is_some()
+        {}
+        self.finish(fs, &order, end).map_err(in_segment)
+    }
+}
+
+/// Whether the indexes of the segment at `base_offset` could name the offsets of a batch.
+pub(crate) fn fits_segment(base_offset: i64, header: &BatchHeader) -> bool {
+    let last = base_offset.saturating_add(i32::MAX.into());
+    header.last_offset_delta >= 0
+        && (base_offset..=last - i64::from(header.last_offset_delta)).contains(&header.base_offset)
+}

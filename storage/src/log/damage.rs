@@ -1,0 +1,93 @@
+//! A log's part in finding damage, and in handing its files over for a repair ([`crate::repair`]).
+
+use std::sync::Arc;
+
+use super::{Log, Phase};
+use crate::check::{Damage, Rules};
+use crate::repair::DamagedLog;
+use crate::scrub::{ScrubCursor, ScrubJob, Transactions};
+
+impl Log {
+    /// Whether other replicas have this log. Then reads, compactions and truncations check every batch that they use,
+    /// as damage can be repaired.
+    pub fn set_replicated(&mut self, is_replicated: bool) {
+        self.directory.set_replicated(is_replicated);
+    }
+
+    /// The damage that a truncation has found. The log is offline then.
+    pub fn damage(&self) -> Option<&Damage> {
+        self.damage.as_deref()
+    }
+
+    /// What the written batches have to agree with.
+    pub(super) fn rules(&self) -> Rules {
+        let mut rules = Rules::new(&self.directory.path(), self.config.compact);
+        rules.epochs = Some((self.epochs.clone(), self.written_end()));
+        rules
+    }
+
+    /// The offset after the written part of a segment; `None` during a truncation.
+    pub(super) fn end_of(&self, base_offset: i64) -> Option<i64> {
+        let next = self.segments.range(base_offset + 1..).next();
+        let end = next.map_or(self.written_end, |(next, _)| self.written_end.min(*next));
+        self.truncation.is_none().then_some(end)
+    }
+
+    /// The next step of scrubbing, of about `bytes`. Without a cursor it is the first one. `None` at the end of the log,
+    /// and during a truncation.
+    pub fn scrub(&self, cursor: Option<ScrubCursor>, bytes: u64) -> Option<ScrubJob> {
+        let stamp = (self.generation, self.compacted_to);
+        let mut cursor = cursor.unwrap_or_else(|| ScrubCursor {
+            until: self.written_end,
+            base_offset: 0,
+            within: None,
+            stamp,
+            transactions: Transactions::default(),
+        });
+        let mut segments = self.segments.range(cursor.base_offset..);
+        let (&base_offset, state) = segments.find(|(_, state)| state.written > 0)?;
+        if self.phase != Phase::Open || base_offset >= cursor.until {
+            return None;
+        }
+        let extent = state.extent();
+        let outdated = cursor.within.take_if(|within| {
+            within.version != extent.version || within.segment.as_ptr() != Arc::as_ptr(&extent.segment)
+        });
+        // Retention may have deleted the markers of transactions that the cursor knows as open.
+        let has_skipped =
+            self.segments.range(..cursor.base_offset).next().is_none() && cursor.within.is_none();
+        if std::mem::replace(&mut cursor.stamp, stamp) != stamp || outdated.is_some() || has_skipped {
+            cursor.transactions = Transactions::default();
+        }
+        Some(ScrubJob {
+            fs: Arc::clone(&self.fs),
+            extent,
+            end: self.end_of(base_offset)?,
+            is_sealed: base_offset < self.flush.unsynced_base,
+            rules: self.rules(),
+            cursor,
+            bytes,
+        })
+    }
+
+    /// Whether neither the lane nor a compaction works on the files. Jobs that wait for disk space do not count.
+    pub fn is_at_rest(&self) -> bool {
+        self.outbox.is_idle() && (!self.compacting || self.swapping)
+    }
+
+    /// Gives up a log that [is at rest](Log::is_at_rest), for the repair of its files. They stay as `kill -9` would leave
+    /// them. Reads that are underway find them gone.
+    pub fn into_damaged(self, damage: &Damage) -> DamagedLog {
+        self.directory.go();
+        self.segments.values().for_each(|state| state.segment.changes());
+        let log = DamagedLog::unopened(
+            &self.directory.path(),
+            damage,
+            self.config.compact,
+            self.written_end(),
+        );
+        log.closed(self.rules(), |base_offset| {
+            self.segments.contains_key(&base_offset)
+        })
+    }
+}

@@ -1,0 +1,158 @@
+//! Replaces all files of a log with a copy of another replica. The old files stay until the copy is complete.
+//!
+//! The copy's files lie beside the old ones, with `.copy` added to their names. An empty file says how far the work has got:
+//!
+//! ```text
+//! neither        the copy is being written; the next start removes it
+//! copy-whole     it is complete and synced; the old files are being removed
+//! copy-moving    the old files are gone; the new ones are getting their names
+//! ```
+//!
+//! The copy has no sidecars. Recovery builds indexes, leader epochs and the state of producers from its batches.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use klamm_protocol::ids::TopicId;
+use klamm_protocol::record::Batch;
+
+use crate::check::fits_segment;
+use crate::compaction::COMPACTED_FILE;
+use crate::lane::RECOVERY_BOUND_FILE;
+use crate::log_dir::{PARTITION_FILE, PartitionMetadata};
+use crate::recovery::is_of_log;
+use crate::segment::{self, LOG, SEGMENT_BYTES_MAX};
+use crate::sys::{Fs, Mode};
+
+const COPY: &str = ".copy";
+const WHOLE_FILE: &str = "copy-whole";
+const MOVING_FILE: &str = "copy-moving";
+
+/// A copy that is being written.
+#[derive(Clone, Debug)]
+pub struct LogCopy {
+    directory: PathBuf,
+    topic_id: TopicId,
+    segment_bytes: u64,
+    /// The base offset and the size of the last segment; `None` before the first write.
+    last: Option<(i64, u64)>,
+    end: i64,
+}
+
+impl LogCopy {
+    /// A copy for the log in `directory`. The other replica's log starts at `start`.
+    pub fn new(directory: &Path, topic_id: TopicId, segment_bytes: u64, start: i64) -> LogCopy {
+        LogCopy {
+            directory: directory.to_owned(),
+            topic_id,
+            segment_bytes: segment_bytes.min(SEGMENT_BYTES_MAX),
+            last: None,
+            end: start,
+        }
+    }
+
+    /// The offset after the copied batches.
+    pub fn end(&self) -> i64 {
+        self.end
+    }
+
+    /// Appends batches and syncs them.
+    ///
+    /// # Errors
+    /// Those of the disk. The copy is removed then, as the disk may be full.
+    pub fn write(&mut self, fs: &dyn Fs, batches: &[Batch]) -> io::Result<()> {
+        if self.last.is_none() {
+            settle_copy(fs, &self.directory)?;
+            // The other log may start in the middle of a batch.
+            let first = batches.first().map(|first| first.header().base_offset);
+            self.end = self.end.min(first.unwrap_or(i64::MAX));
+        }
+        let written = self.append(fs, batches);
+        if written.is_err() {
+            let _ = settle_copy(fs, &self.directory);
+        }
+        written
+    }
+
+    fn append(&mut self, fs: &dyn Fs, batches: &[Batch]) -> io::Result<()> {
+        let (mut base_offset, mut size) = self.last.unwrap_or((self.end, 0));
+        let (mut position, mut parts, mut has_gaps) = (size, Vec::new(), false);
+        for batch in batches {
+            let (header, bytes) = (batch.header(), batch.size() as u64);
+            if (size > 0 && size + bytes > self.segment_bytes) || !fits_segment(base_offset, header) {
+                self.put(fs, &segment::file_name(base_offset, LOG), position, &parts)?;
+                parts.clear();
+                (base_offset, size, position) = (header.base_offset, 0, 0);
+            }
+            has_gaps |= header.base_offset > self.end;
+            parts.push(batch.to_bytes());
+            (size, self.end) = (size + bytes, header.last_offset() + 1);
+        }
+        self.put(fs, &segment::file_name(base_offset, LOG), position, &parts)?;
+        if has_gaps {
+            self.put(fs, COMPACTED_FILE, 0, &[])?;
+        }
+        self.last = Some((base_offset, size));
+        Ok(())
+    }
+
+    fn put(&self, fs: &dyn Fs, name: &str, position: u64, parts: &[Bytes]) -> io::Result<()> {
+        let file = fs.open(&self.directory.join(format!("{name}{COPY}")), Mode::Create)?;
+        file.write_at(position, parts)?;
+        file.sync_data()
+    }
+
+    /// Declares the copy complete, after at least one write. When the log is opened next, the copy takes its place.
+    ///
+    /// # Errors
+    /// Those of the disk. The log has either its old files then, or the copy.
+    pub fn commit(&self, fs: &dyn Fs) -> io::Result<()> {
+        // The checkpoints describe the old files.
+        self.put(fs, RECOVERY_BOUND_FILE, 0, &[])?;
+        fs.sync_dir(&self.directory)?;
+        fs.open(&self.directory.join(WHOLE_FILE), Mode::Create)?;
+        fs.sync_dir(&self.directory)?;
+        // This may be the damaged file.
+        let topic_id = self.topic_id;
+        PartitionMetadata { topic_id }.write(fs, &self.directory)
+    }
+}
+
+/// Whether a file of a log's directory belongs to a copy.
+pub(crate) fn is_of_copy(name: &str) -> bool {
+    name.ends_with(COPY) || name == WHOLE_FILE || name == MOVING_FILE
+}
+
+/// Puts a complete copy in the place of the log in `directory`, and removes any other.
+pub(crate) fn settle_copy(fs: &dyn Fs, directory: &Path) -> io::Result<()> {
+    let names: Vec<String> = (fs.list_names(directory)?.into_iter())
+        .map(|(name, _)| name)
+        .collect();
+    let has = |wanted: &str| names.iter().any(|name| name == wanted);
+    let copies = names
+        .iter()
+        .filter_map(|name| Some((name, name.strip_suffix(COPY)?)));
+    if !has(WHOLE_FILE) && !has(MOVING_FILE) {
+        return copies
+            .into_iter()
+            .try_for_each(|(name, _)| fs.remove(&directory.join(name)));
+    }
+    // Each mark has to be durable before the step that it announces.
+    fs.sync_dir(directory)?;
+    if has(WHOLE_FILE) {
+        let is_old = |name: &&String| is_of_log(name) && !is_of_copy(name) && *name != PARTITION_FILE;
+        for name in names.iter().filter(is_old) {
+            fs.remove(&directory.join(name))?;
+        }
+        fs.sync_dir(directory)?;
+        fs.rename(&directory.join(WHOLE_FILE), &directory.join(MOVING_FILE))?;
+        fs.sync_dir(directory)?;
+    }
+    for (name, own) in copies {
+        fs.rename(&directory.join(name), &directory.join(own))?;
+    }
+    fs.sync_dir(directory)?;
+    fs.remove(&directory.join(MOVING_FILE))?;
+    fs.sync_dir(directory)
+}
