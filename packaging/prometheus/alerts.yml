@@ -105,6 +105,14 @@ groups:
           summary: "{{ $value }} partitions on {{ $labels.instance }} do not serve."
           advice: "Their disk failed, their logs are damaged, or there was no room to open them. The log names each with its reason."
 
+      - alert: KlammLogDamaged
+        expr: klamm_logs_damaged > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $value }} logs on {{ $labels.instance }} are damaged."
+          advice: "They are repaired from other replicas, if those run. The log names each, and says if it needs a person."
+
       - alert: KlammFewDescriptors
         expr: process_open_fds{job="klamm"} / process_max_fds > 0.9
         for: 1m

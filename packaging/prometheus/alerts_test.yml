@@ -135,6 +135,7 @@ tests:
     input_series:
       - { series: 'klamm_registered{instance="a"}', values: "0x20" }
       - { series: 'klamm_partitions_out_of_service{instance="a"}', values: "3x20" }
+      - { series: 'klamm_logs_damaged{instance="a"}', values: "2x20" }
       - { series: 'process_open_fds{job="klamm",instance="a"}', values: "950x20" }
       - { series: 'process_max_fds{job="klamm",instance="a"}', values: "1000x20" }
       - { series: 'klamm_request_memory_bytes{instance="a"}', values: "99x20" }
@@ -155,6 +156,13 @@ tests:
             exp_annotations:
               summary: "3 partitions on a do not serve."
               advice: "Their disk failed, their logs are damaged, or there was no room to open them. The log names each with its reason."
+      - eval_time: 10m
+        alertname: KlammLogDamaged
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: a }
+            exp_annotations:
+              summary: "2 logs on a are damaged."
+              advice: "They are repaired from other replicas, if those run. The log names each, and says if it needs a person."
       - eval_time: 10m
         alertname: KlammFewDescriptors
         exp_alerts:

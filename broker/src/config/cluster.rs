@@ -47,6 +47,10 @@ pub struct ClusterConfig {
     pub hands_over: bool,
     /// A follower that has not caught up for this long leaves the ISR.
     pub replica_lag_ms: u64,
+    /// Bytes a second that the scrubber reads; 0 if it is off.
+    pub scrub_rate: u64,
+    /// The time between the beginnings of its passes.
+    pub scrub_interval_ms: u64,
     /// Whether leaders send consumers to a replica in their own rack.
     pub reads_near: bool,
     /// How followers fetch.
@@ -141,6 +145,8 @@ impl ClusterConfig {
             session_ms: values.span("broker.session.timeout.ms"),
             hands_over: values.boolean("controlled.shutdown.enable"),
             replica_lag_ms: values.span("replica.lag.time.max.ms"),
+            scrub_rate: values.span("klamm.scrub.rate"),
+            scrub_interval_ms: values.span("klamm.scrub.interval.ms"),
             reads_near: values.text("replica.selector.class") == Some(BY_RACK),
             fetch: ReplicaFetchConfig {
                 wait_ms: values.int("replica.fetch.wait.max.ms"),

@@ -2,6 +2,7 @@
 //! know the node.
 
 pub(crate) mod convert;
+pub(crate) mod damage;
 pub(crate) mod labels;
 pub(crate) mod letters;
 pub(crate) mod pattern;
@@ -18,14 +19,15 @@ use klamm_protocol::{ErrorCode, Records, Str};
 use klamm_storage::log_dir::{Checkpoint, FoundLog, LogDir};
 use klamm_storage::sys::{Fs, Space, shortage};
 use klamm_storage::{
-    AbortedJob, AbortedTransaction, CompactJob, Compacted, Extents, Log, LogKey, LookupJob, OpenError,
-    OpenOptions, Read, ReadError, ReadJob,
+    AbortedJob, AbortedTransaction, CompactJob, Compacted, Damage, Extents, Log, LogKey, LookupJob,
+    OpenError, OpenOptions, Read, ReadError, ReadJob,
 };
 
 use crate::connection::old_clients::Conversion;
 use crate::ids::Waiter;
 use crate::{ConnectionId, LaneId, RequestId};
 use convert::{Converted, OldRead};
+use damage::{DamageDone, DamageJob};
 use labels::{LabelsDone, ReadLabels};
 use letters::{DeadLettersDone, WriteDeadLetters};
 use pattern::{MatchTopics, Matched};
@@ -73,6 +75,8 @@ pub enum Job {
     Identify(LaneId, Arc<LogDir>, String),
     /// Compact a log's old segments.
     Compact(CompactLog),
+    /// Scrub a log, or do a step of a repair.
+    Damage(Box<DamageJob>),
     /// Measure the free space of a directory, for this request.
     Measure(RequestId, LaneId, PathBuf),
     /// Put aside a log that no topic owns.
@@ -95,6 +99,9 @@ pub struct OpenLog {
     /// For a new log while another directory is away: the index of the metadata. That directory may have an older log of
     /// the partition, and bring it back.
     pub(crate) replaces_at: Option<u64>,
+    /// Whether other replicas have the log; and after a repair, the offset below which it had all records.
+    pub(crate) is_replicated: bool,
+    pub(crate) repaired_end: Option<i64>,
 }
 
 /// See [`Job::RemoveLog`].
@@ -236,6 +243,8 @@ pub enum JobDone {
     Checkpointed(LaneId, io::Result<Vec<(LogKey, i64)>>),
     /// The old segments of a log were compacted, or could not be.
     Compacted(LogKey, io::Result<Compacted>),
+    /// A step of scrubbing or of a repair has ended.
+    Damage(Box<DamageDone>),
     /// The free space of a directory.
     Measured(RequestId, LaneId, io::Result<Space>),
     /// A log that no topic owns was put aside, or could not be.
@@ -386,7 +395,7 @@ pub struct ReadDone {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ReadFault {
     /// The log is damaged; says where and how.
-    Damaged(String),
+    Damaged(Damage),
     /// The disk returned an error.
     Disk(String),
 }
@@ -404,7 +413,10 @@ impl ReadFailure {
     fn of(error: &ReadError, key: LogKey, faults: &mut Vec<(LogKey, ReadFault)>) -> ReadFailure {
         match error {
             ReadError::Gone => return ReadFailure::Gone,
-            ReadError::Damaged { .. } => faults.push((key, ReadFault::Damaged(error.to_string()))),
+            ReadError::Damaged { file, offset, reason } => {
+                let (file, reason) = (file.clone(), format!("near offset {offset}, {reason}"));
+                faults.push((key, ReadFault::Damaged(Damage { file, reason })));
+            }
             // Only a lack of descriptors or space: a later read may succeed.
             ReadError::Io(io) if shortage(io).is_some() => {}
             ReadError::Io(_) => faults.push((key, ReadFault::Disk(error.to_string()))),
@@ -511,6 +523,7 @@ impl Job {
             Job::WriteDeadLetters(job) => return JobKind::Convert(job.lane),
             Job::Convert(ConvertRecords { read, .. }) if read.is_short() => return JobKind::Compute,
             Job::Convert(ConvertRecords { read, .. }) => return JobKind::Convert(read.lane),
+            Job::Damage(job) => job.lane,
             Job::Read(job) => next_lane(&job.reads),
             Job::LookUp(job) => return JobKind::LookUp(next_lane(&job.lookups)),
             Job::FindAborted(job) => next_lane(&job.jobs),
@@ -634,6 +647,7 @@ impl Job {
             }
             Job::WriteCheckpoints(job) => JobDone::Checkpointed(job.lane, job.write()),
             Job::Compact(job) => JobDone::Compacted(job.key, job.job.run()),
+            Job::Damage(job) => JobDone::Damage(Box::new(job.run(&**fs))),
             Job::Identify(lane, dir, cluster_id) => JobDone::Done(lane, dir.write_cluster_id(&cluster_id)),
             Job::Measure(id, lane, path) => JobDone::Measured(id, lane, fs.space(&path)),
             Job::SetStray(lane, dir, log) => {
@@ -706,7 +720,11 @@ impl OpenLog {
             path: self.dir.path().to_owned(),
             error,
         })?;
-        let (path, owner) = match Log::open(fs, self.options.clone()) {
+        let opened = match self.is_replicated || self.repaired_end.is_some() {
+            true => Log::open_replica(fs, self.options.clone(), self.repaired_end),
+            false => Log::open(fs, self.options.clone()),
+        };
+        let (path, owner) = match opened {
             Err(OpenError::OtherTopic { path, found }) => (path, found),
             result => return result,
         };

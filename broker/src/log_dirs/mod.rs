@@ -295,6 +295,16 @@ impl LogDirs {
         Arc::make_mut(&mut self.disk(lane).unopened).insert(name, points);
     }
 
+    /// The checkpoint entries of a log that is not open.
+    pub fn points_of(&mut self, lane: LaneId, name: &LogName) -> CheckpointEntry {
+        self.disk(lane).points(name)
+    }
+
+    /// No log of this name is created before [`LogDirs::delete_unopened`] has removed the present one.
+    pub fn keep_name(&mut self, lane: LaneId, name: LogName) {
+        self.disk(lane).taken.insert(name);
+    }
+
     /// Takes the logs that waited to be created in a directory that has failed.
     pub fn take_held(&mut self, lane: LaneId) -> Vec<LogKey> {
         let held = std::mem::take(&mut self.disk(lane).held);

@@ -45,7 +45,7 @@ use crate::metadata::cluster::{self, ControllerChannel};
 use crate::metadata::internal_topics::AutoCreation;
 use crate::metadata::refusal;
 use crate::peers::{About, PeerReply};
-use crate::replica::Replicas;
+use crate::replica::{DamageCounts, Replicas};
 use crate::share::Shares;
 use crate::telemetry::Telemetry;
 use crate::{ConnectionId, ConnectionInfo, LaneId, Now, RequestId};
@@ -170,6 +170,11 @@ impl Node {
         Some((&partition.log, partition.high_watermark()))
     }
 
+    /// Damaged logs and their repairs. The simulator waits for them.
+    pub fn damage(&self) -> DamageCounts {
+        self.replicas.damage_counts()
+    }
+
     /// Whether this broker is active, so that Metadata lists it. Clients are accepted only then. A node that is only a
     /// controller counts as registered once it knows its cluster.
     pub fn is_registered(&self) -> bool {
@@ -249,6 +254,7 @@ impl Node {
             JobDone::Measured(id, lane, space) => self.on_measured(id, lane, space),
             JobDone::Checkpointed(lane, result) => replicas.on_checkpointed(cx, lane, result),
             JobDone::Compacted(key, result) => replicas.on_compacted(cx, key, result),
+            JobDone::Damage(done) => self.on_damage_job(*done),
             JobDone::PutAside(lane, log, result) => replicas.dirs_mut().on_put_aside(cx, lane, &log, result),
             JobDone::LogRemoved(lane, name, result) => {
                 replicas.dirs_mut().on_log_removed(cx, lane, &name, result);
@@ -491,6 +497,7 @@ impl Node {
             About::FirstUsers => {}
             About::Isolation => self.on_isolation(answer),
             About::Records => self.replicas.on_fetched(cx, from, answer),
+            About::Repair => self.replicas.on_repair_reply(cx, answer),
             About::Marker(number) => self.coordinators.on_remote_marker(cx, number, answer),
             About::DeadLetters(number) => self.shares.on_remote_letters(cx, number, answer),
             About::ShareState(number) => self.coordinators.on_remote_state(cx, number, answer),

@@ -14,6 +14,7 @@ use crate::api::telemetry;
 use crate::connection::Caller;
 use crate::connection::old_clients::Conversion;
 use crate::event::Effect;
+use crate::job::damage::{DamageDone, Done};
 use crate::job::labels::LabelsDone;
 use crate::job::report::ReportDone;
 use crate::job::{ConvertDone, FoundAborted, LookUpDone, PrepareDone, ReadFailure};
@@ -209,6 +210,20 @@ impl Node {
         } else if let Some((caller, fetch)) = self.requests.take_share_fetch(id) {
             let next = self.share(&caller).read_from_disk(fetch, results);
             self.apply_next(caller, next.map(Waiting::share_fetch));
+        }
+    }
+
+    pub(super) fn on_damage_job(&mut self, done: DamageDone) {
+        let DamageDone { key, result, faults } = done;
+        match result {
+            Done::Scrubbed(result) => self.replicas.on_scrubbed(&mut self.cx, key, result, faults),
+            Done::Mended(result) => self.replicas.on_mended(&mut self.cx, key, result),
+            Done::Lent(id, records) => {
+                self.replicas.on_read_faults(&mut self.cx, faults);
+                if let Some((caller, fetch)) = self.requests.take_fetch(id) {
+                    self.apply_next(caller, fetch.lent(records).map(Waiting::fetch));
+                }
+            }
         }
     }
 

@@ -20,7 +20,7 @@ use crate::coordinator::group::Progress;
 use crate::log_dirs::SpaceState;
 use crate::node::Node;
 use crate::quota::Throttled;
-use crate::replica::{HostedPartition, LeaderAndIsrChanges, Traffic};
+use crate::replica::{DamageCounts, HostedPartition, LeaderAndIsrChanges, Traffic};
 use crate::telemetry::Report;
 
 /// Topics or committed offsets that one step looks at.
@@ -55,6 +55,8 @@ pub struct Survey {
     image: Option<Arc<MetadataImage>>,
     /// Leader and ISR changes of partitions that this broker leads.
     pub changes: LeaderAndIsrChanges,
+    /// Damaged logs, their repairs, and the scrubber's work.
+    pub damage: DamageCounts,
     /// Logs that are being opened.
     pub opening: usize,
     /// Topics with partitions on this broker, by name, once [`Survey::add_placement`] was called.
@@ -461,6 +463,7 @@ impl Node {
             .filter(|broker| broker.is_active())
             .count();
         survey.changes = self.replicas.changes();
+        survey.damage = self.replicas.damage_counts();
         survey.opening = self.replicas.opening();
         survey.broker = Some(self.cx.broker());
         survey.moved = self.replicas.tallies().forgotten();

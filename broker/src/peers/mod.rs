@@ -45,6 +45,8 @@ pub enum Channel {
     Coordinator,
     /// Fetches of followers.
     Replica,
+    /// Fetches of a replica that repairs its log. They must not wait behind a follower's fetch.
+    Repair,
 }
 
 impl Channel {
@@ -57,7 +59,7 @@ impl Channel {
     pub(crate) fn is_to_controller(self) -> bool {
         match self {
             Channel::Quorum | Channel::Controller | Channel::Forward | Channel::Metadata => true,
-            Channel::Coordinator | Channel::Replica => false,
+            Channel::Coordinator | Channel::Replica | Channel::Repair => false,
         }
     }
 }
@@ -79,6 +81,8 @@ pub(crate) enum About {
     Isolation,
     /// A follower's fetch from the other broker.
     Records,
+    /// Batches for the repair of a log.
+    Repair,
     /// A transaction marker, by its number.
     Marker(u64),
     /// Whether partitions are part of a transaction, by the question's token.

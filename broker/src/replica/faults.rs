@@ -9,10 +9,9 @@ use klamm_storage::LogKey;
 use crate::LaneId;
 use crate::context::{Context, Notification};
 use crate::job::{DirCheck, ReadFault};
-use crate::replica::partition::name;
 use crate::replica::{HostedPartition, OfflineReason, Replicas};
 
-/// Logged for a damaged log.
+/// Logged for a damaged log that cannot be repaired.
 const OUT_OF_SERVICE: &str = "the log is damaged, and its partition out of service: restore its directory from a copy, \
                               or delete the topic";
 
@@ -24,6 +23,9 @@ impl Replicas {
         lane: LaneId,
         reason: OfflineReason,
     ) {
+        if reason == OfflineReason::Disk {
+            self.drop_repair(cx, key, false);
+        }
         self.partitions.insert(key, HostedPartition::Failed(lane, reason));
         self.fetching.stop(key);
         self.isrs.resign(key);
@@ -41,12 +43,7 @@ impl Replicas {
             let lane = partition.lane;
             match fault {
                 ReadFault::Disk(reason) => self.dirs.fail(cx, lane, &reason),
-                ReadFault::Damaged(error) => {
-                    let partition_name = name(&partition.topic, key);
-                    let (log_name, points) = (partition.log_name(key), partition.points());
-                    self.dirs.closed(lane, log_name, points);
-                    self.on_damaged(cx, key, lane, &partition_name, &error);
-                }
+                ReadFault::Damaged(damage) => self.on_open_log_damaged(cx, key, damage),
             }
         }
     }
@@ -60,6 +57,7 @@ impl Replicas {
         error: &str,
     ) {
         tracing::error!(%partition, %error, "{OUT_OF_SERVICE}");
+        self.drop_repair(cx, key, false);
         self.take_out_of_service(cx, key, lane, OfflineReason::Damage);
     }
 

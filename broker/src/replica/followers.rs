@@ -51,6 +51,8 @@ struct Follower {
     /// When it last had everything that the leader had.
     caught_up_ms: Option<u64>,
     in_sync: bool,
+    /// It repairs its log, and has not fetched since.
+    is_damaged: bool,
 }
 
 /// What the state of followers is judged by.
@@ -127,6 +129,7 @@ impl Followers {
                     fetched_ms: 0,
                     caught_up_ms: in_sync.then_some(now_ms),
                     in_sync,
+                    is_damaged: false,
                 };
                 Follower {
                     in_sync,
@@ -171,9 +174,17 @@ impl Followers {
             follower.caught_up_ms = follower.caught_up_ms.max(Some(follower.fetched_ms));
         }
         follower.at = at;
+        follower.is_damaged = false;
         follower.leader_end = leader_end;
         follower.fetched_ms = now_ms;
         true
+    }
+
+    /// A follower repairs its log: it leaves the ISR at once, and does not hold up the high watermark after that.
+    pub fn damaged(&mut self, id: BrokerId) {
+        if let Some(follower) = self.all.iter_mut().find(|follower| follower.id == id) {
+            (follower.is_damaged, follower.at.end, follower.caught_up_ms) = (true, -1, None);
+        }
     }
 
     /// The smallest end among the replicas that count for the high watermark: `own_end` of the leader, the ISR, and the
@@ -236,6 +247,9 @@ impl Followers {
                 .then(|| asked.isr.iter().map(epoch_of).collect());
         }
         let belongs = |follower: &Follower| {
+            if follower.is_damaged {
+                return false;
+            }
             if !follower.in_sync {
                 let has_all = follower.at.end >= high_watermark.max(epoch_start) || Bug::EarlyJoin.is_on();
                 return has_all && view.is_present(follower) && view.has_space(follower);

@@ -121,7 +121,7 @@ impl Replicas {
         {
             let partition = match self.partitions.get_mut(&key) {
                 Some(HostedPartition::Online(partition)) => partition,
-                Some(HostedPartition::Failed(_, reason)) => {
+                Some(HostedPartition::Failed(_, reason)) if !self.repairs.keeps_leading(cx, key) => {
                     changes.extend(resignation(cx, key, *reason));
                     continue;
                 }

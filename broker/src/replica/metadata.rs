@@ -247,10 +247,12 @@ impl Replicas {
         self.fetching.stop(key);
         self.isrs.leads(key, false);
         let (lane, name) = (slot.lane(), (topic.name.to_string(), key.partition));
+        let is_removed = self.drop_repair(cx, key, true);
         // Without a directory there is no log to remove.
         if lane != crate::LaneId::METADATA {
             self.dirs.vacated(lane);
             match slot {
+                _ if is_removed => {}
                 HostedPartition::Online(partition) => self.dirs.delete(cx, key, lane, name, partition.log),
                 HostedPartition::Idle(place) if place.points.is_none() => {}
                 HostedPartition::Idle(_) | HostedPartition::Failed(..) => {
@@ -307,7 +309,7 @@ impl Replicas {
     }
 }
 
-fn allows_unclean(own: Option<&Configs>) -> bool {
+pub(super) fn allows_unclean(own: Option<&Configs>) -> bool {
     let value = own.and_then(|own| own.get("unclean.leader.election.enable"));
     value.is_some_and(|value| value.trim().eq_ignore_ascii_case("true"))
 }

@@ -3,7 +3,8 @@
 //! [`Replicas`] is the way in. The rooms above get a partition that this broker leads from [`Replicas::leader`], append
 //! and read there, and wait for offsets with their [`Waiter`]. Its modules apply metadata changes (`metadata`), open
 //! logs on demand (`opening`), end waits when logs advance (`progress`), do periodic work (`sweep`), take partitions out
-//! of service (`faults`) and close all logs at shutdown (`closing`). It knows no requests, groups or transactions.
+//! of service (`faults`), find and mend damage (`scrubbing`, `repair`) and close all logs at shutdown (`closing`). It
+//! knows no requests, groups or transactions.
 //!
 //! # Replication
 //!
@@ -25,6 +26,8 @@ mod partition;
 mod partitions;
 mod progress;
 mod recent;
+mod repair;
+mod scrubbing;
 mod sweep;
 mod tally;
 mod throttle;
@@ -42,6 +45,8 @@ pub(crate) use followers::Position;
 pub(crate) use partition::{Marker, Partition};
 pub(crate) use partitions::{Absent, HostedPartition, OfflineReason};
 pub(crate) use recent::Recent;
+pub use repair::DamageCounts;
+pub(crate) use repair::REPAIR_EPOCH;
 pub use tally::{LeaderAndIsrChanges, Traffic};
 
 use crate::config::TopicConfig;
@@ -56,6 +61,8 @@ use isr::Isrs;
 use openings::Openings;
 use partition::Role;
 use partitions::HostedPartitions;
+use repair::Repairs;
+use scrubbing::Scrubber;
 use tally::Tallies;
 use throttle::{Copied, Limit};
 use upkeep::{Closing, Upkeep};
@@ -97,6 +104,8 @@ pub(crate) struct Replicas {
     isrs: Isrs,
     /// High watermarks from the checkpoints, for logs that are being opened.
     checkpointed: BTreeMap<LogKey, i64>,
+    scrubber: Scrubber,
+    repairs: Repairs,
     upkeep: Upkeep,
     closing: Closing,
     /// Whether the logs on the disks have their partitions. In a cluster, that waits for the broker's registration.
@@ -126,6 +135,8 @@ impl Replicas {
             moved_to: Copied::default(),
             isrs: Isrs::default(),
             checkpointed: BTreeMap::new(),
+            scrubber: Scrubber::default(),
+            repairs: Repairs::default(),
             upkeep: Upkeep::new(),
             closing: Closing::No,
             has_begun: false,
@@ -289,6 +300,8 @@ impl Replicas {
             self.fetches.next_deadline_ms(),
             self.fetching.next_deadline_ms(),
             self.isrs.next_deadline_ms(),
+            self.scrubber.next_deadline_ms(),
+            self.repairs.next_deadline_ms(),
             Some(self.upkeep.next_deadline_ms()),
             Some(self.dirs.next_check_ms()),
         ])

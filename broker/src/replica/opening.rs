@@ -6,7 +6,7 @@ use klamm_consensus::Topic;
 use klamm_protocol::ErrorCode;
 use klamm_protocol::ids::TopicId;
 use klamm_storage::sys::Shortage;
-use klamm_storage::{LogKey, OpenError, OpenOptions};
+use klamm_storage::{Damage, LogKey, OpenError, OpenOptions};
 
 use crate::LaneId;
 use crate::context::{Context, Notification};
@@ -15,7 +15,7 @@ use crate::job::{OpenLog, Opened};
 use crate::log_dirs::{Disk, LogLocation};
 use crate::replica::metadata::log_config;
 use crate::replica::openings::OPENING_MAX;
-use crate::replica::partition::{Partition, name};
+use crate::replica::partition::{Partition, is_replicated, name};
 use crate::replica::sweep::STEP;
 use crate::replica::upkeep::{BackgroundOpening, Closing};
 use crate::replica::{HostedPartition, OfflineReason, Replicas};
@@ -129,7 +129,7 @@ impl Replicas {
     }
 
     /// Starts to open an idle log. Returns whether that succeeded; `None` if the log is not idle.
-    fn begin_opening(&mut self, cx: &mut Context, key: &LogKey) -> Option<bool> {
+    pub(super) fn begin_opening(&mut self, cx: &mut Context, key: &LogKey) -> Option<bool> {
         let Some(HostedPartition::Idle(place)) = self.partitions.get(key) else {
             return None;
         };
@@ -151,6 +151,7 @@ impl Replicas {
         };
         let config = self.topic_config(cx, topic);
         let points = place.points.unwrap_or_default();
+        let repaired_end = self.repairs.end_of(key);
         let options = OpenOptions {
             key,
             directory: dir.log_path(&topic.name, key.partition),
@@ -160,7 +161,7 @@ impl Replicas {
             recovery_point: points.recovery_point,
             log_start_offset: points.log_start_offset,
             compacted_to: points.compacted_to,
-            clean: dir.clean_epoch().is_some(),
+            clean: dir.clean_epoch().is_some() && repaired_end.is_none(),
             now_ms: cx.now.unix_ms,
         };
         self.partitions.insert(key, HostedPartition::Opening(lane));
@@ -174,6 +175,10 @@ impl Replicas {
             lane,
             dir,
             options,
+            is_replicated: cx
+                .partition_state(key.topic_id, key.partition)
+                .is_some_and(is_replicated),
+            repaired_end,
             replaces_at: (place.points.is_none() && self.dirs.is_any_away()).then_some(cx.metadata_index),
         };
         self.dirs.open(cx, place.points.is_none(), job);
@@ -214,6 +219,7 @@ impl Replicas {
                 for refused in self.partitions.take_refused(key) {
                     partition.log.refused(&refused);
                 }
+                self.end_repair(cx, key, &mut partition);
                 let leads = partition.leads();
                 self.partitions
                     .insert(key, HostedPartition::Online(Box::new(partition)));
@@ -260,6 +266,12 @@ impl Replicas {
             (OpenError::Io { .. }, None) => {
                 self.take_out_of_service(cx, key, lane, OfflineReason::Disk);
                 self.dirs.fail(cx, lane, &error.to_string());
+            }
+            (OpenError::Corrupt { file, reason, .. }, None) => {
+                let (file, reason) = (file.clone(), reason.clone());
+                if !self.repair_unopened(cx, key, lane, &Damage { file, reason }) {
+                    self.on_damaged(cx, key, lane, &partition, &error.to_string());
+                }
             }
             (_, None) => self.on_damaged(cx, key, lane, &partition, &error.to_string()),
         }

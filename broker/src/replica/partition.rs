@@ -240,6 +240,7 @@ impl Partition {
         self.replicas = state.replicas.len();
         self.adding = state.adding().len();
         self.in_sync_replicas = state.isr.len();
+        self.log.set_replicated(is_replicated(state));
         let role = if state.leader == broker {
             Role::Leader
         } else {
@@ -262,6 +263,11 @@ impl Partition {
         }
         self.update_tally();
         before != role
+    }
+
+    /// See [`is_replicated`].
+    pub fn is_replicated(&self) -> bool {
+        self.replicas > self.adding + 1
     }
 
     pub fn leads(&self) -> bool {
@@ -801,6 +807,11 @@ impl Partition {
         let job = self.log.compact(now_ms, self.high_watermark, memory_bytes)?;
         Some(job.replicated_to(self.replicated_end()))
     }
+}
+
+/// Whether damage in one replica can be repaired from another. Those that a reassignment adds do not count.
+pub(super) fn is_replicated(state: &klamm_consensus::PartitionState) -> bool {
+    state.replicas.len() > state.adding().len() + 1
 }
 
 fn code_of_append(error: &AppendError) -> ErrorCode {

@@ -14,7 +14,8 @@ use crate::waiting::Credit;
 impl Replicas {
     /// Handles a lane's report.
     pub fn on_lane(&mut self, cx: &mut Context, lane: LaneId, done: LaneDone) {
-        let Some(done) = self.dirs.on_lane(cx, done) else {
+        let done = self.dirs.on_lane(cx, done);
+        let Some(done) = done.and_then(|done| self.on_draining_lane(cx, done)) else {
             return;
         };
         let (key, partitions) = (done.key(), self.partitions.len());
@@ -24,6 +25,9 @@ impl Replicas {
         let durable = partition.log.recovery_point();
         let written_before = partition.written();
         let changed = partition.on_log_done(done, cx.lane(lane));
+        if let Some(damage) = partition.log.damage().cloned() {
+            return self.on_open_log_damaged(cx, key, damage);
+        }
         if !partition.leads() && changed.lost_from.is_some() {
             self.fetching.failed(key, cx.now.elapsed_ms);
         } else if !partition.leads() && partition.log.acknowledged_end() == partition.log.log_end_offset() {

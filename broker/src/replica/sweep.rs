@@ -6,7 +6,7 @@
 use std::io;
 
 use klamm_storage::sys::shortage;
-use klamm_storage::{Compacted, LogKey};
+use klamm_storage::{Compacted, Damage, LogKey};
 
 use crate::LaneId;
 use crate::context::Context;
@@ -48,6 +48,8 @@ impl Replicas {
             self.open_idle_logs(cx);
         }
         self.check_lagging_followers(cx);
+        self.scrub(cx);
+        self.repair(cx);
         if self.upkeep.producers.at_ms <= now_ms {
             self.expire_some_producers(cx);
         }
@@ -158,11 +160,15 @@ impl Replicas {
             self.upkeep.compaction.hurry(cx.now.elapsed_ms + SWEEP_PAUSE_MS);
         }
         let Some(HostedPartition::Online(partition)) = self.partitions.get_mut(&key) else {
-            return;
+            return self.drain(cx, key, |log, _| log.on_compaction_failed(false));
         };
         let lane = partition.lane;
         match result {
             Ok(compacted) => partition.log.on_compacted(compacted, cx.lane(lane)),
+            Err(error) if let Some(damage) = Damage::of(&error) => {
+                partition.log.on_compaction_failed(true);
+                self.notice_damage(cx, key, damage);
+            }
             Err(error) => {
                 let damaged = error.kind() == io::ErrorKind::InvalidData;
                 partition.log.on_compaction_failed(damaged);

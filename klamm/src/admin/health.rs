@@ -130,6 +130,13 @@ fn of_disks(survey: &Survey, tell: Tell<'_>) {
             "Their logs are damaged, or there was no room to open them. The log names each with its reason.",
         );
     }
+    if survey.damage.damaged > 0 {
+        tell(
+            "KlammLogDamaged",
+            format!("{} logs are damaged.", survey.damage.damaged),
+            "They are repaired from other replicas, if those run. The log names each, and says if it needs a person.",
+        );
+    }
 }
 
 fn of_cluster(survey: &Survey, tell: Tell<'_>) {
@@ -368,12 +375,14 @@ mod tests {
         figures.survey.transactions.oldest_ms = Some(NOW_MS - 961_000);
         figures.survey.groups = vec![group(1, 360_000)];
         figures.certificates = vec![("SSL".to_owned(), NOW_MS + 86_400_000)];
+        figures.survey.damage.damaged = 1;
         let found = names(&figures);
         let expected = [
             "KlammNotRegistered",
             "KlammLogDirFailed",
             "KlammLogDirFull",
             "KlammLogDirNearlyFull",
+            "KlammLogDamaged",
             "KlammTransactionStuck",
             "KlammConsumersBehind",
             "KlammCertificateEnds",

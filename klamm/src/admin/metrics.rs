@@ -198,6 +198,14 @@ impl Out<'_> {
         let help = "Partitions that stay offline until their fault is repaired: a failed disk, a damaged log, or no \
             room to open it.";
         self.gauge("klamm_partitions_out_of_service", help, out)?;
+        let help = "Logs with known damage that are being repaired, or wait for another replica to be in sync.";
+        self.gauge("klamm_logs_damaged", help, survey.damage.damaged)?;
+        let help = "Times that the scrubber, a read, a compaction or recovery found damage in a log.";
+        self.counter("klamm_log_damage_found", help, survey.damage.found)?;
+        let help = "Times that a damaged log was repaired.";
+        self.counter("klamm_log_repairs", help, survey.damage.repaired)?;
+        let help = "Bytes of batches that the scrubber has read from the disks and checked.";
+        self.counter("klamm_scrubbed_bytes", help, survey.damage.scrubbed_bytes)?;
         let sum = |of: fn(&Topic) -> usize| topics.iter().map(of).sum::<usize>();
         let help = "Partitions that this broker leads.";
         self.gauge("klamm_partitions_leading", help, sum(|topic| topic.leading))?;

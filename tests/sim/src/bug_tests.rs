@@ -67,4 +67,5 @@ searches! {
     early_marker_is_found_in_a_cluster: EarlyMarker in cluster,
     forgotten_decision_is_found_in_a_cluster: ForgottenDecision in cluster,
     early_fetch_is_found_in_a_cluster: EarlyFetch in cluster,
+    unchecked_read_is_found_in_a_cluster: UncheckedRead in cluster,
 }

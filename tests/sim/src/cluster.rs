@@ -7,6 +7,7 @@ use klamm_storage::bug;
 
 use crate::checker::Counts;
 use crate::clients::{Client, ledger, operator, replicated};
+use crate::damage;
 use crate::event::Event;
 use crate::faults::become_calm;
 use crate::host::Host;
@@ -136,10 +137,13 @@ pub(crate) fn find_all(run: &mut Run, writers: &[ActorId], audit: impl Fn(Client
         if auditor.is_none() && writers.iter().all(|writer| run.is_done(*writer)) {
             auditor = Some(run.spawn("auditor", &audit));
         }
-        let inspector = run.inspector.as_ref().expect("a cluster has one");
         let is_audited = auditor.is_some_and(|auditor| run.is_done(auditor));
+        let is_whole =
+            is_audited && (run.inspector.as_ref()).is_some_and(|inspector| inspector.is_whole(&run.hosts));
+        let is_healed = is_whole && damage::has_healed(run);
+        let inspector = run.inspector.as_ref().expect("a cluster has one");
         let mut world = run.shared.borrow();
-        if is_audited && inspector.is_whole(&run.hosts) {
+        if is_healed {
             return inspector
                 .compare(&run.hosts)
                 .unwrap_or_else(|broken| world.checker.fail(broken));
@@ -150,6 +154,7 @@ pub(crate) fn find_all(run: &mut Run, writers: &[ActorId], audit: impl Fn(Client
                 .unwrap_or_else(|| match (auditor, is_audited) {
                     (None, _) => "a writer does not finish".to_owned(),
                     (_, false) => "not everything was found".to_owned(),
+                    (_, true) if is_whole => "a flipped bit is not repaired".to_owned(),
                     (_, true) => "a node does not serve".to_owned(),
                 });
             world

@@ -3,6 +3,7 @@
 //! A cluster that syncs before it acknowledges has to survive all of them at once. Without syncs it has to
 //! survive the loss of records on one broker at a time, by a power cut or with its disk (KIP-966).
 
+use crate::damage;
 use crate::event::Event;
 use crate::host::End;
 use crate::ids::HostId;
@@ -25,10 +26,13 @@ pub(crate) fn strike(run: &mut Run) {
     let is_whole = run
         .inspector
         .as_ref()
-        .is_some_and(|inspector| inspector.is_whole(&run.hosts));
+        .is_some_and(|inspector| inspector.is_whole(&run.hosts))
+        && damage::has_healed(run);
     run.is_wounded &= !is_whole;
     match choice {
+        _ if run.flips.needs_calm => {}
         0..15 if is_whole => lose_records(run, host),
+        15..23 | 86..92 if is_whole => damage::strike(run, host),
         // With a second crash, the controller could not know which of the two brokers has all records.
         0..52 if run.is_wounded => {}
         0..40 => end_process(run, host),

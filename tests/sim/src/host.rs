@@ -208,8 +208,7 @@ impl Host {
         self.fs = MemoryFs::new();
     }
 
-    /// The disk, for an operator's commands while the broker is down.
-    #[cfg(test)]
+    /// The disk, for damage, and for an operator's commands while the broker is down.
     pub fn disk(&mut self) -> &mut MemoryFs {
         &mut self.fs
     }

@@ -15,6 +15,7 @@ mod bug_tests;
 pub mod checker;
 pub mod clients;
 pub mod cluster;
+mod damage;
 pub mod event;
 mod faults;
 pub mod groups;

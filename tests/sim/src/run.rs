@@ -8,6 +8,7 @@ use klamm_storage::bug::{self, Bug};
 
 use crate::checker::Counts;
 use crate::clients::{Client, admin, auditor, consumer, janitor, ledger, member, producer};
+use crate::damage::Flips;
 use crate::event::Event;
 use crate::faults;
 use crate::host::{End, Host};
@@ -65,6 +66,8 @@ pub(crate) struct Run {
     pub(crate) inspector: Option<Inspector>,
     /// Whether a broker has lost acknowledged records, and may not have copied them again yet.
     pub(crate) is_wounded: bool,
+    /// The flipped bits of a cluster.
+    pub(crate) flips: Flips,
     /// Whether the clocks of a cluster stay right.
     pub(crate) keeps_time: bool,
 }
@@ -141,6 +144,7 @@ impl Run {
             is_durable: false,
             inspector: None,
             is_wounded: false,
+            flips: Flips::default(),
             keeps_time: false,
         }
     }

@@ -117,6 +117,8 @@ pub fn member(host: HostId, layout: &Layout, syncs: bool) -> BrokerConfig {
         ("klamm.cluster.safe.defaults", "true".to_owned()),
         ("transaction.state.log.replication.factor", "3".to_owned()),
         ("transaction.state.log.min.isr", "2".to_owned()),
+        ("klamm.scrub.rate", "100000000".to_owned()),
+        ("klamm.scrub.interval.ms", "4000".to_owned()),
         ("log.cleaner.backoff.ms", "1000".to_owned()),
         ("leader.imbalance.check.interval.seconds", "7".to_owned()),
         ("controller.quorum.voters", voters.collect::<Vec<_>>().join(",")),

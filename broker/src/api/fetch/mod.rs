@@ -6,6 +6,7 @@
 //! response. For clients older than record batches, `convert` has a job read and convert the records. Between steps,
 //! the request is a [`Fetch`].
 
+mod repair;
 pub(crate) mod session;
 mod source;
 mod throttle;
@@ -34,6 +35,7 @@ use crate::job::{Job, ReadFailure};
 use crate::replica::{OPEN_TIMEOUT_MS, Partition, Position, Replicas};
 use crate::router::CONVERTED_BELOW;
 use crate::waiting::{Reader, Watched};
+use repair::{Asked, Lending};
 use session::{FetchContext, FetchSessions, Known, PartitionSummary, SessionRequest, TopicRef, Wanted};
 use source::Near;
 
@@ -68,6 +70,8 @@ pub(crate) enum Fetch {
     FindingAborted(Call, Vec<Outcome>, Vec<usize>),
     /// A job reads records and converts them to message sets.
     Converting(Call, Vec<Outcome>),
+    /// A job reads records for the repair of another replica.
+    Lending(Lending),
 }
 
 /// The request.
@@ -129,6 +133,11 @@ pub(crate) struct Handler<'a> {
 impl Handler<'_> {
     /// Handles a request.
     pub fn begin(mut self, request: &FetchRequest) -> Next<Fetch> {
+        if let Some(asked) = Asked::of(self.cx, self.caller, request) {
+            return asked
+                .begin(self.cx, self.replicas, self.caller)
+                .map(Fetch::Lending);
+        }
         let follower = follower(self.cx, request);
         let named = request.topics.iter().map(|topic| topic.partitions.len().max(1));
         let forgotten = request
@@ -263,7 +272,9 @@ impl Handler<'_> {
                 self.add_changed(&mut call);
                 self.read(call)
             }
-            Fetch::Reading(..) | Fetch::FindingAborted(..) | Fetch::Converting(..) => Next::Wait(fetch),
+            Fetch::Reading(..) | Fetch::FindingAborted(..) | Fetch::Converting(..) | Fetch::Lending(_) => {
+                Next::Wait(fetch)
+            }
         }
     }
 

@@ -7,6 +7,12 @@ pub(super) const SETTINGS: &[Setting] = &[
         "Bytes of its disk that each log directory keeps in reserve. When the disk is full, producers are refused, and \
          the reserve keeps metadata, deletions and the offsets of groups going until there is room again.",
     ),
+    long("klamm.scrub.rate", "8388608").at_least(0).doc(
+        "Bytes a second at which a broker reads its logs from the disks to find damage. 0 switches this scrubber off.",
+    ),
+    long("klamm.scrub.interval.ms", "86400000").at_least(1).doc(
+        "Time from the beginning of one pass of the scrubber over all logs to that of the next, unless a pass takes longer.",
+    ),
     boolean("klamm.validate.compressed", "true").doc(
         "Whether every record of a compressed batch is looked at before it is stored, as Kafka does. Where all producers \
          can be trusted, false saves the inflating: a batch is then checked from its head alone, and one that no consumer \

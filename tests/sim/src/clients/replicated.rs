@@ -304,7 +304,10 @@ async fn poll(client: &mut Client, partition: i32, reader: &mut Reader) -> Optio
     // Now and then it asks the leader again.
     let stays = nearer.filter(|_| !client.random(|random| random.chance(10)));
     reader.nearer[at] = sent_to.or(stays);
-    for batch in Batches::new(answer.records.clone().unwrap_or_default().to_bytes()).map_while(Result::ok) {
+    for batch in Batches::new(answer.records.clone().unwrap_or_default().to_bytes()) {
+        let damaged =
+            |error| client.expect(Err(format!("{partition}/{position} is served damaged: {error}")));
+        let batch = batch.map_err(damaged).ok()?;
         let header = *batch.header();
         if header.last_offset() >= answer.high_watermark {
             client.expect(Err(format!(

@@ -1,0 +1,124 @@
+//! The Fetch of a replica that repairs its log (`replica/repair`): one partition, from any other replica, without waiting.
+//!
+//! Unlike a follower's fetch, it does not say how far the sender has got, and a replica that is itself damaged answers
+//! with what is sound. An offset of -1 asks for no records. Only a leader whose log is open names itself in the answer,
+//! with the end of its log in place of the high watermark.
+
+use klamm_protocol::ids::{BrokerId, TopicId};
+use klamm_protocol::messages::fetch::{
+    FetchRequest, FetchResponse, FetchableTopicResponse, LeaderIdAndEpoch, PartitionData,
+};
+use klamm_protocol::{ErrorCode, Records};
+use klamm_storage::{LogKey, Read};
+
+use super::Fetch;
+use crate::api::next::Next;
+use crate::connection::Caller;
+use crate::context::Context;
+use crate::gate::Visitor;
+use crate::job::damage::{LENT_BYTES, Work};
+use crate::replica::{HostedPartition, OfflineReason, REPAIR_EPOCH, Replicas};
+
+/// What a repair asks for.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Asked {
+    sender: BrokerId,
+    key: LogKey,
+    offset: i64,
+}
+
+/// A job reads the records for this answer.
+#[derive(Debug)]
+pub(crate) struct Lending(LogKey, PartitionData);
+
+impl Asked {
+    /// `None` for any other Fetch, and if the sender is not a registered replica with the rights of a broker.
+    pub fn of(cx: &Context, caller: &Caller, request: &FetchRequest) -> Option<Asked> {
+        let [topic] = &request.topics[..] else { return None };
+        let wanted = topic.partitions.first();
+        let wanted = wanted.filter(|wanted| wanted.current_leader_epoch == REPAIR_EPOCH)?;
+        let (topic_id, partition) = (TopicId(topic.topic_id), wanted.partition);
+        let sender = cx.image.broker(BrokerId(request.replica_state.replica_id))?;
+        let is_replica = sender.epoch == request.replica_state.replica_epoch
+            && sender.id != cx.broker()
+            && cx
+                .partition_state(topic_id, partition)?
+                .replicas
+                .contains(&sender.id);
+        let is_allowed = || Visitor::new(cx, caller).is_none_or(|visitor| visitor.may_read(None, true));
+        (is_replica && is_allowed()).then_some(Asked {
+            sender: sender.id,
+            key: LogKey { topic_id, partition },
+            offset: wanted.fetch_offset,
+        })
+    }
+
+    /// Handles the request.
+    pub fn begin(self, cx: &mut Context, replicas: &mut Replicas, caller: &Caller) -> Next<Lending> {
+        let Asked { sender, key, offset } = self;
+        replicas.on_damaged_follower(cx, key, sender);
+        let mut data = PartitionData::default();
+        let (lane, work) = match replicas.get(&key) {
+            Some(HostedPartition::Online(partition)) => {
+                let (start, end) = (partition.log.log_start_offset(), partition.written());
+                (data.log_start_offset, data.high_watermark) = (start, end);
+                if partition.leads() {
+                    data.current_leader = LeaderIdAndEpoch {
+                        leader_id: cx.config.node_id,
+                        leader_epoch: partition.leader_epoch,
+                    };
+                }
+                let from = if offset < 0 {
+                    end
+                } else {
+                    offset.max(start).min(end)
+                };
+                match partition.read(from, end, LENT_BYTES, true) {
+                    Ok(Read::Job(job)) => (partition.lane, Work::Lend(caller.id, job)),
+                    Ok(Read::Ready(read)) => {
+                        return Next::answer(Lending(key, data).read(Some(read.records)));
+                    }
+                    Err(_) => return Next::answer(Lending(key, data).read(None)),
+                }
+            }
+            Some(HostedPartition::Failed(lane, OfflineReason::Damage))
+                if let Some(directory) = replicas.directory_in_repair(key).filter(|_| offset >= 0) =>
+            {
+                (*lane, Work::LendSound(caller.id, directory, offset))
+            }
+            _ => return Next::answer(Lending(key, data).read(None)),
+        };
+        cx.job(work.on(lane, key));
+        Next::Wait(Lending(key, data))
+    }
+}
+
+impl Fetch {
+    /// A job has read the records for a repair, or could not.
+    pub fn lent(self, records: Option<Records>) -> Next<Fetch> {
+        match self {
+            Fetch::Lending(lending) => Next::answer(lending.read(records)),
+            other => Next::Wait(other),
+        }
+    }
+}
+
+impl Lending {
+    /// The answer with these records; without any, it says that the log cannot be read now.
+    fn read(self, records: Option<Records>) -> FetchResponse {
+        let Lending(key, mut data) = self;
+        data.partition_index = key.partition;
+        if records.is_none() {
+            data.error_code = ErrorCode::KAFKA_STORAGE_ERROR;
+        }
+        data.records = Some(records.unwrap_or_default());
+        FetchResponse {
+            responses: vec![FetchableTopicResponse {
+                topic_id: key.topic_id.0,
+                partitions: vec![data],
+                ..FetchableTopicResponse::default()
+            }],
+            ..FetchResponse::default()
+        }
+    }
+}

@@ -1,0 +1,114 @@
+//! The disk work of finding and repairing damage: scrubbing, mending a log that is not open, and reading batches for
+//! another replica's repair.
+
+use std::io;
+use std::path::PathBuf;
+
+use klamm_protocol::Records;
+use klamm_protocol::record::Batch;
+use klamm_storage::repair::{DamagedLog, LogCopy, Need, read_sound};
+use klamm_storage::sys::Fs;
+use klamm_storage::{LogKey, ReadJob, ScrubCursor, ScrubJob};
+
+use crate::job::{Job, ReadFailure, ReadFault};
+use crate::{LaneId, RequestId};
+
+/// Most bytes that a replica gives to another in one answer, unless the first batch is larger.
+pub(crate) const LENT_BYTES: usize = 1 << 20;
+
+/// See [`Job::Damage`].
+pub struct DamageJob {
+    pub(crate) lane: LaneId,
+    key: LogKey,
+    work: Work,
+}
+
+/// What a [`DamageJob`] does.
+pub(crate) enum Work {
+    Scrub(ScrubJob),
+    Mend(Mending),
+    /// Read an open log for this request.
+    Lend(RequestId, ReadJob),
+    /// Read a damaged log for this request: its directory, and the first offset.
+    LendSound(RequestId, PathBuf, i64),
+}
+
+/// A step of a repair.
+pub(crate) enum Mending {
+    Inspect(DamagedLog),
+    Patch(DamagedLog, Vec<Batch>),
+    /// With `true`, these are the last batches.
+    Copy(LogCopy, Vec<Batch>, bool),
+}
+
+/// The result of a [`Mending`].
+pub(crate) enum Mended {
+    Inspected(DamagedLog, Need),
+    /// Whether the batches were of use.
+    Patched(DamagedLog, bool),
+    /// Whether the copy is complete.
+    Copied(LogCopy, bool),
+}
+
+/// See [`JobDone::Damage`](crate::JobDone::Damage).
+pub struct DamageDone {
+    pub(crate) key: LogKey,
+    pub(crate) result: Done,
+    pub(crate) faults: Vec<(LogKey, ReadFault)>,
+}
+
+/// The result of a [`Work`].
+pub(crate) enum Done {
+    Scrubbed(Result<(ScrubCursor, u64), ReadFailure>),
+    Mended(io::Result<Mended>),
+    Lent(RequestId, Option<Records>),
+}
+
+impl Work {
+    /// The job that does this for a log in the directory of `lane`.
+    pub fn on(self, lane: LaneId, key: LogKey) -> Job {
+        Job::Damage(Box::new(DamageJob {
+            lane,
+            key,
+            work: self,
+        }))
+    }
+}
+
+impl DamageJob {
+    pub(super) fn run(self, fs: &dyn Fs) -> DamageDone {
+        let (key, mut faults) = (self.key, Vec::new());
+        let failed = |error| ReadFailure::of(&error, key, &mut faults);
+        let result = match self.work {
+            Work::Scrub(job) => Done::Scrubbed(job.run().map_err(failed)),
+            Work::Mend(mending) => Done::Mended(mending.run(fs)),
+            Work::Lend(id, job) => Done::Lent(id, job.run().map_err(failed).ok().map(|read| read.records)),
+            Work::LendSound(id, directory, from) => {
+                let batches = read_sound(fs, &directory, from, LENT_BYTES).ok();
+                Done::Lent(
+                    id,
+                    batches.map(|batches| Records::from(bytes::Bytes::from(batches.concat()))),
+                )
+            }
+        };
+        DamageDone { key, result, faults }
+    }
+}
+
+impl Mending {
+    fn run(self, fs: &dyn Fs) -> io::Result<Mended> {
+        match self {
+            Mending::Inspect(mut log) => log.inspect(fs).map(|need| Mended::Inspected(log, need)),
+            Mending::Patch(mut log, batches) => log
+                .patch(fs, &batches)
+                .map(|is_used| Mended::Patched(log, is_used)),
+            Mending::Copy(mut copy, batches, is_last) => {
+                copy.write(fs, &batches)?;
+                if is_last {
+                    copy.commit(fs)?;
+                }
+                Ok(Mended::Copied(copy, is_last))
+            }
+        }
+    }
+}

@@ -1,0 +1,606 @@
+//! Repairs a damaged log from the other replicas. The partition is out of service on this broker meanwhile: a leader
+//! resigns, and a follower's first request makes its leader remove it from the ISR.
+//!
+//! 1. The log's lane finishes its work, and the log is closed.
+//! 2. A job finds the damaged place. The other replicas are asked for the batches there, the leader first, whether they are
+//!    in sync or damaged themselves. A job overwrites the place if it recognises the batches.
+//! 3. If the leader no longer has these batches (it has compacted them, or they were never committed), its whole log is
+//!    copied beside the damaged one, which it replaces once it is complete.
+//! 4. The log is opened again, and follows or leads as the metadata says.
+//!
+//! No step removes a record before another copy of it is on this disk, so the replica may stay eligible throughout. The
+//! broker does one step at a time, for all of its damaged logs in turn.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::PathBuf;
+
+use klamm_client::connection::ConnectionError;
+use klamm_consensus::{ConfigResource, PartitionState};
+use klamm_protocol::ErrorCode;
+use klamm_protocol::ids::BrokerId;
+use klamm_protocol::messages::fetch::{
+    FetchPartition, FetchRequest, FetchTopic, PartitionData, ReplicaState,
+};
+use klamm_protocol::record::{Batch, Batches};
+use klamm_storage::repair::{DamagedLog, LogCopy, Need};
+use klamm_storage::{Damage, LaneDone, Log, LogKey};
+
+use crate::LaneId;
+use crate::context::Context;
+use crate::job::damage::{LENT_BYTES, Mended, Mending, Work};
+use crate::job::{CheckpointEntry, LogName};
+use crate::log_dirs::LogLocation;
+use crate::metadata::brokers::peer;
+use crate::peers::{About, Channel, PeerRequest, PeerResponse};
+use crate::replica::followers::Followers;
+use crate::replica::metadata::allows_unclean;
+use crate::replica::partition::{Partition, is_replicated, name};
+use crate::replica::upkeep::Closing;
+use crate::replica::{HostedPartition, OfflineReason, Replicas};
+
+/// The leader epoch that marks a Fetch as that of a repair (`api/fetch/repair`). No leader has it, so a broker of an older
+/// release refuses the request.
+pub(crate) const REPAIR_EPOCH: i32 = i32::MAX;
+
+/// How long an answer may take.
+const ANSWER_MS: u64 = 10_000;
+/// The pause after a round in which no replica could help.
+const RETRY_MS: u64 = 500;
+/// A log that is refused again after this many rounds that mended nothing is copied as a whole.
+const IDLE_ROUNDS_MAX: u32 = 2;
+
+/// Figures about damage, since the start.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct DamageCounts {
+    /// Logs with known damage that wait for a repair or are in one.
+    pub damaged: usize,
+    /// Times that damage was found in a log.
+    pub found: u64,
+    /// Times that a log was repaired.
+    pub repaired: u64,
+    /// Bytes of batches that the scrubber has checked.
+    pub scrubbed_bytes: u64,
+}
+
+/// All repairs of this broker.
+#[derive(Default)]
+pub(super) struct Repairs {
+    all: BTreeMap<LogKey, Repair>,
+    /// The repair whose job or request is underway.
+    busy: Option<LogKey>,
+    /// When the next step is due.
+    due_ms: Option<u64>,
+    pub found: u64,
+    repaired: u64,
+}
+
+struct Repair {
+    lane: LaneId,
+    name: LogName,
+    directory: PathBuf,
+    /// What the log is opened with again.
+    points: CheckpointEntry,
+    /// The log had all records below this offset; `None` if it has not been open since the start.
+    end: Option<i64>,
+    /// The leader epoch and the followers, if this broker led the partition. A change of the ISR may still be underway.
+    led: Option<(i32, Followers)>,
+    stage: Stage,
+    /// No step begins before this time.
+    pause_ms: u64,
+    idle_rounds: u32,
+    /// A round has ended without help.
+    is_stuck: bool,
+    /// The partition has left this broker while a step was underway.
+    is_dropped: bool,
+}
+
+enum Stage {
+    /// The lane or a compaction still works on the log.
+    Draining(Box<Log>, Damage),
+    Mending(Box<DamagedLog>, Step),
+    Opening,
+}
+
+/// The next step in mending the files of a log, or the one that is underway.
+enum Step {
+    Inspect,
+    /// Ask the last of `replicas` for the batches from an offset on.
+    Ask {
+        from: i64,
+        replicas: Vec<BrokerId>,
+        /// The leader has answered. If no answer is of use, its log has to be copied.
+        has_leader: bool,
+    },
+    /// Ask the leader where its log starts and ends.
+    BeginCopy,
+    /// Copy the log of the leader in this epoch, at least up to `until`: it had all committed records below.
+    Copy {
+        copy: LogCopy,
+        leader_epoch: i32,
+        until: i64,
+    },
+}
+
+impl Repairs {
+    pub fn next_deadline_ms(&self) -> Option<u64> {
+        self.due_ms
+    }
+
+    /// For a log that is opened after a repair: the offset below which it had all records.
+    pub fn end_of(&self, key: LogKey) -> Option<i64> {
+        self.all.get(&key)?.end
+    }
+
+    /// Whether the last in-sync replica keeps its leadership during its repair. Nothing would elect it again afterwards. It
+    /// gives way once the repair is stuck, if the controller then has another replica to elect.
+    pub fn keeps_leading(&self, cx: &Context, key: LogKey) -> bool {
+        let (Some(repair), Some(state)) = (self.all.get(&key), state_of(cx, key)) else {
+            return false;
+        };
+        let topic = ConfigResource::Topic(repair.name.0.as_str().into());
+        let is_unclean = allows_unclean(cx.image.configs(&topic).map(|own| &**own));
+        let may_lead = |id: &BrokerId| is_unclean || state.elr().contains(id);
+        state.isr == [cx.broker()] && !(repair.is_stuck && others(cx, state).iter().any(may_lead))
+    }
+
+    fn schedule(&mut self) {
+        let waiting = self
+            .all
+            .values()
+            .filter(|repair| matches!(repair.stage, Stage::Mending(..)));
+        let first_ms = waiting.map(|repair| repair.pause_ms).min();
+        self.due_ms = first_ms.filter(|_| self.busy.is_none());
+    }
+}
+
+impl Repair {
+    fn new(lane: LaneId, name: LogName, directory: PathBuf, points: CheckpointEntry) -> Repair {
+        Repair {
+            lane,
+            name,
+            directory,
+            points,
+            end: None,
+            led: None,
+            stage: Stage::Opening,
+            pause_ms: 0,
+            idle_rounds: 0,
+            is_stuck: false,
+            is_dropped: false,
+        }
+    }
+}
+
+fn state_of(cx: &Context, key: LogKey) -> Option<&PartitionState> {
+    cx.partition_state(key.topic_id, key.partition)
+}
+
+/// The other replicas whose brokers are not fenced, the leader last.
+fn others(cx: &Context, state: &PartitionState) -> Vec<BrokerId> {
+    let is_there =
+        |id: &BrokerId| *id != cx.broker() && cx.image.broker(*id).is_some_and(|broker| !broker.fenced);
+    let mut others: Vec<BrokerId> = state.replicas.iter().copied().filter(is_there).collect();
+    others.sort_by_key(|id| *id == state.leader);
+    others
+}
+
+impl Replicas {
+    /// The figures for metrics and health.
+    pub fn damage_counts(&self) -> DamageCounts {
+        DamageCounts {
+            damaged: self.repairs.all.len() + self.scrubber.noticed(),
+            found: self.repairs.found,
+            repaired: self.repairs.repaired,
+            scrubbed_bytes: self.scrubber.bytes,
+        }
+    }
+
+    /// The directory of a log that is being repaired.
+    pub fn directory_in_repair(&self, key: LogKey) -> Option<PathBuf> {
+        Some(self.repairs.all.get(&key)?.directory.clone())
+    }
+
+    /// A follower has begun to repair its log, and copies nothing until that is done.
+    pub fn on_damaged_follower(&mut self, cx: &mut Context, key: LogKey, id: BrokerId) {
+        if let Ok(partition) = self.leader_mut(&key) {
+            partition.followers.damaged(id);
+            self.review(cx, key);
+        }
+    }
+
+    // ---- beginning and end
+
+    /// Takes a damaged log out of service, and begins its repair if it has other replicas.
+    pub(super) fn on_open_log_damaged(&mut self, cx: &mut Context, key: LogKey, damage: Damage) {
+        let Some(HostedPartition::Online(partition)) = self.partitions.get(&key) else {
+            return;
+        };
+        let (lane, log_name, points) = (partition.lane, partition.log_name(key), partition.points());
+        let (label, is_replicated) = (name(&partition.topic, key), partition.is_replicated());
+        self.dirs.closed(lane, log_name.clone(), points);
+        self.repairs.found += u64::from(!self.scrubber.forget(key));
+        let Some(directory) = self.log_path(lane, &log_name).filter(|_| is_replicated) else {
+            return self.on_damaged(cx, key, lane, &label, &damage.to_string());
+        };
+        tracing::warn!(partition = %label, error = %damage, "the log is damaged, and is repaired from another replica");
+        if let Some(HostedPartition::Online(partition)) = self.partitions.remove(&key) {
+            let led = partition.leads().then_some(partition.leader_epoch);
+            let Partition { log, followers, .. } = *partition;
+            let repair = Repair {
+                led: led.map(|epoch| (epoch, followers)),
+                stage: Stage::Draining(Box::new(log), damage),
+                ..Repair::new(lane, log_name, directory, points)
+            };
+            self.repairs.all.insert(key, repair);
+        }
+        self.take_out_of_service(cx, key, lane, OfflineReason::Damage);
+        self.drain(cx, key, |_, _| {});
+    }
+
+    /// Recovery has refused a log. Returns whether a repair begins, or goes on.
+    pub(super) fn repair_unopened(
+        &mut self,
+        cx: &mut Context,
+        key: LogKey,
+        lane: LaneId,
+        damage: &Damage,
+    ) -> bool {
+        let Some(topic) = cx.image.topic(key.topic_id).cloned() else {
+            return false;
+        };
+        let is_compacted = self.topic_config(cx, &topic).cleanup_compact;
+        let log_name = (topic.name.to_string(), key.partition);
+        let before = self.repairs.all.remove(&key);
+        self.repairs.found += u64::from(before.is_none());
+        let directory = self.log_path(lane, &log_name);
+        let Some(directory) = directory.filter(|_| state_of(cx, key).is_some_and(is_replicated)) else {
+            return false;
+        };
+        let partition = name(&topic.name, key);
+        tracing::warn!(%partition, error = %damage, "the log is damaged, and is repaired from another replica");
+        let points = self.dirs.points_of(lane, &log_name);
+        let mut repair = before.unwrap_or_else(|| Repair::new(lane, log_name, directory, points));
+        let end = repair.end.unwrap_or(points.recovery_point);
+        let log = DamagedLog::unopened(&repair.directory, damage, is_compacted, end);
+        repair.stage = Stage::Mending(Box::new(log), Step::Inspect);
+        self.repairs.all.insert(key, repair);
+        self.repairs.schedule();
+        self.take_out_of_service(cx, key, lane, OfflineReason::Damage);
+        true
+    }
+
+    fn log_path(&self, lane: LaneId, (topic, partition): &LogName) -> Option<PathBuf> {
+        Some(self.dirs.get(lane)?.working_dir()?.log_path(topic, *partition))
+    }
+
+    /// Handles a lane's report about a log that is being drained, and returns any other.
+    pub(super) fn on_draining_lane(&mut self, cx: &mut Context, done: LaneDone) -> Option<LaneDone> {
+        let (key, mut done) = (done.key(), Some(done));
+        self.drain(cx, key, |log, jobs| {
+            if let Some(done) = done.take() {
+                log.on_done(done, jobs);
+            }
+        });
+        done
+    }
+
+    /// Tells a log that is being drained of work that has ended, and closes it after the last.
+    pub(super) fn drain(
+        &mut self,
+        cx: &mut Context,
+        key: LogKey,
+        tell: impl FnOnce(&mut Log, &mut Vec<klamm_storage::LaneJob>),
+    ) {
+        let Some(repair) = self.repairs.all.get_mut(&key) else {
+            return;
+        };
+        let Stage::Draining(log, _) = &mut repair.stage else {
+            return;
+        };
+        tell(log, cx.lane(repair.lane));
+        if let Some(reason) = log.offline_reason().filter(|_| log.damage().is_none()) {
+            return self.dirs.fail(cx, repair.lane, reason);
+        }
+        repair.points.recovery_point = log.recovery_point();
+        repair.points.log_start_offset = log.checkpointed_start();
+        self.dirs.closed(repair.lane, repair.name.clone(), repair.points);
+        if log.is_at_rest()
+            && let Stage::Draining(log, damage) = std::mem::replace(&mut repair.stage, Stage::Opening)
+        {
+            (repair.points.log_start_offset, repair.points.compacted_to) =
+                (log.log_start_offset(), log.compacted_to());
+            let log = log.into_damaged(&damage);
+            repair.end = Some(log.end());
+            repair.stage = Stage::Mending(Box::new(log), Step::Inspect);
+            self.repairs.schedule();
+        }
+    }
+
+    fn reopen(&mut self, cx: &mut Context, key: LogKey) {
+        // The next start recovers the log.
+        let is_running = matches!(self.closing, Closing::No);
+        if let Some(repair) = self.repairs.all.get_mut(&key).filter(|_| is_running) {
+            repair.stage = Stage::Opening;
+            let (lane, points) = (repair.lane, Some(repair.points));
+            self.partitions
+                .insert(key, HostedPartition::Idle(LogLocation { lane, points }));
+            self.begin_opening(cx, &key);
+        }
+    }
+
+    /// A log was opened. If that ends a repair, a leader goes on where it was.
+    pub(super) fn end_repair(&mut self, cx: &Context, key: LogKey, partition: &mut Partition) {
+        let Some(repair) = self.repairs.all.remove(&key) else {
+            return;
+        };
+        self.repairs.repaired += 1;
+        tracing::info!(partition = %name(&partition.topic, key), "the log is repaired");
+        if let Some(((epoch, followers), state)) = repair.led.zip(state_of(cx, key))
+            && epoch == partition.leader_epoch
+        {
+            partition.followers = followers;
+            partition
+                .followers
+                .follow(state, cx.broker(), false, cx.now.elapsed_ms);
+            partition.followers.unanswered();
+        }
+    }
+
+    /// A partition leaves this broker, or its directory has failed. Returns whether the repair sees to the removal of its
+    /// files, which `is_removed` asks for.
+    pub(super) fn drop_repair(&mut self, cx: &mut Context, key: LogKey, is_removed: bool) -> bool {
+        self.scrubber.forget(key);
+        let Some(mut repair) = self.repairs.all.remove(&key) else {
+            return false;
+        };
+        self.repairs.schedule();
+        match repair.stage {
+            Stage::Draining(log, _) if is_removed => {
+                self.dirs.opened(repair.lane, &repair.name, true);
+                self.dirs.delete(cx, key, repair.lane, repair.name, *log);
+            }
+            // The step must not find the files of a later log of this name.
+            Stage::Mending(..) if is_removed && self.repairs.busy == Some(key) => {
+                self.dirs.keep_name(repair.lane, repair.name.clone());
+                self.discarded.insert(key);
+                repair.is_dropped = true;
+                self.repairs.all.insert(key, repair);
+            }
+            _ => return false,
+        }
+        true
+    }
+
+    // ---- steps
+
+    /// Begins the next step if one is due.
+    pub(super) fn repair(&mut self, cx: &mut Context) {
+        let repairs = &mut self.repairs;
+        repairs.due_ms.take_if(|_| !matches!(self.closing, Closing::No));
+        if repairs.due_ms.is_none_or(|due_ms| due_ms > cx.now.elapsed_ms) {
+            return;
+        }
+        let waiting = repairs
+            .all
+            .iter_mut()
+            .filter(|(_, repair)| matches!(repair.stage, Stage::Mending(..)));
+        let Some((&key, repair)) = waiting.min_by_key(|(_, repair)| repair.pause_ms) else {
+            return repairs.schedule();
+        };
+        let Stage::Mending(log, step) = &repair.stage else {
+            return;
+        };
+        (repairs.busy, repairs.due_ms) = (Some(key), None);
+        let leader = cx
+            .leader_of(key.topic_id, key.partition)
+            .map(|(leader, _)| leader);
+        let leader = leader.filter(|leader| *leader != cx.broker());
+        let (to, offset) = match step {
+            Step::Inspect => {
+                return cx.job(Work::Mend(Mending::Inspect((**log).clone())).on(repair.lane, key));
+            }
+            Step::Ask { from, replicas, .. } => (replicas.last().copied(), *from),
+            Step::BeginCopy => (leader, -1),
+            Step::Copy { copy, .. } => (leader, copy.end()),
+        };
+        match to.and_then(|to| peer(cx, to)) {
+            Some(peer) => {
+                let request = PeerRequest::Fetch(request(cx, key, offset));
+                cx.send((peer, Channel::Repair), ANSWER_MS, request, About::Repair);
+            }
+            None => self.on_lent(cx, None),
+        }
+    }
+
+    /// Another replica has answered, or could not be reached.
+    pub fn on_repair_reply(&mut self, cx: &mut Context, answer: Result<PeerResponse, ConnectionError>) {
+        let data = match answer {
+            Ok(PeerResponse::Fetch(response)) => response
+                .responses
+                .into_iter()
+                .flat_map(|topic| topic.partitions)
+                .next(),
+            _ => None,
+        };
+        let lent = data
+            .filter(|data| data.error_code == ErrorCode::NONE)
+            .and_then(|mut data| {
+                let batches = Batches::new(data.records.take().unwrap_or_default().to_bytes());
+                Some((data, batches.collect::<Result<_, _>>().ok()?))
+            });
+        self.on_lent(cx, lent);
+    }
+
+    fn on_lent(&mut self, cx: &mut Context, lent: Option<(PartitionData, Vec<Batch>)>) {
+        let Some(key) = self.repairs.busy else { return };
+        let topic = cx.image.topic(key.topic_id).cloned();
+        let config = topic.map(|topic| self.topic_config(cx, &topic));
+        let repair = self.repairs.all.get_mut(&key).filter(|repair| !repair.is_dropped);
+        let (Some(repair), Some(config), Some(state)) = (repair, config, state_of(cx, key)) else {
+            return self.end_step(cx, key, false);
+        };
+        let Stage::Mending(log, step) = &mut repair.stage else {
+            return self.end_step(cx, key, false);
+        };
+        let is_leaders = |data: &PartitionData| data.current_leader.leader_epoch == state.leader_epoch;
+        let mending = match (&mut *step, lent) {
+            (Step::Ask { has_leader, .. }, Some((data, batches))) => {
+                *has_leader |= is_leaders(&data);
+                Mending::Patch((**log).clone(), batches)
+            }
+            (Step::Ask { .. }, None) => return self.ask_next(cx, key),
+            // While this replica is in the ISR, the leader may remove tombstones that the copy has not reached yet.
+            (Step::BeginCopy, Some((data, _))) if is_leaders(&data) && !state.isr.contains(&cx.broker()) => {
+                let (bytes, start) = (u64::from(config.segment_bytes), data.log_start_offset);
+                tracing::info!(partition = %name(&repair.name.0, key), "the leader's whole log is copied");
+                *step = Step::Copy {
+                    copy: LogCopy::new(&repair.directory, key.topic_id, bytes, start),
+                    leader_epoch: state.leader_epoch,
+                    until: data.high_watermark,
+                };
+                return self.end_step(cx, key, false);
+            }
+            (
+                Step::Copy {
+                    copy,
+                    leader_epoch,
+                    until,
+                },
+                Some((data, batches)),
+            ) if data.current_leader.leader_epoch == *leader_epoch && data.log_start_offset <= copy.end() => {
+                let end = batches
+                    .last()
+                    .map_or(copy.end(), |last| last.header().last_offset() + 1);
+                repair.points.log_start_offset = repair.points.log_start_offset.max(data.log_start_offset);
+                // Compaction may have left no batch at the end.
+                let is_last = end >= *until || batches.is_empty();
+                Mending::Copy(copy.clone(), batches, is_last)
+            }
+            _ => return self.end_step(cx, key, true),
+        };
+        cx.job(Work::Mend(mending).on(repair.lane, key));
+    }
+
+    /// The replica that was asked was of no use.
+    fn ask_next(&mut self, cx: &mut Context, key: LogKey) {
+        let mut has_failed = true;
+        if let Some(Stage::Mending(_, step)) = self.repairs.all.get_mut(&key).map(|repair| &mut repair.stage)
+            && let Step::Ask {
+                replicas, has_leader, ..
+            } = step
+        {
+            replicas.pop();
+            has_failed = replicas.is_empty() && !*has_leader;
+            if replicas.is_empty() {
+                *step = Step::BeginCopy;
+            }
+        }
+        self.end_step(cx, key, has_failed);
+    }
+
+    /// The job of a step has ended.
+    pub fn on_mended(&mut self, cx: &mut Context, key: LogKey, result: io::Result<Mended>) {
+        let Some(repair) = self.repairs.all.get_mut(&key).filter(|repair| !repair.is_dropped) else {
+            return self.end_step(cx, key, false);
+        };
+        let (log, step) = match (result, &mut repair.stage) {
+            (Ok(Mended::Inspected(log, Need::Batches(from))), _) => {
+                let replicas = state_of(cx, key)
+                    .map(|state| others(cx, state))
+                    .unwrap_or_default();
+                let has_leader = false;
+                (
+                    log,
+                    Step::Ask {
+                        from,
+                        replicas,
+                        has_leader,
+                    },
+                )
+            }
+            (Ok(Mended::Inspected(log, Need::Nothing)), _)
+                if log.is_patched() || repair.idle_rounds < IDLE_ROUNDS_MAX =>
+            {
+                repair.idle_rounds = if log.is_patched() {
+                    0
+                } else {
+                    repair.idle_rounds + 1
+                };
+                self.reopen(cx, key);
+                return self.end_step(cx, key, false);
+            }
+            (Ok(Mended::Inspected(log, _)), _) => (log, Step::BeginCopy),
+            (Ok(Mended::Patched(log, true)), _) => (log, Step::Inspect),
+            (Ok(Mended::Patched(_, false)), _) => return self.ask_next(cx, key),
+            (Ok(Mended::Copied(written, false)), Stage::Mending(_, Step::Copy { copy, .. })) => {
+                *copy = written;
+                return self.end_step(cx, key, false);
+            }
+            (Ok(Mended::Copied(copy, _)), _) => {
+                (repair.points.recovery_point, repair.points.compacted_to) = (0, 0);
+                repair.end = Some(copy.end());
+                self.reopen(cx, key);
+                return self.end_step(cx, key, false);
+            }
+            (Err(error), _) => {
+                self.dirs.on_error(cx, repair.lane, &error);
+                return self.end_step(cx, key, true);
+            }
+        };
+        repair.stage = Stage::Mending(Box::new(log), step);
+        self.end_step(cx, key, false);
+    }
+
+    /// After a step that `has_failed`, the repair pauses and begins a new round.
+    fn end_step(&mut self, cx: &mut Context, key: LogKey, has_failed: bool) {
+        self.repairs.busy = None;
+        if let Some(repair) = self.repairs.all.get_mut(&key) {
+            repair.pause_ms = cx.now.elapsed_ms + if has_failed { RETRY_MS } else { 0 };
+            if repair.is_dropped {
+                self.discarded.remove(&key);
+                self.dirs
+                    .delete_unopened(cx, key, repair.lane, repair.name.clone());
+                self.repairs.all.remove(&key);
+            } else if has_failed && let Stage::Mending(_, step) = &mut repair.stage {
+                *step = Step::Inspect;
+                let is_alone = state_of(cx, key).is_some_and(|state| state.isr == [cx.broker()]);
+                if is_alone && !std::mem::replace(&mut repair.is_stuck, true) {
+                    tracing::error!(
+                        partition = %name(&repair.name.0, key),
+                        "no replica that runs has the damaged records: start the others. If none has them, restore the log's \
+                         directory from a copy, or set unclean.leader.election.enable=true on the topic and lose what they lack"
+                    );
+                }
+                self.isrs.resign(key);
+            }
+        }
+        self.repairs.schedule();
+    }
+}
+
+fn request(cx: &Context, key: LogKey, offset: i64) -> FetchRequest {
+    let max_bytes = i32::try_from(LENT_BYTES).unwrap_or(i32::MAX);
+    let partition = FetchPartition {
+        partition: key.partition,
+        current_leader_epoch: REPAIR_EPOCH,
+        fetch_offset: offset,
+        partition_max_bytes: max_bytes,
+        ..FetchPartition::default()
+    };
+    FetchRequest {
+        replica_state: ReplicaState {
+            replica_id: cx.config.node_id,
+            replica_epoch: cx.broker_epoch,
+        },
+        max_wait_ms: 0,
+        max_bytes,
+        session_epoch: -1,
+        topics: vec![FetchTopic {
+            topic_id: key.topic_id.0,
+            partitions: vec![partition],
+            ..FetchTopic::default()
+        }],
+        ..FetchRequest::default()
+    }
+}
