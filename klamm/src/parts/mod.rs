@@ -6,6 +6,7 @@
 //! a Cargo feature with its name.
 
 mod alone;
+mod door;
 mod inside;
 #[cfg(feature = "registry")]
 mod schemas;
@@ -17,7 +18,7 @@ use std::sync::Arc;
 use klamm_broker::config::{BrokerConfig, SecurityProtocol};
 use klamm_broker::server::{Pipe, Server};
 use klamm_client::Options;
-use klamm_http::{Brokers, HttpServer, Limits, Part, Settings, Tls, Users, parse_listeners};
+use klamm_http::{Brokers, Limits, Part, Settings, Tls, Users, parse_listeners};
 use klamm_protocol::Str;
 
 #[cfg(any(feature = "registry", feature = "connect"))]
@@ -26,6 +27,7 @@ pub use alone::Alone;
 pub use alone::WithState;
 pub use alone::run as run_alone;
 
+use self::door::{Door, Wanted};
 use crate::admin;
 
 /// The users of the broker in this process, if they count.
@@ -83,6 +85,8 @@ pub struct Planned {
     connections: usize,
     state_dir: PathBuf,
     is_broker: bool,
+    /// See [`door::cluster_name`].
+    cluster: Option<String>,
     /// `klamm.console.open`.
     is_console_open: bool,
 }
@@ -133,6 +137,7 @@ pub fn plan(config: &BrokerConfig, in_container: bool) -> Result<Planned, String
         connections: Limits::default().connections,
         state_dir: config.log_dirs[0].join(klamm_handover::SQL_STATE_DIR),
         is_broker: config.cluster.is_broker,
+        cluster: door::cluster_name(&config.cluster),
         is_console_open: set("klamm.console.open")
             .is_some_and(|value| value.trim().eq_ignore_ascii_case("true")),
     })
@@ -152,7 +157,7 @@ fn asks_for_logins(config: &BrokerConfig) -> bool {
 }
 
 /// The HTTP servers of a running broker: its admin port, and the parts.
-pub struct Parts(Vec<HttpServer>);
+pub struct Parts(Vec<Door>);
 
 impl Planned {
     /// Limits the connections of all parts by the available descriptors: `share` gets the wanted number, and returns
@@ -206,7 +211,7 @@ impl Planned {
             };
             (settings, part, offered.listeners)
         };
-        let parts: Vec<(Settings, Part, &str)> = self.parts.into_iter().map(start).collect();
+        let parts: Vec<(Settings, Part, &'static str)> = self.parts.into_iter().map(start).collect();
         #[cfg(all(feature = "sql", feature = "connect"))]
         let parts = with_connect_for_sql(parts);
         let work = parts.iter().map(|(_, part, _)| Arc::clone(&part.work)).collect();
@@ -232,14 +237,20 @@ impl Planned {
             );
             Part { router, ..admin }
         };
-        let mut doors =
-            Vec::from_iter(open(brokers.clone(), self.admin, admin, connections, admin::LISTENERS).await);
-        for (settings, part, listeners) in parts {
+        let admin = (self.admin, admin, admin::LISTENERS);
+        let admin = Some(admin).filter(|(settings, ..)| !settings.listeners.is_empty());
+        let mut doors = Vec::new();
+        for (settings, mut part, setting) in admin.into_iter().chain(parts) {
+            part.limits.connections = part.limits.connections.min(connections);
             // A port that is open to all ignores credentials: they could only take rights away.
-            let brokers = brokers
-                .clone()
-                .filter(|_| settings.local_only || settings.users.is_some());
-            doors.extend(open(brokers, settings, part, connections, listeners).await);
+            let has_users = setting == admin::LISTENERS || settings.local_only || settings.users.is_some();
+            let wanted = Wanted {
+                brokers: brokers.clone().filter(|_| has_users),
+                settings,
+                part,
+                setting,
+            };
+            doors.push(Door::open(wanted, self.cluster.as_deref()).await);
         }
         Parts(doors)
     }
@@ -290,32 +301,11 @@ pub fn way(pipe: &Pipe, client_id: &'static str) -> Options {
     }
 }
 
-/// Opens the listeners of a part, if it has any.
-async fn open(
-    brokers: Known,
-    settings: Settings,
-    mut part: Part,
-    connections: usize,
-    setting: &str,
-) -> Option<HttpServer> {
-    if settings.listeners.is_empty() {
-        return None;
-    }
-    part.limits.connections = part.limits.connections.min(connections);
-    let name = part.name;
-    let http_server = HttpServer::open_for(brokers, settings, part).await;
-    http_server
-        .inspect_err(|error| {
-            tracing::warn!("{name}: not served, as {error}; {setting} chooses where it listens");
-        })
-        .ok()
-}
-
 impl Parts {
     /// Ends the parts cleanly. Call it before the broker stops.
     pub async fn stop(self) {
-        for http_server in self.0 {
-            http_server.stop().await;
+        for door in self.0 {
+            door.stop().await;
         }
     }
 }

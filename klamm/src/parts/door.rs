@@ -1,0 +1,137 @@
+//! [`Door`]: the HTTP ports of one part, which pass between the nodes of a cluster on one machine.
+//!
+//! Nodes with the same voters and the same listeners compete for a *claim*: an abstract Unix socket with a name made of
+//! both. Like a port, it belongs to a network namespace, and ends with its process. The node with the claim opens the
+//! ports. The others connect to the claim, and wake when it closes. So no node waits for the port of another cluster or
+//! program.
+
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use klamm_broker::config::ClusterConfig;
+use klamm_client::producer::murmur2;
+use klamm_http::{HttpServer, OpenError, Part, Settings};
+use tokio::io::AsyncReadExt;
+use tokio::net::{UnixListener, UnixStream};
+use tokio::task::JoinHandle;
+use tokio::time::sleep;
+
+use super::Known;
+
+/// The pause before a claim or a port is tried again.
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// How often the ports are tried after a claim has closed. A process that ends may close them a little later.
+const TRIES: usize = 30;
+
+/// What all nodes of a cluster have in common before they know its id; `None` for a node that shares no ports.
+pub fn cluster_name(cluster: &ClusterConfig) -> Option<String> {
+    let voters = cluster.voters.iter();
+    let mut voters = Vec::from_iter(voters.map(|voter| format!("{}:{}", voter.host, voter.port)));
+    voters.sort_unstable();
+    (cluster.is_broker && !voters.is_empty()).then(|| voters.join(","))
+}
+
+/// A part and where it wants to listen.
+pub struct Wanted {
+    pub brokers: Known,
+    pub settings: Settings,
+    pub part: Part,
+    /// The name of the setting with the listeners.
+    pub setting: &'static str,
+}
+
+/// A part that is served, waits for its ports, or has none. Its queries and connectors run in all three cases.
+pub struct Door {
+    served: JoinHandle<Option<Served>>,
+    close: Box<dyn FnOnce() + Send>,
+    stop: Pin<Box<dyn Future<Output = ()> + Send>>,
+}
+
+/// The server, and its claim if it needs one.
+type Served = (HttpServer, Option<UnixListener>);
+
+impl Door {
+    /// Opens the ports now, or once the node of `cluster` that has them has ended. A failure is logged.
+    pub async fn open(mut wanted: Wanted, cluster: Option<&str>) -> Door {
+        let close = std::mem::replace(&mut wanted.part.close, Box::new(|| ()));
+        let stop = std::mem::replace(&mut wanted.part.stop, Box::pin(std::future::ready(())));
+        let listeners = &wanted.settings.listeners;
+        let shown = Vec::from_iter(listeners.iter().map(ToString::to_string)).join(",");
+        let cluster = cluster.filter(|_| listeners.iter().any(|listener| listener.port != 0));
+        let name = cluster.map(|cluster| {
+            let [cluster, listeners] = [cluster, &shown].map(|text| murmur2(text.as_bytes()));
+            format!("\0klamm-{cluster:08x}-{listeners:08x}")
+        });
+        let served = match name.map(|name| (UnixListener::bind(&name), name)) {
+            Some((Err(error), name)) if error.kind() == io::ErrorKind::AddrInUse => {
+                tracing::info!(
+                    "{}: another node of this cluster serves {shown}; this one takes over when that ends",
+                    wanted.part.name
+                );
+                tokio::spawn(async move {
+                    let claim = wait_for(&name).await;
+                    Some((wanted.serve(TRIES).await?, Some(claim)))
+                })
+            }
+            // Where Unix sockets are forbidden, the first node keeps the ports to itself.
+            claim => {
+                let claim = claim.and_then(|(claim, _)| claim.ok());
+                let served = wanted.serve(1).await.map(|server| (server, claim));
+                tokio::spawn(std::future::ready(served))
+            }
+        };
+        Door { served, close, stop }
+    }
+
+    /// Passes the ports on, and ends the part cleanly.
+    pub async fn stop(self) {
+        self.served.abort();
+        let served = self.served.await.ok().flatten();
+        (self.close)();
+        if let Some((server, claim)) = served {
+            drop(claim);
+            server.stop().await;
+        }
+        self.stop.await;
+    }
+}
+
+/// Returns once this node has the claim.
+async fn wait_for(name: &str) -> UnixListener {
+    loop {
+        // Nobody accepts the connection: it breaks when the claim closes.
+        if let Ok(mut holder) = UnixStream::connect(name).await {
+            let _ = holder.read_u8().await;
+        }
+        sleep(PAUSE).await;
+        if let Ok(claim) = UnixListener::bind(name) {
+            return claim;
+        }
+    }
+}
+
+impl Wanted {
+    async fn serve(self, mut tries: usize) -> Option<HttpServer> {
+        loop {
+            let part = Part {
+                limits: self.part.limits.clone(),
+                probes: self.part.probes,
+                work: Arc::clone(&self.part.work),
+                ..Part::new(self.part.name, self.part.router.clone(), self.part.refuse)
+            };
+            tries -= 1;
+            match HttpServer::open_for(self.brokers.clone(), self.settings.clone(), part).await {
+                Ok(server) => return Some(server),
+                Err(OpenError::InUse { .. }) if tries > 0 => sleep(PAUSE).await,
+                Err(error) => {
+                    let (name, setting) = (self.part.name, self.setting);
+                    tracing::warn!("{name}: not served, as {error}; {setting} chooses where it listens");
+                    return None;
+                }
+            }
+        }
+    }
+}
