@@ -22,6 +22,7 @@ pub struct Users {
     rights: Rights,
     pipe: Pipe,
     checks: Arc<Semaphore>,
+    is_alone: bool,
 }
 
 impl Users {
@@ -31,6 +32,7 @@ impl Users {
             rights: server.rights(),
             pipe: server.pipe(),
             checks: Arc::new(Semaphore::new(CHECKS_MAX)),
+            is_alone: server.observer().standing().0.cluster.voters.is_empty(),
         }
     }
 
@@ -81,6 +83,10 @@ impl Brokers for Users {
 
     fn is_super(&self, user: &Identity) -> bool {
         self.rights.is_super(user)
+    }
+
+    fn is_alone(&self) -> bool {
+        self.is_alone
     }
 
     fn options(&self, user: Identity, from: IpAddr, client_id: &'static str) -> Options {

@@ -1,7 +1,7 @@
 //! Kafka Connect's REST interface, and [`part`], which serves it.
 //!
 //! [`Worker`]'s operations answer the requests; this module has routes, statuses and the lazy start: a worker starts
-//! with the first request about connectors, or at once if there are connectors already.
+//! with the first request about connectors, at once if there are connectors already, or when another worker has started.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock, Weak};
@@ -13,21 +13,22 @@ use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post, put};
 use axum::{Json as Body, Router};
+use klamm_client::group::Role;
 use klamm_client::{Admin, Cluster};
 use klamm_http::{Account, Brokers, Part};
 use serde_json::{Value as Json, json};
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, OnceCell};
 
 use crate::plugins::{Plugin, Plugins};
 use crate::settings::{self, Given};
 use crate::worker::owner::{REQUEST, require_right};
 use crate::worker::state::Target;
-use crate::worker::{Failure, Options, Worker};
+use crate::worker::{Colleague, Failure, Options, Worker};
 
 /// The release of Kafka Connect with this interface.
 const VERSION: &str = "4.4.0";
 
-/// The pause between two checks for existing connectors, while no broker answers.
+/// The pause between two checks for connectors or other workers. It is shorter than the session of a worker that dies.
 const LOOK_AGAIN: Duration = Duration::from_secs(5);
 
 impl IntoResponse for Failure {
@@ -81,21 +82,45 @@ impl Rest {
         if self.worker.lock().await.is_some() {
             return Ok(true);
         }
+        self.has_topic(&Cluster::connect(self.client.clone()).await?)
+            .await
+    }
+
+    async fn has_topic(&self, cluster: &Cluster) -> Result<bool, Failure> {
         let topic = &self.options.settings.name;
-        let cluster = Cluster::connect(self.client.clone()).await?;
         let metadata = cluster.refresh(Some(std::slice::from_ref(topic)), false).await?;
         let known = metadata.topics.get(topic);
         Ok(known.is_some_and(|topic| !topic.partitions.is_empty()))
     }
 
-    /// Starts the worker if there are connectors from before.
+    /// Whether the group has workers of this kind. Joining a group of Java's workers would lock those out.
+    async fn has_colleagues(&self, cluster: &Cluster) -> Result<bool, Failure> {
+        let name = self.options.group.as_str().into();
+        let group = Admin::new(cluster.clone()).group(&name).await?;
+        Ok(group.is_some_and(|group| group.assignor == Colleague::PROTOCOL))
+    }
+
+    /// Starts the worker if there are connectors from before, or once another worker runs: this one has to take over
+    /// if that one dies.
     async fn resume(&self) {
-        loop {
-            match self.has_connectors().await {
-                Ok(false) => return,
-                Ok(true) if self.worker().await.is_ok() => return,
-                _ => tokio::time::sleep(LOOK_AGAIN).await,
+        let is_alone = self.brokers.as_ref().is_some_and(|brokers| brokers.is_alone());
+        let (connection, mut was_new) = (OnceCell::new(), false);
+        while self.worker.lock().await.is_none() {
+            let look = async {
+                let connect = || Cluster::connect(self.client.clone());
+                let cluster = connection.get_or_try_init(connect).await?;
+                if !self.has_topic(cluster).await? {
+                    was_new = true;
+                } else if !was_new || self.has_colleagues(cluster).await? {
+                    self.worker().await?;
+                    return Ok(true);
+                }
+                Ok::<_, Failure>(is_alone)
+            };
+            if look.await.is_ok_and(|is_done| is_done) {
+                return;
             }
+            tokio::time::sleep(LOOK_AGAIN).await;
         }
     }
 }

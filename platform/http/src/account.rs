@@ -70,6 +70,11 @@ pub trait Brokers: Send + Sync {
 
     /// How to reach all brokers as this user.
     fn options(&self, user: Identity, from: IpAddr, client_id: &'static str) -> Options;
+
+    /// Whether the broker is a cluster of its own, so that no other node runs the same parts.
+    fn is_alone(&self) -> bool {
+        false
+    }
 }
 
 /// A user of the brokers; a request extension for handlers.

@@ -32,6 +32,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 
 use self::agreement::Shared;
+pub(crate) use self::group::Colleague;
 pub use self::ledger::LedgerTopic;
 use self::ledger::{Ledger, Offsets};
 pub use self::operations::Failure;
