@@ -69,6 +69,40 @@ fn idle_queries_have_no_threads_or_connections_of_their_own_and_wake_for_a_recor
 }
 
 #[test]
+fn a_node_that_has_just_started_knows_all_streams() {
+    let broker = Broker::start(QUICK);
+    with_streams(&broker).stop();
+    let create = |name: &str| {
+        let statement =
+            format!("CREATE STREAM {name} (n INT) WITH (KAFKA_TOPIC='s', VALUE_FORMAT='DELIMITED');");
+        format!("{}\n", serde_json::json!({ "statement": statement }))
+    };
+    let commands: String = (0..300).map(|number| create(&format!("s{number}"))).collect();
+    klamm(
+        &broker,
+        "produce _confluent-ksql-default__command_topic",
+        &commands,
+    );
+    let start = || Node::start(&broker, &broker.data.path().join("state"));
+    start().sql.done("INSERT INTO s299 VALUES (7);");
+    start().sql.has_rows("SELECT n FROM s299;", &["[7]"]);
+    start().sql.done("DROP STREAM s299;");
+}
+
+#[test]
+fn the_answer_tells_that_a_query_has_not_started() {
+    let broker = Broker::start(QUICK);
+    std::fs::write(broker.data.path().join("state"), "no directory").unwrap();
+    let answer = with_streams(&broker)
+        .sql
+        .run("INSERT INTO copies SELECT * FROM s;");
+    assert!(
+        answer.contains("has not started: its state cannot be kept"),
+        "{answer}"
+    );
+}
+
+#[test]
 fn queries_that_cannot_write_hold_no_other() {
     let broker = Broker::start(QUICK);
     let node = with_streams(&broker);

@@ -179,10 +179,8 @@ impl Server {
     }
 
     async fn try_change(&self, one: &Parsed, settings: &Settings) -> Result<Value, Failure> {
-        if self.means.account.is_some() {
-            // A node that has just started would miss another user's stream, and let this one replace it.
-            self.catch_up().await?;
-        }
+        // Another node may just have created what this statement uses, or what it would replace.
+        self.catch_up().await?;
         let cluster = self.cluster().await?;
         let plan = || {
             let mut world = World::clone(&self.world());
@@ -232,6 +230,14 @@ impl Server {
             self.schemas.lock().await.announce(source).await?;
         }
         let (offset, applied) = self.submit(&format!("{};", one.text), settings).await?;
+        if let Some(id) = &applied.started
+            && let Err(failure) = self.await_start(id).await
+        {
+            let message = format!(
+                "{id} has not started: {failure}. Unless it begins at 'earliest', it may skip what is written until it does"
+            );
+            warnings.push(json!({ "message": message }));
+        }
         self.clean(&admin, &applied).await?;
         let status = json!({
             "status": "SUCCESS",

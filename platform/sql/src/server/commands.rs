@@ -35,8 +35,9 @@ const RESULTS_MAX: usize = 1000;
 /// How long a request waits for its command to be applied.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// How often a node checks whether another one has written the first command.
-const LOOK_INTERVAL: Duration = Duration::from_secs(30);
+/// How often a node checks whether another one has written the first command. It is shorter than the session of a
+/// node that dies.
+const LOOK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A query that is running on this node.
 pub struct Runner {
@@ -113,8 +114,7 @@ pub async fn follow(server: Arc<Server>) {
 async fn follow_once(server: &Server) -> Result<std::convert::Infallible, Failure> {
     let cluster = server.cluster().await?;
     let admin = Admin::new(cluster.clone());
-    // The queries of a mirror run in the other cluster until the switch.
-    while !admin.topics().await?.contains_key(&TOPIC) || admin.is_mirror(&TOPIC).await? {
+    while !has_commands(&admin).await? {
         let _ = timeout(LOOK_INTERVAL, server.begun.notified()).await;
     }
     let options = ConsumerOptions {
@@ -138,9 +138,10 @@ async fn follow_once(server: &Server) -> Result<std::convert::Infallible, Failur
             let mut shared = server.shared();
             (shared.world, shared.owners) = (Arc::new(world), Arc::new(owners));
         }
-        if consumer.is_at_end() {
-            // Start queries only now: a later command may have terminated them.
+        // During the replay, a later command may terminate a query.
+        if consumer.is_at_end() || server.has_replayed() {
             server.reconcile().await;
+            server.shared().has_replayed = true;
             if !records.is_empty() {
                 server.remove_unused_state().await;
             }
@@ -155,6 +156,12 @@ async fn follow_once(server: &Server) -> Result<std::convert::Infallible, Failur
             server.applied.send_replace(next);
         }
     }
+}
+
+/// Whether there are commands for this cluster. The queries of a mirror run in the other cluster until the switch.
+async fn has_commands(admin: &Admin) -> Result<bool, Failure> {
+    let exists = !admin.still_there([(TOPIC, 0)].into()).await?.is_empty();
+    Ok(exists && !admin.is_mirror(&TOPIC).await?)
 }
 
 fn settings_of(command: &Value) -> Settings {
@@ -256,10 +263,22 @@ impl Server {
         timeout(PATIENCE, is_applied).await.is_ok()
     }
 
+    fn has_replayed(&self) -> bool {
+        self.shared().has_replayed
+    }
+
+    /// Waits until a node that has just started knows the streams and tables.
+    pub async fn await_replay(&self) -> Result<(), Failure> {
+        match self.has_replayed() {
+            true => Ok(()),
+            false => self.catch_up().await,
+        }
+    }
+
     /// Waits until this node has applied all present commands.
     pub async fn catch_up(&self) -> Result<(), Failure> {
         let admin = Admin::new(self.itself().cluster().await?);
-        if !admin.topics().await?.contains_key(&TOPIC) {
+        if !has_commands(&admin).await? {
             return Ok(());
         }
         let ends = admin.offsets(&[((TOPIC, 0), TimeSpec::Latest)].into()).await?;
@@ -299,26 +318,23 @@ impl Server {
             .get(&offset)
             .map(|outcome| outcome.result.clone());
         let unknown = || Err("The statement was applied long ago".to_owned());
-        let applied = result.unwrap_or_else(unknown)?;
-        if let Some(id) = &applied.started {
-            self.await_start(id).await;
-        }
-        Ok((offset, applied))
+        Ok((offset, result.unwrap_or_else(unknown)?))
     }
 
     /// Waits until a new query knows where it begins, so that it gets everything that is written after the answer.
-    async fn await_start(&self, id: &str) {
-        let health = self
-            .shared()
-            .runners
-            .get(id)
-            .map(|runner| runner.workers[0].clone());
-        if let Some(mut health) = health {
-            // After a failure, or when time is up, the answer is still true: the query exists.
-            let is_known = |health: &Health| health.has_start || health.failure.is_some();
-            let begins = async { drop(health.wait_for(is_known).await) };
-            let _ = timeout(PATIENCE, begins).await;
-        }
+    ///
+    /// # Errors
+    /// Why the query has failed before that.
+    pub async fn await_start(&self, id: &str) -> Result<(), String> {
+        let first = |runner: &Runner| runner.workers[0].clone();
+        let Some(mut health) = self.shared().runners.get(id).map(first) else {
+            return Ok(());
+        };
+        let is_known = |health: &Health| health.has_start || health.failure.is_some();
+        // The channel closes if the query is stopped meanwhile.
+        let known = health.wait_for(is_known).await.ok();
+        let failure = known.and_then(|health| health.failure.clone().filter(|_| !health.has_start));
+        failure.map_or(Ok(()), Err)
     }
 }
 

@@ -317,6 +317,11 @@ impl Layout {
             return Ok(());
         }
         let found = admin.offsets(&wanted).await?.into_iter();
+        // Another node may have committed its ends and answered the statement meanwhile. These later ones would skip
+        // what the client has written since.
+        if !admin.committed(group).await?.is_empty() {
+            return Ok(());
+        }
         let offsets = found.filter_map(|(place, found)| Some((place, found.offset?)));
         match admin.commit(group, &offsets.collect()).await {
             // Another node has done it already.

@@ -66,6 +66,8 @@ pub struct Shared {
     pub owners: Arc<Owners>,
     /// The latest commands, by their offsets.
     pub results: BTreeMap<i64, Outcome>,
+    /// Whether this node has read the command topic to its end once.
+    pub has_replayed: bool,
     pub runners: BTreeMap<String, Runner>,
     /// Queries of clients; `true` ends one.
     pub transient: BTreeMap<String, Arc<AtomicBool>>,

@@ -505,6 +505,8 @@ async fn inserts_stream(
         Some(name) => name.to_owned(),
         None => target.to_uppercase(),
     };
+    let replayed = server.await_replay().await;
+    replayed.map_err(|failure| Refused::generic(50300, failure.to_string()))?;
     let (world, mut answers) = (server.world(), Vec::new());
     for (number, line) in lines.enumerate() {
         let answer = match server.insert_line(&world, &target, line).await {

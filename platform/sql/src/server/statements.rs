@@ -77,7 +77,11 @@ impl Server {
                 }
                 Refused::statement(error.to_string(), text)
             })?;
-        let provided = self.provide_log(&parsed).await;
+        let provide = async {
+            self.await_replay().await?;
+            self.provide_log(&parsed).await
+        };
+        let provided = provide.await;
         provided.map_err(|failure| Refused::statement(failure.to_string(), text))?;
         Ok(parsed)
     }
