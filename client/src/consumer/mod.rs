@@ -99,6 +99,8 @@ struct Position {
     /// The end of the readable records at the last Fetch: the high watermark, or with `read_committed` the last
     /// stable offset; -1 before the first.
     readable_end: i64,
+    /// When the Fetch that told `readable_end` was sent.
+    asked_at: Option<Instant>,
     fetching: bool,
     /// See [`Consumer::hold`].
     held: bool,
@@ -114,6 +116,7 @@ type Place = (Str, i32);
 struct Fetch {
     broker: i32,
     assignment: u64,
+    sent: Instant,
     asked: BTreeMap<Place, i64>,
     result: Result<FetchResponse, Error>,
 }
@@ -224,6 +227,7 @@ impl Consumer {
                 Start::Time(spec) => Err(spec),
             },
             readable_end: -1,
+            asked_at: None,
             fetching: false,
             held: false,
             served: None,
@@ -262,6 +266,11 @@ impl Consumer {
         let position = self.positions.get(place)?;
         let next = position.next.ok()?;
         (position.readable_end >= 0).then(|| (position.readable_end - next).max(0))
+    }
+
+    /// When the Fetch behind [`Consumer::lag`] was sent: the lag counts everything that was readable by then.
+    pub fn asked_at(&self, place: &(Str, i32)) -> Option<std::time::Instant> {
+        self.positions.get(place)?.asked_at.map(Instant::into_std)
     }
 
     /// The next offset of each partition; known after it was polled.
@@ -607,11 +616,13 @@ impl Consumer {
             if is_round && asked.keys().all(|place| self.lag(place).unwrap_or(0) == 0) {
                 request.max_wait_ms = 0;
             }
+            let sent = Instant::now();
             self.fetches.spawn(async move {
                 let result = cluster.ask(broker, &request).await;
                 Fetch {
                     broker,
                     assignment,
+                    sent,
                     asked,
                     result,
                 }
@@ -730,6 +741,7 @@ impl Consumer {
                     position.served = Some(Instant::now());
                 }
                 position.next = Ok(next_offset.unwrap_or(asked));
+                position.asked_at = Some(fetch.sent);
                 position.readable_end = if self.options.read_committed {
                     data.last_stable_offset
                 } else {
@@ -783,6 +795,7 @@ mod tests {
         let fetch = Fetch {
             broker: 0,
             assignment: consumer.assignment,
+            sent: Instant::now(),
             asked: [0, 1, 2].map(|partition| (place(partition), 0)).into(),
             result: Ok(FetchResponse {
                 responses: vec![topic],

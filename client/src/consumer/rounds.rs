@@ -34,13 +34,6 @@ impl Consumer {
             self.arrived.push(ended(fetch));
         }
         self.ask_leaders(within).await?;
-        // One leader's "nothing" may be older than another's records, and a join must know what was written before them.
-        if self.has_several_topics()
-            && self.arrived.iter().any(has_records)
-            && !self.arrived.iter().all(has_records)
-        {
-            self.ask_leaders(within).await?;
-        }
         let mut records = Vec::new();
         for fetch in std::mem::take(&mut self.arrived) {
             match self.take(fetch) {
@@ -52,14 +45,6 @@ impl Consumer {
         self.failed
             .take_if(|_| records.is_empty())
             .map_or(Ok(records), Err)
-    }
-
-    fn has_several_topics(&self) -> bool {
-        let mut topics = self.positions.keys().map(|(topic, _)| topic);
-        topics
-            .next()
-            .zip(topics.next_back())
-            .is_some_and(|(first, last)| first != last)
     }
 
     /// Asks all leaders but those whose records have arrived, or whose answer is still due.

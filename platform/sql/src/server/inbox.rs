@@ -4,7 +4,7 @@
 //! order of existing records does not depend on how they are fetched, and a replay has the same result.
 
 use std::collections::VecDeque;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use klamm_client::Cluster;
 use klamm_client::admin::TimeSpec;
@@ -49,6 +49,22 @@ struct Queue {
     records: VecDeque<Record>,
     /// How many offsets are not fetched yet; `None` if unknown.
     unfetched: Option<i64>,
+    /// See [`Inbox::set_asked`].
+    fetched: Option<Fetched>,
+}
+
+/// When the last Fetch of a partition was sent, and when its answer was there.
+#[derive(Clone, Copy)]
+struct Fetched {
+    asked: Instant,
+    answered: Instant,
+}
+
+impl Fetched {
+    /// Whether this Fetch saw everything that was written before the records of another.
+    fn covers(self, other: Fetched) -> bool {
+        self.asked == other.asked || self.asked >= other.answered
+    }
 }
 
 impl Inbox {
@@ -58,6 +74,7 @@ impl Inbox {
             place,
             records: VecDeque::new(),
             unfetched: None,
+            fetched: None,
         };
         Inbox {
             queues: places.into_iter().map(queue).collect(),
@@ -96,6 +113,22 @@ impl Inbox {
         }
     }
 
+    /// Learns when each partition was last asked. A record then also waits until the empty partitions were asked with
+    /// or after it: a slow or lost leader may have a row that was written before, and that a join must meet.
+    pub fn set_asked(&mut self, asked: impl Fn(&Place) -> Option<Instant>, now: Instant) {
+        for queue in &mut self.queues {
+            let asked = asked(&queue.place);
+            if asked != queue.fetched.map(|fetched| fetched.asked) {
+                queue.fetched = asked.map(|asked| Fetched { asked, answered: now });
+            }
+        }
+    }
+
+    /// Whether it has records, ready or not.
+    pub fn has_records(&self) -> bool {
+        self.queues.iter().any(|queue| !queue.records.is_empty())
+    }
+
     /// The next record, with the index of its partition; `None` if more must be fetched first.
     pub fn pop(&mut self) -> Option<(usize, Record)> {
         let at = self.oldest()?;
@@ -118,7 +151,12 @@ impl Inbox {
                 _ => {}
             }
         }
-        oldest.map(|(_, at)| at)
+        let (_, at) = oldest?;
+        let is_covered = |queue: &Queue| {
+            let both = queue.fetched.zip(self.queues[at].fetched);
+            !queue.records.is_empty() || both.is_none_or(|(empty, own)| empty.covers(own))
+        };
+        self.queues.iter().all(is_covered).then_some(at)
     }
 
     /// Lets the consumer fetch only partitions without waiting records, which bounds the memory. Call it before each poll.
@@ -149,6 +187,31 @@ impl Inbox {
 mod tests {
     use super::*;
     use crate::tests::Chance;
+
+    #[test]
+    fn a_record_waits_for_an_answer_of_the_table_that_is_not_older_than_itself() {
+        let start = Instant::now();
+        let at = |seconds| start + Duration::from_secs(seconds);
+        // The stream is asked at 10, and answers at 20.
+        for (table_asked, is_ready) in [(5, false), (10, true), (15, false), (20, true)] {
+            let mut inbox = Inbox::new([("table".into(), 0), ("stream".into(), 0)]);
+            inbox.push(ConsumedRecord {
+                topic: "stream".into(),
+                partition: 0,
+                offset: 0,
+                timestamp_ms: 1,
+                key: None,
+                value: None,
+                headers: Vec::new(),
+            });
+            inbox.set_unfetched(|_| Some(0));
+            for (table, now) in [(0, 20), (table_asked, 30)] {
+                let asked = |place: &Place| Some(at(if place.0 == "table" { table } else { 10 }));
+                inbox.set_asked(asked, at(now));
+            }
+            assert_eq!(inbox.pop().is_some(), is_ready, "{table_asked}");
+        }
+    }
 
     #[test]
     fn the_order_of_records_does_not_depend_on_how_they_are_fetched() {

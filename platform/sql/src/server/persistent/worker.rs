@@ -36,7 +36,7 @@ use crate::world::Query;
 /// The time between two transactions, as in Kafka Streams with exactly-once processing.
 const COMMIT_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How long a turn waits for the leader of an input. A slower one is not waited for again until it has answered.
+/// How long a turn waits for the leader of an input. Tasks that need a slower one go on in a later turn.
 const PATIENCE: Duration = Duration::from_millis(250);
 
 /// The tasks of a node that died move after this time.
@@ -187,27 +187,38 @@ impl<'a> Worker<'a> {
         loop {
             // With a fetch before all inboxes are processed, the first task could take all the time.
             let is_ready = |active: &Active| active.task.is_some() && active.inbox.is_ready();
-            let mut has_more = self.active.values().any(is_ready);
+            let (mut has_more, mut has_fetched) = (self.active.values().any(is_ready), false);
             if !has_more {
                 let restored = self.copies.follow().await?;
                 self.counts.restored += restored;
                 self.start_restored_tasks();
-                has_more = self.fetch().await? || restored > 0;
+                has_fetched = self.fetch().await?;
+                has_more = (has_fetched && !self.inputs.is_at_end()) || restored > 0;
             }
             for id in self.active.keys().copied().collect::<Vec<_>>() {
                 if !self.process(id, until).await? {
                     return Ok(false);
                 }
             }
+            has_more |= has_fetched && self.has_waiting_records();
             if !has_more || Instant::now() >= until || self.copies.room() == 0 {
                 return Ok(!has_more);
             }
         }
     }
 
+    /// Whether a task has records, which wait for a newer answer from the leader of another input.
+    fn has_waiting_records(&self) -> bool {
+        let waits = |active: &Active| active.task.is_some() && active.inbox.has_records();
+        self.active.values().any(waits)
+    }
+
     /// Waits until there is something to do.
     async fn rest(&mut self, stop: &mut watch::Receiver<bool>) -> Result<(), Failure> {
-        let until = self.upkeep_due();
+        let until = match self.has_waiting_records() {
+            true => Instant::now() + COMMIT_INTERVAL,
+            false => self.upkeep_due(),
+        };
         let must_rebalance = self.must_rebalance();
         for active in self.active.values_mut() {
             active.inbox.hold(&mut self.inputs);
@@ -307,7 +318,7 @@ impl<'a> Worker<'a> {
         }
     }
 
-    /// Fills the inboxes; returns whether records have come, and more are left.
+    /// Fills the inboxes; returns whether records have come.
     async fn fetch(&mut self) -> Result<bool, Failure> {
         for active in self.active.values_mut() {
             active.inbox.hold(&mut self.inputs);
@@ -323,10 +334,12 @@ impl<'a> Worker<'a> {
                 active.inbox.push(record);
             }
         }
+        let now = Instant::now();
         for active in self.active.values_mut() {
             active.inbox.set_unfetched(|place| self.inputs.lag(place));
+            active.inbox.set_asked(|place| self.inputs.asked_at(place), now);
         }
-        Ok(has_records && !self.inputs.is_at_end())
+        Ok(has_records)
     }
 
     /// Processes the inbox of a task; returns `false` if time or memory calls for a commit before the rest.
