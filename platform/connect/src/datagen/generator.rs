@@ -372,6 +372,14 @@ mod tests {
     }
 
     #[test]
+    fn arguments_beside_the_type_of_a_field_are_named_as_ignored() {
+        let field = json!({"name": "f", "type": "int", ARGUMENTS: {"options": [1]}});
+        let schema = json!({"type": "record", "name": "R", "fields": [field]});
+        let generator = Generator::new(&schema.to_string(), 0).unwrap();
+        assert_eq!(generator.ignored(), ["arg.properties beside the type of f"]);
+    }
+
+    #[test]
     fn a_wrong_or_unused_argument_is_named_and_no_record_is_endless() {
         let lists = json!({"type": "array", "items": {"type": "bytes", ARGUMENTS: {"length": 100_000}}});
         for (kind, arguments, words) in [
