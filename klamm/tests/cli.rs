@@ -347,6 +347,18 @@ fn who_closes_the_pipe_has_seen_enough() {
 }
 
 #[test]
+fn a_separator_may_be_an_escaped_tab() {
+    let broker = broker();
+    assert!(
+        output(&broker, r"produce t --key-separator \t", "a\t1\n")
+            .status
+            .success()
+    );
+    let consume = r"consume t --from-beginning --until-end --key-separator \t|";
+    assert_eq!(says(&broker, consume), "a\t|1\n");
+}
+
+#[test]
 fn a_line_without_the_separator_is_told_by_its_number_and_those_before_it_are_written() {
     let broker = broker();
     let output = output(&broker, "produce t --key-separator :", "a:1\nb2\nc:3\n");

@@ -204,6 +204,42 @@ fn nodes_come_back_on_their_ports_with_their_data_in_any_order() {
 }
 
 #[test]
+fn a_connector_goes_on_without_the_only_node_that_was_asked() {
+    let mut dev = Dev::start(&["--nodes", "3", "--control"]);
+    let file = dev.home.path().join("users.json");
+    let settings =
+        json!({ "connector.class": "DatagenConnector", "kafka.topic": "users", "quickstart": "users" });
+    std::fs::write(&file, settings.to_string()).unwrap();
+    dev.takes(&format!("connector set users {}", file.display()), "");
+    until(|| {
+        let described = dev.run(&["bootstrap"], "group describe connect-cluster --format json", "");
+        let described: Value = serde_json::from_slice(&described.stdout).unwrap_or_default();
+        described["members"]
+            .as_array()
+            .is_some_and(|members| members.len() == 3)
+    });
+    dev.control("kill 1");
+    dev.told["bootstrap"] = dev.told["nodes"][1]["bootstrap"].clone();
+    let killed_ms = std::time::UNIX_EPOCH.elapsed().unwrap().as_millis();
+    let new = &format!("consume users --timestamp {killed_ms} --until-end");
+    until(|| !dev.run(&["bootstrap"], new, "").stdout.is_empty());
+}
+
+#[test]
+fn the_lag_of_a_group_leaves_out_the_end_of_a_partition_without_a_leader() {
+    let mut dev = Dev::start(&["--nodes", "3", "--control"]);
+    dev.takes("topic create t --partitions 3 --replication-factor 1", "");
+    dev.takes("group reset-offsets g --topic t --to-earliest --execute", "");
+    dev.control("kill 3");
+    until(|| {
+        let output = dev.run(&["bootstrap"], "group lag g --format json", "");
+        let rows: Vec<Value> = serde_json::from_slice(&output.stdout).unwrap_or_default();
+        let with_lag = rows.iter().filter(|row| row["lag"] == 0).count();
+        (rows.len(), with_lag) == (3, 2) && String::from_utf8_lossy(&output.stderr).contains("has no leader")
+    });
+}
+
+#[test]
 fn a_wrong_seed_or_setting_is_told_by_its_place_and_leaves_nothing() {
     let home = tempfile::tempdir().unwrap();
     let file = home.path().join("seed.yaml");

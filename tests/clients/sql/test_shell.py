@@ -79,3 +79,17 @@ def test_an_error_points_at_its_word(broker, url):
     said = subprocess.run([broker.binary, "sql", "--server", url, statements], capture_output=True, text=True).stderr
     line, mark = said.splitlines()[-2:]
     assert line[mark.index("^"):len(mark)] == "nope", said
+
+
+def test_an_extended_description_has_the_topic_and_the_queries(broker, url):
+    def run(statements):
+        command = [broker.binary, "sql", "--server", url, statements]
+        return subprocess.run(command, capture_output=True, text=True, check=True, timeout=120).stdout
+
+    run("CREATE STREAM told (amount INT) WITH (kafka_topic='told-topic', value_format='JSON', partitions=1)")
+    run("CREATE STREAM retold AS SELECT * FROM told")
+    assert "told-topic" not in run("DESCRIBE told")
+    for statement in "DESCRIBE told EXTENDED", "SHOW STREAMS EXTENDED":
+        shown = run(statement)
+        assert all(words in shown for words in ("AMOUNT", "topic         told-topic", "read it:", "CSAS_RETOLD")), shown
+    run("DROP STREAM retold")

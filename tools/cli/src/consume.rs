@@ -83,8 +83,8 @@ pub struct Consume {
     /// The output format.
     #[arg(long, value_name = "FORMAT", value_enum, default_value_t = Written::Plain)]
     format: Written,
-    /// With --format plain: write keys too, with this text between key and value.
-    #[arg(long, value_name = "TEXT")]
+    /// With --format plain: write keys too, with this text between key and value, such as : or '\t'.
+    #[arg(long, value_name = "TEXT", value_parser = template::separator)]
     key_separator: Option<String>,
     #[arg(long, short = 'f', value_name = "TEXT", value_parser = Template::parse, help = template::HELP,
           conflicts_with_all = ["format", "key_separator"])]

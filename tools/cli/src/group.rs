@@ -187,7 +187,8 @@ async fn lag(admin: &Admin, group: &Str, format: Format) -> Result<(), Failure> 
     let readers = readers(&described);
     let places: BTreeSet<Place> = committed.keys().chain(readers.keys()).cloned().collect();
     let places = admin.still_there(places).await?;
-    let wanted = places.iter().map(|place| (place.clone(), TimeSpec::Latest));
+    let led = with_leader(admin, &places);
+    let wanted = led.iter().map(|place| (place.clone(), TimeSpec::Latest));
     let ends = admin.offsets(&wanted.collect()).await?;
     let offset = |place: &Place| Some(committed.get(place)?.offset);
     let end = |place: &Place| ends.get(place)?.offset;
@@ -195,7 +196,7 @@ async fn lag(admin: &Admin, group: &Str, format: Format) -> Result<(), Failure> 
         Some(position) => position.lag,
         None => Some((end(place)? - offset(place)?).max(0)),
     };
-    let behind = places.iter().filter(|place| lag(place) != Some(0));
+    let behind = led.iter().filter(|place| lag(place) != Some(0));
     let behind = behind.filter_map(|place| Some((place.clone(), offset(place)?)));
     let ages_s = age::ages_s(admin.cluster(), behind.collect()).await;
     let mut table = Table::new(&[
@@ -224,6 +225,17 @@ async fn lag(admin: &Admin, group: &Str, format: Format) -> Result<(), Failure> 
         ]);
     }
     Ok(table.show(format)?)
+}
+
+/// The partitions whose end can be asked for, by the metadata of [`Admin::still_there`]. Warns of each other one.
+pub(crate) fn with_leader(admin: &Admin, places: &BTreeSet<Place>) -> BTreeSet<Place> {
+    let metadata = admin.cluster().metadata();
+    let is_led = |(topic, partition): &Place| metadata.leader(topic, *partition).is_some();
+    let (led, offline): (BTreeSet<_>, BTreeSet<_>) = places.iter().cloned().partition(is_led);
+    for (topic, partition) in offline {
+        eprintln!("warning: {topic}-{partition} has no leader, so its end is unknown");
+    }
+    led
 }
 
 /// The client ids that read each partition. Only a share group has several.

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clap::ValueEnum;
+use clap::builder::{NonEmptyStringValueParser, TypedValueParser};
 use klamm_client::admin::Resource;
 use klamm_client::producer::{Delivery, ProducerOptions, ProducerRecord};
 use klamm_client::{Admin, Cluster, Error, Producer, text};
@@ -53,8 +54,9 @@ struct Records {
     /// The format of the lines.
     #[arg(long, value_name = "FORMAT", value_enum, default_value_t = Given::Plain)]
     format: Given,
-    /// The text between key and value in every line; without it, records have no key.
-    #[arg(long, value_name = "TEXT", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    /// The text between key and value in every line, such as : or '\t'; without it, records have no key.
+    #[arg(long, value_name = "TEXT",
+          value_parser = NonEmptyStringValueParser::new().try_map(|text| crate::template::separator(&text)))]
     key_separator: Option<String>,
     /// The key of every record that has none.
     #[arg(long, value_name = "TEXT")]

@@ -452,7 +452,8 @@ fn show(answer: &Value) -> io::Result<()> {
     if let Some(sources) = answer["sourceDescriptions"].as_array() {
         return sources.iter().try_for_each(|source| {
             println!("\n{}", in_words(&source["name"]));
-            show_list(&source["fields"], &["name", "schema", "type"])
+            show_list(&source["fields"], &["name", "schema", "type"])?;
+            show_details(source)
         });
     }
     let described = &answer["sourceDescription"];
@@ -464,7 +465,38 @@ fn show(answer: &Value) -> io::Result<()> {
     };
     let first = list.iter().find_map(Value::as_object).into_iter().flatten();
     let names: Vec<_> = first.map(|(name, _)| name.as_str()).collect();
-    show_list(&json!(list), &names)
+    show_list(&json!(list), &names)?;
+    show_details(described)
+}
+
+/// Prints what EXTENDED adds to the columns of a stream or table.
+fn show_details(source: &Value) -> io::Result<()> {
+    if source["extended"] != true {
+        return Ok(());
+    }
+    println!();
+    for (label, name) in [
+        ("type", "type"),
+        ("window", "windowType"),
+        ("timestamp", "timestamp"),
+        ("key format", "keyFormat"),
+        ("value format", "valueFormat"),
+        ("topic", "topic"),
+        ("partitions", "partitions"),
+        ("replicas", "replication"),
+        ("statement", "statement"),
+    ] {
+        if !source[name].is_null() && source[name] != "" {
+            println!("{label:<14}{}", in_words(&source[name]));
+        }
+    }
+    for (verb, name) in [("write", "writeQueries"), ("read", "readQueries")] {
+        if source[name].get(0).is_some() {
+            println!("\nqueries that {verb} it:");
+            show_list(&source[name], &["id", "state", "queryString"])?;
+        }
+    }
+    Ok(())
 }
 
 /// Prints some members of each object in a list.

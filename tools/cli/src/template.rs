@@ -136,6 +136,23 @@ fn field(letter: char, rest: &mut &str) -> Result<Piece, String> {
     })
 }
 
+/// Replaces the escapes of a template in a separator. Any other backslash stands for itself.
+///
+/// # Errors
+/// If the result is not UTF-8.
+pub fn separator(mut text: &str) -> Result<String, String> {
+    let mut bytes = Vec::new();
+    while let Some((before, after)) = text.split_once('\\') {
+        let mut letters = after.chars();
+        let (letter, mut rest) = (letters.next(), letters.as_str());
+        let byte = letter.and_then(|letter| escape(letter, &mut rest).ok());
+        text = if byte.is_some() { rest } else { after };
+        bytes.extend(before.bytes().chain(byte.unwrap_or_else(|| b"\\".into())));
+    }
+    bytes.extend(text.bytes());
+    String::from_utf8(bytes).map_err(|_| "it is not UTF-8".to_owned())
+}
+
 /// The byte of a letter after `\`. Takes the digits of `\xNN` from `rest`.
 fn escape(letter: char, rest: &mut &str) -> Result<Vec<u8>, String> {
     Ok(match letter {
@@ -173,6 +190,19 @@ mod tests {
             .write(&record, "NULL", &mut out)
             .unwrap();
         Ok(String::from_utf8(out).unwrap())
+    }
+
+    #[test]
+    fn a_separator_has_escapes_and_keeps_other_backslashes() {
+        for (text, expected) in [
+            (r"\t", "\t"),
+            (r"a\x1fb", "a\x1fb"),
+            (r"\\t", r"\t"),
+            (r"\|\xz\", r"\|\xz\"),
+        ] {
+            assert_eq!(separator(text).unwrap(), expected);
+        }
+        assert!(separator(r"\xff").is_err());
     }
 
     #[test]

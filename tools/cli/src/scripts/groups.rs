@@ -276,6 +276,7 @@ impl Groups {
             return Ok(());
         }
         let places = admin.still_there(readers.keys().cloned().collect()).await?;
+        let places = crate::group::with_leader(admin, &places);
         let ends = admin.targets(&places, Target::Time(TimeSpec::Latest)).await?;
         let mut table = Table::new(&[
             ("GROUP", 15),
