@@ -5,6 +5,7 @@
 #
 # From this machine they are localhost:9092,localhost:9192,localhost:9292, from other services of the file
 # node-1:19092,node-2:19092,node-3:19092. On three machines, each runs one of the services, and the names are theirs.
+# Each serves the same registry (8081, 8181, 8281) and console (9644, 9645, 9646), also while another one is down.
 x-settings: &settings
   KAFKA_PROCESS_ROLES: broker,controller
   KAFKA_LISTENERS: PLAINTEXT://:19092,PLAINTEXT_HOST://:9092,CONTROLLER://:29093
@@ -32,7 +33,7 @@ services:
   node-2:
     <<: *node
     hostname: node-2
-    ports: ["9192:9092"]
+    ports: ["9192:9092", "8181:8081", "127.0.0.1:9645:9644"]
     environment:
       <<: *settings
       KAFKA_NODE_ID: 2
@@ -41,7 +42,7 @@ services:
   node-3:
     <<: *node
     hostname: node-3
-    ports: ["9292:9092"]
+    ports: ["9292:9092", "8281:8081", "127.0.0.1:9646:9644"]
     environment:
       <<: *settings
       KAFKA_NODE_ID: 3
