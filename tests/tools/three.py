@@ -113,8 +113,8 @@ STEPS = [
          "--replica-assignment 1:2:3,2:3:1,3:1:2,1:3:2", needed=True),
     step("topics", "describe", "--describe", unordered=True),
     step("metadata-quorum", "status", "describe --status", normal=QUORUM),
-    # Klamm has no levels for these three.
-    step("features", "describe", "describe", normal=[(r"Epoch: \d+", "Epoch: N")], ignore=["eligible|kraft|metadata"]),
+    # With fixed voters, Kafka has kraft.version 0.
+    step("features", "describe", "describe", normal=[(r"Epoch: \d+", "Epoch: N")], ignore=["kraft"]),
     step("features", "upgrade too far", "upgrade --feature group.version=9"),
     # A controller's listener.
     at_controller("cluster", "endpoints", "", first=["list-endpoints"], normal=[ADDRESS], unordered=True),
