@@ -168,6 +168,8 @@ fn register(id: i32, previous_epoch: i64) -> ControllerRequest {
         }],
         rack: None,
         directory_ids: vec![Uuid([100 + number; 16])],
+        log_paths: Vec::new(),
+        cordoned_paths: Vec::new(),
         previous_epoch,
         cluster_id: None,
         features: Vec::new(),

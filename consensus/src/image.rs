@@ -159,6 +159,10 @@ pub struct Broker {
     pub lost_directory_ids: Vec<Uuid>,
     /// Log directories without room for records.
     pub full_directory_ids: Vec<Uuid>,
+    /// Its `log.dirs`; empty if it has not told them.
+    pub log_paths: Vec<Str>,
+    /// The `cordoned.log.dirs` that it was started with.
+    pub cordoned_paths: Vec<Str>,
     /// Fenced brokers lead no partition, and clients do not see them.
     pub fenced: bool,
     /// The broker is shutting down: it leads no partition and joins no ISR.

@@ -115,6 +115,12 @@ pub struct BrokerRegistered {
     /// Log directories without room for records.
     #[field(versions = "1+", tagged = "1+", tag = 0)]
     pub full_directory_ids: Vec<Uuid>,
+    /// Its `log.dirs`; empty if it has not told them.
+    #[field(versions = "1+", tagged = "1+", tag = 1)]
+    pub log_paths: Vec<Str>,
+    /// The `cordoned.log.dirs` that it was started with.
+    #[field(versions = "1+", tagged = "1+", tag = 2)]
+    pub cordoned_paths: Vec<Str>,
 }
 
 /// The levels of a feature that a broker supports.

@@ -124,6 +124,8 @@ fn register_broker(
         directory_ids: r.directory_ids.clone(),
         lost_directory_ids: r.lost_directory_ids.clone(),
         full_directory_ids: r.full_directory_ids.clone(),
+        log_paths: r.log_paths.iter().map(Str::detached).collect(),
+        cordoned_paths: r.cordoned_paths.iter().map(Str::detached).collect(),
         fenced: r.fenced,
         stopping: r.stopping,
         features: r

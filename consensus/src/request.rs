@@ -202,6 +202,10 @@ pub struct BrokerRegistration {
     pub rack: Option<Str>,
     /// Its log directories.
     pub directory_ids: Vec<Uuid>,
+    /// Its `log.dirs`; empty if it has not told them.
+    pub log_paths: Vec<Str>,
+    /// The `cordoned.log.dirs` that it was started with.
+    pub cordoned_paths: Vec<Str>,
     /// The broker epoch from the marker of its last clean shutdown (`.kafka_cleanshutdown`, KIP-966); -1 after a
     /// crash.
     pub previous_epoch: i64,

@@ -339,6 +339,8 @@ fn registered(broker: &Broker) -> BrokerRegistered {
             })
             .collect(),
         full_directory_ids: broker.full_directory_ids.clone(),
+        log_paths: broker.log_paths.clone(),
+        cordoned_paths: broker.cordoned_paths.clone(),
     }
 }
 

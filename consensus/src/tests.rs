@@ -201,6 +201,8 @@ fn register_broker(id: BrokerId, incarnation: u8, previous_epoch: i64) -> Contro
         }],
         rack: Some("r".into()),
         directory_ids: vec![Uuid([u8::try_from(id.0).unwrap() + 8; 16])],
+        log_paths: Vec::new(),
+        cordoned_paths: Vec::new(),
         previous_epoch,
         cluster_id: None,
         features: vec![("transaction.version".into(), 0, 2)],

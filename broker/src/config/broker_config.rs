@@ -1,7 +1,7 @@
 //! The broker's settings as code reads them. Names end with their unit; `None` means "no limit".
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use super::cluster::ClusterConfig;
 use super::group_config::{CONSUMER, GroupTimes, SHARE, STREAMS, ShareRules, StreamsRules};
@@ -40,6 +40,8 @@ pub struct BrokerConfig {
     pub connections_possible: usize,
     /// Data directories; never empty.
     pub log_dirs: Vec<PathBuf>,
+    /// Those of them that get no more partitions.
+    pub cordoned_log_dirs: Vec<PathBuf>,
     /// Directory of the metadata log.
     pub metadata_log_dir: PathBuf,
     /// Addresses for clients; never empty.
@@ -99,6 +101,8 @@ pub struct ReplicationConfig {
     pub follower_rate: u64,
     /// To this broker, for the backlog of replicas that a reassignment adds.
     pub move_rate: u64,
+    /// From one log directory of this broker to another.
+    pub log_dir_rate: u64,
     /// How often the cluster checks its balance and moves replicas; `None` if only an operator does that.
     pub balance_ms: Option<u64>,
     /// The time over which the rates are kept.
@@ -325,6 +329,7 @@ impl BrokerConfig {
             cluster_id: None,
             open_files_max: OPEN_FILES_MAX,
             connections_possible: usize::MAX,
+            cordoned_log_dirs: cordoned_log_dirs(&values),
             log_dirs,
             metadata_log_dir,
             listeners,
@@ -340,6 +345,7 @@ impl BrokerConfig {
                 leader_rate: values.span("leader.replication.throttled.rate"),
                 follower_rate: values.span("follower.replication.throttled.rate"),
                 move_rate: values.span("klamm.move.rate"),
+                log_dir_rate: values.span("replica.alter.log.dirs.io.max.bytes.per.second"),
                 balance_ms: values
                     .boolean("klamm.balance.enable")
                     .then(|| values.span("klamm.balance.interval.ms")),
@@ -372,6 +378,14 @@ impl BrokerConfig {
         let partitions = is_set("num.partitions").then_some(self.num_partitions);
         let factor = is_set("default.replication.factor").then_some(self.default_replication_factor);
         (partitions.unwrap_or(-1), factor.unwrap_or(-1))
+    }
+
+    /// The directories that are cordoned where AlterConfigs says nothing else.
+    pub(crate) fn cordoned_at_start(&self) -> Vec<PathBuf> {
+        cordoned_log_dirs(&Values {
+            fixed: self.values.fixed.clone(),
+            ..Values::default()
+        })
     }
 
     /// Divides the descriptors of the process. The broker's own needs come first, then a few files of logs. Connections
@@ -503,6 +517,18 @@ fn log_dirs(values: &Values) -> Vec<PathBuf> {
     } else {
         dirs
     }
+}
+
+/// Entries that name no log directory do not count: a directory that was emptied is taken out of `log.dirs`.
+fn cordoned_log_dirs(values: &Values) -> Vec<PathBuf> {
+    let entries = values.list("cordoned.log.dirs");
+    let mut dirs = log_dirs(values);
+    dirs.retain(|dir| {
+        entries
+            .iter()
+            .any(|entry| *entry == "*" || dir == Path::new(entry))
+    });
+    dirs
 }
 
 fn short(values: &Values, name: &str) -> i16 {

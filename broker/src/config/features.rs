@@ -47,7 +47,8 @@ const fn feature(name: &'static str, min: i16, max: i16, unrecorded: i16, effect
 /// Groups of the consumer protocol (KIP-848), from level 1 on.
 pub(crate) const GROUP_VERSION: Feature = feature("group.version", 0, 1, 1, Effect::Switch);
 
-/// The format of Kafka's metadata, from Kafka 3.3 to 4.4. Tools derive a broker's release from it.
+/// The format of Kafka's metadata, from Kafka 3.3 to 4.4. Tools derive a broker's release from it. Only cordoned log
+/// directories depend on it.
 pub(crate) const METADATA_VERSION: Feature = feature("metadata.version", 7, 33, 33, Effect::Label);
 
 /// Share groups (KIP-932), from level 1 on; from level 2 on with dead letters (KIP-1191).

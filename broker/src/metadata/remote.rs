@@ -50,6 +50,8 @@ pub(super) fn request(request: ControllerRequest) -> Option<PeerRequest> {
                 rack: asked.rack,
                 is_migrating_zk_broker: false,
                 log_dirs: asked.directory_ids,
+                log_paths: asked.log_paths,
+                cordoned_paths: asked.cordoned_paths,
                 previous_broker_epoch: asked.previous_epoch,
             })
         }

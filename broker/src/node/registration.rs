@@ -5,6 +5,8 @@
 //! unfences it when that is enough. A broker that stops says so in its heartbeats, and ends once it leads no
 //! partitions.
 
+use std::path::PathBuf;
+
 use klamm_consensus::{
     BrokerHeartbeat, BrokerRegistration, ControllerRequest, ControllerResponse, Endpoint, HeartbeatAnswer,
     TICK_MS,
@@ -95,12 +97,15 @@ impl Registration {
                 SecurityProtocol::SaslSsl => 3,
             },
         });
+        let text = |path: &PathBuf| Str::from(path.to_string_lossy().into_owned());
         let request = ControllerRequest::RegisterBroker(BrokerRegistration {
             id: cx.broker(),
             incarnation: self.incarnation,
             endpoints: endpoints.collect(),
             rack: cx.config.rack.as_deref().map(Str::from),
             directory_ids: dirs.ids(),
+            log_paths: cx.config.log_dirs.iter().map(text).collect(),
+            cordoned_paths: cx.config.cordoned_at_start().iter().map(text).collect(),
             previous_epoch: self.previous_epoch,
             cluster_id: dirs.cluster_id().map(Str::from),
             features: FEATURES

@@ -55,6 +55,8 @@ pub(super) fn registration(request: BrokerRegistrationRequest) -> ControllerRequ
         endpoints: endpoints.collect(),
         rack: request.rack,
         directory_ids: request.log_dirs,
+        log_paths: request.log_paths,
+        cordoned_paths: request.cordoned_paths,
         previous_epoch: request.previous_broker_epoch,
         cluster_id: Some(request.cluster_id).filter(|id| !id.is_empty()),
         features: features.collect(),

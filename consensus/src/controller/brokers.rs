@@ -76,6 +76,16 @@ impl Draft<'_> {
             lost_directory_ids: same.map_or_else(Vec::new, |broker| broker.lost_directory_ids.clone()),
             features: features.collect(),
             full_directory_ids: same.map_or_else(Vec::new, |broker| broker.full_directory_ids.clone()),
+            log_paths: request
+                .log_paths
+                .iter()
+                .map(klamm_protocol::Str::detached)
+                .collect(),
+            cordoned_paths: request
+                .cordoned_paths
+                .iter()
+                .map(klamm_protocol::Str::detached)
+                .collect(),
         };
         // Keeps missing directories: their logs must not be created again as empty ones if no other broker has the
         // records.

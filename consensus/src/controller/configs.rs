@@ -4,10 +4,12 @@ use std::collections::BTreeSet;
 
 use klamm_protocol::{ErrorCode, Str};
 
+use super::cordon::CORDONED;
 use super::topics::check_topic_name;
-use super::{Draft, MAX_CONFIG_VALUE_BYTES, MIN_ISR, SAFE_DEFAULTS, invalid_request};
+use super::{DRAINED_BROKERS, Draft, MAX_CONFIG_VALUE_BYTES, MIN_ISR, SAFE_DEFAULTS, invalid_request};
 use crate::image::{ConfigResource, Configs};
 use crate::record::{ConfigRecord, ConfigsChanged};
+use crate::recovery::RETIRED_DIRECTORIES;
 use crate::refusal::Refusal;
 use crate::replay::apply_edits;
 use crate::request::{ConfigEdit, ConfigEdits, ConfigOp, ControllerResponse, repeated};
@@ -25,6 +27,10 @@ const CLIENT_METRICS_MAX: usize = 50;
 
 /// Most settings of a resource. A broker has settings for listeners of any name, and reads them all after each change.
 const SETTINGS_MAX: usize = 1_000;
+
+/// Settings in which the cluster notes its own state. A client that replaces all settings does not know of them, so they
+/// stay unless it names them.
+const MARKS: [&str; 3] = [SAFE_DEFAULTS, RETIRED_DIRECTORIES, DRAINED_BROKERS];
 
 fn too_many_settings() -> Refusal {
     let message = format!("A resource may have at most {SETTINGS_MAX} settings.");
@@ -103,10 +109,11 @@ impl Draft<'_> {
         }
         if matches!(edit, ConfigEdit::Replace(_)) {
             let kept: BTreeSet<&Str> = steps.iter().map(|(name, _, _)| *name).collect();
+            let is_mark = |name: &str| *resource == ConfigResource::Broker(None) && MARKS.contains(&name);
             changes.extend(
                 before
                     .keys()
-                    .filter(|name| !kept.contains(name))
+                    .filter(|name| !kept.contains(name) && !is_mark(name))
                     .map(|name| ConfigRecord {
                         name: name.clone(),
                         value: None,
@@ -131,6 +138,11 @@ impl Draft<'_> {
             return Err(Refusal::new(ErrorCode::POLICY_VIOLATION, message));
         }
         self.check_configs(resource, &after, &changed)?;
+        if let ConfigResource::Broker(Some(id)) = resource
+            && changed.contains(&CORDONED)
+        {
+            self.check_cordon(*id, &after)?;
+        }
         let sets_min_isr = changed.contains(&MIN_ISR) || steps.iter().any(|(name, _, _)| ***name == *MIN_ISR);
         let changed_default = changed.contains(&SAFE_DEFAULTS);
         let is_of_one = matches!(resource, ConfigResource::Broker(Some(_)));

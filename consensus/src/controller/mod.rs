@@ -7,6 +7,7 @@
 
 mod brokers;
 mod configs;
+mod cordon;
 mod features;
 mod partition;
 mod placement;

@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use klamm_protocol::ErrorCode;
 use klamm_protocol::ids::BrokerId;
 
+use super::cordon::is_cordoned;
 use super::{DRAINED_BROKERS, Draft, SAFE_REPLICAS};
-use crate::image::{ConfigResource, MetadataImage, PartitionState};
+use crate::image::{Broker, ConfigResource, MetadataImage, PartitionState};
 use crate::refusal::Refusal;
 
 /// A broker that can take replicas, and the number assigned to it so far.
@@ -14,7 +15,7 @@ struct UsableBroker<'a> {
     id: BrokerId,
     rack: Option<&'a str>,
     fenced: bool,
-    /// The broker is shutting down or drained, and gets no more replicas.
+    /// The broker is shutting down, drained or cordoned, and gets no more replicas.
     leaves: bool,
     is_drained: bool,
     leaders: usize,
@@ -132,12 +133,13 @@ fn places(image: &MetadataImage) -> Vec<UsableBroker<'_>> {
         .split(',')
         .filter_map(|id| id.trim().parse().ok())
         .collect();
+    let is_drained = |broker: &Broker| drained.contains(&broker.id.0) || is_cordoned(image, broker);
     let places = image.brokers().map(|broker| UsableBroker {
         id: broker.id,
         rack: broker.rack.as_deref(),
         fenced: broker.fenced,
-        leaves: broker.stopping || drained.contains(&broker.id.0),
-        is_drained: drained.contains(&broker.id.0),
+        leaves: broker.stopping || is_drained(broker),
+        is_drained: is_drained(broker),
         leaders: 0,
         replicas: 0,
     });

@@ -236,6 +236,7 @@ impl Draft<'_> {
     ) -> Result<(), Refusal> {
         let (id, before) = self.partition_by_name(topic, index)?;
         self.check_assignment(target, None)?;
+        self.check_uncordoned(target, &before.replicas)?;
         // During a reassignment, the size of its target counts as the current replication factor.
         let present = before
             .replicas

@@ -60,6 +60,8 @@ impl World {
             endpoints: Vec::new(),
             rack: Some(format!("rack{}", id % 3).into()),
             directory_ids: vec![directory(id)],
+            log_paths: vec!["/a".into(), "/b".into()],
+            cordoned_paths: Vec::new(),
             previous_epoch,
             cluster_id: None,
             features: vec![("f".into(), 0, i16::try_from(id).unwrap())],

@@ -185,6 +185,7 @@ impl Draft<'_> {
                 return Err(bad_assignment(message));
             }
             self.check_assignment(brokers, replication_factor)?;
+            self.check_uncordoned(brokers, &[])?;
             replication_factor = Some(brokers.len());
             partitions.insert(*index, assigned_partition(&self.image, *index, brokers)?);
         }
@@ -352,6 +353,7 @@ impl Draft<'_> {
                 let mut partitions = Vec::with_capacity(assignments.len());
                 for (index, brokers) in (present..).zip(assignments) {
                     self.check_assignment(brokers, Some(copies))?;
+                    self.check_uncordoned(brokers, &[])?;
                     partitions.push(assigned_partition(&self.image, index, brokers)?);
                 }
                 partitions

@@ -29,6 +29,12 @@ pub struct BrokerRegistrationRequest {
     /// Broker epoch before a clean shutdown, -1 after an unclean one (KIP-966).
     #[field(versions = "3+", default = "-1", ignorable)]
     pub previous_broker_epoch: i64,
+    /// Klamm's own: its `log.dirs`.
+    #[field(tag = 20_000, tagged = "0+", own)]
+    pub log_paths: Vec<Str>,
+    /// Klamm's own: the `cordoned.log.dirs` that it was started with (KIP-1066).
+    #[field(tag = 20_001, tagged = "0+", own)]
+    pub cordoned_paths: Vec<Str>,
 }
 
 /// A listener.

@@ -108,6 +108,8 @@ pub fn registration(kraft: &Kraft, node_id: i32, epoch: i64, directory_ids: Vec<
         lost_directory_ids: Vec::new(),
         features: Vec::new(),
         full_directory_ids: Vec::new(),
+        log_paths: Vec::new(),
+        cordoned_paths: Vec::new(),
     }
 }
 

@@ -183,6 +183,11 @@ pub(super) const SETTINGS: &[Setting] = &[
         .cluster_wide()
         .unlisted()
         .doc("Bytes a second that throttled replicas of this broker copy; see follower.replication.throttled.replicas of topics."),
+    long("replica.alter.log.dirs.io.max.bytes.per.second", "9223372036854775807")
+        .at_least(0)
+        .cluster_wide()
+        .unlisted()
+        .doc("Bytes a second that this broker copies when it moves partitions between its data directories."),
     int("replication.quota.window.num", "11")
         .at_least(1)
         .doc("Samples kept for these rates."),
@@ -191,11 +196,11 @@ pub(super) const SETTINGS: &[Setting] = &[
         .doc("Length of each of these samples, in seconds."),
     int("alter.log.dirs.replication.quota.window.num", "11")
         .at_least(1)
-        .inert(reason::NOT_YET)
+        .inert(reason::EVEN_MOVES)
         .doc("Samples kept for the quota of moves between data directories."),
     int("alter.log.dirs.replication.quota.window.size.seconds", "1")
         .at_least(1)
-        .inert(reason::NOT_YET)
+        .inert(reason::EVEN_MOVES)
         .doc("Length of each of these samples, in seconds."),
     boolean("unstable.api.versions.enable", "false")
         .inert(reason::STABLE)

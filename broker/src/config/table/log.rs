@@ -133,8 +133,7 @@ pub(super) const SETTINGS: &[Setting] = &[
         .doc("How long after the start the first background work on logs begins, in milliseconds."),
     list("cordoned.log.dirs", "")
         .per_broker()
-        .inert(reason::NOT_YET)
-        .doc("Data directories that get no further partitions."),
+        .doc("Entries of log.dirs that get no more partitions, or * for all. A broker with no other directory gets no more replicas."),
     int("num.recovery.threads.per.data.dir", "2")
         .at_least(1)
         .cluster_wide()

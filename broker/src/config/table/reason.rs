@@ -13,6 +13,7 @@ pub(super) const PLAIN_COORDINATOR: &str = "the coordinators' records are stored
 pub(super) const OWN_COMPACTION: &str = "one log at a time is compacted, in pieces of a fixed size";
 pub(super) const OWN_LEVELS: &str = "the codecs' own levels are used";
 pub(super) const NO_JITTER: &str = "segments are closed when they are due";
+pub(super) const EVEN_MOVES: &str = "moves between data directories keep their rate in every second";
 pub(super) const NO_DELAY: &str = "files are removed once their last reader is gone";
 pub(super) const ONE_CHECKPOINT: &str = "it is written together with the recovery points";
 pub(super) const NO_COMMIT_TIMEOUT: &str = "a commit is answered when it is written, however long that takes";
