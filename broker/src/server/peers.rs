@@ -1,5 +1,7 @@
 //! The connections to other brokers: one for each [`Channel`], which carries one request at a time.
 
+mod attempt;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
@@ -11,6 +13,7 @@ use klamm_protocol::ids::BrokerId;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
+use self::attempt::Attempt;
 use super::driver::{Driver, lock};
 use crate::config::NodeClientSettings;
 use crate::peers::{Channel, Peer, PeerCall, PeerResponse};
@@ -23,6 +26,10 @@ const CLIENT_ID: Str = Str::from_static("klamm-broker");
 
 /// How long after a failure the settings for other nodes are tried again.
 const RETRY: Duration = Duration::from_secs(60);
+
+/// How long opening a connection may take, even if the request waits less. Not longer, since a name may get another
+/// address meanwhile.
+const OPENING: Duration = Duration::from_secs(4);
 
 /// A queue of requests for each channel to each broker, served by a task.
 pub(super) struct Peers {
@@ -84,10 +91,14 @@ impl Peers {
         ways: &NodeClientSettings,
         call: &PeerCall,
         address: &str,
-        within: Duration,
+        attempt: &mut Attempt<Connection, ConnectionError>,
     ) -> Result<Connection, ConnectionError> {
-        let connector = self.connector(ways, call.channel).await;
-        let opened = Connection::dial(&connector, address, CLIENT_ID, within).await;
+        let within = Duration::from_millis(call.timeout_ms);
+        let (connector, to) = (self.connector(ways, call.channel).await, address.to_owned());
+        let dial = async move { Connection::dial(&connector, &to, CLIENT_ID, within.max(OPENING)).await };
+        let what = "the greeting";
+        let opened = attempt.wait(address, within, dial).await;
+        let opened = opened.unwrap_or(Err(ConnectionError::Silent { what, within }));
         self.log_reachability(call, address, opened.as_ref().map(drop));
         opened
     }
@@ -142,6 +153,7 @@ impl Peers {
 /// Sends the requests of one channel in order. The connection is kept until it fails or the broker's address changes.
 async fn serve(driver: Weak<Driver>, mut calls: mpsc::Receiver<PeerCall>) {
     let mut connection: Option<(String, Connection)> = None;
+    let mut attempt = Attempt::none();
     // A controller's address that took no connection, and how many requests had queued up by then. Each would wait for
     // that address again, and hold up the requests to the controller's other one.
     let (mut silent, mut queued): (Option<Peer>, usize) = (None, 0);
@@ -150,7 +162,7 @@ async fn serve(driver: Weak<Driver>, mut calls: mpsc::Receiver<PeerCall>) {
         queued = queued.saturating_sub(1);
         let answer = match is_hopeless {
             true => Err(ConnectionError::Closed),
-            false => ask(&driver, &mut connection, &call).await,
+            false => ask(&driver, &mut connection, &mut attempt, &call).await,
         };
         if answer.is_err() && !is_hopeless {
             let is_unreached = connection.take().is_none();
@@ -166,6 +178,7 @@ async fn serve(driver: Weak<Driver>, mut calls: mpsc::Receiver<PeerCall>) {
 async fn ask(
     driver: &Weak<Driver>,
     connection: &mut Option<(String, Connection)>,
+    attempt: &mut Attempt<Connection, ConnectionError>,
     call: &PeerCall,
 ) -> Result<PeerResponse, ConnectionError> {
     let within = Duration::from_millis(call.timeout_ms);
@@ -177,7 +190,7 @@ async fn ask(
             *connection = None;
             let driver = driver.upgrade().ok_or(ConnectionError::Closed)?;
             let ways = &driver.config().security.nodes;
-            let open = driver.peers.open(ways, call, &address, within).await?;
+            let open = driver.peers.open(ways, call, &address, attempt).await?;
             &connection.insert((address, open)).1
         }
     };
