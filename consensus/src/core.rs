@@ -29,6 +29,7 @@ use crate::request::ControllerResponse;
 use catch_up::Follower;
 use dispute::Dispute;
 pub(crate) use formation::Formation;
+use formation::formed_by;
 pub(crate) use leader::LastContact;
 use leader::Leading;
 
@@ -204,8 +205,14 @@ impl Core {
             self.formation.wants_vote = false;
         }
         if !was_formed && !self.applied.image().cluster_id.is_empty() {
-            // The log does not list the members before this entry, so a later member needs a snapshot.
-            self.quorum.forget_up_to(self.applied.at().index);
+            // The log does not list the members before that entry, so a later member needs a snapshot. The entries
+            // after it stay for other members: only entries show that a member's log has diverged, a snapshot does not.
+            let is_alone = self.image().voters.len() == 1;
+            let first = entries
+                .iter()
+                .find(|entry| !is_alone && formed_by(entry).is_some());
+            let index = first.map_or(self.applied.at().index, |entry| entry.index);
+            self.quorum.forget_up_to(index);
         }
         if self.leading.is_none() && self.quorum.is_leader() {
             self.begin_leading(term);

@@ -6,6 +6,7 @@ use klamm_protocol::{Str, Uuid};
 use super::{Core, Saved};
 use crate::controller::{SAFE_DEFAULTS, SAFE_REPLICAS};
 use crate::image::{ConfigResource, MetadataDelta, MetadataImage, Voter};
+use crate::quorum::LogEntry;
 use crate::record::{ClusterFormed, ConfigRecord, ConfigsChanged, FeatureRecord, MetadataRecord};
 use crate::replay::replay;
 use crate::snapshot::voter_record;
@@ -37,14 +38,17 @@ impl Saved {
         if !self.image.cluster_id.is_empty() {
             return Some(self.image.voters.to_vec());
         }
-        self.entries.iter().find_map(|entry| {
-            let record = MetadataRecord::decode(entry.value.clone()).ok();
-            let record = record.filter(|record| matches!(record, MetadataRecord::ClusterFormed(_)))?;
-            let mut image = MetadataImage::default();
-            replay(&mut image, &mut MetadataDelta::default(), &record).ok()?;
-            Some(image.voters.to_vec())
-        })
+        self.entries.iter().find_map(formed_by)
     }
+}
+
+/// The first voters, if this is the entry that forms a cluster.
+pub(super) fn formed_by(entry: &LogEntry) -> Option<Vec<Voter>> {
+    let record = MetadataRecord::decode(entry.value.clone()).ok();
+    let record = record.filter(|record| matches!(record, MetadataRecord::ClusterFormed(_)))?;
+    let mut image = MetadataImage::default();
+    replay(&mut image, &mut MetadataDelta::default(), &record).ok()?;
+    Some(image.voters.to_vec())
 }
 
 impl Core {

@@ -7,6 +7,9 @@ use raft::eraftpb::{Message, MessageType};
 
 use super::Quorum;
 
+/// How many committed entries a member asks for again when it lags behind a new leader.
+const OVERLAP_ENTRIES: u64 = 64;
+
 /// How a leader's log does not fit this node's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Conflict {
@@ -49,6 +52,22 @@ impl Purpose {
 }
 
 impl Quorum {
+    /// Makes a rejection point further back, so that the leader repeats entries that are committed here. Restored voters
+    /// repeat terms, and then only the contents of entries differ. For Raft, the position is just a hint.
+    pub(super) fn ask_for_overlap(&self, message: &mut Message) {
+        if message.msg_type() != MessageType::MsgAppendResponse || !message.reject {
+            return;
+        }
+        let store = self.raw.store();
+        let index = self.committed_index().saturating_sub(OVERLAP_ENTRIES);
+        let index = index.max(store.origin().index);
+        if (1..message.reject_hint).contains(&index)
+            && let Ok(term) = store.term(index)
+        {
+            (message.reject_hint, message.log_term) = (index, term);
+        }
+    }
+
     /// The conflict that a leader's message shows, and the leader's term.
     pub(crate) fn conflict(&self, message: &[u8]) -> Option<(Conflict, u64)> {
         let message = Message::decode(message).ok()?;

@@ -517,7 +517,8 @@ impl Quorum {
     /// Takes the messages to send, by the receiver's Raft id.
     pub(crate) fn take_messages(&mut self) -> BTreeMap<u64, Vec<Bytes>> {
         let mut by_member: BTreeMap<u64, Vec<Bytes>> = BTreeMap::new();
-        for message in std::mem::take(&mut self.messages) {
+        for mut message in std::mem::take(&mut self.messages) {
+            self.ask_for_overlap(&mut message);
             by_member
                 .entry(message.to)
                 .or_default()
