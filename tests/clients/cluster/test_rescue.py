@@ -25,7 +25,7 @@ def cluster():
     """Three nodes with thirty records. A busy machine must take no replica out of sync."""
     made = Cluster(**{"broker.session.timeout.ms": 9000})
     try:
-        create_and_wait_for_disks("events --partitions 3 --config min.insync.replicas=3", *made.nodes.values())
+        assert klamm(made.nodes[1], "topic create events --partitions 3 --config min.insync.replicas=3").returncode == 0
         write(made, range(30))
         yield made
     finally:
@@ -72,7 +72,7 @@ def create_once_it_is_possible(node, topic):
 
 
 def create_and_wait_for_disks(words, *nodes):
-    """A node notes a moment later how much of its log is committed. Before its first note, it restarts as a new one."""
+    """A node notes a moment later how much of its log is committed. It defends only those entries against a leader."""
     states = {node.log_dir / "klamm-metadata/quorum-state" for node in nodes}
     before = {state: state.read_bytes() for state in states}
     assert klamm(nodes[0], f"topic create {words}").returncode == 0
@@ -132,12 +132,19 @@ def test_a_survivor_is_recovered_and_the_old_disks_stay_out(cluster):
     holds(cluster, range(60))
     wait_for_voters(survivor)
 
+    assert klamm(survivor, "config set --topic single unclean.leader.election.enable=true").returncode == 0
+    producer, errors = Producer({"bootstrap.servers": cluster.bootstrap}), []
+    for partition in range(3):
+        producer.produce("single", "again", partition=partition, on_delivery=lambda error, _: errors.append(error))
+    assert producer.flush(120) == 0 and errors == [None] * 3
+
 
 def test_a_second_survivor_keeps_its_replicas():
     made = Cluster(4, **{"broker.session.timeout.ms": 9000})
     try:
         first, second, *_ = made.nodes.values()
-        create_and_wait_for_disks("events --partitions 3 --replication-factor 4", *made.nodes.values())
+        create = "topic create events --partitions 3 --replication-factor 4"
+        assert klamm(first, create).returncode == 0
         write(made, range(30))
         kill(*made.nodes.values())
         assert "nodes 3, 4" in recover(first, "--keep", "2", "--execute").stdout
@@ -150,7 +157,7 @@ def test_a_second_survivor_keeps_its_replicas():
         made.remove()
 
 
-def test_the_node_with_the_newest_backup_ends_and_its_advice_keeps_all_records(cluster):
+def test_the_newest_backup_with_single_replicas_ends_and_its_advice_keeps_all_records(cluster):
     *older, newest = cluster.nodes.values()
     kill(*cluster.nodes.values())
     for node in older:
@@ -168,7 +175,7 @@ def test_the_node_with_the_newest_backup_ends_and_its_advice_keeps_all_records(c
         shutil.rmtree(node.log_dir)
         (node.dir / "backup").rename(node.log_dir)
         node.settings["broker.session.timeout.ms"] = 3000
-    # Each start is a term. The newest node would take the leadership if its own were later.
+    # Each start is a term. The newest node would take the leadership for a time if its own were later.
     for number in range(3):
         kill(*older)
         for node in older:
@@ -184,3 +191,40 @@ def test_the_node_with_the_newest_backup_ends_and_its_advice_keeps_all_records(c
         node.start()
     write(cluster, range(60, 90))
     holds(cluster, range(90))
+
+
+def test_the_newest_backup_joins_the_others_and_what_it_sets_aside_can_be_recovered(cluster):
+    *older, newest = cluster.nodes.values()
+    kill(*cluster.nodes.values())
+    for node in older:
+        shutil.copytree(node.log_dir, node.dir / "backup")
+    for node in cluster.nodes.values():
+        node.start()
+    write(cluster, range(30, 60))
+    create_and_wait_for_disks("newer", newest)
+    kill(*cluster.nodes.values())
+    for node in older:
+        shutil.rmtree(node.log_dir)
+        (node.dir / "backup").rename(node.log_dir)
+        node.start()
+    create_once_it_is_possible(older[0], "later")
+    create_and_wait_for_disks("last --replication-factor 1", *older)
+
+    newest.start()
+    eventually(lambda: "later" in klamm(newest, "topic list").stdout, "the newest node with the others' topics", 120)
+    write(cluster, range(60, 90))
+    holds(cluster, [*range(30), *range(60, 90)])
+    wait_for_voters(newest)
+    assert newest.process.poll() is None
+
+    kill(*cluster.nodes.values())
+    (folder,) = newest.log_dir.glob("klamm-set-aside.*")
+    folder.rename(newest.dir / "kept")
+    for node in cluster.nodes.values():
+        shutil.rmtree(node.log_dir)
+    (newest.dir / "kept").rename(newest.log_dir)
+    assert recover(newest, "--execute").returncode == 0
+    for node in newest, *older:
+        node.start()
+    write(cluster, range(90, 120))
+    holds(cluster, [*range(60), *range(90, 120)])

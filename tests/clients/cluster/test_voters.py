@@ -51,6 +51,31 @@ def test_a_voter_whose_disk_is_lost_is_replaced():
         cluster.remove()
 
 
+def test_a_voter_is_removed_for_good_and_gets_its_vote_again_when_it_returns():
+    cluster = Cluster(4, **PATIENT)
+    try:
+        first, leaving = cluster.nodes[1], cluster.nodes[4]
+
+        def succeeds(words):
+            command = [brokers.klamm_binary(), *words.split(), "--bootstrap", first.bootstrap]
+            eventually(lambda: subprocess.run(command, timeout=120, check=False).returncode == 0, words, 120)
+
+        succeeds("topic create events --partitions 4 --replication-factor 3")
+        succeeds("cluster drain 4 --execute")
+        leaving.stop()
+        succeeds("cluster remove-voter 4")
+        succeeds("cluster remove 4")
+        eventually(lambda: voters_of(first) == [1, 2, 3], "three voters")
+
+        leaving.start()
+        eventually(lambda: 4 in cluster.admin().list_topics().brokers, "the broker without a vote", 120)
+        assert eventually(lambda: voters_of(first), "the voters") == [1, 2, 3]
+        succeeds("cluster add-voter 4")
+        eventually(lambda: voters_of(first) == [1, 2, 3, 4], "four voters")
+    finally:
+        cluster.remove()
+
+
 def test_voters_are_added():
     cluster = Cluster(**PATIENT)
     added = {}
