@@ -51,11 +51,15 @@ pub enum Bug {
     EarlyFetch,
     /// A replica serves batches from its disk without checking them.
     UncheckedRead,
+    /// Compaction drops tombstones and markers by the clock alone, also if a replica lacks them.
+    EarlyExpiry,
+    /// A broker that is cut off from the controller goes on naming itself to clients.
+    IgnoredIsolation,
 }
 
 impl Bug {
     /// Every bug, with its name on the command line.
-    pub const ALL: [(&'static str, Bug); 21] = [
+    pub const ALL: [(&'static str, Bug); 23] = [
         ("early-ack", Bug::EarlyAck),
         ("torn-batch", Bug::TornBatch),
         ("lost-sequence", Bug::LostSequence),
@@ -77,6 +81,8 @@ impl Bug {
         ("forgotten-decision", Bug::ForgottenDecision),
         ("early-fetch", Bug::EarlyFetch),
         ("unchecked-read", Bug::UncheckedRead),
+        ("early-expiry", Bug::EarlyExpiry),
+        ("ignored-isolation", Bug::IgnoredIsolation),
     ];
 
     /// Whether this thread's broker has this bug.

@@ -142,7 +142,9 @@ impl CompactJob {
     /// that they delete or abort, and would serve those for ever.
     #[must_use]
     pub fn replicated_to(mut self, end: i64) -> CompactJob {
-        self.replicated_end = end;
+        if !Bug::EarlyExpiry.is_on() {
+            self.replicated_end = end;
+        }
         self
     }
 

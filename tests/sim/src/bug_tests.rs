@@ -68,4 +68,6 @@ searches! {
     forgotten_decision_is_found_in_a_cluster: ForgottenDecision in cluster,
     early_fetch_is_found_in_a_cluster: EarlyFetch in cluster,
     unchecked_read_is_found_in_a_cluster: UncheckedRead in cluster,
+    early_expiry_is_found_in_a_cluster: EarlyExpiry in cluster,
+    ignored_isolation_is_found_in_a_cluster: IgnoredIsolation in cluster,
 }

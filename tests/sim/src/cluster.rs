@@ -5,8 +5,9 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use klamm_storage::bug;
 
+use crate::accidents::Accidents;
 use crate::checker::Counts;
-use crate::clients::{Client, ledger, operator, replicated};
+use crate::clients::{Client, ledger, operator, replicated, table};
 use crate::damage;
 use crate::event::Event;
 use crate::faults::become_calm;
@@ -43,10 +44,16 @@ pub(crate) fn begin(layout: &Layout, syncs: bool, shared: &Shared) -> Run {
     run
 }
 
-fn play_on(layout: &Layout, options: &Options, syncs: bool, all: impl FnOnce(&mut Run, u64)) -> Outcome {
+pub(crate) fn play_on(
+    layout: &Layout,
+    options: &Options,
+    syncs: bool,
+    all: impl FnOnce(&mut Run, u64),
+) -> Outcome {
     bug::plant(options.bug);
     let shared = Shared::new(options.seed, options.print);
     let mut run = begin(layout, syncs, &shared);
+    run.accidents = Accidents::of(options.seed, layout);
     let panicked = catch_unwind(AssertUnwindSafe(|| all(&mut run, options.steps))).err();
     let boots = run.hosts.iter().map(|host| host.boots() + 1).sum();
     let Ok(mut world) = catch_unwind(AssertUnwindSafe(|| shared.borrow())) else {
@@ -72,17 +79,21 @@ fn play_on(layout: &Layout, options: &Options, syncs: bool, all: impl FnOnce(&mu
     }
 }
 
-fn all(run: &mut Run, steps: u64) {
+pub(crate) fn all(run: &mut Run, steps: u64) {
     if !prepare(run, |client| Box::pin(create(client))) {
         return;
     }
+    let removes_voters = run.accidents.is_none();
     let writers = [
         run.spawn("idempotent-0", |client| Box::pin(replicated::write(client, true))),
         run.spawn("idempotent-1", |client| Box::pin(replicated::write(client, true))),
         run.spawn("plain", |client| Box::pin(replicated::write(client, false))),
         run.spawn("ledger-0", |client| Box::pin(ledger::write(client, "ledger-0"))),
         run.spawn("ledger-1", |client| Box::pin(ledger::write(client, "ledger-1"))),
-        run.spawn("operator", |client| Box::pin(operator::run(client))),
+        run.spawn("operator", |client| {
+            Box::pin(operator::run(client, removes_voters))
+        }),
+        run.spawn("table", |client| Box::pin(table::write(client))),
         run.spawn("overwriter", |client| Box::pin(replicated::overwrite(client))),
     ];
     for (name, rack) in [("reader-0", ""), ("reader-1", "rack-1")] {
@@ -96,6 +107,7 @@ fn all(run: &mut Run, steps: u64) {
 
 async fn create(mut client: Client) {
     ledger::create(&mut client).await;
+    table::create(&mut client).await;
     replicated::create(client).await;
 }
 
@@ -124,7 +136,12 @@ pub(crate) fn prepare(run: &mut Run, create: impl FnOnce(Client) -> Program) -> 
 /// The phase with faults. Returns whether all invariants hold.
 pub(crate) fn suffer(run: &mut Run, steps: u64) -> bool {
     run.shared.borrow().schedule(1_500_000, Event::Fault);
-    (0..steps).all(|_| run.step())
+    let Some(mut accidents) = run.accidents.take() else {
+        return (0..steps).all(|_| run.step());
+    };
+    let holds = accidents.suffer(run, steps);
+    run.accidents = Some(accidents);
+    holds
 }
 
 /// The calm phase: once these writers are done, `audit` has to find everything. All replicas have to get in sync, with

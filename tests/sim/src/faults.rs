@@ -23,11 +23,10 @@ pub(crate) fn strike(run: &mut Run) {
         world.schedule(next_us, Event::Fault);
         (world.random.below(run.hosts.len()), world.random.below(100))
     };
-    let is_whole = run
-        .inspector
-        .as_ref()
-        .is_some_and(|inspector| inspector.is_whole(&run.hosts))
-        && damage::has_healed(run);
+    if run.is_quiet {
+        return;
+    }
+    let is_whole = is_whole(run);
     run.is_wounded &= !is_whole;
     match choice {
         _ if run.flips.needs_calm => {}
@@ -43,9 +42,17 @@ pub(crate) fn strike(run: &mut Run) {
     }
 }
 
+/// Whether every node serves, and every replica is in sync and sound.
+pub(crate) fn is_whole(run: &mut Run) -> bool {
+    run.inspector
+        .as_ref()
+        .is_some_and(|inspector| inspector.is_whole(&run.hosts))
+        && damage::has_healed(run)
+}
+
 fn lose_records(run: &mut Run, host: HostId) {
     run.is_wounded = true;
-    // A voter with an empty disk needs an operator; the simulation in `consensus` has that.
+    // A voter loses its disk only in `accidents`, where the operator leaves enough other voters.
     let votes = run.hosts[host]
         .node()
         .is_some_and(|node| node.config().cluster.votes);
@@ -173,14 +180,19 @@ fn disturb(run: &mut Run, host: HostId) {
     }
 }
 
-/// Ends all faults.
+/// Ends all faults for good.
 pub(crate) fn become_calm(run: &mut Run) {
     {
         let mut world = run.shared.borrow();
         world.note(format_args!("calm"));
         world.calm = true;
-        world.network.slow_us = 0;
     }
+    mend_all(run);
+}
+
+/// Ends the present faults.
+pub(crate) fn mend_all(run: &mut Run) {
+    run.shared.borrow().network.slow_us = 0;
     run.happen(Event::Mend(ways(run.hosts.len()).collect()));
     for host in 0..run.hosts.len() {
         run.happen(Event::Resume(host));

@@ -12,6 +12,7 @@ use klamm_broker::peers::{PeerCall, PeerReply};
 use klamm_broker::{
     ConnectionId, ConnectionInfo, Cores, Effect, LaneId, Node, Now, Quorum, RequestId, router,
 };
+use klamm_storage::log_dir::set_aside;
 use klamm_storage::sys::Fs;
 use klamm_storage::sys::memory::{Fault, MemoryFs};
 use klamm_storage::{LaneJob, lane};
@@ -55,6 +56,10 @@ pub struct Host {
     may_lose_power: bool,
     /// Whether a disk fault is planned in this boot.
     is_doomed: bool,
+    /// Whether the disk is from a backup. Its node may end because of that, once.
+    pub is_restored: bool,
+    /// Whether the node has advised to start it with an empty disk.
+    wants_empty_disk: bool,
     /// While the process is paused, as by SIGSTOP: the events that wait for it.
     pub paused: Option<Vec<Event>>,
     /// Answers from other brokers.
@@ -147,6 +152,8 @@ impl Host {
             skew_ms: 0,
             may_lose_power: true,
             is_doomed: false,
+            is_restored: false,
+            wants_empty_disk: false,
             paused: None,
             #[cfg(test)]
             replies: Vec::new(),
@@ -195,6 +202,11 @@ impl Host {
     #[cfg(test)]
     pub fn clean_epoch(&self) -> Option<i64> {
         klamm_storage::log_dir::read_clean_marker(&self.fs, "/data".as_ref()).unwrap()
+    }
+
+    /// The settings of the next boot.
+    pub fn settings(&self) -> &BrokerConfig {
+        &self.config
     }
 
     /// Gives the next boot other settings.
@@ -440,10 +452,15 @@ impl Host {
             let mut world = self.shared.borrow();
             (world.random.draw(), world.unix_ms() + self.skew_ms)
         };
+        if std::mem::take(&mut self.wants_empty_disk) {
+            self.fs = MemoryFs::new();
+        }
         self.fs.set_now_ms(unix_ms);
         self.struck = self.fs.struck();
         let fs = self.fs.shared();
-        let opened = Node::open(&fs, self.config.clone(), seed, unix_ms);
+        let opened = set_aside::carry_out(&*fs, &self.config.metadata_log_dir, &self.config.log_dirs)
+            .map_err(Into::into)
+            .and_then(|()| Node::open(&fs, self.config.clone(), seed, unix_ms));
         let started_us = self.shared.borrow().now_us;
         match opened {
             Ok(Cores { node, quorum }) => {
@@ -717,6 +734,11 @@ impl Host {
             Effect::Failed(why) if disk_failed || (self.full && running.stopping) => {
                 self.note(format_args!("gives up: {why}"));
                 self.running.as_mut().expect("just seen").gave_up = true;
+            }
+            Effect::Failed(why) if self.is_restored && why.contains("restored from") => {
+                running.gave_up = true;
+                (self.is_restored, self.wants_empty_disk) = (false, why.contains("empty log directories"));
+                self.note(format_args!("gives up: {why}"));
             }
             Effect::Failed(why) => self.fail(format!("the broker gives up: {why}")),
             Effect::Loggers(_) => self.fail("nobody changes the log".into()),

@@ -3,7 +3,10 @@
 //! - Leader epochs only grow, and each has one leader. No fenced broker is in an ISR.
 //! - The high watermark is between the start and the end of its log.
 //! - Every replica that may become leader, in the ISR or the ELR, has all records that were ever committed.
-//! - When the faults have ended, all replicas get in sync, and have the same bytes.
+//! - When the faults have ended, all replicas get in sync, and have the same bytes. Those of a compacted partition give
+//!   the same table.
+
+mod table;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,11 +15,12 @@ use bytes::Bytes;
 use klamm_broker::Node;
 use klamm_consensus::{ConfigResource, MetadataImage, PartitionState, Topic};
 use klamm_protocol::ids::BrokerId;
-use klamm_protocol::record::Batches;
+use klamm_protocol::record::{Batch, Batches};
 use klamm_storage::{Log, LogKey, Read};
 
 use crate::host::Host;
 use crate::trace::Trace;
+use table::Table;
 
 /// The replicas are checked after this many events, and after each change of the metadata.
 const EVERY: u64 = 16;
@@ -123,9 +127,10 @@ impl Inspector {
             // A read fails if a compaction has just replaced its segment.
             let copies: Vec<_> = logs.iter().filter_map(|log| batches(log, start, end)).collect();
             let differ = |pair: &[BTreeMap<i64, Bytes>]| match has_gaps {
-                true => pair[0]
-                    .iter()
-                    .any(|(offset, batch)| pair[1].get(offset).is_some_and(|other| other != batch)),
+                true => pair[0].iter().any(|(offset, batch)| {
+                    let other = pair[1].get(offset).filter(|other| *other != batch);
+                    other.is_some_and(|other| !is_rebuilt(batch) && !is_rebuilt(other))
+                }),
                 false => pair[0] != pair[1],
             };
             if copies.windows(2).any(differ) || (!has_gaps && copies.len() < logs.len()) {
@@ -134,8 +139,48 @@ impl Inspector {
                     topic.name, key.partition
                 ));
             }
+            if has_gaps {
+                let compared = compare_tables(hosts, key, partition, start);
+                compared.map_err(|broken| format!("{}-{}: {broken}", topic.name, key.partition))?;
+            }
         }
         Ok(())
+    }
+}
+
+/// Whether compaction has taken records out of a batch, or has noted when its tombstones go. Each replica does so in its
+/// own time.
+fn is_rebuilt(bytes: &Bytes) -> bool {
+    Batch::parse(bytes.clone()).is_ok_and(|batch| {
+        let header = batch.header();
+        let offsets = header.last_offset() - header.base_offset + 1;
+        header.delete_horizon_ms().is_some() || i64::from(header.record_count) < offsets
+    })
+}
+
+/// Compares up to the highest high watermark: every replica has those records, and none has compacted with later ones.
+fn compare_tables(hosts: &[Host], key: LogKey, partition: &PartitionState, start: i64) -> Result<(), String> {
+    let open = partition
+        .isr
+        .iter()
+        .filter_map(|id| Some((*id, replica(hosts, *id, key)?)));
+    let open: Vec<_> = open.collect();
+    let end = open.iter().map(|(_, (_, high_watermark))| *high_watermark).max();
+    let mut tables = Vec::new();
+    for (id, (log, _)) in open {
+        if let Some(batches) = batches(log, start, end.unwrap_or(0)) {
+            let table = Table::of(&batches, start).ok_or(format!("broker {id} has a damaged batch"))?;
+            tables.push((id, table));
+        }
+    }
+    let mut pairs = tables.iter().zip(tables.iter().skip(1));
+    match pairs.find(|((_, one), (_, other))| one != other) {
+        Some(((first, one), (second, other))) => Err(format!(
+            "the tables differ: only broker {first} counts the offsets {:?}, and only broker {second} {:?}",
+            one.beyond(other),
+            other.beyond(one)
+        )),
+        None => Ok(()),
     }
 }
 

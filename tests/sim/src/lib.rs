@@ -10,6 +10,7 @@
 //! Start with [`checker`] for the invariants, [`world`] for time and randomness, [`host`] for the machine,
 //! and [`run`](mod@run) for the phases of a run.
 
+mod accidents;
 #[cfg(test)]
 mod bug_tests;
 pub mod checker;

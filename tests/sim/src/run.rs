@@ -6,6 +6,7 @@ use std::task::{Context, Waker};
 
 use klamm_storage::bug::{self, Bug};
 
+use crate::accidents::Accidents;
 use crate::checker::Counts;
 use crate::clients::{Client, admin, auditor, consumer, janitor, ledger, member, producer};
 use crate::damage::Flips;
@@ -68,6 +69,10 @@ pub(crate) struct Run {
     pub(crate) is_wounded: bool,
     /// The flipped bits of a cluster.
     pub(crate) flips: Flips,
+    /// The accidents of a cluster, if this seed has some.
+    pub(crate) accidents: Option<Accidents>,
+    /// Whether other faults wait for an accident.
+    pub(crate) is_quiet: bool,
     /// Whether the clocks of a cluster stay right.
     pub(crate) keeps_time: bool,
 }
@@ -145,6 +150,8 @@ impl Run {
             inspector: None,
             is_wounded: false,
             flips: Flips::default(),
+            accidents: None,
+            is_quiet: false,
             keeps_time: false,
         }
     }

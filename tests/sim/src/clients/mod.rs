@@ -12,6 +12,7 @@ pub mod operator;
 pub mod producer;
 pub mod queue;
 pub mod replicated;
+pub mod table;
 mod topics;
 
 use std::collections::{BTreeMap, VecDeque};

@@ -14,25 +14,28 @@ use klamm_protocol::messages::remove_raft_voter::{RemoveRaftVoterRequest, Remove
 
 use super::ledger::LEDGER;
 use super::replicated::{SHORT, TOPIC};
+use super::table::TABLE;
 use super::{Client, Lost};
 
 /// The topics whose partitions move, each with its number of partitions.
-const TOPICS: [(&str, usize); 5] = [
+const TOPICS: [(&str, usize); 6] = [
     (TOPIC, 3),
     (LEDGER, 3),
     (SHORT, 1),
+    (TABLE, 1),
     ("__transaction_state", 2),
     ("__consumer_offsets", 2),
 ];
 
-/// Changes the cluster until the calm phase.
-pub async fn run(mut client: Client) {
+/// Changes the cluster until the calm phase. It must not remove voters while they may lose their disks: one of two
+/// that does so takes the quorum with it.
+pub async fn run(mut client: Client, removes_voters: bool) {
     while !client.is_calm() {
         client.go_anywhere();
         let _ = match client.random(|random| random.below(10)) {
             0..6 => reassign(&mut client).await,
             6..8 => elect(&mut client).await,
-            _ => change_voters(&mut client).await,
+            _ => change_voters(&mut client, removes_voters).await,
         };
         client.pause(10, 2_000).await;
     }
@@ -97,7 +100,7 @@ async fn elect(client: &mut Client) -> Result<(), Lost> {
 }
 
 /// Adds a removed controller back as a voter. If there is none, removes one of three or more voters.
-async fn change_voters(client: &mut Client) -> Result<(), Lost> {
+async fn change_voters(client: &mut Client, removes: bool) -> Result<(), Lost> {
     let request = DescribeQuorumRequest {
         topics: vec![TopicData {
             topic_name: "__cluster_metadata".into(),
@@ -126,7 +129,7 @@ async fn change_voters(client: &mut Client) -> Result<(), Lost> {
             ..Default::default()
         };
         client.call::<_, AddRaftVoterResponse>(0, &request).await?;
-    } else if voters.len() >= 3 {
+    } else if removes && voters.len() >= 3 {
         let voter = &voters[client.random(|random| random.below(voters.len()))];
         client.note(format_args!("removes voter {}", voter.replica_id));
         let request = RemoveRaftVoterRequest {

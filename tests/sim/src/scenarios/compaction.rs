@@ -4,9 +4,10 @@ use klamm_protocol::messages::produce::ProduceResponse;
 use klamm_protocol::record::{Batch, INFLATE_LIMIT_BYTES};
 
 use super::*;
+use crate::accidents::Backup;
+use crate::clients::table::{self, TABLE};
 use crate::inspector::batches;
 
-const TABLE: &str = "table";
 const DELETED: &[u8] = b"deleted";
 
 #[test]
@@ -50,6 +51,26 @@ fn a_tombstone_stays_on_leaders_and_followers_until_the_absent_replica_has_it() 
     }
 }
 
+#[test]
+fn a_replica_from_a_backup_does_not_keep_a_key_whose_tombstone_has_expired() {
+    let mut run = cluster::begin(&SEPARATE, false, &Shared::new(1, false));
+    let creator = run.spawn("creator", |client| Box::pin(create(client)));
+    step_until(&mut run, 60, |run| run.is_done(creator) && is_whole(run));
+    run.spawn("filler", |client| Box::pin(fill(client)));
+    pass_ms(&mut run, 1_000);
+    assert_eq!(deleted(&run, 0).map(|values| values.len()), Some(1));
+    let backup = Backup::take(&mut run.hosts[0]);
+    run.spawn("deleter", |mut client| {
+        Box::pin(async move { put(&mut client, DELETED, None).await })
+    });
+    pass_ms(&mut run, 6_000);
+    assert_eq!(deleted(&run, 1), Some(Vec::new()));
+    backup.restore(&mut run.hosts[0]);
+    step_until(&mut run, 30, is_whole);
+    pass_ms(&mut run, 1_000);
+    assert_eq!(deleted(&run, 0), Some(Vec::new()));
+}
+
 /// The values of the deleted key in a broker's log.
 fn deleted(run: &Run, host: HostId) -> Option<Vec<Option<bytes::Bytes>>> {
     let node = run.hosts[host].node()?;
@@ -69,13 +90,7 @@ fn deleted(run: &Run, host: HostId) -> Option<Vec<Option<bytes::Bytes>>> {
 }
 
 async fn create(mut client: Client) {
-    let settings = [
-        ("cleanup.policy", "compact"),
-        ("delete.retention.ms", "500"),
-        ("segment.ms", "200"),
-        ("min.cleanable.dirty.ratio", "0.01"),
-    ];
-    replicated::create_topic(&mut client, TABLE, 1, &settings).await;
+    table::create(&mut client).await;
     put(&mut client, DELETED, Some(b"value")).await;
 }
 

@@ -1,11 +1,15 @@
-//! Voters that come back at other addresses, or without their disks.
+//! Voters that come back at other addresses, without their disks, or from backups.
 
 use std::path::Path;
 
 use klamm_consensus::Recovery;
+use klamm_protocol::messages::elect_leaders::{ElectLeadersRequest, ElectLeadersResponse};
 use klamm_storage::log_dir;
+use klamm_storage::sys::Fs;
 
 use super::*;
+use crate::accidents::Backup;
+use crate::inspector::batches;
 
 const OLD: &str = "127.0.0.1";
 const NEW: &str = "moved";
@@ -100,4 +104,142 @@ fn a_survivor_is_recovered_with_all_acknowledged_records() {
         writes_on(&mut run);
         audit(&mut run, WRITER);
     }
+}
+
+const SETTING: &str = "message.max.bytes";
+
+fn set(run: &mut Run, value: &'static str) {
+    let operator = run.spawn("operator", |client| {
+        Box::pin(set_everywhere(client, 0, SETTING, value))
+    });
+    step_until(run, 30, |run| run.is_done(operator));
+}
+
+fn has_set_aside(host: &mut Host) -> bool {
+    let names = host.disk().list_names(Path::new("/data")).unwrap();
+    names.iter().any(|(name, _)| name.starts_with("klamm-set-aside."))
+}
+
+/// A broker's batches of the replicated topic's first partition, up to `end` or its high watermark.
+fn first_batches(run: &Run, host: HostId, end: Option<i64>) -> (i64, Vec<bytes::Bytes>) {
+    let node = run.hosts[host].node().unwrap();
+    let topic_id = node.image().topic_by_name(replicated::TOPIC).unwrap().id;
+    let (log, high_watermark) = node
+        .replica(&LogKey {
+            topic_id,
+            partition: 0,
+        })
+        .unwrap();
+    let end = end.unwrap_or(high_watermark);
+    (end, batches(log, 0, end).unwrap().into_values().collect())
+}
+
+#[test]
+fn the_newest_of_three_backups_gives_way_to_the_two_that_have_gone_on() {
+    // Each restart is a term. With more before the last backup than after the restore, the newest wins an election. With as
+    // many, both sides have the same terms.
+    for (seed, restarts, later) in [(0, 0, 0), (1, 1, 0), (2, 1, 2), (3, 4, 0), (4, 4, 1)] {
+        let mut run = begin(seed);
+        let (end, oldest) = first_batches(&run, 0, None);
+        let mut backups = Vec::new();
+        for (host, value) in ["500000", "600000", "700000"].into_iter().enumerate() {
+            for _ in (0..restarts).filter(|_| host == 2) {
+                run.hosts.iter_mut().for_each(|host| host.end(End::Kill));
+                step_until(&mut run, 30, is_whole);
+            }
+            set(&mut run, value);
+            writes_on(&mut run);
+            step_until(&mut run, 30, is_whole);
+            backups.push(Backup::take(&mut run.hosts[host]));
+        }
+        run.shared.borrow().calm = true;
+        step_until(&mut run, 10, |run| run.is_done(WRITER));
+        // What came after the first backup may be lost. New checkers begin once the cluster has settled.
+        run.inspector = None;
+        run.shared.borrow().checker.replicated = Default::default();
+        for (host, backup) in run.hosts.iter_mut().zip(backups) {
+            backup.restore(host);
+        }
+        run.hosts[2].paused = Some(Vec::new());
+        set(&mut run, "800000");
+        pass_ms(&mut run, 3_000);
+        for _ in 0..later {
+            run.hosts.iter_mut().for_each(|host| host.end(End::Kill));
+            step_until(&mut run, 30, |run| run.hosts[..2].iter().all(Host::is_sound));
+        }
+        run.happen(Event::Resume(2));
+        step_until(&mut run, 60, |run| {
+            let values = run
+                .hosts
+                .iter()
+                .filter_map(Host::node)
+                .map(|node| &node.config().values);
+            values
+                .map(|values| values.find(SETTING).0)
+                .eq([Some("800000"); 3])
+                && all_know(run, &[])
+        });
+        let set_aside: Vec<bool> = run.hosts.iter_mut().map(has_set_aside).collect();
+        assert_eq!(set_aside, [false, false, true], "seed {seed}");
+        run.inspector = Some(Default::default());
+        run.shared.borrow().calm = false;
+        let writer = run.spawn("writer", |client| Box::pin(replicated::write(client, false)));
+        writes_on(&mut run);
+        audit(&mut run, writer);
+        assert_eq!(first_batches(&run, 2, Some(end)).1, oldest, "seed {seed}");
+    }
+}
+
+#[test]
+fn a_voter_that_is_restored_alone_joins_again_with_nothing_lost() {
+    let mut run = begin(1);
+    for (host, value) in ["500000", "600000", "700000"].into_iter().enumerate() {
+        let backup = Backup::take(&mut run.hosts[host]);
+        set(&mut run, value);
+        writes_on(&mut run);
+        backup.restore(&mut run.hosts[host]);
+        step_until(&mut run, 60, |run| all_know(run, &[]) && is_whole(run));
+    }
+    // The leader itself is replaced while it restarts, and the next one expects nothing of its log.
+    assert!(run.hosts.iter_mut().any(has_set_aside));
+    audit(&mut run, WRITER);
+}
+
+#[test]
+fn another_replica_leads_in_place_of_a_last_leader_without_its_disk_once_that_is_allowed() {
+    let mut run = begin_on(&SEPARATE, 1);
+    for host in [1, 2] {
+        run.hosts[host].end(End::Kill);
+        run.hosts[host].paused = Some(Vec::new());
+    }
+    step_until(&mut run, 10, |run| active(run) == 1);
+    run.hosts[0].replace_disk();
+    run.inspector = None;
+    for host in [1, 2] {
+        run.happen(Event::Resume(host));
+    }
+    pass_ms(&mut run, 8_000);
+    let before = acked(&run);
+    pass_ms(&mut run, 3_000);
+    assert_eq!((active(&run), acked(&run)), (BROKERS, before));
+    let operator = run.spawn("operator", |client| {
+        Box::pin(set_everywhere(
+            client,
+            1,
+            "unclean.leader.election.enable",
+            "true",
+        ))
+    });
+    step_until(&mut run, 30, |run| run.is_done(operator));
+    run.spawn("operator", |mut client| {
+        Box::pin(async move {
+            let unclean = ElectLeadersRequest {
+                election_type: 1,
+                topic_partitions: None,
+                timeout_ms: 3_000,
+            };
+            client.call::<_, ElectLeadersResponse>(2, &unclean).await.unwrap();
+        })
+    });
+    writes_on(&mut run);
 }

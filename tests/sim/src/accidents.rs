@@ -1,0 +1,347 @@
+//! The accidents of operators: long absences, disks from a backup, empty disks, new addresses, firewalls, and the loss of the
+//! majority.
+//!
+//! An accident strikes a cluster that is whole, and other faults go on while the cluster heals. So none of them may lose
+//! anything that was acknowledged, and all checkers stay as they are.
+
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use klamm_consensus::Recovery;
+use klamm_protocol::Uuid;
+use klamm_protocol::ids::BrokerId;
+use klamm_protocol::messages::metadata::{MetadataRequest, MetadataResponse};
+use klamm_storage::log_dir;
+use klamm_storage::sys::memory::MemoryFs;
+use klamm_storage::sys::{self, Fs};
+
+use crate::clients::Client;
+use crate::event::Event;
+use crate::faults;
+use crate::host::{End, Host};
+use crate::ids::HostId;
+use crate::run::Run;
+use crate::settings::Layout;
+
+/// The log directory with the metadata log.
+const FIRST_DIR: &str = "/data";
+/// The host name of voters at first, and after each round.
+const NAMES: [&str; 3] = ["127.0.0.1", "moved", "moved-again"];
+/// An accident is left out if the operator's moves keep the cluster from getting whole for this long.
+const WHOLE_MAX_US: u64 = 20_000_000;
+/// After this time behind a firewall, a voter has to know that the cluster goes on without it.
+const FIREWALL_MS: u64 = 8_000;
+
+/// See the module.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Accident {
+    Absence,
+    Backup,
+    EmptyDisk,
+    NewAddress,
+    Firewall,
+    LostMajority,
+}
+
+impl Accident {
+    const ALL: [Accident; 6] = [
+        Accident::Absence,
+        Accident::Backup,
+        Accident::EmptyDisk,
+        Accident::NewAddress,
+        Accident::Firewall,
+        Accident::LostMajority,
+    ];
+}
+
+/// The accidents of a run that has some.
+pub(crate) struct Accidents {
+    layout: Layout,
+    /// Those that have happened.
+    struck: Vec<Accident>,
+}
+
+impl Accidents {
+    /// Every third seed has accidents.
+    pub(crate) fn of(seed: u64, layout: &Layout) -> Option<Accidents> {
+        (seed % 3 == 2).then(|| Accidents {
+            layout: layout.clone(),
+            struck: Vec::new(),
+        })
+    }
+
+    /// The phase with faults, with two accidents in it. Returns whether all invariants hold.
+    pub(crate) fn suffer(&mut self, run: &mut Run, steps: u64) -> bool {
+        let go_on = |run: &mut Run| (0..steps / 3).all(|_| run.step());
+        for name in &NAMES[1..] {
+            let (accident, host) = {
+                let random = &mut run.shared.borrow().random;
+                let accident = Accident::ALL[random.below(Accident::ALL.len())];
+                (accident, random.below(run.hosts.len()))
+            };
+            let is_taken = accident == Accident::Backup && self.settle(run);
+            let backup = is_taken.then(|| Backup::take(&mut run.hosts[host]));
+            run.is_quiet = false;
+            if !go_on(run) {
+                return false;
+            }
+            if self.settle(run) && self.strike(run, accident, host, name, backup) {
+                self.struck.push(accident);
+                // What the machine had acknowledged last reaches all other voters.
+                pass(run, 300_000, |_| false);
+            }
+            run.is_quiet = false;
+            if run.shared.borrow().checker.failure().is_some() {
+                return false;
+            }
+        }
+        go_on(run)
+    }
+
+    /// Ends all faults, and keeps new ones away. Returns whether the cluster has become whole.
+    fn settle(&self, run: &mut Run) -> bool {
+        run.is_quiet = true;
+        faults::mend_all(run);
+        pass(run, WHOLE_MAX_US, |run| self.is_whole(run))
+    }
+
+    /// Whether all replicas are in sync, and all nodes know that every controller votes, at its present address.
+    fn is_whole(&self, run: &mut Run) -> bool {
+        let knows_voters = |host: &Host| {
+            let members = host
+                .node()
+                .into_iter()
+                .flat_map(|node| node.image().voters.iter());
+            let voters = members.filter(|voter| !voter.is_learner);
+            let named = &host.settings().cluster.voters;
+            // A voter that has always been alone has no address in the metadata.
+            let is_named = |id: BrokerId, at: &str| {
+                named.len() == 1 || named.iter().any(|voter| voter.id == id.0 && voter.host == at)
+            };
+            voters
+                .filter(|voter| is_named(voter.node_id, &voter.host))
+                .count()
+                == self.layout.voters.len()
+        };
+        let is_known = run.hosts.iter().all(knows_voters) && controller(run).is_some();
+        is_known && faults::is_whole(run)
+    }
+
+    /// Returns whether the accident is possible in this cluster.
+    fn strike(
+        &self,
+        run: &mut Run,
+        accident: Accident,
+        host: HostId,
+        name: &'static str,
+        backup: Option<Backup>,
+    ) -> bool {
+        let voters = &self.layout.voters;
+        let voter = voters.start + host % voters.len();
+        let is_last_voter = |host| voters.len() == 1 && voters.contains(&host);
+        let mut world = run.shared.borrow();
+        world.note(format_args!(
+            "accident: {accident:?} of broker {host} or voter {voter}"
+        ));
+        let (coin, lasts_us) = (
+            world.random.chance(50),
+            world.random.between(3_000_000, 12_000_000),
+        );
+        drop(world);
+        match accident {
+            Accident::Absence => {
+                if coin {
+                    run.hosts[host].end(End::Kill);
+                }
+                run.hosts[host].paused.get_or_insert_default();
+                run.shared.borrow().schedule(lasts_us, Event::Resume(host));
+            }
+            Accident::Backup => {
+                // A disk that has been replaced since does not come back.
+                let is_same =
+                    |backup: &Backup| directory_id(&backup.0) == directory_id(run.hosts[host].disk());
+                let Some(backup) = backup.filter(is_same).filter(|_| !is_last_voter(host)) else {
+                    return false;
+                };
+                run.is_wounded = true;
+                backup.restore(&mut run.hosts[host]);
+            }
+            Accident::EmptyDisk if is_last_voter(voter) => return false,
+            Accident::EmptyDisk => {
+                run.is_wounded = true;
+                run.hosts[voter].replace_disk();
+            }
+            Accident::NewAddress if coin || is_last_voter(voter) => {
+                voters.clone().for_each(|voter| rename(run, voter, name));
+                run.hosts.iter_mut().for_each(|host| host.end(End::Kill));
+            }
+            Accident::NewAddress => {
+                rename(run, voter, name);
+                run.hosts[voter].end(End::Kill);
+            }
+            Accident::Firewall if is_last_voter(voter) || voter >= self.layout.brokers => return false,
+            Accident::Firewall => {
+                run.shared.borrow().set_firewall(Some(voter));
+                let asker = run.spawn("asker", |client| Box::pin(ask_behind_firewall(client, voter)));
+                if !pass(run, WHOLE_MAX_US, |run| run.is_done(asker)) {
+                    let broken = format!("broker {voter} is behind a firewall, and names no other brokers");
+                    run.shared.borrow().checker.fail(broken);
+                }
+                run.shared.borrow().set_firewall(None);
+            }
+            Accident::LostMajority => return !is_last_voter(voter) && self.recover(run, voter),
+        }
+        true
+    }
+
+    /// Stops all nodes, and recovers the active controller, which has all metadata. Of five voters, `other` survives too.
+    /// Returns `false`, with all disks as they were, if the plan lists partitions that would lose records.
+    fn recover(&self, run: &mut Run, other: HostId) -> bool {
+        let survivor = controller(run).expect("the cluster is whole");
+        let is_kept = self.layout.voters.len() == 5 && other != survivor;
+        let kept = Vec::from_iter(is_kept.then_some(BrokerId(other as i32)));
+        run.hosts.iter_mut().for_each(|host| host.end(End::Kill));
+        let disk = &*run.hosts[survivor].disk();
+        let id = directory_id(disk).expect("it has run");
+        let plan = Recovery::plan(disk, Path::new(FIRST_DIR), id, &kept).expect("the survivor is sound");
+        if !plan.behind.is_empty() || !plan.gone.is_empty() {
+            return false;
+        }
+        plan.carry_out(disk).expect("its disk has no fault");
+        run.shared
+            .borrow()
+            .note(format_args!("broker {survivor}: is recovered"));
+        for lost in plan.lost {
+            run.hosts[lost.0 as HostId].replace_disk();
+        }
+        run.is_wounded = true;
+        true
+    }
+}
+
+/// Lets time pass until `is_done`. Returns `false` after `most_us`, and if an invariant is violated.
+fn pass(run: &mut Run, most_us: u64, is_done: impl Fn(&mut Run) -> bool) -> bool {
+    let until_us = run.shared.borrow().now_us.saturating_add(most_us);
+    while !is_done(run) {
+        if run.shared.borrow().now_us > until_us || !run.step() {
+            return false;
+        }
+    }
+    true
+}
+
+/// The active controller, if all nodes name the same one in the same term.
+fn controller(run: &Run) -> Option<HostId> {
+    let mut named = run.hosts.iter().map(|host| Some(host.quorum()?.leader()));
+    let first = named.next()??;
+    let leader = first.0.filter(|_| named.all(|other| other == Some(first)))?;
+    usize::try_from(leader.0).ok()
+}
+
+/// Gives a voter another host name. Each node learns it from its settings only at its next start.
+fn rename(run: &mut Run, voter: HostId, name: &'static str) {
+    let earlier = NAMES.iter().take_while(|earlier| **earlier != name);
+    let former = earlier.map(|earlier| (voter, *earlier));
+    run.shared.borrow().former_names.extend(former);
+    for host in &mut run.hosts {
+        let mut config = host.settings().clone();
+        let named = config.cluster.voters.iter_mut();
+        for named in named.filter(|named| named.id == voter as i32) {
+            name.clone_into(&mut named.host);
+        }
+        host.configure(config);
+    }
+}
+
+/// A node without a session claims nothing: its metadata names neither itself, nor itself as a leader.
+async fn ask_behind_firewall(mut client: Client, host: HostId) {
+    client.pause(FIREWALL_MS, FIREWALL_MS).await;
+    client.go_to(host);
+    let all = MetadataRequest {
+        topics: None,
+        ..Default::default()
+    };
+    let answer: MetadataResponse = loop {
+        if let Ok(answer) = client.call(12, &all).await {
+            break answer;
+        }
+    };
+    client.disconnect();
+    let partitions = answer.topics.iter().flat_map(|topic| &topic.partitions);
+    let leaders = partitions.map(|partition| partition.leader_id);
+    let mut named = answer.brokers.iter().map(|broker| broker.node_id).chain(leaders);
+    if named.any(|id| id == host as i32) {
+        client.expect(Err(format!(
+            "broker {host} is behind a firewall, and still names itself"
+        )));
+    }
+}
+
+fn directory_id(disk: &MemoryFs) -> Option<Uuid> {
+    let meta = log_dir::read_meta(disk, Path::new(FIRST_DIR)).ok()??;
+    meta.get("directory.id")?.parse().ok()
+}
+
+/// A snapshot of a machine's disk, as its process saw it at one moment.
+pub(crate) struct Backup(MemoryFs);
+
+impl Backup {
+    /// Copies a disk that has no fault.
+    pub(crate) fn take(host: &mut Host) -> Backup {
+        let (disk, copy) = (host.disk(), MemoryFs::new());
+        let mut dirs = vec![PathBuf::from("/")];
+        while let Some(dir) = dirs.pop() {
+            for entry in disk.list_dir(&dir).expect("the disk has no fault") {
+                let path = dir.join(&entry.name);
+                copy.set_now_ms(entry.modified_ms);
+                let copied = match entry.is_dir {
+                    true => copy.create_dir(&path).and_then(|()| copy.sync_dir(&dir)),
+                    false => sys::read_all(disk, &path, 1 << 30)
+                        .and_then(|content| sys::replace(&copy, &path, Bytes::from(content))),
+                };
+                copied.expect("the disk has no fault");
+                dirs.extend(entry.is_dir.then_some(path));
+            }
+        }
+        Backup(copy)
+    }
+
+    /// Ends the broker, and gives it this disk.
+    pub(crate) fn restore(self, host: &mut Host) {
+        host.end(End::Kill);
+        *host.disk() = self.0;
+        host.is_restored = true;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+    use crate::cluster;
+    use crate::run::Options;
+
+    #[test]
+    fn every_accident_happens_in_some_seed_and_loses_nothing() {
+        let mut missing = BTreeSet::from(Accident::ALL);
+        for seed in (2..600).step_by(3) {
+            let options = Options {
+                seed,
+                steps: 6_000,
+                print: false,
+                bug: None,
+            };
+            let outcome = cluster::play_on(&Layout::THREE, &options, seed % 2 == 1, |run, steps| {
+                cluster::all(run, steps);
+                let struck = run.accidents.iter().flat_map(|accidents| &accidents.struck);
+                struck.for_each(|accident| _ = missing.remove(accident));
+            });
+            assert_eq!(outcome.failure, None, "seed {seed}");
+            if missing.is_empty() {
+                return;
+            }
+        }
+        panic!("no seed has {missing:?}");
+    }
+}
