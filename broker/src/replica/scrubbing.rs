@@ -143,7 +143,8 @@ impl Replicas {
         for (key, fault) in faults {
             match fault {
                 ReadFault::Damaged(damage) => self.notice_damage(cx, key, damage),
-                fault @ ReadFault::Disk(_) => self.on_read_faults(cx, vec![(key, fault)]),
+                // One bad sector that no client needs must not take the whole directory offline.
+                ReadFault::Disk(error) => tracing::error!(error, "the scrubber cannot read a log: replace the disk"),
             }
         }
     }

@@ -377,7 +377,7 @@ impl ReadJob {
         // A batch before the wanted one vouches for its offset.
         let mut start = start_position(fs, segment, log, size, self.from)?;
         if let Some((_, first)) = Scanner::new(log, start, size, BatchHeader::SIZE).next_header()?
-            && first.last_offset() >= self.from
+            && (first.last_offset() >= self.from || rules.has_gaps)
         {
             start = start_position(fs, segment, log, size, first.base_offset.clamp(0, self.from) - 1)?;
         }
@@ -397,16 +397,19 @@ impl ReadJob {
                 taken.as_ref().map_or(position, |taken| taken.start)..position + header.total_size() as u64;
             let fits = range.end - range.start <= self.max_bytes as u64 || (is_first && self.at_least_one);
             let is_before = header.last_offset() < self.from;
-            let is_taken = !is_before && fits && header.last_offset() < self.bound;
+            let is_next = taken.as_ref().is_none_or(|taken| !taken.is_empty());
+            let is_taken = is_next && !is_before && fits && header.last_offset() < self.bound;
             // A damaged count of offsets may hide a batch in a gap, or push it beyond the bound.
             if is_taken || (is_first && (fits && !is_before || is_before && rules.has_gaps)) {
                 scanner.check(position, &header)?;
             }
             if is_taken {
                 (taken, next_offset) = (Some(range), header.last_offset() + 1);
-            } else if !is_before {
-                taken.get_or_insert(position..position);
+            } else if !is_first {
                 break;
+            } else if !is_before {
+                // Nothing can be read. The next batch shows whether a damaged offset is the reason.
+                taken = Some(position..position);
             }
         }
         taken.map(|range| self.take(log, range, next_offset)).transpose()

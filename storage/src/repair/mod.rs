@@ -155,12 +155,15 @@ impl DamagedLog {
         let mut scanner = Scanner::new(&*log, at.0, log.len()?, READ_ALL);
         let (position, order) = loop {
             let mut order = at.1;
-            if order.end == Some(limit) && limit == self.end {
-                return Ok(None);
-            }
+            let is_at_end = order.end == Some(limit) && limit == self.end;
             let checked = match scanner.next_checked() {
                 Err(ScanError::Io(error)) => return Err(error),
+                Err(ScanError::Batch { .. }) if is_at_end => return Ok(None),
                 Err(ScanError::Batch { .. }) => break at,
+                // Unless a lower offset follows: then the previous batch only claims to be the last.
+                Ok(next) if is_at_end && next.is_none_or(|(_, next)| next.base_offset >= limit) => {
+                    return Ok(None);
+                }
                 Ok(None) => (self.rules.finish(fs, &order, next.unwrap_or(limit))).map(|()| None),
                 Ok(Some((position, header))) => (self.rules.step(fs, &mut order, (position, &header)))
                     .map(|()| Some(position + header.total_size() as u64)),
