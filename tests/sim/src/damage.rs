@@ -6,10 +6,12 @@
 use std::path::PathBuf;
 
 use bytes::Bytes;
+use klamm_protocol::messages::fetch::{FetchPartition, FetchRequest, FetchResponse, FetchTopic};
 use klamm_protocol::record::{BatchHeader, Batches};
 use klamm_storage::sys::{self, Fs};
 use klamm_storage::{Log, LogKey};
 
+use crate::clients::Client;
 use crate::host::{End, Host};
 use crate::ids::HostId;
 use crate::run::Run;
@@ -22,6 +24,15 @@ pub(crate) struct Flips {
     /// One of them is compacted. Its repair may need a leader, so there are no other faults meanwhile.
     pub needs_calm: bool,
     has_any: bool,
+}
+
+impl Flips {
+    /// A bit of this log has flipped.
+    pub fn note(&mut self, host: HostId, key: LogKey, is_compacted: bool) {
+        self.open.push((host, key));
+        self.needs_calm |= is_compacted;
+        self.has_any = true;
+    }
 }
 
 /// Whether every flipped bit is gone. Call it only while no host awaits a fault of its disk.
@@ -85,6 +96,11 @@ pub(crate) fn strike(run: &mut Run, host: HostId) {
     let (choice, calls) = (world.random.below(100), world.random.between(0, 600));
     drop(world);
     let first = flip(run, host, key, None);
+    if let Some(offset) = first {
+        run.spawn("damage-reader", |client| {
+            Box::pin(read_at(client, host, key, offset))
+        });
+    }
     run.is_wounded = true;
     match choice {
         0..30 if run.hosts[host].paused.is_none() => run.hosts[host].restart(),
@@ -92,6 +108,38 @@ pub(crate) fn strike(run: &mut Run, host: HostId) {
         45..65 => run.hosts[host].end_at_call(End::Kill, calls, 30),
         65..85 if other != host && !run.flips.needs_calm => drop(flip(run, other, key, first)),
         _ => {}
+    }
+}
+
+/// Asks the damaged replica for the damaged batch, for some seconds.
+async fn read_at(mut client: Client, host: HostId, key: LogKey, offset: i64) {
+    let wanted = FetchPartition {
+        partition: key.partition,
+        fetch_offset: offset,
+        partition_max_bytes: 1_000,
+        ..Default::default()
+    };
+    let request = FetchRequest {
+        session_epoch: -1,
+        topics: vec![FetchTopic {
+            topic_id: key.topic_id.0,
+            partitions: vec![wanted],
+            ..Default::default()
+        }],
+        ..Default::default()
+    };
+    for _ in 0..20 {
+        client.pause(100, 400).await;
+        client.go_to(host);
+        let Ok(answer) = client.call::<_, FetchResponse>(17, &request).await else {
+            continue;
+        };
+        let partitions = answer.responses.into_iter().flat_map(|topic| topic.partitions);
+        let mut batches =
+            (partitions.filter_map(|data| data.records)).flat_map(|records| Batches::new(records.to_bytes()));
+        if let Some(error) = batches.find_map(Result::err) {
+            client.expect(Err(format!("broker {host} serves a damaged batch: {error}")));
+        }
     }
 }
 
@@ -137,8 +185,6 @@ pub(crate) fn flip(run: &mut Run, host: HostId, key: LogKey, spared: Option<i64>
         path.display()
     ));
     fs.flip_bit(path, bit).ok()?;
-    run.flips.open.push((host, key));
-    run.flips.needs_calm |= is_compacted;
-    run.flips.has_any = true;
+    run.flips.note(host, key, is_compacted);
     offset
 }

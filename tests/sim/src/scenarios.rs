@@ -4,6 +4,7 @@
 //! [`cluster`]: crate::cluster
 
 mod compaction;
+mod damage;
 mod isolation;
 mod rescue;
 

@@ -1,0 +1,92 @@
+//! Flipped bits.
+
+use std::path::Path;
+
+use super::*;
+use crate::damage::{flip, has_healed, strike};
+
+fn key(run: &Run, topic: &str) -> LogKey {
+    let image = run.hosts.last().and_then(Host::node).unwrap().image();
+    LogKey {
+        topic_id: image.topic_by_name(topic).unwrap().id,
+        partition: 0,
+    }
+}
+
+#[track_caller]
+fn heal(run: &mut Run) {
+    for _ in 0..300 {
+        pass_ms(run, 200);
+        if is_whole(run) && has_healed(run) {
+            return;
+        }
+    }
+    panic!("a flipped bit is not repaired");
+}
+
+fn repaired(run: &Run, host: HostId) -> u64 {
+    run.hosts[host].node().unwrap().damage().repaired
+}
+
+#[test]
+fn one_flipped_bit_after_another_is_repaired() {
+    let seed = std::env::var("KLAMM_SEED").map_or(0, |seed| seed.parse().unwrap());
+    println!("seed {seed}");
+    let mut run = begin(seed);
+    run.spawn("overwriter", |client| Box::pin(replicated::overwrite(client)));
+    for round in 0..8 {
+        heal(&mut run);
+        strike(&mut run, round % BROKERS);
+    }
+    audit(&mut run, WRITER);
+}
+
+#[test]
+fn the_last_in_sync_replica_is_repaired_from_one_that_returns() {
+    let mut run = begin_on(&SEPARATE, 1);
+    let (key, (leader, _)) = (key(&run, replicated::TOPIC), first_partition(&run));
+    let others = || (0..BROKERS).filter(|host| *host != leader);
+    others().for_each(|host| run.hosts[host].paused = Some(Vec::new()));
+    step_until(&mut run, 30, |run| first_partition(run) == (leader, 1));
+    // A record of the first batch, which the others have.
+    let file = format!("{}-0/{:020}.log", replicated::TOPIC, 0);
+    let mut paths = ["/data", "/more"]
+        .map(|dir| Path::new(dir).join(&file))
+        .into_iter();
+    assert!(paths.any(|path| run.hosts[leader].disk().flip_bit(&path, 65 * 8).is_ok()));
+    run.flips.note(leader, key, false);
+    run.hosts[leader].restart();
+    run.spawn("reader", |client| Box::pin(replicated::read(client, "")));
+    pass_ms(&mut run, 10_000);
+    assert_eq!(run.hosts[leader].node().unwrap().damage().damaged, 1);
+    others().for_each(|host| run.happen(Event::Resume(host)));
+    heal(&mut run);
+    assert!(repaired(&run, leader) > 0);
+    audit(&mut run, WRITER);
+}
+
+#[test]
+fn a_batch_that_the_others_have_compacted_away_is_repaired_by_a_whole_copy() {
+    async fn create(mut client: Client) {
+        let settings = [
+            ("cleanup.policy", "compact"),
+            ("segment.ms", "200"),
+            ("min.cleanable.dirty.ratio", "0.01"),
+        ];
+        replicated::create_topic(&mut client, replicated::SHORT, 1, &settings).await;
+    }
+    let mut run = cluster::begin(&SEPARATE, false, &Shared::new(2, false));
+    let creator = run.spawn("creator", |client| Box::pin(create(client)));
+    step_until(&mut run, 60, |run| run.is_done(creator) && is_whole(run));
+    let key = key(&run, replicated::SHORT);
+    let writer = run.spawn("overwriter", |client| Box::pin(replicated::overwrite(client)));
+    pass_ms(&mut run, 1_000);
+    assert!((0..100).any(|_| flip(&mut run, 1, key, None).is_some()));
+    run.hosts[1].paused = Some(Vec::new());
+    pass_ms(&mut run, 15_000);
+    run.happen(Event::Resume(1));
+    heal(&mut run);
+    assert!(repaired(&run, 1) > 0);
+    cluster::find_all(&mut run, &[writer], |_| Box::pin(async {}));
+    assert_eq!(run.shared.borrow().checker.failure(), None);
+}
