@@ -4,10 +4,11 @@ import contextlib
 import os
 
 import pytest
-from client import eventually
 from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.admin import NewTopic
 from nodes import PATIENT, Cluster
+
+from client import eventually
 
 pytestmark = pytest.mark.skipif(
     bool(os.environ.get("KLAMM_BOOTSTRAP") or os.environ.get("KLAMM_AGAINST")), reason="it needs brokers of its own"
