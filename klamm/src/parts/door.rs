@@ -1,9 +1,9 @@
 //! [`Door`]: the HTTP ports of one part, which pass between the nodes of a cluster on one machine.
 //!
-//! Nodes with the same voters and the same listeners compete for a *claim*: an abstract Unix socket with a name made of
-//! both. Like a port, it belongs to a network namespace, and ends with its process. The node with the claim opens the
+//! Nodes with the same voters, listeners and logins compete for a *claim*: an abstract Unix socket with a name made of
+//! these. Like a port, it belongs to a network namespace, and ends with its process. The node with the claim opens the
 //! ports. The others connect to the claim, and wake when it closes. So no node waits for the port of another cluster or
-//! program.
+//! program, and a port that asked for a login never passes to a node that asks for none.
 
 use std::io;
 use std::pin::Pin;
@@ -27,11 +27,25 @@ const PAUSE: Duration = Duration::from_millis(100);
 const TRIES: usize = 30;
 
 /// What all nodes of a cluster have in common before they know its id; `None` for a node that shares no ports.
-pub fn cluster_name(cluster: &ClusterConfig) -> Option<String> {
+pub fn cluster_name(cluster: &ClusterConfig, is_console_open: bool) -> Option<String> {
     let voters = cluster.voters.iter();
     let mut voters = Vec::from_iter(voters.map(|voter| format!("{}:{}", voter.host, voter.port)));
     voters.sort_unstable();
-    (cluster.is_broker && !voters.is_empty()).then(|| voters.join(","))
+    (cluster.is_broker && !voters.is_empty()).then(|| format!("{voters:?} {is_console_open}"))
+}
+
+/// Everybody on the machine can read this name, so it has the names of the users, and not their passwords.
+fn claim_name(cluster: &str, settings: &Settings, has_brokers_users: bool) -> String {
+    let wants_certificates = settings.tls.as_ref().is_some_and(|tls| tls.truststore.is_some());
+    let logins = (
+        &settings.users,
+        settings.local_only,
+        wants_certificates,
+        has_brokers_users,
+    );
+    let ports = format!("{:?} {logins:?}", settings.listeners);
+    let [cluster, ports] = [cluster, &ports].map(|text| murmur2(text.as_bytes()));
+    format!("\0klamm-{cluster:08x}-{ports:08x}")
 }
 
 /// A part and where it wants to listen.
@@ -61,10 +75,7 @@ impl Door {
         let listeners = &wanted.settings.listeners;
         let shown = Vec::from_iter(listeners.iter().map(ToString::to_string)).join(",");
         let cluster = cluster.filter(|_| listeners.iter().any(|listener| listener.port != 0));
-        let name = cluster.map(|cluster| {
-            let [cluster, listeners] = [cluster, &shown].map(|text| murmur2(text.as_bytes()));
-            format!("\0klamm-{cluster:08x}-{listeners:08x}")
-        });
+        let name = cluster.map(|cluster| claim_name(cluster, &wanted.settings, wanted.brokers.is_some()));
         let served = match name.map(|name| (UnixListener::bind(&name), name)) {
             Some((Err(error), name)) if error.kind() == io::ErrorKind::AddrInUse => {
                 tracing::info!(
@@ -133,5 +144,30 @@ impl Wanted {
                 }
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use klamm_http::Users;
+
+    use super::*;
+
+    #[test]
+    fn ports_pass_only_between_nodes_that_ask_for_the_same_logins() {
+        let name = |users: Option<&str>, local_only, has_brokers_users| {
+            let settings = Settings {
+                users: users.map(|users| Users::parse(users).unwrap()),
+                local_only,
+                ..Settings::default()
+            };
+            claim_name("voters", &settings, has_brokers_users)
+        };
+        let open = name(None, false, false);
+        let locked = name(Some("a:secret"), false, false);
+        for other in [&locked, &name(None, true, false), &name(None, false, true)] {
+            assert_ne!(*other, open);
+        }
+        assert_eq!(name(Some("a:other"), false, false), locked);
     }
 }

@@ -131,15 +131,16 @@ pub fn plan(config: &BrokerConfig, in_container: bool) -> Result<Planned, String
         let both = format!("{own},{}", set("klamm.http.users").unwrap_or_default());
         admin.users = Some(Users::parse(&both).map_err(|problem| format!("klamm.admin.users: {problem}"))?);
     }
+    let is_console_open =
+        set("klamm.console.open").is_some_and(|value| value.trim().eq_ignore_ascii_case("true"));
     Ok(Planned {
         admin,
         parts,
         connections: Limits::default().connections,
         state_dir: config.log_dirs[0].join(klamm_handover::SQL_STATE_DIR),
         is_broker: config.cluster.is_broker,
-        cluster: door::cluster_name(&config.cluster),
-        is_console_open: set("klamm.console.open")
-            .is_some_and(|value| value.trim().eq_ignore_ascii_case("true")),
+        cluster: door::cluster_name(&config.cluster, is_console_open),
+        is_console_open,
     })
 }
 
