@@ -8,7 +8,7 @@ use klamm_protocol::messages::api_versions::{
 use klamm_protocol::{ErrorCode, Str};
 
 use crate::config::Values;
-use crate::config::features::{FEATURES, first_levels};
+use crate::config::features::{FEATURES, FIRST_EPOCH, first_levels};
 use crate::router::nodes::{BETWEEN_NODES, FOR_TOOLS};
 use crate::router::{SERVED, Served};
 
@@ -92,7 +92,7 @@ pub fn answer(
                 max_version: feature.max,
             })
             .collect(),
-        finalized_features_epoch: image.features_epoch,
+        finalized_features_epoch: FIRST_EPOCH + image.features_epoch,
         finalized_features: finalized.collect(),
         ..ApiVersionsResponse::default()
     }

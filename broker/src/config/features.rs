@@ -8,6 +8,10 @@ use super::values::Values;
 /// The setting with the levels of a new cluster.
 pub(super) const FIRST_LEVELS: &str = "klamm.features";
 
+/// The epoch that clients are told before any level has changed. They ignore a list with a lower epoch than they have
+/// seen, and release a28ee64c told them this one.
+pub(crate) const FIRST_EPOCH: i64 = 6;
+
 /// A feature that this broker knows.
 pub(crate) struct Feature {
     /// Kafka's name for it.
@@ -28,7 +32,7 @@ pub(crate) struct Feature {
 pub(crate) enum Effect {
     /// It switches something on and off.
     Switch,
-    /// Nothing: it names a format of Kafka's, and is kept for the tools that read it.
+    /// It names a format of Kafka's, for the tools that read it. A new cluster does not record it.
     Label,
     /// Nothing: the feature is on at any level, so a downgrade is refused.
     AlwaysOn,

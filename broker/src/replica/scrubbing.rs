@@ -144,7 +144,9 @@ impl Replicas {
             match fault {
                 ReadFault::Damaged(damage) => self.notice_damage(cx, key, damage),
                 // One bad sector that no client needs must not take the whole directory offline.
-                ReadFault::Disk(error) => tracing::error!(error, "the scrubber cannot read a log: replace the disk"),
+                ReadFault::Disk(error) => {
+                    tracing::error!(error, "the scrubber cannot read a log: replace the disk")
+                }
             }
         }
     }

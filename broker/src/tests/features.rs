@@ -38,7 +38,7 @@ fn told(node: &mut Harness, feature: &str) -> (Option<i16>, i64) {
     let found = answer.finalized_features.iter().find(|one| *one.name == *feature);
     (
         found.map(|one| one.max_version_level),
-        answer.finalized_features_epoch,
+        answer.finalized_features_epoch - crate::config::features::FIRST_EPOCH,
     )
 }
 
