@@ -61,10 +61,9 @@ fn topics_are_created_and_described_as_by_kafka_topics() {
     let describe = |option| said(&broker, &format!("kafka-topics --describe --topic a {option}"));
     assert_eq!(describe("--at-min-isr-partitions"), partition(0) + &partition(1));
     assert_eq!(describe("--under-min-isr-partitions"), "");
-    assert!(
-        describe("--topics-with-overrides")
-            .ends_with("\tPartitionCount: 2\tReplicationFactor: 1\tConfigs: min.insync.replicas=1,retention.ms=5\n")
-    );
+    assert!(describe("--topics-with-overrides").ends_with(
+        "\tPartitionCount: 2\tReplicationFactor: 1\tConfigs: min.insync.replicas=1,retention.ms=5\n"
+    ));
     assert_eq!(said(&broker, "kafka-topics --list --topic a || exit 1"), "a\n");
 }
 

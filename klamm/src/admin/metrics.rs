@@ -198,7 +198,8 @@ impl Out<'_> {
         let help = "Partitions that stay offline until their fault is repaired: a failed disk, a damaged log, or no \
             room to open it.";
         self.gauge("klamm_partitions_out_of_service", help, out)?;
-        let help = "Logs with known damage that are being repaired, or wait for another replica to be in sync.";
+        let help =
+            "Logs with known damage that are being repaired, or wait for another replica to be in sync.";
         self.gauge("klamm_logs_damaged", help, survey.damage.damaged)?;
         let help = "Times that the scrubber, a read, a compaction or recovery found damage in a log.";
         self.counter("klamm_log_damage_found", help, survey.damage.found)?;

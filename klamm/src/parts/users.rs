@@ -32,7 +32,7 @@ impl Users {
             rights: server.rights(),
             pipe: server.pipe(),
             checks: Arc::new(Semaphore::new(CHECKS_MAX)),
-            is_alone: server.observer().standing().0.cluster.voters.is_empty(),
+            is_alone: server.observer().standing().0.cluster.is_alone(),
         }
     }
 

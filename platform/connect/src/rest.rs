@@ -93,25 +93,28 @@ impl Rest {
         Ok(known.is_some_and(|topic| !topic.partitions.is_empty()))
     }
 
-    /// Whether the group has workers of this kind. Joining a group of Java's workers would lock those out.
-    async fn has_colleagues(&self, cluster: &Cluster) -> Result<bool, Failure> {
+    /// Whether the group has workers of this kind, or had no members at the last look either: its first worker may have
+    /// left already. Joining a group of Java's workers would lock those out.
+    async fn may_join(&self, cluster: &Cluster, was_left: &mut bool) -> Result<bool, Failure> {
         let name = self.options.group.as_str().into();
         let group = Admin::new(cluster.clone()).group(&name).await?;
-        Ok(group.is_some_and(|group| group.assignor == Colleague::PROTOCOL))
+        let is_left = group.as_ref().is_some_and(|group| group.members.is_empty());
+        let stays_left = std::mem::replace(was_left, is_left) && is_left;
+        Ok(stays_left || group.is_some_and(|group| group.assignor == Colleague::PROTOCOL))
     }
 
     /// Starts the worker if there are connectors from before, or once another worker runs: this one has to take over
     /// if that one dies.
     async fn resume(&self) {
         let is_alone = self.brokers.as_ref().is_some_and(|brokers| brokers.is_alone());
-        let (connection, mut was_new) = (OnceCell::new(), false);
+        let (connection, mut was_new, mut was_left) = (OnceCell::new(), false, false);
         while self.worker.lock().await.is_none() {
             let look = async {
                 let connect = || Cluster::connect(self.client.clone());
                 let cluster = connection.get_or_try_init(connect).await?;
                 if !self.has_topic(cluster).await? {
                     was_new = true;
-                } else if !was_new || self.has_colleagues(cluster).await? {
+                } else if !was_new || self.may_join(cluster, &mut was_left).await? {
                     self.worker().await?;
                     return Ok(true);
                 }

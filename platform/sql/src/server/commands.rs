@@ -39,6 +39,9 @@ const PATIENCE: Duration = Duration::from_secs(30);
 /// node that dies.
 const LOOK_INTERVAL: Duration = Duration::from_secs(5);
 
+/// The same beside a broker that is its own cluster, where only a `klamm sql-server` can have written it.
+const LOOK_INTERVAL_ALONE: Duration = Duration::from_secs(30);
+
 /// A query that is running on this node.
 pub struct Runner {
     plan: Arc<Plan>,
@@ -114,8 +117,12 @@ pub async fn follow(server: Arc<Server>) {
 async fn follow_once(server: &Server) -> Result<std::convert::Infallible, Failure> {
     let cluster = server.cluster().await?;
     let admin = Admin::new(cluster.clone());
+    let interval = match server.brokers.as_ref().is_some_and(|brokers| brokers.is_alone()) {
+        true => LOOK_INTERVAL_ALONE,
+        false => LOOK_INTERVAL,
+    };
     while !has_commands(&admin).await? {
-        let _ = timeout(LOOK_INTERVAL, server.begun.notified()).await;
+        let _ = timeout(interval, server.begun.notified()).await;
     }
     let options = ConsumerOptions {
         read_committed: true,
