@@ -68,6 +68,31 @@ impl Quorum {
         }
     }
 
+    /// A leader that no longer has the overlap offers a snapshot, perhaps of entries that are all committed here. It waits
+    /// for an answer, which Raft gives to an append without entries at that position.
+    pub(super) fn without_known_snapshot(&self, message: Message) -> Message {
+        let offered = message
+            .snapshot
+            .as_ref()
+            .and_then(|offer| offer.metadata.as_ref());
+        let known = offered.map(|at| (at.index, at.term)).filter(|(index, term)| {
+            let is_same = self.raw.store().term(*index).is_ok_and(|own| own == *term);
+            is_same && (1..=self.committed_index()).contains(index)
+        });
+        match known {
+            Some((index, log_term)) if message.msg_type() == MessageType::MsgSnapshot => Message {
+                msg_type: MessageType::MsgAppend as i32,
+                from: message.from,
+                to: message.to,
+                term: message.term,
+                index,
+                log_term,
+                ..Message::default()
+            },
+            _ => message,
+        }
+    }
+
     /// The conflict that a leader's message shows, and the leader's term.
     pub(crate) fn conflict(&self, message: &[u8]) -> Option<(Conflict, u64)> {
         let message = Message::decode(message).ok()?;

@@ -412,6 +412,7 @@ impl Quorum {
             tracing::warn!("a message that no voter sends is dropped");
             return;
         };
+        let message = self.without_known_snapshot(message);
         if message.msg_type() == MessageType::MsgSnapshot {
             if message.term >= self.raw.raft.term {
                 self.offer = Some(message);
