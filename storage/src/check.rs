@@ -6,12 +6,14 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use klamm_protocol::record::BatchHeader;
 use thiserror::Error;
 
 use crate::compaction::COMPACTED_FILE;
 use crate::epochs::LeaderEpochs;
+use crate::files::Directory;
 use crate::log::read::SegmentError;
 use crate::replay::Damaged;
 use crate::scan::Scanner;
@@ -45,11 +47,19 @@ impl Damage {
 /// What the batches of a log have to agree with.
 #[derive(Clone, Debug)]
 pub(crate) struct Rules {
-    directory: PathBuf,
+    directory: Place,
     /// Offsets may be missing. If not, [`COMPACTED_FILE`] is looked for at the first gap.
     pub(crate) has_gaps: bool,
     /// The leader epochs, and the offset below which they are known.
     pub(crate) epochs: Option<(LeaderEpochs, i64)>,
+}
+
+/// The directory of a log.
+#[derive(Clone, Debug)]
+enum Place {
+    Fixed(PathBuf),
+    /// An open log may move to another disk.
+    Open(Arc<Directory>),
 }
 
 /// How far a walk through one segment has got.
@@ -75,7 +85,15 @@ impl Order {
 impl Rules {
     pub(crate) fn new(directory: &Path, is_compacted: bool) -> Rules {
         Rules {
-            directory: directory.to_owned(),
+            directory: Place::Fixed(directory.to_owned()),
+            has_gaps: is_compacted,
+            epochs: None,
+        }
+    }
+
+    pub(crate) fn of_open(directory: &Arc<Directory>, is_compacted: bool) -> Rules {
+        Rules {
+            directory: Place::Open(Arc::clone(directory)),
             has_gaps: is_compacted,
             epochs: None,
         }
@@ -88,7 +106,12 @@ impl Rules {
     }
 
     pub(crate) fn allows_gaps(&mut self, fs: &dyn Fs) -> io::Result<bool> {
-        self.has_gaps = self.has_gaps || fs.exists(&self.directory.join(COMPACTED_FILE))?;
+        let is_marked = |directory: &Path| fs.exists(&directory.join(COMPACTED_FILE));
+        self.has_gaps = self.has_gaps
+            || match &self.directory {
+                Place::Fixed(path) => is_marked(path)?,
+                Place::Open(directory) => directory.with_path(is_marked)?,
+            };
         Ok(self.has_gaps)
     }
 

@@ -1,7 +1,7 @@
 //! Files that open when they are needed, within a bound on how many are open at once.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, Weak};
 
@@ -77,6 +77,12 @@ pub(crate) struct Directory {
     replicated: AtomicBool,
 }
 
+impl std::fmt::Debug for Directory {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.with_path(|path| write!(f, "{}", path.display()))
+    }
+}
+
 impl Directory {
     pub(crate) fn new(path: PathBuf, open_files: Arc<OpenFiles>) -> Directory {
         Directory {
@@ -112,6 +118,19 @@ impl Directory {
 
     pub(crate) fn set_path(&self, path: PathBuf) {
         *self.path.write().unwrap_or_else(PoisonError::into_inner) = path;
+    }
+
+    /// Calls `then` with the path, which [`Directory::rename`] does not change meanwhile.
+    pub(crate) fn with_path<T>(&self, then: impl FnOnce(&Path) -> T) -> T {
+        then(&self.path.read().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Renames the directory. No [`LazyFile`] is opened meanwhile, so none is missed under the old name.
+    pub(crate) fn rename(&self, fs: &dyn Fs, to: PathBuf) -> io::Result<()> {
+        let mut path = self.path.write().unwrap_or_else(PoisonError::into_inner);
+        fs.rename(&path, &to)?;
+        *path = to;
+        Ok(())
     }
 
     /// Records that the disk failed while this log was open: see [`DOUBT_FILE`].
@@ -162,6 +181,12 @@ impl LazyFile {
         self.directory.path().join(self.name())
     }
 
+    /// Calls `open` with the path, which stays right meanwhile: for threads other than the log's lane.
+    pub(crate) fn with_path<T>(&self, open: impl FnOnce(&Path) -> T) -> T {
+        self.directory
+            .with_path(|directory| open(&directory.join(self.name())))
+    }
+
     /// Returns the file, opening it with `mode` if necessary. `Mode::Read` is widened to writing, as readers
     /// and the writer share the handle.
     pub(crate) fn open(&self, fs: &dyn Fs, mode: Mode) -> io::Result<Arc<dyn File>> {
@@ -177,7 +202,7 @@ impl LazyFile {
             return Ok(Arc::clone(file));
         }
         let mode = if mode == Mode::Read { Mode::Write } else { mode };
-        let opened = fs.open(&self.path(), mode)?;
+        let opened = self.with_path(|path| fs.open(path, mode))?;
         *file = Some(Arc::clone(&opened));
         drop(file);
         self.directory.open_files.opened(slot);

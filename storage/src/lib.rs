@@ -40,6 +40,7 @@ pub use files::OpenFiles;
 pub use lane::{LaneDone, LaneError, LaneJob};
 pub use log::append::{AppendError, Appended};
 pub use log::done::Progress;
+pub use log::moving::{CopyProgress, MoveCopy, MoveError, MoveStep};
 pub use log::read::{AbortedJob, Extents, Found, Lookup, LookupJob, Read, ReadError, ReadJob};
 pub use log::since::{Since, SinceJob};
 pub use log::{Log, LogConfig, OpenOptions};

@@ -13,9 +13,11 @@
 //!   partition.metadata                version: 0, topic_id: its topic's id
 //! TOPIC-PARTITION.ID-delete/          a log that is being deleted
 //! TOPIC-PARTITION.ID-stray/           a log whose topic the cluster does not know
+//! TOPIC-PARTITION.ID-future/, -moved/ a log on its way to another log directory  (see `moves`)
 //! klamm-set-aside.ID/                 the former contents                        (see `set_aside`)
 //! ```
 
+pub mod moves;
 pub mod set_aside;
 
 use std::collections::BTreeMap;
@@ -494,12 +496,14 @@ fn doomed_name(topic: &str, key: LogKey, suffix: &str) -> String {
 
 /// Whether [`LogDir::delete_path`] or Kafka, which uses the same form, made this name.
 fn is_doomed(name: &str) -> bool {
-    let id_before = |name: &str| {
-        let (log, id) = name.rsplit_once('.')?;
-        let is_id = id.len() == 32 && id.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
-        Some(is_id && parse_name(log).is_some())
-    };
-    name.strip_suffix("-delete").and_then(id_before) == Some(true)
+    parse_marked(name, "-delete").is_some()
+}
+
+/// Topic and partition in a name that [`doomed_name`] made with this suffix.
+fn parse_marked<'a>(name: &'a str, suffix: &str) -> Option<(&'a str, i32)> {
+    let (log, id) = name.strip_suffix(suffix)?.rsplit_once('.')?;
+    let is_id = id.len() == 32 && id.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
+    parse_name(log).filter(|_| is_id)
 }
 
 /// `orders-12` is partition 12 of `orders`.

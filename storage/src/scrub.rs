@@ -99,7 +99,7 @@ impl ScrubJob {
             aborted: 0,
         });
         let has_gaps = self.rules.allows_gaps(fs)?;
-        let log = fs.open_uncached(&segment.log.path())?;
+        let log = segment.log.with_path(|path| fs.open_uncached(path))?;
         let mut scanner = Scanner::new(&*log, at.position, self.extent.size, READ_ALL);
         let mut aborted = Entries::open(fs, &segment.txn_index, at.aborted)?;
         let mut indexes = match at.indexes {
@@ -167,7 +167,7 @@ struct Entries<const SIZE: usize> {
 
 impl<const SIZE: usize> Entries<SIZE> {
     fn open(fs: &dyn Fs, index: &LazyFile, position: u64) -> io::Result<Self> {
-        let file = match fs.open_uncached(&index.path()) {
+        let file = match index.with_path(|path| fs.open_uncached(path)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             file => Some(file?),
         };

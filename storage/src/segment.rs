@@ -122,6 +122,12 @@ impl Segment {
         [&self.log, &self.index, &self.time_index, &self.txn_index]
     }
 
+    /// The log's directory is now a copy on another disk: the next use opens the files there.
+    pub(crate) fn moved(&self) {
+        self.files().into_iter().for_each(LazyFile::close);
+        self.reserved.store(0, Ordering::Relaxed);
+    }
+
     /// Makes the files that every segment has.
     pub(crate) fn create(&self, fs: &dyn Fs) -> io::Result<()> {
         for file in [&self.log, &self.index, &self.time_index] {

@@ -1,5 +1,7 @@
-//! AlterReplicaLogDirs (key 34): a partition stays in the log directory that it was created in (KIP-113). A request for
-//! this directory succeeds, a request for another one is refused.
+//! AlterReplicaLogDirs (key 34): moves partitions to other log directories of this broker (KIP-113). The answer comes
+//! at once; DescribeLogDirs shows how far a move has got.
+
+use std::path::Path;
 
 use klamm_protocol::ErrorCode;
 use klamm_protocol::messages::alter_replica_log_dirs::{
@@ -7,33 +9,32 @@ use klamm_protocol::messages::alter_replica_log_dirs::{
     AlterReplicaLogDirsResponse,
 };
 use klamm_storage::LogKey;
+use klamm_storage::log_dir::moves::MovePaths;
 
 use crate::LaneId;
 use crate::context::Context;
-use crate::replica::{HostedPartition, Replicas};
+use crate::replica::Replicas;
 
 /// Answers a request. Kafka: `ReplicaManager.alterReplicaLogDirs`.
 pub(crate) fn answer(
-    cx: &Context,
-    replicas: &Replicas,
+    cx: &mut Context,
+    replicas: &mut Replicas,
     request: AlterReplicaLogDirsRequest,
 ) -> AlterReplicaLogDirsResponse {
     let mut response = AlterReplicaLogDirsResponse::default();
     for dir in request.dirs {
-        let disk = replicas
-            .dirs()
-            .iter()
-            .find(|disk| *disk.path.to_string_lossy() == *dir.path);
-        let target = match disk {
+        let path = Path::new(&*dir.path);
+        let target = match replicas.dirs().iter().find(|disk| disk.path == path) {
             None => Err(ErrorCode::LOG_DIR_NOT_FOUND),
             Some(disk) if disk.failed => Err(ErrorCode::KAFKA_STORAGE_ERROR),
-            Some(disk) => Ok(disk.lane),
+            Some(disk) => Ok((disk.lane, disk.is_cordoned(cx))),
         };
         for topic in dir.topics {
-            let topic_id = cx.image.topic_by_name(&topic.name).map(|topic| topic.id);
             let partitions = topic.partitions.into_iter().map(|partition| {
-                let key = topic_id.map(|topic_id| LogKey { topic_id, partition });
-                let moved = target.and_then(|target| stay(replicas, key, target));
+                let moved = match MovePaths::fit(&topic.name, partition) {
+                    true => target.and_then(|target| alter(cx, replicas, &topic.name, partition, target)),
+                    false => Err(ErrorCode::INVALID_TOPIC_EXCEPTION),
+                };
                 AlterReplicaLogDirPartitionResult {
                     partition_index: partition,
                     error_code: moved.err().unwrap_or(ErrorCode::NONE),
@@ -49,13 +50,28 @@ pub(crate) fn answer(
     response
 }
 
-/// Succeeds if a partition is already in the wanted directory.
-fn stay(replicas: &Replicas, key: Option<LogKey>, target: LaneId) -> Result<(), ErrorCode> {
-    let key = key.ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
-    match replicas.get(&key) {
+fn alter(
+    cx: &mut Context,
+    replicas: &mut Replicas,
+    topic: &str,
+    partition: i32,
+    (lane, is_cordoned): (LaneId, bool),
+) -> Result<(), ErrorCode> {
+    let topic_id = cx.image.topic_by_name(topic).map(|topic| topic.id);
+    let key = topic_id.map(|topic_id| LogKey { topic_id, partition });
+    let present = key.and_then(|key| Some((key, replicas.get(&key)?.lane())));
+    // A move out of a cordoned directory can still be cancelled.
+    if is_cordoned && present.is_none_or(|(_, present)| present != lane) {
+        return Err(ErrorCode::INVALID_REPLICA_ASSIGNMENT);
+    }
+    let name = (topic.to_owned(), partition);
+    if let Some((key, _)) = present {
+        return replicas.move_to(cx, key, name, lane);
+    }
+    // Tools name the directory of a replica that a reassignment is about to add, and ask again until it is there.
+    replicas.dirs_mut().wish(name, lane);
+    match topic_id.and_then(|topic_id| cx.partition_state(topic_id, partition)) {
+        Some(_) => Err(ErrorCode::REPLICA_NOT_AVAILABLE),
         None => Err(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION),
-        Some(HostedPartition::Failed(..)) => Err(ErrorCode::KAFKA_STORAGE_ERROR),
-        Some(slot) if slot.lane() == target => Ok(()),
-        Some(_) => Err(ErrorCode::UNSUPPORTED_VERSION),
     }
 }

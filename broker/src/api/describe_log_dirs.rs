@@ -149,6 +149,16 @@ impl Measuring {
             };
             let topics = by_lane.entry(slot.lane()).or_default();
             topics.entry(topic.name.clone()).or_default().push(described);
+            if let Some(future) = replicas.future_replica(key) {
+                let described = DescribeLogDirsPartition {
+                    partition_index: key.partition,
+                    partition_size: number(future.bytes),
+                    offset_lag: future.offset_lag,
+                    is_future_key: true,
+                };
+                let topics = by_lane.entry(future.lane).or_default();
+                topics.entry(topic.name.clone()).or_default().push(described);
+            }
         }
         let results = replicas.dirs().iter().map(|dir| {
             let topics = by_lane.remove(&dir.lane).unwrap_or_default().into_iter();
@@ -165,7 +175,7 @@ impl Measuring {
                     .collect(),
                 total_bytes: space.map_or(UNKNOWN, |space| number(space.total)),
                 usable_bytes: space.map_or(UNKNOWN, |space| number(space.usable)),
-                ..DescribeLogDirsResult::default()
+                is_cordoned: dir.is_cordoned(cx),
             }
         });
         DescribeLogDirsResponse {

@@ -5,6 +5,7 @@ pub(crate) mod convert;
 pub(crate) mod damage;
 pub(crate) mod labels;
 pub(crate) mod letters;
+pub(crate) mod moves;
 pub(crate) mod pattern;
 pub(crate) mod prepare;
 pub(crate) mod report;
@@ -30,6 +31,7 @@ use convert::{Converted, OldRead};
 use damage::{DamageDone, DamageJob};
 use labels::{LabelsDone, ReadLabels};
 use letters::{DeadLettersDone, WriteDeadLetters};
+use moves::{MoveDone, MoveJob};
 use pattern::{MatchTopics, Matched};
 use prepare::{Preparation, Prepared, Unprepared};
 use report::{ReadReport, ReportDone};
@@ -47,7 +49,7 @@ pub(crate) struct CheckpointEntry {
     pub compacted_to: i64,
 }
 
-/// A job. Each step of a job uses at most one log directory.
+/// A job. Each step of a job uses at most one log directory, except that of a move.
 pub enum Job {
     /// Open or recover a log.
     OpenLog(OpenLog),
@@ -75,6 +77,8 @@ pub enum Job {
     Identify(LaneId, Arc<LogDir>, String),
     /// Compact a log's old segments.
     Compact(CompactLog),
+    /// Take a log a step towards another log directory.
+    Move(MoveJob),
     /// Scrub a log, or do a step of a repair.
     Damage(Box<DamageJob>),
     /// Measure the free space of a directory, for this request.
@@ -243,6 +247,8 @@ pub enum JobDone {
     Checkpointed(LaneId, io::Result<Vec<(LogKey, i64)>>),
     /// The old segments of a log were compacted, or could not be.
     Compacted(LogKey, io::Result<Compacted>),
+    /// A step of a move is done, or has failed.
+    Moved(MoveDone),
     /// A step of scrubbing or of a repair has ended.
     Damage(Box<DamageDone>),
     /// The free space of a directory.
@@ -530,6 +536,7 @@ impl Job {
             Job::OpenLog(OpenLog { lane, .. })
             | Job::WriteCheckpoints(WriteCheckpoints { lane, .. })
             | Job::Compact(CompactLog { lane, .. })
+            | Job::Move(MoveJob { lane, .. })
             | Job::RemoveLog(RemoveLog { lane, .. })
             | Job::CheckDir(CheckDir { lane, .. })
             | Job::GiveReserve(lane, ..)
@@ -648,6 +655,7 @@ impl Job {
             Job::WriteCheckpoints(job) => JobDone::Checkpointed(job.lane, job.write()),
             Job::Compact(job) => JobDone::Compacted(job.key, job.job.run()),
             Job::Damage(job) => JobDone::Damage(Box::new(job.run(&**fs))),
+            Job::Move(job) => JobDone::Moved(job.run()),
             Job::Identify(lane, dir, cluster_id) => JobDone::Done(lane, dir.write_cluster_id(&cluster_id)),
             Job::Measure(id, lane, path) => JobDone::Measured(id, lane, fs.space(&path)),
             Job::SetStray(lane, dir, log) => {

@@ -162,10 +162,13 @@ impl Disk {
         self.unclaimed.remove(&(log.topic.clone(), log.partition));
     }
 
+    /// Whether the directory has no older log of this name, and no job works on one.
+    pub(super) fn is_vacant(&self, name: &LogName) -> bool {
+        !self.taken.contains(name) && !self.unclaimed.contains(name)
+    }
+
     /// Whether nothing is left of an older log of this name, in the directory or its checkpoints.
     pub(super) fn is_free(&self, name: &LogName) -> bool {
-        [&self.taken, &self.unclaimed, &self.stale, &self.clearing]
-            .iter()
-            .all(|names| !names.contains(name))
+        self.is_vacant(name) && !self.stale.contains(name) && !self.clearing.contains(name)
     }
 }

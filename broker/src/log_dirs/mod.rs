@@ -7,6 +7,7 @@
 //! directory.
 
 mod disk;
+mod moves;
 mod space;
 
 use std::collections::BTreeMap;
@@ -16,6 +17,7 @@ use std::sync::Arc;
 
 use klamm_protocol::ids::TopicId;
 use klamm_protocol::{Str, Uuid};
+use klamm_storage::log_dir::moves::Interrupted;
 use klamm_storage::log_dir::{FoundLog, LogDir};
 use klamm_storage::sys::shortage;
 use klamm_storage::{LaneDone, Log, LogKey};
@@ -39,6 +41,10 @@ pub(crate) struct LogDirs {
     found: BTreeMap<LogName, DiscoveredLog>,
     /// Further logs of the same names: a disk that was away for some time may bring old ones back.
     doubles: BTreeMap<LogName, Vec<DiscoveredLog>>,
+    /// Copies of moves that were under way before the start.
+    copies: Vec<FoundLog>,
+    /// The directories that a client has named for partitions that are not here yet.
+    wishes: BTreeMap<LogName, LaneId>,
     /// Ids of directories that this broker had earlier. They are kept for ever: if a disk is not mounted, its logs must
     /// not be created again, empty.
     lost: Vec<Uuid>,
@@ -66,13 +72,16 @@ impl LogDirs {
         disks: Vec<Disk>,
         found: BTreeMap<LogName, DiscoveredLog>,
         doubles: BTreeMap<LogName, Vec<DiscoveredLog>>,
+        moves: Interrupted,
         metadata_dir: Option<LogDir>,
     ) -> LogDirs {
-        let some_are_missing = disks.iter().any(|disk| disk.failed);
+        let some_are_missing = moves.is_any_missing || disks.iter().any(|disk| disk.failed);
         LogDirs {
             disks,
             found,
             doubles,
+            copies: moves.copies,
+            wishes: BTreeMap::new(),
             lost: Vec::new(),
             some_are_missing,
             removing: BTreeMap::new(),
@@ -188,19 +197,17 @@ impl LogDirs {
     /// The lane of its directory if that has failed, or the metadata's lane if no directory can take it.
     pub fn place(
         &mut self,
+        cx: &Context,
         topic_id: TopicId,
         name: &LogName,
         is_in_sync: bool,
     ) -> Result<LogLocation, LaneId> {
         let found = self.take_found(topic_id, name);
+        let wish = self.wishes.remove(name);
         let lane = match &found {
             Some(found) => found.lane,
             None if self.some_are_missing && is_in_sync => return Err(LaneId::METADATA),
-            None => {
-                let working = self.disks.iter().filter(|disk| !disk.failed);
-                let best = working.min_by_key(|disk| (!disk.space_state.has_space(), disk.partitions));
-                best.ok_or(LaneId::METADATA)?.lane
-            }
+            None => self.choose(cx, wish).ok_or(LaneId::METADATA)?,
         };
         let disk = self.disk(lane);
         disk.partitions += 1;
@@ -313,7 +320,8 @@ impl LogDirs {
 
     // ---- removing logs
 
-    fn release(&mut self, cx: &mut Context, lane: LaneId, name: &LogName) {
+    /// A name that was taken in a directory is free for a new log.
+    pub fn release(&mut self, cx: &mut Context, lane: LaneId, name: &LogName) {
         self.disk(lane).taken.remove(name);
         self.release_held(cx, lane);
     }

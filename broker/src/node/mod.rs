@@ -255,6 +255,7 @@ impl Node {
             JobDone::Checkpointed(lane, result) => replicas.on_checkpointed(cx, lane, result),
             JobDone::Compacted(key, result) => replicas.on_compacted(cx, key, result),
             JobDone::Damage(done) => self.on_damage_job(*done),
+            JobDone::Moved(done) => replicas.on_moved(cx, done),
             JobDone::PutAside(lane, log, result) => replicas.dirs_mut().on_put_aside(cx, lane, &log, result),
             JobDone::LogRemoved(lane, name, result) => {
                 replicas.dirs_mut().on_log_removed(cx, lane, &name, result);
@@ -347,6 +348,7 @@ impl Node {
             for (number, answer) in self.coordinators.take_share_states() {
                 self.shares.on_state(&mut self.cx, number, answer);
             }
+            self.replicas.move_logs(&mut self.cx);
             self.replicas.open_wanted(&mut self.cx);
             self.replicas.ask_for_isrs(&mut self.cx);
             self.replicas.fetch(&mut self.cx);

@@ -12,6 +12,7 @@ use klamm_consensus::{
 };
 use klamm_protocol::Str;
 use klamm_protocol::ids::{BrokerId, TopicId};
+use klamm_storage::log_dir::moves::finish_moves;
 use klamm_storage::log_dir::{Checkpoint, Identity, LogDir, LogDirError};
 use klamm_storage::sys::Fs;
 
@@ -119,8 +120,16 @@ impl Node {
         let mut found = BTreeMap::new();
         let mut doubles: BTreeMap<LogName, Vec<DiscoveredLog>> = BTreeMap::new();
         let mut unusable = Vec::new();
-        for (path, lane) in config.log_dirs.iter().zip((0..).map(LaneId::of_log_dir)) {
-            let (mut disk, logs) = open_disk(fs, &config, lane, path, &mut random, &mut unusable)?;
+        let mut opened = Vec::new();
+        for path in &config.log_dirs {
+            match LogDir::open(fs, path, &identity(&config, &mut random)) {
+                dir @ (Ok(_) | Err(LogDirError::Io { .. })) => opened.push((path, dir)),
+                Err(other) => return Err(other.into()),
+            }
+        }
+        let moves = finish_moves(&Vec::from_iter(opened.iter().flat_map(|(_, dir)| dir)));
+        for ((path, dir), lane) in opened.into_iter().zip((0..).map(LaneId::of_log_dir)) {
+            let (mut disk, logs) = open_disk(dir, &config, lane, path, &mut unusable)?;
             for log in logs {
                 disk.found(&log.log);
                 let name = (log.log.topic.clone(), log.log.partition);
@@ -214,7 +223,7 @@ impl Node {
             .filter(|first| epochs.all(|epoch| epoch == Some(*first)))
             .unwrap_or(-1);
         let registration = Registration::new(uuid(&mut random), previous_epoch);
-        let dirs = LogDirs::new(disks, found, doubles, metadata_dir);
+        let dirs = LogDirs::new(disks, found, doubles, moves, metadata_dir);
         let now = Now {
             elapsed_ms: 0,
             unix_ms,
@@ -325,17 +334,15 @@ fn identity(config: &BrokerConfig, random: &mut Random) -> Identity {
     }
 }
 
-/// Opens a log directory and lists its logs. Skips one whose disk gives errors. Fails if it belongs to another broker
-/// or cluster.
+/// Reads the checkpoints of a log directory and lists its logs. Skips one whose disk gives errors.
 fn open_disk(
-    fs: &Arc<dyn Fs>,
+    dir: Result<LogDir, LogDirError>,
     config: &BrokerConfig,
     lane: LaneId,
     path: &std::path::Path,
-    random: &mut Random,
     unusable: &mut Vec<(PathBuf, io::Error)>,
 ) -> Result<(Disk, Vec<DiscoveredLog>), StartError> {
-    let opened = LogDir::open(fs, path, &identity(config, random)).and_then(|dir| {
+    let opened = dir.and_then(|dir| {
         let io = |error| LogDirError::Io {
             path: path.to_owned(),
             error,

@@ -96,7 +96,7 @@ impl Replicas {
     pub(super) fn continue_shutdown(&mut self, cx: &mut Context) {
         match &self.closing {
             Closing::Logs { keys, .. } if keys.is_empty() && self.partitions.opening() == 0 => {
-                if !self.dirs.all_idle() {
+                if !self.dirs.all_idle() || self.moves.switching().is_some() {
                     return;
                 }
                 self.closing = Closing::Checkpoints;

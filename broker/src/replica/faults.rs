@@ -87,7 +87,7 @@ impl Replicas {
     pub(super) fn retry(&mut self, cx: &mut Context, lane: LaneId) {
         for key in self.dirs.retry(cx, lane) {
             if let Some(HostedPartition::Online(partition)) = self.partitions.get_mut(&key) {
-                partition.log.retry(cx.lane(lane));
+                partition.log.retry(cx.lane(partition.lane));
             }
         }
         for job in self.dirs.take_postponed(lane) {

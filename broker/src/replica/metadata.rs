@@ -22,6 +22,7 @@ impl Replicas {
             self.host(cx, None, &topic);
         }
         self.dirs.started();
+        self.resume_moves(cx);
         self.has_begun = true;
         self.begin_background_opening();
     }
@@ -159,13 +160,14 @@ impl Replicas {
                 }
                 Some(HostedPartition::Failed(..)) => self.isrs.resign(key),
                 None => {
-                    let slot = match self
-                        .dirs
-                        .place(topic.id, &(topic.name.to_string(), index), is_in_sync)
-                    {
-                        Ok(place) => HostedPartition::Idle(place),
-                        Err(lane) => HostedPartition::Failed(lane, OfflineReason::Disk),
-                    };
+                    let slot =
+                        match self
+                            .dirs
+                            .place(cx, topic.id, &(topic.name.to_string(), index), is_in_sync)
+                        {
+                            Ok(place) => HostedPartition::Idle(place),
+                            Err(lane) => HostedPartition::Failed(lane, OfflineReason::Disk),
+                        };
                     let can_serve = matches!(slot, HostedPartition::Idle(_));
                     if !can_serve {
                         self.isrs.resign(key);
@@ -179,6 +181,8 @@ impl Replicas {
             // Partitions with several replicas are opened at once: the other brokers need them.
             if state.replicas.len() > 1 {
                 self.want_own(key);
+            } else {
+                self.create_in_time(cx, key);
             }
         }
     }
@@ -186,7 +190,7 @@ impl Replicas {
     /// Whether jobs still work on an earlier log of a partition. Their reports name only the partition, so a move that is
     /// cancelled and begun again must not get a second log yet.
     fn is_leaving(&self, key: LogKey) -> bool {
-        self.discarded.contains(&key) || self.dirs.is_removing(key)
+        self.discarded.contains(&key) || self.dirs.is_removing(key) || self.moves.has_dropped(key)
     }
 
     /// Gives places to partitions whose earlier logs are gone by now.
@@ -241,6 +245,7 @@ impl Replicas {
 
     /// A partition no longer belongs to this broker: removes its log, and fails its waiters with `code`.
     fn drop_one(&mut self, cx: &mut Context, topic: &Topic, key: LogKey, code: ErrorCode) {
+        self.cancel_move(cx, key);
         let Some(slot) = self.partitions.remove(&key) else {
             return;
         };
@@ -253,7 +258,7 @@ impl Replicas {
             self.dirs.vacated(lane);
             match slot {
                 _ if is_removed => {}
-                HostedPartition::Online(partition) => self.dirs.delete(cx, key, lane, name, partition.log),
+                HostedPartition::Online(partition) => self.delete_log(cx, key, lane, name, partition.log),
                 HostedPartition::Idle(place) if place.points.is_none() => {}
                 HostedPartition::Idle(_) | HostedPartition::Failed(..) => {
                     self.dirs.delete_unopened(cx, key, lane, name)
@@ -295,6 +300,7 @@ impl Replicas {
                 topic_id: topic.id,
                 partition: index,
             };
+            self.create_in_time(cx, key);
             let Ok(partition) = self.partitions.online_mut(&key) else {
                 continue;
             };

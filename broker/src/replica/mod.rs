@@ -20,6 +20,7 @@ mod fetching;
 mod followers;
 mod isr;
 mod metadata;
+mod moves;
 mod opening;
 mod openings;
 mod partition;
@@ -58,6 +59,7 @@ use crate::waiting::{Level, Reader, WaitForAll, WaitForBytes, WaitLimit, Watched
 use crate::{ConnectionId, RequestId};
 use fetching::Fetching;
 use isr::Isrs;
+use moves::Moves;
 use openings::Openings;
 use partition::Role;
 use partitions::HostedPartitions;
@@ -83,6 +85,8 @@ pub(crate) struct Replicas {
     /// Partitions that have come back, and wait until their earlier log is gone.
     returned: BTreeSet<LogKey>,
     dirs: LogDirs,
+    /// Partitions on their way to another log directory.
+    moves: Moves,
     /// The settings of topics, shared by their partitions and resolved when the first of them needs them.
     configs: BTreeMap<TopicId, Arc<TopicConfig>>,
     tallies: Tallies,
@@ -123,6 +127,7 @@ impl Replicas {
             discarded: BTreeSet::new(),
             returned: BTreeSet::new(),
             dirs,
+            moves: Moves::default(),
             configs: BTreeMap::new(),
             tallies: Tallies::default(),
             changes: LeaderAndIsrChanges::default(),
@@ -300,6 +305,7 @@ impl Replicas {
             self.fetches.next_deadline_ms(),
             self.fetching.next_deadline_ms(),
             self.isrs.next_deadline_ms(),
+            self.moves.next_deadline_ms(),
             self.scrubber.next_deadline_ms(),
             self.repairs.next_deadline_ms(),
             Some(self.upkeep.next_deadline_ms()),

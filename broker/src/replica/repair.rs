@@ -213,6 +213,10 @@ impl Replicas {
 
     /// Takes a damaged log out of service, and begins its repair if it has other replicas.
     pub(super) fn on_open_log_damaged(&mut self, cx: &mut Context, key: LogKey, damage: Damage) {
+        if !self.stop_move(cx, key) {
+            // The next read or scrub finds the damage again.
+            return;
+        }
         let Some(HostedPartition::Online(partition)) = self.partitions.get(&key) else {
             return;
         };

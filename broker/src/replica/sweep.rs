@@ -140,6 +140,7 @@ impl Replicas {
             // Compaction needs space before it frees any.
             if let Some(HostedPartition::Online(partition)) = self.partitions.get_mut(&key)
                 && self.dirs.has_space(partition.lane)
+                && !self.moves.is_current(key)
                 && let Some(job) = partition.compact(cx.now.unix_ms, memory_bytes)
             {
                 sweep.at_ms = u64::MAX;
@@ -225,7 +226,10 @@ impl Replicas {
         result: io::Result<Vec<(LogKey, i64)>>,
     ) {
         for (key, recovery_point) in self.dirs.on_checkpointed(cx, lane, result) {
-            if let Ok(partition) = self.partitions.online_mut(&key) {
+            // The log may have moved to a directory with other checkpoints.
+            if let Ok(partition) = self.partitions.online_mut(&key)
+                && partition.lane == lane
+            {
                 partition.log.on_checkpointed(recovery_point, cx.lane(lane));
             }
         }

@@ -1,9 +1,6 @@
 //! Requests of operators about disks, the quorum and users.
 
 use klamm_protocol::ErrorCode;
-use klamm_protocol::messages::alter_replica_log_dirs::{
-    AlterReplicaLogDir, AlterReplicaLogDirTopic, AlterReplicaLogDirsRequest,
-};
 use klamm_protocol::messages::describe_client_quotas::{ComponentData, DescribeClientQuotasRequest};
 use klamm_protocol::messages::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource};
 use klamm_protocol::messages::describe_log_dirs::{DescribeLogDirsRequest, DescribeLogDirsResult};
@@ -82,32 +79,6 @@ fn an_empty_result_is_distinguished_from_an_invalid_request() {
         elect(2, 0),
         (ErrorCode::INVALID_REQUEST, ErrorCode::INVALID_REQUEST)
     );
-}
-
-#[test]
-fn a_partition_stays_in_its_directory_and_no_move_is_reported() {
-    let mut harness = Harness::new(&[]);
-    harness.create_topic("t", 1, &[]);
-    let dirs = log_dirs(&mut harness, 4);
-    let (with, without): (Vec<_>, Vec<_>) = dirs.iter().partition(|dir| !dir.topics.is_empty());
-    let (with, without) = (with[0].log_dir.clone(), without[0].log_dir.clone());
-    let mut alter = |path: &str, topic: &'static str, partition| {
-        let topics = vec![AlterReplicaLogDirTopic {
-            name: topic.into(),
-            partitions: vec![partition],
-        }];
-        let path = path.to_owned().into();
-        let request = AlterReplicaLogDirsRequest {
-            dirs: vec![AlterReplicaLogDir { path, topics }],
-        };
-        let answer = answered!(AlterReplicaLogDirs, harness.ask(2, &request));
-        answer.results[0].partitions[0].error_code
-    };
-    assert_eq!(alter(&with, "t", 0), ErrorCode::NONE);
-    assert_eq!(alter(&without, "t", 0), ErrorCode::UNSUPPORTED_VERSION);
-    assert_eq!(alter("/nowhere", "t", 0), ErrorCode::LOG_DIR_NOT_FOUND);
-    assert_eq!(alter(&with, "t", 1), ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
-    assert_eq!(alter(&with, "u", 0), ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
 }
 
 #[test]

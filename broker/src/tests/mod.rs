@@ -15,6 +15,7 @@ mod log;
 mod loggers;
 mod markers;
 mod mirror;
+mod moves;
 mod names;
 mod old_formats;
 mod produce;
@@ -84,6 +85,8 @@ pub(crate) struct Harness {
     compacted: Vec<klamm_storage::LogKey>,
     /// Jobs that open logs, if they are not run at once.
     unopened: Option<Vec<Job>>,
+    /// Jobs of moves between log directories, if they are not run at once.
+    moving: Option<Vec<Job>>,
 }
 
 impl Harness {
@@ -151,6 +154,7 @@ impl Harness {
             read_bytes: Vec::new(),
             compacted: Vec::new(),
             unopened,
+            moving: None,
         };
         harness.connect(CLIENT);
         harness.tick();
@@ -252,6 +256,10 @@ impl Harness {
                 },
                 Effect::Job(job @ Job::OpenLog(_)) if self.unopened.is_some() => {
                     self.unopened.as_mut().expect("it is some").push(job);
+                    continue;
+                }
+                Effect::Job(job @ Job::Move(_)) if self.moving.is_some() => {
+                    self.moving.as_mut().expect("it is some").push(job);
                     continue;
                 }
                 Effect::Job(job) => {

@@ -21,7 +21,7 @@ impl Log {
 
     /// What the written batches have to agree with.
     pub(super) fn rules(&self) -> Rules {
-        let mut rules = Rules::new(&self.directory.path(), self.config.compact);
+        let mut rules = Rules::of_open(&self.directory, self.config.compact);
         rules.epochs = Some((self.epochs.clone(), self.written_end()));
         rules
     }

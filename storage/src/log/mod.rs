@@ -14,6 +14,7 @@ pub(crate) mod append;
 mod compact;
 mod damage;
 pub(crate) mod done;
+pub(crate) mod moving;
 pub(crate) mod read;
 pub(crate) mod since;
 mod upkeep;
@@ -28,6 +29,8 @@ mod crash_tests;
 mod idle_tests;
 #[cfg(test)]
 mod lane_tests;
+#[cfg(test)]
+mod moving_tests;
 #[cfg(test)]
 mod producer_tests;
 #[cfg(test)]
@@ -228,6 +231,8 @@ struct Pending {
 struct Outbox {
     in_flight: usize,
     alone: bool,
+    /// See [`Log::hold`].
+    is_held: bool,
     held: VecDeque<LaneJob>,
     /// The log has given the lane a job since it was opened.
     was_used: bool,
@@ -293,7 +298,7 @@ impl Outbox {
 
     fn release(&mut self, jobs: &mut Vec<LaneJob>) {
         while let Some(next) = self.held.front() {
-            if self.alone || (next.is_barrier() && self.in_flight > 0) {
+            if self.is_held || self.alone || (next.is_barrier() && self.in_flight > 0) {
                 return;
             }
             self.alone = next.is_barrier();

@@ -1,0 +1,89 @@
+//! The part of the log directories in a move: where a new log is wished, and the names and checkpoint entries of a log
+//! that changes its directory.
+
+use klamm_storage::log_dir::FoundLog;
+
+use crate::LaneId;
+use crate::context::{Context, Notification};
+use crate::job::{CheckpointEntry, LogName};
+use crate::log_dirs::{Disk, LogDirs};
+
+/// Most wishes that are kept. They may name partitions that never come.
+const WISHES_MAX: usize = 10_000;
+
+impl Disk {
+    /// Whether the directory gets no more partitions (KIP-1066).
+    pub fn is_cordoned(&self, cx: &Context) -> bool {
+        cx.config.cordoned_log_dirs.contains(&self.path) && cx.image.has_cordons()
+    }
+}
+
+impl LogDirs {
+    /// Notes the directory for a partition that this broker does not have yet. A restart forgets it, as in Kafka.
+    pub fn wish(&mut self, name: LogName, lane: LaneId) {
+        if self.wishes.len() >= WISHES_MAX && !self.wishes.contains_key(&name) {
+            self.wishes.pop_first();
+        }
+        self.wishes.insert(name, lane);
+    }
+
+    /// The directory for a new log. A cordoned one is chosen only if no other works: the controller may have assigned
+    /// the replica before the cordon.
+    pub(super) fn choose(&self, cx: &Context, wish: Option<LaneId>) -> Option<LaneId> {
+        let working = self.disks.iter().filter(|disk| !disk.failed);
+        let best = working.min_by_key(|disk| {
+            let is_full = !disk.space_state.has_space();
+            (
+                disk.is_cordoned(cx),
+                is_full,
+                Some(disk.lane) != wish,
+                disk.partitions,
+            )
+        });
+        best.map(|disk| disk.lane)
+    }
+
+    /// Takes the copies that the start has found.
+    pub fn take_copies(&mut self) -> Vec<FoundLog> {
+        std::mem::take(&mut self.copies)
+    }
+
+    /// A partition counts for another directory.
+    pub fn count_moved(&mut self, from: LaneId, to: LaneId) {
+        self.vacated(from);
+        self.disk(to).partitions += 1;
+    }
+
+    /// Whether no other log of this name is in a directory, or on its way in or out.
+    pub fn is_vacant(&self, lane: LaneId, name: &LogName) -> bool {
+        self.get(lane).is_some_and(|disk| disk.is_vacant(name))
+    }
+
+    /// Puts the entries of a log that is about to arrive into the checkpoints. Without them, a start right after the move
+    /// would bring back deleted records, and take damage for a torn write.
+    pub fn announce(&mut self, lane: LaneId, name: &LogName, points: CheckpointEntry) {
+        self.closed(lane, name.clone(), points);
+        self.disk(lane).stale.insert(name.clone());
+    }
+
+    /// Whether the announced entries are on the disk. If not, asks for that.
+    pub fn is_announced(&mut self, cx: &mut Context, lane: LaneId, name: &LogName) -> bool {
+        let disk = self.disk(lane);
+        if !disk.writing && !disk.starved && !disk.is_free(name) && disk.is_vacant(name) {
+            cx.notify(Notification::CheckpointWanted(lane));
+        }
+        disk.is_free(name)
+    }
+
+    /// A log has left a directory, or does not arrive after all.
+    pub fn withdraw(&mut self, lane: LaneId, name: &LogName) {
+        let disk = self.disk(lane);
+        disk.forget_points(name);
+        disk.stale.insert(name.clone());
+    }
+
+    /// No log of this name may be created in a directory until [`LogDirs::release`].
+    pub fn reserve(&mut self, lane: LaneId, name: &LogName) {
+        self.disk(lane).taken.insert(name.clone());
+    }
+}

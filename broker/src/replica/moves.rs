@@ -1,0 +1,632 @@
+//! Moves partitions between the log directories of this broker (KIP-113), one after the other.
+//!
+//! The partition keeps its log and its role: [`klamm_storage::MoveStep`]s copy the files, and the log changes its lane.
+//! Only for the last step and the switch its writes wait. Up to the switch, a move can be given up at any moment, and
+//! only its copy has to be removed. One job runs at a time, so a directory is never removed under a step.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::PathBuf;
+
+use klamm_protocol::ErrorCode;
+use klamm_storage::log_dir::FoundLog;
+use klamm_storage::log_dir::moves::MovePaths;
+use klamm_storage::sys::{Shortage, shortage};
+use klamm_storage::{CopyProgress, Log, LogKey, MoveCopy, MoveError, MoveStep};
+
+use crate::LaneId;
+use crate::context::{Context, Notification};
+use crate::job::moves::{MoveDone, MoveJob, MoveOutcome, MoveWork};
+use crate::job::{Job, LogName};
+use crate::log_dirs::{Disk, LogLocation, SpaceState};
+use crate::random::uuid;
+use crate::replica::throttle::{Copied, Limit};
+use crate::replica::upkeep::Closing;
+use crate::replica::{HostedPartition, OfflineReason, Replicas};
+
+/// Most bytes of one step, and of the last one, for which writes wait.
+const STEP_BYTES: u64 = 8 << 20;
+
+/// Writes wait at most this long for the last step. Then they go on, and the move tries again.
+const HOLD_MS_MAX: u64 = 5_000;
+
+/// The pause after a shortage, or after writes have waited in vain.
+const RETRY_MS: u64 = 1_000;
+
+/// The pause while the log is being opened, truncated or compacted.
+const BUSY_MS: u64 = 50;
+
+/// All moves.
+#[derive(Default)]
+pub(super) struct Moves {
+    /// The moves that wait for their turn.
+    waiting: BTreeMap<LogKey, Move>,
+    /// Those of them whose copies have no directory yet.
+    uncreated: BTreeSet<LogKey>,
+    current: Option<Current>,
+    /// Directories to remove.
+    litter: BTreeSet<(LaneId, PathBuf)>,
+    /// The move that the running job is for, if any.
+    job_for: Option<(LogKey, PathBuf)>,
+    has_job: bool,
+    /// Nothing begins before this time.
+    pause_until_ms: Option<u64>,
+    throttle: Copied,
+    /// When the throttle lets the next step begin.
+    throttled_until_ms: Option<u64>,
+}
+
+struct Move {
+    name: LogName,
+    from: LaneId,
+    to: LaneId,
+    paths: MovePaths,
+    /// Whether the directory of its copy may exist.
+    is_begun: bool,
+}
+
+/// The move whose turn it is.
+struct Current {
+    key: LogKey,
+    of: Move,
+    stage: Stage,
+    /// `None` before the first step, and while a job has it.
+    copy: Option<MoveCopy>,
+    progress: Option<CopyProgress>,
+    /// The log, if its partition has left the broker during the switch.
+    dropped: Option<Log>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stage {
+    Copying,
+    /// The log is held, at most until this time. Its lane finishes what it has.
+    Holding(u64),
+    /// The last step runs, and the checkpoints of the target are written.
+    Completing(u64),
+    /// There is no way back.
+    Switching,
+}
+
+/// The copy of a partition that moves, as DescribeLogDirs shows it.
+pub(crate) struct FutureReplica {
+    pub lane: LaneId,
+    pub bytes: u64,
+    pub offset_lag: i64,
+}
+
+impl Moves {
+    pub fn next_deadline_ms(&self) -> Option<u64> {
+        let held = self.current.as_ref().and_then(|current| match current.stage {
+            Stage::Holding(until_ms) | Stage::Completing(until_ms) => Some(until_ms),
+            Stage::Copying | Stage::Switching => None,
+        });
+        crate::deadlines::earliest([held, self.pause_until_ms, self.throttled_until_ms])
+    }
+
+    /// Whether a partition's files are being copied. A compaction would make that work useless.
+    pub fn is_current(&self, key: LogKey) -> bool {
+        self.current.as_ref().is_some_and(|current| current.key == key)
+    }
+
+    /// The partition whose log is between two directories. Nothing else may open or remove its files.
+    pub fn switching(&self) -> Option<LogKey> {
+        let current = self.current.as_ref()?;
+        (current.stage == Stage::Switching).then_some(current.key)
+    }
+
+    /// Whether a partition has left the broker during its switch, and its log is still to be removed.
+    pub fn has_dropped(&self, key: LogKey) -> bool {
+        let current = self.current.as_ref();
+        current.is_some_and(|current| current.key == key && current.dropped.is_some())
+    }
+
+    fn get(&self, key: LogKey) -> Option<&Move> {
+        let current = self.current.as_ref().filter(|current| current.key == key);
+        // During a switch, the partition's next move may be waiting.
+        self.waiting.get(&key).or(current.map(|current| &current.of))
+    }
+}
+
+impl Replicas {
+    // ---- requests
+
+    /// Moves a partition of this broker to a working directory. Any other move of it is cancelled.
+    ///
+    /// # Errors
+    /// KAFKA_STORAGE_ERROR if the partition is out of service, or the directory is full.
+    pub fn move_to(
+        &mut self,
+        cx: &mut Context,
+        key: LogKey,
+        name: LogName,
+        to: LaneId,
+    ) -> Result<(), ErrorCode> {
+        let slot = self.partitions.get(&key).filter(|slot| !slot.is_out_of_service());
+        let slot = slot.ok_or(ErrorCode::KAFKA_STORAGE_ERROR)?;
+        let has_no_log = matches!(slot, HostedPartition::Idle(LogLocation { points: None, .. }));
+        let from = match &self.moves.current {
+            Some(current) if self.moves.switching() == Some(key) => current.of.to,
+            _ => slot.lane(),
+        };
+        if self.moves.get(key).is_some_and(|known| known.to == to) {
+            return Ok(());
+        }
+        if from != to && !self.dirs.has_space(to) {
+            return Err(ErrorCode::KAFKA_STORAGE_ERROR);
+        }
+        self.cancel_move(cx, key);
+        if from == to {
+            return Ok(());
+        }
+        if has_no_log {
+            self.dirs.count_moved(from, to);
+            let place = LogLocation {
+                lane: to,
+                points: None,
+            };
+            self.partitions.insert(key, HostedPartition::Idle(place));
+            // Only a log on the disk keeps its place over a restart.
+            self.want_open([key]);
+            return Ok(());
+        }
+        let dir = |lane| self.dirs.get(lane).and_then(Disk::working_dir);
+        let (source, target) = dir(from).zip(dir(to)).ok_or(ErrorCode::KAFKA_STORAGE_ERROR)?;
+        let paths = MovePaths::new(&source, &target, (name.0.as_str(), name.1), uuid(&mut cx.random));
+        self.moves.waiting.insert(
+            key,
+            Move {
+                name,
+                from,
+                to,
+                paths,
+                is_begun: false,
+            },
+        );
+        self.moves.uncreated.insert(key);
+        Ok(())
+    }
+
+    /// The broker starts: begins the moves again whose copies it has found.
+    pub(super) fn resume_moves(&mut self, cx: &mut Context) {
+        for FoundLog {
+            path,
+            topic,
+            partition,
+        } in self.dirs.take_copies()
+        {
+            let Some(lane) = path.parent().and_then(|dir| self.dirs.lane_of(dir)) else {
+                continue;
+            };
+            let topic_id = cx.image.topic_by_name(&topic).map(|topic| topic.id);
+            let key = topic_id.map(|topic_id| LogKey { topic_id, partition });
+            if let Some(key) = key.filter(|key| self.partitions.get(key).is_some()) {
+                if self.partitions.is_missing(&key) {
+                    // The copy may be complete. The directory that is missing will tell.
+                    continue;
+                }
+                if let Err(code) = self.move_to(cx, key, (topic, partition), lane) {
+                    tracing::error!(path = %path.display(), %code, "the move to this log directory is given up");
+                }
+            }
+            self.moves.litter.insert((lane, path));
+        }
+    }
+
+    /// The copy of a partition, if it moves.
+    pub fn future_replica(&self, key: LogKey) -> Option<FutureReplica> {
+        let lane = self.moves.get(key)?.to;
+        let current = self.moves.current.as_ref();
+        let current = current.filter(|current| current.key == key && current.of.to == lane);
+        let progress = current.and_then(|current| current.progress);
+        let offset_lag = self.replica(&key).map_or(0, |partition| {
+            let start = partition.log.log_start_offset();
+            let copied = progress.map_or(start, |progress| progress.end_offset.max(start));
+            (partition.log.log_end_offset() - copied).max(0)
+        });
+        Some(FutureReplica {
+            lane,
+            bytes: progress.map_or(0, |progress| progress.bytes),
+            offset_lag,
+        })
+    }
+
+    /// Gives up the move of a partition, unless its switch has begun.
+    pub(super) fn cancel_move(&mut self, cx: &mut Context, key: LogKey) {
+        self.moves.uncreated.remove(&key);
+        let mut cancelled = self.moves.waiting.remove(&key);
+        if self.moves.is_current(key) && self.moves.switching().is_none() {
+            self.let_writes_go_on(cx);
+            cancelled = self.moves.current.take().map(|current| current.of);
+        }
+        if let Some(cancelled) = cancelled
+            && cancelled.is_begun
+        {
+            self.moves.litter.insert((cancelled.to, cancelled.paths.copy));
+        }
+    }
+
+    /// Gives up the move of a log that is about to be closed. Returns `false` during its switch, which has to end first.
+    pub(super) fn stop_move(&mut self, cx: &mut Context, key: LogKey) -> bool {
+        let may_stop = self.moves.switching() != Some(key);
+        if may_stop {
+            self.give_up(cx, key, &"its log is out of service");
+        }
+        may_stop
+    }
+
+    /// Creates a log that nothing has needed yet, if a directory is away or may be about to go. After that, a start could
+    /// not tell such a log from one that was in the directory, and would keep its partition out of service.
+    pub(super) fn create_in_time(&mut self, cx: &Context, key: LogKey) {
+        if (!cx.config.cordoned_log_dirs.is_empty() || self.dirs.is_any_away())
+            && let Some(HostedPartition::Idle(LogLocation { points: None, .. })) = self.partitions.get(&key)
+        {
+            self.want_open([key]);
+        }
+    }
+
+    /// Removes the log of a partition that has left this broker; during a switch, once it has arrived.
+    pub(super) fn delete_log(
+        &mut self,
+        cx: &mut Context,
+        key: LogKey,
+        lane: LaneId,
+        name: LogName,
+        log: Log,
+    ) {
+        match &mut self.moves.current {
+            Some(current) if current.key == key => current.dropped = Some(log),
+            _ => self.dirs.delete(cx, key, lane, name, log),
+        }
+    }
+
+    // ---- steps
+
+    /// Does what is due for the moves. Called after every event.
+    pub fn move_logs(&mut self, cx: &mut Context) {
+        let (now_ms, stops) = (cx.now.elapsed_ms, !matches!(self.closing, Closing::No));
+        self.moves.throttled_until_ms = None;
+        self.moves.pause_until_ms.take_if(|until_ms| *until_ms <= now_ms);
+        if let Some(Stage::Holding(until_ms) | Stage::Completing(until_ms)) = self.stage()
+            && (stops || until_ms <= now_ms)
+        {
+            self.let_writes_go_on(cx);
+            self.moves.pause_until_ms = Some(now_ms + RETRY_MS);
+        }
+        while !self.moves.has_job && self.moves.pause_until_ms.is_none() {
+            let goes_on = match self.stage() {
+                Some(Stage::Switching) => self.switch(cx),
+                _ if stops => false,
+                Some(Stage::Holding(_) | Stage::Completing(_)) => self.continue_move(cx),
+                Some(Stage::Copying) => self.do_chore(cx) || self.continue_move(cx),
+                None => self.do_chore(cx) || self.begin_move(),
+            };
+            if !goes_on {
+                return;
+            }
+        }
+    }
+
+    fn stage(&self) -> Option<Stage> {
+        self.moves.current.as_ref().map(|current| current.stage)
+    }
+
+    fn run(&mut self, cx: &mut Context, lane: LaneId, work: MoveWork) {
+        self.moves.has_job = true;
+        cx.job(Job::Move(MoveJob { lane, work }));
+    }
+
+    fn run_step(&mut self, cx: &mut Context, step: MoveStep) {
+        if let Some(Current { key, of, .. }) = &self.moves.current {
+            self.moves.job_for = Some((*key, of.paths.copy.clone()));
+            self.run(cx, of.to, MoveWork::Step(Box::new(step)));
+        }
+    }
+
+    /// Creates or removes a directory. Returns whether there was one.
+    fn do_chore(&mut self, cx: &mut Context) -> bool {
+        let dir = |lane| self.dirs.get(lane).and_then(Disk::working_dir);
+        if let Some(key) = self.moves.uncreated.pop_first()
+            && let Some(wanted) = self.moves.waiting.get_mut(&key)
+        {
+            wanted.is_begun = true;
+            let (lane, path) = (wanted.to, wanted.paths.copy.clone());
+            if let Some(dir) = dir(lane) {
+                self.moves.job_for = Some((key, path.clone()));
+                self.run(cx, lane, MoveWork::Create(dir, path));
+            }
+        } else if let Some((lane, path)) = self.moves.litter.pop_first() {
+            if let Some(dir) = dir(lane) {
+                self.run(cx, lane, MoveWork::Remove(dir, path));
+            }
+        } else {
+            return false;
+        }
+        true
+    }
+
+    fn begin_move(&mut self) -> bool {
+        let next = self.moves.waiting.pop_first();
+        self.moves.current = next.map(|(key, of)| Current {
+            key,
+            of,
+            stage: Stage::Copying,
+            copy: None,
+            progress: None,
+            dropped: None,
+        });
+        self.moves.current.is_some()
+    }
+
+    /// Takes the current move a step towards its switch. Returns `false` if it has to wait.
+    fn continue_move(&mut self, cx: &mut Context) -> bool {
+        let Some(Current { key, of, copy, .. }) = &self.moves.current else {
+            return false;
+        };
+        let (key, has_room) = (*key, self.dirs.has_space(of.to));
+        let works = self.dirs.get(of.to).is_some_and(|disk| !disk.failed);
+        let slot = self.partitions.get(&key);
+        let obstacle = match slot.filter(|slot| slot.lane() == of.from && !slot.is_out_of_service()) {
+            None => "its log is out of service",
+            _ if !works => "the directory has failed",
+            _ if !has_room => "the directory is full",
+            Some(HostedPartition::Online(partition)) => {
+                if copy.as_ref().is_none_or(|copy| partition.log.has_begun(copy)) {
+                    return self.step(cx, key);
+                }
+                // The log was opened again, and its files may have changed.
+                self.let_writes_go_on(cx);
+                self.moves
+                    .current
+                    .iter_mut()
+                    .for_each(|current| current.copy = None);
+                return true;
+            }
+            Some(_) => {
+                self.want_own(key);
+                self.moves.pause_until_ms = Some(cx.now.elapsed_ms + BUSY_MS);
+                return false;
+            }
+        };
+        self.give_up(cx, key, &obstacle);
+        true
+    }
+
+    fn step(&mut self, cx: &mut Context, key: LogKey) -> bool {
+        let (Some(current), Ok(partition)) = (&mut self.moves.current, self.partitions.online_mut(&key))
+        else {
+            return false;
+        };
+        let (now_ms, Move { name, to, paths, .. }) = (cx.now.elapsed_ms, &current.of);
+        let is_ready = partition.log.is_copyable() && self.dirs.is_vacant(*to, name);
+        let mut take_copy = |log: &Log| {
+            current
+                .copy
+                .take()
+                .unwrap_or_else(|| log.begin_copy(paths.clone()))
+        };
+        let step = match current.stage {
+            Stage::Completing(_) if self.dirs.is_announced(cx, *to, name) => {
+                self.dirs.reserve(current.of.from, name);
+                self.dirs.reserve(*to, name);
+                current.stage = Stage::Switching;
+                return true;
+            }
+            Stage::Completing(_) | Stage::Switching => return false,
+            Stage::Holding(_) if !partition.log.stands_still() => return false,
+            _ if !is_ready => None,
+            Stage::Holding(until_ms) => {
+                self.dirs.announce(*to, name, partition.points());
+                self.dirs.is_announced(cx, *to, name);
+                current.stage = Stage::Completing(until_ms);
+                Some(partition.log.last_copy_step(take_copy(&partition.log)))
+            }
+            Stage::Copying => {
+                let limit = Limit {
+                    rate: cx.config.replication.log_dir_rate,
+                    window_ms: 1_000,
+                };
+                if let wait_ms @ 1.. = self.moves.throttle.wait_ms(limit, now_ms) {
+                    self.moves.throttled_until_ms = Some(now_ms + wait_ms);
+                    return false;
+                }
+                let copy = take_copy(&partition.log);
+                let (progress, most) = (
+                    partition.log.copy_progress(&copy),
+                    limit.rate.clamp(1, STEP_BYTES),
+                );
+                current.progress = Some(progress);
+                let bytes = usize::try_from(progress.missing_bytes.min(most)).unwrap_or(usize::MAX);
+                self.moves.throttle.add(bytes, limit, now_ms);
+                if progress.missing_bytes > most || progress.lacks_many_segments {
+                    Some(partition.log.copy_step(copy, most))
+                } else {
+                    current.copy = Some(copy);
+                    if partition.log.hold() {
+                        current.stage = Stage::Holding(now_ms + HOLD_MS_MAX);
+                        return true;
+                    }
+                    None
+                }
+            }
+        };
+        match step {
+            Some(step) => self.run_step(cx, step),
+            None => {
+                self.let_writes_go_on(cx);
+                self.moves.pause_until_ms = Some(now_ms + BUSY_MS);
+            }
+        }
+        false
+    }
+
+    /// Takes the current move back to its copying, unless its switch has begun.
+    fn let_writes_go_on(&mut self, cx: &mut Context) {
+        let Some(current) = &mut self.moves.current else {
+            return;
+        };
+        match current.stage {
+            Stage::Copying | Stage::Switching => return,
+            Stage::Holding(_) => {}
+            Stage::Completing(_) => self.dirs.withdraw(current.of.to, &current.of.name),
+        }
+        current.stage = Stage::Copying;
+        if let Some(HostedPartition::Online(partition)) = self.partitions.get_mut(&current.key) {
+            partition.log.release(cx.lane(partition.lane));
+        }
+    }
+
+    fn give_up(&mut self, cx: &mut Context, key: LogKey, reason: &dyn std::fmt::Display) {
+        if let Some(Move { paths, .. }) = self.moves.get(key) {
+            let path = paths.target.display();
+            tracing::error!(%path, %reason, "the move to this log directory is given up");
+        }
+        self.cancel_move(cx, key);
+    }
+
+    /// Starts the switch, or repeats it after a shortage.
+    fn switch(&mut self, cx: &mut Context) -> bool {
+        let Some(current) = &mut self.moves.current else {
+            return false;
+        };
+        let log = match self.partitions.get(&current.key) {
+            Some(HostedPartition::Online(partition)) => Some(&partition.log),
+            _ => current.dropped.as_ref(),
+        };
+        match log.zip(current.copy.take()) {
+            Some((log, copy)) => {
+                let step = log.switch_step(copy);
+                self.run_step(cx, step);
+            }
+            None => self.end_switch(cx, false),
+        }
+        true
+    }
+
+    // ---- results
+
+    /// A job of the moves is done.
+    pub fn on_moved(&mut self, cx: &mut Context, MoveDone { lane, outcome }: MoveDone) {
+        self.moves.has_job = false;
+        // The move may have been cancelled meanwhile.
+        let key = self.moves.job_for.take().and_then(|(key, copy)| {
+            let current = self.moves.current.as_ref().map(|current| &current.of);
+            let mut moves = current.into_iter().chain(self.moves.waiting.get(&key));
+            moves.any(|known| known.paths.copy == copy).then_some(key)
+        });
+        match (outcome, key) {
+            (MoveOutcome::Created(Ok(())) | MoveOutcome::Removed(_, Ok(())), _) => {}
+            (MoveOutcome::Created(Err(error)), key) => {
+                match key {
+                    Some(key) if shortage(&error) == Some(Shortage::Descriptors) => {
+                        self.moves.uncreated.insert(key);
+                        self.moves.pause_until_ms = Some(cx.now.elapsed_ms + RETRY_MS);
+                    }
+                    Some(key) => self.give_up(cx, key, &error),
+                    None => {}
+                }
+                self.dirs.on_error(cx, lane, &error);
+            }
+            (MoveOutcome::Removed(path, Err(error)), _) => {
+                self.moves.litter.insert((lane, path));
+                self.moves.pause_until_ms = Some(cx.now.elapsed_ms + RETRY_MS);
+                self.dirs.on_error(cx, lane, &error);
+            }
+            (MoveOutcome::Stepped(copy, result), Some(key)) => self.on_step(cx, key, *copy, result),
+            (MoveOutcome::Stepped(..), None) => {}
+        }
+    }
+
+    fn on_step(&mut self, cx: &mut Context, key: LogKey, copy: MoveCopy, result: Result<(), MoveError>) {
+        let Some(current) = &mut self.moves.current else {
+            return;
+        };
+        if let Ok(partition) = self.partitions.online(&key) {
+            current.progress = Some(partition.log.copy_progress(&copy));
+        }
+        current.copy = Some(copy);
+        let is_switch = current.stage == Stage::Switching;
+        let (lane, error) = match result {
+            Ok(()) if is_switch => return self.end_switch(cx, true),
+            Ok(()) => return,
+            Err(MoveError::Source(error)) => (current.of.from, error),
+            Err(MoveError::Target(error)) => (current.of.to, error),
+        };
+        // A file that is missing or short says nothing about its disk.
+        let is_of_file = matches!(
+            error.kind(),
+            io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof
+        );
+        match shortage(&error) {
+            Some(shortage) if is_switch || shortage == Shortage::Descriptors => {
+                self.let_writes_go_on(cx);
+                self.moves.pause_until_ms = Some(cx.now.elapsed_ms + RETRY_MS);
+                self.dirs.on_shortage(cx, lane, shortage);
+            }
+            None if is_switch => {
+                self.dirs.fail(cx, lane, &error.to_string());
+                self.end_switch(cx, false);
+            }
+            None if !is_of_file => {
+                self.give_up(cx, key, &error);
+                self.dirs.fail(cx, lane, &error.to_string());
+            }
+            // Removing the copy makes room again.
+            _ => self.give_up(cx, key, &error),
+        }
+    }
+
+    /// The switch is over. If it has not succeeded, the partition is out of service, and the next start finds its log.
+    fn end_switch(&mut self, cx: &mut Context, has_succeeded: bool) {
+        let Some(Current { key, of, dropped, .. }) = self.moves.current.take() else {
+            return;
+        };
+        let Move {
+            name,
+            from,
+            to,
+            paths,
+            ..
+        } = of;
+        let target = self.dirs.get(to).filter(|disk| has_succeeded && !disk.failed);
+        let directory = target.and_then(Disk::id);
+        if has_succeeded {
+            tracing::info!(path = %paths.target.display(), "the log has moved to this directory");
+            self.moves.litter.insert((from, paths.doomed));
+        }
+        self.dirs.withdraw(from, &name);
+        let was_unloaded = |disk: &Disk| disk.space_state == SpaceState::Exhausted;
+        let was_unloaded = self.dirs.get(from).is_some_and(was_unloaded);
+        if self.partitions.get(&key).is_some() {
+            self.dirs.count_moved(from, to);
+        }
+        self.dirs.release(cx, from, &name);
+        match (self.partitions.get_mut(&key), dropped, directory) {
+            (Some(HostedPartition::Online(partition)), _, Some(directory)) => {
+                (partition.lane, partition.directory) = (to, directory);
+                partition.log.release(cx.lane(to));
+                partition.log.retry(cx.lane(to));
+                if was_unloaded && partition.leads() {
+                    cx.notify(Notification::Leads(key));
+                }
+                self.dirs.opened(to, &name, true);
+                // The leader has to learn the directory, which has room where the old one may have had none.
+                self.fetching.started_later(key);
+                self.isrs.check_soon(cx.now.elapsed_ms);
+            }
+            (None, Some(mut log), Some(_)) => {
+                log.release(cx.lane(to));
+                self.dirs.withdraw(to, &name);
+                self.dirs.delete(cx, key, to, name, log);
+            }
+            (slot, ..) => {
+                if slot.is_some() {
+                    // Counted for the target, it keeps that from being marked as shut down cleanly.
+                    self.take_out_of_service(cx, key, to, OfflineReason::Disk);
+                }
+                self.dirs.release(cx, to, &name);
+            }
+        }
+        self.continue_shutdown(cx);
+    }
+}

@@ -1,0 +1,171 @@
+//! The names of a log that moves to another log directory, and what a start makes of them after a crash.
+//!
+//! No rename reaches across two disks, so a move takes three. Each is durable before the next:
+//!
+//! ```text
+//!    source                target
+//!    t-0                   t-0.ID-future    the copy grows; it may be incomplete
+//! 1. t-0.ID-moved          t-0.ID-future    the copy is complete: from here on, a start finishes the move
+//! 2. t-0.ID-moved          t-0
+//! 3. t-0.ID-delete         t-0              the log is written again
+//! ```
+//!
+//! So there are never two logs of the name, and an outdated one is never served while the other disk is away. `ID` is
+//! drawn for each move: no copy of an earlier move passes for the complete one.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use klamm_protocol::Uuid;
+use klamm_protocol::ids::TopicId;
+use tracing::{error, info};
+
+use super::{FoundLog, LogDir, doomed_name, parse_marked};
+use crate::LogKey;
+use crate::files::DOUBT_FILE;
+use crate::segment::absent_is_fine;
+use crate::sys::Mode;
+
+const COPY: &str = "-future";
+const MOVED: &str = "-moved";
+
+/// The directories that a log has during one move.
+#[derive(Clone, Debug)]
+pub struct MovePaths {
+    /// The log before the move.
+    pub source: PathBuf,
+    /// Its copy.
+    pub copy: PathBuf,
+    /// The source, once the copy is complete.
+    pub moved: PathBuf,
+    /// The log after the move.
+    pub target: PathBuf,
+    /// The source, once it may be removed.
+    pub doomed: PathBuf,
+}
+
+impl MovePaths {
+    /// The paths for the move `id` of a partition between two log directories.
+    pub fn new(from: &LogDir, to: &LogDir, (topic, partition): (&str, i32), id: Uuid) -> MovePaths {
+        let key = LogKey {
+            topic_id: TopicId(id),
+            partition,
+        };
+        MovePaths {
+            source: from.log_path(topic, partition),
+            copy: to.path.join(doomed_name(topic, key, COPY)),
+            moved: from.path.join(doomed_name(topic, key, MOVED)),
+            target: to.log_path(topic, partition),
+            doomed: from.delete_path(topic, key),
+        }
+    }
+
+    /// Whether the name of a copy has room for the whole name of its topic, as a start needs it.
+    pub fn fit(topic: &str, partition: i32) -> bool {
+        format!("{topic}-{partition}.").len() + 32 + COPY.len() <= 255
+    }
+}
+
+/// What a start has found of moves.
+#[derive(Debug, Default)]
+pub struct Interrupted {
+    /// Copies that may be incomplete.
+    pub copies: Vec<FoundLog>,
+    /// Whether a log has left its directory, and is in no other one: it must not be created again, empty.
+    pub is_any_missing: bool,
+}
+
+/// Finishes the moves between these directories whose copies were complete. Call it before their logs are listed.
+pub fn finish_moves(dirs: &[&LogDir]) -> Interrupted {
+    let (mut found, mut moved) = (Interrupted::default(), Vec::new());
+    for dir in dirs {
+        let Ok(names) = dir.fs.list_names(&dir.path) else {
+            found.is_any_missing = true;
+            continue;
+        };
+        for (name, _) in names.iter().filter(|(_, is_dir)| *is_dir) {
+            let log = |suffix| {
+                parse_marked(name, suffix).map(|(topic, partition)| FoundLog {
+                    path: dir.path.join(name),
+                    topic: topic.to_owned(),
+                    partition,
+                })
+            };
+            found.copies.extend(log(COPY));
+            moved.extend(log(MOVED).map(|log| (*dir, log, name.clone())));
+        }
+    }
+    for (source, log, name) in moved {
+        let stem = name.strip_suffix(MOVED).unwrap_or(&name);
+        match finish(dirs, source, &log, stem) {
+            Ok(()) => info!(path = %log.path.display(), "finished the move to another log directory"),
+            Err(error) => {
+                found.is_any_missing = true;
+                error!(path = %log.path.display(), %error, "cannot finish the move to another log directory");
+            }
+        }
+    }
+    // A copy that is still there after that is no log, or one whose partition stays out of service.
+    found.copies.retain(|copy| {
+        let dir = dirs.iter().find(|dir| copy.path.parent() == Some(dir.path()));
+        dir.is_some_and(|dir| dir.fs.exists(&copy.path).unwrap_or(false))
+    });
+    found
+}
+
+/// Does the renames that are left for the log `moved`, whose name without its suffix is `stem`.
+fn finish(dirs: &[&LogDir], source: &LogDir, moved: &FoundLog, stem: &str) -> io::Result<()> {
+    let log_in = |dir: &LogDir| dir.log_path(&moved.topic, moved.partition);
+    let copy_in = |dir: &LogDir| dir.path.join(format!("{stem}{COPY}"));
+    let holder = |path_in: &dyn Fn(&LogDir) -> PathBuf| {
+        for dir in dirs {
+            if dir.fs.exists(&path_in(dir))? {
+                return Ok(Some(*dir));
+            }
+        }
+        io::Result::Ok(None)
+    };
+    // A process that was killed may not have synced its last rename.
+    source.fs.sync_dir(&source.path)?;
+    // The copy comes first: a disk that was away may have brought back an older log of the name.
+    let target = match (holder(&copy_in)?, holder(&log_in)?) {
+        (Some(target), _) if !target.fs.exists(&log_in(target))? => {
+            // The log was not closed, even if the directory has been shut down cleanly since.
+            let copy = copy_in(target);
+            target.fs.open(&copy.join(DOUBT_FILE), Mode::Create)?;
+            target.fs.sync_dir(&copy)?;
+            target.fs.rename(&copy, &log_in(target))?;
+            target
+        }
+        (Some(target), _) => target,
+        (None, Some(target)) => {
+            // If the sync of the rename has failed, no later one may bring it to the disk. So it is done again.
+            target.fs.rename(&log_in(target), &copy_in(target))?;
+            target.fs.rename(&copy_in(target), &log_in(target))?;
+            target
+        }
+        (None, None) => {
+            let (topic, partition) = (&moved.topic, moved.partition);
+            return Err(io::Error::other(format!(
+                "that directory is missing. Mount it; if it is lost, rename this one to {topic}-{partition}"
+            )));
+        }
+    };
+    target.fs.sync_dir(&target.path)?;
+    source.fs.remove_dir_all(&moved.path)
+}
+
+impl LogDir {
+    /// Creates the directory of a copy. It is durable, so that the next start begins the move again.
+    pub fn create_copy(&self, path: &Path) -> io::Result<()> {
+        self.mark_in_use()?;
+        self.fs.create_dir(path)?;
+        self.fs.sync_dir(&self.path)
+    }
+
+    /// Removes a copy that is not needed, or the source of a move that is done.
+    pub fn remove_copy(&self, path: &Path) -> io::Result<()> {
+        absent_is_fine(self.fs.remove_dir_all(path))?;
+        self.fs.sync_dir(&self.path)
+    }
+}
