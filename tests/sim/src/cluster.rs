@@ -7,7 +7,7 @@ use klamm_storage::bug;
 
 use crate::accidents::Accidents;
 use crate::checker::Counts;
-use crate::clients::{Client, ledger, operator, replicated, table};
+use crate::clients::{Client, ledger, mover, operator, replicated, table};
 use crate::damage;
 use crate::event::Event;
 use crate::faults::become_calm;
@@ -94,6 +94,7 @@ pub(crate) fn all(run: &mut Run, steps: u64) {
             Box::pin(operator::run(client, removes_voters))
         }),
         run.spawn("table", |client| Box::pin(table::write(client))),
+        run.spawn("mover", |client| Box::pin(mover::run(client))),
         run.spawn("overwriter", |client| Box::pin(replicated::overwrite(client))),
     ];
     for (name, rack) in [("reader-0", ""), ("reader-1", "rack-1")] {

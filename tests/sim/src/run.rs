@@ -8,7 +8,7 @@ use klamm_storage::bug::{self, Bug};
 
 use crate::accidents::Accidents;
 use crate::checker::Counts;
-use crate::clients::{Client, admin, auditor, consumer, janitor, ledger, member, producer};
+use crate::clients::{Client, admin, auditor, consumer, janitor, ledger, member, mover, producer};
 use crate::damage::Flips;
 use crate::event::Event;
 use crate::faults;
@@ -171,6 +171,7 @@ impl Run {
             self.spawn("ledger-reader", |client| Box::pin(ledger::read(client)));
         }
         self.spawn("janitor", |client| Box::pin(janitor::run(client)));
+        self.spawn("mover", |client| Box::pin(mover::run(client)));
         for name in ["consumer-0", "consumer-1"] {
             self.spawn(name, |client| Box::pin(consumer::run(client)));
         }

@@ -8,6 +8,7 @@ pub mod groups;
 pub mod janitor;
 pub mod ledger;
 pub mod member;
+pub mod mover;
 pub mod operator;
 pub mod producer;
 pub mod queue;
