@@ -97,7 +97,7 @@ impl Peers {
         let (connector, to) = (self.connector(ways, call.channel).await, address.to_owned());
         let dial = async move { Connection::dial(&connector, &to, CLIENT_ID, within.max(OPENING)).await };
         let what = "the greeting";
-        let opened = attempt.wait(address, within, dial).await;
+        let opened = attempt.wait(address, within, Connection::is_broken, dial).await;
         let opened = opened.unwrap_or(Err(ConnectionError::Silent { what, within }));
         self.log_reachability(call, address, opened.as_ref().map(drop));
         opened

@@ -17,10 +17,12 @@ impl<T: Send + 'static, E: Send + 'static> Attempt<T, E> {
     }
 
     /// Waits for the attempt at this address, or for a new one that does `open`. With `None`, the attempt goes on.
+    /// `is_broken` is asked of a connection that has opened while no request was waiting.
     pub(super) async fn wait(
         &mut self,
         address: &str,
         within: Duration,
+        is_broken: impl Fn(&T) -> bool,
         open: impl Future<Output = Result<T, E>> + Send + 'static,
     ) -> Option<Result<T, E>> {
         let task = match self.0.take() {
@@ -29,8 +31,8 @@ impl<T: Send + 'static, E: Send + 'static> Attempt<T, E> {
                 tokio::spawn(open)
             }
             Some((_, task)) if task.is_finished() => match task.await {
-                Ok(Ok(opened)) => return Some(Ok(opened)),
-                // That failure may be long ago.
+                Ok(Ok(opened)) if !is_broken(&opened) => return Some(Ok(opened)),
+                // That failure may be long ago, and the other node may have restarted since.
                 _ => tokio::spawn(open),
             },
             Some((_, task)) => task,
@@ -51,22 +53,46 @@ mod tests {
 
     use super::*;
 
+    fn is_broken(connection: &&str) -> bool {
+        *connection == "broken"
+    }
+
     #[tokio::test]
     async fn a_later_request_gets_the_connection_that_an_earlier_one_gave_up_on() {
         let mut attempt = Attempt::<&str, ()>::none();
         let (finish, slow) = oneshot::channel();
         let slow = async { slow.await.unwrap() };
-        assert_eq!(attempt.wait("a:1", Duration::ZERO, slow).await, None);
+        assert_eq!(attempt.wait("a:1", Duration::ZERO, is_broken, slow).await, None);
         finish.send(Ok("slow")).unwrap();
-        let opened = attempt.wait("a:1", Duration::MAX, async { Ok("new") }).await;
+        let opened = attempt
+            .wait("a:1", Duration::MAX, is_broken, async { Ok("new") })
+            .await;
         assert_eq!(opened, Some(Ok("slow")));
+    }
+
+    #[tokio::test]
+    async fn a_connection_that_opened_late_and_has_broken_since_is_not_used() {
+        let task = tokio::spawn(async { Ok::<_, ()>("broken") });
+        while !task.is_finished() {
+            tokio::task::yield_now().await;
+        }
+        let mut attempt = Attempt(Some(("a:1".to_owned(), task)));
+        let opened = attempt
+            .wait("a:1", Duration::MAX, is_broken, async { Ok("new") })
+            .await;
+        assert_eq!(opened, Some(Ok("new")));
     }
 
     #[tokio::test]
     async fn another_address_does_not_wait_for_a_silent_one() {
         let mut attempt = Attempt::<&str, ()>::none();
-        assert_eq!(attempt.wait("a:1", Duration::ZERO, pending()).await, None);
-        let opened = attempt.wait("b:1", Duration::MAX, async { Ok("b") }).await;
+        assert_eq!(
+            attempt.wait("a:1", Duration::ZERO, is_broken, pending()).await,
+            None
+        );
+        let opened = attempt
+            .wait("b:1", Duration::MAX, is_broken, async { Ok("b") })
+            .await;
         assert_eq!(opened, Some(Ok("b")));
     }
 }
