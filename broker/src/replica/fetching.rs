@@ -424,8 +424,9 @@ impl Replicas {
                     self.moved_to.add(records.len(), limit, now.elapsed_ms);
                 }
                 let outdated = &mut self.fetching.outdated;
+                let lacks_expirable = data.snapshot_id.epoch >= 0;
                 match batches(&records) {
-                    Some(batches) if outdated.is_shown_by(cx, key, partition, &batches) => {
+                    Some(batches) if outdated.is_shown_by(cx, key, partition, &batches, lacks_expirable) => {
                         let start = data.log_start_offset.max(partition.log.log_start_offset());
                         partition.truncate_fully_and_start_at(start, cx.lane(lane));
                         Followed::Cut

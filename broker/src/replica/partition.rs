@@ -74,6 +74,9 @@ pub(crate) struct Partition {
     leader_log_start: i64,
     /// [`Partition::replicated_end`] of the leader, from its latest answer in this epoch; -1 without one.
     pub leader_replicated_end: i64,
+    /// The highest [`Partition::replicated_end`] that compaction was given since the log was opened. Tombstones and markers below
+    /// it may be gone. Every replica had the log up to there, so one that was only away does not end below it.
+    pub expirable_end: i64,
     /// The leader's high watermark in its first answer to this follower.
     pub backlog_end: Option<i64>,
     /// The end of what this replica had written at the latest check.
@@ -196,6 +199,7 @@ impl Partition {
             leader_high_watermark: high_watermark,
             leader_log_start: start,
             leader_replicated_end: -1,
+            expirable_end: -1,
             backlog_end: None,
             written_seen: end,
             log,
@@ -804,6 +808,8 @@ impl Partition {
 
     /// The next compaction of the log, if its topic asks for compaction and one is due.
     pub fn compact(&mut self, now_ms: i64, memory_bytes: usize) -> Option<CompactJob> {
+        // Also if none is due: an earlier process may have compacted the log.
+        self.expirable_end = self.expirable_end.max(self.replicated_end());
         let job = self.log.compact(now_ms, self.high_watermark, memory_bytes)?;
         Some(job.replicated_to(self.replicated_end()))
     }

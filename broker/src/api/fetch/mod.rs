@@ -107,6 +107,8 @@ pub(crate) struct Outcome {
     log_start_offset: i64,
     /// For the follower of a compacted partition: [`Partition::replicated_end`]. Otherwise -1.
     replicated_end: i64,
+    /// That follower's log ends below [`Partition::expirable_end`].
+    lacks_expirable: bool,
     diverging: Option<(i32, i64)>,
     /// The consumer should read from this replica, which is nearer.
     nearer: Option<BrokerId>,
@@ -387,6 +389,7 @@ impl Handler<'_> {
         };
         if call.follower.is_some() && partition.config.cleanup_compact {
             outcome.replicated_end = partition.replicated_end();
+            outcome.lacks_expirable = wanted.offset < partition.expirable_end;
         }
         outcome.diverging = partition.diverges(wanted.offset, wanted.last_fetched_epoch)?;
         outcome.nearer = self.nearer(partition, wanted.offset, &call.near);
@@ -682,6 +685,9 @@ impl Handler<'_> {
         };
         // Kafka uses this field only for its metadata log. Followers of older releases ignore it.
         data.snapshot_id.end_offset = outcome.replicated_end;
+        if outcome.lacks_expirable {
+            data.snapshot_id.epoch = 0;
+        }
         if let Some((epoch, end_offset)) = outcome.diverging {
             data.diverging_epoch = EpochEndOffset { epoch, end_offset };
         }
@@ -827,6 +833,7 @@ impl Outcome {
             last_stable_offset: -1,
             log_start_offset: -1,
             replicated_end: -1,
+            lacks_expirable: false,
             diverging: None,
             nearer: None,
             bound: -1,

@@ -2,6 +2,8 @@
 //!
 //! Tombstones and markers stay while a replica is not in sync. That does not help a log that returns from a backup, or one that
 //! was no replica for a time. Such a log is older than `delete.retention.ms`, and the leader has compacted past its end.
+//! Both hold for a replica that was only away too. So the leader also has to say that the log ends below
+//! [`Partition::expirable_end`]; in doubt the log stays.
 
 use std::collections::BTreeMap;
 
@@ -23,6 +25,7 @@ impl Outdated {
         key: LogKey,
         partition: &Partition,
         batches: &[Batch],
+        lacks_expirable: bool,
     ) -> bool {
         if !partition.config.cleanup_compact {
             return false;
@@ -31,7 +34,7 @@ impl Outdated {
         let is_suspect = self.0.entry(key).or_insert_with(|| is_old(cx, partition));
         // A replica that may lead has all committed records, and must keep them. The gaps in a mirror prove nothing.
         *is_suspect = *is_suspect && !may_lead(cx, key);
-        if !*is_suspect || !has_gap(end, batches) {
+        if !*is_suspect || !lacks_expirable || !has_gap(end, batches) {
             return false;
         }
         *is_suspect = false;

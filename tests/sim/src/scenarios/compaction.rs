@@ -71,6 +71,31 @@ fn a_replica_from_a_backup_does_not_keep_a_key_whose_tombstone_has_expired() {
     assert_eq!(deleted(&run, 0), Some(Vec::new()));
 }
 
+#[test]
+fn a_replica_that_was_only_away_keeps_its_compacted_log() {
+    let mut run = cluster::begin(&SEPARATE, false, &Shared::new(1, false));
+    let creator = run.spawn("creator", |client| Box::pin(create(client)));
+    step_until(&mut run, 60, |run| run.is_done(creator) && is_whole(run));
+    run.spawn("filler", |client| Box::pin(fill(client)));
+    pass_ms(&mut run, 2_000);
+    let log_end = |run: &Run| {
+        let node = run.hosts[0].node()?;
+        let key = LogKey {
+            topic_id: node.image().topic_by_name(TABLE)?.id,
+            partition: 0,
+        };
+        Some(node.replica(&key)?.0.log_end_offset())
+    };
+    run.hosts[0].end(End::Kill);
+    run.hosts[0].paused = Some(Vec::new());
+    pass_ms(&mut run, 6_000);
+    run.happen(Event::Resume(0));
+    step_until(&mut run, 30, |run| {
+        assert_ne!(log_end(run), Some(0), "the log was emptied");
+        log_end(run).is_some() && is_whole(run)
+    });
+}
+
 /// The values of the deleted key in a broker's log.
 fn deleted(run: &Run, host: HostId) -> Option<Vec<Option<bytes::Bytes>>> {
     let node = run.hosts[host].node()?;
