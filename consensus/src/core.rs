@@ -27,7 +27,8 @@ use crate::random::Random;
 use crate::refusal::Refusal;
 use crate::request::ControllerResponse;
 use catch_up::Follower;
-use dispute::Dispute;
+pub(crate) use dispute::Verdict;
+use dispute::{Dispute, Standing};
 pub(crate) use formation::Formation;
 use formation::formed_by;
 pub(crate) use leader::LastContact;
@@ -72,8 +73,8 @@ pub(crate) struct Core {
     /// This process has started without a cluster on its disk.
     began_empty: bool,
     dispute: Option<Dispute>,
-    /// This node has lost a dispute: it sets its directories aside, and joins as an empty one.
-    pub(crate) gives_way: bool,
+    standing: Standing,
+    pub(crate) verdict: Option<Verdict>,
     /// The tick from which this node may log again that it waits to be let in.
     next_warning: u64,
     /// The tick at which this node last asked to join.
@@ -114,8 +115,10 @@ impl Core {
             committed: saved.committed,
         };
         let own = Random::new(random.draw());
+        let quorum = Quorum::start(start, own)?;
         let mut core = Core {
-            quorum: Quorum::start(start, own)?,
+            standing: Standing::new(quorum.next_index()),
+            quorum,
             controller,
             random,
             directories: BTreeMap::from([(formation.raft_id, formation.directory_id)]),
@@ -131,7 +134,7 @@ impl Core {
             is_disowned: false,
             began_empty: first_members.is_none(),
             dispute: None,
-            gives_way: false,
+            verdict: None,
             next_warning: 0,
             asked_to_join: 0,
             installed: false,
@@ -248,7 +251,8 @@ impl Core {
         if self.failed {
             return None;
         }
-        if let Some((to, question)) = self.download.as_mut().and_then(Download::question) {
+        let disputed = self.dispute.as_mut().and_then(Dispute::question);
+        if let Some((to, question)) = disputed.or_else(|| self.download.as_mut()?.question()) {
             return Some((to, Question::Snapshot(question)));
         }
         let (to, member) = self.asks_to_join()?;

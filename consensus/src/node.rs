@@ -25,7 +25,7 @@ use klamm_storage::{LaneDone, LaneError, LaneJob, Log, LogKey};
 
 use crate::applied::MetadataFailure;
 use crate::controller::{ConfigRules, TopicDefaults};
-use crate::core::{Core, LastContact};
+use crate::core::{Core, LastContact, Verdict};
 use crate::download::SnapshotQuestion;
 use crate::follower::LogAnswer;
 use crate::image::{MetadataImage, Voter};
@@ -152,8 +152,8 @@ enum Saving {
     State { vote: u64, committed: u64 },
     /// `image`, with its index, and whether it came from another node.
     Image { index: u64, installed: bool },
-    /// The order for the next start to set the directories aside.
-    SetAside,
+    /// What the next start has to know of a dispute. The node then ends for this reason.
+    Verdict(MetadataFailure),
 }
 
 impl MetadataNode {
@@ -256,7 +256,7 @@ impl MetadataNode {
         match (saved, saving) {
             (Err(LaneError::Disk(reason)), _) => self.core.fail(MetadataFailure::Log(reason.clone())),
             (Err(_), _) => self.is_full = true,
-            (Ok(()), Saving::SetAside) => self.core.fail(MetadataFailure::GivesWay),
+            (Ok(()), Saving::Verdict(failure)) => self.core.fail(failure),
             (Ok(()), Saving::State { vote, committed }) => {
                 self.saved = (committed, 0);
                 self.core.vote_is_durable(vote);
@@ -397,12 +397,18 @@ impl MetadataNode {
         let entries = index.saturating_sub(self.image_index);
         let is_long =
             entries > SNAPSHOT_AFTER || (entries > 0 && self.bytes_since_image > SNAPSHOT_AFTER_BYTES);
-        if self.core.gives_way {
-            let path = self.path.with_file_name(set_aside::ORDER_FILE);
-            let order = set_aside::order(self.core.formation.directory_id);
+        if let Some(verdict) = &self.core.verdict {
+            let (name, content) = match verdict {
+                Verdict::GivesWay => (
+                    set_aside::ORDER_FILE,
+                    set_aside::order(self.core.formation.directory_id),
+                ),
+                Verdict::Stays(advice) => (set_aside::KEEP_FILE, Bytes::from(format!("{advice}\n"))),
+            };
+            let path = self.path.with_file_name(name);
             self.jobs
-                .push(LaneJob::save(METADATA_LOG, path, Box::new(move || order)));
-            self.saving = Some(Saving::SetAside);
+                .push(LaneJob::save(METADATA_LOG, path, Box::new(move || content)));
+            self.saving = Some(Saving::Verdict(verdict.failure()));
         } else if self.core.quorum.vote().is_some() || (is_behind && !installed) {
             let (vote, number) = self.core.quorum.newest_vote();
             let committed = if installed { self.saved.0 } else { index };

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use klamm_protocol::ids::BrokerId;
 use klamm_protocol::record::Batches;
 use klamm_protocol::{Str, Uuid};
-use klamm_storage::log_dir::METADATA_DIR;
+use klamm_storage::log_dir::{METADATA_DIR, set_aside};
 use klamm_storage::sys::{self, Fs};
 
 use crate::applied::apply;
@@ -73,13 +73,21 @@ impl Recovery {
     /// whose disks have survived too: they lose their votes, and keep their replicas.
     ///
     /// # Errors
-    /// If the directory has no sound metadata of a cluster, or the survivors are a majority.
+    /// If the directory has no sound metadata of a cluster, is about to be set aside, or the survivors are a majority.
     pub fn plan(
         fs: &dyn Fs,
         dir: &Path,
         directory_id: Uuid,
         kept: &[BrokerId],
     ) -> Result<Recovery, RecoveryError> {
+        // The order is not just removed, as a start may have carried out a part of it, also in other directories.
+        if set_aside::is_ordered(fs, dir) {
+            return Err(RecoveryError(format!(
+                "this node has given way to the other voters, and its next start would set its data aside. To keep the data, \
+                 remove {}. If a log directory has a new folder klamm-set-aside.ID already, move its contents back",
+                dir.join(set_aside::ORDER_FILE).display()
+            )));
+        }
         let path = dir.join(METADATA_DIR);
         let remains = Remains::read(fs, &path).map_err(|reason| {
             RecoveryError(format!(

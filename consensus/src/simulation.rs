@@ -5,6 +5,8 @@
 //! Checked at every step: a term has at most one leader; a committed entry stays at its index on every node; images
 //! are equal at equal indexes; an answer stays true; a request gets one answer.
 
+mod backups;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -135,6 +137,10 @@ struct World {
     cuts: u64,
     /// A hash of all events.
     trace: u64,
+    /// Disks have gone back in time: the facts no longer hold, and nodes may end.
+    is_restored: bool,
+    /// Why nodes have ended since.
+    failures: BTreeMap<usize, String>,
 }
 
 impl World {
@@ -154,6 +160,8 @@ impl World {
             snapshots: 0,
             cuts: 0,
             trace: 0,
+            is_restored: false,
+            failures: BTreeMap::new(),
         };
         (0..nodes).for_each(|_| world.add_host());
         (0..nodes).for_each(|number| world.start(number));
@@ -234,11 +242,21 @@ impl World {
             question,
             failure,
         } = node.drain();
-        assert!(failure.is_none(), "node {number}: {failure:?}");
-        self.facts.committed(node.take_applied());
+        if let Some(failure) = failure {
+            assert!(self.is_restored, "node {number}: {failure:?}");
+            self.failures.insert(number, failure.to_string());
+            return;
+        }
+        let checks = !self.is_restored;
+        if checks {
+            self.facts.committed(node.take_applied());
+        }
         self.cuts += std::mem::take(&mut node.cuts);
         // Only some, as each check reads all topics.
-        for published in published.into_iter().filter(|published| published.index % 4 == 0) {
+        for published in published
+            .into_iter()
+            .filter(|published| checks && published.index % 4 == 0)
+        {
             let known = &self.facts.images[usize::try_from(published.index).unwrap() - 1];
             assert_eq!(
                 *published.image, *known,
@@ -247,7 +265,7 @@ impl World {
             );
         }
         let quorum = node.quorum();
-        if quorum.leader == Some(BrokerId(i32::try_from(number).unwrap())) {
+        if checks && quorum.leader == Some(BrokerId(i32::try_from(number).unwrap())) {
             let leader = *self.facts.leaders.entry(quorum.leader_epoch).or_insert(number);
             assert_eq!(leader, number, "two leaders in term {}", quorum.leader_epoch);
         }
@@ -450,7 +468,7 @@ impl World {
             let (to, packet) = self.network.remove(&key).expect("it was just there");
             self.deliver(to, packet);
         }
-        if self.random.below(10) == 0 {
+        if self.random.below(10) == 0 && !self.is_restored {
             self.follower.tick();
             self.drain_follower();
         }

@@ -284,8 +284,15 @@ impl Draft<'_> {
     }
 
     /// A broker has set its logs aside, so no partition waits for it. Unlike a disk that is not mounted, they do not return.
+    ///
+    /// The next leader may cut records from the other replicas. Those of voters are older than the logs that were set aside, so
+    /// the records stay there. A broker without a vote may have newer ones, and the operator has to decide.
     fn give_up_replicas(&mut self, id: BrokerId) {
-        let concerns = |partition: &PartitionState| partition.replicas.contains(&id);
+        let voters = self.image.voters.iter().filter(|voter| !voter.is_learner);
+        let voters: Vec<BrokerId> = voters.map(|voter| voter.node_id).chain([id]).collect();
+        let concerns = |partition: &PartitionState| {
+            partition.replicas.contains(&id) && partition.replicas.iter().all(|other| voters.contains(other))
+        };
         self.change_partitions(Some((id, false)), concerns, |mut change| {
             (change.distrusted, change.given_up) = (Some(id), Some(id));
             change.without(id)

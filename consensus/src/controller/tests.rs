@@ -610,8 +610,22 @@ fn internal_topics_get_their_replicas_once_there_are_brokers_for_them() {
 fn a_partition_does_not_wait_for_a_last_leader_that_has_set_its_logs_aside() {
     use klamm_storage::log_dir::set_aside::BROKER_EPOCH;
     // The other replica of the second topic is down when the third broker returns.
-    for (previous_epoch, leader, later) in [(-1, 3, 3), (BROKER_EPOCH, 1, 2)] {
+    for (previous_epoch, voters, leader, later) in [
+        (-1, [1, 2], 3, 3),
+        (BROKER_EPOCH, [1, 2], 1, 2),
+        // The second broker has no vote, so it may have records that were not set aside.
+        (BROKER_EPOCH, [1, 4], 3, 3),
+    ] {
         let mut world = World::new(3);
+        let voter = |id: i32| crate::image::Voter {
+            node_id: BrokerId(id),
+            raft_id: crate::quorum::raft_id(BrokerId(id), 0),
+            directory_id: directory(id),
+            host: Str::EMPTY,
+            port: 0,
+            is_learner: false,
+        };
+        world.image.voters = std::sync::Arc::new(voters.map(voter).to_vec());
         world.create("all", &[1, 2, 3], &[]);
         world.create("two", &[2, 3], &[]);
         world.create("one", &[3], &[]);

@@ -38,6 +38,9 @@ impl Core {
 
     /// Handles a piece of the snapshot that this node is fetching.
     pub(crate) fn take_piece(&mut self, piece: &SnapshotPiece) {
+        if self.take_disputed_piece(piece) {
+            return;
+        }
         let Some(download) = self.download.as_mut().filter(|_| !self.failed && !self.installed) else {
             return;
         };

@@ -9,7 +9,7 @@ use klamm_protocol::ids::BrokerId;
 use klamm_protocol::record::Batches;
 use klamm_protocol::{Records, Str, Uuid};
 use klamm_storage::lane;
-use klamm_storage::log_dir::{self, KAFKA_METADATA_DIR, METADATA_DIR};
+use klamm_storage::log_dir::{self, KAFKA_METADATA_DIR, METADATA_DIR, set_aside};
 use klamm_storage::sys::{self, Fs};
 use klamm_storage::{LaneDone, LaneJob, Log, LogConfig, OpenFiles, OpenOptions, Read, Tail};
 
@@ -153,7 +153,11 @@ impl MetadataNode {
             image,
             entries,
         };
-        let core = Core::start(saved, formation, controller, Random::new(options.seed))?;
+        let mut core = Core::start(saved, formation, controller, Random::new(options.seed))?;
+        let keep = options.dir.join(set_aside::KEEP_FILE);
+        if fs.exists(&keep).map_err(at(&keep))? {
+            core.keep_data();
+        }
         let mut node = MetadataNode {
             core,
             node_id: options.node_id,

@@ -15,6 +15,8 @@ use crate::sys::{self, Fs};
 
 /// The order, in the directory of the metadata log. It holds the name of the folders.
 pub const ORDER_FILE: &str = "klamm.set-aside";
+/// In the same directory: this node was part of the running cluster when other voters contradicted it, so it writes no order.
+pub const KEEP_FILE: &str = "klamm.keep";
 /// The epoch in the marker of a clean shutdown that the emptied directories get. The broker names it when it registers, so
 /// the controller knows that its replicas do not return.
 pub const BROKER_EPOCH: i64 = -2;
@@ -34,7 +36,7 @@ pub fn is_ordered(fs: &dyn Fs, metadata_dir: &Path) -> bool {
 /// Carries out the order, if there is one.
 ///
 /// # Errors
-/// Errors of the disks, and directories that are in use. The next call goes on.
+/// Errors of the disks, and directories that are missing or in use. The next call goes on.
 pub fn carry_out(fs: &dyn Fs, metadata_dir: &Path, log_dirs: &[PathBuf]) -> Result<(), LogDirError> {
     let order = metadata_dir.join(ORDER_FILE);
     let name = match sys::read_all(fs, &order, SMALL_FILE) {
@@ -52,11 +54,17 @@ pub fn carry_out(fs: &dyn Fs, metadata_dir: &Path, log_dirs: &[PathBuf]) -> Resu
         return Err(LogDirError::Meta { path: order, reason });
     }
     let _lock = fs.lock(&metadata_dir.join(LOCK_FILE)).map_err(at(metadata_dir))?;
-    for dir in log_dirs.iter().filter(|dir| *dir != metadata_dir) {
-        if fs.exists(dir).map_err(at(dir))? {
-            let _lock = fs.lock(&dir.join(LOCK_FILE)).map_err(at(dir))?;
-            empty(fs, dir, &name).map_err(at(dir))?;
+    let others = || log_dirs.iter().filter(|dir| *dir != metadata_dir);
+    // A disk that is mounted later would bring back logs that do not fit the cluster's. So nothing is moved without it.
+    for dir in others() {
+        let has = |name: &str| fs.exists(&dir.join(name)).map_err(unusable(dir));
+        if !has(META_FILE)? && !has(&name)? {
+            return Err(unusable(dir)(io::Error::other("it is missing or empty")));
         }
+    }
+    for dir in others() {
+        let _lock = fs.lock(&dir.join(LOCK_FILE)).map_err(unusable(dir))?;
+        empty(fs, dir, &name).map_err(unusable(dir))?;
     }
     let finished = empty(fs, metadata_dir, &name)
         .and_then(|()| fs.remove(&order))
@@ -94,6 +102,21 @@ fn is_state(name: &str, is_dir: bool) -> bool {
     }
 }
 
+/// The error of a log directory without the metadata log, which the node can do without.
+fn unusable(dir: &Path) -> impl FnOnce(io::Error) -> LogDirError {
+    let path = dir.to_owned();
+    |error| match error.kind() {
+        ErrorKind::WouldBlock => LogDirError::Locked(path),
+        _ => {
+            let reason = format!(
+                "this node has to set the contents of all its log directories aside, and cannot do that here: {error}. Mount \
+                 or repair this directory. Or take it out of log.dirs, and empty it before it is used again"
+            );
+            LogDirError::Meta { path, reason }
+        }
+    }
+}
+
 fn at(path: &Path) -> impl FnOnce(io::Error) -> LogDirError {
     let path = path.to_owned();
     |error| match error.kind() {
@@ -117,6 +140,30 @@ mod tests {
             .collect();
         names.sort();
         names
+    }
+
+    #[test]
+    fn a_directory_that_is_missing_or_fails_is_refused_with_the_way_out() {
+        let dirs = ["/data", "/more"].map(PathBuf::from);
+        let fs = MemoryFs::new();
+        fs.create_dir(&dirs[0]).unwrap();
+        sys::replace(&fs, &dirs[0].join(META_FILE), Bytes::new()).unwrap();
+        sys::replace(&fs, &dirs[0].join(ORDER_FILE), order(Uuid([1; 16]))).unwrap();
+        let is_refused = || {
+            let error = carry_out(&fs, &dirs[0], &dirs).unwrap_err().to_string();
+            let is_untouched = is_ordered(&fs, &dirs[0]) && fs.exists(&dirs[0].join(META_FILE)).unwrap();
+            is_untouched && error.starts_with("/more: ") && error.contains("take it out of log.dirs")
+        };
+        assert!(is_refused());
+        fs.create_dir(&dirs[1]).unwrap();
+        assert!(is_refused(), "a mount point without its disk");
+        sys::replace(&fs, &dirs[1].join(META_FILE), Bytes::new()).unwrap();
+        // A file has the folder's name, so nothing can be moved there.
+        let folder = String::from_utf8(order(Uuid([1; 16])).into()).unwrap();
+        sys::replace(&fs, &dirs[1].join(folder), Bytes::new()).unwrap();
+        assert!(is_refused(), "a directory that fails");
+        carry_out(&fs, &dirs[0], &dirs[..1]).unwrap();
+        assert!(!is_ordered(&fs, &dirs[0]));
     }
 
     #[test]

@@ -191,7 +191,7 @@ fn the_newest_of_three_backups_gives_way_to_the_two_that_have_gone_on() {
 }
 
 #[test]
-fn a_voter_that_is_restored_alone_joins_again_with_nothing_lost() {
+fn a_voter_that_is_restored_alone_sets_nothing_aside_and_its_advice_loses_nothing() {
     let mut run = begin(1);
     for (host, value) in ["500000", "600000", "700000"].into_iter().enumerate() {
         let backup = Backup::take(&mut run.hosts[host]);
@@ -200,8 +200,7 @@ fn a_voter_that_is_restored_alone_joins_again_with_nothing_lost() {
         backup.restore(&mut run.hosts[host]);
         step_until(&mut run, 60, |run| all_know(run, &[]) && is_whole(run));
     }
-    // The leader itself is replaced while it restarts, and the next one expects nothing of its log.
-    assert!(run.hosts.iter_mut().any(has_set_aside));
+    assert!(!run.hosts.iter_mut().any(has_set_aside));
     audit(&mut run, WRITER);
 }
 
