@@ -185,7 +185,7 @@ pub struct FeatureUpdate {
     pub name: Str,
     /// The level; 0 turns it off.
     pub level: i16,
-    /// Whether the new level may be below the present one.
+    /// Whether it is a downgrade: the new level may be below the present one, and not above it.
     pub may_lower: bool,
 }
 
