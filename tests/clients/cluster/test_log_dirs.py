@@ -6,13 +6,14 @@ import socket
 import struct
 import subprocess
 
-import broker as brokers
 import pytest
-from client import eventually
 from confluent_kafka import KafkaError, KafkaException
 from confluent_kafka.admin import NewTopic
 from nodes import PATIENT, Cluster, agree, needs_kafka, tool
 from numbered import Writer, audit
+
+import broker as brokers
+from client import eventually
 
 pytestmark = pytest.mark.skipif(
     bool(os.environ.get("KLAMM_BOOTSTRAP") or os.environ.get("KLAMM_AGAINST")), reason="it needs brokers of its own"
@@ -35,7 +36,7 @@ def cluster(tmp_path):
 def klamm(cluster, *words):
     agree(cluster.nodes.values())
     command = [brokers.klamm_binary(), *words, "--bootstrap", cluster.bootstrap]
-    ended = subprocess.run(command, capture_output=True, text=True, timeout=120)
+    ended = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
     assert ended.returncode == 0, ended.stdout + ended.stderr
     agree(cluster.nodes.values())
 
