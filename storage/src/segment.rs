@@ -122,9 +122,11 @@ impl Segment {
         [&self.log, &self.index, &self.time_index, &self.txn_index]
     }
 
-    /// The log's directory is now a copy on another disk: the next use opens the files there.
+    /// The log's directory is now a copy on another disk: the next use opens the files there. The version
+    /// changes, so that a read that fails late on the old disk is repeated, and not blamed on the new one.
     pub(crate) fn moved(&self) {
         self.files().into_iter().for_each(LazyFile::close);
+        self.version.fetch_add(2, Ordering::AcqRel);
         self.reserved.store(0, Ordering::Relaxed);
     }
 

@@ -28,6 +28,8 @@ pub(crate) struct Disk {
     pub partitions: usize,
     /// Entries of the checkpoints for logs that are not open yet.
     pub(super) unopened: Arc<BTreeMap<LogName, CheckpointEntry>>,
+    /// Names that have entries there only for what an unfinished move has left.
+    pub in_transit: BTreeSet<LogName>,
     /// Names of logs that a job is opening or removing.
     pub(super) taken: BTreeSet<LogName>,
     /// Names of deleted logs that may still be in the checkpoints on the disk.
@@ -118,6 +120,7 @@ impl Disk {
             space: None,
             partitions: 0,
             unopened: Arc::new(points),
+            in_transit: BTreeSet::new(),
             taken: BTreeSet::new(),
             stale,
             clearing: BTreeSet::new(),

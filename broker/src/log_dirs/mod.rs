@@ -260,6 +260,9 @@ impl LogDirs {
     /// of its name.
     pub fn open(&mut self, cx: &mut Context, fresh: bool, job: OpenLog) {
         let lane = job.lane;
+        if fresh && self.disk(lane).in_transit.remove(&job.name) {
+            self.withdraw(lane, &job.name);
+        }
         let disk = self.disk(lane);
         if fresh && !disk.is_free(&job.name) {
             disk.held.push(job);

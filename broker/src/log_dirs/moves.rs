@@ -64,6 +64,13 @@ impl LogDirs {
     pub fn announce(&mut self, lane: LaneId, name: &LogName, points: CheckpointEntry) {
         self.closed(lane, name.clone(), points);
         self.disk(lane).stale.insert(name.clone());
+        self.disk(lane).in_transit.remove(name);
+    }
+
+    /// Keeps the entries of a log whose switch has failed: its source may become the log again.
+    pub fn keep_in_transit(&mut self, lane: LaneId, name: &LogName, points: CheckpointEntry) {
+        self.closed(lane, name.clone(), points);
+        self.disk(lane).in_transit.insert(name.clone());
     }
 
     /// Whether the announced entries are on the disk. If not, asks for that.

@@ -12,7 +12,7 @@ use klamm_consensus::{
 };
 use klamm_protocol::Str;
 use klamm_protocol::ids::{BrokerId, TopicId};
-use klamm_storage::log_dir::moves::finish_moves;
+use klamm_storage::log_dir::moves::{Interrupted, finish_moves};
 use klamm_storage::log_dir::{Checkpoint, Identity, LogDir, LogDirError};
 use klamm_storage::sys::Fs;
 
@@ -129,7 +129,7 @@ impl Node {
         }
         let moves = finish_moves(&Vec::from_iter(opened.iter().flat_map(|(_, dir)| dir)));
         for ((path, dir), lane) in opened.into_iter().zip((0..).map(LaneId::of_log_dir)) {
-            let (mut disk, logs) = open_disk(dir, &config, lane, path, &mut unusable)?;
+            let (mut disk, logs) = open_disk(dir, &config, lane, path, &moves, &mut unusable)?;
             for log in logs {
                 disk.found(&log.log);
                 let name = (log.log.topic.clone(), log.log.partition);
@@ -340,6 +340,7 @@ fn open_disk(
     config: &BrokerConfig,
     lane: LaneId,
     path: &std::path::Path,
+    moves: &Interrupted,
     unusable: &mut Vec<(PathBuf, io::Error)>,
 ) -> Result<(Disk, Vec<DiscoveredLog>), StartError> {
     let opened = dir.and_then(|dir| {
@@ -362,10 +363,18 @@ fn open_disk(
     });
     match opened {
         Ok((dir, points, logs, space_state)) => {
-            let names = logs
+            let mut names: BTreeSet<LogName> = logs
                 .iter()
                 .map(|log| (log.topic.clone(), log.partition))
                 .collect();
+            let in_transit: BTreeSet<LogName> = moves
+                .unfinished
+                .iter()
+                .filter(|log| log.path.parent() == Some(path))
+                .map(|log| (log.topic.clone(), log.partition))
+                .filter(|name| points.contains_key(name) && !names.contains(name))
+                .collect();
+            names.extend(in_transit.iter().cloned());
             let found = logs.into_iter().map(|log| DiscoveredLog {
                 lane,
                 log,
@@ -375,6 +384,7 @@ fn open_disk(
             let found = found.collect();
             let mut disk = Disk::new(lane, path.to_owned(), Some(dir), points, &names);
             disk.space_state = space_state;
+            disk.in_transit = in_transit;
             if !space_state.has_space() {
                 tracing::error!(dir = %path.display(), "{NO_SPACE}");
             }

@@ -42,6 +42,8 @@ impl Replicas {
             };
             let lane = partition.lane;
             match fault {
+                // The read may have been on either disk. The next one will tell.
+                ReadFault::Disk(_) if self.moves.switching() == Some(key) => {}
                 ReadFault::Disk(reason) => self.dirs.fail(cx, lane, &reason),
                 ReadFault::Damaged(damage) => self.on_open_log_damaged(cx, key, damage),
             }

@@ -75,6 +75,8 @@ struct Current {
     progress: Option<CopyProgress>,
     /// The log, if its partition has left the broker during the switch.
     dropped: Option<Log>,
+    /// Whether the running job is a last step for which writes wait no more. Files may vanish under it.
+    is_overtaken: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -354,6 +356,7 @@ impl Replicas {
             copy: None,
             progress: None,
             dropped: None,
+            is_overtaken: false,
         });
         self.moves.current.is_some()
     }
@@ -468,7 +471,10 @@ impl Replicas {
         match current.stage {
             Stage::Copying | Stage::Switching => return,
             Stage::Holding(_) => {}
-            Stage::Completing(_) => self.dirs.withdraw(current.of.to, &current.of.name),
+            Stage::Completing(_) => {
+                current.is_overtaken = self.moves.has_job;
+                self.dirs.withdraw(current.of.to, &current.of.name);
+            }
         }
         current.stage = Stage::Copying;
         if let Some(HostedPartition::Online(partition)) = self.partitions.get_mut(&current.key) {
@@ -546,6 +552,8 @@ impl Replicas {
         }
         current.copy = Some(copy);
         let is_switch = current.stage == Stage::Switching;
+        let is_overtaken = std::mem::take(&mut current.is_overtaken);
+        let is_of_target = matches!(result, Err(MoveError::Target(_)));
         let (lane, error) = match result {
             Ok(()) if is_switch => return self.end_switch(cx, true),
             Ok(()) => return,
@@ -567,11 +575,13 @@ impl Replicas {
                 self.dirs.fail(cx, lane, &error.to_string());
                 self.end_switch(cx, false);
             }
-            None if !is_of_file => {
+            None if is_of_file && is_overtaken => {}
+            None if is_of_target && !is_of_file => {
                 self.give_up(cx, key, &error);
                 self.dirs.fail(cx, lane, &error.to_string());
             }
-            // Removing the copy makes room again.
+            // Removing the copy makes room again. And one bad sector of the source, which no client may need, must not
+            // take the directory offline that is being emptied.
             _ => self.give_up(cx, key, &error),
         }
     }
@@ -595,6 +605,9 @@ impl Replicas {
             self.moves.litter.insert((from, paths.doomed));
         }
         self.dirs.withdraw(from, &name);
+        if !has_succeeded && let Ok(partition) = self.partitions.online(&key) {
+            self.dirs.keep_in_transit(from, &name, partition.points());
+        }
         let was_unloaded = |disk: &Disk| disk.space_state == SpaceState::Exhausted;
         let was_unloaded = self.dirs.get(from).is_some_and(was_unloaded);
         if self.partitions.get(&key).is_some() {

@@ -331,6 +331,64 @@ fn an_error_at_any_disk_call_loses_nothing() {
 }
 
 #[test]
+fn an_error_while_copying_leaves_the_source_in_service() {
+    // The first calls list both directories, and open and read the first file.
+    for call in 0..10 {
+        let (mut harness, records) = filled();
+        harness.moving = Some(Vec::new());
+        move_to(&mut harness, "/c", "t", 0);
+        step(&mut harness);
+        harness.disk.fail_call(harness.disk.calls() + call, Fault::Io);
+        finish(&mut harness);
+        assert_eq!(harness.disk.struck(), 1, "call {call}");
+        assert_eq!(read(&mut harness), records, "call {call}");
+        assert!(takes(&mut harness, "after"), "call {call}");
+    }
+}
+
+/// The disk of a broker that was killed after the first rename of a move, the records, and the source's new path.
+fn between_the_renames() -> (MemoryFs, Vec<String>, String) {
+    let (mut harness, records) = filled();
+    harness.moving = Some(Vec::new());
+    move_to(&mut harness, "/c", "t", 0);
+    assert!(step(&mut harness) && step(&mut harness), "create, copy");
+    let copy = on_disk(&harness).pop().unwrap();
+    let moved = copy.replace("/c/", "/b/").replace("-future", "-moved");
+    let disk = harness.disk.kill();
+    disk.rename(Path::new("/b/t-0"), Path::new(&moved)).unwrap();
+    (disk, records, moved)
+}
+
+#[test]
+fn another_log_of_the_name_does_not_pass_for_the_moved_one() {
+    let (disk, _, moved) = between_the_renames();
+    disk.create_dir(Path::new("/a/t-0")).unwrap();
+    let harness = start(disk, "/a,/b");
+    assert!(on_disk(&harness).contains(&moved), "{:?}", on_disk(&harness));
+}
+
+#[test]
+fn a_start_with_one_disk_of_a_move_brings_back_no_deleted_records() {
+    for dirs in ["/a,/c", "/a,/b"] {
+        let (disk, records, moved) = between_the_renames();
+        let mut harness = start(disk, dirs);
+        harness.pass_ms(1_000);
+        harness.event(Event::Shutdown);
+        assert!(harness.stopped);
+        let disk = harness.disk.kill();
+        let mut harness = if dirs == "/a,/b" {
+            // The target is lost.
+            disk.rename(Path::new(&moved), Path::new("/b/t-0")).unwrap();
+            start(disk, dirs)
+        } else {
+            start(disk, ALL_DIRS)
+        };
+        harness.pass_ms(1_000);
+        assert_eq!(read(&mut harness), records, "{dirs}");
+    }
+}
+
+#[test]
 fn a_move_that_does_not_fit_is_given_up_and_frees_its_room() {
     let (mut harness, records) = filled();
     alter(&mut harness, BROKER, "1", RATE, Some("1000"));

@@ -18,6 +18,7 @@ struct UsableBroker<'a> {
     /// The broker is shutting down, drained or cordoned, and gets no more replicas.
     leaves: bool,
     is_drained: bool,
+    is_cordoned: bool,
     leaders: usize,
     replicas: usize,
 }
@@ -37,15 +38,11 @@ impl Draft<'_> {
     }
 
     /// Places three replicas, or as many as there are brokers. Brokers that are down or shutting down count, so that a
-    /// restart of one does not leave a topic with fewer.
+    /// restart of one does not leave a topic with fewer. Cordoned ones count too, but get none: then the topic is refused.
     pub(super) fn place_safely(&mut self, partitions: i32) -> Result<Vec<PartitionState>, Refusal> {
         let image = self.image.clone();
         let mut places = places(&image);
-        places.retain(|place| !place.is_drained);
-        for place in &mut places {
-            place.fenced |= place.leaves;
-        }
-        let copies = i16::try_from(places.len().clamp(1, SAFE_REPLICAS)).unwrap_or(1);
+        let copies = keep_safe_places(&mut places);
         self.place_on(places, partitions, copies)
     }
 
@@ -124,6 +121,17 @@ impl Draft<'_> {
     }
 }
 
+/// Keeps the brokers that may get a replica under the safe default. Returns how many replicas a partition needs.
+fn keep_safe_places(places: &mut Vec<UsableBroker<'_>>) -> i16 {
+    places.retain(|place| !place.is_drained);
+    let copies = i16::try_from(places.len().clamp(1, SAFE_REPLICAS)).unwrap_or(1);
+    places.retain(|place| !place.is_cordoned);
+    for place in places {
+        place.fenced |= place.leaves;
+    }
+    copies
+}
+
 fn places(image: &MetadataImage) -> Vec<UsableBroker<'_>> {
     let of_all = image.configs(&ConfigResource::Broker(None));
     let listed = of_all
@@ -133,13 +141,14 @@ fn places(image: &MetadataImage) -> Vec<UsableBroker<'_>> {
         .split(',')
         .filter_map(|id| id.trim().parse().ok())
         .collect();
-    let is_drained = |broker: &Broker| drained.contains(&broker.id.0) || is_cordoned(image, broker);
+    let is_drained = |broker: &Broker| drained.contains(&broker.id.0);
     let places = image.brokers().map(|broker| UsableBroker {
         id: broker.id,
         rack: broker.rack.as_deref(),
         fenced: broker.fenced,
-        leaves: broker.stopping || is_drained(broker),
+        leaves: broker.stopping || is_drained(broker) || is_cordoned(image, broker),
         is_drained: is_drained(broker),
+        is_cordoned: is_cordoned(image, broker),
         leaders: 0,
         replicas: 0,
     });
@@ -184,4 +193,29 @@ fn place_one(places: &mut [UsableBroker<'_>], copies: usize) -> PartitionState {
     let (replicas, isr) = (ids(true), ids(false));
     let leader = isr[0];
     PartitionState::new(replicas, isr, leader)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cordon_does_not_lower_the_safe_number_of_replicas() {
+        // The number of brokers, and whether the first is drained or cordoned; the replicas, and the brokers for them.
+        for (brokers, is_drained, expected) in [(3, false, (3, 2)), (4, false, (3, 3)), (3, true, (2, 2))] {
+            let place = |id: i32| UsableBroker {
+                id: BrokerId(id),
+                rack: None,
+                fenced: false,
+                leaves: id == 1,
+                is_drained: id == 1 && is_drained,
+                is_cordoned: id == 1 && !is_drained,
+                leaders: 0,
+                replicas: 0,
+            };
+            let mut usable: Vec<UsableBroker<'_>> = (1..=brokers).map(place).collect();
+            let copies = keep_safe_places(&mut usable);
+            assert_eq!((copies, usable.len()), expected);
+        }
+    }
 }

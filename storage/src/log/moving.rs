@@ -286,6 +286,8 @@ impl MoveCopy {
             for name in copied.keys() {
                 self.fs.remove(&self.paths.copy.join(name))?;
             }
+            let mark = self.paths.copy.join(&self.paths.mark);
+            self.fs.open(&mark, Mode::Truncate)?.sync_data()?;
             self.fs.sync_dir(&self.paths.copy)?;
             self.fs.sync_dir(parent(&self.paths.copy))
         };
@@ -334,7 +336,10 @@ impl MoveCopy {
         }
         fs.sync_dir(parent(&paths.target)).map_err(MoveError::Target)?;
         absent_is_fine(fs.rename(&paths.moved, &paths.doomed)).map_err(MoveError::Source)?;
-        fs.sync_dir(parent(&paths.doomed)).map_err(MoveError::Source)
+        fs.sync_dir(parent(&paths.doomed)).map_err(MoveError::Source)?;
+        // A mark that stays does no harm: no other move has its name.
+        let _ = fs.remove(&paths.target.join(&paths.mark));
+        Ok(())
     }
 }
 

@@ -86,10 +86,9 @@ fn a_copy_has_the_bytes_of_its_log_whatever_happened_between_its_steps() {
         }
         assert!(bench.log.hold() && bench.log.stands_still(), "seed {seed}");
         let copy = done(bench.log.last_copy_step(copy));
-        assert!(
-            files(&bench.fs, &paths.source) == files(&bench.fs, &paths.copy),
-            "seed {seed}"
-        );
+        let mut expected = files(&bench.fs, &paths.source);
+        expected.insert(paths.mark.clone(), Vec::new());
+        assert!(expected == files(&bench.fs, &paths.copy), "seed {seed}");
 
         bench.append(vec![batch(b"held", 1000)]);
         assert!(bench.jobs.is_empty(), "seed {seed}");

@@ -11,7 +11,8 @@
 //! ```
 //!
 //! So there are never two logs of the name, and an outdated one is never served while the other disk is away. `ID` is
-//! drawn for each move: no copy of an earlier move passes for the complete one.
+//! drawn for each move: no copy of an earlier move passes for the complete one. A complete copy has an empty file with
+//! the `ID` in its name until step 3, so no other `t-0` passes for the moved one.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -29,6 +30,19 @@ use crate::sys::Mode;
 const COPY: &str = "-future";
 const MOVED: &str = "-moved";
 
+const OTHER_LOG: &str = "this log was being moved, and is kept: the log of its name that was found is not its copy, and \
+                         may be older. Mount all log directories; remove this one if its records are not needed";
+
+/// The name of the file that marks the complete copy of the move `id`.
+fn mark_name(id: &str) -> String {
+    format!("move-{id}")
+}
+
+/// The `ID` in `TOPIC-PARTITION.ID`.
+fn id_in(stem: &str) -> &str {
+    stem.rsplit_once('.').map_or(stem, |(_, id)| id)
+}
+
 /// The directories that a log has during one move.
 #[derive(Clone, Debug)]
 pub struct MovePaths {
@@ -42,6 +56,8 @@ pub struct MovePaths {
     pub target: PathBuf,
     /// The source, once it may be removed.
     pub doomed: PathBuf,
+    /// The name of the file that marks the complete copy.
+    pub mark: String,
 }
 
 impl MovePaths {
@@ -57,6 +73,7 @@ impl MovePaths {
             moved: from.path.join(doomed_name(topic, key, MOVED)),
             target: to.log_path(topic, partition),
             doomed: from.delete_path(topic, key),
+            mark: mark_name(id_in(&doomed_name(topic, key, ""))),
         }
     }
 
@@ -71,6 +88,8 @@ impl MovePaths {
 pub struct Interrupted {
     /// Copies that may be incomplete.
     pub copies: Vec<FoundLog>,
+    /// Copies and sources that a later start may still make the log. Their entries in the checkpoints have to stay.
+    pub unfinished: Vec<FoundLog>,
     /// Whether a log has left its directory, and is in no other one: it must not be created again, empty.
     pub is_any_missing: bool,
 }
@@ -98,25 +117,34 @@ pub fn finish_moves(dirs: &[&LogDir]) -> Interrupted {
     for (source, log, name) in moved {
         let stem = name.strip_suffix(MOVED).unwrap_or(&name);
         match finish(dirs, source, &log, stem) {
-            Ok(()) => info!(path = %log.path.display(), "finished the move to another log directory"),
+            Ok(true) => {
+                info!(path = %log.path.display(), "finished the move to another log directory");
+                continue;
+            }
+            Ok(false) => error!(path = %log.path.display(), "{OTHER_LOG}"),
             Err(error) => {
                 found.is_any_missing = true;
                 error!(path = %log.path.display(), %error, "cannot finish the move to another log directory");
             }
         }
+        found.unfinished.push(log);
     }
     // A copy that is still there after that is no log, or one whose partition stays out of service.
     found.copies.retain(|copy| {
         let dir = dirs.iter().find(|dir| copy.path.parent() == Some(dir.path()));
         dir.is_some_and(|dir| dir.fs.exists(&copy.path).unwrap_or(false))
     });
+    found.unfinished.extend(found.copies.iter().cloned());
     found
 }
 
-/// Does the renames that are left for the log `moved`, whose name without its suffix is `stem`.
-fn finish(dirs: &[&LogDir], source: &LogDir, moved: &FoundLog, stem: &str) -> io::Result<()> {
+/// Does the renames that are left for the log `moved`, whose name without its suffix is `stem`. Returns `false`,
+/// and keeps it, if another log has its name.
+fn finish(dirs: &[&LogDir], source: &LogDir, moved: &FoundLog, stem: &str) -> io::Result<bool> {
+    let mark = mark_name(id_in(stem));
     let log_in = |dir: &LogDir| dir.log_path(&moved.topic, moved.partition);
     let copy_in = |dir: &LogDir| dir.path.join(format!("{stem}{COPY}"));
+    let mark_in = |dir: &LogDir| log_in(dir).join(&mark);
     let holder = |path_in: &dyn Fn(&LogDir) -> PathBuf| {
         for dir in dirs {
             if dir.fs.exists(&path_in(dir))? {
@@ -128,7 +156,7 @@ fn finish(dirs: &[&LogDir], source: &LogDir, moved: &FoundLog, stem: &str) -> io
     // A process that was killed may not have synced its last rename.
     source.fs.sync_dir(&source.path)?;
     // The copy comes first: a disk that was away may have brought back an older log of the name.
-    let target = match (holder(&copy_in)?, holder(&log_in)?) {
+    let target = match (holder(&copy_in)?, holder(&mark_in)?) {
         (Some(target), _) if !target.fs.exists(&log_in(target))? => {
             // The log was not closed, even if the directory has been shut down cleanly since.
             let copy = copy_in(target);
@@ -137,7 +165,8 @@ fn finish(dirs: &[&LogDir], source: &LogDir, moved: &FoundLog, stem: &str) -> io
             target.fs.rename(&copy, &log_in(target))?;
             target
         }
-        (Some(target), _) => target,
+        (Some(_), _) => return Ok(false),
+        (None, None) if holder(&log_in)?.is_some() => return Ok(false),
         (None, Some(target)) => {
             // If the sync of the rename has failed, no later one may bring it to the disk. So it is done again.
             target.fs.rename(&log_in(target), &copy_in(target))?;
@@ -147,12 +176,19 @@ fn finish(dirs: &[&LogDir], source: &LogDir, moved: &FoundLog, stem: &str) -> io
         (None, None) => {
             let (topic, partition) = (&moved.topic, moved.partition);
             return Err(io::Error::other(format!(
-                "that directory is missing. Mount it; if it is lost, rename this one to {topic}-{partition}"
+                "that directory is missing. Mount it; if it is lost, rename this one to {topic}-{partition}. \
+                 Remove this one if the partition no longer belongs to this broker"
             )));
         }
     };
     target.fs.sync_dir(&target.path)?;
-    source.fs.remove_dir_all(&moved.path)
+    // A log that is half removed must not have the name of a whole one.
+    let doomed = source.path.join(format!("{stem}-delete"));
+    source.fs.rename(&moved.path, &doomed)?;
+    source.fs.sync_dir(&source.path)?;
+    absent_is_fine(target.fs.remove(&mark_in(target)))?;
+    source.fs.remove_dir_all(&doomed)?;
+    Ok(true)
 }
 
 impl LogDir {
