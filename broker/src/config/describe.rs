@@ -327,17 +327,21 @@ mod tests {
 
     #[test]
     fn a_throttle_is_shown_once_it_is_set() {
-        let name = "leader.replication.throttled.rate";
-        let shown = |values: &Values| {
-            let found = describe_broker(values)
-                .into_iter()
-                .find(|one| one.setting.name == name);
-            found.map(|one| one.value)
-        };
-        let mut values = Values::default();
-        assert_eq!(shown(&values), None);
-        values.own.insert(name.to_owned(), "1000".to_owned());
-        assert_eq!(shown(&values), Some(Some("1000".to_owned())));
+        for name in [
+            "leader.replication.throttled.rate",
+            "replica.alter.log.dirs.io.max.bytes.per.second",
+        ] {
+            let shown = |values: &Values| {
+                let found = describe_broker(values)
+                    .into_iter()
+                    .find(|one| one.setting.name == name);
+                found.map(|one| one.value)
+            };
+            let mut values = Values::default();
+            assert_eq!(shown(&values), None);
+            values.own.insert(name.to_owned(), "1000".to_owned());
+            assert_eq!(shown(&values), Some(Some("1000".to_owned())));
+        }
     }
 
     #[test]

@@ -277,7 +277,9 @@ impl Setting {
     /// Whether a value may be shown.
     pub fn is_sensitive(&self) -> bool {
         // Kafka hides what its table does not list, except for the throttles of a reassignment.
-        self.kind == Kind::Password || (self.unlisted && !self.name.ends_with(".throttled.rate"))
+        let is_throttle =
+            self.name.ends_with(".throttled.rate") || self.name.starts_with("replica.alter.log.dirs.");
+        self.kind == Kind::Password || (self.unlisted && !is_throttle)
     }
 
     /// Checks a value as it was entered.
