@@ -166,6 +166,7 @@ calls! {
     20003 "Forward" 0..=0 nodes ForwardRequest ForwardResponse;
     20004 "JoinQuorum" 0..=0 nodes JoinQuorumRequest JoinQuorumResponse;
     20005 "MirrorRecords" 0..=0 mirror_records MirrorRecordsRequest MirrorRecordsResponse;
+    20006 "AlterTiers" 0..=0 nodes AlterTiersRequest AlterTiersResponse;
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@
 //! | 20002 | FetchImage | a node that is far behind gets the metadata piece by piece |
 //! | 20003 | Forward | a client's request that only the controller can answer |
 //! | 20004 | JoinQuorum | a controller outside the quorum wants to follow its log, or to vote |
+//! | 20006 | AlterTiers | a leader commits what its partitions have in the bucket |
 
 use bytes::Bytes;
 
@@ -53,6 +54,12 @@ pub const APIS: &[Api] = &[
         name: "MirrorRecords",
         request: MirrorRecordsRequest::SCHEMA,
         response: MirrorRecordsResponse::SCHEMA,
+    },
+    Api {
+        key: 20_006,
+        name: "AlterTiers",
+        request: AlterTiersRequest::SCHEMA,
+        response: AlterTiersResponse::SCHEMA,
     },
 ];
 
@@ -213,5 +220,44 @@ pub struct JoinQuorumRequest {
 pub struct JoinQuorumResponse {
     /// REQUEST_TIMED_OUT while it is on its way; DUPLICATE_VOTER when it votes with another directory; NOT_CONTROLLER;
     /// INCONSISTENT_CLUSTER_ID.
+    pub error_code: ErrorCode,
+}
+
+/// A broker proposes changes of tiers.
+#[derive(Clone, Debug, PartialEq, Message)]
+#[message(kind = "request", key = 20006, versions = "0", flexible = "0+")]
+pub struct AlterTiersRequest {
+    /// The sender's node id.
+    pub broker_id: i32,
+    /// Its broker epoch.
+    pub broker_epoch: i64,
+    /// Each is made or ignored on its own.
+    pub changes: Vec<AlteredTier>,
+}
+
+/// A change of one partition's tier.
+#[derive(Clone, Debug, PartialEq, Struct)]
+pub struct AlteredTier {
+    /// The topic.
+    pub topic_id: Uuid,
+    /// The partition.
+    pub partition: i32,
+    /// The epoch in which the sender leads it.
+    pub leader_epoch: i32,
+    /// The id of the tier that the sender knows; -1 for none.
+    pub tier_id: i64,
+    /// Its version; -1 for none.
+    pub tier_version: i64,
+    /// 0 sets the pointer, 1 gives the tier up, 2 forgets one that was given up.
+    pub step: i8,
+    /// The pointer, for step 0.
+    pub pointer: Bytes,
+}
+
+/// Whether the controller has looked at the changes. The metadata shows which of them it has made.
+#[derive(Clone, Debug, PartialEq, Message)]
+#[message(kind = "response", key = 20006, versions = "0", flexible = "0+")]
+pub struct AlterTiersResponse {
+    /// NOT_CONTROLLER; STALE_BROKER_EPOCH.
     pub error_code: ErrorCode,
 }

@@ -56,6 +56,8 @@ pub fn between_nodes() -> Vec<Codec> {
         Codec::of::<ForwardResponse>(),
         Codec::of::<JoinQuorumRequest>(),
         Codec::of::<JoinQuorumResponse>(),
+        Codec::of::<AlterTiersRequest>(),
+        Codec::of::<AlterTiersResponse>(),
     ]
 }
 
