@@ -30,6 +30,7 @@ mod segment;
 mod sidecars;
 pub mod sys;
 mod tail;
+pub mod tier;
 mod transactions;
 mod write_time;
 
@@ -43,6 +44,7 @@ pub use log::done::Progress;
 pub use log::moving::{CopyProgress, MoveCopy, MoveError, MoveStep};
 pub use log::read::{AbortedJob, Extents, Found, Lookup, LookupJob, Read, ReadError, ReadJob};
 pub use log::since::{Since, SinceJob};
+pub use log::tiered::SegmentSummary;
 pub use log::{Log, LogConfig, OpenOptions};
 pub use log_key::LogKey;
 pub use producers::{ProducerCheck, ProducerError, ProducerState};

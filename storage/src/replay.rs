@@ -18,7 +18,7 @@ use crate::sidecars::{Extent, READ_HEADS, start_position};
 use crate::sys::{self, Fs, Mode};
 
 /// Larger than any snapshot of producers: room for 5 million of them.
-const SNAPSHOT_LIMIT: usize = 256 * 1024 * 1024;
+pub(crate) const SNAPSHOT_LIMIT: usize = 256 * 1024 * 1024;
 
 /// Read-ahead when the CRCs are checked. Many replays end after a single batch.
 const READ_CHECKED: usize = 64 * 1024;

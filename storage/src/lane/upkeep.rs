@@ -171,6 +171,8 @@ pub(crate) struct TruncateJob {
     pub(crate) kept: Vec<Extent>,
     /// The segment to begin with when all others are removed.
     pub(crate) fresh: Option<Arc<Segment>>,
+    /// The producers at the start of that segment, if they are known.
+    pub(crate) snapshot: Option<Bytes>,
     /// Segments to remove, oldest first.
     pub(crate) doomed: Vec<Arc<Segment>>,
     /// The leader epochs that remain.
@@ -212,6 +214,10 @@ impl TruncateJob {
         fs.sync_dir(&directory)?;
         let (end_offset, last) = match &self.fresh {
             Some(fresh) => {
+                if let Some(snapshot) = &self.snapshot {
+                    let path = directory.join(segment::file_name(self.offset, SNAPSHOT));
+                    sys::replace(fs, &path, snapshot.clone())?;
+                }
                 fresh.create(fs)?;
                 fs.sync_dir(&directory)?;
                 fresh.names_synced.store(true, Ordering::Relaxed);

@@ -17,6 +17,7 @@ pub(crate) mod done;
 pub(crate) mod moving;
 pub(crate) mod read;
 pub(crate) mod since;
+pub(crate) mod tiered;
 mod upkeep;
 
 #[cfg(test)]
@@ -179,6 +180,8 @@ pub struct Log {
     put_off: Vec<Work>,
     flush: Flush,
     truncation: Option<Truncation>,
+    /// See [`Log::start_at_tier`].
+    first_snapshot: Option<Box<(i64, bytes::Bytes)>>,
     /// The limit, stored in a file, on the checkpointed recovery point, which may predate a truncation.
     bound: Option<i64>,
     /// The log is compacted up to here.
@@ -450,6 +453,7 @@ impl Log {
                 ..Flush::default()
             },
             truncation: None,
+            first_snapshot: None,
             bound: recovered.bound,
             compacted_to: recovered.compacted_to,
             compacted_next: None,

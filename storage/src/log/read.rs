@@ -22,6 +22,7 @@ use crate::segment::Segment;
 use crate::sidecars::{Extent, READ_HEADS, is_time_of, start_position};
 use crate::sys::{File, Fs, Mode, in_file, read_exact_at};
 use crate::tail::TailRead;
+use crate::tier::Tier;
 use crate::transactions::{self, AbortedTransaction};
 
 /// At most this much of a batch is inflated to find a record by its time. For a larger batch, the look-up
@@ -221,6 +222,7 @@ impl Log {
             what,
             start: self.log_start_offset,
             bound,
+            tier: None,
         })
     }
 
@@ -493,9 +495,29 @@ pub struct LookupJob {
     what: Lookup,
     start: i64,
     bound: i64,
+    tier: Option<Box<Tier>>,
 }
 
 impl LookupJob {
+    /// The same over both tiers. The bucket is asked only if it may have the record, and the disk may not.
+    #[must_use]
+    pub fn with_tier(mut self, tier: Tier) -> LookupJob {
+        let pointer = tier.pointer;
+        let wanted_ms = match self.what {
+            Lookup::AtOrAfter(ms) => ms,
+            Lookup::MaxTimestamp => self.extents.first().map_or(0, |(_, max)| max.ms),
+        };
+        let is_needed = pointer.start < self.start.min(pointer.end) && pointer.max_timestamp_ms >= wanted_ms;
+        self.tier = is_needed.then(|| Box::new(tier));
+        self.start = self.start.max(pointer.start);
+        self
+    }
+
+    /// Whether it calls the bucket.
+    pub fn reads_tier(&self) -> bool {
+        self.tier.is_some()
+    }
+
     /// Which log it reads.
     pub fn key(&self) -> LogKey {
         self.key
@@ -504,8 +526,23 @@ impl LookupJob {
     /// Returns the record; `None` when there is none below the bound.
     ///
     /// # Errors
-    /// As for [`ReadJob::run`].
+    /// As for [`ReadJob::run`], and [`ReadError::Offline`] if the bucket fails.
     pub fn run(self) -> Result<Option<Found>, ReadError> {
+        let tiered = self.tier.as_ref().map(|tier| tier.find(self.what)).transpose();
+        let tiered = tiered.map_err(|error| ReadError::Offline(error.0))?.flatten();
+        let Some(tiered) = tiered.filter(|found| found.offset < self.bound) else {
+            return self.run_locally();
+        };
+        let local = match self.what {
+            Lookup::AtOrAfter(_) => None,
+            Lookup::MaxTimestamp => self.run_locally()?,
+        };
+        Ok(local
+            .filter(|local| local.timestamp_ms > tiered.timestamp_ms)
+            .or(Some(tiered)))
+    }
+
+    fn run_locally(&self) -> Result<Option<Found>, ReadError> {
         for (extent, max) in &self.extents {
             let wanted_ms = match self.what {
                 Lookup::AtOrAfter(ms) => ms,
@@ -543,40 +580,51 @@ impl LookupJob {
             }
             let bytes = scanner.whole(position, &header)?;
             let batch = Batch::parse(bytes).map_err(|error| damaged(error.to_string()))?;
-            let leader_epoch = header.leader_epoch;
-            // The checksum is right, so the batch is as the producer sent it, and not damaged. If its records
-            // cannot be decoded, or only with much memory, the look-up returns the batch's first offset.
-            let unreadable = || Found {
-                offset: header.base_offset.max(self.start),
-                timestamp_ms: header.max_timestamp_ms,
-                leader_epoch,
-            };
-            let Ok(records) = batch.records(LOOKUP_INFLATE_BYTES) else {
-                return Ok(Some(unreadable()));
-            };
-            for record in records {
-                let Ok(record) = record else {
-                    return Ok(Some(unreadable()));
-                };
-                let offset = header.base_offset + i64::from(record.offset_delta);
-                if record.timestamp_ms >= wanted_ms && offset >= self.start {
-                    return Ok(Some(Found {
-                        offset,
-                        timestamp_ms: record.timestamp_ms,
-                        leader_epoch,
-                    }));
-                }
+            if let Some(found) = find_in_batch(&batch, wanted_ms, self.start) {
+                return Ok(Some(found));
             }
         }
         Ok(None)
     }
 }
 
+/// The first record from `start` on with a timestamp of `wanted_ms` or later.
+pub(crate) fn find_in_batch(batch: &Batch, wanted_ms: i64, start: i64) -> Option<Found> {
+    let header = batch.header();
+    let leader_epoch = header.leader_epoch;
+    // The checksum is right, so the batch is as the producer sent it, and not damaged. If its records
+    // cannot be decoded, or only with much memory, the look-up returns the batch's first offset.
+    let unreadable = Found {
+        offset: header.base_offset.max(start),
+        timestamp_ms: header.max_timestamp_ms,
+        leader_epoch,
+    };
+    let Ok(records) = batch.records(LOOKUP_INFLATE_BYTES) else {
+        return Some(unreadable);
+    };
+    for record in records {
+        let Ok(record) = record else {
+            return Some(unreadable);
+        };
+        let offset = header.base_offset + i64::from(record.offset_delta);
+        if record.timestamp_ms >= wanted_ms && offset >= start {
+            return Some(Found {
+                offset,
+                timestamp_ms: record.timestamp_ms,
+                leader_epoch,
+            });
+        }
+    }
+    None
+}
+
 /// The aborted transactions that a `read_committed` consumer has to skip, for a thread that may block.
 pub struct AbortedJob {
     key: LogKey,
     fs: Arc<dyn Fs>,
-    extents: Vec<Extent>,
+    pub(super) extents: Vec<Extent>,
+    /// Those that came with a block of the tier.
+    known: Vec<AbortedTransaction>,
     from: i64,
     until: i64,
 }
@@ -620,9 +668,22 @@ impl Log {
             key: self.key,
             fs: Arc::clone(&self.fs),
             extents,
+            known: Vec::new(),
             from,
             until,
         })
+    }
+
+    /// A job that returns these transactions, and reads no file.
+    pub fn known_aborted(&self, known: Vec<AbortedTransaction>) -> AbortedJob {
+        AbortedJob {
+            key: self.key,
+            fs: Arc::clone(&self.fs),
+            extents: Vec::new(),
+            known,
+            from: 0,
+            until: i64::MAX,
+        }
     }
 }
 
@@ -632,9 +693,9 @@ impl AbortedJob {
         self.key
     }
 
-    /// Whether no file has to be read: the answer is an empty list.
+    /// Whether the answer is known to be an empty list.
     pub fn is_empty(&self) -> bool {
-        self.extents.is_empty()
+        self.extents.is_empty() && self.known.is_empty()
     }
 
     /// The same for records below this offset only.
@@ -651,7 +712,7 @@ impl AbortedJob {
     /// # Errors
     /// As for [`ReadJob::run`].
     pub fn run(self) -> Result<Vec<AbortedTransaction>, ReadError> {
-        let mut found = Vec::new();
+        let mut found = self.known;
         for extent in &self.extents {
             let file = extent.segment.txn_index.open(&*self.fs, Mode::Read);
             let is_last = file

@@ -196,6 +196,7 @@ impl Log {
             offset,
             kept,
             fresh,
+            snapshot: (self.first_snapshot.take_if(|first| reset && first.0 == offset)).map(|first| first.1),
             doomed: already_doomed
                 .into_iter()
                 .chain(doomed.into_values().map(|state| state.segment))

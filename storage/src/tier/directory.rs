@@ -1,0 +1,76 @@
+//! A bucket that is a directory: `file://`.
+
+use std::io;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::{Bucket, LISTED_MAX, TierError};
+use crate::segment::absent_is_fine;
+use crate::sys::{self, Fs, Mode};
+
+/// Each object is a file. Its calls have no time limit but that of the file system.
+pub struct DirectoryBucket {
+    fs: Arc<dyn Fs>,
+    root: PathBuf,
+}
+
+impl DirectoryBucket {
+    /// The directory must exist by the first upload. It is not made, since it may lie on a share that is not mounted.
+    pub fn new(fs: Arc<dyn Fs>, root: PathBuf) -> DirectoryBucket {
+        DirectoryBucket { fs, root }
+    }
+
+    fn at<T>(&self, name: &str, call: impl FnOnce(&Path) -> io::Result<T>) -> Result<T, TierError> {
+        if !self.fs.exists(&self.root).unwrap_or(false) {
+            return Err(TierError(format!(
+                "there is no directory {}",
+                self.root.display()
+            )));
+        }
+        let path = self.root.join(name);
+        call(&path).map_err(|error| TierError(format!("{}: {error}", path.display())))
+    }
+}
+
+impl Bucket for DirectoryBucket {
+    fn put(&self, name: &str, content: Bytes) -> Result<(), TierError> {
+        self.at(name, |path| {
+            let folder = path.parent().ok_or(io::ErrorKind::InvalidInput)?;
+            self.fs.create_dir(folder)?;
+            sys::replace(&*self.fs, path, content)?;
+            let mut above = folder
+                .ancestors()
+                .skip(1)
+                .take_while(|up| up.starts_with(&self.root));
+            above.try_for_each(|up| self.fs.sync_dir(up))
+        })
+    }
+
+    fn get(&self, name: &str, range: Range<u64>) -> Result<Bytes, TierError> {
+        self.at(name, |path| {
+            let file = self.fs.open(path, Mode::Read)?;
+            let mut bytes = vec![0; usize::try_from(range.end - range.start).map_err(io::Error::other)?];
+            sys::read_exact_at(&*file, range.start, &mut bytes)?;
+            Ok(bytes.into())
+        })
+    }
+
+    fn list(&self, folder: &str, after: &str) -> Result<Vec<String>, TierError> {
+        self.at(folder, |path| match self.fs.list_names(path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+            names => {
+                let files = names?
+                    .into_iter()
+                    .filter(|(name, is_dir)| !is_dir && **name > *after);
+                Ok(files.map(|(name, _)| name).take(LISTED_MAX).collect())
+            }
+        })
+    }
+
+    fn delete(&self, name: &str) -> Result<(), TierError> {
+        self.at(name, |path| absent_is_fine(self.fs.remove(path)))
+    }
+}

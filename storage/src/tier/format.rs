@@ -1,0 +1,245 @@
+//! The bytes of an object and of a pointer. Numbers are big-endian.
+//!
+//! ```text
+//! object    blocks, pages, producers, root, trailer; its name is START-END-EPOCH-NONCE
+//! block     count (4) of aborted transactions with records in it; each as producer id (8), first offset (8) and
+//!           the marker's offset (8); record batches
+//! page      entries
+//! producers as a `.snapshot` file, at the object's end offset
+//! root      length (2) and name of the topic; the log start offset at the time (8); entries
+//! trailer   the parts of producers and root; format version 1 (2); "KLMT"
+//!
+//! part      object: start (8), end (8), leader epoch (4), nonce (8); position (4), length (4), CRC-32C (4)
+//! entry     level (1): 0 for a block, one more than its entries for a page; start (8), end (8), bytes of batches
+//!           before it (8) and in it (8), largest timestamp (8), time for retention (8), part
+//! ```
+//!
+//! A checksum is in the reference to the bytes, so it also tells one object from another.
+
+use std::fmt;
+
+use bytes::{Buf, BufMut, Bytes};
+
+pub(super) const VERSION: i16 = 1;
+pub(super) const MAGIC: &[u8] = b"KLMT";
+
+/// The name of an object in its folder.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct ObjectName {
+    pub start: i64,
+    pub end: i64,
+    pub leader_epoch: i32,
+    /// Each attempt has its own, so that no object is ever replaced.
+    pub nonce: u64,
+}
+
+impl fmt::Display for ObjectName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let ObjectName {
+            start,
+            end,
+            leader_epoch,
+            nonce,
+        } = self;
+        write!(f, "{start:020}-{end:020}-{leader_epoch}-{nonce:016x}")
+    }
+}
+
+impl ObjectName {
+    /// A directory's file that was not finished has the name of its object, and an ending.
+    pub fn parse(name: &str) -> Option<ObjectName> {
+        let mut parts = name.strip_suffix(".tmp").unwrap_or(name).splitn(4, '-');
+        Some(ObjectName {
+            start: parts.next()?.parse().ok()?,
+            end: parts.next()?.parse().ok()?,
+            leader_epoch: parts.next()?.parse().ok()?,
+            nonce: u64::from_str_radix(parts.next()?, 16).ok()?,
+        })
+    }
+}
+
+/// Some bytes of an object.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Part {
+    pub object: ObjectName,
+    pub position: u32,
+    pub len: u32,
+    pub crc: u32,
+}
+
+impl Part {
+    pub fn put(&self, out: &mut Vec<u8>) {
+        out.put_i64(self.object.start);
+        out.put_i64(self.object.end);
+        out.put_i32(self.object.leader_epoch);
+        out.put_u64(self.object.nonce);
+        out.put_u32(self.position);
+        out.put_u32(self.len);
+        out.put_u32(self.crc);
+    }
+
+    fn get(bytes: &mut &[u8]) -> Option<Part> {
+        Some(Part {
+            object: ObjectName {
+                start: bytes.try_get_i64().ok()?,
+                end: bytes.try_get_i64().ok()?,
+                leader_epoch: bytes.try_get_i32().ok()?,
+                nonce: bytes.try_get_u64().ok()?,
+            },
+            position: bytes.try_get_u32().ok()?,
+            len: bytes.try_get_u32().ok()?,
+            crc: bytes.try_get_u32().ok()?,
+        })
+    }
+}
+
+/// A block or a page in the index.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Entry {
+    pub level: u8,
+    pub start: i64,
+    pub end: i64,
+    /// The bytes of all batches that were uploaded before it.
+    pub bytes_before: u64,
+    pub bytes: u64,
+    pub max_timestamp_ms: i64,
+    /// The same; for batches without a timestamp, the time when their segment was last written.
+    pub newest_ms: i64,
+    pub part: Part,
+}
+
+pub(super) fn put_entries(entries: &[Entry], out: &mut Vec<u8>) {
+    for entry in entries {
+        out.put_u8(entry.level);
+        out.put_i64(entry.start);
+        out.put_i64(entry.end);
+        out.put_u64(entry.bytes_before);
+        out.put_u64(entry.bytes);
+        out.put_i64(entry.max_timestamp_ms);
+        out.put_i64(entry.newest_ms);
+        entry.part.put(out);
+    }
+}
+
+pub(super) fn get_entries(mut bytes: &[u8]) -> Option<Vec<Entry>> {
+    let mut entries = Vec::new();
+    while !bytes.is_empty() {
+        entries.push(Entry {
+            level: bytes.try_get_u8().ok()?,
+            start: bytes.try_get_i64().ok()?,
+            end: bytes.try_get_i64().ok()?,
+            bytes_before: bytes.try_get_u64().ok()?,
+            bytes: bytes.try_get_u64().ok()?,
+            max_timestamp_ms: bytes.try_get_i64().ok()?,
+            newest_ms: bytes.try_get_i64().ok()?,
+            part: Part::get(&mut bytes)?,
+        });
+    }
+    Some(entries)
+}
+
+pub(super) fn put_root(topic: &str, start: i64, entries: &[Entry], out: &mut Vec<u8>) {
+    out.put_u16(u16::try_from(topic.len()).expect("a topic's name has at most 249 bytes"));
+    out.put_slice(topic.as_bytes());
+    out.put_i64(start);
+    put_entries(entries, out);
+}
+
+pub(super) fn get_root(mut bytes: &[u8]) -> Option<Vec<Entry>> {
+    let name_bytes = usize::from(bytes.try_get_u16().ok()?);
+    get_entries(bytes.get(name_bytes + size_of::<i64>()..)?)
+}
+
+/// What a partition has in the tier. It says enough that an idle partition needs no call to the bucket.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Pointer {
+    /// The log start offset: nothing below it is read, from the bucket or from a disk.
+    pub start: i64,
+    /// The offset after the last uploaded record; `start` if the tier is empty.
+    pub end: i64,
+    /// The leader epoch of that record.
+    pub last_epoch: i32,
+    /// No record has a larger timestamp.
+    pub max_timestamp_ms: i64,
+    /// The largest [`Entry::newest_ms`].
+    pub(super) newest_ms: i64,
+    /// [`Entry::newest_ms`] and the bytes of the first block; the smallest values while they are not known.
+    pub(super) first: (i64, u64),
+    /// The bytes of all batches before the first block, and up to the end.
+    pub(super) bytes: (u64, u64),
+    pub(super) root: Part,
+    pub(super) producers: Part,
+}
+
+impl Pointer {
+    /// An empty tier.
+    pub fn at(offset: i64) -> Pointer {
+        Pointer {
+            start: offset,
+            end: offset,
+            last_epoch: -1,
+            max_timestamp_ms: -1,
+            ..Pointer::default()
+        }
+    }
+
+    /// Whether it has no records.
+    pub fn is_empty(&self) -> bool {
+        self.start == self.end
+    }
+
+    /// The bytes of its batches.
+    pub fn size_bytes(&self) -> u64 {
+        self.bytes.1.saturating_sub(self.bytes.0)
+    }
+
+    /// The same without the records before `offset`.
+    #[must_use]
+    pub fn without_before(self, offset: i64) -> Pointer {
+        match offset {
+            _ if offset <= self.start => self,
+            _ if offset >= self.end => Pointer::at(offset),
+            start => Pointer {
+                start,
+                first: (i64::MIN, 0),
+                ..self
+            },
+        }
+    }
+
+    /// Version 1 (2), the numbers in the order of the fields, and the two parts.
+    pub fn encode(&self) -> Bytes {
+        let mut out = Vec::new();
+        out.put_i16(VERSION);
+        out.put_i64(self.start);
+        out.put_i64(self.end);
+        out.put_i32(self.last_epoch);
+        out.put_i64(self.max_timestamp_ms);
+        out.put_i64(self.newest_ms);
+        out.put_i64(self.first.0);
+        out.put_u64(self.first.1);
+        out.put_u64(self.bytes.0);
+        out.put_u64(self.bytes.1);
+        self.root.put(&mut out);
+        self.producers.put(&mut out);
+        out.into()
+    }
+
+    /// `None` for any other bytes than those of [`Pointer::encode`].
+    pub fn decode(mut bytes: &[u8]) -> Option<Pointer> {
+        let version = bytes.try_get_i16().ok()?;
+        let pointer = Pointer {
+            start: bytes.try_get_i64().ok()?,
+            end: bytes.try_get_i64().ok()?,
+            last_epoch: bytes.try_get_i32().ok()?,
+            max_timestamp_ms: bytes.try_get_i64().ok()?,
+            newest_ms: bytes.try_get_i64().ok()?,
+            first: (bytes.try_get_i64().ok()?, bytes.try_get_u64().ok()?),
+            bytes: (bytes.try_get_u64().ok()?, bytes.try_get_u64().ok()?),
+            root: Part::get(&mut bytes)?,
+            producers: Part::get(&mut bytes)?,
+        };
+        let is_sound = version == VERSION && bytes.is_empty() && (0..=pointer.end).contains(&pointer.start);
+        is_sound.then_some(pointer)
+    }
+}

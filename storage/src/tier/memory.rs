@@ -1,0 +1,133 @@
+//! A bucket in memory whose calls can fail, for tests and the simulator.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use bytes::Bytes;
+
+use super::{Bucket, LISTED_MAX, TierError};
+
+/// What happens to a call.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mishap {
+    /// It succeeds.
+    Nothing,
+    /// It fails without an effect.
+    Refused,
+    /// It takes effect, and its answer is lost.
+    Unanswered,
+    /// It fails, and takes effect at [`MemoryBucket::land`].
+    Late,
+    /// It succeeds, and takes effect again at [`MemoryBucket::land`].
+    Twice,
+    /// A read returns a wrong bit.
+    Flipped,
+}
+
+/// The state of a [`MemoryBucket`], for tests to look at and to change.
+#[derive(Default)]
+pub struct Contents {
+    /// By name.
+    pub objects: BTreeMap<String, Bytes>,
+    /// What happens to the next calls.
+    pub mishaps: VecDeque<Mishap>,
+    /// Whether all calls fail.
+    pub is_down: bool,
+    /// The calls so far.
+    pub calls: u64,
+    /// Writes that are on their way; `None` deletes.
+    late: Vec<(String, Option<Bytes>)>,
+}
+
+/// See the module.
+#[derive(Default)]
+pub struct MemoryBucket(Mutex<Contents>);
+
+impl Contents {
+    fn apply(&mut self, name: String, content: Option<Bytes>) {
+        match content {
+            Some(content) => self.objects.insert(name, content),
+            None => self.objects.remove(&name),
+        };
+    }
+
+    fn begin_call(&mut self) -> Mishap {
+        self.calls += 1;
+        match self.is_down {
+            true => Mishap::Refused,
+            false => self.mishaps.pop_front().unwrap_or(Mishap::Nothing),
+        }
+    }
+}
+
+fn answer(mishap: Mishap) -> Result<(), TierError> {
+    match mishap {
+        Mishap::Nothing | Mishap::Twice | Mishap::Flipped => Ok(()),
+        Mishap::Refused | Mishap::Unanswered | Mishap::Late => Err(TierError("the store fails".to_owned())),
+    }
+}
+
+impl MemoryBucket {
+    /// Its state.
+    pub fn contents(&self) -> MutexGuard<'_, Contents> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The writes that are on their way take effect.
+    pub fn land(&self) {
+        let mut contents = self.contents();
+        for (name, content) in std::mem::take(&mut contents.late) {
+            contents.apply(name, content);
+        }
+    }
+
+    fn write(&self, name: &str, content: Option<Bytes>) -> Result<(), TierError> {
+        let mut contents = self.contents();
+        let mishap = contents.begin_call();
+        if matches!(mishap, Mishap::Late | Mishap::Twice) {
+            contents.late.push((name.to_owned(), content.clone()));
+        }
+        if !matches!(mishap, Mishap::Late | Mishap::Refused) {
+            contents.apply(name.to_owned(), content);
+        }
+        answer(mishap)
+    }
+}
+
+impl Bucket for MemoryBucket {
+    fn put(&self, name: &str, content: Bytes) -> Result<(), TierError> {
+        self.write(name, Some(content))
+    }
+
+    fn get(&self, name: &str, range: Range<u64>) -> Result<Bytes, TierError> {
+        let mut contents = self.contents();
+        let mishap = contents.begin_call();
+        answer(mishap)?;
+        let [start, end] = [range.start, range.end].map(|at| usize::try_from(at).unwrap_or(usize::MAX));
+        let found = contents
+            .objects
+            .get(name)
+            .and_then(|object| object.get(start..end));
+        let mut bytes = found
+            .ok_or_else(|| TierError(format!("there is no {name}")))?
+            .to_vec();
+        if let Some(last) = bytes.last_mut().filter(|_| mishap == Mishap::Flipped) {
+            *last ^= 1;
+        }
+        Ok(bytes.into())
+    }
+
+    fn list(&self, folder: &str, after: &str) -> Result<Vec<String>, TierError> {
+        let mut contents = self.contents();
+        answer(contents.begin_call())?;
+        let inside = contents.objects.keys();
+        let inside = inside.filter_map(|name| name.strip_prefix(folder)?.strip_prefix('/'));
+        let later = inside.filter(|name| *name > after).take(LISTED_MAX);
+        Ok(later.map(str::to_owned).collect())
+    }
+
+    fn delete(&self, name: &str) -> Result<(), TierError> {
+        self.write(name, None)
+    }
+}

@@ -1,0 +1,382 @@
+//! Everything that walks the index: reads, look-ups by time, retention, and the removal of objects.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::{Buf, Bytes};
+use klamm_protocol::Records;
+use klamm_protocol::record::{Batch, BatchHeader};
+
+use super::format::{self, Entry, ObjectName, Part, Pointer};
+use super::{Bucket, Tier, TierError};
+use crate::log::read::find_in_batch;
+use crate::{AbortedTransaction, Extents, Found, Lookup};
+
+/// Where a block is, and where its neighbours are.
+#[derive(Clone, Debug)]
+pub struct Place {
+    entries: Arc<[Entry]>,
+    at: usize,
+}
+
+impl Place {
+    fn entry(&self) -> &Entry {
+        &self.entries[self.at]
+    }
+
+    /// The offsets of the block.
+    pub fn offsets(&self) -> Range<i64> {
+        self.entry().start..self.entry().end
+    }
+
+    /// The place of the next block, if that is known without the bucket.
+    pub fn next(&self) -> Option<Place> {
+        let (entries, at) = (Arc::clone(&self.entries), self.at + 1);
+        let is_block = entries.get(at).is_some_and(|entry| entry.level == 0);
+        is_block.then_some(Place { entries, at })
+    }
+}
+
+/// Batches from the bucket, checked against their checksum.
+#[derive(Debug)]
+pub struct Block {
+    /// Where it came from.
+    pub place: Place,
+    batches: Bytes,
+    /// The offset and the position after each batch.
+    ends: Vec<(i64, usize)>,
+    /// With the offsets of their markers, which may lie in any later block or on the disk.
+    aborted: Vec<(AbortedTransaction, i64)>,
+}
+
+impl Block {
+    fn parse(place: Place, mut bytes: Bytes) -> Option<Block> {
+        let mut aborted = Vec::new();
+        for _ in 0..bytes.try_get_u32().ok()? {
+            let transaction = AbortedTransaction {
+                producer_id: bytes.try_get_i64().ok()?,
+                first_offset: bytes.try_get_i64().ok()?,
+            };
+            aborted.push((transaction, bytes.try_get_i64().ok()?));
+        }
+        let (mut ends, mut position) = (Vec::new(), 0);
+        while position < bytes.len() {
+            let header = BatchHeader::decode(&bytes[position..]).ok()?;
+            position += header.total_size();
+            ends.push((header.last_offset() + 1, position));
+        }
+        (position == bytes.len()).then_some(Block {
+            place,
+            batches: bytes,
+            ends,
+            aborted,
+        })
+    }
+
+    /// About its size in memory.
+    pub fn size_bytes(&self) -> usize {
+        self.batches.len() + size_of_val(&self.ends[..]) + 2 * size_of_val(&self.aborted[..])
+    }
+
+    fn position_of(&self, batch: usize) -> usize {
+        batch.checked_sub(1).map_or(0, |before| self.ends[before].1)
+    }
+
+    /// As [`Log::read`](crate::Log::read), within this block.
+    pub fn read(&self, from: i64, bound: i64, max_bytes: usize, at_least_one: bool) -> Extents {
+        let first = self.ends.partition_point(|(end, _)| *end <= from);
+        let (position, rest) = (self.position_of(first), &self.ends[first..]);
+        let fitting = rest.partition_point(|(_, behind)| behind - position <= max_bytes);
+        let readable = rest.partition_point(|(end, _)| *end <= bound);
+        let count = fitting.max(usize::from(at_least_one)).min(readable);
+        let (next_offset, behind) = rest[..count].last().copied().unwrap_or((from, position));
+        Extents {
+            records: match count {
+                0 => Records::default(),
+                _ => Records::from(self.batches.slice(position..behind)),
+            },
+            next_offset,
+        }
+    }
+
+    /// The aborted transactions that touch these offsets of the block.
+    pub fn aborted(&self, offsets: Range<i64>) -> Vec<AbortedTransaction> {
+        let touching = self.aborted.iter();
+        let touching =
+            touching.filter(|(one, marker)| *marker >= offsets.start && one.first_offset < offsets.end);
+        touching.map(|(one, _)| *one).collect()
+    }
+
+    /// The batches that have an offset of `start` or more.
+    fn batches_from(&self, start: i64) -> impl Iterator<Item = Batch> {
+        let first = self.ends.partition_point(|(end, _)| *end <= start);
+        let bytes =
+            (first..self.ends.len()).map(|at| self.batches.slice(self.position_of(at)..self.ends[at].1));
+        bytes.filter_map(|bytes| Batch::parse(bytes).ok())
+    }
+}
+
+/// What retention keeps of a tier.
+#[derive(Clone, Copy, Debug)]
+pub struct Retention {
+    /// A block goes if all its records are older, in milliseconds since 1970.
+    pub since_ms: i64,
+    /// A block goes if the later ones have this many bytes.
+    pub bytes: u64,
+}
+
+/// The first block that retention keeps.
+#[derive(Clone, Copy, Debug)]
+pub struct Trimmed {
+    /// The pointer that it was looked up in.
+    seen: Pointer,
+    first: Option<Entry>,
+}
+
+impl Pointer {
+    /// Whether retention takes all of it. That is known while the store is down, too.
+    pub fn is_expired(&self, retention: Retention) -> bool {
+        self.is_empty() || self.newest_ms < retention.since_ms || retention.bytes == 0
+    }
+
+    /// Whether [`Tier::trim`] would change it.
+    pub fn needs_trim(&self, retention: Retention) -> bool {
+        let (first_ms, first_bytes) = self.first;
+        let later_bytes = self.size_bytes().saturating_sub(first_bytes);
+        !self.is_empty()
+            && (first_bytes == 0 || first_ms < retention.since_ms || later_bytes >= retention.bytes)
+    }
+
+    /// The same after retention. Nothing changes if its start has moved since.
+    #[must_use]
+    pub fn trimmed(self, trimmed: &Trimmed) -> Pointer {
+        match trimmed.first {
+            _ if (self.start, self.root) != (trimmed.seen.start, trimmed.seen.root) => self,
+            None => self.without_before(self.end),
+            Some(first) => Pointer {
+                start: self.start.max(first.start),
+                first: (first.newest_ms, first.bytes),
+                bytes: (first.bytes_before, self.bytes.1),
+                ..self
+            },
+        }
+    }
+}
+
+/// The pages that one job has read.
+struct Index<'a> {
+    tier: &'a Tier,
+    root: Arc<[Entry]>,
+    pages: BTreeMap<Part, Arc<[Entry]>>,
+}
+
+impl Index<'_> {
+    fn page(&mut self, part: Part) -> Result<Arc<[Entry]>, TierError> {
+        if let Some(known) = self.pages.get(&part) {
+            return Ok(Arc::clone(known));
+        }
+        let entries = format::get_entries(&self.tier.get(part)?);
+        let entries: Arc<[Entry]> = entries.ok_or_else(|| self.tier.damaged(part))?.into();
+        self.pages.insert(part, Arc::clone(&entries));
+        Ok(entries)
+    }
+
+    /// The first block that is `wanted`. A page must be wanted if one of its blocks is.
+    fn first(&mut self, wanted: &dyn Fn(&Entry) -> bool) -> Result<Option<Place>, TierError> {
+        self.first_of(&Arc::clone(&self.root), wanted)
+    }
+
+    fn first_of(
+        &mut self,
+        entries: &Arc<[Entry]>,
+        wanted: &dyn Fn(&Entry) -> bool,
+    ) -> Result<Option<Place>, TierError> {
+        for (at, entry) in entries.iter().enumerate() {
+            // The objects of what lies below the start may be gone.
+            if entry.end <= self.tier.pointer.start || !wanted(entry) {
+                continue;
+            }
+            if entry.level == 0 {
+                let entries = Arc::clone(entries);
+                return Ok(Some(Place { entries, at }));
+            }
+            let page = self.page(entry.part)?;
+            if let Some(found) = self.first_of(&page, wanted)? {
+                return Ok(Some(found));
+            }
+        }
+        Ok(None)
+    }
+
+    /// The largest timestamp of the batches that are not deleted.
+    fn max_timestamp_ms(&mut self, entries: &Arc<[Entry]>) -> Result<i64, TierError> {
+        let (start, mut max_ms) = (self.tier.pointer.start, -1_i64);
+        for (at, entry) in entries.iter().enumerate().filter(|(_, entry)| entry.end > start) {
+            max_ms = max_ms.max(match entry.level {
+                _ if entry.start >= start => entry.max_timestamp_ms,
+                0 => {
+                    let entries = Arc::clone(entries);
+                    let block = self.tier.block(Place { entries, at })?;
+                    let times = block
+                        .batches_from(start)
+                        .map(|batch| batch.header().max_timestamp_ms);
+                    times.max().unwrap_or(-1)
+                }
+                _ => {
+                    let page = self.page(entry.part)?;
+                    self.max_timestamp_ms(&page)?
+                }
+            });
+        }
+        Ok(max_ms)
+    }
+}
+
+impl Tier {
+    fn damaged(&self, part: Part) -> TierError {
+        let Part { object, position, .. } = part;
+        TierError(format!(
+            "{}/{object} is damaged at position {position}",
+            self.folder
+        ))
+    }
+
+    fn get(&self, part: Part) -> Result<Bytes, TierError> {
+        let start = u64::from(part.position);
+        let name = format!("{}/{}", self.folder, part.object);
+        let bytes = self.bucket.get(&name, start..start + u64::from(part.len))?;
+        match crc32c::crc32c(&bytes) == part.crc && u32::try_from(bytes.len()) == Ok(part.len) {
+            true => Ok(bytes),
+            false => Err(self.damaged(part)),
+        }
+    }
+
+    pub(super) fn root(&self) -> Result<Vec<Entry>, TierError> {
+        let part = self.pointer.root;
+        match self.pointer.is_empty() {
+            true => Ok(Vec::new()),
+            false => format::get_root(&self.get(part)?).ok_or_else(|| self.damaged(part)),
+        }
+    }
+
+    fn index(&self) -> Result<Index<'_>, TierError> {
+        Ok(Index {
+            tier: self,
+            root: self.root()?.into(),
+            pages: BTreeMap::new(),
+        })
+    }
+
+    /// The place of the block that has `offset`, or else the next records after it.
+    ///
+    /// # Errors
+    /// [`TierError`], also if the offset is beyond the tier.
+    pub fn locate(&self, offset: i64) -> Result<Place, TierError> {
+        let place = self.index()?.first(&|entry| entry.end > offset)?;
+        place.ok_or_else(|| TierError(format!("{} has no offset {offset}", self.folder)))
+    }
+
+    /// Reads a block.
+    ///
+    /// # Errors
+    /// [`TierError`].
+    pub fn block(&self, place: Place) -> Result<Block, TierError> {
+        let part = place.entry().part;
+        Block::parse(place, self.get(part)?).ok_or_else(|| self.damaged(part))
+    }
+
+    /// The state of the producers at the tier's end, for [`Log::start_at_tier`](crate::Log::start_at_tier); `None` if
+    /// the tier is empty.
+    ///
+    /// # Errors
+    /// [`TierError`].
+    pub fn producers(&self) -> Result<Option<Bytes>, TierError> {
+        let part = (!self.pointer.is_empty()).then_some(self.pointer.producers);
+        part.map(|part| self.get(part)).transpose()
+    }
+
+    pub(crate) fn find(&self, what: Lookup) -> Result<Option<Found>, TierError> {
+        let mut index = self.index()?;
+        let wanted_ms = match what {
+            Lookup::AtOrAfter(ms) => ms,
+            Lookup::MaxTimestamp => index.max_timestamp_ms(&Arc::clone(&index.root))?.max(0),
+        };
+        let (start, mut from) = (self.pointer.start, self.pointer.start);
+        while let Some(place) =
+            index.first(&|entry| entry.end > from && entry.max_timestamp_ms >= wanted_ms)?
+        {
+            from = place.entry().end;
+            let block = self.block(place)?;
+            let mut late_enough = block
+                .batches_from(start)
+                .filter(|batch| batch.header().max_timestamp_ms >= wanted_ms);
+            if let Some(found) = late_enough.find_map(|batch| find_in_batch(&batch, wanted_ms, start)) {
+                return Ok(Some(found));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Finds out how far retention moves the start, for [`Pointer::trimmed`]. It changes nothing.
+    ///
+    /// # Errors
+    /// [`TierError`].
+    pub fn trim(&self, retention: Retention) -> Result<Trimmed, TierError> {
+        let later_bytes = |entry: &Entry| {
+            self.pointer
+                .bytes
+                .1
+                .saturating_sub(entry.bytes_before + entry.bytes)
+        };
+        let stays =
+            |entry: &Entry| entry.newest_ms >= retention.since_ms && later_bytes(entry) < retention.bytes;
+        Ok(Trimmed {
+            seen: self.pointer,
+            first: self.index()?.first(&stays)?.map(|place| *place.entry()),
+        })
+    }
+
+    /// Deletes some objects after the name `after` that neither this pointer nor any later one refers to: those below
+    /// the start, and failed uploads that begin below `below`. Returns the name to go on after; `None` at the end.
+    ///
+    /// # Errors
+    /// [`TierError`].
+    pub fn sweep(&self, after: &str, below: i64) -> Result<Option<String>, TierError> {
+        let Pointer { start, end, .. } = self.pointer;
+        let names = self.bucket.list(&self.folder, after)?;
+        let mut index = self.index()?;
+        for name in &names {
+            let Some(object) = ObjectName::parse(name) else {
+                continue;
+            };
+            // An upload that begins at the tier's end may still be committed.
+            if object.start >= below.max(start).min(end) {
+                return Ok(None);
+            }
+            let offset = object.start.max(start);
+            let is_garbage = object.end <= start
+                || self.pointer.is_empty()
+                || index.first(&|entry| entry.end > offset)?.is_some_and(|place| {
+                    // An object with offsets that the tier lacks is the only copy of them.
+                    place.entry().start <= offset && place.entry().part.object != object
+                });
+            if is_garbage {
+                self.bucket.delete(&format!("{}/{name}", self.folder))?;
+            }
+        }
+        Ok(names.into_iter().next_back())
+    }
+}
+
+/// Deletes some objects of a tier that is given up. Returns whether none is left.
+///
+/// # Errors
+/// [`TierError`].
+pub fn remove_some(bucket: &dyn Bucket, folder: &str) -> Result<bool, TierError> {
+    let names = bucket.list(folder, "")?;
+    for name in &names {
+        bucket.delete(&format!("{folder}/{name}"))?;
+    }
+    Ok(names.is_empty())
+}
