@@ -62,6 +62,8 @@ pub(crate) enum Waiter {
     Heartbeat,
     /// This broker as a leader: it has asked the controller to change ISRs.
     Isr,
+    /// This broker as a leader: it has proposed changes of tiers.
+    Tiers,
     /// The transaction coordinator, for a block of producer ids.
     ProducerIds,
     /// No receiver: the controller removes expired delegation tokens, or makes the first users.

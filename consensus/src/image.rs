@@ -9,9 +9,11 @@ use std::sync::Arc;
 
 use klamm_protocol::ids::{BrokerId, TopicId};
 use klamm_protocol::{Str, Uuid};
+use klamm_storage::LogKey;
 use rpds::RedBlackTreeMapSync;
 
 use crate::security::SecurityImage;
+use crate::tiers::{PartitionTier, Tiers};
 
 /// The leader of a partition that has none.
 pub const NO_LEADER: BrokerId = BrokerId(-1);
@@ -34,6 +36,8 @@ pub struct MetadataImage {
     pub next_producer_id: i64,
     /// Access rules, credentials, quotas and tokens.
     pub security: SecurityImage,
+    /// What partitions have in the bucket.
+    pub tiers: Tiers,
     pub(crate) topics: RedBlackTreeMapSync<TopicId, Arc<Topic>>,
     /// The number of partitions of all topics.
     pub(crate) partition_count: usize,
@@ -355,6 +359,8 @@ pub struct MetadataDelta {
     pub brokers: BTreeMap<BrokerId, Change<Broker>>,
     /// Settings.
     pub configs: BTreeMap<ConfigResource, Change<Configs>>,
+    /// What partitions have in the bucket.
+    pub tiers: BTreeMap<LogKey, Change<PartitionTier>>,
 }
 
 impl MetadataDelta {
@@ -365,6 +371,7 @@ impl MetadataDelta {
             topics: differences(&before.topics, &after.topics),
             brokers: differences(&before.brokers, &after.brokers),
             configs: differences(&before.configs, &after.configs),
+            tiers: differences(&before.tiers.live, &after.tiers.live),
         }
     }
 
@@ -393,7 +400,11 @@ impl MetadataDelta {
 
     /// Whether nothing changed.
     pub fn is_empty(&self) -> bool {
-        !self.formed && self.topics.is_empty() && self.brokers.is_empty() && self.configs.is_empty()
+        !self.formed
+            && self.topics.is_empty()
+            && self.brokers.is_empty()
+            && self.configs.is_empty()
+            && self.tiers.is_empty()
     }
 }
 

@@ -29,6 +29,7 @@ mod refusal;
 mod replay;
 mod replay_error;
 mod snapshot;
+mod tiers;
 
 pub use applied::{MetadataFailure, Published};
 pub use beginning::{Beginning, BeginningError};
@@ -55,6 +56,7 @@ pub use request::{
     NewMember, NewPartitions, NewTopic, ProducerIdBlock, TopicRef,
 };
 pub use snapshot::SnapshotPiece;
+pub use tiers::{PartitionTier, TIER_CHANGES_MAX, TIER_FEATURE, TierChange, TierStep, Tiers, TiersChanged};
 
 #[cfg(test)]
 mod answer_tests;

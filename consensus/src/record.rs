@@ -17,6 +17,7 @@ use klamm_protocol::derive::{Message, Struct};
 use klamm_protocol::{DecodeError, Decoder, EncodeError, Encoder, Message as _, Str, Uuid};
 
 use crate::security::record::{AclsChanged, QuotasChanged, ScramChanged, TokensChanged};
+use crate::tiers::TiersChanged;
 
 /// The largest record, in bytes. 10,000 partitions take 300 KB; only settings can be larger.
 pub(crate) const MAX_RECORD_BYTES: usize = 4 * 1024 * 1024;
@@ -414,6 +415,7 @@ record_types! {
     21 v 0 ScramChanged: "Credentials changed.";
     22 v 0 QuotasChanged: "Quotas changed.";
     23 v 0 TokensChanged: "Delegation tokens changed.";
+    30 v 0 TiersChanged: "Partitions have other records in the bucket.";
 }
 
 impl MetadataRecord {

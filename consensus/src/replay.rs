@@ -47,6 +47,7 @@ pub fn replay(
             image.next_producer_id = r.next_producer_id;
             Ok(())
         }
+        MetadataRecord::TiersChanged(r) => image.tiers.change(delta, r),
         MetadataRecord::AclsChanged(r) => image.security.change_acls(r),
         MetadataRecord::ScramChanged(r) => image.security.change_scram(r),
         MetadataRecord::QuotasChanged(r) => image.security.change_quotas(r),
@@ -222,6 +223,7 @@ fn delete_topic(
 ) -> Result<(), ReplayError> {
     let topic = image.topic(id).cloned().ok_or(ReplayError::NoTopic(id))?;
     image.topics.remove_mut(&id);
+    image.tiers.drop_topic(delta, id);
     image.partition_count -= topic.partitions.len();
     image.topics_by_name.remove_mut(&topic.name);
     if let Some(metric) = metric_name(&topic.name) {

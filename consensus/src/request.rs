@@ -8,6 +8,7 @@ use klamm_protocol::{ErrorCode, Str, Uuid};
 use crate::image::{ConfigResource, Configs, Endpoint, PartitionState};
 use crate::refusal::Refusal;
 use crate::security::{SecurityRequest, SecurityResponse};
+use crate::tiers::TierChange;
 
 /// A request to the controller.
 #[derive(Clone, Debug, PartialEq)]
@@ -38,6 +39,15 @@ pub enum ControllerRequest {
         broker_epoch: i64,
         /// Replicas by directory.
         replicas: Vec<(Uuid, TopicId, i32)>,
+    },
+    /// Change what partitions have in the bucket.
+    AlterTiers {
+        /// The broker.
+        broker_id: BrokerId,
+        /// Its broker epoch.
+        broker_epoch: i64,
+        /// Each is made or ignored on its own.
+        changes: Vec<TierChange>,
     },
     /// Elect other leaders.
     ElectLeaders {
@@ -309,6 +319,8 @@ pub enum ControllerResponse {
     UnregisterBroker,
     /// The new state of each partition.
     AlterIsr(Vec<(TopicId, i32, Result<PartitionState, ErrorCode>)>),
+    /// The changes that were not outdated are made.
+    AlterTiers,
     /// The result for each replica.
     AssignDirectories(Vec<(Uuid, TopicId, i32, Result<(), ErrorCode>)>),
     /// The result for each partition of the request; if that was for all, only for those that needed an election.

@@ -297,6 +297,7 @@ fn rest_of(image: &MetadataImage) -> Vec<MetadataRecord> {
         }
     }
     records.extend(image.security.records());
+    records.extend(image.tiers.records());
     if image.next_producer_id > 0 {
         let next_producer_id = image.next_producer_id;
         records.push(

@@ -136,6 +136,7 @@ async fn serve(
 ) -> Result<Ended, String> {
     let mut stops = Stops::listen().map_err(|error| format!("cannot listen for signals: {error}"))?;
     let exporter = Exporter::plan(&config)?;
+    let bucket = crate::bucket::open(&config)?;
     let bound = Bound::bind(&config).map_err(|error| error.to_string())?;
     let fs: Arc<dyn Fs> = Arc::new(RealFs);
     tracing::info!("klamm {}", env!("CARGO_PKG_VERSION"));
@@ -145,6 +146,9 @@ async fn serve(
     let mut cores =
         Node::open(&fs, (*config).clone(), seed(), unix_ms()).map_err(|error| error.to_string())?;
     cores.node.set_loggers(loggers);
+    if let Some(bucket) = bucket {
+        cores.node.set_bucket(bucket);
+    }
     let server = Server::start(bound, cores, fs, Arc::clone(&config), apply_loggers)
         .map_err(|error| error.to_string())?;
     for (name, address) in server.addresses() {

@@ -151,6 +151,7 @@ async fn check(config: &BrokerConfig, in_container: bool, findings: &mut Finding
     if let Err(problem) = parts::plan(config, in_container).and_then(|_| Exporter::plan(config)) {
         findings.add("Settings", problem, NO_START);
     }
+    try_bucket(config, findings).await;
     // On free ports, keys and hosts are checked also while a broker has the real ones.
     let mut trial = config.clone();
     let mut ports = Vec::new();
@@ -375,6 +376,24 @@ fn look_at_clock(findings: &mut Findings) {
             "Clock",
             "Nothing keeps the clock of this machine right.",
             "Run chrony or systemd-timesyncd: retention, timestamps and tokens go by the clock.",
+        );
+    }
+}
+
+/// Writes, reads, lists and deletes an object in the bucket of the tier.
+async fn try_bucket(config: &BrokerConfig, findings: &mut Findings) {
+    let bucket = match crate::bucket::open(config) {
+        Ok(Some(bucket)) => bucket,
+        Ok(None) => return,
+        Err(problem) => return findings.add("Settings", problem, NO_START),
+    };
+    let trial = move || klamm_storage::tier::try_out(&*bucket, crate::broker::seed());
+    let tried = tokio::task::spawn_blocking(trial).await;
+    if let Err(problem) = tried.unwrap_or_else(|error| Err(error.to_string())) {
+        findings.add(
+            "Bucket",
+            format!("klamm.storage.url: {problem}"),
+            "The bucket has to exist, and the access key needs the rights to put, get, list and delete its objects.",
         );
     }
 }

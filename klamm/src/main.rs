@@ -11,6 +11,7 @@ mod admin;
 mod audit;
 mod balance;
 mod broker;
+mod bucket;
 mod descriptors;
 mod dev;
 mod doctor;

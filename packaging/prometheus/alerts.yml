@@ -19,6 +19,22 @@ groups:
           summary: "The broker {{ $labels.instance }} is not registered with its cluster, so that no client is let in."
           advice: "The log says what the controller answers."
 
+      - alert: KlammTierFailing
+        expr: klamm_tier_failing == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Calls of {{ $labels.instance }} to the bucket fail."
+          advice: "Segments stay on the disk meanwhile, and records that are only in the bucket cannot be read. `klamm doctor` tries it."
+
+      - alert: KlammTierBehind
+        expr: klamm_tier_lag_seconds > 900
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "A segment of {{ $labels.instance }} has waited over 15 minutes for its upload: the disks fill up."
+          advice: "Look at the store, at remote.log.manager.copy.max.bytes.per.second, and for a transaction that stays open."
+
       - alert: KlammNoController
         expr: klamm_controller_known == 0 and klamm_registered == 1
         for: 1m

@@ -262,3 +262,26 @@ tests:
           - { labels: '{alertname="KlammConnectorFailed"}', value: 1 }
           - { labels: '{alertname="KlammQueryFailed"}', value: 1 }
           - { labels: '{alertname="KlammNamesHidden"}', value: 1 }
+
+  - name: a store that is down
+    interval: 1m
+    input_series:
+      - { series: 'klamm_tier_failing{instance="a"}', values: "1x30" }
+      - { series: 'klamm_tier_lag_seconds{instance="a"}', values: "0+60x30" }
+    alert_rule_test:
+      - { eval_time: 4m, alertname: KlammTierFailing }
+      - { eval_time: 15m, alertname: KlammTierBehind }
+      - eval_time: 6m
+        alertname: KlammTierFailing
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: a }
+            exp_annotations:
+              summary: "Calls of a to the bucket fail."
+              advice: "Segments stay on the disk meanwhile, and records that are only in the bucket cannot be read. `klamm doctor` tries it."
+      - eval_time: 18m
+        alertname: KlammTierBehind
+        exp_alerts:
+          - exp_labels: { severity: critical, instance: a }
+            exp_annotations:
+              summary: "A segment of a has waited over 15 minutes for its upload: the disks fill up."
+              advice: "Look at the store, at remote.log.manager.copy.max.bytes.per.second, and for a transaction that stays open."

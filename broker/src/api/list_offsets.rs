@@ -66,14 +66,15 @@ pub(crate) fn begin(
             let partition = asked.partition_index;
             let step = check_timestamp(asked.timestamp, version)
                 .and_then(|()| topic_id.ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION))
-                .and_then(|topic_id| replicas.leader(&LogKey { topic_id, partition }))
-                .and_then(|partition| match version {
+                .map(|topic_id| LogKey { topic_id, partition })
+                .and_then(|key| Ok((key, replicas.leader(&key)?)))
+                .and_then(|(key, partition)| match version {
                     0 => Ok(PartitionLookup::Segments(segments_before(
                         partition,
                         asked,
                         cx.now.unix_ms,
                     ))),
-                    _ => look_up(partition, asked, read_committed, version),
+                    _ => look_up(cx, replicas, (key, partition), asked, read_committed, version),
                 });
             partitions.push(match step {
                 Ok(PartitionLookup::Known(known)) => describe(version, partition, Ok(known)),
@@ -140,7 +141,9 @@ fn check_timestamp(timestamp: i64, version: i16) -> Result<(), ErrorCode> {
 }
 
 fn look_up(
-    partition: &Partition,
+    cx: &Context,
+    replicas: &Replicas,
+    (key, partition): (LogKey, &Partition),
     asked: &ListOffsetsPartition,
     read_committed: bool,
     version: i16,
@@ -167,24 +170,50 @@ fn look_up(
     };
     let lookup = match asked.timestamp {
         LATEST => return Ok(end(bound)),
-        EARLIEST | EARLIEST_LOCAL => return Ok(end(partition.log.log_start_offset())),
-        // There is no tiered storage, so nothing is found.
-        LATEST_TIERED | EARLIEST_PENDING_UPLOAD => return Ok(PartitionLookup::Known(FoundOffset::NOTHING)),
+        EARLIEST => return Ok(end(partition.start_offset())),
+        EARLIEST_LOCAL => {
+            return Ok(end(partition
+                .start_offset()
+                .max(partition.log.log_start_offset())));
+        }
+        LATEST_TIERED | EARLIEST_PENDING_UPLOAD => {
+            return Ok(PartitionLookup::Known(tier_end(partition, asked.timestamp)));
+        }
         MAX_TIMESTAMP => Lookup::MaxTimestamp,
         timestamp_ms => Lookup::AtOrAfter(timestamp_ms),
     };
-    let job = partition
-        .log
-        .find(lookup, bound)
-        .map_err(|_| ErrorCode::KAFKA_STORAGE_ERROR)?;
+    let job = replicas.find(cx, (key, partition), lookup, bound)?;
     Ok(PartitionLookup::Job(partition.lane, job))
+}
+
+/// The last offset in the tier (KIP-1005), or the first one that is not in it (KIP-1023).
+fn tier_end(partition: &Partition, timestamp: i64) -> FoundOffset {
+    let (offset, leader_epoch) = match partition.pointer() {
+        _ if partition.config.tier.is_none() => return FoundOffset::NOTHING,
+        Some(pointer) if timestamp == LATEST_TIERED && !pointer.is_empty() => {
+            (pointer.end - 1, pointer.last_epoch)
+        }
+        _ if timestamp == LATEST_TIERED => return FoundOffset::NOTHING,
+        pointer => {
+            let offset = pointer
+                .map_or(0, |pointer| pointer.end)
+                .max(partition.start_offset());
+            let epoch = partition.log.leader_epochs().epoch_of(offset);
+            (offset, epoch.unwrap_or(partition.leader_epoch))
+        }
+    };
+    FoundOffset {
+        timestamp_ms: -1,
+        offset,
+        leader_epoch,
+    }
 }
 
 /// First offsets of segments whose last write was at the requested time or earlier, latest first. The log end offset
 /// counts as a segment written now (Kafka: `UnifiedLog.legacyFetchOffsetsBefore`).
 fn segments_before(partition: &Partition, asked: &ListOffsetsPartition, now_ms: i64) -> Vec<i64> {
     let (log, high_watermark) = (&partition.log, partition.high_watermark());
-    let (start_offset, end_offset) = (log.log_start_offset(), log.log_end_offset());
+    let (start_offset, end_offset) = (partition.start_offset(), log.log_end_offset());
     let begins = log.segment_times().rev();
     // An empty last segment begins at the log end offset.
     let begins = begins.map(|(offset, modified_ms)| (offset.max(start_offset), modified_ms));

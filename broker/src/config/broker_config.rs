@@ -8,6 +8,7 @@ use super::group_config::{CONSUMER, GroupTimes, SHARE, STREAMS, ShareRules, Stre
 use super::listener::{Listener, ListenerError, listeners};
 use super::security::SecurityConfig;
 use super::setting::Dynamic;
+use super::tier::TierConfig;
 use super::topic_config::TopicConfig;
 use super::traces::TraceConfig;
 use super::values::Values;
@@ -64,6 +65,8 @@ pub struct BrokerConfig {
     pub fetch_max_bytes: usize,
     /// How fast throttled replicas copy.
     pub replication: ReplicationConfig,
+    /// The work on tiered partitions.
+    pub tier: TierConfig,
     /// Fetch sessions that are kept.
     pub fetch_session_slots: usize,
     /// Most partitions in one answer to DescribeTopicPartitions.
@@ -341,6 +344,7 @@ impl BrokerConfig {
             num_partitions: values.int("num.partitions"),
             default_replication_factor: short(&values, "default.replication.factor"),
             fetch_max_bytes: values.count("fetch.max.bytes"),
+            tier: TierConfig::read(&values),
             replication: ReplicationConfig {
                 leader_rate: values.span("leader.replication.throttled.rate"),
                 follower_rate: values.span("follower.replication.throttled.rate"),

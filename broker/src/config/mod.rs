@@ -15,6 +15,7 @@ mod load;
 mod security;
 pub mod setting;
 pub mod table;
+mod tier;
 mod topic_config;
 mod traces;
 mod unknown;
@@ -39,6 +40,7 @@ pub use security::{
     AuthorizerConfig, Bursts, ClientSettings, FirstUser, KeySource, NodeClientSettings, OAuthConfig,
     SaslConfig, SecurityConfig, StoreSource, TlsConfig, TokenConfig,
 };
+pub use tier::{TierConfig, TopicTier};
 pub use topic_config::{
     ReplicaSet, SubjectNames, TimestampType, TopicCompression, TopicConfig, check_topic_configs,
 };

@@ -6,6 +6,7 @@ use klamm_protocol::record::Compression;
 
 use super::setting::{Invalid, Setting, Support, split_list};
 use super::table;
+use super::tier::TopicTier;
 use super::values::{Source, Values};
 
 /// The codec of stored batches.
@@ -146,6 +147,8 @@ pub struct TopicConfig {
     pub key_schemas: Option<SubjectNames>,
     /// The subjects of the values' schemas, if records with other values are refused.
     pub value_schemas: Option<SubjectNames>,
+    /// `None` unless the topic is tiered.
+    pub tier: Option<TopicTier>,
 }
 
 impl TopicConfig {
@@ -154,9 +157,12 @@ impl TopicConfig {
     pub fn resolve(values: &Values, overrides: &BTreeMap<String, String>) -> TopicConfig {
         let view = View { values, overrides };
         let policies = view.text("cleanup.policy");
+        let tier = TopicTier::resolve(&|name| view.text(name));
         TopicConfig {
             cleanup_delete: split_list(&policies).any(|policy| policy == "delete"),
-            cleanup_compact: split_list(&policies).any(|policy| policy == "compact"),
+            // A tiered topic cannot ask for it, but it may inherit it later.
+            cleanup_compact: tier.is_none() && split_list(&policies).any(|policy| policy == "compact"),
+            tier,
             compression: match view.text("compression.type").as_str() {
                 "uncompressed" => TopicCompression::Uncompressed,
                 "gzip" => TopicCompression::Gzip,
@@ -243,7 +249,7 @@ pub fn check_topic_configs(values: &Values, overrides: &BTreeMap<String, String>
     if view.span("min.compaction.lag.ms") > view.span("max.compaction.lag.ms") {
         return Err("min.compaction.lag.ms must not be greater than max.compaction.lag.ms".into());
     }
-    Ok(())
+    TopicTier::check(&|name| view.text(name))
 }
 
 /// Most letters that may differ in a suggested name.
@@ -450,10 +456,7 @@ mod tests {
             check("retention.sm", "1").unwrap_err(),
             "Unknown topic config name: retention.sm. Did you mean retention.ms?"
         );
-        assert_eq!(
-            check("remote.storage.enable", "true").unwrap_err(),
-            "remote.storage.enable cannot be true: tiered storage is not served yet"
-        );
+        assert_eq!(check("remote.storage.enable", "true"), Ok(()));
         assert!(check("min.compaction.lag.ms", "9").is_ok());
         assert!(check("flush.messages", "1").is_ok());
     }

@@ -10,6 +10,7 @@ pub(crate) mod pattern;
 pub(crate) mod prepare;
 pub(crate) mod report;
 pub(crate) mod schemas;
+pub(crate) mod tier;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -36,6 +37,7 @@ use pattern::{MatchTopics, Matched};
 use prepare::{Preparation, Prepared, Unprepared};
 use report::{ReadReport, ReportDone};
 use schemas::SchemaUse;
+use tier::{TierDone, TierJob};
 
 /// The topic and partition that a log's directory is named after.
 pub(crate) type LogName = (String, i32);
@@ -81,6 +83,8 @@ pub enum Job {
     Move(MoveJob),
     /// Scrub a log, or do a step of a repair.
     Damage(Box<DamageJob>),
+    /// Call the bucket.
+    Tier(Box<TierJob>),
     /// Measure the free space of a directory, for this request.
     Measure(RequestId, LaneId, PathBuf),
     /// Put aside a log that no topic owns.
@@ -251,6 +255,8 @@ pub enum JobDone {
     Moved(MoveDone),
     /// A step of scrubbing or of a repair has ended.
     Damage(Box<DamageDone>),
+    /// A call to the bucket has ended.
+    Tier(Box<TierDone>),
     /// The free space of a directory.
     Measured(RequestId, LaneId, io::Result<Space>),
     /// A log that no topic owns was put aside, or could not be.
@@ -378,6 +384,12 @@ pub enum JobKind {
     Match,
     /// Jobs that inflate records in memory for share groups. Producers do not wait for them either.
     Share,
+    /// Jobs that upload or delete objects. A store that hangs takes no thread of another kind.
+    TierWrite,
+    /// Jobs that download.
+    TierRead,
+    /// Jobs that look up timestamps in the bucket.
+    TierLookUp,
 }
 
 /// See [`JobDone::Opened`].
@@ -531,6 +543,16 @@ impl Job {
             Job::Convert(ConvertRecords { read, .. }) => return JobKind::Convert(read.lane),
             Job::Damage(job) => job.lane,
             Job::Read(job) => next_lane(&job.reads),
+            Job::Tier(job) => return job.kind(),
+            Job::LookUp(job)
+                if job
+                    .lookups
+                    .as_slice()
+                    .first()
+                    .is_some_and(|(_, next)| next.reads_tier()) =>
+            {
+                return JobKind::TierLookUp;
+            }
             Job::LookUp(job) => return JobKind::LookUp(next_lane(&job.lookups)),
             Job::FindAborted(job) => next_lane(&job.jobs),
             Job::OpenLog(OpenLog { lane, .. })
@@ -656,6 +678,7 @@ impl Job {
             Job::Compact(job) => JobDone::Compacted(job.key, job.job.run()),
             Job::Damage(job) => JobDone::Damage(Box::new(job.run(&**fs))),
             Job::Move(job) => JobDone::Moved(job.run()),
+            Job::Tier(job) => JobDone::Tier(Box::new(job.run())),
             Job::Identify(lane, dir, cluster_id) => JobDone::Done(lane, dir.write_cluster_id(&cluster_id)),
             Job::Measure(id, lane, path) => JobDone::Measured(id, lane, fs.space(&path)),
             Job::SetStray(lane, dir, log) => {

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use klamm_consensus::{
     ControllerRequest, ControllerResponse, CreatedTopic, HeartbeatAnswer, IsrChange, NewTopic,
-    PartitionState, ProducerIdBlock, Refusal,
+    PartitionState, ProducerIdBlock, Refusal, TierChange,
 };
 use klamm_protocol::ids::{BrokerId, TopicId};
 use klamm_protocol::messages::allocate_producer_ids::AllocateProducerIdsRequest;
@@ -16,7 +16,7 @@ use klamm_protocol::messages::broker_registration::{BrokerRegistrationRequest, F
 use klamm_protocol::messages::create_topics::{
     CreatableTopic, CreatableTopicConfig, CreateTopicsRequest, CreateTopicsResponse,
 };
-use klamm_protocol::messages::nodes::ForwardRequest;
+use klamm_protocol::messages::nodes::{AlterTiersRequest, AlteredTier, ForwardRequest};
 use klamm_protocol::{ErrorCode, Str, frame};
 use klamm_security::Identity;
 
@@ -73,6 +73,15 @@ pub(super) fn request(request: ControllerRequest) -> Option<PeerRequest> {
             broker_epoch,
             topics: changes.into_iter().map(isr_change).collect(),
         }),
+        ControllerRequest::AlterTiers {
+            broker_id,
+            broker_epoch,
+            changes,
+        } => PeerRequest::AlterTiers(AlterTiersRequest {
+            broker_id: broker_id.0,
+            broker_epoch,
+            changes: changes.iter().map(tier_change).collect(),
+        }),
         ControllerRequest::AllocateProducerIds {
             broker_id,
             broker_epoch,
@@ -128,6 +137,19 @@ fn isr_change(change: IsrChange) -> TopicData {
     }
 }
 
+fn tier_change(change: &TierChange) -> AlteredTier {
+    let (step, pointer) = change.step.encode();
+    AlteredTier {
+        topic_id: change.key.topic_id.0,
+        partition: change.key.partition,
+        leader_epoch: change.leader_epoch,
+        tier_id: change.known.0,
+        tier_version: change.known.1,
+        step,
+        pointer,
+    }
+}
+
 fn new_topic(topic: NewTopic) -> CreatableTopic {
     let configs = topic.configs.into_iter();
     CreatableTopic {
@@ -159,6 +181,10 @@ pub(super) fn response(answer: PeerResponse) -> Option<ControllerResponse> {
         },
         PeerResponse::AlterPartition(answer) => match answer.error_code {
             ErrorCode::NONE => ControllerResponse::AlterIsr(altered(answer)),
+            code => return refused(code),
+        },
+        PeerResponse::AlterTiers(answer) => match answer.error_code {
+            ErrorCode::NONE => ControllerResponse::AlterTiers,
             code => return refused(code),
         },
         PeerResponse::AllocateProducerIds(answer) => match answer.error_code {

@@ -67,6 +67,17 @@ impl ConfigRules for Rules {
                 let message = "An internal topic cannot be a mirror: only its coordinator writes there.";
                 Err(Refusal::new(ErrorCode::INVALID_CONFIG, message))
             }
+            ConfigResource::Topic(name)
+                if is_internal(name)
+                    && configs
+                        .get("remote.storage.enable")
+                        .is_some_and(|on| on.trim().eq_ignore_ascii_case("true")) =>
+            {
+                Err(Refusal::new(
+                    ErrorCode::INVALID_CONFIG,
+                    "An internal topic cannot be tiered.",
+                ))
+            }
             ConfigResource::Topic(_) => check_topic_configs(&self.config.values, &overrides())
                 .map_err(|message| Refusal::new(ErrorCode::INVALID_CONFIG, message)),
             ConfigResource::Group(_) => check_group_configs(&self.config.values, &overrides())

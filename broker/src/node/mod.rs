@@ -27,6 +27,7 @@ use std::sync::Arc;
 
 use klamm_consensus::{ConfigResource, ControllerResponse, MetadataImage, NewTopic, Published};
 use klamm_protocol::{ErrorCode, Str};
+use klamm_storage::tier::Bucket;
 use klamm_storage::{Log, LogKey};
 
 use crate::api::fetch::session::FetchSessions;
@@ -137,6 +138,12 @@ impl Node {
         }
         self.run_until_idle();
         self.cx.drain(effects);
+    }
+
+    /// Gives the broker the bucket of `klamm.storage.url`. Call it before the first event.
+    pub fn set_bucket(&mut self, bucket: Arc<dyn Bucket>) {
+        self.registration.has_bucket = true;
+        self.replicas.set_bucket(bucket);
     }
 
     /// Notes the levels that the log has at the start.
@@ -251,6 +258,11 @@ impl Node {
                 self.shares.send_letters(&mut self.cx, &mut self.replicas, *done);
             }
             JobDone::Matched(done) => self.coordinators.on_matched(cx, done),
+            JobDone::Tier(done) => {
+                if let Some(key) = replicas.on_tier_job(cx, *done) {
+                    self.shares.wake(key);
+                }
+            }
             JobDone::Measured(id, lane, space) => self.on_measured(id, lane, space),
             JobDone::Checkpointed(lane, result) => replicas.on_checkpointed(cx, lane, result),
             JobDone::Compacted(key, result) => replicas.on_compacted(cx, key, result),
@@ -350,6 +362,7 @@ impl Node {
             }
             self.replicas.move_logs(&mut self.cx);
             self.replicas.open_wanted(&mut self.cx);
+            self.replicas.poll_tiers(&mut self.cx);
             self.replicas.ask_for_isrs(&mut self.cx);
             self.replicas.fetch(&mut self.cx);
             if !self.cx.has_notifications() && !self.cx.asks_controller() && !self.shares.needs_poll() {
@@ -581,6 +594,7 @@ impl Node {
                 }
             }
             Waiter::Isr => self.replicas.on_isr(&mut self.cx, answer),
+            Waiter::Tiers => self.replicas.on_tiers_decided(),
             Waiter::Nobody => {}
             Waiter::ProducerIds => {
                 let block = match answer {
@@ -611,6 +625,10 @@ impl Node {
 
     pub(crate) fn replicas(&self) -> &Replicas {
         &self.replicas
+    }
+
+    pub(crate) fn tier_figures(&self) -> Option<survey::TierFigures> {
+        self.replicas.tier_figures(&self.cx)
     }
 
     pub(crate) fn replicas_mut(&mut self) -> &mut Replicas {

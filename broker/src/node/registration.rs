@@ -29,6 +29,8 @@ const HEARTBEAT_TIMEOUT_MS: u64 = 1_000;
 
 /// See the module.
 pub(super) struct Registration {
+    /// Whether this broker can serve tiered topics.
+    pub has_bucket: bool,
     /// Identifies this run of the process.
     incarnation: Uuid,
     /// The broker epoch of the previous run if that was shut down cleanly, else -1.
@@ -46,6 +48,7 @@ pub(super) struct Registration {
 impl Registration {
     pub fn new(incarnation: Uuid, previous_epoch: i64) -> Registration {
         Registration {
+            has_bucket: false,
             incarnation,
             previous_epoch,
             is_registered: false,
@@ -111,6 +114,10 @@ impl Registration {
             features: FEATURES
                 .iter()
                 .map(|feature| (Str::from(feature.name), feature.min, feature.max))
+                .chain(
+                    self.has_bucket
+                        .then(|| (Str::from(klamm_consensus::TIER_FEATURE), 0, 0)),
+                )
                 .collect(),
             is_ready: is_alone(cx),
         });

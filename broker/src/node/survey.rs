@@ -20,6 +20,7 @@ use crate::coordinator::group::Progress;
 use crate::log_dirs::SpaceState;
 use crate::node::Node;
 use crate::quota::Throttled;
+pub use crate::replica::TierFigures;
 use crate::replica::{DamageCounts, HostedPartition, LeaderAndIsrChanges, Traffic};
 use crate::telemetry::Report;
 
@@ -74,6 +75,8 @@ pub struct Survey {
     pub held_back: Option<HeldBack>,
     /// Bytes of the newest batches, which are kept in memory.
     pub tail_bytes: usize,
+    /// `None` if the broker has neither a bucket nor a tiered partition.
+    pub tier: Option<TierFigures>,
     /// What was converted for old producers, and for old consumers.
     pub converted: (Conversion, Conversion),
     /// Requests in versions that Kafka 4.0 refuses.
@@ -471,6 +474,7 @@ impl Node {
             survey.tallied.entry(*id).or_default().out_of_service = *failed;
         }
         survey.tail_bytes = self.replicas.tail_bytes();
+        survey.tier = self.replicas.tier_figures(&self.cx);
         survey.converted = (
             self.old_clients.converted_on_produce,
             self.old_clients.converted_on_fetch,

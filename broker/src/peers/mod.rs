@@ -202,6 +202,7 @@ asked! {
     FetchImage nodes::FetchImageRequest,
     Forward nodes::ForwardRequest,
     JoinQuorum nodes::JoinQuorumRequest,
+    AlterTiers nodes::AlterTiersRequest,
     ListOffsets list_offsets::ListOffsetsRequest,
     InitializeShareGroupState initialize_share_group_state::InitializeShareGroupStateRequest,
     ReadShareGroupState read_share_group_state::ReadShareGroupStateRequest,

@@ -223,6 +223,7 @@ impl Quorum {
             NodeRequest::AllocateProducerIds(request) => {
                 (Undecided::ProducerIds, requests::producer_ids(&request))
             }
+            NodeRequest::AlterTiers(request) => (Undecided::Tiers, requests::tiers(&request)),
             NodeRequest::Forward(_) => unreachable!("the broker's core handles forwarded requests"),
         };
         if !cx.config.cluster.votes || self.member.controller() != Some(cx.broker()) {

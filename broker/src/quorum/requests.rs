@@ -4,7 +4,7 @@
 
 use klamm_consensus::{
     BrokerHeartbeat, BrokerRegistration, ControllerRequest, ControllerResponse, Endpoint, IsrChange,
-    NewMember,
+    NewMember, TierChange, TierStep,
 };
 use klamm_protocol::ErrorCode;
 use klamm_protocol::ids::{BrokerId, TopicId};
@@ -16,7 +16,10 @@ use klamm_protocol::messages::alter_partition::{
 };
 use klamm_protocol::messages::broker_heartbeat::{BrokerHeartbeatRequest, BrokerHeartbeatResponse};
 use klamm_protocol::messages::broker_registration::{BrokerRegistrationRequest, BrokerRegistrationResponse};
-use klamm_protocol::messages::nodes::{JoinQuorumRequest, JoinQuorumResponse};
+use klamm_protocol::messages::nodes::{
+    AlterTiersRequest, AlterTiersResponse, JoinQuorumRequest, JoinQuorumResponse,
+};
+use klamm_storage::LogKey;
 
 use crate::context::Context;
 use crate::metadata::refusal;
@@ -33,6 +36,7 @@ pub(super) enum Undecided {
     AlterPartition,
     ProducerIds,
     Join,
+    Tiers,
 }
 
 pub(super) fn registration(request: BrokerRegistrationRequest) -> ControllerRequest {
@@ -106,6 +110,25 @@ pub(super) fn producer_ids(request: &AllocateProducerIdsRequest) -> ControllerRe
     }
 }
 
+pub(super) fn tiers(request: &AlterTiersRequest) -> ControllerRequest {
+    let changes = request.changes.iter().filter_map(|change| {
+        Some(TierChange {
+            key: LogKey {
+                topic_id: TopicId(change.topic_id),
+                partition: change.partition,
+            },
+            leader_epoch: change.leader_epoch,
+            known: (change.tier_id, change.tier_version),
+            step: TierStep::decode(change.step, &change.pointer)?,
+        })
+    });
+    ControllerRequest::AlterTiers {
+        broker_id: BrokerId(request.broker_id),
+        broker_epoch: request.broker_epoch,
+        changes: changes.collect(),
+    }
+}
+
 /// A controller wants to become a member of the quorum. It gets a vote only if this node's settings name it as a voter;
 /// otherwise an operator has to give it one (`api/add_voter`).
 pub(super) fn join(cx: &Context, request: JoinQuorumRequest) -> Result<ControllerRequest, ErrorCode> {
@@ -152,6 +175,7 @@ impl Undecided {
             }
             .into(),
             ControllerResponse::JoinQuorum => JoinQuorumResponse::default().into(),
+            ControllerResponse::AlterTiers => AlterTiersResponse::default().into(),
             other => self.refused(refusal(Ok(other)).code),
         }
     }
@@ -180,6 +204,7 @@ impl Undecided {
             }
             .into(),
             Undecided::Join => JoinQuorumResponse { error_code }.into(),
+            Undecided::Tiers => AlterTiersResponse { error_code }.into(),
         }
     }
 }

@@ -76,7 +76,7 @@ impl Replicas {
         };
         Ok(Appended {
             placed,
-            log_start_offset: partition.log.log_start_offset(),
+            log_start_offset: partition.start_offset(),
             waits_for: (end > reached && !Bug::EarlyAck.is_on()).then_some(level),
         })
     }
@@ -118,7 +118,7 @@ impl Replicas {
     pub fn start_mirror_at(&mut self, cx: &mut Context, key: LogKey, start: i64) -> Result<(), ErrorCode> {
         let partition = self.leader(&key)?;
         let start = start.min(partition.high_watermark());
-        if start > partition.log.log_start_offset() {
+        if start > partition.deleting_to() {
             self.delete_records(cx, key, start)?;
         }
         Ok(())
@@ -127,6 +127,19 @@ impl Replicas {
     /// Deletes the records before an offset, as far as that is possible. Returns the new log start offset. The followers
     /// learn it with their next fetch.
     pub fn delete_records(&mut self, cx: &mut Context, key: LogKey, offset: i64) -> Result<i64, ErrorCode> {
+        match self.delete_tiered(cx, key, offset) {
+            true => Ok(offset),
+            false => self.delete_local_records(cx, key, offset),
+        }
+    }
+
+    /// The same for the disk alone.
+    pub(super) fn delete_local_records(
+        &mut self,
+        cx: &mut Context,
+        key: LogKey,
+        offset: i64,
+    ) -> Result<i64, ErrorCode> {
         let partitions = self.partitions.len();
         let partition = self.partitions.online_mut(&key).map_err(Absent::code)?;
         let before = partition.log.log_start_offset();

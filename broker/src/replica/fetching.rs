@@ -403,6 +403,12 @@ impl Replicas {
         if partition.leads() || asked.is_none_or(|asked| asked != partition.log.log_end_offset()) {
             return;
         }
+        let (start, end) = (partition.log.log_start_offset(), partition.log.log_end_offset());
+        let is_behind = partition.pointer().is_some_and(|pointer| end < pointer.end);
+        if data.error_code == ErrorCode::OFFSET_MOVED_TO_TIERED_STORAGE || (is_behind && start == end) {
+            // An empty replica copies meanwhile, in case the store is down.
+            self.tiers.join(key, now.elapsed_ms);
+        }
         let lane = partition.lane;
         let has_diverged = data.diverging_epoch.epoch >= 0;
         let followed = match data.error_code {

@@ -95,7 +95,7 @@ impl Replicas {
         }
         let deleted = partition.is_deletion_awaited.then(|| {
             let low_watermark = with_view(cx, |view| partition.low_watermark(view));
-            partition.is_deletion_awaited = low_watermark < partition.log.log_start_offset();
+            partition.is_deletion_awaited = low_watermark < partition.deleting_to();
             low_watermark
         });
         if let Some(advanced) = advanced {

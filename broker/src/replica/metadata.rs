@@ -29,6 +29,7 @@ impl Replicas {
 
     /// Applies a metadata delta. The context already has the image after it.
     pub fn apply_metadata(&mut self, cx: &mut Context, delta: &MetadataDelta) {
+        self.apply_tiers(cx, delta);
         for topic in delta.deleted_topics() {
             self.forget(cx, topic);
         }
@@ -212,6 +213,7 @@ impl Replicas {
         let leads = state.leader == cx.broker();
         self.recent.note(key);
         self.isrs.leads(key, leads && state.replicas.len() > 1);
+        self.review_tier(cx, key);
         if leads {
             self.fetching.stop(key);
             self.review(cx, key);
@@ -220,7 +222,7 @@ impl Replicas {
         }
     }
 
-    fn changed_role(&mut self, cx: &mut Context, key: LogKey, leads: bool) {
+    pub(super) fn changed_role(&mut self, cx: &mut Context, key: LogKey, leads: bool) {
         if leads {
             cx.notify(Notification::Leads(key));
         } else {
@@ -311,6 +313,7 @@ impl Replicas {
                 let (now_ms, lane) = (cx.now.unix_ms, partition.lane);
                 partition.abort_mirrored(now_ms, cx.lane(lane));
             }
+            self.review_tier(cx, key);
         }
     }
 }
@@ -328,7 +331,8 @@ pub(super) fn log_config(broker: &BrokerConfig, topic: &TopicConfig) -> LogConfi
         segment_ms: limit(topic.segment_ms),
         segment_index_bytes: u64::from(topic.segment_index_bytes),
         index_interval_bytes: u64::from(topic.index_interval_bytes),
-        delete: topic.cleanup_delete,
+        // The leader of a tiered partition applies retention to both tiers, and its followers do as it does.
+        delete: topic.cleanup_delete && topic.tier.is_none(),
         compact: topic.cleanup_compact,
         retention_ms: topic.retention_ms.map(limit),
         retention_bytes: topic.retention_bytes,

@@ -32,6 +32,7 @@ mod scrubbing;
 mod sweep;
 mod tally;
 mod throttle;
+mod tier;
 mod upkeep;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -49,6 +50,8 @@ pub(crate) use recent::Recent;
 pub use repair::DamageCounts;
 pub(crate) use repair::REPAIR_EPOCH;
 pub use tally::{LeaderAndIsrChanges, Traffic};
+pub use tier::TierFigures;
+pub(crate) use tier::{READS_AT_ONCE, WRITES_AT_ONCE};
 
 use crate::config::TopicConfig;
 use crate::context::{Context, Notification};
@@ -67,6 +70,7 @@ use repair::Repairs;
 use scrubbing::Scrubber;
 use tally::Tallies;
 use throttle::{Copied, Limit};
+use tier::Tiers;
 use upkeep::{Closing, Upkeep};
 
 /// How long a request waits for a log to be opened.
@@ -111,6 +115,7 @@ pub(crate) struct Replicas {
     scrubber: Scrubber,
     repairs: Repairs,
     upkeep: Upkeep,
+    tiers: Tiers,
     closing: Closing,
     /// Whether the logs on the disks have their partitions. In a cluster, that waits for the broker's registration.
     has_begun: bool,
@@ -143,6 +148,7 @@ impl Replicas {
             scrubber: Scrubber::default(),
             repairs: Repairs::default(),
             upkeep: Upkeep::new(),
+            tiers: Tiers::default(),
             closing: Closing::No,
             has_begun: false,
             tail: Tail::new(TAIL_BYTES),
@@ -305,6 +311,7 @@ impl Replicas {
             self.fetches.next_deadline_ms(),
             self.fetching.next_deadline_ms(),
             self.isrs.next_deadline_ms(),
+            self.tiers.next_deadline_ms(),
             self.moves.next_deadline_ms(),
             self.scrubber.next_deadline_ms(),
             self.repairs.next_deadline_ms(),

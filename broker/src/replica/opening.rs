@@ -220,6 +220,7 @@ impl Replicas {
                     partition.log.refused(&refused);
                 }
                 self.end_repair(cx, key, &mut partition);
+                Replicas::attach_tier(cx, key, &mut partition);
                 let leads = partition.leads();
                 self.partitions
                     .insert(key, HostedPartition::Online(Box::new(partition)));

@@ -25,6 +25,7 @@ use crate::config::{TimestampType, TopicConfig};
 use crate::job::{CheckpointEntry, LogName};
 use crate::replica::followers::{ClusterView, Followers};
 use crate::replica::tally::{PartitionGauges, Tallied};
+use crate::replica::tier::Tiered;
 use crate::router::produced::Rejected;
 
 /// The role of this broker for a partition.
@@ -57,6 +58,8 @@ pub(crate) struct Partition {
     epoch_start: i64,
     pub config: Arc<TopicConfig>,
     pub log: Log,
+    /// What it has in the bucket, before or beside that log.
+    pub(super) tier: Option<Box<Tiered>>,
     /// Its part in the metrics of its topic.
     pub tallied: Tallied,
     /// Whether a request waits until all replicas have deleted records.
@@ -204,6 +207,7 @@ impl Partition {
             written_seen: end,
             log,
             tallied,
+            tier: None,
             is_deletion_awaited: false,
             flush_ms: None,
             left_open,
@@ -245,7 +249,7 @@ impl Partition {
         self.adding = state.adding().len();
         self.in_sync_replicas = state.isr.len();
         self.log.set_replicated(is_replicated(state));
-        let role = if state.leader == broker {
+        let role = if state.leader == broker && !self.lacks_tier(state) {
             Role::Leader
         } else {
             Role::Follower
@@ -599,6 +603,12 @@ impl Partition {
             }
             Role::Leader => self.followers.least_end(written, view),
         };
+        // What the tier has was committed, though a new leader may not have heard of it.
+        let tiered = self
+            .pointer()
+            .filter(|_| self.leads())
+            .map_or(0, |pointer| pointer.end);
+        let committed = committed.max(tiered.min(written));
         if committed <= self.high_watermark {
             return is_written.then_some(Advanced {
                 written,
@@ -641,7 +651,7 @@ impl Partition {
 
     /// The offset before which no replica that is alive has records (Kafka: `Partition.lowWatermarkIfLeader`).
     pub fn low_watermark(&self, view: ClusterView<'_>) -> i64 {
-        self.followers.least_start(self.log.log_start_offset(), view)
+        self.followers.least_start(self.start_offset(), view)
     }
 
     /// The ISR as it should be, with broker epochs; `None` if it is right. `own` is this broker and its epoch.

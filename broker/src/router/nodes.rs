@@ -59,6 +59,7 @@ between_nodes! {
     20002 FetchImage 0..=0 nodes::FetchImageRequest => nodes::FetchImageResponse,
     20003 Forward 0..=0 nodes::ForwardRequest => nodes::ForwardResponse,
     20004 JoinQuorum 0..=0 nodes::JoinQuorumRequest => nodes::JoinQuorumResponse,
+    20006 AlterTiers 0..=0 nodes::AlterTiersRequest => nodes::AlterTiersResponse,
 }
 
 /// The APIs of clients that a controller's listener serves too. None of them needs a partition or a coordinator.

@@ -30,6 +30,7 @@ use crate::config::{BrokerConfig, NetworkConfig};
 use crate::job::JobKind;
 use crate::loggers::Loggers;
 use crate::peers::{Channel, PeerReply};
+use crate::replica::{READS_AT_ONCE, WRITES_AT_ONCE};
 use crate::router::{Outbound, served};
 use crate::{
     ConnectionId, ConnectionInfo, Cores, Effect, Event, Job, LaneId, Node, Now, ProduceStage, Quorum,
@@ -48,6 +49,12 @@ const CONVERSIONS_PER_LANE: usize = 1;
 
 /// The maximum number of concurrent timestamp look-ups in one log directory.
 const LOOKUPS_PER_LANE: usize = 2;
+
+/// The same in the bucket.
+const TIER_LOOKUP_JOBS: usize = 4;
+
+/// The jobs of partitions, and one that deletes the objects of a dropped tier.
+const TIER_WRITE_JOBS: usize = WRITES_AT_ONCE + 1;
 
 /// The maximum number of concurrent jobs that match regular expressions against all topic names.
 const MATCH_JOBS: usize = 1;
@@ -93,6 +100,9 @@ pub(super) fn job_threads(log_dirs: usize) -> usize {
         + BULKY_JOBS
         + MATCH_JOBS
         + SHARE_JOBS
+        + TIER_WRITE_JOBS
+        + READS_AT_ONCE
+        + TIER_LOOKUP_JOBS
 }
 
 /// Makes the process log at other levels.
@@ -706,6 +716,9 @@ impl Driver {
             JobKind::Bulky => BULKY_JOBS,
             JobKind::Match => MATCH_JOBS,
             JobKind::Share => SHARE_JOBS,
+            JobKind::TierWrite => TIER_WRITE_JOBS,
+            JobKind::TierRead => READS_AT_ONCE,
+            JobKind::TierLookUp => TIER_LOOKUP_JOBS,
         };
         let mut jobs = lock(&self.jobs);
         let queue = jobs.entry(kind).or_default();

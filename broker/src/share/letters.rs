@@ -15,7 +15,7 @@ use klamm_consensus::{ConfigResource, NewTopic};
 use klamm_protocol::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 use klamm_protocol::record::Inspected;
 use klamm_protocol::{ErrorCode, Records, Str};
-use klamm_storage::LogKey;
+use klamm_storage::{LogKey, Read};
 
 use super::{ShareKey, Shares, Window, WindowState};
 use crate::config::{DeadLetterRules, TopicConfig};
@@ -171,7 +171,7 @@ impl Shares {
         let records = match destination.copies {
             false => None,
             true => {
-                let (begin, end) = (partition.log.log_start_offset(), partition.high_watermark());
+                let (begin, end) = (partition.start_offset(), partition.high_watermark());
                 let first = letters[0].first;
                 if first < begin {
                     // These records are deleted. The others get their turn.
@@ -179,9 +179,11 @@ impl Shares {
                     letters[0].last = letters[0].last.min(begin - 1);
                     None
                 } else {
-                    match partition.read(first, end, READ_BYTES, true) {
-                        Ok(read) if first < end => Some(read),
-                        // A new leader does not know yet how far its log is committed.
+                    let is_missing =
+                        |read: &Read| matches!(read, Read::Ready(found) if found.records.is_empty());
+                    match replicas.read(cx, (key.0, partition), first..end, (READ_BYTES, true), false) {
+                        Ok((read, _)) if first < end && !is_missing(&read) => Some(read),
+                        // A new leader does not know yet how far its log is committed, or the records are being downloaded.
                         _ => return self.retry_letters(cx, key),
                     }
                 }

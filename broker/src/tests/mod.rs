@@ -25,6 +25,7 @@ mod settings;
 mod shares;
 mod survey;
 mod telemetry;
+mod tier;
 mod transactions;
 mod versions;
 
@@ -85,6 +86,8 @@ pub(crate) struct Harness {
     compacted: Vec<klamm_storage::LogKey>,
     /// Jobs that open logs, if they are not run at once.
     unopened: Option<Vec<Job>>,
+    /// Calls to the bucket, while they hang.
+    hanging: Option<Vec<Job>>,
     /// Jobs of moves between log directories, if they are not run at once.
     moving: Option<Vec<Job>>,
 }
@@ -133,7 +136,10 @@ impl Harness {
             elapsed_ms: 1,
             unix_ms: 1_700_000_000_000,
         };
-        let cores = Node::open(&fs, config, 7 + disk.calls(), now.unix_ms)?;
+        let mut cores = Node::open(&fs, config, 7 + disk.calls(), now.unix_ms)?;
+        if settings.iter().any(|(name, _)| name == "klamm.storage.url") {
+            cores.node.set_bucket(tier::bucket());
+        }
         let mut harness = Harness {
             disk,
             fs,
@@ -153,6 +159,7 @@ impl Harness {
             job_kinds: BTreeSet::new(),
             read_bytes: Vec::new(),
             compacted: Vec::new(),
+            hanging: None,
             unopened,
             moving: None,
         };
@@ -254,6 +261,10 @@ impl Harness {
                     }
                     None => Event::Lane(lane, lane::run(&self.fs, jobs)),
                 },
+                Effect::Job(job @ Job::Tier(_)) if self.hanging.is_some() => {
+                    self.hanging.as_mut().expect("it is some").push(job);
+                    continue;
+                }
                 Effect::Job(job @ Job::OpenLog(_)) if self.unopened.is_some() => {
                     self.unopened.as_mut().expect("it is some").push(job);
                     continue;

@@ -306,6 +306,11 @@ fn every_valid_broker_value_is_valid_for_topics_that_inherit_it() {
 
 /// Served settings that [`BrokerConfig`] does not read.
 const NOT_IN_BROKER_CONFIG: &[&str] = &[
+    // Topics read these only if they are tiered.
+    "log.local.retention.bytes",
+    "log.local.retention.ms",
+    "log.remote.copy.lag.bytes",
+    "log.remote.copy.lag.ms",
     // The sweep of idle producers reads this when it begins.
     "producer.id.expiration.check.interval.ms",
     // The controller reads these from the metadata.
@@ -327,6 +332,12 @@ const NOT_IN_BROKER_CONFIG: &[&str] = &[
     "klamm.http.users",
     "klamm.registry.listeners",
     "klamm.sql.listeners",
+    "klamm.storage.access.key.id",
+    "klamm.storage.endpoint",
+    "klamm.storage.instance.credentials",
+    "klamm.storage.region",
+    "klamm.storage.secret.access.key",
+    "klamm.storage.url",
     "klamm.traces.headers",
     // Their rows allow only what the broker does anyway.
     "group.share.assignors",
@@ -423,9 +434,14 @@ fn a_served_setting_of_a_topic_a_group_or_client_metrics_has_an_effect() {
         ("confluent.key.schema.validation", "true"),
         ("confluent.value.schema.validation", "true"),
     ];
-    let of_topic = without_effect(table::TOPIC, &schemas, |own| TopicConfig::resolve(&values, own));
-    // The controller reads that one from the metadata.
-    assert_eq!(of_topic, ["unclean.leader.election.enable"]);
+    let of_topic = |others| without_effect(table::TOPIC, others, |own| TopicConfig::resolve(&values, own));
+    let (mut of_topic, of_tiered) = (of_topic(&schemas), of_topic(&[("remote.storage.enable", "true")]));
+    of_topic.retain(|name| of_tiered.contains(name));
+    // The controller reads these from the metadata.
+    assert_eq!(
+        of_topic,
+        ["remote.log.delete.on.disable", "unclean.leader.election.enable"]
+    );
 
     let dead_letters = [("errors.deadletterqueue.topic.name", "dlq.orders")];
     let of_group = without_effect(table::GROUP, &dead_letters, |own| {

@@ -281,6 +281,7 @@ impl Draft<'_> {
             );
             return Err(Refusal::new(ErrorCode::INVALID_CONFIG, message));
         }
-        self.rules.check(resource, configs, changed)
+        self.rules.check(resource, configs, changed)?;
+        self.check_tiering(resource, configs)
     }
 }

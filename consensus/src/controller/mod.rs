@@ -16,6 +16,7 @@ mod security;
 mod sessions;
 #[cfg(test)]
 mod tests;
+mod tiers;
 mod topics;
 
 use std::collections::BTreeMap;
@@ -168,6 +169,11 @@ impl Controller {
                 broker_epoch,
                 replicas,
             } => (draft.assign_directories(broker_id, broker_epoch, replicas), false),
+            ControllerRequest::AlterTiers {
+                broker_id,
+                broker_epoch,
+                changes,
+            } => (draft.alter_tiers(broker_id, broker_epoch, &changes), false),
             ControllerRequest::ElectLeaders { election, partitions } => {
                 (draft.elect_leaders(election, partitions), false)
             }

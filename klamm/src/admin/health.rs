@@ -37,6 +37,9 @@ const TRANSACTION_GRACE_MS: i64 = 60_000;
 /// How long before its expiry a certificate should be renewed.
 const CERTIFICATE_MS: i64 = 14 * 24 * 3_600_000;
 
+/// How long a segment may wait for its upload.
+const UPLOAD_MS_MAX: u64 = 15 * 60_000;
+
 /// How many failed connectors and queries are named.
 const FAILED_MAX: usize = 20;
 
@@ -72,6 +75,7 @@ pub fn problems(figures: &Figures, work: &[Work]) -> Vec<Problem> {
         tell("KlammNotRegistered", what.to_owned(), advice);
     }
     of_disks(survey, &mut tell);
+    of_tier(survey, &mut tell);
     of_cluster(survey, &mut tell);
     of_connections(figures, &mut tell);
     of_clients(figures, &mut tell);
@@ -135,6 +139,33 @@ fn of_disks(survey: &Survey, tell: Tell<'_>) {
             "KlammLogDamaged",
             format!("{} logs are damaged.", survey.damage.damaged),
             "They are repaired from other replicas, if those run. The log names each, and says if it needs a person.",
+        );
+    }
+}
+
+fn of_tier(survey: &Survey, tell: Tell<'_>) {
+    let Some(tier) = &survey.tier else { return };
+    if let Some(failure) = &tier.failure {
+        let reason = if survey.lacks_names {
+            "the log says why"
+        } else {
+            failure
+        };
+        tell(
+            "KlammTierFailing",
+            format!("The latest call to the bucket has failed: {reason}."),
+            "Segments stay on the disk meanwhile, and records that are only in the bucket cannot be read. `klamm doctor` tries it.",
+        );
+    }
+    if tier.lag_ms > UPLOAD_MS_MAX {
+        tell(
+            "KlammTierBehind",
+            format!(
+                "A segment has waited {} minutes for its upload, and {} MiB wait in all: the disks fill up.",
+                tier.lag_ms / 60_000,
+                tier.lag_bytes >> 20
+            ),
+            "Look at the store, at remote.log.manager.copy.max.bytes.per.second, and for a transaction that stays open.",
         );
     }
 }

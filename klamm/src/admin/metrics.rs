@@ -65,6 +65,7 @@ impl Collector for Exposed {
             out.broker(figures)?;
             out.topics(figures)?;
             out.disks(figures)?;
+            out.tier(figures)?;
             out.requests(figures)?;
             out.conversions(figures)?;
             out.memory(figures)?;
@@ -391,6 +392,32 @@ impl Out<'_> {
         self.counter("klamm_traced_requests", "Requests that were traced.", traced)?;
         let help = "Traced requests whose spans were lost: the collector failed, or they came too fast.";
         self.counter("klamm_traced_requests_lost", help, lost)
+    }
+
+    fn tier(&mut self, figures: &Figures) -> fmt::Result {
+        let tier = figures.survey.tier.clone().unwrap_or_default();
+        let help = "Bytes in the bucket, of the partitions that this broker leads.";
+        self.gauge("klamm_tier_bytes", help, tier.bytes)?;
+        let help = "Bytes of closed segments that wait for an upload.";
+        self.gauge("klamm_tier_lag_bytes", help, tier.lag_bytes)?;
+        let help = "The longest time for which a partition has waited for the upload of its next segment.";
+        self.gauge("klamm_tier_lag_seconds", help, tier.lag_ms as f64 / 1000.0)?;
+        let help = "Bytes of memory for records from the bucket.";
+        self.gauge("klamm_tier_cache_bytes", help, tier.cache_bytes)?;
+        self.counter(
+            "klamm_tier_uploaded_bytes",
+            "Bytes of batches written to the bucket.",
+            tier.uploaded_bytes,
+        )?;
+        self.counter(
+            "klamm_tier_downloaded_bytes",
+            "Bytes read from the bucket for consumers.",
+            tier.downloaded_bytes,
+        )?;
+        let help = "Uploads, downloads and deletions that have failed.";
+        self.counter("klamm_tier_failures", help, tier.failures)?;
+        let help = "1 if the latest call to the bucket has failed.";
+        self.gauge("klamm_tier_failing", help, i64::from(tier.failure.is_some()))
     }
 
     fn conversions(&mut self, figures: &Figures) -> fmt::Result {

@@ -26,7 +26,7 @@ mod program;
 mod rest;
 pub mod settings;
 mod sinks;
-mod store;
+pub mod store;
 mod tls;
 mod transform;
 pub mod worker;

@@ -463,7 +463,10 @@ impl Host {
             .and_then(|()| Node::open(&fs, self.config.clone(), seed, unix_ms));
         let started_us = self.shared.borrow().now_us;
         match opened {
-            Ok(Cores { node, quorum }) => {
+            Ok(Cores { mut node, quorum }) => {
+                if let Some(store) = &self.shared.borrow().store {
+                    node.set_bucket(store.bucket.clone());
+                }
                 self.note(format_args!("starts, {} disk calls so far", self.fs.calls()));
                 self.running = Some(Running {
                     node,
@@ -720,7 +723,10 @@ impl Host {
                 }
             }
             Effect::Job(job) => {
-                let after_us = self.disk_us(1);
+                let after_us = match job {
+                    klamm_broker::Job::Tier(_) => crate::tier::call_us(&mut self.shared.borrow()),
+                    _ => self.disk_us(1),
+                };
                 self.schedule(after_us, HostEvent::Job(Box::new(job)));
             }
             Effect::Pass(event) => {

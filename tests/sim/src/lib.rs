@@ -32,6 +32,7 @@ pub mod run;
 #[cfg(test)]
 mod scenarios;
 mod settings;
+pub mod tier;
 pub mod trace;
 pub mod world;
 
@@ -60,6 +61,25 @@ mod tests {
         }
         // With a single seed, the broker may be killed too often for a group to commit.
         assert!(commits > 100, "{commits} commits beside {acked} records");
+    }
+
+    #[test]
+    fn a_tier_keeps_what_was_acknowledged_while_its_store_fails() {
+        for seed in 0..8 {
+            let options = Options {
+                seed,
+                steps: 20_000,
+                print: false,
+                bug: None,
+            };
+            let outcome = super::tier::run(&options);
+            let again = format!("cargo run --release -p klamm-sim -- --tier --seed {seed}");
+            assert_eq!(outcome.failure, None, "{again}");
+            assert!(
+                outcome.counts.acked + outcome.counts.accepted > 0,
+                "{again}: {outcome:?}"
+            );
+        }
     }
 
     #[test]

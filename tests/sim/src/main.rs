@@ -42,6 +42,9 @@ struct Arguments {
     /// Run three brokers with classic, consumer and streams groups.
     #[arg(long, conflicts_with_all = ["cluster", "queue"])]
     groups: bool,
+    /// Run three to five nodes with tiered topics, and a store that fails.
+    #[arg(long, conflicts_with_all = ["cluster", "queue", "groups"])]
+    tier: bool,
     /// Give the broker a deliberate bug, and search for the first seed that finds it.
     #[arg(long, value_parser = bug)]
     bug: Option<Bug>,
@@ -53,6 +56,7 @@ impl Arguments {
             (true, _) => klamm_sim::cluster::run(options),
             (_, true) => klamm_sim::queue::run(options),
             _ if self.groups => klamm_sim::groups::run(options),
+            _ if self.tier => klamm_sim::tier::run(options),
             _ => run(options),
         }
     }
@@ -63,6 +67,7 @@ impl Arguments {
             (true, _) => " --cluster",
             (_, true) => " --queue",
             _ if self.groups => " --groups",
+            _ if self.tier => " --tier",
             _ => "",
         }
     }

@@ -17,7 +17,7 @@ pub fn run(options: &Options) -> Outcome {
     })
 }
 
-fn all(run: &mut Run, steps: u64, holds: bool) {
+pub(crate) fn all(run: &mut Run, steps: u64, holds: bool) {
     // A delay ends by the leader's clock, and is checked by the member's.
     run.keeps_time = holds;
     if !prepare(run, |client| Box::pin(queue::create(client, holds))) {

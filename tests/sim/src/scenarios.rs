@@ -7,6 +7,7 @@ mod compaction;
 mod damage;
 mod isolation;
 mod rescue;
+mod tier;
 
 use std::cell::Cell;
 use std::rc::Rc;

@@ -114,6 +114,7 @@ pub fn member(host: HostId, layout: &Layout, syncs: bool) -> BrokerConfig {
         ("listeners", listeners.join(",")),
         ("klamm.cluster.grow", "true".to_owned()),
         ("klamm.move.rate", "20000".to_owned()),
+        ("remote.log.manager.task.interval.ms", "500".to_owned()),
         ("klamm.cluster.safe.defaults", "true".to_owned()),
         ("transaction.state.log.replication.factor", "3".to_owned()),
         ("transaction.state.log.min.isr", "2".to_owned()),

@@ -35,6 +35,8 @@ pub struct World {
     pub calm: bool,
     /// The number of brokers.
     pub brokers: usize,
+    /// The store for tiered topics, if the brokers have one.
+    pub store: Option<crate::tier::Store>,
     /// Host names at which a controller no longer answers.
     pub(crate) former_names: Vec<(HostId, &'static str)>,
 }
@@ -60,6 +62,7 @@ impl Shared {
             network: Network::default(),
             calm: false,
             brokers: 1,
+            store: None,
             former_names: Vec::new(),
         })))
     }

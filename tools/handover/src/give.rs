@@ -51,6 +51,11 @@ pub enum GiveError {
         /// The partition.
         partition: i32,
     },
+    /// Kafka cannot read Klamm's bucket.
+    #[error(
+        "topic {0} is tiered, and Kafka cannot read its records in the bucket: copy it to another topic with a client, and delete it"
+    )]
+    Tiered(Str),
     /// Kafka's earlier metadata cannot be read.
     #[error("what Kafka knew before cannot be read: {0}")]
     Read(#[from] ReadError),
@@ -120,6 +125,9 @@ impl GiveBack {
             return Err(GiveError::SeveralNodes(path.to_owned()));
         }
         let logs = Logs::find(&**fs, &directories).map_err(io)?;
+        if let Some(topic) = image.tiers.iter().find_map(|(key, _)| image.topic(key.topic_id)) {
+            return Err(GiveError::Tiered(topic.name.clone()));
+        }
         if let Some((topic, partition)) = missing(image, &logs) {
             return Err(GiveError::Missing { topic, partition });
         }

@@ -383,7 +383,11 @@ impl Handler<'_> {
             error: ErrorCode::NONE,
             high_watermark: partition.high_watermark(),
             last_stable_offset: partition.last_stable_offset(),
-            log_start_offset: partition.log.log_start_offset(),
+            // A follower keeps on its disk what its leader does.
+            log_start_offset: match call.follower {
+                Some(_) => partition.log.log_start_offset(),
+                None => partition.start_offset(),
+            },
             aborted_job: None,
             ..Outcome::failed(None, ErrorCode::NONE)
         };
@@ -391,7 +395,12 @@ impl Handler<'_> {
             outcome.replicated_end = partition.replicated_end();
             outcome.lacks_expirable = wanted.offset < partition.expirable_end;
         }
-        outcome.diverging = partition.diverges(wanted.offset, wanted.last_fetched_epoch)?;
+        // The tier is never truncated, so no reader in it has diverged.
+        match partition.is_tiered_away(wanted.offset) {
+            true if call.follower.is_some() => return Err(ErrorCode::OFFSET_MOVED_TO_TIERED_STORAGE),
+            true => {}
+            false => outcome.diverging = partition.diverges(wanted.offset, wanted.last_fetched_epoch)?,
+        }
         outcome.nearer = self.nearer(partition, wanted.offset, &call.near);
         if outcome.diverging.is_some() || outcome.nearer.is_some() {
             return Ok((outcome, None));
@@ -402,13 +411,14 @@ impl Handler<'_> {
         if call.held_ms > 0 {
             return Ok((outcome, None));
         }
-        let read = partition.read(wanted.offset, bound, limit, at_least_one)?;
-        if call.read_committed {
-            let job = partition.log.aborted_transactions(wanted.offset, bound);
-            // Created at the same time as the read. If the log is truncated before the job runs, the job fails instead
-            // of missing transactions.
-            outcome.aborted_job = job.ok().filter(|job| !job.is_empty());
-        }
+        let (offsets, limits) = (wanted.offset..bound, (limit, at_least_one));
+        let (read, aborted_job) = match call.follower {
+            Some(_) => (partition.read(wanted.offset, bound, limit, at_least_one)?, None),
+            None => self
+                .replicas
+                .read(self.cx, (key, partition), offsets, limits, call.read_committed)?,
+        };
+        outcome.aborted_job = aborted_job;
         Ok((outcome, Some(read)))
     }
 

@@ -56,7 +56,9 @@ impl Handler<'_> {
             return Ok(partition);
         }
         let state = self.cx.partition_state(key.topic_id, key.partition);
-        let is_in_sync = state.is_some_and(|state| state.isr.contains(&self.cx.broker()));
+        // A replica that is elected and does not lead yet lacks records of the tier.
+        let own = self.cx.broker();
+        let is_in_sync = state.is_some_and(|state| state.isr.contains(&own) && state.leader != own);
         // Without an epoch, the consumer may not know yet that this broker no longer leads. On a stale
         // replica it would not notice newer records.
         let is_meant = known_epoch >= 0 || self.cx.config.cluster.reads_near;

@@ -318,7 +318,7 @@ impl Handler<'_> {
         let share = (key, group.clone());
         let rules = self.shares.rules(self.cx, group);
         let partition = self.replicas.leader(&key)?;
-        let log_start = partition.log.log_start_offset();
+        let log_start = partition.start_offset();
         let next = self
             .shares
             .next_offset(self.cx, &share, partition.leader_epoch, log_start);
@@ -336,12 +336,9 @@ impl Handler<'_> {
                     ShareReset::Earliest => log_start,
                     ShareReset::Since(age_ms) => {
                         let since_ms = self.cx.now.unix_ms.saturating_sub(age_ms);
-                        let job = partition
-                            .log
-                            .find(Lookup::AtOrAfter(since_ms), partition.high_watermark());
-                        return job
-                            .map(ReadStart::LookUp)
-                            .map_err(|_| ErrorCode::KAFKA_STORAGE_ERROR);
+                        let (what, bound) = (Lookup::AtOrAfter(since_ms), partition.high_watermark());
+                        let job = self.replicas.find(self.cx, (key, partition), what, bound);
+                        return job.map(ReadStart::LookUp);
                     }
                 };
                 self.shares.begin(self.cx, &share, offset);
@@ -355,16 +352,11 @@ impl Handler<'_> {
         if offset >= bound {
             return Ok(ReadStart::Nothing);
         }
-        let read = partition.read(offset, bound, limit, at_least_one)?;
-        let aborted = match rules.reads_committed {
-            true => partition.log.aborted_transactions(offset, bound).ok(),
-            false => None,
-        };
-        Ok(ReadStart::Read(
-            offset,
-            read,
-            aborted.filter(|job| !job.is_empty()),
-        ))
+        let (limits, committed) = ((limit, at_least_one), rules.reads_committed);
+        let (read, aborted) =
+            self.replicas
+                .read(self.cx, (key, partition), offset..bound, limits, committed)?;
+        Ok(ReadStart::Read(offset, read, aborted))
     }
 
     /// A job has looked up where groups start.

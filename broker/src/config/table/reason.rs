@@ -26,7 +26,11 @@ pub(super) const NOT_YET: &str = "it is not served yet";
 pub(super) const NO_WARMUPS: &str = "no assignor uses warm-up tasks, which is so in Kafka 4.4 as well";
 pub(super) const NO_TAGS: &str = "standby tasks are spread over processes, whatever their tags";
 pub(super) const ONE_INTERVAL: &str = "the interval is the same for all groups";
-pub(super) const NO_TIERED: &str = "tiered storage is not served yet";
+pub(super) const OWN_TIER: &str =
+    "the tier has no plugins and no topic of metadata, and its threads and time limits are fixed";
+pub(super) const TIER_BY_URL: &str = "klamm.storage.url switches the tier on, without a plugin";
+pub(super) const STARTS_AT_TIER: &str = "an empty replica always does";
+pub(super) const NO_TIER_WAIT: &str = "a fetch waits for the tier as it does for new records";
 
 pub(super) const NO_SWEEP: &str = "tokens that have ended are forgotten when the next one is made";
 pub(super) const OWN_TLS: &str = "TLS is built in, without Java";

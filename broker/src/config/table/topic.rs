@@ -97,12 +97,10 @@ pub(super) const SETTINGS: &[Setting] = &[
         .doc("Leaders that slow down the copying of their partitions, as partition:broker; * for all."),
     long("local.retention.bytes", "-2")
         .at_least(-2)
-        .inert(reason::NO_TIERED)
         .broker_names(&["log.local.retention.bytes"])
         .doc("Bytes of a tiered topic that stay on this broker."),
     long("local.retention.ms", "-2")
         .at_least(-2)
-        .inert(reason::NO_TIERED)
         .broker_names(&["log.local.retention.ms"])
         .doc("How long records of a tiered topic stay on this broker, in milliseconds."),
     long("max.compaction.lag.ms", "9223372036854775807")
@@ -159,22 +157,17 @@ pub(super) const SETTINGS: &[Setting] = &[
         .doc("Whether the space of a segment is reserved when it is created."),
     long("remote.copy.lag.bytes", "-1")
         .at_least(-1)
-        .inert(reason::NO_TIERED)
         .broker_names(&["log.remote.copy.lag.bytes"])
         .doc("Bytes that have to follow a segment before it is copied to the remote tier."),
     long("remote.copy.lag.ms", "0")
         .at_least(-1)
-        .inert(reason::NO_TIERED)
         .broker_names(&["log.remote.copy.lag.ms"])
         .doc("Age of a segment before it is copied to the remote tier, in milliseconds."),
     boolean("remote.log.copy.disable", "false")
-        .inert(reason::NO_TIERED)
         .doc("Whether a tiered topic is read-only in the remote tier."),
     boolean("remote.log.delete.on.disable", "false")
-        .inert(reason::NO_TIERED)
         .doc("Whether the remote segments go when tiering is switched off."),
     boolean("remote.storage.enable", "false")
-        .refused(reason::NO_TIERED)
         .doc("Whether segments of this topic are also kept in a remote tier."),
     long("retention.bytes", "-1")
         .broker_names(&["log.retention.bytes"])

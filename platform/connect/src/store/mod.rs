@@ -3,10 +3,11 @@
 //! That crate signs requests and renews the credentials of roles. `credentials` decides whose credentials it gets, so
 //! that it never looks for any by itself. `transport` sends its requests with the platform's HTTP client, and so through
 //! the proxy. Nothing here knows connectors, and nothing is retried: [`Failure::passes`] tells the caller when to.
-//! `metadata` keeps requests for a store away from a cloud's metadata service.
+//! `metadata` keeps requests for a store away from a cloud's metadata service. `objects` is the bucket of the broker's tier.
 
 mod credentials;
 mod metadata;
+mod objects;
 mod transport;
 
 use std::sync::Arc;
@@ -18,6 +19,7 @@ use url::Url;
 
 pub use self::credentials::{Role, Source, assumed, keys};
 pub use self::metadata::Guarded;
+pub use self::objects::{Access, Objects};
 pub use self::transport::Failure;
 use self::transport::Transport;
 

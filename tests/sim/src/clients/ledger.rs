@@ -35,7 +35,7 @@ use crate::checker::{Entry, Fate};
 
 /// The topic for transactions, which the other clients do not use.
 pub const LEDGER: &str = "ledger";
-const PARTITIONS: i32 = 3;
+pub(crate) const PARTITIONS: i32 = 3;
 
 /// The producer must start again after an error.
 struct Anew {

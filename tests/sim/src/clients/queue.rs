@@ -26,7 +26,7 @@ use super::{Client, Lost};
 use crate::checker::Place;
 use crate::ids::HostId;
 
-const TOPIC: &str = "queue";
+pub(crate) const TOPIC: &str = "queue";
 const LETTERS: &str = "dlq.queue";
 const GROUP: &str = "workers";
 /// The partitions of the topic. The dead letters of all are in one.

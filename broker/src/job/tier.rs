@@ -1,0 +1,102 @@
+//! Jobs that call the bucket. They have threads of their own, and only a look-up by time has a request that waits.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use klamm_storage::tier::{
+    self, Block, Bucket, Place, Retention, Tier, TierError, Trimmed, UploadError, UploadJob, Uploaded,
+};
+use klamm_storage::{LogKey, ReadError};
+
+use super::{JobKind, ReadFailure, ReadFault};
+
+/// See [`Job::Tier`](super::Job::Tier).
+pub struct TierJob {
+    pub(crate) key: LogKey,
+    /// Tells the job from others of the partition, also from those of an earlier leadership.
+    pub(crate) number: u64,
+    pub(crate) task: Task,
+}
+
+pub(crate) enum Task {
+    Upload(UploadJob),
+    Trim(Tier, Retention),
+    /// The arguments of [`Tier::sweep`].
+    Sweep(Tier, String, i64),
+    /// Deletes objects in the folder of the dropped tier with this id.
+    Remove(Arc<dyn Bucket>, String, i64),
+    /// Gets what a replica needs to start at the tier's end.
+    Join(Tier),
+    /// Downloads the block with an offset, whose place may be known.
+    Load(Tier, i64, Option<Place>),
+}
+
+/// See [`JobDone::Tier`](super::JobDone::Tier).
+pub struct TierDone {
+    pub(crate) key: LogKey,
+    pub(crate) number: u64,
+    pub(crate) outcome: Outcome,
+    pub(crate) faults: Vec<(LogKey, ReadFault)>,
+}
+
+pub(crate) enum Outcome {
+    /// The result of an upload, a trim or a sweep.
+    Upkeep(Result<Upkept, TierError>),
+    /// Whether the dropped tier with this id has no objects left.
+    Removed(i64, Result<bool, TierError>),
+    /// The tier's end, and the producers there.
+    Joined(Result<(i64, Option<Bytes>), TierError>),
+    Loaded(Result<Block, TierError>),
+}
+
+pub(crate) enum Upkept {
+    /// There was nothing to upload, or the log has changed in between.
+    Nothing,
+    Uploaded(Box<Uploaded>),
+    Trimmed(Box<Trimmed>),
+    Swept(Option<String>),
+}
+
+impl TierJob {
+    pub(super) fn kind(&self) -> JobKind {
+        match self.task {
+            Task::Join(_) | Task::Load(..) => JobKind::TierRead,
+            _ => JobKind::TierWrite,
+        }
+    }
+
+    pub(super) fn run(self) -> TierDone {
+        let TierJob { key, number, task } = self;
+        let mut faults = Vec::new();
+        let outcome = match task {
+            Task::Upload(job) => Outcome::Upkeep(match job.run() {
+                Ok(Some(uploaded)) => Ok(Upkept::Uploaded(Box::new(uploaded))),
+                Ok(None) | Err(UploadError::Log(ReadError::Gone)) => Ok(Upkept::Nothing),
+                Err(UploadError::Tier(error)) => Err(error),
+                Err(UploadError::Log(error)) => {
+                    ReadFailure::of(&error, key, &mut faults);
+                    Err(TierError(error.to_string()))
+                }
+            }),
+            Task::Trim(tier, retention) => Outcome::Upkeep(
+                tier.trim(retention)
+                    .map(|trimmed| Upkept::Trimmed(Box::new(trimmed))),
+            ),
+            Task::Sweep(tier, after, below) => Outcome::Upkeep(tier.sweep(&after, below).map(Upkept::Swept)),
+            Task::Remove(bucket, folder, id) => Outcome::Removed(id, tier::remove_some(&*bucket, &folder)),
+            Task::Join(tier) => {
+                Outcome::Joined(tier.producers().map(|producers| (tier.pointer.end, producers)))
+            }
+            Task::Load(tier, offset, place) => {
+                let place = place.map_or_else(|| tier.locate(offset), Ok);
+                Outcome::Loaded(place.and_then(|place| tier.block(place)))
+            }
+        };
+        TierDone {
+            key,
+            number,
+            outcome,
+            faults,
+        }
+    }
+}

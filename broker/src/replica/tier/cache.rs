@@ -1,0 +1,238 @@
+//! The blocks that were downloaded lately, and those that readers wait for.
+//!
+//! No request waits for a download: a read that finds no block returns no records, and asks for the block. So a slow
+//! store delays no other partition of a Fetch, and a download that outlasts its request serves the next one.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
+
+use klamm_storage::tier::{Block, Place};
+use klamm_storage::{AbortedTransaction, Extents, LogKey};
+
+/// How many blocks are downloaded ahead of a reader.
+const AHEAD: usize = 8;
+
+/// What a download is counted as, before its size is known.
+const EXPECTED_BYTES: usize = 1 << 20;
+
+/// A block counts as at least so large, which bounds the number of blocks.
+const BLOCK_BYTES_MIN: usize = 32 << 10;
+
+/// A block leaves after this long without a reader.
+const UNUSED_MS: u64 = 30_000;
+
+/// How long readers get an error after a download has failed, before it is tried again.
+const FAILED_MS: u64 = 500;
+
+/// A partition, and the id of its tier.
+pub(super) type Source = (LogKey, i64);
+
+/// A download.
+pub(super) struct Load {
+    pub source: Source,
+    /// Those of the block; only the wanted one if the block's place is unknown.
+    pub offsets: Range<i64>,
+    pub place: Option<Place>,
+    /// Whether a reader has found it missing.
+    is_awaited: bool,
+}
+
+struct Cached {
+    block: Block,
+    /// Where it begins, or the offset in a gap before it that was asked for.
+    start: i64,
+    used_ms: u64,
+    /// Whether a reader has got its last batch.
+    is_read: bool,
+}
+
+impl Cached {
+    fn bytes(&self) -> usize {
+        self.block.size_bytes().max(BLOCK_BYTES_MIN)
+    }
+}
+
+/// What a read finds.
+pub(super) enum Lookup {
+    Hit(Extents, Vec<AbortedTransaction>),
+    Missing,
+    Failed,
+}
+
+/// The arguments of a read.
+pub(super) struct Wanted {
+    pub source: Source,
+    pub offsets: Range<i64>,
+    pub max_bytes: usize,
+    pub at_least_one: bool,
+    /// Nothing is downloaded ahead from here on: the disk has it, or the tier does not.
+    pub ahead_to: i64,
+}
+
+/// See the module.
+#[derive(Default)]
+pub(super) struct Cache {
+    /// By end offset.
+    blocks: BTreeMap<(Source, i64), Cached>,
+    pub bytes: usize,
+    unread_bytes: usize,
+    queued: VecDeque<Load>,
+    /// By the number of their jobs.
+    running: BTreeMap<u64, Load>,
+    /// Failed downloads, oldest first, and until when they count.
+    failed: VecDeque<(Load, u64)>,
+}
+
+impl Cache {
+    fn block_at(&mut self, source: Source, offset: i64) -> Option<&mut Cached> {
+        let (_, cached) = self
+            .blocks
+            .range_mut((source, offset + 1)..=(source, i64::MAX))
+            .next()?;
+        (cached.start <= offset).then_some(cached)
+    }
+
+    fn load_of(&mut self, source: Source, offset: i64) -> Option<&mut Load> {
+        let mut loads = self.queued.iter_mut().chain(self.running.values_mut());
+        loads.find(|load| load.source == source && load.offsets.contains(&offset))
+    }
+
+    fn has_failed(&mut self, source: Source, offset: i64, now_ms: u64) -> bool {
+        self.failed.retain(|(_, until_ms)| *until_ms > now_ms);
+        let mut failed = self.failed.iter();
+        failed.any(|(load, _)| load.source == source && load.offsets.contains(&offset))
+    }
+
+    fn loads(&self) -> usize {
+        self.queued.len() + self.running.len()
+    }
+
+    /// `limits` are the most bytes and the most downloads.
+    pub fn read(&mut self, wanted: &Wanted, limits: (usize, usize), now_ms: u64) -> Lookup {
+        let (source, from) = (wanted.source, wanted.offsets.start);
+        let Some(cached) = self.block_at(source, from) else {
+            if self.has_failed(source, from, now_ms) {
+                return Lookup::Failed;
+            }
+            if let Some(load) = self.load_of(source, from) {
+                load.is_awaited = true;
+            } else if self.loads() < limits.1 {
+                let before = self.blocks.get(&(source, from));
+                let place = before.and_then(|before| before.block.place.next());
+                self.queue(source, from, place, true);
+            }
+            return Lookup::Missing;
+        };
+        let block = &cached.block;
+        let extents = block.read(from, wanted.offsets.end, wanted.max_bytes, wanted.at_least_one);
+        let (aborted, place) = (block.aborted(from..extents.next_offset), block.place.clone());
+        cached.used_ms = now_ms;
+        if extents.next_offset >= place.offsets().end && !std::mem::replace(&mut cached.is_read, true) {
+            let bytes = cached.bytes();
+            self.unread_bytes -= bytes;
+        }
+        self.read_ahead(wanted, place, limits, now_ms);
+        Lookup::Hit(extents, aborted)
+    }
+
+    /// Asks for the blocks after `place`, as long as that displaces nothing that other readers need.
+    fn read_ahead(
+        &mut self,
+        wanted: &Wanted,
+        mut place: Place,
+        (bytes_max, loads_max): (usize, usize),
+        now_ms: u64,
+    ) {
+        let source = wanted.source;
+        for _ in 0..AHEAD {
+            let (offset, next) = (place.offsets().end, place.next());
+            let has_room = self.unread_bytes + (self.loads() + 1) * EXPECTED_BYTES <= bytes_max / 2;
+            if offset >= wanted.ahead_to || !has_room || self.loads() >= loads_max / 2 {
+                return;
+            }
+            if let Some(cached) = self.block_at(source, offset) {
+                place = cached.block.place.clone();
+                continue;
+            }
+            if self.load_of(source, offset).is_none() && !self.has_failed(source, offset, now_ms) {
+                self.queue(source, offset, next.clone(), false);
+            }
+            let Some(next) = next else { return };
+            place = next;
+        }
+    }
+
+    fn queue(&mut self, source: Source, offset: i64, place: Option<Place>, is_awaited: bool) {
+        let end = place.as_ref().map_or(offset + 1, |place| place.offsets().end);
+        self.queued.push_back(Load {
+            source,
+            offsets: offset..end,
+            place,
+            is_awaited,
+        });
+    }
+
+    pub fn has_queued(&self) -> bool {
+        !self.queued.is_empty()
+    }
+
+    /// The next download, if fewer than `at_once` run. Those that readers wait for come first.
+    pub fn begin(&mut self, number: u64, at_once: usize) -> Option<&Load> {
+        if self.running.len() >= at_once {
+            return None;
+        }
+        let at = self.queued.iter().position(|load| load.is_awaited).unwrap_or(0);
+        let load = self.queued.remove(at)?;
+        Some(self.running.entry(number).or_insert(load))
+    }
+
+    /// A download has ended. Returns whether a reader waits for it.
+    pub fn end(&mut self, number: u64, block: Option<Block>, bytes_max: usize, now_ms: u64) -> bool {
+        let Some(load) = self.running.remove(&number) else {
+            return false;
+        };
+        let is_awaited = load.is_awaited;
+        let Some(block) = block else {
+            self.failed.push_back((load, now_ms + FAILED_MS));
+            return is_awaited;
+        };
+        let offsets = block.place.offsets();
+        let cached = Cached {
+            block,
+            start: offsets.start.min(load.offsets.start),
+            used_ms: now_ms,
+            is_read: false,
+        };
+        self.remove((load.source, offsets.end));
+        // One block always fits, or its reader would wait for ever.
+        while self.bytes + cached.bytes() > bytes_max
+            && let Some((key, _)) = self
+                .blocks
+                .iter()
+                .min_by_key(|(_, one)| (!one.is_read, one.used_ms))
+        {
+            self.remove(*key);
+        }
+        self.bytes += cached.bytes();
+        self.unread_bytes += cached.bytes();
+        self.blocks.insert((load.source, offsets.end), cached);
+        is_awaited
+    }
+
+    fn remove(&mut self, key: (Source, i64)) {
+        if let Some(cached) = self.blocks.remove(&key) {
+            self.bytes -= cached.bytes();
+            self.unread_bytes -= if cached.is_read { 0 } else { cached.bytes() };
+        }
+    }
+
+    /// Frees the blocks of readers that have left.
+    pub fn expire(&mut self, now_ms: u64) {
+        let unused = self
+            .blocks
+            .iter()
+            .filter(|(_, one)| one.used_ms + UNUSED_MS <= now_ms);
+        let unused: Vec<(Source, i64)> = unused.map(|(key, _)| *key).collect();
+        unused.into_iter().for_each(|key| self.remove(key));
+    }
+}

@@ -1,0 +1,300 @@
+//! What the leader of a tiered partition does next: retention, the next pointer, and the next job.
+//!
+//! Everything follows from the committed pointer, so a proposal that is lost, refused or repeated needs no handling.
+//! The order keeps records safe: an object is written, then its pointer is committed, and only then does the disk lose
+//! the segment. The log start offset is committed first, and objects below it are deleted much later.
+
+use klamm_consensus::TierStep;
+use klamm_storage::tier::{Pointer, Retention, Tier, Trimmed, Uploaded};
+use klamm_storage::{Log, SegmentSummary};
+
+use crate::config::{TopicConfig, TopicTier};
+use crate::context::Context;
+use crate::job::tier::Task;
+use crate::replica::Partition;
+
+/// What a leader remembers in one epoch.
+#[derive(Default)]
+pub(super) struct Leading {
+    /// Results of jobs that are not committed yet.
+    pub uploaded: Option<Box<Uploaded>>,
+    pub trimmed: Option<Box<Trimmed>>,
+    /// No job begins before this time.
+    pub pause_ms: u64,
+    /// When retention may again ask the bucket, expire the whole tier, and close a segment. Each of these leads to
+    /// another look, so a producer with old timestamps would keep them going without a pause.
+    trim_ms: u64,
+    expire_ms: u64,
+    close_ms: u64,
+    /// An upload that began here or below may have left an object behind. A new leader assumes that of all.
+    doubt: Option<i64>,
+    /// Where the latest upload began.
+    attempted: Option<i64>,
+    sweep: Option<Sweep>,
+    /// The start and the end of the tier at the last sweep.
+    swept: (i64, i64),
+}
+
+/// A walk through the partition's folder that deletes unused objects.
+struct Sweep {
+    at_ms: u64,
+    /// The pointer when it was planned: later readers need nothing that this does not refer to.
+    pointer: Pointer,
+    below: i64,
+    after: String,
+}
+
+fn after_interval_ms(cx: &Context) -> u64 {
+    cx.now.elapsed_ms.saturating_add(cx.config.tier.interval_ms)
+}
+
+fn since_ms(now_ms: i64, age_ms: Option<u64>) -> i64 {
+    age_ms.map_or(i64::MIN, |age_ms| now_ms.saturating_sub_unsigned(age_ms))
+}
+
+/// A timestamp in the future must not keep a segment on the disk.
+fn written_ms(segment: &SegmentSummary) -> i64 {
+    segment.newest_ms.min(segment.modified_ms)
+}
+
+/// Each segment, with the bytes of the later ones.
+fn segments(log: &Log) -> impl Iterator<Item = (SegmentSummary, u64)> {
+    log.summaries().scan(log.size_bytes(), |later, segment| {
+        *later -= segment.bytes;
+        Some((segment, *later))
+    })
+}
+
+/// The bytes on the disk that the tier lacks.
+fn untiered_bytes(log: &Log, pointer: &Pointer) -> u64 {
+    let untiered = log.summaries().filter(|segment| segment.end > pointer.end);
+    untiered.map(|segment| segment.bytes).sum()
+}
+
+/// The limits of `retention.ms` and `retention.bytes` for both tiers together.
+fn total_retention(config: &TopicConfig, now_ms: i64) -> Retention {
+    let applied = |limit: Option<u64>| limit.filter(|_| config.cleanup_delete);
+    Retention {
+        since_ms: since_ms(now_ms, applied(config.retention_ms)),
+        bytes: applied(config.retention_bytes).unwrap_or(u64::MAX),
+    }
+}
+
+/// The same for the bucket alone. Bytes that both tiers have count once.
+fn tier_retention(partition: &Partition, pointer: &Pointer, now_ms: i64) -> Retention {
+    let total = total_retention(&partition.config, now_ms);
+    // Of a segment that is partly uploaded, the rest is not known. Too few bytes keep too much, which is harmless.
+    let mut untiered = partition
+        .log
+        .summaries()
+        .filter(|segment| segment.end > pointer.end);
+    let first = untiered.next().filter(|first| first.start >= pointer.end);
+    let local: u64 = first
+        .into_iter()
+        .chain(untiered)
+        .map(|segment| segment.bytes)
+        .sum();
+    Retention {
+        bytes: total.bytes.saturating_sub(local),
+        ..total
+    }
+}
+
+/// The segments that local retention no longer wants, whether they are uploaded or not.
+fn unwanted(log: &Log, tier: TopicTier, now_ms: i64) -> impl Iterator<Item = SegmentSummary> {
+    let since_ms = since_ms(now_ms, tier.local_retention_ms);
+    let bytes = tier.local_retention_bytes.unwrap_or(u64::MAX);
+    let unwanted =
+        segments(log).take_while(move |(segment, later)| written_ms(segment) < since_ms || *later >= bytes);
+    unwanted.map(|(segment, _)| segment).filter(move |_| tier.copies)
+}
+
+/// The end of the closed segments that are due for an upload, and since when the first one that the tier lacks is.
+fn due(partition: &Partition, pointer: &Pointer, now_ms: i64) -> Option<(i64, i64)> {
+    let tier = partition.config.tier.filter(|tier| tier.copies)?;
+    let since_ms = since_ms(now_ms, tier.copy_lag_ms);
+    let bytes = tier.copy_lag_bytes.unwrap_or(u64::MAX);
+    let is_due = |(segment, later): &(SegmentSummary, u64)| {
+        !segment.is_active
+            && (tier.copy_lag_ms == Some(0) || written_ms(segment) <= since_ms || *later >= bytes)
+    };
+    let mut due = segments(&partition.log)
+        .take_while(is_due)
+        .filter(|(segment, _)| segment.end > pointer.end);
+    let first = due.next()?.0;
+    Some((due.last().map_or(first.end, |(last, _)| last.end), first.end))
+}
+
+/// The bytes that the tier lacks, and the end of the first segment that is due for an upload.
+pub(super) fn lag(partition: &Partition, pointer: &Pointer, now_ms: i64) -> (u64, Option<i64>) {
+    let due = due(partition, pointer, now_ms);
+    let active = partition
+        .log
+        .summaries()
+        .last()
+        .filter(|last| last.is_active && last.end > pointer.end);
+    let closed = untiered_bytes(&partition.log, pointer) - active.map_or(0, |active| active.bytes);
+    (due.map_or(0, |_| closed), due.map(|(_, first_end)| first_end))
+}
+
+impl Leading {
+    /// A leader that has just been elected.
+    pub fn new(pointer: Option<&Pointer>) -> Leading {
+        Leading {
+            doubt: pointer.map(|pointer| pointer.end),
+            ..Leading::default()
+        }
+    }
+
+    /// Where the log on the disk should start, and whether to close its active segment so that it can go.
+    pub fn local_start(&mut self, cx: &Context, partition: &Partition, pointer: &Pointer) -> (i64, bool) {
+        let (mut start, mut closes) = (pointer.start, false);
+        let unwanted = partition
+            .config
+            .tier
+            .map(|tier| unwanted(&partition.log, tier, cx.now.unix_ms));
+        for segment in unwanted.into_iter().flatten() {
+            closes = segment.is_active && cx.now.elapsed_ms >= self.close_ms;
+            if segment.end <= pointer.end {
+                start = start.max(segment.end);
+            }
+        }
+        if closes {
+            self.close_ms = after_interval_ms(cx);
+        }
+        (start, closes)
+    }
+
+    /// The change that the controller should commit, if any.
+    pub fn step(&mut self, cx: &Context, partition: &Partition) -> Option<TierStep> {
+        let (local, now_ms) = (partition.log.log_start_offset(), cx.now.unix_ms);
+        let committed = match (&partition.tier, partition.config.tier) {
+            (None, None) => return None,
+            (None, Some(_)) => return Some(TierStep::Point(Pointer::at(local))),
+            (Some(_), None) => return Some(TierStep::Drop),
+            (Some(tier), Some(_)) => tier.committed.pointer,
+        };
+        let settled = self
+            .uploaded
+            .take_if(|uploaded| committed.with(uploaded).is_none());
+        if settled.is_some_and(|uploaded| !committed.ends_with(&uploaded)) {
+            self.doubt = self.doubt.max(self.attempted);
+        }
+        self.trimmed
+            .take_if(|trimmed| committed.trimmed(trimmed) == committed);
+        let trimmed = self
+            .trimmed
+            .as_ref()
+            .map_or(committed, |trimmed| committed.trimmed(trimmed));
+        let uploaded = self.uploaded.as_ref().and_then(|uploaded| trimmed.with(uploaded));
+        let mut next = uploaded
+            .unwrap_or(trimmed)
+            .without_before(partition.wanted_start());
+        // This needs no bucket, so expired segments leave the disk while the store is down.
+        if cx.now.elapsed_ms >= self.expire_ms && next.is_expired(tier_retention(partition, &next, now_ms)) {
+            let total = total_retention(&partition.config, now_ms);
+            let is_expired = |(segment, later): &(SegmentSummary, u64)| {
+                segment.end <= partition.high_watermark()
+                    && (segment.end <= next.end
+                        || segment.newest_ms < total.since_ms
+                        || *later >= total.bytes)
+            };
+            let expired = segments(&partition.log).take_while(is_expired).last();
+            let end = expired.map_or(local, |(segment, _)| segment.end);
+            if next.start < next.end.max(end) {
+                next = next.without_before(next.end.max(end));
+                self.expire_ms = after_interval_ms(cx);
+            }
+        }
+        (next != committed).then_some(TierStep::Point(next))
+    }
+
+    /// Plans a sweep if the last one may have left something.
+    pub fn plan_sweep(&mut self, cx: &Context, pointer: &Pointer) {
+        let has_garbage =
+            pointer.start > self.swept.0 || (self.doubt.is_some() && pointer.end > self.swept.1);
+        if self.sweep.is_none() && has_garbage {
+            self.sweep = Some(Sweep {
+                at_ms: cx.now.elapsed_ms.saturating_add(cx.config.tier.delete_delay_ms()),
+                pointer: *pointer,
+                below: self.doubt.map_or(0, |doubt| doubt.saturating_add(1)),
+                after: String::new(),
+            });
+            self.doubt.take_if(|doubt| *doubt < pointer.end);
+            self.swept = (pointer.start, pointer.end);
+        }
+    }
+
+    /// A step of the sweep is done.
+    pub fn on_swept(&mut self, after: Option<String>) {
+        self.sweep = self
+            .sweep
+            .take()
+            .zip(after)
+            .map(|(sweep, after)| Sweep { after, ..sweep });
+    }
+
+    /// A job has failed. A sweep starts again later with the pointer of that time, so that it holds up no upload.
+    pub fn on_failed(&mut self, now_ms: u64) {
+        self.doubt = self.doubt.max(self.attempted);
+        if let Some(sweep) = self.sweep.take_if(|sweep| sweep.at_ms <= now_ms) {
+            self.doubt = self.doubt.max(Some(sweep.below - 1).filter(|doubt| *doubt >= 0));
+            self.swept = (0, 0);
+        }
+    }
+
+    /// Whether [`Leading::task`] has one.
+    pub fn has_task(&self, cx: &Context, partition: &Partition, pointer: &Pointer) -> bool {
+        cx.now.elapsed_ms >= self.pause_ms
+            && self.uploaded.is_none()
+            && self.trimmed.is_none()
+            && (self.retention(cx, partition, pointer).is_some()
+                || self.due_sweep(cx).is_some()
+                || upload_bound(cx, partition, pointer) > pointer.end)
+    }
+
+    fn retention(&self, cx: &Context, partition: &Partition, pointer: &Pointer) -> Option<Retention> {
+        let retention =
+            (cx.now.elapsed_ms >= self.trim_ms).then(|| tier_retention(partition, pointer, cx.now.unix_ms));
+        retention.filter(|retention| pointer.needs_trim(*retention))
+    }
+
+    fn due_sweep(&self, cx: &Context) -> Option<&Sweep> {
+        self.sweep
+            .as_ref()
+            .filter(|sweep| sweep.at_ms <= cx.now.elapsed_ms)
+    }
+
+    /// The next work for the bucket.
+    pub fn task(&mut self, cx: &mut Context, partition: &Partition, tier: Tier) -> Option<Task> {
+        let pointer = tier.pointer;
+        if let Some(retention) = self.retention(cx, partition, &pointer) {
+            self.trim_ms = after_interval_ms(cx);
+            return Some(Task::Trim(tier, retention));
+        }
+        if let Some(sweep) = self.due_sweep(cx) {
+            let pointer = sweep.pointer;
+            return Some(Task::Sweep(
+                Tier { pointer, ..tier },
+                sweep.after.clone(),
+                sweep.below,
+            ));
+        }
+        let (bound, attempt) = (
+            upload_bound(cx, partition, &pointer),
+            (partition.leader_epoch, cx.random.next()),
+        );
+        let job = partition
+            .log
+            .upload(tier, &partition.topic, bound, attempt, cx.now.unix_ms)?;
+        self.attempted = Some(pointer.end.max(partition.log.log_start_offset()));
+        Some(Task::Upload(job))
+    }
+}
+
+/// Only records are uploaded that are synced here, and whose transactions are decided.
+fn upload_bound(cx: &Context, partition: &Partition, pointer: &Pointer) -> i64 {
+    let end = due(partition, pointer, cx.now.unix_ms).map_or(0, |(end, _)| end);
+    end.min(partition.last_stable_offset())
+        .min(partition.log.recovery_point())
+}

@@ -1,0 +1,607 @@
+//! Tiered partitions: which of them is looked at when, their jobs, and their requests to the controller.
+//!
+//! `leading` decides what a leader does, `offsets` has the reads, `cache` the downloads, and `dropped` the end of a
+//! tier. A broker without a bucket and without tiered partitions has no deadline here.
+
+mod cache;
+mod dropped;
+mod leading;
+mod offsets;
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use klamm_consensus::{ControllerRequest, MetadataDelta, PartitionTier, TIER_CHANGES_MAX, TierChange};
+use klamm_storage::LogKey;
+use klamm_storage::tier::{Bucket, Tier, TierError, folder};
+
+use self::cache::Cache;
+use self::dropped::Dropped;
+use self::leading::Leading;
+pub(super) use self::offsets::Tiered;
+use super::partition::name;
+use super::sweep::STEP;
+use super::throttle::{Copied, Limit};
+use super::{Partition, Replicas};
+use crate::context::Context;
+use crate::deadlines::{Deadlines, earliest};
+use crate::ids::Waiter;
+use crate::job::Job;
+use crate::job::tier::{Outcome, Task, TierDone, TierJob, Upkept};
+
+/// Uploads and other upkeep at the same time. Each upload has an object in memory.
+pub(crate) const WRITES_AT_ONCE: usize = 4;
+
+/// Downloads at the same time.
+pub(crate) const READS_AT_ONCE: usize = 10;
+
+/// How long the controller may take, and when a proposal is repeated.
+const PROPOSAL_MS: u64 = 2_000;
+
+/// The first pause of a partition after a failed job. It doubles up to the interval of the tier's work.
+const BACKOFF_MS: u64 = 250;
+
+/// How often quotas and the cache are checked while they hold something.
+const CHECK_MS: u64 = 100;
+
+/// The least time between two lines in the log about failures.
+const WARNING_MS: u64 = 10_000;
+
+/// How long a failure is reported if no job follows. Retries come sooner.
+const FAILURE_MS: u64 = 180_000;
+
+/// The figures of the tier on this broker.
+#[derive(Clone, Debug, Default)]
+pub struct TierFigures {
+    /// Bytes of batches in the bucket, of the partitions that this broker leads.
+    pub bytes: u64,
+    /// Bytes of their closed segments that wait for an upload.
+    pub lag_bytes: u64,
+    /// For how long the partition that waits longest has not got a segment into the bucket, in milliseconds.
+    pub lag_ms: u64,
+    /// Bytes that were uploaded.
+    pub uploaded_bytes: u64,
+    /// Bytes that were downloaded.
+    pub downloaded_bytes: u64,
+    /// Memory of downloaded blocks.
+    pub cache_bytes: usize,
+    /// Jobs that have failed.
+    pub failures: u64,
+    /// The latest failure; `None` if a job of its partition has succeeded since, or if it is minutes ago.
+    pub failure: Option<String>,
+}
+
+/// What this broker does for one tiered partition.
+#[derive(Default)]
+struct Work {
+    due_ms: u64,
+    /// The number of its running job.
+    job: Option<u64>,
+    is_queued: bool,
+    failures: u32,
+    /// With the leader epoch and the id of the tier.
+    leading: Option<((i32, Option<i64>), Leading)>,
+    /// Whether the replica should start at the tier's end, and not before which time.
+    joins: bool,
+    join_ms: u64,
+    /// Its [`TierFigures::bytes`] and [`TierFigures::lag_bytes`].
+    bytes: (u64, u64),
+    /// The end of the first segment that waits for an upload, and since when it is the first.
+    waits: Option<(i64, u64)>,
+}
+
+/// See the module.
+#[derive(Default)]
+pub(super) struct Tiers {
+    bucket: Option<Arc<dyn Bucket>>,
+    work: BTreeMap<LogKey, Work>,
+    due: Deadlines<LogKey>,
+    /// Partitions that wait for one of [`WRITES_AT_ONCE`].
+    queue: VecDeque<LogKey>,
+    writes: usize,
+    /// Reads only borrow the partitions.
+    cache: RefCell<Cache>,
+    /// By partition and the id of its tier.
+    proposals: BTreeMap<(LogKey, i64), TierChange>,
+    is_asking: bool,
+    dropped: Dropped,
+    /// When to check the dropped tiers and the cache, and when the quotas.
+    upkeep_ms: u64,
+    throttled_ms: Option<u64>,
+    uploaded: Copied,
+    downloaded: Copied,
+    next_job: u64,
+    figures: TierFigures,
+    /// The partition and the time of the latest failure.
+    failed: LogKey,
+    failed_ms: u64,
+    next_warning_ms: u64,
+}
+
+/// The bucket of a broker that was started without one, and has a tiered partition all the same.
+struct NoBucket;
+
+impl NoBucket {
+    fn error<T>() -> Result<T, TierError> {
+        Err(TierError("this broker has no klamm.storage.url".to_owned()))
+    }
+}
+
+impl Bucket for NoBucket {
+    fn put(&self, _: &str, _: Bytes) -> Result<(), TierError> {
+        NoBucket::error()
+    }
+
+    fn get(&self, _: &str, _: Range<u64>) -> Result<Bytes, TierError> {
+        NoBucket::error()
+    }
+
+    fn list(&self, _: &str, _: &str) -> Result<Vec<String>, TierError> {
+        NoBucket::error()
+    }
+
+    fn delete(&self, _: &str) -> Result<(), TierError> {
+        NoBucket::error()
+    }
+}
+
+/// A quota of the tier. No excess is forgiven, as nothing is exempt.
+fn quota(rate: u64) -> Limit {
+    Limit {
+        rate,
+        window_ms: u64::MAX,
+    }
+}
+
+impl Tiers {
+    fn bucket(&self) -> Arc<dyn Bucket> {
+        self.bucket.clone().unwrap_or_else(|| Arc::new(NoBucket))
+    }
+
+    fn open(&self, cx: &Context, key: LogKey, tier: &PartitionTier) -> Tier {
+        Tier {
+            bucket: self.bucket(),
+            folder: folder(&cx.image.cluster_id, key, tier.id),
+            pointer: tier.pointer,
+        }
+    }
+
+    fn is_used(&self) -> bool {
+        self.bucket.is_some() || !self.work.is_empty()
+    }
+
+    pub fn next_deadline_ms(&self) -> Option<u64> {
+        let upkeep_ms = self.is_used().then_some(self.upkeep_ms);
+        earliest([self.due.first_ms(), self.throttled_ms, upkeep_ms])
+    }
+
+    /// Has a partition looked at by this time.
+    fn look_by(&mut self, key: LogKey, due_ms: u64) -> &mut Work {
+        let work = self.work.entry(key).or_insert_with(|| Work {
+            due_ms: u64::MAX,
+            ..Work::default()
+        });
+        if due_ms < work.due_ms {
+            self.due.remove(work.due_ms, key);
+            self.due.insert(due_ms, key);
+            work.due_ms = due_ms;
+        }
+        work
+    }
+
+    /// A follower is behind the tier's end, and its leader has nothing so old on its disk or need not send it.
+    pub fn join(&mut self, key: LogKey, now_ms: u64) {
+        self.look_by(key, now_ms).joins = true;
+    }
+
+    fn begin(&mut self, cx: &mut Context, key: LogKey, task: Task) -> u64 {
+        let number = self.next_job;
+        self.next_job += 1;
+        cx.job(Job::Tier(Box::new(TierJob { key, number, task })));
+        number
+    }
+
+    fn count<T>(&mut self, cx: &Context, key: LogKey, result: Result<T, TierError>) -> Option<T> {
+        // The successes of other partitions must not hide one that keeps failing.
+        self.figures.failure.take_if(|_| key == self.failed);
+        if let Err(error) = &result {
+            (self.figures.failure, self.failed) = (Some(error.to_string()), key);
+            self.figures.failures += 1;
+            self.failed_ms = cx.now.elapsed_ms;
+            if cx.now.elapsed_ms >= self.next_warning_ms {
+                self.next_warning_ms = cx.now.elapsed_ms + WARNING_MS;
+                let partition = cx.image.topic(key.topic_id).map(|topic| name(&topic.name, key));
+                tracing::warn!(partition, %error, "a call to the tier has failed, and is repeated later");
+            }
+        }
+        result.ok()
+    }
+
+    /// Ends the job of a partition. Returns its work, unless that belongs to another job by now, and when to try again.
+    fn end(
+        &mut self,
+        cx: &Context,
+        (key, number): (LogKey, u64),
+        has_failed: bool,
+    ) -> Option<(&mut Work, u64)> {
+        let work = self.work.get_mut(&key).filter(|work| work.job == Some(number))?;
+        work.job = None;
+        work.failures = if has_failed {
+            work.failures.saturating_add(1)
+        } else {
+            0
+        };
+        let pause_ms = match work.failures {
+            0 => 0,
+            failures => (BACKOFF_MS << (failures - 1).min(20)).min(cx.config.tier.interval_ms),
+        };
+        let due_ms = cx.now.elapsed_ms + pause_ms;
+        Some((self.look_by(key, due_ms), due_ms))
+    }
+}
+
+impl Partition {
+    /// Takes its tier from the metadata.
+    fn adopt_tier(&mut self, cx: &Context, key: LogKey) {
+        let wanted_start = self.tier.as_ref().map_or((-1, 0), |tier| tier.wanted_start);
+        self.tier = cx.image.tiers.get(&key).map(|tier| {
+            let committed = **tier;
+            Box::new(Tiered {
+                committed,
+                wanted_start,
+            })
+        });
+    }
+}
+
+impl Replicas {
+    /// Call before the first event.
+    pub fn set_bucket(&mut self, bucket: Arc<dyn Bucket>) {
+        self.tiers.bucket = Some(bucket);
+    }
+
+    /// `None` if this broker has nothing to do with a tier.
+    pub fn tier_figures(&self, cx: &Context) -> Option<TierFigures> {
+        let mut figures = self.tiers.is_used().then(|| self.tiers.figures.clone())?;
+        for work in self.tiers.work.values() {
+            figures.bytes += work.bytes.0;
+            figures.lag_bytes += work.bytes.1;
+            let lag_ms = work.waits.map_or(0, |(_, since_ms)| cx.now.elapsed_ms - since_ms);
+            figures.lag_ms = figures.lag_ms.max(lag_ms);
+        }
+        figures
+            .failure
+            .take_if(|_| cx.now.elapsed_ms > self.tiers.failed_ms + FAILURE_MS);
+        figures.cache_bytes = self.tiers.cache.borrow().bytes;
+        Some(figures)
+    }
+
+    /// A log was opened, and does not serve yet.
+    pub(super) fn attach_tier(cx: &Context, key: LogKey, partition: &mut Partition) {
+        partition.adopt_tier(cx, key);
+        if let Some(state) = partition
+            .tier
+            .as_ref()
+            .and(cx.partition_state(key.topic_id, key.partition))
+        {
+            partition.follow_metadata(state, cx.broker(), cx.now.elapsed_ms);
+        }
+    }
+
+    /// Call before the roles change: a new leader compares its log with the last pointer of its predecessor.
+    pub(super) fn apply_tiers(&mut self, cx: &mut Context, delta: &MetadataDelta) {
+        for key in delta.tiers.keys().copied() {
+            if let Ok(partition) = self.partitions.online_mut(&key) {
+                partition.adopt_tier(cx, key);
+                self.recent.note(key);
+                self.tiers.look_by(key, cx.now.elapsed_ms);
+            }
+        }
+    }
+
+    /// The role or the settings of a partition have changed.
+    pub(super) fn review_tier(&mut self, cx: &Context, key: LogKey) {
+        let partition = self.partitions.online(&key);
+        if partition.is_ok_and(|partition| partition.tier.is_some() || partition.config.tier.is_some()) {
+            self.tiers.look_by(key, cx.now.elapsed_ms);
+        }
+    }
+
+    /// DeleteRecords for a partition with a tier: the disk follows once the controller has committed the new start.
+    /// Returns whether it has one.
+    pub(super) fn delete_tiered(&mut self, cx: &Context, key: LogKey, offset: i64) -> bool {
+        let partition = self.partitions.online_mut(&key).ok();
+        let Some(partition) = partition else { return false };
+        let wanted_start = (partition.leader_epoch, partition.wanted_start().max(offset));
+        let Some(tier) = &mut partition.tier else {
+            return false;
+        };
+        tier.wanted_start = wanted_start;
+        self.tiers.look_by(key, cx.now.elapsed_ms);
+        true
+    }
+
+    /// Does what is due, and begins the jobs that have room.
+    pub fn poll_tiers(&mut self, cx: &mut Context) {
+        if !self.tiers.is_used() {
+            return;
+        }
+        let now_ms = cx.now.elapsed_ms;
+        if self.tiers.upkeep_ms <= now_ms {
+            self.tiers.upkeep_ms = now_ms.saturating_add(cx.config.tier.interval_ms);
+            self.tiers.cache.get_mut().expire(now_ms);
+            self.tiers.note_dropped(cx);
+        }
+        for _ in 0..STEP {
+            let Some(key) = self.tiers.due.pop_due(now_ms) else {
+                break;
+            };
+            self.look_at_tier(cx, key);
+        }
+        self.tiers.throttled_ms = None;
+        self.begin_writes(cx);
+        self.begin_loads(cx);
+        let tiers = &mut self.tiers;
+        if !tiers.is_asking && !tiers.proposals.is_empty() {
+            let changes = std::iter::from_fn(|| tiers.proposals.pop_first().map(|(_, change)| change));
+            let request = ControllerRequest::AlterTiers {
+                broker_id: cx.broker(),
+                broker_epoch: cx.broker_epoch,
+                changes: changes.take(TIER_CHANGES_MAX).collect(),
+            };
+            tiers.is_asking = true;
+            cx.ask_controller(Waiter::Tiers, request, PROPOSAL_MS);
+        }
+    }
+
+    /// The controller has answered, or has not. The metadata tells what it has committed.
+    pub fn on_tiers_decided(&mut self) {
+        self.tiers.is_asking = false;
+    }
+
+    fn look_at_tier(&mut self, cx: &mut Context, key: LogKey) {
+        let now = cx.now;
+        let partition = self.partitions.online_mut(&key).ok();
+        let partition =
+            partition.filter(|partition| partition.tier.is_some() || partition.config.tier.is_some());
+        let (Some(partition), Some(work)) = (partition, self.tiers.work.get_mut(&key)) else {
+            self.tiers.work.remove(&key);
+            return;
+        };
+        work.due_ms = u64::MAX;
+        let due_ms = now.elapsed_ms.saturating_add(cx.config.tier.interval_ms);
+        let work = self.tiers.look_by(key, due_ms);
+        let local_start = partition.log.log_start_offset();
+        if local_start == partition.log.log_end_offset() {
+            // The active segment has only deleted records.
+            partition.log.close_segment(now.unix_ms, cx.lane(partition.lane));
+        }
+        partition
+            .log
+            .delete_records_before(local_start, cx.lane(partition.lane));
+        if !partition.leads() {
+            (work.leading, work.bytes, work.waits) = (None, (0, 0), None);
+            return self.begin_joining(cx, key);
+        }
+        let pointer = partition.pointer().copied();
+        let tenure = (
+            partition.leader_epoch,
+            partition.tier.as_ref().map(|tier| tier.committed.id),
+        );
+        if work.leading.as_ref().is_none_or(|(known, _)| *known != tenure) {
+            // The result of a job from before is ignored.
+            (work.leading, work.job) = (Some((tenure, Leading::new(pointer.as_ref()))), None);
+        }
+        let (_, leading) = work.leading.as_mut().expect("it was just set");
+        let step = leading.step(cx, partition);
+        let local = pointer.map(|pointer| leading.local_start(cx, partition, &pointer));
+        if let Some(pointer) = &pointer {
+            leading.plan_sweep(cx, pointer);
+            if step.is_none()
+                && work.job.is_none()
+                && !work.is_queued
+                && leading.has_task(cx, partition, pointer)
+            {
+                work.is_queued = true;
+                self.tiers.queue.push_back(key);
+            }
+            let work = self.tiers.look_by(key, due_ms);
+            let (lag_bytes, waiting) = leading::lag(partition, pointer, now.unix_ms);
+            work.bytes = (pointer.size_bytes(), lag_bytes);
+            let known = work.waits.filter(|(end, _)| Some(*end) == waiting);
+            work.waits = known.or(waiting.map(|end| (end, now.elapsed_ms)));
+        }
+        if let Some(step) = step {
+            let tier = partition.tier.as_ref();
+            let known = tier.map_or((-1, -1), |tier| (tier.committed.id, tier.committed.version));
+            let leader_epoch = partition.leader_epoch;
+            let change = TierChange {
+                key,
+                leader_epoch,
+                known,
+                step,
+            };
+            self.tiers.proposals.insert((key, known.0), change);
+            self.tiers.look_by(key, now.elapsed_ms + PROPOSAL_MS);
+        }
+        if let Some((start, closes)) = local {
+            if closes {
+                partition.log.close_segment(now.unix_ms, cx.lane(partition.lane));
+            }
+            let start = start.min(partition.high_watermark());
+            // The partition is online, as just seen.
+            let _ = self.delete_local_records(cx, key, start);
+            self.review(cx, key);
+        }
+    }
+
+    fn begin_writes(&mut self, cx: &mut Context) {
+        let (tiers, now_ms) = (&mut self.tiers, cx.now.elapsed_ms);
+        while tiers.writes < WRITES_AT_ONCE && !tiers.queue.is_empty() {
+            if tiers.uploaded.wait_ms(quota(cx.config.tier.copy_rate), now_ms) > 0 {
+                tiers.throttled_ms = Some(now_ms + CHECK_MS);
+                return;
+            }
+            let key = tiers.queue.pop_front().expect("it is not empty");
+            let partition = self
+                .partitions
+                .online(&key)
+                .ok()
+                .filter(|partition| partition.leads());
+            let tier = partition.and_then(|partition| partition.tier.as_ref());
+            let tier = tier.map(|tier| tiers.open(cx, key, &tier.committed));
+            let Some(work) = tiers.work.get_mut(&key).filter(|work| work.is_queued) else {
+                continue;
+            };
+            work.is_queued = false;
+            if let (Some(partition), Some(tier), Some(((_, id), leading))) =
+                (partition, tier, &mut work.leading)
+                && *id == partition.tier.as_ref().map(|tier| tier.committed.id)
+                && let Some(task) = leading.task(cx, partition, tier)
+            {
+                work.job = Some(tiers.next_job);
+                tiers.writes += 1;
+                tiers.begin(cx, key, task);
+            }
+        }
+    }
+
+    fn begin_loads(&mut self, cx: &mut Context) {
+        let (tiers, now_ms) = (&mut self.tiers, cx.now.elapsed_ms);
+        while tiers.cache.get_mut().has_queued() {
+            if tiers.downloaded.wait_ms(quota(cx.config.tier.fetch_rate), now_ms) > 0 {
+                tiers.throttled_ms = Some(now_ms + CHECK_MS);
+                return;
+            }
+            let Some(load) = tiers.cache.get_mut().begin(tiers.next_job, READS_AT_ONCE) else {
+                return;
+            };
+            let ((key, id), offset, place) = (load.source, load.offsets.start, load.place.clone());
+            match cx
+                .image
+                .tiers
+                .get(&key)
+                .filter(|tier| tier.id == id && tier.pointer.end > offset)
+            {
+                Some(tier) if offset >= tier.pointer.start => {
+                    let task = Task::Load(tiers.open(cx, key, tier), offset, place);
+                    tiers.begin(cx, key, task);
+                }
+                // It was deleted in between.
+                _ => _ = tiers.cache.get_mut().end(tiers.next_job, None, 0, now_ms),
+            }
+        }
+    }
+
+    /// Whether a replica has to start at the tier's end before it leads.
+    fn must_join(cx: &Context, key: LogKey, partition: &Partition) -> bool {
+        let state = cx.partition_state(key.topic_id, key.partition);
+        !partition.leads()
+            && state.is_some_and(|state| state.leader == cx.broker() && partition.lacks_tier(state))
+    }
+
+    fn begin_joining(&mut self, cx: &mut Context, key: LogKey) {
+        let (Ok(partition), Some(work)) = (self.partitions.online(&key), self.tiers.work.get_mut(&key))
+        else {
+            return;
+        };
+        let Some(tier) = &partition.tier else { return };
+        work.joins &= partition.log.log_end_offset() < tier.committed.pointer.end;
+        let joins = work.joins || Replicas::must_join(cx, key, partition);
+        if joins && work.job.is_none() && cx.now.elapsed_ms >= work.join_ms {
+            work.job = Some(self.tiers.next_job);
+            let task = Task::Join(self.tiers.open(cx, key, &tier.committed));
+            self.tiers.begin(cx, key, task);
+        }
+    }
+
+    /// Empties a replica that lacks the tier's end, which then goes on from there.
+    fn start_at_tier(&mut self, cx: &mut Context, key: LogKey, end: i64, producers: Option<Bytes>) {
+        let Ok(partition) = self.partitions.online_mut(&key) else {
+            return;
+        };
+        let will_lead = Replicas::must_join(cx, key, partition);
+        let is_needed = match partition.pointer() {
+            Some(pointer) if will_lead => pointer.end == end,
+            Some(_) => !partition.leads() && partition.log.log_end_offset() < end,
+            None => false,
+        };
+        if !is_needed {
+            return;
+        }
+        let name = name(&partition.topic, key);
+        tracing::info!(partition = %name, offset = end, "the replica starts at the end of the tier");
+        partition.log.start_at_tier(end, producers);
+        partition.truncate_fully_and_start_at(end, cx.lane(partition.lane));
+        partition.left_open.clear();
+        self.fetching.started_later(key);
+        if let Some(state) = cx
+            .partition_state(key.topic_id, key.partition)
+            .filter(|_| will_lead)
+            .cloned()
+        {
+            // Its epoch begins only now.
+            partition.leader_epoch = -1;
+            partition.follow_metadata(&state, cx.broker(), cx.now.elapsed_ms);
+            self.changed_role(cx, key, true);
+            self.take_role(cx, key, &state);
+        }
+    }
+
+    /// A job has ended. Returns the partition if readers may find more in it now.
+    pub fn on_tier_job(&mut self, cx: &mut Context, done: TierDone) -> Option<LogKey> {
+        let TierDone { key, number, .. } = done;
+        self.on_read_faults(cx, done.faults);
+        let (tiers, config, now_ms) = (&mut self.tiers, cx.config.tier, cx.now.elapsed_ms);
+        match done.outcome {
+            Outcome::Loaded(result) => {
+                let block = tiers.count(cx, key, result);
+                let bytes = block.as_ref().map_or(0, |block| block.size_bytes());
+                tiers.downloaded.add(bytes, quota(config.fetch_rate), now_ms);
+                tiers.figures.downloaded_bytes += bytes as u64;
+                if tiers
+                    .cache
+                    .get_mut()
+                    .end(number, block, config.cache_bytes, now_ms)
+                {
+                    self.wake_readers(cx, key);
+                    return Some(key);
+                }
+            }
+            Outcome::Removed(id, result) => {
+                let is_empty = tiers.count(cx, key, result);
+                tiers.on_removed(cx, (key, id), is_empty);
+            }
+            Outcome::Joined(result) => {
+                let joined = tiers.count(cx, key, result);
+                let (work, due_ms) = tiers.end(cx, (key, number), joined.is_none())?;
+                (work.joins, work.join_ms) = (work.joins && joined.is_none(), due_ms);
+                let (end, producers) = joined?;
+                self.start_at_tier(cx, key, end, producers);
+            }
+            Outcome::Upkeep(result) => {
+                tiers.writes -= 1;
+                let upkept = tiers.count(cx, key, result);
+                if let Some(Upkept::Uploaded(uploaded)) = &upkept {
+                    let bytes = usize::try_from(uploaded.size_bytes()).unwrap_or(usize::MAX);
+                    tiers.uploaded.add(bytes, quota(config.copy_rate), now_ms);
+                    tiers.figures.uploaded_bytes += uploaded.size_bytes();
+                }
+                let (work, due_ms) = tiers.end(cx, (key, number), upkept.is_none())?;
+                let (_, leading) = work.leading.as_mut()?;
+                leading.pause_ms = due_ms;
+                match upkept {
+                    None => leading.on_failed(now_ms),
+                    Some(Upkept::Nothing) => leading.pause_ms = now_ms.saturating_add(config.interval_ms),
+                    Some(Upkept::Uploaded(uploaded)) => leading.uploaded = Some(uploaded),
+                    Some(Upkept::Trimmed(trimmed)) => leading.trimmed = Some(trimmed),
+                    Some(Upkept::Swept(after)) => leading.on_swept(after),
+                }
+            }
+        }
+        None
+    }
+}

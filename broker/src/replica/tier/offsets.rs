@@ -1,0 +1,156 @@
+//! The offsets of a partition over both tiers, and reads that may reach the bucket.
+//!
+//! The log has the local part, and followers delete what their leader has deleted there. The log start offset that
+//! clients see is that of the committed pointer.
+
+use std::ops::Range;
+
+use klamm_consensus::{PartitionState, PartitionTier};
+use klamm_protocol::ErrorCode;
+use klamm_storage::tier::Pointer;
+use klamm_storage::{AbortedJob, Extents, LogKey, Lookup, LookupJob, Read};
+
+use super::cache::{self, Wanted};
+use crate::context::Context;
+use crate::replica::{Partition, Replicas};
+
+/// The tier of an open partition.
+pub(crate) struct Tiered {
+    /// As the metadata has it.
+    pub(super) committed: PartitionTier,
+    /// A leader epoch, and the log start offset that DeleteRecords has asked for in it. In a later epoch, other
+    /// records may have these offsets.
+    pub(super) wanted_start: (i32, i64),
+}
+
+impl Partition {
+    /// What it has in the bucket; `None` if it has no tier.
+    pub fn pointer(&self) -> Option<&Pointer> {
+        self.tier.as_ref().map(|tier| &tier.committed.pointer)
+    }
+
+    /// The first offset that clients can read.
+    pub fn start_offset(&self) -> i64 {
+        let local = self.log.log_start_offset();
+        match self.pointer() {
+            None => local,
+            Some(pointer) if pointer.is_empty() && self.leads() => pointer.start.max(local),
+            // A follower's pointer may be older than what its leader has deleted from the disk, or newer than its log.
+            Some(pointer) => pointer.start.min(self.high_watermark()),
+        }
+    }
+
+    /// The log start offset once all DeleteRecords so far are committed.
+    pub fn deleting_to(&self) -> i64 {
+        self.start_offset().max(self.wanted_start())
+    }
+
+    pub(super) fn wanted_start(&self) -> i64 {
+        let wanted = self.tier.as_ref().map(|tier| tier.wanted_start);
+        wanted
+            .filter(|(epoch, _)| *epoch == self.leader_epoch)
+            .map_or(0, |(_, offset)| offset)
+    }
+
+    /// Whether this offset is only in the bucket.
+    pub fn is_tiered_away(&self, offset: i64) -> bool {
+        let local = self.log.log_start_offset();
+        self.pointer()
+            .is_some_and(|pointer| !pointer.is_empty() && offset < local.min(pointer.end))
+    }
+
+    /// Whether the tier has records that this log lacks or contradicts, after an unclean election or with a lost disk.
+    /// The tier decides, as it has acknowledged records only: the replica does not lead before it starts at its end.
+    pub(in crate::replica) fn lacks_tier(&self, state: &PartitionState) -> bool {
+        self.pointer().is_some_and(|pointer| {
+            let is_comparable = state.is_recovering && !pointer.is_empty() && pointer.last_epoch >= 0;
+            let epoch = self
+                .log
+                .leader_epochs()
+                .epoch_of(pointer.end - 1)
+                .filter(|_| is_comparable);
+            self.log.log_end_offset() < pointer.end || epoch.is_some_and(|epoch| epoch != pointer.last_epoch)
+        })
+    }
+}
+
+impl Replicas {
+    /// Reads records of either tier. With `committed`, also finds the aborted transactions among them, if there may be
+    /// any. Records that have to be downloaded are left out; readers that wait for the partition are woken later.
+    pub fn read(
+        &self,
+        cx: &Context,
+        (key, partition): (LogKey, &Partition),
+        offsets: Range<i64>,
+        (max_bytes, at_least_one): (usize, bool),
+        committed: bool,
+    ) -> Result<(Read, Option<AbortedJob>), ErrorCode> {
+        let (mut from, local) = (offsets.start, partition.log.log_start_offset());
+        if partition.tier.is_some() && from < partition.start_offset() {
+            return Err(ErrorCode::OFFSET_OUT_OF_RANGE);
+        }
+        if let Some(tier) = partition.tier.as_ref().filter(|_| partition.is_tiered_away(from)) {
+            let wanted = Wanted {
+                source: (key, tier.committed.id),
+                offsets,
+                max_bytes,
+                at_least_one,
+                ahead_to: local.min(tier.committed.pointer.end),
+            };
+            let limits = (cx.config.tier.cache_bytes, cx.config.tier.reads_max);
+            let found = self
+                .tiers
+                .cache
+                .borrow_mut()
+                .read(&wanted, limits, cx.now.elapsed_ms);
+            let (extents, aborted) = match found {
+                cache::Lookup::Hit(extents, aborted) => (extents, aborted),
+                cache::Lookup::Failed => return Err(ErrorCode::KAFKA_STORAGE_ERROR),
+                cache::Lookup::Missing => {
+                    let nothing = Extents {
+                        next_offset: from,
+                        ..Extents::default()
+                    };
+                    (nothing, Vec::new())
+                }
+            };
+            let aborted = (committed && !aborted.is_empty()).then(|| partition.log.known_aborted(aborted));
+            return Ok((Read::Ready(extents), aborted));
+        }
+        if from < local && partition.config.tier.is_some() {
+            if !partition.leads() {
+                // The pointer that has these records is on its way here.
+                return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
+            }
+            // Neither tier has these offsets, and readers go on after them as after a compaction.
+            from = if from >= partition.start_offset() {
+                local
+            } else {
+                from
+            };
+        }
+        let read = partition.read(from, offsets.end, max_bytes, at_least_one)?;
+        // Created at the same time as the read. If the log is truncated before the job runs, the job fails instead of
+        // missing transactions.
+        let aborted = committed.then(|| partition.log.aborted_transactions(from, offsets.end).ok());
+        Ok((read, aborted.flatten().filter(|job| !job.is_empty())))
+    }
+
+    /// Looks up an offset by time, in both tiers.
+    pub fn find(
+        &self,
+        cx: &Context,
+        (key, partition): (LogKey, &Partition),
+        what: Lookup,
+        bound: i64,
+    ) -> Result<LookupJob, ErrorCode> {
+        let job = partition
+            .log
+            .find(what, bound)
+            .map_err(|_| ErrorCode::KAFKA_STORAGE_ERROR)?;
+        Ok(match &partition.tier {
+            Some(tier) => job.with_tier(self.tiers.open(cx, key, &tier.committed)),
+            None => job,
+        })
+    }
+}
