@@ -263,10 +263,15 @@ impl Context {
         request: PeerRequest,
         about: About,
     ) {
+        let controller = channel.is_to_controller().then(|| to.clone());
+        self.calls.insert(self.next_call, (about, controller));
+        self.tell((to, channel), timeout_ms, request);
+    }
+
+    /// Sends a request whose reply is of no interest.
+    pub fn tell(&mut self, (to, channel): (Peer, Channel), timeout_ms: u64, request: PeerRequest) {
         let id = self.next_call;
         self.next_call += 1;
-        let controller = channel.is_to_controller().then(|| to.clone());
-        self.calls.insert(id, (about, controller));
         self.push(Effect::Send(Box::new(PeerCall {
             to,
             channel,

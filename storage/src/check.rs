@@ -17,8 +17,8 @@ use crate::files::Directory;
 use crate::log::read::SegmentError;
 use crate::replay::Damaged;
 use crate::scan::Scanner;
-use crate::sidecars::Extent;
-use crate::sys::{Fs, Mode};
+use crate::segment::{INDEX, TIME_INDEX, TXN_INDEX};
+use crate::sys::Fs;
 
 /// Read-ahead when every byte is checked.
 pub(crate) const READ_ALL: usize = 256 * 1024;
@@ -27,13 +27,22 @@ pub(crate) const READ_ALL: usize = 256 * 1024;
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error("{file} is damaged: {reason}")]
 pub struct Damage {
-    /// The `.log` file of the segment, also if the damage is in one of its indexes; or another file of the log.
+    /// A file of the log.
     pub file: PathBuf,
     /// The kind of damage, and its position.
     pub reason: String,
 }
 
 impl Damage {
+    /// If an index is damaged, the file without which recovery builds all indexes of that segment again.
+    pub fn index_to_remove(&self) -> Option<PathBuf> {
+        let name = self.file.file_name()?.to_str()?;
+        let base = [INDEX, TIME_INDEX, TXN_INDEX]
+            .iter()
+            .find_map(|suffix| name.strip_suffix(suffix))?;
+        Some(self.file.with_file_name(format!("{base}{INDEX}")))
+    }
+
     /// The damage that an error of a compaction or a truncation reports, if it knows the file.
     pub fn of(error: &io::Error) -> Option<Damage> {
         let Damaged { file, reason, .. } = error.get_ref()?.downcast_ref()?;
@@ -163,20 +172,6 @@ impl Rules {
             ),
             _ => Ok(()),
         }
-    }
-
-    /// Checks all batches of a segment that ends at the offset `end`. Damage is an error for [`Damage::of`].
-    pub(crate) fn check_segment(&mut self, fs: &dyn Fs, extent: &Extent, end: i64) -> io::Result<()> {
-        let log = extent.segment.log.open(fs, Mode::Read)?;
-        let mut scanner = Scanner::new(&*log, 0, extent.size, READ_ALL);
-        let mut order = Order::at(extent.segment.base_offset, 0);
-        let in_segment = |error: SegmentError| error.in_segment(&extent.segment);
-        while self
-            .next(fs, &mut order, &mut scanner)
-            .map_err(in_segment)?
-            .is_some()
-        {}
-        self.finish(fs, &order, end).map_err(in_segment)
     }
 }
 

@@ -37,6 +37,7 @@ use crate::index::Indexer;
 use crate::producers::{EndedTransaction, ProducerMap};
 use crate::replay::Damaged;
 use crate::scan::{ScanError, Scanner};
+use crate::scrub::check_for_compaction;
 use crate::segment::{
     self, CLEANED, INDEX, LOG, SEGMENT_BYTES_MAX, SNAPSHOT, SWAP, Segment, TIME_INDEX, TXN_INDEX,
     absent_is_fine,
@@ -89,9 +90,9 @@ pub struct CompactJob {
     pub(crate) index_interval_bytes: u64,
     /// Bytes of memory for keys.
     pub(crate) memory_bytes: usize,
-    /// If other replicas have the log, its batches are checked first. Damage would otherwise get a valid CRC, or make the
-    /// compaction remove the wrong records.
-    pub(crate) rules: Option<Rules>,
+    /// If other replicas have the log, it is checked first: the rules, and all segments with their ends. Damage would
+    /// otherwise get a valid CRC, or make the compaction remove the wrong records.
+    pub(crate) checks: Option<(Rules, Vec<(Extent, i64)>)>,
 }
 
 /// The result of a compaction, for [`Log::on_compacted`](crate::Log::on_compacted).
@@ -165,14 +166,13 @@ impl CompactJob {
     }
 
     fn compact(&self) -> io::Result<Compacted> {
-        if let Some(mut rules) = self.rules.clone() {
-            let extents = self.groups.iter().flatten();
-            let nexts = extents.clone().skip(1).map(|next| next.segment.base_offset);
-            for (extent, end) in extents.zip(nexts.chain([self.end])) {
-                rules.check_segment(&*self.fs, extent, end)?;
-            }
-        }
-        let aborted = self.aborted()?;
+        let checked_end = match &self.checks {
+            Some((rules, segments)) => check_for_compaction(&self.fs, rules, segments, self.end)?,
+            None => i64::MAX,
+        };
+        let mut aborted = self.aborted()?;
+        // Later entries concern none of these segments, unless they are damaged.
+        aborted.retain(|(_, marker), ended| (ended.first_offset..checked_end).contains(marker));
         let newest = self.newest(&aborted)?;
         let compacted_to = newest.end;
         let mut pass = Pass {

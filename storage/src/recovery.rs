@@ -25,7 +25,7 @@ use crate::lane::{EPOCHS_FILE, RECOVERY_BOUND_FILE};
 use crate::log::OpenOptions;
 use crate::log_dir::{PARTITION_FILE, PartitionMetadata};
 use crate::producers::Producers;
-use crate::repair::{is_of_copy, settle_copy};
+use crate::repair::{REPAIR_END, is_of_copy, settle_copy};
 use crate::replay::{Damaged, newest_snapshot, replay, replay_while};
 use crate::scan::{ScanError, Scanner};
 use crate::segment::{
@@ -115,7 +115,7 @@ pub(crate) fn open(
         error,
     };
     // Before any file is opened: the errors would count as those of the disk, and a pipe would block the lane.
-    let (is_missing, entries) = match fs.list_dir(&path) {
+    let (is_missing, mut entries) = match fs.list_dir(&path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => (true, Vec::new()),
         entries => (false, entries.map_err(in_path)?),
     };
@@ -128,7 +128,11 @@ pub(crate) fn open(
     }
     if entries.iter().any(|entry| is_of_copy(&entry.name)) {
         settle_copy(fs, &path).map_err(in_path)?;
+        entries = fs.list_dir(&path).map_err(in_path)?;
     }
+    let marks = entries
+        .iter()
+        .filter_map(|entry| segment::offset_of(&entry.name, REPAIR_END));
     let exists = |name: &str| fs.exists(&path.join(name)).map_err(in_path);
     // After a crash during a truncation, as after a failed sync, the disk may differ from the page cache.
     let bound = recovery_bound(fs, &path).map_err(in_path)?;
@@ -145,6 +149,7 @@ pub(crate) fn open(
         clean: options.clean && !in_doubt,
         in_doubt,
         repaired_end,
+        repair_marks: marks.collect(),
     };
     recovery.run(is_missing).map_err(|failure| match failure {
         Failure::Io(error) => {
@@ -215,6 +220,8 @@ struct Recovery<'a> {
     in_doubt: bool,
     /// The log is opened again after a repair, and had all records below this offset.
     repaired_end: Option<i64>,
+    /// The same, from the files with the suffix [`REPAIR_END`]. They outlast a restart.
+    repair_marks: Vec<i64>,
 }
 
 /// The result of checking the segments.
@@ -303,6 +310,12 @@ impl Recovery<'_> {
         if self.in_doubt {
             absent_is_fine(self.fs.remove(&self.path.join(DOUBT_FILE)))?;
         }
+        // A truncation may follow, so a mark must not come back.
+        for end in &self.repair_marks {
+            self.fs
+                .remove(&self.path.join(segment::file_name(*end, REPAIR_END)))?;
+            self.fs.sync_dir(self.path)?;
+        }
         Ok(Recovered {
             segments,
             log_start_offset,
@@ -315,6 +328,14 @@ impl Recovery<'_> {
             bound,
             is_settled: !created && !changed && from == i64::MAX,
         })
+    }
+
+    /// Whether the log had this offset when a repair began. Damage there is no torn write.
+    fn had_before_repair(&self, offset: i64) -> bool {
+        self.repair_marks
+            .iter()
+            .chain(&self.repaired_end)
+            .any(|end| offset < *end)
     }
 
     fn create(&self) -> io::Result<()> {
@@ -481,7 +502,7 @@ impl Recovery<'_> {
             let next_base = rest.peek().map(|next| next.segment.base_offset);
             let gap = base_offset > walk.end && !self.gaps;
             if base_offset >= trusted && (gap || base_offset < walk.end) {
-                if let Some(last) = kept.last().filter(|_| Some(base_offset) < self.repaired_end) {
+                if let Some(last) = kept.last().filter(|_| self.had_before_repair(base_offset)) {
                     return Err(Failure::Corrupt {
                         file: last.segment.log.path(),
                         offset: walk.end,
@@ -663,7 +684,7 @@ impl Recovery<'_> {
             break Some(reason);
         };
         if let Some(reason) = &damage {
-            if walk.end < trusted || Some(walk.end) < self.repaired_end {
+            if walk.end < trusted || self.had_before_repair(walk.end) {
                 return Err(Failure::Corrupt {
                     file: segment.log.path(),
                     offset: walk.end,

@@ -15,13 +15,16 @@ use klamm_protocol::record::{Batch, BatchHeader};
 use crate::check::{Order, READ_ALL, Rules};
 use crate::files::LazyFile;
 use crate::log::read::{ReadError, SegmentError};
+use crate::replay::Damaged;
 use crate::scan::Scanner;
-use crate::segment::Segment;
+use crate::segment::{self, INDEX, Segment, TIME_INDEX, TXN_INDEX};
 use crate::sidecars::Extent;
 use crate::sys::{File, Fs};
 
 /// An index is read in pieces of this many entries.
 const ENTRIES: usize = 2048;
+/// The check for a compaction reads at most about this much more than it needs.
+const COMPACTION_STEP_BYTES: u64 = 8 << 20;
 
 /// How far the scrubbing of a log has got.
 #[derive(Clone)]
@@ -59,6 +62,27 @@ pub(crate) struct Transactions {
     known_from: Option<i64>,
     /// The first offset that was seen of each, by producer id.
     open: BTreeMap<i64, i64>,
+    /// The offset of each producer's latest marker. Its next transaction begins after that.
+    ended: BTreeMap<i64, i64>,
+}
+
+/// Why a step has failed.
+enum Fault {
+    Segment(SegmentError),
+    /// The index with this suffix does not fit the batch at this offset.
+    Index(&'static str, i64),
+}
+
+impl From<SegmentError> for Fault {
+    fn from(error: SegmentError) -> Fault {
+        Fault::Segment(error)
+    }
+}
+
+impl From<io::Error> for Fault {
+    fn from(error: io::Error) -> Fault {
+        Fault::Segment(error.into())
+    }
 }
 
 /// One step, for a thread that may block.
@@ -81,13 +105,33 @@ impl ScrubJob {
     /// [`ReadError::Gone`], [`ReadError::Damaged`] or [`ReadError::Io`].
     pub fn run(mut self) -> Result<(ScrubCursor, u64), ReadError> {
         let segment = Arc::clone(&self.extent.segment);
-        match self.step(&segment) {
-            Ok(bytes) => Ok((self.cursor, bytes)),
-            Err(error) => Err(error.at(&self.extent, segment.base_offset)),
+        let (error, index) = match self.step(&segment) {
+            Ok(bytes) => return Ok((self.cursor, bytes)),
+            Err(Fault::Segment(error)) => (error, None),
+            Err(Fault::Index(suffix, offset)) => {
+                let reason = format!("it does not fit offset {offset}");
+                (SegmentError::Damage(reason), Some(suffix))
+            }
+        };
+        let mut error = error.at(&self.extent, segment.base_offset);
+        if let (ReadError::Damaged { file, .. }, Some(suffix)) = (&mut error, index) {
+            file.set_file_name(segment::file_name(segment.base_offset, suffix));
+        }
+        Err(error)
+    }
+
+    /// Where to go on if this step fails: at the next segment.
+    pub fn after_failure(&self) -> ScrubCursor {
+        ScrubCursor {
+            until: self.cursor.until,
+            base_offset: self.extent.segment.base_offset + 1,
+            within: None,
+            stamp: self.cursor.stamp,
+            transactions: Transactions::default(),
         }
     }
 
-    fn step(&mut self, segment: &Arc<Segment>) -> Result<u64, SegmentError> {
+    fn step(&mut self, segment: &Arc<Segment>) -> Result<u64, Fault> {
         let (fs, base_offset) = (&*self.fs, segment.base_offset);
         let mut at = self.cursor.within.take().unwrap_or_else(|| Within {
             segment: Arc::downgrade(segment),
@@ -131,19 +175,72 @@ impl ScrubJob {
             return Ok(bytes);
         }
         self.rules.finish(fs, &at.order, self.end)?;
-        if let Some(Indexes { offsets, times, .. }) = &mut indexes
-            && (offsets.peek()?.is_some()
-                || times.peek()?.is_some()
-                || aborted.peek()?.is_some()
-                || at.indexed >= self.end)
-        {
-            return Err(SegmentError::Damage(
-                "an index has an entry without a batch".to_owned(),
-            ));
+        if let Some(Indexes { offsets, times, .. }) = &mut indexes {
+            let too_long = [
+                (INDEX, offsets.peek()?.is_some() || at.indexed >= self.end),
+                (TIME_INDEX, times.peek()?.is_some()),
+                (TXN_INDEX, aborted.peek()?.is_some()),
+            ];
+            if let Some((suffix, _)) = too_long.into_iter().find(|(_, has_more)| *has_more) {
+                return Err(Fault::Index(suffix, self.end));
+            }
         }
         self.cursor.base_offset = base_offset + 1;
         Ok(bytes)
     }
+}
+
+/// Checks what a compaction up to `until` relies on: the batches, and the index of aborted transactions up to the end of
+/// every transaction that began before. `segments` are all of the log, each with its end. Returns the offset below which
+/// the index was compared.
+///
+/// # Errors
+/// Those of [`CompactJob::run`](crate::CompactJob::run).
+pub(crate) fn check_for_compaction(
+    fs: &Arc<dyn Fs>,
+    rules: &Rules,
+    segments: &[(Extent, i64)],
+    until: i64,
+) -> io::Result<i64> {
+    let mut cursor = ScrubCursor {
+        until,
+        base_offset: 0,
+        within: None,
+        stamp: (0, 0),
+        transactions: Transactions::default(),
+    };
+    for (extent, end) in segments.iter().filter(|(extent, _)| extent.size > 0) {
+        let base_offset = extent.segment.base_offset;
+        while cursor.base_offset <= base_offset {
+            let reached = cursor
+                .within
+                .as_ref()
+                .and_then(|at| at.order.end)
+                .unwrap_or(base_offset);
+            if reached >= until && cursor.transactions.open.values().all(|first| *first >= until) {
+                return Ok(reached);
+            }
+            let job = ScrubJob {
+                fs: Arc::clone(fs),
+                extent: extent.clone(),
+                end: *end,
+                is_sealed: false,
+                rules: rules.clone(),
+                cursor,
+                bytes: COMPACTION_STEP_BYTES,
+            };
+            (cursor, _) = job.run().map_err(|error| match error {
+                ReadError::Damaged { file, reason, .. } => io::Error::other(Damaged {
+                    file,
+                    base_offset,
+                    reason,
+                }),
+                ReadError::Io(error) => error,
+                _ => io::ErrorKind::NotFound.into(),
+            })?;
+        }
+    }
+    Ok(i64::MAX)
 }
 
 fn is_abort(bytes: Bytes) -> bool {
@@ -151,10 +248,6 @@ fn is_abort(bytes: Bytes) -> bool {
         .ok()
         .and_then(|batch| ControlRecord::of(&batch).ok());
     matches!(control, Some(ControlRecord::EndTransaction { commit: false, .. }))
-}
-
-fn misfit(index: &str, header: &BatchHeader) -> SegmentError {
-    SegmentError::Damage(format!("its {index} does not fit offset {}", header.base_offset))
 }
 
 /// Reads the entries of an index, which have `SIZE` bytes each. A missing file has none.
@@ -210,7 +303,7 @@ struct Indexes {
 impl Indexes {
     /// Compares the entries up to this batch with it. In an index that Kafka has written, the offset may be that of a
     /// later batch of the same append, and the time may be that of any record of the batch.
-    fn check(&mut self, position: u64, header: &BatchHeader, indexed: &mut i64) -> Result<(), SegmentError> {
+    fn check(&mut self, position: u64, header: &BatchHeader, indexed: &mut i64) -> Result<(), Fault> {
         while let Some(mut entry) = self.offsets.peek()? {
             let (offset, at) = (
                 self.base_offset + i64::from(entry.get_i32()),
@@ -220,7 +313,7 @@ impl Indexes {
                 break;
             }
             if at < position || offset < header.last_offset() || *indexed >= header.base_offset {
-                return Err(misfit("offset index", header));
+                return Err(Fault::Index(INDEX, header.base_offset));
             }
             *indexed = offset;
             self.offsets.advance();
@@ -231,7 +324,7 @@ impl Indexes {
                 break;
             }
             if offset < header.base_offset || ms != header.max_timestamp_ms {
-                return Err(misfit("time index", header));
+                return Err(Fault::Index(TIME_INDEX, header.base_offset));
             }
             self.times.advance();
         }
@@ -247,7 +340,7 @@ impl Transactions {
         header: &BatchHeader,
         (is_abort, has_gaps): (bool, bool),
         index: &mut Entries<34>,
-    ) -> Result<(), SegmentError> {
+    ) -> Result<(), Fault> {
         let offset = header.base_offset;
         let known_from = *self.known_from.get_or_insert(offset);
         if !header.is_control() {
@@ -257,6 +350,10 @@ impl Transactions {
             return Ok(());
         }
         let seen = self.open.remove(&header.producer_id);
+        let earliest = self
+            .ended
+            .insert(header.producer_id, offset)
+            .map_or(0, |marker| marker + 1);
         let entry = index
             .peek()?
             .map(|mut entry| (entry.get_i16(), [(); 4].map(|()| entry.get_i64())));
@@ -264,7 +361,7 @@ impl Transactions {
             Some((version, [producer_id, first, marker, stable])) if marker <= offset => {
                 index.advance();
                 let may_be_unseen =
-                    (has_gaps || first < known_from) && (0..seen.unwrap_or(offset)).contains(&first);
+                    (has_gaps || first < known_from) && (earliest..seen.unwrap_or(offset)).contains(&first);
                 let first_open = self.open.values().copied().fold(offset + 1, i64::min);
                 (version, producer_id, marker, is_abort) == (0, header.producer_id, offset, true)
                     && (seen == Some(first) || may_be_unseen)
@@ -274,7 +371,7 @@ impl Transactions {
         };
         match fits {
             true => Ok(()),
-            false => Err(misfit("index of aborted transactions", header)),
+            false => Err(Fault::Index(TXN_INDEX, offset)),
         }
     }
 }

@@ -48,6 +48,8 @@ pub(crate) enum Mended {
     Patched(DamagedLog, bool),
     /// Whether the copy is complete.
     Copied(LogCopy, bool),
+    /// The copy was given up, as it would fill the disk.
+    NoRoom,
 }
 
 /// See [`JobDone::Damage`](crate::JobDone::Damage).
@@ -103,6 +105,9 @@ impl Mending {
                 .patch(fs, &batches)
                 .map(|is_used| Mended::Patched(log, is_used)),
             Mending::Copy(mut copy, batches, is_last) => {
+                if !copy.has_room(fs, &batches)? {
+                    return Ok(Mended::NoRoom);
+                }
                 copy.write(fs, &batches)?;
                 if is_last {
                     copy.commit(fs)?;

@@ -1,5 +1,5 @@
 //! Repairs a damaged log from the other replicas. The partition is out of service on this broker meanwhile: a leader
-//! resigns, and a follower's first request makes its leader remove it from the ISR.
+//! resigns, and a follower tells its leader, which removes it from the ISR.
 //!
 //! 1. The log's lane finishes its work, and the log is closed.
 //! 2. A job finds the damaged place. The other replicas are asked for the batches there, the leader first, whether they are
@@ -45,8 +45,12 @@ pub(crate) const REPAIR_EPOCH: i32 = i32::MAX;
 
 /// How long an answer may take.
 const ANSWER_MS: u64 = 10_000;
-/// The pause after a round in which no replica could help.
+/// The pause after a round in which no replica could help. It grows with each such round, up to [`FAILURES_MAX`] times this.
 const RETRY_MS: u64 = 500;
+/// A copy is given up after this many failed requests in a row.
+const FAILURES_MAX: u64 = 8;
+/// The pause after a copy for which the disk had no room.
+const NO_ROOM_MS: u64 = 60_000;
 /// A log that is refused again after this many rounds that mended nothing is copied as a whole.
 const IDLE_ROUNDS_MAX: u32 = 2;
 
@@ -89,6 +93,8 @@ struct Repair {
     /// No step begins before this time.
     pause_ms: u64,
     idle_rounds: u32,
+    /// Failed steps since batches were last of use.
+    failures: u64,
     /// A round has ended without help.
     is_stuck: bool,
     /// The partition has left this broker while a step was underway.
@@ -166,9 +172,16 @@ impl Repair {
             stage: Stage::Opening,
             pause_ms: 0,
             idle_rounds: 0,
+            failures: 0,
             is_stuck: false,
             is_dropped: false,
         }
+    }
+
+    /// Counts a failed step. Returns the pause after it.
+    fn fail(&mut self) -> u64 {
+        self.failures = FAILURES_MAX.min(self.failures + 1);
+        RETRY_MS * self.failures
     }
 }
 
@@ -239,6 +252,17 @@ impl Replicas {
             self.repairs.all.insert(key, repair);
         }
         self.take_out_of_service(cx, key, lane, OfflineReason::Damage);
+        // The first step may be far off, and until the leader knows, producers wait for this replica.
+        let leader = cx
+            .leader_of(key.topic_id, key.partition)
+            .map(|(leader, _)| leader);
+        if let Some(peer) = leader
+            .filter(|leader| *leader != cx.broker())
+            .and_then(|leader| peer(cx, leader))
+        {
+            let request = PeerRequest::Fetch(request(cx, key, -1));
+            cx.tell((peer, Channel::Repair), ANSWER_MS, request);
+        }
         self.drain(cx, key, |_, _| {});
     }
 
@@ -481,6 +505,12 @@ impl Replicas {
                 let is_last = end >= *until || batches.is_empty();
                 Mending::Copy(copy.clone(), batches, is_last)
             }
+            (Step::Copy { leader_epoch, .. }, None)
+                if *leader_epoch == state.leader_epoch && repair.failures < FAILURES_MAX =>
+            {
+                repair.pause_ms = cx.now.elapsed_ms + repair.fail();
+                return self.end_step(cx, key, false);
+            }
             _ => return self.end_step(cx, key, true),
         };
         cx.job(Work::Mend(mending).on(repair.lane, key));
@@ -508,6 +538,9 @@ impl Replicas {
         let Some(repair) = self.repairs.all.get_mut(&key).filter(|repair| !repair.is_dropped) else {
             return self.end_step(cx, key, false);
         };
+        if matches!(result, Ok(Mended::Patched(_, true) | Mended::Copied(..))) {
+            repair.failures = 0;
+        }
         let (log, step) = match (result, &mut repair.stage) {
             (Ok(Mended::Inspected(log, Need::Batches(from))), _) => {
                 let replicas = state_of(cx, key)
@@ -547,6 +580,14 @@ impl Replicas {
                 self.reopen(cx, key);
                 return self.end_step(cx, key, false);
             }
+            (Ok(Mended::NoRoom), _) => {
+                tracing::error!(
+                    partition = %name(&repair.name.0, key),
+                    "the repair needs room for a second copy of the log: free some space, or move the replica to another broker"
+                );
+                repair.pause_ms = cx.now.elapsed_ms + NO_ROOM_MS;
+                return self.end_step(cx, key, true);
+            }
             (Err(error), _) => {
                 self.dirs.on_error(cx, repair.lane, &error);
                 return self.end_step(cx, key, true);
@@ -560,7 +601,8 @@ impl Replicas {
     fn end_step(&mut self, cx: &mut Context, key: LogKey, has_failed: bool) {
         self.repairs.busy = None;
         if let Some(repair) = self.repairs.all.get_mut(&key) {
-            repair.pause_ms = cx.now.elapsed_ms + if has_failed { RETRY_MS } else { 0 };
+            let pause_ms = if has_failed { repair.fail() } else { 0 };
+            repair.pause_ms = repair.pause_ms.max(cx.now.elapsed_ms + pause_ms);
             if repair.is_dropped {
                 self.discarded.remove(&key);
                 self.dirs

@@ -1,7 +1,7 @@
 //! The scrubber: goes through the open logs at a set pace, one job at a time, to find damage before a reader does.
 //!
-//! Nothing has failed yet when it finds some. So the log stays in service until a repair can begin without taking the
-//! partition offline, which for a single replica is never.
+//! Nothing has failed yet when it finds some. So the log stays in service until the partition can take records
+//! without it. For a single replica that is never.
 
 use std::collections::BTreeMap;
 
@@ -27,7 +27,18 @@ const STEP_BYTES_MIN: u64 = 256 << 10;
 /// How often damaged logs that are in service are looked at again.
 const REVIEW_MS: u64 = 1_000;
 
-/// See the module.
+/// Each replica waits this much longer with its repair than the one before it in the assignment. Replicas that find damage
+/// at the same time would otherwise all count on each other to stay.
+const TURN_MS: u64 = 2 * REVIEW_MS;
+
+/// Damage in a log that is in service.
+struct Noticed {
+    /// `None` if the disk cannot read the log. A repair would meet the same error, and fail the whole directory.
+    damage: Option<Damage>,
+    at_ms: u64,
+}
+
+/// The progress of the passes, and what they have found.
 #[derive(Default)]
 pub(super) struct Scrubber {
     /// When the latest pass began.
@@ -35,15 +46,23 @@ pub(super) struct Scrubber {
     is_in_pass: bool,
     /// The last log that this pass has finished.
     behind: Option<LogKey>,
+    /// Passes begin after this log, and go round. It is chosen at random, as a broker may never run for a whole pass.
+    last: Option<LogKey>,
+    /// This pass has yet to go on from the highest key to the lowest.
+    will_wrap: bool,
     /// The log that it is in, and the place there.
     within: Option<(LogKey, ScrubCursor)>,
+    /// The place to go on at if the running step fails.
+    after_failure: Option<ScrubCursor>,
+    /// The log in which this pass has last failed.
+    failed: Option<LogKey>,
     is_running: bool,
     /// No step begins before this time.
     pause_ms: u64,
     /// When the next step is due.
     due_ms: Option<u64>,
     /// Damaged logs that are in service.
-    noticed: BTreeMap<LogKey, Damage>,
+    noticed: BTreeMap<LogKey, Noticed>,
     review_ms: u64,
     /// Bytes of batches that it has checked.
     pub bytes: u64,
@@ -101,24 +120,35 @@ impl Replicas {
             return;
         }
         if !std::mem::replace(&mut scrubber.is_in_pass, true) {
-            (scrubber.began_ms, scrubber.behind) = (Some(now_ms), None);
+            if scrubber.began_ms.replace(now_ms).is_none() {
+                let place = cx.random.next() % self.partitions.len().max(1) as u64;
+                scrubber.last = self.partitions.iter().nth(place as usize).map(|(key, _)| *key);
+            }
+            (scrubber.behind, scrubber.will_wrap, scrubber.failed) =
+                (scrubber.last, scrubber.last.is_some(), None);
         }
-        let keys = self.partitions.keys_after(scrubber.behind, STEP);
+        let mut keys = self.partitions.keys_after(scrubber.behind, STEP);
+        keys.retain(|key| scrubber.will_wrap || scrubber.last.is_none_or(|last| *key <= last));
         for key in keys.iter().copied() {
             let cursor = scrubber.within.take_if(|(within, _)| *within == key);
             let cursor = cursor.map(|(_, cursor)| cursor);
             if let Ok(partition) = self.partitions.online(&key) {
                 if let Some(job) = partition.log.scrub(cursor.clone(), STEP_BYTES) {
                     scrubber.within = cursor.map(|cursor| (key, cursor));
+                    scrubber.after_failure = Some(job.after_failure());
                     (scrubber.is_running, scrubber.due_ms) = (true, None);
                     return cx.job(Work::Scrub(job).on(partition.lane, key));
                 }
-                // Retention or an operator has removed the damage.
-                scrubber.noticed.remove(&key);
+                if scrubber.failed != Some(key) {
+                    // Retention or an operator has removed the damage.
+                    scrubber.noticed.remove(&key);
+                }
             }
             scrubber.behind = Some(key);
         }
-        scrubber.is_in_pass = keys.len() == STEP;
+        if keys.len() < STEP {
+            (scrubber.is_in_pass, scrubber.behind) = (std::mem::take(&mut scrubber.will_wrap), None);
+        }
         scrubber.pause(cx, 0);
     }
 
@@ -136,7 +166,10 @@ impl Replicas {
         match result {
             Ok((cursor, bytes)) => (scrubber.within, checked) = (Some((key, cursor)), bytes),
             Err(ReadFailure::Gone) => {}
-            Err(ReadFailure::Disk) => (scrubber.within, scrubber.behind) = (None, Some(key)),
+            Err(ReadFailure::Disk) => {
+                scrubber.within = scrubber.after_failure.take().map(|cursor| (key, cursor));
+                scrubber.failed = Some(key);
+            }
         }
         scrubber.bytes += checked;
         scrubber.pause(cx, checked);
@@ -145,7 +178,8 @@ impl Replicas {
                 ReadFault::Damaged(damage) => self.notice_damage(cx, key, damage),
                 // One bad sector that no client needs must not take the whole directory offline.
                 ReadFault::Disk(error) => {
-                    tracing::error!(error, "the scrubber cannot read a log: replace the disk")
+                    tracing::error!(error, "the scrubber cannot read a log: replace the disk");
+                    self.note(cx, key, None);
                 }
             }
         }
@@ -156,18 +190,38 @@ impl Replicas {
         let Ok(partition) = self.partitions.online(&key) else {
             return;
         };
-        let (partition, error) = (name(&partition.topic, key), damage.to_string());
-        let is_new = self.scrubber.noticed.insert(key, damage).is_none();
-        self.repairs.found += u64::from(is_new);
-        self.repair_noticed(cx, key);
-        if is_new && self.scrubber.noticed.contains_key(&key) {
-            tracing::error!(
-                %partition,
-                error,
-                "the log is damaged, and no other replica is in sync to repair it: if there is none, restore its directory \
-                 from a copy, or delete the records"
-            );
+        let (is_replicated, partition) = (partition.is_replicated(), name(&partition.topic, key));
+        let way_out = match damage.index_to_remove() {
+            _ if is_replicated => "it is repaired when enough other replicas are in sync".to_owned(),
+            Some(index) => format!(
+                "stop the broker and remove {}, and its indexes are built again",
+                index.display()
+            ),
+            None => {
+                "restore its directory from a copy, or delete the records up to the next segment".to_owned()
+            }
+        };
+        if self
+            .scrubber
+            .noticed
+            .get(&key)
+            .is_none_or(|known| known.damage.as_ref() != Some(&damage))
+        {
+            tracing::error!(%partition, error = %damage, "the log is damaged, and stays in service: {way_out}");
         }
+        self.note(cx, key, Some(damage));
+        self.repair_noticed(cx, key);
+    }
+
+    fn note(&mut self, cx: &Context, key: LogKey, damage: Option<Damage>) {
+        let noticed = self.scrubber.noticed.entry(key).or_insert_with(|| {
+            self.repairs.found += 1;
+            Noticed {
+                damage: None,
+                at_ms: cx.now.elapsed_ms,
+            }
+        });
+        noticed.damage = damage;
     }
 
     fn repair_noticed(&mut self, cx: &mut Context, key: LogKey) {
@@ -175,10 +229,17 @@ impl Replicas {
             self.scrubber.forget(key);
             return;
         };
-        let is_needed = partition.leads() && partition.in_sync_replicas == 1;
-        if let Some(damage) = self.scrubber.noticed.get(&key).cloned()
+        let state = cx.partition_state(key.topic_id, key.partition);
+        let (Some(noticed), Some(state)) = (self.scrubber.noticed.get(&key), state) else {
+            return;
+        };
+        let turn = state.replicas.iter().take_while(|id| **id != cx.broker()).count() as u64;
+        let is_needed =
+            state.isr.contains(&cx.broker()) && state.isr.len() <= partition.in_sync_replicas_min().max(1);
+        if let Some(damage) = noticed.damage.clone()
             && partition.is_replicated()
             && !is_needed
+            && noticed.at_ms + turn * TURN_MS <= cx.now.elapsed_ms
         {
             self.on_open_log_damaged(cx, key, damage);
         }

@@ -1,6 +1,8 @@
 //! Starts and stops brokers on disks that fail at any call, and on small files with a flipped bit. `/a` holds the
 //! metadata log and partition 0 of `t`, `/b` partition 1.
 
+mod scrubbing;
+
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;

@@ -101,6 +101,9 @@ impl Log {
             .values()
             .filter(|state| state.shape.txn_index_len > 0);
         let aborted_in = with_aborted.map(|state| state.extent());
+        let with_ends = (self.segments.iter())
+            .filter_map(|(base_offset, state)| Some((state.extent(), self.end_of(*base_offset)?)));
+        let checks = || (self.rules(), with_ends.collect());
         Some(CompactJob {
             fs: Arc::clone(&self.fs),
             aborted_in: aborted_in.collect(),
@@ -115,7 +118,7 @@ impl Log {
             replicated_end: i64::MAX,
             index_interval_bytes: self.config.index_interval_bytes,
             memory_bytes,
-            rules: self.directory.is_replicated().then(|| self.rules()),
+            checks: self.directory.is_replicated().then(checks),
         })
     }
 

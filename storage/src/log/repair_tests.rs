@@ -11,7 +11,7 @@ use crate::ReadError;
 use crate::repair::{DamagedLog, LogCopy, Need, read_sound};
 use crate::segment::{INDEX, LOG, TIME_INDEX, TXN_INDEX, file_name};
 use crate::sys::memory::{Fault, MemoryFs};
-use crate::sys::{self, Mode};
+use crate::sys::{self, Fs, Mode};
 
 const BATCHES: i64 = 24;
 
@@ -172,6 +172,7 @@ fn a_flipped_bit_in_an_index_is_found_and_the_index_is_built_again() {
                 assert!(is_harmless, "bit {bit} of {suffix}");
                 continue;
             };
+            assert_eq!(damage.file, path);
             let bench = repair(bench, &damage, &other).unwrap();
             assert_eq!(
                 content(&bench.fs, &path),
@@ -327,4 +328,101 @@ fn a_crash_at_any_point_of_a_whole_copy_leaves_the_old_log_or_the_new_one() {
         }
     }
     assert!(copied > 10, "{copied}");
+}
+
+#[test]
+fn compaction_keeps_committed_records_whatever_the_index_of_aborted_transactions_says() {
+    // The markers of the committed and of the aborted transaction: in the compacted segment, or behind it.
+    for (commit, abort) in [(1, 5), (1, 11), (9, 13)] {
+        let mut bench = Bench::new(&config(true));
+        bench.log.set_replicated(true);
+        for number in 0..=abort.max(10) {
+            let mut builder = BatchBuilder::new(Compression::None);
+            if number == 0 || number == abort - 1 {
+                builder.producer(7, 0, i32::from(number > 0));
+                builder.transactional();
+            }
+            builder.append(1000, Some(&[u8::from(number == 0)]), Some(b"value"));
+            let batch = match number == commit || number == abort {
+                true => end_transaction(1000, 7, 0, number == commit, 0),
+                false => builder.finish(),
+            };
+            bench.log.append(vec![batch], 0, 1000, &mut bench.jobs).unwrap();
+            bench.settle();
+        }
+        bench.log.on_high_watermark(bench.log.written_end());
+        bench.forget_tail();
+        let committed = all(&bench).remove(0);
+        let index = path(
+            *bench.log.segments.range(..=abort).next_back().unwrap().0,
+            TXN_INDEX,
+        );
+        // The first offset of the only entry.
+        let file = bench.fs.open(&index, Mode::Write).unwrap();
+        file.write_at(10, &[vec![0; 8].into()]).unwrap();
+        assert_eq!(scrub(&bench.log).unwrap_err().file, index, "{commit}, {abort}");
+        match bench
+            .log
+            .compact(2000, bench.log.written_end(), 1 << 20)
+            .unwrap()
+            .run()
+        {
+            Ok(compacted) => bench.log.on_compacted(compacted, &mut bench.jobs),
+            Err(error) => assert_eq!(Damage::of(&error).unwrap().file, index),
+        }
+        bench.settle();
+        assert_eq!(all(&bench)[0], committed, "{commit}, {abort}");
+    }
+}
+
+#[test]
+fn a_restart_during_a_repair_truncates_nothing() {
+    let (config, other) = (config(false), replica(&config(false)));
+    let bench = replica(&config);
+    let (fs, path) = (bench.fs, path(bench.log.active().0, LOG));
+    fs.flip_bit(&path, 65 * 8).unwrap();
+    let damage = scrub(&bench.log).unwrap_err();
+    assert!(matches!(
+        bench.log.into_damaged(&damage).inspect(&fs),
+        Ok(Need::Batches(_))
+    ));
+    let fs = fs.power_cut(0);
+    let Err(OpenError::Corrupt { file, reason, .. }) = open(&fs, &config, 0, None) else {
+        panic!("the damage was taken for a torn write");
+    };
+    let mut log = DamagedLog::unopened(Path::new(DIR), &Damage { file, reason }, false, 0);
+    assert!(mend(&mut log, &fs, &other.fs));
+    let bench = open(&fs, &config, 0, None).unwrap();
+    assert_eq!(all(&bench), all(&other));
+    assert!(!bench.files().iter().any(|name| name.contains("repair")));
+}
+
+#[test]
+fn a_copy_never_fills_the_disk() {
+    let bench = replica(&config(true));
+    let (batches, used, files) = (all(&bench), bench.fs.used(), bench.files());
+    let mut copy = LogCopy::new(Path::new(DIR), key().topic_id, 300, 0);
+    bench.fs.set_capacity(used + bench.log.size_bytes());
+    assert!(!copy.has_room(&bench.fs, &batches[..1]).unwrap());
+    bench.fs.set_capacity(used * 3);
+    assert!(copy.has_room(&bench.fs, &batches[..5]).unwrap());
+    copy.write(&bench.fs, &batches[..5]).unwrap();
+    // Other logs have grown.
+    bench.fs.set_capacity(bench.fs.used() + batches[5].size() as u64);
+    assert!(!copy.has_room(&bench.fs, &batches[5..6]).unwrap());
+    assert_eq!(bench.files(), files);
+}
+
+#[test]
+fn without_the_file_that_the_damage_names_all_indexes_are_built_again() {
+    let (config, other) = (config(false), replica(&config(false)));
+    for suffix in [INDEX, TIME_INDEX, TXN_INDEX] {
+        let (bench, path) = (replica(&config), path(0, suffix));
+        bench.fs.flip_bit(&path, 7 * 8).unwrap();
+        let index = scrub(&bench.log).unwrap_err().index_to_remove().unwrap();
+        let fs = bench.fs.kill();
+        fs.remove(&index).unwrap();
+        let bench = open(&fs, &config, BATCHES, None).unwrap();
+        assert_eq!(content(&bench.fs, &path), content(&other.fs, &path), "{suffix}");
+    }
 }

@@ -29,6 +29,9 @@ const COPY: &str = ".copy";
 const WHOLE_FILE: &str = "copy-whole";
 const MOVING_FILE: &str = "copy-moving";
 
+/// A copy leaves a twentieth of the disk to the other logs, or this much if that is less.
+const SPARED_BYTES_MAX: u64 = 1 << 30;
+
 /// A copy that is being written.
 #[derive(Clone, Debug)]
 pub struct LogCopy {
@@ -55,6 +58,24 @@ impl LogCopy {
     /// The offset after the copied batches.
     pub fn end(&self) -> i64 {
         self.end
+    }
+
+    /// Whether the disk has room for these batches, and before the first ones for as much as the damaged log has. If not, the
+    /// copy is removed.
+    ///
+    /// # Errors
+    /// Those of the disk.
+    pub fn has_room(&self, fs: &dyn Fs, batches: &[Batch]) -> io::Result<bool> {
+        let mut needed: u64 = batches.iter().map(|batch| batch.size() as u64).sum();
+        if self.last.is_none() {
+            needed = needed.max(fs.list_dir(&self.directory)?.iter().map(|entry| entry.len).sum());
+        }
+        let space = fs.space(&self.directory)?;
+        let has_room = needed + (space.total / 20).min(SPARED_BYTES_MAX) <= space.usable;
+        if !has_room {
+            settle_copy(fs, &self.directory)?;
+        }
+        Ok(has_room)
     }
 
     /// Appends batches and syncs them.
@@ -122,6 +143,15 @@ impl LogCopy {
 /// Whether a file of a log's directory belongs to a copy.
 pub(crate) fn is_of_copy(name: &str) -> bool {
     name.ends_with(COPY) || name == WHOLE_FILE || name == MOVING_FILE
+}
+
+/// Frees the space of a copy that was given up. `names` are those in `directory`.
+pub(super) fn remove_unfinished(fs: &dyn Fs, directory: &Path, names: &[String]) -> io::Result<()> {
+    if names.iter().any(|name| name == WHOLE_FILE || name == MOVING_FILE) {
+        return Ok(());
+    }
+    let mut copies = names.iter().filter(|name| name.ends_with(COPY));
+    copies.try_for_each(|name| fs.remove(&directory.join(name)))
 }
 
 /// Puts a complete copy in the place of the log in `directory`, and removes any other.

@@ -30,6 +30,10 @@ use crate::sys::{File, Fs, Mode};
 /// The bytes of a batch up to the end of its CRC: offset, length, leader epoch, format and CRC.
 const HEAD_BYTES: usize = 21;
 
+/// The suffix of an empty file that is named after the offset at which a log ended when its repair began. Recovery truncates
+/// nothing below that offset, and removes the file once the log is open.
+pub(crate) const REPAIR_END: &str = ".repair-end";
+
 /// A log that is not open, and how far its repair has got.
 #[derive(Clone, Debug)]
 pub struct DamagedLog {
@@ -74,10 +78,12 @@ pub enum Need {
 impl DamagedLog {
     /// A log that recovery has refused. It had all records below `end`.
     pub fn unopened(directory: &Path, damage: &Damage, is_compacted: bool, end: i64) -> DamagedLog {
-        let name = damage.file.file_name().and_then(|name| name.to_str());
+        let index = damage.index_to_remove();
+        let (file, suffix) = index.as_ref().map_or((&damage.file, LOG), |index| (index, INDEX));
+        let name = file.file_name().and_then(|name| name.to_str());
         DamagedLog {
             directory: directory.to_owned(),
-            segment: name.and_then(|name| segment::offset_of(name, LOG)),
+            segment: name.and_then(|name| segment::offset_of(name, suffix)),
             rules: Rules::new(directory, is_compacted),
             end,
             is_unopened: true,
@@ -117,7 +123,12 @@ impl DamagedLog {
         if self.is_gone || (self.is_unopened && self.patched.is_some()) {
             return Ok(Need::Nothing);
         }
-        let segments = base_offsets(fs, &self.directory)?;
+        let names = names_in(fs, &self.directory)?;
+        copy::remove_unfinished(fs, &self.directory, &names)?;
+        let (segments, marks) = (offsets(&names, LOG), offsets(&names, REPAIR_END));
+        if !self.is_unopened && !segments.is_empty() && !marks.contains(&self.end) {
+            self.mark_end(fs, &segments)?;
+        }
         let Some(base_offset) = self.segment.filter(|base_offset| segments.contains(base_offset)) else {
             return Ok(Need::Copy);
         };
@@ -129,6 +140,7 @@ impl DamagedLog {
                 }
             };
         }
+        self.end = marks.into_iter().fold(self.end, i64::max);
         let next = segments.into_iter().find(|next| *next > base_offset);
         if let Some(hole) = self.find_hole(fs, base_offset, next)? {
             self.hole = Some(hole);
@@ -142,6 +154,19 @@ impl DamagedLog {
             }
         }
         Ok(Need::Nothing)
+    }
+
+    /// Makes the log durable up to its end, and says so to a recovery after a restart.
+    fn mark_end(&self, fs: &dyn Fs, segments: &[i64]) -> io::Result<()> {
+        for base_offset in segments {
+            fs.open(&self.path_of(*base_offset), Mode::Write)?.sync_data()?;
+        }
+        fs.sync_dir(&self.directory)?;
+        fs.open(
+            &self.directory.join(segment::file_name(self.end, REPAIR_END)),
+            Mode::Create,
+        )?;
+        fs.sync_dir(&self.directory)
     }
 
     /// `next` is the base offset of the next segment. Bytes beyond [`DamagedLog::end`] may be a torn write, and are left
@@ -334,25 +359,30 @@ fn checked_at(log: &dyn File, position: u64, size: u64) -> io::Result<Option<Bat
     }
 }
 
-/// The base offsets of the segments in a directory, ascending.
-fn base_offsets(fs: &dyn Fs, directory: &Path) -> io::Result<Vec<i64>> {
-    let names = match fs.list_names(directory) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
-        names => names?,
-    };
-    Ok(names
-        .iter()
-        .filter_map(|(name, _)| segment::offset_of(name, LOG))
-        .collect())
+/// The names in a directory, sorted. A missing one has none.
+fn names_in(fs: &dyn Fs, directory: &Path) -> io::Result<Vec<String>> {
+    match fs.list_names(directory) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+        names => Ok(names?.into_iter().map(|(name, _)| name).collect()),
+    }
 }
 
-/// Reads batches of a log that is not open, from the one that holds `from` up to its own next damage, and about `max_bytes`
-/// of them. So two damaged replicas can repair each other.
+/// The offsets in the names with this suffix.
+fn offsets(names: &[String], suffix: &str) -> Vec<i64> {
+    names
+        .iter()
+        .filter_map(|name| segment::offset_of(name, suffix))
+        .collect()
+}
+
+/// Reads batches of a log that is not open, from the one that holds `from` on, and about `max_bytes` of them. It
+/// ends at the first damage of that segment, even before `from`. Of two replicas with damage at different places, one can
+/// still repair the other.
 ///
 /// # Errors
 /// Those of the disk.
 pub fn read_sound(fs: &dyn Fs, directory: &Path, from: i64, max_bytes: usize) -> io::Result<Vec<Bytes>> {
-    let segments = base_offsets(fs, directory)?;
+    let segments = offsets(&names_in(fs, directory)?, LOG);
     let first = segments.partition_point(|base_offset| *base_offset <= from);
     let (mut found, mut bytes) = (Vec::new(), 0);
     for base_offset in segments.iter().skip(first.saturating_sub(1)).take(2) {

@@ -44,17 +44,12 @@ fn one_flipped_bit_after_another_is_repaired() {
 #[test]
 fn the_last_in_sync_replica_is_repaired_from_one_that_returns() {
     let mut run = begin_on(&SEPARATE, 1);
-    let (key, (leader, _)) = (key(&run, replicated::TOPIC), first_partition(&run));
+    let (leader, _) = first_partition(&run);
     let others = || (0..BROKERS).filter(|host| *host != leader);
     others().for_each(|host| run.hosts[host].paused = Some(Vec::new()));
     step_until(&mut run, 30, |run| first_partition(run) == (leader, 1));
     // A record of the first batch, which the others have.
-    let file = format!("{}-0/{:020}.log", replicated::TOPIC, 0);
-    let mut paths = ["/data", "/more"]
-        .map(|dir| Path::new(dir).join(&file))
-        .into_iter();
-    assert!(paths.any(|path| run.hosts[leader].disk().flip_bit(&path, 65 * 8).is_ok()));
-    run.flips.note(leader, key, false);
+    flip_first(&mut run, leader, "log", 65);
     run.hosts[leader].restart();
     run.spawn("reader", |client| Box::pin(replicated::read(client, "")));
     pass_ms(&mut run, 10_000);
@@ -89,4 +84,45 @@ fn a_batch_that_the_others_have_compacted_away_is_repaired_by_a_whole_copy() {
     assert!(repaired(&run, 1) > 0);
     cluster::find_all(&mut run, &[writer], |_| Box::pin(async {}));
     assert_eq!(run.shared.borrow().checker.failure(), None);
+}
+
+/// Flips a bit in a file of the first segment of partition 0.
+fn flip_first(run: &mut Run, host: HostId, suffix: &str, byte: usize) {
+    let file = format!("{}-0/{:020}.{suffix}", replicated::TOPIC, 0);
+    let mut paths = ["/data", "/more"]
+        .map(|dir| Path::new(dir).join(&file))
+        .into_iter();
+    assert!(paths.any(|path| run.hosts[host].disk().flip_bit(&path, byte * 8).is_ok()));
+    let key = key(run, replicated::TOPIC);
+    run.flips.note(host, key, false);
+}
+
+#[test]
+fn a_batch_that_is_damaged_on_all_replicas_stops_no_producer() {
+    let mut run = begin_on(&SEPARATE, 1);
+    pass_ms(&mut run, 5_000);
+    // After a start, the batch is no longer in memory.
+    for host in 0..BROKERS {
+        run.hosts[host].restart();
+        pass_ms(&mut run, 3_000);
+        heal(&mut run);
+    }
+    (0..BROKERS).for_each(|host| flip_first(&mut run, host, "log", 65));
+    pass_ms(&mut run, 20_000);
+    assert!((0..BROKERS).all(|host| run.hosts[host].node().unwrap().damage().damaged == 1));
+    assert_eq!(first_partition(&run).1, 2);
+    writes_on(&mut run);
+}
+
+/// The repair of an index asks for no batches.
+#[test]
+fn a_damaged_follower_leaves_the_isr_before_it_asks_for_anything() {
+    let mut run = begin_on(&SEPARATE, 1);
+    pass_ms(&mut run, 5_000);
+    let follower = (first_partition(&run).0 + 1) % BROKERS;
+    flip_first(&mut run, follower, "timeindex", 7);
+    step_until(&mut run, 20, |run| first_partition(run).1 == 2);
+    heal(&mut run);
+    assert_eq!(repaired(&run, follower), 1);
+    audit(&mut run, WRITER);
 }
