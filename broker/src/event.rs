@@ -41,6 +41,7 @@ pub enum Event {
 }
 
 /// What the broker's core asks of the quorum's core.
+#[allow(clippy::large_enum_variant, reason = "nearly all of them are requests")]
 pub enum ToQuorum {
     /// The controller on this node has to decide this. [`FromQuorum::Decided`] repeats the token.
     Decide(u64, ControllerRequest),

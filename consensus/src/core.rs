@@ -6,6 +6,7 @@
 //! in order or not at all, so the applied image catches up with the decided one.
 
 mod catch_up;
+mod contact;
 mod dispute;
 mod formation;
 mod leader;
@@ -27,11 +28,11 @@ use crate::random::Random;
 use crate::refusal::Refusal;
 use crate::request::ControllerResponse;
 use catch_up::Follower;
+pub(crate) use contact::LastContact;
 pub(crate) use dispute::Verdict;
 use dispute::{Dispute, Standing};
 pub(crate) use formation::Formation;
 use formation::formed_by;
-pub(crate) use leader::LastContact;
 use leader::Leading;
 
 /// The time between two ticks, in milliseconds.

@@ -11,12 +11,11 @@ use std::sync::Arc;
 use klamm_protocol::record::BatchHeader;
 use thiserror::Error;
 
-use crate::compaction::COMPACTED_FILE;
 use crate::epochs::LeaderEpochs;
+use crate::files::COMPACTED_FILE;
 use crate::files::Directory;
-use crate::log::read::SegmentError;
-use crate::replay::Damaged;
-use crate::scan::Scanner;
+use crate::scan::{ScanError, Scanner};
+use crate::segment::Segment;
 use crate::segment::{INDEX, TIME_INDEX, TXN_INDEX};
 use crate::sys::Fs;
 
@@ -50,6 +49,55 @@ impl Damage {
             file: file.clone(),
             reason: reason.clone(),
         })
+    }
+}
+
+/// A segment cannot be read to its end. Wrapped in an [`io::Error`].
+#[derive(Debug, Error)]
+#[error("{file} is damaged: {reason}")]
+pub(crate) struct Damaged {
+    pub(crate) file: PathBuf,
+    pub(crate) base_offset: i64,
+    pub(crate) reason: String,
+}
+
+/// An error while one segment is read.
+pub(crate) enum SegmentError {
+    Io(io::Error),
+    Damage(String),
+}
+
+impl From<io::Error> for SegmentError {
+    fn from(error: io::Error) -> SegmentError {
+        match error.kind() {
+            io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof | io::ErrorKind::IsADirectory => {
+                SegmentError::Damage(error.to_string())
+            }
+            _ => SegmentError::Io(error),
+        }
+    }
+}
+
+impl From<ScanError> for SegmentError {
+    fn from(error: ScanError) -> SegmentError {
+        match error {
+            ScanError::Io(error) => error.into(),
+            error @ ScanError::Batch { .. } => SegmentError::Damage(error.to_string()),
+        }
+    }
+}
+
+impl SegmentError {
+    /// The error for recovery, a compaction or a truncation.
+    pub(crate) fn in_segment(self, segment: &Segment) -> io::Error {
+        match self {
+            SegmentError::Io(error) => error,
+            SegmentError::Damage(reason) => io::Error::other(Damaged {
+                file: segment.log.path(),
+                base_offset: segment.base_offset,
+                reason,
+            }),
+        }
     }
 }
 

@@ -32,6 +32,7 @@ use sha2::{Digest, Sha256};
 
 use crate::bug::Bug;
 use crate::check::Rules;
+pub(crate) use crate::files::COMPACTED_FILE;
 use crate::files::Directory;
 use crate::index::Indexer;
 use crate::producers::{EndedTransaction, ProducerMap};
@@ -61,10 +62,6 @@ const RECORDS_BYTES_MAX: usize = if cfg!(test) { 64 << 10 } else { 512 << 20 };
 /// The memory that a record and a header need in addition to their bytes.
 const RECORD_OVERHEAD_BYTES: usize = 200;
 const HEADER_OVERHEAD_BYTES: usize = 80;
-
-/// Klamm's own empty marker file in a log that has ever been compacted. Such a log may have offsets without a
-/// record, whatever the topic's current configuration.
-pub(crate) const COMPACTED_FILE: &str = "compacted";
 
 /// A compaction of one log's sealed segments.
 pub struct CompactJob {

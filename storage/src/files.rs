@@ -65,6 +65,10 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 /// again. A power cut may lose this file, but then the page cache is lost too.
 pub(crate) const DOUBT_FILE: &str = "disk-failed";
 
+/// Klamm's own empty marker file in a log that has ever been compacted. Such a log may have offsets without a
+/// record, whatever the topic's current configuration.
+pub(crate) const COMPACTED_FILE: &str = "compacted";
+
 /// The directory of one log. All its files are named through it, so a rename changes one place.
 pub(crate) struct Directory {
     path: RwLock<PathBuf>,

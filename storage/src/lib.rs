@@ -20,6 +20,7 @@ pub mod lane;
 pub mod log;
 pub mod log_dir;
 mod log_key;
+mod names;
 mod producers;
 mod recovery;
 pub mod repair;

@@ -24,6 +24,7 @@ use crate::index::{self, OffsetIndex, TimeIndex};
 use crate::lane::{EPOCHS_FILE, RECOVERY_BOUND_FILE};
 use crate::log::OpenOptions;
 use crate::log_dir::{PARTITION_FILE, PartitionMetadata};
+use crate::names::is_of_log;
 use crate::producers::Producers;
 use crate::repair::{REPAIR_END, is_of_copy, settle_copy};
 use crate::replay::{Damaged, newest_snapshot, replay, replay_while};
@@ -161,21 +162,6 @@ pub(crate) fn open(
         Failure::OtherTopic(found) => OpenError::OtherTopic { path, found },
         Failure::Corrupt { file, offset, reason } => OpenError::Corrupt { file, offset, reason },
     })
-}
-
-/// Whether a log may give this name to a file, also to a temporary one.
-pub(crate) fn is_of_log(name: &str) -> bool {
-    let named = [
-        PARTITION_FILE,
-        EPOCHS_FILE,
-        RECOVERY_BOUND_FILE,
-        DOUBT_FILE,
-        COMPACTED_FILE,
-    ];
-    let numbered = name
-        .split_once('.')
-        .and_then(|(offset, _)| segment::offset_of(offset, ""));
-    numbered.is_some() || named.contains(&name.strip_suffix(".tmp").unwrap_or(name))
 }
 
 enum Failure {

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use klamm_protocol::record::control::ControlRecord;
 use klamm_protocol::record::{Batch, BatchError, BatchHeader};
-use thiserror::Error;
 use tracing::warn;
 
+pub(crate) use crate::check::Damaged;
 use crate::check::{Order, Rules};
 use crate::producers::Producers;
 use crate::scan::{ScanError, Scanner};
@@ -22,15 +22,6 @@ pub(crate) const SNAPSHOT_LIMIT: usize = 256 * 1024 * 1024;
 
 /// Read-ahead when the CRCs are checked. Many replays end after a single batch.
 const READ_CHECKED: usize = 64 * 1024;
-
-/// A segment cannot be read to its end. Wrapped in an [`io::Error`].
-#[derive(Debug, Error)]
-#[error("{file} is damaged: {reason}")]
-pub(crate) struct Damaged {
-    pub(crate) file: PathBuf,
-    pub(crate) base_offset: i64,
-    pub(crate) reason: String,
-}
 
 /// The producers at `end_offset`: the newest undamaged snapshot, and the batches after it.
 pub(crate) fn load_producers(

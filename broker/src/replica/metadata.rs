@@ -5,13 +5,13 @@
 
 use std::sync::Arc;
 
-use klamm_consensus::image::Configs;
 use klamm_consensus::{Broker, ConfigResource, MetadataDelta, PartitionState, Topic};
 use klamm_protocol::ErrorCode;
 use klamm_storage::{LogConfig, LogKey};
 
 use crate::config::{BrokerConfig, TopicConfig, misfits, table};
 use crate::context::{Context, Notification};
+use crate::replica::repair::allows_unclean;
 use crate::replica::{HostedPartition, OfflineReason, Replicas};
 
 impl Replicas {
@@ -316,11 +316,6 @@ impl Replicas {
             self.review_tier(cx, key);
         }
     }
-}
-
-pub(super) fn allows_unclean(own: Option<&Configs>) -> bool {
-    let value = own.and_then(|own| own.get("unclean.leader.election.enable"));
-    value.is_some_and(|value| value.trim().eq_ignore_ascii_case("true"))
 }
 
 /// The part of a topic's settings that a log needs.

@@ -16,6 +16,7 @@ use std::io;
 use std::path::PathBuf;
 
 use klamm_client::connection::ConnectionError;
+use klamm_consensus::image::Configs;
 use klamm_consensus::{ConfigResource, PartitionState};
 use klamm_protocol::ErrorCode;
 use klamm_protocol::ids::BrokerId;
@@ -34,7 +35,6 @@ use crate::log_dirs::LogLocation;
 use crate::metadata::brokers::peer;
 use crate::peers::{About, Channel, PeerRequest, PeerResponse};
 use crate::replica::followers::Followers;
-use crate::replica::metadata::allows_unclean;
 use crate::replica::partition::{Partition, is_replicated, name};
 use crate::replica::upkeep::Closing;
 use crate::replica::{HostedPartition, OfflineReason, Replicas};
@@ -183,6 +183,12 @@ impl Repair {
         self.failures = FAILURES_MAX.min(self.failures + 1);
         RETRY_MS * self.failures
     }
+}
+
+/// Whether a topic's own settings allow an unclean election.
+pub(super) fn allows_unclean(own: Option<&Configs>) -> bool {
+    let value = own.and_then(|own| own.get("unclean.leader.election.enable"));
+    value.is_some_and(|value| value.trim().eq_ignore_ascii_case("true"))
 }
 
 fn state_of(cx: &Context, key: LogKey) -> Option<&PartitionState> {

@@ -12,11 +12,13 @@ use crate::job::damage::Work;
 use crate::job::{ReadFailure, ReadFault};
 use crate::replica::Replicas;
 use crate::replica::partition::name;
-use crate::replica::sweep::STEP;
 use crate::replica::upkeep::Closing;
 
 /// The first pass begins after at most this time. A broker that has just started has other work for its disks.
 const FIRST_PASS_MS: u64 = 600_000;
+
+/// A step looks at this many partitions for one with something to check.
+const STEP: usize = 128;
 
 /// A step checks about this many bytes.
 const STEP_BYTES: u64 = 2 << 20;

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use klamm_protocol::ErrorCode;
 use klamm_protocol::ids::BrokerId;
 
-use super::{Core, TICK_MS, failed};
+use super::{Core, LastContact, TICK_MS, failed};
 use crate::applied::apply;
 use crate::controller::{Decision, Sessions, Task};
 use crate::image::{MetadataDelta, MetadataImage};
@@ -21,21 +21,6 @@ const MAX_WAITING_BYTES: usize = 64 * 1024 * 1024;
 const UNCLEAN_TICKS: u64 = 6_000;
 /// Ticks between two checks whether internal topics have all their replicas.
 const GROW_TICKS: u64 = 200;
-
-/// When a leader last heard from another node, in ticks.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct LastContact {
-    pub(crate) last: u64,
-    /// The last time that the node had all committed entries.
-    pub(crate) caught_up: Option<u64>,
-}
-
-impl LastContact {
-    pub(super) fn again(&mut self, now: u64, is_caught_up: bool) {
-        self.last = now;
-        self.caught_up = is_caught_up.then_some(now).or(self.caught_up);
-    }
-}
 
 /// The state of a leader, for one term.
 pub(super) struct Leading {

@@ -14,11 +14,10 @@ use thiserror::Error;
 use super::{Log, Phase};
 use crate::LogKey;
 use crate::bug::Bug;
+pub(crate) use crate::check::SegmentError;
 use crate::check::{Order, READ_ALL, Rules};
 use crate::index::{OffsetIndex, TimeIndex, TimestampOffset};
-use crate::replay::Damaged;
-use crate::scan::{ScanError, Scanner};
-use crate::segment::Segment;
+use crate::scan::Scanner;
 use crate::sidecars::{Extent, READ_HEADS, is_time_of, start_position};
 use crate::sys::{File, Fs, Mode, in_file, read_exact_at};
 use crate::tail::TailRead;
@@ -81,45 +80,7 @@ pub enum ReadError {
     Io(io::Error),
 }
 
-/// An error while one segment is read.
-pub(crate) enum SegmentError {
-    Io(io::Error),
-    Damage(String),
-}
-
-impl From<io::Error> for SegmentError {
-    fn from(error: io::Error) -> SegmentError {
-        match error.kind() {
-            io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof | io::ErrorKind::IsADirectory => {
-                SegmentError::Damage(error.to_string())
-            }
-            _ => SegmentError::Io(error),
-        }
-    }
-}
-
-impl From<ScanError> for SegmentError {
-    fn from(error: ScanError) -> SegmentError {
-        match error {
-            ScanError::Io(error) => error.into(),
-            error @ ScanError::Batch { .. } => SegmentError::Damage(error.to_string()),
-        }
-    }
-}
-
 impl SegmentError {
-    /// The error for recovery, a compaction or a truncation.
-    pub(crate) fn in_segment(self, segment: &Segment) -> io::Error {
-        match self {
-            SegmentError::Io(error) => error,
-            SegmentError::Damage(reason) => io::Error::other(Damaged {
-                file: segment.log.path(),
-                base_offset: segment.base_offset,
-                reason,
-            }),
-        }
-    }
-
     /// The error for a reader at `offset`. Files that were truncated, replaced or removed during the read are
     /// not damaged, but gone.
     pub(crate) fn at(self, extent: &Extent, offset: i64) -> ReadError {

@@ -21,7 +21,7 @@ use crate::check::fits_segment;
 use crate::compaction::COMPACTED_FILE;
 use crate::lane::RECOVERY_BOUND_FILE;
 use crate::log_dir::{PARTITION_FILE, PartitionMetadata};
-use crate::recovery::is_of_log;
+use crate::names::is_of_log;
 use crate::segment::{self, LOG, SEGMENT_BYTES_MAX};
 use crate::sys::{Fs, Mode};
 

@@ -16,12 +16,11 @@ use klamm_protocol::record::{Batch, BatchHeader};
 pub use copy::LogCopy;
 pub(crate) use copy::{is_of_copy, settle_copy};
 
-use crate::check::{Damage, Order, READ_ALL, Rules};
+use crate::check::{Damage, Order, READ_ALL, Rules, SegmentError};
 use crate::checkpoint::{self, CheckpointError};
 use crate::compaction::COMPACTED_FILE;
 use crate::epochs::LeaderEpochs;
 use crate::lane::EPOCHS_FILE;
-use crate::log::read::SegmentError;
 use crate::scan::{ScanError, Scanner};
 use crate::segment::{self, INDEX, LOG, TIME_INDEX, absent_is_fine};
 use crate::sidecars::READ_HEADS;

@@ -17,7 +17,6 @@ use klamm_storage::sys::{self, Fs};
 
 use crate::clients::Client;
 use crate::event::Event;
-use crate::faults;
 use crate::host::{End, Host};
 use crate::ids::HostId;
 use crate::run::Run;
@@ -101,7 +100,7 @@ impl Accidents {
     /// Ends all faults, and keeps new ones away. Returns whether the cluster has become whole.
     fn settle(&self, run: &mut Run) -> bool {
         run.is_quiet = true;
-        faults::mend_all(run);
+        run.mend_all();
         pass(run, WHOLE_MAX_US, |run| self.is_whole(run))
     }
 
@@ -124,7 +123,7 @@ impl Accidents {
                 == self.layout.voters.len()
         };
         let is_known = run.hosts.iter().all(knows_voters) && controller(run).is_some();
-        is_known && faults::is_whole(run)
+        is_known && run.is_whole()
     }
 
     /// Returns whether the accident is possible in this cluster.

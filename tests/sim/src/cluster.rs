@@ -8,7 +8,6 @@ use klamm_storage::bug;
 use crate::accidents::Accidents;
 use crate::checker::Counts;
 use crate::clients::{Client, ledger, mover, operator, replicated, table};
-use crate::damage;
 use crate::event::Event;
 use crate::faults::become_calm;
 use crate::host::Host;
@@ -158,7 +157,7 @@ pub(crate) fn find_all(run: &mut Run, writers: &[ActorId], audit: impl Fn(Client
         let is_audited = auditor.is_some_and(|auditor| run.is_done(auditor));
         let is_whole =
             is_audited && (run.inspector.as_ref()).is_some_and(|inspector| inspector.is_whole(&run.hosts));
-        let is_healed = is_whole && damage::has_healed(run);
+        let is_healed = is_whole && run.has_healed();
         let inspector = run.inspector.as_ref().expect("a cluster has one");
         let mut world = run.shared.borrow();
         if is_healed {

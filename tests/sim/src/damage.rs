@@ -35,24 +35,26 @@ impl Flips {
     }
 }
 
-/// Whether every flipped bit is gone. Call it only while no host awaits a fault of its disk.
-pub(crate) fn has_healed(run: &mut Run) -> bool {
-    let counts = || run.hosts.iter().filter_map(Host::node).map(|node| node.damage());
-    if !run.flips.has_any && counts().any(|counts| counts.found > 0) {
-        let broken = "a broker has found damage, and no bit was flipped".to_owned();
-        run.shared.borrow().checker.fail(broken);
+impl Run {
+    /// Whether every flipped bit is gone. Call it only while no host awaits a fault of its disk.
+    pub(crate) fn has_healed(&mut self) -> bool {
+        let counts = || self.hosts.iter().filter_map(Host::node).map(|node| node.damage());
+        if !self.flips.has_any && counts().any(|counts| counts.found > 0) {
+            let broken = "a broker has found damage, and no bit was flipped".to_owned();
+            self.shared.borrow().checker.fail(broken);
+        }
+        if counts().any(|counts| counts.damaged > 0) {
+            return false;
+        }
+        let hosts = &self.hosts;
+        let is_damaged = |(host, key): &(HostId, LogKey)| {
+            let replica = hosts[*host].node().and_then(|node| node.replica(key));
+            replica.is_some_and(|(log, _)| !is_sound(log))
+        };
+        self.flips.open.retain(is_damaged);
+        self.flips.needs_calm &= !self.flips.open.is_empty();
+        self.flips.open.is_empty()
     }
-    if counts().any(|counts| counts.damaged > 0) {
-        return false;
-    }
-    let hosts = &run.hosts;
-    let is_damaged = |(host, key): &(HostId, LogKey)| {
-        let replica = hosts[*host].node().and_then(|node| node.replica(key));
-        replica.is_some_and(|(log, _)| !is_sound(log))
-    };
-    run.flips.open.retain(is_damaged);
-    run.flips.needs_calm &= !run.flips.open.is_empty();
-    run.flips.open.is_empty()
 }
 
 fn is_sound(log: &Log) -> bool {
@@ -66,48 +68,50 @@ fn is_sound(log: &Log) -> bool {
     !log.is_truncating()
 }
 
-/// Flips a bit on a broker of a whole cluster. Often the broker then starts again, so that recovery or a read from the
-/// disk meets the damage; or it dies during the repair; or another replica is damaged at another place.
-pub(crate) fn strike(run: &mut Run, host: HostId) {
-    let Some(node) = run.hosts[host].node() else {
-        return;
-    };
-    let image = node.image().clone();
-    let keys = image.topics().flat_map(|topic| {
-        let partitions = (0..).zip(&topic.partitions);
-        partitions.map(|(partition, state)| {
-            (
-                LogKey {
-                    topic_id: topic.id,
-                    partition,
-                },
-                state,
-            )
-        })
-    });
-    let has_records = |key: &LogKey| node.replica(key).is_some_and(|(log, _)| log.size_bytes() > 0);
-    let logs: Vec<_> = keys.filter(|(key, _)| has_records(key)).collect();
-    if logs.is_empty() {
-        return;
-    }
-    let mut world = run.shared.borrow();
-    let (key, state) = logs[world.random.below(logs.len())];
-    let other = state.replicas[world.random.below(state.replicas.len())].0 as HostId;
-    let (choice, calls) = (world.random.below(100), world.random.between(0, 600));
-    drop(world);
-    let first = flip(run, host, key, None);
-    if let Some(offset) = first {
-        run.spawn("damage-reader", |client| {
-            Box::pin(read_at(client, host, key, offset))
+impl Run {
+    /// Flips a bit on a broker of a whole cluster. Often the broker then starts again, so that recovery or a read from the
+    /// disk meets the damage; or it dies during the repair; or another replica is damaged at another place.
+    pub(crate) fn flip_bit(&mut self, host: HostId) {
+        let Some(node) = self.hosts[host].node() else {
+            return;
+        };
+        let image = node.image().clone();
+        let keys = image.topics().flat_map(|topic| {
+            let partitions = (0..).zip(&topic.partitions);
+            partitions.map(|(partition, state)| {
+                (
+                    LogKey {
+                        topic_id: topic.id,
+                        partition,
+                    },
+                    state,
+                )
+            })
         });
-    }
-    run.is_wounded = true;
-    match choice {
-        0..30 if run.hosts[host].paused.is_none() => run.hosts[host].restart(),
-        30..45 => run.hosts[host].end(End::Kill),
-        45..65 => run.hosts[host].end_at_call(End::Kill, calls, 30),
-        65..85 if other != host && !run.flips.needs_calm => drop(flip(run, other, key, first)),
-        _ => {}
+        let has_records = |key: &LogKey| node.replica(key).is_some_and(|(log, _)| log.size_bytes() > 0);
+        let logs: Vec<_> = keys.filter(|(key, _)| has_records(key)).collect();
+        if logs.is_empty() {
+            return;
+        }
+        let mut world = self.shared.borrow();
+        let (key, state) = logs[world.random.below(logs.len())];
+        let other = state.replicas[world.random.below(state.replicas.len())].0 as HostId;
+        let (choice, calls) = (world.random.below(100), world.random.between(0, 600));
+        drop(world);
+        let first = flip(self, host, key, None);
+        if let Some(offset) = first {
+            self.spawn("damage-reader", |client| {
+                Box::pin(read_at(client, host, key, offset))
+            });
+        }
+        self.is_wounded = true;
+        match choice {
+            0..30 if self.hosts[host].paused.is_none() => self.hosts[host].restart(),
+            30..45 => self.hosts[host].end(End::Kill),
+            45..65 => self.hosts[host].end_at_call(End::Kill, calls, 30),
+            65..85 if other != host && !self.flips.needs_calm => drop(flip(self, other, key, first)),
+            _ => {}
+        }
     }
 }
 

@@ -3,7 +3,6 @@
 //! A cluster that syncs before it acknowledges has to survive all of them at once. Without syncs it has to
 //! survive the loss of records on one broker at a time, by a power cut or with its disk (KIP-966).
 
-use crate::damage;
 use crate::event::Event;
 use crate::host::End;
 use crate::ids::HostId;
@@ -26,12 +25,12 @@ pub(crate) fn strike(run: &mut Run) {
     if run.is_quiet {
         return;
     }
-    let is_whole = is_whole(run);
+    let is_whole = run.is_whole();
     run.is_wounded &= !is_whole;
     match choice {
         _ if run.flips.needs_calm => {}
         0..15 if is_whole => lose_records(run, host),
-        15..23 | 86..92 if is_whole => damage::strike(run, host),
+        15..23 | 86..92 if is_whole => run.flip_bit(host),
         // With a second crash, the controller could not know which of the two brokers has all records.
         0..52 if run.is_wounded => {}
         0..40 => end_process(run, host),
@@ -42,12 +41,14 @@ pub(crate) fn strike(run: &mut Run) {
     }
 }
 
-/// Whether every node serves, and every replica is in sync and sound.
-pub(crate) fn is_whole(run: &mut Run) -> bool {
-    run.inspector
-        .as_ref()
-        .is_some_and(|inspector| inspector.is_whole(&run.hosts))
-        && damage::has_healed(run)
+impl Run {
+    /// Whether every node serves, and every replica is in sync and sound.
+    pub(crate) fn is_whole(&mut self) -> bool {
+        self.inspector
+            .as_ref()
+            .is_some_and(|inspector| inspector.is_whole(&self.hosts))
+            && self.has_healed()
+    }
 }
 
 fn lose_records(run: &mut Run, host: HostId) {
@@ -187,17 +188,19 @@ pub(crate) fn become_calm(run: &mut Run) {
         world.note(format_args!("calm"));
         world.calm = true;
     }
-    mend_all(run);
+    run.mend_all();
 }
 
-/// Ends the present faults.
-pub(crate) fn mend_all(run: &mut Run) {
-    run.shared.borrow().network.slow_us = 0;
-    run.happen(Event::Mend(ways(run.hosts.len()).collect()));
-    for host in 0..run.hosts.len() {
-        run.happen(Event::Resume(host));
-        run.hosts[host].mend();
-        run.hosts[host].slow_disk = false;
-        run.hosts[host].skew_ms = 0;
+impl Run {
+    /// Ends the present faults.
+    pub(crate) fn mend_all(&mut self) {
+        self.shared.borrow().network.slow_us = 0;
+        self.happen(Event::Mend(ways(self.hosts.len()).collect()));
+        for host in 0..run.hosts.len() {
+            self.happen(Event::Resume(host));
+            self.hosts[host].mend();
+            self.hosts[host].slow_disk = false;
+            self.hosts[host].skew_ms = 0;
+        }
     }
 }

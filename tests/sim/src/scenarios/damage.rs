@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use super::*;
-use crate::damage::{flip, has_healed, strike};
+use crate::damage::flip;
 
 fn key(run: &Run, topic: &str) -> LogKey {
     let image = run.hosts.last().and_then(Host::node).unwrap().image();
@@ -17,7 +17,7 @@ fn key(run: &Run, topic: &str) -> LogKey {
 fn heal(run: &mut Run) {
     for _ in 0..300 {
         pass_ms(run, 200);
-        if is_whole(run) && has_healed(run) {
+        if is_whole(run) && run.has_healed() {
             return;
         }
     }
@@ -36,7 +36,7 @@ fn one_flipped_bit_after_another_is_repaired() {
     run.spawn("overwriter", |client| Box::pin(replicated::overwrite(client)));
     for round in 0..8 {
         heal(&mut run);
-        strike(&mut run, round % BROKERS);
+        run.flip_bit(round % BROKERS);
     }
     audit(&mut run, WRITER);
 }

@@ -1,0 +1,21 @@
+//! The names of a log's files.
+
+use crate::files::{COMPACTED_FILE, DOUBT_FILE};
+use crate::lane::{EPOCHS_FILE, RECOVERY_BOUND_FILE};
+use crate::log_dir::PARTITION_FILE;
+use crate::segment;
+
+/// Whether a log may give this name to a file, also to a temporary one.
+pub(crate) fn is_of_log(name: &str) -> bool {
+    let named = [
+        PARTITION_FILE,
+        EPOCHS_FILE,
+        RECOVERY_BOUND_FILE,
+        DOUBT_FILE,
+        COMPACTED_FILE,
+    ];
+    let numbered = name
+        .split_once('.')
+        .and_then(|(offset, _)| segment::offset_of(offset, ""));
+    numbered.is_some() || named.contains(&name.strip_suffix(".tmp").unwrap_or(name))
+}
