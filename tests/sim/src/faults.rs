@@ -196,7 +196,7 @@ impl Run {
     pub(crate) fn mend_all(&mut self) {
         self.shared.borrow().network.slow_us = 0;
         self.happen(Event::Mend(ways(self.hosts.len()).collect()));
-        for host in 0..run.hosts.len() {
+        for host in 0..self.hosts.len() {
             self.happen(Event::Resume(host));
             self.hosts[host].mend();
             self.hosts[host].slow_disk = false;
