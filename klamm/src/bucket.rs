@@ -62,11 +62,12 @@ mod s3 {
 
     use bytes::Bytes;
     use klamm_broker::config::BrokerConfig;
-    use klamm_connect::store::{Access, Failure, Objects};
+    use klamm_connect::store::Failure;
+    use klamm_connect::store::objects::{Access, Objects};
     use klamm_storage::tier::{Bucket, LISTED_MAX, TierError};
     use tokio::runtime::Runtime;
 
-    use super::setting;
+    use crate::bucket::setting;
 
     /// The time limit for a write, which may carry 8 MiB, and for every other call.
     const WRITE_TIME: Duration = Duration::from_secs(60);

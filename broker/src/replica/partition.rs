@@ -25,7 +25,6 @@ use crate::config::{TimestampType, TopicConfig};
 use crate::job::{CheckpointEntry, LogName};
 use crate::replica::followers::{ClusterView, Followers};
 use crate::replica::tally::{PartitionGauges, Tallied};
-use crate::replica::tier::Tiered;
 use crate::router::produced::Rejected;
 
 /// The role of this broker for a partition.
@@ -91,6 +90,15 @@ pub(crate) struct Partition {
     /// When the last stable offset last moved or was at the high watermark, in elapsed milliseconds.
     stable_ms: u64,
     unstable_bytes: u64,
+}
+
+/// The tier of an open partition.
+pub(super) struct Tiered {
+    /// As the metadata has it.
+    pub committed: klamm_consensus::PartitionTier,
+    /// A leader epoch, and the log start offset that DeleteRecords has asked for in it. In a later epoch, other
+    /// records may have these offsets.
+    pub wanted_start: (i32, i64),
 }
 
 /// A transaction without a record in the log yet. A marker of its producer removes this entry. Otherwise a batch that

@@ -1,14 +1,16 @@
 //! A real log and a bucket in memory.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
+use bytes::Bytes;
 use klamm_protocol::record::{BatchBuilder, Batches, Compression};
 
 use super::memory::{MemoryBucket, Mishap};
 use super::*;
 use crate::sys::Fs;
 use crate::sys::memory::MemoryFs;
-use crate::{Log, LogConfig, Lookup, OpenFiles, OpenOptions, ProducerCheck, Tail, lane};
+use crate::{Log, LogConfig, LogKey, Lookup, OpenFiles, OpenOptions, ProducerCheck, Tail, lane};
 
 const KEEP_ALL: Retention = Retention {
     since_ms: i64::MIN,

@@ -32,6 +32,7 @@ pub mod run;
 #[cfg(test)]
 mod scenarios;
 mod settings;
+pub mod store;
 pub mod tier;
 pub mod trace;
 pub mod world;

@@ -4,13 +4,11 @@
 
 use std::sync::Arc;
 
-use klamm_storage::tier::memory::{MemoryBucket, Mishap};
-
 use crate::clients::{Client, ledger, queue, replicated};
 use crate::cluster::{self, prepare};
 use crate::run::{Options, Outcome, Run};
 use crate::settings::Layout;
-use crate::world::World;
+use crate::store::Store;
 
 /// The settings of a topic that keeps next to nothing on the disks.
 pub(crate) const TIERED: [(&str, &str); 4] = [
@@ -19,16 +17,6 @@ pub(crate) const TIERED: [(&str, &str); 4] = [
     ("segment.ms", "500"),
     ("min.insync.replicas", "2"),
 ];
-
-/// The store of a world.
-#[derive(Default)]
-pub struct Store {
-    /// What all brokers share.
-    pub bucket: Arc<MemoryBucket>,
-    /// Whether faults strike it until the calm phase.
-    pub is_faulty: bool,
-    down_until_us: u64,
-}
 
 /// Runs a seed. Every fourth one has a share group.
 pub fn run(options: &Options) -> Outcome {
@@ -94,34 +82,4 @@ fn check(run: &Run) {
             }
         }
     }
-}
-
-/// A broker is about to call the store: decides how that goes, and returns how long it takes.
-pub(crate) fn call_us(world: &mut World) -> u64 {
-    let Some(store) = &mut world.store else { return 0 };
-    let random = &mut world.random;
-    if !store.is_faulty {
-        return random.between(1_000, 50_000);
-    }
-    if world.calm || random.chance(10) {
-        store.bucket.land();
-    }
-    let mut contents = store.bucket.contents();
-    if world.calm {
-        (contents.is_down, contents.mishaps) = (false, Default::default());
-        return random.between(1_000, 50_000);
-    }
-    if random.below(200) == 0 {
-        store.down_until_us = world.now_us + random.between(200_000, 6_000_000);
-    }
-    contents.is_down = world.now_us < store.down_until_us;
-    if contents.mishaps.is_empty() && random.chance(20) {
-        use Mishap::{Flipped, Late, Refused, Twice, Unanswered};
-        contents.mishaps.extend(vec![Mishap::Nothing; random.below(4)]);
-        contents
-            .mishaps
-            .push_back([Refused, Unanswered, Late, Twice, Flipped][random.below(5)]);
-    }
-    let most_us = if random.chance(3) { 8_000_000 } else { 100_000 };
-    random.between(1_000, most_us)
 }

@@ -36,7 +36,7 @@ pub struct World {
     /// The number of brokers.
     pub brokers: usize,
     /// The store for tiered topics, if the brokers have one.
-    pub store: Option<crate::tier::Store>,
+    pub store: Option<crate::store::Store>,
     /// Host names at which a controller no longer answers.
     pub(crate) former_names: Vec<(HostId, &'static str)>,
 }
@@ -103,6 +103,14 @@ impl World {
     pub fn told_done(&mut self) {
         if !self.calm && self.random.below(150) == 0 {
             self.schedule(0, Event::EndAfterAnswer);
+        }
+    }
+
+    /// A broker is about to call the store: returns how long that takes.
+    pub(crate) fn call_store_us(&mut self) -> u64 {
+        match &mut self.store {
+            Some(store) => crate::store::call_us(store, &mut self.random, self.now_us, self.calm),
+            None => 0,
         }
     }
 

@@ -21,9 +21,7 @@ use klamm_storage::tier::{Bucket, Tier, TierError, folder};
 use self::cache::Cache;
 use self::dropped::Dropped;
 use self::leading::Leading;
-pub(super) use self::offsets::Tiered;
-use super::partition::name;
-use super::sweep::STEP;
+use super::partition::{Tiered, name};
 use super::throttle::{Copied, Limit};
 use super::{Partition, Replicas};
 use crate::context::Context;
@@ -37,6 +35,9 @@ pub(crate) const WRITES_AT_ONCE: usize = 4;
 
 /// Downloads at the same time.
 pub(crate) const READS_AT_ONCE: usize = 10;
+
+/// Partitions that are looked at in one event.
+const STEP: usize = 128;
 
 /// How long the controller may take, and when a proposal is repeated.
 const PROPOSAL_MS: u64 = 2_000;

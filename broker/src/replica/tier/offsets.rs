@@ -5,7 +5,7 @@
 
 use std::ops::Range;
 
-use klamm_consensus::{PartitionState, PartitionTier};
+use klamm_consensus::PartitionState;
 use klamm_protocol::ErrorCode;
 use klamm_storage::tier::Pointer;
 use klamm_storage::{AbortedJob, Extents, LogKey, Lookup, LookupJob, Read};
@@ -13,15 +13,6 @@ use klamm_storage::{AbortedJob, Extents, LogKey, Lookup, LookupJob, Read};
 use super::cache::{self, Wanted};
 use crate::context::Context;
 use crate::replica::{Partition, Replicas};
-
-/// The tier of an open partition.
-pub(crate) struct Tiered {
-    /// As the metadata has it.
-    pub(super) committed: PartitionTier,
-    /// A leader epoch, and the log start offset that DeleteRecords has asked for in it. In a later epoch, other
-    /// records may have these offsets.
-    pub(super) wanted_start: (i32, i64),
-}
 
 impl Partition {
     /// What it has in the bucket; `None` if it has no tier.

@@ -7,7 +7,7 @@
 
 mod credentials;
 mod metadata;
-mod objects;
+pub mod objects;
 mod transport;
 
 use std::sync::Arc;
@@ -19,7 +19,6 @@ use url::Url;
 
 pub use self::credentials::{Role, Source, assumed, keys};
 pub use self::metadata::Guarded;
-pub use self::objects::{Access, Objects};
 pub use self::transport::Failure;
 use self::transport::Transport;
 

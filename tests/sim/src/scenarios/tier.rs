@@ -5,7 +5,8 @@ use klamm_storage::Log;
 use klamm_storage::tier::Pointer;
 
 use super::*;
-use crate::tier::{Store, TIERED};
+use crate::store::Store;
+use crate::tier::TIERED;
 
 fn begin_tiered(seed: u64) -> Run {
     let shared = Shared::new(seed, std::env::var("SHOW").is_ok());

@@ -1,0 +1,46 @@
+//! The store of tiered topics, whose calls hang, fail, and land late or twice.
+
+use std::sync::Arc;
+
+use klamm_storage::tier::memory::{MemoryBucket, Mishap};
+
+use crate::random::Random;
+
+/// The store of a world.
+#[derive(Default)]
+pub struct Store {
+    /// What all brokers share.
+    pub bucket: Arc<MemoryBucket>,
+    /// Whether faults strike it until the calm phase.
+    pub is_faulty: bool,
+    /// When the present outage ends.
+    pub down_until_us: u64,
+}
+
+/// A broker is about to call the store: decides how that goes, and returns how long it takes.
+pub(crate) fn call_us(store: &mut Store, random: &mut Random, now_us: u64, is_calm: bool) -> u64 {
+    if !store.is_faulty {
+        return random.between(1_000, 50_000);
+    }
+    if is_calm || random.chance(10) {
+        store.bucket.land();
+    }
+    let mut contents = store.bucket.contents();
+    if is_calm {
+        (contents.is_down, contents.mishaps) = (false, Default::default());
+        return random.between(1_000, 50_000);
+    }
+    if random.below(200) == 0 {
+        store.down_until_us = now_us + random.between(200_000, 6_000_000);
+    }
+    contents.is_down = now_us < store.down_until_us;
+    if contents.mishaps.is_empty() && random.chance(20) {
+        use Mishap::{Flipped, Late, Refused, Twice, Unanswered};
+        contents.mishaps.extend(vec![Mishap::Nothing; random.below(4)]);
+        contents
+            .mishaps
+            .push_back([Refused, Unanswered, Late, Twice, Flipped][random.below(5)]);
+    }
+    let most_us = if random.chance(3) { 8_000_000 } else { 100_000 };
+    random.between(1_000, most_us)
+}
