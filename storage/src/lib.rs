@@ -22,6 +22,7 @@ pub mod log_dir;
 mod log_key;
 mod names;
 mod producers;
+mod read_error;
 mod recovery;
 pub mod repair;
 mod replay;

@@ -12,9 +12,9 @@ use bytes::{Buf, Bytes};
 use klamm_protocol::record::control::ControlRecord;
 use klamm_protocol::record::{Batch, BatchHeader};
 
-use crate::check::{Order, READ_ALL, Rules};
+use crate::check::{Order, READ_ALL, Rules, SegmentError};
 use crate::files::LazyFile;
-use crate::log::read::{ReadError, SegmentError};
+use crate::read_error::ReadError;
 use crate::replay::Damaged;
 use crate::scan::Scanner;
 use crate::segment::{self, INDEX, Segment, TIME_INDEX, TXN_INDEX};

@@ -3,13 +3,11 @@
 use std::fmt;
 use std::io;
 use std::ops::Range;
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::BytesMut;
 use klamm_protocol::Records;
 use klamm_protocol::record::{Batch, BatchHeader};
-use thiserror::Error;
 
 use super::{Log, Phase};
 use crate::LogKey;
@@ -17,9 +15,10 @@ use crate::bug::Bug;
 pub(crate) use crate::check::SegmentError;
 use crate::check::{Order, READ_ALL, Rules};
 use crate::index::{OffsetIndex, TimeIndex, TimestampOffset};
+pub use crate::read_error::ReadError;
 use crate::scan::Scanner;
 use crate::sidecars::{Extent, READ_HEADS, is_time_of, start_position};
-use crate::sys::{File, Fs, Mode, in_file, read_exact_at};
+use crate::sys::{File, Fs, Mode, read_exact_at};
 use crate::tail::TailRead;
 use crate::tier::Tier;
 use crate::transactions::{self, AbortedTransaction};
@@ -43,60 +42,6 @@ pub enum Read {
     Ready(Extents),
     /// A read from disk.
     Job(ReadJob),
-}
-
-/// Why a read failed.
-#[derive(Debug, Error)]
-pub enum ReadError {
-    /// `OFFSET_OUT_OF_RANGE`.
-    #[error("offset {offset} is not in [{start}, {end}]")]
-    OutOfRange {
-        /// The requested offset.
-        offset: i64,
-        /// The log start offset.
-        start: i64,
-        /// The log end offset.
-        end: i64,
-    },
-    /// The disk has failed; see [`Log::is_offline`].
-    #[error("the log is offline: {0}")]
-    Offline(String),
-    /// The segment was deleted or truncated meanwhile: call [`Log::read`] again.
-    #[error("the log has changed under the read")]
-    Gone,
-    /// There is no valid batch at this place: bytes have changed since they were written. This concerns only this
-    /// log.
-    #[error("{file} is damaged near offset {offset}: {reason}")]
-    Damaged {
-        /// The file.
-        file: PathBuf,
-        /// An offset at or before the damage.
-        offset: i64,
-        /// The kind of damage, and its position in the file.
-        reason: String,
-    },
-    /// The disk failed to read. This concerns the whole log directory.
-    #[error(transparent)]
-    Io(io::Error),
-}
-
-impl SegmentError {
-    /// The error for a reader at `offset`. Files that were truncated, replaced or removed during the read are
-    /// not damaged, but gone.
-    pub(crate) fn at(self, extent: &Extent, offset: i64) -> ReadError {
-        let segment = &extent.segment;
-        if !segment.is_unchanged_since(extent.version) || segment.directory.is_being_removed() {
-            return ReadError::Gone;
-        }
-        match self {
-            SegmentError::Io(error) => ReadError::Io(in_file(error, segment.log.path())),
-            SegmentError::Damage(reason) => ReadError::Damaged {
-                file: segment.log.path(),
-                offset: offset.max(segment.base_offset),
-                reason,
-            },
-        }
-    }
 }
 
 impl Log {

@@ -131,12 +131,12 @@ mod tests {
         }
     }
 
-    /// Kafka 4.4 knows 379 settings of a broker and 38 of a topic. Two more are read by its authorizer alone, and two can
+    /// Kafka 4.4 knows 379 settings of a broker and 38 of a topic. Two more are read by its authorizer alone, and three can
     /// only be set while it runs.
     #[test]
     fn all_settings_of_kafka_4_4_are_here() {
         let own = |setting: &&Setting| setting.name.starts_with("klamm.");
-        assert_eq!(broker_settings().filter(|setting| !own(setting)).count(), 379 + 4);
+        assert_eq!(broker_settings().filter(|setting| !own(setting)).count(), 379 + 5);
         let kafkas = TOPIC.iter().filter(|setting| !own(setting) && !setting.foreign);
         assert_eq!(kafkas.count(), 38);
     }
