@@ -25,6 +25,8 @@ pub(crate) enum Task {
     Sweep(Tier, String, i64),
     /// Deletes objects in the folder of the dropped tier with this id.
     Remove(Arc<dyn Bucket>, String, i64),
+    /// Reads from the newest object of the tier with this id, which is not empty.
+    Check(Tier, i64),
     /// Gets what a replica needs to start at the tier's end.
     Join(Tier),
     /// Downloads the block with an offset, whose place may be known.
@@ -44,6 +46,8 @@ pub(crate) enum Outcome {
     Upkeep(Result<Upkept, TierError>),
     /// Whether the dropped tier with this id has no objects left.
     Removed(i64, Result<bool, TierError>),
+    /// The end of the object that the bucket has of the tier with this id.
+    Checked(i64, Result<i64, TierError>),
     /// The tier's end, and the producers there.
     Joined(Result<(i64, Option<Bytes>), TierError>),
     Loaded(Result<Block, TierError>),
@@ -84,6 +88,15 @@ impl TierJob {
             ),
             Task::Sweep(tier, after, below) => Outcome::Upkeep(tier.sweep(&after, below).map(Upkept::Swept)),
             Task::Remove(bucket, folder, id) => Outcome::Removed(id, tier::remove_some(&*bucket, &folder)),
+            Task::Check(tier, id) => {
+                let result = tier.producers().map(|_| tier.pointer.end).map_err(|error| {
+                    TierError(format!(
+                        "segments stay on the disk, as this broker cannot read what was uploaded \
+                         (all brokers need the same bucket): {error}"
+                    ))
+                });
+                Outcome::Checked(id, result)
+            }
             Task::Join(tier) => {
                 Outcome::Joined(tier.producers().map(|producers| (tier.pointer.end, producers)))
             }

@@ -99,6 +99,8 @@ pub(super) struct Tiered {
     /// A leader epoch, and the log start offset that DeleteRecords has asked for in it. In a later epoch, other
     /// records may have these offsets.
     pub wanted_start: (i32, i64),
+    /// The end of the newest committed object that this broker has checked in its own bucket.
+    pub seen_end: i64,
 }
 
 /// A transaction without a record in the log yet. A marker of its producer removes this entry. Otherwise a batch that
@@ -746,7 +748,10 @@ impl Partition {
     /// any. Called again whenever the high watermark moves.
     pub fn start_with_leader(&mut self, jobs: &mut Vec<LaneJob>) -> bool {
         let before = self.log.log_start_offset();
-        let start = self.leader_log_start.min(self.high_watermark);
+        let start = self
+            .leader_log_start
+            .min(self.high_watermark)
+            .min(self.deletable_end());
         start > before && self.log.delete_records_before(start, jobs) > before
     }
 

@@ -228,6 +228,43 @@ fn a_segment_stays_on_the_disk_until_the_bucket_has_it_and_the_lag_says_how_long
 }
 
 #[test]
+fn a_broker_whose_bucket_lacks_the_tier_keeps_its_segments_and_says_why() {
+    let mut harness = broker(&[], &[]);
+    fill(&mut harness, 0..7);
+    harness.pass_ms(2_000);
+    let uploaded = std::mem::take(&mut bucket().contents().objects);
+    let mut harness = harness.restart();
+    set(&mut harness, &[("local.retention.bytes", "1")]).unwrap();
+    let calls = bucket().contents().calls;
+    harness.pass_ms(3_000);
+    assert_eq!(offsets(&mut harness), [0, 0, 5, 6]);
+    assert!(figures(&harness).failure.unwrap().contains("the same bucket"));
+    let calls = bucket().contents().calls - calls;
+    assert!(calls <= 3, "one read in each interval: {calls}");
+    assert_eq!(delete_before(&mut harness, 1), 1);
+    assert_eq!(offsets(&mut harness), [1, 1, 5, 6]);
+    bucket().contents().objects = uploaded;
+    harness.pass_ms(2_000);
+    assert_eq!(
+        (offsets(&mut harness), figures(&harness).failure),
+        ([1, 6, 5, 6], None)
+    );
+    assert_eq!(read_all(&mut harness), Vec::from_iter(1..7));
+}
+
+#[test]
+fn a_broker_without_a_bucket_keeps_its_segments() {
+    let mut harness = broker(&[], &[("local.retention.ms", "5000")]);
+    fill(&mut harness, 0..7);
+    harness.pass_ms(2_000);
+    harness.settings.retain(|(name, _)| name != "klamm.storage.url");
+    let mut harness = harness.restart();
+    harness.pass_ms(8_000);
+    assert_eq!(offsets(&mut harness), [0, 0, 5, 6]);
+    assert!(figures(&harness).failure.unwrap().contains("klamm.storage.url"));
+}
+
+#[test]
 fn retention_by_size_counts_what_both_tiers_have_once() {
     let mut harness = broker(&[], &[("retention.bytes", "3000000")]);
     fill(&mut harness, 0..8);

@@ -88,6 +88,8 @@ struct Work {
     /// Whether the replica should start at the tier's end, and not before which time.
     joins: bool,
     join_ms: u64,
+    /// No check of the bucket begins before this time; `u64::MAX` while one runs.
+    check_ms: u64,
     /// Its [`TierFigures::bytes`] and [`TierFigures::lag_bytes`].
     bytes: (u64, u64),
     /// The end of the first segment that waits for an upload, and since when it is the first.
@@ -248,11 +250,14 @@ impl Partition {
     /// Takes its tier from the metadata.
     fn adopt_tier(&mut self, cx: &Context, key: LogKey) {
         let wanted_start = self.tier.as_ref().map_or((-1, 0), |tier| tier.wanted_start);
+        let before = self.tier.take();
         self.tier = cx.image.tiers.get(&key).map(|tier| {
             let committed = **tier;
+            let same = before.filter(|before| before.committed.id == committed.id);
             Box::new(Tiered {
                 committed,
                 wanted_start,
+                seen_end: same.map_or(0, |same| same.seen_end),
             })
         });
     }
@@ -341,6 +346,7 @@ impl Replicas {
                 break;
             };
             self.look_at_tier(cx, key);
+            self.begin_check(cx, key);
         }
         self.tiers.throttled_ms = None;
         self.begin_writes(cx);
@@ -364,7 +370,7 @@ impl Replicas {
     }
 
     fn look_at_tier(&mut self, cx: &mut Context, key: LogKey) {
-        let now = cx.now;
+        let (now, partitions) = (cx.now, self.partitions.len());
         let partition = self.partitions.online_mut(&key).ok();
         let partition =
             partition.filter(|partition| partition.tier.is_some() || partition.config.tier.is_some());
@@ -385,6 +391,12 @@ impl Replicas {
             .delete_records_before(local_start, cx.lane(partition.lane));
         if !partition.leads() {
             (work.leading, work.bytes, work.waits) = (None, (0, 0), None);
+            // The leader does not repeat a start that this replica had to refuse.
+            if partition.start_with_leader(cx.lane(partition.lane)) {
+                self.upkeep.deleted(key, partition, now.elapsed_ms, partitions);
+                self.fetching.started_later(key);
+                self.recent.note(key);
+            }
             return self.begin_joining(cx, key);
         }
         let pointer = partition.pointer().copied();
@@ -432,11 +444,34 @@ impl Replicas {
             if closes {
                 partition.log.close_segment(now.unix_ms, cx.lane(partition.lane));
             }
-            let start = start.min(partition.high_watermark());
+            let start = start
+                .min(partition.high_watermark())
+                .min(partition.deletable_end());
             // The partition is online, as just seen.
             let _ = self.delete_local_records(cx, key, start);
             self.review(cx, key);
         }
+    }
+
+    /// Finds out whether this broker's bucket has the tier, if the disk keeps records until that is known.
+    fn begin_check(&mut self, cx: &mut Context, key: LogKey) {
+        let (Ok(partition), Some(work)) = (self.partitions.online(&key), self.tiers.work.get_mut(&key))
+        else {
+            return;
+        };
+        let Some(tier) = &partition.tier else { return };
+        let kept_from = partition.deletable_end().max(partition.log.log_start_offset());
+        if kept_from >= tier.committed.pointer.end {
+            return;
+        }
+        let check_ms = work.check_ms;
+        if cx.now.elapsed_ms < check_ms {
+            self.tiers.look_by(key, check_ms);
+            return;
+        }
+        work.check_ms = u64::MAX;
+        let task = Task::Check(self.tiers.open(cx, key, &tier.committed), tier.committed.id);
+        self.tiers.begin(cx, key, task);
     }
 
     fn begin_writes(&mut self, cx: &mut Context) {
@@ -575,6 +610,15 @@ impl Replicas {
             Outcome::Removed(id, result) => {
                 let is_empty = tiers.count(cx, key, result);
                 tiers.on_removed(cx, (key, id), is_empty);
+            }
+            Outcome::Checked(id, result) => {
+                let seen_end = tiers.count(cx, key, result);
+                let due_ms = seen_end.map_or(now_ms.saturating_add(config.interval_ms), |_| now_ms);
+                tiers.look_by(key, due_ms).check_ms = due_ms;
+                let tier = self.partitions.online_mut(&key).ok()?.tier.as_mut()?;
+                if tier.committed.id == id {
+                    tier.seen_end = seen_end?;
+                }
             }
             Outcome::Joined(result) => {
                 let joined = tiers.count(cx, key, result);

@@ -43,6 +43,17 @@ impl Partition {
             .map_or(0, |(_, offset)| offset)
     }
 
+    /// The offset from which records have to stay on the disk, because this broker's bucket may not be the one that has
+    /// them. One object proves the later ones, as each upload reads the object before it unless the tier is empty.
+    pub(in crate::replica) fn deletable_end(&self) -> i64 {
+        match &self.tier {
+            Some(tier) if tier.seen_end <= tier.committed.pointer.start => tier.committed.pointer.start,
+            // The first pointer is on its way here.
+            None if self.config.tier.is_some() => 0,
+            _ => i64::MAX,
+        }
+    }
+
     /// Whether this offset is only in the bucket.
     pub fn is_tiered_away(&self, offset: i64) -> bool {
         let local = self.log.log_start_offset();
