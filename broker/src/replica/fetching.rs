@@ -455,6 +455,11 @@ impl Replicas {
                 partition.truncate_fully_and_start_at(data.log_start_offset, cx.lane(lane));
                 Followed::Cut
             }
+            // No leader has had such an epoch. A batch's checksum does not cover its epoch, so recovery can miss a wrong one.
+            ErrorCode::OFFSET_OUT_OF_RANGE if partition.log.last_epoch() > Some(partition.leader_epoch) => {
+                partition.cut_to_leader(partition.leader_epoch, end, cx.lane(lane));
+                Followed::Cut
+            }
             _ => Followed::Failed,
         };
         match followed {

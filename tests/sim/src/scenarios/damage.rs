@@ -126,3 +126,14 @@ fn a_damaged_follower_leaves_the_isr_before_it_asks_for_anything() {
     assert_eq!(repaired(&run, follower), 1);
     audit(&mut run, WRITER);
 }
+
+#[test]
+fn a_follower_whose_recovery_has_accepted_an_epoch_of_the_future_gets_in_sync() {
+    let mut run = begin_on(&SEPARATE, 1);
+    let follower = (first_partition(&run).0 + 1) % BROKERS;
+    // The highest byte of the first batch's leader epoch.
+    flip_first(&mut run, follower, "log", 12);
+    run.hosts[follower].end(End::Kill);
+    heal(&mut run);
+    audit(&mut run, WRITER);
+}
