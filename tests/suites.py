@@ -44,6 +44,9 @@ SCRIPTS = {
 SHORT_FORM = {"KLAMM_RECORDS": "40000", "KLAMM_KILLS": "10"}
 # These start first, so that no long suite runs alone at the end.
 LONGEST = ["tools", "matrix", "console", "wire-conversions", "kafka-integration", "3.0.12", "confluent", "2.1.6", "groups", "registry", "alarms"]
+# These compute rather than wait. With an equal share of the processors, they would run on long after all others.
+BUSIEST = ["tools", "matrix"]
+
 # The files of these run side by side too, under names such as cluster:test_moves.py.
 SPLIT = ["cluster", "connect"]
 
@@ -89,6 +92,12 @@ def end(group: int) -> None:
         os.killpg(group, signal.SIGKILL)
 
 
+def favour(leader: int) -> None:
+    """Gives a session between two and three shares of the processors, where the kernel divides them by sessions."""
+    with contextlib.suppress(OSError):
+        Path(f"/proc/{leader}/autogroup").write_text("-4")
+
+
 class Runner:
     """Starts suites, and ends those that still run when the user interrupts."""
 
@@ -113,6 +122,8 @@ class Runner:
                 command, cwd=ROOT, env=environment, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True
             )
             self.running.add(process.pid)
+            if suite in BUSIEST:
+                favour(process.pid)
             deadline = threading.Timer(SUITE_SECONDS_MAX, end, [process.pid])
             deadline.start()
             _, status, usage = os.wait4(process.pid, 0)
