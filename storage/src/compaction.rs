@@ -233,9 +233,7 @@ impl Pass<'_> {
             self.copy(extent, &mut output)
                 .map_err(|error| in_file(error, extent))?;
         }
-        let named = |extent: &Extent| extent.segment.base_offset == first.segment.base_offset;
-        let had_txn_index = self.job.aborted_in.iter().any(named);
-        output.finish(&**fs, &first.segment, had_txn_index).map(Some)
+        output.finish(&**fs, &first.segment).map(Some)
     }
 
     fn changes(&mut self, extent: &Extent) -> io::Result<bool> {
@@ -365,9 +363,9 @@ impl Output {
         Ok(())
     }
 
-    /// Everything is durable when this returns. If the old segment had an index of aborted transactions, the new one
-    /// gets at least an empty one.
-    fn finish(mut self, fs: &dyn Fs, segment: &Segment, had_txn_index: bool) -> io::Result<Shape> {
+    /// Everything is durable when this returns. The index of aborted transactions is written even if it is empty:
+    /// the swap takes whatever file has its name, which may be one that an abandoned compaction has left.
+    fn finish(mut self, fs: &dyn Fs, segment: &Segment) -> io::Result<Shape> {
         self.write()?;
         self.file.sync_data()?;
         let indexer: &mut Indexer = &mut self.shape.indexer;
@@ -375,10 +373,12 @@ impl Output {
         self.shape.index_len = self.index.len() as u64;
         self.shape.time_index_len = self.time_index.len() as u64;
         self.shape.txn_index_len = self.txn_index.len() as u64;
-        let has_txn_index = had_txn_index || !self.txn_index.is_empty();
-        let txn_index = has_txn_index.then_some((TXN_INDEX, self.txn_index));
-        let indexes = [(INDEX, self.index), (TIME_INDEX, self.time_index)];
-        for (suffix, content) in indexes.into_iter().chain(txn_index) {
+        let indexes = [
+            (INDEX, self.index),
+            (TIME_INDEX, self.time_index),
+            (TXN_INDEX, self.txn_index),
+        ];
+        for (suffix, content) in indexes {
             let file = fs.open(&cleaned(segment, suffix), Mode::Truncate)?;
             file.write_at(0, &[content.into()])?;
             file.sync_data()?;

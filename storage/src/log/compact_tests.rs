@@ -445,6 +445,35 @@ fn a_log_that_is_cut_while_it_is_compacted_stays_as_it_was_cut() {
     assert!(!bench.files().iter().any(|name| name.ends_with(".cleaned")));
 }
 
+/// A compaction that ends while the log is being cut leaves its files behind.
+#[test]
+fn the_aborts_of_a_log_that_was_emptied_do_not_hide_later_commits() {
+    let mut bench = Bench::open(machine(), &compacted(), |_| {});
+    let write = |bench: &mut Bench, commit| {
+        bench.append(vec![transactional(3, b"in a transaction")]);
+        bench.append(vec![end_transaction(1000, 3, 0, commit, 0)]);
+        fill(bench, &mut Random(7), 60);
+        let end = bench.log.log_end_offset();
+        bench.log.on_high_watermark(end);
+        end
+    };
+    let end = write(&mut bench, false);
+    let made = bench.log.compact(5000, end, MEMORY).unwrap().run().unwrap();
+    bench.log.truncate_fully_and_start_at(0, &mut bench.jobs);
+    bench.log.on_compacted(made, &mut bench.jobs);
+    bench.settle();
+
+    let end = write(&mut bench, true);
+    assert!(compact(&mut bench, 5001, MEMORY));
+    bench.log.close(&mut bench.jobs);
+    bench.settle();
+    let bench = Bench::open(bench.fs.kill(), &compacted(), |options| {
+        (options.clean, options.recovery_point) = (true, end);
+    });
+    let given = records_of(&bench.read_committed(0, end));
+    assert!(given.iter().any(|record| record.1 == b"in a transaction"));
+}
+
 /// The tombstone may lie in a segment that can be put in place, and the value in one that cannot.
 #[test]
 fn a_key_that_was_deleted_does_not_come_back_while_segments_are_deleted() {
