@@ -5,6 +5,7 @@
 //! likes.
 
 use std::collections::BTreeMap;
+use std::ops::Bound;
 use std::sync::Arc;
 
 use klamm_protocol::ids::{BrokerId, TopicId};
@@ -289,6 +290,12 @@ impl MetadataImage {
     /// Every topic, by name.
     pub fn topics(&self) -> impl Iterator<Item = &Arc<Topic>> {
         self.topics_by_name.values()
+    }
+
+    /// The topics whose names come after `name`; without one, all.
+    pub fn topics_after<'a>(&'a self, name: Option<&'a Str>) -> impl Iterator<Item = &'a Arc<Topic>> {
+        let range = (name.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
+        self.topics_by_name.range::<Str, _>(range).map(|(_, topic)| topic)
     }
 
     /// How many partitions all topics have together.

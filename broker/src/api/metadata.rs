@@ -19,55 +19,73 @@ pub(crate) use crate::gate::{CLUSTER_OPERATIONS, OPERATIONS_NOT_ASKED, TOPIC_OPE
 use crate::metadata::brokers::reachable;
 use crate::metadata::internal_topics::{AutoCreation, is_internal};
 use crate::replica::{HostedPartition, Replicas};
+use crate::router::{Request, Rest};
+
+pub(crate) const KEY: i16 = 3;
+
+/// A part of an answer ends with the topic that brings it to this many topics and partitions: some two milliseconds.
+const PART_ELEMENTS: usize = 5_000;
 
 /// The first version whose requests may name a topic by its id alone.
 const TOPIC_IDS_SINCE: i16 = 12;
 
-/// Answers a request.
+/// Answers a request, or a part of it.
 pub(crate) fn answer(
     cx: &mut Context,
     replicas: &Replicas,
     creation: &mut AutoCreation,
     caller: &Caller,
-    request: MetadataRequest,
-) -> MetadataResponse {
+    mut request: MetadataRequest,
+) -> (MetadataResponse, Option<Rest>) {
     let topic_operations = match request.include_topic_authorized_operations {
         true => TOPIC_OPERATIONS,
         false => OPERATIONS_NOT_ASKED,
     };
-    let mut missing = Vec::new();
-    let asked = match request.topics {
-        // Version 0 has no null: an empty list asks for all topics.
-        Some(topics) if caller.version > 0 || !topics.is_empty() => Some(topics),
-        _ => None,
-    };
     let others = Others::new(cx, replicas);
-    let topics = match asked {
-        None => {
-            let topics = cx.image.topics();
-            topics
-                .map(|topic| describe(cx, replicas, &others, topic, topic_operations))
-                .collect()
-        }
-        Some(topics) => topics
-            .into_iter()
-            .map(|topic| match find(cx, &topic, caller.version) {
-                Ok(found) => describe(cx, replicas, &others, found, topic_operations),
-                Err(error_code) => {
-                    if error_code == ErrorCode::UNKNOWN_TOPIC_OR_PARTITION {
-                        missing.extend(topic.name.clone());
-                    }
-                    absent(topic, error_code, topic_operations, caller.version)
-                }
-            })
-            .collect(),
+    let (mut topics, mut missing, mut elements) = (Vec::new(), Vec::new(), 0);
+    let mut has_room_after = |topic: MetadataResponseTopic| {
+        elements += 1 + topic.partitions.len();
+        topics.push(topic);
+        elements < PART_ELEMENTS
     };
+    let mut after = None;
+    // The rest may have to wait for its turn, and holds no memory meanwhile if the first part is empty.
+    let is_put_off = !caller.is_rest && is_long(cx, &request, caller.version);
+    match &mut request.topics {
+        _ if is_put_off => {}
+        Some(asked) => {
+            let mut left = std::mem::take(asked).into_iter();
+            for topic in left.by_ref() {
+                let answer = match find(cx, &topic, caller.version) {
+                    Ok(found) => describe(cx, replicas, &others, found, topic_operations),
+                    Err(error_code) => {
+                        if error_code == ErrorCode::UNKNOWN_TOPIC_OR_PARTITION {
+                            missing.extend(topic.name.clone());
+                        }
+                        absent(topic, error_code, topic_operations, caller.version)
+                    }
+                };
+                if !has_room_after(answer) {
+                    break;
+                }
+            }
+            *asked = left.collect();
+        }
+        None => {
+            let mut left = cx.image.topics_after(caller.after.as_ref());
+            let last =
+                left.find(|topic| !has_room_after(describe(cx, replicas, &others, topic, topic_operations)));
+            after = last
+                .filter(|_| left.next().is_some())
+                .map(|topic| topic.name.clone());
+        }
+    }
     if cx.config.auto_create_topics && request.allow_auto_topic_creation {
         for name in missing {
             creation.begin(cx, &name);
         }
     }
-    MetadataResponse {
+    let response = MetadataResponse {
         brokers: brokers(cx, caller),
         cluster_id: Some(cx.image.cluster_id.clone()),
         controller_id: cx.config.node_id,
@@ -77,7 +95,20 @@ pub(crate) fn answer(
             false => OPERATIONS_NOT_ASKED,
         },
         ..MetadataResponse::default()
-    }
+    };
+    let has_rest =
+        is_put_off || after.is_some() || request.topics.as_ref().is_some_and(|left| !left.is_empty());
+    let request = Request::Metadata(request);
+    (response, has_rest.then_some(Rest { request, after }))
+}
+
+/// Whether the answer has more than one part's topics and partitions.
+fn is_long(cx: &Context, request: &MetadataRequest, version: i16) -> bool {
+    let elements =
+        |asked: &MetadataRequestTopic| 1 + find(cx, asked, version).map_or(0, |topic| topic.partitions.len());
+    let has_many = |asked: &Vec<_>| asked.iter().map(elements).sum::<usize>() > PART_ELEMENTS;
+    cx.image.topic_count() + cx.image.partition_count() > PART_ELEMENTS
+        && request.topics.as_ref().is_none_or(has_many)
 }
 
 fn brokers(cx: &Context, caller: &Caller) -> Vec<MetadataResponseBroker> {

@@ -23,6 +23,10 @@ pub(crate) struct Caller {
     pub held_until_ms: u64,
     /// Set if Kafka 4.0 would refuse the request: the use it was counted as.
     pub old_use: Option<Arc<Use>>,
+    /// Whether this is the [`Rest`](crate::router::Rest) of a request.
+    pub is_rest: bool,
+    /// Where an earlier part of the answer has ended.
+    pub after: Option<Str>,
 }
 
 impl Caller {
@@ -42,6 +46,8 @@ impl Caller {
             connection,
             held_until_ms: 0,
             old_use: None,
+            is_rest: false,
+            after: None,
         }
     }
 }

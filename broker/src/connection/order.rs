@@ -10,7 +10,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 
 use crate::router::pieces::{self, Pieces};
-use crate::router::{Inbound, Outbound};
+use crate::router::{Inbound, Outbound, Response};
 
 /// Most requests of one connection without a sent answer. At this number the socket is not read any further.
 pub const WAITING_MAX: usize = 64;
@@ -140,12 +140,22 @@ impl Connection {
         first
     }
 
-    /// Bytes of the unfinished answer to a long request. Such a request begins only when it is the oldest.
-    pub fn unfinished_answer_bytes(&self) -> usize {
-        match self.requests.front().map(|request| &request.state) {
-            Some(State::Begun(Some(pieces))) => pieces.answer_bytes(),
-            _ => 0,
+    /// The pieces of a long request. Such a request begins only when it is the oldest.
+    fn pieces(&self) -> Option<&Pieces> {
+        match &self.requests.front()?.state {
+            State::Begun(pieces) => pieces.as_deref(),
+            _ => None,
         }
+    }
+
+    /// Whether a long request has begun, and is not answered yet.
+    pub(crate) fn is_amid_pieces(&self) -> bool {
+        self.pieces().is_some()
+    }
+
+    /// Bytes of the unfinished answer to a long request.
+    pub fn unfinished_answer_bytes(&self) -> usize {
+        self.pieces().map_or(0, Pieces::answer_bytes)
     }
 
     /// Whether further pieces of a request have to go to the core.
@@ -162,6 +172,9 @@ impl Connection {
         let State::Begun(pieces) = &mut request.state else {
             return None;
         };
+        if let Some(Response::Part(_)) = answer.as_ref().map(|answer| &answer.response) {
+            pieces.get_or_insert_default();
+        }
         let answer = match (pieces.take(), answer) {
             (Some(mut pieces), Some(answer)) => {
                 pieces.answered(answer);
@@ -201,7 +214,7 @@ impl Connection {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::router::{Cost, Request, Response};
+    use crate::router::{Cost, Request};
     use klamm_protocol::frame::RequestHeader;
     use klamm_protocol::messages::api_versions::ApiVersionsResponse;
     use klamm_protocol::messages::metadata::{MetadataRequest, MetadataRequestTopic, MetadataResponse};

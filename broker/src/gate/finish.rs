@@ -25,14 +25,14 @@ impl Finish {
             }
             Finish::Metadata {
                 visitor,
-                named,
+                asks_for_all,
                 denied,
             } => {
                 let Response::Metadata(answer) = response else {
                     return;
                 };
                 if let Some(visitor) = visitor.resume(cx) {
-                    topics::hide_metadata(&visitor, answer, named);
+                    topics::hide_metadata(&visitor, answer, asks_for_all);
                 }
                 answer.topics.extend(denied);
             }

@@ -34,6 +34,7 @@ pub(crate) fn check(cx: &Context, caller: &Caller, request: Request) -> Passage 
     };
     let visitor = visitor.asking(&request);
     match request {
+        Request::Rest(_) => unreachable!("a rest is unpacked before the gate"),
         // Every client may send these. The handler of Fetch checks the rights itself.
         Request::ApiVersions(_)
         | Request::UnsupportedApiVersions

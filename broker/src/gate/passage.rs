@@ -40,7 +40,7 @@ pub(crate) enum Finish {
     /// The same for Metadata.
     Metadata {
         visitor: KeptVisitor,
-        named: NamedTopics,
+        asks_for_all: bool,
         denied: Vec<metadata::MetadataResponseTopic>,
     },
     /// The same for an OffsetFetch with a list of groups.
@@ -60,15 +60,6 @@ pub(crate) enum Finish {
     OffsetDelete(Vec<offset_delete::OffsetDeleteResponseTopic>),
     /// The changes go to the audit log.
     Audit(Audited),
-}
-
-/// The topics that a Metadata request asks for.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum NamedTopics {
-    All,
-    Some,
-    /// In version 0: all were denied and taken out.
-    OnlyDenied,
 }
 
 /// A group of an OffsetFetch and its denied topics; `None` if it was asked for all topics.

@@ -15,7 +15,7 @@ use klamm_protocol::messages::{
 use klamm_protocol::{ErrorCode, Str};
 use klamm_security::acl::{Operation, ResourceType};
 
-use super::passage::{Finish, NamedTopics, Passage, TakenOut};
+use super::passage::{Finish, Passage, TakenOut};
 use super::visitor::{OPERATIONS_NOT_ASKED, Visitor};
 use crate::CloseReason;
 use crate::metadata::internal_topics::is_internal;
@@ -103,10 +103,7 @@ pub(super) fn list_offsets(visitor: &Visitor<'_>, mut request: ListOffsetsReques
 }
 
 pub(super) fn metadata(visitor: &Visitor<'_>, mut request: MetadataRequest) -> Passage {
-    let asks_for_all = match &request.topics {
-        None => true,
-        Some(topics) => topics.is_empty() && visitor.version == 0,
-    };
+    let asks_for_all = request.topics.is_none();
     let creates = visitor.cx.config.auto_create_topics && request.allow_auto_topic_creation;
     // Naming a missing topic would create it.
     let may_create = |name: &Str| {
@@ -134,30 +131,21 @@ pub(super) fn metadata(visitor: &Visitor<'_>, mut request: MetadataRequest) -> P
             ..MetadataResponseTopic::default()
         })
         .collect();
-    // In version 0 an empty list means all topics, so the handler answers with all of them.
-    let only_denied = request.topics.as_ref().is_some_and(Vec::is_empty) && visitor.version == 0;
-    let named = match (asks_for_all, only_denied) {
-        (true, _) => NamedTopics::All,
-        (false, true) => NamedTopics::OnlyDenied,
-        (false, false) => NamedTopics::Some,
-    };
     let finish = Finish::Metadata {
         visitor: visitor.keep(),
-        named,
+        asks_for_all,
         denied,
     };
     Passage::Watched(Request::Metadata(request), finish)
 }
 
 /// Leaves out the topics that the client may not see, and fills in its rights.
-pub(super) fn hide_metadata(visitor: &Visitor<'_>, answer: &mut MetadataResponse, named: NamedTopics) {
+pub(super) fn hide_metadata(visitor: &Visitor<'_>, answer: &mut MetadataResponse, asks_for_all: bool) {
     let may_see = |topic: &MetadataResponseTopic| {
         visitor.topic_quietly(Operation::Describe, topic.name.as_deref().unwrap_or_default())
     };
-    match named {
-        NamedTopics::All => answer.topics.retain(may_see),
-        NamedTopics::OnlyDenied => answer.topics.clear(),
-        NamedTopics::Some => {}
+    if asks_for_all {
+        answer.topics.retain(may_see);
     }
     for topic in &mut answer.topics {
         if topic.topic_authorized_operations != OPERATIONS_NOT_ASKED {

@@ -37,15 +37,25 @@ use crate::{CloseReason, ConnectionId, ConnectionInfo, RequestId};
 
 impl Node {
     /// A client has sent a request.
-    pub(super) fn on_request(&mut self, id: RequestId, inbound: Inbound) {
+    pub(super) fn on_request(&mut self, id: RequestId, mut inbound: Inbound) {
         let Some(connection) = self.connections.get(&id.connection).cloned() else {
             return;
         };
+        // Each part of an answer passes the gate like a request of its own.
+        let mut after = None;
+        let is_rest = matches!(inbound.request, Request::Rest(_));
+        if let Request::Rest(rest) = inbound.request {
+            (inbound.request, after) = (rest.request, rest.after);
+        }
         if self.turns_away(&connection.listener, &inbound.request) {
             return self.cx.push(Effect::Close(id.connection, CloseReason::Shutdown));
         }
         let mut caller = Caller {
-            old_use: self.note_use(id.connection, &connection, &inbound.header),
+            old_use: (!is_rest)
+                .then(|| self.note_use(id.connection, &connection, &inbound.header))
+                .flatten(),
+            is_rest,
+            after,
             ..Caller::new(id, inbound.header, inbound.cost.bytes, connection)
         };
         let wait_ms = quota::charge(&mut self.cx, &caller, &inbound.request, inbound.cost);
@@ -157,7 +167,8 @@ impl Node {
             }
             Request::Metadata(request) => {
                 let creation = &mut self.auto_creation;
-                Next::answer(metadata::answer(cx, replicas, creation, &caller, request))
+                let (response, rest) = metadata::answer(cx, replicas, creation, &caller, request);
+                return self.answer_part(&caller, response.into(), rest.map(|rest| (metadata::KEY, rest)));
             }
             Request::FindCoordinator(request) => {
                 let creation = &mut self.auto_creation;
@@ -373,6 +384,7 @@ impl Node {
                 self.backups.as_deref_mut(),
                 &request,
             )),
+            Request::Rest(_) => unreachable!("a rest is unpacked when it arrives"),
             Request::Node(request) => match *request {
                 NodeRequest::Forward(request) => self.begin_forwarded(&caller, request),
                 _ => unreachable!("the quorum's core answers the other requests of nodes"),

@@ -160,6 +160,10 @@ impl Node {
         let Ok(inbound) = router::decode(request.request) else {
             return refuse(ErrorCode::UNSUPPORTED_VERSION);
         };
+        // No broker forwards it, and no connection would bring back the rest of its answer.
+        if matches!(inbound.request, Request::Metadata(_)) {
+            return refuse(ErrorCode::INVALID_REQUEST);
+        }
         let principals = request.principals.iter().map(|name| Arc::from(&**name));
         let identity = Identity::of_principals(principals.collect());
         let connection = ConnectionInfo {

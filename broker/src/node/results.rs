@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use klamm_consensus::ControllerResponse;
+use klamm_protocol::frame::RequestHeader;
 use klamm_protocol::{ErrorCode, Str};
 use klamm_storage::sys::Space;
 use klamm_storage::{Extents, LogKey};
@@ -21,7 +22,7 @@ use crate::job::{ConvertDone, FoundAborted, LookUpDone, PrepareDone, ReadFailure
 use crate::metadata::cluster::has_session;
 use crate::node::Node;
 use crate::node::requests::Waiting;
-use crate::router::{Outbound, Response};
+use crate::router::{Cost, Inbound, Outbound, Request, Response, Rest};
 use crate::{LaneId, RequestId};
 
 /// A topic's `compression.type` may make batches grow this many times for free. Few real records compress better.
@@ -41,7 +42,13 @@ impl Node {
         }
     }
 
-    pub(super) fn answer(&mut self, caller: &Caller, mut response: Response) {
+    pub(super) fn answer(&mut self, caller: &Caller, response: Response) {
+        self.answer_part(caller, response, None);
+    }
+
+    /// The same for an answer that may have a rest, with the key of its API. The connection brings that back in its
+    /// next turn.
+    pub(super) fn answer_part(&mut self, caller: &Caller, mut response: Response, rest: Option<(i16, Rest)>) {
         // In reverse order: the first step, which writes the audit log, has to see the complete answer.
         let finishing = self.requests.finishing.remove(&caller.id).unwrap_or_default();
         self.requests.changing.remove(&caller.id);
@@ -51,6 +58,19 @@ impl Node {
         let for_other = self.requests.for_others.remove(&caller.id);
         if for_other.is_none() {
             self.apply_throttle(caller, &mut response);
+        }
+        if let Some((api_key, rest)) = rest {
+            let rest = Inbound {
+                header: RequestHeader {
+                    api_key,
+                    api_version: caller.version,
+                    correlation_id: caller.correlation_id,
+                    client_id: caller.client_id.clone(),
+                },
+                request: Request::Rest(Box::new(rest)),
+                cost: Cost::default(),
+            };
+            response = Response::Part(Box::new((response, rest)));
         }
         let mut outbound = Outbound {
             version: caller.version,

@@ -61,6 +61,8 @@ macro_rules! served {
             UnsupportedApiVersions,
             /// A request of another node, on a controller's listener.
             Node(Box<nodes::NodeRequest>),
+            /// What is left of a request that the core has answered in part. No client can send this.
+            Rest(Box<Rest>),
         }
 
         /// An answer of a served API.
@@ -71,6 +73,9 @@ macro_rules! served {
             Joined(Result<Vec<Bytes>, Unsendable>),
             /// An answer to another node.
             Node(Box<nodes::NodeResponse>),
+            /// The beginning of a long answer, and the request that continues it. [`crate::connection::Connection`] joins
+            /// the parts.
+            Part(Box<(Response, Inbound)>),
         }
 
         $(impl From<$response> for Response {
@@ -90,6 +95,7 @@ macro_rules! served {
                 $(Request::$name(_) => stringify!($name),)*
                 Request::UnsupportedApiVersions => "ApiVersions",
                 Request::Node(_) => "a request between nodes",
+                Request::Rest(rest) => name_of(&rest.request),
             }
         }
 
@@ -107,6 +113,7 @@ macro_rules! served {
                     $(Response::$name(body) => frame::encode_response($key, version, correlation_id, body),)*
                     Response::Joined(joined) => return joined.clone(),
                     Response::Node(answer) => answer.encode(version, correlation_id),
+                    Response::Part(part) => return part.0.encode(version, correlation_id),
                 };
                 Ok(parts?)
             }
@@ -121,6 +128,7 @@ macro_rules! served {
                 };
                 match self {
                     $(Response::$name(body) => klamm_protocol::Struct::errors(body, &mut visit),)*
+                    Response::Part(part) => part.0.errors(&mut visit),
                     Response::Joined(_) | Response::Node(_) => {}
                 }
             }
@@ -129,6 +137,7 @@ macro_rules! served {
             pub(crate) fn throttle_time_ms(&mut self) -> Option<&mut i32> {
                 match self {
                     $(Response::$name(body) => klamm_protocol::Struct::throttle_time_ms(body),)*
+                    Response::Part(part) => part.0.throttle_time_ms(),
                     Response::Joined(_) | Response::Node(_) => None,
                 }
             }
@@ -250,6 +259,14 @@ pub struct Inbound {
     pub request: Request,
     /// What it has cost before the core sees it.
     pub cost: Cost,
+}
+
+/// What is left of a request whose answer is too long for one event.
+#[derive(Clone, Debug)]
+pub struct Rest {
+    pub(crate) request: Request,
+    /// If the request asks for everything of a kind: the name of the last thing that was answered.
+    pub(crate) after: Option<Str>,
 }
 
 /// What a request has cost before the core sees it. Its client's quotas are charged for that.
@@ -423,6 +440,10 @@ pub fn decode(frame: Bytes) -> Result<Inbound, FrameError> {
     match decode_body(key, version, &mut input) {
         Some(Ok(mut request)) => {
             request.join_repeats();
+            // Version 0 has no null: an empty list asks for all topics.
+            if let (Request::Metadata(request), 0) = (&mut request, version) {
+                request.topics.take_if(|topics| topics.is_empty());
+            }
             Ok(Inbound {
                 header,
                 request,

@@ -1,10 +1,12 @@
-//! Splits long requests: the core handles one piece at a time, so that other requests get their turn in between. The
-//! answer to each piece is encoded at once, so that a long answer takes no more memory than its bytes.
+//! Long requests and long answers: the core handles one piece at a time, so that other requests get their turn in
+//! between. The answer to each piece is encoded at once, so that a long answer takes no more memory than its bytes.
+//!
+//! A request that names many things is cut here. Of one that names few and gets much, the core answers a part, and
+//! hands back the rest ([`Response::Part`]).
 
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use klamm_protocol::frame::RequestHeader;
 use klamm_protocol::messages::api;
 use klamm_protocol::{EncodeError, Encoder, Struct as _};
 
@@ -12,10 +14,9 @@ use super::named::Names;
 use super::{ANSWER_BYTES_MAX, Cost, Inbound, Outbound, Request, Response, Unsendable};
 
 /// A long request whose first piece is with the core.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Pieces {
-    header: RequestHeader,
-    left: VecDeque<Request>,
+    left: VecDeque<Inbound>,
     answer: Joined,
 }
 
@@ -36,11 +37,17 @@ pub(crate) fn cut(inbound: Inbound) -> (Inbound, Option<Pieces>) {
         request,
         cost,
     } = inbound;
-    let mut pieces = VecDeque::from(request.cut());
-    let first = pieces.pop_front().unwrap_or(Request::UnsupportedApiVersions);
-    let left = (!pieces.is_empty()).then(|| Pieces {
+    let mut pieces = request.cut().into_iter();
+    let first = pieces.next().unwrap_or(Request::UnsupportedApiVersions);
+    let left = pieces.map(|request| Inbound {
         header: header.clone(),
-        left: pieces,
+        request,
+        // The first piece carries the cost of the whole request.
+        cost: Cost::default(),
+    });
+    let left: VecDeque<Inbound> = left.collect();
+    let left = (!left.is_empty()).then(|| Pieces {
+        left,
         answer: Joined::default(),
     });
     let inbound = Inbound {
@@ -53,7 +60,12 @@ pub(crate) fn cut(inbound: Inbound) -> (Inbound, Option<Pieces>) {
 
 impl Pieces {
     /// Takes the answer to the latest piece.
-    pub fn answered(&mut self, outbound: Outbound) {
+    pub fn answered(&mut self, mut outbound: Outbound) {
+        if let Response::Part(part) = outbound.response {
+            let (response, rest) = *part;
+            outbound.response = response;
+            self.left.push_front(rest);
+        }
         self.answer.add(outbound);
         if self.answer.failure.is_some() {
             self.left.clear();
@@ -62,13 +74,7 @@ impl Pieces {
 
     /// The next piece; `None` when all are answered.
     pub fn next(&mut self) -> Option<Inbound> {
-        let request = self.left.pop_front()?;
-        Some(Inbound {
-            header: self.header.clone(),
-            request,
-            // The first piece carried the cost of the whole request.
-            cost: Cost::default(),
-        })
+        self.left.pop_front()
     }
 
     /// Whether there are more pieces.

@@ -189,7 +189,10 @@ impl State {
             .map(|(_, holder)| (holder.time_to_drain(now), holder))
             .filter(|(time_to_drain, _)| *time_to_drain > SOON)
             .collect();
-        slow.sort_unstable_by_key(|(time_to_drain, _)| std::cmp::Reverse(*time_to_drain));
+        // By memory times time: an answer that waits for its turn to be continued is slow too, but small.
+        slow.sort_unstable_by_key(|(time, holder)| {
+            std::cmp::Reverse(time.as_millis() * holder.bytes as u128)
+        });
         for (_, holder) in slow {
             if self.bytes <= UNSENT_BYTES_MAX {
                 return;

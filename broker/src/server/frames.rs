@@ -10,10 +10,10 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use tokio::sync::Notify;
 
 use super::closing::ReadError;
-use super::memory::{Charge, LARGE, LARGE_HEAD, LargeSlotTicket, Memory, SMALL};
+use super::fair::{Claimant, Ticket};
+use super::memory::{Charge, LARGE, LARGE_HEAD, Memory, SMALL};
 use super::socket::Socket;
 
 /// Bytes read at a time while the length of the frame is unknown.
@@ -50,19 +50,19 @@ pub(super) enum Wants {
     Readable,
     /// Fewer unanswered requests on the connection.
     FreeSlot,
-    /// Memory: bytes of the budget, or the large slot. `wake` is notified.
+    /// Memory: bytes of the budget, or the large slot. The connection is woken.
     Memory,
 }
 
 /// Reads the frames of one connection.
 pub(super) struct FrameReader {
     memory: Arc<Memory>,
-    wake: Arc<Notify>,
+    claimant: Claimant,
     limit: usize,
     /// Bytes that were read and not yet cut into frames, and the memory charged for them.
     stash: Option<(Vec<u8>, Charge)>,
     partial: Option<Partial>,
-    place: Option<LargeSlotTicket>,
+    place: Option<Ticket>,
 }
 
 struct Partial {
@@ -72,12 +72,12 @@ struct Partial {
 }
 
 impl FrameReader {
-    /// `limit` is the size of the largest allowed frame. `wake` is notified when memory is free that the reader has
-    /// waited for.
-    pub(super) fn new(memory: Arc<Memory>, limit: usize, wake: Arc<Notify>) -> FrameReader {
+    /// `limit` is the size of the largest allowed frame. `claimant` is woken when memory is free that the reader
+    /// has waited for.
+    pub(super) fn new(memory: Arc<Memory>, limit: usize, claimant: Claimant) -> FrameReader {
         FrameReader {
             memory,
-            wake,
+            claimant,
             limit,
             stash: None,
             partial: None,
@@ -154,7 +154,7 @@ impl FrameReader {
         free_slots: usize,
         frames: &mut Vec<Received>,
     ) -> Result<Wants, ReadError> {
-        let Some(mut charge) = self.memory.charge(SCRATCH, CHARGE_MIN, true, &self.wake) else {
+        let Some(mut charge) = self.memory.charge(SCRATCH, CHARGE_MIN, true, &self.claimant.wake) else {
             self.stash = stash;
             return Ok(Wants::Memory);
         };
@@ -250,7 +250,7 @@ impl FrameReader {
             } else {
                 let small = partial.size <= SMALL;
                 self.memory
-                    .charge(chunk, CHARGE_MIN.min(chunk), small, &self.wake)
+                    .charge(chunk, CHARGE_MIN.min(chunk), small, &self.claimant.wake)
             };
             match charge {
                 Some(charge) => {
@@ -258,9 +258,9 @@ impl FrameReader {
                     partial.charge.add(charge);
                 }
                 None => {
-                    let (memory, wake) = (&self.memory, &self.wake);
-                    let place = self.place.get_or_insert_with(|| memory.queue(wake));
-                    if !place.is_slot() {
+                    let (slot, claimant) = (&self.memory.large_slot, &self.claimant);
+                    let place = self.place.get_or_insert_with(|| slot.queue(claimant));
+                    if !place.has_place() {
                         return Ok(Wants::Memory);
                     }
                 }
@@ -268,7 +268,7 @@ impl FrameReader {
             // The slot, if this connection has it now, belongs to the frame. Otherwise the place in the queue is not
             // needed any more.
             if let Some(place) = self.place.take()
-                && place.is_slot()
+                && place.has_place()
             {
                 partial.charge.use_slot(place);
             }
@@ -308,7 +308,7 @@ mod tests {
     #[tokio::test]
     async fn each_byte_of_a_frame_and_of_its_length_is_progress() {
         let memory = Memory::new(1 << 20);
-        let mut reader = FrameReader::new(Arc::clone(&memory), 1000, Arc::default());
+        let mut reader = FrameReader::new(Arc::clone(&memory), 1000, Claimant::default());
         let (mut client, stream) = UnixStream::pair().unwrap();
         let mut stream = Socket::Pipe(stream);
         let mut frames = Vec::new();

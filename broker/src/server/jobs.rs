@@ -1,13 +1,14 @@
 //! Runs the jobs of the cores on blocking threads. Each kind has a queue and a number of threads, so that one kind
-//! cannot hold up another.
+//! cannot hold up another. Within a kind, the accounts of producers take turns.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Instant;
 
 use klamm_storage::sys::Fs;
 use tokio::runtime::Handle;
 
+use super::fair::{Account, FairQueue};
 use super::lock::lock;
 use super::mailboxes::Mailboxes;
 use super::recipient::Recipient;
@@ -62,11 +63,12 @@ impl Jobs {
 
     /// Runs a job once its kind has a free thread.
     pub(super) fn queue(self: &Arc<Self>, job: Job, to: &Arc<impl Recipient>) {
+        let Some(account) = self.account(&job) else { return };
         let kind = job.kind();
         let mut queues = lock(&self.queues);
         let queue = queues.entry(kind).or_default();
         if queue.running >= at_once(kind) {
-            return queue.push(job);
+            return queue.push(&account, job);
         }
         queue.running += 1;
         let (jobs, to) = (Arc::clone(self), Arc::clone(to));
@@ -78,12 +80,18 @@ impl Jobs {
         });
     }
 
+    /// Whose job this is. `None` if its connection is gone.
+    fn account(&self, job: &Job) -> Option<Account> {
+        job.producer()
+            .map_or(Some(Account::Broker), |id| self.mailboxes.account(id))
+    }
+
     /// Drops the waiting jobs of a connection that has ended. They keep its requests in memory, which no budget counts
     /// any more.
-    pub(super) fn forget(&self, connection: ConnectionId) {
+    pub(super) fn forget(&self, account: &Account, connection: ConnectionId) {
         for kind in [JobKind::Compute, JobKind::Bulky] {
             if let Some(queue) = lock(&self.queues).get_mut(&kind) {
-                queue.forget(connection);
+                queue.forget(account, connection);
             }
         }
     }
@@ -109,13 +117,14 @@ impl Jobs {
     /// The next job of a kind. The `rest` of an unfinished job goes to the end of the queue for its kind. If that has
     /// no room for its memory, the job is set aside. If its connection is gone, the job ends.
     fn next(self: &Arc<Self>, kind: JobKind, mut rest: Option<Job>, to: &Arc<impl Recipient>) -> Option<Job> {
-        rest.take_if(|rest| rest.producer().is_some_and(|id| !self.mailboxes.has(id)));
+        let account = rest.as_ref().and_then(|rest| self.account(rest));
+        rest.take_if(|_| account.is_none());
         let mut queues = lock(&self.queues);
         let queue = queues.entry(kind).or_default();
         let free_bytes = WAITING_JOBS_BYTES - queue.memory_bytes;
         let stays = |rest: &mut Job| rest.kind() == kind && rest.memory_bytes() <= free_bytes;
-        if let Some(rest) = rest.take_if(stays) {
-            queue.push(rest);
+        if let Some((rest, account)) = rest.take_if(stays).zip(account) {
+            queue.push(&account, rest);
         }
         let next = queue.pop();
         if next.is_none() {
@@ -133,25 +142,25 @@ impl Jobs {
 #[derive(Default)]
 struct JobQueue {
     running: usize,
-    waiting: VecDeque<Job>,
+    waiting: FairQueue<Job>,
     /// The sum of their [`Job::memory_bytes`].
     memory_bytes: usize,
 }
 
 impl JobQueue {
-    fn push(&mut self, job: Job) {
+    fn push(&mut self, account: &Account, job: Job) {
         self.memory_bytes += job.memory_bytes();
-        self.waiting.push_back(job);
+        self.waiting.push(account, job);
     }
 
     fn pop(&mut self) -> Option<Job> {
-        let job = self.waiting.pop_front()?;
+        let job = self.waiting.pop()?;
         self.memory_bytes -= job.memory_bytes();
         Some(job)
     }
 
-    fn forget(&mut self, connection: ConnectionId) {
-        self.waiting.retain(|job| {
+    fn forget(&mut self, account: &Account, connection: ConnectionId) {
+        self.waiting.retain(account, |job| {
             let stays = job.producer() != Some(connection);
             self.memory_bytes -= if stays { 0 } else { job.memory_bytes() };
             stays
@@ -168,15 +177,18 @@ mod tests {
     fn the_batches_of_a_connection_that_is_gone_leave_the_queue() {
         let mut queue = JobQueue::default();
         for connection in [1, 2, 1].map(ConnectionId) {
-            queue.push(Job::prepare(
-                RequestId {
-                    connection,
-                    sequence: 0,
-                },
-                Vec::new(),
-            ));
+            queue.push(
+                &Account::Broker,
+                Job::prepare(
+                    RequestId {
+                        connection,
+                        sequence: 0,
+                    },
+                    Vec::new(),
+                ),
+            );
         }
-        queue.forget(ConnectionId(1));
+        queue.forget(&Account::Broker, ConnectionId(1));
         let left = std::iter::from_fn(|| queue.pop()?.producer());
         assert_eq!(Vec::from_iter(left), [ConnectionId(2)]);
     }

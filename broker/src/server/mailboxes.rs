@@ -5,10 +5,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use tokio::sync::Notify;
-
 use super::clock::Clock;
 use super::closing::Ending;
+use super::fair::{Account, Claimant};
 use super::lock::lock;
 use crate::router::Outbound;
 use crate::{ConnectionId, ProduceStage};
@@ -21,9 +20,13 @@ pub(super) struct Mailboxes {
 }
 
 impl Mailboxes {
-    pub(super) fn add(&self) -> (ConnectionId, Arc<Mailbox>) {
+    pub(super) fn add(&self, account: Account) -> (ConnectionId, Arc<Mailbox>) {
         let id = ConnectionId(self.next_id.fetch_add(1, Ordering::Relaxed));
-        (id, Arc::clone(lock(&self.open).entry(id).or_default()))
+        let mut mailbox = Mailbox::default();
+        mailbox.claimant.account = account;
+        let mailbox = Arc::new(mailbox);
+        lock(&self.open).insert(id, Arc::clone(&mailbox));
+        (id, mailbox)
     }
 
     pub(super) fn remove(&self, id: ConnectionId) {
@@ -38,8 +41,9 @@ impl Mailboxes {
         }
     }
 
-    pub(super) fn has(&self, id: ConnectionId) -> bool {
-        lock(&self.open).contains_key(&id)
+    /// The account of a connection, unless that is gone.
+    pub(super) fn account(&self, id: ConnectionId) -> Option<Account> {
+        Some(lock(&self.open).get(&id)?.claimant.account.clone())
     }
 
     pub(super) fn count(&self) -> usize {
@@ -57,8 +61,8 @@ impl Mailboxes {
 /// Holds the core's responses for one connection.
 #[derive(Default)]
 pub(super) struct Mailbox {
-    /// Notified for answers, free memory, lanes that have written, and the end.
-    pub(super) wake: Arc<Notify>,
+    /// Woken for answers, free memory and places, lanes that have written, and the end.
+    pub(super) claimant: Claimant,
     content: Mutex<MailboxContent>,
     /// The connection reads no further request until this time, in [`Clock::elapsed_ms`].
     held_until_ms: AtomicU64,
@@ -92,12 +96,12 @@ impl Mailbox {
 
     pub(super) fn answer(&self, sequence: u64, answer: Option<Outbound>) {
         lock(&self.content).answers.push((sequence, answer));
-        self.wake.notify_one();
+        self.claimant.wake.notify_one();
     }
 
     pub(super) fn close(&self, reason: impl Into<Ending>) {
         lock(&self.content).closing = Some(reason.into());
-        self.wake.notify_one();
+        self.claimant.wake.notify_one();
     }
 
     /// Notes that a request has reached a stage just now.
@@ -106,7 +110,7 @@ impl Mailbox {
         let mut content = lock(&self.content);
         content.stages.push(reached);
         if content.awaits_writes && stage == ProduceStage::Written {
-            self.wake.notify_one();
+            self.claimant.wake.notify_one();
         }
     }
 

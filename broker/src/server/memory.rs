@@ -7,10 +7,11 @@
 //! slot as well: one connection can always make progress. The last part of the budget is for small frames
 //! alone, so that heartbeats arrive while produced data fills the rest.
 
-use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use tokio::sync::Notify;
+
+use super::fair::{Places, Ticket};
 
 /// Longer frames need the large slot.
 pub(super) const LARGE: usize = 1 << 20;
@@ -30,6 +31,7 @@ const SMALL_SHARE: usize = 16;
 pub(super) struct Memory {
     limit: usize,
     state: Mutex<State>,
+    pub(super) large_slot: Arc<Places>,
 }
 
 #[derive(Debug, Default)]
@@ -37,9 +39,6 @@ struct State {
     used: usize,
     /// Connections that wait for bytes. All are notified when some become free.
     hungry: Vec<Arc<Notify>>,
-    holder: Option<u64>,
-    queue: VecDeque<(u64, Arc<Notify>)>,
-    next_ticket: u64,
 }
 
 impl Memory {
@@ -47,6 +46,7 @@ impl Memory {
         Arc::new(Memory {
             limit,
             state: Mutex::default(),
+            large_slot: Places::new(1),
         })
     }
 
@@ -82,22 +82,6 @@ impl Memory {
         })
     }
 
-    /// Enters the queue for the large slot. `wake` is notified when this connection gets the slot.
-    pub(super) fn queue(self: &Arc<Self>, wake: &Arc<Notify>) -> LargeSlotTicket {
-        let mut state = self.state();
-        let ticket = state.next_ticket;
-        state.next_ticket += 1;
-        if state.holder.is_none() {
-            state.holder = Some(ticket);
-        } else {
-            state.queue.push_back((ticket, Arc::clone(wake)));
-        }
-        LargeSlotTicket {
-            memory: Arc::clone(self),
-            ticket,
-        }
-    }
-
     fn release(&self, bytes: usize) {
         if bytes == 0 {
             return;
@@ -109,20 +93,6 @@ impl Memory {
         };
         for wake in hungry {
             wake.notify_one();
-        }
-    }
-
-    fn leave(&self, ticket: u64) {
-        let mut state = self.state();
-        if state.holder == Some(ticket) {
-            let next = state.queue.pop_front();
-            state.holder = next.as_ref().map(|(ticket, _)| *ticket);
-            drop(state);
-            if let Some((_, wake)) = next {
-                wake.notify_one();
-            }
-        } else {
-            state.queue.retain(|(queued, _)| *queued != ticket);
         }
     }
 
@@ -143,7 +113,7 @@ pub(super) struct Charge {
     memory: Arc<Memory>,
     bytes: usize,
     /// The large slot, held until the request is handled.
-    place: Option<LargeSlotTicket>,
+    place: Option<Ticket>,
 }
 
 impl Charge {
@@ -189,13 +159,13 @@ impl Charge {
     }
 
     /// Holds the large slot instead of bytes of the budget.
-    pub(super) fn use_slot(&mut self, place: LargeSlotTicket) {
+    pub(super) fn use_slot(&mut self, place: Ticket) {
         self.shrink(0);
         self.place = Some(place);
     }
 
     /// The large slot, if it holds that.
-    pub(super) fn slot(&self) -> Option<&LargeSlotTicket> {
+    pub(super) fn slot(&self) -> Option<&Ticket> {
         self.place.as_ref()
     }
 }
@@ -206,34 +176,10 @@ impl Drop for Charge {
     }
 }
 
-/// A place in the queue for the large slot, or the slot itself; dropping it leaves the queue or frees the slot.
-#[derive(Debug)]
-pub(super) struct LargeSlotTicket {
-    memory: Arc<Memory>,
-    ticket: u64,
-}
-
-impl LargeSlotTicket {
-    /// Whether this place is the slot now.
-    pub(super) fn is_slot(&self) -> bool {
-        self.memory.state().holder == Some(self.ticket)
-    }
-
-    /// Whether other connections queue for the slot.
-    pub(super) fn is_wanted(&self) -> bool {
-        !self.memory.state().queue.is_empty()
-    }
-}
-
-impl Drop for LargeSlotTicket {
-    fn drop(&mut self) {
-        self.memory.leave(self.ticket);
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::server::fair::Claimant;
 
     #[test]
     fn what_is_charged_comes_back_when_it_is_dropped() {
@@ -272,21 +218,15 @@ mod tests {
         assert!(memory.charge(1, 1, true, &wake).is_some());
     }
 
-    #[tokio::test]
-    async fn the_large_slot_goes_to_who_came_first_and_skips_who_left() {
-        let memory = Memory::new(10);
-        let wakes: Vec<_> = (0..3).map(|_| Arc::new(Notify::new())).collect();
-        let first = memory.queue(&wakes[0]);
-        let second = memory.queue(&wakes[1]);
-        let third = memory.queue(&wakes[2]);
-        assert!(first.is_slot() && first.is_wanted() && !second.is_slot());
-        drop(second);
-        let mut charge = memory.charge(4, 4, true, &wakes[0]).unwrap();
-        charge.use_slot(first);
-        assert_eq!(memory.used(), 0, "the slot has an allowance of its own");
-        assert!(!third.is_slot());
+    #[test]
+    fn a_frame_holds_the_large_slot_instead_of_bytes_until_it_is_dropped() {
+        let (memory, claimant) = (Memory::new(10), Claimant::default());
+        let mut charge = memory.charge(4, 4, true, &claimant.wake).unwrap();
+        charge.use_slot(memory.large_slot.queue(&claimant));
+        assert_eq!(memory.used(), 0);
+        let next = memory.large_slot.queue(&claimant);
+        assert!(!next.has_place());
         drop(charge);
-        wakes[2].notified().await;
-        assert!(third.is_slot() && !third.is_wanted());
+        assert!(next.has_place());
     }
 }

@@ -23,6 +23,7 @@ mod clock;
 mod closing;
 mod connection_limits;
 mod driver;
+mod fair;
 mod frames;
 mod jobs;
 mod jwks;
@@ -30,6 +31,7 @@ mod lanes;
 mod lock;
 mod login;
 mod login_limits;
+mod long_work;
 mod mailboxes;
 mod memory;
 mod meters;
@@ -43,7 +45,6 @@ mod rights;
 mod schemas;
 mod session;
 mod shared;
-mod slow_turns;
 mod socket;
 mod spans;
 mod stand_in;
@@ -71,7 +72,6 @@ use recipient::Recipient;
 pub use rights::Rights;
 pub use schemas::{SchemaRegistry, Verdicts};
 use shared::Shared;
-use slow_turns::SlowTurns;
 pub use spans::{PARTS, Parent, Span, Spans, Subject};
 
 use crate::config::BrokerConfig;
@@ -95,7 +95,7 @@ const OBSERVER_THREADS: usize = 1;
 
 /// How many blocking threads a runtime for this broker should allow.
 pub fn blocking_threads(config: &BrokerConfig) -> usize {
-    jobs::threads(config.log_dirs.len() + 1) + OBSERVER_THREADS + SlowTurns::at_once()
+    jobs::threads(config.log_dirs.len() + 1) + OBSERVER_THREADS + long_work::threads()
 }
 
 /// A running broker.

@@ -17,15 +17,16 @@ use tokio::time::{Instant, Sleep};
 use super::answers::AnswerWriter;
 use super::clients::Share;
 use super::closing::{Ending, ReadError};
+use super::fair::{Account, Claimant, Ticket};
 use super::frames::{FrameReader, Wants};
 use super::lanes::Lanes;
 use super::login::{Renewable, with_judge};
+use super::long_work;
 use super::mailboxes::Mailbox;
 use super::memory::Charge;
 use super::meters::Timing;
 use super::relay::Relay;
 use super::shared::{Port, Shared};
-use super::slow_turns::SlowTurns;
 use super::socket::Socket;
 use super::spans::{Span, Subject};
 use crate::api::api_versions::is_software_name;
@@ -61,6 +62,9 @@ const HELD_BYTES_MAX: usize = 4 << 20;
 /// The maximum bytes of answers in one write. While more wait, no further request begins.
 const GATHER: usize = 64 << 10;
 
+/// After this time a long answer lets those begin or continue that wait behind it.
+const LONG_ANSWER_TURN: Duration = Duration::from_secs(1);
+
 /// The task yields to other tasks after this many loop iterations, or after this time.
 const TURNS: usize = 64;
 const TURNS_TIME: Duration = Duration::from_millis(2);
@@ -93,8 +97,8 @@ pub(super) struct Session {
     client: Option<Share>,
     /// Name and version of the client's library, once it has sent them.
     software: Option<Box<str>>,
-    /// The core has just received a piece of a long request, so the task yields now.
-    is_long: bool,
+    /// The next piece of a long request, with its sequence. The core gets it in the next turn.
+    piece: Option<Box<(u64, Inbound)>>,
     /// The limit that the connection exceeds: it may only send [`GUEST_APIS`].
     beyond: Option<Ending>,
     /// Why the connection ends, once it does. No further request is read; those underway are answered first.
@@ -120,7 +124,7 @@ struct Underway {
     timing: Timing,
     /// The attributes for its span; `None` while traces are off.
     subject: Option<Box<Subject>>,
-    /// It may take long: see [`SlowTurns`].
+    /// It may take long: see [`long_work`].
     is_slow: bool,
 }
 
@@ -152,7 +156,7 @@ impl Drop for Session {
         driver.mailboxes.remove(self.id);
         self.shared.unsent.release(self.id);
         driver.submit_to(self.port.is_for_nodes, Event::Disconnected(self.id), None);
-        driver.jobs.forget(self.id);
+        driver.jobs.forget(&self.mailbox.claimant.account, self.id);
     }
 }
 
@@ -167,14 +171,14 @@ impl Session {
     ) -> Session {
         let (driver, network, now) = (&shared.driver, &shared.network, Instant::now());
         let port = Arc::clone(shared.port(&info.listener));
-        let (id, mailbox) = driver.mailboxes.add();
+        let (id, mailbox) = driver.mailboxes.add(Account::of(&info));
         driver.submit_to(port.is_for_nodes, Event::Connected(id, (*info).clone()), None);
         let start_relay = || Relay::start(Arc::clone(driver), (*info).clone(), Arc::clone(&mailbox));
         let relay = driver.config().cluster.is_tunnelled(&info).then(start_relay);
-        let (memory, wake) = (Arc::clone(&port.memory), Arc::clone(&mailbox.wake));
+        let (memory, claimant) = (Arc::clone(&port.memory), mailbox.claimant.clone());
         Session {
             max_idle: network.connections_max_idle_ms.map(Duration::from_millis),
-            reader: FrameReader::new(memory, network.request_max_bytes, wake),
+            reader: FrameReader::new(memory, network.request_max_bytes, claimant),
             shared,
             port,
             id,
@@ -192,7 +196,7 @@ impl Session {
             opener: relay.is_none().then_some(info),
             relay: relay.map(Box::new),
             client: None,
-            is_long: false,
+            piece: None,
             beyond,
             ending: None,
             last_activity: now,
@@ -216,10 +220,22 @@ impl Session {
     async fn run(&mut self) -> Ending {
         let first_deadline = Instant::now() + self.max_idle.unwrap_or(FRAME_PROGRESS);
         let mut sleep = std::pin::pin!(tokio::time::sleep_until(first_deadline));
-        let port = Arc::clone(&self.port);
+        let (port, claimant) = (Arc::clone(&self.port), Claimant::clone(&self.mailbox.claimant));
+        // Others wait for a long answer, so its pieces do not queue behind the other work of its account.
+        let urgent = Claimant {
+            account: Account::Broker,
+            ..claimant.clone()
+        };
+        let mut long_answer: Option<(Ticket, Instant)> = None;
         loop {
+            let is_long = self.continues_long_answer();
+            long_answer.take_if(|(_, since)| !is_long || since.elapsed() > LONG_ANSWER_TURN);
+            if is_long && long_answer.is_none() {
+                long_answer = Some((port.long_answer.enter(&claimant).await, Instant::now()));
+            }
+            let claimant = if is_long { &urgent } else { &claimant };
             let turned = match self.is_slow() {
-                true => port.slow_turns.run(|| self.turns(1)).await,
+                true => long_work::run(&port.threads, claimant, || self.turns(1)).await,
                 false => self.turns(TURNS),
             };
             let waited = match turned {
@@ -227,7 +243,11 @@ impl Session {
                     tokio::task::yield_now().await;
                     Ok(())
                 }
-                Ok(wants) => self.wait(wants, sleep.as_mut()).await,
+                Ok(wants) => {
+                    // A piece may wait for a disk or another broker, and other answers must not wait with it.
+                    long_answer = None;
+                    self.wait(wants, sleep.as_mut()).await
+                }
                 Err(ending) => Err(ending),
             };
             if let Err(ending) = waited {
@@ -236,9 +256,23 @@ impl Session {
         }
     }
 
+    /// Whether the next piece needs [`Port::long_answer`]. A request that has the large slot does not: it is the only
+    /// one, and others would wait with it.
+    fn continues_long_answer(&self) -> bool {
+        self.piece.as_deref().is_some_and(|(_, piece)| {
+            let is_long =
+                matches!(piece.request, Request::Rest(_)) || self.order.unfinished_answer_bytes() >= GATHER;
+            is_long
+                && self
+                    .underway
+                    .front()
+                    .is_none_or(|first| first.charge.slot().is_none())
+        })
+    }
+
     /// Whether a request is underway that may take long.
     fn is_slow(&self) -> bool {
-        self.underway.iter().any(|underway| underway.is_slow)
+        self.order.is_amid_pieces() || self.underway.iter().any(|underway| underway.is_slow)
     }
 
     /// Runs up to `most` iterations, until nothing is possible without waiting.
@@ -247,12 +281,11 @@ impl Session {
         let (is_slow, mut wants) = (self.is_slow(), Ok(Wants::Again));
         for _ in 0..most {
             wants = self.turn();
-            let is_over = std::mem::take(&mut self.is_long) || self.is_slow() != is_slow;
             if began.elapsed() > TURNS_TIME {
                 wants = wants.map(|_| Wants::Again);
                 break;
             }
-            if is_over || !matches!(wants, Ok(Wants::Again)) {
+            if self.is_slow() != is_slow || !matches!(wants, Ok(Wants::Again)) {
                 break;
             }
         }
@@ -262,6 +295,9 @@ impl Session {
 
     /// Does everything that is possible without waiting.
     fn turn(&mut self) -> Result<Wants, Ending> {
+        if let Some((sequence, piece)) = self.piece.take().map(|piece| *piece) {
+            self.submit(sequence, piece);
+        }
         let mut progress = self.take_answers()?;
         progress |= self.begin_requests();
         if self.writer.waiting() > 0 {
@@ -307,7 +343,7 @@ impl Session {
         }
         self.holds_answers = true;
         let (bytes, now) = (self.writer.own_bytes() + unfinished, std::time::Instant::now());
-        match unsent.hold(self.id, bytes, written + grown, &self.mailbox.wake, now) {
+        match unsent.hold(self.id, bytes, written + grown, &self.mailbox.claimant.wake, now) {
             true => Ok(()),
             false => Err(Ending::Unread),
         }
@@ -357,8 +393,7 @@ impl Session {
                 }
             }
             if let Some(piece) = self.order.answer(sequence, answer) {
-                self.submit(sequence, piece);
-                self.is_long = true;
+                self.piece = Some(Box::new((sequence, piece)));
             }
         }
         while self.writer.waiting() < GATHER {
@@ -575,7 +610,7 @@ impl Session {
 
     /// Whether the next request has to wait because a lane has too much to write.
     fn waits_for_lane(&self) -> bool {
-        let wake = &self.mailbox.wake;
+        let wake = &self.mailbox.claimant.wake;
         self.order.next_is_produce() && self.shared.driver.disks.must_wait(self.lanes, wake)
     }
 
@@ -638,7 +673,7 @@ impl Session {
         for received in frames {
             self.shared.meters.received(received.frame.len());
             self.underway.push_back(Underway {
-                is_slow: SlowTurns::are_for(&received.frame),
+                is_slow: long_work::is_for(&received.frame),
                 charge: received.charge,
                 timing: Timing::new(self.last_activity),
                 subject: None,
@@ -662,7 +697,7 @@ impl Session {
             (false, true) => Some(Interest::WRITABLE),
             (false, false) => None,
         };
-        let wake = &self.mailbox.wake;
+        let wake = &self.mailbox.claimant.wake;
         let stream = &self.stream;
         tokio::select! {
             biased;

@@ -8,11 +8,12 @@ use super::clients::Clients;
 use super::closing::Endings;
 use super::connection_limits::ConnectionQuotas;
 use super::driver::Driver;
+use super::fair::Places;
 use super::jwks::Jwks;
 use super::login_limits::Logins;
+use super::long_work;
 use super::memory::Memory;
 use super::meters::Meters;
-use super::slow_turns::SlowTurns;
 use crate::config::NetworkConfig;
 
 pub(super) struct Shared {
@@ -36,7 +37,11 @@ pub(super) struct Port {
     /// Its requests go to the quorum's core.
     pub(super) is_for_nodes: bool,
     pub(super) memory: Arc<Memory>,
-    pub(super) slow_turns: SlowTurns,
+    /// The threads for [`long_work`].
+    pub(super) threads: Arc<Places>,
+    /// The right to continue a long answer. Answers that grew side by side would all be in memory at once, and all be
+    /// late.
+    pub(super) long_answer: Arc<Places>,
     pub(super) logins: Logins,
 }
 
@@ -46,7 +51,8 @@ impl Shared {
         let [for_clients, for_nodes] = [false, true].map(|is_for_nodes| Port {
             is_for_nodes,
             memory: Memory::new(network.queued_max_request_bytes),
-            slow_turns: SlowTurns::default(),
+            threads: Places::new(long_work::threads()),
+            long_answer: Places::new(1),
             logins: Logins::default(),
         });
         Shared {

@@ -10,10 +10,10 @@ use super::{Harness, batch};
 use crate::ConnectionId;
 use crate::router::{Response, SERVED};
 
-const ALICE: ConnectionId = ConnectionId(77);
+pub(super) const ALICE: ConnectionId = ConnectionId(77);
 
 /// A node with an authorizer. The harness itself may do everything; alice has no rights.
-fn guarded() -> Harness {
+pub(super) fn guarded() -> Harness {
     let mut harness = Harness::new(&[
         (
             "authorizer.class.name",
@@ -41,7 +41,7 @@ fn guarded() -> Harness {
 
 type Right = (Operation, ResourceType, &'static str);
 
-fn allow(harness: &mut Harness, (operation, resource_type, name): Right) {
+pub(super) fn allow(harness: &mut Harness, (operation, resource_type, name): Right) {
     let creation = create_acls::AclCreation {
         resource_type: resource_type.number(),
         resource_name: name.into(),

@@ -15,6 +15,7 @@ mod inventory;
 mod jobs;
 mod log;
 mod loggers;
+mod long_answers;
 mod markers;
 mod mirror;
 mod moves;

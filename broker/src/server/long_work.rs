@@ -1,0 +1,60 @@
+//! Large requests keep their thread busy for tens of milliseconds: to decode them, to handle them, to encode
+//! their answers. The broker does that work outside the threads that serve all connections.
+//!
+//! Idle threads do not make up for a busy one: the tokio worker that has just polled the sockets runs its
+//! task first, and until it finishes no other worker polls them.
+
+use std::sync::Arc;
+
+use super::fair::{Claimant, Places};
+use super::memory::{LARGE, SMALL};
+use crate::connection;
+
+/// How many connections of a port may do such work at the same time. Each needs a thread.
+pub(super) fn threads() -> usize {
+    std::thread::available_parallelism().map_or(1, |processors| processors.get().div_ceil(2))
+}
+
+/// Whether a request (its frame without the length) may take long. A Produce counts only above [`LARGE`]
+/// bytes: record bytes take little time, and the broker reads only one such request at a time.
+pub(super) fn is_for(frame: &[u8]) -> bool {
+    match connection::is_produce(frame) {
+        true => frame.len() > LARGE,
+        false => frame.len() > SMALL,
+    }
+}
+
+/// Waits for one of the places, then calls `turn`. Meanwhile another thread serves this thread's other connections.
+pub(super) async fn run<T>(places: &Arc<Places>, claimant: &Claimant, turn: impl FnOnce() -> T) -> T {
+    let _place = places.enter(claimant).await;
+    tokio::task::block_in_place(turn)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc;
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn others_are_served_while_a_large_request_keeps_the_only_thread_busy() {
+        let runtime = tokio::runtime::Builder::new_multi_thread()
+            .worker_threads(1)
+            .build()
+            .unwrap();
+        let (other, is_served) = mpsc::channel();
+        let turn = move || {
+            tokio::spawn(async move { other.send(()) });
+            is_served.recv_timeout(Duration::from_secs(30))
+        };
+        let work = async { run(&Places::new(1), &Claimant::default(), turn).await };
+        assert_eq!(runtime.block_on(runtime.spawn(work)).unwrap(), Ok(()));
+    }
+
+    #[test]
+    fn records_are_no_reason_to_take_long() {
+        assert!(is_for(&[1; SMALL + 1]) && !is_for(&[1; SMALL]));
+        assert!(is_for(&[0; LARGE + 1]) && !is_for(&[0; LARGE]));
+    }
+}
