@@ -25,7 +25,7 @@ pub(super) const SETTINGS: &[Setting] = &[
     long("klamm.group.memory.bytes", "268435456").at_least(0).doc(
         "Most bytes of memory that a broker uses for the subscriptions and assignments of consumer groups (KIP-848), \
          share groups and streams groups. An assigned partition takes some 150 bytes. Beyond it, only small groups can \
-         grow.",
+         grow. Members of classic groups that are larger than 64 KiB may use another quarter of it.",
     ),
     boolean("klamm.offset.fetch.confirm", "true").cluster_wide().doc(
         "Whether a coordinator with followers commits a small record before it answers OffsetFetch. That proves that it has \

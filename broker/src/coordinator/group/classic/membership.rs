@@ -11,7 +11,7 @@ use klamm_protocol::messages::leave_group::{
 use klamm_protocol::messages::sync_group::SyncGroupRequest;
 use klamm_protocol::{ErrorCode, Str};
 
-use super::super::consumer::{TopicsView, classic_members};
+use super::super::consumer::{Portion, SMALL_BYTES, TopicsView, classic_members};
 use super::super::context::GroupContext;
 use super::super::interface::{Call, GroupResponse, Topics, WaitingMember};
 use super::super::shard::GroupShard;
@@ -66,6 +66,18 @@ impl Join {
                 is_new: true,
             },
         }
+    }
+}
+
+/// A large member's metadata, which counts against the memory of groups for as long as anything refers to it.
+struct Counted {
+    metadata: Bytes,
+    _portion: Portion,
+}
+
+impl AsRef<[u8]> for Counted {
+    fn as_ref(&self) -> &[u8] {
+        &self.metadata
     }
 }
 
@@ -229,7 +241,7 @@ impl GroupShard {
 }
 
 impl ClassicGroup {
-    fn join(&mut self, join: Join, random: &mut Random, cx: &mut GroupContext<'_>) {
+    fn join(&mut self, mut join: Join, random: &mut Random, cx: &mut GroupContext<'_>) {
         let is_new = join.member_id.is_empty();
         if !self.accepts(&join.member_id, cx.config.group_size_max) {
             let member_id = join.member_id;
@@ -241,6 +253,9 @@ impl ClassicGroup {
                 join.member_id,
                 ErrorCode::INCONSISTENT_GROUP_PROTOCOL,
             );
+        } else if !self.count_memory(&mut join, cx) {
+            tracing::warn!(group = %self.id, "a large member finds no memory: raise klamm.group.memory.bytes");
+            cx.refuse_join(join.waiter, join.member_id, ErrorCode::GROUP_MAX_SIZE_REACHED);
         } else if is_new {
             self.join_as_new_member(join, random, cx);
         } else if self.pending_joins.contains(&join.member_id) {
@@ -252,6 +267,26 @@ impl ClassicGroup {
         } else {
             self.join_again(join, cx);
         }
+    }
+
+    /// Charges a large member to the memory of groups. Returns whether it may join. One that is in the group already
+    /// is never refused: the error would end a client that runs well.
+    fn count_memory(&self, join: &mut Join, cx: &GroupContext<'_>) -> bool {
+        let bytes = join.member.size();
+        let instance = join.member.instance_id.as_ref();
+        let id = instance.and_then(|instance| self.static_members.get(instance));
+        let is_present = self.members.contains_key(id.unwrap_or(&join.member_id));
+        let Some((_, metadata)) = join.member.protocols.first_mut().filter(|_| bytes > SMALL_BYTES) else {
+            return true;
+        };
+        let mut portion = cx.kept.classic_portion();
+        let may_join = is_present || portion.has_room(bytes);
+        portion.change(0, bytes);
+        *metadata = Bytes::from_owner(Counted {
+            metadata: std::mem::take(metadata),
+            _portion: portion,
+        });
+        may_join
     }
 
     /// Whether there is room for the member. During a rebalance, only members that have joined count: if the limit was

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use klamm_protocol::Str;
 
 /// A group may always have this many bytes, so that a client which fills the limit keeps no ordinary group out.
-const SMALL_BYTES: usize = 64 << 10;
+pub(in crate::coordinator::group) const SMALL_BYTES: usize = 64 << 10;
 
 /// Approximate memory of a name in [`Names`] and in [`Index`], apart from its text.
 const NAME_BYTES: usize = 24;
@@ -123,12 +123,27 @@ impl Index {
 pub(in crate::coordinator::group) struct MemoryUse {
     bytes: Arc<AtomicUsize>,
     bytes_max: usize,
+    /// The bytes of large members of classic groups, which have a limit of their own.
+    classic_bytes: Arc<AtomicUsize>,
 }
 
 impl MemoryUse {
     pub fn new(bytes_max: usize) -> MemoryUse {
-        let bytes = Arc::default();
-        MemoryUse { bytes, bytes_max }
+        MemoryUse {
+            bytes_max,
+            ..MemoryUse::default()
+        }
+    }
+
+    /// The account of a classic group's member. Large members get a quarter of the limit on top: together with their
+    /// requests and records, they take several times their size.
+    pub fn classic_portion(&self) -> Portion {
+        let classic = MemoryUse {
+            bytes: Arc::clone(&self.classic_bytes),
+            bytes_max: self.bytes_max / 4,
+            classic_bytes: Arc::clone(&self.classic_bytes),
+        };
+        classic.portion()
     }
 
     /// The account of a new group.

@@ -201,3 +201,36 @@ fn the_offsets_of_a_deleted_topic_are_deleted_in_the_log_one_batch_at_a_time() {
         [299]
     );
 }
+
+#[test]
+fn large_members_share_a_limit_that_keeps_no_small_or_present_member_out() {
+    let config = CoordinatorConfig {
+        memory_bytes_max: 8_000_000,
+        ..CoordinatorConfig::default()
+    };
+    let mut world = World::new(config, 1);
+    let is_admitted = |world: &mut World, group: &str, bytes| {
+        let request = JoinGroupRequest {
+            group_id: group.into(),
+            ..joining("a", bytes)
+        };
+        let id = world.ask("c", 5, GroupRequest::JoinGroup(request));
+        world.pass_ms(3_000);
+        match world.answers.iter().find(|(asked, _)| *asked == id) {
+            Some((_, GroupResponse::JoinGroup(answer))) if answer.error_code.is_none() => true,
+            Some((_, GroupResponse::JoinGroup(answer))) => {
+                assert_eq!(answer.error_code, ErrorCode::GROUP_MAX_SIZE_REACHED);
+                false
+            }
+            other => panic!("{other:?}"),
+        }
+    };
+    let admitted = ["g1", "g2", "g3"].map(|group| is_admitted(&mut world, group, 900_000));
+    assert_eq!(admitted, [true, true, false]);
+    assert!(is_admitted(&mut world, "g1", 950_000), "it is there already");
+    assert!(is_admitted(&mut world, "small", 60_000));
+
+    world.pass_ms(2 * SESSION_MS);
+    world.answers.clear();
+    assert!(is_admitted(&mut world, "g3", 900_000), "the others are gone");
+}
