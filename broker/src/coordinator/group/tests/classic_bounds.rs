@@ -212,6 +212,7 @@ fn large_members_share_a_limit_that_keeps_no_small_or_present_member_out() {
     let is_admitted = |world: &mut World, group: &str, bytes| {
         let request = JoinGroupRequest {
             group_id: group.into(),
+            rebalance_timeout_ms: SESSION_MS.try_into().unwrap(),
             ..joining("a", bytes)
         };
         let id = world.ask("c", 5, GroupRequest::JoinGroup(request));
