@@ -574,9 +574,13 @@ impl Log {
     /// The aborted transactions with records in `[from, until)`.
     ///
     /// # Errors
-    /// [`ReadError::Offline`].
+    /// [`ReadError::Offline`], and [`ReadError::Gone`] during a truncation.
     pub fn aborted_transactions(&self, from: i64, until: i64) -> Result<AbortedJob, ReadError> {
         self.check_readable()?;
+        // A transaction whose marker is being cut off does not hold back the last stable offset yet.
+        if self.is_truncating() {
+            return Err(ReadError::Gone);
+        }
         let first = self
             .segments
             .range(..=from)
@@ -648,7 +652,12 @@ impl AbortedJob {
             let file = extent.segment.txn_index.open(&*self.fs, Mode::Read);
             let is_last = file
                 .and_then(|file| transactions::collect_aborted(&*file, self.from, self.until, &mut found));
-            if is_last.map_err(|error| SegmentError::from(error).at(extent, self.from))? {
+            let is_last = is_last.map_err(|error| SegmentError::from(error).at(extent, self.from))?;
+            // The caller may still have records whose marker was cut off, with its entry.
+            if !extent.segment.is_unchanged_since(extent.version) {
+                return Err(ReadError::Gone);
+            }
+            if is_last {
                 break;
             }
         }

@@ -727,6 +727,25 @@ fn an_abort_that_is_not_written_yet_is_no_damage_for_a_reader_of_committed_recor
 }
 
 #[test]
+fn a_look_up_of_aborts_fails_instead_of_missing_a_marker_that_is_cut_off() {
+    let mut bench = Bench::new(&small());
+    let mut open = BatchBuilder::new(Compression::None);
+    open.producer(7, 0, 0).transactional();
+    open.append(1000, None, Some(b"aborted"));
+    bench.append(vec![open.finish(), end_transaction(1000, 7, 0, false, 0)]);
+    bench.settle();
+    let before = bench.log.aborted_transactions(0, 2).unwrap();
+    bench.log.truncate_to(1, &mut bench.jobs);
+    let meanwhile = bench.log.aborted_transactions(0, 1).map(drop);
+    bench.settle();
+    let results = [before.run().map(drop), meanwhile];
+    assert!(
+        matches!(results, [Err(ReadError::Gone), Err(ReadError::Gone)]),
+        "{results:?}"
+    );
+}
+
+#[test]
 fn tiny_segments_are_rolled_no_faster_than_the_disk_syncs_them() {
     let by_time = LogConfig {
         segment_ms: 1,
