@@ -431,8 +431,12 @@ impl Replicas {
                 }
                 let lacks_expirable = data.snapshot_id.epoch >= 0;
                 let skips = |batches: &[Batch]| lacks_expirable && outdated::has_gap(end, batches);
+                let last_epoch = partition.log.last_epoch();
+                let is_doubtful = |batches: &[Batch]| {
+                    skips(batches) || (lacks_expirable && outdated::begins_epoch(last_epoch, batches))
+                };
                 match batches(&records) {
-                    Some(batches) if skips(&batches) && outdated::is_at_risk(cx, key, partition) => {
+                    Some(batches) if is_doubtful(&batches) && outdated::is_at_risk(cx, key, partition) => {
                         tracing::warn!(
                             topic = &*partition.topic,
                             partition = key.partition,

@@ -92,6 +92,9 @@ impl Inspector {
             if let Some((epoch, own)) = epoch
                 .zip(epoch_before(log, end))
                 .filter(|(epoch, own)| epoch != own)
+                .filter(|(epoch, _)| {
+                    !log.config().compact || log.leader_epochs().contradicts(end - 1, *epoch)
+                })
             {
                 return Err(format!(
                     "the record before {end} was committed in epoch {epoch}, and broker {id} has one of {own}"

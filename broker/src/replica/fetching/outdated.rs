@@ -3,6 +3,9 @@
 //! Tombstones and markers stay while a replica is not in sync. That does not help a log that returns from a backup, or one that
 //! was no replica for a time. So the leader says whether a log ends below its [`Partition::expirable_end`]. If it does, and the
 //! next records have a gap, a tombstone or a marker may have been there. No clock has a part in this.
+//!
+//! A leader that has copied such a gap knows an epoch only from its first remaining batch on. So it truncates a former leader
+//! too little, which would keep records that were never committed. That log then ends where the next records begin an epoch.
 
 use klamm_protocol::record::Batch;
 use klamm_storage::LogKey;
@@ -18,6 +21,11 @@ pub(super) fn is_at_risk(cx: &Context, key: LogKey, partition: &Partition) -> bo
     let is_fresh = partition.copied_in_epoch == Some(partition.leader_epoch);
     // A replica that may lead has all committed records, and must keep them. The gaps in a mirror prove nothing.
     !is_fresh && !may_lead(cx, key)
+}
+
+/// Whether batches begin a later epoch than the last one of the log that they follow on.
+pub(super) fn begins_epoch(last_epoch: Option<i32>, batches: &[Batch]) -> bool {
+    (last_epoch.zip(batches.first())).is_some_and(|(last, first)| first.header().leader_epoch > last)
 }
 
 /// Whether batches that follow on `end` lack an offset.

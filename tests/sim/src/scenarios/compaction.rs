@@ -102,6 +102,45 @@ fn a_broker_that_has_missed_being_no_replica_does_not_keep_a_key_whose_tombstone
 }
 
 #[test]
+fn a_former_leader_keeps_no_uncommitted_record_where_compaction_hides_the_start_of_an_epoch() {
+    let mut run = begin_with_key();
+    let leader = |run: &Run| {
+        let image = run.hosts[3].node().unwrap().image();
+        image.topic_by_name(TABLE).unwrap().partitions[0].leader.0 as HostId
+    };
+    let former = leader(&run);
+    let others = || (0..BROKERS).filter(|host| *host != former);
+    others().for_each(|other| cut(&mut run, former, other));
+    let writer = run.spawn("writer", |mut client| {
+        Box::pin(async move {
+            let (topic_id, _) = replicated::leader_of(&mut client, TABLE, 0).await.unwrap();
+            client.go_to(former);
+            for _ in 0..200 {
+                let request = replicated::produce(topic_id, 0, 1, &record(&client, DELETED, Some(b"lost")));
+                client.call::<_, ProduceResponse>(13, &request).await.unwrap();
+            }
+        })
+    });
+    step_until(&mut run, 5, |run| run.is_done(writer));
+    run.hosts[former].end(End::Kill);
+    run.mend_all();
+    run.hosts[former].paused = Some(Vec::new());
+    pass_ms(&mut run, 8_000);
+
+    // The next leader copies a log in which the first records of the new epoch are compacted away.
+    let (second, next) = (leader(&run), others().find(|host| *host != leader(&run)).unwrap());
+    run.hosts[next].replace_disk();
+    pass_ms(&mut run, 6_000);
+    run.hosts[second].restart();
+    pass_ms(&mut run, 3_000);
+    assert_eq!(leader(&run), next);
+    run.happen(Event::Resume(former));
+    step_until(&mut run, 30, is_whole);
+    pass_ms(&mut run, 1_000);
+    assert_eq!(deleted(&run, former), Some(vec![Some("value".into())]));
+}
+
+#[test]
 fn a_replica_that_was_only_away_keeps_its_compacted_log() {
     let mut run = cluster::begin(&SEPARATE, false, &Shared::new(1, false));
     let creator = run.spawn("creator", |client| Box::pin(create(client)));
@@ -176,14 +215,18 @@ async fn fill(mut client: Client) {
     }
 }
 
+fn record(client: &Client, key: &[u8], value: Option<&[u8]>) -> Batch {
+    let mut batch = BatchBuilder::new(Compression::None);
+    batch.append(client.shared().borrow().unix_ms(), Some(key), value);
+    batch.finish()
+}
+
 /// Repeats a record until it is acknowledged.
 async fn put(client: &mut Client, key: &[u8], value: Option<&[u8]>) {
     loop {
         if let Some((topic_id, leader)) = replicated::leader_of(client, TABLE, 0).await {
             client.go_to(leader);
-            let mut batch = BatchBuilder::new(Compression::None);
-            batch.append(client.shared().borrow().unix_ms(), Some(key), value);
-            let request = replicated::produce(topic_id, 0, -1, &batch.finish());
+            let request = replicated::produce(topic_id, 0, -1, &record(client, key, value));
             let answer = client.call::<_, ProduceResponse>(13, &request).await;
             if answer
                 .is_ok_and(|answer| answer.responses[0].partition_responses[0].error_code == ErrorCode::NONE)
