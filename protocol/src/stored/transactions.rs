@@ -42,6 +42,9 @@ pub struct TransactionLogValue {
     /// Level of `transaction.version` that the client uses.
     #[field(versions = "1+", tag = 2, tagged = "1+", default = "0")]
     pub client_transaction_version: i16,
+    /// Klamm's own: a power cut may have lost later epochs of this producer id, so the next producer gets another.
+    #[field(versions = "1+", tag = 20_000, tagged = "1+", own)]
+    pub may_lack_epochs: bool,
 }
 
 /// Partitions of a topic.

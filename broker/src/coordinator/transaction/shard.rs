@@ -622,8 +622,14 @@ impl Shard for TransactionShard {
     fn start(&mut self, now: Now, log: LoadedLog) {
         self.outbox = Outbox::after_loading(log.end_offset);
         self.coordinator_epoch = log.leader_epoch;
-        for transaction in self.transactions.values_mut() {
-            transaction.may_lack_epochs = log.may_lack;
+        for (id, transaction) in self.transactions.iter_mut().filter(|_| log.may_lack) {
+            // It is written, as the producer may only return after a clean restart.
+            if !std::mem::replace(&mut transaction.may_lack_epochs, true)
+                && let Ok(record) = records::record(now.unix_ms, id, Some(&transaction.to_record()))
+                && record.fits(self.config.batch_bytes_max)
+            {
+                self.outbox.record(record);
+            }
         }
         self.time_out_ms = now.elapsed_ms.saturating_add(self.config.time_out_interval_ms);
         self.expire_ms = now.elapsed_ms.saturating_add(self.config.expire_interval_ms);
@@ -715,6 +721,35 @@ mod tests {
         assert_eq!(add(0, "small", 0..1_000), None);
         assert_eq!(add(0, "small", 1_000..1_001), None);
         assert_eq!(add(1_000, "large", -100..-99), None);
+    }
+
+    #[test]
+    fn a_clean_restart_does_not_forget_that_a_power_cut_may_have_lost_epochs() {
+        let config = Arc::new(TransactionsConfig::from(&crate::config::BrokerConfig::default()));
+        let now = Now {
+            elapsed_ms: 0,
+            unix_ms: 1,
+        };
+        let mut log = Vec::new();
+        // Starts on the log, and perhaps gives the id to a producer. `ids` has a new producer id.
+        let mut run = |may_lack, mut ids: Option<Vec<i64>>| {
+            let mut shard = TransactionShard::new(Arc::clone(&config));
+            log.iter().for_each(|batch| shard.replay(batch).unwrap());
+            let loaded = LoadedLog {
+                may_lack,
+                ..LoadedLog::default()
+            };
+            shard.start(now, loaded);
+            let request = InitProducerIdRequest::default();
+            let told = (ids.as_mut()).map(|ids| shard.try_init(now, &"x".into(), &request, ids).unwrap());
+            log.extend(shard.outbox.take_batch(usize::MAX));
+            told
+        };
+        assert_eq!(run(false, Some(vec![7])), Some((7, 0)));
+        assert_eq!(run(false, Some(vec![8])), Some((7, 1)));
+        run(true, None);
+        assert_eq!(run(false, Some(vec![8])), Some((8, 0)));
+        assert_eq!(run(false, Some(vec![9])), Some((8, 1)));
     }
 
     #[test]

@@ -72,7 +72,7 @@ pub(super) struct Transaction {
     pub state: State,
     pub partitions: Partitions,
     /// A power cut may have lost later records of this id. Partitions may then have records in higher epochs
-    /// of the producer, which would be mistaken for records of the next producer. Not in the log.
+    /// of the producer, which would be mistaken for records of the next producer.
     pub may_lack_epochs: bool,
     /// Milliseconds since 1970.
     pub updated_ms: i64,
@@ -386,7 +386,7 @@ impl Transaction {
             partitions: topics
                 .map(|topic| (topic.topic, topic.partition_ids.into_iter().collect()))
                 .collect(),
-            may_lack_epochs: false,
+            may_lack_epochs: value.may_lack_epochs,
             updated_ms: value.transaction_last_update_timestamp_ms,
             started_ms: value.transaction_start_timestamp_ms,
             version: value.client_transaction_version,
@@ -412,6 +412,7 @@ impl Transaction {
             transaction_last_update_timestamp_ms: self.updated_ms,
             transaction_start_timestamp_ms: self.started_ms,
             client_transaction_version: self.version,
+            may_lack_epochs: self.may_lack_epochs,
             ..TransactionLogValue::default()
         }
     }
