@@ -7,6 +7,7 @@
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use klamm_broker::Node;
 use klamm_consensus::Recovery;
 use klamm_protocol::Uuid;
 use klamm_protocol::ids::BrokerId;
@@ -104,7 +105,8 @@ impl Accidents {
         pass(run, WHOLE_MAX_US, |run| self.is_whole(run))
     }
 
-    /// Whether all replicas are in sync, and all nodes know that every controller votes, at its present address.
+    /// Whether all replicas are in sync, and all nodes have the same metadata, in which every controller votes at its
+    /// present address.
     fn is_whole(&self, run: &mut Run) -> bool {
         let knows_voters = |host: &Host| {
             let members = host
@@ -123,7 +125,10 @@ impl Accidents {
                 == self.layout.voters.len()
         };
         let is_known = run.hosts.iter().all(knows_voters) && controller(run).is_some();
-        is_known && run.is_whole()
+        // A voter from a backup would elect one that lags, and the third would rightly end with advice.
+        let indexes = run.hosts.iter().map(|host| host.node().map(Node::metadata_index));
+        let is_level = indexes.clone().min() == indexes.max();
+        is_known && is_level && run.is_whole()
     }
 
     /// Returns whether the accident is possible in this cluster.
