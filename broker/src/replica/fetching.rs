@@ -432,15 +432,17 @@ impl Replicas {
                 let lacks_expirable = data.snapshot_id.epoch >= 0;
                 let skips = |batches: &[Batch]| lacks_expirable && outdated::has_gap(end, batches);
                 let last_epoch = partition.log.last_epoch();
+                let is_unproven = partition.unproven_from.is_some_and(|from| from < end);
                 let is_doubtful = |batches: &[Batch]| {
-                    skips(batches) || (lacks_expirable && outdated::begins_epoch(last_epoch, batches))
+                    skips(batches)
+                        || (lacks_expirable && is_unproven && outdated::begins_epoch(last_epoch, batches))
                 };
                 match batches(&records) {
                     Some(batches) if is_doubtful(&batches) && outdated::is_at_risk(cx, key, partition) => {
                         tracing::warn!(
                             topic = &*partition.topic,
                             partition = key.partition,
-                            "a compacted log may have missed tombstones, and is copied anew"
+                            "a compacted log may have missed tombstones, or kept uncommitted records, and is copied anew"
                         );
                         let start = data.log_start_offset.max(partition.log.log_start_offset());
                         partition.truncate_fully_and_start_at(start, cx.lane(lane));
@@ -457,7 +459,9 @@ impl Replicas {
                     }
                     Some(batches) => {
                         let ends = (data.high_watermark, data.log_start_offset);
-                        let has_skipped = skips(&batches);
+                        let has_skipped =
+                            skips(&batches) || outdated::hides_epoch_start(end, last_epoch, &batches);
+                        partition.unproven_from.take_if(|_| !batches.is_empty());
                         let followed = partition.append_followed(batches, ends, now.unix_ms, cx.lane(lane));
                         if has_skipped {
                             partition.expirable_end = partition.log.log_end_offset();

@@ -77,8 +77,11 @@ pub(crate) struct Partition {
     /// [`Partition::replicated_end`] of the leader, from its latest answer in this epoch; -1 without one.
     pub leader_replicated_end: i64,
     /// The log has all tombstones and markers from here on. Those below may be gone: before the log was opened, in the log
-    /// that it was copied from, or in a compaction.
+    /// that it was copied from, or in a compaction. Below it, the log may also know the start of an epoch too late.
     pub expirable_end: i64,
+    /// The high watermark when the leader epoch began, until records of that leader follow. Those above may be records that
+    /// the leader never had.
+    pub unproven_from: Option<i64>,
     /// The latest leader epoch in which this follower has fetched into an empty log.
     pub copied_in_epoch: Option<i32>,
     /// The leader's high watermark in its first answer to this follower.
@@ -215,6 +218,7 @@ impl Partition {
             leader_log_start: start,
             leader_replicated_end: -1,
             expirable_end: end,
+            unproven_from: None,
             copied_in_epoch: None,
             backlog_end: None,
             written_seen: end,
@@ -255,6 +259,7 @@ impl Partition {
         let is_new_epoch = state.leader_epoch != self.leader_epoch;
         if is_new_epoch {
             self.leader_replicated_end = -1;
+            self.unproven_from = Some(self.high_watermark);
         }
         self.leader_epoch = state.leader_epoch;
         self.partition_epoch = state.partition_epoch;

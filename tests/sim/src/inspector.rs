@@ -92,8 +92,9 @@ impl Inspector {
             if let Some((epoch, own)) = epoch
                 .zip(epoch_before(log, end))
                 .filter(|(epoch, own)| epoch != own)
-                .filter(|(epoch, _)| {
-                    !log.config().compact || log.leader_epochs().contradicts(end - 1, *epoch)
+                // A replica that has copied a compacted log knows an epoch only from its first remaining batch on.
+                .filter(|_| {
+                    !log.config().compact || batches(log, end - 1, end).is_some_and(|has| !has.is_empty())
                 })
             {
                 return Err(format!(

@@ -14,7 +14,8 @@ use super::may_lead;
 use crate::context::Context;
 use crate::replica::partition::Partition;
 
-/// Whether a log may have a record that a missing tombstone has deleted, or a missing marker has ended.
+/// Whether a log may have a record that a missing tombstone has deleted, that a missing marker has ended, or that was
+/// never committed.
 pub(super) fn is_at_risk(cx: &Context, key: LogKey, partition: &Partition) -> bool {
     // A leader drops a tombstone only in a later compaction than the records that it deletes. So a log that is all from this
     // leader has none of them. Another leader may have compacted less.
@@ -26,6 +27,15 @@ pub(super) fn is_at_risk(cx: &Context, key: LogKey, partition: &Partition) -> bo
 /// Whether batches begin a later epoch than the last one of the log that they follow on.
 pub(super) fn begins_epoch(last_epoch: Option<i32>, batches: &[Batch]) -> bool {
     (last_epoch.zip(batches.first())).is_some_and(|(last, first)| first.header().leader_epoch > last)
+}
+
+/// Whether an epoch begins after a gap, among batches that follow on `end` and `last_epoch`.
+pub(super) fn hides_epoch_start(mut end: i64, mut last_epoch: Option<i32>, batches: &[Batch]) -> bool {
+    batches.iter().map(Batch::header).any(|header| {
+        let is_hidden = header.base_offset > end && Some(header.leader_epoch) > last_epoch;
+        (end, last_epoch) = (header.last_offset() + 1, Some(header.leader_epoch));
+        is_hidden
+    })
 }
 
 /// Whether batches that follow on `end` lack an offset.

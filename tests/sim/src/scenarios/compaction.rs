@@ -104,10 +104,6 @@ fn a_broker_that_has_missed_being_no_replica_does_not_keep_a_key_whose_tombstone
 #[test]
 fn a_former_leader_keeps_no_uncommitted_record_where_compaction_hides_the_start_of_an_epoch() {
     let mut run = begin_with_key();
-    let leader = |run: &Run| {
-        let image = run.hosts[3].node().unwrap().image();
-        image.topic_by_name(TABLE).unwrap().partitions[0].leader.0 as HostId
-    };
     let former = leader(&run);
     let others = || (0..BROKERS).filter(|host| *host != former);
     others().for_each(|other| cut(&mut run, former, other));
@@ -147,22 +143,53 @@ fn a_replica_that_was_only_away_keeps_its_compacted_log() {
     step_until(&mut run, 60, |run| run.is_done(creator) && is_whole(run));
     run.spawn("filler", |client| Box::pin(fill(client)));
     pass_ms(&mut run, 2_000);
-    let log_end = |run: &Run| {
-        let node = run.hosts[0].node()?;
-        let key = LogKey {
-            topic_id: node.image().topic_by_name(TABLE)?.id,
-            partition: 0,
-        };
-        Some(node.replica(&key)?.0.log_end_offset())
-    };
     run.hosts[0].end(End::Kill);
     run.hosts[0].paused = Some(Vec::new());
     pass_ms(&mut run, 6_000);
     run.happen(Event::Resume(0));
     step_until(&mut run, 30, |run| {
-        assert_ne!(log_end(run), Some(0), "the log was emptied");
-        log_end(run).is_some() && is_whole(run)
+        assert_ne!(log_end(run, 0), Some(0), "the log was emptied");
+        log_end(run, 0).is_some() && is_whole(run)
     });
+}
+
+#[test]
+fn a_leader_that_has_stopped_keeps_its_compacted_log_when_the_next_ones_restart() {
+    let mut run = cluster::begin(&SEPARATE, false, &Shared::new(1, false));
+    let creator = run.spawn("creator", |client| Box::pin(create(client)));
+    step_until(&mut run, 60, |run| run.is_done(creator) && is_whole(run));
+    pass_ms(&mut run, 1_000);
+    let former = leader(&run);
+    run.hosts[former].restart();
+    step_until(&mut run, 30, |run| run.hosts[former].node().is_none());
+    run.hosts[former].paused = Some(Vec::new());
+    let writer = run.spawn("writer", |mut client| {
+        Box::pin(async move { put(&mut client, b"other", Some(b"value")).await })
+    });
+    step_until(&mut run, 30, |run| run.is_done(writer));
+    for host in (0..BROKERS).filter(|host| *host != former) {
+        run.hosts[host].restart();
+        pass_ms(&mut run, 6_000);
+    }
+    run.happen(Event::Resume(former));
+    step_until(&mut run, 30, |run| {
+        assert_ne!(log_end(run, former), Some(0), "the log was emptied");
+        log_end(run, former).is_some() && is_whole(run)
+    });
+}
+
+fn leader(run: &Run) -> HostId {
+    let image = run.hosts[3].node().unwrap().image();
+    image.topic_by_name(TABLE).unwrap().partitions[0].leader.0 as HostId
+}
+
+fn log_end(run: &Run, host: HostId) -> Option<i64> {
+    let node = run.hosts[host].node()?;
+    let key = LogKey {
+        topic_id: node.image().topic_by_name(TABLE)?.id,
+        partition: 0,
+    };
+    Some(node.replica(&key)?.0.log_end_offset())
 }
 
 /// A cluster whose replicas have the key that is to be deleted.
