@@ -606,7 +606,11 @@ impl Shard for TransactionShard {
                 Some((id, None)) => drop(self.transactions.remove(&id)),
                 Some((id, Some(value))) => match Transaction::from_record(value) {
                     Some(transaction) => {
-                        self.remember(&transaction);
+                        // A record that only adds `may_lack_epochs` must not displace older decisions.
+                        let ended = |one: &Transaction| (one.records(), one.decision());
+                        if self.transactions.get(&id).map(ended) != Some(ended(&transaction)) {
+                            self.remember(&transaction);
+                        }
                         self.transactions.insert(id, transaction);
                     }
                     // Kafka never writes its states Dead and PrepareEpochFence to the log.
@@ -623,8 +627,9 @@ impl Shard for TransactionShard {
         self.outbox = Outbox::after_loading(log.end_offset);
         self.coordinator_epoch = log.leader_epoch;
         for (id, transaction) in self.transactions.iter_mut().filter(|_| log.may_lack) {
-            // It is written, as the producer may only return after a clean restart.
+            // A single replica writes it, as the producer may only return after a clean restart.
             if !std::mem::replace(&mut transaction.may_lack_epochs, true)
+                && !log.is_replicated
                 && let Ok(record) = records::record(now.unix_ms, id, Some(&transaction.to_record()))
                 && record.fits(self.config.batch_bytes_max)
             {
@@ -750,6 +755,22 @@ mod tests {
         run(true, None);
         assert_eq!(run(false, Some(vec![8])), Some((8, 0)));
         assert_eq!(run(false, Some(vec![9])), Some((8, 1)));
+    }
+
+    #[test]
+    fn a_producer_that_has_missed_its_new_id_may_ask_again() {
+        let mut transaction = Transaction::new(7, 1000, 1);
+        (transaction.producer_epoch, transaction.may_lack_epochs) = (12, true);
+        for _ in 0..3 {
+            assert!(transaction.is_expected(Some((7, 12))));
+            transaction.init(Some((7, 12)), 1000, 1, || Some(8)).unwrap();
+            assert_eq!((transaction.producer_id, transaction.producer_epoch), (8, 0));
+        }
+        transaction.init(None, 1000, 1, || None).unwrap();
+        assert!(
+            !transaction.is_expected(Some((7, 12))),
+            "another producer has the id"
+        );
     }
 
     #[test]

@@ -188,9 +188,11 @@ impl Transaction {
     /// Whether a producer with this id and epoch may continue as the current one.
     pub fn is_expected(&self, expected: Option<(i64, i16)>) -> bool {
         expected.is_none_or(|(id, epoch)| {
+            // The producer may have missed the answer with its new id.
+            let is_retry = (self.state, self.producer_epoch, self.last_epoch) == (State::Empty, 0, epoch);
             self.producer_epoch == NO_EPOCH
                 || id == self.producer_id
-                || (id == self.previous_producer_id && epoch >= i16::MAX - 1)
+                || (id == self.previous_producer_id && (is_retry || epoch >= i16::MAX - 1))
         })
     }
 
