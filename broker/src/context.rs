@@ -18,16 +18,17 @@ use crate::audit::Audit;
 use crate::config::{BrokerConfig, misfits, table};
 use crate::connection::Caller;
 use crate::event::{Effect, Event};
-use crate::ids::Waiter;
+use crate::ids::{Account, Waiter};
 use crate::job::Job;
 use crate::job::pattern::TopicSearch;
+use crate::limits::PACED_PAUSE_MS;
 use crate::loggers::Loggers;
 use crate::peers::{About, Channel, Peer, PeerCall, PeerReply, PeerRequest};
-use crate::quota::{Account, Quotas};
+use crate::quota::{ClientQuotas, Quotas};
 use crate::random::Random;
 use crate::router::Response;
 use crate::waiting::Settled;
-use crate::{ConnectionId, LaneId, Now, RequestId};
+use crate::{LaneId, Now, RequestId};
 
 /// The least time that the controller gets. A client whose timeout is 0 would learn no result, and could send requests
 /// faster than the controller decides them.
@@ -53,8 +54,8 @@ pub(crate) struct Context {
     pub holds_watermarks: bool,
     /// Which addresses of controllers to use.
     pub addresses: Addresses,
-    /// The connections that have caused writes out of proportion.
-    pub allowances: BTreeMap<ConnectionId, Allowance>,
+    /// The accounts that have caused writes out of proportion.
+    allowances: BTreeMap<Account, Allowance>,
     pub random: Random,
     /// The levels of the log.
     pub loggers: Loggers,
@@ -199,8 +200,8 @@ impl Context {
     }
 
     /// The quotas of a client, and what it has used of them.
-    pub fn account<'a>(&'a mut self, caller: &'a Caller) -> Account<'a> {
-        Account {
+    pub fn quotas_of<'a>(&'a mut self, caller: &'a Caller) -> ClientQuotas<'a> {
+        ClientQuotas {
             quotas: &mut self.quotas,
             table: &self.image.security.quotas,
             bursts: self.config.security.bursts,
@@ -213,20 +214,21 @@ impl Context {
         self.effects.push(effect);
     }
 
-    /// Notes a write that a connection has caused. Its request accounts for `justified` bytes. For the rest, the
-    /// connection pauses once its [`Allowance`] is used up.
-    pub fn charge_write(&mut self, connection: ConnectionId, written: usize, justified: usize) {
-        /// The longest pause after one request. It is shorter than the session of a group's member.
-        const PAUSE_MS_MAX: u64 = 5_000;
-        let (excess, now_ms) = (Allowance::excess(written, justified), self.now.elapsed_ms);
+    /// Notes a write that a request has caused, and that is justified up to `times_sent` its size. For the rest, its
+    /// connection pauses once the [`Allowance`] of its account is used up.
+    pub fn charge_write(&mut self, caller: &Caller, written: usize, times_sent: usize) {
+        let excess = Allowance::excess(written, times_sent * caller.bytes);
         if excess == 0 {
             return;
         }
-        let allowance = self.allowances.entry(connection).or_default();
+        let (account, now_ms) = (Account::of(&caller.connection), self.now.elapsed_ms);
+        if !self.allowances.contains_key(&account) {
+            self.allowances.retain(|_, allowance| !allowance.is_idle(now_ms));
+        }
+        let allowance = self.allowances.entry(account).or_default();
         allowance.charge(now_ms, excess);
-        let until_ms = allowance.next_ms().min(now_ms + PAUSE_MS_MAX);
-        if until_ms > now_ms {
-            self.push(Effect::Throttle(connection, until_ms));
+        if let wait_ms @ 1.. = allowance.wait_ms(now_ms).min(PACED_PAUSE_MS) {
+            self.push(Effect::Throttle(caller.id.connection, now_ms + wait_ms));
         }
     }
 

@@ -1,6 +1,6 @@
 //! Time, and the identifiers that the core shares with its driver.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use klamm_protocol::Str;
@@ -33,6 +33,26 @@ pub struct ConnectionInfo {
     pub identity: Identity,
     /// Name and version of the client's library, if it sent them during the login.
     pub software: Option<(Str, Str)>,
+}
+
+/// On whose behalf work is done.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Account {
+    /// Work that no connection has asked for.
+    #[default]
+    Broker,
+    Principal(Arc<str>),
+    /// The clients at this address that have not logged in.
+    Address(IpAddr),
+}
+
+impl Account {
+    pub fn of(connection: &ConnectionInfo) -> Account {
+        match connection.identity.is_anonymous() {
+            true => Account::Address(connection.peer.ip().to_canonical()),
+            false => Account::Principal(Arc::clone(connection.identity.principal())),
+        }
+    }
 }
 
 /// One request of one connection. Sequences count up from 0 on each connection.

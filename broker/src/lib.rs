@@ -21,6 +21,7 @@ mod event;
 mod gate;
 mod ids;
 mod job;
+mod limits;
 mod log_dirs;
 pub mod loggers;
 pub mod login;

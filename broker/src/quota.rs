@@ -42,7 +42,7 @@ impl Quotas {
 }
 
 /// The quotas of one client at one moment.
-pub(crate) struct Account<'a> {
+pub(crate) struct ClientQuotas<'a> {
     pub quotas: &'a mut Quotas,
     pub table: &'a QuotaTable,
     pub bursts: Bursts,
@@ -50,7 +50,7 @@ pub(crate) struct Account<'a> {
     pub caller: &'a Caller,
 }
 
-impl Account<'_> {
+impl ClientQuotas<'_> {
     /// The client's limit. The broker's own process has none.
     fn limit(&self, key: QuotaKey) -> Option<Limit> {
         if !self.table.has(key) {

@@ -2,7 +2,7 @@
 //! and its latest values.
 //!
 //! A client is known as long as its connection, so there are no more of them than connections. The values of at most
-//! [`SHOWN_MAX`] clients are kept, those that came first; reports of others are not even decompressed.
+//! [`REPORTING_CLIENTS_MAX`] clients are kept, those that came first; reports of others are not even decompressed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -17,9 +17,7 @@ use crate::config::{ClientMetricsConfig, ClientTrait};
 use crate::context::Context;
 use crate::job::pattern::Pattern;
 use crate::job::report::Samples;
-
-/// Clients whose values are kept.
-pub const SHOWN_MAX: usize = 100;
+use crate::limits::REPORTING_CLIENTS_MAX;
 
 /// A client without a subscription asks again after this time.
 const INTERVAL_MS: u32 = 300_000;
@@ -143,10 +141,11 @@ impl Telemetry {
             client.may_ask = true;
             return Err(ErrorCode::UNKNOWN_SUBSCRIPTION_ID);
         }
-        if self.reports.len() >= SHOWN_MAX {
+        if self.reports.len() >= REPORTING_CLIENTS_MAX {
             self.reports.retain(|_, report| report.until_ms > now_ms);
         }
-        let is_kept = self.reports.contains_key(&reporter.instance) || self.reports.len() < SHOWN_MAX;
+        let is_kept =
+            self.reports.contains_key(&reporter.instance) || self.reports.len() < REPORTING_CLIENTS_MAX;
         match is_kept {
             true => self.left_out.remove(&reporter.connection),
             false => self.left_out.insert(reporter.connection),
@@ -168,7 +167,7 @@ impl Telemetry {
         };
         let instance = client.instance;
         // Others may have taken the last places while it was read.
-        if self.reports.len() >= SHOWN_MAX && !self.reports.contains_key(&instance) {
+        if self.reports.len() >= REPORTING_CLIENTS_MAX && !self.reports.contains_key(&instance) {
             self.left_out.insert(connection);
             return;
         }

@@ -30,6 +30,7 @@ use crate::connection::Caller;
 use crate::context::Context;
 use crate::gate::Visitor;
 use crate::ids::Waiter;
+use crate::limits::{TOKEN_PRINCIPALS_BYTES_MAX, TOKENS_MAX};
 use crate::metadata::refusal;
 use crate::router::Response;
 
@@ -37,12 +38,6 @@ const TIMEOUT_MS: u64 = 30_000;
 
 /// The first version of CreateDelegationToken and DescribeDelegationToken whose answers name the token's requester.
 const REQUESTER_SINCE: i16 = 3;
-
-/// Most valid tokens of one owner.
-const TOKENS_MAX: usize = 1_000;
-
-/// Most bytes of the principals in a token. Each renewal writes them all again.
-const PRINCIPALS_BYTES_MAX: usize = 4_096;
 
 /// Splits a principal such as `User:alice`.
 fn parts(principal: &str) -> (Str, Str) {
@@ -196,7 +191,7 @@ fn new_token(
     let bytes: usize = renewers
         .map(|one| one.principal_type.len() + one.principal_name.len())
         .sum();
-    if valid.count() >= TOKENS_MAX || owner.len() + bytes > PRINCIPALS_BYTES_MAX {
+    if valid.count() >= TOKENS_MAX || owner.len() + bytes > TOKEN_PRINCIPALS_BYTES_MAX {
         return Err(ErrorCode::POLICY_VIOLATION);
     }
     let (max_ms, expires_ms) = config.times.ends(cx.now.unix_ms, request.max_lifetime_ms);

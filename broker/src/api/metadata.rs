@@ -16,15 +16,13 @@ pub(crate) use crate::config::is_valid_name;
 use crate::connection::Caller;
 use crate::context::Context;
 pub(crate) use crate::gate::{CLUSTER_OPERATIONS, OPERATIONS_NOT_ASKED, TOPIC_OPERATIONS};
+use crate::limits::METADATA_PART_ELEMENTS;
 use crate::metadata::brokers::reachable;
 use crate::metadata::internal_topics::{AutoCreation, is_internal};
 use crate::replica::{HostedPartition, Replicas};
 use crate::router::{Request, Rest};
 
 pub(crate) const KEY: i16 = 3;
-
-/// A part of an answer ends with the topic that brings it to this many topics and partitions: some two milliseconds.
-const PART_ELEMENTS: usize = 5_000;
 
 /// The first version whose requests may name a topic by its id alone.
 const TOPIC_IDS_SINCE: i16 = 12;
@@ -46,7 +44,7 @@ pub(crate) fn answer(
     let mut has_room_after = |topic: MetadataResponseTopic| {
         elements += 1 + topic.partitions.len();
         topics.push(topic);
-        elements < PART_ELEMENTS
+        elements < METADATA_PART_ELEMENTS
     };
     let mut after = None;
     // The rest may have to wait for its turn, and holds no memory meanwhile if the first part is empty.
@@ -106,8 +104,8 @@ pub(crate) fn answer(
 fn is_long(cx: &Context, request: &MetadataRequest, version: i16) -> bool {
     let elements =
         |asked: &MetadataRequestTopic| 1 + find(cx, asked, version).map_or(0, |topic| topic.partitions.len());
-    let has_many = |asked: &Vec<_>| asked.iter().map(elements).sum::<usize>() > PART_ELEMENTS;
-    cx.image.topic_count() + cx.image.partition_count() > PART_ELEMENTS
+    let has_many = |asked: &Vec<_>| asked.iter().map(elements).sum::<usize>() > METADATA_PART_ELEMENTS;
+    cx.image.topic_count() + cx.image.partition_count() > METADATA_PART_ELEMENTS
         && request.topics.as_ref().is_none_or(has_many)
 }
 

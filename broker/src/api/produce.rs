@@ -32,6 +32,7 @@ use crate::event::{Effect, ProduceStage};
 use crate::ids::Waiter;
 use crate::job::Job;
 use crate::job::prepare::{Prepared, TopicRules, Unprepared};
+use crate::limits::EXTRA_PARTITIONS_MAX;
 use crate::metadata::internal_topics::is_internal;
 use crate::replica::{Appended, Replicas};
 use crate::router::produced::{BATCHES_SINCE, ProduceCall, ProducePartition, Produced, Rejected};
@@ -50,10 +51,6 @@ const HINTS_SINCE: i16 = 10;
 /// own log has the batches, so a timeout of 0 works there for a topic with one replica. It has to work here
 /// too.
 const WRITE_MS_MIN: u64 = 1_000;
-
-/// How many batches a request may have beyond the number of the cluster's partitions. Clients send one for each partition
-/// at most, and all are appended in one event.
-const EXTRA_BATCHES_MAX: usize = 10_000;
 
 /// Partitions by the name of their topic.
 type Partitions = BTreeMap<Str, BTreeSet<i32>>;
@@ -135,7 +132,8 @@ impl Handler<'_> {
             topics: topics.collect(),
         };
         let batches: usize = call.topics.iter().map(|topic| topic.partitions.len()).sum();
-        if batches > EXTRA_BATCHES_MAX && batches > EXTRA_BATCHES_MAX + self.cx.image.partition_count() {
+        if batches > EXTRA_PARTITIONS_MAX && batches > EXTRA_PARTITIONS_MAX + self.cx.image.partition_count()
+        {
             refuse_all(&mut call, ErrorCode::INVALID_REQUEST);
             return Next::Wait(Produce::Ready(call));
         }

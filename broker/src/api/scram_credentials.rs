@@ -22,6 +22,7 @@ use crate::RequestId;
 use crate::api::next::Next;
 use crate::context::Context;
 use crate::ids::Waiter;
+use crate::limits::SCRAM_CHANGES_MAX;
 use crate::metadata::refusal;
 
 /// Most bytes of a salt. Kafka's tools create 26.
@@ -92,9 +93,6 @@ pub(crate) struct Undecided {
     wrong: BTreeMap<Str, Rejection>,
 }
 
-/// Most changes of one request. Other clients wait while the keys are computed.
-const CHANGES_MAX: usize = 10_000;
-
 /// Handles AlterUserScramCredentials. Each user succeeds or fails on its own. A node asks in its own name only for its
 /// first users, which replace no others.
 pub(crate) fn alter(
@@ -114,7 +112,7 @@ pub(crate) fn alter(
         let credential = (new.iterations, new.salt, new.salted_password);
         (new.name, new.mechanism, Some(credential))
     });
-    let is_too_long = deletions.len() + upsertions.len() > CHANGES_MAX;
+    let is_too_long = deletions.len() + upsertions.len() > SCRAM_CHANGES_MAX;
     for (user, mechanism, credential) in deletions.chain(upsertions) {
         users.insert(user.clone());
         let change = (|| {

@@ -18,11 +18,12 @@ use klamm_protocol::messages::backup::{self, BackupRequest, BackupResponse};
 use klamm_storage::backup::{BackupName, Pruning};
 use klamm_storage::tier::Bucket;
 
-use super::leader::{HOLD_MS, Leader};
+use super::leader::Leader;
 use crate::context::Context;
 use crate::ids::Waiter;
 use crate::job::Job;
 use crate::job::backup::{BackupJob, Draft, Task};
+use crate::limits::BACKUP_HOLD_MS;
 use crate::metadata::brokers::peer;
 use crate::peers::{About, Channel, PeerRequest};
 use crate::replica::Replicas;
@@ -337,7 +338,7 @@ impl Coordinator {
         match step {
             backup::PREPARE => {
                 attempt.cut_ms = cx.now.unix_ms;
-                attempt.ask_all(cx, backup::HOLD, HOLD_MS);
+                attempt.ask_all(cx, backup::HOLD, BACKUP_HOLD_MS);
             }
             backup::HOLD => attempt.ask_all(cx, backup::RELEASE, ANSWER_MS),
             backup::RELEASE => attempt.propose(cx, Phase::Confirming),

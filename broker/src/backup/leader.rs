@@ -15,10 +15,8 @@ use crate::context::Context;
 use crate::deadlines::earliest;
 use crate::job::Job;
 use crate::job::backup::{BackupJob, LeaderOutcome, Task};
+use crate::limits::BACKUP_HOLD_MS;
 use crate::replica::Replicas;
-
-/// High watermarks stand still for this long at most. Then the backup is given up.
-pub(super) const HOLD_MS: u64 = 250;
 
 /// A backup is given up if its coordinator is silent for this long.
 const SILENCE_MS: u64 = 20_000;
@@ -161,7 +159,7 @@ impl Leader {
         Replicas::hold_watermarks(cx);
         self.part = Some(Part {
             number,
-            deadline_ms: cx.now.elapsed_ms + HOLD_MS,
+            deadline_ms: cx.now.elapsed_ms + BACKUP_HOLD_MS,
             stage: Stage::Held(Box::new(Uploads::new(cx, replicas, number, cuts))),
         });
         Ok(())

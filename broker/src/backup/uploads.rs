@@ -10,19 +10,17 @@ use klamm_storage::tier::{Bucket, Uploaded};
 use crate::context::Context;
 use crate::job::Job;
 use crate::job::backup::{BackupJob, Task};
-use crate::replica::{Partition, PartitionCut, Replicas, WRITES_AT_ONCE};
+use crate::limits::{BACKUP_KEPT_MS, TIER_WRITES_AT_ONCE};
+use crate::replica::{Partition, PartitionCut, Replicas};
 
 /// The most logs that are looked at in one event, and so the most in one pack.
 const STEP: usize = 1_000;
 
 /// The backup fails when so many jobs in a row have.
-const FAILURES_MAX: u32 = 2 * WRITES_AT_ONCE as u32;
+const FAILURES_MAX: u32 = 2 * TIER_WRITES_AT_ONCE as u32;
 
 /// The pause after a failed job.
 const PAUSE_MS: u64 = 250;
-
-/// Retention waits for a backup this long at most. Compaction waits until its log is uploaded.
-const KEPT_MS: u64 = 300_000;
 
 /// What the bucket has of the logs already.
 pub(super) struct Earlier<'a> {
@@ -76,7 +74,7 @@ impl Uploads {
             running: 0,
             failures: (0, String::new()),
             pause_ms: 0,
-            kept_ms: Some(cx.now.elapsed_ms + KEPT_MS),
+            kept_ms: Some(cx.now.elapsed_ms + BACKUP_KEPT_MS),
             report: Report::default(),
             bytes: 0,
         };
@@ -103,7 +101,7 @@ impl Uploads {
     }
 
     pub fn next_deadline_ms(&self) -> Option<u64> {
-        let has_work = !self.queue.is_empty() && self.running < WRITES_AT_ONCE;
+        let has_work = !self.queue.is_empty() && self.running < TIER_WRITES_AT_ONCE;
         has_work.then_some(self.pause_ms)
     }
 
@@ -127,7 +125,7 @@ impl Uploads {
                 replicas.keep_log(cx, *key, false);
             }
         }
-        if now_ms >= self.pause_ms && self.running < WRITES_AT_ONCE && !self.queue.is_empty() {
+        if now_ms >= self.pause_ms && self.running < TIER_WRITES_AT_ONCE && !self.queue.is_empty() {
             // One step a millisecond, so that requests come in between.
             self.pause_ms = now_ms + 1;
             self.step(cx, replicas, bucket, earlier)?;
@@ -148,7 +146,7 @@ impl Uploads {
         let (image, mut reads, mut tasks) = (Arc::clone(&cx.image), Vec::new(), Vec::new());
         let mut filled = 0.0;
         for _ in 0..STEP {
-            if self.running + tasks.len() >= WRITES_AT_ONCE || filled >= 1.0 {
+            if self.running + tasks.len() >= TIER_WRITES_AT_ONCE || filled >= 1.0 {
                 break;
             }
             let Some(key) = self.queue.pop_front() else {

@@ -7,4 +7,7 @@ pub mod old_clients;
 mod order;
 
 pub(crate) use caller::Caller;
-pub use order::{Connection, WAITING_MAX, is_produce};
+pub use order::{Connection, is_produce};
+
+/// Most requests of one connection without a sent answer.
+pub const WAITING_MAX: usize = crate::limits::UNANSWERED_MAX;

@@ -9,11 +9,9 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
+use crate::limits::UNANSWERED_MAX;
 use crate::router::pieces::{self, Pieces};
 use crate::router::{Inbound, Outbound, Response};
-
-/// Most requests of one connection without a sent answer. At this number the socket is not read any further.
-pub const WAITING_MAX: usize = 64;
 
 /// The API key of Produce.
 const PRODUCE: [u8; 2] = [0, 0];
@@ -56,7 +54,7 @@ enum State {
 impl Connection {
     /// How many more frames may be read.
     pub fn free_slots(&self) -> usize {
-        WAITING_MAX.saturating_sub(self.requests.len())
+        UNANSWERED_MAX.saturating_sub(self.requests.len())
     }
 
     /// Bytes of requests that have not begun.
@@ -293,7 +291,7 @@ mod tests {
     #[test]
     fn a_connection_with_64_waiting_requests_is_not_read() {
         let mut connection = Connection::default();
-        for _ in 0..WAITING_MAX {
+        for _ in 0..UNANSWERED_MAX {
             assert!(connection.free_slots() > 0);
             connection.receive(frame(3));
         }

@@ -2,18 +2,15 @@
 //! a share group. The request's connection pays for that with a pause. An error would hit the group's other members too.
 
 use super::group::GroupRequest;
-use crate::ConnectionId;
 use crate::connection::Caller;
 use crate::context::Context;
-
-/// A request may make a group write this many times its bytes for free.
-const TIMES_SENT: usize = 16;
+use crate::limits::GROUP_WRITES_TIMES_SENT;
 
 /// See the module.
 #[derive(Default)]
 pub(super) struct GroupWrites {
-    /// The connection and the bytes of a request whose records are not appended yet.
-    cause: Option<(ConnectionId, usize)>,
+    /// The sender of a request whose records are not appended yet.
+    cause: Option<Caller>,
 }
 
 impl GroupWrites {
@@ -31,13 +28,13 @@ impl GroupWrites {
                 | GroupRequest::AlterShareGroupOffsets(_)
                 | GroupRequest::DeleteShareGroupOffsets(_)
         );
-        self.cause = may_rewrite.then_some((caller.id.connection, caller.bytes));
+        self.cause = may_rewrite.then(|| caller.clone());
     }
 
     /// The groups have appended this many bytes. Without a noted request, nobody pays.
     pub fn charge(&mut self, cx: &mut Context, written: usize) {
-        if let Some((connection, sent)) = self.cause.take() {
-            cx.charge_write(connection, written, TIMES_SENT * sent);
+        if let Some(caller) = self.cause.take() {
+            cx.charge_write(&caller, written, GROUP_WRITES_TIMES_SENT);
         }
     }
 }

@@ -21,6 +21,7 @@ use crate::coordinator::remote::{leader_elsewhere, send_marker};
 use crate::coordinator::transaction::{EPOCH_BUMP, Markers};
 use crate::deadlines::{Deadlines, earliest};
 use crate::ids::Waiter;
+use crate::limits::MARKERS_AT_ONCE;
 use crate::metadata::cluster::has_session;
 use crate::metadata::internal_topics::CONSUMER_OFFSETS;
 use crate::replica::{Marker, Replicas};
@@ -31,9 +32,6 @@ const RETRY_MS: u64 = 100;
 
 /// For a large transaction, the pause grows by a millisecond for this many markers that wait for a retry.
 const RETRIES_PER_MS: usize = 100;
-
-/// After this many markers, the rest waits for the next tick, so that other requests come in between. They take some 20 ms.
-const MARKERS_PER_MS: usize = 1_000;
 
 /// A partition, with the name of its topic.
 type TopicPartition = (Str, i32);
@@ -145,7 +143,7 @@ impl Deliveries {
         if self.begun.0 != cx.now.elapsed_ms {
             self.begun = (cx.now.elapsed_ms, 0);
         }
-        while self.begun.1 < MARKERS_PER_MS
+        while self.begun.1 < MARKERS_AT_ONCE
             && let Some(number) = self.turns.pop_front()
         {
             let Some(decision) = self.decisions.get_mut(&number) else {

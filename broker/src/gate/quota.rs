@@ -24,9 +24,9 @@ const ENLISTED_BY_BROKERS_SINCE: i16 = 4;
 
 /// Charges what a request has cost so far. Returns how long the client is throttled, in milliseconds.
 pub(crate) fn charge(cx: &mut Context, caller: &Caller, request: &Request, cost: Cost) -> u64 {
-    let mut account = cx.account(caller);
+    let mut quotas = cx.quotas_of(caller);
     let of_bytes = match request {
-        Request::Produce(_) => account.charge(QuotaKey::Producer, cost.bytes as f64),
+        Request::Produce(_) => quotas.charge(QuotaKey::Producer, cost.bytes as f64),
         _ => 0,
     };
     // As in Kafka, requests between brokers are exempt, and those whose answer has no place for the wait.
@@ -49,7 +49,7 @@ pub(crate) fn charge(cx: &mut Context, caller: &Caller, request: &Request, cost:
         return of_bytes;
     }
     // In percent of one second of a thread.
-    let of_time = account.charge(QuotaKey::Request, cost.busy_us as f64 / 10_000.0);
+    let of_time = quotas.charge(QuotaKey::Request, cost.busy_us as f64 / 10_000.0);
     of_bytes.max(of_time)
 }
 
@@ -82,16 +82,16 @@ struct MutationQuota<'a> {
 impl MutationQuota<'_> {
     /// Whether earlier changes have used up the quota. A single change may exceed it.
     fn are_refused(&mut self, partitions: usize, refused_since: i16) -> bool {
-        let mut account = self.cx.account(self.caller);
+        let mut quotas = self.cx.quotas_of(self.caller);
         let knows_refusals = self.caller.version >= refused_since;
         let wait_ms = match knows_refusals {
             _ if partitions == 0 => return false,
-            true => account.wait_ms(QuotaKey::Mutation),
-            false => account.charge(QuotaKey::Mutation, partitions as f64),
+            true => quotas.wait_ms(QuotaKey::Mutation),
+            false => quotas.charge(QuotaKey::Mutation, partitions as f64),
         };
         self.wait_ms = self.wait_ms.max(wait_ms);
         if knows_refusals && wait_ms == 0 {
-            account.add(QuotaKey::Mutation, partitions as f64);
+            quotas.add(QuotaKey::Mutation, partitions as f64);
         }
         knows_refusals && wait_ms > 0
     }

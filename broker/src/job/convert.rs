@@ -13,6 +13,7 @@ use klamm_storage::{LogKey, Read};
 use super::{ReadFailure, ReadFault, records_of};
 use crate::LaneId;
 use crate::connection::old_clients::Conversion;
+use crate::limits::CONVERSION_INFLATED_BYTES;
 
 /// The first version whose message sets have timestamps.
 const MAGIC_1_SINCE: i16 = 2;
@@ -53,9 +54,6 @@ pub(crate) struct Converted {
 const SHORT_BYTES: usize = 64 << 10;
 /// A short conversion gives up on a batch that inflates to more than this, and begins none after this many bytes.
 const SHORT_INFLATED_BYTES: usize = 1 << 20;
-
-/// Any other conversion begins no further batch after this many inflated bytes.
-const INFLATED_BYTES: usize = 32 << 20;
 
 /// A batch that fails may take as long as the largest one. After this many, a conversion takes only batches up to
 /// [`CAREFUL_BYTES`].
@@ -105,7 +103,7 @@ impl OldRead {
         }
     }
 
-    /// No batch may inflate to more than `inflated_max`, and none begins after that many bytes, or [`INFLATED_BYTES`].
+    /// No batch may inflate to more than `inflated_max`, and none begins after that many bytes, or [`CONVERSION_INFLATED_BYTES`].
     fn convert_within(
         self,
         inflated_max: usize,
@@ -113,7 +111,7 @@ impl OldRead {
     ) -> Vec<(usize, Converted)> {
         let mut left_bytes = self.most_bytes;
         let mut budget = Budget {
-            bytes: inflated_max.min(INFLATED_BYTES),
+            bytes: inflated_max.min(CONVERSION_INFLATED_BYTES),
             failures: 0,
         };
         let mut any = false;

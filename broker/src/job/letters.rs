@@ -17,9 +17,7 @@ use klamm_storage::{LogKey, Read};
 use super::{ReadFailure, ReadFault, records_of};
 use crate::LaneId;
 use crate::allowance::Allowance;
-
-/// Letters may be this many times as large as the batches that they come from. Larger ones are paced.
-const TIMES_COMPRESSED: usize = 64;
+use crate::limits::LETTERS_TIMES_COMPRESSED;
 
 /// Why a group has given up a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -157,7 +155,7 @@ impl Writing<'_> {
             if offsets.peek().is_none_or(|(offset, _)| *offset > last) {
                 continue;
             }
-            self.justified_bytes += TIMES_COMPRESSED * batch.size();
+            self.justified_bytes += LETTERS_TIMES_COMPRESSED * batch.size();
             let first = offsets.peek().map_or(base, |(offset, _)| *offset);
             let records = batch
                 .records_from(first, INFLATE_LIMIT_BYTES)

@@ -13,30 +13,17 @@ use klamm_security::acl::{Operation, ResourceType};
 
 use super::re2;
 use crate::config::BrokerConfig;
+use crate::limits::{
+    PATTERN_BRACKETS_MAX, PATTERN_BYTES_MAX, PATTERN_CLASSES_MAX, SEARCH_BYTES_MAX, SUBSCRIBED_TOPICS_MAX,
+};
 use crate::{ConnectionInfo, RequestId};
-
-/// Most memory for a parsed pattern.
-const PATTERN_BYTES_MAX: usize = 256 << 10;
-
-/// Most memory for the states that a search finds.
-const CACHE_BYTES_MAX: usize = 512 << 10;
 
 /// How often this memory may be used up. After that, each character would cost as much as the pattern is large, so the
 /// search ends: `[ab]*a[ab]{400}c` would take seconds for a few long ids.
 const CACHES_MAX: usize = 1;
 
-/// Most named classes in a pattern, such as `\w` and `\p{L}`. Each may have hundreds of ranges of characters.
-const CLASSES_MAX: usize = 256;
-
-/// Most opening brackets in a pattern. For each nested class, the parser may copy the whole class around it.
-const BRACKETS_MAX: usize = 500;
-
 /// A job that has found more names than this runs to its end. While it waits for its next turn, its names take memory.
 const NAMES_KEPT_MAX: usize = 1_000;
-
-/// Most topics in all different subscriptions of a group together. An assignment looks at all of them while other
-/// requests wait.
-pub(crate) const TOPICS_MAX: usize = 250_000;
 
 /// A [small](Pattern::small) pattern gets this much less memory, and has at most this many bytes.
 const SMALL_DIVISOR: usize = 8;
@@ -78,12 +65,16 @@ impl Pattern {
         if let Some(flag) = flags(text).find(|flag| matches!(flag, 'u' | 'x')) {
             return Err(format!("the flag {flag} is not supported").into());
         }
-        if text.matches('[').count() > BRACKETS_MAX {
-            return Err(format!("a pattern may have at most {BRACKETS_MAX} classes in brackets").into());
+        if text.matches('[').count() > PATTERN_BRACKETS_MAX {
+            return Err(
+                format!("a pattern may have at most {PATTERN_BRACKETS_MAX} classes in brackets").into(),
+            );
         }
         let is_class = |pair: &&[u8]| pair[0] == b'\\' && pair[1].is_ascii_alphabetic();
-        if is_unicode && text.as_bytes().windows(2).filter(is_class).count() > CLASSES_MAX {
-            return Err(format!("a pattern may have at most {CLASSES_MAX} classes such as \\w").into());
+        if is_unicode && text.as_bytes().windows(2).filter(is_class).count() > PATTERN_CLASSES_MAX {
+            return Err(
+                format!("a pattern may have at most {PATTERN_CLASSES_MAX} classes such as \\w").into(),
+            );
         }
         let size = thompson::Config::new()
             .utf8(is_unicode)
@@ -91,7 +82,7 @@ impl Pattern {
         let search = DFA::config()
             .match_kind(MatchKind::All)
             .unicode_word_boundary(true)
-            .cache_capacity(CACHE_BYTES_MAX / divisor)
+            .cache_capacity(SEARCH_BYTES_MAX / divisor)
             .minimum_cache_clear_count(Some(CACHES_MAX));
         let automaton = DFA::builder()
             .syntax(syntax::Config::new().unicode(is_unicode).utf8(is_unicode))
@@ -170,7 +161,7 @@ impl MatchTopics {
         while let Some(text) = self.search.patterns.pop() {
             let group = &self.search.group;
             match self.matches(&text) {
-                Ok(topics) if self.names() + topics.len() > TOPICS_MAX => {
+                Ok(topics) if self.names() + topics.len() > SUBSCRIBED_TOPICS_MAX => {
                     tracing::warn!(%group, expression = %text, "a group's regular expressions match too many topics: this one gets none");
                     self.found.push((text, Vec::new()));
                 }

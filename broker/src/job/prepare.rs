@@ -17,23 +17,11 @@ use klamm_protocol::{ErrorCode, Str};
 use crate::config::{TopicCompression, TopicConfig};
 use crate::connection::old_clients::Conversion;
 use crate::job::schemas::{SchemaRules, SchemaSearch, SchemaUse};
+use crate::limits::{
+    INFLATION_STEP_BYTES, MESSAGE_SET_BYTES_MAX, PREPARED_BYTES_FREE, PREPARED_BYTES_MAX,
+    PREPARED_TIMES_SENT, REQUEST_INFLATED_BYTES_MAX,
+};
 use crate::router::produced::{Produced, Rejected};
-
-/// With another codec, batches could grow a thousandfold. After this work, those of one request may have this many bytes
-/// plus a multiple of what was sent, and never more than a request may have (`socket.request.max.bytes`).
-const PREPARED_BYTES_FREE: usize = 4 << 20;
-const PREPARED_TIMES_SENT: usize = 32;
-const PREPARED_BYTES_MAX: usize = 100 << 20;
-
-/// Most bytes that the batches of one request may inflate to, one after the other. That takes some seconds.
-const INFLATED_BYTES_MAX: usize = 1 << 30;
-
-/// Bytes that are inflated before other jobs get their turn: some milliseconds.
-const STEP_BYTES: usize = 2 << 20;
-
-/// An old message set may inflate to this many bytes, or to `max.message.bytes` if that is more. Its conversion takes
-/// four times as much memory.
-const SET_BYTES_MAX: usize = 64 << 20;
 
 /// About the memory of a batch that has begun, besides its buffers.
 const BEGUN_BYTES: usize = 64 << 10;
@@ -157,7 +145,7 @@ impl Preparation {
             is_bulky: false,
             current: None,
             left_bytes: PREPARED_BYTES_MAX.min(PREPARED_BYTES_FREE + PREPARED_TIMES_SENT * sent),
-            left_inflated_bytes: INFLATED_BYTES_MAX,
+            left_inflated_bytes: REQUEST_INFLATED_BYTES_MAX,
         }
     }
 
@@ -182,7 +170,7 @@ impl Preparation {
             Some((_, Work::Inspection(inspection))) => BEGUN_BYTES + inspection.memory_bytes(),
             // The search reads whole records, and one record may be all of the batch.
             Some((current, Work::Schemas(_))) => {
-                STEP_BYTES + current.left_inflated_bytes - self.left_inflated_bytes
+                INFLATION_STEP_BYTES + current.left_inflated_bytes - self.left_inflated_bytes
             }
         }
     }
@@ -200,14 +188,14 @@ impl Preparation {
         self.is_bulky = true;
     }
 
-    /// Begins a batch, or goes on with its work. Returns whether that work has more to do after [`STEP_BYTES`].
+    /// Begins a batch, or goes on with its work. Returns whether that work has more to do after [`INFLATION_STEP_BYTES`].
     fn advance(&mut self) -> bool {
         match self.current.take() {
             Some((current, Work::Inspection(inspection))) => {
                 self.inspect(current, inspection);
                 return matches!(self.current, Some((_, Work::Inspection(_))));
             }
-            Some((current, Work::Schemas(mut search))) => match search.step(STEP_BYTES) {
+            Some((current, Work::Schemas(mut search))) => match search.step(INFLATION_STEP_BYTES) {
                 Ok(false) => {
                     self.current = Some((current, Work::Schemas(search)));
                     return true;
@@ -250,7 +238,7 @@ impl Preparation {
 
     fn inspect(&mut self, current: Current, mut inspection: Box<Inspection>) {
         let before = inspection.walked_bytes();
-        let stepped = inspection.step(STEP_BYTES);
+        let stepped = inspection.step(INFLATION_STEP_BYTES);
         let inflated = inspection.walked_bytes() - before;
         self.left_inflated_bytes = self.left_inflated_bytes.saturating_sub(inflated);
         match stepped {
@@ -296,7 +284,7 @@ impl Preparation {
 fn too_much() -> Rejected {
     Rejected {
         message: Some(format!(
-            "the batches of one request inflate to more than {INFLATED_BYTES_MAX} bytes"
+            "the batches of one request inflate to more than {REQUEST_INFLATED_BYTES_MAX} bytes"
         )),
         ..ErrorCode::MESSAGE_TOO_LARGE.into()
     }
@@ -354,17 +342,17 @@ fn convert(
     is_bulky: bool,
     left_inflated_bytes: &mut usize,
 ) -> Result<Option<Inspected>, Rejected> {
-    if !is_bulky && set.len() > STEP_BYTES {
+    if !is_bulky && set.len() > INFLATION_STEP_BYTES {
         return Ok(None);
     }
     let rules = &current.original.rules;
     let limit_bytes = rules
         .inflate_limit_bytes
-        .min(SET_BYTES_MAX.max(rules.batch_bytes_max));
+        .min(MESSAGE_SET_BYTES_MAX.max(rules.batch_bytes_max));
     let tried_bytes = if is_bulky {
         limit_bytes
     } else {
-        limit_bytes.min(STEP_BYTES)
+        limit_bytes.min(INFLATION_STEP_BYTES)
     };
     let bytes = set.len() as u64;
     let result = legacy::up_convert_sized(set, tried_bytes);
@@ -440,8 +428,8 @@ mod tests {
 
     #[test]
     fn a_batch_that_is_set_aside_holds_no_memory_and_is_then_checked_at_once() {
-        assert!(of_zeros(Compression::Zstd, STEP_BYTES / 2, false).step());
-        let mut preparation = of_zeros(Compression::Zstd, 3 * STEP_BYTES, false);
+        assert!(of_zeros(Compression::Zstd, INFLATION_STEP_BYTES / 2, false).step());
+        let mut preparation = of_zeros(Compression::Zstd, 3 * INFLATION_STEP_BYTES, false);
         assert!(!preparation.step() && !preparation.step());
         assert!(preparation.memory_bytes() > 1 << 20, "the window counts");
         preparation.set_aside();
@@ -452,8 +440,8 @@ mod tests {
 
     #[test]
     fn a_long_message_set_is_converted_as_a_bulky_one_and_only_up_to_a_limit() {
-        assert!(of_zeros(Compression::Snappy, STEP_BYTES / 2, true).step());
-        for (bytes, is_accepted) in [(STEP_BYTES, true), (SET_BYTES_MAX, false)] {
+        assert!(of_zeros(Compression::Snappy, INFLATION_STEP_BYTES / 2, true).step());
+        for (bytes, is_accepted) in [(INFLATION_STEP_BYTES, true), (MESSAGE_SET_BYTES_MAX, false)] {
             let mut preparation = of_zeros(Compression::Snappy, bytes, true);
             assert!(!preparation.step() && preparation.is_bulky);
             assert!(preparation.step());

@@ -6,10 +6,8 @@ use klamm_storage::log_dir::FoundLog;
 use crate::LaneId;
 use crate::context::{Context, Notification};
 use crate::job::{CheckpointEntry, LogName};
+use crate::limits::DIRECTORY_WISHES_MAX;
 use crate::log_dirs::{Disk, LogDirs};
-
-/// Most wishes that are kept. They may name partitions that never come.
-const WISHES_MAX: usize = 10_000;
 
 impl Disk {
     /// Whether the directory gets no more partitions (KIP-1066).
@@ -21,7 +19,7 @@ impl Disk {
 impl LogDirs {
     /// Notes the directory for a partition that this broker does not have yet. A restart forgets it, as in Kafka.
     pub fn wish(&mut self, name: LogName, lane: LaneId) {
-        if self.wishes.len() >= WISHES_MAX && !self.wishes.contains_key(&name) {
+        if self.wishes.len() >= DIRECTORY_WISHES_MAX && !self.wishes.contains_key(&name) {
             self.wishes.pop_first();
         }
         self.wishes.insert(name, lane);

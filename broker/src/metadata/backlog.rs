@@ -3,8 +3,7 @@
 
 use std::collections::BTreeMap;
 
-/// Most bytes of waiting requests. A larger request is admitted if it is the only one.
-const BYTES_MAX: usize = 8 << 20;
+use crate::limits::BACKLOG_BYTES_MAX;
 
 /// The least that a request counts for, which bounds their number to 1,024.
 const BYTES_MIN: usize = 8 << 10;
@@ -28,7 +27,7 @@ impl<K: Ord> Backlog<K> {
     /// Adds a request, unless the backlog is full.
     pub fn admit(&mut self, key: K, bytes: usize) -> bool {
         let bytes = bytes.max(BYTES_MIN);
-        let has_room = self.requests.is_empty() || self.bytes + bytes <= BYTES_MAX;
+        let has_room = self.requests.is_empty() || self.bytes + bytes <= BACKLOG_BYTES_MAX;
         if has_room {
             self.bytes += bytes;
             self.bytes -= self.requests.insert(key, bytes).unwrap_or(0);

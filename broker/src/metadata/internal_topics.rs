@@ -7,6 +7,7 @@ use klamm_protocol::{ErrorCode, Str};
 
 use crate::context::Context;
 use crate::ids::Waiter;
+use crate::limits::AUTO_CREATIONS_MAX;
 use crate::metadata::refusal;
 
 /// The topic that stores groups and their offsets.
@@ -22,10 +23,6 @@ pub(crate) const SHARE_STATE: &str = "__share_group_state";
 pub(crate) fn is_internal(name: &str) -> bool {
     matches!(name, CONSUMER_OFFSETS | TRANSACTION_STATE | SHARE_STATE)
 }
-
-/// Most topics that clients' requests are creating at the same time, so that a single request does not fill the
-/// metadata log. For further topics the client gets UNKNOWN_TOPIC_OR_PARTITION, as for the others, and asks again.
-const AUTO_CREATIONS_MAX: usize = 100;
 
 /// How long an automatic creation may take. No request waits for it.
 const AUTO_CREATE_TIMEOUT_MS: u64 = 30_000;

@@ -115,7 +115,6 @@ impl Node {
             }
             Event::Disconnected(id) => {
                 self.connections.remove(&id);
-                self.cx.allowances.remove(&id);
                 self.old_clients.forget(id);
                 for (caller, response) in self.requests.disconnect(id) {
                     self.answer(&caller, response);

@@ -19,14 +19,12 @@ use crate::job::damage::{DamageDone, Done};
 use crate::job::labels::LabelsDone;
 use crate::job::report::ReportDone;
 use crate::job::{ConvertDone, FoundAborted, LookUpDone, PrepareDone, ReadFailure};
+use crate::limits::RECODED_TIMES_SENT;
 use crate::metadata::cluster::has_session;
 use crate::node::Node;
 use crate::node::requests::Waiting;
 use crate::router::{Cost, Inbound, Outbound, Request, Response, Rest};
 use crate::{LaneId, RequestId};
-
-/// A topic's `compression.type` may make batches grow this many times for free. Few real records compress better.
-const RECODED_TIMES_SENT: usize = 100;
 
 impl Node {
     pub(super) fn apply_next(&mut self, caller: Caller, next: Next<Waiting>) {
@@ -276,11 +274,7 @@ impl Node {
     pub(super) fn on_prepared(&mut self, done: PrepareDone) {
         if let Some((caller, produce)) = self.requests.take_produce(done.id) {
             self.note_price(&caller, done.price());
-            if self.connections.contains_key(&caller.id.connection) {
-                let justified = RECODED_TIMES_SENT * caller.bytes;
-                self.cx
-                    .charge_write(caller.id.connection, done.bytes(), justified);
-            }
+            self.cx.charge_write(&caller, done.bytes(), RECODED_TIMES_SENT);
             let next = self.produce(&caller).prepared(produce, done.prepared);
             self.continue_produce(caller, next);
         }

@@ -53,7 +53,6 @@ pub use repair::DamageCounts;
 pub(crate) use repair::{PROBE_EPOCH, REPAIR_EPOCH};
 pub use tally::{LeaderAndIsrChanges, Traffic};
 pub use tier::TierFigures;
-pub(crate) use tier::{READS_AT_ONCE, WRITES_AT_ONCE};
 
 use crate::config::TopicConfig;
 use crate::context::{Context, Notification};

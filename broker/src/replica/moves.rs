@@ -18,17 +18,12 @@ use crate::LaneId;
 use crate::context::{Context, Notification};
 use crate::job::moves::{MoveDone, MoveJob, MoveOutcome, MoveWork};
 use crate::job::{Job, LogName};
+use crate::limits::{MOVE_HOLD_MS, MOVE_STEP_BYTES};
 use crate::log_dirs::{Disk, LogLocation, SpaceState};
 use crate::random::uuid;
 use crate::replica::throttle::{Copied, Limit};
 use crate::replica::upkeep::Closing;
 use crate::replica::{HostedPartition, OfflineReason, Replicas};
-
-/// Most bytes of one step, and of the last one, for which writes wait.
-const STEP_BYTES: u64 = 8 << 20;
-
-/// Writes wait at most this long for the last step. Then they go on, and the move tries again.
-const HOLD_MS_MAX: u64 = 5_000;
 
 /// The pause after a shortage, or after writes have waited in vain.
 const RETRY_MS: u64 = 1_000;
@@ -436,7 +431,7 @@ impl Replicas {
                 let copy = take_copy(&partition.log);
                 let (progress, most) = (
                     partition.log.copy_progress(&copy),
-                    limit.rate.clamp(1, STEP_BYTES),
+                    limit.rate.clamp(1, MOVE_STEP_BYTES),
                 );
                 current.progress = Some(progress);
                 let bytes = usize::try_from(progress.missing_bytes.min(most)).unwrap_or(usize::MAX);
@@ -446,7 +441,7 @@ impl Replicas {
                 } else {
                     current.copy = Some(copy);
                     if partition.log.hold() {
-                        current.stage = Stage::Holding(now_ms + HOLD_MS_MAX);
+                        current.stage = Stage::Holding(now_ms + MOVE_HOLD_MS);
                         return true;
                     }
                     None

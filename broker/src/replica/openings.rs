@@ -6,9 +6,6 @@ use std::collections::{BTreeSet, VecDeque};
 
 use klamm_storage::LogKey;
 
-/// Most logs that are being opened at the same time.
-pub(crate) const OPENING_MAX: usize = 32;
-
 /// Logs that wait to be opened, by request.
 #[derive(Default)]
 pub(crate) struct Openings {

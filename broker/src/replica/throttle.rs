@@ -3,14 +3,13 @@
 //! A topic names its throttled replicas, for leaders and for followers; each broker has a rate for each side. All bytes
 //! of these replicas count, also for those in sync. Once they exceed the rate, those that are not in sync have to wait.
 
+use klamm_security::quota::Meter;
+
 use crate::context::Context;
 
 /// The bytes that were copied lately on one side. They drain at the side's rate.
 #[derive(Debug, Default)]
-pub(super) struct Copied {
-    bytes: f64,
-    as_of_ms: u64,
-}
+pub(super) struct Copied(Meter);
 
 /// A rate, and how far the copied bytes may exceed it.
 #[derive(Clone, Copy, Debug)]
@@ -35,25 +34,15 @@ impl Limit {
 impl Copied {
     /// Counts bytes.
     pub fn add(&mut self, bytes: usize, limit: Limit, now_ms: u64) {
-        self.drain(limit, now_ms);
-        let most = limit.rate as f64 * limit.window_ms as f64 / 1000.0;
-        self.bytes = (self.bytes + bytes as f64).min(most.max(bytes as f64));
+        let (bytes, rate) = (bytes as f64, limit.rate as f64);
+        self.0.add(bytes, rate, now_ms);
+        self.0.cap(bytes.max(rate * limit.window_ms as f64 / 1000.0));
     }
 
     /// How long replicas that are not in sync have to wait, at most the window.
     pub fn wait_ms(&mut self, limit: Limit, now_ms: u64) -> u64 {
-        self.drain(limit, now_ms);
-        if self.bytes <= 0.0 {
-            return 0;
-        }
-        // The division may give infinity, which is cast to the largest number.
-        ((self.bytes * 1000.0 / limit.rate as f64) as u64).min(limit.window_ms)
-    }
-
-    fn drain(&mut self, limit: Limit, now_ms: u64) {
-        let elapsed_ms = now_ms.saturating_sub(self.as_of_ms);
-        self.bytes = (self.bytes - limit.rate as f64 * elapsed_ms as f64 / 1000.0).max(0.0);
-        self.as_of_ms = now_ms;
+        // A rate of 0 gives infinity, which is cast to the largest number.
+        (self.0.wait_ms(limit.rate as f64, 0.0, now_ms) as u64).min(limit.window_ms)
     }
 }
 
@@ -77,6 +66,8 @@ mod tests {
         }
         assert_eq!(copied.wait_ms(limit, 3_000), 10_000);
         let stopped = Limit { rate: 0, ..limit };
-        assert_eq!(copied.wait_ms(stopped, 60_000), 10_000);
+        for now_ms in [3_000, 60_000] {
+            assert_eq!(copied.wait_ms(stopped, now_ms), 10_000);
+        }
     }
 }

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use klamm_storage::LogKey;
 
 use crate::deadlines::Deadlines;
+use crate::limits::COMPACTION_KEYS_BYTES;
 use crate::replica::partition::Partition;
 
 /// Checkpoints are written at most this long after a sync.
@@ -14,12 +15,9 @@ const SYNCED_CHECKPOINT_MS: u64 = 5_000;
 /// The time between a DeleteRecords and the sync that makes it durable. Some clients delete again and again.
 const DELETED_FLUSH_MS: u64 = 1_000;
 
-/// Most memory for the keys of a compaction. Only one log and one tier are compacted at a time.
-const COMPACTION_BYTES: usize = 64 << 20;
-
 /// What a compaction gets of `log.cleaner.dedupe.buffer.size`.
 pub(super) fn key_memory_bytes(buffer_bytes: usize) -> usize {
-    buffer_bytes.min(COMPACTION_BYTES)
+    buffer_bytes.min(COMPACTION_KEYS_BYTES)
 }
 
 /// See the module.

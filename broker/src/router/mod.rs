@@ -4,7 +4,7 @@
 //! in parallel; the decoded request goes to the one [`crate::Node`]. ApiVersions does not list an API that is not in
 //! the table, and a request for one closes the connection, as in Kafka.
 //!
-//! This module bounds what a request of any API may cost. It names at most [`ELEMENTS_MAX`] things, each of them
+//! This module bounds what a request of any API may cost. It names at most [`REQUEST_ELEMENTS_MAX`] things, each of them
 //! counted once (`named`); the core handles a limited number of them at a time (`pieces`); the answer has at most
 //! [`ANSWER_BYTES_MAX`] bytes.
 
@@ -25,13 +25,13 @@ use klamm_protocol::{
 
 use self::mirrored::MirrorCall;
 use self::produced::ProduceCall;
+use crate::limits::REQUEST_ELEMENTS_MAX;
 
-/// Most bytes of an answer, records not counted. Common clients refuse longer ones.
-pub const ANSWER_BYTES_MAX: usize = 100_000_000;
+/// Most bytes of an answer, records not counted.
+pub const ANSWER_BYTES_MAX: usize = crate::limits::ANSWER_BYTES_MAX;
 
-/// Most elements in all lists of a request together. A request that names 100,000 partitions, each of a different
-/// topic, still fits.
-pub const ELEMENTS_MAX: usize = 250_000;
+/// Most elements in all lists of a request together.
+pub const ELEMENTS_MAX: usize = crate::limits::REQUEST_ELEMENTS_MAX;
 
 /// Up to this size, a request's texts share its frame. In a longer one, a client id would keep the whole frame in memory
 /// while the request waits, and no budget counts that.
@@ -436,7 +436,7 @@ pub fn decode(frame: Bytes) -> Result<Inbound, FrameError> {
         client_id: None,
         error,
     })?;
-    input.bound_elements(ELEMENTS_MAX);
+    input.bound_elements(REQUEST_ELEMENTS_MAX);
     match decode_body(key, version, &mut input) {
         Some(Ok(mut request)) => {
             request.join_repeats();

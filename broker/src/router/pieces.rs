@@ -11,7 +11,8 @@ use klamm_protocol::messages::api;
 use klamm_protocol::{EncodeError, Encoder, Struct as _};
 
 use super::named::Names;
-use super::{ANSWER_BYTES_MAX, Cost, Inbound, Outbound, Request, Response, Unsendable};
+use super::{Cost, Inbound, Outbound, Request, Response, Unsendable};
+use crate::limits::ANSWER_BYTES_MAX;
 
 /// A long request whose first piece is with the core.
 #[derive(Debug, Default)]

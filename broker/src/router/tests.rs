@@ -12,6 +12,7 @@ use klamm_protocol::{Field, Str, StructSchema, Type, Uuid, frame};
 
 use super::*;
 use crate::connection::Connection;
+use crate::limits::{ANSWER_BYTES_MAX, REQUEST_ELEMENTS_MAX};
 
 /// Writes a struct in which every list has `count` elements that are all the same, except those inside of lists.
 fn write(body: &StructSchema, version: i16, flexible: bool, count: usize, out: &mut Encoder) {
@@ -137,7 +138,7 @@ fn a_request_with_too_many_elements_is_refused() {
         let parts = frame::encode_request(2, 1, 5, None, &request(count)).unwrap();
         decode(Bytes::from(parts.concat()).slice(4..))
     };
-    let most = i32::try_from(ELEMENTS_MAX).unwrap() - 1;
+    let most = i32::try_from(REQUEST_ELEMENTS_MAX).unwrap() - 1;
     assert!(read(most).is_ok());
     assert!(matches!(read(most + 1), Err(FrameError::Undecodable { .. })));
 }

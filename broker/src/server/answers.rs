@@ -12,12 +12,10 @@ use tokio::sync::Notify;
 use super::lock::lock;
 use super::socket::Socket;
 use crate::ConnectionId;
+use crate::limits::UNSENT_BYTES_MAX;
 
 /// Most parts in one write.
 const PARTS: usize = 64;
-
-/// The memory limit for responses that clients have not read yet.
-const UNSENT_BYTES_MAX: usize = 64 << 20;
 
 /// A client that would have read its answers within this time, at its read rate so far, keeps its connection.
 const SOON: Duration = Duration::from_secs(1);

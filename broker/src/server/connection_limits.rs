@@ -11,6 +11,7 @@ use super::closing::Ending;
 use super::driver::Driver;
 use super::lock::lock;
 use crate::config::BrokerConfig;
+use crate::limits::{CONTROLLER_CONNECTIONS_MAX, GUESTS_MAX, THROTTLED_CONNECTIONS_MAX};
 
 /// Counts connections by address.
 #[derive(Default)]
@@ -32,21 +33,9 @@ struct ConnectionCounts {
     held: VecDeque<AbortHandle>,
 }
 
-/// The maximum number of guests: connections accepted beyond the limits. A guest may only send the requests
-/// that change a limit. Without guests, a limit that is too low would lock out the operator too. A new guest
-/// displaces the oldest.
-const GUESTS_MAX: usize = 8;
-
-/// The maximum number of over-quota connections that stay open for a while. If the broker closed them at
-/// once, their clients would reconnect at once.
-const HELD_MAX: usize = 100;
-
 /// Connections of other nodes that are accepted even if clients have taken all descriptors for connections. The broker
 /// keeps descriptors in reserve for them.
 const NODES_RESERVED: usize = 16;
-
-/// Most connections on a controller's listeners. One address gets half of them, so that it cannot keep the nodes out.
-const NODES_MAX: usize = 4096;
 
 /// Where a connection comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -101,7 +90,8 @@ impl ConnectionQuotas {
                 }
             }
             ConnectionOrigin::Node(_) => {
-                let most = (config.connections_possible / 4).clamp(2 * NODES_RESERVED, NODES_MAX);
+                let most =
+                    (config.connections_possible / 4).clamp(2 * NODES_RESERVED, CONTROLLER_CONNECTIONS_MAX);
                 if inside.nodes >= most || of_origin >= most / 2 {
                     return Err(Ending::TooManyNodes);
                 }
@@ -144,7 +134,7 @@ impl ConnectionQuotas {
 
     /// Notes the task that keeps a connection beyond its address's quota open.
     pub(super) fn add_held(&self, task: AbortHandle) {
-        add(&mut lock(&self.inside).held, HELD_MAX, task);
+        add(&mut lock(&self.inside).held, THROTTLED_CONNECTIONS_MAX, task);
     }
 }
 

@@ -4,33 +4,12 @@
 //! connections, and what nobody else wants it can have alone.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
 
 use tokio::sync::Notify;
 
 use super::lock::lock;
-use crate::ConnectionInfo;
-
-/// On whose behalf work is done.
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Account {
-    /// Work that no connection has asked for.
-    #[default]
-    Broker,
-    Principal(Arc<str>),
-    /// The clients at this address that have not logged in.
-    Address(IpAddr),
-}
-
-impl Account {
-    pub(super) fn of(connection: &ConnectionInfo) -> Account {
-        match connection.identity.is_anonymous() {
-            true => Account::Address(connection.peer.ip().to_canonical()),
-            false => Account::Principal(Arc::clone(connection.identity.principal())),
-        }
-    }
-}
+use crate::ids::Account;
 
 /// Accounts take turns. The items of one account keep their order.
 #[derive(Debug)]
@@ -185,6 +164,7 @@ mod tests {
     use klamm_security::Identity;
 
     use super::*;
+    use crate::ConnectionInfo;
 
     fn user(name: &str) -> Account {
         Account::Principal(name.into())

@@ -13,8 +13,9 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use super::closing::ReadError;
 use super::fair::{Claimant, Ticket};
-use super::memory::{Charge, LARGE, LARGE_HEAD, Memory, SMALL};
+use super::memory::{Charge, LARGE_HEAD, Memory};
 use super::socket::Socket;
+use crate::limits::{LARGE_FRAME_BYTES, SMALL_FRAME_BYTES};
 
 /// Bytes read at a time while the length of the frame is unknown.
 const SCRATCH: usize = 64 << 10;
@@ -106,7 +107,9 @@ impl FrameReader {
 
     /// Whether the incomplete frame is too long to count as small.
     pub(super) fn is_amid_large(&self) -> bool {
-        self.partial.as_ref().is_some_and(|partial| partial.size > SMALL)
+        self.partial
+            .as_ref()
+            .is_some_and(|partial| partial.size > SMALL_FRAME_BYTES)
     }
 
     /// Whether other connections wait for memory that the incomplete frame holds: the large slot, or part of the
@@ -244,11 +247,11 @@ impl FrameReader {
         let arrived = partial.bytes.len();
         let mut chunk = (partial.size - arrived).min(CHUNK);
         if partial.charge.slot().is_none() {
-            let needs_slot = partial.size > LARGE && arrived >= LARGE_HEAD;
+            let needs_slot = partial.size > LARGE_FRAME_BYTES && arrived >= LARGE_HEAD;
             let charge = if needs_slot {
                 None
             } else {
-                let small = partial.size <= SMALL;
+                let small = partial.size <= SMALL_FRAME_BYTES;
                 self.memory
                     .charge(chunk, CHARGE_MIN.min(chunk), small, &self.claimant.wake)
             };

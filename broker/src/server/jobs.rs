@@ -8,17 +8,15 @@ use std::time::Instant;
 use klamm_storage::sys::Fs;
 use tokio::runtime::Handle;
 
-use super::fair::{Account, FairQueue};
+use super::fair::FairQueue;
 use super::lock::lock;
 use super::mailboxes::Mailboxes;
 use super::recipient::Recipient;
 use super::schemas::{self, SchemaRegistry};
+use crate::ids::Account;
 use crate::job::JobKind;
-use crate::replica::{READS_AT_ONCE, WRITES_AT_ONCE};
+use crate::limits::{TIER_READS_AT_ONCE, TIER_WRITES_AT_ONCE, WAITING_JOBS_BYTES};
 use crate::{ConnectionId, Job, LaneId};
-
-/// The memory that the jobs of a queue may hold together while they wait for their next step.
-const WAITING_JOBS_BYTES: usize = 64 << 20;
 
 /// The maximum number of concurrent jobs of a kind. [`JobKind`] says what each needs.
 fn at_once(kind: JobKind) -> usize {
@@ -27,8 +25,8 @@ fn at_once(kind: JobKind) -> usize {
         JobKind::LookUp(_) | JobKind::Compute | JobKind::Share => 2,
         JobKind::Convert(_) | JobKind::Bulky | JobKind::Match => 1,
         // The jobs of partitions, and one that deletes the objects of a dropped tier.
-        JobKind::TierWrite => WRITES_AT_ONCE + 1,
-        JobKind::TierRead => READS_AT_ONCE,
+        JobKind::TierWrite => TIER_WRITES_AT_ONCE + 1,
+        JobKind::TierRead => TIER_READS_AT_ONCE,
     }
 }
 

@@ -10,11 +10,8 @@ use tokio::sync::Notify;
 
 use super::lock::lock;
 use super::recipient::Recipient;
+use crate::limits::LANE_BYTES;
 use crate::{Event, LaneId};
-
-/// The bytes of record data that may wait for one lane before the broker stops reading the connections that
-/// write to it. At twice this amount, all connections with a Produce wait.
-const LANE_BYTES: usize = 64 << 20;
 
 /// The running lanes.
 #[derive(Default)]

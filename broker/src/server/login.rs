@@ -18,14 +18,8 @@ use super::socket::Socket;
 use super::tls::TlsSocket;
 use super::users::Users;
 use crate::ConnectionInfo;
+use crate::limits::{LOGIN_TIME, SMALL_LOGIN_BYTES};
 use crate::login::{Judge, Login, LoginFailure, LoginRules, LoginStep, Renewal};
-
-/// Most time for TLS and SASL together.
-const LOGIN_TIME: Duration = Duration::from_secs(30);
-
-/// Any connection may send login messages up to this size at any time; the broker reads only a few larger
-/// ones at a time.
-const SMALL: usize = 4 << 10;
 
 /// The rules of a login, and what renews it.
 pub(super) type Renewable = (LoginRules, Box<Renewal>);
@@ -169,7 +163,7 @@ async fn read_frame(socket: &mut Socket, limit: usize, place: &LoginPermit<'_>) 
             "{size} bytes, more than sasl.server.max.receive.size, came"
         ))));
     }
-    let _turn = match size > SMALL {
+    let _turn = match size > SMALL_LOGIN_BYTES {
         true => Some(place.large_message().await),
         false => None,
     };
@@ -179,7 +173,7 @@ async fn read_frame(socket: &mut Socket, limit: usize, place: &LoginPermit<'_>) 
 /// Reads exactly `size` bytes. The buffer grows as they arrive.
 async fn read_bytes(socket: &mut Socket, size: usize) -> Result<BytesMut, Ending> {
     use bytes::BufMut;
-    let mut bytes = BytesMut::with_capacity(size.min(SMALL));
+    let mut bytes = BytesMut::with_capacity(size.min(SMALL_LOGIN_BYTES));
     while bytes.len() < size {
         let missing = size - bytes.len();
         match socket.try_read_buf(&mut (&mut bytes).limit(missing)) {

@@ -10,13 +10,9 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use tokio::sync::{Notify, Semaphore, SemaphorePermit};
 
-/// Bounds for the number of unfinished logins. Between them, logins get half of the broker's connections.
-const UNFINISHED_MIN: usize = 64;
-const UNFINISHED_MAX: usize = 4096;
-
-/// The maximum number of large login messages being read at once: in all, and from one address.
-const LARGE_AT_ONCE: usize = 64;
-const LARGE_OF_ADDRESS: usize = 4;
+use crate::limits::{
+    LARGE_LOGINS_MAX, LARGE_LOGINS_OF_ADDRESS_MAX, UNFINISHED_LOGINS_MAX, UNFINISHED_LOGINS_MIN,
+};
 
 /// Shared by all connections that are logging in.
 pub(super) struct Logins {
@@ -59,7 +55,7 @@ impl Default for Logins {
     fn default() -> Logins {
         Logins {
             unfinished: Mutex::default(),
-            large: Semaphore::new(LARGE_AT_ONCE),
+            large: Semaphore::new(LARGE_LOGINS_MAX),
         }
     }
 }
@@ -68,7 +64,7 @@ impl Default for Turns {
     fn default() -> Turns {
         Turns {
             handshake: Semaphore::new(1),
-            large: Semaphore::new(LARGE_OF_ADDRESS),
+            large: Semaphore::new(LARGE_LOGINS_OF_ADDRESS_MAX),
         }
     }
 }
@@ -78,7 +74,7 @@ impl Logins {
     /// the address with the most unfinished logins loses its oldest one.
     pub(super) fn begin(&self, ip: IpAddr, connections_max: usize) -> LoginPermit<'_> {
         let mut unfinished = self.unfinished();
-        if unfinished.count >= (connections_max / 2).clamp(UNFINISHED_MIN, UNFINISHED_MAX) {
+        if unfinished.count >= (connections_max / 2).clamp(UNFINISHED_LOGINS_MIN, UNFINISHED_LOGINS_MAX) {
             unfinished.displace_one();
         }
         unfinished.count += 1;
@@ -189,7 +185,7 @@ mod tests {
         let large: Vec<_> = flood.iter().map(|place| at_once(place.large_message())).collect();
         assert_eq!(
             large.iter().filter(|turn| turn.is_ready()).count(),
-            LARGE_OF_ADDRESS
+            LARGE_LOGINS_OF_ADDRESS_MAX
         );
         assert!(at_once(logins.begin(ip(2), 1000).large_message()).is_ready());
     }

@@ -7,20 +7,20 @@
 use std::sync::Arc;
 
 use super::fair::{Claimant, Places};
-use super::memory::{LARGE, SMALL};
 use crate::connection;
+use crate::limits::{LARGE_FRAME_BYTES, SMALL_FRAME_BYTES};
 
 /// How many connections of a port may do such work at the same time. Each needs a thread.
 pub(super) fn threads() -> usize {
     std::thread::available_parallelism().map_or(1, |processors| processors.get().div_ceil(2))
 }
 
-/// Whether a request (its frame without the length) may take long. A Produce counts only above [`LARGE`]
+/// Whether a request (its frame without the length) may take long. A Produce counts only above [`LARGE_FRAME_BYTES`]
 /// bytes: record bytes take little time, and the broker reads only one such request at a time.
 pub(super) fn is_for(frame: &[u8]) -> bool {
     match connection::is_produce(frame) {
-        true => frame.len() > LARGE,
-        false => frame.len() > SMALL,
+        true => frame.len() > LARGE_FRAME_BYTES,
+        false => frame.len() > SMALL_FRAME_BYTES,
     }
 }
 
@@ -54,7 +54,7 @@ mod tests {
 
     #[test]
     fn records_are_no_reason_to_take_long() {
-        assert!(is_for(&[1; SMALL + 1]) && !is_for(&[1; SMALL]));
-        assert!(is_for(&[0; LARGE + 1]) && !is_for(&[0; LARGE]));
+        assert!(is_for(&[1; SMALL_FRAME_BYTES + 1]) && !is_for(&[1; SMALL_FRAME_BYTES]));
+        assert!(is_for(&[0; LARGE_FRAME_BYTES + 1]) && !is_for(&[0; LARGE_FRAME_BYTES]));
     }
 }

@@ -7,8 +7,9 @@ use std::time::{Duration, Instant};
 
 use super::clock::Clock;
 use super::closing::Ending;
-use super::fair::{Account, Claimant};
+use super::fair::Claimant;
 use super::lock::lock;
+use crate::ids::Account;
 use crate::router::Outbound;
 use crate::{ConnectionId, ProduceStage};
 

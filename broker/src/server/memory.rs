@@ -1,7 +1,7 @@
 //! The memory of requests: one budget for all connections. Bytes are charged when they arrive, not when a length
 //! announces them.
 //!
-//! A frame of up to [`LARGE`] bytes is charged to the budget. Of a larger one, only the first bytes are. Then
+//! A frame of up to [`LARGE_FRAME_BYTES`] bytes is charged to the budget. Of a larger one, only the first bytes are. Then
 //! it queues for the one *large slot*, whose holder needs no budget, so that two half-read large frames never
 //! wait for each other. A smaller frame that is stuck half-read because the budget is used up queues for the
 //! slot as well: one connection can always make progress. The last part of the budget is for small frames
@@ -13,15 +13,9 @@ use tokio::sync::Notify;
 
 use super::fair::{Places, Ticket};
 
-/// Longer frames need the large slot.
-pub(super) const LARGE: usize = 1 << 20;
-
 /// How much of a large frame has to arrive before it queues for the slot: clients that only announce a frame block no
 /// others.
 pub(super) const LARGE_HEAD: usize = 64 << 10;
-
-/// Frames up to this size may use all of the budget.
-pub(super) const SMALL: usize = 16 << 10;
 
 /// The part of the budget that is reserved for small frames, as a divisor.
 const SMALL_SHARE: usize = 16;

@@ -21,21 +21,17 @@ use tokio::time::timeout;
 use super::driver::Driver;
 use super::mailboxes::Mailbox;
 use super::memory::Charge;
-use crate::connection::WAITING_MAX;
+use crate::limits::{
+    ANSWER_BYTES_MAX, RELAYED_ANSWER_TIME, RELAYED_BYTES_FREE, RELAYED_MEMORY_WAIT, UNANSWERED_MAX,
+};
 use crate::metadata::brokers::peer_in;
 use crate::peers::Channel;
 use crate::relay::{self, Routes};
-use crate::router::{ANSWER_BYTES_MAX, Inbound, Outbound, Request, Response};
+use crate::router::{Inbound, Outbound, Request, Response};
 use crate::{CloseReason, ConnectionInfo};
 
 /// Longest time to connect to a broker and log in.
 const OPENING: Duration = Duration::from_secs(10);
-
-/// Longest wait for an answer. A JoinGroup may take five minutes with the clients' defaults.
-const ANSWERING: Duration = Duration::from_secs(600);
-
-/// Longest time that an answer waits for memory.
-const CROWDED: Duration = Duration::from_secs(30);
 
 /// The budget for all requests that wait for other brokers. These brokers may throttle a client for minutes,
 /// so the frames must not stay in the budget that other clients need.
@@ -44,9 +40,6 @@ static REQUESTS: ByteBudget = ByteBudget::new(128 << 20);
 /// The budget for all answers, from their first byte until their clients have read them. The largest possible
 /// answer fits.
 static ANSWERS: ByteBudget = ByteBudget::new(128 << 20);
-
-/// The first bytes of each frame do not count, so that heartbeats pass while records fill the budget.
-const FREE_BYTES: usize = 1 << 10;
 
 /// A budget for frames. A frame counts until the last slice of it is dropped.
 struct ByteBudget(Semaphore);
@@ -93,7 +86,7 @@ impl ByteBudget {
 }
 
 fn counted(bytes: usize) -> u32 {
-    u32::try_from(bytes.saturating_sub(FREE_BYTES)).unwrap_or(u32::MAX)
+    u32::try_from(bytes.saturating_sub(RELAYED_BYTES_FREE)).unwrap_or(u32::MAX)
 }
 
 /// The relay of one connection. Dropping it closes the connections to other brokers.
@@ -126,7 +119,7 @@ enum AnswerHandling {
 
 impl Relay {
     pub(super) fn start(driver: Arc<Driver>, client: ConnectionInfo, mailbox: Arc<Mailbox>) -> Relay {
-        let (requests, queue) = mpsc::channel(WAITING_MAX);
+        let (requests, queue) = mpsc::channel(UNANSWERED_MAX);
         let streams = BTreeMap::new();
         let carrier = Carrier {
             driver,
@@ -193,7 +186,7 @@ struct Carrier {
 impl Carrier {
     async fn run(mut self, mut requests: mpsc::Receiver<RelayedRequest>, mailbox: Arc<Mailbox>) {
         while let Some(mut relayed) = requests.recv().await {
-            let carried = timeout(ANSWERING, self.carry(&mut relayed)).await;
+            let carried = timeout(RELAYED_ANSWER_TIME, self.carry(&mut relayed)).await;
             match carried.unwrap_or_else(|late| Err(late.into())) {
                 Ok(answer) => mailbox.answer(relayed.sequence, answer),
                 Err(error) => {
@@ -229,7 +222,7 @@ impl Carrier {
             // A request that holds part of the budget must not wait for more: it might wait for itself, and
             // block all later requests.
             let wait = if responses.is_empty() {
-                CROWDED
+                RELAYED_MEMORY_WAIT
             } else {
                 Duration::ZERO
             };
@@ -277,7 +270,7 @@ mod tests {
 
     /// A frame with its length field, of which `counted` bytes count against the budget.
     fn frame(counted: usize) -> Vec<u8> {
-        let length = FREE_BYTES + counted;
+        let length = RELAYED_BYTES_FREE + counted;
         [
             &u32::try_from(length).unwrap().to_be_bytes()[..],
             &vec![7; length],
@@ -301,16 +294,23 @@ mod tests {
     async fn an_answer_waits_until_earlier_ones_have_left_and_a_heartbeat_does_not() {
         static BUDGET: ByteBudget = ByteBudget::new(100);
         let (large, small) = (frame(60), frame(0));
-        let unsent = BUDGET.read(&mut &large[..], CROWDED).await.unwrap().slice(10..20);
+        let unsent = BUDGET
+            .read(&mut &large[..], RELAYED_MEMORY_WAIT)
+            .await
+            .unwrap()
+            .slice(10..20);
         let mut stream = &large[..];
-        let mut second = pin!(BUDGET.read(&mut stream, CROWDED));
+        let mut second = pin!(BUDGET.read(&mut stream, RELAYED_MEMORY_WAIT));
         assert!(
             second
                 .as_mut()
                 .poll(&mut Context::from_waker(Waker::noop()))
                 .is_pending()
         );
-        assert_eq!(BUDGET.read(&mut &small[..], CROWDED).await.unwrap(), small);
+        assert_eq!(
+            BUDGET.read(&mut &small[..], RELAYED_MEMORY_WAIT).await.unwrap(),
+            small
+        );
         drop(unsent);
         assert_eq!(second.await.unwrap(), large);
     }
@@ -318,7 +318,12 @@ mod tests {
     #[tokio::test]
     async fn an_answer_that_breaks_off_gives_its_room_back() {
         static BUDGET: ByteBudget = ByteBudget::new(100);
-        assert!(BUDGET.read(&mut &frame(100)[..50], CROWDED).await.is_err());
+        assert!(
+            BUDGET
+                .read(&mut &frame(100)[..50], RELAYED_MEMORY_WAIT)
+                .await
+                .is_err()
+        );
         assert_eq!(BUDGET.0.available_permits(), 100);
     }
 

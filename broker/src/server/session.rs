@@ -17,7 +17,7 @@ use tokio::time::{Instant, Sleep};
 use super::answers::AnswerWriter;
 use super::clients::Share;
 use super::closing::{Ending, ReadError};
-use super::fair::{Account, Claimant, Ticket};
+use super::fair::{Claimant, Ticket};
 use super::frames::{FrameReader, Wants};
 use super::lanes::Lanes;
 use super::login::{Renewable, with_judge};
@@ -32,38 +32,22 @@ use super::spans::{Span, Subject};
 use crate::api::api_versions::is_software_name;
 use crate::connection::Connection;
 use crate::event::ProduceStage;
+use crate::ids::Account;
+use crate::limits::{
+    ANSWER_PROGRESS, FRAME_PROGRESS, GATHERED_BYTES_MAX, HELD_BYTES_MAX, LARGE_WAIT, LONG_ANSWER_TURN,
+};
 use crate::login::Renewed;
 use crate::relay;
 use crate::router::{self, Inbound, Outbound, Request, Response};
 use crate::{ConnectionId, ConnectionInfo, Event, RequestId};
-
-/// Longest pause within an incomplete frame.
-const FRAME_PROGRESS: Duration = Duration::from_secs(30);
-
-/// Longest time in which a client may read nothing of its answers.
-const ANSWER_PROGRESS: Duration = Duration::from_secs(60);
 
 /// The minimum rate at which a frame must arrive while other connections wait for its memory or slot, and the
 /// grace period before that rate applies.
 const LARGE_PACE_PER_SECOND: f64 = 65536.0;
 const LARGE_GRACE: Duration = Duration::from_secs(1);
 
-/// The longest that other connections wait for a frame's memory or slot. With its default `request.timeout.ms`, its own
-/// client has given up by then.
-const LARGE_WAIT: Duration = Duration::from_secs(30);
-
 /// The maximum bytes of requests that the connection reads while an earlier request must be answered first.
 const READ_AHEAD: usize = 64 << 10;
-
-/// A connection reads no further request while its requests hold this much of the budget. A Produce whose batches
-/// a job checks holds its part until they are written, and one connection must not take all of it.
-const HELD_BYTES_MAX: usize = 4 << 20;
-
-/// The maximum bytes of answers in one write. While more wait, no further request begins.
-const GATHER: usize = 64 << 10;
-
-/// After this time a long answer lets those begin or continue that wait behind it.
-const LONG_ANSWER_TURN: Duration = Duration::from_secs(1);
 
 /// The task yields to other tasks after this many loop iterations, or after this time.
 const TURNS: usize = 64;
@@ -260,8 +244,8 @@ impl Session {
     /// one, and others would wait with it.
     fn continues_long_answer(&self) -> bool {
         self.piece.as_deref().is_some_and(|(_, piece)| {
-            let is_long =
-                matches!(piece.request, Request::Rest(_)) || self.order.unfinished_answer_bytes() >= GATHER;
+            let is_long = matches!(piece.request, Request::Rest(_))
+                || self.order.unfinished_answer_bytes() >= GATHERED_BYTES_MAX;
             is_long
                 && self
                     .underway
@@ -396,7 +380,7 @@ impl Session {
                 self.piece = Some(Box::new((sequence, piece)));
             }
         }
-        while self.writer.waiting() < GATHER {
+        while self.writer.waiting() < GATHERED_BYTES_MAX {
             let Some((_, answer)) = self.order.leave() else {
                 break;
             };
@@ -471,7 +455,7 @@ impl Session {
     /// Hands requests to the core in their order. None begins while the client does not read its answers.
     fn begin_requests(&mut self) -> bool {
         let mut progress = false;
-        if self.writer.waiting() >= GATHER {
+        if self.writer.waiting() >= GATHERED_BYTES_MAX {
             return progress;
         }
         while matches!(self.ending, None | Some(Ending::Read(ReadError::Closed))) && !self.waits_for_lane() {
@@ -637,7 +621,7 @@ impl Session {
 
     fn read(&mut self) -> Result<Wants, Ending> {
         // No further request is read while the client does not read its answers or its data cannot be written.
-        if self.writer.waiting() >= GATHER
+        if self.writer.waiting() >= GATHERED_BYTES_MAX
             || self.waits_for_lane()
             || self.has_read_ahead()
             || self.holds_its_share()

@@ -15,18 +15,13 @@ use klamm_protocol::record::Batch;
 use klamm_protocol::{ErrorCode, Str};
 
 use crate::config::TraceConfig;
+use crate::limits::{SPANS_MAX, TRACED_RECORD_BYTES};
 use crate::random::Random;
 use crate::router::{Inbound, Request, Response};
 
 /// The parts of a request's time, in order: behind earlier requests of its connection; in the core, in jobs, or waiting
 /// for records; until the leader has written a Produce; until the in-sync followers have it; behind earlier answers.
 pub const PARTS: [&str; 5] = ["waiting", "handling", "disk", "replicas", "leaving"];
-
-/// Most spans that wait for the exporter.
-const SPANS_MAX: usize = 1_024;
-
-/// Bytes of a batch that are inflated to find the headers of its first record.
-const FIRST_RECORD_BYTES: usize = 128 << 10;
 
 /// The longest name of a topic. A request may have a longer one.
 const TOPIC_MAX: usize = 249;
@@ -193,7 +188,7 @@ impl Subject {
 
 impl Parent {
     fn of(batch: &Batch) -> Option<Parent> {
-        let record = batch.records(FIRST_RECORD_BYTES).ok()?.next()?.ok()?;
+        let record = batch.records(TRACED_RECORD_BYTES).ok()?.next()?.ok()?;
         let (_, value) = record.headers.iter().rfind(|(key, _)| &**key == "traceparent")?;
         Parent::parse(std::str::from_utf8(value.as_ref()?).ok()?)
     }

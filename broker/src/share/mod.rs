@@ -34,6 +34,7 @@ use crate::coordinator::Coordinators;
 use crate::coordinator::share::{StateAnswer, StateBatch, StateChange, StateKey, StateRequest};
 use crate::deadlines::{Deadlines, earliest};
 use crate::job::labels::{Labels, Unlabelled};
+use crate::limits::{LOOKS_MAX, RUNS_MAX, RUNS_OF_WINDOW};
 use crate::replica::Replicas;
 use crate::waiting::{Reader, WaitForBytes, WaitLimit, Watched};
 use crate::{ConnectionId, RequestId};
@@ -43,17 +44,6 @@ const BACKOFF_MS: u64 = 1_000;
 
 /// The longest time for which a window with delayed records does not check the clock, which may jump.
 const CLOCK_MS: i64 = 60_000;
-
-/// Most runs of all windows together, at some 100 bytes each. Beyond that, windows with many runs get only
-/// released records until they have fewer. This delays only groups whose members acknowledge records in a
-/// scattered order.
-const RUNS_MAX: usize = 2_000_000;
-const RUNS_OF_WINDOW: usize = 50;
-
-/// Thousands of requests may arrive or be woken at once, so they read in steps. After this many looks, however long they
-/// took, reading pauses for a millisecond. A look is one partition that a request checks for records, or
-/// [`RUNS_OF_WINDOW`] runs of its window.
-const LOOKS_MAX: usize = 5_000;
 
 /// A partition and a group that reads it. The groups of a partition are adjacent in this order.
 pub(crate) type ShareKey = (LogKey, Str);

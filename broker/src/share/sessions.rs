@@ -6,11 +6,9 @@ use klamm_protocol::{ErrorCode, Str};
 use klamm_storage::LogKey;
 
 use crate::ConnectionId;
-
-/// Most partitions in all sessions together. A session may always have a few, so that a client which fills the limit keeps
-/// no ordinary member out.
-const PARTITIONS_MAX: usize = 200_000;
-const FEW_PARTITIONS: usize = 50;
+use crate::limits::{
+    SHARE_PARTITIONS_FREE, SHARE_PARTITIONS_MAX, SHARE_SESSIONS_OF_CONNECTION_MAX, SHARE_UNKNOWN_MAX,
+};
 
 /// A group id and a member id.
 pub(crate) type MemberKey = (Str, Str);
@@ -46,12 +44,6 @@ pub(crate) struct Sessions {
     partitions: usize,
 }
 
-/// Sessions of one connection. Clients have one; a proxy may combine several.
-const OF_CONNECTION_MAX: usize = 100;
-
-/// Partitions in a session that this broker need not know. It may learn of a topic later than the client.
-const UNKNOWN_MAX: usize = 1_000;
-
 impl Sessions {
     /// Begins or continues a session.
     ///
@@ -70,7 +62,8 @@ impl Sessions {
             let of_connection = self.by_connection.range(of_connection);
             let of_connection = of_connection.take_while(|(of, _)| *of == connection);
             if self.sessions.len() >= most
-                || of_connection.take(OF_CONNECTION_MAX).count() == OF_CONNECTION_MAX
+                || of_connection.take(SHARE_SESSIONS_OF_CONNECTION_MAX).count()
+                    == SHARE_SESSIONS_OF_CONNECTION_MAX
             {
                 return Err(ErrorCode::SHARE_SESSION_LIMIT_REACHED);
             }
@@ -112,7 +105,9 @@ impl Sessions {
             return Err(ErrorCode::SHARE_SESSION_NOT_FOUND);
         };
         self.partitions -= session.partitions.len();
-        let room = PARTITIONS_MAX.saturating_sub(self.partitions).max(FEW_PARTITIONS);
+        let room = SHARE_PARTITIONS_MAX
+            .saturating_sub(self.partitions)
+            .max(SHARE_PARTITIONS_FREE);
         for key in added.take(room + 1) {
             session.partitions.insert(key);
         }
@@ -121,7 +116,7 @@ impl Sessions {
         }
         let count = session.partitions.len();
         self.partitions += count;
-        if count > room || (count > UNKNOWN_MAX && count > exist() + UNKNOWN_MAX) {
+        if count > room || (count > SHARE_UNKNOWN_MAX && count > exist() + SHARE_UNKNOWN_MAX) {
             self.end(member);
             return Err(ErrorCode::SHARE_SESSION_LIMIT_REACHED);
         }
@@ -213,15 +208,15 @@ mod tests {
     #[test]
     fn members_read_no_more_partitions_together_than_there_is_room_for() {
         let mut sessions = Sessions::default();
-        for (name, partitions) in [("a", PARTITIONS_MAX as i32), ("b", 51), ("small", 50)] {
+        for (name, partitions) in [("a", SHARE_PARTITIONS_MAX as i32), ("b", 51), ("small", 50)] {
             let step = sessions.step(&member(name), 0, ConnectionId(1), 2);
             assert_eq!(step, Ok(SessionStep::First));
             let added = (0..partitions).map(key);
-            let updated = sessions.update(&member(name), added, std::iter::empty(), || PARTITIONS_MAX);
+            let updated = sessions.update(&member(name), added, std::iter::empty(), || SHARE_PARTITIONS_MAX);
             assert_eq!(updated.is_ok(), name != "b");
         }
         sessions.end(&member("small"));
-        assert_eq!(sessions.partitions, PARTITIONS_MAX);
+        assert_eq!(sessions.partitions, SHARE_PARTITIONS_MAX);
         sessions.end(&member("a"));
         assert_eq!(sessions.partitions, 0);
     }
@@ -229,9 +224,9 @@ mod tests {
     #[test]
     fn one_connection_takes_neither_all_sessions_nor_partitions_that_do_not_exist() {
         let mut sessions = Sessions::default();
-        for number in 0..=OF_CONNECTION_MAX {
+        for number in 0..=SHARE_SESSIONS_OF_CONNECTION_MAX {
             let step = sessions.step(&member(&number.to_string()), 0, ConnectionId(1), 1_000);
-            assert_eq!(step.is_ok(), number < OF_CONNECTION_MAX);
+            assert_eq!(step.is_ok(), number < SHARE_SESSIONS_OF_CONNECTION_MAX);
         }
         let other = member("other");
         assert_eq!(

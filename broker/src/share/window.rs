@@ -24,11 +24,8 @@ use klamm_protocol::{ErrorCode, Str};
 use crate::config::ShareRules;
 use crate::coordinator::share::StateBatch;
 use crate::job::letters::{DeadLetterCause, DeadLetterRange};
+use crate::limits::RESTORED_LETTERS_MAX;
 use holding::HeldRecords;
-
-/// Most dead letters that a stored state can ask for: far more than a window has at a time. Without a bound, one forged
-/// WriteShareGroupState would fill the disk.
-const RESTORED_LETTERS_MAX: i64 = 50_000;
 
 /// The state of a record.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -18,7 +18,8 @@ use klamm_security::Identity;
 use super::{Harness, answered};
 use crate::ConnectionId;
 use crate::job::report::tests::report;
-use crate::telemetry::{Report, SHOWN_MAX};
+use crate::limits::REPORTING_CLIENTS_MAX;
+use crate::telemetry::Report;
 
 const METRICS: i8 = 16;
 const MINUTE_MS: u64 = 60_000;
@@ -258,7 +259,7 @@ fn an_early_oversized_or_broken_report_gets_kafkas_error() {
 fn reports_beyond_the_client_limit_are_dropped_until_a_client_leaves() {
     let mut harness = Harness::new(&[]);
     subscribe(&mut harness, "all", &[("metrics", Some("*"))]);
-    let clients: Vec<Client> = (0..=SHOWN_MAX as u64)
+    let clients: Vec<Client> = (0..=REPORTING_CLIENTS_MAX as u64)
         .map(|number| {
             let mut client = Client::new(&mut harness, number, "app");
             client.ask(&mut harness);
@@ -266,9 +267,12 @@ fn reports_beyond_the_client_limit_are_dropped_until_a_client_leaves() {
             client
         })
         .collect();
-    assert_eq!(shown(&harness), (SHOWN_MAX, 1));
+    assert_eq!(shown(&harness), (REPORTING_CLIENTS_MAX, 1));
     harness.event(crate::Event::Disconnected(clients[0].connection));
     harness.pass_ms(5 * MINUTE_MS);
-    assert_eq!(clients[SHOWN_MAX].push(&mut harness, |_| {}), ErrorCode::NONE);
-    assert_eq!(shown(&harness), (SHOWN_MAX, 0));
+    assert_eq!(
+        clients[REPORTING_CLIENTS_MAX].push(&mut harness, |_| {}),
+        ErrorCode::NONE
+    );
+    assert_eq!(shown(&harness), (REPORTING_CLIENTS_MAX, 0));
 }

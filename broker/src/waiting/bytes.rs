@@ -6,10 +6,7 @@ use klamm_storage::LogKey;
 
 use super::{Index, WaitId, WaitLimit};
 use crate::ConnectionId;
-
-/// Most partitions that all entries together wait for, at some 200 bytes each. Beyond that, the entry with the most
-/// partitions is answered early, so that a few large requests do not keep all others from waiting.
-const KEYS_MAX: usize = 400_000;
+use crate::limits::WAITING_PARTITIONS_MAX;
 
 /// The kind of reader decides which records count as readable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -105,7 +102,7 @@ impl<T> WaitForBytes<T> {
     }
 
     /// Parks `payload` until its reader can read `missing` more bytes in `partitions` together. Returns the entry with
-    /// the most partitions if there are more than [`KEYS_MAX`].
+    /// the most partitions if there are more than [`WAITING_PARTITIONS_MAX`].
     pub fn park(
         &mut self,
         payload: T,
@@ -133,7 +130,7 @@ impl<T> WaitForBytes<T> {
                 wait_limit,
             },
         );
-        let largest = self.by_size.last().filter(|_| self.keys > KEYS_MAX);
+        let largest = self.by_size.last().filter(|_| self.keys > WAITING_PARTITIONS_MAX);
         largest.map(|(_, id)| *id).and_then(|id| self.take(id))
     }
 
@@ -318,7 +315,13 @@ mod tests {
             None
         );
         assert_eq!(
-            waiting.park("large", many(KEYS_MAX - 20), 1, Reader::Consumer, FOREVER),
+            waiting.park(
+                "large",
+                many(WAITING_PARTITIONS_MAX - 20),
+                1,
+                Reader::Consumer,
+                FOREVER
+            ),
             None
         );
         assert_eq!(

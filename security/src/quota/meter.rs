@@ -1,9 +1,9 @@
-//! A client's recent use. It drains at the rate of the limit: after an excess, the client waits until that has
+//! Recent use. It drains at the rate of the limit: after an excess, the user waits until that has
 //! drained. For changes of partitions this is Kafka's token bucket (KIP-599).
 
-/// The meter of one bucket.
+/// What was used of one rate: of a quota, a throttle or an allowance.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Meter {
+pub struct Meter {
     had: f64,
     /// The limit per second, at which the meter drains.
     limit: f64,
@@ -18,15 +18,20 @@ impl Meter {
     }
 
     /// Adds an amount, under a limit per second.
-    pub(super) fn add(&mut self, amount: f64, limit: f64, now_ms: u64) {
+    pub fn add(&mut self, amount: f64, limit: f64, now_ms: u64) {
         self.drain(now_ms);
         self.limit = limit;
         self.had += amount;
     }
 
+    /// Forgets what was used beyond this amount.
+    pub fn cap(&mut self, amount: f64) {
+        self.had = self.had.min(amount);
+    }
+
     /// How long to wait, in milliseconds, under a limit per second, if a burst may use `at_once_seconds`
     /// seconds of quota. A limit that has changed since the last addition counts from now on.
-    pub(super) fn wait_ms(&mut self, limit: f64, at_once_seconds: f64, now_ms: u64) -> f64 {
+    pub fn wait_ms(&mut self, limit: f64, at_once_seconds: f64, now_ms: u64) -> f64 {
         self.drain(now_ms);
         self.limit = limit;
         if self.had <= 0.0 {
@@ -36,7 +41,7 @@ impl Meter {
     }
 
     /// Whether the meter has drained.
-    pub(super) fn is_idle(&mut self, now_ms: u64) -> bool {
+    pub fn is_idle(&mut self, now_ms: u64) -> bool {
         self.drain(now_ms);
         self.had <= 0.0
     }

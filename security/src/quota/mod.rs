@@ -13,4 +13,5 @@ mod table;
 pub use filter::{EntityFilter, PartFilter};
 pub use key::QuotaKey;
 pub use ledger::Ledger;
+pub use meter::Meter;
 pub use table::{Bucket, Entity, Limit, Part, QuotaError, QuotaTable};

@@ -7,7 +7,7 @@ use crate::{Source, code_lines};
 const BROKER: &str = "broker/src/";
 
 /// The rooms from top to bottom. A room is a directory or file in `broker/src`.
-pub const ORDER: [&str; 30] = [
+pub const ORDER: [&str; 31] = [
     "server",
     "node",
     "quorum",
@@ -38,6 +38,7 @@ pub const ORDER: [&str; 30] = [
     "deadlines",
     "random",
     "ids",
+    "limits",
 ];
 
 /// Checks that no room uses one above it.

@@ -33,6 +33,7 @@ use crate::gate::Visitor;
 use crate::ids::Waiter;
 use crate::job::convert::{Converted, OldPart, OldRead};
 use crate::job::{Job, ReadFailure};
+use crate::limits::{CONVERTED_BYTES_MAX, EXTRA_PARTITIONS_MAX};
 use crate::replica::{OPEN_TIMEOUT_MS, Partition, Position, Replicas};
 use crate::router::CONVERTED_BELOW;
 use crate::waiting::{Reader, Watched};
@@ -49,12 +50,6 @@ const ZSTD_SINCE: i16 = 10;
 const HINTS_SINCE: i16 = 12;
 
 const READ_COMMITTED: i8 = 1;
-
-/// Most bytes that are converted for one answer, apart from a single larger batch. The client fetches the rest next.
-const CONVERTED_BYTES_MAX: usize = 4 << 20;
-
-/// How many partitions a client may fetch beyond the number that the cluster has: those of a topic that was just deleted.
-const UNKNOWN_MAX: usize = 10_000;
 
 /// No topic has a longer name.
 const NAME_BYTES_MAX: usize = 249;
@@ -199,9 +194,9 @@ impl Handler<'_> {
         let is_replica = request.replica_id.max(request.replica_state.replica_id) >= 0;
         let mut held_ms = 0;
         if !is_replica {
-            let mut account = self.cx.account(self.caller);
-            held_ms = account.wait_ms(QuotaKey::Consumer);
-            max_bytes = max_bytes.min(account.portion(QuotaKey::Consumer));
+            let mut quotas = self.cx.quotas_of(self.caller);
+            held_ms = quotas.wait_ms(QuotaKey::Consumer);
+            max_bytes = max_bytes.min(quotas.portion(QuotaKey::Consumer));
         }
         let call = Call {
             near: self.near(request, is_replica),
@@ -636,8 +631,8 @@ impl Handler<'_> {
         let held_ms = match call.held_ms {
             0 if !call.is_replica => {
                 let bytes: usize = outcomes.iter().map(|outcome| outcome.records.len()).sum();
-                let mut account = self.cx.account(self.caller);
-                account.charge(QuotaKey::Consumer, bytes as f64)
+                let mut quotas = self.cx.quotas_of(self.caller);
+                quotas.charge(QuotaKey::Consumer, bytes as f64)
             }
             held_ms => held_ms,
         };
@@ -743,7 +738,7 @@ impl Call {
 /// Whether a client asks for far more partitions than the cluster has. A Fetch is not cut into steps, as its partitions
 /// share one wait and one budget of bytes.
 fn is_excessive(cx: &Context, partitions: usize) -> bool {
-    partitions > UNKNOWN_MAX + cx.image.partition_count()
+    partitions > EXTRA_PARTITIONS_MAX + cx.image.partition_count()
 }
 
 fn refuse(error_code: ErrorCode) -> Next<Fetch> {

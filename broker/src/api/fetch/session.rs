@@ -16,6 +16,7 @@ use klamm_protocol::{ErrorCode, Str, Uuid, ids::TopicId};
 use klamm_storage::LogKey;
 
 use crate::ConnectionId;
+use crate::limits::SESSION_ERRORS_MAX;
 use crate::replica::{Recent, Replicas};
 
 /// A session that was not used for this long may be evicted for another one
@@ -27,10 +28,6 @@ const ORPHAN_MS: u64 = 10_000;
 
 /// Most partitions in all sessions together, at some 150 bytes each.
 const MAX_PARTITIONS: usize = 400_000;
-
-/// Most partitions with an error that a client's session holds beyond the number that a request names. Every answer
-/// repeats these errors, however small its request is.
-const FAILING_MAX: usize = 100;
 
 /// A topic as the client names it: by name up to version 12, by id from version 13 on.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -270,7 +267,7 @@ impl FetchSessions {
         }
         self.partitions = self.partitions + session.order.len() - before;
         // A follower is trusted, and its partitions fail in thousands while leaders change.
-        if !asked.is_follower && session.failing() > FAILING_MAX + asked.wanted.len() {
+        if !asked.is_follower && session.failing() > SESSION_ERRORS_MAX + asked.wanted.len() {
             self.close(id);
             return Err(ErrorCode::FETCH_SESSION_ID_NOT_FOUND);
         }

@@ -26,15 +26,12 @@ use crate::config::ShareReset;
 use crate::ids::Waiter;
 use crate::job::labels::{Labels, ReadLabels};
 use crate::job::{FoundOffset, Job, ReadFailure};
+use crate::limits::SHARE_READ_BYTES_MAX;
 use crate::replica::OPEN_TIMEOUT_MS;
 use crate::share::{Acquired, Closed, FetchedBatch, MemberKey, SessionStep, Want};
 
 /// With this mode, a member gets no more records than it asks for (KIP-1206).
 const RECORD_LIMIT: i8 = 1;
-
-/// Most bytes read from a partition for one request, if its first batch is not larger. They are copied under
-/// the core's lock.
-const READ_BYTES_MAX: usize = 1 << 20;
 
 /// As large as a batch may be by default (`message.max.bytes`).
 const LARGE_BATCH_BYTES: usize = 1 << 20;
@@ -135,10 +132,10 @@ impl Handler<'_> {
             }
             Err(code) => return refuse(code),
         };
-        let mut account = self.cx.account(self.caller);
-        let held_ms = account.wait_ms(QuotaKey::Consumer);
+        let mut quotas = self.cx.quotas_of(self.caller);
+        let held_ms = quotas.wait_ms(QuotaKey::Consumer);
         let max_bytes = usize::try_from(request.max_bytes).unwrap_or(0);
-        let max_bytes = max_bytes.min(account.portion(QuotaKey::Consumer).max(1));
+        let max_bytes = max_bytes.min(quotas.portion(QuotaKey::Consumer).max(1));
         let reads = step != SessionStep::Last && wants_records && held_ms == 0;
         let call = Call {
             acknowledgements: acknowledgements(&request),
@@ -248,7 +245,7 @@ impl Handler<'_> {
     /// Reads each partition at its group's next offset. A job reads what is not in memory, or looks up where the group
     /// starts.
     fn read(&mut self, mut call: Call) -> Next<ShareFetch> {
-        let share_bytes = (call.max_bytes / call.partitions.len().max(1)).min(READ_BYTES_MAX);
+        let share_bytes = (call.max_bytes / call.partitions.len().max(1)).min(SHARE_READ_BYTES_MAX);
         // This many partitions may return a batch that is larger than their share of the bytes. The next
         // request begins with others. A request for no bytes gets none, as in Kafka.
         let mut generous = (call.max_bytes / LARGE_BATCH_BYTES).max(1).min(call.max_bytes);
@@ -553,7 +550,7 @@ impl Handler<'_> {
         let held_ms = match call.held_ms {
             0 => self
                 .cx
-                .account(self.caller)
+                .quotas_of(self.caller)
                 .charge(QuotaKey::Consumer, bytes as f64),
             held_ms => held_ms,
         };

@@ -12,10 +12,6 @@ pub(super) const AWAY: i32 = -2;
 /// being created or the next assignment is due. Kafka uses the normal interval of five seconds here.
 pub(super) const SOON_MS: i32 = 500;
 
-/// Most bytes of a group id and a member id together. Every record of the member has both, and an assignment writes
-/// records for all members at once.
-pub(super) const IDS_BYTES_MAX: usize = 1_000;
-
 /// Why a heartbeat is refused: the error code, and a message.
 #[derive(Debug, PartialEq)]
 pub(super) struct Refusal(pub ErrorCode, pub Option<String>);

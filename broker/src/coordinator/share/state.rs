@@ -4,11 +4,7 @@ use std::collections::BTreeMap;
 
 use klamm_protocol::ErrorCode;
 
-/// Most batches of a state: as many as fit into one record.
-const BATCHES_MAX: usize = 50_000;
-
-/// Most batches in a change that has them out of order or overlapping. Each may cover the whole state.
-const UNORDERED_MAX: usize = 16;
+use crate::limits::{STATE_BATCHES_MAX, STATE_UNORDERED_MAX};
 
 /// Consecutive records in the same state. [`crate::share`] has the numbers of the states.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -68,15 +64,15 @@ impl ShareState {
     fn is_excessive(&self, change: &StateChange) -> bool {
         let batches = &change.batches;
         let is_ordered = batches.is_sorted_by(|one, next| one.first <= one.last && one.last < next.first);
-        if batches.len() > BATCHES_MAX || (!is_ordered && batches.len() > UNORDERED_MAX) {
+        if batches.len() > STATE_BATCHES_MAX || (!is_ordered && batches.len() > STATE_UNORDERED_MAX) {
             return true;
         }
         // Each batch may be cut in two, or have a gap beside it filled.
-        let may_outgrow = 2 * (self.batches.len() + batches.len()) > BATCHES_MAX;
+        let may_outgrow = 2 * (self.batches.len() + batches.len()) > STATE_BATCHES_MAX;
         may_outgrow && !batches.is_empty() && {
             let mut changed = self.clone();
             changed.add(change);
-            changed.batches.len() > BATCHES_MAX
+            changed.batches.len() > STATE_BATCHES_MAX
         }
     }
 

@@ -32,12 +32,7 @@ use crate::deadlines::{Deadlines, earliest};
 use crate::ids::Waiter;
 use crate::job::Job;
 use crate::job::tier::{Outcome, Task, TierDone, TierJob, Upkept};
-
-/// Uploads and other upkeep at the same time. Each upload has an object in memory.
-pub(crate) const WRITES_AT_ONCE: usize = 4;
-
-/// Downloads at the same time.
-pub(crate) const READS_AT_ONCE: usize = 10;
+use crate::limits::{TIER_READS_AT_ONCE, TIER_WRITES_AT_ONCE};
 
 /// Partitions that are looked at in one event.
 const STEP: usize = 128;
@@ -107,7 +102,7 @@ pub(super) struct Tiers {
     bucket: Option<Arc<dyn Bucket>>,
     work: BTreeMap<LogKey, Work>,
     due: Deadlines<LogKey>,
-    /// Partitions that wait for one of [`WRITES_AT_ONCE`].
+    /// Partitions that wait for one of [`TIER_WRITES_AT_ONCE`].
     queue: VecDeque<LogKey>,
     writes: usize,
     /// Partitions that wait for their compaction. One is under way while `compaction_turn` has a clone.
@@ -521,7 +516,7 @@ impl Replicas {
 
     fn begin_writes(&mut self, cx: &mut Context) {
         let (tiers, now_ms) = (&mut self.tiers, cx.now.elapsed_ms);
-        while tiers.writes < WRITES_AT_ONCE && !tiers.queue.is_empty() {
+        while tiers.writes < TIER_WRITES_AT_ONCE && !tiers.queue.is_empty() {
             if tiers.uploaded.wait_ms(quota(cx.config.tier.copy_rate), now_ms) > 0 {
                 tiers.throttled_ms = Some(now_ms + CHECK_MS);
                 return;
@@ -557,7 +552,7 @@ impl Replicas {
                 tiers.throttled_ms = Some(now_ms + CHECK_MS);
                 return;
             }
-            let Some(load) = tiers.cache.get_mut().begin(tiers.next_job, READS_AT_ONCE) else {
+            let Some(load) = tiers.cache.get_mut().begin(tiers.next_job, TIER_READS_AT_ONCE) else {
                 return;
             };
             let ((key, id, generation), offset, place) =

@@ -14,11 +14,8 @@ use super::{ARCHIVED, ARCHIVING, AVAILABLE, FetchedBatch, State, Window};
 use crate::config::{ShareHolds, ShareRules};
 use crate::coordinator::share::StateBatch;
 use crate::job::labels::{Labels, Unlabelled};
+use crate::limits::UNFINISHED_RECORDS_MAX;
 use crate::share::schedule::{Freed, Schedule};
-
-/// The window does not grow while it has this many unfinished records. The share coordinator stores the
-/// finished ones between them in one record, at 20 bytes for each range.
-const UNFINISHED_MAX: i64 = 10_000;
 
 /// What a window needs to hold records back. It stays empty in other windows.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -140,7 +137,7 @@ impl Window {
         if !self.holds().any() {
             return rules.records_max - (self.end - self.start);
         }
-        let most = UNFINISHED_MAX - self.holding.schedule.count();
+        let most = UNFINISHED_RECORDS_MAX - self.holding.schedule.count();
         most.min(rules.records_max) - self.count(|state| !state.is_out_of_play())
     }
 

@@ -11,21 +11,19 @@ use klamm_protocol::messages::leave_group::{
 use klamm_protocol::messages::sync_group::SyncGroupRequest;
 use klamm_protocol::{ErrorCode, Str};
 
-use super::super::consumer::{Portion, SMALL_BYTES, TopicsView, classic_members};
+use super::super::consumer::{Portion, TopicsView, classic_members};
 use super::super::context::GroupContext;
 use super::super::interface::{Call, GroupResponse, Topics, WaitingMember};
 use super::super::shard::GroupShard;
 use super::super::state::{Group, Members};
 use super::{ClassicGroup, Member, State};
+use crate::limits::{PROTOCOLS_MAX, SMALL_GROUP_BYTES};
 use crate::random::{Random, random_uuid};
 
 /// From this version of JoinGroup on, a new member first gets an id and joins again with it (KIP-394).
 const FIRST_VERSION_WITH_REQUIRED_ID: i16 = 4;
 /// From this version of JoinGroup on, the answer can tell a leader to keep the assignment (KIP-814).
 const FIRST_VERSION_WITH_SKIP_ASSIGNMENT: i16 = 9;
-
-/// Most protocols of a member. Each return of a static member reads those of all members.
-const PROTOCOLS_MAX: usize = 100;
 
 /// Whether a new member has to join again with the id that it gets.
 pub(in crate::coordinator::group) fn requires_id(version: i16, request: &JoinGroupRequest) -> bool {
@@ -276,7 +274,12 @@ impl ClassicGroup {
         let instance = join.member.instance_id.as_ref();
         let id = instance.and_then(|instance| self.static_members.get(instance));
         let is_present = self.members.contains_key(id.unwrap_or(&join.member_id));
-        let Some((_, metadata)) = join.member.protocols.first_mut().filter(|_| bytes > SMALL_BYTES) else {
+        let Some((_, metadata)) = join
+            .member
+            .protocols
+            .first_mut()
+            .filter(|_| bytes > SMALL_GROUP_BYTES)
+        else {
             return true;
         };
         let mut portion = cx.kept.classic_portion();

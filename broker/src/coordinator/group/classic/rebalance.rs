@@ -18,14 +18,11 @@ use super::super::context::GroupContext;
 use super::super::records;
 use super::super::timers::Timer;
 use super::{ClassicGroup, InitialDelay, Member, State};
+use crate::limits::{ABSENT_BYTES_FREE, ABSENT_TIMES_JOINED};
 
 /// The least time that members get for their SyncGroup. Some clients send a rebalance timeout of 0. With Kafka, their
 /// SyncGroup races with the coordinator's timer.
 const SYNC_MS_MIN: u64 = 100;
-
-/// The static members that miss a rebalance may together have this many bytes, plus a multiple of those that have joined.
-const ABSENT_BYTES_FREE: usize = 64 << 10;
-const ABSENT_TIMES_JOINED: usize = 16;
 
 impl ClassicGroup {
     /// Writes the group's record.

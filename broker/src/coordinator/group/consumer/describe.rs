@@ -12,6 +12,7 @@ use super::super::state::Group;
 use super::assignor::Assignor;
 use super::reconcile::TopicIdPartition;
 use super::{ConsumerGroup, by_topic};
+use crate::limits::DESCRIBED_TOPICS_MAX;
 
 /// The allowed operations without an authorizer.
 const ALL_OPERATIONS: i32 = super::super::administration::ALL_GROUP_OPERATIONS;
@@ -19,10 +20,6 @@ const ALL_OPERATIONS: i32 = super::super::administration::ALL_GROUP_OPERATIONS;
 /// Kafka's numbers of members of the classic and of the consumer protocol.
 const CLASSIC: i8 = 0;
 const CONSUMER: i8 = 1;
-
-/// Most topics that the members of a group may name together. A topic counts once for each member that names
-/// it, since the answer repeats it.
-pub(in crate::coordinator::group) const DESCRIBED_TOPICS_MAX: usize = 1_000_000;
 
 /// The error message beyond that.
 pub(in crate::coordinator::group) const TOO_MANY_TOPICS: &str =

@@ -9,26 +9,24 @@ use klamm_protocol::messages::consumer_group_heartbeat::{
 use klamm_protocol::{ErrorCode, Str};
 
 use super::super::context::GroupContext;
-use super::super::heartbeat::{AWAY, IDS_BYTES_MAX, JOINING, LEAVING, Refusal, Sender, check_sent, invalid};
+use super::super::heartbeat::{AWAY, JOINING, LEAVING, Refusal, Sender, check_sent, invalid};
 use super::super::interface::{Call, GroupResponse};
 use super::super::shard::GroupShard;
 use super::super::state::Group;
-use super::patterns::EXPRESSIONS_MAX;
 use super::reconcile::{MemberState, ReconcileInput, TopicIdPartition};
 use super::records::Kind;
 use super::{
     ClassicSide, ConsumerGroup, Holding, Member, Names, Profile, Subscription, TopicsView, by_topic, records,
 };
 use crate::config::CONSUMER;
-use crate::job::pattern::{Pattern, TOPICS_MAX, TopicSearch};
+use crate::job::pattern::{Pattern, TopicSearch};
+use crate::limits::{
+    GROUP_PATTERNS_MAX, MEMBER_IDS_BYTES_MAX, OMITTED_SUBSCRIPTION_BYTES_MAX, SUBSCRIBED_TOPICS_MAX,
+};
 use crate::random::random_uuid;
 
 /// From this version on, members choose their own ids (KIP-1082).
 const FIRST_VERSION_WITH_OWN_IDS: i16 = 1;
-
-/// A change of one field writes the member's whole record. If its subscription takes more than this, it has to send
-/// that again with each change. Otherwise a request of a few bytes would write a large record.
-const UNNAMED_BYTES_MAX: usize = 16 << 10;
 
 /// What a heartbeat changes about its sender.
 #[derive(Clone, Copy, Default)]
@@ -85,7 +83,7 @@ fn check_request(request: &ConsumerGroupHeartbeatRequest, cx: &GroupContext<'_>)
         "MemberId can't be empty."
     } else if request.group_id.trim().is_empty() {
         "GroupId can't be empty."
-    } else if request.group_id.len() + request.member_id.len() > IDS_BYTES_MAX {
+    } else if request.group_id.len() + request.member_id.len() > MEMBER_IDS_BYTES_MAX {
         "GroupId and MemberId are too long."
     } else if is_blank(&request.instance_id) {
         "InstanceId can't be empty."
@@ -317,7 +315,7 @@ impl ConsumerGroup {
                 .as_ref()
                 .is_none_or(|pattern| self.patterns.contains_key(pattern));
         let is_different = *old != member;
-        if is_different && !joins && unnamed_bytes(is, request) > UNNAMED_BYTES_MAX {
+        if is_different && !joins && unnamed_bytes(is, request) > OMITTED_SUBSCRIPTION_BYTES_MAX {
             let message =
                 "A member with so large a subscription has to send it whenever it changes something.";
             return Err(invalid(message));
@@ -344,8 +342,8 @@ impl ConsumerGroup {
         if let Some(Some(text)) = &pattern
             && !self.expressions.contains_key(text)
         {
-            if self.expressions.len() >= EXPRESSIONS_MAX {
-                let message = format!("A group may have {EXPRESSIONS_MAX} different regular expressions.");
+            if self.expressions.len() >= GROUP_PATTERNS_MAX {
+                let message = format!("A group may have {GROUP_PATTERNS_MAX} different regular expressions.");
                 return Err(invalid(message));
             }
             Pattern::new(text).map_err(|error| {
@@ -365,8 +363,9 @@ impl ConsumerGroup {
         if self.subscriptions.contains_key(&subscription) {
             return Ok(Some(subscription));
         }
-        if self.count_topics(None) + subscription.names.len() > TOPICS_MAX {
-            let message = format!("The members of a group may subscribe to {TOPICS_MAX} topics together.");
+        if self.count_topics(None) + subscription.names.len() > SUBSCRIBED_TOPICS_MAX {
+            let message =
+                format!("The members of a group may subscribe to {SUBSCRIBED_TOPICS_MAX} topics together.");
             return Err(invalid(message));
         }
         if !self.kept.has_room_for(&subscription.names) {

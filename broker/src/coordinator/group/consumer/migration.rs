@@ -21,12 +21,10 @@ use super::reconcile::{Holding, MemberState, TopicIdPartition};
 use super::records::Kind;
 use super::{ClassicSide, ConsumerGroup, FIRST_EPOCH, Member, Profile, Subscription, records};
 use crate::coordinator::encoding::take_version;
+use crate::limits::SWITCHING_GROUP_BYTES;
 
 /// The latest known version of the consumers' embedded protocol. Later ones begin alike.
 const LATEST_VERSION: i16 = 3;
-
-/// A classic group with more bytes than this switches only while it is stable.
-const SMALL_GROUP_BYTES: usize = 64 << 10;
 
 /// Why a group whose assignments have user data cannot switch.
 const OWN_ASSIGNOR: &str = "an unsupported custom assignor is in use. Please refer to the documentation or switch to a \
@@ -76,7 +74,7 @@ impl ClassicGroup {
             ));
         }
         // Clients retry this error. Right after a switch back, the new member would get partitions that others still read.
-        if self.has_switched_back || (bytes > SMALL_GROUP_BYTES && self.state != State::Stable) {
+        if self.has_switched_back || (bytes > SWITCHING_GROUP_BYTES && self.state != State::Stable) {
             return Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS.into());
         }
         let mut group = ConsumerGroup::new(self.id.clone(), cx.kept.portion());

@@ -33,7 +33,7 @@ use self::matching::{Matching, Resolved};
 use crate::config::GroupTimes;
 use assignor::Assignor;
 use names::Index;
-pub(super) use names::{MemoryUse, Names, Portion, SMALL_BYTES, hash_on};
+pub(super) use names::{MemoryUse, Names, Portion, hash_on};
 pub(super) use reconcile::{Holding, MemberState, TopicIdPartition};
 use records::Kind;
 pub(super) use topics::{TopicChanges, TopicsView};

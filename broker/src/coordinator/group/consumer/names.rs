@@ -8,8 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use klamm_protocol::Str;
 
-/// A group may always have this many bytes, so that a client which fills the limit keeps no ordinary group out.
-pub(in crate::coordinator::group) const SMALL_BYTES: usize = 64 << 10;
+use crate::limits::SMALL_GROUP_BYTES;
 
 /// Approximate memory of a name in [`Names`] and in [`Index`], apart from its text.
 const NAME_BYTES: usize = 24;
@@ -217,7 +216,7 @@ impl Portion {
 
     /// Whether this many more bytes fit into the limit for all groups.
     pub fn has_room(&self, bytes: usize) -> bool {
-        self.bytes + bytes <= SMALL_BYTES
+        self.bytes + bytes <= SMALL_GROUP_BYTES
             || self.all.bytes.load(Ordering::Relaxed) + bytes <= self.all.bytes_max
     }
 }

@@ -9,14 +9,12 @@ use super::super::state::Group;
 use super::matching::{Matching, Resolved};
 use super::topics::TopicChanges;
 use super::{ConsumerGroup, Member, Names, records};
-use crate::job::pattern::{Matched, TOPICS_MAX, TopicSearch};
+use crate::job::pattern::{Matched, TopicSearch};
+use crate::limits::SUBSCRIBED_TOPICS_MAX;
 use crate::{Now, RequestId};
 
 /// Least time between two such jobs for one group, unless its members have given up all that the last one matched.
 const MATCHING_INTERVAL_MS: u64 = 10_000;
-
-/// Most different expressions in one group: each is matched with every topic.
-pub(super) const EXPRESSIONS_MAX: usize = 100;
 
 impl GroupShard {
     /// Takes the result of a job for a group.
@@ -91,7 +89,7 @@ impl ConsumerGroup {
                 tracing::warn!(%group, expression = %pattern, count, "all groups subscribe to too many topics: a regular expression gets no more");
                 topics = known.map(|known| known.topics.clone()).unwrap_or_default();
             }
-            if self.count_topics(Some((&pattern, topics.len()))) > TOPICS_MAX {
+            if self.count_topics(Some((&pattern, topics.len()))) > SUBSCRIBED_TOPICS_MAX {
                 tracing::warn!(%group, expression = %pattern, count, "a regular expression matches too many topics: it gets none");
                 topics = Names::default();
             }

@@ -5,12 +5,13 @@ use klamm_protocol::{ErrorCode, Str};
 
 use super::super::administration::{ALL_GROUP_OPERATIONS, not_found};
 use super::super::consumer::by_topic;
-use super::super::consumer::describe::{DESCRIBED_TOPICS_MAX, TOO_MANY_TOPICS};
+use super::super::consumer::describe::TOO_MANY_TOPICS;
 use super::super::interface::{Call, Part, Reply, Topics};
 use super::super::shard::GroupShard;
 use super::super::state::Group;
 use super::ShareGroup;
 use super::assignor::SIMPLE;
+use crate::limits::DESCRIBED_TOPICS_MAX;
 
 impl GroupShard {
     /// One group of a ShareGroupDescribe.

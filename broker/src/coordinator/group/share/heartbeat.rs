@@ -13,7 +13,7 @@ use super::super::consumer::records::{self, Kind};
 use super::super::consumer::{Holding, TopicsView};
 use super::super::context::GroupContext;
 use super::super::heartbeat::{
-    IDS_BYTES_MAX, JOINING, LEAVING, Refusal, SOON_MS, Sender, invalid, unknown_member, wrong_epoch,
+    JOINING, LEAVING, Refusal, SOON_MS, Sender, invalid, unknown_member, wrong_epoch,
 };
 use super::super::interface::{Call, GroupResponse};
 use super::super::shard::GroupShard;
@@ -22,6 +22,7 @@ use super::ShareGroup;
 use super::assignor::new_targets;
 use super::states::Readable;
 use crate::config::SHARE;
+use crate::limits::MEMBER_IDS_BYTES_MAX;
 
 /// Member ids are UUIDs as text.
 const MEMBER_ID_MAX: usize = 36;
@@ -57,7 +58,7 @@ fn check_request(request: &ShareGroupHeartbeatRequest) -> Result<(), Refusal> {
             "MemberId has to be a uuid."
         } else if request.group_id.trim().is_empty() {
             "GroupId can't be empty."
-        } else if request.group_id.len() + request.member_id.len() > IDS_BYTES_MAX {
+        } else if request.group_id.len() + request.member_id.len() > MEMBER_IDS_BYTES_MAX {
             "GroupId is too long."
         } else if is_blank(&request.rack_id) {
             "RackId can't be empty."

@@ -17,6 +17,7 @@ use super::assignor::TaskRole;
 use super::reconcile::Tasks;
 use super::records::by_part;
 use super::{MemberState, RefusedTopics, StreamsGroup, Unready};
+use crate::limits::{STREAMS_CREATED_MAX, STREAMS_CREATED_PARTITIONS_MAX};
 
 /// Kafka's numbers for the state of an application. Those about its topics are in `topology`.
 const STALE_TOPOLOGY: i8 = 0;
@@ -25,11 +26,6 @@ const ASSIGNMENT_DELAYED: i8 = 5;
 
 /// From this version on, a lag may have more than 32 bits.
 const FIRST_VERSION_WITH_LONG_LAG: i16 = 1;
-
-/// Most topics that one heartbeat asks the broker to create, and most partitions if it is more than one topic. The next
-/// heartbeat asks for the rest.
-const CREATED_MAX: usize = 100;
-const CREATED_PARTITIONS_MAX: i64 = 10_000;
 
 impl StreamsGroup {
     fn unready(&self) -> Option<&Unready> {
@@ -43,11 +39,11 @@ impl StreamsGroup {
             missing.filter(|topic| refused.reason(cx.now.elapsed_ms, &self.id, &topic.name).is_none());
         let mut partitions = 0;
         let taken = missing
-            .take(CREATED_MAX)
+            .take(STREAMS_CREATED_MAX)
             .enumerate()
             .take_while(|(index, topic)| {
                 partitions += i64::from(topic.partitions);
-                *index == 0 || partitions <= CREATED_PARTITIONS_MAX
+                *index == 0 || partitions <= STREAMS_CREATED_PARTITIONS_MAX
             });
         taken.map(|(_, topic)| topic.clone()).collect()
     }
@@ -117,10 +113,14 @@ impl StreamsGroup {
             );
         }
         if let Some(unready) = self.unready() {
-            let reasons = unready.missing.iter().take(CREATED_MAX).filter_map(|topic| {
-                let reason = refused.reason(cx.now.elapsed_ms, &self.id, &topic.name)?;
-                Some(format!(" {} is not created: {reason}", topic.name))
-            });
+            let reasons = unready
+                .missing
+                .iter()
+                .take(STREAMS_CREATED_MAX)
+                .filter_map(|topic| {
+                    let reason = refused.reason(cx.now.elapsed_ms, &self.id, &topic.name)?;
+                    Some(format!(" {} is not created: {reason}", topic.name))
+                });
             let detail = unready.detail.clone() + &reasons.collect::<String>();
             add_status(unready.status, detail);
         }

@@ -12,25 +12,21 @@ use klamm_protocol::{ErrorCode, Str};
 use super::super::classic::ClassicGroup;
 use super::super::consumer::{MemberState, TopicsView};
 use super::super::context::GroupContext;
-use super::super::heartbeat::{AWAY, IDS_BYTES_MAX, JOINING, LEAVING, Refusal, Sender, check_sent, invalid};
+use super::super::heartbeat::{AWAY, JOINING, LEAVING, Refusal, Sender, check_sent, invalid};
 use super::super::interface::{Call, GroupResponse};
 use super::super::shard::GroupShard;
 use super::super::state::Group;
 use super::assignor::{Roles, Task, TaskRole};
 use super::reconcile::{Holding, ReconcileInput};
-use super::topology::{SUBTOPOLOGY_ID_BYTES_MAX, Topology, checked, kept_bytes};
+use super::topology::{Topology, checked, kept_bytes};
 use super::{Member, Profile, RefusedTopics, StateOffsets, StreamsGroup, records};
 use crate::config::STREAMS;
 use crate::coordinator::encoding::read_value;
 use crate::coordinator::outbox::StoredRecord;
-
-/// Most bytes of the texts that a member sends about itself, and most tags. It may repeat them with each heartbeat, and
-/// the coordinator keeps them.
-const TEXTS_BYTES_MAX: usize = 4_096;
-const TAGS_MAX: usize = 20;
-
-/// Most offsets of states that are kept of a member.
-const OFFSETS_MAX: usize = 1_000;
+use crate::limits::{
+    MEMBER_IDS_BYTES_MAX, STREAMS_OFFSETS_MAX, STREAMS_TAGS_MAX, STREAMS_TEXTS_BYTES_MAX,
+    SUBTOPOLOGY_ID_BYTES_MAX,
+};
 
 /// What a heartbeat does, if it is accepted.
 struct Accepted {
@@ -93,7 +89,7 @@ fn check_request(request: &StreamsGroupHeartbeatRequest) -> Result<(), Refusal> 
         "MemberId can't be empty."
     } else if request.group_id.trim().is_empty() {
         "GroupId can't be empty."
-    } else if request.group_id.len() + request.member_id.len() > IDS_BYTES_MAX {
+    } else if request.group_id.len() + request.member_id.len() > MEMBER_IDS_BYTES_MAX {
         "GroupId and MemberId are too long."
     } else if is_blank(&request.instance_id) {
         "InstanceId can't be empty."
@@ -118,8 +114,8 @@ fn check_request(request: &StreamsGroupHeartbeatRequest) -> Result<(), Refusal> 
     } else if request
         .client_tags
         .as_ref()
-        .is_some_and(|tags| tags.len() > TAGS_MAX)
-        || texts.map(|text| text.len()).sum::<usize>() > TEXTS_BYTES_MAX
+        .is_some_and(|tags| tags.len() > STREAMS_TAGS_MAX)
+        || texts.map(|text| text.len()).sum::<usize>() > STREAMS_TEXTS_BYTES_MAX
     {
         "InstanceId, RackId, ProcessId, UserEndpoint and ClientTags are too long."
     } else {
@@ -414,7 +410,7 @@ impl StreamsGroup {
                 let name = topology.part(&one.subtopology_id)?.clone();
                 Some(((name, one.partition), one.offset))
             });
-            Some(known.take(OFFSETS_MAX).collect())
+            Some(known.take(STREAMS_OFFSETS_MAX).collect())
         };
         let before = member.progress.kept_bytes();
         let progress = StateOffsets {

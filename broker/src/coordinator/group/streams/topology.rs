@@ -12,16 +12,8 @@ use klamm_protocol::{ErrorCode, Str};
 
 use super::super::heartbeat::{Refusal, invalid};
 use crate::config::is_valid_name;
+use crate::limits::{STREAMS_TASKS_MAX, SUBTOPOLOGY_ID_BYTES_MAX, TOPOLOGY_NAMES_MAX};
 use crate::metadata::internal_topics::is_internal;
-
-/// Most subtopologies and topics that a topology may name together.
-const NAMES_MAX: usize = 5_000;
-
-/// Most bytes of a subtopology's id, which is part of the key of each task. Kafka Streams uses numbers.
-pub(super) const SUBTOPOLOGY_ID_BYTES_MAX: usize = 100;
-
-/// Most tasks of a group. The coordinator keeps each of them several times.
-const TASKS_MAX: usize = 20_000;
 
 /// Approximate memory of a subtopology or topic in a [`Topology`], apart from texts.
 const NAME_BYTES: usize = 300;
@@ -147,8 +139,8 @@ impl Topology {
             let logs = logs.filter(|log| tasks > 0 && !self.readers.contains_key(&log.name));
             wanted.extend(logs.map(|log| (log, tasks)));
         }
-        if runs.iter().map(|part| part.tasks as usize).sum::<usize>() > TASKS_MAX {
-            let detail = format!("The application would have more than {TASKS_MAX} tasks.");
+        if runs.iter().map(|part| part.tasks as usize).sum::<usize>() > STREAMS_TASKS_MAX {
+            let detail = format!("The application would have more than {STREAMS_TASKS_MAX} tasks.");
             return Err(Unready::new(INCORRECTLY_PARTITIONED_TOPICS, detail));
         }
         check_inner(&wanted, count)?;
@@ -367,9 +359,9 @@ fn sort(parts: &mut [Subtopology]) {
 
 /// Why a topology is invalid, regardless of which topics exist.
 fn complaint(parts: &[Subtopology]) -> Option<String> {
-    if names(parts) > NAMES_MAX {
+    if names(parts) > TOPOLOGY_NAMES_MAX {
         return Some(format!(
-            "A topology may have {NAMES_MAX} subtopologies and topics together."
+            "A topology may have {TOPOLOGY_NAMES_MAX} subtopologies and topics together."
         ));
     }
     if parts
