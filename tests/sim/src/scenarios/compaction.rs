@@ -119,8 +119,10 @@ fn a_former_leader_keeps_no_uncommitted_record_where_compaction_hides_the_start_
     });
     step_until(&mut run, 5, |run| run.is_done(writer));
     run.hosts[former].end(End::Kill);
-    run.mend_all();
     run.hosts[former].paused = Some(Vec::new());
+    step_until(&mut run, 30, |run| leader(run) != former);
+    // The first one may wait for the former leader.
+    run.spawn("filler", |client| Box::pin(fill(client)));
     pass_ms(&mut run, 8_000);
 
     // The next leader copies a log in which the first records of the new epoch are compacted away.
@@ -130,7 +132,8 @@ fn a_former_leader_keeps_no_uncommitted_record_where_compaction_hides_the_start_
     run.hosts[second].restart();
     pass_ms(&mut run, 3_000);
     assert_eq!(leader(&run), next);
-    run.happen(Event::Resume(former));
+    assert_eq!(deleted(&run, next), Some(vec![Some("value".into())]));
+    run.mend_all();
     step_until(&mut run, 30, is_whole);
     pass_ms(&mut run, 1_000);
     assert_eq!(deleted(&run, former), Some(vec![Some("value".into())]));
