@@ -176,6 +176,13 @@ impl Quorum {
         let alone = start.members.voters == [start.raft_id];
         let last = check_order(start.origin, &start.entries)?;
         let entries = start.entries.into_iter().map(raft_entry);
+        let entries: Vec<_> = entries.collect::<Result<_, _>>()?;
+        // The committed index on disk lags. Two changes behind, this node could be elected by voters that have none in common
+        // with the present majority. But a leader proposes a change only once the one before it is committed.
+        let mut changes = (entries.iter()).filter(|entry| entry.entry_type() == EntryType::EntryConfChangeV2);
+        let committed = start
+            .committed
+            .max(changes.nth_back(1).map_or(0, |change| change.index));
         let hard_state = HardState {
             term: start.vote.term.max(last.term),
             vote: if start.vote.term >= last.term {
@@ -183,18 +190,13 @@ impl Quorum {
             } else {
                 0
             },
-            commit: start.committed.clamp(start.applied, last.index),
+            commit: committed.clamp(start.applied, last.index),
         };
         let vote = Vote {
             term: hard_state.term,
             candidate: hard_state.vote,
         };
-        let store = Store::new(
-            hard_state,
-            &start.members,
-            start.origin,
-            entries.collect::<Result<_, _>>()?,
-        );
+        let store = Store::new(hard_state, &start.members, start.origin, entries);
         let refused = |error: raft::Error| QuorumError(error.to_string());
         let raw = RawNode::new(&config, store, &entry::logger()).map_err(refused)?;
         let mut quorum = Quorum {

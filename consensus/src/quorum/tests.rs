@@ -95,6 +95,39 @@ fn no_message_makes_raft_panic() {
 }
 
 #[test]
+fn a_voter_that_has_forgotten_two_commits_does_not_count_itself_alone() {
+    let added = |index| {
+        let voter = VoterRecord {
+            raft_id: i64::try_from(index).unwrap() + 1,
+            ..VoterRecord::default()
+        };
+        let change = crate::record::QUORUM_VOTES;
+        let value = MetadataRecord::from(QuorumChanged { change, voter }).encode();
+        LogEntry {
+            index,
+            term: 1,
+            value,
+        }
+    };
+    let members = Members {
+        voters: vec![1],
+        learners: Vec::new(),
+    };
+    let start = Start {
+        entries: vec![added(1), added(2)],
+        ..quorum(1).as_start(1, members)
+    };
+    let mut quorum = Quorum::start(start, Random::new(1)).unwrap();
+    // Voters 2 and 3 are a majority without it.
+    for _ in 0..10 * ELECTION_TICKS {
+        assert!(!quorum.is_leader());
+        quorum.vote_is_durable(quorum.newest_vote().1);
+        quorum.tick();
+    }
+    assert_eq!(quorum.committed_index(), 1);
+}
+
+#[test]
 fn no_message_uses_up_the_terms() {
     let mut quorum = quorum(1);
     let hears = |quorum: &mut Quorum, term| {
