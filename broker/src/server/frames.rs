@@ -157,7 +157,7 @@ impl FrameReader {
         free_slots: usize,
         frames: &mut Vec<Received>,
     ) -> Result<Wants, ReadError> {
-        let Some(mut charge) = self.memory.charge(SCRATCH, CHARGE_MIN, true, &self.claimant.wake) else {
+        let Some(mut charge) = self.memory.charge(SCRATCH, CHARGE_MIN, true, &self.claimant) else {
             self.stash = stash;
             return Ok(Wants::Memory);
         };
@@ -253,7 +253,7 @@ impl FrameReader {
             } else {
                 let small = partial.size <= SMALL_FRAME_BYTES;
                 self.memory
-                    .charge(chunk, CHARGE_MIN.min(chunk), small, &self.claimant.wake)
+                    .charge(chunk, CHARGE_MIN.min(chunk), small, &self.claimant)
             };
             match charge {
                 Some(charge) => {

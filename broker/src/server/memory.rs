@@ -6,19 +6,23 @@
 //! wait for each other. A smaller frame that is stuck half-read because the budget is used up queues for the
 //! slot as well: one connection can always make progress. The last part of the budget is for small frames
 //! alone, so that heartbeats arrive while produced data fills the rest.
+//!
+//! An account gets most of what the others leave, but never all: more connections cannot keep another account out.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use tokio::sync::Notify;
 
-use super::fair::{Places, Ticket};
+use super::fair::{Claimant, Places, Ticket};
+use crate::ids::Account;
 
 /// How much of a large frame has to arrive before it queues for the slot: clients that only announce a frame block no
 /// others.
 pub(super) const LARGE_HEAD: usize = 64 << 10;
 
-/// The part of the budget that is reserved for small frames, as a divisor.
-const SMALL_SHARE: usize = 16;
+/// The part that an account leaves to the others, and that its large frames leave to its small ones, as a divisor.
+const RESERVE: usize = 16;
 
 /// The budget and the large slot.
 #[derive(Debug)]
@@ -31,6 +35,8 @@ pub(super) struct Memory {
 #[derive(Debug, Default)]
 struct State {
     used: usize,
+    /// The same by account. No entry is zero.
+    used_by: BTreeMap<Account, usize>,
     /// Connections that wait for bytes. All are notified when some become free.
     hungry: Vec<Arc<Notify>>,
 }
@@ -48,41 +54,50 @@ impl Memory {
         self.state.lock().expect("nothing panics while it is held")
     }
 
-    /// Charges between `least` and `most` bytes. Returns `None` if fewer are free, and notifies `wake` once more are.
+    /// Charges between `least` and `most` bytes. Returns `None` if fewer are free, and wakes the claimant once more are.
     /// `small`: the frame is, or may turn out to be, a small one.
     pub(super) fn charge(
         self: &Arc<Self>,
         most: usize,
         least: usize,
         small: bool,
-        wake: &Arc<Notify>,
+        Claimant { account, wake }: &Claimant,
     ) -> Option<Charge> {
-        let limit = if small {
-            self.limit
-        } else {
-            self.limit - self.limit / SMALL_SHARE
-        };
         let mut state = self.state();
-        let bytes = most.min(limit.saturating_sub(state.used));
+        let own = state.used_by.get(account).copied().unwrap_or(0);
+        let left = self.limit - (state.used - own);
+        let mut room = left - left / RESERVE;
+        if !small {
+            room -= room / RESERVE;
+        }
+        // However small the budget is, an account that holds nothing can begin.
+        let room = room.max(least.min(left));
+        let bytes = most.min(room.saturating_sub(own));
         if bytes < least {
             state.hungry.push(Arc::clone(wake));
             return None;
         }
         state.used += bytes;
+        state.used_by.insert(account.clone(), own + bytes);
         Some(Charge {
             memory: Arc::clone(self),
+            account: account.clone(),
             bytes,
             place: None,
         })
     }
 
-    fn release(&self, bytes: usize) {
+    fn release(&self, account: &Account, bytes: usize) {
         if bytes == 0 {
             return;
         }
         let hungry = {
             let mut state = self.state();
             state.used -= bytes;
+            match state.used_by.get_mut(account) {
+                Some(own) if *own > bytes => *own -= bytes,
+                _ => drop(state.used_by.remove(account)),
+            }
             std::mem::take(&mut state.hungry)
         };
         for wake in hungry {
@@ -105,6 +120,7 @@ impl Memory {
 #[derive(Debug)]
 pub(super) struct Charge {
     memory: Arc<Memory>,
+    account: Account,
     bytes: usize,
     /// The large slot, held until the request is handled.
     place: Option<Ticket>,
@@ -122,6 +138,7 @@ impl Charge {
         self.bytes -= bytes;
         Charge {
             memory: Arc::clone(&self.memory),
+            account: self.account.clone(),
             bytes,
             place: None,
         }
@@ -134,7 +151,7 @@ impl Charge {
         all
     }
 
-    /// Adds another charge.
+    /// Adds another charge of its account.
     pub(super) fn add(&mut self, mut other: Charge) {
         self.bytes += std::mem::take(&mut other.bytes);
     }
@@ -143,7 +160,7 @@ impl Charge {
     pub(super) fn shrink(&mut self, bytes: usize) {
         let surplus = self.bytes.saturating_sub(bytes);
         self.bytes -= surplus;
-        self.memory.release(surplus);
+        self.memory.release(&self.account, surplus);
     }
 
     /// Frees all bytes, and the slot.
@@ -166,56 +183,71 @@ impl Charge {
 
 impl Drop for Charge {
     fn drop(&mut self) {
-        self.memory.release(self.bytes);
+        self.memory.release(&self.account, self.bytes);
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::server::fair::Claimant;
 
     #[test]
     fn what_is_charged_comes_back_when_it_is_dropped() {
         let memory = Memory::new(100);
-        let wake = Arc::new(Notify::new());
-        let mut first = memory.charge(60, 1, true, &wake).unwrap();
+        let claimant = Claimant::default();
+        let mut first = memory.charge(60, 1, true, &claimant).unwrap();
         let part = first.split(20);
         assert_eq!(memory.used(), 60);
         drop(first);
         assert_eq!(memory.used(), 20);
-        let rest = memory.charge(500, 80, true, &wake).unwrap();
-        assert_eq!(memory.used(), 100);
-        assert!(memory.charge(1, 1, true, &wake).is_none());
+        let rest = memory.charge(500, 70, true, &claimant).unwrap();
+        assert_eq!(memory.used(), 94);
+        assert!(memory.charge(1, 1, true, &claimant).is_none());
         drop((part, rest));
-        assert_eq!(memory.used(), 0);
+        assert!(memory.used() == 0 && memory.state().used_by.is_empty());
+    }
+
+    #[test]
+    fn the_connections_of_one_account_keep_no_other_account_out() {
+        let memory = Memory::new(32 << 20);
+        let frames_of = |name: &str| {
+            let claimant = Claimant {
+                account: Account::Principal(name.into()),
+                ..Claimant::default()
+            };
+            Vec::from_iter(std::iter::from_fn(|| {
+                memory.charge(1 << 10, 1 << 10, true, &claimant)
+            }))
+        };
+        let (crowd, other) = (frames_of("crowd"), frames_of("other"));
+        assert_eq!((crowd.len(), other.len()), (30 << 10, 1_920));
     }
 
     #[test]
     fn a_part_of_the_budget_is_for_small_frames_alone() {
         let memory = Memory::new(1600);
-        let wake = Arc::new(Notify::new());
-        let _large = memory.charge(2000, 1, false, &wake).unwrap();
-        assert_eq!(memory.used(), 1500);
-        assert!(memory.charge(10, 10, false, &wake).is_none());
-        assert!(memory.charge(10, 10, true, &wake).is_some());
+        let claimant = Claimant::default();
+        let _large = memory.charge(2000, 1, false, &claimant).unwrap();
+        assert_eq!(memory.used(), 1407);
+        assert!(memory.charge(10, 10, false, &claimant).is_none());
+        assert!(memory.charge(10, 10, true, &claimant).is_some());
     }
 
     #[tokio::test]
     async fn who_waits_for_bytes_is_woken_when_some_are_free() {
         let memory = Memory::new(10);
-        let wake = Arc::new(Notify::new());
-        let all = memory.charge(10, 10, true, &wake).unwrap();
-        assert!(memory.charge(1, 1, true, &wake).is_none());
+        let claimant = Claimant::default();
+        let all = memory.charge(10, 10, true, &claimant).unwrap();
+        assert!(memory.charge(1, 1, true, &claimant).is_none());
         drop(all);
-        wake.notified().await;
-        assert!(memory.charge(1, 1, true, &wake).is_some());
+        claimant.wake.notified().await;
+        assert!(memory.charge(1, 1, true, &claimant).is_some());
     }
 
     #[test]
     fn a_frame_holds_the_large_slot_instead_of_bytes_until_it_is_dropped() {
         let (memory, claimant) = (Memory::new(10), Claimant::default());
-        let mut charge = memory.charge(4, 4, true, &claimant.wake).unwrap();
+        let mut charge = memory.charge(4, 4, true, &claimant).unwrap();
         charge.use_slot(memory.large_slot.queue(&claimant));
         assert_eq!(memory.used(), 0);
         let next = memory.large_slot.queue(&claimant);

@@ -95,7 +95,7 @@ mod tests {
     async fn a_request_is_charged_until_the_other_core_has_it_and_a_resignation_overtakes_it() {
         let (queue, mut inbox) = queue();
         let memory = Memory::new(1_000);
-        let mut charge = memory.charge(100, 100, true, &std::sync::Arc::default()).unwrap();
+        let mut charge = memory.charge(100, 100, true, &Default::default()).unwrap();
         let pass = |event| vec![Effect::Pass(Box::new(event))];
         queue.pass_on(&mut pass(Event::Tick), Some(&mut charge));
         queue.pass_on(&mut pass(Event::ToQuorum(ToQuorum::Resign)), None);
