@@ -1,5 +1,5 @@
-//! What every room is given for one event: the time, the settings, the metadata, random numbers, and a way to return
-//! effects.
+//! What every room is given for one event: the time, the settings, the metadata, a budget, random numbers, and a way
+//! to return effects.
 //!
 //! Calls go down: a room asks the rooms below it and gets its answer. A room reports to the rooms above it
 //! with a [`Notification`]: it queues it here, and `Node::dispatch` passes it to the rooms that need it.
@@ -15,6 +15,7 @@ use klamm_storage::{LaneJob, LogKey};
 use crate::addresses::Addresses;
 use crate::allowance::Allowance;
 use crate::audit::Audit;
+use crate::budget::Budget;
 use crate::config::{BrokerConfig, misfits, table};
 use crate::connection::Caller;
 use crate::event::{Effect, Event};
@@ -56,6 +57,8 @@ pub(crate) struct Context {
     pub addresses: Addresses,
     /// The accounts that have caused writes out of proportion.
     allowances: BTreeMap<Account, Allowance>,
+    /// How much long work may be done before other requests come in between.
+    pub budget: Budget,
     pub random: Random,
     /// The levels of the log.
     pub loggers: Loggers,
@@ -132,6 +135,7 @@ impl Context {
             is_cut_off: false,
             holds_watermarks: false,
             allowances: BTreeMap::new(),
+            budget: Budget::default(),
             random,
             loggers: Loggers::default(),
             audit: Audit::default(),

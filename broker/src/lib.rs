@@ -12,6 +12,7 @@ mod allowance;
 pub mod api;
 mod audit;
 mod backup;
+mod budget;
 pub mod config;
 pub mod connection;
 mod context;

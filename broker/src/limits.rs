@@ -14,6 +14,15 @@ macro_rules! limits {
 }
 
 limits! {
+    // Turns
+    /// What the walks of the core may do before other requests come in between, in about microseconds.
+    STEP_COST: usize = 2_000;
+    /// A task gives up its thread after this time, or after this many rounds of its loop.
+    TURN: Duration = Duration::from_millis(1);
+    TURN_ROUNDS: usize = 64;
+    /// Connections of a port that may be about to take a further turn: enough to keep all threads busy.
+    BUSY_CONNECTIONS_MAX: usize = 8;
+
     // Requests and answers
     /// Most elements in all lists of a request together. A request that names 100,000 partitions, each of a different
     /// topic, still fits.
@@ -28,8 +37,8 @@ limits! {
     SESSION_ERRORS_MAX: usize = 100;
     /// Most bytes of an answer, records not counted. Common clients refuse longer ones.
     ANSWER_BYTES_MAX: usize = 100_000_000;
-    /// A part of Metadata ends with the topic that brings it to this many topics and partitions: some 2 ms.
-    METADATA_PART_ELEMENTS: usize = 5_000;
+    /// A part of a long answer ends with the topic or shard that brings it to this many elements: some 2 ms.
+    PART_ELEMENTS: usize = 5_000;
     /// The maximum bytes of answers in one write. While more wait, no further request begins.
     GATHERED_BYTES_MAX: usize = 64 << 10;
     /// After this time a long answer lets those begin or continue that wait behind it.
@@ -125,9 +134,6 @@ limits! {
     STREAMS_TAGS_MAX: usize = 20;
     /// Most offsets of states that are kept of a member.
     STREAMS_OFFSETS_MAX: usize = 1_000;
-    /// After this many markers in a millisecond, the rest waits, so that other requests come in between. They take some
-    /// 20 ms.
-    MARKERS_AT_ONCE: usize = 1_000;
     /// Most valid tokens of one owner.
     TOKENS_MAX: usize = 1_000;
     /// Most bytes of the principals in a token. Each renewal writes them all again.
@@ -145,10 +151,6 @@ limits! {
     /// Most bytes read from a partition for one request, if its first batch is not larger. They are copied under the
     /// core's lock.
     SHARE_READ_BYTES_MAX: usize = 1 << 20;
-    /// Thousands of requests may arrive or be woken at once, so they read in steps. After this many looks, however long
-    /// they took, reading pauses for a millisecond. A look is one partition that a request checks for records, or
-    /// [`RUNS_OF_WINDOW`] runs of its window.
-    LOOKS_MAX: usize = 5_000;
     /// The window does not grow while it has this many unfinished records. The share coordinator stores the finished
     /// ones between them in one record, at 20 bytes for each range.
     UNFINISHED_RECORDS_MAX: i64 = 10_000;
@@ -291,12 +293,12 @@ mod tests {
     /// A bound as the page writes it. The name tells the unit of a number.
     fn figure(name: &str, value: &str) -> String {
         let number: u64 = value
-            .trim_end_matches('s')
+            .trim_end_matches(['m', 's'])
             .parse()
-            .expect("a number, or whole seconds");
+            .expect("a number, or a whole number of s or ms");
         let (number, units): (u64, &[(u64, &str)]) = match name {
+            _ if name.ends_with("_MS") || value.ends_with("ms") => (number, &[(1000, " s"), (1, " ms")]),
             _ if value.ends_with('s') => (number * 1000, &[(1000, " s")]),
-            _ if name.ends_with("_MS") => (number, &[(1000, " s"), (1, " ms")]),
             _ if name.contains("BYTES") => (
                 number,
                 &[

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use klamm_consensus::security::{SecurityRequest, SecurityResponse};
-use klamm_consensus::{ControllerRequest, ControllerResponse, Refusal};
+use klamm_consensus::{ControllerRequest, ControllerResponse, MetadataImage, Refusal};
 use klamm_protocol::messages::create_acls::{
     AclCreation, AclCreationResult, CreateAclsRequest, CreateAclsResponse,
 };
@@ -34,13 +34,17 @@ const TIMEOUT_MS: u64 = 30_000;
 const ANY: i8 = 1;
 const MATCH: i8 = 2;
 
-fn is_off(cx: &Context) -> bool {
+pub(crate) fn is_off(cx: &Context) -> bool {
     cx.config.security.authorizer.is_none()
 }
 
 /// Answers DescribeAcls.
-pub(crate) fn describe(cx: &Context, request: DescribeAclsRequest) -> DescribeAclsResponse {
-    if is_off(cx) {
+pub(crate) fn describe(
+    image: &MetadataImage,
+    is_off: bool,
+    request: DescribeAclsRequest,
+) -> DescribeAclsResponse {
+    if is_off {
         return DescribeAclsResponse {
             error_code: ErrorCode::SECURITY_DISABLED,
             error_message: Some(Str::from(DISABLED_HERE)),
@@ -61,7 +65,7 @@ pub(crate) fn describe(cx: &Context, request: DescribeAclsRequest) -> DescribeAc
         Err(refused) => (response.error_code, response.error_message) = (refused.code, refused.message),
         Ok(filter) => {
             // Rules are sorted by pattern, so the rules of one resource are adjacent.
-            let acls = cx.image.security.acls.iter();
+            let acls = image.security.acls.iter();
             for acl in acls.filter(|acl| filter.selects(acl)) {
                 let (resource_type, pattern_type) = (acl.resource_type.number(), acl.pattern.number());
                 let is_same = |last: &&mut DescribeAclsResource| {

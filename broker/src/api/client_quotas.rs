@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use klamm_consensus::security::SecurityRequest;
-use klamm_consensus::{ControllerRequest, ControllerResponse, Refusal};
+use klamm_consensus::{ControllerRequest, ControllerResponse, MetadataImage, Refusal};
 use klamm_protocol::messages::alter_client_quotas::{
     AlterClientQuotasRequest, AlterClientQuotasResponse, AlteredEntryData, EntityData, EntryData,
 };
@@ -36,7 +36,10 @@ const DEFAULT: i8 = 1;
 const ANY: i8 = 2;
 
 /// Answers DescribeClientQuotas.
-pub(crate) fn describe(cx: &Context, request: &DescribeClientQuotasRequest) -> DescribeClientQuotasResponse {
+pub(crate) fn describe(
+    image: &MetadataImage,
+    request: &DescribeClientQuotasRequest,
+) -> DescribeClientQuotasResponse {
     let filter = match read_filter(request) {
         Ok(filter) => filter,
         Err(wrong) => {
@@ -48,7 +51,7 @@ pub(crate) fn describe(cx: &Context, request: &DescribeClientQuotasRequest) -> D
             };
         }
     };
-    let selected = cx.image.security.quotas.select(&filter).into_iter();
+    let selected = image.security.quotas.select(&filter).into_iter();
     let entries = selected.map(|(entity, limits)| describe_client_quotas::EntryData {
         entity: parts(entity),
         values: limits

@@ -1,11 +1,10 @@
 //! ListConfigResources (key 74): the resources that have settings (KIP-1142). Version 0 lists client metrics alone.
 
+use klamm_consensus::MetadataImage;
 use klamm_protocol::ErrorCode;
 use klamm_protocol::messages::list_config_resources::{
     ConfigResource, ListConfigResourcesRequest, ListConfigResourcesResponse,
 };
-
-use crate::context::Context;
 
 const TOPIC: i8 = 2;
 const BROKER: i8 = 4;
@@ -15,7 +14,7 @@ const GROUP: i8 = 32;
 
 /// Answers a request.
 pub(crate) fn answer(
-    cx: &Context,
+    image: &MetadataImage,
     version: i16,
     request: ListConfigResourcesRequest,
 ) -> ListConfigResourcesResponse {
@@ -35,26 +34,26 @@ pub(crate) fn answer(
         resource_type,
     };
     if types.contains(&TOPIC) {
-        let topics = cx.image.topics();
+        let topics = image.topics();
         response
             .config_resources
             .extend(topics.map(|topic| resource(TOPIC, topic.name.clone())));
     }
     for kind in [BROKER, BROKER_LOGGER] {
         if types.contains(&kind) {
-            let brokers = cx.image.brokers();
+            let brokers = image.brokers();
             let named = brokers.map(|broker| resource(kind, broker.id.to_string().into()));
             response.config_resources.extend(named);
         }
     }
     if types.contains(&CLIENT_METRICS) {
-        let subscriptions = cx.image.client_metrics();
+        let subscriptions = image.client_metrics();
         response
             .config_resources
             .extend(subscriptions.map(|(name, _)| resource(CLIENT_METRICS, name.clone())));
     }
     if types.contains(&GROUP) {
-        let configured = cx.image.configured().map(|(resource, _)| resource);
+        let configured = image.configured().map(|(resource, _)| resource);
         let groups = configured.filter(|resource| resource.resource_type() == GROUP);
         response
             .config_resources

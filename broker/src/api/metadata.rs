@@ -16,11 +16,11 @@ pub(crate) use crate::config::is_valid_name;
 use crate::connection::Caller;
 use crate::context::Context;
 pub(crate) use crate::gate::{CLUSTER_OPERATIONS, OPERATIONS_NOT_ASKED, TOPIC_OPERATIONS};
-use crate::limits::METADATA_PART_ELEMENTS;
+use crate::limits::PART_ELEMENTS;
 use crate::metadata::brokers::reachable;
 use crate::metadata::internal_topics::{AutoCreation, is_internal};
 use crate::replica::{HostedPartition, Replicas};
-use crate::router::{Request, Rest};
+use crate::router::{Place, Request, Rest};
 
 pub(crate) const KEY: i16 = 3;
 
@@ -44,11 +44,11 @@ pub(crate) fn answer(
     let mut has_room_after = |topic: MetadataResponseTopic| {
         elements += 1 + topic.partitions.len();
         topics.push(topic);
-        elements < METADATA_PART_ELEMENTS
+        elements < PART_ELEMENTS
     };
     let mut after = None;
     // The rest may have to wait for its turn, and holds no memory meanwhile if the first part is empty.
-    let is_put_off = !caller.is_rest && is_long(cx, &request, caller.version);
+    let is_put_off = caller.resumes.is_none() && is_long(cx, &request, caller.version);
     match &mut request.topics {
         _ if is_put_off => {}
         Some(asked) => {
@@ -70,7 +70,8 @@ pub(crate) fn answer(
             *asked = left.collect();
         }
         None => {
-            let mut left = cx.image.topics_after(caller.after.as_ref());
+            let answered = caller.resumes.as_ref().and_then(|place| place.after.as_ref());
+            let mut left = cx.image.topics_after(answered);
             let last =
                 left.find(|topic| !has_room_after(describe(cx, replicas, &others, topic, topic_operations)));
             after = last
@@ -97,15 +98,16 @@ pub(crate) fn answer(
     let has_rest =
         is_put_off || after.is_some() || request.topics.as_ref().is_some_and(|left| !left.is_empty());
     let request = Request::Metadata(request);
-    (response, has_rest.then_some(Rest { request, after }))
+    let place = Place { after, shard: 0 };
+    (response, has_rest.then_some(Rest { request, place }))
 }
 
 /// Whether the answer has more than one part's topics and partitions.
 fn is_long(cx: &Context, request: &MetadataRequest, version: i16) -> bool {
     let elements =
         |asked: &MetadataRequestTopic| 1 + find(cx, asked, version).map_or(0, |topic| topic.partitions.len());
-    let has_many = |asked: &Vec<_>| asked.iter().map(elements).sum::<usize>() > METADATA_PART_ELEMENTS;
-    cx.image.topic_count() + cx.image.partition_count() > METADATA_PART_ELEMENTS
+    let has_many = |asked: &Vec<_>| asked.iter().map(elements).sum::<usize>() > PART_ELEMENTS;
+    cx.image.topic_count() + cx.image.partition_count() > PART_ELEMENTS
         && request.topics.as_ref().is_none_or(has_many)
 }
 

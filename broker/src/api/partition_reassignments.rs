@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use klamm_consensus::{ControllerRequest, ControllerResponse, Refusal, Topic};
+use klamm_consensus::{ControllerRequest, ControllerResponse, MetadataImage, Refusal, Topic};
 use klamm_protocol::ids::BrokerId;
 use klamm_protocol::messages::alter_partition_reassignments::{
     AlterPartitionReassignmentsRequest, AlterPartitionReassignmentsResponse, ReassignablePartitionResponse,
@@ -104,18 +104,14 @@ impl Undecided {
 
 /// Answers ListPartitionReassignments.
 pub(crate) fn list(
-    cx: &Context,
+    image: &MetadataImage,
     request: ListPartitionReassignmentsRequest,
 ) -> ListPartitionReassignmentsResponse {
     let topics: Vec<OngoingTopicReassignment> = match request.topics {
-        None => cx
-            .image
-            .topics()
-            .filter_map(|topic| ongoing(topic, None))
-            .collect(),
+        None => image.topics().filter_map(|topic| ongoing(topic, None)).collect(),
         Some(topics) => {
             let topics = topics.into_iter().filter_map(|asked| {
-                let topic = cx.image.topic_by_name(&asked.name)?;
+                let topic = image.topic_by_name(&asked.name)?;
                 ongoing(topic, Some(asked.partition_indexes.into_iter().collect()))
             });
             topics.collect()

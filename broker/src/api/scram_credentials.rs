@@ -5,9 +5,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use klamm_consensus::ControllerRequest;
-use klamm_consensus::ControllerResponse;
 use klamm_consensus::security::{ScramChange, SecurityRequest, SecurityResponse};
+use klamm_consensus::{ControllerRequest, ControllerResponse, MetadataImage};
 use klamm_protocol::messages::alter_user_scram_credentials::{
     AlterUserScramCredentialsRequest, AlterUserScramCredentialsResponse, AlterUserScramCredentialsResult,
 };
@@ -32,10 +31,10 @@ const TIMEOUT_MS: u64 = 30_000;
 
 /// Answers DescribeUserScramCredentials. As in Kafka, naming a user twice is an error.
 pub(crate) fn describe(
-    cx: &Context,
+    image: &MetadataImage,
     request: DescribeUserScramCredentialsRequest,
 ) -> DescribeUserScramCredentialsResponse {
-    let security = &cx.image.security;
+    let security = &image.security;
     let asked = request.users.filter(|users| !users.is_empty());
     let (mut users, mut twice) = (BTreeSet::new(), BTreeSet::new());
     match asked {

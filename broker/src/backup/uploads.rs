@@ -7,14 +7,15 @@ use klamm_storage::LogKey;
 use klamm_storage::backup::{Copying, Cut, Destination, LogBackup, Manifest, NextCopy, Packed, Report};
 use klamm_storage::tier::{Bucket, Uploaded};
 
+use crate::budget::Walk;
 use crate::context::Context;
 use crate::job::Job;
 use crate::job::backup::{BackupJob, Task};
 use crate::limits::{BACKUP_KEPT_MS, TIER_WRITES_AT_ONCE};
 use crate::replica::{Partition, PartitionCut, Replicas};
 
-/// The most logs that are looked at in one event, and so the most in one pack.
-const STEP: usize = 1_000;
+/// The most logs in one pack.
+const PACK_LOGS_MAX: usize = 1_000;
 
 /// The backup fails when so many jobs in a row have.
 const FAILURES_MAX: u32 = 2 * TIER_WRITES_AT_ONCE as u32;
@@ -125,9 +126,10 @@ impl Uploads {
                 replicas.keep_log(cx, *key, false);
             }
         }
-        if now_ms >= self.pause_ms && self.running < TIER_WRITES_AT_ONCE && !self.queue.is_empty() {
-            // One step a millisecond, so that requests come in between.
-            self.pause_ms = now_ms + 1;
+        while self.next_deadline_ms().is_some_and(|due_ms| due_ms <= now_ms)
+            && cx.budget.has_room(Walk::Backup)
+        {
+            cx.budget.charge(Walk::Backup, PACK_LOGS_MAX);
             self.step(cx, replicas, bucket, earlier)?;
         }
         Ok(self
@@ -145,7 +147,7 @@ impl Uploads {
     ) -> Result<(), String> {
         let (image, mut reads, mut tasks) = (Arc::clone(&cx.image), Vec::new(), Vec::new());
         let mut filled = 0.0;
-        for _ in 0..STEP {
+        for _ in 0..PACK_LOGS_MAX {
             if self.running + tasks.len() >= TIER_WRITES_AT_ONCE || filled >= 1.0 {
                 break;
             }

@@ -6,6 +6,7 @@ use klamm_protocol::Str;
 use klamm_protocol::frame::RequestHeader;
 
 use crate::connection::old_clients::Use;
+use crate::router::Place;
 use crate::{ConnectionInfo, RequestId};
 
 #[derive(Clone, Debug)]
@@ -23,10 +24,8 @@ pub(crate) struct Caller {
     pub held_until_ms: u64,
     /// Set if Kafka 4.0 would refuse the request: the use it was counted as.
     pub old_use: Option<Arc<Use>>,
-    /// Whether this is the [`Rest`](crate::router::Rest) of a request.
-    pub is_rest: bool,
-    /// Where an earlier part of the answer has ended.
-    pub after: Option<Str>,
+    /// Set if this is the [`Rest`](crate::router::Rest) of a request.
+    pub resumes: Option<Place>,
 }
 
 impl Caller {
@@ -46,8 +45,7 @@ impl Caller {
             connection,
             held_until_ms: 0,
             old_use: None,
-            is_rest: false,
-            after: None,
+            resumes: None,
         }
     }
 }

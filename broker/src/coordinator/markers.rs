@@ -15,13 +15,13 @@ use klamm_protocol::{ErrorCode, Str};
 use klamm_storage::LogKey;
 
 use crate::RequestId;
+use crate::budget::Walk;
 use crate::context::{Context, Notification};
 use crate::coordinator::groups::Groups;
 use crate::coordinator::remote::{leader_elsewhere, send_marker};
 use crate::coordinator::transaction::{EPOCH_BUMP, Markers};
-use crate::deadlines::{Deadlines, earliest};
+use crate::deadlines::Deadlines;
 use crate::ids::Waiter;
-use crate::limits::MARKERS_AT_ONCE;
 use crate::metadata::cluster::has_session;
 use crate::metadata::internal_topics::CONSUMER_OFFSETS;
 use crate::replica::{Marker, Replicas};
@@ -46,8 +46,6 @@ pub(super) struct Deliveries {
     next: u64,
     /// Decisions with unsent markers, in the order of their turns. Some may have been replaced.
     turns: VecDeque<u64>,
-    /// The latest millisecond in which markers were begun, and how many.
-    begun: (u64, usize),
     /// Markers to retry: time, number of the decision, and partition.
     retries: Deadlines<(u64, TopicPartition)>,
     /// Markers that are being written, by number.
@@ -82,8 +80,7 @@ enum MarkerCause {
 
 impl Deliveries {
     pub fn next_deadline_ms(&self) -> Option<u64> {
-        let turn_ms = (!self.turns.is_empty()).then_some(self.begun.0 + 1);
-        earliest([self.retries.first_ms(), turn_ms])
+        self.retries.first_ms()
     }
 
     /// Takes the decisions that have reached every partition.
@@ -138,12 +135,9 @@ impl Deliveries {
         self.take_turns(cx, replicas, groups);
     }
 
-    /// Begins markers until none is unsent, or this millisecond has had enough.
+    /// Begins markers until none is unsent, or the budget has no room.
     fn take_turns(&mut self, cx: &mut Context, replicas: &mut Replicas, groups: &mut Groups) {
-        if self.begun.0 != cx.now.elapsed_ms {
-            self.begun = (cx.now.elapsed_ms, 0);
-        }
-        while self.begun.1 < MARKERS_AT_ONCE
+        while cx.budget.has_room(Walk::Markers)
             && let Some(number) = self.turns.pop_front()
         {
             let Some(decision) = self.decisions.get_mut(&number) else {
@@ -156,7 +150,7 @@ impl Deliveries {
             if !decision.unsent.is_empty() {
                 self.turns.push_back(number);
             }
-            self.begun.1 += 1;
+            cx.budget.charge(Walk::Markers, 1);
             self.deliver_one(cx, replicas, groups, number, partition);
         }
     }

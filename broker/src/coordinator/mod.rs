@@ -32,6 +32,8 @@ use klamm_consensus::{MetadataDelta, ProducerIdBlock, Topic};
 use klamm_protocol::ids::TopicId;
 use klamm_protocol::messages::add_offsets_to_txn::AddOffsetsToTxnRequest;
 use klamm_protocol::messages::add_partitions_to_txn::AddPartitionsToTxnRequest;
+use klamm_protocol::messages::list_groups::ListGroupsRequest;
+use klamm_protocol::messages::list_transactions::ListTransactionsRequest;
 use klamm_protocol::messages::txn_offset_commit::TxnOffsetCommitRequest;
 use klamm_protocol::messages::write_txn_markers::WriteTxnMarkersRequest;
 use klamm_protocol::{ErrorCode, Str};
@@ -94,6 +96,24 @@ impl Coordinators {
 
     pub fn ask_transactions(&mut self, cx: &mut Context, caller: &Caller, request: TransactionRequest) {
         self.transactions.ask(cx, caller, request);
+    }
+
+    /// ListGroups (key 16), or a part of it. Returns the shard at which the rest begins.
+    pub fn list_groups(&mut self, cx: &Context, caller: &Caller, request: &ListGroupsRequest) -> Option<i32> {
+        self.groups.coordinator_mut().list_part(cx.now, caller, request)
+    }
+
+    /// The same for ListTransactions (key 66).
+    pub fn list_transactions(
+        &mut self,
+        cx: &mut Context,
+        caller: &Caller,
+        request: ListTransactionsRequest,
+    ) -> Option<i32> {
+        let from = caller.resumes.as_ref().map(|place| place.shard);
+        let (partitions, next) = self.transactions.host.coordinator().part(from);
+        self.ask_transactions(cx, caller, TransactionRequest::List(request, partitions));
+        next
     }
 
     /// AddPartitionsToTxn (key 24).

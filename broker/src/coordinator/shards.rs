@@ -2,6 +2,7 @@
 //! shard is loaded from its partition's log, and writes its changes there. Its answers leave once these are committed.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use klamm_protocol::record::{Batch, RecordsError};
 use klamm_protocol::{DecodeError, EncodeError, ErrorCode};
@@ -9,6 +10,7 @@ use klamm_protocol::{DecodeError, EncodeError, ErrorCode};
 use super::outbox::Outbox;
 use crate::Now;
 use crate::deadlines::Deadlines;
+use crate::limits::PART_ELEMENTS;
 
 /// Why a partition of a coordinator's topic cannot be loaded.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
@@ -114,11 +116,6 @@ impl<S: Shard> Shards<S> {
         }
     }
 
-    /// The number of shards, including those that are being loaded.
-    pub(super) fn len(&self) -> usize {
-        self.by_partition.len()
-    }
-
     /// The number of shards that handle requests.
     pub(super) fn serving(&self) -> usize {
         self.serving
@@ -139,13 +136,43 @@ impl<S: Shard> Shards<S> {
         }
     }
 
-    /// All shards, for changes; `None` for one that is being loaded.
-    pub(super) fn all(&mut self) -> impl Iterator<Item = Option<&mut S>> {
-        self.touched.extend(self.by_partition.keys());
-        self.by_partition.values_mut().map(|state| match state {
-            ShardState::Active(shard, _) => Some(shard),
-            ShardState::Loading(..) => None,
-        })
+    /// The partitions for the next part of a list over all shards, and where the rest begins. `from` is `None` for the
+    /// first part. That is empty if more follow, so that the rest holds no memory while it waits for its turn.
+    pub(super) fn part(
+        &self,
+        from: Option<i32>,
+        elements: impl Fn(&S) -> usize,
+    ) -> (Range<i32>, Option<i32>) {
+        let (first, mut sum) = (from.unwrap_or(0), 0);
+        let mut beyond = self.serving_from(first).filter_map(|(partition, shard)| {
+            let is_full = sum >= PART_ELEMENTS;
+            sum += elements(shard);
+            is_full.then_some(partition)
+        });
+        let next = beyond.next().map(|next| from.map_or(first, |_| next));
+        (first..next.unwrap_or(i32::MAX), next)
+    }
+
+    /// The number of these shards, including those that are being loaded.
+    pub(super) fn count(&self, partitions: Range<i32>) -> usize {
+        self.by_partition.range(partitions).count()
+    }
+
+    /// All shards that handle requests, for changes.
+    pub(super) fn all(&mut self) -> impl Iterator<Item = &mut S> {
+        self.some(0..i32::MAX).flatten()
+    }
+
+    /// These shards, for changes; `None` for one that is being loaded.
+    pub(super) fn some(&mut self, partitions: Range<i32>) -> impl Iterator<Item = Option<&mut S>> {
+        let shards = self.by_partition.range(partitions.clone());
+        self.touched.extend(shards.map(|(partition, _)| partition));
+        self.by_partition
+            .range_mut(partitions)
+            .map(|(_, state)| match state {
+                ShardState::Active(shard, _) => Some(shard),
+                ShardState::Loading(..) => None,
+            })
     }
 
     /// The shards that handle requests, from a partition on, read-only.

@@ -13,6 +13,7 @@ use klamm_protocol::{ErrorCode, Str};
 use klamm_storage::LogKey;
 
 use crate::RequestId;
+use crate::budget::Walk;
 use crate::context::{Context, Notification};
 use crate::coordinator::group::StateTask;
 use crate::coordinator::host::{Host, Hosted};
@@ -31,9 +32,6 @@ use crate::replica::Replicas;
 const TIMEOUT_MS: u64 = 5_000;
 /// Most requests of one sender that are underway at a time: a group may read very many partitions.
 const ASKED_MAX: usize = 500;
-/// Most requests that all senders together send in one step. A sender with a single request does not count. The local
-/// coordinator often answers at once, so without steps one event would send every request.
-const STEP_MAX: usize = 2_000;
 
 /// The pause before a request is retried, and how long it is retried.
 const RETRY_MS: u64 = 100;
@@ -78,8 +76,6 @@ pub(super) struct ShareStates {
     to_resume: BTreeSet<u64>,
     /// The next turn is for the first sender from this number on.
     turn: u64,
-    /// When this step began, and the number of its requests.
-    step: (u64, usize),
     /// Answers for leaders on this broker, and for groups.
     for_leaders: Vec<(u64, StateAnswer)>,
     for_groups: Vec<(Str, Box<StateTask>, Answers)>,
@@ -116,7 +112,6 @@ impl ShareStates {
             next: 0,
             to_resume: BTreeSet::new(),
             turn: 0,
-            step: (0, 0),
             for_leaders: Vec::new(),
             for_groups: Vec::new(),
         }
@@ -180,15 +175,11 @@ impl ShareStates {
         }
     }
 
-    /// Sends another request for each one that was answered, as far as this step has room.
+    /// Sends another request for each one that was answered, as far as the budget has room. The local coordinator
+    /// often answers at once, so without it one event would send every request.
     pub fn poll(&mut self, cx: &mut Context, replicas: &mut Replicas) {
-        if self.to_resume.is_empty() {
-            return;
-        }
-        if self.step.0 < cx.now.elapsed_ms && self.step.1 < STEP_MAX {
-            self.step = (cx.now.elapsed_ms, 0);
-        }
-        while self.step.1 < STEP_MAX
+        while !self.to_resume.is_empty()
+            && cx.budget.has_room(Walk::States)
             && let Some(asker) = self.next_to_resume()
         {
             let waiting = self.askers.get(&asker);
@@ -197,7 +188,7 @@ impl ShareStates {
             });
             let unasked = waiting.map_or(0, |waiting| waiting.missing - on_their_way);
             let count = unasked.min(ASKED_MAX.saturating_sub(on_their_way));
-            self.step.1 += count;
+            cx.budget.charge(Walk::States, count);
             self.send_some(cx, replicas, asker, count);
         }
     }
@@ -210,15 +201,9 @@ impl ShareStates {
         self.to_resume.take(&asker)
     }
 
-    /// Whether there are answers to fetch or requests to send.
+    /// Whether there are answers to fetch.
     pub fn needs_poll(&self) -> bool {
-        let resumes = !self.to_resume.is_empty() && self.step.1 < STEP_MAX;
-        self.host.needs_poll() || !self.for_groups.is_empty() || resumes
-    }
-
-    /// When the next step begins, if this one is full.
-    fn next_step_ms(&self) -> Option<u64> {
-        (self.step.1 >= STEP_MAX).then_some(self.step.0 + 1)
+        self.host.needs_poll() || !self.for_groups.is_empty()
     }
 
     /// Handles a request of another broker.
@@ -379,21 +364,11 @@ impl ShareStates {
     }
 
     pub fn next_deadline_ms(&self) -> Option<u64> {
-        earliest([
-            self.retries.first_ms(),
-            self.host.next_deadline_ms(),
-            self.next_step_ms(),
-        ])
+        earliest([self.retries.first_ms(), self.host.next_deadline_ms()])
     }
 
     pub fn tick(&mut self, cx: &mut Context, replicas: &mut Replicas) {
         self.host.tick(cx);
-        if self
-            .next_step_ms()
-            .is_some_and(|at_ms| at_ms <= cx.now.elapsed_ms)
-        {
-            self.step = (cx.now.elapsed_ms, 0);
-        }
         while let Some(number) = self.retries.pop_due(cx.now.elapsed_ms) {
             self.send(cx, replicas, number);
         }

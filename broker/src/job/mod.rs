@@ -29,6 +29,7 @@ use klamm_storage::{
 
 use crate::connection::old_clients::Conversion;
 use crate::ids::Waiter;
+use crate::router::Response;
 use crate::{ConnectionId, LaneId, RequestId};
 use backup::{BackupDone, BackupJob};
 use convert::{Converted, OldRead};
@@ -76,6 +77,8 @@ pub enum Job {
     ReadReport(ReadReport),
     /// Match regular expressions with all topic names.
     Match(MatchTopics),
+    /// Make the answer to a request that lists metadata.
+    List(RequestId, Box<dyn FnOnce() -> Response + Send>),
     /// Write the checkpoints of a directory.
     WriteCheckpoints(WriteCheckpoints),
     /// Write the cluster id into a directory.
@@ -252,6 +255,8 @@ pub enum JobDone {
     Reported(ReportDone),
     /// Regular expressions were matched.
     Matched(MatchDone),
+    /// The answer to a request that lists metadata.
+    Listed(RequestId, Box<Response>),
     /// The checkpoints of a directory were written, or could not be.
     Checkpointed(LaneId, io::Result<Vec<(LogKey, i64)>>),
     /// The old segments of a log were compacted, or could not be.
@@ -387,7 +392,7 @@ pub enum JobKind {
     Compute,
     /// Jobs that check or convert one produced batch in a single step. Each may need some hundred MiB.
     Bulky,
-    /// Jobs that match expressions with the names of all topics. Producers do not wait for them.
+    /// Jobs that go through metadata, to match or list it. Producers do not wait for them.
     Match,
     /// Jobs that inflate records in memory for share groups. Producers do not wait for them either.
     Share,
@@ -550,7 +555,7 @@ impl Job {
             Job::Prepare(job) if job.preparation.is_bulky => return JobKind::Bulky,
             Job::Prepare(_) | Job::ReadReport(_) => return JobKind::Compute,
             Job::ReadLabels(_) => return JobKind::Share,
-            Job::Match(_) => return JobKind::Match,
+            Job::Match(_) | Job::List(..) => return JobKind::Match,
             Job::WriteDeadLetters(job) if job.is_in_memory() => return JobKind::Share,
             Job::WriteDeadLetters(job) => return JobKind::Convert(job.lane),
             Job::Convert(ConvertRecords { read, .. }) if read.is_short() => return JobKind::Compute,
@@ -670,6 +675,7 @@ impl Job {
             Job::ReadLabels(job) => JobDone::Labels(job.run()),
             Job::WriteDeadLetters(job) => JobDone::DeadLetters(Box::new(job.run())),
             Job::ReadReport(job) => JobDone::Reported(job.read()),
+            Job::List(id, make) => JobDone::Listed(id, Box::new(make())),
             Job::Match(mut job) => {
                 if !job.step() {
                     return Err(Job::Match(job));
@@ -719,10 +725,10 @@ impl Job {
         })
     }
 
-    /// The connection whose batches the job prepares. Once that is gone, the core ignores the result.
+    /// The connection whose batches or list the job prepares. Once that is gone, the core ignores the result.
     pub fn producer(&self) -> Option<ConnectionId> {
         match self {
-            Job::Prepare(job) => Some(job.id.connection),
+            Job::Prepare(PrepareBatches { id, .. }) | Job::List(id, _) => Some(id.connection),
             _ => None,
         }
     }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use klamm_consensus::MetadataImage;
 use klamm_protocol::frame::RequestHeader;
 use klamm_protocol::messages::init_producer_id::InitProducerIdRequest;
 use klamm_protocol::{ErrorCode, Str};
@@ -28,12 +29,24 @@ use crate::coordinator::transaction::{TransactionRequest, no_producer_id};
 use crate::event::{Effect, Event, ToQuorum};
 use crate::gate::{self, Audited, Finish, Passage, quota};
 use crate::ids::Waiter;
+use crate::job::Job;
 use crate::node::Node;
 use crate::node::requests::Waiting;
 use crate::replica::OPEN_TIMEOUT_MS;
 use crate::router::nodes::NodeRequest;
-use crate::router::{Inbound, Request, served};
+use crate::router::{Inbound, Place, Request, Response, Rest, served};
 use crate::{CloseReason, ConnectionId, ConnectionInfo, RequestId};
+
+const LIST_GROUPS: i16 = 16;
+const LIST_TRANSACTIONS: i16 = 66;
+
+/// Waits for a coordinator's part of a list. The rest begins at the shard `next`.
+fn rest_from(next: Option<i32>, key: i16, request: Request) -> Next<Waiting> {
+    let place = next.map(|shard| Place { after: None, shard });
+    Next::Wait(Waiting::List(
+        place.map(|place| Box::new((key, Rest { request, place }))),
+    ))
+}
 
 impl Node {
     /// A client has sent a request.
@@ -42,20 +55,19 @@ impl Node {
             return;
         };
         // Each part of an answer passes the gate like a request of its own.
-        let mut after = None;
-        let is_rest = matches!(inbound.request, Request::Rest(_));
+        let mut resumes = None;
         if let Request::Rest(rest) = inbound.request {
-            (inbound.request, after) = (rest.request, rest.after);
+            (inbound.request, resumes) = (rest.request, Some(rest.place));
         }
         if self.turns_away(&connection.listener, &inbound.request) {
             return self.cx.push(Effect::Close(id.connection, CloseReason::Shutdown));
         }
         let mut caller = Caller {
-            old_use: (!is_rest)
+            old_use: resumes
+                .is_none()
                 .then(|| self.note_use(id.connection, &connection, &inbound.header))
                 .flatten(),
-            is_rest,
-            after,
+            resumes,
             ..Caller::new(id, inbound.header, inbound.cost.bytes, connection)
         };
         let wait_ms = quota::charge(&mut self.cx, &caller, &inbound.request, inbound.cost);
@@ -206,7 +218,10 @@ impl Node {
             Request::OffsetForLeaderEpoch(request) => {
                 Next::answer(offset_for_leader_epoch::answer(cx, replicas, request))
             }
-            Request::DescribeAcls(request) => Next::answer(acls::describe(cx, request)),
+            Request::DescribeAcls(request) => {
+                let is_off = acls::is_off(cx);
+                self.list(id, move |image| acls::describe(image, is_off, request))
+            }
             Request::CreateAcls(request) => acls::create(cx, id, &request).map(Waiting::Acls),
             Request::DeleteAcls(request) => acls::delete(cx, id, &request).map(Waiting::Acls),
             Request::CreateDelegationToken(request) => {
@@ -251,12 +266,14 @@ impl Node {
                 partition_reassignments::alter(cx, id, request).map(Waiting::Reassign)
             }
             Request::ListPartitionReassignments(request) => {
-                Next::answer(partition_reassignments::list(cx, request))
+                self.list(id, |image| partition_reassignments::list(image, request))
             }
-            Request::DescribeClientQuotas(request) => Next::answer(client_quotas::describe(cx, &request)),
+            Request::DescribeClientQuotas(request) => {
+                self.list(id, move |image| client_quotas::describe(image, &request))
+            }
             Request::AlterClientQuotas(request) => client_quotas::alter(cx, id, request).map(Waiting::Quotas),
             Request::DescribeUserScramCredentials(request) => {
-                Next::answer(scram_credentials::describe(cx, request))
+                self.list(id, |image| scram_credentials::describe(image, request))
             }
             Request::AlterUserScramCredentials(request) => {
                 let is_of_node =
@@ -288,9 +305,9 @@ impl Node {
                 let (reports, clients) = (&mut self.telemetry, &self.old_clients);
                 telemetry::push(cx, reports, clients, &caller, request).map(|()| Waiting::Report)
             }
-            Request::ListConfigResources(request) => {
-                Next::answer(list_config_resources::answer(cx, version, request))
-            }
+            Request::ListConfigResources(request) => self.list(id, move |image| {
+                list_config_resources::answer(image, version, request)
+            }),
             Request::DescribeTopicPartitions(request) => {
                 Next::answer(describe_topic_partitions::answer(cx, replicas, &request))
             }
@@ -303,7 +320,10 @@ impl Node {
             Request::DescribeGroups(request) => {
                 self.ask_groups(&caller, GroupRequest::DescribeGroups(request))
             }
-            Request::ListGroups(request) => self.ask_groups(&caller, GroupRequest::ListGroups(request)),
+            Request::ListGroups(request) => {
+                let next = self.coordinators.list_groups(cx, &caller, &request);
+                rest_from(next, LIST_GROUPS, Request::ListGroups(request))
+            }
             Request::DeleteGroups(request) => self.ask_groups(&caller, GroupRequest::DeleteGroups(request)),
             Request::ConsumerGroupHeartbeat(request) => {
                 self.ask_groups(&caller, GroupRequest::ConsumerGroupHeartbeat(request))
@@ -357,7 +377,8 @@ impl Node {
                 self.ask_transactions(&caller, TransactionRequest::Describe(request))
             }
             Request::ListTransactions(request) => {
-                self.ask_transactions(&caller, TransactionRequest::List(request))
+                let next = self.coordinators.list_transactions(cx, &caller, request.clone());
+                rest_from(next, LIST_TRANSACTIONS, Request::ListTransactions(request))
             }
             Request::AddPartitionsToTxn(request) => {
                 self.coordinators.add_partitions(cx, &caller, request);
@@ -391,6 +412,17 @@ impl Node {
             },
         };
         self.apply_next(caller, next);
+    }
+
+    /// Has a job answer from the current metadata, which may be too much to go through in an event.
+    fn list<R: Into<Response>>(
+        &mut self,
+        id: RequestId,
+        make: impl FnOnce(&MetadataImage) -> R + Send + 'static,
+    ) -> Next<Waiting> {
+        let image = Arc::clone(&self.cx.image);
+        self.cx.job(Job::List(id, Box::new(move || make(&image).into())));
+        Next::Wait(Waiting::List(None))
     }
 
     fn ask_groups(&mut self, caller: &Caller, request: GroupRequest) -> Next<Waiting> {

@@ -106,6 +106,7 @@ impl Node {
     /// Handles one event, and adds the results to `effects`.
     pub fn handle(&mut self, now: Now, event: Event, effects: &mut Vec<Effect>) {
         self.cx.now = now;
+        (self.cx.budget).on_event(now.elapsed_ms, matches!(event, Event::Tick));
         match event {
             Event::Connected(id, info) => {
                 if let Some((name, version)) = &info.software {
@@ -215,7 +216,8 @@ impl Node {
 
     /// The next time at which an [`Event::Tick`] is needed, in [`Now::elapsed_ms`].
     pub fn next_deadline_ms(&self) -> Option<u64> {
-        earliest([
+        // A room whose walk was cut short is due already, but can do nothing before the next step.
+        self.cx.budget.next_step_ms().or(earliest([
             Some(self.tick_ms),
             self.controller.next_deadline_ms(),
             self.replicas.next_deadline_ms(),
@@ -223,7 +225,7 @@ impl Node {
             self.shares.next_deadline_ms(),
             self.backups.as_deref().and_then(Backups::next_deadline_ms),
             self.fetch_sessions.next_deadline_ms(),
-        ])
+        ]))
     }
 
     fn on_job(&mut self, done: JobDone) {
@@ -266,6 +268,7 @@ impl Node {
                 self.dispatch_all();
                 self.shares.send_letters(&mut self.cx, &mut self.replicas, *done);
             }
+            JobDone::Listed(id, response) => self.on_answered(id, *response),
             JobDone::Matched(done) => self.coordinators.on_matched(cx, done),
             JobDone::Tier(done) => {
                 if let Some(key) = replicas.on_tier_job(cx, *done) {
@@ -381,7 +384,10 @@ impl Node {
             self.replicas.poll_tiers(&mut self.cx);
             self.replicas.ask_for_isrs(&mut self.cx);
             self.replicas.fetch(&mut self.cx);
-            if !self.cx.has_notifications() && !self.cx.asks_controller() && !self.shares.needs_poll() {
+            if !self.cx.has_notifications()
+                && !self.cx.asks_controller()
+                && !self.shares.needs_poll(&mut self.cx)
+            {
                 return;
             }
         }

@@ -19,7 +19,7 @@ use crate::api::{
 use crate::connection::Caller;
 use crate::gate;
 use crate::metadata::backlog::Backlog;
-use crate::router::{Request, Response};
+use crate::router::{Request, Response, Rest};
 use crate::{ConnectionId, RequestId};
 
 /// Requests that are not answered yet.
@@ -52,6 +52,8 @@ pub(super) enum Waiting {
     NewLogs(Response),
     /// A coordinator will answer.
     Coordinator,
+    /// A job or a coordinator makes a list. If that is only a part: the key of the API, and the rest.
+    List(Option<Box<(i16, Rest)>>),
     /// The controller will decide.
     CreateTopics(create_topics::Undecided),
     DeleteTopics(delete_topics::Undecided),

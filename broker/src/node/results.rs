@@ -176,8 +176,10 @@ impl Node {
 
     /// A coordinator has answered a request.
     pub(super) fn on_answered(&mut self, id: RequestId, response: Response) {
-        if let Some((caller, _)) = self.requests.waiting.remove(&id) {
-            self.answer(&caller, response);
+        match self.requests.waiting.remove(&id) {
+            Some((caller, Waiting::List(Some(rest)))) => self.answer_part(&caller, response, Some(*rest)),
+            Some((caller, _)) => self.answer(&caller, response),
+            None => {}
         }
     }
 

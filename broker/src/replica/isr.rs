@@ -8,10 +8,12 @@ use klamm_protocol::ErrorCode;
 use klamm_protocol::ids::BrokerId;
 use klamm_storage::LogKey;
 
+use crate::budget::Walk;
 use crate::context::Context;
 use crate::ids::Waiter;
 use crate::metadata::refusal;
 use crate::replica::followers::{Position, with_view};
+use crate::replica::upkeep::Sweep;
 use crate::replica::{HostedPartition, OfflineReason, Replicas};
 
 /// Most partitions in one request.
@@ -19,9 +21,6 @@ const ASKED_MAX: usize = 1_000;
 const TIMEOUT_MS: u64 = 5_000;
 /// The pause after an error or a refusal.
 const RETRY_MS: u64 = 50;
-/// Partitions that are checked in one step, and the pause between two steps.
-const STEP: usize = 1_000;
-const STEP_PAUSE_MS: u64 = 2;
 /// In place of the broker epoch of a replica that the leader does not know.
 const ANY_EPOCH: i64 = -1;
 
@@ -36,9 +35,8 @@ pub(super) struct Isrs {
     asked: Vec<LogKey>,
     /// No request is sent before this time.
     retry_ms: u64,
-    /// When to look for lagging followers next, and after which partition to go on.
-    check_ms: u64,
-    behind: Option<LogKey>,
+    /// The search for lagging followers.
+    check: Sweep,
 }
 
 impl Isrs {
@@ -60,11 +58,11 @@ impl Isrs {
 
     /// Brokers have space for records again, or none any more: all partitions that this broker leads are checked.
     pub fn check_soon(&mut self, now_ms: u64) {
-        (self.check_ms, self.behind) = (now_ms, None);
+        (self.check.at_ms, self.check.behind) = (now_ms, None);
     }
 
     pub fn next_deadline_ms(&self) -> Option<u64> {
-        let check_ms = (!self.led.is_empty()).then_some(self.check_ms);
+        let check_ms = (!self.led.is_empty()).then_some(self.check.at_ms);
         let asks = !self.wanted.is_empty() && self.asked.is_empty();
         check_ms.into_iter().chain(asks.then_some(self.retry_ms)).min()
     }
@@ -197,26 +195,16 @@ impl Replicas {
     /// Looks for followers that lag for too long, some partitions at a time.
     pub(super) fn check_lagging_followers(&mut self, cx: &mut Context) {
         use std::ops::Bound::{Excluded, Unbounded};
-        let now_ms = cx.now.elapsed_ms;
-        if self.isrs.led.is_empty() || self.isrs.check_ms > now_ms {
-            return;
-        }
-        let from = self.isrs.behind.map_or(Unbounded, Excluded);
-        let keys: Vec<LogKey> = self
-            .isrs
-            .led
-            .range((from, Unbounded))
-            .take(STEP)
-            .copied()
-            .collect();
-        let is_last = keys.len() < STEP;
-        self.isrs.behind = keys.last().copied().filter(|_| !is_last);
-        self.isrs.check_ms = now_ms
-            + match is_last {
-                true => (cx.config.cluster.replica_lag_ms / 2).max(1),
-                false => STEP_PAUSE_MS,
-            };
-        for key in keys {
+        let pace = (Walk::Followers, cx.config.cluster.replica_lag_ms / 2);
+        while !self.isrs.led.is_empty()
+            && let Some(key) = self.isrs.check.next(cx, pace, |after| {
+                let mut later = self
+                    .isrs
+                    .led
+                    .range((after.map_or(Unbounded, Excluded), Unbounded));
+                later.next().copied()
+            })
+        {
             self.review(cx, key);
         }
     }

@@ -9,6 +9,7 @@ use klamm_storage::sys::Shortage;
 use klamm_storage::{Damage, LogKey, OpenError, OpenOptions};
 
 use crate::LaneId;
+use crate::budget::Walk;
 use crate::context::{Context, Notification};
 use crate::ids::Waiter;
 use crate::job::{OpenLog, Opened};
@@ -16,7 +17,6 @@ use crate::limits::OPENING_MAX;
 use crate::log_dirs::{Disk, LogLocation};
 use crate::replica::metadata::log_config;
 use crate::replica::partition::{Partition, is_replicated, name};
-use crate::replica::sweep::STEP;
 use crate::replica::upkeep::{BackgroundOpening, Closing};
 use crate::replica::{HostedPartition, OfflineReason, Replicas};
 use crate::waiting::{Level, WaitLimit};
@@ -328,19 +328,18 @@ impl Replicas {
             }
             self.upkeep.background.next_log_ms = now_ms + PROGRESS_MS;
         }
-        let keys = self.partitions.keys_after(behind, STEP);
-        for key in &keys {
-            if matches!(self.partitions.get(key), Some(HostedPartition::Idle(place)) if place.points.is_some())
-            {
-                self.begin_opening(cx, key);
-            }
-            self.upkeep.background.behind = Some(*key);
-            if self.partitions.opening() >= WAKING_MAX {
+        while self.partitions.opening() < WAKING_MAX && cx.budget.take(Walk::Opening) {
+            let Some(key) = self.partitions.key_after(self.upkeep.background.behind) else {
+                if self.partitions.opening() == 0 {
+                    self.on_all_open(now_ms);
+                }
                 return;
+            };
+            if matches!(self.partitions.get(&key), Some(HostedPartition::Idle(place)) if place.points.is_some())
+            {
+                self.begin_opening(cx, &key);
             }
-        }
-        if keys.len() < STEP && self.partitions.opening() == 0 {
-            self.on_all_open(now_ms);
+            self.upkeep.background.behind = Some(key);
         }
     }
 

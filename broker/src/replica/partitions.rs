@@ -212,17 +212,11 @@ impl HostedPartitions {
         self.slots.iter()
     }
 
-    /// The partitions after `after`, in order.
-    fn iter_after(&self, after: Option<LogKey>) -> impl Iterator<Item = (&LogKey, &HostedPartition)> {
+    /// The partition after `after`, or the first. Lets callers go through all of them in steps.
+    pub fn key_after(&self, after: Option<LogKey>) -> Option<LogKey> {
         use std::ops::Bound::{Excluded, Unbounded};
-        let from = after.map_or(Unbounded, Excluded);
-        self.slots.range((from, Unbounded))
-    }
-
-    /// The first `count` partitions after `after`. Lets callers go through all of them in small steps.
-    pub fn keys_after(&self, after: Option<LogKey>, count: usize) -> Vec<LogKey> {
-        let keys = self.iter_after(after).map(|(key, _)| *key);
-        keys.take(count).collect()
+        let mut later = self.slots.range((after.map_or(Unbounded, Excluded), Unbounded));
+        later.next().map(|(key, _)| *key)
     }
 
     /// The number of partitions up to this one. Looks at all of them.

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use klamm_storage::{Damage, LogKey, ScrubCursor};
 
+use crate::budget::Walk;
 use crate::context::Context;
 use crate::job::damage::Work;
 use crate::job::{ReadFailure, ReadFault};
@@ -16,9 +17,6 @@ use crate::replica::upkeep::Closing;
 
 /// The first pass begins after at most this time. A broker that has just started has other work for its disks.
 const FIRST_PASS_MS: u64 = 600_000;
-
-/// A step looks at this many partitions for one with something to check.
-const STEP: usize = 128;
 
 /// A step checks about this many bytes.
 const STEP_BYTES: u64 = 2 << 20;
@@ -135,9 +133,12 @@ impl Replicas {
             (scrubber.behind, scrubber.will_wrap, scrubber.failed) =
                 (scrubber.last, scrubber.last.is_some(), None);
         }
-        let mut keys = self.partitions.keys_after(scrubber.behind, STEP);
-        keys.retain(|key| scrubber.will_wrap || scrubber.last.is_none_or(|last| *key <= last));
-        for key in keys.iter().copied() {
+        while cx.budget.take(Walk::Scrubbing) {
+            let is_left = |key: &LogKey| scrubber.will_wrap || scrubber.last.is_none_or(|last| *key <= last);
+            let Some(key) = self.partitions.key_after(scrubber.behind).filter(is_left) else {
+                (scrubber.is_in_pass, scrubber.behind) = (std::mem::take(&mut scrubber.will_wrap), None);
+                return scrubber.pause(cx, 0);
+            };
             let cursor = scrubber.within.take_if(|(within, _)| *within == key);
             let cursor = cursor.map(|(_, cursor)| cursor);
             if let Ok(partition) = self.partitions.online(&key) {
@@ -154,10 +155,6 @@ impl Replicas {
             }
             scrubber.behind = Some(key);
         }
-        if keys.len() < STEP {
-            (scrubber.is_in_pass, scrubber.behind) = (std::mem::take(&mut scrubber.will_wrap), None);
-        }
-        scrubber.pause(cx, 0);
     }
 
     /// A step has ended. If the log has changed meanwhile, the step is done again.

@@ -1,6 +1,6 @@
 //! Periodic work on logs: scheduled syncs, retention, compaction, checkpoints.
 //!
-//! A sweep goes through the partitions in steps, one step for each event. Retention, the expiry of producers and
+//! A sweep goes through the partitions in the steps of the [budget](crate::budget). Retention, the expiry of producers and
 //! compaction each have their own. Only writing checkpoints looks at all partitions at once, and that is rare.
 
 use std::io;
@@ -9,21 +9,13 @@ use klamm_storage::sys::shortage;
 use klamm_storage::{Compacted, Damage, LogKey};
 
 use crate::LaneId;
+use crate::budget::Walk;
 use crate::context::Context;
 use crate::job::{CompactLog, Job};
 use crate::log_dirs::ShutdownState;
 use crate::replica::partition::name;
 use crate::replica::upkeep::{Closing, key_memory_bytes};
 use crate::replica::{HostedPartition, Replicas};
-
-/// Partitions in one step of a sweep.
-pub(super) const STEP: usize = 128;
-
-/// Producers that one step of a sweep checks for expiry. A single log may have 100,000.
-const STEP_PRODUCERS: usize = 1_000;
-
-/// The time between two steps of a sweep.
-const SWEEP_PAUSE_MS: u64 = 2;
 
 impl Replicas {
     /// Does everything that is due.
@@ -47,15 +39,9 @@ impl Replicas {
         self.check_lagging_followers(cx);
         self.scrub(cx);
         self.repair(cx);
-        if self.upkeep.producers.at_ms <= now_ms {
-            self.expire_some_producers(cx);
-        }
-        if self.upkeep.retention.at_ms <= now_ms {
-            self.retain_some(cx);
-        }
-        if self.upkeep.compaction.at_ms <= now_ms {
-            self.compact_next(cx);
-        }
+        self.expire_producers(cx);
+        self.delete_old_segments(cx);
+        self.compact_next(cx);
         if self.upkeep.checkpoint_ms <= now_ms {
             let first = self.upkeep.checkpoint_ms == 0;
             self.upkeep.checkpoint_ms = now_ms + cx.config.log.recovery_checkpoint_interval_ms.max(1_000);
@@ -67,40 +53,28 @@ impl Replicas {
         }
     }
 
-    /// One step of the sweep that forgets idle producers.
-    fn expire_some_producers(&mut self, cx: &Context) {
-        let now_ms = cx.now.elapsed_ms;
+    fn expire_producers(&mut self, cx: &mut Context) {
+        let pace = (Walk::Producers, cx.config.producer_check_interval_ms());
         let sweep = &mut self.upkeep.producers;
-        if sweep.behind.is_none() {
-            sweep.again_ms = now_ms + cx.config.producer_check_interval_ms();
-        }
-        sweep.at_ms = now_ms + SWEEP_PAUSE_MS;
-        let keys = self.partitions.keys_after(sweep.behind, STEP);
-        let mut producers = STEP_PRODUCERS;
-        for key in keys.iter().copied() {
-            if let Some(HostedPartition::Online(partition)) = self.partitions.get_mut(&key)
-                && !partition.log.expire_producers(cx.now.unix_ms, &mut producers)
-            {
-                // The next step begins with this partition.
-                return;
+        while let before = sweep.behind
+            && let Some(key) = sweep.next(cx, pace, |after| self.partitions.key_after(after))
+        {
+            if let Some(HostedPartition::Online(partition)) = self.partitions.get_mut(&key) {
+                // A single log may have 100,000 producers.
+                let room = cx.budget.room(Walk::Producers);
+                let mut left = room;
+                if !partition.log.expire_producers(cx.now.unix_ms, &mut left) {
+                    sweep.behind = before;
+                }
+                cx.budget.charge(Walk::Producers, room - left);
             }
-            sweep.behind = Some(key);
-        }
-        if keys.len() < STEP {
-            sweep.end(now_ms);
         }
     }
 
-    /// One step of the sweep that deletes old segments.
-    fn retain_some(&mut self, cx: &mut Context) {
-        let now_ms = cx.now.elapsed_ms;
+    fn delete_old_segments(&mut self, cx: &mut Context) {
+        let pace = (Walk::Retention, cx.config.log.retention_check_interval_ms);
         let sweep = &mut self.upkeep.retention;
-        if sweep.behind.is_none() {
-            sweep.again_ms = now_ms + cx.config.log.retention_check_interval_ms.max(1);
-        }
-        sweep.at_ms = now_ms + SWEEP_PAUSE_MS;
-        let keys = self.partitions.keys_after(sweep.behind, STEP);
-        for key in keys.iter().copied() {
+        while let Some(key) = sweep.next(cx, pace, |after| self.partitions.key_after(after)) {
             if let Some(HostedPartition::Online(partition)) = self.partitions.get_mut(&key) {
                 let before = partition.log.log_start_offset();
                 partition.retain(cx.now.unix_ms, cx.lane(partition.lane));
@@ -110,30 +84,22 @@ impl Replicas {
                     self.fetching.log_moved(key);
                 }
             }
-            sweep.behind = Some(key);
-        }
-        if keys.len() < STEP {
-            sweep.end(now_ms);
         }
     }
 
-    /// One step of the sweep that compacts. It stops at a log that is due, and goes on behind it when that is compacted. So
-    /// a log that is always due starves no other.
+    /// The sweep that compacts stops at a log that is due, and goes on behind it when that is compacted. So a log that is
+    /// always due starves no other.
     fn compact_next(&mut self, cx: &mut Context) {
-        let now_ms = cx.now.elapsed_ms;
         let config = &cx.config.log;
         let memory_bytes = key_memory_bytes(config.cleaner_dedupe_buffer_bytes);
+        let (is_on, pace) = (
+            config.cleaner_enable,
+            (Walk::Compaction, config.cleaner_backoff_ms),
+        );
         let sweep = &mut self.upkeep.compaction;
-        if sweep.behind.is_none() {
-            sweep.again_ms = now_ms.saturating_add(config.cleaner_backoff_ms);
-        }
-        if !config.cleaner_enable {
-            return sweep.end(now_ms);
-        }
-        sweep.at_ms = now_ms + SWEEP_PAUSE_MS;
-        let keys = self.partitions.keys_after(sweep.behind, STEP);
-        for key in keys.iter().copied() {
-            sweep.behind = Some(key);
+        while let Some(key) = sweep.next(cx, pace, |after| {
+            self.partitions.key_after(after).filter(|_| is_on)
+        }) {
             // Compaction needs space before it frees any.
             if let Some(HostedPartition::Online(partition)) = self.partitions.get_mut(&key)
                 && self.dirs.has_space(partition.lane)
@@ -145,17 +111,14 @@ impl Replicas {
                 return cx.job(Job::Compact(CompactLog { key, lane, job }));
             }
         }
-        if keys.len() < STEP {
-            sweep.end(now_ms);
-        }
     }
 
     /// A compaction has ended. Its log may be gone.
     pub fn on_compacted(&mut self, cx: &mut Context, key: LogKey, result: io::Result<Compacted>) {
-        self.upkeep.compaction.at_ms = cx.now.elapsed_ms + SWEEP_PAUSE_MS;
+        self.upkeep.compaction.at_ms = cx.now.elapsed_ms + 1;
         if result.is_ok() {
             // As in Kafka, only a sweep that compacts nothing is followed by `log.cleaner.backoff.ms`.
-            self.upkeep.compaction.hurry(cx.now.elapsed_ms + SWEEP_PAUSE_MS);
+            self.upkeep.compaction.hurry(cx.now.elapsed_ms + 1);
         }
         let Some(HostedPartition::Online(partition)) = self.partitions.get_mut(&key) else {
             return self.drain(cx, key, |log, _| log.on_compaction_failed(false));

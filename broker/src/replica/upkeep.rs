@@ -5,6 +5,8 @@ use std::collections::BTreeSet;
 
 use klamm_storage::LogKey;
 
+use crate::budget::Walk;
+use crate::context::Context;
 use crate::deadlines::Deadlines;
 use crate::limits::COMPACTION_KEYS_BYTES;
 use crate::replica::partition::Partition;
@@ -39,13 +41,30 @@ pub(super) struct Sweep {
     /// The last partition that it has done; `None` before its first step.
     pub behind: Option<LogKey>,
     /// When the next sweep is due.
-    pub again_ms: u64,
+    again_ms: u64,
 }
 
 impl Sweep {
-    /// All partitions are done.
-    pub fn end(&mut self, now_ms: u64) {
-        (self.behind, self.at_ms) = (None, self.again_ms.max(now_ms + 1));
+    /// The next partition, if the sweep is due and the budget has room. `after` finds it. Sweeps begin every
+    /// `interval_ms`.
+    pub fn next(
+        &mut self,
+        cx: &mut Context,
+        (walk, interval_ms): (Walk, u64),
+        after: impl FnOnce(Option<LogKey>) -> Option<LogKey>,
+    ) -> Option<LogKey> {
+        let now_ms = cx.now.elapsed_ms;
+        if self.at_ms > now_ms || !cx.budget.take(walk) {
+            return None;
+        }
+        if self.behind.is_none() {
+            self.again_ms = now_ms.saturating_add(interval_ms);
+        }
+        self.behind = after(self.behind);
+        if self.behind.is_none() {
+            self.at_ms = self.again_ms.max(now_ms + 1);
+        }
+        self.behind
     }
 
     /// Makes the next sweep due at this time. One that is underway ends first.

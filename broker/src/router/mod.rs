@@ -265,8 +265,31 @@ pub struct Inbound {
 #[derive(Clone, Debug)]
 pub struct Rest {
     pub(crate) request: Request,
-    /// If the request asks for everything of a kind: the name of the last thing that was answered.
-    pub(crate) after: Option<Str>,
+    pub(crate) place: Place,
+}
+
+/// Where the answer goes on if its request asks for everything of a kind.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Place {
+    /// The last topic that was answered.
+    pub after: Option<Str>,
+    /// The next partition of a coordinator's topic.
+    pub shard: i32,
+}
+
+impl Request {
+    /// Whether a job keeps the request until its answer is made.
+    pub(crate) fn is_for_job(&self) -> bool {
+        matches!(
+            self,
+            Request::PushTelemetry(_)
+                | Request::DescribeAcls(_)
+                | Request::DescribeClientQuotas(_)
+                | Request::DescribeUserScramCredentials(_)
+                | Request::ListConfigResources(_)
+                | Request::ListPartitionReassignments(_)
+        )
+    }
 }
 
 /// What a request has cost before the core sees it. Its client's quotas are charged for that.

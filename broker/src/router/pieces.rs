@@ -67,6 +67,10 @@ impl Pieces {
             outbound.response = response;
             self.left.push_front(rest);
         }
+        // A client must not take the other parts of a list for all of it.
+        if outbound.response.is_refused_list() {
+            *self = Pieces::default();
+        }
         self.answer.add(outbound);
         if self.answer.failure.is_some() {
             self.left.clear();
@@ -184,6 +188,16 @@ fn is_flexible(shell: &Outbound) -> bool {
     api.is_some_and(|api| api.response.flexible.contains(shell.version))
 }
 
+impl Response {
+    fn is_refused_list(&self) -> bool {
+        match self {
+            Response::ListGroups(list) => !list.error_code.is_none(),
+            Response::ListTransactions(list) => !list.error_code.is_none(),
+            _ => false,
+        }
+    }
+}
+
 impl Outbound {
     fn is_empty(&self) -> bool {
         self.response.elements() == 0
@@ -291,6 +305,7 @@ long! {
     OffsetFetch: 9 groups;
     FindCoordinator: 10 coordinators;
     DescribeGroups: 15 groups;
+    ListGroups: 16 groups;
     DeleteTopics: 20 responses;
     DeleteRecords: 21 topics;
     OffsetForLeaderEpoch: 23 topics;
@@ -305,6 +320,7 @@ long! {
     OffsetDelete: 47 topics;
     DescribeProducers: 61 topics;
     DescribeTransactions: 65 transaction_states;
+    ListTransactions: 66 transaction_states;
     ConsumerGroupDescribe: 69 groups;
     ShareGroupDescribe: 77 groups;
     StreamsGroupDescribe: 89 groups;

@@ -6,11 +6,9 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
+use super::turn::Turn;
 use crate::Now;
-
-/// Ticks that follow each other for this long are followed by a pause.
-const LONG_TICKS_MS: u64 = 2;
-const TICK_PAUSE: Duration = Duration::from_millis(1);
+use crate::limits::TURN;
 
 /// The time of day, in milliseconds since 1970.
 pub(super) fn unix_ms() -> i64 {
@@ -52,17 +50,18 @@ impl Clock {
 
     /// Calls `tick` whenever a deadline has passed. It returns the next one. Runs for ever.
     pub(super) async fn keep_time(&self, tick: impl Fn() -> Option<u64>) {
-        let mut busy_since_ms = None;
+        let mut turn = None;
         loop {
             let (alarm_ms, now_ms) = (self.alarm_ms.load(Ordering::Acquire), self.elapsed_ms());
             if alarm_ms > now_ms {
-                busy_since_ms = None;
+                turn = None;
                 tokio::select! {
                     () = self.alarm.notified() => {}
                     () = sleep(Duration::from_millis(alarm_ms - now_ms)), if alarm_ms != u64::MAX => {}
                 }
                 continue;
             }
+            let busy = turn.get_or_insert_with(Turn::begin);
             // Reset before the tick: a deadline set from here on fires again.
             self.alarm_ms.store(u64::MAX, Ordering::Release);
             if let Some(deadline_ms) = tick() {
@@ -70,9 +69,9 @@ impl Clock {
             }
             // After a tick, the next one may be due at once. The core's lock is not fair: without a pause, this thread would
             // take it again before any waiting thread has woken up.
-            if self.elapsed_ms() >= *busy_since_ms.get_or_insert(now_ms) + LONG_TICKS_MS {
-                sleep(TICK_PAUSE).await;
-                busy_since_ms = None;
+            if busy.is_over() {
+                sleep(TURN).await;
+                turn = None;
             }
         }
     }

@@ -3,7 +3,7 @@
 
 use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use klamm_consensus::MetadataImage;
 use klamm_storage::sys::Fs;
@@ -22,6 +22,7 @@ use super::peers::Peers;
 use super::recipient::Recipient;
 use super::spans::Spans;
 use super::stand_in::StandIn;
+use super::turn::Turn;
 use crate::config::BrokerConfig;
 use crate::loggers::Loggers;
 use crate::router::served;
@@ -29,9 +30,6 @@ use crate::{Cores, Effect, Event, LaneId, Node, Quorum};
 
 /// Events that take this long are logged at the level debug: all other clients wait for them.
 const LONG_EVENT_MS: u64 = 5;
-
-/// How long events of the quorum's core may keep a thread before its other tasks run.
-const PASSING_TURN: Duration = Duration::from_millis(1);
 
 /// What an event is called in the log.
 fn kind_of(event: &Event) -> &'static str {
@@ -261,18 +259,13 @@ impl Driver {
 
     /// Gives the broker's core the events of the quorum's core. Runs for ever.
     async fn pass_to_node(self: Arc<Self>, mut inbox: Inbox) {
-        let mut busy = Duration::ZERO;
+        let mut turn = Turn::begin();
         loop {
             let passed = inbox.next().await;
-            let began = Instant::now();
             self.submit_to(false, passed.event, None);
             drop(passed.charge);
-            busy += began.elapsed();
             // New metadata can take long: connections get their turns in between.
-            if busy >= PASSING_TURN {
-                busy = Duration::ZERO;
-                tokio::task::yield_now().await;
-            }
+            turn.pass().await;
         }
     }
 

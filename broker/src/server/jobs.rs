@@ -1,5 +1,5 @@
 //! Runs the jobs of the cores on blocking threads. Each kind has a queue and a number of threads, so that one kind
-//! cannot hold up another. Within a kind, the accounts of producers take turns.
+//! cannot hold up another. Within a kind, the accounts of clients take turns.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, OnceLock};
@@ -87,7 +87,7 @@ impl Jobs {
     /// Drops the waiting jobs of a connection that has ended. They keep its requests in memory, which no budget counts
     /// any more.
     pub(super) fn forget(&self, account: &Account, connection: ConnectionId) {
-        for kind in [JobKind::Compute, JobKind::Bulky] {
+        for kind in [JobKind::Compute, JobKind::Bulky, JobKind::Match] {
             if let Some(queue) = lock(&self.queues).get_mut(&kind) {
                 queue.forget(account, connection);
             }

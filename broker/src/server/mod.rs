@@ -49,6 +49,7 @@ mod socket;
 mod spans;
 mod stand_in;
 mod tls;
+mod turn;
 mod users;
 
 use std::net::SocketAddr;

@@ -13,15 +13,13 @@ use super::clients::Client;
 use super::clock::unix_ms;
 use super::meters::{Answered, Errors};
 use super::shared::Shared;
+use super::turn::Turn;
 use crate::config::BrokerConfig;
 use crate::node::survey::{Placement, Survey, Times, Unread};
 
 /// How long an observation reads record timestamps from disk, for lags in time. The rest waits for the next
 /// observation.
 const READING: Duration = Duration::from_millis(200);
-
-/// How long a survey keeps its thread. Giving it up wakes another thread, which costs as much as a step.
-const TURN: Duration = Duration::from_micros(300);
 
 /// Looks at a running broker from inside its process.
 #[derive(Clone)]
@@ -123,12 +121,9 @@ impl Observer {
         let mut reading = self.times.lock().await;
         reading.gather().await;
         let mut survey = Survey::new(std::mem::take(&mut reading.known));
-        let mut turn = Instant::now();
+        let mut turn = Turn::begin();
         while driver.inspect(|node| node.survey(&mut survey)) {
-            if turn.elapsed() >= TURN {
-                tokio::task::yield_now().await;
-                turn = Instant::now();
-            }
+            turn.pass().await;
         }
         survey.add_placement(&mut reading.placement);
         let unread = survey.take_unread();

@@ -1,6 +1,6 @@
 //! One connection: a task that reads frames, hands requests to the core in their order, and writes answers.
 //!
-//! The task is one loop. Each turn does everything that is possible without waiting; then the task sleeps until the
+//! The task is one loop. Each round does everything that is possible without waiting; then the task sleeps until the
 //! socket, an answer, free memory or a deadline wakes it. An idle connection has no buffer.
 
 use std::collections::VecDeque;
@@ -29,6 +29,7 @@ use super::relay::Relay;
 use super::shared::{Port, Shared};
 use super::socket::Socket;
 use super::spans::{Span, Subject};
+use super::turn::Turn;
 use crate::api::api_versions::is_software_name;
 use crate::connection::Connection;
 use crate::event::ProduceStage;
@@ -48,10 +49,6 @@ const LARGE_GRACE: Duration = Duration::from_secs(1);
 
 /// The maximum bytes of requests that the connection reads while an earlier request must be answered first.
 const READ_AHEAD: usize = 64 << 10;
-
-/// The task yields to other tasks after this many loop iterations, or after this time.
-const TURNS: usize = 64;
-const TURNS_TIME: Duration = Duration::from_millis(2);
 
 pub(super) struct Session {
     shared: Arc<Shared>,
@@ -211,6 +208,7 @@ impl Session {
             ..claimant.clone()
         };
         let mut long_answer: Option<(Ticket, Instant)> = None;
+        let mut is_busy = false;
         loop {
             let is_long = self.continues_long_answer();
             long_answer.take_if(|(_, since)| !is_long || since.elapsed() > LONG_ANSWER_TURN);
@@ -218,15 +216,22 @@ impl Session {
                 long_answer = Some((port.long_answer.enter(&claimant).await, Instant::now()));
             }
             let claimant = if is_long { &urgent } else { &claimant };
-            let turned = match self.is_slow() {
-                true => long_work::run(&port.threads, claimant, || self.turns(1)).await,
-                false => self.turns(TURNS),
+            // More connections bring an account no more turns: all but a few wait here, and not in the runtime's queue.
+            let place = match is_busy && !self.is_slow() {
+                true => Some(port.busy.enter(claimant).await),
+                false => None,
             };
+            if is_busy {
+                tokio::task::yield_now().await;
+            }
+            let turned = match self.is_slow() {
+                true => long_work::run(&port.threads, claimant, || self.turn()).await,
+                false => self.turn(),
+            };
+            drop(place);
+            is_busy = matches!(turned, Ok(Wants::Again));
             let waited = match turned {
-                Ok(Wants::Again) => {
-                    tokio::task::yield_now().await;
-                    Ok(())
-                }
+                Ok(Wants::Again) => Ok(()),
                 Ok(wants) => {
                     // A piece may wait for a disk or another broker, and other answers must not wait with it.
                     long_answer = None;
@@ -259,26 +264,24 @@ impl Session {
         self.order.is_amid_pieces() || self.underway.iter().any(|underway| underway.is_slow)
     }
 
-    /// Runs up to `most` iterations, until nothing is possible without waiting.
-    fn turns(&mut self, most: usize) -> Result<Wants, Ending> {
-        let began = Instant::now();
-        let (is_slow, mut wants) = (self.is_slow(), Ok(Wants::Again));
-        for _ in 0..most {
-            wants = self.turn();
-            if began.elapsed() > TURNS_TIME {
-                wants = wants.map(|_| Wants::Again);
-                break;
+    /// Does rounds until nothing is possible without waiting, or other tasks come next. Long work gets a single round.
+    fn turn(&mut self) -> Result<Wants, Ending> {
+        let (mut turn, was_slow) = (Turn::begin(), self.is_slow());
+        let wants = loop {
+            let wants = self.round();
+            if turn.is_over() {
+                break wants.map(|_| Wants::Again);
             }
-            if self.is_slow() != is_slow || !matches!(wants, Ok(Wants::Again)) {
-                break;
+            if was_slow || self.is_slow() || !matches!(wants, Ok(Wants::Again)) {
+                break wants;
             }
-        }
-        self.busy += began.elapsed();
+        };
+        self.busy += turn.began.elapsed();
         wants
     }
 
     /// Does everything that is possible without waiting.
-    fn turn(&mut self) -> Result<Wants, Ending> {
+    fn round(&mut self) -> Result<Wants, Ending> {
         if let Some((sequence, piece)) = self.piece.take().map(|piece| *piece) {
             self.submit(sequence, piece);
         }
@@ -542,13 +545,12 @@ impl Session {
             sequence,
         };
         let is_produce = inbound.is_produce();
-        // A job that reads a report keeps its bytes.
-        let is_report = matches!(inbound.request, Request::PushTelemetry(_));
+        let is_for_job = inbound.request.is_for_job();
         // Pieces of a long request that have not begun still count here.
         let place = self
             .order
             .place(sequence)
-            .filter(|_| !is_report && !self.order.has_pieces(sequence));
+            .filter(|_| !is_for_job && !self.order.has_pieces(sequence));
         let underway = place.and_then(|place| self.underway.get_mut(place));
         let mut charge = underway.map(|underway| &mut underway.charge);
         let lanes = self.shared.driver.submit_to(

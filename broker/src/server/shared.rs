@@ -15,6 +15,7 @@ use super::long_work;
 use super::memory::Memory;
 use super::meters::Meters;
 use crate::config::NetworkConfig;
+use crate::limits::BUSY_CONNECTIONS_MAX;
 
 pub(super) struct Shared {
     pub(super) driver: Arc<Driver>,
@@ -37,6 +38,8 @@ pub(super) struct Port {
     /// Its requests go to the quorum's core.
     pub(super) is_for_nodes: bool,
     pub(super) memory: Arc<Memory>,
+    /// The right to go on at once after a full turn.
+    pub(super) busy: Arc<Places>,
     /// The threads for [`long_work`].
     pub(super) threads: Arc<Places>,
     /// The right to continue a long answer. Answers that grew side by side would all be in memory at once, and all be
@@ -51,6 +54,7 @@ impl Shared {
         let [for_clients, for_nodes] = [false, true].map(|is_for_nodes| Port {
             is_for_nodes,
             memory: Memory::new(network.queued_max_request_bytes),
+            busy: Places::new(BUSY_CONNECTIONS_MAX),
             threads: Places::new(long_work::threads()),
             long_answer: Places::new(1),
             logins: Logins::default(),

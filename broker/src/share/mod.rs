@@ -27,6 +27,7 @@ pub(crate) use sessions::{MemberKey, SessionStep, Sessions};
 pub(crate) use window::{AcknowledgeType, AcknowledgementBatch, Acquired, FetchedBatch, Want, Window};
 
 use crate::allowance::Allowance;
+use crate::budget::Walk;
 use crate::config::ShareRules;
 use crate::config::features::SHARE_VERSION;
 use crate::context::{Context, Notification};
@@ -34,7 +35,7 @@ use crate::coordinator::Coordinators;
 use crate::coordinator::share::{StateAnswer, StateBatch, StateChange, StateKey, StateRequest};
 use crate::deadlines::{Deadlines, earliest};
 use crate::job::labels::{Labels, Unlabelled};
-use crate::limits::{LOOKS_MAX, RUNS_MAX, RUNS_OF_WINDOW};
+use crate::limits::{RUNS_MAX, RUNS_OF_WINDOW};
 use crate::replica::Replicas;
 use crate::waiting::{Reader, WaitForBytes, WaitLimit, Watched};
 use crate::{ConnectionId, RequestId};
@@ -58,10 +59,6 @@ pub(crate) struct Shares {
     readers: WaitForBytes<RequestId>,
     /// Requests that wait for their turn to read again.
     woken: VecDeque<RequestId>,
-    /// The looks of this step: see [`LOOKS_MAX`].
-    looks: usize,
-    /// When the next step begins, if this one has ended before all requests had their turn.
-    next_step_ms: Option<u64>,
     /// Requests whose acknowledgements are being stored.
     storing: BTreeMap<RequestId, Storing>,
     /// Requests to the share coordinator that are not answered yet, and those that were not sent yet.
@@ -160,8 +157,6 @@ impl Shares {
             sessions: Sessions::default(),
             readers: WaitForBytes::new(),
             woken: VecDeque::new(),
-            looks: 0,
-            next_step_ms: None,
             storing: BTreeMap::new(),
             questions: BTreeMap::new(),
             unasked: Vec::new(),
@@ -370,7 +365,7 @@ impl Shares {
         let Some(WindowState::Open(open)) = self.windows.get(key) else {
             return Ok(None);
         };
-        self.looks += open.runs / RUNS_OF_WINDOW;
+        cx.budget.charge(Walk::Shares, open.runs / RUNS_OF_WINDOW);
         // Released records are given out all the same: only that makes a window smaller.
         let next = open.window.next_offset(&rules);
         Ok(next.filter(|next| open.may_grow(self.runs) || *next < open.window.end()))
@@ -449,28 +444,13 @@ impl Shares {
         self.woken.extend(self.readers.wake(log));
     }
 
-    /// A request looks at this many partitions.
-    pub fn count_looks(&mut self, partitions: usize) {
-        self.looks += partitions;
-    }
-
-    /// Whether a request has to wait for the next step before it reads.
-    pub fn is_step_full(&self) -> bool {
-        self.looks >= LOOKS_MAX
-    }
-
     /// Lets a request read again at its turn. One [`Notification::Readable`] follows.
     pub fn read_again(&mut self, id: RequestId) {
         self.woken.push_back(id);
     }
 
-    /// Gives the next woken request its turn, unless this step has done enough.
-    fn resume_next(&mut self, cx: &mut Context) {
-        if self.is_step_full() {
-            self.next_step_ms.get_or_insert(cx.now.elapsed_ms + 1);
-        } else if let Some(id) = self.woken.pop_front() {
-            cx.notify(Notification::Readable(id));
-        }
+    fn may_resume(&self, cx: &mut Context) -> bool {
+        !self.woken.is_empty() && cx.budget.has_room(Walk::Shares)
     }
 
     /// The broker stops: wakes all waiting requests.
@@ -591,11 +571,7 @@ impl Shares {
     // ---- time
 
     pub fn next_deadline_ms(&self) -> Option<u64> {
-        earliest([
-            self.deadlines.first_ms(),
-            self.readers.next_deadline_ms(),
-            self.next_step_ms,
-        ])
+        earliest([self.deadlines.first_ms(), self.readers.next_deadline_ms()])
     }
 
     /// Releases records whose locks have expired or that are due, and ends waits whose deadline has passed.
@@ -617,9 +593,6 @@ impl Shares {
             }
         }
         self.woken.extend(self.readers.expire(now_ms));
-        if self.next_step_ms.take_if(|at_ms| *at_ms <= now_ms).is_some() {
-            self.looks = 0;
-        }
     }
 
     // ---- the share coordinator
@@ -639,14 +612,17 @@ impl Shares {
     }
 
     /// Whether [`poll`](Self::poll) has something to do.
-    pub fn needs_poll(&self) -> bool {
-        let resumes = !self.woken.is_empty() && self.next_step_ms.is_none();
-        resumes || !self.unasked.is_empty() || !self.with_letters.is_empty()
+    pub fn needs_poll(&self, cx: &mut Context) -> bool {
+        self.may_resume(cx) || !self.unasked.is_empty() || !self.with_letters.is_empty()
     }
 
     /// Resumes a woken request, has dead letters written, and sends the requests to the share coordinator.
     pub fn poll(&mut self, cx: &mut Context, replicas: &mut Replicas, coordinators: &mut Coordinators) {
-        self.resume_next(cx);
+        if self.may_resume(cx)
+            && let Some(id) = self.woken.pop_front()
+        {
+            cx.notify(Notification::Readable(id));
+        }
         for key in std::mem::take(&mut self.with_letters) {
             self.write_letters(cx, replicas, &key);
         }

@@ -22,7 +22,7 @@ fn find_coordinator(harness: &mut Harness) -> ErrorCode {
     answered!(FindCoordinator, harness.ask(2, &request)).error_code
 }
 
-fn commit(offset: i64) -> OffsetCommitRequest {
+pub(super) fn commit(offset: i64) -> OffsetCommitRequest {
     let partition = OffsetCommitRequestPartition {
         committed_offset: offset,
         committed_metadata: Some("m".into()),

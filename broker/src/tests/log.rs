@@ -500,7 +500,7 @@ fn one_event_expires_few_producers_and_a_sweep_expires_all() {
         counts.push(known(&node));
     }
     counts.dedup();
-    assert_eq!(counts, [2_400, 1_400, 400, 0]);
+    assert_eq!(counts, [2_400, 1_401, 403, 0]);
 }
 
 #[test]

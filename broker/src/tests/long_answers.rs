@@ -1,22 +1,28 @@
 //! Answers that the core makes in parts, as a connection joins them.
 
 use bytes::Bytes;
+use klamm_protocol::messages::describe_acls::DescribeAclsRequest;
+use klamm_protocol::messages::find_coordinator::FindCoordinatorRequest;
+use klamm_protocol::messages::init_producer_id::InitProducerIdRequest;
+use klamm_protocol::messages::list_groups::ListGroupsRequest;
+use klamm_protocol::messages::list_transactions::ListTransactionsRequest;
 use klamm_protocol::messages::metadata::{MetadataRequest, MetadataRequestTopic, MetadataResponse};
-use klamm_protocol::{ErrorCode, frame};
+use klamm_protocol::{ErrorCode, Message, frame};
 use klamm_security::acl::{Operation, ResourceType};
 
 use super::gate::{ALICE, allow, guarded};
-use super::{CLIENT, Harness};
+use super::groups::commit;
+use super::{CLIENT, Harness, answered};
 use crate::connection::Connection;
+use crate::job::JobKind;
 use crate::router::{self, Outbound, Response};
 use crate::{ConnectionId, Event, RequestId};
 
-/// The answer as a client reads it, and the number of its parts. `between` is called after each part.
 fn ask(
     harness: &mut Harness,
     (client, version): (ConnectionId, i16),
     names: Option<&[&'static str]>,
-    mut between: impl FnMut(&mut Harness),
+    between: impl FnMut(&mut Harness),
 ) -> (MetadataResponse, usize) {
     let topic = |name: &&'static str| MetadataRequestTopic {
         name: Some((*name).into()),
@@ -29,8 +35,19 @@ fn ask(
         },
         ..Default::default()
     };
-    let mut connection = Connection::default();
-    let sent = frame::encode_request(3, version, 5, None, &request).unwrap();
+    let (answer, parts) = joined(harness, (client, version), &request, between);
+    (answered!(Metadata, answer), parts)
+}
+
+/// The answer as a client reads it, and the number of its parts. `between` is called after each part.
+fn joined<M: Message>(
+    harness: &mut Harness,
+    (client, version): (ConnectionId, i16),
+    request: &M,
+    mut between: impl FnMut(&mut Harness),
+) -> (Response, usize) {
+    let (key, mut connection) = (M::SCHEMA.key.unwrap(), Connection::default());
+    let sent = frame::encode_request(key, version, 5, None, request).unwrap();
     connection.receive(Bytes::from(sent.concat()).slice(4..));
     let (place, sent) = connection.begin().unwrap();
     let (mut next, mut parts) = (Some(connection.cut(place, router::decode(sent).unwrap())), 0);
@@ -53,10 +70,7 @@ fn ask(
     }
     let (_, joined) = connection.leave().unwrap();
     let bytes = Bytes::from(router::encode(&joined.unwrap()).unwrap().concat());
-    match Response::decode(3, version, bytes.slice(4..)).unwrap() {
-        Response::Metadata(answer) => (answer, parts),
-        other => panic!("{other:?}"),
-    }
+    (Response::decode(key, version, bytes.slice(4..)).unwrap(), parts)
 }
 
 fn sizes(answer: &MetadataResponse) -> Vec<(&str, usize)> {
@@ -107,4 +121,102 @@ fn metadata_of_many_partitions_comes_in_parts_and_is_the_same_as_in_one() {
     let (all, _) = ask(&mut harness, (CLIENT, 12), None, create);
     let names: Vec<_> = sizes(&all).into_iter().map(|(name, _)| name).collect();
     assert_eq!(names, ["a", "b", "c", "d", "e", "t", "z"]);
+}
+
+/// 12,000 groups and as many transactional ids, each in three shards of about the same size.
+fn crowded() -> Harness {
+    let mut harness = Harness::new(&[
+        ("offsets.topic.num.partitions", "3"),
+        ("transaction.state.log.num.partitions", "3"),
+    ]);
+    harness.create_topic("t", 1, &[]);
+    for key_type in [0, 1] {
+        let request = FindCoordinatorRequest {
+            key: "any".into(),
+            key_type,
+            ..Default::default()
+        };
+        harness.ask(2, &request);
+    }
+    for number in 0..12_000 {
+        let mut request = commit(1);
+        request.group_id = number.to_string().into();
+        harness.ask(7, &request);
+        let request = InitProducerIdRequest {
+            transactional_id: Some(request.group_id),
+            transaction_timeout_ms: 1_000,
+            ..Default::default()
+        };
+        harness.ask(4, &request);
+    }
+    harness
+}
+
+#[test]
+fn many_groups_and_transactions_are_listed_in_parts_and_a_late_error_counts_for_the_whole_list() {
+    let mut harness = crowded();
+    let mut all: Vec<String> = (0..12_000).map(|number| number.to_string()).collect();
+    all.sort();
+    for version in [0, 5] {
+        let (answer, parts) = joined(
+            &mut harness,
+            (CLIENT, version),
+            &ListGroupsRequest::default(),
+            |_| {},
+        );
+        let groups = answered!(ListGroups, answer).groups.into_iter();
+        let mut ids: Vec<String> = groups.map(|group| group.group_id.to_string()).collect();
+        ids.sort();
+        assert_eq!((&ids, parts), (&all, 3));
+    }
+    let request = ListTransactionsRequest {
+        state_filters: vec!["Empty".into(), "Odd".into()],
+        transactional_id_pattern: Some("1.*".into()),
+        ..Default::default()
+    };
+    let (answer, parts) = joined(&mut harness, (CLIENT, 2), &request, |_| {});
+    let answer = answered!(ListTransactions, answer);
+    assert_eq!((answer.transaction_states.len(), parts), (3_111, 3));
+    assert_eq!(
+        answer.unknown_state_filters,
+        ["Odd".into()] as [klamm_protocol::Str; 1]
+    );
+
+    // After the second part, the core's place is taken by one whose shards are loading.
+    let (mut loading, mut parts) = (Some(harness.restart_slowly()), 0);
+    let restart = |harness: &mut Harness| {
+        parts += 1;
+        if let Some(loading) = loading.take_if(|_| parts == 2) {
+            *harness = loading;
+        }
+    };
+    let (answer, parts) = joined(
+        &mut crowded(),
+        (CLIENT, 5),
+        &ListGroupsRequest::default(),
+        restart,
+    );
+    let answer = answered!(ListGroups, answer);
+    assert_eq!(
+        (answer.error_code, answer.groups.len(), parts),
+        (ErrorCode::COORDINATOR_LOAD_IN_PROGRESS, 0, 3)
+    );
+}
+
+#[test]
+fn access_rules_are_listed_outside_the_core() {
+    let mut harness = guarded();
+    allow(&mut harness, (Operation::Describe, ResourceType::Topic, "a"));
+    let any = DescribeAclsRequest {
+        resource_type_filter: 1,
+        resource_name_filter: Some("a".into()),
+        pattern_type_filter: 1,
+        principal_filter: None,
+        host_filter: None,
+        operation: 1,
+        permission_type: 1,
+    };
+    harness.job_kinds.clear();
+    assert_eq!(answered!(DescribeAcls, harness.ask(3, &any)).resources.len(), 1);
+    assert!(harness.job_kinds.contains(&JobKind::Match));
 }

@@ -52,10 +52,10 @@ fn the_markers_of_a_large_transaction_are_written_in_steps() {
     assert_eq!(add(&mut harness, producer, &partitions), ErrorCode::NONE);
     assert_eq!(try_end(&mut harness, OLD, producer, true).err(), None);
     assert_eq!(
-        [999, 1_000].map(|partition| last_stable_offset(&mut harness, partition)),
+        [99, 100].map(|partition| last_stable_offset(&mut harness, partition)),
         [2, 1]
     );
-    harness.pass_ms(1);
+    harness.pass_ms(11);
     assert_eq!(state(&mut harness), "CompleteCommit");
 }
 

@@ -691,7 +691,7 @@ fn many_large_requests_read_in_steps_when_they_are_woken_and_when_they_arrive() 
         let answered = |harness: &mut Harness| sent.iter().filter_map(|one| harness.answer(*one)).count();
         let at_once = answered(harness);
         assert!(at_once < MEMBERS / 2, "{at_once}");
-        harness.pass_ms(5);
+        harness.pass_ms(8);
         assert_eq!(at_once + answered(harness), MEMBERS);
     };
     let waiting = send_all(&mut harness);
@@ -720,7 +720,7 @@ fn many_requests_to_the_share_coordinator_are_sent_in_steps() {
     let sequence = harness.send(0, &request);
     harness.pass_ms(2);
     assert!(harness.answer(sequence).is_none());
-    harness.pass_ms(3);
+    harness.pass_ms(18);
     assert!(harness.answer(sequence).is_some());
 }
 

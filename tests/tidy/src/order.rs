@@ -35,6 +35,7 @@ pub const ORDER: [&str; 31] = [
     "loggers",
     "config",
     "allowance",
+    "budget",
     "deadlines",
     "random",
     "ids",

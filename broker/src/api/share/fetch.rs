@@ -22,6 +22,7 @@ use klamm_storage::{AbortedJob, AbortedTransaction, Extents, LogKey, Lookup, Loo
 use super::{Handler, PartitionAcknowledgements, judged, member_of};
 use crate::LaneId;
 use crate::api::next::Next;
+use crate::budget::Walk;
 use crate::config::ShareReset;
 use crate::ids::Waiter;
 use crate::job::labels::{Labels, ReadLabels};
@@ -235,7 +236,7 @@ impl Handler<'_> {
         for (key, code) in self.shares.take_stored(self.caller.id) {
             call.answers.entry(key).or_default().acknowledged = Some(code);
         }
-        if self.shares.is_step_full() && !call.partitions.is_empty() {
+        if !call.partitions.is_empty() && !self.cx.budget.has_room(Walk::Shares) {
             self.shares.read_again(self.caller.id);
             return Next::Wait(ShareFetch::Short(call));
         }
@@ -252,7 +253,7 @@ impl Handler<'_> {
         let (mut lookups, mut undecided) = (Vec::new(), Vec::new());
         let (mut jobs, mut places): (Vec<(LaneId, ReadJob)>, _) = (Vec::new(), Vec::new());
         let mut parts = Vec::new();
-        self.shares.count_looks(call.partitions.len());
+        self.cx.budget.charge(Walk::Shares, call.partitions.len());
         for key in &call.partitions {
             let lane = self.replicas.leader(key).map(|partition| partition.lane);
             let begun = self.begin_one(&call, *key, share_bytes, generous > 0);

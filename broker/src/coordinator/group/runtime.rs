@@ -2,6 +2,7 @@
 //! that come from several shards.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Range;
 use std::sync::Arc;
 
 use klamm_protocol::messages::consumer_group_describe::{self, ConsumerGroupDescribeRequest};
@@ -44,6 +45,7 @@ use super::state_task::StateTask;
 use super::streams::RefusedTopics;
 use super::streams::describe::DescribeOptions;
 use crate::config::{CONSUMER, SHARE, STREAMS};
+use crate::connection::Caller;
 use crate::job::pattern::Matched;
 use crate::random::Random;
 use crate::{Now, RequestId};
@@ -119,7 +121,7 @@ impl Coordinator {
 
     /// Topics were deleted: their offsets go too.
     pub fn topics_deleted(&mut self, now: Now, topics: &BTreeSet<Str>) {
-        for shard in self.shards.all().flatten() {
+        for shard in self.shards.all() {
             shard.topics_deleted(now, topics);
         }
     }
@@ -208,7 +210,7 @@ impl Coordinator {
             GroupRequest::TxnOffsetCommit(request) => self.commit_in_transaction(call, request, topics),
             GroupRequest::OffsetDelete(request) => self.delete_offsets(call, &request, topics),
             GroupRequest::DescribeGroups(request) => self.describe(call, request),
-            GroupRequest::ListGroups(request) => self.list(call, &request),
+            GroupRequest::ListGroups(request) => self.list(call, &request, 0..i32::MAX),
             GroupRequest::DeleteGroups(request) => self.delete(call, request),
             GroupRequest::ConsumerGroupHeartbeat(request) => self.consumer_heartbeat(call, request, topics),
             GroupRequest::ConsumerGroupDescribe(request) => self.describe_consumers(call, request, topics),
@@ -488,12 +490,32 @@ impl Coordinator {
         }
     }
 
-    fn list(&mut self, call: &Call, request: &ListGroupsRequest) {
-        self.gather(call, Kind::List, self.shards.len());
+    /// Answers with the groups of some shards: see [`Shards::part`]. Returns where the rest begins.
+    pub(crate) fn list_part(
+        &mut self,
+        now: Now,
+        caller: &Caller,
+        request: &ListGroupsRequest,
+    ) -> Option<i32> {
+        let from = caller.resumes.as_ref().map(|place| place.shard);
+        let (partitions, next) = self.shards.part(from, |shard| shard.groups.len());
+        let call = Call {
+            now,
+            id: caller.id,
+            version: caller.version,
+            client_id: Str::EMPTY,
+            client_host: Str::EMPTY,
+        };
+        self.list(&call, request, partitions);
+        next
+    }
+
+    fn list(&mut self, call: &Call, request: &ListGroupsRequest, partitions: Range<i32>) {
+        self.gather(call, Kind::List, self.shards.count(partitions.clone()));
         let mut types = Filter::new(&request.types_filter);
         let mut states = Filter::new(&request.states_filter);
         let mut loading = Vec::new();
-        for (slot, shard) in self.shards.all().enumerate() {
+        for (slot, shard) in self.shards.some(partitions).enumerate() {
             match shard {
                 Some(shard) => shard.list(call, slot, &mut types, &mut states),
                 None => loading.push(slot),

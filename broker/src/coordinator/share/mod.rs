@@ -85,7 +85,7 @@ impl ShareCoordinator {
 
     /// Topics were deleted: the progress of groups in them goes too.
     pub fn topics_deleted(&mut self, now: Now, topics: &BTreeSet<TopicId>) {
-        for shard in self.shards.all().flatten() {
+        for shard in self.shards.all() {
             shard.topics_deleted(now, topics);
         }
     }

@@ -1,6 +1,7 @@
 //! The input and output of the transaction coordinator.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use klamm_protocol::messages::add_offsets_to_txn::{AddOffsetsToTxnRequest, AddOffsetsToTxnResponse};
 use klamm_protocol::messages::add_partitions_to_txn::{
@@ -33,7 +34,8 @@ pub(crate) enum TransactionRequest {
     AddOffsets(AddOffsetsToTxnRequest, i32),
     EndTxn(EndTxnRequest),
     Describe(DescribeTransactionsRequest),
-    List(ListTransactionsRequest),
+    /// Also has the partitions of the shards that are listed.
+    List(ListTransactionsRequest, Range<i32>),
 }
 
 /// One transaction of an AddPartitionsToTxn.

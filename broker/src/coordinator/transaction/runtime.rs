@@ -2,6 +2,7 @@
 //! and joins answers that come from several shards.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Range;
 use std::sync::Arc;
 
 use klamm_protocol::messages::add_partitions_to_txn::{AddPartitionsToTxnResponse, AddPartitionsToTxnResult};
@@ -144,7 +145,7 @@ impl TransactionCoordinator {
                 self.ask(to, &id, refused, |shard| shard.end(now, to, &request, ids));
             }
             TransactionRequest::Describe(request) => self.describe(to, request),
-            TransactionRequest::List(request) => self.list(now, to, request),
+            TransactionRequest::List(request, partitions) => self.list(now, to, request, partitions),
         }
     }
 
@@ -236,7 +237,7 @@ impl TransactionCoordinator {
 
     /// Aborts a transaction that has lost one of its partitions: a commit of the others would be half of it.
     pub fn abort_torn(&mut self, now: Now, open: &ProducerState) {
-        for shard in self.shards.all().flatten() {
+        for shard in self.shards.all() {
             shard.abort_torn(now, open);
         }
     }
@@ -253,7 +254,18 @@ impl TransactionCoordinator {
         }
     }
 
-    fn list(&mut self, now: Now, to: Requester, mut request: ListTransactionsRequest) {
+    /// The shards for the next part of a ListTransactions: see [`Shards::part`].
+    pub fn part(&self, from: Option<i32>) -> (Range<i32>, Option<i32>) {
+        self.shards.part(from, |shard| shard.transactions.len())
+    }
+
+    fn list(
+        &mut self,
+        now: Now,
+        to: Requester,
+        mut request: ListTransactionsRequest,
+        partitions: Range<i32>,
+    ) {
         let mut response = ListTransactionsResponse::default();
         request.state_filters.retain(|filter| {
             let is_state = State::is_name(filter);
@@ -277,7 +289,11 @@ impl TransactionCoordinator {
             // No transaction is in an unknown state.
             return self.emit(Reply::Whole(to, TransactionResponse::List(response)));
         }
-        self.gather(to, TransactionResponse::List(response), self.shards.len());
+        self.gather(
+            to,
+            TransactionResponse::List(response),
+            self.shards.count(partitions.clone()),
+        );
         let producer_ids: BTreeSet<i64> = std::mem::take(&mut request.producer_id_filters)
             .into_iter()
             .collect();
@@ -291,7 +307,7 @@ impl TransactionCoordinator {
             }
         };
         let mut loading = Vec::new();
-        for (slot, shard) in self.shards.all().enumerate() {
+        for (slot, shard) in self.shards.some(partitions).enumerate() {
             match shard {
                 Some(shard) => shard.list(now, to, slot, &request, &mut is_wanted),
                 None => loading.push(slot),

@@ -27,15 +27,13 @@ use self::leading::Leading;
 use super::partition::{Tiered, name};
 use super::throttle::{Copied, Limit};
 use super::{Partition, Replicas};
+use crate::budget::Walk;
 use crate::context::Context;
 use crate::deadlines::{Deadlines, earliest};
 use crate::ids::Waiter;
 use crate::job::Job;
 use crate::job::tier::{Outcome, Task, TierDone, TierJob, Upkept};
 use crate::limits::{TIER_READS_AT_ONCE, TIER_WRITES_AT_ONCE};
-
-/// Partitions that are looked at in one event.
-const STEP: usize = 128;
 
 /// How long the controller may take, and when a proposal is repeated.
 const PROPOSAL_MS: u64 = 2_000;
@@ -354,10 +352,10 @@ impl Replicas {
             self.tiers.cache.get_mut().expire(now_ms);
             self.tiers.note_dropped(cx);
         }
-        for _ in 0..STEP {
-            let Some(key) = self.tiers.due.pop_due(now_ms) else {
-                break;
-            };
+        while cx.budget.has_room(Walk::Tiers)
+            && let Some(key) = self.tiers.due.pop_due(now_ms)
+        {
+            cx.budget.charge(Walk::Tiers, 1);
             self.look_at_tier(cx, key);
             self.begin_check(cx, key);
         }
