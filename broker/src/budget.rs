@@ -1,7 +1,7 @@
 //! The one budget for work in the core that may be too long for an event.
 //!
 //! Such a [`Walk`] keeps its place in its own room, and goes on while [`Budget::has_room`]. If the budget cuts it short,
-//! it stays due. The node's next tick, a millisecond later, begins a new step, and requests come in between.
+//! the node's next tick is due a millisecond later. That begins a new step, and requests come in between.
 
 use crate::limits::STEP_COST;
 

@@ -15,7 +15,8 @@ macro_rules! limits {
 
 limits! {
     // Turns
-    /// What the walks of the core may do before other requests come in between, in about microseconds.
+    /// What a walk of the core may do before other requests come in between, in about microseconds. Walks that need
+    /// more share this from their second step on.
     STEP_COST: usize = 2_000;
     /// A task gives up its thread after this time, or after this many rounds of its loop.
     TURN: Duration = Duration::from_millis(1);
@@ -182,7 +183,7 @@ limits! {
     HELD_BYTES_MAX: usize = 4 << 20;
     /// Longer frames need the large slot, which one connection of a port has at a time.
     LARGE_FRAME_BYTES: usize = 1 << 20;
-    /// Frames up to this size may use all memory for requests.
+    /// Frames up to this size may use the reserve of the memory for requests.
     SMALL_FRAME_BYTES: usize = 16 << 10;
     /// Longest pause within an incomplete frame.
     FRAME_PROGRESS: Duration = Duration::from_secs(30);

@@ -278,14 +278,19 @@ pub(crate) struct Place {
 }
 
 impl Request {
-    /// Whether a job keeps the request until its answer is made.
-    pub(crate) fn is_for_job(&self) -> bool {
+    /// Whether the request stays in memory until it is answered: in a job, or as the rest of a list.
+    pub(crate) fn is_kept(&self) -> bool {
+        if let Request::Rest(rest) = self {
+            return rest.request.is_kept();
+        }
         matches!(
             self,
             Request::PushTelemetry(_)
                 | Request::DescribeAcls(_)
                 | Request::DescribeClientQuotas(_)
                 | Request::DescribeUserScramCredentials(_)
+                | Request::ListGroups(_)
+                | Request::ListTransactions(_)
                 | Request::ListConfigResources(_)
                 | Request::ListPartitionReassignments(_)
         )

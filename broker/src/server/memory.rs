@@ -21,8 +21,12 @@ use crate::ids::Account;
 /// others.
 pub(super) const LARGE_HEAD: usize = 64 << 10;
 
-/// The part that an account leaves to the others, and that its large frames leave to its small ones, as a divisor.
-const RESERVE: usize = 16;
+/// The part of its room that an account leaves to the others, as a divisor.
+const OTHERS_SHARE: usize = 16;
+
+/// The part of the budget that is reserved for small frames, as a divisor. It is larger, so that an account whose large
+/// frames have all that they may can still send small ones.
+const SMALL_SHARE: usize = OTHERS_SHARE / 2;
 
 /// The budget and the large slot.
 #[derive(Debug)]
@@ -65,13 +69,10 @@ impl Memory {
     ) -> Option<Charge> {
         let mut state = self.state();
         let own = state.used_by.get(account).copied().unwrap_or(0);
-        let left = self.limit - (state.used - own);
-        let mut room = left - left / RESERVE;
-        if !small {
-            room -= room / RESERVE;
-        }
-        // However small the budget is, an account that holds nothing can begin.
-        let room = room.max(least.min(left));
+        let reserve = if small { 0 } else { self.limit / SMALL_SHARE };
+        let left = (self.limit - reserve).saturating_sub(state.used - own);
+        // With a tiny budget, the share of the others must not keep the only account from beginning.
+        let room = (left - left / OTHERS_SHARE).max(least.min(left));
         let bytes = most.min(room.saturating_sub(own));
         if bytes < least {
             state.hungry.push(Arc::clone(wake));
@@ -191,6 +192,13 @@ impl Drop for Charge {
 mod tests {
     use super::*;
 
+    fn claimant(name: &str) -> Claimant {
+        Claimant {
+            account: Account::Principal(name.into()),
+            ..Claimant::default()
+        }
+    }
+
     #[test]
     fn what_is_charged_comes_back_when_it_is_dropped() {
         let memory = Memory::new(100);
@@ -211,10 +219,7 @@ mod tests {
     fn the_connections_of_one_account_keep_no_other_account_out() {
         let memory = Memory::new(32 << 20);
         let frames_of = |name: &str| {
-            let claimant = Claimant {
-                account: Account::Principal(name.into()),
-                ..Claimant::default()
-            };
+            let claimant = claimant(name);
             Vec::from_iter(std::iter::from_fn(|| {
                 memory.charge(1 << 10, 1 << 10, true, &claimant)
             }))
@@ -225,12 +230,15 @@ mod tests {
 
     #[test]
     fn a_part_of_the_budget_is_for_small_frames_alone() {
-        let memory = Memory::new(1600);
-        let claimant = Claimant::default();
-        let _large = memory.charge(2000, 1, false, &claimant).unwrap();
-        assert_eq!(memory.used(), 1407);
-        assert!(memory.charge(10, 10, false, &claimant).is_none());
-        assert!(memory.charge(10, 10, true, &claimant).is_some());
+        let memory = Memory::new(32 << 20);
+        let claimants = ["a", "b", "c", "d", "e"].map(claimant);
+        let fill = |claimant| memory.charge(usize::MAX, 1, false, claimant);
+        let _large = claimants.each_ref().map(fill);
+        assert!(memory.used() <= 28 << 20);
+        for claimant in &claimants {
+            assert!(memory.charge(1 << 10, 1 << 10, false, claimant).is_none());
+            assert!(memory.charge(1 << 20, 1 << 20, true, claimant).is_some());
+        }
     }
 
     #[tokio::test]

@@ -78,7 +78,7 @@ pub(super) struct Session {
     client: Option<Share>,
     /// Name and version of the client's library, once it has sent them.
     software: Option<Box<str>>,
-    /// The next piece of a long request, with its sequence. The core gets it in the next turn.
+    /// The next piece of a long request, with its sequence. The core gets it in the next round.
     piece: Option<Box<(u64, Inbound)>>,
     /// The limit that the connection exceeds: it may only send [`GUEST_APIS`].
     beyond: Option<Ending>,
@@ -208,7 +208,7 @@ impl Session {
             ..claimant.clone()
         };
         let mut long_answer: Option<(Ticket, Instant)> = None;
-        let mut is_busy = false;
+        let mut full_turns = 0_u64;
         loop {
             let is_long = self.continues_long_answer();
             long_answer.take_if(|(_, since)| !is_long || since.elapsed() > LONG_ANSWER_TURN);
@@ -217,11 +217,12 @@ impl Session {
             }
             let claimant = if is_long { &urgent } else { &claimant };
             // More connections bring an account no more turns: all but a few wait here, and not in the runtime's queue.
-            let place = match is_busy && !self.is_slow() {
+            // A single turn may have passed in waiting for the core's lock.
+            let place = match full_turns > 1 && !self.is_slow() {
                 true => Some(port.busy.enter(claimant).await),
                 false => None,
             };
-            if is_busy {
+            if full_turns > 0 {
                 tokio::task::yield_now().await;
             }
             let turned = match self.is_slow() {
@@ -229,7 +230,11 @@ impl Session {
                 false => self.turn(),
             };
             drop(place);
-            is_busy = matches!(turned, Ok(Wants::Again));
+            full_turns = if matches!(turned, Ok(Wants::Again)) {
+                full_turns + 1
+            } else {
+                0
+            };
             let waited = match turned {
                 Ok(Wants::Again) => Ok(()),
                 Ok(wants) => {
@@ -545,12 +550,12 @@ impl Session {
             sequence,
         };
         let is_produce = inbound.is_produce();
-        let is_for_job = inbound.request.is_for_job();
+        let is_kept = inbound.request.is_kept();
         // Pieces of a long request that have not begun still count here.
         let place = self
             .order
             .place(sequence)
-            .filter(|_| !is_for_job && !self.order.has_pieces(sequence));
+            .filter(|_| !is_kept && !self.order.has_pieces(sequence));
         let underway = place.and_then(|place| self.underway.get_mut(place));
         let mut charge = underway.map(|underway| &mut underway.charge);
         let lanes = self.shared.driver.submit_to(

@@ -38,7 +38,7 @@ pub(super) struct Port {
     /// Its requests go to the quorum's core.
     pub(super) is_for_nodes: bool,
     pub(super) memory: Arc<Memory>,
-    /// The right to go on at once after a full turn.
+    /// The right to go on after full turns.
     pub(super) busy: Arc<Places>,
     /// The threads for [`long_work`].
     pub(super) threads: Arc<Places>,

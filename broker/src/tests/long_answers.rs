@@ -220,3 +220,12 @@ fn access_rules_are_listed_outside_the_core() {
     assert_eq!(answered!(DescribeAcls, harness.ask(3, &any)).resources.len(), 1);
     assert!(harness.job_kinds.contains(&JobKind::Match));
 }
+
+#[test]
+fn the_rest_of_a_list_counts_as_memory_of_requests() {
+    let mut harness = crowded();
+    let Response::Part(part) = harness.ask(5, &ListGroupsRequest::default()) else {
+        panic!("the list is long");
+    };
+    assert!(part.1.request.is_kept());
+}
