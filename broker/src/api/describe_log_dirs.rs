@@ -4,11 +4,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
+use klamm_protocol::ErrorCode;
 use klamm_protocol::messages::describe_log_dirs::{
-    DescribableLogDirTopic, DescribeLogDirsPartition, DescribeLogDirsRequest, DescribeLogDirsResponse,
-    DescribeLogDirsResult, DescribeLogDirsTopic,
+    DescribeLogDirsPartition, DescribeLogDirsRequest, DescribeLogDirsResponse, DescribeLogDirsResult,
+    DescribeLogDirsTopic,
 };
-use klamm_protocol::{ErrorCode, Str};
 use klamm_storage::LogKey;
 use klamm_storage::sys::Space;
 
@@ -17,7 +17,14 @@ use crate::api::next::Next;
 use crate::connection::Caller;
 use crate::context::Context;
 use crate::job::Job;
+use crate::limits::PART_ELEMENTS;
 use crate::replica::{HostedPartition, OfflineReason, Replicas};
+use crate::router::{DescribedLogs, Place, Request, Rest};
+
+pub(crate) const KEY: i16 = 35;
+
+/// About the memory of a topic in [`DescribedLogs`], without its partitions.
+const TOPIC_BYTES: usize = 200;
 
 /// The first version whose answers have the size of the disks.
 const SPACE_SINCE: i16 = 4;
@@ -28,76 +35,125 @@ const UNKNOWN: i64 = -1;
 /// A request that waits for the size of the disks.
 #[derive(Debug)]
 pub(crate) struct Measuring {
-    /// The requested partitions, by topic; `None` for all.
-    asked: Option<BTreeMap<Str, BTreeSet<i32>>>,
+    logs: DescribedLogs,
     left: BTreeSet<LaneId>,
     measured: BTreeMap<LaneId, Space>,
 }
 
-impl Measuring {
-    fn of(request: &DescribeLogDirsRequest) -> Measuring {
-        let asked = request.topics.as_ref().map(|topics| {
-            let partitions = |topic: &DescribableLogDirTopic| topic.partitions.iter().copied().collect();
-            topics
-                .iter()
-                .map(|topic| (topic.topic.clone(), partitions(topic)))
-                .collect()
-        });
-        Measuring {
-            asked,
-            left: BTreeSet::new(),
-            measured: BTreeMap::new(),
+/// The requested partitions that this broker has, or those of the next part of all; and whether more follow. The first
+/// of several parts is empty, so that the rest holds no memory while it waits for its turn.
+fn chosen<'a>(
+    cx: &Context,
+    replicas: &'a Replicas,
+    caller: &Caller,
+    request: &DescribeLogDirsRequest,
+) -> (Vec<(LogKey, &'a HostedPartition)>, bool) {
+    let Some(asked) = &request.topics else {
+        let mut all = replicas.iter_after(caller.resumes.as_ref().and_then(|place| place.logs.last));
+        let mut part = Vec::from_iter(all.by_ref().take(PART_ELEMENTS).map(|(key, slot)| (*key, slot)));
+        let has_rest = all.next().is_some();
+        if has_rest && caller.resumes.is_none() {
+            part.clear();
         }
-    }
-
-    /// The requested partitions that this broker has. Named partitions are looked up directly, without a
-    /// scan.
-    fn chosen<'a>(
-        &'a self,
-        cx: &'a Context,
-        replicas: &'a Replicas,
-    ) -> Box<dyn Iterator<Item = (LogKey, &'a HostedPartition)> + 'a> {
-        let Some(asked) = &self.asked else {
-            return Box::new(replicas.iter().map(|(key, slot)| (*key, slot)));
-        };
-        let known = asked.iter().filter_map(|(topic, partitions)| {
-            let topic_id = cx.image.topic_by_name(topic)?.id;
-            Some(
-                partitions
-                    .iter()
-                    .map(move |&partition| LogKey { topic_id, partition }),
-            )
-        });
-        Box::new(known.flatten().filter_map(|key| Some((key, replicas.get(&key)?))))
-    }
+        return (part, has_rest);
+    };
+    let known = asked.iter().filter_map(|topic| {
+        let topic_id = cx.image.topic_by_name(&topic.topic)?.id;
+        Some((topic.partitions.iter()).map(move |&partition| LogKey { topic_id, partition }))
+    });
+    let mut hosted = Vec::from_iter(known.flatten().filter_map(|key| Some((key, replicas.get(&key)?))));
+    hosted.sort_unstable_by_key(|(key, _)| *key);
+    (hosted, false)
 }
 
 /// The logs that a request needs to be open, if they exist.
-pub(crate) fn logs(cx: &Context, replicas: &Replicas, request: &DescribeLogDirsRequest) -> Vec<LogKey> {
-    let measuring = Measuring::of(request);
+pub(crate) fn logs(
+    cx: &Context,
+    replicas: &Replicas,
+    caller: &Caller,
+    request: &DescribeLogDirsRequest,
+) -> Vec<LogKey> {
     let in_some_dir = |(key, slot): (LogKey, &HostedPartition)| match slot {
         HostedPartition::Idle(place) if place.points.is_some() => Some(key),
         HostedPartition::Opening(_) => Some(key),
         HostedPartition::Idle(_) | HostedPartition::Online(_) | HostedPartition::Failed(..) => None,
     };
-    measuring.chosen(cx, replicas).filter_map(in_some_dir).collect()
+    let (chosen, _) = chosen(cx, replicas, caller, request);
+    chosen.into_iter().filter_map(in_some_dir).collect()
 }
 
 /// Handles a request whose logs are open.
+///
+/// # Errors
+/// The rest of the request, if there are more partitions. That is no failure.
 pub(crate) fn begin(
     cx: &mut Context,
     replicas: &Replicas,
-    caller: &Caller,
-    request: &DescribeLogDirsRequest,
-) -> Next<Measuring> {
-    let mut measuring = Measuring::of(request);
+    caller: &mut Caller,
+    request: DescribeLogDirsRequest,
+) -> Result<Next<Measuring>, Box<Rest>> {
+    let (chosen, has_rest) = chosen(cx, replicas, caller, &request);
+    let mut logs = caller.resumes.take().unwrap_or_default().logs;
+    for (key, slot) in chosen {
+        describe_log(cx, replicas, &mut logs, key, slot);
+    }
+    if has_rest {
+        let place = Place {
+            logs,
+            ..Place::default()
+        };
+        let request = Request::DescribeLogDirs(request);
+        return Err(Box::new(Rest { request, place }));
+    }
+    let mut measuring = Measuring {
+        logs,
+        left: BTreeSet::new(),
+        measured: BTreeMap::new(),
+    };
     if caller.version >= SPACE_SINCE {
         for disk in replicas.dirs().iter().filter(|disk| !disk.failed) {
             measuring.left.insert(disk.lane);
             cx.job(Job::Measure(caller.id, disk.lane, disk.path.clone()));
         }
     }
-    measuring.resume(cx, replicas)
+    Ok(measuring.resume(cx, replicas))
+}
+
+fn describe_log(
+    cx: &Context,
+    replicas: &Replicas,
+    logs: &mut DescribedLogs,
+    key: LogKey,
+    slot: &HostedPartition,
+) {
+    logs.last = Some(key);
+    let (size, lag) = match slot {
+        HostedPartition::Online(partition) => (number(partition.log.size_bytes()), 0),
+        // No record was ever written to it.
+        HostedPartition::Idle(place) if place.points.is_none() => (0, 0),
+        // The log exists, but is damaged or has no space to be opened. Kafka would give up the whole directory instead.
+        HostedPartition::Failed(_, OfflineReason::Damage | OfflineReason::NoSpace) => (UNKNOWN, UNKNOWN),
+        _ => return,
+    };
+    let Some(topic) = cx.image.topic(key.topic_id) else {
+        return;
+    };
+    let mut add = |lane, partition_size, offset_lag, is_future_key| {
+        let topics = logs.by_lane.entry(lane).or_default();
+        let partitions = topics.entry(topic.name.clone()).or_default();
+        logs.bytes +=
+            size_of::<DescribeLogDirsPartition>() + if partitions.is_empty() { TOPIC_BYTES } else { 0 };
+        partitions.push(DescribeLogDirsPartition {
+            partition_index: key.partition,
+            partition_size,
+            offset_lag,
+            is_future_key,
+        });
+    };
+    add(slot.lane(), size, lag, false);
+    if let Some(future) = replicas.future_replica(key) {
+        add(future.lane, number(future.bytes), future.offset_lag, true);
+    }
 }
 
 impl Measuring {
@@ -124,44 +180,10 @@ impl Measuring {
         }
     }
 
-    fn describe(&self, cx: &Context, replicas: &Replicas) -> DescribeLogDirsResponse {
-        let mut by_lane: BTreeMap<LaneId, BTreeMap<Str, Vec<DescribeLogDirsPartition>>> = BTreeMap::new();
-        for (key, slot) in self.chosen(cx, replicas) {
-            let (partition_size, offset_lag) = match slot {
-                HostedPartition::Online(partition) => (number(partition.log.size_bytes()), 0),
-                // No record was ever written to it.
-                HostedPartition::Idle(place) if place.points.is_none() => (0, 0),
-                // The log exists, but is damaged or has no space to be opened. Kafka would give up the whole directory
-                // instead.
-                HostedPartition::Failed(_, OfflineReason::Damage | OfflineReason::NoSpace) => {
-                    (UNKNOWN, UNKNOWN)
-                }
-                _ => continue,
-            };
-            let Some(topic) = cx.image.topic(key.topic_id) else {
-                continue;
-            };
-            let described = DescribeLogDirsPartition {
-                partition_index: key.partition,
-                partition_size,
-                offset_lag,
-                ..DescribeLogDirsPartition::default()
-            };
-            let topics = by_lane.entry(slot.lane()).or_default();
-            topics.entry(topic.name.clone()).or_default().push(described);
-            if let Some(future) = replicas.future_replica(key) {
-                let described = DescribeLogDirsPartition {
-                    partition_index: key.partition,
-                    partition_size: number(future.bytes),
-                    offset_lag: future.offset_lag,
-                    is_future_key: true,
-                };
-                let topics = by_lane.entry(future.lane).or_default();
-                topics.entry(topic.name.clone()).or_default().push(described);
-            }
-        }
+    fn describe(mut self, cx: &Context, replicas: &Replicas) -> DescribeLogDirsResponse {
         let results = replicas.dirs().iter().map(|dir| {
-            let topics = by_lane.remove(&dir.lane).unwrap_or_default().into_iter();
+            let topics = self.logs.by_lane.remove(&dir.lane).filter(|_| !dir.failed);
+            let topics = topics.unwrap_or_default().into_iter();
             let space = self.measured.get(&dir.lane);
             DescribeLogDirsResult {
                 error_code: if dir.failed {

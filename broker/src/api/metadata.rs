@@ -98,7 +98,10 @@ pub(crate) fn answer(
     let has_rest =
         is_put_off || after.is_some() || request.topics.as_ref().is_some_and(|left| !left.is_empty());
     let request = Request::Metadata(request);
-    let place = Place { after, shard: 0 };
+    let place = Place {
+        after,
+        ..Place::default()
+    };
     (response, has_rest.then_some(Rest { request, place }))
 }
 

@@ -42,7 +42,10 @@ const LIST_TRANSACTIONS: i16 = 66;
 
 /// Waits for a coordinator's part of a list. The rest begins at the shard `next`.
 fn rest_from(next: Option<i32>, key: i16, request: Request) -> Next<Waiting> {
-    let place = next.map(|shard| Place { after: None, shard });
+    let place = next.map(|shard| Place {
+        shard,
+        ..Place::default()
+    });
     Next::Wait(Waiting::List(
         place.map(|place| Box::new((key, Rest { request, place }))),
     ))
@@ -98,7 +101,7 @@ impl Node {
         let Some((caller, request)) = self.forward(caller, request) else {
             return;
         };
-        let logs = self.logs_of(&request);
+        let logs = self.logs_of(&caller, &request);
         let waiter = Waiter::Request(id);
         if self
             .replicas
@@ -126,7 +129,7 @@ impl Node {
     }
 
     /// The logs that have to be open before the handler is called. Produce and Fetch open theirs themselves.
-    fn logs_of(&self, request: &Request) -> Vec<LogKey> {
+    fn logs_of(&self, caller: &Caller, request: &Request) -> Vec<LogKey> {
         let mut keys = Vec::new();
         let mut add = |name: &Str, partitions: &mut dyn Iterator<Item = i32>| {
             if let Some(topic_id) = self.cx.image.topic_by_name(name).map(|topic| topic.id) {
@@ -154,7 +157,7 @@ impl Node {
                 partition: call.partition,
             }),
             Request::DescribeLogDirs(request) => {
-                keys = describe_log_dirs::logs(&self.cx, &self.replicas, request);
+                keys = describe_log_dirs::logs(&self.cx, &self.replicas, caller, request);
             }
             _ => {}
         }
@@ -162,7 +165,7 @@ impl Node {
     }
 
     /// Calls the handler of a request.
-    pub(super) fn begin(&mut self, caller: Caller, mut request: Request) {
+    pub(super) fn begin(&mut self, mut caller: Caller, mut request: Request) {
         if let Some(finish) = quota::limit_changes(&mut self.cx, &caller, &mut request) {
             self.requests.finishing.entry(caller.id).or_default().push(finish);
         }
@@ -247,7 +250,13 @@ impl Node {
                 Next::answer(alter_replica_log_dirs::answer(cx, replicas, request))
             }
             Request::DescribeLogDirs(request) => {
-                describe_log_dirs::begin(cx, replicas, &caller, &request).map(Waiting::DescribeLogDirs)
+                match describe_log_dirs::begin(cx, replicas, &mut caller, request) {
+                    Ok(next) => next.map(Waiting::DescribeLogDirs),
+                    Err(rest) => {
+                        let nothing = Response::DescribeLogDirs(Default::default());
+                        return self.answer_part(&caller, nothing, Some((describe_log_dirs::KEY, *rest)));
+                    }
+                }
             }
             Request::ElectLeaders(request) => {
                 elect_leaders::begin(cx, id, request).map(Waiting::ElectLeaders)

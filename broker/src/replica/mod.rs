@@ -204,9 +204,9 @@ impl Replicas {
         self.partitions.get(key)
     }
 
-    /// Every partition of this broker.
-    pub fn iter(&self) -> impl Iterator<Item = (&LogKey, &HostedPartition)> {
-        self.partitions.iter()
+    /// The partitions of this broker after `after`, or all.
+    pub fn iter_after(&self, after: Option<LogKey>) -> impl Iterator<Item = (&LogKey, &HostedPartition)> {
+        self.partitions.iter_after(after)
     }
 
     /// The figures of topics with open logs.

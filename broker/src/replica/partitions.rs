@@ -212,11 +212,14 @@ impl HostedPartitions {
         self.slots.iter()
     }
 
-    /// The partition after `after`, or the first. Lets callers go through all of them in steps.
-    pub fn key_after(&self, after: Option<LogKey>) -> Option<LogKey> {
+    /// The partitions after `after`, in order. Lets callers go through all of them in steps.
+    pub fn iter_after(&self, after: Option<LogKey>) -> impl Iterator<Item = (&LogKey, &HostedPartition)> {
         use std::ops::Bound::{Excluded, Unbounded};
-        let mut later = self.slots.range((after.map_or(Unbounded, Excluded), Unbounded));
-        later.next().map(|(key, _)| *key)
+        self.slots.range((after.map_or(Unbounded, Excluded), Unbounded))
+    }
+
+    pub fn key_after(&self, after: Option<LogKey>) -> Option<LogKey> {
+        self.iter_after(after).next().map(|(key, _)| *key)
     }
 
     /// The number of partitions up to this one. Looks at all of them.

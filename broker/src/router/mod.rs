@@ -17,14 +17,18 @@ pub mod produced;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use klamm_protocol::frame::{self, RequestHeader};
 use klamm_protocol::{
     DecodeError, Decoder, EncodeError, Encoder, ErrorCode, Message, Records, Str, messages::*,
 };
+use klamm_storage::LogKey;
 
 use self::mirrored::MirrorCall;
 use self::produced::ProduceCall;
+use crate::LaneId;
 use crate::limits::REQUEST_ELEMENTS_MAX;
 
 /// Most bytes of an answer, records not counted.
@@ -275,6 +279,17 @@ pub(crate) struct Place {
     pub after: Option<Str>,
     /// The next partition of a coordinator's topic.
     pub shard: i32,
+    pub logs: DescribedLogs,
+}
+
+/// The partitions of a DescribeLogDirs so far. Clients expect each directory once, so only the last part has them.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct DescribedLogs {
+    /// By directory and topic.
+    pub by_lane: BTreeMap<LaneId, BTreeMap<Str, Vec<describe_log_dirs::DescribeLogDirsPartition>>>,
+    /// About their memory.
+    pub bytes: usize,
+    pub last: Option<LogKey>,
 }
 
 impl Request {

@@ -19,6 +19,8 @@ use crate::limits::ANSWER_BYTES_MAX;
 pub(crate) struct Pieces {
     left: VecDeque<Inbound>,
     answer: Joined,
+    /// The memory of an answer that grows in the rest of its request.
+    carried_bytes: usize,
 }
 
 /// The answers so far.
@@ -49,7 +51,7 @@ pub(crate) fn cut(inbound: Inbound) -> (Inbound, Option<Pieces>) {
     let left: VecDeque<Inbound> = left.collect();
     let left = (!left.is_empty()).then(|| Pieces {
         left,
-        answer: Joined::default(),
+        ..Pieces::default()
     });
     let inbound = Inbound {
         header,
@@ -62,13 +64,23 @@ pub(crate) fn cut(inbound: Inbound) -> (Inbound, Option<Pieces>) {
 impl Pieces {
     /// Takes the answer to the latest piece.
     pub fn answered(&mut self, mut outbound: Outbound) {
+        let is_last = !matches!(outbound.response, Response::Part(_));
         if let Response::Part(part) = outbound.response {
             let (response, rest) = *part;
             outbound.response = response;
+            if let Request::Rest(rest) = &rest.request {
+                self.carried_bytes = rest.place.logs.bytes;
+            }
             self.left.push_front(rest);
         }
-        // A client must not take the other parts of a list for all of it.
-        if outbound.response.is_refused_list() {
+        let replaces_all = match &outbound.response {
+            // A client must not take the other parts of a refused list for all of it.
+            Response::ListGroups(list) => !list.error_code.is_none(),
+            Response::ListTransactions(list) => !list.error_code.is_none(),
+            Response::DescribeLogDirs(_) => is_last,
+            _ => false,
+        };
+        if replaces_all {
             *self = Pieces::default();
         }
         self.answer.add(outbound);
@@ -89,7 +101,7 @@ impl Pieces {
 
     /// Bytes of the answers so far.
     pub fn answer_bytes(&self) -> usize {
-        self.answer.elements.len()
+        self.answer.elements.len() + self.carried_bytes
     }
 
     /// The whole answer.
@@ -186,16 +198,6 @@ fn put_in(shell: &mut Outbound, elements: Encoder, count: usize) -> Result<Vec<B
 fn is_flexible(shell: &Outbound) -> bool {
     let api = shell.response.key().and_then(api);
     api.is_some_and(|api| api.response.flexible.contains(shell.version))
-}
-
-impl Response {
-    fn is_refused_list(&self) -> bool {
-        match self {
-            Response::ListGroups(list) => !list.error_code.is_none(),
-            Response::ListTransactions(list) => !list.error_code.is_none(),
-            _ => false,
-        }
-    }
 }
 
 impl Outbound {

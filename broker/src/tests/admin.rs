@@ -217,7 +217,7 @@ fn a_setting_that_is_altered_is_described_and_obeyed() {
     let config = &answer.results[0].configs[0];
     assert_eq!((config.value.as_deref(), config.config_source), (Some("1234"), 1));
     let replicas = harness.cores.node.replicas();
-    let key = *replicas.iter().next().unwrap().0;
+    let key = *replicas.iter_after(None).next().unwrap().0;
     assert_eq!(replicas.leader(&key).unwrap().config.max_message_bytes, 1234);
 }
 

@@ -229,7 +229,15 @@ fn a_failed_disk_takes_only_its_own_partitions_offline() {
     harness.create_topic("t", 2, &[]);
     harness.stall_lanes();
     let request = harness.send(9, &produce(-1, &[(0, batch(&["a"])), (1, batch(&["a"]))]));
-    let lane = harness.cores.node.replicas().iter().nth(1).unwrap().1.lane();
+    let lane = harness
+        .cores
+        .node
+        .replicas()
+        .iter_after(None)
+        .nth(1)
+        .unwrap()
+        .1
+        .lane();
     let error = std::io::Error::other("a test says so");
     harness.event(Event::Job(JobDone::Done(lane, Err(error))));
     harness.resume_lanes();
@@ -276,7 +284,7 @@ fn records_are_synced_when_flush_ms_is_over() {
     let mut harness = Harness::new(&[]);
     harness.create_topic("t", 1, &[("flush.ms", "500")]);
     append(&mut harness, &["a"]);
-    let key = *harness.cores.node.replicas().iter().next().unwrap().0;
+    let key = *harness.cores.node.replicas().iter_after(None).next().unwrap().0;
     let point = |harness: &Harness| {
         let partition = harness.cores.node.replicas().leader(&key).unwrap();
         partition.log.recovery_point()
@@ -310,7 +318,7 @@ fn records_of_coordinators_are_synced_in_time_too() {
     harness.send(5, &join);
     // The first rebalance, the time for a SyncGroup that never comes, and the flush interval.
     harness.pass_ms(3_000 + 100 + 500);
-    let key = *harness.cores.node.replicas().iter().next().unwrap().0;
+    let key = *harness.cores.node.replicas().iter_after(None).next().unwrap().0;
     let log = &harness.cores.node.replicas().leader(&key).unwrap().log;
     assert!(log.log_end_offset() > 0, "the group is written down");
     assert_eq!(log.recovery_point(), log.log_end_offset());
@@ -409,7 +417,7 @@ fn many_logs() -> Harness {
 }
 
 fn idle(harness: &Harness) -> usize {
-    let slots = harness.cores.node.replicas().iter();
+    let slots = harness.cores.node.replicas().iter_after(None);
     slots
         .filter(|(_, slot)| matches!(slot, HostedPartition::Idle(_)))
         .count()
@@ -515,7 +523,7 @@ fn a_shorter_flush_ms_does_not_wait_for_a_sync_that_is_scheduled_later() {
     append(&mut harness, &["b"]);
     harness.pass_ms(10);
     let replicas = harness.cores.node.replicas();
-    let key = replicas.iter().next().unwrap().0;
+    let key = replicas.iter_after(None).next().unwrap().0;
     assert_eq!(replicas.leader(key).unwrap().log.recovery_point(), 2);
 }
 

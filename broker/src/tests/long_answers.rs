@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use klamm_protocol::messages::describe_acls::DescribeAclsRequest;
+use klamm_protocol::messages::describe_log_dirs::DescribeLogDirsRequest;
 use klamm_protocol::messages::find_coordinator::FindCoordinatorRequest;
 use klamm_protocol::messages::init_producer_id::InitProducerIdRequest;
 use klamm_protocol::messages::list_groups::ListGroupsRequest;
@@ -228,4 +229,28 @@ fn the_rest_of_a_list_counts_as_memory_of_requests() {
         panic!("the list is long");
     };
     assert!(part.1.request.is_kept());
+}
+
+#[test]
+fn many_logs_are_described_in_parts_and_each_directory_and_topic_once() {
+    let mut harness = Harness::new(&[]);
+    for name in ["a", "b"] {
+        harness.create_topic(name, 6_000, &[]);
+    }
+    for version in [1, 4] {
+        let all = DescribeLogDirsRequest { topics: None };
+        let (answer, parts) = joined(&mut harness, (CLIENT, version), &all, |_| {});
+        let dirs = answered!(DescribeLogDirs, answer).results;
+        assert_eq!((dirs.len(), parts), (2, 4));
+        assert!(dirs.iter().all(|dir| dir.topics.len() <= 2));
+        for name in ["a", "b"] {
+            let topics = dirs.iter().flat_map(|dir| &dir.topics);
+            let partitions = topics
+                .filter(|topic| &*topic.name == name)
+                .flat_map(|topic| &topic.partitions);
+            let mut indexes = Vec::from_iter(partitions.map(|partition| partition.partition_index));
+            indexes.sort_unstable();
+            assert_eq!(indexes, Vec::from_iter(0..6_000));
+        }
+    }
 }

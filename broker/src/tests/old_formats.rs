@@ -140,7 +140,13 @@ fn records_to_convert_are_copied_from_the_disk_and_not_mapped() {
     harness.create_topic("t", 1, &[]);
     append(&mut harness, &["a"]);
     let harness = harness.restart();
-    let (_, slot) = harness.cores.node.replicas().iter().next().expect("a partition");
+    let (_, slot) = harness
+        .cores
+        .node
+        .replicas()
+        .iter_after(None)
+        .next()
+        .expect("a partition");
     let HostedPartition::Online(partition) = slot else {
         panic!("it is open")
     };

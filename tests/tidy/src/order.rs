@@ -7,7 +7,7 @@ use crate::{Source, code_lines};
 const BROKER: &str = "broker/src/";
 
 /// The rooms from top to bottom. A room is a directory or file in `broker/src`.
-pub const ORDER: [&str; 31] = [
+pub const ORDER: [&str; 32] = [
     "server",
     "node",
     "quorum",
