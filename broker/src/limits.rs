@@ -42,8 +42,10 @@ limits! {
     PART_ELEMENTS: usize = 5_000;
     /// The maximum bytes of answers in one write. While more wait, no further request begins.
     GATHERED_BYTES_MAX: usize = 64 << 10;
-    /// After this time a long answer lets those begin or continue that wait behind it.
+    /// After this time a long answer lets those begin or continue that wait behind it, unless unfinished and unread
+    /// answers have this many bytes.
     LONG_ANSWER_TURN: Duration = Duration::from_secs(1);
+    SIDE_BY_SIDE_BYTES: usize = 16 << 20;
     /// Most bytes that are converted for one old Fetch, apart from a single larger batch. The client fetches the
     /// rest next.
     CONVERTED_BYTES_MAX: usize = 4 << 20;
@@ -261,7 +263,7 @@ const _: () = {
         HELD_BYTES_MAX < LANE_BYTES,
         "one connection does not pause a disk's other producers"
     );
-    assert!(GATHERED_BYTES_MAX < UNSENT_BYTES_MAX);
+    assert!(GATHERED_BYTES_MAX < SIDE_BY_SIDE_BYTES && SIDE_BY_SIDE_BYTES < UNSENT_BYTES_MAX);
     assert!(
         INFLATION_STEP_BYTES < WAITING_JOBS_BYTES,
         "a batch can wait for its next turn"

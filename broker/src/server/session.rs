@@ -36,6 +36,7 @@ use crate::event::ProduceStage;
 use crate::ids::Account;
 use crate::limits::{
     ANSWER_PROGRESS, FRAME_PROGRESS, GATHERED_BYTES_MAX, HELD_BYTES_MAX, LARGE_WAIT, LONG_ANSWER_TURN,
+    SIDE_BY_SIDE_BYTES,
 };
 use crate::login::Renewed;
 use crate::relay;
@@ -211,7 +212,7 @@ impl Session {
         let mut full_turns = 0_u64;
         loop {
             let is_long = self.continues_long_answer();
-            long_answer.take_if(|(_, since)| !is_long || since.elapsed() > LONG_ANSWER_TURN);
+            long_answer.take_if(|(_, since)| !is_long || self.gives_way(since.elapsed()));
             if is_long && long_answer.is_none() {
                 long_answer = Some((port.long_answer.enter(&claimant).await, Instant::now()));
             }
@@ -248,6 +249,12 @@ impl Session {
                 return ending;
             }
         }
+    }
+
+    /// Whether a long answer that has grown for this time lets the next one begin. On a busy machine all of them would,
+    /// and together they would outgrow the memory for answers, which closes their connections.
+    fn gives_way(&self, grown: Duration) -> bool {
+        grown > LONG_ANSWER_TURN && self.shared.unsent.bytes() < SIDE_BY_SIDE_BYTES
     }
 
     /// Whether the next piece needs [`Port::long_answer`]. A request that has the large slot does not: it is the only
