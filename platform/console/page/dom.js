@@ -40,15 +40,13 @@ export async function ask(path, { method = "GET", body, signal } = {}) {
     options.headers["content-type"] = "application/json";
     options.body = JSON.stringify(body);
   }
-  let answer;
-  try {
-    answer = await fetch(path, options);
-  } catch (error) {
-    if (error.name === "AbortError") throw error;
-    throw new Failure(0);
-  }
+  const interrupted = (error) => {
+    throw error.name === "AbortError" ? error : new Failure(0);
+  };
+  const answer = await fetch(path, options).catch(interrupted);
   if (!answer.ok) throw await refusal(answer);
-  return answer.json().catch(() => null);
+  // An answer without a body is no error, but one that breaks off is.
+  return answer.json().catch((error) => (error.name === "SyntaxError" ? null : interrupted(error)));
 }
 
 /** The failure in an answer, in the visitor's language. */

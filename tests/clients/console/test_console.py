@@ -144,6 +144,24 @@ def test_the_keyboard_leads_everywhere(console, open_page):
     expect(page.get_by_label("Value", exact=True)).to_have_text("b")
 
 
+def test_an_answer_that_breaks_off_is_not_taken_for_an_empty_one(console, open_page):
+    page = open_page(console.url)
+    expect(page.get_by_role("heading", name="Overview")).to_be_visible()
+    outcomes = page.evaluate("""async () => {
+      const { ask } = await import("/page/dom.js");
+      const real = window.fetch;
+      const outcome = (json) => {
+        window.fetch = async () => ({ ok: true, json });
+        const asked = ask("/any");
+        window.fetch = real;
+        return asked.catch((error) => error.status ?? error.name);
+      };
+      const errors = [new DOMException("", "AbortError"), new TypeError("network error")];
+      return Promise.all([() => new Response("").json(), ...errors.map((error) => () => Promise.reject(error))].map(outcome));
+    }""")
+    assert outcomes == [None, "AbortError", 0]
+
+
 def test_a_page_comes_back_with_its_broker(open_page):
     port = brokers.quiet_port()
     with started(brokers.quiet_port(), **{"klamm.admin.listeners": f"http://127.0.0.1:{port}"}) as console:
