@@ -177,7 +177,8 @@ groups:
           advice: "Start its consumers, or delete the group: klamm group delete {{ $labels.group }}"
 
       - alert: KlammRequestMemoryFull
-        expr: klamm_request_memory_bytes / klamm_request_memory_max_bytes > 0.95
+        # The large requests of one account stop at 82 %: the rest is for small ones, and for other accounts.
+        expr: klamm_request_memory_bytes / klamm_request_memory_max_bytes > 0.8
         for: 2m
         labels: { severity: warning }
         annotations:

@@ -138,7 +138,7 @@ tests:
       - { series: 'klamm_logs_damaged{instance="a"}', values: "2x20" }
       - { series: 'process_open_fds{job="klamm",instance="a"}', values: "950x20" }
       - { series: 'process_max_fds{job="klamm",instance="a"}', values: "1000x20" }
-      - { series: 'klamm_request_memory_bytes{instance="a"}', values: "99x20" }
+      - { series: 'klamm_request_memory_bytes{instance="a"}', values: "82x20" }
       - { series: 'klamm_request_memory_max_bytes{instance="a"}', values: "100x20" }
       - { series: 'klamm_certificate_end_timestamp_seconds{instance="a",listener="SSL"}', values: "87000x20" }
     alert_rule_test:
