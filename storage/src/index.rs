@@ -195,14 +195,15 @@ impl<'a> OffsetIndex<'a> {
         }
     }
 
-    /// The last of the first entries, for which `is_before` holds. The last steps of the search share one read.
-    fn last_where(&self, is_before: &dyn Fn(OffsetEntry) -> bool) -> io::Result<Option<OffsetEntry>> {
+    /// `is_before` holds for the first entries. Returns the last of these, and its number. The last steps of the search share
+    /// one read.
+    fn last_where(&self, is_before: &dyn Fn(OffsetEntry) -> bool) -> io::Result<Option<(u64, OffsetEntry)>> {
         const AT_ONCE: u64 = 512;
         let (mut low, mut high, mut found) = (0, self.entries, None);
         while high - low > AT_ONCE {
             let middle = low + (high - low) / 2;
             match self.entry(middle)? {
-                entry if is_before(entry) => (low, found) = (middle + 1, Some(entry)),
+                entry if is_before(entry) => (low, found) = (middle + 1, Some((middle, entry))),
                 _ => high = middle,
             }
         }
@@ -210,8 +211,10 @@ impl<'a> OffsetIndex<'a> {
         let block = &mut block[..usize::try_from(high - low).expect("a block is small")];
         read_exact_at(self.file, low * OFFSET_ENTRY, block.as_flattened_mut())?;
         let before = block.partition_point(|bytes| is_before(self.decode(*bytes)));
-        let last = block[..before].last().map(|bytes| self.decode(*bytes));
-        Ok(last.filter(|entry| is_before(*entry)).or(found))
+        let last = before
+            .checked_sub(1)
+            .map(|at| (low + at as u64, self.decode(block[at])));
+        Ok(last.filter(|(_, entry)| is_before(*entry)).or(found))
     }
 
     pub(crate) fn last(&self) -> io::Result<Option<OffsetEntry>> {
@@ -223,7 +226,8 @@ impl<'a> OffsetIndex<'a> {
 
     /// The last entry with an offset at or below `offset`.
     pub(crate) fn entry_at_or_below(&self, offset: i64) -> io::Result<Option<OffsetEntry>> {
-        self.last_where(&|entry| entry.offset <= offset)
+        let found = self.last_where(&|entry| entry.offset <= offset)?;
+        Ok(found.map(|(_, entry)| entry))
     }
 
     /// The position of that entry; 0 when there is none.
@@ -231,9 +235,11 @@ impl<'a> OffsetIndex<'a> {
         Ok(self.entry_at_or_below(offset)?.map_or(0, |entry| entry.position))
     }
 
-    /// The last entry whose position is at or below `position`.
-    pub(crate) fn entry_before(&self, position: u64) -> io::Result<Option<OffsetEntry>> {
-        self.last_where(&|entry| entry.position <= position)
+    /// The last entry whose successor is at or below `position`, so that its batch ends by then.
+    pub(crate) fn entry_ending_by(&self, position: u64) -> io::Result<Option<OffsetEntry>> {
+        let next = self.last_where(&|entry| entry.position <= position)?;
+        let number = next.and_then(|(number, _)| number.checked_sub(1));
+        number.map(|number| self.entry(number)).transpose()
     }
 
     /// The size of the entries that point below `position`, which remain when the log is truncated there.
@@ -333,8 +339,16 @@ mod tests {
         ] {
             assert_eq!(index.position_of(offset).unwrap(), position, "offset {offset}");
         }
-        for (position, boundary) in [(0, 0), (49, 0), (50, 50), (199, 90), (200, 200), (999, 200)] {
-            let entry = index.entry_before(position).unwrap();
+        for (position, boundary) in [
+            (0, 0),
+            (50, 0),
+            (89, 0),
+            (90, 50),
+            (199, 50),
+            (200, 90),
+            (999, 90),
+        ] {
+            let entry = index.entry_ending_by(position).unwrap();
             assert_eq!(
                 entry.map_or(0, |entry| entry.position),
                 boundary,

@@ -164,7 +164,9 @@ impl ReadJob {
         // Invariant: only whole batches are before `end`, and `next_offset` is the offset after them.
         let (mut end, mut next_offset) = (position + first_size, first.last_offset() + 1);
         let limit = size.min(position + self.bytes_within(extent));
-        if let Some((boundary, behind)) = self.boundary_before(extent, log, limit)?
+        // The broker acts on copied bytes, so each of their headers is read: a share group would take a damaged offset for a gap.
+        if self.delivery != Delivery::Copied
+            && let Some((boundary, behind)) = self.boundary_before(extent, log, limit)?
             && boundary > end
             && behind <= self.bound
         {
@@ -273,8 +275,8 @@ impl ReadJob {
         })
     }
 
-    /// The end of the last indexed batch that ends at or below `limit`, and the offset after it. Saves a
-    /// large read from walking over all batches.
+    /// The end of an indexed batch shortly before `limit`, and the offset after it. Saves a large read from walking
+    /// over all batches.
     fn boundary_before(&self, extent: &Extent, log: &dyn File, limit: u64) -> io::Result<Option<(u64, i64)>> {
         let segment = &extent.segment;
         let index = match segment.index.open(&*self.fs, Mode::Read) {
@@ -284,7 +286,7 @@ impl ReadJob {
         };
         let index = OffsetIndex::new(&*index, segment.base_offset)?;
         // An entry names the last offset of the batch that begins at its position.
-        let entry = match index.entry_before(limit)? {
+        let entry = match index.entry_ending_by(limit)? {
             Some(entry) if entry.offset >= self.bound => index.entry_at_or_below(self.bound - 1)?,
             entry => entry,
         };
@@ -296,7 +298,7 @@ impl ReadJob {
             {
                 Some((position + header.total_size() as u64, header.last_offset() + 1))
             }
-            // The batch ends beyond the limit, or the index is wrong: walk.
+            // The entry does not match its batch: walk.
             _ => None,
         })
     }

@@ -38,6 +38,8 @@ mod moving_tests;
 #[cfg(test)]
 mod producer_tests;
 #[cfg(test)]
+mod read_tests;
+#[cfg(test)]
 mod recovery_tests;
 #[cfg(test)]
 mod repair_tests;
