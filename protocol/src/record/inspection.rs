@@ -447,6 +447,7 @@ impl Records {
     }
 
     /// Checks the next record.
+    #[inline(always)]
     fn check(&mut self, record: &[u8]) -> Result<(), ProducedError> {
         let index = self.index;
         let malformed = |what| RecordsError::Malformed { index, what };

@@ -111,6 +111,7 @@ pub(super) struct RecordFields<'a> {
 
 impl<'a> RecordFields<'a> {
     /// Parses everything before the headers. The error describes the problem.
+    #[inline(always)]
     pub(super) fn read(mut input: &'a [u8]) -> Result<RecordFields<'a>, &'static str> {
         let input = &mut input;
         input.split_off_first().ok_or("it has no attributes")?;
@@ -156,6 +157,7 @@ impl<'a> RecordFields<'a> {
     }
 }
 
+#[inline(always)]
 fn take_nullable<'a>(input: &mut &'a [u8]) -> Result<Option<&'a [u8]>, &'static str> {
     let length = take_varint(input).ok_or("a length is no varint")?;
     if length == -1 {

@@ -1,5 +1,8 @@
 //! The variable-length integers in records: 7 bits per byte, low bits first, zigzag-coded, so that small negative
 //! numbers are short. (Flexible messages use unsigned ones; see [`crate::Decoder`].)
+//!
+//! The broker reads six of them for each produced record, and a call costs more than a short number. So the readers are
+//! always inlined.
 
 /// The longest encoding of an `i32`, in bytes.
 pub(super) const VARINT_MAX: usize = 5;
@@ -27,7 +30,7 @@ pub(super) fn varlong_len(value: i64) -> usize {
 }
 
 /// Reads an `i32` from the front of `input`; `None` if it is incomplete, or longer than five bytes.
-#[inline]
+#[inline(always)]
 pub(super) fn take_varint(input: &mut &[u8]) -> Option<i32> {
     let zigzag = take_unsigned(input, VARINT_MAX)?;
     let zigzag = u32::try_from(zigzag).ok()?;
@@ -35,25 +38,27 @@ pub(super) fn take_varint(input: &mut &[u8]) -> Option<i32> {
 }
 
 /// Reads an `i64` from the front of `input`; `None` if it is incomplete, or longer than ten bytes.
-#[inline]
+#[inline(always)]
 pub(super) fn take_varlong(input: &mut &[u8]) -> Option<i64> {
     let zigzag = take_unsigned(input, VARLONG_MAX)?;
     Some((zigzag >> 1).cast_signed() ^ -(zigzag & 1).cast_signed())
 }
 
-#[inline]
+#[inline(always)]
 fn take_unsigned(input: &mut &[u8], longest: usize) -> Option<u64> {
     // Most numbers in a record take one byte or two.
     let (number, rest) = match *input {
         [byte @ 0..0x80, rest @ ..] => (u64::from(*byte), rest),
         [low, high @ 0..0x80, rest @ ..] => (u64::from(*low & 0x7f) | u64::from(*high) << 7, rest),
-        _ => return take_long(input, longest),
+        long => take_long(long, longest)?,
     };
     *input = rest;
     Some(number)
 }
 
-fn take_long(input: &mut &[u8], longest: usize) -> Option<u64> {
+/// Returns the rest, so that the caller can keep its input in registers.
+#[inline(never)]
+fn take_long(input: &[u8], longest: usize) -> Option<(u64, &[u8])> {
     let mut value = 0u64;
     for (at, &byte) in input.iter().enumerate().take(longest) {
         let bits = u64::from(byte & 0x7f);
@@ -63,8 +68,7 @@ fn take_long(input: &mut &[u8], longest: usize) -> Option<u64> {
         }
         value |= bits << (7 * at);
         if byte & 0x80 == 0 {
-            *input = &input[at + 1..];
-            return Some(value);
+            return Some((value, &input[at + 1..]));
         }
     }
     None
