@@ -164,6 +164,7 @@ impl Schema {
     }
 
     /// A parameter.
+    #[inline]
     pub fn parameter(&self, name: &str) -> Option<&str> {
         let found = self.parameters.iter().find(|(candidate, _)| candidate == name);
         found.map(|(_, value)| value.as_str())

@@ -68,6 +68,7 @@ impl Mapping {
     }
 
     /// The schema that has the type and name of this one. Whether it is optional, and its default, stay with the mention.
+    #[inline]
     pub fn resolve<'a>(&'a self, schema: &'a Schema) -> &'a Schema {
         let definition = index_of(schema).and_then(|index| self.definitions.get(index));
         definition.unwrap_or(schema)
@@ -123,6 +124,7 @@ impl Mapping {
 }
 
 /// The index of the definition that a schema stands for.
+#[inline]
 pub(crate) fn index_of(schema: &Schema) -> Option<usize> {
     let index = schema
         .version
@@ -175,6 +177,7 @@ impl<K: Ord + Clone> Records<K> {
 
 impl Schema {
     /// Whether it has a [`mark`].
+    #[inline]
     pub fn has(&self, mark: &str) -> bool {
         self.parameter(mark).is_some()
     }

@@ -189,7 +189,11 @@ impl Reader<'_> {
                 }
                 let mut row = Row::with_capacity(wanted.size_hint().0);
                 for (at, (name, ty)) in wanted.enumerate() {
-                    row.push(found(name, ty, field(schema, values, name, at))?);
+                    let field = field(schema, values, name, at);
+                    match field.and_then(|(schema, value)| unconverted(schema, value, ty)) {
+                        Some(value) => row.push(value),
+                        None => row.push(found(name, ty, field)?),
+                    }
                 }
                 Ok(row)
             }
@@ -297,6 +301,20 @@ impl Reader<'_> {
             }
             _ => return Err(misfit()),
         })
+    }
+}
+
+/// What [`Reader::value`] returns for the most common values, without its large frame and result; `None` for all others.
+/// Only the schema of a struct may be a mention, so none is resolved here.
+fn unconverted(schema: &Schema, value: &data::Value, ty: &Type) -> Option<Value> {
+    use data::Value as Data;
+    match (value, ty) {
+        (Data::Null, _) => Some(Value::Null),
+        (Data::Int(..0), _) if schema.has(mark::UNSIGNED) => None,
+        (Data::Int(number), Type::BigInt) => Some(Value::BigInt(*number)),
+        (Data::Int(number), Type::Integer) => i32::try_from(*number).ok().map(Value::Integer),
+        (Data::String(text), Type::String) if !schema.has(mark::JSON) => Some(Value::text(text.as_str())),
+        _ => None,
     }
 }
 

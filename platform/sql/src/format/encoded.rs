@@ -6,6 +6,7 @@ use klamm_formats::data::{self, Kind, Schema, logical};
 use klamm_formats::json::raw;
 use klamm_formats::mapping::{Mapping, mark};
 use klamm_formats::{Codec, Fault, SchemaType, decimal};
+use smallvec::SmallVec;
 
 use super::column::{Column, Side, place_near, place_of, said, type_of};
 use super::decoded::{is_plain_json, names};
@@ -276,7 +277,9 @@ impl Writer<'_> {
             return found.ok_or_else(|| "no record of the union takes the STRUCT".into());
         }
         let fields = schema.fields();
-        let (mut values, mut is_given) = (data::nulls(fields.len()), vec![false; fields.len()]);
+        let mut values = data::nulls(fields.len());
+        // A zeroed `Vec` would come from `calloc`, which bypasses the allocator's cache for this thread.
+        let mut is_given = SmallVec::<[bool; 128]>::from_elem(false, fields.len());
         for (near, (name, value, ty)) in given.enumerate() {
             let Some(at) = place_near(near, name, names(schema)) else {
                 self.member(schema, (name, value, ty), &mut values, &mut is_given)?;

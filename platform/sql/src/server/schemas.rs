@@ -291,10 +291,14 @@ impl Schemas {
                 0 => bytes,
                 window_bytes => &bytes.slice(..bytes.len().saturating_sub(window_bytes)),
             };
-            let named = self
-                .named(content, frame::header(&record.headers, header(part.side)))
-                .await?;
-            match named.and_then(|(codec, body)| decoded::read(codec, &body, part.columns, part.is_alone())) {
+            let read = |codec: &Codec, body| decoded::read(codec, &body, part.columns, part.is_alone());
+            let row = match frame::split(content, frame::header(&record.headers, header(part.side))) {
+                None => Err(frame::UNNAMED.to_owned()),
+                // Nearly all records have a known schema, and need no future.
+                Some((key, body)) if let Some(codec) = self.read.get(&key) => read(codec, body),
+                Some((key, body)) => self.by_key(key).await?.and_then(|codec| read(codec, body)),
+            };
+            match row {
                 Ok(row) => *columns = Some(row),
                 Err(fault) => {
                     return Ok(Err(
@@ -316,20 +320,11 @@ impl Schemas {
         content: &Bytes,
         header: Option<&[u8]>,
     ) -> Result<Option<(&'static str, String)>, Failure> {
-        let named = self.named(content, header).await?.ok();
-        Ok(named.and_then(|(codec, body)| Some((format_of(codec).name(), codec.to_json(&body).ok()?))))
-    }
-
-    /// The schema that a key or value names, and its body.
-    async fn named(
-        &mut self,
-        content: &Bytes,
-        header: Option<&[u8]>,
-    ) -> Result<Result<(&Codec, Bytes), Fault>, Failure> {
         let Some((key, body)) = frame::split(content, header) else {
-            return Ok(Err(frame::UNNAMED.to_owned()));
+            return Ok(None);
         };
-        Ok(self.by_key(key).await?.map(|codec| (codec, body)))
+        let codec = self.by_key(key).await?.ok();
+        Ok(codec.and_then(|codec| Some((format_of(codec).name(), codec.to_json(&body).ok()?))))
     }
 
     /// A schema for writing, or for inferring columns.
@@ -479,10 +474,14 @@ impl Schemas {
         if let Some(id) = part.format.schema_id {
             return Ok(part.encode(id, self.by_id(id, part.format).await??, row));
         }
-        if !self.written[part.side as usize].contains_key(part.topic) {
-            Box::pin(self.register(part)).await?;
-        }
-        Ok(Ok(match &self.written[part.side as usize][part.topic] {
+        // Once registered, it is there.
+        let schema = loop {
+            match self.written[part.side as usize].get(part.topic) {
+                Some(schema) => break schema,
+                None => Box::pin(self.register(part)).await?,
+            }
+        };
+        Ok(Ok(match schema {
             (id, Some(codec)) => part.encode(*id, codec, row)?,
             (id, None) => [
                 frame::prefix(*id),
