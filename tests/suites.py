@@ -51,7 +51,7 @@ BUSIEST = ["tools", "matrix"]
 DEFAULT_SHARDS = ["3.0.12", "released", "manual", "tools", "kubernetes"]
 
 # The files of these run side by side too, under names such as cluster:test_moves.py.
-SPLIT = ["cluster", "connect"]
+SPLIT = ["3.0.12", "cluster", "connect"]
 
 
 def all_suites() -> list[str]:
@@ -62,12 +62,17 @@ def all_suites() -> list[str]:
 def parts(suite: str) -> list[str]:
     if suite not in SPLIT:
         return [suite]
-    return [f"{suite}:{file.name}" for file in sorted((ROOT / "tests/clients" / suite).glob("test_*.py"))]
+    folder = ROOT / "tests/clients" / suite
+    if folder.is_dir():
+        files = sorted(folder.glob("test_*.py"))
+    else:  # A version of kafka-python. The examples and the logins take longest.
+        folder = folder.parent
+        files = [*sorted(folder.glob("examples/test_*.py")), *sorted(folder.glob("test_*.py"), reverse=True)]
+    return [f"{suite}:{file.relative_to(folder)}" for file in files]
 
 
 def command_of(suite: str) -> list[str]:
-    line, _, file = suite.partition(":")
-    return SCRIPTS.get(suite, ["tests/clients/run", line, *(["--", "-o", f"python_files={file}"] if file else [])])
+    return SCRIPTS.get(suite, ["tests/clients/run", suite])
 
 
 def can_isolate() -> bool:
@@ -123,7 +128,7 @@ class Runner:
         with tempfile.TemporaryFile("w+", errors="replace") as log, tempfile.TemporaryDirectory() as scratch:
             # It goes also when the suite is killed. Databases run as other users, who have to pass through it.
             os.chmod(scratch, 0o1777)
-            shards = {} if suite in DEFAULT_SHARDS else {"KAFKA_KLAMM_SHARDS": "4"}
+            shards = {} if suite.partition(":")[0] in DEFAULT_SHARDS else {"KAFKA_KLAMM_SHARDS": "4"}
             environment = {**shards, **self.environment, "TMPDIR": scratch}
             process = subprocess.Popen(
                 command, cwd=ROOT, env=environment, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True
