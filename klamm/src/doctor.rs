@@ -245,7 +245,7 @@ fn check_dir(dir: &Path, findings: &mut Findings) {
     let Some(there) = existing(dir) else { return };
     if !there.is_dir() {
         let problem = format!("{} is no directory.", there.display());
-        return findings.add("LogDir", problem, "`log.dirs` chooses another place.");
+        return findings.add("LogDir", problem, "`log.dirs` chooses another directory.");
     }
     if let Err(error) = access(there, Access::WRITE_OK | Access::EXEC_OK) {
         findings.add(

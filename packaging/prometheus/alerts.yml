@@ -135,7 +135,7 @@ groups:
         expr: klamm_log_dir_failed == 1
         labels: { severity: critical }
         annotations:
-          summary: "The log directory {{ $labels.dir }} of {{ $labels.instance }} failed: its partitions do not serve."
+          summary: "The log directory {{ $labels.dir }} of {{ $labels.instance }} failed: its partitions are offline."
           advice: "The log has the reason. Replace the disk and start the broker again."
 
       - alert: KlammLogDirFull
@@ -166,7 +166,7 @@ groups:
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $value }} partitions on {{ $labels.instance }} do not serve."
+          summary: "{{ $value }} partitions on {{ $labels.instance }} are offline."
           advice: "Their disk failed, their logs are damaged, or there was no room to open them. The log names each with its reason."
 
       - alert: KlammLogDirStalled

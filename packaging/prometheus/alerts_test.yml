@@ -160,7 +160,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical, instance: a, dir: /d }
             exp_annotations:
-              summary: "The log directory /d of a failed: its partitions do not serve."
+              summary: "The log directory /d of a failed: its partitions are offline."
               advice: "The log has the reason. Replace the disk and start the broker again."
 
   - name: a slow consumer, one that stopped, and a transaction that hangs
@@ -220,7 +220,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical, instance: a }
             exp_annotations:
-              summary: "3 partitions on a do not serve."
+              summary: "3 partitions on a are offline."
               advice: "Their disk failed, their logs are damaged, or there was no room to open them. The log names each with its reason."
       - eval_time: 10m
         alertname: KlammLogDamaged

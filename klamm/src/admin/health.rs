@@ -123,7 +123,7 @@ fn check_disks(snapshot: &MetricsSnapshot, report: ReportProblem<'_>) {
             DirState::Failed => report(
                 "KlammLogDirFailed",
                 format!(
-                    "The log directory {path} failed: its {} partitions do not serve.",
+                    "The log directory {path} failed: its {} partitions are offline.",
                     dir.partitions
                 ),
                 "The log has the reason. Replace the disk and start the broker again.",
@@ -153,7 +153,7 @@ fn check_disks(snapshot: &MetricsSnapshot, report: ReportProblem<'_>) {
         report(
             "KlammPartitionsOutOfService",
             format!(
-                "{} partitions do not serve, though their disk does.",
+                "{} partitions are offline, though their disk works.",
                 out - with_their_dir
             ),
             "Their disk is not mounted, their logs are damaged, or the broker had no room or no permission to open them. The log has the reason.",

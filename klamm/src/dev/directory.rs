@@ -42,7 +42,7 @@ impl Directory {
         let lock = create().map_err(|error| {
             let parent = parent.display();
             Failure::Said(format!(
-                "cannot keep data in {parent}: {error}\nTMPDIR chooses another place"
+                "cannot keep data in {parent}: {error}\nTMPDIR chooses another directory"
             ))
         })?;
         Ok(Directory { path, _lock: lock })

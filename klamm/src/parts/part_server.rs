@@ -151,7 +151,7 @@ impl PartConfig {
                 Err(OpenError::InUse { .. }) if tries > 0 => sleep(PAUSE).await,
                 Err(error) => {
                     let (name, setting) = (self.part.name, self.setting);
-                    tracing::warn!(target: LOG_TARGET, "{name}: not served, as {error}; {setting} chooses where it listens");
+                    tracing::warn!(target: LOG_TARGET, "{name}: not started, as {error}; {setting} chooses where it listens");
                     return None;
                 }
             }

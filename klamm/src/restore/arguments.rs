@@ -44,7 +44,7 @@ pub struct Restore {
     #[arg(long, conflicts_with = "list")]
     pub(super) skip_damaged: bool,
 
-    /// Let the connectors run. By default they are paused, so that a copy does not write to the original's databases.
+    /// Let the connectors run. By default they are paused, so that a copy does not write to the source cluster's databases.
     #[arg(long, conflicts_with = "list")]
     pub(super) run_connectors: bool,
 

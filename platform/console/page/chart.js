@@ -60,7 +60,7 @@ export async function traffic(signal, topic) {
   const sum = records && number(all.samples.reduce((sum, [, count]) => sum + count, 0));
   return {
     topics: all?.topics ?? [],
-    records: records && more(records, h("p.quiet.small", all.is_complete ? t`${sum} in the last hour` : t`${sum} in the last hour, without the partitions that are not served`)),
+    records: records && more(records, h("p.quiet.small", all.is_complete ? t`${sum} in the last hour` : t`${sum} in the last hour, without offline partitions`)),
     bytes: own?.samples ? [more(chart(t`Written`, rates(own.samples, 2), pace), total(2)), more(chart(t`Read`, rates(own.samples, 3), pace), total(3))] : [],
   };
 }

@@ -2,7 +2,7 @@
 // counts. A sentence without an entry is shown in English, so a changed sentence never gets an old translation.
 export default {
   // The console's API.
-  "others are being served: try again in a moment": "d’autres requêtes sont en cours : réessayez dans un instant",
+  "other requests are running: try again in a moment": "d’autres requêtes sont en cours : réessayez dans un instant",
   "others are signing in: try again in a moment": "d’autres connexions sont en cours : réessayez dans un instant",
   "to change something here, start the broker with klamm.admin.users=NAME:PASSWORD": "pour faire des modifications ici, démarrez le broker avec klamm.admin.users=NOM:MOT_DE_PASSE",
   "the parts beside the broker know no users of the brokers: start it with klamm.http.users=NAME:PASSWORD": "Connect et SQL ne connaissent pas les utilisateurs des brokers : démarrez le broker avec klamm.http.users=NOM:MOT_DE_PASSE",
@@ -100,13 +100,13 @@ export default {
   "This takes moments after a start. If it lasts, the log says what the controller answers.": "Cela prend quelques instants au démarrage. Si cela dure, les logs donnent la réponse du contrôleur.",
   "The controller has not found its cluster yet.": "Le contrôleur n’a pas encore trouvé son cluster.",
   "More than half of the controllers have to run and reach each other by controller.quorum.voters.": "Plus de la moitié des contrôleurs doivent tourner et pouvoir se joindre par controller.quorum.voters.",
-  "The log directory {0} failed: its {1} partitions do not serve.": "Le répertoire de données {0} est en panne : ses {1} partitions sont hors service.",
+  "The log directory {0} failed: its {1} partitions are offline.": "Le répertoire de données {0} est en panne : ses {1} partitions sont hors service.",
   "The log has the reason. Replace the disk and start the broker again.": "Les logs en donnent la raison. Remplacez le disque et redémarrez le broker.",
   "The log directory {0} has no room: producers are refused there.": "Le répertoire de données {0} est plein : les producteurs y sont refusés.",
   "Delete topics, shorten their retention.ms, or enlarge the disk. It goes on by itself once there is room.": "Supprimez des topics, réduisez leur retention.ms ou agrandissez le disque. Tout reprend dès qu’il y a de la place.",
   "The disk of {0} has {1} MiB left.": "Il reste {1} Mio sur le disque de {0}.",
   "Delete topics, shorten their retention.ms, or enlarge the disk.": "Supprimez des topics, réduisez leur retention.ms ou agrandissez le disque.",
-  "{0} partitions do not serve, though their disk does.": "{0} partitions sont hors service, bien que leur disque fonctionne.",
+  "{0} partitions are offline, though their disk works.": "{0} partitions sont hors service, bien que leur disque fonctionne.",
   "Their disk is not mounted, their logs are damaged, or the broker had no room or no permission to open them. The log has the reason.": "Leur disque n’est pas monté, leurs journaux sont endommagés, ou la place ou les droits ont manqué pour les ouvrir. Le journal du broker en donne la raison.",
   "{0} logs are damaged.": "{0} journaux sont endommagés.",
   "They are repaired from other replicas, if those run. The log names each, and says if it needs a person.": "Ils sont réparés à partir des autres réplicas, si ceux-ci tournent. Les logs nomment chacun, et disent s’il faut intervenir.",

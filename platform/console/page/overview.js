@@ -97,7 +97,7 @@ async function problems(cluster, brokers, { problems: told, nodes }) {
   const isWell = !found.length;
   add([], "warn", single.count ? [t`Only one replica: ${names}`] : [], t`Such a topic stops with its broker, and loses its records with one disk. “klamm cluster balance --replication-factor 3” adds replicas.`);
   return [
-    isWell && h("p.well", t`All partitions are served, and all replicas are in sync.`),
+    isWell && h("p.well", t`All partitions are online, and all replicas are in sync.`),
     found.map(([kind, problem, advice]) => h(`.news.${kind}`, h("p", h("b", problem)), h("p", advice))),
     unasked.length > 0 && h("p.news.small", t`Not all problems may be shown, as these brokers were not reached at their admin ports: ${unasked.join(", ")}. The setting klamm.admin.peers lists those ports.`),
   ];

@@ -26,7 +26,7 @@ impl ApiError {
 
     /// There are too many requests.
     pub fn busy() -> ApiError {
-        let message = "others are being served: try again in a moment";
+        let message = "other requests are running: try again in a moment";
         ApiError::new(StatusCode::SERVICE_UNAVAILABLE, message)
     }
 

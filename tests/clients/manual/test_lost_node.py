@@ -42,7 +42,7 @@ def test_the_ports_pass_to_a_node_of_the_same_cluster(reader):
     first = Terminal(reader, command).shows("connect: listening on")
     addresses = "localhost:9492,localhost:9592,localhost:9692"
     stranger = Terminal(reader, f"mkdir other; cd other; klamm --cluster {addresses} --node 1")
-    stranger.shows("connect: not served")
+    stranger.shows("connect: not started")
     second, _ = (waits(Terminal(reader, command.replace("--node 1", f"--node {node}"))) for node in (2, 3))
 
     # A topic gets no replica on a broker that has never registered.
@@ -81,5 +81,5 @@ def test_the_ports_pass_to_a_node_of_the_same_cluster(reader):
     again = waits(Terminal(reader, command))
     second.stop()
     all_parts_work(reader)
-    assert "not served" not in again.text()
+    assert "not started" not in again.text()
     assert "listening on http" not in stranger.text()

@@ -193,7 +193,7 @@ def test_the_port_opens_by_default_only_for_a_new_data_directory_and_may_be_take
     settings = {name: value for name, value in rest.SETTINGS.items() if name != "klamm.proxy.listeners"}
     with removed(brokers.Klamm(**settings)) as broker, socket.create_server(("127.0.0.1", 0)) as taken:
         # Whether or not another test has port 8082.
-        tries = r"REST proxy: (listening on|not served, as) http://localhost:8082"
+        tries = r"REST proxy: (listening on|not started, as) http://localhost:8082"
         said = lambda pattern: eventually(lambda: re.search(pattern, broker.said_since_start()), pattern)
         for pattern, change in (
             (tries, lambda: None),
@@ -206,7 +206,7 @@ def test_the_port_opens_by_default_only_for_a_new_data_directory_and_may_be_take
             broker.stop()
             change()
             broker.start()
-        said("REST proxy: not served, as .* is already in use")
+        said("REST proxy: not started, as .* is already in use")
         Proxy(rest.address(broker, "HTTP bridge")).write("t", [1])
 
 

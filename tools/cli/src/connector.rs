@@ -201,7 +201,7 @@ fn settings(file: Option<&Path>) -> Result<Value, Failure> {
     let mut members = json.as_object().into_iter().flat_map(|members| members.keys());
     match members.find(|member| !matches!(member.as_str(), "name" | "config" | "tasks" | "type")) {
         Some(member) => Err(Failure::Said(format!(
-            "{name}: this command does not serve `{member}`"
+            "{name}: this command does not support `{member}`"
         ))),
         None => Ok(json["config"].take()),
     }

@@ -38,7 +38,7 @@ enum Action {
         #[arg(long)]
         accept_differences: bool,
     },
-    /// Remove deleted rows from all files of a table now, and list the places that may still have them.
+    /// Remove deleted rows from all files of a table now, and list the locations that may still have them.
     ///
     /// Produce the tombstones first. All snapshots but the current one are deleted, so running queries may fail.
     Erase {

@@ -286,7 +286,7 @@ impl TakeOver {
         ];
         for (count, kind, feature) in kinds {
             if count > 0 && features.iter().all(|(name, _)| **name != *feature) {
-                left.push(format!("{count} {kind} groups: Klamm does not serve them"));
+                left.push(format!("{count} {kind} groups: Klamm does not support them"));
             }
         }
         let directory_id = directories[0].1.directory_id;
