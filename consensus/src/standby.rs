@@ -9,6 +9,12 @@ use klamm_protocol::standby::{
 
 use crate::image::{ConfigResource, MetadataImage, Topic};
 
+/// The value of [`SETTLED`] from a rewind until the link copies records again.
+const REWINDING: &str = "rewinding";
+
+/// With a topic's id after it, the value of [`REWIND`] that sets all records of a mirror aside, before it is deleted.
+pub(crate) const REPLACED_PREFIX: &str = "replaced:";
+
 /// The rewind of a topic, as the controller stores it: `GENERATION:TOPIC-ID:END@EPOCH,END@EPOCH,...`. In each partition, the
 /// records from that end on are void if they are from before that leader epoch.
 ///
@@ -82,6 +88,15 @@ pub(crate) fn stored_rewind<'a>(image: &'a MetadataImage, topic: &Topic) -> Opti
     let (generation, rest) = topic_setting(image, &topic.name, REWIND)?.split_once(':')?;
     let (id, partitions) = rest.split_once(':')?;
     (id.parse().ok() == Some(topic.id.0)).then_some((generation.parse().ok()?, partitions))
+}
+
+/// Whether nothing but markers was written to a topic since its last rewind: the failover has not opened the cluster yet, or
+/// the link has not begun to copy.
+pub fn is_rewinding(image: &MetadataImage, topic: &Topic) -> bool {
+    stored_rewind(image, topic).is_some_and(|(rewound, _)| {
+        let settled = topic_setting(image, &topic.name, SETTLED);
+        rewound > generation(image) || settled.is_some_and(|value| **value == *REWINDING)
+    })
 }
 
 /// The end to which a partition was last rewound, and the leader epoch that began there.

@@ -2,6 +2,7 @@
 //! begin after the failover, at the offsets of the cut.
 
 use klamm_consensus::standby::is_standby;
+use klamm_protocol::messages::delete_topics::{DeletableTopicResult, DeleteTopicsResponse};
 use klamm_protocol::messages::{alter_configs, incremental_alter_configs};
 use klamm_protocol::messages::{
     alter_share_group_offsets::AlterShareGroupOffsetsResponse, offset_delete::OffsetDeleteResponse,
@@ -129,6 +130,14 @@ pub(crate) fn refusal(cx: &Context, caller: &Caller, request: &Request) -> Optio
         Request::OffsetFetch(request) if !is_link && !is_own_tool(caller) => {
             Response::from(groups::not_fetched(request, caller.version, CODE))
         }
+        Request::DeleteTopics(request) if is_link => Response::from(DeleteTopicsResponse {
+            responses: Vec::from_iter(request.topic_names.iter().map(|name| DeletableTopicResult {
+                name: Some(name.clone()),
+                error_code: ErrorCode::POLICY_VIOLATION,
+                ..Default::default()
+            })),
+            ..Default::default()
+        }),
         Request::OffsetDelete(_) if is_link => whole!(OffsetDeleteResponse),
         Request::AlterShareGroupOffsets(_) if is_link => whole!(AlterShareGroupOffsetsResponse),
         Request::WriteTxnMarkers(request) if is_link => Response::from(WriteTxnMarkersResponse {

@@ -1,7 +1,7 @@
 //! The partitions of a standby cluster: they are read-only, keep their records from the last complete cut on as they
 //! are, and return to that cut at a failover.
 
-use klamm_consensus::{Topic, standby};
+use klamm_consensus::{NO_LEADER, Topic, standby};
 use klamm_protocol::standby::{ReportedReplica, ReportedTransaction};
 use klamm_storage::LogKey;
 
@@ -17,6 +17,15 @@ const FREE_PARTS: u64 = 10;
 pub(crate) fn is_local_topic(cx: &Context, name: &str) -> bool {
     let audit_topic = cx.config.values.find("klamm.audit.topic").0;
     name.starts_with("__") || audit_topic.is_some_and(|topic| topic.trim() == name)
+}
+
+/// Whether a partition has a leader, and does not depend on this broker's replica.
+fn is_out_of_sync(cx: &Context, key: LogKey) -> bool {
+    let broker = cx.broker();
+    cx.partition_state(key.topic_id, key.partition)
+        .is_some_and(|state| {
+            state.leader != NO_LEADER && !state.isr.contains(&broker) && !state.elr().contains(&broker)
+        })
 }
 
 impl Partition {
@@ -63,8 +72,9 @@ impl Partition {
         let is_void = match self.log.log_start_offset() < log_end {
             // A log gets records of the new epoch only after it was truncated.
             true => (self.log.leader_epochs().epoch_of(log_end - 1)).is_some_and(|last| last < epoch),
-            // An empty log does not show its epoch. In a standby, no producer has used its offsets.
-            false => self.settled_end.is_some() && self.leader_epoch == epoch,
+            // An empty log does not show its epoch. The link waits for the replicas that are in sync, and any other one
+            // learns its offsets from the leader again.
+            false => standby::is_rewinding(&cx.image, topic) || is_out_of_sync(cx, self.log.key()),
         };
         let is_due = is_void && end < log_end && self.leader_epoch >= epoch;
         if is_due {
@@ -114,7 +124,8 @@ fn report_of(cx: &Context, key: LogKey, partition: &Partition) -> ReportedReplic
     ReportedReplica {
         topic_id: key.topic_id.0,
         partition: key.partition,
-        end,
+        // Until a truncation is done, the files may have any later offset.
+        end: if log.is_truncating() { i64::MAX } else { end },
         active_base: log.segment_times().next_back().map_or(end, |(base, _)| base),
         is_committed,
         open_transactions: open.collect(),

@@ -7,7 +7,7 @@ use klamm_protocol::messages::init_producer_id::InitProducerIdRequest;
 use klamm_protocol::messages::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
 use klamm_protocol::messages::mirror_records::MirrorRecordsRequest;
 use klamm_protocol::record::{BatchBuilder, Compression, control};
-use klamm_protocol::{ErrorCode, Records};
+use klamm_protocol::{ErrorCode, Records, Uuid};
 
 use super::log::{fetch, fetched, partitions_of, produce, values};
 use super::{Harness, batch, expect_response};
@@ -64,22 +64,83 @@ fn ends(harness: &mut Harness) -> [i64; 2] {
     })
 }
 
-fn switch(harness: &mut Harness) {
-    let config = AlterableConfig {
-        name: "klamm.mirror.source".into(),
-        config_operation: 1,
-        value: None,
-    };
+/// Changes settings of the topic `t`, or without a name those of the cluster. An empty value removes one.
+fn alter(harness: &mut Harness, name: &str, settings: &[(&str, &str)]) -> ErrorCode {
+    let configs = settings.iter().map(|(name, value)| AlterableConfig {
+        name: (*name).into(),
+        config_operation: i8::from(value.is_empty()),
+        value: (!value.is_empty()).then(|| (*value).into()),
+    });
     let request = IncrementalAlterConfigsRequest {
         resources: vec![AlterConfigsResource {
-            resource_type: 2,
-            resource_name: "t".into(),
-            configs: vec![config],
+            resource_type: if name.is_empty() { 4 } else { 2 },
+            resource_name: name.into(),
+            configs: configs.collect(),
         }],
         validate_only: false,
     };
     let response = expect_response!(IncrementalAlterConfigs, harness.ask(1, &request));
-    assert_eq!(response.responses[0].error_code, ErrorCode::NONE);
+    response.responses[0].error_code
+}
+
+fn switch(harness: &mut Harness) {
+    assert_eq!(
+        alter(harness, "t", &[("klamm.mirror.source", "")]),
+        ErrorCode::NONE
+    );
+}
+
+/// A standby that has seen one failover, and whose mirror is empty at offset 900.
+fn trimmed_standby() -> Harness {
+    let mut harness = broker();
+    let role = [("klamm.standby", "true"), ("klamm.standby.generation", "1")];
+    assert_eq!(alter(&mut harness, "", &role), ErrorCode::NONE);
+    assert_eq!(copy(&mut harness, (900, 900), None), (ErrorCode::NONE, 900));
+    harness
+}
+
+#[test]
+fn an_empty_log_follows_a_rewind_that_a_restart_has_interrupted() {
+    for (rewind, settled) in [("2:5", ""), ("1:5", "rewinding")] {
+        let mut harness = trimmed_standby().restart_slowly();
+        let settings = [("klamm.mirror.rewind", rewind), ("klamm.mirror.settled", settled)];
+        assert_eq!(alter(&mut harness, "t", &settings), ErrorCode::NONE);
+        assert_eq!(ends(&mut harness.restart()), [5, 5], "{rewind}");
+    }
+}
+
+#[test]
+fn an_empty_log_keeps_the_offsets_that_it_has_reached_after_a_rewind() {
+    let mut harness = trimmed_standby();
+    let settings = [
+        ("klamm.mirror.rewind", "1:5"),
+        ("klamm.mirror.settled", "rewinding"),
+    ];
+    assert_eq!(alter(&mut harness, "t", &settings), ErrorCode::NONE);
+    assert_eq!(
+        alter(&mut harness, "t", &[("klamm.mirror.settled", "")]),
+        ErrorCode::NONE
+    );
+    assert_eq!(copy(&mut harness, (700, 700), None), (ErrorCode::NONE, 700));
+    assert_eq!(ends(&mut harness.restart()), [700, 700]);
+}
+
+#[test]
+fn only_the_mirror_with_the_named_id_is_set_aside() {
+    let mut harness = trimmed_standby();
+    copy(&mut harness, (900, 900), Some(at(900, None, &["a"])));
+    let own = harness.state_machines.node.topic_id("t").0;
+    for (id, code, expected) in [
+        (Uuid([7; 16]), ErrorCode::INVALID_CONFIG, [900, 901]),
+        (own, ErrorCode::NONE, [0, 0]),
+    ] {
+        let rewind = format!("replaced:{id}");
+        assert_eq!(
+            alter(&mut harness, "t", &[("klamm.mirror.rewind", &rewind)]),
+            code
+        );
+        assert_eq!(ends(&mut harness), expected);
+    }
 }
 
 fn write(harness: &mut Harness) -> (ErrorCode, i64) {

@@ -9,7 +9,7 @@ use super::DecisionBuilder;
 use crate::api_error::ApiError;
 use crate::image::{ConfigResource, PartitionState};
 use crate::record::ConfigRecord;
-use crate::standby::{self, TopicRewind};
+use crate::standby::{self, REPLACED_PREFIX, TopicRewind};
 
 /// What a change of settings means for a standby.
 pub(super) enum StandbyChange {
@@ -87,8 +87,26 @@ impl DecisionBuilder<'_> {
             };
         };
         let only_link = || invalid(format!("Only the link of a standby sets {REWIND}."));
-        let (generation, ends) = requested_rewind(value).ok_or_else(only_link)?;
-        if standby::stored_rewind(&self.image, topic).is_some_and(|(done, _)| done >= generation) {
+        let done = standby::stored_rewind(&self.image, topic).map(|(done, _)| done);
+        let (generation, ends, is_repeated) = match value.strip_prefix(REPLACED_PREFIX) {
+            None => {
+                let (generation, ends) = requested_rewind(value).ok_or_else(only_link)?;
+                (generation, ends, done >= Some(generation))
+            }
+            // It keeps the generation, so that a failover may still rewind the topic.
+            Some(id) if id.parse().ok() == Some(topic.id.0) && done <= Some(known) => {
+                let is_emptied = (0..).zip(&topic.partitions).all(|(partition, _)| {
+                    standby::rewind_of(&self.image, topic, partition).is_some_and(|(end, _)| end == 0)
+                });
+                (
+                    known,
+                    Vec::new(),
+                    is_emptied && standby::is_rewinding(&self.image, topic),
+                )
+            }
+            Some(_) => return Err(only_link()),
+        };
+        if is_repeated {
             let epoch_of =
                 |partition| standby::rewind_of(&self.image, topic, partition).map(|(_, epoch)| epoch);
             let all = (0..).zip(&topic.partitions);

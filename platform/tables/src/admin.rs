@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use klamm_client::admin::TimeSpec;
+use klamm_client::admin::{ConfigResource, TimeSpec};
 use klamm_client::{Cluster, Consumer, Error};
+use klamm_protocol::standby::STANDBY;
 use klamm_protocol::{CollectMap, Str};
 
 use crate::status_log::{
@@ -62,7 +63,23 @@ impl Admin {
                 table.lag = status_log::distance(&table.offsets, &ends);
             }
         }
+        if !tables.is_empty() && self.is_standby().await {
+            tables.iter_mut().for_each(|table| table.is_paused = true);
+        }
         Ok(tables)
+    }
+
+    /// Whether the cluster is a standby, as far as the user may see its settings.
+    async fn is_standby(&self) -> bool {
+        let (admin, name) = (
+            klamm_client::Admin::new(self.cluster.clone()),
+            [Str::from_static(STANDBY)],
+        );
+        let described = admin
+            .configs(&ConfigResource::AllBrokers, Some(&name), false)
+            .await;
+        (described.iter().flatten())
+            .any(|entry| *entry.name == *STANDBY && entry.value.as_deref() == Some("true"))
     }
 
     /// Requests a commit, and returns once the topic's table has all records that were written before. That waits for
@@ -79,7 +96,7 @@ impl Admin {
         klamm_client::Admin::new(self.cluster.clone())
             .topic(topic)
             .await?;
-        let (mut ends, mut requested_at) = (None, None);
+        let (mut ends, mut requested_at, mut knows_role) = (None, None, false);
         loop {
             let mut topics = self.refresh(Some(topic)).await?;
             let Some(spec) = topics.wanted.pop() else {
@@ -106,6 +123,12 @@ impl Admin {
             let is_fresh = requested_at.is_some_and(|requested_at| status.synced_request > requested_at);
             if lag == 0 && is_fresh && status.state() == "running" {
                 return Ok(Ok(TableStatus { lag, ..status }));
+            }
+            let is_late = !is_fresh && began.elapsed() >= within.min(10 * POLL);
+            if is_late && !std::mem::replace(&mut knows_role, true) && self.is_standby().await {
+                return Ok(Err(format!(
+                    "the table of {topic} is paused until a failover, as the cluster is a standby"
+                )));
             }
             if began.elapsed()
                 >= if status.is_refused {

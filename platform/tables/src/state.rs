@@ -51,7 +51,7 @@ pub struct RecordRules {
     pub subjects: BTreeSet<String>,
 }
 
-/// A change of the source that a table with upserts cannot follow.
+/// A change of the source that a table cannot follow. All but the last concern only upserts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Inconsistency {
@@ -61,6 +61,7 @@ pub enum Inconsistency {
     PartialTruncate,
     ReusedKey,
     MissingRow,
+    SetAside,
 }
 
 impl Inconsistency {
@@ -88,6 +89,10 @@ impl Inconsistency {
                  was emptied without a truncate event (set skipped.operations=none), has shifted a DEFERRABLE primary \
                  key, or has several rows for a key. Empty the topic, fill it with a new snapshot of the source, and \
                  raise klamm.table.version"
+            }
+            Inconsistency::SetAside => {
+                "it still has the rows of records that were set aside after a failover. Raise klamm.table.version to write \
+                 it again from what the topic has"
             }
             Inconsistency::MissingRow => {
                 "a change came for a key that has no row. Either an ALTER TABLE has rewritten the keys, or the topic has \

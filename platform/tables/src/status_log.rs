@@ -146,6 +146,9 @@ pub struct TableStatus {
     /// Whether its topic was deleted.
     #[serde(skip)]
     pub is_kept: bool,
+    /// Whether it waits for a failover, as the cluster is a standby.
+    #[serde(skip)]
+    pub(crate) is_paused: bool,
     #[serde(rename = "tenures")]
     pub(crate) owner_epochs: Vec<OwnerEpoch>,
     /// The entry of [`StatusLog::sync_offsets`] after which the writer last checked the store.
@@ -191,6 +194,7 @@ impl TableStatus {
     pub fn state(&self) -> &'static str {
         match self {
             TableStatus { is_kept: true, .. } => "kept",
+            TableStatus { is_paused: true, .. } => "paused",
             TableStatus { error: Some(_), .. } => "failing",
             _ if self.location.is_empty() => "starting",
             TableStatus {

@@ -376,6 +376,15 @@ impl Table {
         }
     }
 
+    /// Returns to an earlier offset and its leader epoch, as the later records were set aside. Their rows stay.
+    pub fn rewind(&mut self, partition: usize, (offset, epoch): (i64, i32), now_ms: i64) {
+        let progress = &mut self.progress;
+        progress.rewound += progress.offsets[partition] - offset;
+        (progress.offsets[partition], progress.epochs[partition]) = (offset, epoch);
+        progress.diverged_ms = now_ms;
+        self.report(Inconsistency::SetAside);
+    }
+
     /// Notes that compaction may have removed records that the table has not read.
     pub fn pass_compacted(&mut self) {
         self.next_state.may_lack_records = true;

@@ -13,6 +13,7 @@ use klamm_client::{Admin, Cluster, Consumer, Error, Producer};
 use klamm_protocol::messages::offset_for_leader_epoch::{
     OffsetForLeaderEpochRequest, OffsetForLeaderPartition, OffsetForLeaderTopic,
 };
+use klamm_protocol::standby::REWIND;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
@@ -139,6 +140,7 @@ impl TableWriter<'_> {
         let (node, spec) = (self.node, self.spec);
         let mut table = self.open()?;
         let mut consumer = self.consumer(&mut table)?;
+        self.follow_failover(&mut table, &mut consumer)?;
         let mut external_catalog = node.config.outside.as_ref().map(ExternalCatalog::new);
         let mut status_log = node.status_log.subscribe();
         let (mut committed_at, mut pending_since, mut may_merge) = (Instant::now(), None, true);
@@ -483,6 +485,32 @@ impl TableWriter<'_> {
             )
         }));
         Ok(consumer)
+    }
+
+    /// Finds the rows whose records a failover has set aside. The consumer would not notice if as many others have taken
+    /// their offsets, and a sync must not succeed before it has.
+    fn follow_failover(&mut self, table: &mut Table, consumer: &mut Consumer) -> Result<(), String> {
+        let committed = table.committed.offsets.clone();
+        if committed.is_empty() || self.topic_configs()?.get(REWIND).is_none_or(String::is_empty) {
+            return Ok(());
+        }
+        let mut is_rewound = false;
+        for (partition, (at, offset)) in (0..).zip(committed.into_iter().enumerate()) {
+            if offset == 0 {
+                continue;
+            }
+            let resumed = self.resume_at(partition, offset, table.progress.epochs[at], false)?;
+            if resumed.0 < offset {
+                table.rewind(at, resumed, self.now_ms());
+                consumer.seek(&self.spec.topic, partition, resumed.0);
+                is_rewound = true;
+            }
+        }
+        if is_rewound {
+            self.check_topic()?;
+            table.commit(self)?;
+        }
+        Ok(())
     }
 
     /// Applies the records of a poll, where they continue what the table has.

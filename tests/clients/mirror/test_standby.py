@@ -169,10 +169,10 @@ def test_a_cut_keeps_the_records_that_the_primary_deletes_before_the_next_ones_a
     with plain_sites({"log.initial.task.delay.ms": 3_600_000}, prompt) as (first, second):
 
         def overtake(before):
-            """The standby copies on after a gap. It completes no cut, as a topic is another one now."""
+            """The standby copies on after a gap. It completes no cut, as a topic of its own is in the way of a mirror."""
+            second.klamm("topic", "create", before.__name__, "--partitions", "2")
             second.kill()
-            first.klamm("topic", "delete", "again", "--execute")
-            first.klamm("topic", "create", "again")
+            first.klamm("topic", "create", before.__name__, "--partitions", "1")
             before()
             end = bounds(first, "orders")[1]
             second.start()
@@ -192,7 +192,6 @@ def test_a_cut_keeps_the_records_that_the_primary_deletes_before_the_next_ones_a
             first.klamm("produce", "orders", given="gone\nlate\n")
             trim(6)
 
-        first.klamm("topic", "create", "again")
         first.klamm("topic", "create", "expired", "--config", "retention.ms=1")
         first.klamm("produce", "expired", given="milk\n")
         producer = Producer({"bootstrap.servers": first.bootstrap, "transactional.id": "shop", "log_level": 2})
@@ -206,9 +205,9 @@ def test_a_cut_keeps_the_records_that_the_primary_deletes_before_the_next_ones_a
         assert bounds(second, "orders") == (0, 3)
         disk = shutil.disk_usage(second.nodes[0].log_dir)
         assert bounds(second, "expired") == (0, 1) or disk.free < disk.total / 10
-        assert "POLICY_VIOLATION" in said(second, "topic", "trim", "orders", "--partition", "0", "--before-offset", "1", "--execute")
+        assert "is a standby" in said(second, "topic", "trim", "orders", "--partition", "0", "--before-offset", "1", "--execute")
 
-        second.klamm("topic", "delete", "again", "--execute")
+        second.klamm("topic", "delete", delete_the_marker.__name__, "--execute")
         first.klamm("topic", "delete", "expired", "--execute")
         first.klamm("produce", "orders", given="desk\n")
         as_in_manual("sync", second)
@@ -219,6 +218,65 @@ def test_a_cut_keeps_the_records_that_the_primary_deletes_before_the_next_ones_a
         first.kill()
         assert json.loads(second.klamm("standby", "--format", "json", "failover", "--execute"))["consistent"]
         assert records(second, "orders") == ["desk"]
+
+
+def test_the_mirror_of_a_topic_that_is_created_again_is_set_aside_and_cuts_go_on():
+    with plain_sites({}, {}) as (first, second):
+
+        def create_again(topic):
+            first.klamm("topic", "delete", topic, "--execute")
+            first.klamm("topic", "create", topic, "--partitions", "1")
+            first.klamm("produce", topic, given="new\n")
+
+        def set_aside(topic):
+            return b"".join(file.read_bytes() for file in second.nodes[0].log_dir.glob(f"klamm-lost/{topic}-*/*.log"))
+
+        for topic in ("orders", "bills"):
+            first.klamm("topic", "create", topic, "--partitions", "2")
+            first.klamm("produce", topic, given="old lamp\n")
+        first.klamm("produce", "stock", given="desk\n")
+        as_in_manual("create", second, other=first)
+        as_in_manual("sync", second)
+        create_again("orders")
+        as_in_manual("sync", second, "--timeout", "60")
+        assert records(second, "orders") == ["new"] and b"old lamp" in set_aside("orders")
+
+        # The primary is lost before a cut has the new topic: one of the standby's own is in the way of a mirror.
+        second.klamm("topic", "create", "own", "--partitions", "2")
+        first.klamm("topic", "create", "own", "--partitions", "1")
+        second.kill()
+        create_again("bills")
+        second.start()
+        eventually(lambda: records(second, "bills") == ["new"], "the new topic is copied")
+        first.kill()
+        assert "anew after the cut: bills" in as_in_manual("failover.*--execute", second)
+        assert [records(second, topic) for topic in ("orders", "bills", "stock")] == [["new"], [], ["desk"]]
+        assert b"old lamp" in set_aside("bills")
+
+
+def test_a_table_says_that_it_has_rows_which_a_failback_has_set_aside():
+    tables = {"klamm.table.listeners": ""}
+    with plain_sites(tables, tables) as (first, second):
+        first.klamm("topic", "create", "orders", "--partitions", "1", "--config", "klamm.table=append")
+        first.klamm("produce", "orders", given="lamp\n")
+        as_in_manual("create", second, other=first)
+        as_in_manual("sync", second)
+        assert "paused" in second.klamm("table", "list")
+        assert "paused until a failover" in said(second, "table", "sync", "orders", "--timeout", "1")
+        second.kill()
+        first.klamm("produce", "orders", given="lost\n")
+        first.klamm("table", "sync", "orders")
+        first.kill()
+        second.start()
+        as_in_manual("failover.*--execute", second)
+        # The log is as long as the table has known it.
+        second.klamm("produce", "orders", given="desk\n")
+        first.start()
+        eventually(lambda: first.status().get("phase") == "following", "the old primary follows")
+        as_in_manual("switch", first)
+        assert "set aside after a failover" in said(first, "table", "sync", "orders")
+        synced = json.loads(first.klamm("table", "--format", "json", "sync", "orders", "--accept-differences"))
+        assert synced[0]["rows"] == 3
 
 
 def test_a_primary_has_one_standby_and_one_that_it_has_given_up_cannot_take_its_place(tmp_path):

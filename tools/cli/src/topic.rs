@@ -367,7 +367,14 @@ async fn delete_oldest(admin: &Admin, trim: Trim, format: Format) -> Result<(), 
     if !trim.confirm.execute {
         ExecuteArgs::print_dry_run_note("deleted");
     }
-    failed.map_or(Ok(()), |error| Err(error.into()))
+    match failed {
+        // The response has no message.
+        Some(error) if error.code() == Some(ErrorCode::POLICY_VIOLATION) => Err(Failure::Said(format!(
+            "{error}\neither the topic's cleanup.policy lacks delete, or the cluster is a standby, which deletes records only \
+             after its primary"
+        ))),
+        failed => failed.map_or(Ok(()), |error| Err(error.into())),
+    }
 }
 
 async fn delete(admin: &Admin, names: Vec<Str>, format: Format) -> Result<(), Failure> {

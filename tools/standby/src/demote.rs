@@ -12,6 +12,7 @@ use klamm_protocol::{ErrorCode, Str, Uuid};
 
 use crate::access::{ClusterAccess, LinkError, backup_step, check, retrying};
 use crate::journal::Journal;
+use crate::rewinds::{REWINDING, check_truncated};
 use crate::settings::{SOURCE, alter_topics, cluster_role, is_copied, listed, set_role, topic_settings};
 use crate::state::{Handover, HandoverTopic, LinkPhase, LinkState};
 
@@ -81,9 +82,16 @@ pub(crate) async fn demote(
         .iter()
         .filter(|name| !handover.is_final && is_compacted(name));
     let replicas = replica_ends(old, &metadata, &Vec::from_iter(at_risk)).await;
+    let mut common_ends = BTreeMap::new();
     let changes = names.iter().map(|name| {
         let (topic, parted) = (&metadata.topics[name], handover.topics.get(&**name));
         let common = parted.filter(|parted| parted.source_id == topic.id.to_string());
+        if parted.is_some() {
+            common_ends.insert(
+                name.clone(),
+                common.map(|common| common.ends.clone()).unwrap_or_default(),
+            );
+        }
         let ends = match common {
             Some(common) if !handover.is_final && is_compacted(name) => {
                 uncompacted_ends(topic, common, &replicas)
@@ -98,16 +106,26 @@ pub(crate) async fn demote(
                 SOURCE,
                 parted.map(|parted| format!("{}/{}", state.peer_id, parted.id)),
             ),
-            (SETTLED, None),
+            (SETTLED, Some(REWINDING.to_owned())),
         ];
         (name.to_string(), changes)
     });
-    for (_, error) in alter_topics(old, &Vec::from_iter(changes)).await? {
+    let changes = Vec::from_iter(changes);
+    for (name, error) in alter_topics(old, &changes).await? {
         // A topic with tiered records beyond the cut stays as it is. The link reports that it is no mirror.
         let lasting = [ErrorCode::POLICY_VIOLATION, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION];
         if !error.code().is_some_and(|code| lasting.contains(&code)) {
             return Err(error);
         }
+        common_ends.remove(&*name);
+    }
+    // An empty log does not show whether it was rewound, so a replica relies on the setting. That must go before the copy begins.
+    retrying(old, async || check_truncated(old, &common_ends).await).await?;
+    let changes = names.iter().map(|name| (name.to_string(), vec![(SETTLED, None)]));
+    let errors = alter_topics(old, &Vec::from_iter(changes)).await?.into_iter();
+    let mut errors = errors.map(|(_, error)| error);
+    if let Some(error) = errors.find(|error| error.code() != Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)) {
+        return Err(error);
     }
     retrying(old, async || abort_transactions(old).await).await
 }

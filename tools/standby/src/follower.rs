@@ -26,6 +26,20 @@ const POLLS: (usize, u64) = (200, 5);
 /// Kafka cannot be made read-only. A switch from it waits until no end has moved for this long.
 const QUIET_MS: i64 = 5_000;
 
+/// Checks that a standby can follow a topic with this many partitions.
+///
+/// # Errors
+/// If it has too many.
+pub fn check_partitions(topic: &str, partitions: usize) -> Result<(), LinkError> {
+    match partitions > PARTITIONS_MAX {
+        true => Err(LinkError::Failed(format!(
+            "topic {topic} has {partitions} partitions. A standby copies all topics, and takes no cut while one has more than \
+             {PARTITIONS_MAX}"
+        ))),
+        false => Ok(()),
+    }
+}
+
 /// The cuts of one link, for as long as its phase stays the same. Its methods may run side by side.
 #[derive(Default)]
 pub struct CutFollower {
@@ -70,16 +84,7 @@ impl CutFollower {
         } else if !self.read_cut(primary, &mut cut, cx).await? {
             return Ok(());
         }
-        if let Some((name, _)) = cut
-            .topics
-            .iter()
-            .find(|(_, topic)| topic.ends.len() > PARTITIONS_MAX)
-        {
-            let reason = format!(
-                "topic {name} has more than {PARTITIONS_MAX} partitions, which a standby cannot follow"
-            );
-            return Err(LinkError::Failed(reason));
-        }
+        (cut.topics.iter()).try_for_each(|(name, topic)| check_partitions(name, topic.ends.len()))?;
         // A primary that someone else has made read-only may become writable again.
         cut.is_final &= is_switch;
         self.tracker.borrow_mut().add(cut);
@@ -265,4 +270,16 @@ async fn read_logs(primary: &impl ClusterAccess, logs: &mut CoordinatorLogs) -> 
         }
     }
     Ok(is_whole)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_offsets_of_the_largest_topic_fit_into_a_setting() {
+        assert_eq!(check_partitions("t", PARTITIONS_MAX), Ok(()));
+        assert!(check_partitions("t", PARTITIONS_MAX + 1).is_err());
+        assert!(i16::try_from(listed(&[i64::MAX; PARTITIONS_MAX]).len()).is_ok());
+    }
 }

@@ -33,6 +33,8 @@ pub struct FailoverPlan {
     pub set_aside: BTreeMap<String, i64>,
     /// The partitions from which records were deleted after the cut: all of them, or some that a group had not read by then.
     pub incomplete: Vec<String>,
+    /// The topics that it leaves empty or missing, as the primary has deleted them and created them again after the cut.
+    pub replaced: Vec<String>,
     /// The topics with an Iceberg table that may no longer have all its rows. A standby writes tables of its own.
     pub partial_tables: Vec<String>,
     /// Why no failover to the cut is possible.
@@ -77,6 +79,7 @@ pub async fn plan_failover(
     if state.cut.is_none() && !keeps_all {
         plan.refusal = Some("no cut is complete yet".to_owned());
     }
+    plan.replaced = cut.iter().flat_map(|cut| cut.replaced.clone()).collect();
     (plan.handover.is_cut, plan.handover.is_final) = (cut.is_some(), cut.is_some_and(|cut| cut.is_final));
     for (name, topic) in topics {
         let settings = &mirrors[&**name];

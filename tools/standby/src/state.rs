@@ -25,6 +25,9 @@ pub struct Cut {
     pub groups: BTreeMap<String, Arc<GroupOffsets>>,
     /// The start offsets of share groups, from just before the cut.
     pub share_groups: BTreeMap<String, Arc<GroupOffsets>>,
+    /// The topics that were taken out of it, as the primary has deleted them and created them again since.
+    #[serde(default)]
+    pub replaced: BTreeSet<String>,
 }
 
 /// A topic in a [`Cut`]. Each list has an offset for each partition.

@@ -51,6 +51,11 @@ impl CutTracker {
         }
     }
 
+    /// The newest cut that waits.
+    pub fn newest(&self) -> Option<&Cut> {
+        self.pending.last()
+    }
+
     /// Called when a mirror may lack records that its source has had from `offset` on, before its end is reported.
     pub fn on_gap(&mut self, key: &TopicPartition, offset: i64) {
         self.pending.retain(|cut| !ends_beyond(cut, key, offset));

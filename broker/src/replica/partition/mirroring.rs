@@ -52,7 +52,9 @@ impl Partition {
     /// Sets the records from `end` on aside, as a leader or as a follower.
     pub fn rewind(&mut self, end: i64, now_ms: i64, jobs: &mut Vec<IoJob>) {
         let log = name(&self.topic, self.log.key());
-        tracing::warn!("a failover ends {log} at offset {end}: its later records move to {LOSSES_DIR}");
+        tracing::warn!(
+            "the standby's link ends {log} at offset {end}: any later records move to {LOSSES_DIR}"
+        );
         self.log.keep_truncated(end, now_ms);
         match end <= self.log.log_start_offset() {
             true => self.truncate_fully_and_start_at(end, jobs),

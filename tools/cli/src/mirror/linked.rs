@@ -6,8 +6,9 @@ use std::time::{Duration, Instant};
 
 use klamm_client::{Admin, Cluster, Error};
 use klamm_protocol::Str;
-use klamm_standby::{Cut, CutTracker, MirrorProgress};
+use klamm_standby::{Cut, CutTracker, LinkError, MirrorProgress, ReplacedMirrors};
 
+use super::output::warn;
 use super::rounds::CopyLoop;
 use super::state::MirrorState;
 use super::topics::{TopicFilter, TopicFindings, Topics};
@@ -31,6 +32,8 @@ pub struct LinkedCopy {
     hidden: (Vec<String>, Instant),
     refreshed_ms: i64,
     refresh_at: Instant,
+    /// The earliest time of the next look, if a cut waits for it.
+    early_refresh_at: Instant,
     note_at: Instant,
 }
 
@@ -60,6 +63,7 @@ impl LinkedCopy {
             hidden: (Vec::new(), Instant::now()),
             refreshed_ms: 0,
             refresh_at: Instant::now(),
+            early_refresh_at: Instant::now(),
             note_at: Instant::now(),
         })
     }
@@ -79,6 +83,7 @@ impl LinkedCopy {
         // With very many topics, a look takes long, and no record is copied meanwhile.
         let took = self.failure.is_none().then(|| began.elapsed());
         self.refresh_at = Instant::now() + REFRESH_INTERVAL.max(10 * took.unwrap_or_default());
+        self.early_refresh_at = Instant::now() + took.map_or(REFRESH_INTERVAL, |took| 2 * took);
         if self.hidden.1 <= began && self.failure.is_none() {
             let lines = [
                 hidden_topics(&self.topics.source).await,
@@ -100,7 +105,44 @@ impl LinkedCopy {
         for (key, offset) in self.rounds.take_gaps() {
             tracker.on_gap(&key, offset);
         }
+        let is_new =
+            |name: &str| !self.topics.mirrors.contains_key(name) && !self.findings.missing.contains_key(name);
+        let recent = tracker.newest().filter(|cut| cut.at_ms > self.refreshed_ms);
+        if recent.is_some_and(|cut| cut.topics.keys().any(|name| is_new(name))) {
+            self.refresh_at = self.refresh_at.min(self.early_refresh_at);
+        }
         tracker.take_complete(|key, id| self.rounds.verified_end(&self.topics.mirrors, key, id))
+    }
+
+    /// The mirrors that have to make room for their sources' successors. A broker's metadata may be old, so the newest cut
+    /// has to agree.
+    pub fn take_replaced(&mut self, tracker: &CutTracker) -> ReplacedMirrors {
+        let mut confirmed = ReplacedMirrors::new();
+        self.findings.replaced.retain(|name, mirror| {
+            let in_cut = tracker.newest().and_then(|cut| cut.topics.get(&**name));
+            let is_due =
+                !mirror.is_tiered && in_cut.is_some_and(|topic| topic.id == mirror.successor.to_string());
+            confirmed.extend(is_due.then(|| (name.clone(), mirror.id)));
+            !is_due
+        });
+        confirmed
+    }
+
+    /// Notes what has become of these mirrors. After a failure, the next look finds them again.
+    pub fn on_set_aside(&mut self, mirrors: &ReplacedMirrors, result: &Result<(), LinkError>) {
+        for name in mirrors.keys() {
+            let what = format!("topic {name} was deleted and created anew in the other cluster");
+            match result {
+                Ok(()) => {
+                    warn(&format!("{what}. The records of its old mirror were set aside"));
+                    self.refresh_at = Instant::now();
+                }
+                Err(error) => {
+                    let why = format!("{what}, and its mirror cannot be set aside: {error}");
+                    self.findings.missing.insert(name.clone(), why);
+                }
+            }
+        }
     }
 
     /// Whether every topic has a mirror that has caught up.

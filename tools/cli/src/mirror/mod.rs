@@ -193,6 +193,8 @@ struct MirrorSession {
     topic_problems: PrintedProblems,
     /// The printed problems of `rounds` and `groups`.
     copy_problems: PrintedProblems,
+    /// A line for each mirror whose source was deleted and created again. It has no lag that would show.
+    replaced: Vec<String>,
 }
 
 impl MirrorSession {
@@ -205,6 +207,7 @@ impl MirrorSession {
             rounds: CopyLoop::new(source, destination),
             topic_problems: PrintedProblems::default(),
             copy_problems: PrintedProblems::default(),
+            replaced: Vec::new(),
         }
     }
 
@@ -259,6 +262,7 @@ impl MirrorSession {
                     self.rounds.report(mirrors, refreshed_ms, &mut progress);
                     progress.problems = found
                         .iter()
+                        .chain(&self.replaced)
                         .cloned()
                         .chain(self.rounds.lasting_errors())
                         .collect();
@@ -278,10 +282,16 @@ impl MirrorSession {
     /// Checks for new topics and changed settings. Returns whether both clusters have responded.
     async fn refresh_topics(&mut self) -> bool {
         let (problems, has_refreshed) = match self.topics.follow(&self.state).await {
-            Ok(findings) => (
-                findings.missing.into_values().chain(findings.warnings).collect(),
-                true,
-            ),
+            Ok(findings) => {
+                let replaced = findings.replaced.keys();
+                self.replaced = replaced
+                    .filter_map(|name| findings.missing.get(name).cloned())
+                    .collect();
+                (
+                    findings.missing.into_values().chain(findings.warnings).collect(),
+                    true,
+                )
+            }
             Err(error) => ([error.to_string()].into(), false),
         };
         self.topic_problems.print_new(problems);

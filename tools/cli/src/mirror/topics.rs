@@ -67,6 +67,8 @@ pub struct TopicFindings {
     pub missing: BTreeMap<Str, String>,
     /// Those of them that are ordinary topics here: they were opened for producers, or created independently.
     pub ordinary: BTreeSet<Str>,
+    /// Those whose sources were deleted and created again.
+    pub replaced: BTreeMap<Str, ReplacedMirror>,
     /// Lines about settings and deleted topics, which block nothing.
     pub warnings: BTreeSet<String>,
     /// The topics that are tiered only in the other cluster.
@@ -75,6 +77,15 @@ pub struct TopicFindings {
     pub less_replicated: Vec<String>,
     /// The topics of programs that no mirror copies, as their names begin with two underscores.
     pub left_out: Vec<String>,
+}
+
+/// A mirror whose source has given its name to another topic.
+pub struct ReplacedMirror {
+    pub id: Uuid,
+    /// The id of that other topic.
+    pub successor: Uuid,
+    /// Tiered records cannot be set aside.
+    pub is_tiered: bool,
 }
 
 /// A topic of the other cluster.
@@ -110,6 +121,15 @@ impl SourceTopic {
         i32::try_from(self.metadata.partitions.len()).unwrap_or(i32::MAX)
     }
 
+    /// Whether it has taken the name of the topic with this mark. Kafka before 2.8 has no ids, and an upgrade adds them.
+    fn replaces(&self, mark: &str) -> bool {
+        let both = mark.rsplit_once('/').zip(self.mark.rsplit_once('/'));
+        both.is_some_and(|((old_cluster, old), (cluster, new))| {
+            let is_known = |id: &str| id.parse::<Uuid>().is_ok_and(|id| id != Uuid::ZERO);
+            old_cluster == cluster && old != new && is_known(old) && is_known(new)
+        })
+    }
+
     /// Notes what a mirror does not get from its source, and will lack once it takes its place.
     fn note_differences(
         &self,
@@ -118,10 +138,6 @@ impl SourceTopic {
         brokers: usize,
         findings: &mut TopicFindings,
     ) {
-        let is_tiered = |described: &[ConfigEntry]| {
-            settings::effective(described, "remote.storage.enable")
-                .is_some_and(|value| value.trim().eq_ignore_ascii_case("true"))
-        };
         if is_tiered(&self.described) && !is_tiered(described) {
             findings.untiered.push(self.name.to_string());
         }
@@ -316,6 +332,23 @@ impl Topics {
         let name = &original.name;
         match mark(described) {
             Some(found) if *found == original.mark => {}
+            Some(found) if original.replaces(found) => {
+                let replaced = ReplacedMirror {
+                    id: topic.id,
+                    successor: original.metadata.id,
+                    is_tiered: is_tiered(described),
+                };
+                let advice = match self.is_linked && !replaced.is_tiered {
+                    true => "The link has yet to set its mirror aside".to_owned(),
+                    false => format!(
+                        "Save what you need of its mirror. Then `klamm topic delete {name} --execute` has the new one copied"
+                    ),
+                };
+                findings.replaced.insert(name.clone(), replaced);
+                return Err(format!(
+                    "topic {name} was deleted and created anew in the other cluster. {advice}"
+                ));
+            }
             Some(_) => {
                 return Err(format!(
                     "topic {name} is a mirror of another topic; if that was deleted and created anew, delete the mirror"
@@ -514,6 +547,11 @@ impl Topics {
 /// Whether a topic has the usual name of one that defines connectors or SQL queries.
 pub fn has_definitions(name: &str) -> bool {
     name.ends_with("configs") || name.ends_with("_command_topic")
+}
+
+fn is_tiered(described: &[ConfigEntry]) -> bool {
+    settings::effective(described, "remote.storage.enable")
+        .is_some_and(|value| value.trim().eq_ignore_ascii_case("true"))
 }
 
 fn in_words(error: Error) -> String {

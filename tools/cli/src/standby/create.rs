@@ -11,8 +11,8 @@ use klamm_protocol::messages::backup::{BackupRequest, CREDENTIALS};
 use klamm_protocol::standby::CredentialsReport;
 use klamm_protocol::{ErrorCode, Str};
 use klamm_standby::{
-    JOURNAL_TOPIC, Journal, LinkPhase, LinkState, backup_step, cluster_role, is_copied, remove_link_settings,
-    set_peer, set_role,
+    JOURNAL_TOPIC, Journal, LinkPhase, LinkState, backup_step, check_partitions, cluster_role, is_copied,
+    remove_link_settings, set_peer, set_role,
 };
 
 use super::access::ClientAccess;
@@ -232,6 +232,9 @@ pub async fn create(own: &ClientAccess, arguments: CreateArgs) -> Result<(), Fai
         return refused("the cluster of --from has a link already: run `klamm standby remove` there first");
     }
     check_empty(&Admin::new(here), &peer.cluster_id).await?;
+    let topics = Admin::new(there).topics().await?;
+    let mut copied = topics.iter().filter(|(name, _)| is_copied(name, &[]));
+    copied.try_for_each(|(name, topic)| check_partitions(name, topic.partitions.len()))?;
     if is_peer_klamm {
         set_peer(&peer, &own.cluster_id).await?;
     }

@@ -109,19 +109,25 @@ async fn show_losses(
         .filter(|_| plan.handover.is_cut)
         .unwrap_or(progress.caught_up_ms);
     let mut report = Report::default();
-    report.fact("consistent", plan.handover.is_cut && plan.incomplete.is_empty());
+    let is_whole = plan.incomplete.is_empty() && plan.replaced.is_empty();
+    report.fact("consistent", plan.handover.is_cut && is_whole);
     report.fact("loses_records_after", iso(kept_ms));
     report.fact("last_contact", iso(progress.contact_ms.max(kept_ms)));
     report.fact("known_records_not_copied", progress.lag_records);
-    report.fact("records_to_set_aside", plan.set_aside.values().sum::<i64>());
-    let mut table = Table::new(&["topic", "records_to_set_aside"]);
-    (plan.set_aside.iter()).for_each(|(topic, records)| table.row([json!(topic), json!(records)]));
+    // Markers and gaps have offsets too, and only reading the logs would tell them from records.
+    report.fact("offsets_to_set_aside", plan.set_aside.values().sum::<i64>());
+    let mut table = Table::new(&["topic", "offsets_to_set_aside"]);
+    (plan.set_aside.iter()).for_each(|(topic, offsets)| table.row([json!(topic), json!(offsets)]));
     if !table.is_empty() || format == Format::Json {
         report.table("topics", table);
     }
     report.show(format)?;
     caveats(state, plan.handover.is_cut, &progress).for_each(|line| eprintln!("klamm: {line}"));
     print_findings(&plan, &progress);
+    let replaced = "these topics will be empty or missing, as the primary has deleted them and created them anew after the cut";
+    if let Some(line) = listed(replaced, plan.replaced.clone()) {
+        eprintln!("klamm: {line}");
+    }
     if !plan.incomplete.is_empty() {
         let partitions = plan.incomplete.join(", ");
         eprintln!("klamm: these partitions lack records of the cut, which were deleted since: {partitions}");

@@ -34,6 +34,8 @@ pub struct StandbyArgs {
 #[derive(Debug, clap::Subcommand)]
 enum StandbyAction {
     /// Make this cluster the standby of another one, or give its link new addresses and logins.
+    ///
+    /// A standby copies all topics. To copy only some, use `klamm mirror --topic`.
     Create(create::CreateArgs),
     /// Show the role of this cluster, its lag, and the age of its last complete cut. This is the default.
     Status,

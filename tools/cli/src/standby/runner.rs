@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use klamm_client::Options;
 use klamm_standby::{
     ClusterAccess, CutFollower, Journal, LinkContext, LinkError, LinkPhase, MirrorProgress, advance,
-    end_sessions,
+    end_sessions, set_mirrors_aside,
 };
 use tokio::sync::Mutex;
 use tokio::time::sleep;
@@ -267,6 +267,15 @@ impl LinkRunner {
                 })
                 .await;
                 copy.refresh().await;
+            }
+            let replaced = copy.take_replaced(&follower.tracker.borrow());
+            if !replaced.is_empty() {
+                let mut journal = journal.lock().await;
+                let state = journal.state.without_mirrors(&replaced);
+                journal.write(&self.own, state).await?;
+                stored = journal.state.cut.clone();
+                drop(journal);
+                copy.on_set_aside(&replaced, &set_mirrors_aside(&self.own, &replaced).await);
             }
             let complete = copy.copy(stored.clone(), &follower.tracker).await;
             is_current.set(is_current.get() || copy.is_current());
