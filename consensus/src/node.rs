@@ -9,11 +9,11 @@
 //!
 //! [`MetadataNode::open`] (in `open`) runs on a thread that may block. A single voter has elected itself and applied
 //! all entries when it returns. After that the node does no I/O itself: its effects are messages, and jobs for the I/O
-//! queue of its log directory.
+//! queue of its log directory. If files are removed under it, it writes a snapshot from memory and begins a new segment.
 
 mod open;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -50,6 +50,8 @@ const SNAPSHOT_AFTER: u64 = if cfg!(test) { 100 } else { 10_000 };
 const SNAPSHOT_AFTER_BYTES: usize = if cfg!(test) { 1 << 20 } else { 64 << 20 };
 /// While entries are committed, `quorum-state` is rewritten after this many ticks.
 const STATE_TICKS: u32 = 20;
+/// The node looks for removed files after this many ticks.
+const CHECK_TICKS: u32 = 50;
 
 /// The settings of a metadata node.
 pub struct MetadataOptions {
@@ -141,9 +143,24 @@ pub struct MetadataNode {
     bytes_since_image: usize,
     /// The disk is full. The next tick tries again.
     is_full: bool,
+    /// The ticks since the files were checked; `None` while the I/O queue checks them.
+    checked: Option<u32>,
+    /// `None` unless the latest check has missed a file.
+    restore: Option<RestoreStep>,
     /// How often another leader's entries have replaced entries of this log.
     #[cfg(test)]
     pub(crate) cuts: u64,
+}
+
+/// The next step in replacing files that were removed under the node.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum RestoreStep {
+    /// Write the snapshot. Then the log begins a new segment, since the active one may be gone too.
+    Image,
+    /// Write `quorum-state`.
+    State,
+    /// Delete the segments below the snapshot. Those with later entries stay, so the next check begins again.
+    Segments,
 }
 
 /// A file that the I/O queue is writing.
@@ -219,6 +236,7 @@ impl MetadataNode {
     /// Hands the leadership to another voter, if this node leads and there is one. Call it before the node stops.
     pub fn resign(&mut self) {
         self.state_machine.quorum.resign();
+        self.check_files();
         self.write();
     }
 
@@ -229,13 +247,43 @@ impl MetadataNode {
         self.is_full = false;
         self.saved.1 = self.saved.1.saturating_add(1);
         self.log.retry(&mut self.jobs);
+        self.checked = self.checked.map(|ticks| ticks.saturating_add(1));
+        if self.checked >= Some(CHECK_TICKS) {
+            self.check_files();
+        }
         self.write();
+    }
+
+    /// The node reads its files only at its start, so nothing else would notice that a clean-up has removed them.
+    fn check_files(&mut self) {
+        let is_writing = matches!(self.restore, Some(RestoreStep::Image | RestoreStep::State));
+        if self.state_machine.has_failed() || is_writing || self.checked.take().is_none() {
+            return;
+        }
+        let mut files = vec![self.path.join(STATE_FILE)];
+        files.extend((self.image_index > 0).then(|| self.path.join(IMAGE_FILE)));
+        let job = IoJob::check_files(METADATA_LOG, self.log.check_presence(), files);
+        self.jobs.push(job);
+    }
+
+    fn on_checked(&mut self, missing: Option<&Path>) {
+        if let Some(file) = missing.filter(|_| self.restore.is_none()) {
+            tracing::error!(
+                "{} was removed or emptied while the node ran: the node writes its metadata again from memory. Keep \
+                 clean-ups away from this folder",
+                file.display()
+            );
+        }
+        self.checked = Some(0);
+        self.restore = missing.map(|_| RestoreStep::Image);
     }
 
     /// Handles the completion of a job for [`METADATA_LOG`].
     pub fn on_lane_done(&mut self, done: IoCompletion) {
         if let Some(saved) = done.saved() {
             self.on_saved(saved);
+        } else if let Some(missing) = done.missing_file() {
+            self.on_checked(missing);
         } else {
             let progress = self.log.on_done(done, &mut self.jobs);
             if progress.offline {
@@ -243,6 +291,11 @@ impl MetadataNode {
                 return self.state_machine.fail(MetadataFailure::Log(reason));
             }
             self.is_full |= progress.short.is_some();
+            if self.restore.is_some() {
+                // A segment can be deleted only once it is sealed.
+                let start = self.log.log_start_offset();
+                self.log.delete_records_before(start, &mut self.jobs);
+            }
             if progress.acknowledged && !self.state_machine.installed() {
                 let durable = index_before(self.log.acknowledged_end());
                 self.state_machine.log_is_durable(durable);
@@ -261,6 +314,9 @@ impl MetadataNode {
             (Ok(()), PendingSave::DisputeOutcome(failure)) => self.state_machine.fail(failure),
             (Ok(()), PendingSave::State { vote, committed }) => {
                 self.saved = (committed, 0);
+                if self.restore == Some(RestoreStep::State) {
+                    self.restore = Some(RestoreStep::Segments);
+                }
                 self.state_machine.vote_is_durable(vote);
             }
             (Ok(()), PendingSave::Image { index, installed }) => {
@@ -269,12 +325,19 @@ impl MetadataNode {
                 // recovery could mistake damage in the log for a torn write.
                 self.saved.1 = STATE_TICKS;
                 let end = offset_of(index) + 1;
+                let is_restoring = self.restore == Some(RestoreStep::Image);
+                if is_restoring {
+                    self.restore = Some(RestoreStep::State);
+                }
                 if installed {
                     // If a crash comes first, the next start sees that the log does not agree with the image, and
                     // empties it.
                     self.log.truncate_fully_and_start_at(end, &mut self.jobs);
                     self.state_machine.snapshot_is_durable();
                 } else {
+                    if is_restoring {
+                        self.log.roll_segment(&mut self.jobs);
+                    }
                     self.log.delete_records_before(end, &mut self.jobs);
                 }
             }
@@ -398,6 +461,7 @@ impl MetadataNode {
     fn save(&mut self) {
         let LogPosition { index, term } = self.state_machine.applied_at();
         let is_behind = index > self.saved.0 && (self.saved.1 >= STATE_TICKS || self.saved.0 == 0);
+        let is_behind = is_behind || self.restore == Some(RestoreStep::State);
         let installed = self.state_machine.installed();
         let entries = index.saturating_sub(self.image_index);
         let is_long =
@@ -429,7 +493,7 @@ impl MetadataNode {
                 vote: number,
                 committed,
             });
-        } else if installed || is_long {
+        } else if installed || is_long || (index > 0 && self.restore == Some(RestoreStep::Image)) {
             self.bytes_since_image = 0;
             let image = Arc::clone(self.state_machine.image());
             let encode = move || encode_image(&image, LogPosition { index, term });

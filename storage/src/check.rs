@@ -35,7 +35,7 @@ pub struct LogDamage {
 }
 
 /// The reason of [`LogDamage::removed`].
-const REMOVED: &str = "it was removed while the broker ran";
+const REMOVED: &str = "it was removed or emptied while the broker ran";
 
 impl LogDamage {
     pub(crate) fn removed(file: PathBuf, offset: i64) -> LogDamage {
@@ -43,8 +43,8 @@ impl LogDamage {
         LogDamage { file, offset, reason }
     }
 
-    /// Whether a [`PresenceCheck`](crate::PresenceCheck) has found a removed file. The log can then continue without
-    /// another replica.
+    /// Whether a [`PresenceCheck`](crate::PresenceCheck) or a write has found a removed or emptied file. The log can then
+    /// continue without another replica.
     pub fn is_removal(&self) -> bool {
         self.reason == REMOVED
     }

@@ -184,6 +184,8 @@ impl CompactJob {
         for extent in &self.aborted_in {
             match extent.segment.txn_index.open(&*self.fs, Mode::Read) {
                 Ok(file) => transactions::read_all(&*file, &mut aborted)?,
+                // Without the index, aborted records would replace committed ones.
+                Err(error) if extent.segment.is_marked_aborted(&*self.fs)? => return Err(error),
                 Err(error) => ignore_not_found(Err(error))?,
             }
         }
@@ -496,10 +498,12 @@ fn put_txn_index(fs: &dyn Fs, directory: &Path, base_offset: i64) -> io::Result<
         Err(error) => return ignore_not_found(Err(error)),
     };
     if is_empty {
+        segment::set_aborted_mark(fs, directory, base_offset, false)?;
         ignore_not_found(fs.remove(&path))?;
         fs.remove(&made)
     } else {
-        fs.rename(&made, &path)
+        fs.rename(&made, &path)?;
+        segment::set_aborted_mark(fs, directory, base_offset, true)
     }
 }
 

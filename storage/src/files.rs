@@ -87,6 +87,9 @@ pub(crate) const EPOCHS_FILE: &str = "leader-epoch-checkpoint";
 /// ```
 pub(crate) const RECOVERY_BOUND_FILE: &str = "recovery-bound";
 
+/// Identifies the owner of a log directory.
+pub const META_FILE: &str = "meta.properties";
+
 /// In a log directory: see [`crate::log_dir::run`].
 pub(crate) const RUN_FILE: &str = "klamm.run";
 
@@ -100,6 +103,8 @@ pub(crate) struct PartitionDir {
     being_removed: AtomicBool,
     /// See [`Log::set_replicated`](crate::Log::set_replicated).
     replicated: AtomicBool,
+    /// See [`Log::is_linked`](crate::Log::is_linked).
+    linked: AtomicBool,
 }
 
 impl std::fmt::Debug for PartitionDir {
@@ -116,6 +121,7 @@ impl PartitionDir {
             broken_generation: AtomicU64::new(0),
             being_removed: AtomicBool::new(false),
             replicated: AtomicBool::new(false),
+            linked: AtomicBool::new(false),
         }
     }
 
@@ -126,6 +132,20 @@ impl PartitionDir {
     /// Whether batches are checked before they are used.
     pub(crate) fn is_replicated(&self) -> bool {
         self.replicated.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_linked(&self, is_linked: bool) {
+        self.linked.store(is_linked, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_linked(&self) -> bool {
+        self.linked.load(Ordering::Relaxed)
+    }
+
+    /// Whether an error only shows that a file of this log was removed, while its log directory is still there.
+    pub(crate) fn has_lost_file(&self, fs: &dyn Fs, error: &io::Error) -> bool {
+        error.kind() == io::ErrorKind::NotFound
+            && matches!(fs.exists(&self.path().with_file_name(META_FILE)), Ok(true))
     }
 
     pub(crate) fn mark_being_removed(&self) {

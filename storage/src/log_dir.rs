@@ -45,6 +45,7 @@ pub use self::identity::{read_meta, write_identity};
 use crate::LogKey;
 use crate::checkpoint::{self, CheckpointError, Offsets};
 use crate::compaction::COMPACTED_FILE;
+pub use crate::files::META_FILE;
 use crate::names::{remove_log_dir, rename_for_removal};
 use crate::segment::ignore_not_found;
 use crate::sys::{self, FileLock, Fs, Mode};
@@ -52,8 +53,6 @@ use crate::sys::{self, FileLock, Fs, Mode};
 /// The layout of directories that this release writes. A directory written by a newer release is refused.
 pub const FORMAT: u32 = 1;
 
-/// Identifies the directory's owner.
-pub const META_FILE: &str = "meta.properties";
 /// Locked while a process uses the directory.
 pub const LOCK_FILE: &str = ".lock";
 /// Exists from a clean shutdown until a log is opened again.

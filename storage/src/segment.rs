@@ -5,21 +5,26 @@
 //! 00000000000000004711.index       see `index`
 //! 00000000000000004711.timeindex   see `index`
 //! 00000000000000004711.txnindex    see `transactions`; only where a transaction was aborted
+//! 00000000000000004711.aborted     empty; shows that the segment needs its `.txnindex`
 //! 00000000000000004711.snapshot    see `producers`; the state up to offset 4711
 //! ```
 
 use std::io;
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use crate::files::{LazyFile, PartitionDir};
 use crate::index::IndexPart;
-use crate::sys::{Fs, Mode};
+use crate::sys::{Fs, Mode, shortage};
 
 pub(crate) const LOG: &str = ".log";
 pub(crate) const INDEX: &str = ".index";
 pub(crate) const TIME_INDEX: &str = ".timeindex";
 pub(crate) const TXN_INDEX: &str = ".txnindex";
+/// Klamm's own empty file beside a `.txnindex` with entries. Most segments have no such index, so only this mark shows that
+/// one is missing. It is never synced: recovery sets it again, and one too many only costs a rebuild of the index.
+pub(crate) const ABORTED: &str = ".aborted";
 pub(crate) const SNAPSHOT: &str = ".snapshot";
 /// Added to the name of a file that is about to be removed.
 pub(crate) const DELETED: &str = ".deleted";
@@ -133,6 +138,12 @@ impl Segment {
         self.reserved.store(0, Ordering::Relaxed);
     }
 
+    /// Whether the segment has the [`ABORTED`] mark.
+    pub(crate) fn is_marked_aborted(&self, fs: &dyn Fs) -> io::Result<bool> {
+        let name = file_name(self.base_offset, ABORTED);
+        self.directory.with_path(|path| fs.exists(&path.join(name)))
+    }
+
     /// Makes the files that every segment has.
     pub(crate) fn create(&self, fs: &dyn Fs) -> io::Result<()> {
         for file in [&self.log, &self.index, &self.time_index] {
@@ -169,7 +180,24 @@ impl Segment {
         for file in self.files() {
             ignore_not_found(fs.remove(&self.directory.path().join(marked(file, mark))))?;
         }
-        Ok(())
+        set_aborted_mark(fs, &self.directory.path(), self.base_offset, false)
+    }
+}
+
+/// Creates or removes the [`ABORTED`] mark of a segment. A full disk goes without it.
+pub(crate) fn set_aborted_mark(
+    fs: &dyn Fs,
+    directory: &Path,
+    base_offset: i64,
+    is_set: bool,
+) -> io::Result<()> {
+    let path = directory.join(file_name(base_offset, ABORTED));
+    if !is_set {
+        return ignore_not_found(fs.remove(&path));
+    }
+    match fs.open(&path, Mode::Create) {
+        Err(error) if shortage(&error).is_none() => Err(error),
+        _ => Ok(()),
     }
 }
 

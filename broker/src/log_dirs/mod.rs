@@ -383,6 +383,7 @@ impl LogDirs {
         let io_queue = removing.io_queue;
         let progress = removing.log.on_done(done, cx.io_queue(io_queue));
         let offline = removing.log.offline_reason().map(str::to_owned);
+        let fails_dir = progress.offline && !removing.log.is_linked();
         if removing.log.is_deleted() || offline.is_some() {
             self.release(cx, io_queue, &removing.name);
         } else {
@@ -391,7 +392,7 @@ impl LogDirs {
         if let Some(shortage) = progress.short {
             self.retry_later(cx, io_queue, key, shortage);
         }
-        if let Some(reason) = offline.filter(|_| progress.offline) {
+        if let Some(reason) = offline.filter(|_| fails_dir) {
             self.fail(cx, io_queue, &reason);
         }
         None

@@ -11,11 +11,16 @@ use crate::context::{Context, Notification};
 use crate::job::damage::Work;
 use crate::job::{DirCheck, ReadFault};
 use crate::replica::maintenance::ShutdownPhase;
+use crate::replica::partition::name;
 use crate::replica::{HostedPartition, OfflineReason, Replicas};
 
 /// Logged for a damaged log that cannot be repaired.
 const OUT_OF_SERVICE: &str = "the log is damaged, and its partition out of service: restore its directory from a copy, \
                               or delete the topic";
+
+/// Logged for an I/O error of a linked log.
+pub(super) const LINK_FAILED: &str = "the disk behind the log's link has failed, and its partition is out of service: repair \
+                                      that disk, and restart the broker";
 
 /// With each check of a log directory, the broker looks at this many partitions and segments for removed files.
 const PRESENCE_WORK: usize = 1_000;
@@ -44,18 +49,29 @@ impl Replicas {
     /// Handles problems that reads have found in logs and disks.
     pub fn on_read_faults(&mut self, cx: &mut Context, faults: Vec<(LogKey, ReadFault)>) {
         for (key, fault) in faults {
-            let Some(HostedPartition::Online(partition)) = self.partitions.get(&key) else {
-                continue;
-            };
-            let io_queue = partition.io_queue;
             match fault {
                 // The log is switching directories, so the read may have failed on either disk. The next read shows
                 // which.
                 ReadFault::Disk(_) if self.moves.switching() == Some(key) => {}
-                ReadFault::Disk(reason) => self.dirs.fail(cx, io_queue, &reason),
+                ReadFault::Disk(reason) => self.on_io_error(cx, key, &reason),
                 ReadFault::Damaged(damage) => self.on_open_log_damaged(cx, key, damage),
             }
         }
+    }
+
+    /// Handles an I/O error of an open log. It fails the log directory, unless the log is behind a link to another disk.
+    pub(super) fn on_io_error(&mut self, cx: &mut Context, key: LogKey, error: &str) {
+        let Some(HostedPartition::Online(partition)) = self.partitions.get(&key) else {
+            return;
+        };
+        let (io_queue, log_name, points) = (partition.io_queue, partition.log_name(key), partition.points());
+        let label = name(&partition.topic, key);
+        if !partition.log.is_linked() || !self.stop_move(cx, key) {
+            return self.dirs.fail(cx, io_queue, error);
+        }
+        tracing::error!(partition = %label, error, "{LINK_FAILED}");
+        self.dirs.closed(io_queue, log_name, points);
+        self.take_out_of_service(cx, key, io_queue, OfflineReason::Disk);
     }
 
     pub(super) fn on_damaged(

@@ -6,6 +6,7 @@ use klamm_storage::{IoCompletion, LogKey};
 use crate::IoQueueId;
 use crate::context::{Context, Notification};
 use crate::control_event::ReplicaEvent;
+use crate::job::ReadFault;
 use crate::metadata::internal_topics::is_internal;
 use crate::replica::followers::with_view;
 use crate::replica::partition::{OffsetProgress, Partition};
@@ -96,7 +97,10 @@ impl ReplicaShard {
             cx.emit(ReplicaEvent::Short(io_queue, key, shortage));
         }
         if let Some(reason) = changed.offline {
-            cx.emit(ReplicaEvent::DiskFailed(io_queue, reason));
+            cx.emit(match partition.log.is_linked() {
+                true => ReplicaEvent::ReadFaults(vec![(key, ReadFault::Disk(reason))]),
+                false => ReplicaEvent::DiskFailed(io_queue, reason),
+            });
         }
         if partition.log.is_closed() || partition.log.is_offline() {
             cx.emit(ReplicaEvent::Closed(key));

@@ -35,6 +35,7 @@ use crate::context::Context;
 use crate::job::{CheckpointEntry, LogName};
 use crate::log_dirs::LogLocation;
 use crate::peers::PeerResponse;
+use crate::replica::faults::LINK_FAILED;
 use crate::replica::followers::Followers;
 use crate::replica::integrity::OwnPrefix;
 use crate::replica::maintenance::ShutdownPhase;
@@ -302,7 +303,7 @@ impl Replicas {
         }
         if damage.is_removal() {
             let file = damage.file.display();
-            tracing::error!(partition = %label, "{file} was removed while the broker ran: the log is opened again without it");
+            tracing::error!(partition = %label, "{file} was removed or emptied while the broker ran: the log is opened again without it");
         } else {
             tracing::warn!(partition = %label, error = %damage, "the log is damaged, and is repaired from another replica");
         }
@@ -455,7 +456,12 @@ impl Replicas {
         };
         notify(log, cx.io_queue(repair.io_queue));
         if let Some(reason) = log.offline_reason().filter(|_| log.damage().is_none()) {
-            return self.dirs.fail(cx, repair.io_queue, reason);
+            let io_queue = repair.io_queue;
+            if !log.is_linked() {
+                return self.dirs.fail(cx, io_queue, reason);
+            }
+            tracing::error!(partition = %name(&repair.name.0, key), error = reason, "{LINK_FAILED}");
+            return self.take_out_of_service(cx, key, io_queue, OfflineReason::Disk);
         }
         repair.points.recovery_point = log.recovery_point();
         repair.points.log_start_offset = log.checkpointed_start();

@@ -159,7 +159,7 @@ impl Replicas {
                     _ if shortage(&error).is_some() => {
                         tracing::warn!(partition = %name, %error, "the log is compacted later");
                     }
-                    _ => self.dirs.fail(cx, io_queue, &error.to_string()),
+                    _ => self.on_io_error(cx, key, &error.to_string()),
                 }
             }
         }

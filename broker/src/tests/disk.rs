@@ -497,6 +497,47 @@ fn a_removed_directory_is_noticed_and_the_other_keeps_working() {
     assert!(harness.failed.is_some());
 }
 
+#[test]
+fn a_folder_that_is_removed_under_a_producer_costs_only_its_records() {
+    let mut harness = Harness::new(&[]);
+    harness.create_topic("t", 2, &[("segment.bytes", "1048576"), ("flush.messages", "1")]);
+    let large = "x".repeat(600_000);
+    assert_eq!(append(&mut harness, 0, &large), NONE);
+    harness.disk.remove_dir_all(Path::new("/a/t-0")).unwrap();
+    // This record needs a new segment.
+    assert_eq!(append(&mut harness, 0, &large), STORAGE);
+    harness.pass_ms(1_000);
+    assert_eq!(harness.failed, None);
+    let response = partitions_of(harness.ask(9, &produce(-1, &[(0, batch(&["next"]))])));
+    assert_eq!((response[0].error_code, response[0].base_offset), (NONE, 1));
+    let losses = harness.names("/a/klamm-lost");
+    assert!(
+        losses.len() == 1 && losses[0].starts_with("t-0.0.1."),
+        "{losses:?}"
+    );
+}
+
+#[test]
+fn an_io_error_behind_a_link_takes_only_that_partition_out_of_service() {
+    for is_write in [true, false] {
+        let harness = with_durable_records();
+        let (link, target) = (Path::new("/a/t-0"), Path::new("/volume"));
+        harness.disk.rename(link, target).unwrap();
+        harness.disk.symlink(target, link).unwrap();
+        let mut harness = harness.restart();
+        harness.disk.fail_call(harness.disk.calls(), Fault::Io);
+        match is_write {
+            true => assert_eq!(append(&mut harness, 0, "a"), STORAGE),
+            false => assert_eq!(read(&mut harness, 0), Err(STORAGE)),
+        }
+        harness.pass_ms(10_000);
+        assert_eq!(harness.failed, None);
+        assert_eq!(append(&mut harness, 0, "a"), STORAGE);
+        assert_eq!(append(&mut harness, 1, "b"), NONE);
+        assert_eq!(read(&mut harness.restart(), 0).map(|values| values.len()), Ok(5));
+    }
+}
+
 /// Appends to both partitions, waits for checkpoints, and kills the broker.
 fn with_durable_records() -> Harness {
     let mut harness = harness();

@@ -174,6 +174,8 @@ impl MetadataNode {
             image_index: origin.index,
             bytes_since_image,
             is_full: false,
+            checked: Some(0),
+            restore: None,
             #[cfg(test)]
             cuts: 0,
         };

@@ -437,3 +437,50 @@ fn the_node_works_on_the_real_file_system() {
     let second = MetadataNode::open(&fs, on_disk(2)).expect("nothing is wrong");
     assert_eq!(*second.image(), image);
 }
+
+#[test]
+fn files_that_are_removed_under_the_node_are_written_again() {
+    let dir = Path::new("/data/klamm-metadata");
+    for (suffix, is_emptied) in [
+        (".log", false),
+        (".log", true),
+        ("image", false),
+        ("state", false),
+        ("", false),
+    ] {
+        let fs = MemoryFs::new();
+        let mut node = with_topic(&fs);
+        // The second round meets the snapshot of the first.
+        for (suffix, topic) in [(".log", "u"), (suffix, "v")] {
+            for (name, _) in fs.list_names(dir).unwrap() {
+                match name.ends_with(suffix) {
+                    true if is_emptied => drop(fs.open(&dir.join(name), Mode::Truncate).unwrap()),
+                    true => fs.remove(&dir.join(name)).unwrap(),
+                    false => {}
+                }
+            }
+            for _ in 0..2 * CHECK_TICKS {
+                node.tick();
+                assert!(run_jobs(&fs, &mut node).failure.is_none(), "{suffix}");
+            }
+            assert!(node.restore.is_none(), "{suffix}");
+            node.request(3, create(topic), 0);
+            assert_eq!(run_jobs(&fs, &mut node).answers.len(), 1, "{suffix}");
+        }
+        let node = open(&fs.power_cut(1), 2).unwrap_or_else(|error| panic!("{suffix}: {error}"));
+        assert_eq!(names(node.image()), ["t", "u", "v"], "{suffix}");
+    }
+}
+
+#[test]
+fn a_node_that_stops_looks_for_removed_files_first() {
+    let fs = MemoryFs::new();
+    let mut node = with_topic(&fs);
+    fs.remove(Path::new("/data/klamm-metadata/00000000000000000000.log"))
+        .unwrap();
+    node.request(3, create("u"), 0);
+    run_jobs(&fs, &mut node);
+    node.resign();
+    run_jobs(&fs, &mut node);
+    assert_eq!(names(open(&fs.kill(), 2).unwrap().image()), ["t", "u"]);
+}

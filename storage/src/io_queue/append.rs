@@ -14,7 +14,7 @@ use crate::bug::Bug;
 use crate::compaction::COMPACTED_FILE;
 use crate::files::LazyFile;
 use crate::index::{IndexPart, OFFSET_ENTRY};
-use crate::segment::Segment;
+use crate::segment::{Segment, set_aborted_mark};
 use crate::sys::{Fs, Mode, shortage};
 
 /// A file grows in steps of a quarter of its size, within these bounds; no space is reserved while a step
@@ -76,24 +76,31 @@ pub(super) fn write_contiguous(
     completions: &mut Vec<IoCompletion>,
 ) {
     let segment = Arc::clone(&appends[0].segment);
+    let mut is_removed = false;
     let error = if segment.directory.is_broken(generation) {
         Some(IoJobError::Predecessor)
     } else {
         write(fs, &segment, appends).err().map(|error| {
             segment.directory.break_generation(generation);
+            is_removed = segment.directory.has_lost_file(fs, &error);
             let error = IoJobError::of(&error, &segment.log.path());
-            if matches!(error, IoJobError::Disk(_)) {
+            if matches!(error, IoJobError::Disk(_)) && !is_removed {
                 segment.directory.mark_disk_failed(fs);
             }
             error
         })
     };
     completions.extend(appends.iter().map(|job| {
+        let task = FailedJobKind::Append {
+            base_offset: segment.base_offset,
+        };
         let outcome = match &error {
+            Some(_) if is_removed => IoOutcome::FileRemoved {
+                task,
+                file: segment.log.path(),
+            },
             Some(error) => IoOutcome::Failed {
-                task: FailedJobKind::Append {
-                    base_offset: segment.base_offset,
-                },
+                task,
                 error: error.clone(),
             },
             None => IoOutcome::Written {
@@ -203,7 +210,14 @@ fn append_indexes(fs: &dyn Fs, segment: &Segment, appends: &[AppendJob]) -> io::
     let (first, last) = (&appends[0], &appends[appends.len() - 1]);
     let mut aborted = IndexPart::default();
     appends.iter().for_each(|job| aborted.extend(&job.txn_index));
+    if !aborted.bytes.is_empty() && aborted.position > 0 {
+        // A removed index must not be created again without its earlier entries.
+        segment.txn_index.open(fs, Mode::Write)?;
+    }
     write_index(fs, &segment.txn_index, &aborted)?;
+    if !aborted.bytes.is_empty() && aborted.position == 0 {
+        set_aborted_mark(fs, &segment.directory.path(), segment.base_offset, true)?;
+    }
 
     let mut unwritten = segment.unwritten();
     let add_to = |[index, time_index]: &mut [IndexPart; 2]| {

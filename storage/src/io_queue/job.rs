@@ -1,7 +1,7 @@
 //! [`IoJob`], a unit of disk work for one log, and [`IoCompletion`], its result.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -12,6 +12,7 @@ use super::maintenance::{DeleteJob, FlushJob, RemoveJob, StoreLossJob, TruncateJ
 use crate::LogKey;
 use crate::compaction::{MergedSegments, SwapJob};
 use crate::files::PartitionDir;
+use crate::presence::PresenceCheck;
 use crate::sys::{Fs, Shortage, shortage};
 
 /// The number of flusher threads in an I/O queue. Concurrent syncs of many files each take little longer than a single
@@ -47,6 +48,8 @@ pub(crate) enum IoWork {
     RemoveRecoveryBound(Arc<PartitionDir>),
     StoreLoss(Box<StoreLossJob>),
     Save(SaveJob),
+    /// Looks for the segments of a log, and for other files.
+    Check(Box<(Option<PresenceCheck>, Vec<PathBuf>)>),
 }
 
 /// Replaces a small file beside a log.
@@ -63,6 +66,16 @@ impl IoJob {
             key,
             generation: 0,
             work: IoWork::Save(SaveJob { path, content }),
+        }
+    }
+
+    /// Checks that the segments of a log and some `files` beside it still exist. [`IoCompletion::missing_file`] gives the
+    /// outcome; do not pass that to the log.
+    pub fn check_files(key: LogKey, segments: Option<PresenceCheck>, files: Vec<PathBuf>) -> IoJob {
+        IoJob {
+            key,
+            generation: 0,
+            work: IoWork::Check(Box::new((segments, files))),
         }
     }
 
@@ -139,6 +152,13 @@ pub(crate) enum IoOutcome {
     RecoveryBoundRemoved,
     LossStored,
     Saved(Result<(), IoJobError>),
+    /// The first file that is missing or cut short, if any is.
+    Checked(Option<PathBuf>),
+    /// The job has failed because a file of the log was removed. The disk is fine.
+    FileRemoved {
+        task: FailedJobKind,
+        file: PathBuf,
+    },
     /// The job is deferred for lack of disk space or descriptors. It can succeed later.
     Deferred {
         work: IoWork,
@@ -172,6 +192,7 @@ impl std::fmt::Debug for IoWork {
             IoWork::RemoveRecoveryBound(_) => "unbind",
             IoWork::StoreLoss(_) => "store loss",
             IoWork::Save(_) => "save",
+            IoWork::Check(_) => "check",
         })
     }
 }
@@ -185,7 +206,9 @@ impl IoCompletion {
     /// Whether its job was an append: see [`IoJob::is_append`].
     pub fn is_append(&self) -> bool {
         match self.outcome {
-            IoOutcome::Failed { task, .. } => task != FailedJobKind::Other,
+            IoOutcome::Failed { task, .. } | IoOutcome::FileRemoved { task, .. } => {
+                task != FailedJobKind::Other
+            }
             ref outcome => matches!(outcome, IoOutcome::Written { .. }),
         }
     }
@@ -196,6 +219,14 @@ impl IoCompletion {
             IoOutcome::Failed { error, .. }
             | IoOutcome::Deferred { error, .. }
             | IoOutcome::Saved(Err(error)) => Some(error),
+            _ => None,
+        }
+    }
+
+    /// The outcome of an [`IoJob::check_files`]; `None` for every other job.
+    pub fn missing_file(&self) -> Option<Option<&Path>> {
+        match &self.outcome {
+            IoOutcome::Checked(file) => Some(file.as_deref()),
             _ => None,
         }
     }
@@ -225,7 +256,7 @@ pub enum IoJobError {
 }
 
 impl IoJobError {
-    pub(crate) fn of(error: &io::Error, path: &std::path::Path) -> IoJobError {
+    pub(crate) fn of(error: &io::Error, path: &Path) -> IoJobError {
         let text = format!("{}: {error}", path.display());
         match shortage(error) {
             Some(shortage) => IoJobError::Short(shortage, text),

@@ -148,12 +148,21 @@ pub(super) fn run(fs: &dyn Fs, mut work: IoWork) -> IoOutcome {
             let swapped = all.map(|all| IoOutcome::Swapped(std::mem::take(&mut job.merged), all));
             (swapped, &job.directory)
         }
-        IoWork::Append(_) | IoWork::Save(_) => unreachable!("they are not done again"),
+        IoWork::Append(_) | IoWork::Save(_) | IoWork::Check(_) => unreachable!("they are not done again"),
     };
     if let Some(damage) = result.as_ref().err().and_then(LogDamage::of)
         && directory.is_replicated()
     {
         return IoOutcome::Damaged(damage);
+    }
+    if result
+        .as_ref()
+        .is_err_and(|error| directory.has_lost_file(fs, error))
+    {
+        return IoOutcome::FileRemoved {
+            task: FailedJobKind::Other,
+            file: directory.path(),
+        };
     }
     match result.map_err(|error| IoJobError::of(&error, &directory.path())) {
         Ok(outcome) => outcome,
@@ -343,7 +352,11 @@ fn cut_segment(
     let len = index::TimeIndex::new(&*time_index, segment.base_offset)?.len_below(end_offset)?;
     cut_sidecar(&*time_index, len)?;
     match segment.txn_index.open(fs, Mode::Write) {
-        Ok(file) => cut_sidecar(&*file, transactions::len_below(&*file, end_offset)?)?,
+        Ok(file) => {
+            let len = transactions::len_below(&*file, end_offset)?;
+            segment::set_aborted_mark(fs, &segment.directory.path(), segment.base_offset, len > 0)?;
+            cut_sidecar(&*file, len)?;
+        }
         Err(error) => ignore_not_found(Err(error))?,
     }
     Ok((end_offset, cut))

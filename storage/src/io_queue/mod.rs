@@ -18,6 +18,7 @@ pub(crate) use maintenance::{
 };
 pub use threads::{IoQueue, IoStats};
 
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use smallvec::SmallVec;
@@ -63,6 +64,14 @@ pub(crate) fn run_all(
             IoWork::Save(SaveJob { path, content }) => {
                 let saved = sys::replace(fs, &path, content());
                 IoOutcome::Saved(saved.map_err(|error| IoJobError::of(&error, &path)))
+            }
+            IoWork::Check(check) => {
+                let (segments, files) = *check;
+                let segment = segments.and_then(|segments| segments.run(fs));
+                let is_missing = |file: &PathBuf| matches!(fs.exists(file), Ok(false));
+                IoOutcome::Checked(
+                    (segment.map(|damage| damage.file)).or_else(|| files.into_iter().find(is_missing)),
+                )
             }
             work => maintenance::run(fs, work),
         };

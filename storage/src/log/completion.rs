@@ -1,6 +1,9 @@
 //! Handles the I/O queue's results: written, synced, truncated, or failed.
 
+use std::path::PathBuf;
+
 use super::{Log, LogPhase, SegmentState, Truncation};
+use crate::check::LogDamage;
 use crate::io_queue::{FailedJobKind, IoCompletion, IoJob, IoJobError, IoOutcome, IoWork, TruncationResult};
 use crate::sys::Shortage;
 
@@ -63,7 +66,8 @@ impl Log {
             IoOutcome::Removed => self.phase = LogPhase::Deleted,
             IoOutcome::RecoveryBoundRemoved => self.bound = None,
             IoOutcome::LossStored => {}
-            IoOutcome::Saved(_) => unreachable!("no log saves other files"),
+            IoOutcome::Saved(_) | IoOutcome::Checked(_) => unreachable!("no log emits such a job"),
+            IoOutcome::FileRemoved { task, file } => self.file_removed(task, file),
             IoOutcome::Deferred { work, error } => {
                 progress.short = shortage_of(&error);
                 if matches!(
@@ -160,6 +164,23 @@ impl Log {
                 None
             }
             IoJobError::Short(..) | IoJobError::Predecessor => current.then(|| self.discard_pending()),
+        }
+    }
+
+    /// Takes the log offline, so that its owner opens it again without the file.
+    fn file_removed(&mut self, task: FailedJobKind, file: PathBuf) {
+        if let FailedJobKind::Append { base_offset } = task {
+            self.append_finished(base_offset);
+        }
+        // The removal of the log goes on.
+        if self.phase == LogPhase::Deleting || self.is_offline() {
+            return;
+        }
+        let damage = LogDamage::removed(file, self.log_start_offset);
+        self.set_offline(&damage.to_string());
+        // Otherwise the log cannot tell which records its files should have.
+        if self.truncation.is_none() && self.loss().is_none() {
+            self.damage = Some(Box::new(damage));
         }
     }
 

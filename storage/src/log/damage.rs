@@ -15,7 +15,13 @@ impl Log {
         self.directory.set_replicated(is_replicated);
     }
 
-    /// The damage that a truncation has found. The log is offline then.
+    /// Whether the log's directory was a symbolic link when the log was opened. Then an I/O error is that of another disk,
+    /// and not of the log directory.
+    pub fn is_linked(&self) -> bool {
+        self.directory.is_linked()
+    }
+
+    /// The damage that a truncation has found, or the removal of a file that a write has met. The log is offline then.
     pub fn damage(&self) -> Option<&LogDamage> {
         self.damage.as_deref()
     }

@@ -603,3 +603,83 @@ fn a_copy_is_given_up_if_the_old_segments_find_no_space() {
     let bench = open(&fs, true, false);
     assert_eq!(bench.read_all(0, END, 1000).unwrap().len() as i64, END);
 }
+
+#[test]
+fn after_a_crash_a_hole_costs_no_later_segment_even_without_checkpoints() {
+    for is_replicated in [false, true] {
+        let mut bench = Bench::new(&small());
+        for _ in 0..END {
+            bench.append(vec![batch(b"value", 1000)]);
+            bench.settle();
+        }
+        let bases: Vec<i64> = bench.log.segment_times().map(|(base, _)| base).collect();
+        remove_segment(&bench.fs, bases[1]);
+        let expected = ExpectedLog {
+            knows_start: true,
+            ..ExpectedLog::default()
+        };
+        let mut fs = bench.fs;
+        // No checkpoint comes before the second crash either.
+        for _ in 0..2 {
+            fs = fs.kill();
+            let options = options(&small(), &TailCache::new(1 << 20));
+            let log = Log::open_expecting(&fs.shared(), options, is_replicated, expected).unwrap();
+            let holes = match log.loss() {
+                Some(loss) => loss.holes.clone(),
+                None => log_dir(&fs).losses(1000).unwrap()[0].offsets.clone(),
+            };
+            assert_eq!((holes, log.log_end_offset()), (bases[1]..bases[2], END));
+        }
+    }
+}
+
+#[test]
+fn an_only_replica_notices_a_clean_up_by_age() {
+    for is_clean_up in [true, false] {
+        let (fs, bases) = closed();
+        let mut bench = open(&fs, false, true);
+        if is_clean_up {
+            remove_segment(&bench.fs, 0);
+            bench
+                .fs
+                .remove(&Path::new(DIR).join("partition.metadata"))
+                .unwrap();
+        } else {
+            bench.log.delete_records_before(bases[1], &mut bench.jobs);
+            bench.settle();
+        }
+        bench
+            .fs
+            .remove(&Path::new(DIR).join("leader-epoch-checkpoint"))
+            .unwrap();
+        let bench = open(&bench.fs, false, true);
+        let notes = log_dir(&bench.fs).losses(1000).unwrap();
+        let lost = notes.first().map(|note| note.offsets.clone());
+        assert_eq!(lost, is_clean_up.then(|| 0..bases[1]));
+    }
+}
+
+#[test]
+fn an_active_segment_that_is_cut_short_under_an_open_log_is_noticed() {
+    for (len, is_written_to) in [(0, false), (0, true), (70, false)] {
+        let (fs, bases) = closed();
+        let mut bench = open(&fs, false, true);
+        let last = bases[bases.len() - 1];
+        let path = Path::new(DIR).join(segment::file_name(last, LOG));
+        bench.fs.open(&path, Mode::Write).unwrap().set_len(len).unwrap();
+        if is_written_to {
+            bench.append(vec![batch(b"value", 1000)]);
+            bench.settle();
+        }
+        let damage = bench.log.check_presence().unwrap().run(&bench.fs).unwrap();
+        assert_eq!(
+            (&damage.file, damage.is_removal()),
+            (&path, len == 0 && !is_written_to)
+        );
+        if damage.is_removal() {
+            bench.log.into_damaged(&damage).inspect(&bench.fs).unwrap();
+            assert_eq!(RecordLoss::read(&bench.fs, Path::new(DIR)).unwrap(), at_end(last));
+            assert_eq!(open(&bench.fs, false, false).log.log_end_offset(), END);
+        }
+    }
+}

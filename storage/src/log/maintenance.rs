@@ -81,6 +81,13 @@ impl Log {
         self.log_start_offset
     }
 
+    /// Lets the next records begin a new segment, so that all present ones can be deleted. Does nothing during a truncation.
+    pub fn roll_segment(&mut self, jobs: &mut Vec<IoJob>) {
+        if self.phase == LogPhase::Open && self.truncation.is_none() && self.active().1.layout.size > 0 {
+            self.roll(self.log_end_offset, None, jobs);
+        }
+    }
+
     /// Removes everything at or beyond `offset`, and the whole batch that holds it. Readers and the next
     /// append see the truncation at once. On disk it completes before any later append.
     ///

@@ -480,3 +480,35 @@ fn a_new_log_with_unsynced_records_is_recovered_with_three_syncs() {
     };
     assert_eq!((first..last).filter(is_sync).count(), 3);
 }
+
+#[test]
+fn a_removed_or_emptied_index_of_aborted_transactions_is_made_again() {
+    let path = Path::new(DIR).join(segment::file_name(0, TXN_INDEX));
+    for (clean, is_emptied, is_from_kafka) in
+        [(true, false, false), (false, true, false), (false, false, true)]
+    {
+        let mut bench = Bench::open(machine(), &small(), |_| {});
+        with_aborted(&mut bench, 3);
+        for _ in 0..30 {
+            bench.append(vec![batch(&[0; 100], 1)]);
+        }
+        bench.settle();
+        flush(&mut bench);
+        bench.log.on_checkpointed(0, &mut bench.jobs);
+        bench.settle();
+        let end = bench.log.recovery_point();
+        if is_from_kafka {
+            segment::set_aborted_mark(&bench.fs, Path::new(DIR), 0, false).unwrap();
+            bench = Bench::open(bench.fs.kill(), &small(), |options| options.recovery_point = end);
+        }
+        let check = bench.log.check_presence().unwrap();
+        assert_eq!(check.run(&bench.fs), None);
+        if is_emptied {
+            bench.fs.open(&path, crate::sys::Mode::Truncate).unwrap();
+        } else {
+            bench.fs.remove(&path).unwrap();
+            assert_eq!(check.run(&bench.fs).map(|damage| damage.file), Some(path.clone()));
+        }
+        hides_it(bench.fs.kill(), end, clean, 33, &format!("{clean}, {is_emptied}"));
+    }
+}

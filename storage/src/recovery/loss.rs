@@ -7,12 +7,12 @@ use std::sync::Arc;
 
 use super::{LogRecovery, RecoveredLog, recovery_bound};
 use crate::checkpoint::{self, CheckpointError};
-use crate::files::{COMPACTED_FILE, EPOCHS_FILE, PartitionDir, RECOVERY_BOUND_FILE};
+use crate::files::{COMPACTED_FILE, EPOCHS_FILE, PARTITION_FILE, PartitionDir, RECOVERY_BOUND_FILE};
 use crate::log_dir::losses::{LossKind, LossNote};
 use crate::loss::{INCOMPLETE_FILE, RecordLoss, spanning};
 use crate::scan::{ScanError, Scanner};
 use crate::sealed::{self, SEALED_FILE, SealedSegments};
-use crate::segment::{self, BELOW_START, INDEX, LOG, SWAP, Segment};
+use crate::segment::{self, BELOW_START, INDEX, LOG, SNAPSHOT, SWAP, Segment};
 use crate::sidecars::{HEADER_READ_AHEAD, SegmentExtent};
 use crate::start;
 use crate::sys::{self, DirEntry, Fs, Mode};
@@ -79,11 +79,12 @@ impl LogRecovery<'_> {
             Vec::from_iter(names.filter_map(|name| segment::offset_of(name, suffix)))
         };
         let bases = offsets(LOG);
+        let has_topic = has(PARTITION_FILE) || self.options.recovery_point == 0;
         if entries.iter().any(|entry| entry.name == INCOMPLETE_FILE) {
             let mut loss = RecordLoss::read(self.fs, self.path)?;
             // More segments may have been removed since.
             if !bases.is_empty() && expected.is_some_and(|expected| expected.knows_start) {
-                let holes = spanning(loss.holes.clone(), self.holes(&bases, &offsets(INDEX))?);
+                let holes = spanning(loss.holes.clone(), self.holes(&bases, &offsets(INDEX), true)?);
                 if std::mem::replace(&mut loss.holes, holes) != loss.holes {
                     loss.write(self.fs, self.path)?;
                 }
@@ -99,7 +100,7 @@ impl LogRecovery<'_> {
                 tail: 0..expected.next_offset,
             },
             Some(_) if expected.knows_start => RecordLoss {
-                holes: self.holes(&bases, &offsets(INDEX))?,
+                holes: self.holes(&bases, &offsets(INDEX), has_topic)?,
                 tail: 0..0,
             },
             _ => return Ok(None),
@@ -112,8 +113,9 @@ impl LogRecovery<'_> {
         Ok(Some(loss))
     }
 
-    /// The offsets of missing segments before the last one. `bases` are the segments that are there.
-    fn holes(&self, bases: &[i64], indexes: &[i64]) -> io::Result<Range<i64>> {
+    /// The offsets of missing segments before the last one. `bases` are the segments that are there. `has_topic` is
+    /// false if the log has lost its `partition.metadata`.
+    fn holes(&self, bases: &[i64], indexes: &[i64], has_topic: bool) -> io::Result<Range<i64>> {
         let next_base = |offset: i64| bases.iter().copied().find(|base| *base > offset);
         // A power cut may leave the index of a segment that was being removed.
         let orphans = indexes.iter().copied().filter(|_| self.options.clean);
@@ -128,6 +130,9 @@ impl LogRecovery<'_> {
                 Ok(None) if self.directory.is_replicated() && self.options.recovery_point > bases[0] => {
                     Some(0)
                 }
+                // No other replica can refute a false alarm. So it also takes the loss of the log's oldest file, which
+                // such a clean-up never spares.
+                Ok(None) if !has_topic => Some(0),
                 epochs => (epochs.ok().flatten()).and_then(|epochs| epochs.first().map(|first| first.1)),
             };
             missing.extend(start.filter(|start| *start < bases[0]));
@@ -139,6 +144,26 @@ impl LogRecovery<'_> {
         // Records that a client has deleted are no loss.
         let deleted = start::read(self.fs, self.path)?.unwrap_or(0);
         Ok(from.max(deleted).max(self.options.log_start_offset)..to)
+    }
+
+    /// Whether the segments below `offset` were synced, although no checkpoint says so. A producer snapshot is written only
+    /// after everything below it is durable. So a gap there is a lost segment, and not the work of a power cut.
+    pub(super) fn was_sealed_below(&self, offset: i64) -> io::Result<bool> {
+        let entries = self.fs.list_dir(self.path)?;
+        // An interrupted truncation leaves gaps, and the snapshots of the segments that it has removed.
+        let was_truncated = (entries.iter()).any(|entry| entry.name == RECOVERY_BOUND_FILE && entry.len > 0);
+        if was_truncated || !self.expected.is_some_and(|expected| expected.knows_start) {
+            return Ok(false);
+        }
+        // Retention writes a snapshot at the new start without syncing what it deletes.
+        let start = match checkpoint::read_epochs(self.fs, &self.path.join(EPOCHS_FILE)) {
+            Err(CheckpointError::Io(error)) => return Err(error),
+            Ok(Some(epochs)) => epochs.first().map_or(i64::MAX, |first| first.1),
+            _ => 0,
+        };
+        let written = entries.iter().filter(|entry| entry.len > 0);
+        let mut snapshots = written.filter_map(|entry| segment::offset_of(&entry.name, SNAPSHOT));
+        Ok(snapshots.any(|snapshot| snapshot >= offset && snapshot > start))
     }
 
     /// Adds to `loss` the offsets that are missing between segments, apart from those that a client has deleted.

@@ -171,6 +171,7 @@ fn open(
         path: path.clone(),
         error,
     };
+    directory.set_linked(fs.is_link(&path));
     // Before any file is opened: the errors would count as those of the disk, and a pipe would block the I/O queue.
     let (is_missing, mut entries) = match fs.list_dir(&path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => (true, Vec::new()),
@@ -404,6 +405,7 @@ impl LogRecovery<'_> {
         };
         let segment_info = kept.iter().map(|extent| segment_info(self.fs, extent));
         let segments = segment_info.collect::<io::Result<Vec<_>>>()?;
+        self.mark_aborted(&segments, entries)?;
         if self.in_doubt {
             ignore_not_found(self.fs.remove(&self.path.join(DISK_FAILED_FILE)))?;
         }

@@ -1,15 +1,15 @@
 //! Recovers the producers from a snapshot and the batches after it, and with them the indexes of aborted transactions.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use super::{CheckedSegments, LogRecovery};
 use crate::bug::Bug;
 use crate::producers::ProducerStateManager;
 use crate::replay::{newest_snapshot, replay};
-use crate::segment::{self, SNAPSHOT, Segment, ignore_not_found};
-use crate::sidecars::SegmentExtent;
-use crate::sys::{self, Mode};
+use crate::segment::{self, ABORTED, SNAPSHOT, Segment, ignore_not_found};
+use crate::sidecars::{SegmentExtent, SegmentInfo};
+use crate::sys::{self, DirEntry, Mode};
 use crate::transactions;
 
 impl LogRecovery<'_> {
@@ -18,8 +18,9 @@ impl LogRecovery<'_> {
             ref kept, end, from, ..
         } = *checked;
         let bases: Vec<i64> = kept.iter().map(|extent| extent.segment.base_offset).collect();
-        let mut snapshots = Vec::new();
+        let (mut snapshots, mut marks) = (Vec::new(), Vec::new());
         for (name, _) in self.fs.list_names(self.path)? {
+            marks.extend(segment::offset_of(&name, ABORTED));
             let Some(offset) = segment::offset_of(&name, SNAPSHOT) else {
                 continue;
             };
@@ -42,7 +43,7 @@ impl LogRecovery<'_> {
         if Bug::LostSequence.is_on() {
             return Ok((ProducerStateManager::default(), true));
         }
-        let rebuilt_from = self.transactions_unfit_from(checked)?.min(checked.rebuilt_from);
+        let rebuilt_from = (self.transactions_unfit_from(checked, &marks)?).min(checked.rebuilt_from);
         let rebuild = !self.clean || rebuilt_from < i64::MAX;
         let (mut producers, from) = match snapshots.is_empty() {
             true => (ProducerStateManager::default(), 0),
@@ -60,19 +61,36 @@ impl LogRecovery<'_> {
         Ok((producers, !snapshots.is_empty()))
     }
 
-    /// The base offset of the first segment whose index of aborted transactions cannot be right.
-    fn transactions_unfit_from(&self, checked: &CheckedSegments) -> io::Result<i64> {
+    /// The base offset of the first segment whose index of aborted transactions cannot be right. `marks` are the segments
+    /// with the [`ABORTED`] mark.
+    fn transactions_unfit_from(&self, checked: &CheckedSegments, marks: &[i64]) -> io::Result<i64> {
         let nexts = checked.kept.iter().skip(1);
         let ends = nexts.map(|next| next.segment.base_offset).chain([checked.end]);
         for (extent, end) in checked.kept.iter().zip(ends) {
             let base_offset = extent.segment.base_offset;
-            match extent.segment.txn_index.open(self.fs, Mode::Write) {
-                Ok(file) if transactions::fit(&*file, base_offset..end)? => {}
+            let has_entries = match extent.segment.txn_index.open(self.fs, Mode::Write) {
+                Ok(file) if transactions::fit(&*file, base_offset..end)? => !file.is_empty()?,
                 Ok(_) => return Ok(base_offset),
-                Err(error) => ignore_not_found(Err(error))?,
+                Err(error) => ignore_not_found(Err(error)).map(|()| false)?,
+            };
+            if !has_entries && marks.binary_search(&base_offset).is_ok() {
+                return Ok(base_offset);
             }
         }
         Ok(i64::MAX)
+    }
+
+    /// Gives the [`ABORTED`] mark to exactly those segments whose index has entries. `entries` are the directory's.
+    pub(super) fn mark_aborted(&self, segments: &[SegmentInfo], entries: &[DirEntry]) -> io::Result<()> {
+        let marks = entries
+            .iter()
+            .filter_map(|entry| segment::offset_of(&entry.name, ABORTED));
+        let needed = segments.iter().filter(|info| info.layout.txn_index_len > 0);
+        let needed = BTreeSet::from_iter(needed.map(|info| info.segment.base_offset));
+        for base_offset in needed.symmetric_difference(&marks.collect()) {
+            segment::set_aborted_mark(self.fs, self.path, *base_offset, needed.contains(base_offset))?;
+        }
+        Ok(())
     }
 
     /// Replays the batches after the snapshot at `from`. With `rebuild`, also rebuilds their part of the

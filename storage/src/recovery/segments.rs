@@ -43,7 +43,8 @@ impl LogRecovery<'_> {
                 && (was_synced
                     || loss
                         .as_ref()
-                        .is_some_and(|loss| loss.holes.contains(&(base_offset - 1))))
+                        .is_some_and(|loss| loss.holes.contains(&(base_offset - 1)))
+                    || (base_offset > trusted && self.was_sealed_below(base_offset)?))
             {
                 missing = spanning(missing, walk.end..base_offset);
             } else if base_offset >= trusted && (gap || base_offset < walk.end) {

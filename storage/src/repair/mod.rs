@@ -26,7 +26,7 @@ use crate::compaction::COMPACTED_FILE;
 use crate::epochs::LeaderEpochs;
 use crate::files::EPOCHS_FILE;
 use crate::loss::{RecordLoss, spanning};
-use crate::presence::segments_in;
+use crate::presence::{begins_with_zeros, segments_in};
 use crate::scan::{ScanError, Scanner};
 use crate::segment::{self, INDEX, LOG, TIME_INDEX, ignore_not_found};
 use crate::sidecars::HEADER_READ_AHEAD;
@@ -121,9 +121,18 @@ impl DamagedLog {
         self.had.is_some()
     }
 
-    /// Writes down which of these segments are missing.
+    /// Writes down which of these segments are missing or emptied.
     fn note_loss(&self, fs: &dyn Fs, had: &[(i64, Range<i64>)]) -> io::Result<()> {
-        let (present, mut loss) = (segments_in(fs, &self.directory)?, RecordLoss::default());
+        // A link that leads nowhere is no loss. The log stays closed until its disk is back.
+        if fs.is_link(&self.directory) && !matches!(fs.exists(&self.directory), Ok(true)) {
+            return Ok(());
+        }
+        let (mut present, mut loss) = (segments_in(fs, &self.directory)?, RecordLoss::default());
+        if let Some((newest, _)) = had.last().filter(|(newest, _)| present.contains(newest))
+            && begins_with_zeros(&*fs.open(&self.path_of(*newest), Mode::Read)?)?
+        {
+            present.retain(|base_offset| base_offset != newest);
+        }
         for (base_offset, offsets) in had {
             let lost = match present.binary_search(base_offset) {
                 Ok(_) => continue,
