@@ -10,6 +10,7 @@
 //! cleaner-offset-checkpoint           up to where each log is compacted; only where one is
 //! klamm-topic-checkpoint              which topic each of these entries is about
 //! klamm.run                           what a crash of this run cannot lose        (see `run`)
+//! klamm.mounts                        where the other directories are mounted    (see `mounts`)
 //! klamm-lost/                         traces of lost records                     (see `losses`)
 //! klamm.reserve                       no bytes, but space on the disk: see [`LogDir::take_reserve`]
 //! TOPIC-PARTITION/                    a log
@@ -22,6 +23,7 @@
 
 mod identity;
 pub mod losses;
+pub mod mounts;
 pub mod moves;
 mod reserve;
 pub mod run;

@@ -12,6 +12,7 @@ use klamm_consensus::{
 };
 use klamm_protocol::Str;
 use klamm_protocol::ids::{BrokerId, TopicId};
+use klamm_storage::log_dir::mounts::KnownMounts;
 use klamm_storage::log_dir::moves::{InterruptedMoves, finish_moves};
 use klamm_storage::log_dir::{Checkpoint, DirIdentity, LogDir, LogDirError, check_links};
 use klamm_storage::sys::Fs;
@@ -139,8 +140,10 @@ impl ControlPlane {
         let mut doubles: BTreeMap<LogName, Vec<DiscoveredLog>> = BTreeMap::new();
         let mut unusable = Vec::new();
         let mut opened = Vec::new();
+        let mounts = KnownMounts::read(&**fs, &config.metadata_log_dir);
         for path in &config.log_dirs {
-            match LogDir::open(fs, path, &identity(&config, &mut random)) {
+            let fresh = identity(&config, &mut random);
+            match (mounts.check(&**fs, path)).and_then(|()| LogDir::open(fs, path, &fresh)) {
                 dir @ (Ok(_) | Err(LogDirError::Io { .. })) => opened.push((path, dir)),
                 Err(other) => return Err(other.into()),
             }
@@ -237,6 +240,9 @@ impl ControlPlane {
                 _ => {}
             }
         }
+        mounts.update(&**fs, &config.log_dirs, |path| {
+            dirs.iter().any(|dir| dir.path() == path)
+        });
         let registration = Registration::new(incarnation.unwrap_or_else(|| uuid(&mut random)));
         let dirs = LogDirs::new(disks, found, doubles, moves, metadata_dir);
         let now = Now {

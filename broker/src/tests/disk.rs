@@ -805,6 +805,30 @@ fn logs_of_a_directory_that_is_not_there_are_not_made_anew_and_empty() {
 }
 
 #[test]
+fn a_mount_point_without_its_disk_gets_no_files_and_a_new_disk_does() {
+    let harness = with_durable_records();
+    harness.disk.set_mount_points(&["/", "/b"]);
+    let mut harness = harness.restart();
+    (harness.disk.rename(Path::new("/b"), Path::new("/elsewhere"))).unwrap();
+    harness.make_dir("/b");
+    harness.disk.set_mount_points(&["/"]);
+    for topic in ["new", "newer"] {
+        harness = harness.restart();
+        harness.create_topic(topic, 2, &[]);
+        assert_eq!(append(&mut harness, 0, "a"), NONE);
+        assert_eq!(append(&mut harness, 1, "b"), STORAGE);
+        assert_eq!(harness.names("/b"), [""; 0]);
+    }
+    harness.disk.set_mount_points(&["/", "/b"]);
+    assert!(
+        harness
+            .restart()
+            .names("/b")
+            .contains(&"meta.properties".to_owned())
+    );
+}
+
+#[test]
 fn the_only_replica_of_a_lost_directory_starts_empty_once_an_unclean_election_is_switched_on() {
     let allow = |harness: &mut Harness, value| {
         let code = super::settings::alter(harness, 2, "t", "unclean.leader.election.enable", Some(value));

@@ -634,6 +634,20 @@ fn after_a_crash_a_hole_costs_no_later_segment_even_without_checkpoints() {
 }
 
 #[test]
+fn a_tiered_hole_costs_no_later_segment_without_checkpoints() {
+    let (fs, bases) = closed();
+    remove_segment(&fs, bases[1]);
+    let expected = ExpectedLog {
+        knows_start: true,
+        tiered_end: bases[2],
+        ..ExpectedLog::default()
+    };
+    let options = options(&small(), &TailCache::new(1 << 20));
+    let log = Log::open_expecting(&fs.kill().shared(), options, false, expected).unwrap();
+    assert_eq!((log.log_start_offset(), log.log_end_offset()), (bases[2], END));
+}
+
+#[test]
 fn an_only_replica_notices_a_clean_up_by_age() {
     for is_clean_up in [true, false] {
         let (fs, bases) = closed();

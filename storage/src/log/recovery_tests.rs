@@ -512,3 +512,30 @@ fn a_removed_or_emptied_index_of_aborted_transactions_is_made_again() {
         hides_it(bench.fs.kill(), end, clean, 33, &format!("{clean}, {is_emptied}"));
     }
 }
+
+#[test]
+fn a_kill_while_the_indexes_are_rebuilt_shows_no_aborted_record() {
+    for call in 0.. {
+        let mut bench = Bench::open(machine(), &small(), |_| {});
+        with_aborted(&mut bench, 3);
+        for _ in 0..30 {
+            bench.append(vec![batch(&[0; 100], 1)]);
+        }
+        bench.settle();
+        bench.log.on_checkpointed(0, &mut bench.jobs);
+        flush(&mut bench);
+        let (fs, end) = (bench.fs.kill(), bench.log.recovery_point());
+        // As in a segment that was copied back from another replica.
+        for suffix in [segment::INDEX, segment::TIME_INDEX, TXN_INDEX, segment::ABORTED] {
+            fs.remove(&Path::new(DIR).join(segment::file_name(0, suffix)))
+                .unwrap();
+        }
+        fs.fail_call(fs.calls() + call, Fault::Stop { torn: 0 });
+        let is_done = Bench::try_open(fs.clone(), &small(), |options| options.recovery_point = end).is_ok();
+        fs.clear_fault();
+        hides_it(fs.kill(), end, false, 33, &format!("call {call}"));
+        if is_done {
+            return;
+        }
+    }
+}

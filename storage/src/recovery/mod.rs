@@ -127,6 +127,10 @@ pub(crate) fn open_expecting(
     };
     let is_tiered = expected.is_some_and(|expected| loss.holes.end <= expected.tiered_end);
     if is_tiered && !loss.holes.is_empty() && loss.tail.is_empty() {
+        // From the recovery point on, the next pass would take the gap for the end of the log.
+        if recovered.log_start_offset < loss.holes.end && loss.holes.end >= options.recovery_point {
+            loss::allow_gaps(fs, &directory.path()).map_err(in_path)?;
+        }
         // Readers get from the tier what is below the log's start.
         RecordLoss::remove(fs, &directory.path()).map_err(in_path)?;
         let options = OpenOptions {
@@ -390,6 +394,7 @@ impl LogRecovery<'_> {
         if !self.clean || changed {
             self.fs.sync_dir(self.path)?;
         }
+        let has_rebuilt = checked.rebuilt_from < i64::MAX;
         let CheckedSegments { kept, from, .. } = checked;
         self.relist(listed.as_deref(), &kept)?;
         let had_producers = has_snapshot || producers.len() > 0;
@@ -405,7 +410,10 @@ impl LogRecovery<'_> {
         };
         let segment_info = kept.iter().map(|extent| segment_info(self.fs, extent));
         let segments = segment_info.collect::<io::Result<Vec<_>>>()?;
-        self.mark_aborted(&segments, entries)?;
+        match has_rebuilt {
+            true => self.mark_aborted(&segments, &self.fs.list_dir(self.path)?)?,
+            false => self.mark_aborted(&segments, entries)?,
+        }
         if self.in_doubt {
             ignore_not_found(self.fs.remove(&self.path.join(DISK_FAILED_FILE)))?;
         }

@@ -11,7 +11,7 @@ use crate::check::{FULL_READ_AHEAD, fits_segment};
 use crate::index::{self, OffsetIndex, TimeIndex};
 use crate::loss::{RecordLoss, spanning};
 use crate::scan::{ScanError, Scanner};
-use crate::segment::ignore_not_found;
+use crate::segment::{ignore_not_found, set_aborted_mark};
 use crate::sidecars::{HEADER_READ_AHEAD, RebuiltIndexes, SegmentExtent, sidecars_fit, start_position};
 use crate::sys::{self, File, Mode};
 
@@ -213,6 +213,8 @@ impl LogRecovery<'_> {
     /// Rebuilds the indexes of a segment below the recovery point.
     fn rebuild_indexes(&self, extent: &SegmentExtent) -> Result<(), RecoveryFailure> {
         info!(path = %self.path.display(), base_offset = extent.segment.base_offset, "rebuilding indexes");
+        // Its aborted transactions are rebuilt later. After a crash in between, only the mark shows that they are missing.
+        set_aborted_mark(self.fs, self.path, extent.segment.base_offset, true)?;
         let mut walk = ExpectedBatch {
             end: extent.segment.base_offset,
             epoch: -1,

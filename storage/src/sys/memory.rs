@@ -72,6 +72,8 @@ struct FsState {
     capacity: u64,
     /// Nothing can be opened: see [`MemoryFs::set_out_of_descriptors`].
     out_of_descriptors: bool,
+    /// See [`MemoryFs::set_mount_points`].
+    mount_points: Vec<PathBuf>,
     now_ms: i64,
 }
 
@@ -148,6 +150,7 @@ impl MemoryFs {
             stopped: false,
             capacity: u64::MAX,
             out_of_descriptors: false,
+            mount_points: Vec::new(),
             now_ms: 0,
         };
         MemoryFs {
@@ -211,6 +214,11 @@ impl MemoryFs {
     /// Whether a [`Fault::Stop`] has happened.
     pub fn is_stopped(&self) -> bool {
         self.state().stopped
+    }
+
+    /// Sets the directories that [`Fs::mount_point`] takes for mount points. They still share one disk.
+    pub fn set_mount_points(&self, paths: &[&str]) {
+        self.state().mount_points = paths.iter().map(PathBuf::from).collect();
     }
 
     /// Ends the process: the page cache remains, locks are released, old handles fail.
@@ -628,6 +636,12 @@ impl Fs for MemoryFs {
 
     fn is_link(&self, path: &Path) -> bool {
         self.state().is_link(path)
+    }
+
+    fn mount_point(&self, path: &Path) -> Option<PathBuf> {
+        let state = self.state();
+        let above = state.mount_points.iter().filter(|mount| path.starts_with(mount));
+        above.max().cloned()
     }
 
     fn create_dir(&self, path: &Path) -> io::Result<()> {

@@ -139,6 +139,11 @@ pub trait Fs: Send + Sync {
         None
     }
 
+    /// The mount point of the file system that holds `path`, or would hold it; `None` if that cannot be told.
+    fn mount_point(&self, _path: &Path) -> Option<PathBuf> {
+        None
+    }
+
     /// Locks a file (creating it) against every other process.
     ///
     /// # Errors

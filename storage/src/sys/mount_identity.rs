@@ -1,7 +1,7 @@
 //! Gets the identity of a directory, and of its file system's mount, from Linux.
 
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
 use rustix::fs::{AtFlags, CWD, StatxFlags};
@@ -34,6 +34,16 @@ pub(super) fn of(path: &Path) -> Option<MountIdentity> {
     })
 }
 
+/// The highest directory above `path` that is on the same device.
+pub(super) fn mount_point(path: &Path) -> Option<PathBuf> {
+    let path = std::path::absolute(path).ok()?;
+    let real = path.ancestors().find_map(|path| path.canonicalize().ok())?;
+    let device = |path: &Path| Some(std::fs::metadata(path).ok()?.dev());
+    let own = device(&real)?;
+    let on_device = real.ancestors().take_while(|path| device(path) == Some(own));
+    on_device.last().map(Path::to_owned)
+}
+
 /// These file systems make a node in sysfs when a device is first mounted, with a number that is not given again. Unlike a
 /// mount's id, it outlasts the restart of a container.
 fn superblock(device: u64) -> Option<String> {
@@ -50,4 +60,17 @@ fn unique_mount(path: &Path) -> Option<String> {
     let wanted = StatxFlags::from_bits_retain(UNIQUE_MOUNT_ID);
     let found = rustix::fs::statx(CWD, path, AtFlags::empty(), wanted).ok()?;
     (found.stx_mask & UNIQUE_MOUNT_ID != 0).then(|| found.stx_mnt_id.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_path_has_its_mount_point_whether_or_not_it_exists() {
+        for path in ["/proc", "/proc/self/fd", "/proc/no/such/path"] {
+            assert_eq!(mount_point(Path::new(path)), Some(PathBuf::from("/proc")));
+        }
+        assert_eq!(mount_point(Path::new("/no/such/path")), Some(PathBuf::from("/")));
+    }
 }

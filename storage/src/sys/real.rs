@@ -155,6 +155,10 @@ impl Fs for RealFs {
         path.canonicalize().ok()
     }
 
+    fn mount_point(&self, path: &Path) -> Option<PathBuf> {
+        mount_identity::mount_point(path)
+    }
+
     fn hard_link(&self, from: &Path, to: &Path) -> io::Result<()> {
         std::fs::hard_link(from.canonicalize()?, to)
     }
