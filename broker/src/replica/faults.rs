@@ -10,6 +10,7 @@ use crate::IoQueueId;
 use crate::context::{Context, Notification};
 use crate::job::damage::Work;
 use crate::job::{DirCheck, ReadFault};
+use crate::replica::hosted::LINK_FAILED;
 use crate::replica::maintenance::ShutdownPhase;
 use crate::replica::partition::name;
 use crate::replica::{HostedPartition, OfflineReason, Replicas};
@@ -17,10 +18,6 @@ use crate::replica::{HostedPartition, OfflineReason, Replicas};
 /// Logged for a damaged log that cannot be repaired.
 const OUT_OF_SERVICE: &str = "the log is damaged, and its partition out of service: restore its directory from a copy, \
                               or delete the topic";
-
-/// Logged for an I/O error of a linked log.
-pub(super) const LINK_FAILED: &str = "the disk behind the log's link has failed, and its partition is out of service: repair \
-                                      that disk, and restart the broker";
 
 /// With each check of a log directory, the broker looks at this many partitions and segments for removed files.
 const PRESENCE_WORK: usize = 1_000;

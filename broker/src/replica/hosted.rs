@@ -12,6 +12,10 @@ use crate::IoQueueId;
 use crate::log_dirs::LogLocation;
 use crate::replica::partition::Partition;
 
+/// Logged for an I/O error of a linked log.
+pub(super) const LINK_FAILED: &str = "the disk behind the log's link has failed, and its partition is out of service: repair \
+                                      that disk, and restart the broker";
+
 /// Most refused batches that are remembered for logs that are not open yet.
 const REFUSED_MAX: usize = 10_000;
 
