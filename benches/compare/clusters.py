@@ -53,6 +53,9 @@ def started(kind, nodes, authority, binary=None, is_distant=False):
         listeners += f",DISTANT://{link.NEAR}:{stem}{{node}}"
         advertised += f",DISTANT://{link.FAR}:{stem}{{node}}"
         settings["inter.broker.listener.name"] = "DISTANT"
+        if kind == "kafka":
+            # Its fixed buffers would allow about 100 KB in a round trip. Klamm leaves their size to the kernel too.
+            settings |= {"socket.send.buffer.bytes": -1, "replica.socket.receive.buffer.bytes": -1}
     settings |= {
         "listeners": listeners + ",CONTROLLER://127.0.0.1:{controller_port}",
         "advertised.listeners": advertised,

@@ -5,7 +5,7 @@
 //   load BOOTSTRAP TOPIC PARTITIONS consume COUNT                             everything from the beginning
 //   load BOOTSTRAP TOPIC PARTITIONS paced RATE SECONDS SIZE [KEYS]            latency from due time to consumer
 //   load BOOTSTRAP TOPIC PARTITIONS readers READERS RATE SECONDS SIZE         paced, and each consumer gets everything
-//   load BOOTSTRAP TOPIC PARTITIONS pipelined RATE SECONDS SIZE               paced, with many requests underway
+//   load BOOTSTRAP TOPIC PARTITIONS pipelined RATE SECONDS SIZE               paced, with five requests underway
 //   load BOOTSTRAP TOPIC PARTITIONS stream COUNT SIZE                         produce, with many requests of 1 MB underway
 //   load BOOTSTRAP TOPIC PARTITIONS single CLIENTS SECONDS SIZE               many producers, one record at a time
 //   load BOOTSTRAP TOPIC PARTITIONS transactions CLIENTS SECONDS SIZE RECORDS many producers, one transaction at a time
@@ -18,7 +18,8 @@
 // In `single`, each producer has its own connections and one partition, and sends a record when its last one is
 // acknowledged. In `transactions`, it sends each record to another partition, and "records" counts transactions.
 //
-// In `pipelined` and `stream`, the producer is not idempotent: that would allow only one request for a partition.
+// In `pipelined` and `stream`, the producer is not idempotent: that would allow only one request for a partition. Kafka
+// handles one request of a connection at a time, so with more than Java's five, `pipelined` would only measure their queue.
 //
 // A producer prints the line "begin" when it has its connections and its producer id. Its clock starts then, because
 // librdkafka may take a second for these.
@@ -41,7 +42,8 @@
 static const char *bootstrap, *topic;
 static int partitions;
 static volatile int64_t failed;
-static int is_pipelined;
+// The requests underway to each broker, for a producer that is not idempotent.
+static const char *in_flight;
 
 static int64_t now_ns(void) {
     struct timespec t;
@@ -81,10 +83,14 @@ static void delivered(rd_kafka_t *rk, const rd_kafka_message_t *message, void *o
 
 static rd_kafka_conf_t *producer_settings(const char *codec, const char *linger_ms) {
     rd_kafka_conf_t *conf = rd_kafka_conf_new();
-    set(conf, "enable.idempotence", is_pipelined ? "false" : "true");
-    if (is_pipelined) set(conf, "max.in.flight", "100");
+    set(conf, "enable.idempotence", in_flight ? "false" : "true");
+    if (in_flight) {
+        set(conf, "max.in.flight", in_flight);
+        // A small request would wait for the broker's delayed TCP acknowledgement of the previous one.
+        set(conf, "socket.nagle.disable", "true");
+    }
     set(conf, "linger.ms", linger_ms);
-    set(conf, "batch.size", is_pipelined ? "1000000" : "65536");
+    set(conf, "batch.size", in_flight ? "1000000" : "65536");
     set(conf, "compression.type", codec);
     set(conf, "queue.buffering.max.messages", "200000");
     set(conf, "queue.buffering.max.kbytes", "262144");
@@ -244,16 +250,20 @@ static void paced(int64_t rate, int64_t seconds, size_t size, int64_t keys, int 
     int64_t count = rate * seconds, skip = rate * WARM_UP_SECONDS;
     int64_t *latencies = calloc(count * readers, sizeof *latencies);
     struct listener *listeners = calloc(readers, sizeof *listeners);
-    for (int r = 0; r < readers; r++) {
+    rd_kafka_t *rk = producer("none", in_flight ? "0" : "1");
+    char *value = noise(size);
+
+    // One record for each partition comes first, and is not measured: creating many logs takes seconds.
+    int64_t first_key = -1;
+    reach_leaders(rk, partitions, keys ? &first_key : NULL, value, size);
+    for (int r = 0; r < readers; r++)
         listeners[r] = (struct listener){.rk = consumer(), .count = count, .latencies = latencies + r * count};
+    for (int r = 0; r < readers; r++) {
+        take(listeners[r].rk, partitions, NULL);
         if (pthread_create(&listeners[r].thread, NULL, listen_all, &listeners[r])) die("paced", "cannot start a thread");
     }
 
-    rd_kafka_t *rk = producer("none", is_pipelined ? "0" : "1");
-    char *value = noise(size);
-    int64_t first = now_ns();
-    memcpy(value, &first, sizeof first);
-    int64_t n = reach_leaders(rk, count, keys ? &first : NULL, value, size), start = begin();
+    int64_t n = 0, start = begin();
     while (n < count) {
         int64_t due_count = (now_ns() - start) * rate / 1000000000LL;
         for (; n < count && n <= due_count; n++) {
@@ -356,7 +366,7 @@ int main(int argc, char **argv) {
     if (argc < 5) die("usage", "see the top of load.c");
     bootstrap = argv[1], topic = argv[2], partitions = atoi(argv[3]);
     const char *command = argv[4];
-    is_pipelined = !strcmp(command, "pipelined") || !strcmp(command, "stream");
+    in_flight = !strcmp(command, "pipelined") ? "5" : !strcmp(command, "stream") ? "100" : NULL;
     if (!strcmp(command, "produce") && argc == 9)
         produce(atoll(argv[5]), atoll(argv[6]), !strcmp(argv[7], "random"), argv[8]);
     else if (!strcmp(command, "stream") && argc == 7)

@@ -44,7 +44,8 @@ USUAL_PARTS = ("throughput", "cache", "steady", "single")
 PARTS = (*USUAL_PARTS, "bulk", "highest", "fsync", "idle", "backlog", "upkeep", "recovery")
 SHAPE_PARTS = tuple(shape.part for shape in SHAPES.values() if shape.part)
 DISTANT_RATE, DISTANT_RECORDS = 200, 300_000
-PARTITIONS_RATE, READERS_RATE = 5_000, 2_000
+# librdkafka walks over all its partitions for each request. With 3,000, it sends at most about 3,000 in a second.
+PARTITIONS_RATE, READERS_RATE = 1_000, 2_000
 TRANSACTION_CLIENTS, TRANSACTION_RECORDS = 8, 4
 # A cluster serves many rounds, and no topic takes the name of one that was deleted.
 TOPIC_NUMBERS = itertools.count()
@@ -229,7 +230,7 @@ class Round:
         told = self.load(topic, "paced", PARTITIONS_RATE, self.args.paced, SINGLE_BYTES, 1_000_000, partitions=MANY_PARTITIONS)
         self.note_latencies(name, told)
         self.figures[f"{name}: broker CPU µs per record"] = told["cpu_us"]
-        self.note_speed("backlog", "consumed", self.load(topic, "consume", told["records"], partitions=MANY_PARTITIONS))
+        self.note_speed("backlog", "consumed", self.load(topic, "consume", told["records"] + MANY_PARTITIONS, partitions=MANY_PARTITIONS))
 
     def readers(self):
         """Each reader gets every record. The processor time is for a record with all its deliveries."""

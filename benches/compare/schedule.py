@@ -49,9 +49,9 @@ class Schedule:
         for number, shape in enumerate(self.args.shapes):
             kept: dict[str, Any] = {"start": {}, "warm-up": {}, "rounds": {kind: [] for kind in self.kinds}}
             self.result["shapes"][shape.title] = kept
-            now = time.monotonic()
+            now, weights = time.monotonic(), sum(later.weight for later in self.args.shapes[number:])
             try:
-                self.measure(shape, kept, deadline=now + (end - now) / (len(self.args.shapes) - number))
+                self.measure(shape, kept, deadline=now + (end - now) * shape.weight / weights)
             except (Exception, SystemExit) as failure:  # noqa: BLE001 (the other shapes go on, whatever it is)
                 traceback.print_exc()
                 kept["failure"] = " ".join(str(failure).split())[:300] or type(failure).__name__
@@ -61,8 +61,11 @@ class Schedule:
         workloads = self.args.workload or (list(WORKLOADS) if shape.replicas == 1 else [PLAIN])
         args = Namespace(**{**vars(self.args), "tls": shape.tls, "workload": workloads, "share": 1})
         args.part = [shape.part] if shape.part else args.part
+        args.warm_up_max = min(args.warm_up_max, (deadline - time.monotonic()) * shape.warm_up_share)
+        # Klamm has no JIT compiler, so beside Kafka it leaves the time to that.
+        warmed = ["kafka"] if "kafka" in self.kinds else turns(self.kinds, 0)
         with self.started(shape, kept) as running:
-            for kind in turns(self.kinds, 0) if args.warm_up else []:
+            for kind in warmed if args.warm_up else []:
                 kept["warm-up"][kind] = self.warm(running[kind], args)
                 self.tell(f"{shape.title}: {kind} has warmed up")
             size, _, _, records = WORKLOADS[PLAIN]

@@ -9,13 +9,17 @@ MANY_PARTITIONS, READERS, ROUND_TRIP_MS = 3_000, 30, 40
 class Shape:
     """Each broker has a replica of each partition. TLS is for the clients and between the brokers.
 
-    A shape with a `part` runs only that one, on clusters of its own, so that it changes no other shape's memory."""
+    A shape with a `part` runs only that one, on clusters of its own, so that it changes no other shape's memory.
+
+    A time limit is divided by `weight`. No pass of the warm-up begins after `warm_up_share` of a shape's time."""
 
     replicas: int
     tls: bool
     part: str = ""
     detail: str = ""
     round_trip_ms: int = 0
+    weight: int = 325
+    warm_up_share: float = 0.32
 
     @property
     def title(self) -> str:
@@ -23,15 +27,17 @@ class Shape:
         return ("one replica" if self.replicas == 1 else "three replicas") + (" with TLS" if self.tls else "") + self.detail
 
 
+# A weight is about the seconds that two or three rounds beside Kafka take on two cores. There, three JVMs do not get
+# warm in minutes, so they get little time for it.
 SHAPES = {
     "one": Shape(1, False),
     "one-tls": Shape(1, True),
-    "three": Shape(3, False),
-    "three-tls": Shape(3, True),
-    "distant": Shape(3, False, "distant", f" {ROUND_TRIP_MS} ms apart", ROUND_TRIP_MS),
-    "partitions": Shape(1, False, "partitions", f" of {MANY_PARTITIONS:,} partitions"),
-    "readers": Shape(1, False, "readers", f" with {READERS} readers"),
-    "transactions": Shape(1, False, "transactions", " with small transactions"),
+    "readers": Shape(1, False, "readers", f" with {READERS} readers", weight=80, warm_up_share=0.2),
+    "transactions": Shape(1, False, "transactions", " with small transactions", weight=65),
+    "partitions": Shape(1, False, "partitions", f" of {MANY_PARTITIONS:,} partitions", weight=135, warm_up_share=0.1),
+    "distant": Shape(3, False, "distant", f" {ROUND_TRIP_MS} ms apart", ROUND_TRIP_MS, weight=165, warm_up_share=0.05),
+    "three": Shape(3, False, weight=185, warm_up_share=0.1),
+    "three-tls": Shape(3, True, weight=125, warm_up_share=0.1),
 }
 USUAL_SHAPES = [name for name in SHAPES if name != "one-tls"]
 ONE, THREE, THREE_TLS = (SHAPES[name].title for name in ("one", "three", "three-tls"))
