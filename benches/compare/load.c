@@ -3,7 +3,7 @@
 //   load BOOTSTRAP TOPIC PARTITIONS produce COUNT SIZE zeros|random CODEC     as fast as it goes
 //   load BOOTSTRAP TOPIC PARTITIONS spread                                    one record to each partition
 //   load BOOTSTRAP TOPIC PARTITIONS consume COUNT                             everything from the beginning
-//   load BOOTSTRAP TOPIC PARTITIONS paced RATE SECONDS SIZE [KEYS]            latency from due time to consumer
+//   load BOOTSTRAP TOPIC PARTITIONS paced RATE SECONDS SIZE [KEYS [EARLIER]]  latency from due time to consumer, after EARLIER records
 //   load BOOTSTRAP TOPIC PARTITIONS readers READERS RATE SECONDS SIZE         paced, and each consumer gets everything
 //   load BOOTSTRAP TOPIC PARTITIONS pipelined RATE SECONDS SIZE               paced, with five requests underway
 //   load BOOTSTRAP TOPIC PARTITIONS stream COUNT SIZE                         produce, with many requests of 1 MB underway
@@ -34,7 +34,7 @@
 #include <time.h>
 
 #define WARM_UP_SECONDS 2
-#define STALLED_SECONDS 60
+#define STALLED_SECONDS 120
 // The curve of latencies has a point for each halving of the share of slower records, down to one in 16,384.
 #define HALVINGS 14
 #define SINGLE_RECORDS_MAX (1 << 26)
@@ -246,7 +246,7 @@ static void print_latencies(int64_t *kept, int64_t of) {
         printf("%.3f%s", kept[of - 1 - (of >> halving)] / 1e6, halving < HALVINGS ? ", " : "]}\n");
 }
 
-static void paced(int64_t rate, int64_t seconds, size_t size, int64_t keys, int readers) {
+static void paced(int64_t rate, int64_t seconds, size_t size, int64_t keys, int64_t earlier, int readers) {
     int64_t count = rate * seconds, skip = rate * WARM_UP_SECONDS;
     int64_t *latencies = calloc(count * readers, sizeof *latencies);
     struct listener *listeners = calloc(readers, sizeof *listeners);
@@ -259,7 +259,7 @@ static void paced(int64_t rate, int64_t seconds, size_t size, int64_t keys, int 
     for (int r = 0; r < readers; r++)
         listeners[r] = (struct listener){.rk = consumer(), .count = count, .latencies = latencies + r * count};
     for (int r = 0; r < readers; r++) {
-        take(listeners[r].rk, partitions, NULL);
+        take(listeners[r].rk, earlier + partitions, NULL);
         if (pthread_create(&listeners[r].thread, NULL, listen_all, &listeners[r])) die("paced", "cannot start a thread");
     }
 
@@ -375,12 +375,12 @@ int main(int argc, char **argv) {
         spread();
     else if (!strcmp(command, "consume") && argc == 6)
         consume(atoll(argv[5]));
-    else if (!strcmp(command, "paced") && (argc == 8 || argc == 9) && atoll(argv[6]) > WARM_UP_SECONDS && atoll(argv[7]) >= 8)
-        paced(atoll(argv[5]), atoll(argv[6]), atoll(argv[7]), argc == 9 ? atoll(argv[8]) : 0, 1);
+    else if (!strcmp(command, "paced") && argc >= 8 && argc <= 10 && atoll(argv[6]) > WARM_UP_SECONDS && atoll(argv[7]) >= 8)
+        paced(atoll(argv[5]), atoll(argv[6]), atoll(argv[7]), argc > 8 ? atoll(argv[8]) : 0, argc > 9 ? atoll(argv[9]) : 0, 1);
     else if (!strcmp(command, "pipelined") && argc == 8 && atoll(argv[6]) > WARM_UP_SECONDS && atoll(argv[7]) >= 8)
-        paced(atoll(argv[5]), atoll(argv[6]), atoll(argv[7]), 0, 1);
+        paced(atoll(argv[5]), atoll(argv[6]), atoll(argv[7]), 0, 0, 1);
     else if (!strcmp(command, "readers") && argc == 9 && atoi(argv[5]) > 0 && atoll(argv[7]) > WARM_UP_SECONDS && atoll(argv[8]) >= 8)
-        paced(atoll(argv[6]), atoll(argv[7]), atoll(argv[8]), 0, atoi(argv[5]));
+        paced(atoll(argv[6]), atoll(argv[7]), atoll(argv[8]), 0, 0, atoi(argv[5]));
     else if (!strcmp(command, "single") && argc == 8 && atoi(argv[5]) > 0 && atoll(argv[6]) > 0 && partitions > 0)
         single(atoi(argv[5]), atoll(argv[6]), atoll(argv[7]), 0);
     else if (!strcmp(command, "transactions") && argc == 9 && atoi(argv[5]) > 0 && atoll(argv[6]) > 0 && atoi(argv[8]) > 0 && partitions > 0)

@@ -44,11 +44,14 @@ USUAL_PARTS = ("throughput", "cache", "steady", "single")
 PARTS = (*USUAL_PARTS, "bulk", "highest", "fsync", "idle", "backlog", "upkeep", "recovery")
 SHAPE_PARTS = tuple(shape.part for shape in SHAPES.values() if shape.part)
 DISTANT_RATE, DISTANT_RECORDS = 200, 300_000
-# librdkafka walks over all its partitions for each request. With 3,000, it sends at most about 3,000 in a second.
-PARTITIONS_RATE, READERS_RATE = 1_000, 2_000
+# librdkafka walks over all its partitions for each request. With 3,000, it sends at most about 2,000 in a second.
+PARTITIONS_RATE, READERS_RATE = 500, 2_000
 TRANSACTION_CLIENTS, TRANSACTION_RECORDS = 8, 4
 # A cluster serves many rounds, and no topic takes the name of one that was deleted.
 TOPIC_NUMBERS = itertools.count()
+# The topic with many partitions takes longer to create and delete than to measure, so it serves all rounds. This has its
+# name and its number of records, by the process ids of the cluster.
+WIDE_TOPICS = {}
 
 
 def cpu_seconds(cluster):
@@ -226,11 +229,17 @@ class Round:
     def partitions(self):
         """Keys spread the records over all partitions, so nearly each is a batch of its own."""
         name = f"at {PARTITIONS_RATE:,}/s"
-        topic = self.topic(name, MANY_PARTITIONS)
-        told = self.load(topic, "paced", PARTITIONS_RATE, self.args.paced, SINGLE_BYTES, 1_000_000, partitions=MANY_PARTITIONS)
+        pids = tuple(self.cluster.pids)
+        if pids not in WIDE_TOPICS:
+            WIDE_TOPICS[pids] = self.topic(name, MANY_PARTITIONS), 0
+            self.topics.pop()
+        topic, earlier = WIDE_TOPICS[pids]
+        told = self.load(topic, "paced", PARTITIONS_RATE, self.args.paced, SINGLE_BYTES, 1_000_000, earlier, partitions=MANY_PARTITIONS)
+        records = earlier + MANY_PARTITIONS + told["records"]
+        WIDE_TOPICS[pids] = topic, records
         self.note_latencies(name, told)
         self.figures[f"{name}: broker CPU µs per record"] = told["cpu_us"]
-        self.note_speed("backlog", "consumed", self.load(topic, "consume", told["records"] + MANY_PARTITIONS, partitions=MANY_PARTITIONS))
+        self.note_speed("backlog", "consumed", self.load(topic, "consume", records, partitions=MANY_PARTITIONS))
 
     def readers(self):
         """Each reader gets every record. The processor time is for a record with all its deliveries."""

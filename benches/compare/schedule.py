@@ -105,8 +105,8 @@ class Schedule:
             yield running
 
     def warm(self, cluster: Any, args: Namespace) -> dict[str, Any]:
-        parts = [part for part in args.part if part in USUAL_PARTS + SHAPE_PARTS]
-        # The other parts are made of these two loads.
+        parts = [part for part in args.part if part in USUAL_PARTS + SHAPE_PARTS and part != "partitions"]
+        # The other parts are made of these two loads. The topic of `partitions` has to get the same records in both clusters.
         parts += ["throughput", "steady"] if len(parts) < len(args.part) else []
         short = Namespace(**{**vars(args), **WARM_UP, "part": parts})
         return warm_up(cluster, partial(self.round, cluster, short, None), args.warm_up, args.warm_up_max)

@@ -34,7 +34,7 @@ SHAPES = {
     "one-tls": Shape(1, True),
     "readers": Shape(1, False, "readers", f" with {READERS} readers", weight=80, warm_up_share=0.2),
     "transactions": Shape(1, False, "transactions", " with small transactions", weight=65),
-    "partitions": Shape(1, False, "partitions", f" of {MANY_PARTITIONS:,} partitions", weight=135, warm_up_share=0.1),
+    "partitions": Shape(1, False, "partitions", f" of {MANY_PARTITIONS:,} partitions", weight=145, warm_up_share=0.12),
     "distant": Shape(3, False, "distant", f" {ROUND_TRIP_MS} ms apart", ROUND_TRIP_MS, weight=165, warm_up_share=0.05),
     "three": Shape(3, False, weight=185, warm_up_share=0.1),
     "three-tls": Shape(3, True, weight=125, warm_up_share=0.1),
