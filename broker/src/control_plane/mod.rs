@@ -587,7 +587,9 @@ impl ControlPlane {
     fn on_quorum(&mut self, report: FromQuorum) {
         match report {
             FromQuorum::Controller(active) => {
-                self.controller.set_active(active);
+                if let Some(waiter) = self.controller.set_active(active) {
+                    self.on_controller(waiter, Err(ErrorCode::NOT_CONTROLLER));
+                }
                 // A new controller soon fences brokers that it has not heard from.
                 self.registration.heartbeat_now();
                 if self.has_resigned && self.stop_by_ms.is_some() {

@@ -28,7 +28,7 @@ const LOG_TARGET: &str = "klamm_broker::node::registration";
 
 /// How long to wait for the controller's response before the registration is repeated.
 const TIMEOUT_MS: u64 = 10_000;
-/// How long to wait for the response to a heartbeat.
+/// How long a heartbeat may wait for a connection, or for the controller on this node.
 const HEARTBEAT_TIMEOUT_MS: u64 = 1_000;
 
 /// The state of this broker's registration and heartbeats.
@@ -186,7 +186,8 @@ impl Registration {
             true => TICK_MS,
             false => cx.config.cluster.heartbeat_ms,
         };
-        self.next_heartbeat_ms = cx.now.elapsed_ms + pause_ms;
+        // On a slow link, a pause after the response would use up the rest of the session.
+        self.next_heartbeat_ms = self.sent_ms + pause_ms;
         may_stop
     }
 }

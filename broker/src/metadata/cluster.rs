@@ -16,7 +16,7 @@ use crate::event::{Event, ToQuorum};
 use crate::ids::Waiter;
 use crate::metadata::backlog::Backlog;
 use crate::metadata::remote;
-use crate::peers::{CallPurpose, Channel, Peer, PeerRequest, PeerResponse};
+use crate::peers::{CONTROLLER_SILENCE_MS, CallPurpose, Channel, Peer, PeerRequest, PeerResponse};
 
 /// Whether the controller accepts reports about replicas, going by the releases that the brokers run.
 pub(crate) fn takes_reports(cx: &Context) -> bool {
@@ -43,6 +43,8 @@ pub(crate) struct ControllerChannel {
     /// The waiters for responses of the controller, with their deadlines, by token.
     in_flight: BTreeMap<u64, (Waiter, u64)>,
     by_deadline: Deadlines<u64>,
+    /// The token of the latest heartbeat to another node, and that node.
+    remote_heartbeat: Option<(u64, BrokerId)>,
     /// Clients' requests that the controller on this node has not responded to, including those that have timed out.
     backlog: Backlog<u64>,
 }
@@ -54,6 +56,7 @@ impl ControllerChannel {
             next_token: 0,
             in_flight: BTreeMap::new(),
             by_deadline: Deadlines::default(),
+            remote_heartbeat: None,
             backlog: Backlog::default(),
         }
     }
@@ -63,8 +66,13 @@ impl ControllerChannel {
         self.active
     }
 
-    pub fn set_active(&mut self, active: Option<BrokerId>) {
+    /// Returns the waiter of a heartbeat that is still at an earlier controller. That one may hang, and its successor
+    /// has to hear from this broker within a session timeout.
+    pub fn set_active(&mut self, active: Option<BrokerId>) -> Option<Waiter> {
         self.active = active;
+        let active = active?;
+        let (token, _) = self.remote_heartbeat.take_if(|(_, to)| *to != active)?;
+        self.take_waiter(token)
     }
 
     /// Sends a request to the active controller. `client_bytes` is the size of the client's request that it stands for.
@@ -77,6 +85,7 @@ impl ControllerChannel {
     ) -> Option<(Waiter, ControllerResponse)> {
         let token = self.next_token;
         self.next_token += 1;
+        let mut deadline_ms = outgoing.deadline_ms;
         if cx.config.cluster.votes && self.active.is_none_or(|active| active == cx.broker()) {
             if client_bytes.is_some_and(|bytes| !self.backlog.admit(token, bytes)) {
                 let refusal = ApiError::new(
@@ -99,6 +108,11 @@ impl ControllerChannel {
                 _ => Channel::Controller,
             };
             let timeout_ms = outgoing.deadline_ms.saturating_sub(cx.now.elapsed_ms).max(1);
+            if matches!(outgoing.waiter, Waiter::Heartbeat) {
+                // A slow response still renews the session, and the next heartbeat would only queue up behind it.
+                deadline_ms += CONTROLLER_SILENCE_MS;
+                self.remote_heartbeat = Some((token, peer.id));
+            }
             cx.send(
                 (peer, channel),
                 timeout_ms,
@@ -106,9 +120,8 @@ impl ControllerChannel {
                 CallPurpose::Controller(token),
             );
         }
-        self.in_flight
-            .insert(token, (outgoing.waiter, outgoing.deadline_ms));
-        self.by_deadline.insert(outgoing.deadline_ms, token);
+        self.in_flight.insert(token, (outgoing.waiter, deadline_ms));
+        self.by_deadline.insert(deadline_ms, token);
         None
     }
 

@@ -20,6 +20,10 @@ use klamm_protocol::messages::{
 
 use crate::{RequestId, ShardId};
 
+/// How long an open connection to a controller may stay silent. A controller takes a closed connection for a crash, so
+/// it has to outlast the queues of a link that replication fills.
+pub(crate) const CONTROLLER_SILENCE_MS: u64 = 5_000;
+
 /// The address of another broker.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Peer {
@@ -126,7 +130,8 @@ pub struct PeerCall {
     pub channel: Channel,
     /// The state machine's number for the request, which the reply repeats.
     pub id: u64,
-    /// How long the reply may take, connecting included: see [`Channel::carries_records`].
+    /// How long the reply may take, connecting included: see [`Channel::carries_records`] and
+    /// [`PeerCall::response_timeout_ms_min`].
     pub timeout_ms: u64,
     /// The request.
     pub request: PeerRequest,
@@ -149,6 +154,16 @@ impl PeerCall {
     /// The shard that sends it; `None` for the control plane and the quorum. Each shard has connections of its own.
     pub fn shard(&self) -> Option<ShardId> {
         ShardId::marked_in(self.id)
+    }
+
+    /// The least time that the response gets once the request is sent, however short `timeout_ms` is.
+    pub fn response_timeout_ms_min(&self) -> u64 {
+        match (self.channel, &self.request) {
+            // A node that has lost its session and its controller has to try the next voter soon.
+            (Channel::Controller, PeerRequest::FollowMetadata(_)) => 0,
+            (Channel::Controller | Channel::Quorum, _) => CONTROLLER_SILENCE_MS,
+            _ => 0,
+        }
     }
 
     /// The reply to this call. It verifies the records that a follower has fetched, so call it outside the state

@@ -24,11 +24,11 @@ use crate::connection::Caller;
 use crate::context::Context;
 use crate::ids::ConnectionId;
 use crate::metadata::cluster::controller_at;
-use crate::peers::{CallPurpose, Channel, PeerRequest, PeerResponse};
+use crate::peers::{CONTROLLER_SILENCE_MS, CallPurpose, Channel, PeerRequest, PeerResponse};
 
-/// How long Raft messages may take. Later they are useless.
+/// How long Raft messages may wait for a connection. Later they are useless.
 const QUORUM_TIMEOUT_MS: u64 = 1_000;
-/// How long a fetch of the metadata log waits for new records, and how long its response may take in total.
+/// How long a fetch of the metadata log waits for new records, and how long its response may take at least.
 const FETCH_WAIT_MS: i32 = 500;
 const FETCH_TIMEOUT_MS: u64 = 1_500;
 /// The longest wait that another node may ask for.
@@ -316,10 +316,13 @@ impl Member {
                 wants_vote: member.wants_vote,
             }),
         };
+        // After a timeout, a node without a vote forgets the controller, and its broker sends no heartbeats. The other
+        // half of the session is for finding the next controller.
+        let timeout_ms = (cx.config.cluster.session_ms / 2).clamp(FETCH_TIMEOUT_MS, CONTROLLER_SILENCE_MS);
         match controller_at(cx, to) {
             Some(peer) => cx.send(
                 (peer, Channel::Metadata),
-                FETCH_TIMEOUT_MS,
+                timeout_ms,
                 request,
                 CallPurpose::Metadata,
             ),

@@ -235,7 +235,8 @@ impl<D: EventSink> PeerChannel<D> {
         loop {
             let reply = tokio::select! {
                 biased;
-                call = calls.recv() => {
+                // The connection would hold further requests back, and then send only one in each round trip.
+                call = calls.recv(), if in_flight.len() < IN_FLIGHT_MAX => {
                     let Some(call) = call else { return };
                     // A follower's Fetches belong to their connection. Raft's messages follow a voter to its next address.
                     let continues = |known: &Peer| call.channel == Channel::Replica || *known == call.to;

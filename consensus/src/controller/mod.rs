@@ -41,6 +41,7 @@ use crate::request::{ControllerRequest, ControllerResponse};
 use crate::snapshot::partition_record;
 use partition::{LeaderCandidates, PartitionChange};
 pub use sessions::BrokerSessions;
+pub(crate) use sessions::FenceCause;
 
 /// Partitions that one request may create (Kafka: MAX_RECORDS_PER_USER_OP).
 pub const MAX_PARTITIONS_PER_REQUEST: i64 = 10_000;

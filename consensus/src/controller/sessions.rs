@@ -63,10 +63,35 @@ impl OpenElection {
     }
 }
 
+/// Why a broker's session ends.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum FenceCause {
+    #[default]
+    SessionTimeout,
+    ConnectionClosed,
+    LeadershipLost,
+}
+
+impl FenceCause {
+    /// The words for the log.
+    pub(crate) fn description(self) -> &'static str {
+        match self {
+            FenceCause::SessionTimeout => "no heartbeat within broker.session.timeout.ms",
+            FenceCause::ConnectionClosed => {
+                "its connection to the controller closed, and no heartbeat followed"
+            }
+            FenceCause::LeadershipLost => {
+                "its node was replaced as the active controller, and no heartbeat followed"
+            }
+        }
+    }
+}
+
 #[derive(Clone, Copy, Debug, Default)]
 struct BrokerSession {
     /// The broker is fenced at this tick.
     ends: u64,
+    cause: FenceCause,
     /// The broker has read the metadata log up to this index.
     metadata_index: u64,
     /// The broker may shut down once all others have read up to this index.
@@ -169,14 +194,23 @@ impl BrokerSessions {
 
     /// Call when the broker sent a heartbeat.
     pub(crate) fn heard_from(&mut self, broker: BrokerId) {
-        self.brokers.entry(broker).or_default().ends = self.now + self.session_ticks;
+        let session = self.brokers.entry(broker).or_default();
+        (session.ends, session.cause) = (self.now + self.session_ticks, FenceCause::SessionTimeout);
     }
 
     /// Ends the broker's session soon, unless it sends a heartbeat.
-    pub(crate) fn suspect(&mut self, broker: BrokerId) {
-        if let Some(session) = self.brokers.get_mut(&broker) {
-            session.ends = session.ends.min(self.now + SUSPICION_TICKS);
+    pub(crate) fn suspect(&mut self, broker: BrokerId, cause: FenceCause) {
+        let ends = self.now + SUSPICION_TICKS;
+        if let Some(session) = self.brokers.get_mut(&broker)
+            && ends < session.ends
+        {
+            (session.ends, session.cause) = (ends, cause);
         }
+    }
+
+    pub(crate) fn fence_cause(&self, broker: BrokerId) -> FenceCause {
+        let session = self.brokers.get(&broker);
+        session.map_or(FenceCause::SessionTimeout, |session| session.cause)
     }
 
     pub(crate) fn forget(&mut self, broker: BrokerId) {

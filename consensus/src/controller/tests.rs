@@ -415,11 +415,20 @@ fn a_silent_broker_is_fenced_and_a_suspected_one_sooner() {
     assert_eq!(world.sessions.overdue(&world.image), Some(BrokerId(3)));
     world.fence(3);
     assert_eq!(world.sessions.overdue(&world.image), None);
-    world.sessions.suspect(BrokerId(2));
+    world.sessions.suspect(BrokerId(2), FenceCause::ConnectionClosed);
     for _ in 0..8 {
         world.sessions.tick();
     }
     assert_eq!(world.sessions.overdue(&world.image), Some(BrokerId(2)));
+    assert_eq!(
+        world.sessions.fence_cause(BrokerId(2)),
+        FenceCause::ConnectionClosed
+    );
+    world.heartbeat(2, false);
+    assert_eq!(
+        world.sessions.fence_cause(BrokerId(2)),
+        FenceCause::SessionTimeout
+    );
 }
 
 #[test]

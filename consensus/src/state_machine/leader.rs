@@ -8,7 +8,7 @@ use klamm_protocol::ids::BrokerId;
 use super::{LastContact, MetadataStateMachine, TICK_MS, failed};
 use crate::api_error::ApiError;
 use crate::applied::apply;
-use crate::controller::{BrokerSessions, ControllerDecision, ControllerTask};
+use crate::controller::{BrokerSessions, ControllerDecision, ControllerTask, FenceCause};
 use crate::image::{MetadataDelta, MetadataImage};
 use crate::record::{MAX_RECORD_BYTES, MetadataRecord};
 use crate::request::{ControllerRequest, ControllerResponse};
@@ -159,8 +159,11 @@ impl MetadataStateMachine {
             leading.sessions.heard_from(self.formation.node_id);
         }
         // One at a time: each decision builds on the one before.
-        while let Some(broker) = self.leading.as_ref().and_then(|l| l.sessions.overdue(&l.decided)) {
-            tracing::warn!(target: LOG_TARGET, %broker, "broker is fenced: no heartbeat within broker.session.timeout.ms");
+        while let Some(leading) = &self.leading
+            && let Some(broker) = leading.sessions.overdue(&leading.decided)
+        {
+            let cause = leading.sessions.fence_cause(broker).description();
+            tracing::warn!(target: LOG_TARGET, %broker, "broker is fenced: {cause}");
             self.run(ControllerTask::Fence(broker));
         }
         self.record_own_address();
@@ -200,7 +203,7 @@ impl MetadataStateMachine {
     /// A broker's connection closed: it is fenced soon, unless it sends a heartbeat on another one.
     pub(crate) fn suspect(&mut self, broker: BrokerId) {
         if let Some(leading) = &mut self.leading {
-            leading.sessions.suspect(broker);
+            leading.sessions.suspect(broker, FenceCause::ConnectionClosed);
         }
     }
 
@@ -216,7 +219,7 @@ impl MetadataStateMachine {
         // The last leader has probably crashed, and its broker with it: end that session soon.
         self.previous_leader
             .into_iter()
-            .for_each(|node| sessions.suspect(node));
+            .for_each(|node| sessions.suspect(node, FenceCause::LeadershipLost));
         self.leading = Some(LeaderState {
             term,
             since: self.ticks,

@@ -21,10 +21,12 @@ pytestmark = pytest.mark.skipif(
 
 
 class Link:
-    """Passes connections on to a port. Each direction of each has this delay, and this rate in bytes a second."""
+    """Passes connections on to a port. Each direction of each has this delay, and this rate in bytes a second.
 
-    def __init__(self, target, delay_seconds=0.0, rate=float("inf")):
-        self.target, self.delay_seconds, self.rate = target, delay_seconds, rate
+    `queued_seconds` returns a further delay, which may change."""
+
+    def __init__(self, target, delay_seconds=0.0, rate=float("inf"), queued_seconds=lambda: 0.0):
+        self.target, self.delay_seconds, self.rate, self.queued_seconds = target, delay_seconds, rate, queued_seconds
         self.server = socket.create_server(("127.0.0.1", brokers.quiet_port()))
         self.address = f"127.0.0.1:{self.server.getsockname()[1]}"
         threading.Thread(target=self.accept, daemon=True).start()
@@ -47,7 +49,7 @@ class Link:
     def receive(self, source, chunks):
         with contextlib.suppress(OSError):
             while chunk := source.recv(1 << 17):
-                chunks.put((time.monotonic() + self.delay_seconds, chunk))
+                chunks.put((time.monotonic() + self.delay_seconds + self.queued_seconds(), chunk))
                 time.sleep(len(chunk) / self.rate)
         chunks.put(None)
 
@@ -80,6 +82,27 @@ def test_metadata_changes_promptly_although_a_round_trip_is_longer_than_the_time
             admin.create_topics([NewTopic(name, 1, 3)], operation_timeout=30)[name].result(60)
             seconds.append(time.monotonic() - began)
         assert sorted(seconds)[2] < 2.5, seconds
+    finally:
+        cluster.remove()
+
+
+def test_brokers_keep_their_sessions_while_the_queues_of_a_link_fill(start_link):
+    began = float("inf")
+
+    def queued_seconds():
+        return min(max(time.monotonic() - began, 0) / 2, 1.2)
+
+    cluster = Cluster(controller_address=lambda port: start_link(port, queued_seconds=queued_seconds), **PATIENT)
+    try:
+        settings = {name: value for name, value in cluster.nodes[1].settings.items() if name.startswith(("klamm.", "controller.", "broker."))}
+        cluster.nodes[4] = brokers.Klamm(brokers.quiet_port(), **settings, **{"node.id": 4, "process.roles": "broker"})
+        admin = cluster.admin()
+        eventually(lambda: len(admin.list_topics().brokers) == 4, "the broker without a vote")
+        before, began = cluster.said(), time.monotonic()
+        eventually(lambda: time.monotonic() > began + 12, "more than a session with full queues")
+        said = "".join(text.removeprefix(before[node]) for node, text in cluster.said().items())
+        # A busy machine may cause an election.
+        assert all("was replaced" in line for line in said.splitlines() if "is fenced" in line), said
     finally:
         cluster.remove()
 

@@ -89,8 +89,16 @@ impl Peers {
         let at = line.calls.iter().position(|(waiting, _)| *waiting == number)?;
         let is_extended =
             id.1.carries_records() || id.1.is_pipelined() || (at == 0 && world.network.distance.is_some());
-        let left_us = (line.progress_us + line.calls[at].1.timeout_ms * 1000).saturating_sub(world.now_us);
-        (is_extended && left_us > 0).then_some(left_us)
+        let is_sent = line.connection.as_ref().is_some_and(|open| at < open.sent.len());
+        let call = &line.calls[at].1;
+        let extended_ms = if is_extended { call.timeout_ms } else { 0 };
+        let least_ms = if is_sent {
+            call.response_timeout_ms_min()
+        } else {
+            0
+        };
+        let left_us = (line.progress_us + extended_ms.max(least_ms) * 1000).saturating_sub(world.now_us);
+        (left_us > 0).then_some(left_us)
     }
 
     /// A request has timed out. If it was in flight, later responses would be matched to the wrong requests, so the
@@ -149,6 +157,9 @@ impl PeerChannel {
                                 .map(|(_, call)| call.reply(Err(error)));
                         }
                     };
+                    if open.sent.is_empty() && call.response_timeout_ms_min() > 0 {
+                        self.progress_us = world.now_us;
+                    }
                     open.sent.push_back(version);
                     // A backup's cut can only tear if whole transactions fit between the brokers' instants.
                     if matches!(&call.request, PeerRequest::Backup(request) if request.step == HOLD)

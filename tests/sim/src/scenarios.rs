@@ -131,7 +131,9 @@ fn a_leader_that_reaches_only_its_followers_is_replaced() {
     let (leader, _) = first_partition(&run);
     cut(&mut run, leader, 3);
     step_until(&mut run, 5, |run| first_partition(run).0 != leader);
-    writes_on(&mut run);
+    // The old leader goes on naming itself, and the writer asks another broker only by chance.
+    let before = acked(&run);
+    step_until(&mut run, 120, |run| acked(run) > before + 50);
     audit(&mut run, WRITER);
 }
 

@@ -50,6 +50,7 @@ impl PeerConnection {
         call: &PeerCall,
         within: Duration,
     ) -> Result<PeerResponse, ConnectionError> {
+        let within = within.max(Duration::from_millis(call.response_timeout_ms_min()));
         // In a pipeline, a request also waits for those before it.
         if !call.channel.carries_records() && !call.channel.is_pipelined() {
             return call.request.call(&self.connection, within).await;

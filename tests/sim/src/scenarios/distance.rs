@@ -80,3 +80,40 @@ fn a_follower_catches_up_although_one_batch_takes_longer_than_a_timeout() {
     step_until(&mut run, 200, is_whole);
     audit(&mut run, WRITER);
 }
+
+/// The brokers that this machine knows as fenced.
+fn fenced(run: &Run, host: HostId) -> Vec<HostId> {
+    let brokers = run.hosts[host].node().unwrap().image().brokers();
+    let fenced = brokers.filter(|broker| broker.fenced);
+    fenced.map(|broker| broker.id.0 as HostId).collect()
+}
+
+#[test]
+fn no_broker_is_fenced_while_a_round_trip_is_shorter_than_its_session() {
+    let mut run = begin(1);
+    for step in 1..=60 {
+        run.shared.borrow().network.distance = Some(Distance {
+            delay_us: (step * 30_000).min(600_000),
+            bytes_per_ms: 10_000,
+        });
+        pass_ms(&mut run, 100);
+        assert_eq!(fenced(&run, 0), [] as [HostId; 0]);
+    }
+    run.shared.borrow().network.distance = None;
+    audit(&mut run, WRITER);
+}
+
+#[test]
+fn heartbeats_do_not_wait_for_a_controller_that_was_replaced() {
+    let mut run = begin(1);
+    let controller = run.hosts[0].quorum().unwrap().leader().0.unwrap().0 as HostId;
+    let [one, other] = [1, 2].map(|step| (controller + step) % BROKERS);
+    cut(&mut run, controller, one);
+    cut(&mut run, controller, other);
+    for _ in 0..60 {
+        pass_ms(&mut run, 100);
+        assert!(fenced(&run, one).iter().all(|broker| *broker == controller));
+    }
+    assert_eq!(fenced(&run, one), [controller]);
+    audit(&mut run, WRITER);
+}
