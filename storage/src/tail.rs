@@ -248,6 +248,11 @@ impl LogTail {
         }
     }
 
+    /// Drops all batches.
+    pub(crate) fn clear(&self) {
+        self.truncate(i64::MIN);
+    }
+
     /// Drops the batches below `offset`.
     pub(crate) fn forget_below(&self, offset: i64) {
         if let Some(entries) = self.tail.state().logs.get_mut(&self.log) {

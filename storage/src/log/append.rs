@@ -116,7 +116,9 @@ impl Log {
                 .checked_add(1)
                 .ok_or(AppendError::OutOfOffsets)?;
         }
-        self.append_assigned(batches, self.config.segment_bytes, now_ms, jobs)
+        let appended = self.append_assigned(batches, self.config.segment_bytes, now_ms, jobs)?;
+        batches.iter().for_each(|batch| self.tail.push(batch));
+        Ok(appended)
     }
 
     /// Appends batches that already have offsets and leader epochs, for a follower or a Raft log.
@@ -132,9 +134,37 @@ impl Log {
         now_ms: i64,
         jobs: &mut Vec<IoJob>,
     ) -> Result<AppendedOffsets, AppendError> {
+        let appended = self.append_following(&batches, has_gaps, now_ms, jobs)?;
+        batches.iter().for_each(|batch| self.tail.push(batch));
+        Ok(appended)
+    }
+
+    /// [`Log::append_replicated`] for a follower that expects no reader. The batches stay out of the tail, where they
+    /// would cost a copy and evict those that readers wait for.
+    ///
+    /// # Errors
+    /// As there.
+    pub fn append_uncached(
+        &mut self,
+        batches: &[Batch],
+        has_gaps: bool,
+        now_ms: i64,
+        jobs: &mut Vec<IoJob>,
+    ) -> Result<AppendedOffsets, AppendError> {
+        self.tail.clear();
+        self.append_following(batches, has_gaps, now_ms, jobs)
+    }
+
+    fn append_following(
+        &mut self,
+        batches: &[Batch],
+        has_gaps: bool,
+        now_ms: i64,
+        jobs: &mut Vec<IoJob>,
+    ) -> Result<AppendedOffsets, AppendError> {
         let mut end = self.log_end_offset;
         let mut latest = self.epochs.latest().unwrap_or(-1);
-        for batch in &batches {
+        for batch in batches {
             let header = batch.header();
             let (got, epoch) = (header.base_offset, header.leader_epoch);
             if got < end || (got > end && !has_gaps) {
@@ -151,7 +181,7 @@ impl Log {
         }
         // A batch may be larger than a segment: compaction has made it grow, or `segment.bytes` was lowered since. Without it,
         // the follower would never catch up.
-        self.append_assigned(&batches, SEGMENT_BYTES_MAX, now_ms, jobs)
+        self.append_assigned(batches, SEGMENT_BYTES_MAX, now_ms, jobs)
     }
 
     fn append_assigned(
@@ -182,7 +212,6 @@ impl Log {
             let header = batch.header();
             let begins = self.epochs.assign(header.leader_epoch, header.base_offset);
             self.epochs_changed |= begins | std::mem::take(&mut self.epoch_is_empty);
-            self.tail.push(batch);
             self.log_end_offset = header.last_offset() + 1;
             match &mut self.truncation {
                 Some(truncation) => truncation.held.push(batch.clone()),

@@ -111,7 +111,7 @@ impl Log {
         }
         self.synced_start = self.durable_start().min(offset);
         if reset {
-            self.tail.truncate(i64::MIN);
+            self.tail.clear();
             self.epochs_changed |= self.epochs.truncate_from_end(i64::MIN);
             self.log_start_offset = offset;
             self.log_end_offset = offset;
@@ -312,7 +312,7 @@ impl Log {
         self.phase = LogPhase::Deleting;
         self.directory.mark_being_removed();
         self.deferred.clear();
-        self.tail.truncate(i64::MIN);
+        self.tail.clear();
         self.truncation = None;
         let directory = Arc::clone(&self.directory);
         self.emit(IoWork::Remove(RemoveJob { directory, target }), jobs);

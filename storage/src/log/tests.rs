@@ -243,6 +243,23 @@ fn what_is_appended_can_be_read_once_it_is_written() {
 }
 
 #[test]
+fn uncached_batches_are_read_from_the_files_and_leave_no_gap_in_the_tail() {
+    let mut bench = Bench::new(&LogConfig::default());
+    bench.append(vec![batch(b"as leader", 1)]);
+    let mut fetched = batch(b"as follower", 2);
+    fetched.assign(1, 0);
+    (bench
+        .log
+        .append_uncached(&[fetched], false, 1000, &mut bench.jobs))
+    .unwrap();
+    bench.append(vec![batch(b"as leader again", 3)]);
+    bench.settle();
+    assert_eq!(bench.offsets(), [0, 1, 2]);
+    let is_cached = |from| matches!(bench.log.read(from, 3, 1000, true), Ok(LogRead::Ready(_)));
+    assert_eq!([0, 1, 2].map(is_cached), [false, false, true]);
+}
+
+#[test]
 fn segments_roll_and_reads_never_skip_at_their_ends() {
     let mut bench = Bench::new(&small());
     for number in 0..100u8 {

@@ -21,11 +21,12 @@ pub(crate) enum FollowerAppend {
 
 impl Partition {
     /// Appends records from the leader. `high_watermark` and `start` are the leader's high watermark and log start
-    /// offset. Call [`Partition::advance`] afterwards.
+    /// offset. `has_readers`: consumers may be sent to this follower. Call [`Partition::advance`] afterwards.
     pub fn append_followed(
         &mut self,
         batches: Vec<Batch>,
         (high_watermark, start): (i64, i64),
+        has_readers: bool,
         now_ms: i64,
         jobs: &mut Vec<IoJob>,
     ) -> FollowerAppend {
@@ -48,7 +49,11 @@ impl Partition {
                     .map(|batch| (batch.header().last_offset(), batch.size()));
                 self.uncommitted
                     .extend(ends.map(|(last, size)| (last.saturating_add(1), size as u64)));
-                match self.log.append_replicated(batches, true, now_ms, jobs) {
+                let appended = match has_readers {
+                    true => self.log.append_replicated(batches, true, now_ms, jobs),
+                    false => self.log.append_uncached(&batches, true, now_ms, jobs),
+                };
+                match appended {
                     Ok(_) => FollowerAppend::Appended,
                     Err(error) => {
                         self.uncommitted.truncate(known);
