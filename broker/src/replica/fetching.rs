@@ -154,7 +154,8 @@ impl ReplicaShard {
 
     /// Sends the fetches that are due.
     pub fn fetch(&mut self, cx: &mut Context) {
-        if self.fetching.leaders.is_empty() {
+        // Most events of a shard find every fetcher waiting.
+        if self.fetching.leaders.values().all(ReplicaFetcher::is_waiting) {
             return;
         }
         let (shards, window_bytes_max) = (self.shard_count, self.window_bytes_max(cx));

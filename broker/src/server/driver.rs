@@ -376,7 +376,8 @@ impl<'a> DriverThread<'a> {
     fn run(&mut self, router: &mut EventRouter) {
         while router.call_next(self) {
             router.route_effects(self);
-            (self.driver.inline_writer).call(self.left.take().unwrap_or_default());
+            let left = self.left.take().unwrap_or_default();
+            self.driver.inline_writer.call(left, self.own.map(|(id, _)| id));
         }
     }
 

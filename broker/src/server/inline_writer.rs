@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use tokio::sync::Notify;
 
 use super::io_queues::{IoQueues, WriterSet};
+use crate::ConnectionId;
 
 #[derive(Default)]
 pub(super) struct InlineWriter {
@@ -15,6 +16,10 @@ pub(super) struct InlineWriter {
     left: AtomicU64,
     wake: Notify,
     is_writing: AtomicBool,
+    /// The connection that has called last. All connections to other brokers count as one.
+    last_caller: AtomicU64,
+    /// Whether the caller has changed since the last write. Then further connections are likely to have records ready.
+    is_shared: AtomicBool,
 }
 
 impl InlineWriter {
@@ -23,8 +28,12 @@ impl InlineWriter {
     }
 
     /// Wakes the task for writers that have left it a write.
-    pub(super) fn call(&self, writers: WriterSet) {
+    pub(super) fn call(&self, writers: WriterSet, caller: Option<ConnectionId>) {
         if writers.any() {
+            let caller = caller.map_or(u64::MAX, |id| id.0);
+            if self.last_caller.swap(caller, Ordering::Relaxed) != caller {
+                self.is_shared.store(true, Ordering::Relaxed);
+            }
             self.left.fetch_or(writers.0, Ordering::Release);
             self.wake.notify_one();
         }
@@ -44,6 +53,12 @@ impl InlineWriter {
                 polled
             });
             called.await;
+            if self.is_shared.load(Ordering::Relaxed) {
+                // The connections that are ready append first, so that one round writes for them all.
+                tokio::task::yield_now().await;
+                self.is_shared.store(false, Ordering::Relaxed);
+                has_written = false;
+            }
             for io_queue in disks.writers(WriterSet(self.left.swap(0, Ordering::Acquire))) {
                 if has_written {
                     // The connection that the last completion woke can run only on this thread, and has not run yet. It

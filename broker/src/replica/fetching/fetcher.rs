@@ -119,6 +119,11 @@ impl ReplicaFetcher {
         self.fetch_offsets.values().all(Option::is_none)
     }
 
+    /// Whether it sends nothing before a response has arrived.
+    pub fn is_waiting(&self) -> bool {
+        self.pipeline.is_none() && !self.in_flight.is_empty() && !self.has_obsolete
+    }
+
     pub fn next_deadline_ms(&self) -> Option<u64> {
         if self.has_obsolete {
             return Some(0);
