@@ -207,13 +207,17 @@ impl CopyRound {
                 end => reads.push((key, end - 1, PARTITION_BYTES)),
             }
         }
-        for (key, data) in access.fetch_mirrors(reads).await {
+        let fetched = access.fetch_mirrors(reads).await;
+        let mut responses = fetched.iter().filter_map(|(_, data)| data.as_ref().ok());
+        let has_room = responses.all(|data| data.records.as_ref().is_none_or(Records::is_empty));
+        for (key, data) in fetched {
             let Some(copy) = self.copies.get(&key) else {
                 continue;
             };
             let last = data.map_err(|error| format!("cannot be read: {error}"));
             match last.and_then(|data| LastBatch::of(&data, copy.end - 1)) {
                 Ok(LastBatch::OutOfRange) => self.update(&key, |copy| copy.on_empty(access.now_ms())),
+                Ok(LastBatch::Pending) if has_room => self.update(&key, PartitionCopy::on_empty_read),
                 Ok(LastBatch::Pending) => {}
                 Ok(last) => drop(found.insert(key, last)),
                 Err(why) => self.stall(&key, format!("the mirror {}-{} {why}", key.0, key.1)),

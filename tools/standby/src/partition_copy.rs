@@ -7,6 +7,9 @@ use klamm_protocol::messages::fetch::PartitionData;
 use klamm_protocol::record::BatchHeader;
 use klamm_protocol::{ErrorCode, Records, Uuid};
 
+/// After this many empty responses, a mirror is taken to have no batch at its last offset. A tiered one may be slow.
+const EMPTY_READS_MAX: u8 = 5;
+
 /// A topic that is mirrored, with the settings of its source that the copy depends on.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct MirrorTopic {
@@ -71,6 +74,8 @@ pub struct PartitionCopy {
     complete_ms: Option<i64>,
     /// Whether compaction may have removed a tombstone or a marker before it was copied.
     is_suspect: bool,
+    /// How often the mirror has returned nothing for its last offset, since its end was probed.
+    empty_reads: u8,
     /// The first offset from which the mirror may lack records that its source has had, until a link takes note of it.
     pub gap_at: Option<i64>,
     /// The mirror keeps the records from here on, even if its source has deleted them.
@@ -123,6 +128,7 @@ impl PartitionCopy {
             complete_ms: None,
             // That process may have copied past a gap before it ended.
             is_suspect: mirror.is_compacted && !mirror.keeps_tombstones(stored_ms, now_ms),
+            empty_reads: 0,
             gap_at: None,
             kept_from: i64::MAX,
             lag: None,
@@ -134,7 +140,7 @@ impl PartitionCopy {
     /// Forgets all offsets. The mirror's broker too may have crashed, and lost what it had not synced.
     pub fn reset(&mut self) {
         (self.stage, self.end, self.start, self.at_end) = (CopyStage::Probing, -1, -1, None);
-        self.resume_at = None;
+        (self.resume_at, self.empty_reads) = (None, 0);
     }
 
     /// The offset of the next Fetch.
@@ -157,6 +163,19 @@ impl PartitionCopy {
     /// Called when the mirror has no records, so that none can be outdated.
     pub(crate) fn on_empty(&mut self, now_ms: i64) {
         (self.stage, self.is_suspect, self.complete_ms) = (CopyStage::Copying, false, Some(now_ms));
+    }
+
+    /// Called when a response with room for it has no batch at the mirror's last offset. A compacted mirror may end in a gap:
+    ///
+    /// 1. The first batch after a gap begins a new segment.
+    /// 2. A full disk or a power failure keeps that batch from being written. The log now ends at the segment's base offset.
+    ///
+    /// There is no batch to compare then, so the copy goes on, and an audit follows.
+    pub(crate) fn on_empty_read(&mut self) {
+        self.empty_reads = self.empty_reads.saturating_add(1);
+        if self.mirror.is_compacted && self.empty_reads >= EMPTY_READS_MAX {
+            (self.stage, self.is_suspect) = (CopyStage::Copying, true);
+        }
     }
 
     /// Called before fetched records are appended.
@@ -364,6 +383,24 @@ mod tests {
                 (expected, 9, Some(end))
             );
         }
+    }
+
+    #[test]
+    fn a_mirror_that_ends_in_a_gap_goes_on_and_is_audited() {
+        let mut partition = resumed(Some(0), 0);
+        partition.stage = CopyStage::Comparing;
+        for _ in 0..EMPTY_READS_MAX {
+            assert_eq!(partition.stage, CopyStage::Comparing);
+            partition.on_empty_read();
+        }
+        assert_eq!(
+            (partition.stage, partition.verified_end()),
+            (CopyStage::Copying, None)
+        );
+        assert_eq!(
+            copy(&mut partition, &batch(5, 1, 0, "a"), 0),
+            CopyStage::NeedsAudit
+        );
     }
 
     #[test]
