@@ -338,6 +338,8 @@ impl ReplicaShard {
         let has_records = data.records.as_ref().is_some_and(|records| !records.is_empty());
         let (mut lacks_space, leader_end) = (false, data.high_watermark);
         let followed = match data.error_code {
+            // A closed log is not truncated, so the next Fetch would get the same response at once.
+            ErrorCode::NONE if has_diverged && partition.log.is_closed() => FollowerAppend::Failed,
             ErrorCode::NONE if has_diverged => {
                 let (epoch, end) = (data.diverging_epoch.epoch, data.diverging_epoch.end_offset);
                 // A leader that has copied a compacted log may not know an epoch whose records are all replaced.

@@ -30,6 +30,9 @@ use crate::world::SharedWorld;
 pub use disk::DiskSpeed;
 use threads::Threads;
 
+/// How long a clean shutdown may take, once a slow disk has done its work.
+const SHUTDOWN_US: u64 = 60_000_000;
+
 /// A broker draws its number of shards at each start, up to this one.
 const SHARDS_MAX: u64 = 8;
 
@@ -301,7 +304,15 @@ impl Host {
                     self.tick();
                 }
             }
-            HostEvent::ShutdownOverdue => self.fail("the broker does not stop".to_owned()),
+            HostEvent::ShutdownOverdue => {
+                // A broker waits for the recovery of its logs, which may take minutes on a slow disk.
+                let busy_until_us = self.disk_busy_until_us.iter().max().copied().unwrap_or(0);
+                let now_us = self.shared.borrow().now_us;
+                match (busy_until_us + SHUTDOWN_US).saturating_sub(now_us) {
+                    0 => self.fail("the broker does not stop".to_owned()),
+                    left_us => self.schedule(left_us, HostEvent::ShutdownOverdue),
+                }
+            }
             HostEvent::PeerOverdue(line, number) => self.on_peer_overdue(line, number),
         }
     }

@@ -80,7 +80,7 @@ impl Host {
         if self.running.as_ref().is_some_and(|running| !running.stopping) {
             self.note(format_args!("is asked to stop"));
             self.running.as_mut().expect("just seen").stopping = true;
-            self.schedule(60_000_000, HostEvent::ShutdownOverdue);
+            self.schedule(super::SHUTDOWN_US, HostEvent::ShutdownOverdue);
             self.deliver(StateMachineId::Broker, klamm_broker::Event::Shutdown);
         }
     }
