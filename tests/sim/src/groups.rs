@@ -65,7 +65,8 @@ mod tests {
     fn a_partition_has_one_owner_and_keeps_its_offset_in_every_kind_of_group() {
         for seed in 0..2 {
             let (first, second) = (run(&options(seed, None)), run(&options(seed, None)));
-            let again = format!("cargo run --release -p klamm-sim -- --groups --seed {seed} --steps 25000");
+            let again =
+                format!("cargo run --profile checked -p klamm-sim -- --groups --seed {seed} --steps 25000");
             assert_eq!(first.failure, None, "{again}");
             assert_eq!(first.trace, second.trace, "{again}");
             assert!(

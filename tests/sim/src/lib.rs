@@ -60,7 +60,7 @@ mod tests {
             let (first, second) = (run(&options), run(&options));
             assert_eq!(
                 first.failure, None,
-                "cargo run --release -p klamm-sim -- --seed {seed}"
+                "cargo run --profile checked -p klamm-sim -- --seed {seed}"
             );
             assert_eq!(first.trace, second.trace, "seed {seed} gives two traces");
             assert!(first.counts.acked > 0, "seed {seed} checks nothing: {first:?}");
@@ -80,7 +80,7 @@ mod tests {
                 bug: None,
             };
             let outcome = super::backup::run(&options);
-            let again = format!("cargo run --release -p klamm-sim -- --backup --seed {seed}");
+            let again = format!("cargo run --profile checked -p klamm-sim -- --backup --seed {seed}");
             assert_eq!(outcome.failure, None, "{again}");
             assert!(outcome.counts.acked > 0, "{again}: {outcome:?}");
         }
@@ -96,7 +96,7 @@ mod tests {
                 bug: None,
             };
             let outcome = super::rivals::run(&options);
-            let again = format!("cargo run --release -p klamm-sim -- --rivals --seed {seed}");
+            let again = format!("cargo run --profile checked -p klamm-sim -- --rivals --seed {seed}");
             assert_eq!(outcome.failure, None, "{again}");
             assert!(outcome.counts.acked > 0, "{again}: {outcome:?}");
         }
@@ -112,7 +112,7 @@ mod tests {
                 bug: None,
             };
             let outcome = super::standby::run(&options);
-            let again = format!("cargo run --release -p klamm-sim -- --standby --seed {seed}");
+            let again = format!("cargo run --profile checked -p klamm-sim -- --standby --seed {seed}");
             assert_eq!(outcome.failure, None, "{again}");
             assert!(
                 outcome.counts.transactions > 0 && outcome.counts.read > 0,
@@ -131,7 +131,7 @@ mod tests {
                 bug: None,
             };
             let outcome = super::tier::run(&options);
-            let again = format!("cargo run --release -p klamm-sim -- --tier --seed {seed}");
+            let again = format!("cargo run --profile checked -p klamm-sim -- --tier --seed {seed}");
             assert_eq!(outcome.failure, None, "{again}");
             assert!(
                 outcome.counts.acked + outcome.counts.accepted > 0,
@@ -151,7 +151,8 @@ mod tests {
                 bug: None,
             };
             let (first, second) = (cluster::run(&options), cluster::run(&options));
-            let again = format!("cargo run --release -p klamm-sim -- --cluster --seed {seed} --steps 25000");
+            let again =
+                format!("cargo run --profile checked -p klamm-sim -- --cluster --seed {seed} --steps 25000");
             assert_eq!(first.failure, None, "{again}");
             assert_eq!(first.trace, second.trace, "{again}");
             assert!(first.counts.acked > 0, "seed {seed} checks nothing: {first:?}");
@@ -211,7 +212,8 @@ mod tests {
                 bug: None,
             };
             let (first, second) = (queue::run(&options), queue::run(&options));
-            let again = format!("cargo run --release -p klamm-sim -- --queue --seed {seed} --steps 25000");
+            let again =
+                format!("cargo run --profile checked -p klamm-sim -- --queue --seed {seed} --steps 25000");
             assert_eq!(first.failure, None, "{again}");
             assert_eq!(first.trace, second.trace, "{again}");
             accepted += first.counts.accepted;

@@ -137,7 +137,7 @@ fn campaign(seeds: Range<u64>, arguments: &Arguments) -> ExitCode {
             println!("seed {seed}: {failure}");
             println!("commit {}", commit());
             println!(
-                "cargo run --release -p klamm-sim -- --seed {seed} --steps {}{}",
+                "cargo run --profile checked -p klamm-sim -- --seed {seed} --steps {}{}",
                 arguments.steps,
                 arguments.kind()
             );
