@@ -608,8 +608,10 @@ fn a_copy_is_given_up_if_the_old_segments_find_no_space() {
 fn after_a_crash_a_hole_costs_no_later_segment_even_without_checkpoints() {
     for is_replicated in [false, true] {
         let mut bench = Bench::new(&small());
-        for _ in 0..END {
-            bench.append(vec![batch(b"value", 1000)]);
+        // Some leader epochs begin and end in the hole.
+        for offset in 0..END {
+            let (batches, epoch) = (vec![batch(b"value", 1000)], i32::try_from(offset / 10).unwrap());
+            bench.log.append(batches, epoch, 1000, &mut bench.jobs).unwrap();
             bench.settle();
         }
         let bases: Vec<i64> = bench.log.segment_times().map(|(base, _)| base).collect();

@@ -76,8 +76,8 @@ impl LogRecovery<'_> {
         {
             let mut fits = true;
             replay_while(self.fs, kept, offset, |segment, header, _| {
-                // Compaction may have removed the batch, and the next one may have a later epoch.
-                let gone = compact && header.base_offset > offset;
+                // The batch may be compacted away, or its segment lost. The next one may have a later epoch.
+                let gone = (compact && header.base_offset > offset) || segment.base_offset > offset;
                 fits = gone || epochs.epoch_of(offset) == Some(header.leader_epoch);
                 if !fits && epochs.epoch_of(offset).is_some() && self.directory.is_replicated() {
                     // Either the file or the batch is damaged, and another replica can tell which.
