@@ -4,6 +4,7 @@ use std::path::Path;
 
 use klamm_protocol::Uuid;
 use klamm_protocol::ids::BrokerId;
+use klamm_protocol::record::{BatchBuilder, Compression};
 
 use super::tests::{Bench, DIR, batch, options, small};
 use super::*;
@@ -19,8 +20,15 @@ const END: i64 = 100;
 
 /// The files of a closed log with 100 records, and the base offsets of its segments.
 fn closed() -> (MemoryFs, Vec<i64>) {
+    closed_after(batch(b"value", 1000))
+}
+
+/// The same with another first record.
+fn closed_after(first: Batch) -> (MemoryFs, Vec<i64>) {
     let mut bench = Bench::new(&small());
-    for _ in 0..END {
+    bench.append(vec![first]);
+    bench.settle();
+    for _ in 1..END {
         bench.append(vec![batch(b"value", 1000)]);
         bench.settle();
     }
@@ -340,7 +348,10 @@ fn an_only_replica_goes_on_without_files_that_were_removed_while_it_was_open() {
 
 /// A replica that goes on without its first two segments, the batches of the whole log, and its base offsets.
 fn without_start() -> (Bench, Vec<Batch>, Vec<i64>) {
-    let (fs, bases) = closed();
+    lose_start(closed())
+}
+
+fn lose_start((fs, bases): (MemoryFs, Vec<i64>)) -> (Bench, Vec<Batch>, Vec<i64>) {
     let whole = open(&fs, true, true);
     let batches = whole.read_all(0, END, 1000).unwrap();
     bases[..2]
@@ -418,6 +429,23 @@ fn a_crash_at_any_step_of_copying_the_start_back_keeps_the_rest_and_leaves_no_ga
             return assert_eq!(start, 0);
         }
     }
+}
+
+#[test]
+fn a_transaction_that_began_in_the_missing_start_is_open_once_that_is_back() {
+    let mut first = BatchBuilder::new(Compression::None);
+    first.producer(7, 0, 0).transactional();
+    first.append(1000, None, Some(b"uncommitted"));
+    let (mut bench, batches, bases) = lose_start(closed_after(first.finish()));
+    bench.append(vec![batch(b"value", 1000)]);
+    bench.settle();
+    bench.log.close(&mut bench.jobs);
+    bench.settle();
+    let mut copy = PrefixCopy::new(Path::new(DIR), (0, bases[2]), 2000, 0);
+    assert!(copy.write(&bench.fs, &batches).unwrap());
+    copy.splice(&bench.fs).unwrap();
+    let log = open(&bench.fs, true, false).log;
+    assert_eq!((log.log_start_offset(), log.last_stable_offset(END)), (0, 0));
 }
 
 #[test]

@@ -388,7 +388,7 @@ impl LogRecovery<'_> {
             let text = checkpoint::epochs_text(epochs.entries());
             sys::put(self.fs, &self.path.join(EPOCHS_FILE), text, true)?;
         }
-        let (producers, has_snapshot) = self.producers(&checked)?;
+        let (producers, has_snapshot) = self.producers(&checked, has_returned)?;
         let is_unbound = !created && self.remove_idle_bound(bound)?;
         let bound = bound.filter(|_| !is_unbound);
         if !self.clean || changed {

@@ -13,7 +13,12 @@ use crate::sys::{self, DirEntry, Mode};
 use crate::transactions;
 
 impl LogRecovery<'_> {
-    pub(super) fn producers(&self, checked: &CheckedSegments) -> io::Result<(ProducerStateManager, bool)> {
+    /// `has_returned`: segments are back before the first one, so aborted transactions may have begun earlier than noted.
+    pub(super) fn producers(
+        &self,
+        checked: &CheckedSegments,
+        has_returned: bool,
+    ) -> io::Result<(ProducerStateManager, bool)> {
         let CheckedSegments {
             ref kept, end, from, ..
         } = *checked;
@@ -44,7 +49,7 @@ impl LogRecovery<'_> {
             return Ok((ProducerStateManager::default(), true));
         }
         let rebuilt_from = (self.transactions_unfit_from(checked, &marks)?).min(checked.rebuilt_from);
-        let rebuild = !self.clean || rebuilt_from < i64::MAX;
+        let rebuild = !self.clean || has_returned || rebuilt_from < i64::MAX;
         let (mut producers, from) = match snapshots.is_empty() {
             true => (ProducerStateManager::default(), 0),
             false => newest_snapshot(self.fs, self.path, kept, end.min(from))?,

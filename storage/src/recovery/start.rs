@@ -6,6 +6,8 @@ use std::io;
 use super::LogRecovery;
 use crate::loss::{RecordLoss, spanning};
 use crate::missing_start::{MISSING_START_FILE, MissingStart};
+use crate::names::remove_files;
+use crate::segment::SNAPSHOT;
 use crate::start;
 use crate::sys::DirEntry;
 
@@ -38,6 +40,13 @@ impl LogRecovery<'_> {
             return Ok((log_start_offset, None, false));
         }
         let stored = MissingStart::read(self.fs, self.path)?;
+        let has_returned = stored.is_some_and(|stored| first_base < stored.end);
+        if has_returned {
+            // The producer snapshots may lack transactions that began in those segments. Readers would get their records
+            // before they end, and after they abort.
+            remove_files(self.fs, self.path, |name| name.ends_with(SNAPSHOT))?;
+            self.fs.sync_dir(self.path)?;
+        }
         // Segments that are back may have records which the partition has deleted meanwhile.
         let offset = log_start_offset.max(stored.map_or(0, |stored| stored.start.min(end)));
         if offset > log_start_offset {
@@ -62,10 +71,6 @@ impl LogRecovery<'_> {
             true => MissingStart::store(missing, self.fs, self.path, false)?,
             false => MissingStart::store_guard(missing, self.fs, self.path, false)?,
         }
-        Ok((
-            offset,
-            missing,
-            stored.is_some_and(|stored| first_base < stored.end),
-        ))
+        Ok((offset, missing, has_returned))
     }
 }
