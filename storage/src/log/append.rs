@@ -248,7 +248,10 @@ impl Log {
             .map_or(self.written_end, |last| last.end_offset);
         let has_gap = header.base_offset > end;
         if self.is_roll_due(batch) {
-            self.roll(header.base_offset, builder.take(), jobs);
+            // A gap belongs to the new segment. If its first write fails, the log then ends after a batch, and not at an
+            // offset that no follower can reach.
+            let fits = header.last_offset() - end <= i64::from(i32::MAX);
+            self.roll(if fits { end } else { header.base_offset }, builder.take(), jobs);
         }
         self.had_producers |= header.has_producer_id();
         let producer = self.producers.undo_for(header);

@@ -401,6 +401,31 @@ fn a_full_disk_fails_the_append_and_keeps_what_was_acknowledged() {
 }
 
 #[test]
+fn a_full_disk_leaves_no_gap_at_the_end_of_a_copied_log() {
+    let mut bench = Bench::new(&small());
+    bench.append(vec![batch(&[0; 1000], 1)]);
+    bench.settle();
+    bench.fs.set_capacity(2000);
+    let mut after_gap = batch(&[0; 1500], 1);
+    after_gap.assign(10, 0);
+    let copy = |bench: &mut Bench| {
+        let batches = vec![after_gap.clone()];
+        bench
+            .log
+            .append_replicated(batches, true, 1000, &mut bench.jobs)
+            .unwrap();
+        bench.settle();
+    };
+    copy(&mut bench);
+    assert_eq!(bench.log.log_end_offset(), 1);
+    bench.fs.set_capacity(u64::MAX);
+    copy(&mut bench);
+    assert_eq!(bench.offsets(), [0, 10]);
+    let reopened = Bench::open(bench.fs.kill(), &small(), |_| {});
+    assert_eq!(reopened.offsets(), [0, 10]);
+}
+
+#[test]
 fn a_cut_is_durable_before_what_follows_it() {
     let mut bench = Bench::new(&small());
     for number in 0..60u8 {
