@@ -4,16 +4,10 @@ use std::fmt;
 
 use klamm_protocol::Str;
 use klamm_protocol::standby::{
-    GENERATION, LINK, PEER, REWIND, SETTLED, SOURCE_DELETED, STANDBY, SWITCH_STEP,
+    GENERATION, LINK, PEER, REWIND, REWINDING, SETTLED, SOURCE_DELETED, STANDBY, SWITCH_STEP,
 };
 
 use crate::image::{ConfigResource, MetadataImage, Topic};
-
-/// The value of [`SETTLED`] from a rewind until the link copies records again.
-const REWINDING: &str = "rewinding";
-
-/// With a topic's id after it, the value of [`REWIND`] that sets all records of a mirror aside, before it is deleted.
-pub(crate) const REPLACED_PREFIX: &str = "replaced:";
 
 /// The rewind of a topic, as the controller stores it: `GENERATION:TOPIC-ID:END@EPOCH,END@EPOCH,...`. In each partition, the
 /// records from that end on are void if they are from before that leader epoch.

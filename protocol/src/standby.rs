@@ -23,8 +23,12 @@ pub const PEER: &str = "klamm.standby.peer";
 pub const SETTLED: &str = "klamm.mirror.settled";
 /// The value of [`SETTLED`] once the primary has deleted the topic. The mirror then applies its own retention.
 pub const SOURCE_DELETED: &str = "deleted";
+/// The value of [`SETTLED`] from a rewind until the link copies records again.
+pub const REWINDING: &str = "rewinding";
 /// The topic setting that truncates all replicas. A link sets it to `GENERATION:END,END,...`.
 pub const REWIND: &str = "klamm.mirror.rewind";
+/// With a topic's id after it, the value of [`REWIND`] that sets all records of a mirror aside, before it is deleted.
+pub const REPLACED_PREFIX: &str = "replaced:";
 
 /// Whether a topic setting is one that, in a standby, only the link changes.
 pub fn is_mirror_setting(name: &str) -> bool {

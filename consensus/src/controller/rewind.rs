@@ -2,14 +2,14 @@
 
 use klamm_protocol::ErrorCode;
 use klamm_protocol::ids::TopicId;
-use klamm_protocol::standby::{GENERATION, PEER, REWIND, SWITCH_STEP};
+use klamm_protocol::standby::{GENERATION, PEER, REPLACED_PREFIX, REWIND, SWITCH_STEP};
 use klamm_storage::LogKey;
 
 use super::DecisionBuilder;
 use crate::api_error::ApiError;
 use crate::image::{ConfigResource, PartitionState};
 use crate::record::ConfigRecord;
-use crate::standby::{self, REPLACED_PREFIX, TopicRewind};
+use crate::standby::{self, TopicRewind};
 
 /// What a change of settings means for a standby.
 pub(super) enum StandbyChange {

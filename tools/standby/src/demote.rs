@@ -7,12 +7,12 @@ use klamm_client::{Metadata, TopicMetadata};
 use klamm_protocol::messages::backup::REPLICAS;
 use klamm_protocol::messages::init_producer_id::InitProducerIdRequest;
 use klamm_protocol::messages::list_transactions::ListTransactionsRequest;
-use klamm_protocol::standby::{REWIND, ReplicasReport, SETTLED};
+use klamm_protocol::standby::{REWIND, REWINDING, ReplicasReport, SETTLED};
 use klamm_protocol::{ErrorCode, Str, Uuid};
 
 use crate::access::{ClusterAccess, LinkError, backup_step, check, retrying};
 use crate::journal::Journal;
-use crate::rewinds::{REWINDING, check_truncated};
+use crate::rewinds::check_truncated;
 use crate::settings::{SOURCE, alter_topics, cluster_role, is_copied, listed, set_role, topic_settings};
 use crate::state::{Handover, HandoverTopic, LinkPhase, LinkState};
 

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use klamm_protocol::messages::delete_topics::DeleteTopicsRequest;
-use klamm_protocol::standby::{REWIND, SETTLED};
+use klamm_protocol::standby::{REPLACED_PREFIX, REWIND, REWINDING, SETTLED};
 use klamm_protocol::{ErrorCode, Str, Uuid};
 
 use crate::access::{ClusterAccess, LinkError, check, retrying};
-use crate::rewinds::{REPLACED_PREFIX, REWINDING, check_truncated};
+use crate::rewinds::check_truncated;
 use crate::settings::alter_topics;
 use crate::state::LinkState;
 

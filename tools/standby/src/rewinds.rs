@@ -1,4 +1,4 @@
-//! Waits until the replicas have carried out a rewind. The constants are those of `klamm_consensus::standby`.
+//! Waits until the replicas have carried out a rewind.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,12 +7,6 @@ use klamm_protocol::standby::ReplicasReport;
 use klamm_protocol::{ErrorCode, Str};
 
 use crate::access::{ClusterAccess, LinkError, backup_step, check, leader_of};
-
-/// The value of `klamm.mirror.settled` from a rewind until records are copied again.
-pub(crate) const REWINDING: &str = "rewinding";
-
-/// With a topic's id after it, the value of `klamm.mirror.rewind` that sets all its records aside.
-pub(crate) const REPLACED_PREFIX: &str = "replaced:";
 
 /// Fails if an in-sync replica of these topics goes beyond its partition's end. A partition that is not listed ends at 0.
 pub(crate) async fn check_truncated(
