@@ -113,7 +113,7 @@ error_codes! {
     32 INVALID_TIMESTAMP: "A record's timestamp is too far from the broker's time.";
     33 UNSUPPORTED_SASL_MECHANISM: "The broker does not offer the SASL mechanism.";
     34 ILLEGAL_SASL_STATE: "The request does not belong at this point of the authentication.";
-    35 UNSUPPORTED_VERSION: "The broker does not serve this version of the API.";
+    35 UNSUPPORTED_VERSION: "The broker does not support this version of the API.";
     36 TOPIC_ALREADY_EXISTS: "A topic of that name exists.";
     37 INVALID_PARTITIONS: "The number of partitions is below 1, or not above the present one.";
     38 INVALID_REPLICATION_FACTOR: "The replication factor is below 1 or above the number of brokers.";
@@ -121,7 +121,7 @@ error_codes! {
     40 INVALID_CONFIG: "A configuration has a value that is not allowed.";
     41 NOT_CONTROLLER retriable: "This node is not the active controller.";
     42 INVALID_REQUEST: "The request contradicts itself or lacks something.";
-    43 UNSUPPORTED_FOR_MESSAGE_FORMAT: "The format of the stored records cannot serve the request.";
+    43 UNSUPPORTED_FOR_MESSAGE_FORMAT: "The format of the stored records does not support the request.";
     44 POLICY_VIOLATION: "A policy of the cluster forbids it.";
     45 OUT_OF_ORDER_SEQUENCE_NUMBER: "A producer's sequence number does not follow the last one; something is missing.";
     46 DUPLICATE_SEQUENCE_NUMBER: "A producer's sequence number was seen before.";

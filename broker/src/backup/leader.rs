@@ -165,7 +165,7 @@ impl BackupLeader {
     /// Fails while the backup should wait for one of these partitions.
     fn check_grace_period(&mut self, cx: &Context, unready: &[LogKey]) -> Result<(), String> {
         let excused = self.grace_periods.check_grace_period(unready, cx.now.elapsed_ms);
-        excused.map_err(|key| named(cx, key, "it does not serve"))
+        excused.map_err(|key| named(cx, key, "it is not available"))
     }
 
     fn hold(&mut self, cx: &mut Context, replicas: &mut Replicas, number: i64) -> Result<(), StepError> {

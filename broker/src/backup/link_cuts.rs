@@ -237,7 +237,7 @@ fn own_report(cx: &Context, replicas: &mut Replicas) -> Result<CutReport, String
     }
     let (cuts, unready) = replicas.cut(cx);
     if let Some(key) = unready.first() {
-        return Err(named(cx, *key, "it does not serve"));
+        return Err(named(cx, *key, "it is not available"));
     }
     let (mut is_final, mut topics) = (is_standby(&cx.image), Vec::new());
     for of_topic in cuts.chunk_by(|(one, _), (other, _)| one.topic_id == other.topic_id) {

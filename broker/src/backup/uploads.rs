@@ -95,7 +95,7 @@ impl BackupUploads {
         };
         let left_out = unready
             .into_iter()
-            .map(|key| SkippedPartition::new(key, "its leader does not serve it"));
+            .map(|key| SkippedPartition::new(key, "it is not available on its leader"));
         uploads.report.left_out.extend(left_out);
         for (key, (leader_epoch, cut)) in cuts {
             let Some(cut) = cut else {

@@ -73,7 +73,7 @@ impl LogDirs {
             SpaceState::Low { .. } if cx.now.elapsed_ms < disk.freed_ms.saturating_add(LATE_REPORT_MS) => {}
             SpaceState::Low { .. } => {
                 disk.space_state = SpaceState::Exhausted;
-                tracing::warn!(dir = %disk.path.display(), "the reserve runs out: groups and transactions are not served either");
+                tracing::warn!(dir = %disk.path.display(), "the reserve runs out: groups and transactions are not available either");
                 self.free_reserve(cx, io_queue);
                 cx.notify(Notification::DirFull(io_queue));
             }

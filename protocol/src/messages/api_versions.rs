@@ -33,7 +33,7 @@ pub struct ApiVersionsResponse {
     /// UNSUPPORTED_VERSION, INVALID_REQUEST or REBOOTSTRAP_REQUIRED; the keys are listed all the same for the
     /// first of them.
     pub error_code: ErrorCode,
-    /// Every API that the listener serves.
+    /// Every API that the listener supports.
     pub api_keys: Vec<ApiVersion>,
     /// How long the client is held back for a quota, in milliseconds.
     #[field(versions = "1+", ignorable)]
@@ -55,11 +55,11 @@ pub struct ApiVersionsResponse {
 /// The versions of an API.
 #[derive(Clone, Debug, PartialEq, Struct)]
 pub struct ApiVersion {
-    /// Key of an API that this broker serves.
+    /// Key of an API that this broker supports.
     pub api_key: i16,
-    /// The lowest version served.
+    /// The lowest supported version.
     pub min_version: i16,
-    /// The highest version served.
+    /// The highest supported version.
     pub max_version: i16,
 }
 

@@ -1,7 +1,7 @@
 //! Requests and responses: one file per API key, both together, fields in wire order.
 //!
 //! Versions reach from the first that Kafka ever released to the last. The broker's router decides which
-//! versions it serves. Names are Kafka's. Errors are named where they come back; "those of the coordinator"
+//! versions it supports. Names are Kafka's. Errors are named where they come back; "those of the coordinator"
 //! are NOT_COORDINATOR, COORDINATOR_NOT_AVAILABLE and COORDINATOR_LOAD_IN_PROGRESS. In versions marked
 //! flexible, lengths are compact and tagged fields may follow (KIP-482).
 

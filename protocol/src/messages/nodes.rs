@@ -1,5 +1,5 @@
 //! Requests between the nodes of a cluster that Kafka has no API for: Klamm's metadata quorum is not KRaft. They are
-//! served on controller listeners only, and ApiVersions does not list them for clients.
+//! supported on controller listeners only, and ApiVersions does not list them for clients.
 //!
 //! | key | API | |
 //! |---|---|---|
@@ -18,7 +18,7 @@ use super::mirror_records::{MirrorRecordsRequest, MirrorRecordsResponse};
 use crate::derive::{Message, Struct};
 use crate::{ErrorCode, Message as _, Str, Uuid};
 
-/// The APIs that Kafka does not have, by key: those of this module, and MirrorRecords and Backup, which every listener serves.
+/// The APIs that Kafka does not have, by key: those of this module, and MirrorRecords and Backup, which every listener supports.
 pub const APIS: &[Api] = &[
     Api {
         key: 20_000,

@@ -5,7 +5,7 @@ use crate::{ErrorCode, Str, Uuid};
 
 /// Offsets to store.
 ///
-/// Version 0 once went to ZooKeeper; here it is stored as all others. Version 9 also serves groups of the
+/// Version 0 once went to ZooKeeper; here it is stored as all others. Version 9 also supports groups of the
 /// consumer protocol (KIP-848), version 10 names topics by id.
 #[derive(Clone, Debug, PartialEq, Message)]
 #[message(kind = "request", key = 8, versions = "0-10", flexible = "8+")]

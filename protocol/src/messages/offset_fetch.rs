@@ -6,7 +6,7 @@ use crate::{ErrorCode, Str, Uuid};
 /// Asks for committed offsets.
 ///
 /// Version 0 once asked ZooKeeper; here it is handled like all others. Version 8 asks for many groups at once
-/// (KIP-709), version 9 also serves members of the consumer protocol (KIP-848), version 10 names topics by id.
+/// (KIP-709), version 9 also supports members of the consumer protocol (KIP-848), version 10 names topics by id.
 #[derive(Clone, Debug, PartialEq, Message)]
 #[message(kind = "request", key = 9, versions = "0-10", flexible = "6+")]
 pub struct OffsetFetchRequest {

@@ -64,7 +64,7 @@ fn page() -> String {
 const HEAD: &str = "# The protocol
 
 Made from the declarations in `protocol/src` (`KLAMM_UPDATE=1 cargo test -p klamm-protocol document`); do not edit.
-This page has every version that Kafka ever released. ApiVersions lists the versions that a broker serves.
+This page has every version that Kafka ever released. ApiVersions lists the versions that a broker supports.
 
 Random messages of every version, 20 written by Kafka's own classes (4.4.0, and 3.9.2 for what that lacks) and 20 by
 Klamm, were decoded by the other side and encoded to the same bytes: 34,320 messages without a difference. To repeat it:
