@@ -113,6 +113,7 @@ def test_a_standby_fails_over_to_a_cut_and_switches_back(sites):
     eventually(lambda: records(first, "copies") == ['{"N":1}', '{"N":2}', '{"N":3}'], "the query runs where it began")
     assert "standby" in klamm("produce", "clicks", "--bootstrap", second.bootstrap, given="{}\n", check=False)[1]
     assert "klamm_standby 1" in http(f"{second.url('admin')}/metrics")[1]
+    assert "fail over first" in second.klamm("standby", "remove")
     as_in_manual("remove", first)
     assert first.status() == {}
     assert "klamm.mirror.rewind" not in first.klamm("config", "get", "--topic", "counts")

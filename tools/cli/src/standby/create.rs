@@ -285,6 +285,7 @@ pub async fn remove(own: &ClientAccess, execute: bool) -> Result<(), Failure> {
         }
         Some(LinkPhase::Following) => {
             println!("the topics stay mirrors, which `klamm mirror --switch` opens as they are");
+            println!("the last cut goes, with its offsets of groups: to keep them, fail over first");
             println!("a primary that is Klamm gets another standby only after this command is run there too");
         }
         Some(LinkPhase::Announcing(_)) => println!("the old primary takes records again if it returns"),
