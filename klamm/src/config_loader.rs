@@ -81,7 +81,7 @@ pub fn load(arguments: &SettingsArgs, container: &Container) -> Result<LoadedCon
     let has_no_listeners = assignments
         .iter()
         .all(|set| !matches!(set.name.as_str(), "listeners" | "advertised.listeners"));
-    // Kafka advertises the machine's name. Without any configured listeners, clients should rather connect to the
+    // Kafka advertises the machine's name. Without settings from a file or variables, clients should rather connect to the
     // address that they already used; for a container with only a published port, that is the container's host.
     // Other nodes have used no address yet, so a node of a cluster always needs the name.
     let has_voters = assignments
