@@ -306,7 +306,7 @@ impl Host {
             }
             HostEvent::ShutdownOverdue => {
                 // A broker waits for the recovery of its logs, which may take minutes on a slow disk.
-                let busy_until_us = self.disk_busy_until_us.iter().max().copied().unwrap_or(0);
+                let busy_until_us = self.disk_idle_at_us();
                 let now_us = self.shared.borrow().now_us;
                 match (busy_until_us + SHUTDOWN_US).saturating_sub(now_us) {
                     0 => self.fail("the broker does not stop".to_owned()),

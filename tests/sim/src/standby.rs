@@ -18,6 +18,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use klamm_broker::ControlPlane;
 use klamm_consensus::ConfigResource;
 use klamm_consensus::standby::rewind_of;
 use klamm_protocol::record::Batch;
@@ -187,7 +188,12 @@ impl StandbyRun<'_> {
             both.sites.borrow().all[standby].audits.len() > audits
         })?;
         let kept_ms = if kind == 0 { i64::MAX } else { cut_ms };
-        let kept = self.sites.borrow_mut().check_kept(standby, audits, kept_ms)?;
+        // The worker may have read from a leader that was replaced before the failover.
+        let input_end = self.leader_end(standby, bank::INPUT).unwrap_or(0);
+        let kept = self
+            .sites
+            .borrow()
+            .check_kept(standby, audits, input_end, kept_ms)?;
         self.pass(self.draw(0, 2_000))?;
         self.sites.borrow_mut().is_line_cut = false;
         self.run.shared.borrow().off.clear();
@@ -216,11 +222,13 @@ impl StandbyRun<'_> {
             }
             self.check_cuts()?;
             self.check_purged()?;
-            let waited_us = self.run.shared.borrow().now_us - began_us;
+            let now_us = self.run.shared.borrow().now_us;
+            let waited_us = now_us - began_us;
             if waited_us > PATIENCE_US && !std::mem::replace(&mut self.run.is_quiet, true) {
                 self.run.end_faults();
             }
-            if waited_us > 4 * PATIENCE_US {
+            let is_rested = |host: &Host| now_us > host.disk_idle_at_us() + PATIENCE_US;
+            if waited_us > 4 * PATIENCE_US && self.run.hosts.iter().all(is_rested) {
                 let phases = [0, 1].map(|site| self.state(site).phase.name());
                 let errors = self.sites.borrow().all.each_ref().map(|site| site.error.clone());
                 return Err(format!(
@@ -231,12 +239,31 @@ impl StandbyRun<'_> {
         Ok(())
     }
 
-    /// The batches of a partition before an offset, from the node of a site with the newest metadata.
-    fn read(&self, site: usize, topic: &str, end: i64) -> Option<Vec<Batch>> {
-        let nodes = self.run.hosts[self.sites.borrow().all[site].hosts.clone()]
+    /// The node of a site with the newest metadata.
+    fn newest_node(&self, site: usize) -> Option<&ControlPlane> {
+        let hosts = &self.run.hosts[self.sites.borrow().all[site].hosts.clone()];
+        hosts
             .iter()
-            .filter_map(Host::node);
-        let node = nodes.max_by_key(|node| node.metadata_index())?;
+            .filter_map(Host::node)
+            .max_by_key(|node| node.metadata_index())
+    }
+
+    /// The log end offset of a topic at its leader.
+    fn leader_end(&self, site: usize, topic: &str) -> Option<i64> {
+        let topic = self.newest_node(site)?.image().topic_by_name(topic)?;
+        let leader = self.run.hosts[usize::try_from(topic.partitions[0].leader.0).ok()?].node()?;
+        let (topic_id, partition) = (topic.id, 0);
+        Some(
+            leader
+                .replica(&LogKey { topic_id, partition })?
+                .0
+                .log_end_offset(),
+        )
+    }
+
+    /// The batches of a partition before an offset, from the newest node of a site.
+    fn read(&self, site: usize, topic: &str, end: i64) -> Option<Vec<Batch>> {
+        let node = self.newest_node(site)?;
         let topic = node.image().topic_by_name(topic)?;
         // A node that is behind may still have the records that the last failover has made void.
         let rewind = node

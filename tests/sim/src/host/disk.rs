@@ -65,6 +65,11 @@ impl Host {
         takes_us
     }
 
+    /// When the work ends that a slow disk has begun. It does not get faster with the disk.
+    pub(crate) fn disk_idle_at_us(&self) -> u64 {
+        self.disk_busy_until_us.iter().copied().max().unwrap_or(0)
+    }
+
     /// How long a thread takes to start a job, or to report its result.
     pub(super) fn thread_us(&self) -> u64 {
         self.shared.borrow().random.between(1, 200)

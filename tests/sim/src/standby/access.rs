@@ -60,9 +60,15 @@ impl SiteState {
 }
 
 impl Sites {
-    /// Checks that this audit of a new primary has found all that the old one had acknowledged before `kept_ms`. Returns the
-    /// number of those input records.
-    pub fn check_kept(&mut self, primary: usize, audit: usize, kept_ms: i64) -> Result<i64, String> {
+    /// Checks that this audit of a new primary has found all that the old one had acknowledged before `kept_ms`. Its
+    /// input reaches at least `input_end`. Returns the number of those input records.
+    pub fn check_kept(
+        &self,
+        primary: usize,
+        audit: usize,
+        input_end: i64,
+        kept_ms: i64,
+    ) -> Result<i64, String> {
         let old = &self.all[1 - primary];
         let last = |all: &[(i64, i64)]| {
             all.iter()
@@ -74,7 +80,8 @@ impl Sites {
             last(&old.offsets).unwrap_or(0),
             last(&old.input_ends).unwrap_or(0),
         );
-        match self.all[primary].audits[audit] {
+        let (offset, read_end) = self.all[primary].audits[audit];
+        match (offset, read_end.max(input_end)) {
             found if found.0 >= owed.0 && found.1 >= owed.1 => Ok(owed.1),
             found => Err(format!(
                 "the worker's offset and the input's end are {found:?}, but {owed:?} were acknowledged"
