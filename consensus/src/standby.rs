@@ -55,6 +55,11 @@ pub(crate) fn switch_step(image: &MetadataImage) -> Option<i64> {
     cluster_setting(image, SWITCH_STEP)?.trim().parse().ok()
 }
 
+/// Whether the cluster follows another one, or is failing over. A primary that is read-only for a switch does not.
+pub fn is_following(image: &MetadataImage) -> bool {
+    is_standby(image) && switch_step(image).is_none()
+}
+
 /// The id of the cluster's standby, or of its primary.
 pub(crate) fn peer(image: &MetadataImage) -> Option<&Str> {
     cluster_setting(image, PEER)

@@ -1,7 +1,8 @@
 //! Keeps groups and transactions from working in a standby cluster. Their clients get an error that they retry, so they
 //! begin after the failover, at the offsets of the cut.
 
-use klamm_consensus::standby::is_standby;
+use klamm_consensus::standby::{is_following, is_standby};
+use klamm_protocol::messages::delete_groups::{DeletableGroupResult, DeleteGroupsResponse};
 use klamm_protocol::messages::delete_topics::{DeletableTopicResult, DeleteTopicsResponse};
 use klamm_protocol::messages::{alter_configs, incremental_alter_configs};
 use klamm_protocol::messages::{
@@ -10,7 +11,8 @@ use klamm_protocol::messages::{
 use klamm_protocol::messages::{
     consumer_group_heartbeat::ConsumerGroupHeartbeatResponse, end_txn::EndTxnResponse,
     heartbeat::HeartbeatResponse, init_producer_id::InitProducerIdResponse, join_group::JoinGroupResponse,
-    offset_commit::OffsetCommitResponse, share_group_heartbeat::ShareGroupHeartbeatResponse,
+    leave_group::LeaveGroupResponse, offset_commit::OffsetCommitResponse,
+    share_group_heartbeat::ShareGroupHeartbeatResponse,
     streams_group_heartbeat::StreamsGroupHeartbeatResponse, txn_offset_commit::TxnOffsetCommitResponse,
     write_txn_markers::WriteTxnMarkersResponse,
 };
@@ -88,14 +90,18 @@ fn settings_refusal(cx: &Context, caller: &Caller, request: &Request) -> Option<
 
 /// The response to a request that the cluster's role forbids; `None` for any other request.
 ///
-/// In a standby, only the link commits offsets. In a primary it does not: its broker may have been paused while
-/// another one finished the failover.
+/// In a standby, only the link commits offsets. In a primary it does not, not even during a switch: its broker may have been
+/// paused while another one finished the failover.
 pub(crate) fn refusal(cx: &Context, caller: &Caller, request: &Request) -> Option<Response> {
     if let Some(refusal) = settings_refusal(cx, caller, request) {
         return Some(refusal);
     }
     let is_link = is_link(caller);
-    if is_link == is_standby(&cx.image) {
+    let is_allowed = match is_link {
+        true => is_following(&cx.image),
+        false => !is_standby(&cx.image),
+    };
+    if is_allowed {
         return None;
     }
     let reason = || Some(Str::from_static("the cluster is a standby"));
@@ -138,6 +144,15 @@ pub(crate) fn refusal(cx: &Context, caller: &Caller, request: &Request) -> Optio
             })),
             ..Default::default()
         }),
+        Request::DeleteGroups(request) if is_link => Response::from(DeleteGroupsResponse {
+            results: Vec::from_iter(request.groups_names.iter().map(|name| DeletableGroupResult {
+                group_id: name.clone(),
+                error_code: CODE,
+                ..Default::default()
+            })),
+            ..Default::default()
+        }),
+        Request::LeaveGroup(_) if is_link => whole!(LeaveGroupResponse),
         Request::OffsetDelete(_) if is_link => whole!(OffsetDeleteResponse),
         Request::AlterShareGroupOffsets(_) if is_link => whole!(AlterShareGroupOffsetsResponse),
         Request::WriteTxnMarkers(request) if is_link => Response::from(WriteTxnMarkersResponse {

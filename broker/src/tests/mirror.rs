@@ -65,7 +65,7 @@ fn ends(harness: &mut Harness) -> [i64; 2] {
 }
 
 /// Changes settings of the topic `t`, or without a name those of the cluster. An empty value removes one.
-fn alter(harness: &mut Harness, name: &str, settings: &[(&str, &str)]) -> ErrorCode {
+pub(super) fn alter(harness: &mut Harness, name: &str, settings: &[(&str, &str)]) -> ErrorCode {
     let configs = settings.iter().map(|(name, value)| AlterableConfig {
         name: (*name).into(),
         config_operation: i8::from(value.is_empty()),

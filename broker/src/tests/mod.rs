@@ -30,6 +30,7 @@ mod schemas;
 mod settings;
 mod shards;
 mod shares;
+mod standby;
 mod telemetry;
 mod tier;
 mod transactions;

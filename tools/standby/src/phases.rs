@@ -14,7 +14,7 @@ use crate::access::{ClusterAccess, LinkError, retrying};
 use crate::demote::{announce, demote};
 use crate::journal::Journal;
 use crate::promote::{FailoverPlan, lost_by_switch, plan_failover, promote};
-use crate::settings::{cluster_role, fence, set_role};
+use crate::settings::{cluster_role, fence, open};
 use crate::state::{LinkContext, LinkPhase, LinkState};
 
 /// How often each broker is asked whether it knows that its cluster is writable, and the pause in between.
@@ -91,7 +91,7 @@ pub async fn advance(
             LinkPhase::Opening(Arc::clone(handover))
         }
         LinkPhase::Opening(handover) => {
-            set_role(own, false, state.generation, None).await?;
+            open(own, state.generation).await?;
             wait_until_open(own).await;
             (state.cut, state.deleted_topics) = Default::default();
             match state.is_peer_klamm {

@@ -139,6 +139,17 @@ pub(crate) async fn fence(
     change_role(primary, is_read_only, state.generation, vec![step]).await
 }
 
+/// Makes a cluster writable after its failover. With the lowest step, a link that was paused cannot undo a later [`fence`].
+pub(crate) async fn open(cluster: &impl ClusterAccess, generation: u64) -> Result<(), LinkError> {
+    change_role(
+        cluster,
+        false,
+        generation,
+        vec![(SWITCH_STEP, Some("0".to_owned()))],
+    )
+    .await
+}
+
 async fn change_role(
     cluster: &impl ClusterAccess,
     is_standby: bool,
