@@ -14,7 +14,8 @@ const SECRET_VERSION: u8 = 8;
 /// If the operating system gives no random numbers.
 pub fn secret_incarnation() -> Uuid {
     let mut bytes = [0; 16];
-    aws_lc_rs::rand::fill(&mut bytes).expect("the operating system gives random numbers");
+    // AWS-LC would first seed its generator from the jitter of the CPU, which takes longer than the rest of the start.
+    getrandom::fill(&mut bytes).expect("the operating system gives random numbers");
     bytes[6] = bytes[6] & 0x0f | SECRET_VERSION << 4;
     bytes[8] = bytes[8] & 0x3f | 0x80;
     Uuid(bytes)
