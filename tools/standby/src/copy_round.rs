@@ -7,6 +7,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use klamm_client::{Error, Metadata};
 use klamm_protocol::ids::TopicPartition;
+use klamm_protocol::messages::describe_configs::{DescribeConfigsRequest, DescribeConfigsResponse};
 use klamm_protocol::messages::describe_producers::{
     DescribeProducersRequest, DescribeProducersResponse, TopicRequest,
 };
@@ -18,6 +19,7 @@ use klamm_protocol::{ErrorCode, Records, Str};
 use crate::access::{LinkError, PARTITION_BYTES, PartitionRead};
 use crate::gap::fill_gap;
 use crate::partition_copy::{Comparison, CopyStage, LastBatch, PartitionCopy, compare};
+use crate::settings::ClusterRole;
 
 /// The results of requests, by partition.
 pub type PartitionResults<T> = Vec<(TopicPartition, Result<T, LinkError>)>;
@@ -37,6 +39,12 @@ pub trait CopyAccess {
 
     /// What that broker knows of these topics now.
     fn source_metadata(&self, topics: Vec<Str>) -> impl Future<Output = Result<Metadata, LinkError>>;
+
+    /// Sends the request to that broker.
+    fn describe_configs(
+        &self,
+        request: &DescribeConfigsRequest,
+    ) -> impl Future<Output = Result<DescribeConfigsResponse, LinkError>>;
 
     /// The log start offsets of partitions in the source.
     fn source_starts(
@@ -78,6 +86,7 @@ pub enum CopyProblem {
 /// The work of one round, and then its results.
 pub struct CopyRound {
     number: u64,
+    source_generation: u64,
     /// The partitions that one broker of the source leads.
     pub copies: BTreeMap<TopicPartition, PartitionCopy>,
     /// Those that have made no progress.
@@ -87,10 +96,15 @@ pub struct CopyRound {
 }
 
 impl CopyRound {
-    /// A later round has a higher `number`.
-    pub fn new(number: u64, copies: BTreeMap<TopicPartition, PartitionCopy>) -> CopyRound {
+    /// A later round has a higher `number`. The broker has to know of the source's failover `source_generation`.
+    pub fn new(
+        number: u64,
+        source_generation: u64,
+        copies: BTreeMap<TopicPartition, PartitionCopy>,
+    ) -> CopyRound {
         CopyRound {
             number,
+            source_generation,
             copies,
             problems: BTreeMap::new(),
             skipped: Vec::new(),
@@ -226,12 +240,26 @@ impl CopyRound {
         found
     }
 
+    /// A broker that was cut off during a failover may still act as a leader, and return the records after the cut.
+    async fn check_generation(&self, access: &impl CopyAccess) -> Result<(), LinkError> {
+        let wanted = self.source_generation;
+        if wanted > 0
+            && ClusterRole::of(access.describe_configs(&ClusterRole::request()).await?)?.generation < wanted
+        {
+            return Err(LinkError::Failed(format!(
+                "a broker of the other cluster does not know of failover {wanted} yet"
+            )));
+        }
+        Ok(())
+    }
+
     /// Compares the last batch of each mirror with the source's batch at that offset.
     async fn compare(&mut self, access: &impl CopyAccess) -> Result<(), LinkError> {
         let topics = Vec::from_iter(self.at(CopyStage::Comparing).into_iter().map(|key| key.0));
         if topics.is_empty() {
             return Ok(());
         }
+        self.check_generation(access).await?;
         let own = self
             .own_last_batches(access, &access.source_metadata(topics).await?)
             .await;

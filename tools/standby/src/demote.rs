@@ -52,6 +52,7 @@ pub(crate) async fn announce(
         peer_id: state.cluster_id.clone(),
         is_peer_klamm: true,
         generation: state.generation,
+        peer_generation: state.generation,
         phase: LinkPhase::Demoting(Arc::clone(handover)),
         copied: &state.copied - &own,
         own,

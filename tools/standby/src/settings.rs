@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use klamm_protocol::messages::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource};
+use klamm_protocol::messages::describe_configs::{
+    DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResponse,
+};
 use klamm_protocol::messages::incremental_alter_configs::{
     AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
 };
@@ -38,6 +40,24 @@ pub struct ClusterRole {
 }
 
 impl ClusterRole {
+    pub(crate) fn request() -> DescribeConfigsRequest {
+        describe_request(BROKER, &[Str::EMPTY], &[STANDBY, GENERATION, LINK, PEER])
+    }
+
+    pub(crate) fn of(response: DescribeConfigsResponse) -> Result<ClusterRole, LinkError> {
+        let values = described_settings(response)?
+            .into_values()
+            .next()
+            .unwrap_or_default();
+        let value = |name| values.get(name).map_or("", |value: &String| value.trim());
+        Ok(ClusterRole {
+            is_standby: value(STANDBY).eq_ignore_ascii_case("true"),
+            generation: value(GENERATION).parse().unwrap_or(0),
+            has_link: values.contains_key(LINK),
+            peer_id: Some(value(PEER).to_owned()).filter(|id| !id.is_empty()),
+        })
+    }
+
     /// Fails if an operator has removed the link from this cluster, the other one of `state`. It has gone its own way since,
     /// so the link must not make it read-only.
     pub(crate) fn check_linked(&self, state: &LinkState) -> Result<(), LinkError> {
@@ -166,35 +186,47 @@ async fn alter_cluster(cluster: &impl ClusterAccess, changes: &SettingChanges) -
     error.map_or(Ok(()), |(_, error)| Err(error))
 }
 
-/// The values of these settings, by resource and name. A secret's value is empty.
-async fn describe(
+/// The values of settings, by resource and name. A secret's value is empty.
+type DescribedSettings = BTreeMap<String, BTreeMap<String, String>>;
+
+fn describe_request(resource_type: i8, names: &[Str], settings: &[&str]) -> DescribeConfigsRequest {
+    let resources = names.iter().map(|name| DescribeConfigsResource {
+        resource_type,
+        resource_name: name.clone(),
+        configuration_keys: Some(settings.iter().map(|name| Str::from(*name)).collect()),
+    });
+    DescribeConfigsRequest {
+        resources: resources.collect(),
+        ..DescribeConfigsRequest::default()
+    }
+}
+
+fn described_settings(response: DescribeConfigsResponse) -> Result<DescribedSettings, LinkError> {
+    let mut found = BTreeMap::new();
+    for result in response.results {
+        let what = || format!("reading settings {}", result.resource_name);
+        check(what, result.error_code, result.error_message.as_ref())?;
+        let values = (result.configs.into_iter()).map(|config| {
+            (
+                config.name.to_string(),
+                config.value.unwrap_or_default().to_string(),
+            )
+        });
+        found.insert(result.resource_name.to_string(), values.collect());
+    }
+    Ok(found)
+}
+
+async fn describe_topics(
     cluster: &impl ClusterAccess,
     broker: Option<i32>,
-    (resource_type, names): (i8, &[Str]),
+    names: &[Str],
     settings: &[&str],
-) -> Result<BTreeMap<String, BTreeMap<String, String>>, LinkError> {
+) -> Result<DescribedSettings, LinkError> {
     let mut found = BTreeMap::new();
     for some in names.chunks(TOPICS_AT_ONCE) {
-        let resources = some.iter().map(|name| DescribeConfigsResource {
-            resource_type,
-            resource_name: name.clone(),
-            configuration_keys: Some(settings.iter().map(|name| Str::from(*name)).collect()),
-        });
-        let request = DescribeConfigsRequest {
-            resources: resources.collect(),
-            ..DescribeConfigsRequest::default()
-        };
-        for result in cluster.call(broker, &request).await?.results {
-            let what = || format!("reading settings {}", result.resource_name);
-            check(what, result.error_code, result.error_message.as_ref())?;
-            let values = (result.configs.into_iter()).map(|config| {
-                (
-                    config.name.to_string(),
-                    config.value.unwrap_or_default().to_string(),
-                )
-            });
-            found.insert(result.resource_name.to_string(), values.collect());
-        }
+        let request = describe_request(TOPIC, some, settings);
+        found.extend(described_settings(cluster.call(broker, &request).await?)?);
     }
     Ok(found)
 }
@@ -207,21 +239,7 @@ pub async fn cluster_role(
     cluster: &impl ClusterAccess,
     broker: Option<i32>,
 ) -> Result<ClusterRole, LinkError> {
-    let described = describe(
-        cluster,
-        broker,
-        (BROKER, &[Str::EMPTY]),
-        &[STANDBY, GENERATION, LINK, PEER],
-    )
-    .await?;
-    let values = described.into_values().next().unwrap_or_default();
-    let value = |name| values.get(name).map_or("", |value: &String| value.trim());
-    Ok(ClusterRole {
-        is_standby: value(STANDBY).eq_ignore_ascii_case("true"),
-        generation: value(GENERATION).parse().unwrap_or(0),
-        has_link: values.contains_key(LINK),
-        peer_id: Some(value(PEER).to_owned()).filter(|id| !id.is_empty()),
-    })
+    ClusterRole::of(cluster.call(broker, &ClusterRole::request()).await?)
 }
 
 /// The settings of a topic that a link depends on.
@@ -244,7 +262,7 @@ pub(crate) async fn topic_settings(
     let (policy, tiered) = ("cleanup.policy", "remote.storage.enable");
     let (time, size, table) = ("retention.ms", "retention.bytes", "klamm.table");
     let wanted = [SOURCE, policy, tiered, time, size, table];
-    let described = describe(cluster, None, (TOPIC, names), &wanted).await?;
+    let described = describe_topics(cluster, None, names, &wanted).await?;
     let all = described.into_iter().map(|(topic, values)| {
         let value = |name| values.get(name).map_or("", |value: &String| value.trim());
         let deletes = value(policy).contains("delete");
@@ -276,7 +294,7 @@ pub async fn remove_link_settings(cluster: &impl ClusterAccess) -> Result<Vec<St
     let metadata = cluster.metadata(None).await?;
     let names = Vec::from_iter(metadata.topics.keys().cloned());
     let (mut changes, mut kept) = (Vec::new(), Vec::new());
-    for (name, values) in describe(cluster, None, (TOPIC, &names), &[REWIND, SETTLED]).await? {
+    for (name, values) in describe_topics(cluster, None, &names, &[REWIND, SETTLED]).await? {
         let has = |setting: &str| values.get(setting).is_some_and(|value| !value.is_empty());
         let mut partitions = metadata
             .topics
@@ -307,7 +325,7 @@ pub(crate) async fn check_rewound(
 ) -> Result<(), LinkError> {
     let names = std::slice::from_ref(topic);
     let leader = leader_of(&*cluster.metadata(Some(names)).await?, &(topic.clone(), 0))?;
-    let described = describe(cluster, Some(leader), (TOPIC, names), &[REWIND]).await?;
+    let described = describe_topics(cluster, Some(leader), names, &[REWIND]).await?;
     let mut values = described.values().flat_map(BTreeMap::values);
     match values.any(|value| value.starts_with(&format!("{generation}:"))) {
         true => Ok(()),

@@ -134,6 +134,9 @@ pub struct LinkState {
     pub is_peer_klamm: bool,
     /// The number of the last failover.
     pub generation: u64,
+    /// The last failover that has made the other cluster the primary. Its brokers that do not know of it have void records.
+    #[serde(default)]
+    pub peer_generation: u64,
     /// What the link does.
     pub phase: LinkPhase,
     /// When that began, in milliseconds since 1970. The journal raises it with each phase, whatever the clock says.

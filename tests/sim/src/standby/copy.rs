@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use klamm_client::{Call, Metadata};
 use klamm_protocol::Str;
 use klamm_protocol::ids::TopicPartition;
+use klamm_protocol::messages::describe_configs::{DescribeConfigsRequest, DescribeConfigsResponse};
 use klamm_protocol::messages::describe_producers::{DescribeProducersRequest, DescribeProducersResponse};
 use klamm_protocol::messages::fetch::PartitionData;
 use klamm_protocol::messages::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
@@ -81,6 +82,13 @@ impl CopyAccess for SimRound<'_> {
         let mut metadata = Metadata::default();
         metadata.learn(response, true);
         Ok(metadata)
+    }
+
+    async fn describe_configs(
+        &self,
+        request: &DescribeConfigsRequest,
+    ) -> Result<DescribeConfigsResponse, LinkError> {
+        self.peer.call(Some(self.leader), request).await
     }
 
     async fn source_starts(
@@ -188,13 +196,13 @@ impl SimCopy {
             }
         }
         for (leader, copies) in by_leader {
-            let (mut round, generation) = (CopyRound::new(self.round, copies), state.generation);
+            let mut round = CopyRound::new(self.round, state.peer_generation, copies);
             round
                 .run(&SimRound {
                     own,
                     peer,
                     leader,
-                    generation,
+                    generation: state.generation,
                 })
                 .await;
             self.copies.extend(round.copies);

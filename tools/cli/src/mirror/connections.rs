@@ -11,6 +11,7 @@ use klamm_client::connection::ConnectionError;
 use klamm_client::{Admin, Call, Cluster, Connection, Error, Metadata};
 use klamm_protocol::Str;
 use klamm_protocol::ids::TopicPartition;
+use klamm_protocol::messages::describe_configs::{DescribeConfigsRequest, DescribeConfigsResponse};
 use klamm_protocol::messages::describe_producers::{DescribeProducersRequest, DescribeProducersResponse};
 use klamm_protocol::messages::fetch::PartitionData;
 use klamm_protocol::messages::metadata::{MetadataRequest, MetadataRequestTopic};
@@ -226,6 +227,13 @@ impl CopyAccess for RoundAccess {
 
     async fn source_metadata(&self, topics: Vec<Str>) -> Result<Metadata, LinkError> {
         Ok(self.connection.metadata(topics).await?)
+    }
+
+    async fn describe_configs(
+        &self,
+        request: &DescribeConfigsRequest,
+    ) -> Result<DescribeConfigsResponse, LinkError> {
+        Ok(self.connection.call(request, self.connection.timeout).await?)
     }
 
     async fn source_starts(

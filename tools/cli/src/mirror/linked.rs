@@ -38,11 +38,12 @@ pub struct LinkedCopy {
 }
 
 impl LinkedCopy {
-    /// Begins a copy that leaves out the `local_topics`.
+    /// Begins a copy that leaves out the `local_topics`. `source_generation` is the last failover of the source.
     pub async fn begin(
         source: Cluster,
         destination: Cluster,
         local_topics: &[String],
+        source_generation: u64,
     ) -> Result<LinkedCopy, Error> {
         let filter = TopicFilter {
             included: Default::default(),
@@ -54,8 +55,10 @@ impl LinkedCopy {
         // A standby has no producers or connectors, so every empty topic may become a mirror, as in a switch.
         let mut topics = Topics::new(there, here, filter, true);
         topics.is_linked = true;
+        let mut rounds = CopyLoop::new(source, destination);
+        rounds.source_generation = source_generation;
         Ok(LinkedCopy {
-            rounds: CopyLoop::new(source, destination),
+            rounds,
             topics,
             state,
             findings: TopicFindings::default(),

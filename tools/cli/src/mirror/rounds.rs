@@ -49,6 +49,8 @@ pub struct CopyLoop {
     has_caught_up: bool,
     /// In a standby, the cut whose records the mirrors keep.
     pub kept_cut: Option<Arc<Cut>>,
+    /// In a standby, the last failover of the primary.
+    pub source_generation: u64,
 }
 
 /// A partition that makes no progress.
@@ -72,6 +74,7 @@ impl CopyLoop {
             audits: JoinSet::new(),
             has_caught_up: false,
             kept_cut: None,
+            source_generation: 0,
         }
     }
 
@@ -200,7 +203,7 @@ impl CopyLoop {
         }
         let mut rounds = JoinSet::new();
         for (leader, copies) in by_leader {
-            let mut round = CopyRound::new(self.round, copies);
+            let mut round = CopyRound::new(self.round, self.source_generation, copies);
             let (source, destination) = (self.source.clone(), self.destination.clone());
             rounds.spawn(async move {
                 match RoundAccess::connect(&source, leader, destination).await {

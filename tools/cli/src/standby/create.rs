@@ -244,6 +244,7 @@ pub async fn create(own: &ClientAccess, arguments: CreateArgs) -> Result<(), Fai
         peer_id: peer.cluster_id.clone(),
         is_peer_klamm,
         generation: role.generation.max(peer_role.generation),
+        peer_generation: peer_role.generation,
         ..LinkState::default()
     };
     let journal = Journal::begin(own, journal.map_or(0, |journal| journal.end), state).await?;

@@ -245,6 +245,7 @@ impl LinkRunner {
         follower: &CutFollower,
         is_current: &Cell<bool>,
     ) -> Result<(), LinkError> {
+        let source_generation = journal.lock().await.state.peer_generation;
         let begin = async || {
             let (source, destination) = (self.peer.cluster().await?, self.own.cluster().await?);
             // The other activities refresh only some topics, and must not wait behind these requests.
@@ -254,6 +255,7 @@ impl LinkRunner {
                 connect(source).await?,
                 connect(destination).await?,
                 &self.cx.local_topics,
+                source_generation,
             )
             .await?)
         };
