@@ -11,6 +11,7 @@ mod audit;
 mod authorization;
 mod cluster;
 mod groups;
+mod late_link;
 pub(crate) mod quota;
 mod request_context;
 mod response_filter;

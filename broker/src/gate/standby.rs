@@ -2,26 +2,19 @@
 //! begin after the failover, at the offsets of the cut.
 
 use klamm_consensus::standby::{is_following, is_standby};
-use klamm_protocol::messages::delete_groups::{DeletableGroupResult, DeleteGroupsResponse};
-use klamm_protocol::messages::delete_topics::{DeletableTopicResult, DeleteTopicsResponse};
 use klamm_protocol::messages::{alter_configs, incremental_alter_configs};
-use klamm_protocol::messages::{
-    alter_share_group_offsets::AlterShareGroupOffsetsResponse, offset_delete::OffsetDeleteResponse,
-};
 use klamm_protocol::messages::{
     consumer_group_heartbeat::ConsumerGroupHeartbeatResponse, end_txn::EndTxnResponse,
     heartbeat::HeartbeatResponse, init_producer_id::InitProducerIdResponse, join_group::JoinGroupResponse,
-    leave_group::LeaveGroupResponse, offset_commit::OffsetCommitResponse,
-    share_group_heartbeat::ShareGroupHeartbeatResponse,
+    offset_commit::OffsetCommitResponse, share_group_heartbeat::ShareGroupHeartbeatResponse,
     streams_group_heartbeat::StreamsGroupHeartbeatResponse, txn_offset_commit::TxnOffsetCommitResponse,
-    write_txn_markers::WriteTxnMarkersResponse,
 };
 use klamm_protocol::standby::{CLIENT_ID, LINK, PEER, is_mirror_setting};
 use klamm_protocol::{ErrorCode, Str};
 use klamm_security::acl::Operation;
 
 use super::request_context::RequestContext;
-use super::{groups, transactions};
+use super::{groups, late_link, transactions};
 use crate::connection::Caller;
 use crate::context::Context;
 use crate::router::{Request, Response};
@@ -90,8 +83,7 @@ fn settings_refusal(cx: &Context, caller: &Caller, request: &Request) -> Option<
 
 /// The response to a request that the cluster's role forbids; `None` for any other request.
 ///
-/// In a standby, only the link commits offsets. In a primary it does not, not even during a switch: its broker may have been
-/// paused while another one finished the failover.
+/// In a standby, only the link commits offsets. In a primary it does not, not even during a switch.
 pub(crate) fn refusal(cx: &Context, caller: &Caller, request: &Request) -> Option<Response> {
     if let Some(refusal) = settings_refusal(cx, caller, request) {
         return Some(refusal);
@@ -136,28 +128,7 @@ pub(crate) fn refusal(cx: &Context, caller: &Caller, request: &Request) -> Optio
         Request::OffsetFetch(request) if !is_link && !is_own_tool(caller) => {
             Response::from(groups::not_fetched(request, caller.version, CODE))
         }
-        Request::DeleteTopics(request) if is_link => Response::from(DeleteTopicsResponse {
-            responses: Vec::from_iter(request.topic_names.iter().map(|name| DeletableTopicResult {
-                name: Some(name.clone()),
-                error_code: ErrorCode::POLICY_VIOLATION,
-                ..Default::default()
-            })),
-            ..Default::default()
-        }),
-        Request::DeleteGroups(request) if is_link => Response::from(DeleteGroupsResponse {
-            results: Vec::from_iter(request.groups_names.iter().map(|name| DeletableGroupResult {
-                group_id: name.clone(),
-                error_code: CODE,
-                ..Default::default()
-            })),
-            ..Default::default()
-        }),
-        Request::LeaveGroup(_) if is_link => whole!(LeaveGroupResponse),
-        Request::OffsetDelete(_) if is_link => whole!(OffsetDeleteResponse),
-        Request::AlterShareGroupOffsets(_) if is_link => whole!(AlterShareGroupOffsetsResponse),
-        Request::WriteTxnMarkers(request) if is_link => Response::from(WriteTxnMarkersResponse {
-            markers: transactions::not_written(request, CODE),
-        }),
+        _ if is_link => return late_link::refusal(request),
         _ => return None,
     })
 }

@@ -3,11 +3,11 @@
 use klamm_protocol::ErrorCode;
 use klamm_protocol::messages::delete_groups::DeleteGroupsRequest;
 use klamm_protocol::messages::leave_group::LeaveGroupRequest;
-use klamm_protocol::standby::{CLIENT_ID, STANDBY, SWITCH_STEP};
+use klamm_protocol::standby::{CLIENT_ID, REWIND, STANDBY, SWITCH_STEP};
 
 use super::groups::{commit, find_coordinator};
 use super::mirror::alter;
-use super::{CLIENT, Harness, expect_response};
+use super::{CLIENT, Harness, create_topic_request, expect_response};
 
 /// The results of a link that commits for a group, removes its members, and deletes it.
 fn change_group(role: &[(&str, &str)]) -> [ErrorCode; 3] {
@@ -42,4 +42,30 @@ fn a_link_changes_groups_in_a_standby_but_in_no_primary() {
         let role = [(STANDBY, is_read_only), (SWITCH_STEP, "5")];
         assert_eq!(change_group(&role), [ErrorCode::COORDINATOR_NOT_AVAILABLE; 3]);
     }
+}
+
+#[test]
+fn a_link_creates_only_its_journal_in_a_primary() {
+    let mut harness = Harness::new(&[]);
+    let mut create = |name| {
+        let request = harness.send_as(CLIENT, CLIENT_ID, 7, &create_topic_request(name, 1, &[]));
+        expect_response!(CreateTopics, harness.take_response(request).unwrap()).topics[0].error_code
+    };
+    assert_eq!(create("t"), ErrorCode::COORDINATOR_NOT_AVAILABLE);
+    assert_eq!(create("__klamm_standby"), ErrorCode::NONE);
+}
+
+#[test]
+fn no_topic_is_rewound_while_its_primary_is_read_only_for_a_switch() {
+    let mut harness = Harness::new(&[]);
+    harness.create_topic("t", 1, &[]);
+    let mut rewind = |step| {
+        let role = [(STANDBY, "true"), (SWITCH_STEP, step)];
+        assert_eq!(alter(&mut harness, "", &role), ErrorCode::NONE);
+        alter(&mut harness, "t", &[(REWIND, "1:0")])
+    };
+    assert_eq!(
+        [rewind("5"), rewind("")],
+        [ErrorCode::INVALID_CONFIG, ErrorCode::NONE]
+    );
 }

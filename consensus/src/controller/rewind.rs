@@ -114,7 +114,7 @@ impl DecisionBuilder<'_> {
             let changed = behind.map(|(partition, state)| (topic.id, partition, in_next_epoch(state)));
             return Ok(StandbyChange::Repeated(changed.collect()));
         }
-        if !standby::is_standby(&self.image) || topic.name.starts_with("__") || generation > known + 1 {
+        if !standby::is_following(&self.image) || topic.name.starts_with("__") || generation > known + 1 {
             return Err(only_link());
         }
         if generation < known {

@@ -42,6 +42,8 @@ pub use promote::{FailoverPlan, plan_failover};
 pub use replaced::{ReplacedMirrors, set_mirrors_aside};
 pub use schema_ids::{HIGHEST_IDS_KEY, HighestIds};
 pub use security::{SecurityEntries, SecurityPlan, plan_security};
-pub use settings::{ClusterRole, cluster_role, is_copied, remove_link_settings, set_peer, set_role};
+pub use settings::{
+    ClusterRole, cluster_role, is_copied, remove_link_settings, set_link, set_peer, set_role,
+};
 pub use state::{Cut, CutTopic, GroupOffsets, Handover, HandoverTopic, LinkContext, LinkPhase, LinkState};
 pub use tracker::CutTracker;

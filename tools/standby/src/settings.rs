@@ -141,6 +141,14 @@ pub async fn set_role(
     change_role(cluster, is_standby, generation, changes).await
 }
 
+/// Replaces the definition of a cluster's link, and leaves its role as it is.
+///
+/// # Errors
+/// If the cluster refuses the request.
+pub async fn set_link(cluster: &impl ClusterAccess, definition: &str) -> Result<(), LinkError> {
+    alter_cluster(cluster, &vec![(LINK, Some(definition.to_owned()))]).await
+}
+
 /// Tells a cluster the id of its standby or its primary.
 ///
 /// # Errors

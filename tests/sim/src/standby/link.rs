@@ -65,8 +65,8 @@ async fn create_topic(access: &SimAccess, name: &str, source: Option<String>) ->
 
 /// Creates the topics in the first cluster, and makes the second one its standby.
 pub(super) async fn create(client: Client, sites: Rc<RefCell<Sites>>) {
-    let standby = SimAccess::new(client, sites, 1);
-    let primary = standby.peer();
+    let standby = SimAccess::new(client, sites, 1).into_application();
+    let primary = standby.peer().into_application();
     let attempt = async || {
         for topic in copied_topics() {
             create_topic(&primary, topic, None).await?;

@@ -12,7 +12,7 @@ use klamm_protocol::standby::CredentialsReport;
 use klamm_protocol::{ErrorCode, Str};
 use klamm_standby::{
     JOURNAL_TOPIC, Journal, LinkPhase, LinkState, backup_step, check_partitions, cluster_role, is_copied,
-    remove_link_settings, set_peer, set_role,
+    remove_link_settings, set_link, set_peer, set_role,
 };
 
 use super::access::ClientAccess;
@@ -221,7 +221,7 @@ pub async fn create(own: &ClientAccess, arguments: CreateArgs) -> Result<(), Fai
             }
             set_peer(&peer, &own.cluster_id).await?;
         }
-        set_role(own, role.is_standby, role.generation, Some(&definition.to_json())).await?;
+        set_link(own, &definition.to_json()).await?;
         println!("the link has its new addresses and logins");
         if is_peer_klamm {
             try_way_back(definition.own).await;
