@@ -523,4 +523,9 @@ export default {
   "The size of batches, in bytes; it is kept between 16 and 256 KiB.": "Taille des lots, en octets ; elle reste entre 16 et 256 Kio.",
   "The codec of batches.": "Codec des lots.",
   "How long the records of one poll may take to be committed.": "Délai dans lequel les messages d’une lecture doivent être validés.",
+  "The time limit for the first answer of the program.": "Délai de la première réponse du programme.",
+  "The time limit for each later answer of the program.": "Délai de chaque réponse suivante du programme.",
+  "The number of tasks, each of which is a process.": "Nombre de tâches, dont chacune est un processus.",
+  "How many records are gathered for an insert; with 0, those of one second.": "Nombre de messages regroupés dans une insertion ; avec 0, ceux d’une seconde.",
+  "How long a record waits for that number, in milliseconds; 0 for no limit.": "Durée pendant laquelle un message attend ce nombre, en millisecondes ; 0 pour aucune limite.",
 };
