@@ -24,6 +24,8 @@ SCRIPTS = {
     "kafka-python-own": ["tests/clients/kafka-python-own"],
     "kafka-integration": ["tests/kafka/integration"],
     "tools": ["tests/tools/compare"],
+    "tools-secured": ["tests/tools/compare", "--secured"],
+    "tools-three": ["tests/tools/compare", "--three"],
     "wire-random": ["tests/wire/random", "--each", "2"],
     "wire-fetch": ["tests/wire/fetch", "--without-kafka", "--steps", "400"],
     "wire-fetch-kafka": ["tests/wire/fetch", "--steps", "3000"],
@@ -41,7 +43,7 @@ SCRIPTS = {
 }
 
 # The files of these lines run side by side, under names such as cluster:test_moves.py.
-SPLIT = ["3.0.12", "cluster", "connect", "connect-long"]
+SPLIT = ["3.0.12", "cluster", "connect", "connect-long", "tables-long"]
 
 # The suites that the gate leaves to tests/release, by its parts.
 RELEASE = {
@@ -49,7 +51,7 @@ RELEASE = {
         *("2.0.6", "2.1.6", "2.2.21", "2.3.3", "old-2.0.2", "old-2.0.6", "old-2.1.6", "old-2.2.21", "old-2.3.3"),
         *("sarama", "kafka-node", "librdkafka-old", "matrix", "kafka-python-own"),
     ],
-    "comparisons": ["tools", "wire-conversions", "wire-fetch-kafka"],
+    "comparisons": ["tools", "tools-secured", "tools-three", "wire-conversions", "wire-fetch-kafka"],
     "connect": ["connect-long"],
     "tables": ["tables-long"],
     "chaos": ["chaos"],

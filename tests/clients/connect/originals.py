@@ -34,10 +34,7 @@ def debezium(name="debezium"):
     def make(home):
         maven(home, "-f", pom, f"-DoutputDirectory={home}/debezium")
 
-    try:
-        return cached(name, pom.read_bytes(), make)
-    except subprocess.CalledProcessError:
-        pytest.skip("Maven cannot fetch Debezium")
+    return cached(name, pom.read_bytes(), make)
 
 
 def jdbc():

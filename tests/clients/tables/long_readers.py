@@ -4,6 +4,7 @@ import subprocess
 import sys
 
 import pytest
+from environment import cached
 from lake import in_order
 from random_records import by_offset, fill, seeded
 
@@ -66,12 +67,15 @@ def alike(value):
 def test_spark_reads_them(lake, tables, tmp_path, monkeypatch):
     from pyspark.sql import SparkSession
 
-    subprocess.run(["mvn", "-q", "dependency:copy", f"-Dartifact={SPARK_RUNTIME}", f"-DoutputDirectory={tmp_path}"], check=True, cwd=tmp_path)
+    def download(home):
+        subprocess.run(["mvn", "-q", "dependency:copy", f"-Dartifact={SPARK_RUNTIME}", f"-DoutputDirectory={home}"], check=True, cwd=home)
+
+    jars = cached("iceberg-spark", SPARK_RUNTIME.encode(), download)
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("SPARK_LOCAL_IP", "127.0.0.1")
     monkeypatch.setenv("PYSPARK_PYTHON", sys.executable)
     settings = {
-        "driver.extraClassPath": next(tmp_path.glob("*.jar")), "driver.memory": "512m", "ui.enabled": "false",
+        "driver.extraClassPath": next(jars.glob("*.jar")), "driver.memory": "512m", "ui.enabled": "false",
         "driver.extraJavaOptions": "-XX:TieredStopAtLevel=1 -XX:+UseSerialGC", "sql.session.timeZone": "UTC",
         "sql.catalog.lake": "org.apache.iceberg.spark.SparkCatalog", "sql.catalog.lake.type": "rest",
         "sql.catalog.lake.uri": lake.url("catalog"), "sql.catalog.lake.io-impl": "org.apache.iceberg.hadoop.HadoopFileIO",
