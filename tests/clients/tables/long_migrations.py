@@ -72,6 +72,8 @@ class MigratedTable:
         elif self.steps[choice] + 1 < len(TYPES[choice]):
             self.steps[choice] += 1
             self.may_alarm |= "varchar" in self.type_of(choice)
+            # MySQL's connector sends a truncate event and a snapshot when the keys get another form.
+            self.may_alarm |= choice in ("id", "day") and self.partitions > 1 and not self.source.is_postgres
             self.source.sql(f"ALTER TABLE {self.name} {f'ALTER {choice} TYPE' if self.source.is_postgres else f'MODIFY {choice}'} {self.type_of(choice)}")
 
     def change_rows(self):
@@ -88,13 +90,15 @@ class MigratedTable:
         return sorted((int(n), float(amount) if amount else None, str(seen)[:10]) for n, amount, seen in rows)
 
 
+def value_of(row, field):
+    """A field's value, from whichever of its columns has it."""
+    found = [part for name, part in row.items() if name.split("_")[0] == field and part is not None]
+    assert len(found) <= 1, row
+    return found[0] if found else None
+
+
 def merged(row):
-    """A row with each field's value from whichever of its columns has it."""
-    def value(field):
-        found = [part for name, part in row.items() if name.split("_")[0] == field and part is not None]
-        assert len(found) <= 1, row
-        return found[0] if found else None
-    amount, seen = value("amount"), value("seen")
+    amount, seen = value_of(row, "amount"), value_of(row, "seen")
     assert isinstance(seen, datetime.date), row
     return row["n"], None if amount is None else float(decimal.Decimal(amount)), seen.isoformat()[:10]
 
@@ -122,6 +126,13 @@ def is_equal(lake, table):
 def has_alarm(lake, table):
     problems = json.loads(lake.ask("admin", "/health/ready"))["problems"]
     return any(one["name"] == "KlammTableInconsistent" and f" {table.topic} " in one["problem"] for one in problems)
+
+
+def synced_ids(lake, topic):
+    """None while `klamm table sync` fails, as it does during an alarm."""
+    if lake.command("table", "sync", topic, check=False).returncode:
+        return None
+    return sorted(float(value_of(row, "id")) for row in lake.rows(topic.replace(".", "_")))
 
 
 @pytest.fixture(params=[Postgres, MySql])
@@ -173,8 +184,8 @@ def test_a_table_that_loses_rows_without_delete_events_is_followed_or_named_by_h
     for name, statements in changes.items():
         source.sql(statements)
         topic = f"{source.prefix}.{name}"
-        if skipped == "t" or name == "rounded":
+        if skipped == "t" or (name == "rounded" and source.is_postgres):
             eventually(lambda topic=topic: "differs from its source" in lake.command("table", "sync", topic, check=False).stderr, f"the alarm of {name}", 120)
         else:
-            ids = lambda topic: not lake.command("table", "sync", topic, check=False).returncode and [row["id"] for row in lake.rows(topic.replace(".", "_"))]
-            eventually(lambda topic=topic, ids=ids: ids(topic) == [9], f"the rows of {name}", 120)
+            expected = sorted(float(value) for (value,) in source.sql(f"SELECT id FROM {name}"))
+            eventually(lambda topic=topic, expected=expected: synced_ids(lake, topic) == expected, f"the rows of {name}", 120)
