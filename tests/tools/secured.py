@@ -50,7 +50,8 @@ STEPS = [
     step("acls", "list what covers a topic", "--list --topic payroll --resource-pattern-type match"),
     step("acls", "remove", "--remove --force --topic *"),
     step("acls", "list", "--list"),
-    step("acls", "list without the right", "--list", user="bob"),
+    # Kafka's message is a dump of its request object.
+    step("acls", "list without the right", "--list", user="bob", normal=[(r"(ClusterAuthorizationException): .*", r"\1")]),
     step("topics", "create", "--create --topic payments", user="bob"),
     step("topics", "create without the right", "--create --topic other", user="bob"),
     tokens("create", "--create --max-life-time-period -1 --renewer-principal User:carol",
