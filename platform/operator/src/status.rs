@@ -112,7 +112,7 @@ impl Plan {
         let reported = &object.json["status"];
         let now = json!(timestamp(observed.now_ms));
         // The time of a condition is that of its last change.
-        for (at, condition) in conditions.iter_mut().enumerate() {
+        for condition in &mut conditions {
             let before = reported["conditions"].as_array().into_iter().flatten();
             let mut same = before.filter(|before| {
                 ["type", "status", "reason", "message"]
@@ -123,7 +123,7 @@ impl Plan {
                 Some(same) => same["lastTransitionTime"].clone(),
                 None => {
                     if condition["reason"] != NOT_APPLIED {
-                        self.add(&object.id, Step::Event(event(object, at, condition, &now)));
+                        self.add(&object.id, Step::Event(event(object, condition, &now)));
                     }
                     now.clone()
                 }
@@ -144,7 +144,7 @@ impl Plan {
     /// Says why an object is left to Strimzi. Its status is Strimzi's too, so this is only an event.
     pub(crate) fn leave(&mut self, observed: &ObservedState, object: &Object, reason: &str, message: &str) {
         let condition = json!({ "reason": reason, "message": message });
-        let mut event = event(object, 0, &condition, &json!(timestamp(observed.now_ms)));
+        let mut event = event(object, &condition, &json!(timestamp(observed.now_ms)));
         // With a name that stays the same, it is recorded again only after Kubernetes has dropped it.
         let sum = checksum(&json!([object.json["metadata"]["uid"], message]));
         event["metadata"]["name"] = json!(format!("{}.{sum}", object.id.name));
@@ -189,8 +189,8 @@ pub fn timestamp(ms: i64) -> String {
     time.strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
 }
 
-/// The event for a new condition, as `kubectl describe` shows it. `at` is its index among the conditions.
-fn event(object: &Object, at: usize, condition: &Value, now: &Value) -> Value {
+/// The event for a new condition, as `kubectl describe` shows it.
+fn event(object: &Object, condition: &Value, now: &Value) -> Value {
     let reason = condition["reason"].as_str().unwrap_or("Ready");
     let message = condition["message"].as_str().unwrap_or("it is as declared");
     let kind = match reason {
@@ -198,11 +198,13 @@ fn event(object: &Object, at: usize, condition: &Value, now: &Value) -> Value {
         _ => "Warning",
     };
     let id = &object.id;
+    // A repeated round gives the same name, and so no second event. The version alone would also hide the next
+    // condition, if the status was not written in between.
+    let sum = checksum(&json!([object.version(), reason, message]));
     json!({
         "apiVersion": "v1",
         "kind": "Event",
-        // A round that is repeated gives the same name, and so no second event.
-        "metadata": { "name": format!("{}.{}.{at}", id.name, object.version()), "namespace": id.namespace },
+        "metadata": { "name": format!("{}.{sum}", id.name), "namespace": id.namespace },
         "involvedObject": {
             "apiVersion": object.json["apiVersion"], "kind": id.kind.api().kind,
             "namespace": id.namespace, "name": id.name, "uid": object.json["metadata"]["uid"],

@@ -316,6 +316,28 @@ fn a_load_balancer_without_a_login_is_told_in_the_status_and_in_one_event() {
 }
 
 #[test]
+fn each_condition_has_its_event_although_no_status_is_written_in_between() {
+    let mut fake = running(0, &json!({}));
+    let login = json!({ "secretName": "carol", "certificate": "user.crt", "key": "user.key" });
+    fake.apply(
+        Kind::Connect,
+        connect(json!({ "type": "tls", "certificateAndKey": login })),
+    );
+    for _ in 0..10 {
+        fake.control();
+        fake.hear(true);
+        let mut plan = fake.plan("mine");
+        plan.steps.retain(|(_, step)| !matches!(step, Step::Status(_)));
+        fake.carry_out(plan, false);
+    }
+    let events = fake.events.iter();
+    let events = events.filter(|event| event["involvedObject"]["kind"] == "KafkaConnect");
+    let mut reasons = Vec::from_iter(events.map(|event| &event["reason"]));
+    reasons.dedup();
+    assert_eq!(reasons, ["Creating", "Ready"]);
+}
+
+#[test]
 fn workers_restart_when_a_secret_that_they_use_changes() {
     let mut fake = running(0, &json!({}));
     let login = json!({ "secretName": "carol", "certificate": "user.crt", "key": "user.key" });
