@@ -57,6 +57,8 @@ RELEASE = {
     "chaos": ["chaos"],
     "kubernetes": ["kubernetes-scaling", "kubernetes-strimzi", "kubernetes-autoscaling", "kubernetes-handover", "kubernetes-pods-long"],
     "upgrade": ["kubernetes-pods-upgrade"],
+    "dashboards": ["cluster:test_dashboards.py"],
+    "confluent-jdbc": ["connect:test_originals.py"],
 }
 
 # Test files that are no suites: parts of tests/release call them.
@@ -85,6 +87,7 @@ NO_SECOND_RUN = [
 DATA_TESTS = re.compile(
     r"idempot|transaction|round_trip|exact|once|twice|duplicat|lose|lost|loss|kill|crash|restart|restor|backup"
     r"|surviv|death|goes_on|read_back|same_records|started_again|comes_back|acknowledg|stops_waiting"
+    r"|counts_through|left_out|dies|missing|gaps|each_record|every_record"
 )
 
 
@@ -120,8 +123,8 @@ def may_run_again(suite: str, tests: list[str]) -> bool:
 
 def is_test_file(path: Path) -> bool:
     if path.suffix == ".py":
-        return re.search(r"^(async )?def test_", path.read_text(), re.MULTILINE) is not None
-    is_script = not path.suffix and os.access(path, os.X_OK)
+        return re.search(r"^ *(async )?def test_", path.read_text(), re.MULTILINE) is not None
+    is_script = path.suffix in ("", ".sh") and os.access(path, os.X_OK)
     return is_script and (path.name.startswith("test") or path.name.endswith("-own") or path.parent.name in ("wire", "fuzz"))
 
 

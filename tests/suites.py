@@ -66,13 +66,13 @@ def can_isolate() -> bool:
 
 
 def counted(output: str, succeeded: bool) -> Counter[str]:
-    """The tests that a suite's output tells of. A suite that ends badly has at least one failure."""
+    """The tests that a suite's output tells of. A suite that ends badly, or without any test, has at least one failure."""
     counts: Counter[str] = Counter()
     if summary := re.search(r"^clients: (\d+) passed, (\d+) failed, (\d+) skipped$", output, re.MULTILINE):
         counts.update(dict(zip(("passed", "failed", "skipped"), map(int, summary.groups()), strict=True)))
     elif succeeded:
         counts["skipped" if re.search(r"^(\S+ is )?skipped: ", output, re.MULTILINE) else "passed"] = 1
-    if not succeeded:
+    if not succeeded or not counts.total():
         counts["failed"] = max(counts["failed"], 1)
     return counts
 
@@ -134,7 +134,9 @@ class Runner:
         are_named = len(failed) == counts["failed"]
         # A shared broker's panic fails the last test's teardown, and that test alone would pass.
         is_grave = os.WIFSIGNALED(status) or "panicked" in output or "ERROR at teardown" in output
-        if counts["failed"] and are_named and not is_grave and may_run_again(suite, failed):
+        # pytest has then left out the tests after the failure.
+        was_cut_short = re.search(r"^!+ .* !+$", output, re.MULTILINE) is not None
+        if counts["failed"] and are_named and not is_grave and not was_cut_short and may_run_again(suite, failed):
             self.failures[suite] = failed
         skips = [skip["reason"] for skip in SKIP.finditer(output) for _ in range(int(skip["count"] or 1))]
         self.skips.extend(skips)
