@@ -73,7 +73,7 @@ class MigratedTable:
             self.steps[choice] += 1
             self.may_alarm |= "varchar" in self.type_of(choice)
             # MySQL's connector sends a truncate event and a snapshot when the keys get another form.
-            self.may_alarm |= choice in ("id", "day") and self.partitions > 1 and not self.source.is_postgres
+            self.may_alarm |= choice == "day" and self.partitions > 1 and not self.source.is_postgres
             self.source.sql(f"ALTER TABLE {self.name} {f'ALTER {choice} TYPE' if self.source.is_postgres else f'MODIFY {choice}'} {self.type_of(choice)}")
 
     def change_rows(self):
