@@ -222,10 +222,15 @@ struct Node {
 
 impl Node {
     fn start(broker: &Broker, state: &Path) -> Node {
+        Node::with_flags(broker, state, &[])
+    }
+
+    fn with_flags(broker: &Broker, state: &Path, flags: &[&str]) -> Node {
         let mut child = Command::new(env!("CARGO_BIN_EXE_klamm"))
             .env("KLAMM_BOOTSTRAP", broker.address.to_string())
             .args(["sql-server", "--listen", "http://127.0.0.1:0", "--state-dir"])
             .arg(state)
+            .args(flags)
             .stderr(Stdio::piped())
             .spawn()
             .unwrap();
@@ -317,7 +322,7 @@ fn each_record_counts_once_while_nodes_join_die_return_and_leave() {
     assert_eq!(std::fs::read_dir(one.join("queries")).unwrap().count(), 0);
 }
 
-/// The values are long, so that the state does not fit into memory.
+/// The values are long, so that the state exceeds its share of a node's memory.
 #[test]
 #[ignore = "it takes minutes"]
 fn a_large_state_stays_exact_while_busy_nodes_are_killed_frozen_and_lose_their_disks() {
@@ -328,7 +333,8 @@ fn a_large_state_stays_exact_while_busy_nodes_are_killed_frozen_and_lose_their_d
         .map(|n| format!("{n}:\"{}\"\n", "x".repeat(3000)))
         .collect();
     let produce = || klamm(&broker, "produce s --key-separator :", &records);
-    let first = Node::start(&broker, &one);
+    let start = |state: &Path| Node::with_flags(&broker, state, &["--memory-bytes", "268435456"]);
+    let first = start(&one);
     first.sql.done("CREATE STREAM s (k VARCHAR KEY, v VARCHAR) WITH (KAFKA_TOPIC='s', VALUE_FORMAT='JSON', WRAP_SINGLE_VALUE=false, PARTITIONS=2);");
     first
         .sql
@@ -341,7 +347,7 @@ fn a_large_state_stays_exact_while_busy_nodes_are_killed_frozen_and_lose_their_d
 
     produce();
     drop(first);
-    let [first, second] = [&one, &other].map(|state| Node::start(&broker, state));
+    let [first, second] = [&one, &other].map(|state| start(state));
     second.has_tasks(["RUNNING", "STANDBY"]);
 
     produce();
@@ -353,7 +359,7 @@ fn a_large_state_stays_exact_while_busy_nodes_are_killed_frozen_and_lose_their_d
     produce();
     drop((first, second));
     std::fs::remove_dir_all(&one).unwrap();
-    let first = Node::start(&broker, &one);
+    let first = start(&one);
     produce();
     first
         .sql
