@@ -26,10 +26,13 @@ import broker as brokers
 from client import eventually
 from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
+from hangs import RequestWatch
 from numbered import Writer, audit
 
 QUIET = {"log_level": 0, "reconnect.backoff.max.ms": 500}
 HOUR = 3600
+# The connections on which a processor has waited in vain for a response.
+UNANSWERED = []
 FAKETIME = next(Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1"), None)
 
 
@@ -205,13 +208,14 @@ def process(bootstrap, name, ends):
     at = {"bootstrap.servers": bootstrap, **QUIET}
     group = {"group.id": "copying", "group.protocol": "consumer", "enable.auto.commit": False, "auto.offset.reset": "earliest"}
     while not ends.is_set():
-        producer, consumer = Producer({**at, "transactional.id": name}), Consumer({**at, **group})
+        watch = RequestWatch()
+        producer, consumer = Producer({**at, **watch.settings, "transactional.id": name}), Consumer({**at, **group})
         batch = []
         try:
             producer.init_transactions(30)
             # The next owner of a partition reads these records again.
             consumer.subscribe(["numbers"], on_revoke=lambda _, gone: forget(batch, gone))
-            while not ends.is_set() and copy(consumer, producer, batch):
+            while not ends.is_set() and copy(consumer, producer, watch, batch):
                 pass
         except KafkaException as error:
             print(f"processor {name} starts anew: {error}", flush=True)
@@ -222,7 +226,27 @@ def forget(batch, gone):
     batch[:] = [message for message in batch if message.partition() not in {each.partition for each in gone}]
 
 
-def copy(consumer, producer, batch):
+def send_offsets(producer, watch, offsets, group):
+    """With the watchdog that docs/use/clients.md advises, since librdkafka can hang here without any request."""
+    errors = []
+
+    def send():
+        try:
+            producer.send_offsets_to_transaction(offsets, group, 30)
+        except KafkaException as error:
+            errors.append(error)
+
+    sender = threading.Thread(target=send, daemon=True)
+    sender.start()
+    sender.join(35)
+    if sender.is_alive():
+        UNANSWERED.extend(watch.unanswered(producer))
+        raise KafkaException("send_offsets_to_transaction hangs")
+    if errors:
+        raise errors[0]
+
+
+def copy(consumer, producer, watch, batch):
     """One transaction. Returns whether the processor goes on."""
     batch.clear()
     deadline = time.monotonic() + 0.2
@@ -237,7 +261,7 @@ def copy(consumer, producer, batch):
     for message in batch:
         producer.produce("copies", message.value(), partition=message.partition())
     offsets = [TopicPartition("numbers", partition, end) for partition, end in ends.items()]
-    producer.send_offsets_to_transaction(offsets, consumer.consumer_group_metadata(), 30)
+    send_offsets(producer, watch, offsets, consumer.consumer_group_metadata())
     if random.random() < 0.03:
         producer.flush(30)
         producer.abort_transaction(30)
@@ -250,15 +274,21 @@ def audit_copies(bootstrap, count):
     """Number n is in partition n % 3."""
     consumer = Consumer({"bootstrap.servers": bootstrap, "group.id": "auditor", "isolation.level": "read_committed", **QUIET})
     consumer.assign([TopicPartition("copies", partition, 0) for partition in range(3)])
-    expected = [0, 1, 2]
+    expected, report_at = [0, 1, 2], 0
 
-    def is_complete():
-        for message in consumer.consume(10_000, 0.5):
+    def advances():
+        messages = consumer.consume(10_000, 0.5)
+        for message in messages:
             assert int(message.value()) == expected[message.partition()], (message.value(), message.offset(), expected)
             expected[message.partition()] += 3
-        return min(expected) >= count
+        return len(messages)
 
-    eventually(is_complete, "a copy of every number", 180)
+    # On a busy machine, the processors may be far behind.
+    while min(expected) < count:
+        eventually(advances, f"a further copy after {expected}, of {count} numbers", 180)
+        if time.monotonic() > report_at:
+            print(f"the copies have reached {expected}, of {count} numbers", flush=True)
+            report_at = time.monotonic() + 20
     consumer.close()
 
 
@@ -296,6 +326,7 @@ def campaign(machines, seconds, names, chance):
         # The other processor has done its work, so the audit goes on.
         if processor.is_alive():
             print("a processor hangs in", *traceback.format_stack(sys._current_frames()[processor.ident]), sep="\n", flush=True)
+    assert UNANSWERED == [], "a processor has hung while a broker owed it a response"
     eventually(lambda: are_replicas_equal(admin, machines), "the same bytes in all replicas", 60)
     audit(bootstrap, writer)
     print(f"{len(writer.acked)} records and their copies are there once, after {faults} faults")
