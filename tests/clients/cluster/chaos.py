@@ -274,21 +274,18 @@ def audit_copies(bootstrap, count):
     """Number n is in partition n % 3."""
     consumer = Consumer({"bootstrap.servers": bootstrap, "group.id": "auditor", "isolation.level": "read_committed", **QUIET})
     consumer.assign([TopicPartition("copies", partition, 0) for partition in range(3)])
-    expected, report_at = [0, 1, 2], 0
+    expected = [0, 1, 2]
 
-    def advances():
-        messages = consumer.consume(10_000, 0.5)
-        for message in messages:
+    def is_complete():
+        for message in consumer.consume(10_000, 0.5):
             assert int(message.value()) == expected[message.partition()], (message.value(), message.offset(), expected)
             expected[message.partition()] += 3
-        return len(messages)
+        return min(expected) >= count
 
-    # On a busy machine, the processors may be far behind.
-    while min(expected) < count:
-        eventually(advances, f"a further copy after {expected}, of {count} numbers", 180)
-        if time.monotonic() > report_at:
-            print(f"the copies have reached {expected}, of {count} numbers", flush=True)
-            report_at = time.monotonic() + 20
+    try:
+        eventually(is_complete, "a copy of every number", 180)
+    finally:
+        print(f"the copies have reached {expected}, of {count} numbers", flush=True)
     consumer.close()
 
 
