@@ -11,6 +11,7 @@ import os
 import re
 import subprocess
 import sys
+from collections.abc import Iterator
 from fnmatch import fnmatch
 from functools import cache
 from pathlib import Path
@@ -128,6 +129,38 @@ def is_test_file(path: Path) -> bool:
     return is_script and (path.name.startswith("test") or path.name.endswith("-own") or path.parent.name in ("wire", "fuzz"))
 
 
+def source_files() -> Iterator[Path]:
+    for folder, children, files in os.walk(ROOT):
+        # Builds and Python's environments have the tests of other projects.
+        if folder != str(ROOT) and {"CACHEDIR.TAG", "pyvenv.cfg"}.intersection(files):
+            children.clear()
+            continue
+        children[:] = [name for name in children if not name.startswith(".") and name not in ("node_modules", "target")]
+        yield from (path for name in files if (path := Path(folder, name)).is_file())
+
+
+def crate_roots(folder: Path) -> list[Path]:
+    """The files of a folder that Cargo compiles without a `mod` item."""
+    manifest = folder.parent / "Cargo.toml"
+    if folder.name == "tests" and manifest.exists() and "autotests = false" not in manifest.read_text():
+        return list(folder.glob("*.rs"))
+    return [folder / "lib.rs", folder / "main.rs"]
+
+
+def is_compiled(path: Path) -> bool:
+    """Whether a chain of `mod` items leads from a crate's root to this Rust file."""
+    if path in crate_roots(path.parent):
+        return True
+    module = path.parent if path.name == "mod.rs" else path.with_suffix("")
+    parents = [module.parent.with_suffix(".rs"), module.parent / "mod.rs", *crate_roots(module.parent)]
+    item = re.compile(rf"^ *(pub\S* )?mod {module.name};", re.MULTILINE)
+    return any(parent.exists() and item.search(parent.read_text()) and is_compiled(parent) for parent in parents)
+
+
+def has_rust_tests(path: Path) -> bool:
+    return path.suffix == ".rs" and re.search(r"^ *#\[(tokio::)?test\b", path.read_text(), re.MULTILINE) is not None
+
+
 def called_as(file: str) -> str:
     path = Path(file)
     return f"{path.parent.name}:{path.name}" if path.suffix == ".py" else file
@@ -136,11 +169,12 @@ def called_as(file: str) -> str:
 def main() -> int:
     if sys.argv[1:2] == ["--may-run-again"]:
         return 0 if may_run_again(sys.argv[2].partition("::")[0], sys.argv[2:]) else 1
-    found = [path for folder in ("tests", "packaging") for path in (ROOT / folder).rglob("*") if path.is_file()]
-    tests = {str(path.relative_to(ROOT)) for path in found if "node_modules" not in path.parts and is_test_file(path)}
+    found = list(source_files())
+    tests = {str(path.relative_to(ROOT)) for path in found if is_test_file(path)}
     run = {file for suite in (*gate_suites(), *release_suites()) for file in files_of(suite)} | set(RELEASE_FILES)
     release_check = (ROOT / "tests/release").read_text()
     problems = [f"{file} is neither in the gate nor in the release check" for file in sorted(tests - run)]
+    problems += [f"no crate compiles {path.relative_to(ROOT)}" for path in found if has_rust_tests(path) and not is_compiled(path)]
     problems += [f"tests/release does not call {file}" for file in RELEASE_FILES if called_as(file) not in release_check]
     problems += [f"tests/release has no part {part}" for part in RELEASE if f'"{part}"' not in release_check]
     print("\n".join(problems) or f"{len(tests)} test files have a level")
