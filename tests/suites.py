@@ -38,8 +38,7 @@ ISOLATE = ["unshare", "--net", "sh", "-c", 'ip link set lo up && ip address add 
 # Campaigns run in a short form, unless the caller's variables say otherwise.
 SHORT_FORM = {"KLAMM_RECORDS": "40000", "KLAMM_KILLS": "10"}
 # These start first, so that no long suite runs alone at the end.
-LONGEST = ["tools", "matrix", "console", "wire-conversions", "kafka-integration", "manual", "kubernetes", "kubernetes-pods"]
-LONGEST += ["mirror", "confluent", "groups", "registry", "alarms", "security", "tables", "released"]
+LONGEST = ["tools", "matrix", "console", "wire-conversions", "kafka-integration", "manual", "kubernetes", "kubernetes-pods", "confluent", "groups", "registry", "alarms"]
 # These compute rather than wait. With an equal share of the processors, they would run on long after all others.
 BUSIEST = ["tools", "matrix"]
 
@@ -160,7 +159,7 @@ class Runner:
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("suites", nargs="*", metavar="SUITE")
-    parser.add_argument("--jobs", type=int, default=4 * len(os.sched_getaffinity(0)), help="suites at once; four for each core")
+    parser.add_argument("--jobs", type=int, default=3 * len(os.sched_getaffinity(0)), help="suites at once; three for each core")
     arguments = parser.parse_args()
     isolated = can_isolate()
     if not isolated:
