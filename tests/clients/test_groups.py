@@ -21,7 +21,7 @@ class Process:
 
     def __init__(self, bootstrap, topic, group, protocol, session_ms):
         command = [sys.executable, MEMBER, LINE, bootstrap, topic, group, str(session_ms), protocol]
-        self.process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True)
+        self.process = subprocess.Popen(command, stdout=subprocess.PIPE, text=True)
         self.said = queue.Queue()
         self.owns, self.read, self.left = [], [], False
         self.listener = threading.Thread(target=self._listen)
