@@ -24,8 +24,8 @@ from pathlib import Path
 
 import broker as brokers
 from client import eventually
-from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
-from confluent_kafka.admin import AdminClient, NewTopic
+from confluent_kafka import Consumer, ConsumerGroupTopicPartitions, IsolationLevel, KafkaException, Producer, TopicPartition
+from confluent_kafka.admin import AdminClient, NewTopic, OffsetSpec
 from hangs import RequestWatch
 from numbered import Writer, audit
 
@@ -270,6 +270,19 @@ def copy(consumer, producer, watch, batch):
     return True
 
 
+def print_progress(admin):
+    """Tells a backlog from a partition without an owner, and from a transaction that stays open."""
+    group = admin.describe_consumer_groups(["copying"], request_timeout=30)["copying"].result()
+    owned = [[each.partition for each in member.assignment.topic_partitions] for member in group.members]
+    print(f"the group is {group.state.name}, and its members own {owned}")
+    committed = admin.list_consumer_group_offsets([ConsumerGroupTopicPartitions("copying")], request_timeout=30)["copying"].result()
+    print("it has committed", {each.partition: each.offset for each in committed.topic_partitions})
+    latest = {TopicPartition(topic, partition): OffsetSpec.latest() for topic in ("numbers", "copies") for partition in range(3)}
+    for level in IsolationLevel:
+        ends = admin.list_offsets(latest, isolation_level=level, request_timeout=30)
+        print(level.name, {f"{each.topic}-{each.partition}": end.result().offset for each, end in ends.items()}, flush=True)
+
+
 def audit_copies(bootstrap, count):
     """Number n is in partition n % 3."""
     consumer = Consumer({"bootstrap.servers": bootstrap, "group.id": "auditor", "isolation.level": "read_committed", **QUIET})
@@ -316,7 +329,11 @@ def campaign(machines, seconds, names, chance):
             time.sleep(chance.uniform(0.1, 5))
         faults += 1
         assert all(machine.broker.process.poll() is None for machine in machines), "a broker has ended by itself"
-    audit_copies(bootstrap, len(writer.end()))
+    try:
+        audit_copies(bootstrap, len(writer.end()))
+    except AssertionError:
+        print_progress(admin)
+        raise
     ends.set()
     for processor in processors:
         processor.join(60)
