@@ -1,7 +1,6 @@
-//! The form in which a [`ReplicaLogState`] travels between replicas, which is that of 0.3.0. No other file knows it.
+//! The form in which a [`ReplicaLogState`] travels to and from brokers up to 0.3.0. No other file knows it.
 //!
-//! The released enums of the drivers carry Kafka's Fetch response, so that response cannot get a field. The state
-//! travels in `snapshot_id`, which Kafka uses only for its metadata log:
+//! They use `snapshot_id`, which Kafka needs only for its metadata log:
 //!
 //! | `epoch` | `end_offset` | `lacks_expirable` | `lost_end` |
 //! |---|---|---|---|
@@ -23,7 +22,7 @@ const COMPACTED_MISSING_START_WITH_EXPIRABLE: i32 = 1;
 
 impl ReplicaLogState {
     /// The state of the replica that has sent this response.
-    pub(crate) fn read_from(data: &PartitionData) -> ReplicaLogState {
+    pub(crate) fn from_snapshot_id(data: &PartitionData) -> ReplicaLogState {
         let SnapshotId { epoch, end_offset } = data.snapshot_id;
         ReplicaLogState {
             replicated_end: (epoch != MISSING_START && end_offset >= 0).then_some(end_offset),
@@ -41,7 +40,7 @@ impl ReplicaLogState {
     }
 
     /// Stores the state in the `snapshot_id` of a response, as the module's table shows.
-    pub(crate) fn write_to(self, data: &mut PartitionData) {
+    pub(crate) fn write_snapshot_id(self, data: &mut PartitionData) {
         let replicated_end = self.replicated_end.unwrap_or(-1);
         let (epoch, end_offset) = match self.lost_end {
             None if self.lacks_expirable => (COMPLETE_WITH_EXPIRABLE, replicated_end),
@@ -76,9 +75,9 @@ mod tests {
                 lost_end,
             };
             let mut data = PartitionData::default();
-            sent.write_to(&mut data);
+            sent.write_snapshot_id(&mut data);
             assert_eq!(data.snapshot_id, SnapshotId { end_offset, epoch });
-            let mut received = ReplicaLogState::read_from(&data);
+            let mut received = ReplicaLogState::from_snapshot_id(&data);
             received.lost_end = received.lost_end.map(|end| end.min(30));
             assert_eq!(received, sent);
         }

@@ -4,6 +4,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
+use crate::fetch_extension::PartitionExtension;
 use crate::record::Batch;
 
 /// The bytes of record batches (or of an old message set), in one or more shared parts.
@@ -11,7 +12,11 @@ use crate::record::Batch;
 /// [`crate::record`] parses them. Parts are never merged by copying, so a Fetch response shares the bytes that a log
 /// has mapped or received.
 #[derive(Clone, Debug, Default)]
-pub struct Records(Parts);
+pub struct Records {
+    parts: Parts,
+    /// Belongs to the `PartitionData` around these records, which has no private field of its own.
+    pub(crate) extension: Option<Box<PartitionExtension>>,
+}
 
 // A single part is the common case, and needs no allocation.
 #[derive(Clone, Debug)]
@@ -29,15 +34,22 @@ impl Default for Parts {
 }
 
 impl Records {
+    fn new(parts: Parts) -> Records {
+        Records {
+            parts,
+            extension: None,
+        }
+    }
+
     /// Makes records from these parts, in order.
     pub fn from_parts(parts: Vec<Bytes>) -> Records {
-        Records(Parts::Many(parts))
+        Records::new(Parts::Many(parts))
     }
 
     /// Makes records that remember their batches, so that [`Records::into_batches`] need not verify the CRCs again.
     pub fn from_batches(batches: Vec<Batch>) -> Records {
         let parts = batches.iter().flat_map(Batch::parts).collect();
-        Records(Parts::Parsed(Box::new((parts, batches))))
+        Records::new(Parts::Parsed(Box::new((parts, batches))))
     }
 
     /// The batches that [`Records::from_batches`] was given.
@@ -45,15 +57,15 @@ impl Records {
     /// # Errors
     /// The records themselves, if they were made from bytes.
     pub fn into_batches(self) -> Result<Vec<Batch>, Records> {
-        match self.0 {
+        match self.parts {
             Parts::Parsed(parsed) => Ok(parsed.1),
-            parts => Err(Records(parts)),
+            _ => Err(self),
         }
     }
 
     /// The parts in order; empty without records.
     pub fn parts(&self) -> &[Bytes] {
-        match &self.0 {
+        match &self.parts {
             Parts::One(part) => part,
             Parts::Many(parts) => parts,
             Parts::Parsed(parsed) => &parsed.0,
@@ -96,7 +108,7 @@ impl Records {
 
 impl From<Bytes> for Records {
     fn from(bytes: Bytes) -> Records {
-        Records(Parts::One([bytes]))
+        Records::new(Parts::One([bytes]))
     }
 }
 

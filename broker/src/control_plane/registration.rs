@@ -23,7 +23,7 @@ use crate::lease::{Lease, lease_session_ms, renewal_ms};
 use crate::log_dirs::LogDirs;
 use crate::metadata::cluster::{PIPELINE_FEATURE, is_alone};
 use crate::metadata::refusal;
-use crate::replica::{MISSING_START_FEATURE, Replicas};
+use crate::replica::{FETCH_EXTENSION_FEATURE, MISSING_START_FEATURE, Replicas};
 
 /// The name by which users set the level of this file's log lines.
 const LOG_TARGET: &str = "klamm_broker::node::registration";
@@ -172,6 +172,7 @@ impl Registration {
                 )
                 .chain([
                     (Str::from(MISSING_START_FEATURE), 0, 0),
+                    (Str::from(FETCH_EXTENSION_FEATURE), 0, 0),
                     (Str::from(LEASE_FEATURE), 0, lease_level),
                 ])
                 .collect(),

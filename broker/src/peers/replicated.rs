@@ -10,16 +10,16 @@ use klamm_protocol::record::{Batch, Batches};
 const FRAME_FACTOR: usize = 8;
 
 /// Does all work that grows with the bytes. Damaged records stay as they are, for [`batches`] to refuse.
-pub(super) fn verify(response: &mut FetchResponse) {
+pub(crate) fn verify(response: &mut FetchResponse) {
     let partitions = response
         .responses
         .iter_mut()
         .flat_map(|topic| &mut topic.partitions);
-    for records in partitions.filter_map(|partition| partition.records.as_mut()) {
-        if !records.is_empty()
+    for partition in partitions {
+        if let Some(records) = partition.records.as_ref().filter(|records| !records.is_empty())
             && let Some(batches) = parse(records)
         {
-            *records = Records::from_batches(batches);
+            partition.replace_records(Records::from_batches(batches));
         }
     }
 }

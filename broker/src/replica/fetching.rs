@@ -356,13 +356,18 @@ impl ReplicaShard {
                 FollowerAppend::Truncated
             }
             ErrorCode::NONE => {
-                let records = data.records.take().unwrap_or_default();
+                let records = data.replace_records(Default::default());
                 partition.leader_replicated_end = replicated_end.unwrap_or(-1);
-                if lost_end.is_some_and(|lost_end| start <= lost_end || start == end || !is_in_sync(cx, key))
-                {
+                // A compacted log lacks its start only if all replicas have lost it. Up to where, only a probe decides.
+                let is_compacted = replicated_end.is_some() || lacks_expirable;
+                if lost_end.is_some_and(|lost_end| {
+                    is_compacted || start <= lost_end || start == end || !is_in_sync(cx, key)
+                }) {
                     partition.inherit_missing_start(data.log_start_offset, cx.io_queue(io_queue));
                 }
-                partition.follow_lost_end(lost_end, cx.io_queue(io_queue));
+                if !is_compacted || lost_end.is_none() {
+                    partition.follow_lost_end(lost_end, cx.io_queue(io_queue));
+                }
                 partition.backlog_end.get_or_insert(data.high_watermark);
                 if let Some(throttle) = FollowerThrottle::counting(cx, partition, key) {
                     let has_waited = fetcher.turns.has_turn(key);

@@ -73,7 +73,7 @@ pub(crate) use backup_cut::PartitionCut;
 pub(crate) use followers::FollowerPosition;
 pub use health::StorageHealth;
 pub(crate) use hosted::{HostedPartition, OfflineReason, UnavailableReason};
-pub(crate) use log_state::ReplicaLogState;
+pub(crate) use log_state::{FETCH_EXTENSION_FEATURE, ReplicaLogState};
 pub(crate) use missing_start::MISSING_START_FEATURE;
 pub(crate) use partition::{Marker, Partition, is_replicated};
 pub(crate) use recent_changes::RecentChanges;

@@ -72,8 +72,7 @@ impl Partition {
 
     /// Adopts the leader's [`Partition::lost_end`]. A leader without one has all records, even any that were given up.
     pub(super) fn follow_lost_end(&mut self, lost_end: Option<i64>, jobs: &mut Vec<IoJob>) {
-        // The leader of a compacted log announces no offset.
-        if let Some(missing) = self.log.missing_start().filter(|_| lost_end != Some(i64::MAX)) {
+        if let Some(missing) = self.log.missing_start() {
             let lost_end = lost_end.map_or(missing.start, |lost_end| lost_end.max(missing.lost_end));
             self.log.set_missing_start(missing.start, lost_end, jobs);
         }

@@ -1,6 +1,7 @@
 //! Fetch: reads record batches, for consumers and for followers.
 
 use crate::derive::{Message, Struct};
+pub use crate::fetch_extension::PartitionExtension;
 use crate::{ErrorCode, Records, Str, Uuid};
 
 /// Asks for records from given offsets on.
@@ -160,6 +161,7 @@ pub struct FetchableTopicResponse {
 
 /// A partition's response.
 #[derive(Clone, Debug, PartialEq, Struct)]
+#[extension(20_000)]
 pub struct PartitionData {
     /// The partition.
     pub partition_index: i32,
@@ -192,6 +194,27 @@ pub struct PartitionData {
     /// null: librdkafka takes null for a protocol failure.
     #[field(nullable = "0+")]
     pub records: Option<Records>,
+}
+
+impl PartitionData {
+    /// The fields that only Klamm's replicas send to each other.
+    pub fn extension(&self) -> Option<&PartitionExtension> {
+        self.records.as_ref()?.extension.as_deref()
+    }
+
+    /// Sets those fields. They are kept inside `records`, so change that only with
+    /// [`replace_records`](Self::replace_records) afterwards.
+    pub fn set_extension(&mut self, extension: PartitionExtension) {
+        self.records.get_or_insert_default().extension = Some(Box::new(extension));
+    }
+
+    /// Replaces the records, and keeps the extension. Returns the previous records.
+    pub fn replace_records(&mut self, mut records: Records) -> Records {
+        let mut previous = self.records.take().unwrap_or_default();
+        records.extension = previous.extension.take();
+        self.records = Some(records);
+        previous
+    }
 }
 
 /// The end of a leader epoch.

@@ -74,7 +74,8 @@ impl RepairFetch {
             Some(HostedPartition::Online(partition)) => {
                 let (start, end) = (partition.log.log_start_offset(), partition.written());
                 (data.log_start_offset, data.high_watermark) = (start, end);
-                ReplicaLogState::with_lost_end(partition.lost_end()).write_to(&mut data);
+                ReplicaLogState::with_lost_end(partition.lost_end())
+                    .write_to(&mut data, cx.image.broker(sender));
                 if partition.leads() {
                     data.current_leader = LeaderIdAndEpoch {
                         leader_id: cx.config.node_id,
@@ -116,7 +117,7 @@ impl RepairRead {
         if records.is_none() {
             data.error_code = ErrorCode::KAFKA_STORAGE_ERROR;
         }
-        data.records = Some(records.unwrap_or_default());
+        data.replace_records(records.unwrap_or_default());
         FetchResponse {
             responses: vec![FetchableTopicResponse {
                 topic_id: key.topic_id.0,

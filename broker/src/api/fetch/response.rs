@@ -152,7 +152,8 @@ impl Handler<'_> {
             records: Some(outcome.records),
             ..PartitionData::default()
         };
-        outcome.log_state.write_to(&mut data);
+        let follower = call.follower.and_then(|(id, _)| self.cx.image.broker(id));
+        outcome.log_state.write_to(&mut data, follower);
         if let Some((epoch, end_offset)) = outcome.diverging {
             data.diverging_epoch = EpochEndOffset { epoch, end_offset };
         }

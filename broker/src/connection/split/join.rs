@@ -34,10 +34,11 @@ pub(super) fn trim_to(response: &mut FetchResponse, max_bytes: usize) {
         .iter_mut()
         .flat_map(|topic| &mut topic.partitions);
     let mut bytes = 0;
-    for records in partitions.filter_map(|partition| partition.records.as_mut()) {
-        match bytes == 0 || bytes + records.len() <= max_bytes {
-            true => bytes += records.len(),
-            false => *records = Records::default(),
+    for partition in partitions {
+        let partition_bytes = partition.records.as_ref().map_or(0, Records::len);
+        match bytes == 0 || bytes + partition_bytes <= max_bytes {
+            true => bytes += partition_bytes,
+            false => drop(partition.replace_records(Records::default())),
         }
     }
 }
