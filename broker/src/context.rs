@@ -28,7 +28,7 @@ use crate::leaf_mutex::LeafMutex;
 use crate::lease::Lease;
 use crate::limits::PACED_PAUSE_MS;
 use crate::loggers::Loggers;
-use crate::peers::{CallPurpose, Channel, Peer, PeerCall, PeerReply, PeerRequest};
+use crate::peers::{CallPurpose, Channel, Peer, PeerCall, PeerReply, PeerRequest, PooledConnection};
 use crate::quota::{ClientQuotas, Quotas};
 use crate::random::Random;
 use crate::router::Response;
@@ -402,6 +402,26 @@ impl Context {
         let controller = channel.is_to_controller().then(|| to.clone());
         self.calls.insert(self.next_call, (about, controller));
         self.tell((to, channel), timeout_ms, request);
+    }
+
+    /// Sends a batch of a coordinator's requests on a free connection of its pool.
+    pub fn send_batch(
+        &mut self,
+        to: Peer,
+        connection: PooledConnection,
+        timeout_ms: u64,
+        request: PeerRequest,
+    ) {
+        let id = connection.mark_call_id(self.next_call);
+        self.next_call += 1;
+        self.calls.insert(id, (CallPurpose::Batch(connection), None));
+        self.push(Effect::Send(Box::new(PeerCall {
+            to,
+            channel: Channel::Coordinator,
+            id,
+            timeout_ms,
+            request,
+        })));
     }
 
     /// Sends a request whose reply is of no interest.

@@ -685,9 +685,12 @@ impl ControlPlane {
                 self.coordinators
                     .on_transaction_outcomes(cx, &mut self.replicas, response)
             }
-            CallPurpose::Markers => self.coordinators.on_remote_markers(cx, from, response),
+            CallPurpose::Batch(connection) => {
+                self.coordinators
+                    .on_batch_response(cx, &self.replicas, connection, response)
+            }
             CallPurpose::DeadLetters(number) => self.shares.on_remote_dead_letters(cx, number, response),
-            CallPurpose::ShareState(number) => self.coordinators.on_remote_state(cx, number, response),
+            CallPurpose::ShareLogEnd(number) => self.coordinators.on_remote_log_end(cx, number, response),
             CallPurpose::Backup(serial) => {
                 if let Some(backups) = &mut self.backups {
                     backups.on_reply(serial, from, response);
@@ -695,10 +698,6 @@ impl ControlPlane {
             }
             CallPurpose::Cut(number, step) => {
                 (self.link_cuts).on_reply(cx, &mut self.replicas, (number, step), (from, response));
-            }
-            CallPurpose::AddPartitionsToTxn => {
-                self.coordinators
-                    .on_remote_partitions_added(cx, &self.replicas, from, response)
             }
         }
     }

@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use klamm_client::connection::ConnectionError;
-use klamm_protocol::ids::{BrokerId, TopicPartition};
+use klamm_protocol::ids::TopicPartition;
 use klamm_protocol::messages::write_txn_markers::{
     WritableTxnMarkerPartitionResult, WritableTxnMarkerResult, WritableTxnMarkerTopicResult,
     WriteTxnMarkersRequest, WriteTxnMarkersResponse,
@@ -22,13 +22,13 @@ use crate::budget::BackgroundTask;
 use crate::context::{Context, Notification};
 use crate::coordinator::groups::GroupHost;
 use crate::coordinator::remote::{marker_codes, remote_leader, send_markers};
-use crate::coordinator::request_batches::RequestBatches;
+use crate::coordinator::request_batches::{BatchEntry, RequestBatches};
 use crate::coordinator::transaction::{EPOCH_BUMP, PartitionsByTopic, TransactionMarkers};
 use crate::deadlines::Deadlines;
 use crate::ids::Waiter;
 use crate::metadata::cluster::has_session;
 use crate::metadata::internal_topics::{CONSUMER_OFFSETS, is_internal};
-use crate::peers::PeerResponse;
+use crate::peers::{ConnectionPool, PeerResponse, PooledConnection};
 use crate::replica::{Marker, Replicas};
 use crate::waiting::WaitLimit;
 
@@ -52,12 +52,29 @@ pub(super) struct MarkerDeliveries {
     retries: Deadlines<(u64, TopicPartition)>,
     /// Markers that are being written here, by number.
     writing: BTreeMap<u64, MarkerCause>,
-    /// Markers for the partitions of other leaders, each with the number of its decision.
-    remote: RequestBatches<(u64, TopicPartition)>,
+    /// Markers for the partitions of other leaders.
+    remote: RequestBatches<RemoteMarker>,
     /// WriteTxnMarkers requests with markers that are not written yet.
     requests: BTreeMap<RequestId, PendingMarkerRequest>,
     /// Decisions that have reached every partition.
     finished: Vec<TransactionMarkers>,
+}
+
+/// A marker for a partition that another broker leads.
+struct RemoteMarker {
+    /// The number of its decision.
+    number: u64,
+    producer_id: i64,
+    partition: TopicPartition,
+}
+
+impl BatchEntry for RemoteMarker {
+    const POOL: ConnectionPool = ConnectionPool::Markers;
+    type Key = i64;
+
+    fn ordering_key(&self) -> &i64 {
+        &self.producer_id
+    }
 }
 
 struct PendingDecision {
@@ -177,41 +194,46 @@ impl MarkerDeliveries {
             cx.budget.charge(BackgroundTask::Markers, 1);
             self.deliver_one(cx, replicas, groups, number, partition);
         }
-        self.send_remote(cx);
     }
 
-    /// Sends the waiting markers to each leader that has no request in flight.
-    fn send_remote(&mut self, cx: &mut Context) {
-        while let Some(leader) = self.remote.next_ready() {
+    /// Sends the markers for other leaders that may leave.
+    pub fn send_remote(&mut self, cx: &mut Context) {
+        while let Some(connection) = self.remote.next_ready() {
             // The response names only producer ids, so a request has one decision of each producer.
             let mut chosen = BTreeMap::<i64, (u64, PartitionsByTopic)>::new();
             let (decisions, mut is_full) = (&self.decisions, false);
-            self.remote.begin(leader, |(number, (topic, index))| {
-                // The entries of a replaced decision leave the queue, but are not sent.
-                let Some(decision) = decisions.get(number) else {
-                    return true;
-                };
-                let producer_id = decision.markers.producer_id;
-                if !is_full && (chosen.is_empty() || !decision.is_isolated) {
-                    is_full = decision.is_isolated;
-                    chosen
-                        .entry(producer_id)
-                        .or_insert_with(|| (*number, BTreeMap::new()));
-                }
-                match chosen.get_mut(&producer_id) {
-                    Some((own, partitions)) if *own == *number => {
-                        partitions.entry(topic.clone()).or_default().insert(*index);
-                        true
+            self.remote.begin(
+                connection,
+                |RemoteMarker {
+                     number, partition, ..
+                 }| {
+                    // The entries of a replaced decision leave the queue, but are not sent.
+                    let Some(decision) = decisions.get(number) else {
+                        return true;
+                    };
+                    let producer_id = decision.markers.producer_id;
+                    if !is_full && (chosen.is_empty() || !decision.is_isolated) {
+                        is_full = decision.is_isolated;
+                        chosen
+                            .entry(producer_id)
+                            .or_insert_with(|| (*number, BTreeMap::new()));
                     }
-                    _ => false,
-                }
-            });
+                    match chosen.get_mut(&producer_id) {
+                        Some((own, partitions)) if *own == *number => {
+                            let (topic, index) = partition;
+                            partitions.entry(topic.clone()).or_default().insert(*index);
+                            true
+                        }
+                        _ => false,
+                    }
+                },
+            );
             let markers = chosen
                 .into_values()
                 .filter_map(|(number, partitions)| Some((decisions[&number].marker(cx)?, partitions)))
                 .collect();
-            if !send_markers(cx, leader, markers) {
-                self.finish_remote(cx, leader, Err(ConnectionError::Closed));
+            if !send_markers(cx, connection, markers) {
+                self.on_remote_markers(cx, connection, Err(ConnectionError::Closed));
             }
         }
     }
@@ -219,23 +241,16 @@ impl MarkerDeliveries {
     /// Handles another broker's response to a WriteTxnMarkers, or the failure to reach it.
     pub fn on_remote_markers(
         &mut self,
-        cx: &mut Context,
-        leader: BrokerId,
-        response: Result<PeerResponse, ConnectionError>,
-    ) {
-        self.finish_remote(cx, leader, response);
-        self.send_remote(cx);
-    }
-
-    fn finish_remote(
-        &mut self,
         cx: &Context,
-        leader: BrokerId,
+        connection: PooledConnection,
         response: Result<PeerResponse, ConnectionError>,
     ) {
         let has_timed_out = matches!(response, Err(ConnectionError::Silent { .. }));
         let codes = marker_codes(response);
-        for (number, partition) in self.remote.finish(leader) {
+        for RemoteMarker {
+            number, partition, ..
+        } in self.remote.finish(connection)
+        {
             let Some(decision) = self.decisions.get_mut(&number) else {
                 continue;
             };
@@ -277,7 +292,12 @@ impl MarkerDeliveries {
             return self.retry_later(cx, number, partition);
         };
         if let Some(leader) = remote_leader(cx, &partition.0, partition.1) {
-            return self.remote.push(leader, (number, partition));
+            let remote = RemoteMarker {
+                number,
+                producer_id: marker.producer_id,
+                partition,
+            };
+            return self.remote.push(leader, remote);
         }
         let cause = MarkerCause::Decision(number, partition.clone());
         self.write(cx, replicas, groups, &marker, &partition, cause);

@@ -53,7 +53,7 @@ use crate::connection::Caller;
 use crate::context::{Context, Notification};
 use crate::deadlines::earliest;
 use crate::job::{MatchDone, ReadFailure};
-use crate::peers::PeerResponse;
+use crate::peers::{ConnectionPool, PeerResponse, PooledConnection};
 use crate::replica::Replicas;
 use crate::{IoQueueId, RequestId};
 use admin_changes::AdminChanges;
@@ -432,38 +432,34 @@ impl Coordinators {
         self.deliveries.on_marker(cx, number, code);
     }
 
-    /// Handles another broker's response to a WriteTxnMarkers, or the failure to reach it.
-    pub fn on_remote_markers(
+    /// Handles another broker's response to a batch of requests, or the failure to reach it.
+    pub fn on_batch_response(
         &mut self,
         cx: &mut Context,
-        leader: BrokerId,
+        replicas: &Replicas,
+        connection: PooledConnection,
         response: Result<PeerResponse, ConnectionError>,
     ) {
-        self.deliveries.on_remote_markers(cx, leader, response);
+        match connection.pool {
+            ConnectionPool::Markers => self.deliveries.on_remote_markers(cx, connection, response),
+            ConnectionPool::ShareStates => self.states.on_remote(cx, connection, response),
+            ConnectionPool::TransactionChecks => {
+                for (token, added) in self.transactions.remote.on_response(connection, response) {
+                    self.transactions
+                        .on_partitions_added(cx, replicas, &mut self.groups, token, added);
+                }
+            }
+        }
     }
 
-    /// Handles another broker's response to a request for a share group's state, or the failure to reach it.
-    pub fn on_remote_state(
+    /// Handles another leader's response with the end of a log that a share group reads.
+    pub fn on_remote_log_end(
         &mut self,
         cx: &mut Context,
         number: u64,
         response: Result<PeerResponse, ConnectionError>,
     ) {
-        self.states.on_remote(cx, number, response);
-    }
-
-    /// Handles the response of another broker's transaction coordinator to an AddPartitionsToTxn.
-    pub fn on_remote_partitions_added(
-        &mut self,
-        cx: &mut Context,
-        replicas: &Replicas,
-        coordinator: BrokerId,
-        response: Result<PeerResponse, ConnectionError>,
-    ) {
-        for (token, added) in self.transactions.remote.on_response(cx, coordinator, response) {
-            self.transactions
-                .on_partitions_added(cx, replicas, &mut self.groups, token, added);
-        }
+        self.states.respond(cx, number, share::log_end_response(response));
     }
 
     /// Handles the controller's response to a request for a block of producer ids.
@@ -544,6 +540,7 @@ impl Coordinators {
                     .on_state_responses(cx.now, &group, *task, &responses);
             }
             self.states.poll(cx, replicas);
+            self.send_batches(cx, replicas);
             if !self.groups.needs_poll() && !self.transactions.host.needs_poll() && !self.states.needs_poll()
             {
                 return;
@@ -552,6 +549,16 @@ impl Coordinators {
             self.handle_transaction_output(cx, replicas);
             self.handle_share_output(cx, replicas);
             self.end_hanging(cx, replicas);
+        }
+    }
+
+    /// Sends what this event has queued for other brokers, together.
+    fn send_batches(&mut self, cx: &mut Context, replicas: &Replicas) {
+        self.deliveries.send_remote(cx);
+        self.states.send_remote(cx);
+        for (token, failure) in self.transactions.remote.send_ready(cx) {
+            self.transactions
+                .on_partitions_added(cx, replicas, &mut self.groups, token, failure);
         }
     }
 

@@ -1,5 +1,5 @@
 //! Requests to other brokers: to write transaction markers to partitions that they lead, and to check transactions that
-//! they coordinate. One request has all that has gathered since the previous one (`request_batches`).
+//! they coordinate. `request_batches` decides what travels together.
 
 use std::collections::BTreeMap;
 
@@ -15,12 +15,12 @@ use klamm_protocol::messages::write_txn_markers::{
 use klamm_protocol::{ErrorCode, Str};
 
 use crate::context::Context;
-use crate::coordinator::request_batches::RequestBatches;
+use crate::coordinator::request_batches::{BatchEntry, RequestBatches};
 use crate::coordinator::transaction::{
     EPOCH_BUMP, PartitionsByTopic, TxnPartitionsRequest, TxnPartitionsResult,
 };
 use crate::metadata::brokers::peer;
-use crate::peers::{CallPurpose, Channel, PeerRequest, PeerResponse};
+use crate::peers::{ConnectionPool, PeerRequest, PeerResponse, PooledConnection};
 use crate::replica::Marker;
 
 /// The timeout of a request to another broker. The end of a transaction waits for the slowest broker.
@@ -40,10 +40,10 @@ pub(super) fn remote_leader(cx: &Context, topic: &str, partition: i32) -> Option
 /// unknown.
 pub(super) fn send_markers(
     cx: &mut Context,
-    leader: BrokerId,
+    connection: PooledConnection,
     markers: Vec<(Marker, PartitionsByTopic)>,
 ) -> bool {
-    let Some(peer) = peer(cx, leader).filter(|_| !markers.is_empty()) else {
+    let Some(peer) = peer(cx, connection.broker).filter(|_| !markers.is_empty()) else {
         return false;
     };
     let markers = markers.into_iter().map(|(marker, partitions)| {
@@ -65,12 +65,7 @@ pub(super) fn send_markers(
     let request = PeerRequest::WriteTxnMarkers(WriteTxnMarkersRequest {
         markers: markers.collect(),
     });
-    cx.send(
-        (peer, Channel::Coordinator),
-        TIMEOUT_MS,
-        request,
-        CallPurpose::Markers,
-    );
+    cx.send_batch(peer, connection, TIMEOUT_MS, request);
     true
 }
 
@@ -91,15 +86,30 @@ pub(super) fn marker_codes(response: Result<PeerResponse, ConnectionError>) -> P
     codes
 }
 
-/// The AddPartitionsToTxn requests for the transaction coordinators of other brokers, each with its token.
+/// A request to add or verify partitions, and the token of the write that waits for it.
+struct TransactionCheck {
+    token: u64,
+    request: TxnPartitionsRequest,
+}
+
+impl BatchEntry for TransactionCheck {
+    const POOL: ConnectionPool = ConnectionPool::TransactionChecks;
+    type Key = Str;
+
+    fn ordering_key(&self) -> &Str {
+        &self.request.transactional_id
+    }
+}
+
+/// The AddPartitionsToTxn requests for the transaction coordinators of other brokers.
 #[derive(Default)]
-pub(super) struct RemoteCoordinators(RequestBatches<(u64, TxnPartitionsRequest)>);
+pub(super) struct RemoteCoordinators(RequestBatches<TransactionCheck>);
 
 impl RemoteCoordinators {
-    /// Sends a request, or queues it behind the one in flight. Returns `false` if the coordinator's address is unknown.
+    /// Queues a request for [`send_ready`](Self::send_ready). Returns `false` if the coordinator's address is unknown.
     pub fn add_partitions(
         &mut self,
-        cx: &mut Context,
+        cx: &Context,
         coordinator: BrokerId,
         token: u64,
         request: &TxnPartitionsRequest,
@@ -107,44 +117,56 @@ impl RemoteCoordinators {
         if peer(cx, coordinator).is_none() {
             return false;
         }
-        self.0.push(coordinator, (token, request.clone()));
-        self.send_ready(cx);
+        self.0.push(
+            coordinator,
+            TransactionCheck {
+                token,
+                request: request.clone(),
+            },
+        );
         true
     }
 
     /// Takes a coordinator's response, or the failure to reach it. Returns the results with their tokens.
     pub fn on_response(
         &mut self,
-        cx: &mut Context,
-        coordinator: BrokerId,
+        connection: PooledConnection,
         response: Result<PeerResponse, ConnectionError>,
     ) -> Vec<(u64, TxnPartitionsResult)> {
-        let mut requests = self.0.finish(coordinator);
         let codes = add_partitions_codes(response);
-        let sent = requests.len();
-        // The queue must not grow while the coordinator is out of reach.
-        if codes.is_err() || peer(cx, coordinator).is_none() {
-            requests.extend(self.0.take_waiting(coordinator));
-        }
-        self.send_ready(cx);
-        let results = requests.into_iter().enumerate().map(|(index, (token, request))| {
+        let results = self.0.finish(connection).into_iter().map(|check| {
             let result = match &codes {
-                _ if index >= sent => Err(ErrorCode::NOT_COORDINATOR),
-                Ok(codes) => missing_partitions(&request, codes),
+                Ok(codes) => missing_partitions(&check.request, codes),
                 Err(code) => Err(*code),
             };
-            (token, TxnPartitionsResult { result })
+            (check.token, TxnPartitionsResult { result })
         });
-        results.collect()
+        let mut results: Vec<_> = results.collect();
+        if codes.is_err() {
+            results.extend(self.fail_waiting(connection.broker));
+        }
+        results
     }
 
-    fn send_ready(&mut self, cx: &mut Context) {
-        while let Some(coordinator) = self.0.next_ready()
-            && let Some(peer) = peer(cx, coordinator)
-        {
+    /// Empties the queue of a coordinator that is out of reach, so that it does not grow.
+    fn fail_waiting(&mut self, coordinator: BrokerId) -> impl Iterator<Item = (u64, TxnPartitionsResult)> {
+        self.0.take_waiting(coordinator).into_iter().map(|check| {
+            let result = Err(ErrorCode::NOT_COORDINATOR);
+            (check.token, TxnPartitionsResult { result })
+        })
+    }
+
+    /// Sends the queued requests that may leave. Returns the results of those whose coordinator has lost its address.
+    pub fn send_ready(&mut self, cx: &mut Context) -> Vec<(u64, TxnPartitionsResult)> {
+        let mut failed = Vec::new();
+        while let Some(connection) = self.0.next_ready() {
+            let Some(peer) = peer(cx, connection.broker) else {
+                failed.extend(self.fail_waiting(connection.broker));
+                continue;
+            };
             // The response names only the transactional id, so all entries with one id have to agree in the rest.
             let mut merged = BTreeMap::<Str, TxnPartitionsRequest>::new();
-            self.0.begin(coordinator, |(_, request)| {
+            self.0.begin(connection, |TransactionCheck { request, .. }| {
                 let id = request.transactional_id.clone();
                 merge(merged.entry(id).or_insert_with(|| request.clone()), request)
             });
@@ -152,9 +174,9 @@ impl RemoteCoordinators {
                 transactions: merged.into_values().map(to_transaction).collect(),
                 ..AddPartitionsToTxnRequest::default()
             });
-            let purpose = CallPurpose::AddPartitionsToTxn;
-            cx.send((peer, Channel::Coordinator), TIMEOUT_MS, request, purpose);
+            cx.send_batch(peer, connection, TIMEOUT_MS, request);
         }
+        failed
     }
 }
 

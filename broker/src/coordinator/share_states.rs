@@ -18,19 +18,17 @@ use crate::context::{Context, Notification};
 use crate::coordinator::group::StateTask;
 use crate::coordinator::host::{CoordinatorHost, HostedCoordinator};
 use crate::coordinator::partitions::PartitionLifecycle;
-use crate::coordinator::remote::remote_leader;
+use crate::coordinator::remote::{TIMEOUT_MS, remote_leader};
 use crate::coordinator::share::{
-    ShareCoordinator, ShareCoordinatorConfig, ShareState, StateApi, StateChange, StateKey, StateRequest,
-    StateResponse, StateRpc, build_response, from_peer_response, peer_request,
+    RemoteOutcome, RemoteStateRequest, RemoteStates, ShareCoordinator, ShareCoordinatorConfig, ShareState,
+    StateApi, StateChange, StateKey, StateRequest, StateResponse, StateRpc, build_response, peer_request,
 };
 use crate::deadlines::Deadlines;
 use crate::metadata::brokers::peer;
 use crate::metadata::internal_topics::SHARE_STATE;
-use crate::peers::{CallPurpose, Channel, PeerResponse};
+use crate::peers::{CallPurpose, Channel, PeerResponse, PooledConnection};
 use crate::replica::Replicas;
 
-/// The timeout of a request to another broker.
-const TIMEOUT_MS: u64 = 5_000;
 /// The maximum number of one requester's requests in flight. A group may read very many partitions.
 const IN_FLIGHT_MAX: usize = 500;
 
@@ -74,6 +72,7 @@ pub(super) struct ShareStateRouter {
     /// Requesters that still wait for responses, by the number of their first request.
     requesters: BTreeMap<u64, PendingResponses>,
     requests: BTreeMap<u64, PendingRequest>,
+    remote: RemoteStates,
     retries: Deadlines<u64>,
     next: u64,
     /// Requesters that may send more requests.
@@ -121,6 +120,7 @@ impl ShareStateRouter {
             host: CoordinatorHost::new(SHARE_STATE, ShareCoordinator::new(config)),
             requesters: BTreeMap::new(),
             requests: BTreeMap::new(),
+            remote: RemoteStates::default(),
             retries: Deadlines::default(),
             next: 0,
             to_resume: BTreeSet::new(),
@@ -254,12 +254,12 @@ impl ShareStateRouter {
             }
             let partition = pending.key.state_partition(self.host.partition_count());
             if let Some(leader) = remote_leader(cx, SHARE_STATE, partition) {
-                let Some(peer) = peer(cx, leader) else {
-                    return self.respond(cx, number, ErrorCode::COORDINATOR_NOT_AVAILABLE.into());
+                let request = RemoteStateRequest {
+                    number,
+                    key: pending.key.clone(),
+                    request: pending.request.clone(),
                 };
-                let request = peer_request(&pending.key, &pending.request, &Str::EMPTY);
-                let about = CallPurpose::ShareState(number);
-                return cx.send((peer, Channel::Coordinator), TIMEOUT_MS, request, about);
+                return self.remote.push(leader, request);
             }
         }
         let (key, request) = (pending.key.clone(), pending.request.clone());
@@ -287,7 +287,7 @@ impl ShareStateRouter {
                 return self.respond(cx, number, ErrorCode::COORDINATOR_NOT_AVAILABLE.into());
             };
             let request = peer_request(key, request, &name);
-            let about = CallPurpose::ShareState(number);
+            let about = CallPurpose::ShareLogEnd(number);
             return cx.send((peer, Channel::Coordinator), TIMEOUT_MS, request, about);
         }
         replicas.queue_open([log]);
@@ -305,17 +305,30 @@ impl ShareStateRouter {
         self.respond(cx, number, response);
     }
 
-    /// Handles another broker's response, or the failure to reach it.
+    /// Sends the requests for other coordinators that may leave.
+    pub fn send_remote(&mut self, cx: &mut Context) {
+        for outcome in self.remote.send_ready(cx) {
+            self.on_remote_outcome(cx, outcome);
+        }
+    }
+
+    /// Handles another coordinator's response, or the failure to reach it.
     pub fn on_remote(
         &mut self,
         cx: &mut Context,
-        number: u64,
+        connection: PooledConnection,
         response: Result<PeerResponse, ConnectionError>,
     ) {
-        if let Some(pending) = self.requests.get_mut(&number) {
-            pending.is_in_doubt |= response.is_err();
+        for outcome in self.remote.on_response(connection, response) {
+            self.on_remote_outcome(cx, outcome);
         }
-        self.respond(cx, number, from_peer_response(response));
+    }
+
+    fn on_remote_outcome(&mut self, cx: &mut Context, outcome: RemoteOutcome) {
+        if let Some(pending) = self.requests.get_mut(&outcome.number) {
+            pending.is_in_doubt |= outcome.is_in_doubt;
+        }
+        self.respond(cx, outcome.number, outcome.response);
     }
 
     /// Completes a request with its response, or schedules a retry.

@@ -4,6 +4,7 @@
 //! [`Event::Reply`](crate::Event::Reply): the response, or why there is none. The driver keeps the connections; this
 //! module looks up no address and opens no socket. A request that failed may have been carried out all the same.
 
+mod pool;
 pub(crate) mod replicated;
 
 use std::hash::{DefaultHasher, Hasher};
@@ -21,12 +22,16 @@ use klamm_protocol::messages::{
 };
 
 use crate::{RequestId, ShardId};
+pub(crate) use pool::{ConnectionPool, PooledConnection};
 
 /// How long an open connection to a controller may stay silent. A controller takes a closed connection for a crash, so
 /// it has to outlast the queues of a link that replication fills.
 pub(crate) const CONTROLLER_SILENCE_MS: u64 = 5_000;
 /// The same for the connection of a broker's heartbeats. A response that waits for a commit takes two round trips.
 pub(crate) const HEARTBEAT_SILENCE_MS: u64 = 9_000;
+
+/// The broker's client id at other brokers.
+pub(crate) const BROKER_CLIENT_ID: Str = Str::from_static("klamm-broker");
 
 /// The most connections to another broker for dead letters.
 const DEAD_LETTER_CONNECTIONS: u64 = 8;
@@ -118,12 +123,10 @@ pub(crate) enum CallPurpose {
     EpochEnds,
     /// What coordinators know of transactions that may hang.
     TransactionOutcomes,
-    /// Transaction markers.
-    Markers,
-    /// Adding partitions to transactions, or verifying them.
-    AddPartitionsToTxn,
-    /// A request to the share coordinator, by its number.
-    ShareState(u64),
+    /// The batch of a coordinator's requests that this connection carries.
+    Batch(PooledConnection),
+    /// The end of a log that a share group reads, by the number of the request.
+    ShareLogEnd(u64),
     /// Dead letters of a share group, by the number of their batch.
     DeadLetters(u64),
     /// A step of a backup, by the number of the attempt.
@@ -169,8 +172,11 @@ impl PeerCall {
 
     /// The number of the extra connection that this call uses; `None` for its channel's usual one. A Produce between
     /// brokers carries dead letters, which wait for the followers of their topic. So they share no connection with
-    /// other requests, and seldom one with another topic.
+    /// other requests, and seldom one with another topic. Markers, checks and share states have a pool each.
     pub fn side_connection(&self) -> Option<u64> {
+        if let Some(pooled) = PooledConnection::number_in(self.id) {
+            return Some(DEAD_LETTER_CONNECTIONS + u64::from(pooled));
+        }
         if let (Channel::Controller, PeerRequest::FollowMetadata(_)) = (self.channel, &self.request) {
             // The short timeout of a probe must not close the connection of the heartbeats.
             return Some(0);

@@ -199,6 +199,10 @@ impl ConnectionQuotas {
         addresses.push_back(ip);
     }
 
+    pub(super) fn has_follower_at(&self, ip: IpAddr) -> bool {
+        lock(&self.inside).follower_addresses.contains(&ip)
+    }
+
     /// Keeps later guests from displacing the connection that this task serves.
     pub(super) fn remove_guest(&self, id: task::Id) {
         let mut inside = lock(&self.inside);

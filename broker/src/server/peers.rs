@@ -13,7 +13,6 @@ use std::time::Duration;
 
 use klamm_client::connection::ConnectionError;
 use klamm_client::{SecureDialer, SettingError};
-use klamm_protocol::Str;
 use klamm_protocol::ids::BrokerId;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
@@ -27,14 +26,11 @@ use super::lock::lock;
 use crate::Event;
 use crate::config::NodeClientSettings;
 use crate::limits::{IN_FLIGHT_MAX, SHARDS_MAX};
-use crate::peers::{Channel, Peer, PeerCall, PeerReply, PeerResponse};
+use crate::peers::{BROKER_CLIENT_ID, Channel, Peer, PeerCall, PeerReply, PeerResponse};
 
 /// The maximum number of requests that wait for a connection. Further ones fail at once, and out of order, so a
 /// follower's pipeline has to fit.
 const WAITING_MAX: usize = IN_FLIGHT_MAX;
-
-/// The broker's client id at other brokers.
-const CLIENT_ID: Str = Str::from_static("klamm-broker");
 
 /// How long after a failure the settings for other nodes are tried again.
 const RETRY: Duration = Duration::from_secs(60);
@@ -114,7 +110,7 @@ impl Peers {
     ) -> Result<PeerConnection, ConnectionError> {
         let within = Duration::from_millis(call.timeout_ms);
         let (connector, to) = (self.connector(settings, call.channel).await, address.to_owned());
-        let dial = PeerConnection::dial(connector, to, CLIENT_ID, within.max(CONNECT_TIMEOUT));
+        let dial = PeerConnection::dial(connector, to, BROKER_CLIENT_ID, within.max(CONNECT_TIMEOUT));
         let what = "the greeting";
         let opened = attempt
             .wait(address, within, PeerConnection::is_broken, dial)

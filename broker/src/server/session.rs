@@ -43,6 +43,7 @@ use crate::event::ProduceStage;
 use crate::ids::Account;
 use crate::limits::{GATHERED_BYTES_MAX, LONG_RESPONSE_TURN, SIDE_BY_SIDE_BYTES};
 use crate::login::RenewalStep;
+use crate::peers::BROKER_CLIENT_ID;
 use crate::relay;
 use crate::router::{self, Inbound, Outbound, Request, Response};
 use crate::small_list::SmallList;
@@ -542,6 +543,14 @@ impl Session {
             {
                 self.admit_follower(&request.replica_state);
             }
+            if let Ok(inbound) = &decoded
+                && self.exceeded_limit.is_some()
+                && inbound.header.client_id == Some(BROKER_CLIENT_ID)
+                && self.shared.gate.has_follower_at(self.peer.ip())
+            {
+                // Coordinators open connections as their load grows, and their requests carry no broker epoch.
+                self.admit_guest(ConnectionOrigin::BrokerListener(self.peer.ip()));
+            }
             match decoded {
                 Ok(inbound)
                     if self.exceeded_limit.is_some() && !GUEST_APIS.contains(&inbound.header.api_key) =>
@@ -613,8 +622,13 @@ impl Session {
         }
         self.follower_report = Some(Instant::now());
         self.shared.gate.note_follower(self.peer.ip());
+        self.admit_guest(ConnectionOrigin::Broker(self.peer.ip()));
+    }
+
+    /// Lets a connection beyond the limits for clients stay, if the brokers' share has capacity.
+    fn admit_guest(&mut self, origin: ConnectionOrigin) {
         if self.exceeded_limit.is_some()
-            && let Ok(permit) = (self.shared.gate).enter(ConnectionOrigin::Broker(self.peer.ip()), &config)
+            && let Ok(permit) = self.shared.gate.enter(origin, &self.shared.driver.config())
         {
             self.shared.gate.remove_guest(tokio::task::id());
             (self.exceeded_limit, self._follower_permit) = (None, Some(Box::new(permit)));

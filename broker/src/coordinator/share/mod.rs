@@ -8,6 +8,7 @@
 
 mod partition;
 mod records;
+mod remote;
 mod request;
 mod rpc;
 mod state;
@@ -22,8 +23,9 @@ use crate::Now;
 use crate::config::BrokerConfig;
 pub(crate) use partition::ShareReply;
 use partition::ShareStatePartition;
+pub(super) use remote::{RemoteOutcome, RemoteStateRequest, RemoteStates};
 pub(crate) use request::{StateKey, StateRequest, StateResponse};
-pub(crate) use rpc::{StateApi, StateRpc, build_response, from_peer_response, peer_request};
+pub(crate) use rpc::{StateApi, StateRpc, build_response, log_end_response, peer_request};
 pub(crate) use state::{ShareState, StateBatch, StateChange};
 
 /// Settings of the share coordinator, each with its name in Kafka.

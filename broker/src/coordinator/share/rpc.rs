@@ -2,13 +2,15 @@
 //! DeleteShareGroupState and ReadShareGroupStateSummary (keys 83 to 87). Only brokers send them; one request may name
 //! many states.
 
+use std::collections::BTreeMap;
+
 use klamm_client::connection::ConnectionError;
 use klamm_protocol::messages::{
     delete_share_group_state as delete, initialize_share_group_state as initialize, list_offsets,
     read_share_group_state as read, read_share_group_state_summary as summary,
     write_share_group_state as write,
 };
-use klamm_protocol::{CollectMap, ErrorCode, Str};
+use klamm_protocol::{CollectMap, ErrorCode, Str, Uuid};
 
 use super::{ShareState, StateBatch, StateChange, StateKey, StateRequest, StateResponse};
 use crate::peers::{PeerRequest, PeerResponse};
@@ -247,25 +249,51 @@ pub(crate) fn peer_request(key: &StateKey, request: &StateRequest, topic: &Str) 
     }
 }
 
-/// Another broker's response for one state.
-pub(crate) fn from_peer_response(response: Result<PeerResponse, ConnectionError>) -> StateResponse {
-    /// The only result in a response.
-    macro_rules! one {
-        ($response:ident, |$result:ident| $state:expr) => {{
-            let mut results = $response.results.into_iter().flat_map(|topic| topic.partitions);
-            results.next().map(|$result| StateResponse {
-                error: $result.error_code,
-                state: $state,
-            })
-        }};
+/// Adds the states of a `later` request to `first`, if both are of one API and group. Returns whether they are.
+pub(crate) fn join_requests(first: &mut PeerRequest, later: PeerRequest) -> bool {
+    macro_rules! join {
+        ($($api:ident)*) => {
+            match (first, later) {
+                $((PeerRequest::$api(first), PeerRequest::$api(later)) if first.group_id == later.group_id => {
+                    first.topics.extend(later.topics);
+                    true
+                })*
+                _ => false,
+            }
+        };
     }
-    let state_response = match response {
+    join!(InitializeShareGroupState ReadShareGroupState WriteShareGroupState DeleteShareGroupState ReadShareGroupStateSummary)
+}
+
+/// The results in a share coordinator's response, by topic id and partition. Empty without a response.
+pub(crate) fn state_responses(
+    response: Result<PeerResponse, ConnectionError>,
+) -> BTreeMap<(Uuid, i32), StateResponse> {
+    let mut responses = BTreeMap::new();
+    macro_rules! collect {
+        ($response:ident, |$result:ident| $state:expr) => {
+            for topic in $response.results {
+                for $result in topic.partitions {
+                    let response = StateResponse {
+                        error: $result.error_code,
+                        state: $state,
+                    };
+                    responses.insert((topic.topic_id, $result.partition), response);
+                }
+            }
+        };
+    }
+    match response {
         Ok(PeerResponse::InitializeShareGroupState(response)) => {
-            one!(response, |result| ShareState::default())
+            collect!(response, |result| ShareState::default())
         }
-        Ok(PeerResponse::WriteShareGroupState(response)) => one!(response, |result| ShareState::default()),
-        Ok(PeerResponse::DeleteShareGroupState(response)) => one!(response, |result| ShareState::default()),
-        Ok(PeerResponse::ReadShareGroupState(response)) => one!(response, |result| {
+        Ok(PeerResponse::WriteShareGroupState(response)) => {
+            collect!(response, |result| ShareState::default())
+        }
+        Ok(PeerResponse::DeleteShareGroupState(response)) => {
+            collect!(response, |result| ShareState::default())
+        }
+        Ok(PeerResponse::ReadShareGroupState(response)) => collect!(response, |result| {
             let batches = result.state_batches.iter().map(|batch| StateBatch {
                 first: batch.first_offset,
                 last: batch.last_offset,
@@ -279,13 +307,21 @@ pub(crate) fn from_peer_response(response: Result<PeerResponse, ConnectionError>
                 ..ShareState::default()
             }
         }),
-        Ok(PeerResponse::ReadShareGroupStateSummary(response)) => one!(response, |result| ShareState {
+        Ok(PeerResponse::ReadShareGroupStateSummary(response)) => collect!(response, |result| ShareState {
             state_epoch: result.state_epoch,
             leader_epoch: result.leader_epoch,
             start_offset: result.start_offset,
             complete: result.delivery_complete_count,
             ..ShareState::default()
         }),
+        Ok(_) | Err(_) => {}
+    }
+    responses
+}
+
+/// A leader's response to [`StateRequest::LogEnd`].
+pub(crate) fn log_end_response(response: Result<PeerResponse, ConnectionError>) -> StateResponse {
+    let state_response = match response {
         Ok(PeerResponse::ListOffsets(response)) => {
             let mut results = response.topics.into_iter().flat_map(|topic| topic.partitions);
             results.next().map(|result| StateResponse {

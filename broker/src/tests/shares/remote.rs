@@ -10,10 +10,11 @@ use crate::tests::following::register;
 
 /// A response without an error, for one partition.
 macro_rules! success {
-    ($api:ident) => {{
+    ($api:ident, $topic_id:expr) => {{
         let mut response = PeerResponse::$api(Default::default());
         if let PeerResponse::$api(reply) = &mut response {
             reply.results.push(Default::default());
+            reply.results[0].topic_id = $topic_id;
             reply.results[0].partitions.push(Default::default());
         }
         Ok(response)
@@ -28,22 +29,25 @@ fn coordinate(harness: &mut Harness, ms: u64, stores: bool, start_offset: i64) -
         for call in std::mem::take(&mut harness.sent) {
             let response = match &call.request {
                 _ if call.channel != Channel::Coordinator => continue,
-                PeerRequest::ReadShareGroupState(_) => {
+                PeerRequest::ReadShareGroupState(request) => {
                     seen.push("read");
-                    let mut response = success!(ReadShareGroupState);
+                    let mut response = success!(ReadShareGroupState, request.topics[0].topic_id);
                     if let Ok(PeerResponse::ReadShareGroupState(response)) = &mut response {
                         response.results[0].partitions[0].start_offset = start_offset;
                     }
                     response
                 }
-                PeerRequest::WriteShareGroupState(_) => {
+                PeerRequest::WriteShareGroupState(request) => {
                     seen.push("write");
                     match stores {
-                        true => success!(WriteShareGroupState),
+                        true => success!(WriteShareGroupState, request.topics[0].topic_id),
                         false => Err(ConnectionError::Closed),
                     }
                 }
-                _ => success!(InitializeShareGroupState),
+                PeerRequest::InitializeShareGroupState(request) => {
+                    success!(InitializeShareGroupState, request.topics[0].topic_id)
+                }
+                other => panic!("{other:?}"),
             };
             harness.event(Event::Reply(call.reply(response)));
         }

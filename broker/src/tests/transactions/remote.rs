@@ -1,5 +1,6 @@
 //! Transactions whose partitions or coordinator are on broker 2, whose part the test plays.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use klamm_client::connection::ConnectionError;
@@ -24,14 +25,23 @@ use crate::tests::following::register;
 use crate::tests::log::partitions_of;
 use crate::tests::{Harness, create_topic_request, expect_response};
 
-/// The one request to broker 2 that is in flight.
+/// The oldest request to broker 2 that is in flight.
 fn take_call(harness: &mut Harness) -> PeerCall {
     let mut calls = harness
         .sent
         .extract_if(.., |call| call.channel == Channel::Coordinator);
-    let (call, second) = (calls.next(), calls.next());
-    assert!(second.is_none(), "{call:?} and {second:?}");
-    call.expect("a request is in flight")
+    calls.next().expect("a request is in flight")
+}
+
+/// Commits a transaction for each connection of the markers' pool, and checks that none waits for another.
+fn occupy_pool(harness: &mut Harness) -> Vec<PeerCall> {
+    let calls = ["0", "1", "2", "3", "4", "5", "6", "7"].map(|id| {
+        commit(harness, id);
+        take_call(harness)
+    });
+    let connections: BTreeSet<_> = calls.iter().filter_map(PeerCall::side_connection).collect();
+    assert_eq!(connections.len(), calls.len());
+    calls.into()
 }
 
 /// A coordinator, and the topic `far` with three partitions on broker 2.
@@ -118,8 +128,10 @@ fn write_markers(harness: &mut Harness, failing: Option<(i64, i32)>) -> Vec<(i64
 #[test]
 fn the_markers_for_one_leader_travel_together_and_each_has_its_own_result() {
     let mut harness = coordinator();
-    let [a, b, x] = ["a", "b", "x"].map(|id| commit(&mut harness, id));
-    assert_eq!(write_markers(&mut harness, None), [(a, vec![0, 1, 2])]);
+    let first = occupy_pool(&mut harness).remove(0);
+    harness.sent.push(first);
+    let [b, x] = ["b", "x"].map(|id| commit(&mut harness, id));
+    assert_eq!(write_markers(&mut harness, None).len(), 1);
     assert_eq!(
         write_markers(&mut harness, Some((x, 1))),
         [(b, vec![0, 1, 2]), (x, vec![0, 1, 2])]
@@ -133,7 +145,9 @@ fn the_markers_for_one_leader_travel_together_and_each_has_its_own_result() {
 #[test]
 fn after_a_timeout_no_transaction_waits_for_the_markers_of_another() {
     let mut harness = coordinator();
-    let [_, b, c] = ["a", "b", "c"].map(|id| commit(&mut harness, id));
+    let first = occupy_pool(&mut harness).remove(0);
+    harness.sent.push(first);
+    let [b, c] = ["b", "c"].map(|id| commit(&mut harness, id));
     write_markers(&mut harness, None);
     let timeout = ConnectionError::Silent {
         what: "WriteTxnMarkers",
@@ -199,7 +213,7 @@ fn checks_for_one_coordinator_travel_together_unless_their_epochs_differ() {
         expect_response!(FindCoordinator, harness.ask(2, &request)).node_id == 2
     };
     let id = "a b c d e f g h i j k l".split(' ').find(is_remote).unwrap();
-    let produces = [(0, 0), (1, 0), (3, 1), (2, 0)].map(|(partition, epoch)| {
+    let produces = [(0, 0), (1, 0), (2, 0), (3, 1)].map(|(partition, epoch)| {
         let mut request = transactional(partition, batch(Producer { id: 7, epoch }, 0, "a"));
         request.transactional_id = Some(id.into());
         harness.send(9, &request)
@@ -208,5 +222,5 @@ fn checks_for_one_coordinator_travel_together_unless_their_epochs_differ() {
     assert_eq!(requests, [(0, vec![0]), (0, vec![1, 2]), (1, vec![3])]);
     let codes = produces.map(|produce| partitions_of(harness.take_response(produce).unwrap())[0].error_code);
     let none = ErrorCode::NONE;
-    assert_eq!(codes, [none, none, none, ErrorCode::INVALID_TXN_STATE]);
+    assert_eq!(codes, [none, none, ErrorCode::INVALID_TXN_STATE, none]);
 }
