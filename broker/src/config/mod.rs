@@ -12,6 +12,7 @@ pub(crate) mod features;
 mod group_config;
 mod listener;
 mod load;
+mod marker_waits;
 mod opt_in;
 mod security;
 pub mod setting;
@@ -38,6 +39,7 @@ pub use group_config::{
 };
 pub use listener::{Listener, ListenerError, SecurityProtocol};
 pub use load::{ConfigError, LoadedConfig, check_broker_config, load};
+pub(crate) use marker_waits::MarkerWaitConfig;
 pub(crate) use opt_in::NodeTimeouts;
 pub use security::{
     AuthorizerConfig, ClientSettings, FirstUser, KeySource, NodeClientSettings, OAuthConfig, QuotaBursts,

@@ -29,7 +29,7 @@ impl ControlPlane {
                     version: if beginning.adds { EPOCH_BUMP } else { 0 },
                 };
                 self.coordinators
-                    .add_to_transaction(&mut self.cx, beginning.parts, &request);
+                    .add_to_transaction(&mut self.cx, beginning.parts, request);
             }
             ControlEvent::Repair(fetch) => {
                 let (caller, request) = *fetch;

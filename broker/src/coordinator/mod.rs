@@ -217,7 +217,7 @@ impl Coordinators {
         &mut self,
         cx: &mut Context,
         produce: Vec<RequestId>,
-        request: &TxnPartitionsRequest,
+        request: TxnPartitionsRequest,
     ) {
         self.transactions.add_to_transaction(cx, produce, request);
     }
@@ -507,6 +507,7 @@ impl Coordinators {
             self.epoch_ends.next_deadline_ms(),
             self.outcome_checks.next_deadline_ms(),
             self.deliveries.next_deadline_ms(),
+            self.transactions.next_retry_ms(),
             self.states.next_deadline_ms(),
         ])
     }
@@ -517,6 +518,7 @@ impl Coordinators {
             host.tick(cx, replicas);
         }
         self.deliveries.tick(cx, replicas, &mut self.groups);
+        self.transactions.send_due_retries(cx);
         self.states.tick(cx, replicas);
         self.epoch_ends.tick(cx, replicas, &mut self.groups);
         self.outcome_checks.tick(cx, replicas);

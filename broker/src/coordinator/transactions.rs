@@ -15,7 +15,7 @@ use klamm_protocol::{CollectMap, ErrorCode};
 use klamm_storage::LogKey;
 
 use crate::RequestId;
-use crate::config::BrokerConfig;
+use crate::config::{BrokerConfig, MarkerWaitConfig};
 use crate::connection::Caller;
 use crate::context::{Context, Notification};
 use crate::coordinator::group::{GroupRequest, partition_of_key};
@@ -28,6 +28,7 @@ use crate::coordinator::transaction::{
     AddPartitionsEntry, EPOCH_BUMP, ProducerIdSource, TransactionCaller, TransactionCoordinator,
     TransactionRequest, TransactionResponse, TxnPartitionsRequest, TxnPartitionsResult, no_producer_id,
 };
+use crate::deadlines::Deadlines;
 use crate::metadata::internal_topics::{CONSUMER_OFFSETS, TRANSACTION_STATE};
 use crate::replica::Replicas;
 use crate::router::Response;
@@ -58,8 +59,18 @@ pub(super) struct TransactionHost {
     pub remote: RemoteCoordinators,
     producer_ids: ProducerIdManager,
     /// Writes that wait for the coordinator to verify or add their partitions, by token.
-    waiting_writes: BTreeMap<u64, WaitingWrite>,
+    waiting_writes: BTreeMap<u64, PendingCheck>,
     next_token: u64,
+    /// The tokens of additions that got CONCURRENT_TRANSACTIONS, as from a coordinator of 0.3.0, and are sent again.
+    retries: Deadlines<u64>,
+    marker_wait: MarkerWaitConfig,
+}
+
+/// A write, and what it needs of the coordinator.
+struct PendingCheck {
+    write: WaitingWrite,
+    request: TxnPartitionsRequest,
+    retry_until_ms: u64,
 }
 
 /// A request that can write only after its partitions are in the transaction.
@@ -79,6 +90,8 @@ impl TransactionHost {
             producer_ids: ProducerIdManager::default(),
             waiting_writes: BTreeMap::new(),
             next_token: 0,
+            retries: Deadlines::default(),
+            marker_wait: MarkerWaitConfig::read(&config.values),
         }
     }
 
@@ -207,7 +220,7 @@ impl TransactionHost {
         &mut self,
         cx: &mut Context,
         produce: Vec<RequestId>,
-        request: &TxnPartitionsRequest,
+        request: TxnPartitionsRequest,
     ) {
         self.add_partitions_for(cx, WaitingWrite::Produce(produce), request);
     }
@@ -216,11 +229,32 @@ impl TransactionHost {
         &mut self,
         cx: &mut Context,
         waiting_write: WaitingWrite,
-        request: &TxnPartitionsRequest,
+        request: TxnPartitionsRequest,
     ) {
         let token = self.next_token;
         self.next_token += 1;
-        self.waiting_writes.insert(token, waiting_write);
+        let check = PendingCheck {
+            write: waiting_write,
+            request,
+            retry_until_ms: cx.now.elapsed_ms + self.marker_wait.timeout_ms,
+        };
+        self.waiting_writes.insert(token, check);
+        self.send_check(cx, token);
+    }
+
+    pub fn next_retry_ms(&self) -> Option<u64> {
+        self.retries.first_ms()
+    }
+
+    pub fn send_due_retries(&mut self, cx: &Context) {
+        while let Some(token) = self.retries.pop_due(cx.now.elapsed_ms) {
+            self.send_check(cx, token);
+        }
+    }
+
+    /// Passes a waiting write's request to its coordinator, here or on another broker.
+    fn send_check(&mut self, cx: &Context, token: u64) {
+        let request = &self.waiting_writes[&token].request;
         let partition = partition_of_key(&request.transactional_id, self.host.partition_count());
         if let Some(coordinator) = remote_leader(cx, TRANSACTION_STATE, partition)
             && self.remote.add_partitions(cx, coordinator, token, request)
@@ -241,7 +275,15 @@ impl TransactionHost {
         token: u64,
         added: TxnPartitionsResult,
     ) {
-        match self.waiting_writes.remove(&token) {
+        let retry_ms = cx.now.elapsed_ms + self.marker_wait.backoff_ms;
+        // A producer that adds partitions itself has already waited, so its records belong to the ended transaction.
+        let may_retry = |check: &PendingCheck| !check.request.verify_only && retry_ms < check.retry_until_ms;
+        if added.result == Err(ErrorCode::CONCURRENT_TRANSACTIONS)
+            && self.waiting_writes.get(&token).is_some_and(may_retry)
+        {
+            return self.retries.insert(retry_ms, token);
+        }
+        match self.waiting_writes.remove(&token).map(|check| check.write) {
             Some(WaitingWrite::Produce(parts)) => {
                 (parts.into_iter())
                     .for_each(|id| cx.notify(Notification::TransactionVerified(id, added.result.clone())));
@@ -287,7 +329,7 @@ impl TransactionHost {
             version: if adds { EPOCH_BUMP } else { 0 },
         };
         let waiting_write = WaitingWrite::Offsets(Box::new((caller.clone(), request)), key);
-        self.add_partitions_for(cx, waiting_write, &add_request);
+        self.add_partitions_for(cx, waiting_write, add_request);
     }
 }
 

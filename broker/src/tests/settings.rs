@@ -427,6 +427,7 @@ fn a_served_setting_of_the_broker_is_read_at_the_start_and_a_dynamic_one_after_e
     let at_start = Values::names_read_by(|| {
         (
             BrokerConfig::from_values(config.values.clone(), None),
+            crate::config::MarkerWaitConfig::read(&config.values),
             config.values.node_timeouts(),
             crate::config::SyncConfig::read(&config.values),
         )

@@ -494,7 +494,9 @@ fn a_decision_is_carried_out_by_the_next_process_if_the_first_one_ends() {
         }],
         ..Default::default()
     };
-    let response = expect_response!(AddPartitionsToTxn, harness.ask(3, &request));
+    let held = harness.send(3, &request);
+    harness.pass_ms(1_000);
+    let response = expect_response!(AddPartitionsToTxn, harness.take_response(held).unwrap());
     let code = response.results_by_topic_v3_and_below[0].results_by_partition[0].partition_error_code;
     assert_eq!(code, ErrorCode::CONCURRENT_TRANSACTIONS);
     let mut harness = harness.restart();

@@ -12,8 +12,6 @@ pub(super) const CONNECT_TIMEOUT: &str =
 pub(super) const SHARD_FETCHERS: &str = "each shard has one fetcher for each leader: see klamm.shards";
 pub(super) const EARLY_LISTENERS: &str =
     "the controller's listeners open first, and all others once the broker is registered";
-pub(super) const PRODUCER_RETRIES: &str =
-    "the broker does not repeat this request: the producer gets an error, and retries after its own backoff";
 
 pub(super) const THREADS: &str = "threads are not sized by hand here";
 pub(super) const KERNEL: &str = "the kernel sizes the buffers of sockets by itself";

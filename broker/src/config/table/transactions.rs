@@ -6,12 +6,10 @@ use crate::config::setting::{Setting, boolean, int, short};
 pub(super) const SETTINGS: &[Setting] = &[
     int("add.partitions.to.txn.retry.backoff.ms", "20")
         .at_least(1)
-        .inert(reason::PRODUCER_RETRIES)
-        .doc("Pause before a partition is added to a transaction again, in milliseconds."),
-    int("add.partitions.to.txn.retry.backoff.max.ms", "100")
+        .doc("Pause before a leader asks a busy coordinator again to add a partition to a transaction, in milliseconds."),
+    int("add.partitions.to.txn.retry.backoff.max.ms", "1000")
         .at_least(0)
-        .inert(reason::PRODUCER_RETRIES)
-        .doc("Longest such pause, in milliseconds."),
+        .doc("How long a new transaction waits in the broker for the previous one's markers, in milliseconds."),
     int(
         "transaction.abort.timed.out.transaction.cleanup.interval.ms",
         "10000",

@@ -17,6 +17,7 @@
 //! Kafka keeps a state that is not committed yet in a separate field, and refuses requests in the meantime. Here the
 //! state changes at once, and responses wait: see the invariant in [`super`].
 
+mod config;
 mod interface;
 mod outcome_query;
 mod partition;

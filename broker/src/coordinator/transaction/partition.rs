@@ -1,12 +1,10 @@
 //! One partition of `__transaction_state` as a state machine: its transactional ids, and the requests for them.
 
+mod additions;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use klamm_protocol::messages::add_offsets_to_txn::{AddOffsetsToTxnRequest, AddOffsetsToTxnResponse};
-use klamm_protocol::messages::add_partitions_to_txn::{
-    AddPartitionsToTxnResponse, AddPartitionsToTxnResult, AddPartitionsToTxnTopicResult,
-};
 use klamm_protocol::messages::describe_transactions::TransactionState;
 use klamm_protocol::messages::end_txn::{EndTxnRequest, EndTxnResponse};
 use klamm_protocol::messages::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
@@ -20,17 +18,19 @@ use klamm_storage::bug::PlantedBug;
 
 use super::super::outbox::Outbox;
 use super::super::partitions::{CoordinatorPartition, LoadError, LoadedLog, replay_records};
+use super::config::TransactionsConfig;
 use super::interface::{
-    AddPartitionsEntry, PartitionsByTopic, ProducerIdSource, TransactionCaller, TransactionMarkers,
-    TransactionOutcome, TransactionReply, TransactionResponse, TransactionResponsePart, TxnPartitionsRequest,
-    TxnPartitionsResult, added, end_txn_error, no_producer_id,
+    PartitionsByTopic, ProducerIdSource, TransactionCaller, TransactionMarkers, TransactionOutcome,
+    TransactionReply, TransactionResponse, TransactionResponsePart, end_txn_error, no_producer_id,
 };
 use super::outcome_query::{OutcomeQuery, code_of};
 use super::records;
-use super::runtime::TransactionsConfig;
 use super::state::{EPOCH_BUMP, EndTxnAction, NO_PRODUCER_ID, Transaction, TxnState, topics_of};
 use crate::Now;
 use crate::allowance::WriteAllowance;
+use crate::deadlines::earliest;
+use additions::HeldAdditions;
+pub(super) use additions::PartitionAddition;
 
 /// The name by which users set the level of this file's log lines.
 const LOG_TARGET: &str = "klamm_broker::coordinator::transaction::shard";
@@ -45,6 +45,7 @@ pub(crate) struct TransactionPartition {
     config: Arc<TransactionsConfig>,
     pub(super) transactions: BTreeMap<Str, Transaction>,
     outbox: Outbox<TransactionReply>,
+    held: HeldAdditions,
     coordinator_epoch: i32,
     /// The transactions that the log had when it was loaded, by producer id and the epoch of their records.
     open_at_load: BTreeMap<(i64, i16), LoggedState>,
@@ -119,6 +120,7 @@ impl TransactionPartition {
             config,
             transactions: BTreeMap::new(),
             outbox: Outbox::default(),
+            held: HeldAdditions::default(),
             coordinator_epoch: -1,
             open_at_load: BTreeMap::new(),
             decisions: VecDeque::new(),
@@ -247,6 +249,7 @@ impl TransactionPartition {
         let markers = self.markers_of(id, &transaction);
         self.store(id, transaction, now)?;
         self.outbox.reply(TransactionReply::Markers(markers));
+        self.held.begin_wait(id, now, self.config.marker_wait_ms);
         Ok(())
     }
 
@@ -260,141 +263,6 @@ impl TransactionPartition {
             version: transaction.version,
             partitions: transaction.partitions.clone(),
         }
-    }
-
-    /// Handles AddPartitionsToTxn up to version 3.
-    pub(super) fn add_partitions(&mut self, now: Now, to: TransactionCaller, request: &AddPartitionsEntry) {
-        let topics = self.try_add_partitions(now, request);
-        let response = AddPartitionsToTxnResponse {
-            results_by_topic_v3_and_below: topics,
-            ..AddPartitionsToTxnResponse::default()
-        };
-        self.respond(to, TransactionResponse::AddPartitions(response));
-    }
-
-    /// Handles one transaction of an AddPartitionsToTxn from version 4 on.
-    pub(super) fn add_partitions_part(
-        &mut self,
-        now: Now,
-        to: TransactionCaller,
-        slot: usize,
-        request: &AddPartitionsEntry,
-    ) {
-        let result = AddPartitionsToTxnResult {
-            transactional_id: request.add_to_transaction.transactional_id.clone(),
-            topic_results: self.try_add_partitions(now, request),
-        };
-        self.outbox.reply(TransactionReply::Part(
-            to,
-            slot,
-            TransactionResponsePart::Added(result),
-        ));
-    }
-
-    fn try_add_partitions(
-        &mut self,
-        now: Now,
-        request: &AddPartitionsEntry,
-    ) -> Vec<AddPartitionsToTxnTopicResult> {
-        if let Some(refused) = &request.refused {
-            return refused.clone();
-        }
-        match self.try_add_to_transaction(now, &request.add_to_transaction) {
-            Err(error) => added(&request.topics, |_, _| error),
-            Ok(missing) => added(&request.topics, |topic, index| {
-                let is_missing = missing.get(topic).is_some_and(|indexes| indexes.contains(&index));
-                if is_missing {
-                    ErrorCode::TRANSACTION_ABORTABLE
-                } else {
-                    ErrorCode::NONE
-                }
-            }),
-        }
-    }
-
-    /// AddOffsetsToTxn: adds the partition of `__consumer_offsets` that stores the group.
-    pub(super) fn add_offsets(
-        &mut self,
-        now: Now,
-        to: TransactionCaller,
-        request: &AddOffsetsToTxnRequest,
-        partition: i32,
-    ) {
-        let partitions = [(
-            crate::metadata::internal_topics::CONSUMER_OFFSETS.into(),
-            [partition].into(),
-        )];
-        let add_request = TxnPartitionsRequest {
-            transactional_id: request.transactional_id.clone(),
-            producer_id: request.producer_id,
-            producer_epoch: request.producer_epoch,
-            partitions: partitions.into(),
-            verify_only: false,
-            version: 0,
-        };
-        let error_code = self
-            .try_add_to_transaction(now, &add_request)
-            .err()
-            .unwrap_or(ErrorCode::NONE);
-        let response = AddOffsetsToTxnResponse {
-            error_code,
-            ..AddOffsetsToTxnResponse::default()
-        };
-        self.respond(to, TransactionResponse::AddOffsets(response));
-    }
-
-    /// Checks or adds partitions, for a request with records of the transaction.
-    pub(super) fn add_to_transaction(&mut self, now: Now, token: u64, request: &TxnPartitionsRequest) {
-        let result = self.try_add_to_transaction(now, request);
-        self.outbox.reply(TransactionReply::PartitionsAdded(
-            token,
-            TxnPartitionsResult { result },
-        ));
-    }
-
-    /// Adds partitions, or returns the missing ones if the request only checks.
-    fn try_add_to_transaction(
-        &mut self,
-        now: Now,
-        request: &TxnPartitionsRequest,
-    ) -> Result<PartitionsByTopic, ErrorCode> {
-        let result = self.check_and_add(now, request);
-        let missing = result.map_err(|error| self.confirm_refusal(now, error))?;
-        if !missing.is_empty() {
-            self.prove_leadership(now);
-        }
-        Ok(missing)
-    }
-
-    fn check_and_add(
-        &mut self,
-        now: Now,
-        request: &TxnPartitionsRequest,
-    ) -> Result<PartitionsByTopic, ErrorCode> {
-        let id = &request.transactional_id;
-        let transaction = self
-            .transactions
-            .get(id)
-            .ok_or(ErrorCode::INVALID_PRODUCER_ID_MAPPING)?;
-        transaction.check_producer(request.producer_id, request.producer_epoch)?;
-        if request.verify_only {
-            let missing = transaction.missing(&request.partitions);
-            return Ok(missing);
-        }
-        if !transaction.contains_all(&request.partitions) {
-            let free_bytes = REWRITE_TIMES_ADDED * stored_bytes(&request.partitions);
-            let excess = WriteAllowance::excess(stored_bytes(&transaction.partitions), free_bytes);
-            if !self.rewrites.admit(now.elapsed_ms, excess) {
-                // Clients retry this, with all partitions that they have collected by then.
-                return Err(ErrorCode::CONCURRENT_TRANSACTIONS);
-            }
-            let mut transaction = transaction.clone();
-            transaction.add(&request.partitions, request.version, now.unix_ms);
-            self.store(id, transaction, now)?;
-        } else if request.version < EPOCH_BUMP {
-            self.prove_leadership(now);
-        }
-        Ok(PartitionsByTopic::new())
     }
 
     /// Handles EndTxn.
@@ -476,6 +344,7 @@ impl TransactionPartition {
             if let Err(code) = self.store(id, transaction, now) {
                 tracing::error!(target: LOG_TARGET, transactional_id = %&**id, ?code, "the end of a transaction could not be stored");
             }
+            self.release_additions(now, id);
         }
     }
 
@@ -735,10 +604,12 @@ impl CoordinatorPartition for TransactionPartition {
 
     fn next_deadline_ms(&self) -> Option<u64> {
         // Without transactions, nothing is due.
-        (!self.transactions.is_empty()).then(|| self.time_out_ms.min(self.expire_ms))
+        let sweep_ms = (!self.transactions.is_empty()).then(|| self.time_out_ms.min(self.expire_ms));
+        earliest([sweep_ms, self.held.next_deadline_ms()])
     }
 
     fn tick(&mut self, now: Now) {
+        self.release_overdue_additions(now);
         if self.time_out_ms <= now.elapsed_ms {
             self.time_out_ms = now.elapsed_ms.saturating_add(self.config.time_out_interval_ms);
             self.abort_timed_out(now);
@@ -755,13 +626,15 @@ impl CoordinatorPartition for TransactionPartition {
 
     fn fail_all(self, error: ErrorCode) -> Vec<TransactionReply> {
         let replies = self.outbox.into_replies();
-        replies.filter_map(|reply| reply.refused(error)).collect()
+        let refusals = replies.filter_map(|reply| reply.refused(error));
+        refusals.chain(self.held.fail_all(error)).collect()
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::coordinator::transaction::TxnPartitionsRequest;
 
     impl ProducerIdSource for Vec<i64> {
         fn take(&mut self) -> Option<i64> {

@@ -17,38 +17,20 @@ use klamm_storage::ProducerState;
 use super::super::gather::PartialResponses;
 use super::super::group::partition_of_key;
 use super::super::partitions::{BatchesToAppend, CoordinatorPartitions, PartitionLifecycle};
+use super::config::TransactionsConfig;
 use super::interface::{
     AddPartitionsEntry, ProducerIdSource, TransactionCaller, TransactionMarkers, TransactionOutcome,
     TransactionOutput, TransactionReply, TransactionRequest, TransactionResponse, TransactionResponsePart,
     TxnPartitionsRequest, TxnPartitionsResult, added, end_txn_error, no_producer_id,
 };
 use super::outcome_query::OutcomeQuery;
-use super::partition::TransactionPartition;
+use super::partition::{PartitionAddition, TransactionPartition};
 use super::state::TxnState;
 use crate::Now;
-use crate::config::BrokerConfig;
 use crate::job::pattern::Pattern;
 
 /// From this version on, an AddPartitionsToTxn may have several transactions.
 const BATCHED_SINCE: i16 = 4;
-
-/// Settings of the transaction coordinator, each with its name in Kafka.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct TransactionsConfig {
-    /// Partitions of `__transaction_state`. `transaction.state.log.num.partitions`.
-    pub partitions: i32,
-    /// The longest timeout that a producer may set. `transaction.max.timeout.ms`.
-    pub timeout_max_ms: i32,
-    /// How often to look for transactions that have timed out.
-    /// `transaction.abort.timed.out.transaction.cleanup.interval.ms`.
-    pub time_out_interval_ms: u64,
-    /// How long an unused transactional id is kept. `transactional.id.expiration.ms`.
-    pub id_expiration_ms: i64,
-    /// How often to look for expired ids. `transaction.remove.expired.transaction.cleanup.interval.ms`.
-    pub expire_interval_ms: u64,
-    /// The largest batch that `__transaction_state` accepts (its `max.message.bytes`).
-    pub batch_bytes_max: usize,
-}
 
 /// Transactions that have not ended, or whose markers are not all written.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -63,20 +45,6 @@ impl OpenTransactions {
     pub(crate) fn add(&mut self, more: OpenTransactions) {
         self.count += more.count;
         self.oldest_ms = self.oldest_ms.into_iter().chain(more.oldest_ms).min();
-    }
-}
-
-impl From<&BrokerConfig> for TransactionsConfig {
-    fn from(broker: &BrokerConfig) -> TransactionsConfig {
-        let transactions = &broker.transactions;
-        TransactionsConfig {
-            partitions: transactions.topic_num_partitions,
-            timeout_max_ms: transactions.max_timeout_ms,
-            time_out_interval_ms: transactions.time_out_interval_ms,
-            id_expiration_ms: transactions.id_expiration_ms,
-            expire_interval_ms: transactions.expire_interval_ms,
-            batch_bytes_max: broker.topic_defaults.max_message_bytes as usize,
-        }
     }
 }
 
@@ -133,7 +101,7 @@ impl TransactionCoordinator {
                 let refused = TransactionResponse::AddOffsets(Default::default());
                 let id = request.transactional_id.clone();
                 self.route(to, &id, refused, |txn_partition| {
-                    txn_partition.add_offsets(now, to, &request, partition);
+                    txn_partition.add_partitions(now, PartitionAddition::of_offsets(to, request, partition));
                 });
             }
             TransactionRequest::EndTxn(request) => {
@@ -188,7 +156,7 @@ impl TransactionCoordinator {
                 });
                 let id = request.add_to_transaction.transactional_id.clone();
                 self.route(to, &id, refused, |txn_partition| {
-                    txn_partition.add_partitions(now, to, &request);
+                    txn_partition.add_partitions(now, PartitionAddition::Client(to, request));
                 });
             }
             return;
@@ -212,7 +180,7 @@ impl TransactionCoordinator {
             }
             let id = request.add_to_transaction.transactional_id.clone();
             self.route_part(to, slot, &id, refused, |txn_partition| {
-                txn_partition.add_partitions_part(now, to, slot, &request);
+                txn_partition.add_partitions(now, PartitionAddition::Broker(to, slot, request));
             });
         }
     }
@@ -221,7 +189,9 @@ impl TransactionCoordinator {
     /// [`TransactionOutput::PartitionsAdded`].
     pub fn add_to_transaction(&mut self, now: Now, token: u64, request: &TxnPartitionsRequest) {
         match self.active(&request.transactional_id) {
-            Ok(txn_partition) => txn_partition.add_to_transaction(now, token, request),
+            Ok(txn_partition) => {
+                txn_partition.add_partitions(now, PartitionAddition::Write(token, request.clone()))
+            }
             Err(error) => self.emit(TransactionReply::PartitionsAdded(
                 token,
                 TxnPartitionsResult { result: Err(error) },

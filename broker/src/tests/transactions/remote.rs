@@ -13,6 +13,7 @@ use klamm_protocol::messages::create_topics::CreatableReplicaAssignment;
 use klamm_protocol::messages::end_txn::EndTxnRequest;
 use klamm_protocol::messages::find_coordinator::FindCoordinatorRequest;
 use klamm_protocol::messages::init_producer_id::InitProducerIdRequest;
+use klamm_protocol::messages::txn_offset_commit::{TxnOffsetCommitRequest, TxnOffsetCommitRequestTopic};
 use klamm_protocol::messages::write_txn_markers::{
     WritableTxnMarker, WritableTxnMarkerPartitionResult, WritableTxnMarkerResult,
     WritableTxnMarkerTopicResult, WriteTxnMarkersResponse,
@@ -195,8 +196,8 @@ fn verify(harness: &mut Harness) -> (i16, Vec<i32>) {
     (transaction.producer_epoch, indexes)
 }
 
-#[test]
-fn checks_for_one_coordinator_travel_together_unless_their_epochs_differ() {
+/// A leader of `t`, and a transactional id that broker 2 coordinates.
+fn leader() -> (Harness, &'static str) {
     let mut harness = Harness::new(&[
         ("transaction.state.log.replication.factor", "1"),
         ("transaction.state.log.min.isr", "1"),
@@ -213,6 +214,12 @@ fn checks_for_one_coordinator_travel_together_unless_their_epochs_differ() {
         expect_response!(FindCoordinator, harness.ask(2, &request)).node_id == 2
     };
     let id = "a b c d e f g h i j k l".split(' ').find(is_remote).unwrap();
+    (harness, id)
+}
+
+#[test]
+fn checks_for_one_coordinator_travel_together_unless_their_epochs_differ() {
+    let (mut harness, id) = leader();
     let produces = [(0, 0), (1, 0), (2, 0), (3, 1)].map(|(partition, epoch)| {
         let mut request = transactional(partition, batch(Producer { id: 7, epoch }, 0, "a"));
         request.transactional_id = Some(id.into());
@@ -223,4 +230,57 @@ fn checks_for_one_coordinator_travel_together_unless_their_epochs_differ() {
     let codes = produces.map(|produce| partitions_of(harness.take_response(produce).unwrap())[0].error_code);
     let none = ErrorCode::NONE;
     assert_eq!(codes, [none, none, ErrorCode::INVALID_TXN_STATE, none]);
+}
+
+#[test]
+fn a_leader_asks_a_coordinator_again_that_does_not_wait_for_markers() {
+    let (mut harness, id) = leader();
+    let mut request = transactional(0, batch(Producer { id: 7, epoch: 0 }, 0, "a"));
+    request.transactional_id = Some(id.into());
+    let produce = harness.send(12, &request);
+    let busy = PeerResponse::AddPartitionsToTxn(AddPartitionsToTxnResponse {
+        error_code: ErrorCode::CONCURRENT_TRANSACTIONS,
+        ..Default::default()
+    });
+    let call = take_call(&mut harness);
+    harness.event(Event::Reply(call.reply(Ok(busy))));
+    harness.pass_ms(20);
+    assert_eq!(verify(&mut harness), (0, vec![0]));
+    assert_eq!(
+        partitions_of(harness.take_response(produce).unwrap())[0].error_code,
+        ErrorCode::NONE
+    );
+}
+
+#[test]
+fn records_and_offsets_wait_for_the_previous_markers_within_a_bound() {
+    for expected in [ErrorCode::NONE, ErrorCode::CONCURRENT_TRANSACTIONS] {
+        let mut harness = coordinator();
+        let id = commit(&mut harness, "x");
+        let records = harness.send(12, &transactional(0, batch(Producer { id, epoch: 0 }, 0, "a")));
+        let offsets = TxnOffsetCommitRequest {
+            transactional_id: "x".into(),
+            group_id: "g".into(),
+            producer_id: id,
+            topics: vec![TxnOffsetCommitRequestTopic {
+                name: "t".into(),
+                partitions: vec![Default::default()],
+                ..Default::default()
+            }],
+            ..Default::default()
+        };
+        let offsets = harness.send(5, &offsets);
+        harness.pass_ms(300);
+        assert!(harness.take_response(records).is_none() && harness.take_response(offsets).is_none());
+        match expected {
+            ErrorCode::NONE => drop(write_markers(&mut harness, None)),
+            _ => harness.pass_ms(700),
+        }
+        assert_eq!(
+            partitions_of(harness.take_response(records).unwrap())[0].error_code,
+            expected
+        );
+        let committed = expect_response!(TxnOffsetCommit, harness.take_response(offsets).unwrap());
+        assert_eq!(committed.topics[0].partitions[0].error_code, expected);
+    }
 }
