@@ -505,6 +505,7 @@ impl ReplicaShard {
                     // The checkpoint has to be rewritten: its old high watermark must not make the records that follow
                     // count as committed.
                     cx.emit(ReplicaEvent::CheckpointDue);
+                    self.recent.note(key);
                 }
                 fetcher.catch_up.on_truncated(key);
                 fetcher.stale.insert(key);

@@ -91,6 +91,7 @@ impl ReplicaShard {
         let advanced = with_view(cx, |view| partition.advance(view));
         if !partition.leads() && partition.follow_log_start(cx.io_queue(io_queue)) {
             self.fetching.log_moved(key);
+            self.recent.note(key);
             partition.on_deleted(cx, key);
         }
         if let Some(shortage) = changed.short {

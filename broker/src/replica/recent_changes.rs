@@ -78,6 +78,10 @@ impl RecentChanges {
         self.last > number
     }
 
+    pub fn has_partition_changed_since(&self, key: &LogKey, number: u64) -> bool {
+        self.numbers.get(key).is_some_and(|latest| *latest > number)
+    }
+
     /// The partitions that have changed after a number.
     pub fn since(&self, number: u64) -> impl Iterator<Item = LogKey> {
         let later = self.by_number.range((Excluded(number), Unbounded));

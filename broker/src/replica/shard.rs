@@ -206,6 +206,11 @@ impl ReplicaShard {
         self.fetches.has_capacity(partitions)
     }
 
+    /// Most partitions that are remembered between the Fetches of consumers without sessions.
+    pub fn kept_partitions_max(&self) -> usize {
+        self.fetches.kept_keys_max()
+    }
+
     /// Makes a Fetch wait until any of its partitions changes.
     pub fn wait_for_change(&mut self, fetch: RequestId, partitions: Watched, deadline_ms: u64) {
         self.wake_idle();

@@ -280,9 +280,26 @@ fn join_fetched(topics: &mut Vec<fetch::FetchTopic>) {
     }
     // Topics get numbers, so that a long name is not compared for each of its partitions.
     let mut numbers = BTreeMap::new();
-    let mut places = BTreeMap::new();
+    let named: usize = topics.iter().map(|topic| topic.partitions.len().max(1)).sum();
+    let mut distinct = Vec::with_capacity(named);
     for (at, topic) in topics.iter().enumerate() {
         let number = *numbers.entry((&topic.topic, topic.topic_id)).or_insert(at);
+        distinct.extend(
+            topic
+                .partitions
+                .iter()
+                .map(|partition| (number, partition.partition)),
+        );
+    }
+    // librdkafka rotates a sorted list, and the stable sort only merges its runs.
+    distinct.sort();
+    distinct.dedup();
+    if distinct.len() == named {
+        return;
+    }
+    let mut places = BTreeMap::new();
+    for (at, topic) in topics.iter().enumerate() {
+        let number = numbers[&(&topic.topic, topic.topic_id)];
         for (index, partition) in topic.partitions.iter().enumerate() {
             let here = (at, index);
             let (_, last) = places
@@ -290,10 +307,6 @@ fn join_fetched(topics: &mut Vec<fetch::FetchTopic>) {
                 .or_insert((here, here));
             *last = here;
         }
-    }
-    let named: usize = topics.iter().map(|topic| topic.partitions.len().max(1)).sum();
-    if places.len() == named {
-        return;
     }
     let mut places: Vec<_> = places.into_values().collect();
     places.sort_unstable();

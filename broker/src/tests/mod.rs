@@ -27,6 +27,7 @@ mod power;
 mod produce;
 mod quotas;
 mod reloads;
+mod repeated_fetch;
 mod schemas;
 mod settings;
 mod shards;

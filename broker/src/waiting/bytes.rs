@@ -1,6 +1,7 @@
 //! Requests that wait until enough bytes have become readable in *any* of their partitions: Fetch.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use klamm_storage::LogKey;
 use smallvec::SmallVec;
@@ -37,14 +38,17 @@ pub(crate) struct ReadableBytes {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Watched {
     Keys(Vec<LogKey>),
+    /// Partitions that stay in the table after the wait, for the connection's next entry with the same `Arc`.
+    Kept(Arc<[LogKey]>),
     /// All partitions of a fetch session: see [`WaitForBytes::watch`].
     Session(i32),
 }
 
 impl Watched {
-    fn keys(&self) -> &[LogKey] {
+    pub fn keys(&self) -> &[LogKey] {
         match self {
             Watched::Keys(keys) => keys,
+            Watched::Kept(keys) => keys,
             Watched::Session(_) => &[],
         }
     }
@@ -54,12 +58,21 @@ impl Watched {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Watcher {
     Entry(WaitId),
+    /// The entry that waits for the kept partitions of this connection, if there is one.
+    Connection(ConnectionId),
     /// The entry that waits for this session, if there is one.
     Session(i32),
 }
 
 const FIRST: Watcher = Watcher::Entry(WaitId::MIN);
 const LAST: Watcher = Watcher::Session(i32::MAX);
+
+/// The [`Watched::Kept`] partitions of a connection.
+#[derive(Default)]
+struct KeptKeys {
+    keys: Arc<[LogKey]>,
+    entry: Option<WaitId>,
+}
 
 struct Entry<T> {
     payload: T,
@@ -77,6 +90,8 @@ pub(crate) struct WaitForBytes<T> {
     by_key: BTreeSet<(LogKey, Watcher)>,
     /// The entry that waits for each session.
     by_session: BTreeMap<i32, WaitId>,
+    kept: BTreeMap<ConnectionId, KeptKeys>,
+    kept_key_count: usize,
     /// Entries by their number of partitions.
     by_size: BTreeSet<(usize, WaitId)>,
     keys: usize,
@@ -98,6 +113,8 @@ impl<T> WaitForBytes<T> {
             entries: BTreeMap::new(),
             by_key: BTreeSet::new(),
             by_session: BTreeMap::new(),
+            kept: BTreeMap::new(),
+            kept_key_count: 0,
             by_size: BTreeSet::new(),
             keys: 0,
             idle: 0,
@@ -125,14 +142,26 @@ impl<T> WaitForBytes<T> {
         wait_limit: WaitLimit,
     ) -> Option<T> {
         let id = self.index.insert(wait_limit);
+        let partitions = match partitions {
+            Watched::Kept(keys)
+                if !wait_limit
+                    .connection
+                    .is_some_and(|connection| self.keep_keys(connection, &keys, id)) =>
+            {
+                Watched::Keys(keys.to_vec())
+            }
+            partitions => partitions,
+        };
         let keys = partitions.keys();
         self.by_size.insert((keys.len(), id));
         self.keys += keys.len();
         self.idle += usize::from(reader == Reader::Idle);
-        self.by_key
-            .extend(keys.iter().map(|key| (*key, Watcher::Entry(id))));
-        if let Watched::Session(session) = partitions {
-            self.by_session.insert(session, id);
+        match &partitions {
+            Watched::Keys(keys) => self
+                .by_key
+                .extend(keys.iter().map(|key| (*key, Watcher::Entry(id)))),
+            Watched::Kept(_) => {}
+            Watched::Session(session) => _ = self.by_session.insert(*session, id),
         }
         self.entries.insert(
             id,
@@ -146,6 +175,45 @@ impl<T> WaitForBytes<T> {
         );
         let largest = self.by_size.last().filter(|_| self.keys > self.keys_max);
         largest.map(|(_, id)| *id).and_then(|id| self.take(id))
+    }
+
+    pub fn kept_keys_max(&self) -> usize {
+        self.keys_max / 4
+    }
+
+    /// Makes `keys` the kept partitions of a connection, and `entry` their waiter. Returns `false` if they do not fit,
+    /// or if the connection's kept partitions have a waiter already.
+    fn keep_keys(&mut self, connection: ConnectionId, keys: &Arc<[LogKey]>, entry: WaitId) -> bool {
+        match self.kept.get_mut(&connection) {
+            Some(kept) if kept.entry.is_some() => return false,
+            Some(kept) if Arc::ptr_eq(&kept.keys, keys) => {
+                kept.entry = Some(entry);
+                return true;
+            }
+            _ => self.forget_kept_keys(connection),
+        }
+        if self.kept_key_count + keys.len() > self.kept_keys_max() {
+            return false;
+        }
+        self.kept_key_count += keys.len();
+        self.by_key
+            .extend(keys.iter().map(|key| (*key, Watcher::Connection(connection))));
+        self.kept.insert(
+            connection,
+            KeptKeys {
+                keys: Arc::clone(keys),
+                entry: Some(entry),
+            },
+        );
+        true
+    }
+
+    fn forget_kept_keys(&mut self, connection: ConnectionId) {
+        let kept = self.kept.remove(&connection).unwrap_or_default();
+        self.kept_key_count -= kept.keys.len();
+        for key in kept.keys.iter() {
+            self.by_key.remove(&(*key, Watcher::Connection(connection)));
+        }
     }
 
     /// More can be read in `key`. Returns the entries that have enough now, oldest first. `gained` gets the others that
@@ -224,6 +292,7 @@ impl<T> WaitForBytes<T> {
     /// Drops the entries of a connection that is gone.
     pub fn disconnect(&mut self, connection: ConnectionId) {
         self.cancel(connection, |_| true);
+        self.forget_kept_keys(connection);
     }
 
     /// Drops some entries of a connection.
@@ -245,6 +314,7 @@ impl<T> WaitForBytes<T> {
         let watchers = self.by_key.range((key, FIRST)..=(key, LAST));
         let waits = watchers.filter_map(|(_, watcher)| match watcher {
             Watcher::Entry(id) => Some(*id),
+            Watcher::Connection(connection) => self.kept[connection].entry,
             Watcher::Session(session) => self.by_session.get(session).copied(),
         });
         waits.collect()
@@ -257,8 +327,12 @@ impl<T> WaitForBytes<T> {
         self.by_size.remove(&(keys.len(), id));
         self.keys -= keys.len();
         self.idle -= usize::from(entry.reader == Reader::Idle);
-        for key in keys {
-            self.by_key.remove(&(*key, Watcher::Entry(id)));
+        if let (Watched::Kept(_), Some(connection)) = (&entry.partitions, entry.wait_limit.connection) {
+            self.kept.entry(connection).and_modify(|kept| kept.entry = None);
+        } else {
+            for key in keys {
+                self.by_key.remove(&(*key, Watcher::Entry(id)));
+            }
         }
         if let Watched::Session(session) = entry.partitions
             && self.by_session.get(&session) == Some(&id)
@@ -310,6 +384,32 @@ mod tests {
         assert_eq!(waiting.credit(key(1), bytes(40, 40), |_, _| {}), ["f"]);
         assert!(waiting.credit(key(0), bytes(100, 100), |_, _| {}).is_empty());
         assert!(waiting.by_key.is_empty());
+    }
+
+    #[test]
+    fn kept_partitions_outlast_their_entry_and_not_their_connection() {
+        let mut waiting = WaitForBytes::new();
+        let of_connection = WaitLimit {
+            connection: Some(ConnectionId(7)),
+            ..FOREVER
+        };
+        let kept = Watched::Kept([key(0), key(1)].into());
+        for name in ["first", "second"] {
+            waiting.park(name, kept.clone(), 1, Reader::Consumer, of_connection);
+            assert_eq!(waiting.wake(key(1)), [name]);
+            assert!(waiting.wake(key(0)).is_empty());
+            assert_eq!(waiting.by_key.len(), 2);
+        }
+        waiting.park(
+            "other",
+            Watched::Kept([key(2)].into()),
+            1,
+            Reader::Consumer,
+            of_connection,
+        );
+        assert!(waiting.wake(key(0)).is_empty());
+        waiting.disconnect(ConnectionId(7));
+        assert!(waiting.by_key.is_empty() && waiting.kept_key_count == 0);
     }
 
     #[test]

@@ -53,7 +53,7 @@ impl Handler<'_> {
             }
         }
         let Some(io_queue) = io_queue else {
-            return self.write_response(&call, outcomes);
+            return self.write_response(call, outcomes);
         };
         found.sort_by_key(|(position, _)| *position);
         let partitions = found.into_iter().map(|(position, read)| LegacyPartition {
@@ -99,6 +99,6 @@ impl Handler<'_> {
             // offset for ever, so the broker reads on.
             return self.read(call);
         }
-        self.write_response(&call, outcomes)
+        self.write_response(call, outcomes)
     }
 }

@@ -4,7 +4,8 @@
 //! opened. `read` reads every partition, from memory or from the disk. `respond_or_wait` responds, or waits once for more
 //! bytes. `response` looks up aborted transactions for read_committed consumers, and writes the response. For clients
 //! older than record batches, `convert` has a job read and convert the records. Between steps, the request is a
-//! [`Fetch`]. If other shards have parts of it, `peek` replaces the wait.
+//! [`Fetch`]. If other shards have parts of it, `peek` replaces the wait. Without a session, `repeated` says which
+//! partitions to read.
 
 mod convert;
 mod follower;
@@ -12,6 +13,7 @@ mod peek;
 mod pipelined;
 mod read;
 pub(crate) mod repair;
+pub(crate) mod repeated;
 mod response;
 pub(crate) mod session;
 mod source;
@@ -19,7 +21,7 @@ mod synced;
 mod throttle;
 
 use klamm_protocol::ids::{BrokerId, TopicId};
-use klamm_protocol::messages::fetch::{FetchRequest, FetchResponse};
+use klamm_protocol::messages::fetch::{FetchPartition, FetchRequest, FetchResponse};
 use klamm_protocol::{ErrorCode, Records, Str, Uuid};
 use klamm_security::quota::QuotaKey;
 use klamm_storage::bug::PlantedBug;
@@ -41,6 +43,7 @@ use crate::small_list::SmallList;
 use crate::waiting::{Reader, Watched};
 use follower::{ReplicaClaim, follower};
 use peek::PeekState;
+use repeated::{RepeatedFetch, RepeatedFetches};
 use session::{
     FetchContext, FetchSessions, PartitionLookup, PartitionSummary, RequestedPartition, SessionRequest,
     TopicRef,
@@ -85,7 +88,10 @@ pub(crate) enum Fetch {
 #[derive(Debug)]
 pub(crate) struct FetchCall {
     context: FetchContext,
+    /// The partitions to read.
     requested: Vec<RequestedPartition>,
+    /// If set, the request also names its idle partitions.
+    repeated: Option<Box<RepeatedFetch>>,
     /// By index in `requested`: whether the client may not read the partition. Empty if it may read all.
     denied: Vec<bool>,
     min_bytes: u64,
@@ -148,6 +154,7 @@ pub(crate) struct Handler<'a> {
     pub cx: &'a mut Context,
     pub replicas: &'a mut ReplicaShard,
     pub sessions: &'a mut FetchSessions,
+    pub repeated: &'a mut RepeatedFetches,
     pub caller: &'a Caller,
 }
 
@@ -173,7 +180,18 @@ impl Handler<'_> {
             Membership::Home(named) => named,
             Membership::Member | Membership::Newcomer => self.sessions.home_of(request.session_id),
         });
-        let opened = self.open_session(request, role, (follower.is_some(), shards));
+        let is_replica = request.replica_id.max(request.replica_state.replica_id) >= 0;
+        let selection = self.selection(request, is_replica);
+        let repeated = match selection {
+            // A follower may become the preferred replica without a change of the partition.
+            ReplicaSelection::Rack(_) => None,
+            _ if is_replica => None,
+            _ => self.repeat_previous(request),
+        };
+        let opened = match &repeated {
+            Some(repeated) => Ok((FetchContext::Sessionless, repeated.partitions_to_read())),
+            None => self.open_session(request, role, (follower.is_some(), shards)),
+        };
         self.sessions.update_watches(self.replicas);
         let (context, requested) = match opened {
             Ok(opened) => opened,
@@ -187,7 +205,6 @@ impl Handler<'_> {
             max_bytes = max_bytes.min(CONVERTED_BYTES_MAX);
         }
         let min_bytes = u64::try_from(request.min_bytes).unwrap_or(0);
-        let is_replica = request.replica_id.max(request.replica_state.replica_id) >= 0;
         let mut held_ms = 0;
         if !is_replica {
             let quotas = self.cx.quotas_of(self.caller);
@@ -206,7 +223,7 @@ impl Handler<'_> {
         let peeking = (!is_home || shards != own).then(|| PeekState::new(opened, is_home));
         let call = FetchCall {
             at_least_one: true,
-            selection: self.selection(request, is_replica),
+            selection,
             denied: denied(self.cx, self.caller, is_replica, &requested),
             context,
             min_bytes,
@@ -221,9 +238,10 @@ impl Handler<'_> {
             deadline_ms: now_ms.saturating_add(max_wait_ms),
             last: max_wait_ms == 0
                 || held_ms > 0
-                || (requested.is_empty() && context == FetchContext::Sessionless),
+                || (requested.is_empty() && repeated.is_none() && context == FetchContext::Sessionless),
             held_ms,
             requested,
+            repeated,
         };
         let keys = call
             .requested
@@ -306,7 +324,7 @@ impl Handler<'_> {
         match fetch {
             Fetch::Opening(call, peeking) => self.opened(call, peeking),
             Fetch::Peeked(call, peeking) => self.peek(call, peeking),
-            Fetch::Syncing(call, outcomes) => self.on_synced(&call, outcomes),
+            Fetch::Syncing(call, outcomes) => self.on_synced(call, outcomes),
             Fetch::Short(mut call) => {
                 call.last = true;
                 self.add_changed(&mut call);
@@ -318,8 +336,16 @@ impl Handler<'_> {
         }
     }
 
-    /// Adds the session's partitions that have changed since the request arrived. Returns whether there are any.
+    /// Adds the partitions that have changed since the request arrived. Returns whether there are any.
     fn add_changed(&mut self, call: &mut FetchCall) -> bool {
+        if let Some(repeated) = &mut call.repeated {
+            let has_changed = repeated.notice_changes(&mut self.replicas.recent, self.cx.metadata_index);
+            if has_changed {
+                call.requested = repeated.partitions_to_read();
+                call.denied = denied(self.cx, self.caller, call.is_replica, &call.requested);
+            }
+            return has_changed;
+        }
         let mut known = PartitionLookup {
             image: &self.cx.image,
             recent: &mut self.replicas.recent,
@@ -365,12 +391,7 @@ impl Handler<'_> {
         missing: u64,
         deadline_ms: Option<u64>,
     ) {
-        let partitions = match call.context {
-            FetchContext::Incremental { session, .. } => Watched::Session(session),
-            FetchContext::Sessionless | FetchContext::Begun(_) => {
-                Watched::Keys(outcomes.iter().filter_map(|outcome| outcome.key).collect())
-            }
-        };
+        let partitions = call.watched(outcomes);
         let reader = match (call.follower, call.read_committed) {
             (Some(_), _) => Reader::Follower,
             (None, true) => Reader::Committed,
@@ -388,6 +409,15 @@ impl FetchCall {
             (Some(_), _) => partition.fetchable_end(),
             (None, true) => partition.last_stable_offset(),
             (None, false) => partition.high_watermark(),
+        }
+    }
+
+    /// The partitions whose changes end the request's wait.
+    fn watched(&self, outcomes: &[PartitionResult]) -> Watched {
+        match (self.context, &self.repeated) {
+            (FetchContext::Incremental { session, .. }, _) => Watched::Session(session),
+            (_, Some(repeated)) => repeated.watched(),
+            (_, None) => Watched::Keys(outcomes.iter().filter_map(|outcome| outcome.key).collect()),
         }
     }
 
@@ -451,17 +481,10 @@ fn session_request(
     };
     let requested = request.topics.iter().flat_map(|topic| {
         let named = topic_ref(&topic.topic, topic.topic_id);
-        topic.partitions.iter().map(move |partition| RequestedPartition {
-            topic: named.clone(),
-            partition: partition.partition,
-            offset: partition.fetch_offset,
-            max_bytes: partition.partition_max_bytes,
-            // Here, any negative epoch means none, unlike in other APIs.
-            leader_epoch: partition.current_leader_epoch.max(-1),
-            last_fetched_epoch: partition.last_fetched_epoch,
-            log_start_offset: partition.log_start_offset,
-            directory: partition.replica_directory_id,
-        })
+        topic
+            .partitions
+            .iter()
+            .map(move |partition| RequestedPartition::of(&named, partition))
     });
     let forgotten = request.forgotten_topics_data.iter().flat_map(|topic| {
         // One copy of the name for all partitions: it may be long, and they may be many.
@@ -477,6 +500,22 @@ fn session_request(
         is_follower,
         shards,
         claims_replica: request.replica_state.replica_id >= 0,
+    }
+}
+
+impl RequestedPartition {
+    fn of(topic: &TopicRef, partition: &FetchPartition) -> RequestedPartition {
+        RequestedPartition {
+            topic: topic.clone(),
+            partition: partition.partition,
+            offset: partition.fetch_offset,
+            max_bytes: partition.partition_max_bytes,
+            // Here, any negative epoch means none, unlike in other APIs.
+            leader_epoch: partition.current_leader_epoch.max(-1),
+            last_fetched_epoch: partition.last_fetched_epoch,
+            log_start_offset: partition.log_start_offset,
+            directory: partition.replica_directory_id,
+        }
     }
 }
 

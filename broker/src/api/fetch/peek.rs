@@ -1,10 +1,10 @@
 //! One shard's part of a Fetch that is split over several shards. The part reports to the connection's splitter how
 //! many bytes it has, and how many arrive, until the splitter gives it its share (`connection/split/fetch`).
 
+use klamm_protocol::Records;
 use klamm_protocol::messages::fetch::FetchPartition;
-use klamm_protocol::{Records, Str, Uuid};
 
-use super::session::{FetchContext, TopicRef};
+use super::session::FetchContext;
 use super::{Fetch, FetchCall, Handler, PartitionResult, is_short};
 use crate::api::next::NextAction;
 use crate::connection::PartReply;
@@ -65,7 +65,7 @@ impl Handler<'_> {
             if let Some(partitions) = self.settle_without_news(&call, &outcomes) {
                 let deadline_ms = self.cx.now.elapsed_ms + IDLE_MS;
                 (self.replicas).wait_for_change(self.caller.id, partitions, deadline_ms);
-                let reply = Reply::Idle(self.idle_partitions(&call, outcomes));
+                let reply = Reply::Idle(self.idle_partitions(&mut call, outcomes));
                 self.reply(reply);
                 return NextAction::Wait(Fetch::Idle);
             }
@@ -88,7 +88,10 @@ impl Handler<'_> {
         peeking.outcomes = outcomes;
         self.reply(Reply::Peek(AvailableBytes {
             number: peeking.count,
-            sizes,
+            sizes: match &call.repeated {
+                Some(repeated) => repeated.with_idle_sizes(sizes),
+                None => sizes,
+            },
             jobs,
             is_due,
             opened: peeking.opened,
@@ -106,25 +109,32 @@ impl Handler<'_> {
                 is_idle.then_some(Watched::Session(session))
             }
             FetchContext::Sessionless => {
-                let is_idle = outcomes.iter().all(|outcome| outcome.is_settled)
-                    && self.replicas.has_capacity_to_watch(outcomes.len());
-                is_idle.then(|| Watched::Keys(outcomes.iter().filter_map(|outcome| outcome.key).collect()))
+                let is_idle = outcomes.iter().all(|outcome| outcome.is_settled);
+                is_idle
+                    .then(|| call.watched(outcomes))
+                    .filter(|watched| self.replicas.has_capacity_to_watch(watched.keys().len()))
             }
             FetchContext::Begun(_) => None,
         }
     }
 
     /// What the splitter repeats for this shard while it is idle.
-    fn idle_partitions(&self, call: &FetchCall, outcomes: Vec<PartitionResult>) -> Vec<IdlePartition> {
+    fn idle_partitions(
+        &mut self,
+        call: &mut FetchCall,
+        outcomes: Vec<PartitionResult>,
+    ) -> Vec<IdlePartition> {
+        if let Some(mut repeated) = call.repeated.take() {
+            let idle = self.describe_idle_shard(&mut repeated, call, outcomes);
+            self.keep_for_next_request(repeated);
+            return idle;
+        }
         if call.context != FetchContext::Sessionless {
             return Vec::new();
         }
         let partitions = call.requested.iter().zip(outcomes);
         let idle = partitions.map(|(requested, outcome)| IdlePartition {
-            topic: match &requested.topic {
-                TopicRef::Name(name) => (name.clone(), Uuid::ZERO),
-                TopicRef::Id(id) => (Str::EMPTY, id.0),
-            },
+            topic: requested.topic.response_fields(),
             request: FetchPartition {
                 partition: requested.partition,
                 current_leader_epoch: requested.leader_epoch,
@@ -158,7 +168,11 @@ impl Handler<'_> {
         call.last = true;
         if share.peek == Some(peeking.count) && !has_changed && self.caller.version >= CONVERTED_BELOW {
             let mut outcomes = peeking.outcomes;
-            self.take_shares(&call, &mut outcomes, &share.sizes, share.files);
+            let sizes = match &call.repeated {
+                Some(repeated) => repeated.without_idle_sizes(share.sizes),
+                None => share.sizes,
+            };
+            self.take_shares(&call, &mut outcomes, &sizes, share.files);
             return self.respond(call, outcomes);
         }
         (call.max_bytes, call.at_least_one) = (share.max_bytes, share.at_least_one);

@@ -76,9 +76,11 @@ impl Handler<'_> {
     /// Writes the response. In a session, it lists only partitions with changes.
     pub(super) fn write_response(
         &mut self,
-        call: &FetchCall,
+        mut call: FetchCall,
         outcomes: Vec<PartitionResult>,
     ) -> NextAction<Fetch> {
+        let repeated = call.repeated.take();
+        let call = &call;
         let named = match self.sessions.select(call.context, &call.summaries(&outcomes)) {
             Ok(named) => named,
             Err(code) => return refuse(code),
@@ -97,16 +99,21 @@ impl Handler<'_> {
             throttle_time_ms: i32::try_from(held_ms).unwrap_or(i32::MAX),
             ..FetchResponse::default()
         };
+        if let Some(mut repeated) = repeated {
+            response.responses = self.describe_repeated(&mut repeated, call, outcomes);
+            self.keep_for_next_request(repeated);
+            return NextAction::respond(response);
+        }
         let mut last: Option<&TopicRef> = None;
         let partitions = call.requested.iter().zip(outcomes).zip(named);
         for ((requested, outcome), _) in partitions.filter(|(_, named)| *named) {
             if last != Some(&requested.topic) {
-                let mut topic = FetchableTopicResponse::default();
-                match &requested.topic {
-                    TopicRef::Name(name) => topic.topic = name.clone(),
-                    TopicRef::Id(id) => topic.topic_id = id.0,
-                }
-                response.responses.push(topic);
+                let (topic, topic_id) = requested.topic.response_fields();
+                response.responses.push(FetchableTopicResponse {
+                    topic,
+                    topic_id,
+                    partitions: Vec::new(),
+                });
                 last = Some(&requested.topic);
             }
             let mut data = self.describe(outcome, requested.partition, call);

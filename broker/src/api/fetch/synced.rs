@@ -28,7 +28,7 @@ impl Handler<'_> {
             }
         }
         if levels.is_empty() {
-            return self.write_response(&call, outcomes);
+            return self.write_response(call, outcomes);
         }
         let wait_limit = WaitLimit {
             deadline_ms: Some(self.cx.now.elapsed_ms + SYNC_TIMEOUT_MS),
@@ -42,7 +42,7 @@ impl Handler<'_> {
     /// needs them synced and some are not.
     pub(super) fn on_synced(
         &mut self,
-        call: &FetchCall,
+        call: FetchCall,
         mut outcomes: Vec<PartitionResult>,
     ) -> NextAction<Fetch> {
         for outcome in &mut outcomes {

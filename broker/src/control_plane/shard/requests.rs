@@ -6,6 +6,7 @@ use klamm_protocol::ErrorCode;
 use klamm_storage::LogKey;
 
 use crate::api::fetch::repair::RepairFetch;
+use crate::api::fetch::repeated::RepeatedFetches;
 use crate::api::fetch::session::FetchSessions;
 use crate::api::fetch::{self, Fetch};
 use crate::api::next::NextAction;
@@ -31,6 +32,8 @@ pub(super) struct PendingRequests {
     /// The Produces that are not appended yet. Those of one connection are appended in their order.
     unappended: BTreeSet<RequestId>,
     fetches: BTreeMap<RequestId, (Caller, Fetch)>,
+    /// The Fetches that their connections will probably send again.
+    repeated: RepeatedFetches,
     /// The filter that authorization applies to each response before it is sent.
     finishing: BTreeMap<RequestId, ResponseFilter>,
 }
@@ -123,6 +126,7 @@ impl ShardHandler<'_> {
         (requests.unappended.extract_if(connection.requests(), |_| true)).for_each(drop);
         (requests.fetches.extract_if(connection.requests(), |_, _| true)).for_each(drop);
         (requests.finishing.extract_if(connection.requests(), |_, _| true)).for_each(drop);
+        requests.repeated.remove(connection);
         self.replicas.disconnect(connection);
         self.sessions.disconnect(connection, self.cx.now.elapsed_ms);
     }
@@ -260,6 +264,7 @@ impl ShardHandler<'_> {
             cx: self.cx,
             replicas: self.replicas,
             sessions: self.sessions,
+            repeated: &mut self.requests.repeated,
             caller,
         }
     }
