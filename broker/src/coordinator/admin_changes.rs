@@ -15,9 +15,12 @@ use crate::ids::Waiter;
 use crate::replica::Replicas;
 use crate::waiting::WaitLimit;
 
-/// The ids of the clients that commit without a member only to reset offsets. Any other client's reset looks like the
-/// commit of a consumer that assigns its partitions itself.
-const RESETTING_CLIENTS: [&str; 2] = ["klamm-connect", "klamm-console"];
+/// Whether a client commits without a member only to reset offsets: Klamm's tools, and Java's admin client, as in
+/// `kafka-consumer-groups.sh`. Any other client's reset looks like the commit of a consumer that assigns its partitions
+/// itself.
+fn is_admin_client(client_id: &str) -> bool {
+    matches!(client_id, "klamm" | "klamm-connect" | "klamm-console") || client_id.starts_with("adminclient-")
+}
 
 /// The deletions and resets that have no response yet.
 #[derive(Default)]
@@ -30,12 +33,7 @@ pub(super) struct AdminChanges {
 impl AdminChanges {
     /// Remembers a request if it deletes groups or offsets, or resets offsets.
     pub fn note(&mut self, cx: &Context, groups: &GroupHost, caller: &Caller, request: &GroupRequest) {
-        let resets = || {
-            caller
-                .client_id
-                .as_deref()
-                .is_some_and(|id| RESETTING_CLIENTS.contains(&id))
-        };
+        let resets = || caller.client_id.as_deref().is_some_and(is_admin_client);
         let group_ids = match request {
             _ if !cx.syncs.is_enabled => return,
             GroupRequest::DeleteGroups(request) => request.groups_names.as_slice(),

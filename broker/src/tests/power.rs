@@ -194,7 +194,12 @@ fn deletions_and_known_resets_of_offsets_are_synced_before_their_response_but_no
         ]);
         harness.create_topic("t", 1, &[]);
         find_coordinator(&mut harness);
-        for (client_id, offset) in [("klamm-connect", 1), ("klamm-console", 2)] {
+        for (client_id, offset) in [
+            ("klamm-connect", 1),
+            ("klamm-console", 2),
+            ("klamm", 1),
+            ("adminclient-1", 2),
+        ] {
             assert_eq!(
                 is_synced_at_response(&mut harness, client_id, 7, &commit(offset)),
                 is_enabled
