@@ -71,14 +71,14 @@ pub(super) const SETTINGS: &[Setting] = &[
         .cluster_wide()
         .doc(
             "Records that may be appended to a partition before it is synced to the disk. 1 \
-              acknowledges a record only once it is on the disk; unset, the operating system decides.",
+              acknowledges a record only once it is on the disk; unset, background syncs follow within about a second.",
         ),
     long_or_null("log.flush.interval.ms")
         .at_least(0)
         .cluster_wide()
         .doc(
             "Longest time a record may wait to be synced to the disk, in milliseconds. Unset, the \
-              operating system decides.",
+              background syncs decide.",
         ),
     long("log.flush.scheduler.interval.ms", "9223372036854775807")
         .at_least(0)
