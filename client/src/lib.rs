@@ -33,6 +33,7 @@ pub mod properties;
 pub mod providers;
 mod reloadable;
 mod secured;
+pub mod socket;
 mod step;
 pub mod sync;
 pub mod text;

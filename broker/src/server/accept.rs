@@ -228,6 +228,7 @@ fn admit(stream: TcpStream, peer: SocketAddr, name: &Arc<str>, shared: &Arc<Serv
     if stream.set_nodelay(true).is_err() {
         return;
     }
+    klamm_client::socket::bound_unsent_bytes(&stream);
     let ip = peer.ip().to_canonical();
     let (origin, wait_ms) = match shared.port(name).is_for_nodes {
         true => (ConnectionOrigin::Node(ip), 0),

@@ -245,6 +245,7 @@ async fn secure(
     if stream.set_nodelay(true).is_err() {
         return;
     }
+    klamm_client::socket::bound_unsent_bytes(&stream);
     let peer = SocketAddr::new(peer.ip().to_canonical(), peer.port());
     let peer = Peer {
         address: peer,
