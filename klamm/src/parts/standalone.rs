@@ -150,6 +150,8 @@ pub(super) async fn serve(standalone: StandalonePart, arguments: StandaloneArgs)
         arguments.memory_bytes,
         standalone.client_id.strip_prefix("klamm-"),
     );
+    #[cfg(feature = "registry")]
+    klamm_registry::memory::use_standalone_share();
     let own = own_settings(standalone.setting)?;
     let own_text = |name: &str| {
         own.get(name)

@@ -9,6 +9,7 @@ mod config;
 mod copy_budget;
 mod error;
 mod handle;
+pub mod memory;
 mod model;
 mod record;
 mod records;
@@ -20,6 +21,7 @@ mod state;
 mod store;
 mod subject;
 mod tags;
+mod texts;
 mod validator;
 
 use klamm_client::Options;

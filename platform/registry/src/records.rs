@@ -19,6 +19,9 @@ use crate::validator;
 /// How many schemas are cached.
 const CACHED_MAX: usize = 1000;
 
+/// A parsed schema takes about this many times the size of its text.
+const PARSED_TIMES_TEXT: usize = 8;
+
 /// How long a missing schema is cached. Each look-up costs a request to the broker, and every record of a binary topic
 /// may seem to have a schema id.
 const MISSING_FOR: Duration = Duration::from_secs(1);
@@ -77,6 +80,8 @@ struct CodecEntries {
     /// With their texts: an id may get another schema after a permanent deletion.
     found: BTreeMap<i32, (Arc<str>, Arc<Codec>)>,
     missing: BTreeMap<SchemaKey, Instant>,
+    /// The approximate memory of `found`.
+    parsed_bytes: usize,
 }
 
 impl CodecCache {
@@ -122,7 +127,12 @@ impl CodecCache {
             codec.map(Arc::new).map_err(RegistryError::InvalidSchema)
         };
         let codec = store.query_blocking(parse).await?;
-        self.entries().found.insert(id, (text, Arc::clone(&codec)));
+        let mut entries = self.entries();
+        if crate::memory::capacity_bytes().is_some_and(|bytes| entries.parsed_bytes > bytes / 2) {
+            *entries = CodecEntries::default();
+        }
+        entries.parsed_bytes += PARSED_TIMES_TEXT * text.len();
+        entries.found.insert(id, (text, Arc::clone(&codec)));
         Ok((id, codec))
     }
 

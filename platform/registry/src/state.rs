@@ -6,10 +6,19 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use klamm_protocol::CollectMap;
+use serde::Serialize;
 
+use crate::error::RegistryError;
 use crate::model::{Guid, SchemaContent, Version};
 use crate::record::{Config, DeletedSubject, HighestIds, Mode, Record};
 use crate::subject::{self, DEFAULT_CONTEXT, GLOBAL_CONTEXT};
+use crate::texts::SchemaTexts;
+
+/// The memory of a version or a setting in all indexes, apart from its texts.
+const ENTRY_BYTES: usize = 512;
+
+/// References, metadata, rules and settings take about this many times the size of their JSON.
+const TIMES_JSON: usize = 4;
 
 /// A subject and a version's number.
 pub type VersionKey = (Arc<str>, i32);
@@ -72,6 +81,9 @@ pub struct State {
     modes: BTreeMap<Option<String>, Mode>,
     /// The schemas, by context and id, that refer to a version.
     referenced_by: BTreeMap<VersionKey, BTreeSet<(String, i32)>>,
+    texts: SchemaTexts,
+    /// The approximate memory of everything but `texts`.
+    entry_bytes: usize,
 }
 
 impl State {
@@ -83,8 +95,12 @@ impl State {
         match record {
             Record::Schema(subject, version, Some(value)) => return self.put(&subject, version, *value),
             Record::Schema(subject, version, None) => self.forget(&subject, version),
-            Record::Config(subject, value) => put_or_remove(&mut self.configs, subject, value),
-            Record::Mode(subject, value) => put_or_remove(&mut self.modes, subject, value),
+            Record::Config(subject, value) => {
+                put_or_remove(&mut self.configs, subject, value, &mut self.entry_bytes)
+            }
+            Record::Mode(subject, value) => {
+                put_or_remove(&mut self.modes, subject, value, &mut self.entry_bytes)
+            }
             Record::DeleteSubject(DeletedSubject { subject, version }) => {
                 for known in self.subjects.get_mut(subject.as_str()).into_iter().flatten() {
                     if known.version <= version && !known.deleted {
@@ -118,6 +134,32 @@ impl State {
         Ok(())
     }
 
+    /// Its approximate memory.
+    pub fn memory_bytes(&self) -> usize {
+        self.entry_bytes + self.texts.total_bytes()
+    }
+
+    /// Checks that a decision adds no entry to a state that has reached `capacity_bytes`. Deletions always pass.
+    ///
+    /// # Errors
+    /// [`RegistryError::NotPermitted`], which names the setting.
+    pub fn check_memory(&self, records: &[Record], capacity_bytes: usize) -> Result<(), RegistryError> {
+        let adds_entry = |record: &Record| match record {
+            Record::Schema(_, _, Some(version)) => !version.deleted,
+            Record::Config(scope @ Some(_), Some(_)) => !self.configs.contains_key(scope),
+            Record::Mode(scope @ Some(_), Some(_)) => !self.modes.contains_key(scope),
+            _ => false,
+        };
+        if self.memory_bytes() < capacity_bytes || !records.iter().any(adds_entry) {
+            return Ok(());
+        }
+        Err(RegistryError::NotPermitted(format!(
+            "The schemas fill their {} MiB of the memory limit: delete some permanently, or raise {}",
+            capacity_bytes >> 20,
+            klamm_client::memory::SETTING
+        )))
+    }
+
     fn put(&mut self, subject: &str, number: i32, mut version: Version) -> Result<(), String> {
         let context = subject::context_of(subject);
         if let Some(known) = self.content(context, version.id)
@@ -135,6 +177,8 @@ impl State {
         };
         version.subject = Arc::clone(&name);
         version.version = number;
+        version.content.schema = self.texts.add_version(&version.content.schema);
+        self.entry_bytes += version_bytes(&version);
         let in_context = self.contexts.entry(context.to_owned()).or_default();
         in_context.max_id = in_context.max_id.max(version.id);
         in_context.guids.insert(version.guid, version.id);
@@ -161,6 +205,8 @@ impl State {
             return;
         };
         let version = versions.remove(position);
+        self.texts.remove_version(&version.content.schema);
+        self.entry_bytes -= version_bytes(&version);
         if versions.is_empty() {
             self.subjects.remove(subject);
         }
@@ -444,7 +490,31 @@ fn references(subject: &str, content: &SchemaContent) -> Vec<VersionKey> {
     references.map(target).collect()
 }
 
-fn put_or_remove<K: Ord, V>(map: &mut BTreeMap<K, V>, key: K, value: Option<V>) {
+/// The memory of a version without its schema's text.
+fn version_bytes(version: &Version) -> usize {
+    let content = &version.content;
+    entry_bytes(&(
+        &*version.subject,
+        &content.references,
+        &content.metadata,
+        &content.rule_set,
+    ))
+}
+
+fn entry_bytes(entry: &impl Serialize) -> usize {
+    ENTRY_BYTES + TIMES_JSON * serde_json::to_vec(entry).map_or(0, |json| json.len())
+}
+
+/// Changes a setting, and keeps `total_bytes` in step.
+fn put_or_remove<K: Ord + Serialize, V: Serialize>(
+    map: &mut BTreeMap<K, V>,
+    key: K,
+    value: Option<V>,
+    total_bytes: &mut usize,
+) {
+    let bytes_of = |value: &V| entry_bytes(&(&key, value));
+    *total_bytes += value.as_ref().map_or(0, bytes_of);
+    *total_bytes -= map.get(&key).map_or(0, bytes_of);
     match value {
         Some(value) => map.insert(key, value),
         None => map.remove(&key),
@@ -484,6 +554,33 @@ mod tests {
             .versions(subject, filter)
             .map(|version| version.version)
             .collect()
+    }
+
+    #[test]
+    fn subjects_contexts_and_ids_share_one_text_until_the_last_is_deleted() {
+        let text = "x".repeat(80_000);
+        let subjects = [("a", 1), ("b", 1), ("c", 2), (":.other:a", 1)];
+        let mut state = state(subjects.map(|(subject, id)| version(subject, 1, id, &text)));
+        let first = Arc::clone(&state.content(".", 1).unwrap().schema);
+        for (subject, _) in subjects {
+            let stored = state.version(subject, 1, DeletedFilter::Present).unwrap();
+            assert!(Arc::ptr_eq(&stored.content.schema, &first));
+            assert!((80_000..84_000).contains(&state.memory_bytes()));
+            state.apply(Record::Schema(subject.into(), 1, None)).unwrap();
+        }
+        assert_eq!((state.memory_bytes(), Arc::strong_count(&first)), (0, 1));
+    }
+
+    #[test]
+    fn a_full_registry_refuses_new_entries_and_allows_deletions() {
+        let mode = |subject: &str| Record::Mode(Some(subject.into()), Some(Mode::ReadWrite));
+        let mut state = state([version("a", 1, 1, &"x".repeat(2_000)), mode("a")]);
+        let passes = |state: &State, record| state.check_memory(&[record], 2_000).is_ok();
+        assert!(!passes(&state, version("b", 1, 2, "y")) && !passes(&state, mode("b")));
+        let deletion = Record::Schema("a".into(), 1, None);
+        assert!(passes(&state, mode("a")) && passes(&state, deletion.clone()));
+        state.apply(deletion).unwrap();
+        assert!(passes(&state, version("b", 1, 2, "y")));
     }
 
     #[test]

@@ -22,6 +22,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::copy_budget::CopyBudget;
 use crate::error::RegistryError;
+use crate::memory;
 use crate::record::Record;
 use crate::registry::Decision;
 use crate::state::State;
@@ -37,6 +38,9 @@ const READ_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How long the broker waits for the next record before an empty response.
 const POLL: Duration = Duration::from_secs(5);
+
+/// The size of a response with records of the topic.
+const FETCH_BYTES_MAX: i32 = 16 << 20;
 
 /// Reading stops after this time without a request.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
@@ -354,6 +358,9 @@ impl Store {
             if records.is_empty() {
                 return Ok(run_query);
             }
+            if let Some(capacity_bytes) = memory::capacity_bytes() {
+                self.read().check_memory(&records, capacity_bytes)?;
+            }
             let records = encode_records(&records);
             // Only the first attempt is charged.
             if let Some(sent_bytes) = sent_bytes.take() {
@@ -448,9 +455,13 @@ async fn create_topic(admin: &Admin) -> Result<(), Error> {
 
 /// Reads the topic from a position on, until there are no more requests.
 async fn read(store: Store, cluster: Cluster, from: ReadPosition) {
+    // Each record of a response has its own copy of a text, as bytes and parsed, until it is applied.
+    let fitting_bytes = memory::capacity_bytes().and_then(|bytes| i32::try_from(bytes / 4).ok());
+    let max_bytes = fitting_bytes.map_or(FETCH_BYTES_MAX, |bytes| bytes.min(FETCH_BYTES_MAX));
     let options = ConsumerOptions {
         max_wait: POLL,
-        partition_max_bytes: 16 << 20,
+        max_bytes,
+        partition_max_bytes: max_bytes,
         ..Default::default()
     };
     let mut consumer = Consumer::new(&cluster, options);
@@ -537,5 +548,6 @@ impl Store {
                 );
             }
         }
+        memory::set_used_bytes(state.memory_bytes());
     }
 }
