@@ -117,6 +117,8 @@ pub(crate) struct ProducerEntry {
     coordinator_epoch: i32,
     last_timestamp_ms: i64,
     transaction_start: Option<i64>,
+    /// When this process appended its last batch. Timestamps come from clients, which may copy old records.
+    appended_ms: Option<i64>,
 }
 
 impl ProducerEntry {
@@ -127,6 +129,7 @@ impl ProducerEntry {
         coordinator_epoch: -1,
         last_timestamp_ms: -1,
         transaction_start: None,
+        appended_ms: None,
     };
 
     fn seen(&self) -> &[BatchMetadata] {
@@ -156,6 +159,11 @@ impl ProducerEntry {
     /// The time of its last marker, if it has written nothing in the marker's epoch.
     fn marked_at_ms(&self) -> Option<i64> {
         (self.seen().is_empty() && self.transaction_start.is_none()).then_some(self.last_timestamp_ms)
+    }
+
+    /// The time since its last write. A timestamp in the far future must not keep a producer for ever.
+    fn idle_ms(&self, now_ms: i64) -> u64 {
+        now_ms.abs_diff(self.appended_ms.unwrap_or(self.last_timestamp_ms))
     }
 
     fn last_sequence(&self) -> i32 {
@@ -321,6 +329,13 @@ impl ProducerMap {
     }
 }
 
+/// A producer without an open transaction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct IdleProducer {
+    pub(crate) id: i64,
+    pub(crate) idle_ms: u64,
+}
+
 /// All producers of one log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ProducerStateManager {
@@ -332,6 +347,8 @@ pub(crate) struct ProducerStateManager {
     marked: BTreeSet<(i64, i64)>,
     /// Where [`ProducerStateManager::expire`] goes on.
     expires_from: Option<i64>,
+    /// The time of the current append; `None` while batches are copied from a leader or replayed from the disk.
+    pub(crate) now_ms: Option<i64>,
     /// The first batch to accept from producers that are not known. A log accepts any first sequence of a new producer,
     /// so a later batch could overtake the one that found the disk full, and that one would then be refused for ever.
     expected: BTreeMap<i64, ExpectedSequence>,
@@ -617,6 +634,7 @@ impl ProducerStateManager {
         if let Some(at_ms) = producer.marked_at_ms() {
             self.marked.remove(&(at_ms, id));
         }
+        producer.appended_ms = self.now_ms;
         let result = change(producer);
         self.marked
             .extend(producer.marked_at_ms().map(|at_ms| (at_ms, id)));
@@ -624,7 +642,18 @@ impl ProducerStateManager {
         result
     }
 
-    fn remove(&mut self, id: i64) {
+    /// The producer that has been idle longest.
+    pub(crate) fn longest_idle(&self, now_ms: i64) -> Option<IdleProducer> {
+        let firsts = [self.idle.first(), self.marked.first()].into_iter().flatten();
+        let candidates = firsts.filter_map(|&(_, id)| {
+            let idle_ms = self.entries.get(id)?.idle_ms(now_ms);
+            Some(IdleProducer { id, idle_ms })
+        });
+        candidates.max_by_key(|producer| producer.idle_ms)
+    }
+
+    /// Forgets a producer that has no open transaction.
+    pub(crate) fn remove(&mut self, id: i64) {
         if let Some(offset) = self.entries.get(id).and_then(ProducerEntry::idle_since) {
             self.idle.remove(&(offset, id));
         }

@@ -116,6 +116,7 @@ impl Log {
                 .checked_add(1)
                 .ok_or(AppendError::OutOfOffsets)?;
         }
+        self.producers.now_ms = Some(now_ms);
         let appended = self.append_assigned(batches, self.config.segment_bytes, now_ms, jobs)?;
         batches.iter().for_each(|batch| self.tail.push(batch));
         Ok(appended)
@@ -179,6 +180,8 @@ impl Log {
                 .checked_add(1)
                 .ok_or(AppendError::OutOfOffsets)?;
         }
+        // Copied batches may be a day old. Their producers must not displace those that write now.
+        self.producers.now_ms = None;
         // A batch may be larger than a segment: compaction has made it grow, or `segment.bytes` was lowered since. Without it,
         // the follower would never catch up.
         self.append_assigned(batches, SEGMENT_BYTES_MAX, now_ms, jobs)

@@ -62,6 +62,20 @@ impl Log {
             .expire(now_ms, self.config.producer_expiration_ms, budget)
     }
 
+    /// The longest time for which a producer without an open transaction has written nothing; `None` if there is no such
+    /// producer.
+    pub fn longest_producer_idle_ms(&self, now_ms: i64) -> Option<u64> {
+        Some(self.producers.longest_idle(now_ms)?.idle_ms)
+    }
+
+    /// Forgets the producer that [`Log::longest_producer_idle_ms`] refers to, and returns that time. The log then accepts
+    /// any sequence from that producer, also that of a retry.
+    pub fn forget_longest_idle_producer(&mut self, now_ms: i64) -> Option<u64> {
+        let producer = self.producers.longest_idle(now_ms)?;
+        self.producers.remove(producer.id);
+        Some(producer.idle_ms)
+    }
+
     /// Does the periodic work: removes segments by retention, and keeps `flush.ms`. Call it regularly
     /// (Kafka: every `log.retention.check.interval.ms`). Returns how many segments are removed.
     pub fn retain(&mut self, now_ms: i64, high_watermark: i64, jobs: &mut Vec<IoJob>) -> usize {
