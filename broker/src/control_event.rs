@@ -102,6 +102,8 @@ pub(crate) enum ReplicaEvent {
     SyncAwaited(IoQueueId, LogKey),
     /// The checkpoints are out of date.
     CheckpointDue,
+    /// The producers of all logs exceed their share of the memory limit.
+    TooManyProducers,
     /// A log has found damage.
     Damaged(LogKey),
     /// Reads have failed.

@@ -43,6 +43,7 @@ pub mod routing;
 pub mod server;
 mod share;
 mod small_list;
+mod state_memory;
 mod telemetry;
 mod waiting;
 

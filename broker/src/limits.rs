@@ -1,4 +1,5 @@
-//! The bounds on what clients can ask of the broker, with their reasons. Bounds that a setting changes are in `config`.
+//! The bounds on what clients can ask of the broker, with their reasons. Bounds that a setting changes are in `config`,
+//! and `state_memory` lowers some under a memory limit.
 //!
 //! `docs/reference/limits.md` has those that users meet, with the figures from here: each follows a comment with
 //! its name.
@@ -146,6 +147,13 @@ limits! {
     /// Most bytes of the principals in a token. Each renewal writes them all again.
     TOKEN_PRINCIPALS_BYTES_MAX: usize = 4_096;
 
+    // Producers
+    /// A log keeps this many producers however short memory is. So the only writer of a quiet log, such as the registry,
+    /// still fences its predecessors while other logs get new producers by the thousand.
+    PRODUCERS_KEPT_MIN: usize = 3;
+    /// A producer may retry a batch for this long: librdkafka's default, which is above Java's.
+    PRODUCER_RETRY_MS: u64 = 300_000;
+
     // Share groups
     /// Sessions of one connection. Clients have one; a proxy may combine several.
     SHARE_SESSIONS_OF_CONNECTION_MAX: usize = 100;
@@ -185,6 +193,8 @@ limits! {
     /// change a limit. Without guests, a limit that is too low would lock out the operator too. A new guest displaces
     /// the oldest.
     GUESTS_MAX: usize = 8;
+    /// A memory limit allows one connection for each so many of its bytes. An idle connection takes an eighth of that.
+    LIMIT_BYTES_PER_CONNECTION: usize = 32 << 10;
     /// Most connections of other brokers beyond the limits for clients. In a cluster, clients leave an eighth of the
     /// descriptors for them, up to this number.
     BROKER_CONNECTIONS_MAX: usize = 1024;

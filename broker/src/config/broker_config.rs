@@ -15,7 +15,7 @@ use super::tier::TierConfig;
 use super::topic_config::TopicConfig;
 use super::traces::TraceConfig;
 use super::values::Values;
-use crate::limits::RECORD_BUFFER_BYTES_MIN;
+use crate::limits::{LIMIT_BYTES_PER_CONNECTION, RECORD_BUFFER_BYTES_MIN};
 
 /// Most files of logs that stay open, if the process may open that many.
 const OPEN_FILES_MAX: usize = 4_096;
@@ -41,7 +41,7 @@ pub struct BrokerConfig {
     /// Files of logs that stay open; others are opened when needed. Not a setting: the process lowers it to its own
     /// limit.
     pub open_files_max: usize,
-    /// Connections that the process has descriptors for. Not a setting either.
+    /// Connections that the process has descriptors and memory for. Not a setting either.
     pub connections_possible: usize,
     /// The number of shards. With 0, the process chooses; a broker that is opened with 0 has one shard.
     pub shards: usize,
@@ -391,11 +391,16 @@ impl BrokerConfig {
         (partitions.unwrap_or(-1), factor.unwrap_or(-1))
     }
 
+    /// `klamm.memory.bytes`, or else the limit of the process's cgroup.
+    pub(crate) fn memory_limit_bytes(&self) -> Option<usize> {
+        let configured = Some(self.values.count(memory::SETTING)).filter(|bytes| *bytes > 0);
+        configured.or_else(memory::limit_bytes)
+    }
+
     /// The bytes of records that may be on their way from all leaders, and that may wait for one disk: each an eighth of
     /// the process's memory limit. That limit is fixed at the start.
     pub(crate) fn record_buffer_bytes(&self) -> usize {
-        let configured = Some(self.values.count(memory::SETTING)).filter(|bytes| *bytes > 0);
-        let limit_bytes = configured.or_else(memory::limit_bytes);
+        let limit_bytes = self.memory_limit_bytes();
         limit_bytes.map_or(usize::MAX, |bytes| (bytes / 8).max(RECORD_BUFFER_BYTES_MIN))
     }
 
@@ -418,7 +423,10 @@ impl BrokerConfig {
         self.open_files_max = self.open_files_max.min(left / 2);
         let connections = left - self.open_files_max;
         let http = http_wanted.min(connections / 4);
-        self.connections_possible = connections - http;
+        let in_memory = self
+            .memory_limit_bytes()
+            .map_or(usize::MAX, |bytes| bytes / LIMIT_BYTES_PER_CONNECTION);
+        self.connections_possible = (connections - http).min(in_memory);
         http
     }
 

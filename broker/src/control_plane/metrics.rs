@@ -26,6 +26,8 @@ use crate::log_dirs::SpaceState;
 use crate::quota::ThrottleStats;
 use crate::replica::{DamageCounts, HostedPartition, LeaderAndIsrChanges, Traffic};
 pub use crate::replica::{StorageHealth, TierMetrics};
+pub use crate::state_memory::StateUsage;
+use crate::state_memory::partition_usage;
 use crate::telemetry::Report;
 
 /// Topics or committed offsets that one step looks at.
@@ -94,6 +96,14 @@ pub struct MetricsSnapshot {
     pub held_back: Option<HeldBackPartition>,
     /// Bytes of the newest batches, which are kept in memory.
     pub tail_bytes: usize,
+    /// The state that takes no new entries once its share of the memory limit is full.
+    pub state_usage: Vec<StateUsage>,
+    /// Bytes of the producers that logs remember. Their share is a cache, which may well be full.
+    pub producer_bytes: usize,
+    /// How many producers were forgotten for lack of memory while they might still retry a batch.
+    pub forgotten_recent_producers: u64,
+    /// Whether that has happened in the last hour.
+    pub forgets_recent_producers: bool,
     /// `None` if the broker has neither a bucket nor a tiered partition.
     pub tier: Option<TierMetrics>,
     /// Whether the tier fails because another cluster owns the prefix in the bucket.
@@ -577,6 +587,7 @@ impl ControlPlane {
             snapshot.tallied.entry(*id).or_default().out_of_service = *failed;
         }
         snapshot.tail_bytes = self.replicas.tail_bytes();
+        self.collect_state_memory(snapshot);
         snapshot.bucket_has_other_owner = self.replicas.bucket_has_other_owner();
         snapshot.tier = self.replicas.tier_metrics(&self.cx);
         snapshot.backup = self.backups.as_ref().map(|backups| backups.metrics(&self.cx));
@@ -598,6 +609,19 @@ impl ControlPlane {
             space: disk.space.map(|space| (space.total, space.usable)),
         });
         snapshot.dirs = dirs.collect();
+    }
+
+    fn collect_state_memory(&self, snapshot: &mut MetricsSnapshot) {
+        snapshot.state_usage = self.coordinators.state_usage();
+        snapshot.state_usage.push(partition_usage(
+            &self.cx.config,
+            snapshot.brokers,
+            self.cx.image.partition_count(),
+            self.replicas.shards().len(),
+        ));
+        snapshot.producer_bytes = self.replicas.counter_map().producer_meter.used_bytes();
+        snapshot.forgotten_recent_producers = self.replicas.forgotten_recent_producers();
+        snapshot.forgets_recent_producers = self.replicas.forgets_recent_producers(&self.cx);
     }
 
     /// Returns the last topic that was looked at; `None` if there was none.

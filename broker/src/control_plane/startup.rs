@@ -38,6 +38,7 @@ use crate::quorum::{Member, Quorum};
 use crate::random::{Random, uuid};
 use crate::replica::Replicas;
 use crate::share::SharePartitionManager;
+use crate::state_memory::MemoryLimit;
 use crate::telemetry::Telemetry;
 use crate::{IoQueueId, Now, Sharding};
 
@@ -263,7 +264,7 @@ impl ControlPlane {
         let sharding = Sharding::new(config.shards);
         let mut control_plane = ControlPlane {
             replicas: Replicas::new(dirs, &config, sharding),
-            shares: SharePartitionManager::new(),
+            shares: SharePartitionManager::new(MemoryLimit::from_config(&config)),
             backups: None,
             link_cuts: Default::default(),
             attached: None,

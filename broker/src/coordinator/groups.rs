@@ -12,8 +12,7 @@ use crate::connection::Caller;
 use crate::context::Context;
 use crate::coordinator::epoch_ends;
 use crate::coordinator::group::{
-    self, GroupCoordinator, GroupCoordinatorConfig, GroupRequest, GroupResponse, TopicCatalog,
-    UnsyncedRecords,
+    self, GroupCoordinator, GroupRequest, GroupResponse, TopicCatalog, UnsyncedRecords,
 };
 use crate::coordinator::host::{CoordinatorHost, HostedCoordinator};
 use crate::coordinator::partitions::PartitionLifecycle;
@@ -36,10 +35,7 @@ pub(super) type GroupHost = CoordinatorHost<GroupCoordinator>;
 
 impl GroupHost {
     pub fn from_config(config: &BrokerConfig, seed: u64) -> GroupHost {
-        CoordinatorHost::new(
-            CONSUMER_OFFSETS,
-            GroupCoordinator::new(GroupCoordinatorConfig::from(config), seed),
-        )
+        CoordinatorHost::new(CONSUMER_OFFSETS, GroupCoordinator::for_broker(config, seed))
     }
 
     /// Passes a request to the coordinator. The response comes as

@@ -55,6 +55,7 @@ use crate::deadlines::earliest;
 use crate::job::{MatchDone, ReadFailure};
 use crate::peers::{ConnectionPool, PeerResponse, PooledConnection};
 use crate::replica::Replicas;
+use crate::state_memory::StateUsage;
 use crate::{IoQueueId, RequestId};
 use admin_changes::AdminChanges;
 use epoch_ends::EpochEndLookups;
@@ -104,6 +105,15 @@ impl Coordinators {
             admin_changes: AdminChanges::default(),
             group_writes: GroupWrites::default(),
         }
+    }
+
+    /// The memory of groups and transactions.
+    pub fn state_usage(&self) -> Vec<StateUsage> {
+        [
+            self.groups.coordinator().state_usage(),
+            self.transactions.host.coordinator().state_usage(),
+        ]
+        .concat()
     }
 
     fn hosts(&self) -> [&AnyHost; 3] {

@@ -13,6 +13,7 @@ use crate::config::{
 use crate::job::pattern::Pattern;
 use crate::metadata::fixed_configs::{self, FixedConfigs};
 use crate::metadata::internal_topics::{CONSUMER_OFFSETS, SHARE_STATE, TRANSACTION_STATE, is_internal};
+use crate::state_memory::partitions_in_memory_max;
 
 /// The rules of a broker with these settings.
 pub(crate) struct SettingRules {
@@ -125,6 +126,10 @@ impl ConfigRules for SettingRules {
 
     fn partitions_max(&self) -> usize {
         self.config.cluster.partitions_max
+    }
+
+    fn partitions_in_memory_max(&self, brokers: usize) -> usize {
+        partitions_in_memory_max(&self.config, brokers)
     }
 
     fn quorum_fetch_timeout_ms(&self) -> Option<u64> {

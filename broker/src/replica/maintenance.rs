@@ -11,6 +11,7 @@ use crate::control_event::ReplicaEvent;
 use crate::deadlines::Deadlines;
 use crate::limits::COMPACTION_KEYS_BYTES;
 use crate::replica::partition::Partition;
+use crate::state_memory::{MemoryLimit, MemoryShare};
 
 /// Checkpoints are written at most this long after a sync.
 const SYNCED_CHECKPOINT_MS: u64 = 5_000;
@@ -19,8 +20,13 @@ const SYNCED_CHECKPOINT_MS: u64 = 5_000;
 const DELETED_FLUSH_MS: u64 = 1;
 
 /// The part of `log.cleaner.dedupe.buffer.size` that a compaction may use for keys.
-pub(super) fn key_memory_bytes(buffer_bytes: usize) -> usize {
-    buffer_bytes.min(COMPACTION_KEYS_BYTES)
+pub(super) fn key_memory_bytes(cx: &Context) -> usize {
+    let bytes_max = cx
+        .config
+        .log
+        .cleaner_dedupe_buffer_bytes
+        .min(COMPACTION_KEYS_BYTES);
+    MemoryLimit::from_config(&cx.config).fit_bytes(MemoryShare::CompactionKeys, bytes_max)
 }
 
 /// The schedule of all periodic work on logs.
@@ -145,8 +151,9 @@ impl MaintenanceSchedule {
 }
 
 impl Partition {
-    /// Called after an append. Schedules a background sync, and one for `flush.ms`.
+    /// Called after an append. Counts new producers, schedules a background sync, and one for `flush.ms`.
     pub(super) fn on_appended(&mut self, cx: &mut Context, key: LogKey) {
+        self.charge_producers(cx);
         if cx.syncs.is_enabled
             && !self.config.sync_before_acknowledging()
             && !std::mem::replace(&mut self.awaits_background_sync, true)

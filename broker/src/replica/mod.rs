@@ -43,6 +43,7 @@ mod open_queue;
 mod opening;
 mod partition;
 mod partitions;
+mod producer_eviction;
 mod progress;
 mod reader_syncs;
 mod recent_changes;
@@ -92,6 +93,7 @@ use crate::ids::Waiter;
 use crate::job::CheckpointEntry;
 use crate::leaf_mutex::LeafMutex;
 use crate::log_dirs::{IoQueueWatch, LogDirs, SpaceState};
+use crate::state_memory::{MemoryLimit, MemoryShare};
 use crate::waiting::{WaitForAll, WaitForBytes, WaitLimit, WaitTarget};
 use crate::{ConnectionId, IoQueueId, RequestId, ShardId, Sharding};
 use fetching::ReplicaFetchers;
@@ -182,6 +184,7 @@ pub(crate) struct Replicas {
     /// The checkpoint entries of logs that are being opened.
     checkpointed: BTreeMap<LogKey, CheckpointEntry>,
     scrubber: Scrubber,
+    producer_eviction: producer_eviction::ProducerEviction,
     repairs: LogRepairs,
     refills: missing_start::LogRefills,
     reports: reports::PendingReports,
@@ -201,12 +204,14 @@ impl Replicas {
     /// Creates an instance without partitions. [`Replicas::begin`] adds them.
     pub fn new(dirs: LogDirs, config: &BrokerConfig, sharding: Sharding) -> Replicas {
         let (tiers, throttles) = (TierManager::default(), LeafMutex::default());
+        let limit = MemoryLimit::from_config(config);
         let buffer_bytes = config.record_buffer_bytes();
         let shard = |id| {
             ReplicaShard::new(
                 id,
                 sharding,
                 buffer_bytes,
+                limit,
                 LeafMutex::clone(&throttles),
                 tiers.cache(),
             )
@@ -219,7 +224,7 @@ impl Replicas {
             dirs,
             moves: LogDirMoves::default(),
             configs: BTreeMap::new(),
-            counter_map: TopicCounterMap::default(),
+            counter_map: TopicCounterMap::new(limit.new_meter(MemoryShare::Producers)),
             changes: LeaderAndIsrChanges::default(),
             waiting: WaitForAll::default(),
             suspected_leaders: BTreeSet::new(),
@@ -227,6 +232,7 @@ impl Replicas {
             isrs: IsrUpdates::default(),
             checkpointed: BTreeMap::new(),
             scrubber: Scrubber::default(),
+            producer_eviction: Default::default(),
             repairs: LogRepairs::default(),
             refills: Default::default(),
             reports: Default::default(),

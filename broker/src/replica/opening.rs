@@ -292,6 +292,7 @@ impl Replicas {
                 let leads = partition.leads();
                 self.partitions
                     .insert(key, HostedPartition::Online(Box::new(partition)));
+                self.charge_opened_producers(cx, key);
                 self.take_role(cx, key, state);
                 // Before the waiting requests go on: the coordinators note which transactions were left open here, and
                 // those requests may append to them.

@@ -159,7 +159,7 @@ impl HostedPartitions {
         &self.failed
     }
 
-    pub(super) fn len(&self) -> usize {
+    pub fn len(&self) -> usize {
         self.len
     }
 

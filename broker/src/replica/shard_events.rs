@@ -31,6 +31,7 @@ impl Replicas {
                 self.begin_reader_syncs(cx);
             }
             ReplicaEvent::CheckpointDue => self.maintenance.synced(now_ms, self.partitions.len()),
+            ReplicaEvent::TooManyProducers => self.evict_producers(cx),
             ReplicaEvent::Damaged(key) => {
                 if let Some(HostedPartition::Online(partition)) = self.partitions.get(&key)
                     && let Some(damage) = partition.log.damage().cloned()

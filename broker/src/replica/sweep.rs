@@ -51,6 +51,7 @@ impl Replicas {
         self.repair(cx);
         self.review_refills(cx);
         self.expire_producers(cx);
+        self.evict_producers(cx);
         self.delete_old_segments(cx);
         self.compact_next(cx);
         if self.maintenance.checkpoint_ms <= now_ms {
@@ -81,6 +82,7 @@ impl Replicas {
                 if !partition.log.expire_producers(cx.now.unix_ms, &mut left) {
                     sweep.cursor = before;
                 }
+                partition.charge_producers(cx);
                 cx.budget.charge(BackgroundTask::Producers, allowance - left);
             }
         }
@@ -112,7 +114,7 @@ impl Replicas {
     /// a log that is always due starves no other.
     fn compact_next(&mut self, cx: &mut Context) {
         let config = &cx.config.log;
-        let memory_bytes = key_memory_bytes(config.cleaner_dedupe_buffer_bytes);
+        let memory_bytes = key_memory_bytes(cx);
         let (is_on, pace) = (
             config.cleaner_enable,
             (BackgroundTask::Compaction, config.cleaner_backoff_ms),

@@ -12,6 +12,7 @@ use klamm_storage::LogKey;
 
 use crate::ShardId;
 use crate::leaf_mutex::LeafMutex;
+use crate::state_memory::{StateCharge, StateMeter};
 
 /// Records and bytes since the start. As in Kafka, the broker's own records do not count.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -66,6 +67,8 @@ pub(crate) struct PartitionCounters {
     topic_counters: LeafMutex<TopicCounters>,
     partition: i32,
     gauges: PartitionGauges,
+    /// The memory of the producers that its log may forget.
+    pub producer_charge: StateCharge,
 }
 
 impl PartitionCounters {
@@ -140,9 +143,18 @@ pub(crate) struct TopicCounterMap {
     topics: BTreeMap<TopicId, Vec<(ShardId, LeafMutex<TopicCounters>)>>,
     /// The traffic of all deleted topics.
     forgotten: Traffic,
+    /// The memory of the producers of all logs.
+    pub producer_meter: StateMeter,
 }
 
 impl TopicCounterMap {
+    pub(super) fn new(producer_meter: StateMeter) -> TopicCounterMap {
+        TopicCounterMap {
+            producer_meter,
+            ..TopicCounterMap::default()
+        }
+    }
+
     /// Adds a partition whose log was opened.
     pub(super) fn join(&mut self, key: LogKey, shard: ShardId) -> PartitionCounters {
         let counter_map = self.topics.entry(key.topic_id).or_default();
@@ -158,6 +170,7 @@ impl TopicCounterMap {
             topic_counters: counter_map[at].1.clone(),
             partition: key.partition,
             gauges: PartitionGauges::default(),
+            producer_charge: self.producer_meter.new_charge(0),
         }
     }
 

@@ -84,7 +84,7 @@ pub(super) enum DisconnectReason {
     #[error("this address opens connections faster than its quota of connection_creation_rate")]
     TooOften,
     #[error(
-        "there are as many connections as the process has descriptors for: raise its limit of open files"
+        "there are as many connections as the process has descriptors or memory for: raise its limit of open files, or of memory"
     )]
     NoDescriptors,
     #[error("a produce request with acks=0 failed")]

@@ -18,6 +18,7 @@ use super::threads::THREADS;
 use crate::ids::Account;
 use crate::job::JobKind;
 use crate::limits::{TIER_READS_AT_ONCE, TIER_WRITES_AT_ONCE, WAITING_JOBS_BYTES};
+use crate::state_memory::{MemoryLimit, MemoryShare};
 use crate::{ConnectionId, IoQueueId, Job};
 
 /// The maximum number of concurrent jobs of a kind. [`JobKind`] says what each needs.
@@ -138,7 +139,8 @@ impl Jobs {
         rest.take_if(|_| account.is_none());
         let mut queues = lock(&self.queues);
         let queue = queues.entry(kind).or_default();
-        let free_bytes = WAITING_JOBS_BYTES - queue.memory_bytes;
+        let bytes_max = MemoryLimit::of_process().fit_bytes(MemoryShare::WaitingJobs, WAITING_JOBS_BYTES);
+        let free_bytes = bytes_max.saturating_sub(queue.memory_bytes);
         let stays = |rest: &mut Job| rest.kind() == kind && rest.memory_bytes() <= free_bytes;
         if let Some((rest, account)) = rest.take_if(stays).zip(account) {
             queue.push(&account, rest);

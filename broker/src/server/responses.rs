@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::{Buf, Bytes};
+use klamm_client::socket;
 use klamm_storage::sys::MappedFile;
 use tokio::sync::Notify;
 
@@ -16,6 +17,7 @@ use super::socket::Socket;
 use crate::ConnectionId;
 use crate::limits::UNSENT_BYTES_MAX;
 use crate::router::Encoded;
+use crate::state_memory::{MemoryLimit, MemoryShare};
 
 /// Most parts in one write.
 const PARTS: usize = 64;
@@ -193,8 +195,10 @@ impl ResponseWriter {
 ///
 /// The size of a response is known only once it exists, so a response cannot wait for memory. Over the limit,
 /// the broker closes the connections that would take longest to read the rest, at their read rate so far.
-#[derive(Default)]
 pub(super) struct UnsentResponses {
+    bytes_max: usize,
+    /// What a connection counts for the unsent bytes in its socket.
+    socket_bytes: usize,
     state: Mutex<State>,
 }
 
@@ -215,6 +219,17 @@ struct UnsentConnection {
 }
 
 impl UnsentResponses {
+    pub(super) fn new(limit: MemoryLimit) -> UnsentResponses {
+        let bytes_max = limit.fit_bytes(MemoryShare::UnsentResponses, UNSENT_BYTES_MAX);
+        // Sockets may fill the whole share, also where that is larger than the bound on responses.
+        let sockets_max = limit.fit_count(MemoryShare::UnsentResponses, usize::MAX, socket::UNSENT_BYTES_MAX);
+        UnsentResponses {
+            bytes_max,
+            socket_bytes: bytes_max / sockets_max.max(1),
+            state: Mutex::default(),
+        }
+    }
+
     /// Notes that `bytes` of a connection's responses wait, and that its client has just read `taken`. Returns
     /// whether the connection may stay open; notifies `wake` once it must close.
     pub(super) fn hold(
@@ -237,10 +252,11 @@ impl UnsentResponses {
             return false;
         }
         holder.taken += taken;
+        let bytes = bytes + self.socket_bytes;
         let before = std::mem::replace(&mut holder.bytes, bytes);
         state.bytes = state.bytes - before + bytes;
-        if state.bytes > UNSENT_BYTES_MAX && bytes > before {
-            state.evict_slowest(id, now);
+        if state.bytes > self.bytes_max && bytes > before {
+            state.evict_slowest(self.bytes_max, id, now);
         }
         true
     }
@@ -268,7 +284,7 @@ impl UnsentResponses {
 
 impl State {
     /// Closes the slowest connections until the rest fit; never the one that has just got a response.
-    fn evict_slowest(&mut self, newest: ConnectionId, now: Instant) {
+    fn evict_slowest(&mut self, bytes_max: usize, newest: ConnectionId, now: Instant) {
         let holders = self.holders.iter_mut();
         let mut slow: Vec<(Duration, &mut UnsentConnection)> = holders
             .filter(|(id, holder)| **id != newest && !holder.is_evicted)
@@ -280,7 +296,7 @@ impl State {
             std::cmp::Reverse(time.as_millis() * holder.bytes as u128)
         });
         for (_, holder) in slow {
-            if self.bytes <= UNSENT_BYTES_MAX {
+            if self.bytes <= bytes_max {
                 return;
             }
             holder.is_evicted = true;
@@ -381,9 +397,26 @@ mod tests {
     }
 
     #[test]
+    fn full_sockets_count_under_a_memory_limit_although_their_records_are_in_files() {
+        let wake = Arc::new(Notify::new());
+        let start = Instant::now();
+        let survivors = |limit| {
+            let unsent = UnsentResponses::new(MemoryLimit(limit));
+            let hold =
+                |id: &u64| unsent.hold(ConnectionId(*id), 0, 0, &wake, start + Duration::from_secs(*id));
+            assert_eq!((0..1100).filter(hold).count(), 1100);
+            (0..1100).filter(hold).count()
+        };
+        assert_eq!(
+            [Some(256 * MIB), Some(1024 * MIB), None].map(survivors),
+            [256, 1024, 1100]
+        );
+    }
+
+    #[test]
     fn unread_responses_are_evicted_when_responses_take_too_much_memory() {
         let (unsent, wake, start) = (
-            UnsentResponses::default(),
+            UnsentResponses::new(MemoryLimit::default()),
             Arc::new(Notify::new()),
             Instant::now(),
         );

@@ -15,6 +15,7 @@ use super::meters::Meters;
 use super::responses::UnsentResponses;
 use super::threads::THREADS;
 use crate::config::NetworkConfig;
+use crate::state_memory::MemoryLimit;
 
 pub(super) struct ServerState {
     pub(super) driver: Arc<Driver>,
@@ -64,7 +65,7 @@ impl ServerState {
             for_clients: Arc::new(for_clients),
             for_nodes: Arc::new(for_nodes),
             gate: Arc::default(),
-            unsent: UnsentResponses::default(),
+            unsent: UnsentResponses::new(MemoryLimit::of_process()),
             certificates: Arc::new(certificates),
             jwks: Arc::default(),
             disconnects: DisconnectLog::default(),

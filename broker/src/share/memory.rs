@@ -5,9 +5,19 @@ use std::collections::BTreeMap;
 use klamm_protocol::Str;
 
 use crate::limits::{PREVIEW_RUNS_MAX, RUNS_MAX, RUNS_OF_WINDOW, RUNS_RESERVE};
+use crate::state_memory::{MemoryLimit, MemoryShare};
 
 /// A group may use the reserve while this many groups of its size still fit into the free part.
 const RESERVE_SHARES: usize = 8;
+
+/// The memory of a run.
+const RUN_BYTES: usize = 100;
+
+/// Lowers a bound on runs, so that all bounds together fit into the share of the memory limit.
+fn fit_runs(limit: MemoryLimit, runs: usize) -> usize {
+    let all = RUNS_MAX + RUNS_RESERVE + PREVIEW_RUNS_MAX;
+    runs * limit.fit_count(MemoryShare::ShareWindows, all, RUN_BYTES) / all
+}
 
 /// The sizes of all windows or of all previews, in runs.
 pub(super) struct WindowMemory {
@@ -20,21 +30,21 @@ pub(super) struct WindowMemory {
 
 impl WindowMemory {
     /// The memory for the windows from which members acquire records, as opposed to previews. All of it is free.
-    pub fn for_members() -> WindowMemory {
+    pub fn for_members(limit: MemoryLimit) -> WindowMemory {
         WindowMemory {
-            common: RUNS_MAX,
-            reserve: RUNS_RESERVE,
+            common: fit_runs(limit, RUNS_MAX),
+            reserve: fit_runs(limit, RUNS_RESERVE),
             total: 0,
             by_group: BTreeMap::new(),
         }
     }
 
     /// Previews have their own memory, so that monitoring a stopped group holds up no other.
-    pub fn for_previews() -> WindowMemory {
+    pub fn for_previews(limit: MemoryLimit) -> WindowMemory {
         WindowMemory {
-            common: PREVIEW_RUNS_MAX / 2,
-            reserve: PREVIEW_RUNS_MAX / 2,
-            ..WindowMemory::for_members()
+            common: fit_runs(limit, PREVIEW_RUNS_MAX / 2),
+            reserve: fit_runs(limit, PREVIEW_RUNS_MAX / 2),
+            ..WindowMemory::for_members(limit)
         }
     }
 
@@ -71,8 +81,21 @@ mod tests {
     use super::*;
 
     #[test]
+    fn windows_and_previews_together_fit_into_their_share_of_a_memory_limit() {
+        let limit = MemoryLimit(Some(320_000_000));
+        let both = [
+            WindowMemory::for_members(limit),
+            WindowMemory::for_previews(limit),
+        ];
+        assert_eq!(
+            both.map(|memory| memory.common + memory.reserve),
+            [75_000, 25_000]
+        );
+    }
+
+    #[test]
     fn groups_that_take_all_they_can_leave_memory_for_the_next_one() {
-        let mut memory = WindowMemory::for_members();
+        let mut memory = WindowMemory::for_members(MemoryLimit::default());
         let mut groups: Vec<(Str, usize)> = (0..15).map(|number| (number.to_string().into(), 0)).collect();
         for (group, charged) in &mut groups {
             while memory.may_grow(group, *charged) {

@@ -53,6 +53,7 @@ use crate::coordinator::share::{ShareState, StateBatch, StateChange, StateKey, S
 use crate::deadlines::{Deadlines, earliest};
 use crate::job::share_batches::FetchedBatch;
 use crate::replica::Replicas;
+use crate::state_memory::MemoryLimit;
 use crate::waiting::{Reader, WaitForBytes, WaitLimit, Watched};
 use crate::{ConnectionId, RequestId};
 
@@ -181,12 +182,12 @@ pub(crate) fn rules_of(cx: &Context, group: &Str) -> ShareRules {
 }
 
 impl SharePartitionManager {
-    pub fn new() -> SharePartitionManager {
+    pub fn new(limit: MemoryLimit) -> SharePartitionManager {
         SharePartitionManager {
             windows: BTreeMap::new(),
             by_group: BTreeSet::new(),
-            sessions: ShareSessions::default(),
-            readers: WaitForBytes::new(),
+            sessions: ShareSessions::new(limit),
+            readers: WaitForBytes::with_share(1, limit),
             woken: VecDeque::new(),
             storing: BTreeMap::new(),
             state_requests: BTreeMap::new(),
@@ -197,12 +198,12 @@ impl SharePartitionManager {
             with_dead_letters: BTreeSet::new(),
             large_dead_letters: WriteAllowance::default(),
             deadlines: Deadlines::default(),
-            memory: WindowMemory::for_members(),
+            memory: WindowMemory::for_members(limit),
             scans: ScanQueue::default(),
             incidents: ShareIncidents::default(),
             previews: BTreeMap::new(),
             preview_deadlines: Deadlines::default(),
-            preview_memory: WindowMemory::for_previews(),
+            preview_memory: WindowMemory::for_previews(limit),
             rules: (0, BTreeMap::new()),
         }
     }

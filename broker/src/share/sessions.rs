@@ -9,6 +9,7 @@ use crate::ConnectionId;
 use crate::limits::{
     SHARE_PARTITIONS_FREE, SHARE_PARTITIONS_MAX, SHARE_SESSIONS_OF_CONNECTION_MAX, SHARE_UNKNOWN_MAX,
 };
+use crate::state_memory::{MemoryLimit, MemoryShare};
 
 /// A group id and a member id.
 pub(crate) type MemberKey = (Str, Str);
@@ -28,6 +29,9 @@ pub(crate) enum SessionStep {
 const FIRST: i32 = 0;
 const LAST: i32 = -1;
 
+/// The memory of a partition in a session.
+const PARTITION_BYTES: usize = 50;
+
 #[derive(Debug)]
 struct ShareSession {
     /// The epoch that the next request has to have.
@@ -44,9 +48,17 @@ pub(crate) struct ShareSessions {
     sessions: BTreeMap<MemberKey, ShareSession>,
     by_connection: BTreeSet<(ConnectionId, MemberKey)>,
     partitions: usize,
+    limit: MemoryLimit,
 }
 
 impl ShareSessions {
+    pub fn new(limit: MemoryLimit) -> ShareSessions {
+        ShareSessions {
+            limit,
+            ..ShareSessions::default()
+        }
+    }
+
     /// Begins or continues a session.
     ///
     /// # Errors
@@ -108,7 +120,9 @@ impl ShareSessions {
             return Err(ErrorCode::SHARE_SESSION_NOT_FOUND);
         };
         self.partitions -= session.partitions.len();
-        let spare_capacity = SHARE_PARTITIONS_MAX
+        let spare_capacity = self
+            .limit
+            .fit_count(MemoryShare::ShareSessions, SHARE_PARTITIONS_MAX, PARTITION_BYTES)
             .saturating_sub(self.partitions)
             .max(SHARE_PARTITIONS_FREE);
         for key in added.take(spare_capacity + 1) {

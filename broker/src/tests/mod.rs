@@ -33,6 +33,7 @@ mod settings;
 mod shards;
 mod shares;
 mod standby;
+mod state_memory;
 mod telemetry;
 mod tier;
 mod transactions;

@@ -9,6 +9,7 @@ use smallvec::SmallVec;
 use super::{Index, WaitId, WaitLimit};
 use crate::ConnectionId;
 use crate::limits::WAITING_PARTITIONS_MAX;
+use crate::state_memory::{MemoryLimit, MemoryShare};
 
 /// The kind of reader decides which records count as readable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -101,14 +102,21 @@ pub(crate) struct WaitForBytes<T> {
 }
 
 impl<T> WaitForBytes<T> {
+    #[cfg(test)]
     pub fn new() -> Self {
-        WaitForBytes::with_share(1)
+        WaitForBytes::with_share(1, MemoryLimit::default())
     }
 
     /// One of so many tables that share [`WAITING_PARTITIONS_MAX`].
-    pub fn with_share(tables: usize) -> Self {
+    pub fn with_share(tables: usize, limit: MemoryLimit) -> Self {
+        const PARTITION_BYTES: usize = 200;
+        let keys_max = limit.fit_count(
+            MemoryShare::WaitingFetches,
+            WAITING_PARTITIONS_MAX,
+            PARTITION_BYTES,
+        );
         WaitForBytes {
-            keys_max: WAITING_PARTITIONS_MAX / tables,
+            keys_max: keys_max / tables,
             index: Index::default(),
             entries: BTreeMap::new(),
             by_key: BTreeSet::new(),

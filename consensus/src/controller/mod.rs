@@ -110,6 +110,11 @@ pub trait ConfigRules: Send + Sync {
         usize::MAX
     }
 
+    /// Like [`ConfigRules::partitions_max`], by the memory of a cluster with this many brokers.
+    fn partitions_in_memory_max(&self, _brokers: usize) -> usize {
+        usize::MAX
+    }
+
     /// How often partitions return to their preferred leaders, in milliseconds; `None` for never.
     fn leader_balance_ms(&self) -> Option<u64> {
         Some(300_000)

@@ -122,11 +122,17 @@ impl DecisionBuilder<'_> {
     /// keeps them in memory.
     fn check_partition_count(&self, added: i32) -> Result<(), ApiError> {
         let (present, most) = (self.image.partition_count(), self.rules.partitions_max());
-        if present + usize::try_from(added).unwrap_or(0) <= most {
+        let fitting = self.rules.partitions_in_memory_max(self.image.brokers().count());
+        if present + usize::try_from(added).unwrap_or(0) <= most.min(fitting) {
             return Ok(());
         }
-        let message =
-            format!("The cluster has {present} partitions, and klamm.max.partitions allows {most}.");
+        let message = match most <= fitting {
+            true => format!("The cluster has {present} partitions, and klamm.max.partitions allows {most}."),
+            false => format!(
+                "The cluster has {present} partitions, and its memory limit allows {fitting}. Raise that limit \
+                 (klamm.memory.bytes), or set klamm.max.partitions."
+            ),
+        };
         Err(ApiError::new(ErrorCode::POLICY_VIOLATION, message))
     }
 

@@ -7,7 +7,7 @@ use crate::{Source, code_lines};
 const BROKER: &str = "broker/src/";
 
 /// The modules from top to bottom. Each is a directory or file in `broker/src`.
-pub const ORDER: [&str; 38] = [
+pub const ORDER: [&str; 39] = [
     "server",
     "control_plane",
     "routing",
@@ -37,6 +37,7 @@ pub const ORDER: [&str; 38] = [
     "waiting",
     "audit",
     "loggers",
+    "state_memory",
     "config",
     "allowance",
     "budget",

@@ -24,6 +24,7 @@ use crate::ids::ShardSet;
 use crate::limits::SESSION_ERRORS_MAX;
 use crate::replica::{RecentChanges, ReplicaShard};
 use crate::small_list::SmallList;
+use crate::state_memory::{MemoryLimit, MemoryShare};
 use crate::{ConnectionId, ShardId, Sharding};
 
 /// A session that was not used for this long may be evicted for another one
@@ -33,8 +34,11 @@ const EVICTION_MS: u64 = 120_000;
 /// How long a session outlives its connection, for a client that goes on with it on another one.
 const ORPHAN_MS: u64 = 10_000;
 
-/// Most partitions in all sessions together, at some 150 bytes each. Each shard has an equal part.
+/// Most partitions in all sessions together, unless the memory limit allows fewer. Each shard has an equal part.
 const MAX_PARTITIONS: usize = 400_000;
+
+/// The memory of a partition in a session, with its entries in all indexes.
+const PARTITION_BYTES: usize = 500;
 
 /// A topic as the client names it: by name up to version 12, by id from version 13 on.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -191,6 +195,7 @@ pub(crate) struct FetchSessions {
     shard: ShardId,
     sharding: Sharding,
     max_sessions: usize,
+    partitions_max: usize,
     sessions: BTreeMap<i32, FetchSession>,
     by_connection: BTreeSet<(ConnectionId, i32)>,
     /// Closed connections that had sessions, each with the time at which these end.
@@ -201,11 +206,13 @@ pub(crate) struct FetchSessions {
 }
 
 impl FetchSessions {
-    pub fn new(max_sessions: usize, shard: ShardId, sharding: Sharding) -> Self {
+    pub fn new(max_sessions: usize, shard: ShardId, sharding: Sharding, limit: MemoryLimit) -> Self {
+        let partitions_max = limit.fit_count(MemoryShare::FetchSessions, MAX_PARTITIONS, PARTITION_BYTES);
         FetchSessions {
             shard,
             sharding,
             max_sessions,
+            partitions_max: partitions_max / sharding.count(),
             sessions: BTreeMap::new(),
             by_connection: BTreeSet::new(),
             orphaned: VecDeque::new(),
@@ -345,7 +352,7 @@ impl FetchSessions {
             session: id,
             next_epoch: session.epoch,
         };
-        let is_too_large = self.partitions > MAX_PARTITIONS / self.sharding.count();
+        let is_too_large = self.partitions > self.partitions_max;
         // A topic that was created after the client had named it may belong to another shard.
         let mut keys = session
             .unsettled
@@ -475,11 +482,10 @@ impl FetchSessions {
     /// Evicts sessions that were not used for long. A new session of a follower also evicts those of clients: without a
     /// session, each request of a follower would name all its partitions.
     fn evict_for(&mut self, count: usize, is_follower: bool, now_ms: u64) -> bool {
-        if self.max_sessions == 0 {
+        if self.max_sessions == 0 || count > self.partitions_max {
             return false;
         }
-        let partitions_max = MAX_PARTITIONS / self.sharding.count();
-        while self.sessions.len() >= self.max_sessions || self.partitions + count > partitions_max {
+        while self.sessions.len() >= self.max_sessions || self.partitions + count > self.partitions_max {
             let is_free = |session: &FetchSession| {
                 (is_follower && !session.is_follower) || session.last_used_ms + EVICTION_MS <= now_ms
             };

@@ -14,6 +14,7 @@ use crate::control_event::{ControlEvents, ReplicaEvent};
 use crate::deadlines::earliest;
 use crate::event::{Effect, Event};
 use crate::replica::ReplicaShard;
+use crate::state_memory::MemoryLimit;
 use crate::{ConnectionId, IoQueueId, Now, ShardId, Sharding};
 use requests::{PendingRequests, ShardHandler};
 
@@ -40,8 +41,9 @@ impl ShardGuard {
 impl Shard {
     /// Creates a shard whose partitions the control plane still holds.
     pub(super) fn new(control_plane: &mut Context, id: ShardId, sharding: Sharding) -> Shard {
+        let limit = MemoryLimit::from_config(&control_plane.config);
         Shard {
-            sessions: FetchSessions::new(control_plane.config.fetch_session_slots, id, sharding),
+            sessions: FetchSessions::new(control_plane.config.fetch_session_slots, id, sharding, limit),
             cx: control_plane.for_shard(id),
             requests: PendingRequests::default(),
             replicas: None,

@@ -21,6 +21,11 @@ pub(super) struct CommittedOffset {
 }
 
 impl CommittedOffset {
+    /// Its approximate memory in a map, whose nodes are about half full.
+    pub fn memory_bytes(&self) -> usize {
+        2 * size_of::<CommittedOffset>() + self.metadata.len()
+    }
+
     /// Whether it was committed for the topic with this id, not for a deleted one of the same name. Otherwise consumers
     /// of the new topic would skip records.
     pub fn is_for(&self, topic_id: Option<Uuid>) -> bool {

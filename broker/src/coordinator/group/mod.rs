@@ -10,6 +10,7 @@
 //! [`super::outbox`] explains when responses are sent, and `records` the format in the log.
 
 mod administration;
+mod admission;
 mod classic;
 mod committed_offset;
 mod config;

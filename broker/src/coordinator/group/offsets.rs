@@ -154,7 +154,8 @@ impl GroupPartition {
             .iter()
             .map(|topic| topic.partitions.len().max(1))
             .sum();
-        let checked = check_size(&request.group_id, partitions, &cx);
+        let checked = check_size(&request.group_id, partitions, &cx)
+            .and_then(|()| check_memory(group, &request.group_id, &cx));
         if let Err(error) = checked.and_then(|()| check_commit(group, call.version, &request)) {
             let mut response = GroupResponse::OffsetCommit(reply);
             response.refuse(error);
@@ -164,7 +165,7 @@ impl GroupPartition {
         let group_exists = group.is_some();
         let group = groups
             .entry(group_id.clone())
-            .or_insert_with(|| Group::empty(group_id.clone(), None));
+            .or_insert_with(|| Group::empty(group_id.clone(), None, &cx.memory.groups));
         if let Some(classic) = group.classic()
             && matches!(
                 classic.state,
@@ -210,7 +211,8 @@ impl GroupPartition {
             .iter()
             .map(|topic| topic.partitions.len().max(1))
             .sum();
-        let checked = check_size(&request.group_id, partitions, &cx);
+        let checked = check_size(&request.group_id, partitions, &cx)
+            .and_then(|()| check_memory(group, &request.group_id, &cx));
         if let Err(error) = checked.and_then(|()| check_transactional_commit(group, call.version, &request)) {
             let mut response = GroupResponse::TxnOffsetCommit(reply);
             response.refuse(error);
@@ -220,7 +222,7 @@ impl GroupPartition {
         let group_exists = group.is_some();
         let group = groups
             .entry(group_id.clone())
-            .or_insert_with(|| Group::empty(group_id.clone(), None));
+            .or_insert_with(|| Group::empty(group_id.clone(), None, &cx.memory.groups));
         let producer = (request.producer_id, request.producer_epoch);
         for (topic, reply) in request.topics.into_iter().zip(&mut reply.topics) {
             let name = topic.name.detached();
@@ -414,6 +416,19 @@ fn check_size(group_id: &str, partitions: usize, cx: &GroupContext<'_>) -> Resul
         true => Ok(()),
         false => Err(ErrorCode::INVALID_COMMIT_OFFSET_SIZE),
     }
+}
+
+/// Refuses the first commit of a new group while the groups' share of the memory limit is full.
+fn check_memory(group: Option<&Group>, id: &str, cx: &GroupContext<'_>) -> Result<(), ErrorCode> {
+    match group.is_none() && cx.memory.groups.is_full() {
+        true => Err(refuse_for_memory(id)),
+        false => Ok(()),
+    }
+}
+
+fn refuse_for_memory(group: &str) -> ErrorCode {
+    tracing::warn!(%group, "refused a new offset for lack of memory: delete unused groups, or raise klamm.memory.bytes");
+    ErrorCode::INVALID_COMMIT_OFFSET_SIZE
 }
 
 /// Whether a member of this generation may commit offsets in a transaction. A request without a member id is accepted.
@@ -717,6 +732,9 @@ impl Group {
     ) -> Result<CoordinatorRecord, ErrorCode> {
         if offset.metadata.encode_utf16().count() > cx.config.offset_metadata_max {
             return Err(ErrorCode::OFFSET_METADATA_TOO_LARGE);
+        }
+        if !self.has_memory_for(topic, partition, offset) {
+            return Err(refuse_for_memory(&self.id));
         }
         let record = records::offset_record(cx.now.unix_ms, &self.id, topic, partition, Some(offset));
         cx.record_if_fits(record)

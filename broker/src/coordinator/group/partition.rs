@@ -51,7 +51,7 @@ impl GroupPartition {
         GroupPartition {
             config,
             groups: BTreeMap::new(),
-            timers: GroupTimers::default(),
+            timers: GroupTimers::new(&memory.members),
             outbox: Outbox::default(),
             random: Random::new(seed),
             producers: GroupsByProducer::new(),
@@ -92,6 +92,14 @@ impl GroupPartition {
         (&mut self.groups, cx, &mut self.producers)
     }
 
+    /// Whether a group has this member, or has given out this id.
+    pub(super) fn has_session(&self, group: &Str, member: &Str) -> bool {
+        self.timers.is_set(&GroupTimer::Session {
+            group: group.clone(),
+            member: member.clone(),
+        })
+    }
+
     /// Writes the marker that ends a producer's transaction. `token` is reported once it is committed.
     pub(super) fn end_transaction(&mut self, token: u64, marker: Batch, commit: bool) {
         let producer_id = marker.header().producer_id;
@@ -130,7 +138,7 @@ impl GroupPartition {
             } => {
                 self.commits += 1;
                 offset.order = self.commits;
-                let entry = group_or_empty(&mut self.groups, &group);
+                let entry = group_or_empty(&mut self.groups, &self.memory, &group);
                 match producer_id {
                     None => entry.set_offset(topic, partition, offset),
                     Some(producer_id) => {
@@ -162,7 +170,7 @@ impl GroupPartition {
                 group: id,
                 value: Some(value),
             } => {
-                let group = group_or_empty(&mut self.groups, &id);
+                let group = group_or_empty(&mut self.groups, &self.memory, &id);
                 // Records of single members are deleted right after the group's record, unless a crash came between.
                 let returned = group
                     .classic_mut()
@@ -175,7 +183,7 @@ impl GroupPartition {
             GroupLogRecord::Share(id, record) => self.replay_members(GroupKind::Share, id, record),
             GroupLogRecord::Streams(id, record) => self.replay_streams(id, record),
             GroupLogRecord::ShareStates(id, value) => {
-                let group = group_or_empty(&mut self.groups, &id);
+                let group = group_or_empty(&mut self.groups, &self.memory, &id);
                 if value.is_some() && group.share().is_none() {
                     group.members =
                         GroupMembers::Share(Box::new(ShareGroup::new(id.clone(), self.memory.new_account())));
@@ -206,7 +214,7 @@ impl GroupPartition {
     /// does not affect a group of another kind.
     fn replay_members(&mut self, kind: GroupKind, id: Str, record: ConsumerRecord) {
         if !record.is_tombstone() {
-            let group = group_or_empty(&mut self.groups, &id);
+            let group = group_or_empty(&mut self.groups, &self.memory, &id);
             if group.members_of(kind).is_none() {
                 let (id, memory) = (id.clone(), self.memory.new_account());
                 group.members = match kind {
@@ -225,7 +233,7 @@ impl GroupPartition {
     /// Like [`replay_members`](Self::replay_members), for streams groups.
     fn replay_streams(&mut self, id: Str, record: StreamsRecord) {
         if !record.is_tombstone() {
-            let group = group_or_empty(&mut self.groups, &id);
+            let group = group_or_empty(&mut self.groups, &self.memory, &id);
             if group.streams().is_none() {
                 group.members =
                     GroupMembers::Streams(Box::new(StreamsGroup::new(id.clone(), self.memory.new_account())));
@@ -240,7 +248,8 @@ impl GroupPartition {
 
     /// Replays the tombstone of a group's record: removes the members, and keeps the offsets.
     fn drop_members(&mut self, id: &Str) {
-        group_or_empty(&mut self.groups, id).members = Group::empty(id.clone(), None).members;
+        group_or_empty(&mut self.groups, &self.memory, id).members =
+            Group::empty(id.clone(), None, &self.memory.groups).members;
         self.remove_if_blank(id);
     }
 
@@ -251,8 +260,8 @@ impl GroupPartition {
     }
 }
 
-fn group_or_empty<'a>(groups: &'a mut BTreeMap<Str, Group>, id: &Str) -> &'a mut Group {
-    (groups.entry(id.clone())).or_insert_with(|| Group::empty(id.clone(), None))
+fn group_or_empty<'a>(groups: &'a mut BTreeMap<Str, Group>, memory: &GroupMemory, id: &Str) -> &'a mut Group {
+    (groups.entry(id.clone())).or_insert_with(|| Group::empty(id.clone(), None, &memory.groups))
 }
 
 impl CoordinatorPartition for GroupPartition {

@@ -7,20 +7,30 @@ use klamm_protocol::Str;
 use klamm_protocol::ids::TopicPartition;
 
 use super::committed_offset::CommittedOffset;
+use crate::state_memory::{StateCharge, StateMeter};
 
 /// Offsets of one transaction, by topic and partition.
 type TransactionOffsets = BTreeMap<TopicPartition, CommittedOffset>;
 
 /// The offsets of all open transactions. A lookup by partition does not visit the transactions that lack that
 /// partition.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub(super) struct PendingOffsets {
     by_producer: BTreeMap<i64, TransactionOffsets>,
     /// An index of `by_producer`: topic, partition and producer id.
     by_partition: BTreeSet<(Str, i32, i64)>,
+    charge: StateCharge,
 }
 
 impl PendingOffsets {
+    pub fn new(meter: &StateMeter) -> PendingOffsets {
+        PendingOffsets {
+            by_producer: BTreeMap::new(),
+            by_partition: BTreeSet::new(),
+            charge: meter.new_charge(0),
+        }
+    }
+
     pub fn is_empty(&self) -> bool {
         self.by_producer.is_empty()
     }
@@ -49,7 +59,10 @@ impl PendingOffsets {
     pub fn set(&mut self, producer_id: i64, topic: Str, partition: i32, offset: CommittedOffset) {
         self.by_partition.insert((topic.clone(), partition, producer_id));
         let offsets = self.by_producer.entry(producer_id).or_default();
-        offsets.insert((topic, partition), offset);
+        let bytes = offset.memory_bytes();
+        let replaced = offsets.insert((topic, partition), offset);
+        self.charge
+            .replace_bytes(replaced.map_or(0, |offset| offset.memory_bytes()), bytes);
     }
 
     /// Removes the offsets of a partition from all transactions.
@@ -62,7 +75,9 @@ impl PendingOffsets {
             .extract_if(key_range(topic, partition), |_| true)
         {
             if let Some(offsets) = self.by_producer.get_mut(&producer_id) {
-                offsets.remove(&(topic, partition));
+                if let Some(offset) = offsets.remove(&(topic, partition)) {
+                    self.charge.replace_bytes(offset.memory_bytes(), 0);
+                }
                 if offsets.is_empty() {
                     self.by_producer.remove(&producer_id);
                 }
@@ -73,7 +88,8 @@ impl PendingOffsets {
     /// Takes the offsets of a transaction that has ended.
     pub fn take(&mut self, producer_id: i64) -> TransactionOffsets {
         let offsets = self.by_producer.remove(&producer_id).unwrap_or_default();
-        for (topic, partition) in offsets.keys() {
+        for ((topic, partition), offset) in &offsets {
+            self.charge.replace_bytes(offset.memory_bytes(), 0);
             self.by_partition
                 .remove(&(topic.clone(), *partition, producer_id));
         }

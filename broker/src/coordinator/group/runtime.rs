@@ -35,6 +35,7 @@ use super::super::partitions::{
 };
 use super::super::share::{StateKey, StateResponse};
 use super::administration::ListFilter;
+use super::admission::JoinAttempt;
 use super::config::{GroupCoordinatorConfig, partition_of_key};
 use super::consumer::{GroupMemory, TopicChanges, TopicsView};
 use super::gather::join_parts;
@@ -49,10 +50,11 @@ use super::state_task::StateTask;
 use super::streams::RefusedTopics;
 use super::streams::describe::DescribeOptions;
 use crate::Now;
-use crate::config::{CONSUMER, SHARE, STREAMS};
+use crate::config::{BrokerConfig, CONSUMER, SHARE, STREAMS};
 use crate::connection::Caller;
 use crate::job::pattern::Matched;
 use crate::random::Random;
+use crate::state_memory::{MemoryLimit, MemoryShare, StateMeter, StateUsage};
 
 /// The group coordinator of a broker, over all partitions of `__consumer_offsets` that it leads.
 ///
@@ -70,6 +72,7 @@ use crate::random::Random;
 pub struct GroupCoordinator {
     config: Arc<GroupCoordinatorConfig>,
     pub(in crate::coordinator) partitions: CoordinatorPartitions<GroupPartition>,
+    memory: GroupMemory,
     topic_changes: TopicChanges,
     /// Topics of streams applications that could not be created.
     refused_topics: RefusedTopics,
@@ -82,18 +85,55 @@ pub struct GroupCoordinator {
 impl GroupCoordinator {
     /// Creates a coordinator with no partition loaded. `seed` seeds the generator of member ids.
     pub fn new(config: GroupCoordinatorConfig, seed: u64) -> GroupCoordinator {
+        let memory = GroupMemory::new(
+            config.memory_bytes_max,
+            StateMeter::default(),
+            StateMeter::default(),
+        );
+        GroupCoordinator::with_memory(config, memory, seed)
+    }
+
+    /// Like [`new`](Self::new), within the broker's memory limit.
+    pub(crate) fn for_broker(broker: &BrokerConfig, seed: u64) -> GroupCoordinator {
+        let config = GroupCoordinatorConfig::from(broker);
+        let limit = MemoryLimit::from_config(broker);
+        // What an operator has granted to assignments comes on top of the share.
+        let granted_bytes = broker
+            .values
+            .set("klamm.group.memory.bytes")
+            .map_or(0, |_| config.memory_bytes_max);
+        let share_bytes = limit.share_bytes(MemoryShare::GroupMembers);
+        let members = StateMeter::new(share_bytes.map(|bytes| bytes.saturating_add(granted_bytes)));
+        let memory = GroupMemory::new(
+            config.memory_bytes_max,
+            limit.new_meter(MemoryShare::Groups),
+            members,
+        );
+        GroupCoordinator::with_memory(config, memory, seed)
+    }
+
+    fn with_memory(config: GroupCoordinatorConfig, memory: GroupMemory, seed: u64) -> GroupCoordinator {
         let config = Arc::new(config);
         let (shared, mut random) = (Arc::clone(&config), Random::new(seed));
-        let memory = GroupMemory::new(config.memory_bytes_max);
-        let new_partition = move || GroupPartition::new(Arc::clone(&shared), memory.clone(), random.next());
+        let shared_memory = memory.clone();
+        let new_partition =
+            move || GroupPartition::new(Arc::clone(&shared), shared_memory.clone(), random.next());
         GroupCoordinator {
             partitions: CoordinatorPartitions::new(config.partitions, config.batch_bytes_max, new_partition),
             config,
+            memory,
             topic_changes: TopicChanges::default(),
             refused_topics: RefusedTopics::default(),
             partial_responses: PartialResponses::new(),
             outputs: Vec::new(),
         }
+    }
+
+    pub(crate) fn state_usage(&self) -> [StateUsage; 2] {
+        [
+            self.memory.groups.usage_as("groups"),
+            self.memory.members.usage_as("group_members"),
+        ]
     }
 
     /// Every loaded group, for tests.
@@ -178,6 +218,12 @@ impl GroupCoordinator {
             client_id,
             client_host,
         };
+        if let Some(attempt) = JoinAttempt::from_request(&request)
+            && let Ok(group_partition) = self.partitions.active(self.partition_of(attempt.group_id))
+            && let Some(refusal) = attempt.into_refusal(group_partition, &self.memory)
+        {
+            return self.emit(GroupReply::Whole(call.waiter(), refusal));
+        }
         match request {
             GroupRequest::JoinGroup(request) => {
                 let check = check_group(&request.group_id).and_then(|()| self.check_session(&request));

@@ -17,6 +17,14 @@ use super::pending_offsets::PendingOffsets;
 use super::records::group_tombstone;
 use super::share::ShareGroup;
 use super::streams::StreamsGroup;
+use crate::state_memory::{StateCharge, StateMeter};
+
+/// The memory of a group without members and offsets, and that of a topic in its offsets, apart from their names.
+const GROUP_BYTES: usize = 2 << 10;
+const TOPIC_BYTES: usize = 1 << 10;
+
+/// An offset that replaces another may always have this much metadata.
+const METADATA_BYTES_FREE: usize = 256;
 
 /// A group of any kind, with its committed offsets.
 #[derive(Clone, Debug)]
@@ -26,6 +34,8 @@ pub(super) struct Group {
     pub offsets: BTreeMap<Str, BTreeMap<i32, CommittedOffset>>,
     pub pending: PendingOffsets,
     pub members: GroupMembers,
+    /// The memory of the group itself and of `offsets`.
+    pub charge: StateCharge,
 }
 
 /// The members of a group, by protocol.
@@ -43,12 +53,13 @@ pub(super) enum GroupMembers {
 
 impl Group {
     /// A group without members, offsets or history.
-    pub fn empty(id: Str, state_since_ms: Option<i64>) -> Group {
+    pub fn empty(id: Str, state_since_ms: Option<i64>, meter: &StateMeter) -> Group {
         let classic = ClassicGroup::empty(id.clone(), state_since_ms);
         Group {
+            charge: meter.new_charge(GROUP_BYTES + id.len()),
             id,
             offsets: BTreeMap::new(),
-            pending: PendingOffsets::default(),
+            pending: PendingOffsets::new(meter),
             members: GroupMembers::Classic(Box::new(classic)),
         }
     }
@@ -190,9 +201,30 @@ impl Group {
         }
     }
 
+    /// Whether there is memory for an offset. A group can always move the offsets that it has.
+    pub fn has_memory_for(&self, topic: &str, partition: i32, offset: &CommittedOffset) -> bool {
+        if !self.charge.meter().is_overdrawn() {
+            return true;
+        }
+        let stored = self
+            .offsets
+            .get(topic)
+            .and_then(|offsets| offsets.get(&partition));
+        stored.is_some_and(|stored| {
+            offset.metadata.len() <= stored.metadata.len().next_power_of_two().max(METADATA_BYTES_FREE)
+        })
+    }
+
     /// Stores an offset.
     pub fn set_offset(&mut self, topic: Str, partition: i32, offset: CommittedOffset) {
-        self.offsets.entry(topic).or_default().insert(partition, offset);
+        let partitions = self.offsets.entry(topic).or_insert_with_key(|topic| {
+            self.charge.replace_bytes(0, TOPIC_BYTES + topic.len());
+            BTreeMap::new()
+        });
+        let bytes = offset.memory_bytes();
+        let replaced = partitions.insert(partition, offset);
+        self.charge
+            .replace_bytes(replaced.map_or(0, |offset| offset.memory_bytes()), bytes);
     }
 
     /// Removes an offset. Returns whether there was one.
@@ -200,11 +232,15 @@ impl Group {
         let Some(partitions) = self.offsets.get_mut(topic) else {
             return false;
         };
-        let removed = partitions.remove(&partition).is_some();
+        let Some(removed) = partitions.remove(&partition) else {
+            return false;
+        };
+        self.charge.replace_bytes(removed.memory_bytes(), 0);
         if partitions.is_empty() {
             self.offsets.remove(topic);
+            self.charge.replace_bytes(TOPIC_BYTES + topic.len(), 0);
         }
-        removed
+        true
     }
 
     /// Ends a producer's transaction. If it is committed, its offsets become valid, except where a later commit exists.
@@ -250,7 +286,7 @@ impl Group {
     /// Turns an empty group into a classic group.
     pub fn become_classic(&mut self, cx: &mut GroupContext<'_>) {
         self.write_tombstones(cx);
-        self.members = Group::empty(self.id.clone(), Some(cx.now.unix_ms)).members;
+        self.members = Group::empty(self.id.clone(), Some(cx.now.unix_ms), &cx.memory.groups).members;
     }
 
     /// Writes the records that delete the group and its members.

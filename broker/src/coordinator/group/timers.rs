@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use klamm_protocol::Str;
 
 use crate::deadlines::Deadlines;
+use crate::state_memory::{StateCharge, StateMeter};
 
 /// Identifies a timer by its purpose. At most one timer is set for each value.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -22,6 +23,19 @@ pub(super) enum GroupTimer {
     ExpireOffsets,
 }
 
+/// The memory of a member, apart from its ids, its subscription and its assignment.
+const MEMBER_BYTES: usize = 3 << 10;
+
+impl GroupTimer {
+    /// Members of all kinds, and ids that were only given out, have one session each. So the session counts for them.
+    fn member_bytes(&self) -> usize {
+        match self {
+            GroupTimer::Session { group, member } => MEMBER_BYTES + 2 * (group.len() + member.len()),
+            _ => 0,
+        }
+    }
+}
+
 /// All timers of one coordinator partition.
 #[derive(Debug, Default)]
 pub(super) struct GroupTimers {
@@ -31,13 +45,22 @@ pub(super) struct GroupTimers {
     /// The earliest deadline that a new timer can get. It lies in the future while timers fire, so that a timer that
     /// sets itself again cannot loop for ever.
     earliest_ms: u64,
+    members: StateCharge,
 }
 
 impl GroupTimers {
+    pub fn new(members: &StateMeter) -> GroupTimers {
+        GroupTimers {
+            members: members.new_charge(0),
+            ..GroupTimers::default()
+        }
+    }
+
     /// Sets a timer, or changes its time.
     pub fn set(&mut self, timer: GroupTimer, deadline_ms: u64) {
         let deadline_ms = deadline_ms.max(self.earliest_ms);
         self.cancel(&timer);
+        self.members.replace_bytes(0, timer.member_bytes());
         self.order.insert(deadline_ms, timer.clone());
         self.deadlines.insert(timer, deadline_ms);
     }
@@ -45,6 +68,7 @@ impl GroupTimers {
     /// Cancels a timer, if it is set.
     pub fn cancel(&mut self, timer: &GroupTimer) {
         if let Some((timer, deadline_ms)) = self.deadlines.remove_entry(timer) {
+            self.members.replace_bytes(timer.member_bytes(), 0);
             self.order.remove(deadline_ms, timer);
         }
     }
@@ -65,6 +89,7 @@ impl GroupTimers {
         self.earliest_ms = timer.as_ref().map_or(0, |_| elapsed_ms.saturating_add(1));
         let timer = timer?;
         self.deadlines.remove(&timer);
+        self.members.replace_bytes(timer.member_bytes(), 0);
         Some(timer)
     }
 }

@@ -1,9 +1,11 @@
 //! The settings that the transaction coordinator reads.
 
+use super::memory::TransactionMemory;
 use crate::config::{BrokerConfig, MarkerWaitConfig};
+use crate::state_memory::MemoryLimit;
 
 /// Settings of the transaction coordinator, each with its name in Kafka.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub(crate) struct TransactionsConfig {
     /// Partitions of `__transaction_state`. `transaction.state.log.num.partitions`.
     pub partitions: i32,
@@ -20,6 +22,8 @@ pub(crate) struct TransactionsConfig {
     pub expire_interval_ms: u64,
     /// The largest batch that `__transaction_state` accepts (its `max.message.bytes`).
     pub batch_bytes_max: usize,
+    /// Empty charges, which each coordinator partition clones.
+    pub memory: TransactionMemory,
 }
 
 impl From<&BrokerConfig> for TransactionsConfig {
@@ -33,6 +37,7 @@ impl From<&BrokerConfig> for TransactionsConfig {
             id_expiration_ms: transactions.id_expiration_ms,
             expire_interval_ms: transactions.expire_interval_ms,
             batch_bytes_max: broker.topic_defaults.max_message_bytes as usize,
+            memory: TransactionMemory::new(MemoryLimit::from_config(broker)),
         }
     }
 }

@@ -19,6 +19,7 @@
 
 mod config;
 mod interface;
+mod memory;
 mod outcome_query;
 mod partition;
 mod records;

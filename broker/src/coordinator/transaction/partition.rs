@@ -23,6 +23,7 @@ use super::interface::{
     PartitionsByTopic, ProducerIdSource, TransactionCaller, TransactionMarkers, TransactionOutcome,
     TransactionReply, TransactionResponse, TransactionResponsePart, end_txn_error, no_producer_id,
 };
+use super::memory::TransactionMemory;
 use super::outcome_query::{OutcomeQuery, code_of};
 use super::records;
 use super::state::{EPOCH_BUMP, EndTxnAction, NO_PRODUCER_ID, Transaction, TxnState, topics_of};
@@ -44,6 +45,7 @@ const END_TXN_BUMPS_SINCE: i16 = 5;
 pub(crate) struct TransactionPartition {
     config: Arc<TransactionsConfig>,
     pub(super) transactions: BTreeMap<Str, Transaction>,
+    memory: TransactionMemory,
     outbox: Outbox<TransactionReply>,
     held: HeldAdditions,
     coordinator_epoch: i32,
@@ -117,6 +119,7 @@ impl TransactionPartition {
     /// Creates a coordinator partition that is not loaded yet.
     pub fn new(config: Arc<TransactionsConfig>) -> TransactionPartition {
         TransactionPartition {
+            memory: config.memory.clone(),
             config,
             transactions: BTreeMap::new(),
             outbox: Outbox::default(),
@@ -147,8 +150,14 @@ impl TransactionPartition {
             return Err(ErrorCode::UNKNOWN_SERVER_ERROR);
         }
         self.outbox.record(record);
-        self.transactions.insert(id.detached(), changed);
+        self.set_transaction(id.detached(), changed);
         Ok(())
+    }
+
+    fn set_transaction(&mut self, id: Str, transaction: Transaction) {
+        self.memory
+            .on_change(&id, self.transactions.get(&id), Some(&transaction));
+        self.transactions.insert(id, transaction);
     }
 
     /// Writes a record that changes nothing, so that the next response waits for a commit. A coordinator that was
@@ -207,6 +216,10 @@ impl TransactionPartition {
             (request.producer_id != NO_PRODUCER_ID).then_some((request.producer_id, request.producer_epoch));
         let mut transaction = match self.transactions.get(id) {
             Some(existing) => existing.clone(),
+            None if !self.memory.admits_id() => {
+                tracing::warn!(target: LOG_TARGET, transactional_id = %&**id, "refused a new transactional id for lack of memory: lower transactional.id.expiration.ms, or raise klamm.memory.bytes");
+                return Err(ErrorCode::POLICY_VIOLATION);
+            }
             None => {
                 let producer_id = ids.take().ok_or(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS)?;
                 Transaction::new(producer_id, request.transaction_timeout_ms, now.unix_ms)
@@ -504,6 +517,7 @@ impl TransactionPartition {
         self.transactions.retain(|id, transaction| {
             let is_expired = transaction.is_expired(now.unix_ms, expiration_ms);
             if is_expired {
+                self.memory.on_change(id, Some(transaction), None);
                 outbox.record_or_fail(records::record(now.unix_ms, id, None));
             }
             !is_expired
@@ -535,7 +549,10 @@ impl CoordinatorPartition for TransactionPartition {
         replay_records(batch, &mut |offset, key, value| {
             match records::read(key, value)? {
                 None => {}
-                Some((id, None)) => drop(self.transactions.remove(&id)),
+                Some((id, None)) => {
+                    let removed = self.transactions.remove(&id);
+                    self.memory.on_change(&id, removed.as_ref(), None);
+                }
                 Some((id, Some(value))) => match Transaction::from_record(value) {
                     Some(transaction) => {
                         // A record that only adds `may_lack_epochs` must not displace older decisions.
@@ -544,7 +561,7 @@ impl CoordinatorPartition for TransactionPartition {
                             self.remember_decision(&transaction);
                         }
                         self.logged_topics.extend(transaction.partitions.keys().cloned());
-                        self.transactions.insert(id, transaction);
+                        self.set_transaction(id, transaction);
                     }
                     // Kafka never writes its states Dead and PrepareEpochFence to the log.
                     None => {
@@ -647,9 +664,7 @@ mod tests {
         let config = TransactionsConfig::from(&crate::config::BrokerConfig::default());
         let mut txn_partition = TransactionPartition::new(Arc::new(config));
         for id in ["large", "small"] {
-            txn_partition
-                .transactions
-                .insert(id.into(), Transaction::new(7, 1000, 1));
+            txn_partition.set_transaction(id.into(), Transaction::new(7, 1000, 1));
         }
         let producer_epoch = txn_partition.transactions["large"].producer_epoch;
         let mut add = |elapsed_ms, id: &str, indexes: std::ops::Range<i32>| {
@@ -765,7 +780,7 @@ mod tests {
         let mut transaction = Transaction::new(7, 1000, 1);
         transaction.producer_epoch = epoch;
         transaction.add(&[("t".into(), [0].into())].into(), EPOCH_BUMP, 1);
-        txn_partition.transactions.insert("x".into(), transaction.clone());
+        txn_partition.set_transaction("x".into(), transaction.clone());
         let request = EndTxnRequest {
             transactional_id: "x".into(),
             producer_id: 7,

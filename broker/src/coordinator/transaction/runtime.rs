@@ -28,6 +28,7 @@ use super::partition::{PartitionAddition, TransactionPartition};
 use super::state::TxnState;
 use crate::Now;
 use crate::job::pattern::Pattern;
+use crate::state_memory::StateUsage;
 
 /// From this version on, an AddPartitionsToTxn may have several transactions.
 const BATCHED_SINCE: i16 = 4;
@@ -69,6 +70,10 @@ impl TransactionCoordinator {
             partial_responses: PartialResponses::new(),
             outputs: Vec::new(),
         }
+    }
+
+    pub fn state_usage(&self) -> [StateUsage; 2] {
+        self.config.memory.state_usage()
     }
 
     /// The open transactions of the first loaded partition from this one on, and the number of that partition.

@@ -85,7 +85,7 @@ impl CompactionScheduler {
     /// Begins a compaction if one is due, and returns the pointer that it begins with.
     pub fn begin(&mut self, cx: &Context, partition: &Partition, turn: &Arc<()>) -> Option<TierPointer> {
         let (policy, pointer) = (self.due(cx, partition)?, *partition.pointer()?);
-        let memory_bytes = key_memory_bytes(cx.config.log.cleaner_dedupe_buffer_bytes);
+        let memory_bytes = key_memory_bytes(cx);
         let (topic, min_local_start) = (&partition.topic, min_local_start(cx, partition));
         self.running = Some(Box::new(RunningCompaction {
             compaction: TierCompaction::new(

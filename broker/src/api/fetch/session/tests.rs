@@ -3,7 +3,12 @@
 use super::*;
 
 fn with_slots(slots: usize) -> FetchSessions {
-    FetchSessions::new(slots, ShardId::default(), Sharding::new(1))
+    FetchSessions::new(
+        slots,
+        ShardId::default(),
+        Sharding::new(1),
+        MemoryLimit::default(),
+    )
 }
 
 fn want(topic: &'static str, offset: i64) -> RequestedPartition {
@@ -284,4 +289,26 @@ fn a_full_cache_gives_no_session_until_one_was_unused_for_two_minutes() {
         open(&mut sessions, first, 1, ask(vec![]), (0, EVICTION_MS)),
         Err(ErrorCode::FETCH_SESSION_ID_NOT_FOUND)
     );
+}
+
+#[test]
+fn under_a_memory_limit_further_consumers_get_no_session_and_a_follower_still_does() {
+    let limit = MemoryLimit(Some(16 << 20));
+    let mut sessions = FetchSessions::new(1000, ShardId::default(), Sharding::new(1), limit);
+    let mut gets_session = |is_follower| {
+        let partitions = (0..1000).map(|partition| RequestedPartition {
+            partition,
+            ..want("t", 0)
+        });
+        let request = SessionRequest {
+            is_follower,
+            ..ask(partitions.collect())
+        };
+        let (context, served) = open(&mut sessions, 0, 0, request, (1, 0)).unwrap();
+        assert_eq!(served.len(), 1000);
+        context != FetchContext::Sessionless
+    };
+    assert_eq!([false; 3].map(&mut gets_session), [true, true, false]);
+    assert!(gets_session(true));
+    assert_eq!(sessions.partitions, 2000);
 }

@@ -11,7 +11,7 @@ use klamm_protocol::messages::leave_group::{
 use klamm_protocol::messages::sync_group::SyncGroupRequest;
 use klamm_protocol::{ErrorCode, Str};
 
-use super::super::consumer::{MemoryAccount, TopicsView, classic_members};
+use super::super::consumer::{TopicsView, classic_members};
 use super::super::context::GroupContext;
 use super::super::interface::{GroupCall, GroupResponse, TopicCatalog, WaitingMember};
 use super::super::partition::GroupPartition;
@@ -67,16 +67,23 @@ impl PendingJoin {
     }
 }
 
-/// A large member's metadata, which counts against the memory of groups for as long as anything refers to it.
-struct AccountedMetadata {
+/// A member's metadata or assignment, which counts against the memory of groups for as long as anything refers to it.
+struct AccountedMetadata<A> {
     metadata: Bytes,
-    _account: MemoryAccount,
+    _account: A,
 }
 
-impl AsRef<[u8]> for AccountedMetadata {
+impl<A> AsRef<[u8]> for AccountedMetadata<A> {
     fn as_ref(&self) -> &[u8] {
         &self.metadata
     }
+}
+
+fn with_account(metadata: Bytes, account: impl Send + 'static) -> Bytes {
+    Bytes::from_owner(AccountedMetadata {
+        metadata,
+        _account: account,
+    })
 }
 
 pub(in crate::coordinator::group) fn detached(bytes: &Bytes) -> Bytes {
@@ -128,7 +135,7 @@ impl GroupPartition {
         let before = cx.outbox.produced();
         let group = groups
             .entry(group_id.clone())
-            .or_insert_with(|| Group::empty(group_id, Some(call.now.unix_ms)));
+            .or_insert_with(|| Group::empty(group_id, Some(call.now.unix_ms), &cx.memory.groups));
         if group.classic().is_none() {
             group.become_classic(&mut cx);
         }
@@ -272,28 +279,24 @@ impl ClassicGroup {
         }
     }
 
-    /// Charges a large member to the groups' memory limit. Returns whether the member may join. An existing member is
+    /// Charges a member to the groups' memory limit. Returns whether the member may join. An existing member is
     /// never refused, because the error would stop a healthy client.
     fn count_memory(&self, join: &mut PendingJoin, cx: &GroupContext<'_>) -> bool {
         let bytes = join.member.size();
         let instance = join.member.instance_id.as_ref();
         let id = instance.and_then(|instance| self.static_members.get(instance));
         let is_present = self.members.contains_key(id.unwrap_or(&join.member_id));
-        let Some((_, metadata)) = join
-            .member
-            .protocols
-            .first_mut()
-            .filter(|_| bytes > SMALL_GROUP_BYTES)
-        else {
+        let Some((_, metadata)) = join.member.protocols.first_mut() else {
             return true;
         };
+        if bytes <= SMALL_GROUP_BYTES {
+            *metadata = with_account(std::mem::take(metadata), cx.memory.members.new_charge(bytes));
+            return true;
+        }
         let mut account = cx.memory.new_classic_account();
         let may_join = is_present || account.has_capacity(bytes);
         account.change(0, bytes);
-        *metadata = Bytes::from_owner(AccountedMetadata {
-            metadata: std::mem::take(metadata),
-            _account: account,
-        });
+        *metadata = with_account(std::mem::take(metadata), account);
         may_join
     }
 
@@ -441,11 +444,12 @@ impl ClassicGroup {
                     // As in Kafka, the last assignment for a member wins.
                     let assignments = request.assignments.iter().map(|a| (&a.member_id, &a.assignment));
                     let assignments: BTreeMap<&Str, &Bytes> = assignments.collect();
+                    let meter = &cx.memory.members;
                     self.assign(
                         |id| {
                             assignments
                                 .get(id)
-                                .map(|bytes| detached(bytes))
+                                .map(|bytes| with_account(detached(bytes), meter.new_charge(bytes.len())))
                                 .unwrap_or_default()
                         },
                         cx,

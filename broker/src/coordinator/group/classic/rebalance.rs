@@ -62,6 +62,13 @@ impl ClassicGroup {
             self.state
         );
         self.state = state;
+        if state == Empty {
+            // An emptied map keeps its last node, and an empty group stays for a week.
+            self.members.clear();
+            self.joins.clear();
+            self.syncs.clear();
+            self.pending_syncs.clear();
+        }
         self.state_since_ms = Some(cx.now.unix_ms);
     }
 

@@ -189,7 +189,7 @@ pub(super) fn join_or_update(
     };
 
     // All checks have passed. From here on, the group changes.
-    let group = slot.get_or_insert_with(|| Group::empty(group_id, None));
+    let group = slot.get_or_insert_with(|| Group::empty(group_id, None, &cx.memory.groups));
     match upgraded {
         Some(upgraded) => group.upgrade(upgraded, cx),
         None if group.consumer().is_none() => group.become_consumer(cx),

@@ -140,7 +140,7 @@ pub(super) struct ConsumerGroup {
     pub times: GroupTimes,
 
     // The fields below are derived from those above.
-    static_members: StaticMembers,
+    pub static_members: StaticMembers,
     /// The owner of each partition; unused in a share group, where a partition may have several. Invariant:
     /// at most one member has the partition assigned or still has to give it up.
     owners: BTreeMap<TopicIdPartition, Str>,
@@ -321,6 +321,10 @@ impl ConsumerGroup {
     /// Removes a member, and updates the derived fields.
     fn take(&mut self, member_id: &str) -> Option<ConsumerMember> {
         let member = self.members.remove(member_id)?;
+        if self.members.is_empty() {
+            // Frees the map's last node, as an empty group stays for a week.
+            self.members.clear();
+        }
         let profile = &member.profile;
         self.static_members
             .remove(profile.instance_id.as_ref(), member_id);

@@ -9,12 +9,16 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use klamm_protocol::Str;
 
 use crate::limits::SMALL_GROUP_BYTES;
+use crate::state_memory::{StateCharge, StateMeter};
 
 /// The name by which users set the level of this file's log lines.
 const LOG_TARGET: &str = "klamm_broker::coordinator::group::consumer::names";
 
 /// Approximate memory of a name in [`TopicNames`] and in [`SubscribedTopicIndex`], apart from its text.
 const NAME_BYTES: usize = 24;
+
+/// Large groups grow only within this part of the members' share of a memory limit, so that small ones can still join.
+const LARGE_GROUPS_PERCENT: usize = 90;
 
 /// Sorted names without duplicates, stored one after the other.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -127,11 +131,17 @@ pub(in crate::coordinator::group) struct GroupMemory {
     bytes_max: usize,
     /// The bytes of large members of classic groups, which have a limit of their own.
     classic_bytes: Arc<AtomicUsize>,
+    /// Counts the groups and their offsets against the memory limit.
+    pub groups: StateMeter,
+    /// Counts the members against it, with everything in a [`MemoryAccount`].
+    pub members: StateMeter,
 }
 
 impl GroupMemory {
-    pub fn new(bytes_max: usize) -> GroupMemory {
+    pub fn new(bytes_max: usize, groups: StateMeter, members: StateMeter) -> GroupMemory {
         GroupMemory {
+            groups,
+            members,
             bytes_max,
             ..GroupMemory::default()
         }
@@ -143,7 +153,7 @@ impl GroupMemory {
         let classic = GroupMemory {
             bytes: Arc::clone(&self.classic_bytes),
             bytes_max: self.bytes_max / 4,
-            classic_bytes: Arc::clone(&self.classic_bytes),
+            ..self.clone()
         };
         classic.new_account()
     }
@@ -151,7 +161,7 @@ impl GroupMemory {
     /// Opens the account of a new group.
     pub fn new_account(&self) -> MemoryAccount {
         MemoryAccount {
-            bytes: 0,
+            charge: self.members.new_charge(0),
             reserved: 0,
             all: self.clone(),
         }
@@ -161,15 +171,15 @@ impl GroupMemory {
 /// The memory that one group is charged for. Dropping the account releases it.
 #[derive(Debug, Default)]
 pub(in crate::coordinator::group) struct MemoryAccount {
-    bytes: usize,
-    /// The part of `bytes` that is reserved for the next assignment.
+    charge: StateCharge,
+    /// The part of the charge that is reserved for the next assignment.
     reserved: usize,
     all: GroupMemory,
 }
 
 impl MemoryAccount {
     pub fn bytes(&self) -> usize {
-        self.bytes
+        self.charge.bytes()
     }
 
     pub fn add(&mut self, names: &TopicNames) {
@@ -182,7 +192,7 @@ impl MemoryAccount {
 
     /// Notes that an entry has changed its size from `before` to `after` bytes.
     pub fn change(&mut self, before: usize, after: usize) {
-        self.bytes = self.bytes - before + after;
+        self.charge.replace_bytes(before, after);
         self.all.bytes.fetch_add(after, Ordering::Relaxed);
         self.all.bytes.fetch_sub(before, Ordering::Relaxed);
     }
@@ -219,16 +229,17 @@ impl MemoryAccount {
 
     /// Whether this many more bytes fit into the limit for all groups.
     pub fn has_capacity(&self, bytes: usize) -> bool {
-        self.bytes + bytes <= SMALL_GROUP_BYTES
-            || self.all.bytes.load(Ordering::Relaxed) + bytes <= self.all.bytes_max
+        self.bytes() + bytes <= SMALL_GROUP_BYTES
+            || (self.all.bytes.load(Ordering::Relaxed) + bytes <= self.all.bytes_max
+                && self.all.members.fits_in_percent(LARGE_GROUPS_PERCENT, bytes))
     }
 }
 
 impl Clone for MemoryAccount {
     fn clone(&self) -> MemoryAccount {
-        self.all.bytes.fetch_add(self.bytes, Ordering::Relaxed);
+        self.all.bytes.fetch_add(self.bytes(), Ordering::Relaxed);
         MemoryAccount {
-            bytes: self.bytes,
+            charge: self.charge.clone(),
             reserved: self.reserved,
             all: self.all.clone(),
         }
@@ -237,7 +248,7 @@ impl Clone for MemoryAccount {
 
 impl Drop for MemoryAccount {
     fn drop(&mut self) {
-        self.all.bytes.fetch_sub(self.bytes, Ordering::Relaxed);
+        self.all.bytes.fetch_sub(self.bytes(), Ordering::Relaxed);
     }
 }
 

@@ -158,7 +158,7 @@ fn join_or_update(
             group_id.clone(),
             cx.memory.new_account(),
         ))),
-        ..Group::empty(group_id.clone(), None)
+        ..Group::empty(group_id.clone(), None, &cx.memory.groups)
     });
     let share = group.share_mut().ok_or(ErrorCode::UNKNOWN_SERVER_ERROR)?;
     share.base.times = view.times;

@@ -141,14 +141,16 @@ impl GroupPartition {
                 group_id.clone(),
                 cx.memory.new_account(),
             ))),
-            ..Group::empty(group_id.clone(), None)
+            ..Group::empty(group_id.clone(), None, &cx.memory.groups)
         });
         let Some(share) = group.share_mut() else { return };
         let before = share.states.clone();
         for (topic_id, name, partition, _) in &begins {
             share.states.begin(*topic_id, name, *partition);
         }
-        if !share.has_capacity_for_states(&cx) {
+        if !share.has_capacity_for_states(&cx)
+            || (is_new && (cx.memory.groups.is_full() || cx.memory.members.is_full()))
+        {
             share.states = before;
             if is_new {
                 groups.remove(&group_id);

@@ -163,7 +163,7 @@ fn join_or_update(
     // All checks have passed. From here on, the group changes.
     let group = groups
         .entry(group_id.clone())
-        .or_insert_with(|| Group::empty(group_id, None));
+        .or_insert_with(|| Group::empty(group_id, None, &cx.memory.groups));
     if group.streams().is_none() {
         group.become_streams(cx);
     }

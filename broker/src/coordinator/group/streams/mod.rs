@@ -118,7 +118,7 @@ pub(super) struct StreamsGroup {
     stopped_by: Option<Str>,
     /// Rises when the endpoint of a member changes, or the tasks of a member with an endpoint.
     endpoint_epoch: i32,
-    static_members: StaticMembers,
+    pub static_members: StaticMembers,
     /// The members that have each task, in any role, or have yet to give it up.
     task_members: BTreeMap<TaskId, Vec<Str>>,
     /// The memory of its topology and of its members' state offsets.
@@ -227,6 +227,10 @@ impl StreamsGroup {
     /// Removes a member, and updates the derived fields.
     fn take(&mut self, member_id: &str) -> Option<StreamsMember> {
         let member = self.members.remove(member_id)?;
+        if self.members.is_empty() {
+            // Frees the map's last node, as an empty group stays for a week.
+            self.members.clear();
+        }
         self.static_members
             .remove(member.profile.instance_id.as_ref(), member_id);
         self.unindex_tasks(member_id, &member.current);

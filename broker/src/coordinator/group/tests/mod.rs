@@ -39,7 +39,11 @@ fn written_bytes(world: &world::World) -> usize {
 
 #[test]
 fn a_missing_group_is_told_from_one_of_another_kind() {
-    let groups = [("g".into(), super::state::Group::empty("g".into(), None))].into();
+    let groups = [(
+        "g".into(),
+        super::state::Group::empty("g".into(), None, &Default::default()),
+    )]
+    .into();
     let message = |id: &'static str| super::administration::not_found(&groups, &id.into(), "share");
     assert_eq!(&*message("g"), "Group g is not a share group.");
     assert_eq!(&*message("h"), "Group h not found.");

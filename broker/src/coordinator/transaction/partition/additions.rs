@@ -221,6 +221,10 @@ impl TransactionPartition {
             return Ok(missing);
         }
         if !transaction.contains_all(&request.partitions) {
+            if !transaction.is_open() && !self.memory.admits_transaction() {
+                // Clients retry this, and the open transactions end by their timeouts at the latest.
+                return Err(ErrorCode::CONCURRENT_TRANSACTIONS);
+            }
             let free_bytes = REWRITE_TIMES_ADDED * stored_bytes(&request.partitions);
             let excess = WriteAllowance::excess(stored_bytes(&transaction.partitions), free_bytes);
             if !self.rewrites.admit(now.elapsed_ms, excess) {

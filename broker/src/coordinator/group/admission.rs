@@ -1,0 +1,78 @@
+//! Keeps new groups and new members out while their shares of the memory limit are full. Present members go on.
+
+use klamm_protocol::{ErrorCode, Str};
+
+use super::consumer::GroupMemory;
+use super::heartbeat::JOINING;
+use super::interface::{GroupRequest, GroupResponse};
+use super::partition::GroupPartition;
+use super::state::{Group, GroupMembers};
+
+/// A request that may add a member, and with it a group.
+pub(super) struct JoinAttempt<'a> {
+    pub group_id: &'a Str,
+    member_id: &'a Str,
+    instance_id: Option<&'a str>,
+    /// An empty response of the request's API.
+    response: GroupResponse,
+}
+
+impl<'a> JoinAttempt<'a> {
+    pub fn from_request(request: &'a GroupRequest) -> Option<JoinAttempt<'a>> {
+        Some(match request {
+            GroupRequest::JoinGroup(request) if request.member_id.is_empty() => JoinAttempt {
+                group_id: &request.group_id,
+                member_id: &request.member_id,
+                instance_id: request.group_instance_id.as_deref(),
+                response: GroupResponse::JoinGroup(Default::default()),
+            },
+            GroupRequest::ConsumerGroupHeartbeat(request) if request.member_epoch == JOINING => JoinAttempt {
+                group_id: &request.group_id,
+                member_id: &request.member_id,
+                instance_id: request.instance_id.as_deref(),
+                response: GroupResponse::ConsumerGroupHeartbeat(Default::default()),
+            },
+            GroupRequest::ShareGroupHeartbeat(request) if request.member_epoch == JOINING => JoinAttempt {
+                group_id: &request.group_id,
+                member_id: &request.member_id,
+                instance_id: None,
+                response: GroupResponse::ShareGroupHeartbeat(Default::default()),
+            },
+            GroupRequest::StreamsGroupHeartbeat(request) if request.member_epoch == JOINING => JoinAttempt {
+                group_id: &request.group_id,
+                member_id: &request.member_id,
+                instance_id: request.instance_id.as_deref(),
+                response: GroupResponse::StreamsGroupHeartbeat(Default::default()),
+            },
+            _ => return None,
+        })
+    }
+
+    /// The response to the request, if there is no memory for it.
+    pub fn into_refusal(mut self, partition: &GroupPartition, memory: &GroupMemory) -> Option<GroupResponse> {
+        let is_admitted = match partition.groups.get(self.group_id) {
+            None => !memory.groups.is_full() && !memory.members.is_full(),
+            // The reserve lets an application restart while new groups fill the share.
+            Some(group) => {
+                !memory.members.is_overdrawn()
+                    || partition.has_session(self.group_id, self.member_id)
+                    || self.instance_id.is_some_and(|id| has_static_member(group, id))
+            }
+        };
+        if is_admitted {
+            return None;
+        }
+        tracing::warn!(group = %self.group_id, "refused a new member for lack of memory: delete unused groups, or raise klamm.memory.bytes");
+        self.response.refuse(ErrorCode::GROUP_MAX_SIZE_REACHED);
+        Some(self.response)
+    }
+}
+
+fn has_static_member(group: &Group, instance_id: &str) -> bool {
+    match &group.members {
+        GroupMembers::Classic(group) => group.static_members.contains_key(instance_id),
+        GroupMembers::Consumer(group) => group.static_members.get(instance_id).is_some(),
+        GroupMembers::Streams(group) => group.static_members.get(instance_id).is_some(),
+        GroupMembers::Share(_) => false,
+    }
+}

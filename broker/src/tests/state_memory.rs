@@ -1,0 +1,228 @@
+//! What clients make the broker remember stays within its shares of the memory limit.
+
+use klamm_protocol::messages::add_partitions_to_txn::{AddPartitionsToTxnRequest, AddPartitionsToTxnTopic};
+use klamm_protocol::messages::consumer_group_heartbeat::ConsumerGroupHeartbeatRequest;
+use klamm_protocol::messages::delete_groups::DeleteGroupsRequest;
+use klamm_protocol::messages::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
+use klamm_protocol::messages::join_group::{JoinGroupRequest, JoinGroupRequestProtocol};
+use klamm_protocol::record::{BatchBuilder, Compression};
+use klamm_protocol::{ErrorCode, Records};
+
+use super::log::{delete_topic, partitions_of, produce};
+use super::transactions::{self, OLD};
+use super::{Harness, expect_response, groups};
+use crate::control_plane::metrics::MetricsSnapshot;
+use crate::limits::PRODUCER_RETRY_MS;
+
+/// It has room for 187 producers, and some twenty groups or members.
+const LIMIT_BYTES: usize = 1 << 20;
+
+fn restart_with(mut harness: Harness, name: &str, value: usize) -> Harness {
+    harness.settings.push((name.to_owned(), value.to_string()));
+    harness.restart()
+}
+
+fn restart_with_limit(harness: Harness) -> Harness {
+    restart_with(harness, "klamm.memory.bytes", LIMIT_BYTES)
+}
+
+fn take_snapshot(harness: &Harness) -> MetricsSnapshot {
+    let mut snapshot = MetricsSnapshot::default();
+    harness.state_machines.node.survey(&mut snapshot);
+    snapshot
+}
+
+fn used_bytes(harness: &Harness, state: &str) -> usize {
+    let all = take_snapshot(harness).state_usage;
+    all.iter().find(|usage| usage.state == state).unwrap().used_bytes
+}
+
+/// Sends a producer's first batch, whose record is `age_ms` old. Returns its offset.
+fn write_first_batch(harness: &mut Harness, producer: i64, partition: i32, age_ms: i64) -> i64 {
+    harness.pass_ms(1);
+    let mut builder = BatchBuilder::new(Compression::None);
+    builder.producer(1_000_000 + producer, 0, 0);
+    builder.append(harness.now.unix_ms - age_ms, None, Some(b"x"));
+    let request = produce(-1, &[(partition, Records::from(builder.finish().to_bytes()))]);
+    let response = partitions_of(harness.ask(9, &request)).remove(0);
+    assert_eq!(response.error_code, ErrorCode::NONE);
+    response.base_offset
+}
+
+#[test]
+fn the_oldest_producers_of_all_logs_are_forgotten_and_only_recent_ones_are_reported() {
+    let mut harness = restart_with_limit(transactions::broker());
+    for producer in 0..150 {
+        write_first_batch(&mut harness, producer, 0, 0);
+    }
+    harness.pass_ms(PRODUCER_RETRY_MS);
+    // These producers are newer, although their records are older. The second round is of retries.
+    for producer in (0..150).chain(0..150) {
+        assert_eq!(write_first_batch(&mut harness, producer, 1, 3_600_000), producer);
+    }
+    assert_eq!(write_first_batch(&mut harness, 149, 0, 0), 149);
+    assert_eq!(write_first_batch(&mut harness, 0, 0, 0), 150, "it is forgotten");
+    assert!(!take_snapshot(&harness).forgets_recent_producers);
+
+    for producer in 150..500 {
+        write_first_batch(&mut harness, producer, 1, 0);
+    }
+    let snapshot = take_snapshot(&harness);
+    assert!(snapshot.forgets_recent_producers && snapshot.producer_bytes <= LIMIT_BYTES / 16);
+    assert_eq!(
+        write_first_batch(&mut harness, 149, 0, 0),
+        149,
+        "a quiet log keeps its last producers"
+    );
+    delete_topic(&mut harness);
+    assert_eq!(take_snapshot(&harness).producer_bytes, 0);
+}
+
+#[test]
+fn a_recovered_log_with_too_many_producers_keeps_the_newest_and_its_open_transaction() {
+    let mut harness = transactions::broker();
+    let transactional = transactions::init(&mut harness);
+    transactions::add(&mut harness, transactional, &[0]);
+    transactions::append(&mut harness, OLD, transactional, (0, 0), "open");
+    for producer in 1..500 {
+        write_first_batch(&mut harness, producer, 0, 0);
+    }
+    assert_eq!(
+        write_first_batch(&mut harness, 1, 0, 0),
+        1,
+        "without a limit, all stay"
+    );
+    let mut harness = restart_with_limit(harness);
+    assert_eq!(write_first_batch(&mut harness, 400, 0, 0), 400);
+    assert!(take_snapshot(&harness).producer_bytes <= LIMIT_BYTES / 16);
+    assert_eq!(transactions::last_stable_offset(&mut harness, 0), 0);
+    transactions::end(&mut harness, OLD, transactional, true);
+    assert_eq!(transactions::last_stable_offset(&mut harness, 0), 501);
+}
+
+fn commit_offset(harness: &mut Harness, group: &str, partition: i32, offset: i64) -> ErrorCode {
+    let mut request = groups::commit(offset);
+    request.group_id = group.to_owned().into();
+    request.topics[0].partitions[0].partition_index = partition;
+    expect_response!(OffsetCommit, harness.ask(7, &request)).topics[0].partitions[0].error_code
+}
+
+fn join_consumer_group(harness: &mut Harness, group: &str, member: usize) -> ErrorCode {
+    let request = ConsumerGroupHeartbeatRequest {
+        group_id: group.to_owned().into(),
+        member_id: member.to_string().into(),
+        rebalance_timeout_ms: 1_000,
+        subscribed_topic_names: Some(vec!["t".into()]),
+        topic_partitions: Some(Vec::new()),
+        ..Default::default()
+    };
+    expect_response!(ConsumerGroupHeartbeat, harness.ask(1, &request)).error_code
+}
+
+#[test]
+fn offsets_above_their_share_are_loaded_whole_and_move_on_while_new_ones_are_refused() {
+    let mut harness = transactions::broker();
+    let names: Vec<String> = (1..=60).map(|length| "g".repeat(length)).collect();
+    for name in &names {
+        assert_eq!(commit_offset(&mut harness, name, 0, 0), ErrorCode::NONE);
+    }
+    let before = used_bytes(&harness, "groups");
+    let mut harness = restart_with_limit(harness);
+    assert_eq!(used_bytes(&harness, "groups"), before);
+    for name in &names {
+        assert_eq!(commit_offset(&mut harness, name, 0, 7), ErrorCode::NONE);
+    }
+    assert_eq!(groups::fetch_committed(&mut harness), Ok(7));
+    for group in ["g", "new"] {
+        assert_eq!(
+            commit_offset(&mut harness, group, 1, 0),
+            ErrorCode::INVALID_COMMIT_OFFSET_SIZE
+        );
+    }
+    assert_eq!(
+        join_consumer_group(&mut harness, "new", 0),
+        ErrorCode::GROUP_MAX_SIZE_REACHED
+    );
+    let groups_names = names.into_iter().map(Into::into).collect();
+    harness.ask(2, &DeleteGroupsRequest { groups_names });
+    assert_eq!(used_bytes(&harness, "groups"), 0);
+    assert_eq!(commit_offset(&mut harness, "new", 1, 0), ErrorCode::NONE);
+}
+
+#[test]
+fn new_members_are_refused_until_others_have_gone() {
+    let mut harness = restart_with_limit(transactions::broker());
+    let admitted = (0..100)
+        .filter(|member| join_consumer_group(&mut harness, "g", *member).is_none())
+        .count();
+    assert!((20..30).contains(&admitted), "{admitted}");
+    assert_eq!(
+        join_consumer_group(&mut harness, "g", 0),
+        ErrorCode::NONE,
+        "it is a member"
+    );
+    let request = JoinGroupRequest {
+        group_id: "classic".into(),
+        session_timeout_ms: 10_000,
+        protocol_type: "consumer".into(),
+        protocols: vec![JoinGroupRequestProtocol::default()],
+        ..Default::default()
+    };
+    let join_classic =
+        |harness: &mut Harness| expect_response!(JoinGroup, harness.ask(5, &request)).error_code;
+    assert_eq!(join_classic(&mut harness), ErrorCode::GROUP_MAX_SIZE_REACHED);
+    harness.pass_ms(60_000);
+    assert_eq!(join_classic(&mut harness), ErrorCode::MEMBER_ID_REQUIRED);
+}
+
+fn init_producer(harness: &mut Harness, id: usize) -> InitProducerIdResponse {
+    let request = InitProducerIdRequest {
+        transactional_id: Some(id.to_string().into()),
+        transaction_timeout_ms: 10_000,
+        ..Default::default()
+    };
+    expect_response!(InitProducerId, harness.ask(4, &request))
+}
+
+#[test]
+fn new_transactional_ids_are_refused_and_new_transactions_wait_for_open_ones() {
+    let mut harness = transactions::broker();
+    assert!((0..150).all(|id| init_producer(&mut harness, id).error_code.is_none()));
+    let mut harness = restart_with_limit(harness);
+    assert_eq!(
+        init_producer(&mut harness, 150).error_code,
+        ErrorCode::POLICY_VIOLATION
+    );
+    let begin = |harness: &mut Harness, id: usize| {
+        let producer = init_producer(harness, id);
+        assert_eq!(producer.error_code, ErrorCode::NONE);
+        let request = AddPartitionsToTxnRequest {
+            v3_and_below_transactional_id: id.to_string().into(),
+            v3_and_below_producer_id: producer.producer_id,
+            v3_and_below_producer_epoch: producer.producer_epoch,
+            v3_and_below_topics: vec![AddPartitionsToTxnTopic {
+                name: "t".into(),
+                partitions: vec![0, 1],
+            }],
+            ..Default::default()
+        };
+        let response = expect_response!(AddPartitionsToTxn, harness.ask(3, &request));
+        response.results_by_topic_v3_and_below[0].results_by_partition[0].partition_error_code
+    };
+    assert_eq!(
+        (0..150).filter(|id| begin(&mut harness, *id).is_none()).count(),
+        23
+    );
+    assert_eq!(begin(&mut harness, 149), ErrorCode::CONCURRENT_TRANSACTIONS);
+    harness.pass_ms(30_000);
+    assert_eq!(used_bytes(&harness, "open_transactions"), 0);
+    assert_eq!(begin(&mut harness, 149), ErrorCode::NONE);
+}
+
+#[test]
+fn partitions_beyond_their_share_need_an_explicit_maximum() {
+    let mut harness = restart_with_limit(Harness::new(&[]));
+    harness.create_topic("t", 42, &[]);
+    assert_eq!(harness.try_create_topic("u", 1, &[]), ErrorCode::POLICY_VIOLATION);
+    restart_with(harness, "klamm.max.partitions", 43).create_topic("u", 1, &[]);
+}
