@@ -248,6 +248,21 @@ groups:
           summary: "{{ $labels.instance }} is close to its memory limit: SQL, Connect, tables and the proxy slow down or stop."
           advice: "Raise the container's memory limit and klamm.memory.bytes, or run fewer queries, connectors and tables."
 
+      - alert: KlammStateNearlyFull
+        expr: klamm_memory_state_bytes / klamm_memory_state_capacity_bytes > 0.75
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The {{ $labels.state }} of {{ $labels.instance }} take {{ $value | humanizePercentage }} of their memory. At 100%, new ones are refused."
+          advice: "Delete those that are unused, or raise the container's memory limit and klamm.memory.bytes."
+
+      - alert: KlammProducersForgotten
+        expr: increase(klamm_memory_state_forgotten_producers_total[1h]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} forgets recent producers for lack of memory: a batch that one of them retries is written twice."
+          advice: "Let applications reuse their producers, or raise the container's memory limit and klamm.memory.bytes."
+
       - alert: KlammFewConnectionsLeft
         expr: klamm_connections_left < klamm_connections_max / 10
         for: 1m

@@ -222,6 +222,9 @@ tests:
       - { series: 'process_open_fds{job="klamm",instance="a"}', values: "950x20" }
       - { series: 'process_max_fds{job="klamm",instance="a"}', values: "1000x20" }
       - { series: 'klamm_memory_pressure{instance="a"}', values: "1x20" }
+      - { series: 'klamm_memory_state_bytes{instance="a",state="groups"}', values: "80x20" }
+      - { series: 'klamm_memory_state_capacity_bytes{instance="a",state="groups"}', values: "100x20" }
+      - { series: 'klamm_memory_state_forgotten_producers_total{instance="a"}', values: "0+1x20" }
       - { series: 'klamm_request_memory_bytes{instance="a"}', values: "82x20" }
       - { series: 'klamm_request_memory_max_bytes{instance="a"}', values: "100x20" }
       - { series: 'klamm_certificate_end_timestamp_seconds{instance="a",listener="SSL"}', values: "87000x20" }
@@ -254,6 +257,20 @@ tests:
             exp_annotations:
               summary: "a has 95% of its descriptors in use: soon no client can connect."
               advice: "Raise the limit of open files (ulimit -n, LimitNOFILE), or look for a client that does not close connections."
+      - eval_time: 10m
+        alertname: KlammStateNearlyFull
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: a, state: groups }
+            exp_annotations:
+              summary: "The groups of a take 80% of their memory. At 100%, new ones are refused."
+              advice: "Delete those that are unused, or raise the container's memory limit and klamm.memory.bytes."
+      - eval_time: 10m
+        alertname: KlammProducersForgotten
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: a }
+            exp_annotations:
+              summary: "a forgets recent producers for lack of memory: a batch that one of them retries is written twice."
+              advice: "Let applications reuse their producers, or raise the container's memory limit and klamm.memory.bytes."
       - eval_time: 10m
         alertname: KlammMemoryShort
         exp_alerts:

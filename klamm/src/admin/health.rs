@@ -89,6 +89,7 @@ pub fn problems(figures: &BrokerMetrics, work: &[WorkStatus]) -> Vec<Problem> {
             "Raise the container's memory limit and klamm.memory.bytes, or run fewer queries, connectors and tables.",
         );
     }
+    super::state_memory::report_problems(snapshot, &mut report);
     check_clients(figures, &mut report);
     super::queues::report_problems(snapshot, &mut report);
     check_work(work, &mut report);
@@ -514,6 +515,22 @@ mod tests {
         ]) {
             assert!(has_alert(name), "{name}");
         }
+    }
+
+    #[test]
+    fn state_is_reported_well_before_its_share_of_the_memory_is_full() {
+        use klamm_broker::control_plane::metrics::StateUsage;
+        let mut figures = healthy();
+        figures.survey.state_usage = vec![
+            StateUsage::new("groups", 70, Some(100)),
+            StateUsage::new("partitions", 1 << 40, None),
+        ];
+        assert_eq!(names(&figures), [""; 0]);
+        figures.survey.state_usage[0].used_bytes = 80;
+        figures.survey.forgets_recent_producers = true;
+        let expected = ["KlammStateNearlyFull", "KlammProducersForgotten"];
+        assert_eq!(names(&figures), expected);
+        assert!(expected.into_iter().all(has_alert));
     }
 
     #[test]

@@ -69,6 +69,7 @@ impl Collector for MetricsCollector {
             out.shards(figures)?;
             out.conversions(figures)?;
             out.memory(figures)?;
+            out.state_memory(figures)?;
             out.connections(figures)?;
             out.clients(figures)?;
             out.reports(figures)?;
@@ -227,7 +228,7 @@ impl MetricWriter<'_> {
         let stuck: usize = snapshot.stuck_replicas.values().sum();
         self.gauge("klamm_replicas_not_catching_up", help, stuck)?;
         let help = "Losses of committed records in the last week, each a folder in klamm-lost: files were missing, or a \
-            follower has truncated its log after an unclean election.";
+            follower has truncated its log after an unclean election. `klamm lost` lists them.";
         self.gauge("klamm_record_losses", help, fault.losses.len())?;
         let help = "Topics in which a power cut of all replicas may have torn transactions, in the last day.";
         self.gauge(
@@ -779,7 +780,24 @@ impl MetricWriter<'_> {
         Ok(())
     }
 
-    /// Names and meanings are those of Prometheus' own libraries, so common dashboards work.
+    fn state_memory(&mut self, figures: &BrokerMetrics) -> fmt::Result {
+        let snapshot = &figures.survey;
+        let all = || super::state_memory::all_usage(snapshot);
+        let used = all().map(|usage| ([("state", usage.state)], usage.used_bytes));
+        let producers = ([("state", "producers")], snapshot.producer_bytes);
+        let help = "Estimated bytes of what clients make the node remember, by `state`.";
+        self.gauges("klamm_memory_state_bytes", help, used.chain([producers]))?;
+        let capacities = all().filter_map(|usage| Some(([("state", usage.state)], usage.capacity_bytes?)));
+        let help = "Bytes at which a `state` takes no new entries. Absent without a memory limit.";
+        self.gauges("klamm_memory_state_capacity_bytes", help, capacities)?;
+        let help = "Producers that a log forgot for lack of memory within five minutes of their last write.";
+        self.counter(
+            "klamm_memory_state_forgotten_producers",
+            help,
+            snapshot.forgotten_recent_producers,
+        )
+    }
+
     fn memory_pools(&mut self) -> fmt::Result {
         let help = "Bytes of memory that the process may use, by klamm.memory.bytes or its cgroup. Absent without a limit.";
         let limit = memory::limit_bytes().map(|bytes| (NONE, bytes as u64));
@@ -806,6 +824,7 @@ impl MetricWriter<'_> {
         self.counters("klamm_memory_pool_waits", help, rows(MemoryPool::waits))
     }
 
+    /// Names and meanings are those of Prometheus' own libraries, so common dashboards work.
     fn process(&mut self, process: &Process) -> fmt::Result {
         let help = "Seconds of processor time that the process has used.";
         self.counters(

@@ -20,6 +20,7 @@ mod queues;
 mod readiness;
 mod remote_lag;
 mod standby;
+mod state_memory;
 #[cfg(feature = "tables")]
 pub mod tables;
 mod traffic;
