@@ -118,23 +118,29 @@ impl Cluster {
     /// The same cluster with separate connections, for requests that wait long for their responses: a broker responds
     /// to the requests of one connection in order.
     pub fn sibling(&self) -> Cluster {
-        self.new_sibling(self.inner.retries_unreachable)
+        self.new_sibling(self.inner.retries_unreachable, self.pool().cloned())
     }
 
     /// A sibling whose operations outlast a restart of all brokers. If no broker responds, it reports the
     /// [`Error::Connection`] of the last one, which is retried, and not [`Error::Unreachable`].
     pub fn patient(&self) -> Cluster {
-        self.new_sibling(true)
+        self.new_sibling(true, self.pool().cloned())
     }
 
-    fn new_sibling(&self, retries_unreachable: bool) -> Cluster {
+    /// A sibling that shares a new [`ConnectionPool`] with its own siblings, as after [`Cluster::connect_through`].
+    pub fn pooled(&self) -> Cluster {
+        let pool = ConnectionPool::new(self.options().clone());
+        self.new_sibling(self.inner.retries_unreachable, Some(pool))
+    }
+
+    fn new_sibling(&self, retries_unreachable: bool, pool: Option<ConnectionPool>) -> Cluster {
         let inner = ClusterState {
             retries_unreachable,
             options: self.inner.options.clone(),
             addresses: self.inner.addresses.clone(),
             metadata: Mutex::new(self.metadata()),
             connections: Mutex::default(),
-            pool: self.inner.pool.clone(),
+            pool,
         };
         Cluster {
             inner: Arc::new(inner),

@@ -80,7 +80,7 @@ pub struct GroupOptions {
     pub instance: Option<Str>,
     /// A member without a heartbeat for this long is removed.
     pub session_timeout: Duration,
-    /// The heartbeat interval. With hundreds of members in one [`ConnectionPool`] it grows, to at most a third of the session
+    /// The heartbeat interval. With dozens of members in one [`ConnectionPool`] it grows, to at most a third of the session
     /// timeout.
     pub heartbeat_interval: Duration,
     /// How long the others wait for this member in a rebalance, and so the longest time between two polls.

@@ -9,6 +9,7 @@ pub mod assignment;
 mod budget;
 mod cooperative;
 mod fetched;
+mod idle;
 mod membership;
 mod protocol;
 mod record;
@@ -29,6 +30,7 @@ use tokio::time::{Instant, sleep_until};
 use self::assignment::Partitions;
 use self::budget::{FetchBudget, ResponseMemory};
 use self::fetched::RecordDecoder;
+use self::idle::IdleWaits;
 use self::membership::PendingJoin;
 use self::protocol::ConsumerProtocol;
 pub use self::record::ConsumedRecord;
@@ -55,7 +57,8 @@ pub enum StartPosition {
 /// A consumer's options.
 #[derive(Clone, Debug)]
 pub struct ConsumerOptions {
-    /// How long the broker waits for records before it sends an empty response.
+    /// How long the broker waits for records before it sends an empty response. In a
+    /// [`ConnectionPool`](crate::ConnectionPool), an idle consumer lets it wait up to ten times as long.
     pub max_wait: Duration,
     /// The size of a response in bytes; it may be exceeded by one batch. After decompression, the records that the
     /// consumer returns from it take at most twice as much memory, or 4 MiB if that is more, plus one record.
@@ -154,6 +157,7 @@ pub struct Consumer {
     /// The completed Fetches, for the next round.
     completed: Vec<CompletedFetch>,
     busy: BTreeSet<i32>,
+    idle_waits: IdleWaits,
     /// `None` also while joining.
     group: Option<Membership<ConsumerProtocol>>,
     joining: Option<PendingJoin>,
@@ -190,6 +194,7 @@ impl Consumer {
             fetches: JoinSet::new(),
             completed: Vec::new(),
             busy: BTreeSet::new(),
+            idle_waits: IdleWaits::default(),
             group: None,
             joining: None,
             topics: BTreeMap::new(),
@@ -226,6 +231,7 @@ impl Consumer {
         self.fetches = JoinSet::new();
         self.completed.clear();
         self.busy.clear();
+        self.idle_waits = IdleWaits::default();
         for position in self.positions.values_mut() {
             position.fetching = false;
         }
@@ -254,6 +260,9 @@ impl Consumer {
 
     /// Continues a partition at another offset. A commit no longer covers records that were returned from there on.
     pub fn seek(&mut self, topic: &Str, partition: i32, offset: i64) {
+        if self.idle_waits.waits_anywhere() {
+            self.cancel_fetches();
+        }
         if let Some(position) = self.positions.get_mut(&(topic.clone(), partition)) {
             position.next = Ok(offset);
         }
@@ -534,6 +543,11 @@ impl Consumer {
                     continue;
                 }
             };
+            if self.idle_waits.waits_at(leader) {
+                // That Fetch lacks this partition.
+                self.cancel_fetches();
+                return Box::pin(self.fetch(is_round)).await;
+            }
             if !self.busy.contains(&leader) {
                 by_leader
                     .entry(leader)
@@ -568,6 +582,12 @@ impl Consumer {
             let has_permit = self.budget.has_pool() && !is_at_end;
             if (is_round || has_permit) && lags().all(|lag| lag.unwrap_or(0) == 0) {
                 request.max_wait_ms = 0;
+            } else if is_at_end && cluster.pool().is_some() {
+                let request_timeout = cluster.options().request_timeout;
+                let wait = self
+                    .idle_waits
+                    .begin_wait(broker, self.options.max_wait, request_timeout);
+                request.max_wait_ms = i32::try_from(wait.as_millis()).unwrap_or(i32::MAX);
             }
             let sent = Instant::now();
             let positions = fetch_offsets
@@ -632,6 +652,8 @@ impl Consumer {
     /// waits in `failed` until the records of the others are returned.
     fn take(&mut self, mut fetch: CompletedFetch) -> Result<Vec<ConsumedRecord>, Error> {
         self.busy.remove(&fetch.broker);
+        self.idle_waits
+            .on_response(fetch.broker, rounds::has_records(&fetch));
         if fetch.assignment != self.assignment {
             return Ok(Vec::new());
         }

@@ -16,7 +16,7 @@ fn unwrap_fetch(fetch: Result<CompletedFetch, JoinError>) -> CompletedFetch {
     fetch.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
 }
 
-fn has_records(fetch: &CompletedFetch) -> bool {
+pub(super) fn has_records(fetch: &CompletedFetch) -> bool {
     let topics = fetch.result.iter().flat_map(|response| &response.responses);
     topics
         .flat_map(|topic| &topic.partitions)

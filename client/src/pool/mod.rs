@@ -8,7 +8,7 @@ mod watch;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::pin::pin;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use klamm_protocol::messages::fetch::FetchRequest;
@@ -17,7 +17,7 @@ use klamm_protocol::messages::join_group::JoinGroupRequest;
 use klamm_protocol::messages::produce::ProduceRequest;
 use klamm_protocol::messages::sync_group::SyncGroupRequest;
 use tokio::sync::{Semaphore, oneshot};
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use self::watch::FetchWatcher;
 use crate::connection::ConnectionError;
@@ -42,7 +42,7 @@ const SPARE_UNUSED_MAX: Duration = Duration::from_secs(60);
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The heartbeat interval grows each time that a pool gains this many group members.
-const MEMBERS_PER_INTERVAL: usize = 200;
+const MEMBERS_PER_INTERVAL: usize = 50;
 
 /// How many heartbeats are in flight at once. All at once would keep a connection for each member in use.
 const HEARTBEATS_IN_FLIGHT_MAX: usize = 16;
@@ -73,6 +73,8 @@ struct PoolState {
 struct SubPools {
     by_address: BTreeMap<String, [SubPool; SUB_POOLS]>,
     swept: Instant,
+    /// Whether [`sweep_unused`] runs.
+    has_sweeper: bool,
 }
 
 /// The connections to one broker for one kind of request.
@@ -127,6 +129,7 @@ impl ConnectionPool {
         let sub_pools = SubPools {
             by_address: BTreeMap::new(),
             swept: Instant::now(),
+            has_sweeper: false,
         };
         let inner = PoolState {
             options,
@@ -188,6 +191,9 @@ impl ConnectionPool {
         }
         loop {
             let (mut sub_pools, now) = (lock(&self.inner.sub_pools), Instant::now());
+            if !std::mem::replace(&mut sub_pools.has_sweeper, true) {
+                tokio::spawn(sweep_unused(Arc::downgrade(&self.inner)));
+            }
             if now - sub_pools.swept >= SWEEP_INTERVAL {
                 sub_pools.sweep(now);
             }
@@ -209,6 +215,25 @@ impl ConnectionPool {
         HeartbeatSchedule {
             began: self.inner.began,
             heartbeat_permits: Arc::clone(&self.inner.heartbeat_permits),
+        }
+    }
+}
+
+/// Closes the connections of a pool that has no more requests. Ends with the last of them.
+async fn sweep_unused(pool: Weak<PoolState>) {
+    loop {
+        sleep(SPARE_UNUSED_MAX).await;
+        let Some(pool) = pool.upgrade() else { return };
+        let mut sub_pools = lock(&pool.sub_pools);
+        sub_pools.sweep(Instant::now());
+        if sub_pools
+            .by_address
+            .values()
+            .flatten()
+            .all(|sub_pool| sub_pool.idle.is_empty())
+        {
+            sub_pools.has_sweeper = false;
+            return;
         }
     }
 }
@@ -263,7 +288,7 @@ mod tests {
         };
         assert_eq!([6000, 6001, 6999].map(|now_ms| next(now_ms, 1)), [7000; 3]);
         assert_eq!(
-            [200, 201, 401, 100_000].map(|members| next(6000, members)),
+            [50, 51, 101, 100_000].map(|members| next(6000, members)),
             [7000, 8000, 9000, 9000]
         );
     }

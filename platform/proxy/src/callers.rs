@@ -151,6 +151,8 @@ impl Sessions {
 
 pub struct Session {
     pub admin: Admin,
+    /// Its consumer instances share their connections.
+    pub consumer_cluster: Cluster,
     pub producer: Producer,
     /// Gives each record a batch of its own.
     pub unbatched: Producer,
@@ -196,6 +198,7 @@ impl Session {
         };
         let (producer, unbatched) = (start(options.batch_bytes), start(0));
         Ok(Session {
+            consumer_cluster: cluster.pooled(),
             admin: Admin::new(cluster),
             producer,
             unbatched,

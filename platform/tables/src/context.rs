@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use klamm_client::Options;
+use klamm_client::{ConnectionPool, Options};
 use klamm_registry::Schemas;
 use tokio::sync::watch;
 
@@ -40,6 +40,8 @@ pub struct Config {
 
 pub struct TableContext {
     pub config: Config,
+    /// The connections of all writers.
+    pub pool: ConnectionPool,
     pub schema_policy: SchemaPolicy,
     /// The id that distinguishes this process from all others that write heads.
     pub writer: u64,

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use klamm_client::memory::MemoryPermit;
 use klamm_client::sync::lock;
-use klamm_client::{Cluster, Error};
+use klamm_client::{Cluster, ConnectionPool, Error};
 use klamm_http::PlatformService;
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
@@ -59,6 +59,7 @@ impl Tables {
     /// Like [`Tables::new`], with a limit on the schemas that a table may show.
     pub fn with_policy(config: Config, schema_policy: SchemaPolicy) -> Tables {
         let node = TableContext {
+            pool: ConnectionPool::new(config.cluster.clone()),
             config,
             schema_policy,
             writer: rand::random(),

@@ -35,6 +35,9 @@ const WATCH_INTERVAL: Duration = Duration::from_secs(2);
 /// The longest time between two checks for due work.
 const POLL: Duration = Duration::from_millis(500);
 
+/// That time for a table without work. It is below [`WATCH_INTERVAL`], after which a table counts as behind.
+const IDLE_POLL: Duration = Duration::from_secs(1);
+
 /// How often a changed lag is reported, and a failed external catalog is retried.
 const REPORT_INTERVAL: Duration = Duration::from_secs(3);
 
@@ -65,7 +68,7 @@ pub fn run(node: &TableContext, spec: &TableSpec, runtime: &Handle, ended: watch
         ended,
     };
     let cluster = loop {
-        match blocking.call(Cluster::connect(node.config.cluster.clone())) {
+        match blocking.call(Cluster::connect_through(&node.pool)) {
             Ok(cluster) => break cluster,
             Err(_) if blocking.pause(1_000).is_ok() => {}
             Err(_) => return,
@@ -185,9 +188,11 @@ impl TableWriter<'_> {
                 }
             }
             let was_at_end = consumer.is_at_end();
+            let has_work = !was_at_end || may_merge || table.is_pending() || table.is_purging();
+            let within = if has_work { POLL } else { IDLE_POLL };
             let poll = async {
                 tokio::select! {
-                    records = consumer.poll(node.config.interval.min(POLL)) => records,
+                    records = consumer.poll(node.config.interval.min(within)) => records,
                     _ = status_log.changed() => Ok(Vec::new()),
                 }
             };

@@ -84,6 +84,7 @@ impl Worker {
         writer.allow_records_up_to(usize::MAX);
         let shared = Arc::new(WorkerShared {
             writer,
+            sink_cluster: cluster.pooled(),
             cluster,
             identity: format!("{} {:x} {:x}", options.worker, std::process::id(), unix_ms()),
             options,

@@ -84,6 +84,9 @@ impl WorkerShared {
         connector: &str,
         raw_config: &RawConfig,
     ) -> Result<Cluster, ConnectError> {
+        if self.owner(raw_config)?.is_none() {
+            return Ok(self.sink_cluster.clone());
+        }
         let group = format!("connect-{connector}");
         self.cluster_of(raw_config, &[(Operation::All, ResourceType::Group, &group)])
             .await

@@ -30,6 +30,8 @@ const READ_BACK_TIMEOUT: Duration = Duration::from_secs(30);
 /// State shared by all parts of a worker.
 pub(crate) struct WorkerShared {
     pub cluster: Cluster,
+    /// The sinks without an owner share their connections.
+    pub sink_cluster: Cluster,
     pub options: Options,
     /// For the owners of connectors; `None` without a broker in this process.
     pub brokers: Option<Arc<dyn BrokerAuth>>,

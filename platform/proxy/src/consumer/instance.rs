@@ -99,7 +99,7 @@ fn consumer(session: &Session, settings: &InstanceSettings) -> Consumer {
         read_committed: settings.read_committed,
         start: settings.start,
     };
-    Consumer::new(session.cluster(), options).with_memory_pool(&PROXY_RECORDS)
+    Consumer::new(&session.consumer_cluster, options).with_memory_pool(&PROXY_RECORDS)
 }
 
 impl ConsumerInstance {
