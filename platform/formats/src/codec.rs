@@ -9,6 +9,7 @@ use crate::data::{Kind, Schema, Value};
 use crate::error::ValueError;
 use crate::json::{self, DecimalFormat, Dialect, Json};
 use crate::mapping::SchemaMapping;
+use crate::meter::{charge_bytes, without_meter};
 use crate::protobuf::{MessageCodec, MessageShape};
 use crate::{avro, json_schema, protobuf};
 
@@ -97,7 +98,7 @@ impl Codec {
                 for (name, text) in references {
                     documents.push((name, parse(text)?));
                 }
-                let (mapping, is_plain) = json_schema::to_model(&documents);
+                let (mapping, is_plain) = without_meter(|| json_schema::to_model(&documents));
                 let validator = Arc::new(json_schema::LazyValidator::new(text, references));
                 Codec(CodecKind::Json(
                     dialect(options),
@@ -121,7 +122,7 @@ impl Codec {
 
     /// The codec for a parsed schema of Avro.
     pub fn of_avro(schema: avro::Schema) -> Codec {
-        let mapping = avro::to_model::to_model(&schema);
+        let mapping = without_meter(|| avro::to_model::to_model(&schema));
         Codec(CodecKind::Avro(schema, mapping))
     }
 
@@ -265,7 +266,10 @@ impl Codec {
     /// Names the value that does not fit the schema.
     pub fn to_json(&self, body: &Bytes) -> Result<String, ValueError> {
         match &self.0 {
-            CodecKind::Json(..) => Ok(json::text_of(body)?.to_owned()),
+            CodecKind::Json(..) => {
+                charge_bytes(body.len())?;
+                Ok(json::text_of(body)?.to_owned())
+            }
             CodecKind::Protobuf(messages, _) => Ok(messages.json(body)?),
             CodecKind::Avro(_, mapping) => {
                 let (schema, value) = self.decode(body)?;

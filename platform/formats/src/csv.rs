@@ -1,11 +1,15 @@
 //! One record of CSV, with the quoting of Apache Commons CSV, which ksqlDB uses.
 
+use crate::meter::{charge_items, charge_push};
+
 /// The fields of the first line. A byte order mark is skipped.
 ///
 /// # Errors
 /// If the bytes are not UTF-8, or a quote is not closed.
 pub fn split(bytes: &[u8], delimiter: char) -> Result<Vec<String>, String> {
     let line = std::str::from_utf8(bytes).map_err(|_| "no UTF-8".to_owned())?;
+    // A field grows by doubling.
+    charge_items::<u8>(2 * line.len())?;
     let mut fields = vec![String::new()];
     let mut chars = line.trim_start_matches('\u{feff}').chars().peekable();
     let mut quoted = false;
@@ -17,6 +21,7 @@ pub fn split(bytes: &[u8], delimiter: char) -> Result<Vec<String>, String> {
             '"' if quoted => quoted = false,
             '"' if begins => quoted = true,
             c if c == delimiter && !quoted => {
+                charge_push(&fields)?;
                 fields.push(String::new());
                 begins = true;
                 continue;

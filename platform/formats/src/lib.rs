@@ -4,7 +4,7 @@
 //! [`data`] is the one model of schemas and values, that of Kafka Connect. A [`Codec`] maps a schema in [`avro`],
 //! [`json_schema`] or [`protobuf`] to that model as Confluent's converters do, and converts values in both directions.
 //! [`frame`] finds the id of a record's schema. [`json`] and [`csv`] need no registry.
-//! [`java_regex`] and [`time`] have Java's regular expressions and date patterns.
+//! [`java_regex`] and [`time`] have Java's regular expressions and date patterns. [`meter`] bounds the memory of values.
 
 pub mod avro;
 mod codec;
@@ -17,6 +17,7 @@ pub mod java_regex;
 pub mod json;
 pub mod json_schema;
 pub mod mapping;
+pub mod meter;
 pub mod protobuf;
 pub mod time;
 

@@ -19,6 +19,7 @@ use klamm_protocol::Str;
 
 use super::{Kind, NodeId, Primitive, Schema};
 use crate::error::DecodeBudget;
+use crate::meter::{charge_items, charge_push};
 
 /// A decoded Avro value.
 #[derive(Clone, Debug, PartialEq)]
@@ -93,6 +94,7 @@ impl DatumReader<'_> {
             Kind::Enum { symbols, .. } => Datum::Whole(self.read_index(symbols.len(), "symbol")? as i64),
             Kind::Union(branches) => {
                 let position = self.read_index(branches.len(), "branch")?;
+                charge_items::<Datum>(1)?;
                 Datum::Union(position, Box::new(self.datum(branches[position], depth)?))
             }
             Kind::Array(items) => Datum::Array(self.blocks(|reader, _| reader.datum(*items, depth + 1))?),
@@ -102,8 +104,12 @@ impl DatumReader<'_> {
                 })?)
             }
             Kind::Record { fields, .. } => {
-                let fields = fields.iter().map(|field| self.datum(field.schema, depth + 1));
-                Datum::Record(fields.collect::<Result<_, _>>()?)
+                charge_items::<Datum>(fields.len())?;
+                let mut values = Vec::with_capacity(fields.len());
+                for field in fields {
+                    values.push(self.datum(field.schema, depth + 1)?);
+                }
+                Datum::Record(values)
             }
         })
     }
@@ -198,6 +204,7 @@ impl DatumReader<'_> {
                     .ok_or_else(|| "a block has no such count".to_owned())?;
             }
             for _ in 0..count {
+                charge_push(&all).map_err(String::from)?;
                 all.push(item(self, all.len())?);
             }
         }

@@ -9,6 +9,7 @@ use super::datum::{self, Datum};
 use super::{Kind, NodeId, Primitive, Schema};
 use crate::error::{DecodeBudget, ValueError};
 use crate::json::{Json, raw};
+use crate::meter::{charge_bytes, charge_items, charge_json_tree};
 
 /// How long the text of one value may become: it repeats the names of the schema.
 const TEXT_BYTES_MAX: usize = 64 << 20;
@@ -19,6 +20,7 @@ const TEXT_BYTES_MAX: usize = 64 << 20;
 /// # Errors
 /// Names the value that does not fit the schema.
 pub fn encode(schema: &Schema, text: &str) -> Result<Vec<u8>, ValueError> {
+    charge_json_tree(text.as_bytes())?;
     let json = Json::parse_data(text).map_err(|error| error.to_string())?;
     let datum = read(
         schema,
@@ -60,6 +62,8 @@ fn read(
         _ => 0,
     };
     budget.take(1 + text_bytes, depth)?;
+    // The text is copied into the datum, and from there into the encoding.
+    charge_items::<u8>(size_of::<Datum>() + 2 * text_bytes)?;
     let mut inner = |id, json: &Json| read(schema, id, json, budget, depth + 1);
     Ok(match (&schema.node(id).kind, json) {
         (Kind::Union(branches), _) => {
@@ -161,6 +165,7 @@ fn write(schema: &Schema, id: NodeId, datum: &Datum, out: &mut Vec<u8>) -> Resul
         return Err(format!("its JSON has more than {TEXT_BYTES_MAX} bytes").into());
     }
     let kind = &schema.node(id).kind;
+    let start = out.len();
     match (kind, datum) {
         (Kind::Union(branches), Datum::Union(position, value)) if **value != Datum::Null => {
             let name = branch_name(schema, branches[*position]);
@@ -207,6 +212,13 @@ fn write(schema: &Schema, id: NodeId, datum: &Datum, out: &mut Vec<u8>) -> Resul
         }
         _ => out.extend(b"null"),
     }
+    // The parts of other values have charged their own text.
+    if !matches!(
+        datum,
+        Datum::Union(..) | Datum::Record(_) | Datum::Map(_) | Datum::Array(_)
+    ) {
+        charge_bytes(out.len() - start)?;
+    }
     Ok(())
 }
 
@@ -218,6 +230,7 @@ fn object(
     out.push(b'{');
     for (index, (name, id, value)) in members.enumerate() {
         out.extend((index > 0).then_some(b','));
+        charge_bytes(name.len())?;
         raw::write_string(out, name);
         out.push(b':');
         write(schema, id, value, out)?;

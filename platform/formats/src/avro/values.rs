@@ -6,9 +6,10 @@ use bytes::Bytes;
 use super::datum::{DatumReader, put_bytes, put_count, put_long};
 use super::to_model::non_null_branches;
 use super::{Kind as Avro, NodeId, Primitive, UNION};
-use crate::data::{Kind, Schema, Value, nulls};
+use crate::data::{Kind, Schema, Value};
 use crate::error::{DecodeBudget, ValueError};
 use crate::mapping::SchemaMapping;
+use crate::meter::{charged_nulls, charged_text};
 
 /// A decimal is padded to the size of its `fixed` type, up to this many bytes.
 const FIXED_BYTES_MAX: usize = 1 << 16;
@@ -47,7 +48,7 @@ fn read(
             if is_union(schema) && !avro.node(branches[position]).is_null() {
                 reader.budget.take(schema.fields().len(), depth)?;
                 let at = non_null_branches(avro, &branches[..position]).count();
-                let mut values = nulls(schema.fields().len());
+                let mut values = charged_nulls(schema.fields().len())?;
                 let branch = (branches[position], &*schema.fields()[at].schema);
                 read(reader, mapping, branch, depth + 1, &mut values[at])?;
                 *into = Value::Struct(values);
@@ -69,7 +70,7 @@ fn read(
         Avro::Primitive(Primitive::String) => *into = Value::String(reader.text()?),
         Avro::Fixed(size) => *into = Value::Bytes(reader.take(i64::from(*size))?),
         Avro::Enum { symbols, .. } => {
-            *into = Value::text(&symbols[reader.read_index(symbols.len(), "symbol")?])
+            *into = charged_text(&symbols[reader.read_index(symbols.len(), "symbol")?])?
         }
         kind => *into = read_compound(reader, mapping, (kind, mapping.resolve(schema)), depth)?,
     }
@@ -104,7 +105,7 @@ fn read_compound(
             Ok::<_, ValueError>((Value::String(key), value))
         })?),
         (Avro::Record { fields, .. }, Kind::Struct(own)) => {
-            let mut values = nulls(fields.len().min(own.len()));
+            let mut values = charged_nulls(fields.len().min(own.len()))?;
             for ((field, own), into) in fields.iter().zip(own).zip(&mut values) {
                 read(reader, mapping, (field.schema, &own.schema), depth + 1, into)
                     .map_err(|error| error.at(&field.name))?;

@@ -20,6 +20,7 @@ use super::write::write_string as text;
 use crate::data::{Data, Field, Kind, Schema, Value};
 use crate::error::DecodeBudget;
 use crate::mapping::SchemaMapping;
+use crate::meter::{charge_bytes, charge_items};
 
 /// How deep a schema may be nested.
 const DEPTH_MAX: usize = 64;
@@ -226,6 +227,8 @@ impl JsonConverter {
             return Ok(Some(Arc::clone(schema)));
         }
         let schema = Arc::new(self.parse_schema(text, 0, &mut DecodeBudget::for_bytes(text.len()))?);
+        // This also fails after an earlier refusal, which may have left the schema incomplete.
+        charge_bytes(text.len())?;
         if read.len() >= SCHEMAS_MAX {
             read.clear();
         }
@@ -239,6 +242,7 @@ impl JsonConverter {
                 "a schema that is nested more than {DEPTH_MAX} levels deep"
             ));
         }
+        charge_items::<Schema>(1)?;
         let members = raw::members(json).unwrap_or_default();
         let member = |name: &str| raw::member_of(&members, name);
         let string = |name: &str| Some(raw::string(member(name)?)?.into_owned());

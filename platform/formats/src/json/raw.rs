@@ -1,13 +1,14 @@
 //! JSON whose members and elements stay text until their type is known. So no digits of a number and no order of
-//! names are lost.
+//! names are lost. A function also returns `None` if a [meter](crate::meter) refuses its memory.
 
 use std::borrow::Cow;
 use std::fmt::{self, Formatter};
 
-use serde::de::{Deserialize, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
+use serde::de::{Deserialize, Deserializer, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::value::RawValue;
 
 use crate::error::ValueError;
+use crate::meter::{charge_items, charge_push};
 
 /// The members of an object, in order.
 pub type Members<'a> = Vec<(Cow<'a, str>, &'a str)>;
@@ -34,7 +35,8 @@ impl<'de> Visitor<'de> for RawVisitor<BorrowedStr<'de>> {
         Ok(BorrowedStr(Cow::Borrowed(text)))
     }
 
-    fn visit_str<E>(self, text: &str) -> Result<Self::Value, E> {
+    fn visit_str<E: Error>(self, text: &str) -> Result<Self::Value, E> {
+        charge_items::<u8>(text.len()).map_err(E::custom)?;
         Ok(BorrowedStr(Cow::Owned(text.to_owned())))
     }
 }
@@ -70,6 +72,7 @@ impl<'de> Visitor<'de> for RawVisitor<Elements<'de>> {
     fn visit_seq<A: SeqAccess<'de>>(self, mut sequence: A) -> Result<Self::Value, A::Error> {
         let mut elements = Vec::new();
         while let Some(element) = sequence.next_element::<&'de RawValue>()? {
+            charge_push(&elements).map_err(A::Error::custom)?;
             elements.push(element.get());
         }
         Ok(Elements(elements))
@@ -105,8 +108,12 @@ pub(super) fn strip_bom(bytes: &[u8]) -> &[u8] {
 /// The members of an object; `None` for other text.
 pub fn members(text: &str) -> Option<Members<'_>> {
     let mut members = Vec::new();
-    each_member(text, |name, value| members.push((name, value)))?;
-    Some(members)
+    let mut is_complete = true;
+    each_member(text, |name, value| match charge_push(&members) {
+        Ok(()) => members.push((name, value)),
+        Err(_) => is_complete = false,
+    })?;
+    is_complete.then_some(members)
 }
 
 /// The elements of an array; `None` for other text.

@@ -9,6 +9,7 @@ use crate::data::{Field, Kind, Schema, Value};
 use crate::decimal;
 use crate::error::{DecodeBudget, ValueError, convert_each};
 use crate::mapping::{SchemaMapping, mark};
+use crate::meter::{charge_items, charged_nulls, charged_text};
 
 /// How much of a wrong value a message quotes.
 const QUOTED_MAX: usize = 100;
@@ -96,7 +97,10 @@ impl Reader<'_> {
                 _ => 0,
             }
         }
-        self.budget.take(parts(default), 0).map(|()| default.clone())
+        let count = parts(default);
+        self.budget.take(count, 0)?;
+        charge_items::<Value>(count - 1)?;
+        Ok(default.clone())
     }
 
     fn present(&mut self, schema: &Schema, text: &str, depth: usize) -> Result<Value, ValueError> {
@@ -104,12 +108,16 @@ impl Reader<'_> {
         Ok(match &schema.kind {
             Kind::Array(items) => {
                 let elements = raw::elements(text).ok_or_else(misfit)?;
+                charge_items::<Value>(elements.len())?;
                 Value::Array(convert_each(elements, |text| self.value(items, text, depth + 1))?)
             }
             Kind::Map(keys, values) => match raw::elements(text) {
-                Some(entries) => Value::Map(convert_each(entries, |entry| {
-                    self.entry(keys, values, entry, depth)
-                })?),
+                Some(entries) => {
+                    charge_items::<(Value, Value)>(entries.len())?;
+                    Value::Map(convert_each(entries, |entry| {
+                        self.entry(keys, values, entry, depth)
+                    })?)
+                }
                 None => self.object(keys, values, raw::members(text).ok_or_else(misfit)?, depth)?,
             },
             Kind::Struct(fields) if self.dialect.is_plain && is_union(schema) => {
@@ -138,6 +146,7 @@ impl Reader<'_> {
                 .into(),
             (_, None) => return Err(type_mismatch(text, schema)),
         };
+        charge_items::<u8>(bytes.len())?;
         Ok(Value::Bytes(bytes))
     }
 
@@ -148,10 +157,11 @@ impl Reader<'_> {
         members: raw::Members,
         depth: usize,
     ) -> Result<Value, ValueError> {
+        charge_items::<(Value, Value)>(members.len())?;
         let mut entries = Vec::with_capacity(members.len());
         for (name, text) in members {
             let key = match keys.kind {
-                Kind::String => Value::text(&name),
+                Kind::String => charged_text(&name)?,
                 _ => scalar(keys, &name).ok_or_else(|| type_mismatch(&name, keys))?,
             };
             entries.push((
@@ -192,6 +202,7 @@ impl Reader<'_> {
         depth: usize,
     ) -> Result<Value, ValueError> {
         self.budget.take(fields.len(), depth)?;
+        charge_items::<Value>(fields.len())?;
         let mut texts = vec![None; fields.len()];
         // Members mostly come in the order of the fields.
         let mut next = 0;
@@ -249,7 +260,7 @@ impl Reader<'_> {
         depth: usize,
     ) -> Result<Value, ValueError> {
         self.budget.take(branches.len(), depth)?;
-        let mut values = vec![Value::Null; branches.len()];
+        let mut values = charged_nulls(branches.len())?;
         values[position] = self.value(&branches[position].schema, text, depth + 1)?;
         Ok(Value::Struct(values))
     }
@@ -296,8 +307,11 @@ fn scalar(schema: &Schema, text: &str) -> Option<Value> {
                 .into(),
             _ => text.parse().ok().filter(|number: &f64| number.is_finite())?,
         }),
-        Kind::String if schema.has(mark::JSON) => Value::String(raw::compact(text).into()),
-        Kind::String => Value::text(&raw::string(text)?),
+        Kind::String if schema.has(mark::JSON) => {
+            charge_items::<u8>(text.len()).ok()?;
+            Value::String(raw::compact(text).into())
+        }
+        Kind::String => charged_text(&raw::string(text)?).ok()?,
         _ => return None,
     })
 }

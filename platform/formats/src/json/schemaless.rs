@@ -2,6 +2,7 @@
 
 use super::{number, raw};
 use crate::data::Value;
+use crate::meter::{charge_items, charge_json_tree, charged_text};
 
 /// How deep arrays and objects may be nested. It is the limit of `serde_json`.
 const DEPTH_MAX: usize = 127;
@@ -18,6 +19,9 @@ pub fn read_schemaless(bytes: &[u8]) -> Result<Value, String> {
         _ => Some(raw::text_of(bytes)?),
     };
     let value = text.and_then(|text| read_value(text, 0));
+    if value.is_none() {
+        charge_json_tree(bytes)?;
+    }
     // Only a parser of the whole text knows the line and the column of a fault.
     value.ok_or_else(|| match serde_json::from_slice::<serde_json::Value>(bytes) {
         Err(error) => format!("no JSON: {error}"),
@@ -32,28 +36,36 @@ fn read_value(text: &str, depth: usize) -> Option<Value> {
         b'n' => Value::Null,
         b't' => Value::Boolean(true),
         b'f' => Value::Boolean(false),
-        b'"' => Value::text(&raw::string(text)?),
+        b'"' => charged_text(&raw::string(text)?).ok()?,
         b'[' | b'{' if depth >= DEPTH_MAX => return None,
         b'[' => {
-            let elements = raw::elements(text)?.into_iter();
-            Value::Array(
-                elements
-                    .map(|element| read_value(element, depth + 1))
-                    .collect::<Option<_>>()?,
-            )
+            let elements = raw::elements(text)?;
+            charge_items::<Value>(elements.len()).ok()?;
+            let mut values = Vec::with_capacity(elements.len());
+            for element in elements {
+                values.push(read_value(element, depth + 1)?);
+            }
+            Value::Array(values)
         }
         b'{' => read_object(text, depth)?,
-        _ => number::exact_value(text),
+        _ => {
+            let value = number::exact_value(text);
+            if let Value::Struct(big_number) = &value {
+                charge_items::<u8>(size_of_val(&big_number[..]) + text.len()).ok()?;
+            }
+            value
+        }
     })
 }
 
 fn read_object(text: &str, depth: usize) -> Option<Value> {
     let mut members = raw::members(text)?;
+    charge_items::<(Value, Value)>(members.len()).ok()?;
     members.sort_by(|(name, _), (other, _)| name.cmp(other));
     let mut entries = Vec::with_capacity(members.len());
     for of_one_name in members.chunk_by(|(name, _), (other, _)| name == other) {
         let (name, text) = of_one_name.last()?;
-        entries.push((Value::text(name), read_value(text, depth + 1)?));
+        entries.push((charged_text(name).ok()?, read_value(text, depth + 1)?));
     }
     Some(Value::Map(entries))
 }

@@ -10,6 +10,10 @@ use crate::data::{Field, Kind, Schema, Value};
 use crate::decimal;
 use crate::error::ValueError;
 use crate::mapping::{SchemaMapping, mark};
+use crate::meter::{ChargeRefused, charge_bytes};
+
+/// The most memory that [`show`] takes before its text grows. A caller may know only an upper bound of the length.
+const FIRST_CAPACITY_MAX: usize = 512;
 
 /// Appends a value, which may have no schema.
 ///
@@ -22,12 +26,14 @@ pub fn write(
     value: &Value,
     out: &mut Vec<u8>,
 ) -> Result<(), ValueError> {
-    Writer {
+    let mut writer = Writer {
         dialect,
         mapping,
+        charged_bytes: out.capacity(),
         out,
-    }
-    .value(schema, value)
+    };
+    writer.value(schema, value)?;
+    Ok(writer.charge_growth()?)
 }
 
 /// Formats a value for users. `length` is the number of bytes from which it was decoded.
@@ -44,7 +50,9 @@ pub fn show(
         bytes_max: length.saturating_mul(128).saturating_add(1 << 20),
         ..Dialect::PEOPLE
     };
-    let mut out = Vec::with_capacity(2 * length + 64);
+    let capacity = (2 * length + 64).min(FIRST_CAPACITY_MAX);
+    charge_bytes(capacity)?;
+    let mut out = Vec::with_capacity(capacity);
     write(dialect, mapping, Some(schema), value, &mut out)?;
     String::from_utf8(out).map_err(|error| error.to_string().into())
 }
@@ -53,13 +61,24 @@ struct Writer<'a> {
     dialect: Dialect,
     mapping: &'a SchemaMapping,
     out: &'a mut Vec<u8>,
+    /// The capacity of `out` at the last charge.
+    charged_bytes: usize,
 }
 
 impl Writer<'_> {
+    /// The text repeats the names of the schema, and can be far larger than its value.
+    fn charge_growth(&mut self) -> Result<(), ChargeRefused> {
+        match self.out.capacity() - std::mem::replace(&mut self.charged_bytes, self.out.capacity()) {
+            0 => Ok(()),
+            grown_bytes => charge_bytes(grown_bytes),
+        }
+    }
+
     fn value(&mut self, type_ref: Option<&Schema>, value: &Value) -> Result<(), ValueError> {
         if self.out.len() > self.dialect.bytes_max {
             return Err(format!("its JSON has more than {} bytes", self.dialect.bytes_max).into());
         }
+        self.charge_growth()?;
         let schema = type_ref.map(|schema| self.mapping.resolve(schema));
         let has = |mark| schema.is_some_and(|schema| schema.has(mark));
         let out = &mut *self.out;

@@ -14,6 +14,10 @@ use serde_json::{Map, Value, json};
 use super::flat_copy::{SchemaFlattener, SubschemaCost, Target, URL, reference};
 use super::own_checks::{CheckedSchemas, OwnCheck, first_cause, format_of};
 use crate::ValueError;
+use crate::meter::{charge_bytes, charge_json_tree};
+
+/// The library's memory beside the value: the errors of the branches that it tries.
+const SCRATCH_BYTES: usize = 8 << 10;
 
 /// The steps that a value may take: some for any value, more for each of its bytes, and a limit.
 const STEPS_BASE: usize = 20_000;
@@ -177,6 +181,8 @@ impl CompiledSchema {
     }
 
     fn validate(&self, text: &str) -> Result<(), ValueError> {
+        charge_json_tree(text.as_bytes())?;
+        charge_bytes(SCRATCH_BYTES)?;
         let value: Value = serde_json::from_str(text).map_err(|error| error.to_string())?;
         let allowed = STEPS_MAX.min(STEPS_BASE + STEPS_PER_BYTE * text.len());
         let mut left = allowed;

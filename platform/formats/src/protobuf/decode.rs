@@ -6,19 +6,18 @@
 
 use std::ops::Range;
 
-use bytes::{Buf, Bytes};
-use prost::encoding::{WireType, decode_key, decode_varint};
-use prost_reflect::{DynamicMessage, Kind as Wire};
+use bytes::Bytes;
+use prost::encoding::{WireType, decode_key};
+use prost_reflect::Kind as Wire;
 
-use super::layout::{Cardinality, FieldLayout, MessageLayout, WireValue};
+use super::dynamic::decode_dynamic;
+use super::layout::{Cardinality, DEPTH_MAX, FieldLayout, MessageLayout, WireValue, take_content};
 use super::to_model::{FieldSource, FileModel};
 use super::values::logical_value;
-use crate::data::{self, Kind, Schema, Value, nulls};
+use crate::data::{self, Kind, Schema, Value};
 use crate::error::{DecodeBudget, ValueError};
 use crate::mapping::index_of;
-
-/// How deep `prost` lets messages and groups be nested.
-const DEPTH_MAX: usize = 100;
+use crate::meter::{charge_items, charge_push, charged_nulls, charged_text};
 
 const MALFORMED: &str = "the bytes are no message of Protobuf";
 
@@ -34,13 +33,14 @@ pub fn decode(model: &FileModel, schema: &Schema, bytes: &[u8]) -> Result<Value,
         occurrences: Vec::with_capacity(16),
         needs_check: false,
     };
+    charge_items::<FieldOccurrence>(reader.occurrences.capacity())?;
     let content = WireValue::Bytes(bytes);
     reader.occurrences.push(FieldOccurrence { field: 0, content });
     let mut value = Value::Null;
     let read = reader.message(layout, schema, 0..1, 0, &mut value);
     if read.is_err() || reader.needs_check {
         drop(reader);
-        DynamicMessage::decode(layout.kind.clone(), bytes).map_err(|error| error.to_string())?;
+        decode_dynamic(layout.kind.clone(), bytes)?;
     }
     read.map(|()| value)
 }
@@ -83,7 +83,7 @@ impl<'a> Reader<'a> {
         };
         self.budget.take(slots.len(), depth)?;
         let all = self.split(layout, sources, depth)?;
-        let mut values = nulls(slots.len());
+        let mut values = charged_nulls(slots.len())?;
         let fields = self.model.mapping.resolve(schema).fields();
         for ((slot, own), into) in slots.iter().zip(fields).zip(&mut values) {
             match *slot {
@@ -115,7 +115,7 @@ impl<'a> Reader<'a> {
         // A file may define such a type itself, even as one that contains itself.
         self.budget.take(0, depth.saturating_sub(1))?;
         let all = self.split(layout, sources, depth)?;
-        let mut values = nulls(layout.fields.len());
+        let mut values = charged_nulls(layout.fields.len())?;
         for (at, (field, into)) in layout.fields.iter().zip(&mut values).enumerate() {
             self.value(field, schema, self.occurrences_of(&all, at), depth, into)?;
         }
@@ -138,7 +138,7 @@ impl<'a> Reader<'a> {
             return Ok(Value::Null);
         }
         self.budget.take(members.len(), depth)?;
-        let mut values = nulls(members.len());
+        let mut values = charged_nulls(members.len())?;
         for ((at, own), into) in members.iter().zip(own.schema.fields()).zip(&mut values) {
             self.field(
                 &layout.fields[*at],
@@ -190,7 +190,7 @@ impl<'a> Reader<'a> {
             }
             (Cardinality::List { .. }, Kind::Array(_), None) => *into = self.scalars(field, occurrences)?,
             (Cardinality::List { .. }, Kind::Array(items), Some(inner)) => {
-                let mut values = nulls(occurrences.len());
+                let mut values = charged_nulls(occurrences.len())?;
                 for (index, (at, into)) in occurrences.zip(&mut values).enumerate() {
                     self.message(inner, items, at..at + 1, depth + 1, into)
                         .map_err(|error| error.at_index(index))?;
@@ -207,9 +207,11 @@ impl<'a> Reader<'a> {
 
     /// A list of anything but messages. Numbers may be packed or not, whatever the schema says.
     fn scalars(&self, field: &FieldLayout, occurrences: OccurrenceRange) -> Result<Value, ValueError> {
+        charge_items::<Value>(occurrences.len())?;
         let mut values = Vec::with_capacity(occurrences.len());
         let mut push = |content| {
             let at = values.len();
+            charge_push(&values)?;
             values.push(Value::Null);
             scalar(&field.wire, content, &mut values[at])
         };
@@ -217,7 +219,7 @@ impl<'a> Reader<'a> {
             match occurrence.content {
                 WireValue::Bytes(mut packed) if field.has_numbers() => {
                     while !packed.is_empty() {
-                        push(take(field.wire_type, &mut packed).ok_or(MALFORMED)?)?;
+                        push(take_content(field.wire_type, &mut packed).ok_or(MALFORMED)?)?;
                     }
                 }
                 content => push(content)?,
@@ -238,6 +240,7 @@ impl<'a> Reader<'a> {
             return Err("the field is no map".into());
         };
         let start = self.occurrences.len();
+        charge_items::<(Value, OccurrenceRange)>(occurrences.len())?;
         let mut found = Vec::with_capacity(occurrences.len());
         for at in occurrences.rev() {
             let (all, mut key) = (self.split(entry, at..at + 1, depth)?, Value::Null);
@@ -259,6 +262,7 @@ impl<'a> Reader<'a> {
         });
         found.dedup_by(|(one, _), (other, _)| one == other);
         self.needs_check |= found.len() < count;
+        charge_items::<(Value, Value)>(found.len())?;
         let mut entries = Vec::with_capacity(found.len());
         for (index, (key, occurrences)) in found.into_iter().enumerate() {
             entries.push((key, Value::Null));
@@ -339,9 +343,10 @@ impl<'a> Reader<'a> {
                     self.occurrences.truncate(start);
                     WireValue::Bytes(fields)
                 }
-                _ => take(wire_type, bytes)?,
+                _ => take_content(wire_type, bytes)?,
             };
             if let Some((field, _)) = known {
+                charge_push(&self.occurrences).ok()?;
                 self.occurrences.push(FieldOccurrence { field, content });
             }
         }
@@ -360,34 +365,23 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// Takes the content of a field that is no group.
-fn take<'a>(wire_type: WireType, bytes: &mut &'a [u8]) -> Option<WireValue<'a>> {
-    Some(match wire_type {
-        WireType::Varint => WireValue::Number(decode_varint(bytes).ok()?),
-        WireType::ThirtyTwoBit => WireValue::Number(bytes.try_get_u32_le().ok()?.into()),
-        WireType::SixtyFourBit => WireValue::Number(bytes.try_get_u64_le().ok()?),
-        WireType::LengthDelimited => {
-            let length = usize::try_from(decode_varint(bytes).ok()?).ok()?;
-            WireValue::Bytes(bytes.split_off(..length)?)
-        }
-        WireType::StartGroup | WireType::EndGroup => return None,
-    })
-}
-
 /// As in Protobuf's own libraries, a type of 32 bits ignores the higher ones.
 fn scalar(wire: &Wire, content: WireValue, into: &mut Value) -> Result<(), ValueError> {
     let signed = |bits: u64| (bits >> 1).cast_signed() ^ -(bits & 1).cast_signed();
     match (content, wire) {
         (WireValue::Bytes(bytes), Wire::String) => {
-            *into = Value::text(std::str::from_utf8(bytes).map_err(|_| MALFORMED)?);
+            *into = charged_text(std::str::from_utf8(bytes).map_err(|_| MALFORMED)?)?;
         }
-        (WireValue::Bytes(bytes), _) => *into = Value::Bytes(Bytes::copy_from_slice(bytes)),
+        (WireValue::Bytes(bytes), _) => {
+            charge_items::<u8>(bytes.len())?;
+            *into = Value::Bytes(Bytes::copy_from_slice(bytes));
+        }
         (WireValue::Number(bits), Wire::Bool) => *into = Value::Boolean(bits != 0),
         (WireValue::Number(bits), Wire::Float) => *into = Value::Float(f32::from_bits(bits as u32).into()),
         (WireValue::Number(bits), Wire::Double) => *into = Value::Float(f64::from_bits(bits)),
         (WireValue::Number(bits), Wire::Enum(symbols)) => match symbols.get_value(bits as i32) {
-            Some(symbol) => *into = Value::text(symbol.name()),
-            None => *into = Value::text(&(bits as i32).to_string()),
+            Some(symbol) => *into = charged_text(symbol.name())?,
+            None => *into = charged_text(&(bits as i32).to_string())?,
         },
         (WireValue::Number(bits), _) => {
             *into = Value::Int(match wire {

@@ -10,9 +10,12 @@
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
-use prost::encoding::WireType;
+use bytes::{Buf, Bytes};
+use prost::encoding::{WireType, decode_varint};
 use prost_reflect::{FieldDescriptor, Kind as Wire, MessageDescriptor, Value as Proto};
+
+/// How deep `prost` lets messages and groups be nested.
+pub const DEPTH_MAX: usize = 100;
 
 /// The encoding of one message type.
 #[derive(Debug)]
@@ -182,6 +185,20 @@ impl FieldLayout {
             _ => content == self.absent(),
         }
     }
+}
+
+/// Takes the content of a field that is no group.
+pub fn take_content<'a>(wire_type: WireType, bytes: &mut &'a [u8]) -> Option<WireValue<'a>> {
+    Some(match wire_type {
+        WireType::Varint => WireValue::Number(decode_varint(bytes).ok()?),
+        WireType::ThirtyTwoBit => WireValue::Number(bytes.try_get_u32_le().ok()?.into()),
+        WireType::SixtyFourBit => WireValue::Number(bytes.try_get_u64_le().ok()?),
+        WireType::LengthDelimited => {
+            let length = usize::try_from(decode_varint(bytes).ok()?).ok()?;
+            WireValue::Bytes(bytes.split_off(..length)?)
+        }
+        WireType::StartGroup | WireType::EndGroup => return None,
+    })
 }
 
 /// The bits that stand for a whole number of a type.

@@ -3,6 +3,7 @@
 mod compatibility;
 mod custom_options;
 mod decode;
+mod dynamic;
 mod encode;
 mod from_model;
 mod layout;

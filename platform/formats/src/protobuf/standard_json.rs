@@ -6,8 +6,10 @@ use prost::Message;
 use prost_reflect::{DynamicMessage, SerializeOptions};
 use serde_json::ser::{CompactFormatter, Formatter};
 
+use super::dynamic::decode_dynamic;
 use super::messages::{MessageCodec, NO_MESSAGE};
 use super::standard_numbers::{DOUBLE_STAND_IN, FLOAT_STAND_IN, NumberRewriter, swap_negative_zeros};
+use crate::meter::{charge_bytes, charge_json_tree};
 
 /// How deep the JSON may be nested. The library is recursive, and has no limit for an `Any` within an `Any`.
 const DEPTH_MAX: usize = 48;
@@ -26,6 +28,7 @@ impl MessageCodec {
             return Err(too_deep());
         }
         let kind = self.first().ok_or(NO_MESSAGE)?;
+        charge_json_tree(text.as_bytes())?;
         let rewritten = NumberRewriter::rewrite(&kind, text);
         let mut input = serde_json::Deserializer::from_str(rewritten.as_ref().map_or(text, |(text, _)| text));
         let message = DynamicMessage::deserialize(kind.clone(), &mut input);
@@ -45,11 +48,12 @@ impl MessageCodec {
     /// If the bytes do not fit the schema.
     pub fn standard_json(&self, mut value: &[u8]) -> Result<Vec<u8>, String> {
         let kind = self.kind(&mut value)?;
+        charge_bytes(value.len())?;
         let mut bytes = value.to_vec();
         // The last four bytes of -0.0, in either size.
         let has_stand_in = value.windows(4).any(|bytes| bytes == [0, 0, 0, 0x80])
             && swap_negative_zeros(&kind, &mut bytes, true);
-        let message = DynamicMessage::decode(kind, &bytes[..]).map_err(|error| error.to_string())?;
+        let message = decode_dynamic(kind, &bytes)?;
         let writer = BoundedWriter {
             json: Vec::new(),
             bytes_max: BYTES_BASE + BYTES_PER_BYTE * value.len(),
@@ -81,6 +85,8 @@ impl Write for BoundedWriter {
         if self.json.len() + bytes.len() > self.bytes_max {
             return Err(io::Error::other("it has far more values than bytes"));
         }
+        // The text grows by doubling.
+        charge_bytes(2 * bytes.len()).map_err(io::Error::other)?;
         self.json.write(bytes)
     }
 
