@@ -166,6 +166,7 @@ impl ResponseMemory {
         let mut permit = permit.filter(|_| records_bytes > 0);
         if let Some(permit) = &mut permit {
             if permit.bytes() > 0 {
+                permit.settle_overdraft(records_bytes);
                 permit.resize(permit.bytes().max(records_bytes + DECODED_BYTES_MIN));
             } else if !permit.resize_if_spare(records_bytes) {
                 for topic in &mut response.responses {
@@ -208,6 +209,20 @@ mod tests {
         FetchResponse {
             responses: vec![topic],
             ..Default::default()
+        }
+    }
+
+    #[tokio::test]
+    async fn sinks_that_hold_their_responses_keep_no_other_sink_from_its_share() {
+        static POOL: MemoryPool = MemoryPool::new("test", "records", 1, 8 << 20).with_slow_holders();
+        let mut held = Vec::new();
+        for tasks in 1..=16 {
+            let acquire = POOL.acquire(PERMIT_BYTES_MIN, usize::MAX);
+            let permit = tokio::time::timeout(std::time::Duration::ZERO, acquire)
+                .await
+                .unwrap();
+            assert_eq!(permit.bytes(), POOL.capacity() / tasks.max(4));
+            held.push(ResponseMemory::charge(&mut response(1000), Some(permit)));
         }
     }
 

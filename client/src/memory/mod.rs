@@ -10,7 +10,7 @@
 mod pressure;
 
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -38,6 +38,12 @@ const RECORD_BYTES_MIN: usize = 2 << 20;
 /// The lowest limit for a port's requests: four of the largest size.
 const PORT_BYTES_MIN: usize = 16 << 20;
 
+/// Decoded values up to this size are not refused under any pressure, so that services can finish their records.
+const SMALL_VALUE_BYTES: usize = 1 << 20;
+
+/// The smallest result of [`MemoryPool::take_share`].
+const SHARE_BYTES_MIN: usize = 128 << 10;
+
 /// The size of a permit that exceeds its pool's capacity.
 const OVERDRAFT_BYTES: usize = 256 << 10;
 
@@ -45,27 +51,35 @@ const OVERDRAFT_BYTES: usize = 256 << 10;
 const OVERDRAFT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Records that SQL's queries have fetched and not yet processed.
-pub static SQL_RECORDS: MemoryPool = MemoryPool::new("sql", "records", 12, 256 << 20);
+pub static SQL_RECORDS: MemoryPool =
+    MemoryPool::new("sql", "records", 12, 256 << 20).borrowing_from(record_pools);
 /// The state of push and pull queries.
 pub static SQL_QUERIES: MemoryPool = MemoryPool::new("sql", "queries", 20, 256 << 20);
 /// The memtables and the block cache of SQL's state stores.
 pub static SQL_STORES: MemoryPool = MemoryPool::new("sql", "stores", 14, 112 << 20);
 /// Records that sink connectors have fetched and are writing.
-pub static CONNECT_RECORDS: MemoryPool = MemoryPool::new("connect", "records", 8, 256 << 20);
+pub static CONNECT_RECORDS: MemoryPool = MemoryPool::new("connect", "records", 8, 256 << 20)
+    .borrowing_from(record_pools)
+    .with_slow_holders();
+/// The decoded values that sink connectors are writing.
+pub static CONNECT_VALUES: MemoryPool = MemoryPool::new("connect", VALUES, 0, 2 << 30);
 /// Records that sink connectors collect for larger batches.
 pub static CONNECT_BUFFERS: MemoryPool = MemoryPool::new("connect", "buffers", 8, 512 << 20);
 /// Records that source connectors have read and are writing.
 pub static CONNECT_SOURCES: MemoryPool = MemoryPool::new("connect", "sources", 4, 512 << 20);
 /// Records that the writers of tables have fetched and are converting.
-pub static TABLE_RECORDS: MemoryPool = MemoryPool::new("tables", "records", 8, 96 << 20);
+pub static TABLE_RECORDS: MemoryPool =
+    MemoryPool::new("tables", "records", 8, 96 << 20).borrowing_from(record_pools);
 /// Rows of tables that are not stored yet.
 pub static TABLE_ROWS: MemoryPool = MemoryPool::new("tables", "rows", 16, 96 << 20);
 /// The lists of tables' snapshots.
 pub static TABLE_METADATA: MemoryPool = MemoryPool::new("tables", "metadata", 10, 1 << 30).fixed();
-/// Records that the proxy's consumer instances have fetched and not yet delivered.
+/// Records that the proxy's consumer instances have fetched and not yet delivered. It borrows nothing, since an
+/// instance holds them for as long as its client likes.
 pub static PROXY_RECORDS: MemoryPool = MemoryPool::new("proxy", "records", 10, 256 << 20);
 /// Records that the console is searching.
-pub static CONSOLE_RECORDS: MemoryPool = MemoryPool::new("console", "records", 4, 32 << 20);
+pub static CONSOLE_RECORDS: MemoryPool =
+    MemoryPool::new("console", "records", 4, 32 << 20).borrowing_from(record_pools);
 
 /// The threads, connections and buffers of running queries.
 pub static SQL_TASKS: MemoryPool = MemoryPool::for_tasks("sql");
@@ -79,6 +93,9 @@ pub static PROXY_TASKS: MemoryPool = MemoryPool::for_tasks("proxy");
 /// The name of these four pools.
 const TASKS: &str = "tasks";
 
+/// The name of a pool for decoded values.
+const VALUES: &str = "values";
+
 /// All pools of the process.
 pub static POOLS: &[&MemoryPool] = &[
     &SQL_RECORDS,
@@ -86,6 +103,7 @@ pub static POOLS: &[&MemoryPool] = &[
     &SQL_STORES,
     &SQL_TASKS,
     &CONNECT_RECORDS,
+    &CONNECT_VALUES,
     &CONNECT_BUFFERS,
     &CONNECT_SOURCES,
     &CONNECT_TASKS,
@@ -98,6 +116,18 @@ pub static POOLS: &[&MemoryPool] = &[
     &CONSOLE_RECORDS,
 ];
 
+/// The pools that lend memory while they are idle.
+fn record_pools() -> &'static [&'static MemoryPool] {
+    static RECORD_POOLS: [&MemoryPool; 5] = [
+        &SQL_RECORDS,
+        &CONNECT_RECORDS,
+        &TABLE_RECORDS,
+        &PROXY_RECORDS,
+        &CONSOLE_RECORDS,
+    ];
+    &RECORD_POOLS
+}
+
 /// 0 without a limit.
 static LIMIT_BYTES: AtomicUsize = AtomicUsize::new(0);
 
@@ -106,7 +136,7 @@ static LIMIT_BYTES: AtomicUsize = AtomicUsize::new(0);
 pub fn set_limit(limit_bytes: usize, only_service: Option<&str>) {
     LIMIT_BYTES.store(limit_bytes, Ordering::Relaxed);
     for (pool, capacity) in capacities(limit_bytes, only_service) {
-        pool.capacity.store(capacity, Ordering::Relaxed);
+        pool.set_capacity(capacity);
     }
 }
 
@@ -119,6 +149,53 @@ pub fn limit_bytes() -> Option<usize> {
 /// over, as bytes, as values and as results.
 pub fn record_bytes_max() -> usize {
     limit_bytes().map_or(usize::MAX, |bytes| (bytes / 32).max(RECORD_BYTES_MIN))
+}
+
+/// The most memory for the decoded values of one record: an eighth of the limit.
+pub fn value_bytes_max() -> usize {
+    record_bytes_max().saturating_mul(4)
+}
+
+/// Decides whether the decoded values of one record may grow to this many bytes. Its error names the limit.
+pub type ValueCheck = fn(usize) -> Result<(), String>;
+
+/// The check for a meter of decoded values; `None` without a limit.
+#[inline]
+pub fn value_check() -> Option<ValueCheck> {
+    limit_bytes().and(Some(check_value_bytes as ValueCheck))
+}
+
+/// Like [`value_check`], but it ignores the pressure. It suits a caller that cannot cheaply try again.
+#[inline]
+pub fn value_size_check() -> Option<ValueCheck> {
+    limit_bytes().and(Some(check_value_size as ValueCheck))
+}
+
+fn check_value_size(bytes: usize) -> Result<(), String> {
+    if bytes > value_bytes_max() {
+        return Err(format!(
+            "it takes more than {} MiB once it is decoded. Raise {SETTING} or the container's memory limit",
+            mib(value_bytes_max())
+        ));
+    }
+    Ok(())
+}
+
+fn check_value_bytes(bytes: usize) -> Result<(), String> {
+    check_value_size(bytes)?;
+    check_value_pressure(bytes).map_err(|error| format!("it cannot be decoded now: {error}"))
+}
+
+/// For decoded values that no permit covers, to call while they grow. Many tasks may be decoding at once.
+///
+/// # Errors
+/// If the pressure is too high for this size. The larger values stop first.
+pub fn check_value_pressure(bytes: usize) -> Result<(), OutOfMemory> {
+    match bytes {
+        ..=SMALL_VALUE_BYTES => Ok(()),
+        _ if bytes <= record_bytes_max() => check_pressure(MemoryPressure::Critical),
+        _ => check_pressure(MemoryPressure::High),
+    }
 }
 
 /// The most memory that an HTTP port may have for request bodies, and for responses: a sixteenth of the limit.
@@ -151,6 +228,8 @@ fn capacities(limit_bytes: usize, only_service: Option<&str>) -> Vec<(&'static M
     let capacity = |pool: &MemoryPool| match pool.name {
         // No service can keep the others from starting anything.
         TASKS => task_bytes(limit_bytes) / 8 * 7,
+        // This is a part of the other half. A sink copies its values, and encodes them again.
+        VALUES => budget / 4,
         _ => budget / weights * pool.weight,
     };
     pools
@@ -202,6 +281,14 @@ pub struct MemoryPool {
     weight: usize,
     default_bytes: usize,
     capacity: AtomicUsize,
+    /// The bytes that other pools may borrow while it is idle. Only a pool that has a part of the budget has any.
+    lendable_bytes: AtomicUsize,
+    /// Whether all its permits are empty. Other pools read this while they hold their own locks.
+    is_idle: AtomicBool,
+    /// The pools from which it borrows.
+    lenders: fn() -> &'static [&'static MemoryPool],
+    /// Whether its permits are held during writes to other systems, each of which has its own pace.
+    has_slow_holders: bool,
     /// The pressure under which it shrinks.
     pressure: fn() -> MemoryPressure,
     waits: AtomicU64,
@@ -251,6 +338,10 @@ impl MemoryPool {
             weight,
             default_bytes,
             capacity: AtomicUsize::new(default_bytes),
+            lendable_bytes: AtomicUsize::new(0),
+            is_idle: AtomicBool::new(true),
+            lenders: || &[],
+            has_slow_holders: false,
             pressure,
             waits: AtomicU64::new(0),
             state: Mutex::new(PoolState {
@@ -269,6 +360,16 @@ impl MemoryPool {
 
     const fn under(mut self, pressure: fn() -> MemoryPressure) -> MemoryPool {
         self.pressure = pressure;
+        self
+    }
+
+    const fn borrowing_from(mut self, lenders: fn() -> &'static [&'static MemoryPool]) -> MemoryPool {
+        self.lenders = lenders;
+        self
+    }
+
+    pub(crate) const fn with_slow_holders(mut self) -> MemoryPool {
+        self.has_slow_holders = true;
         self
     }
 
@@ -306,10 +407,10 @@ impl MemoryPool {
         self.used_bytes() > self.usable_bytes() / 2
     }
 
-    /// Its capacity under the present pressure.
+    /// Its capacity under the present pressure, with the memory that it can borrow.
     pub fn usable_bytes(&self) -> usize {
         match (self.pressure)() {
-            MemoryPressure::Low => self.capacity(),
+            MemoryPressure::Low => (self.capacity() + self.borrowed_bytes()).min(self.default_bytes),
             MemoryPressure::High => self.capacity() / 4,
             MemoryPressure::Critical => 0,
         }
@@ -345,9 +446,23 @@ impl MemoryPool {
         }
     }
 
+    /// A permit for work that can be divided at will: half of the free memory, but at least a quarter of an equal share.
+    /// It never waits, so slow holders delay no other task.
+    pub fn take_share(&'static self) -> MemoryPermit {
+        let usable_bytes = self.usable_bytes();
+        let mut permit = self.permit();
+        permit.update(|state| {
+            let free_bytes = usable_bytes.saturating_sub(state.used_bytes);
+            // Under critical pressure, tiny shares would turn a waiting batch into thousands of files.
+            let equal_bytes = usable_bytes.max(self.capacity() / 4) / (state.holders + 1);
+            Some((free_bytes / 2).max(equal_bytes / 4).max(SHARE_BYTES_MIN))
+        });
+        permit
+    }
+
     /// Waits for a permit between these sizes. Callers are served in order, and the call may be cancelled.
     ///
-    /// It never deadlocks: while the pool is full, one caller at a time gets an *overdraft*, a permit of 256 KiB. Only
+    /// It never deadlocks: while the pool is full, one caller at a time gets an *overdraft*, which is a small permit. Only
     /// critical pressure keeps all callers waiting.
     pub async fn acquire(&'static self, bytes_min: usize, bytes_max: usize) -> MemoryPermit {
         let (sender, mut receiver) = oneshot::channel();
@@ -367,6 +482,41 @@ impl MemoryPool {
     /// A quarter of the free memory.
     pub(crate) fn fair_bytes(&self) -> usize {
         self.state().fair_bytes(self.usable_bytes())
+    }
+
+    fn set_capacity(&self, bytes: usize) {
+        self.capacity.store(bytes, Ordering::Relaxed);
+        // A lender that wakes up has its whole capacity at once, while the borrowers still hold their permits.
+        self.lendable_bytes.store(bytes / 2, Ordering::Relaxed);
+    }
+
+    /// Its part of the memory that idle pools lend to the busy ones.
+    fn borrowed_bytes(&self) -> usize {
+        let mut lent_bytes = 0;
+        let mut busy_pools = 1;
+        for other in (self.lenders)()
+            .iter()
+            .filter(|other| !std::ptr::eq(**other, self))
+        {
+            match other.is_idle.load(Ordering::Relaxed) {
+                true => lent_bytes += other.lendable_bytes.load(Ordering::Relaxed),
+                false => busy_pools += 1,
+            }
+        }
+        lent_bytes / busy_pools
+    }
+
+    /// Whether an overdraft is a task's own share, for which no other task waits. Under pressure, all tasks take turns.
+    fn grants_shares(&self) -> bool {
+        self.has_slow_holders && (self.pressure)() == MemoryPressure::Low
+    }
+
+    fn overdraft_bytes(&self, state: &PoolState, bytes_max: usize) -> usize {
+        let tasks = state.holders + state.waiters.len() + 1;
+        match self.grants_shares() {
+            true => (self.capacity() / tasks).min(bytes_max).max(OVERDRAFT_BYTES),
+            false => OVERDRAFT_BYTES,
+        }
     }
 
     fn state(&self) -> MutexGuard<'_, PoolState> {
@@ -401,12 +551,13 @@ impl MemoryPool {
                 && (self.pressure)() < MemoryPressure::Critical
             {
                 state.overdraft = Some(Instant::now());
-                (OVERDRAFT_BYTES, state.overdraft)
+                (self.overdraft_bytes(&state, waiter.bytes_max), state.overdraft)
             } else {
                 state.waiters.push_front(waiter);
                 break;
             };
             state.replace(0, bytes);
+            self.is_idle.store(state.holders == 0, Ordering::Relaxed);
             let permit = MemoryPermit {
                 pool: self,
                 bytes,
@@ -477,6 +628,20 @@ impl MemoryPermit {
         left_bytes.max(capacity / state.holders.max(1) / 2)
     }
 
+    /// In a pool with slow holders, turns an overdraft into its owner's share, so that the next waiter is served. The
+    /// share is for the records that are taken from a response, and `response_bytes` are added to it.
+    pub(crate) fn settle_overdraft(&mut self, response_bytes: usize) {
+        if self.overdraft.is_none() || !self.pool.grants_shares() {
+            return;
+        }
+        self.resize(self.bytes + response_bytes);
+        let mut state = self.pool.state();
+        if self.overdraft.take() == state.overdraft {
+            state.overdraft = None;
+        }
+        self.pool.serve_waiters(state);
+    }
+
     /// Resizes it for memory that its owner could do without, unless that makes the pool [short](MemoryPool::is_short).
     pub(crate) fn resize_if_spare(&mut self, bytes: usize) -> bool {
         bytes == self.bytes || self.resize_within(bytes, self.pool.usable_bytes() / 2)
@@ -504,6 +669,7 @@ impl MemoryPermit {
             return false;
         };
         state.replace(self.bytes, bytes);
+        self.pool.is_idle.store(state.holders == 0, Ordering::Relaxed);
         self.bytes = bytes;
         if bytes == 0 && self.overdraft.take() == state.overdraft {
             state.overdraft = None;
@@ -539,7 +705,7 @@ mod tests {
     fn the_pools_share_half_of_what_the_broker_leaves_and_never_exceed_their_defaults() {
         let sum = |limit_bytes, only_service| {
             let capacities = capacities(limit_bytes, only_service).into_iter();
-            let capacities = capacities.filter(|(pool, _)| pool.name != TASKS);
+            let capacities = capacities.filter(|(pool, _)| ![TASKS, VALUES].contains(&pool.name));
             capacities.map(|(_, bytes)| bytes).sum::<usize>().div_ceil(MIB)
         };
         assert_eq!([1, 128, 256].map(|mib| sum(mib * MIB, None)), [16, 32, 96]);
@@ -573,6 +739,35 @@ mod tests {
             (Ok(()), Ok(()))
         );
         assert!(small.try_resize(2 * MIB).is_err());
+    }
+
+    #[test]
+    fn a_pool_borrows_half_of_an_idle_one_while_the_pressure_is_low() {
+        static PRESSURE: Mutex<MemoryPressure> = Mutex::new(MemoryPressure::Low);
+        static LENDER: MemoryPool = MemoryPool::new("one", "records", 1, 99 * MIB);
+        static WITHOUT_BUDGET: MemoryPool = MemoryPool::new("other", "records", 1, 99 * MIB);
+        static LENDERS: [&MemoryPool; 3] = [&POOL, &LENDER, &WITHOUT_BUDGET];
+        static POOL: MemoryPool = MemoryPool::new("test", "records", 1, 99 * MIB)
+            .borrowing_from(|| &LENDERS)
+            .under(|| *PRESSURE.lock().unwrap());
+        POOL.set_capacity(8 * MIB);
+        LENDER.set_capacity(20 * MIB);
+        assert_eq!(POOL.usable_bytes(), 18 * MIB);
+        let mut own = LENDER.permit();
+        assert_eq!(own.try_resize(20 * MIB), Ok(()));
+        assert_eq!(POOL.usable_bytes(), 8 * MIB);
+        drop(own);
+        assert_eq!(POOL.usable_bytes(), 18 * MIB);
+        *PRESSURE.lock().unwrap() = MemoryPressure::High;
+        assert_eq!(POOL.usable_bytes(), 2 * MIB);
+    }
+
+    #[test]
+    fn shares_shrink_as_the_pool_fills_and_leave_some_for_each_task() {
+        static POOL: MemoryPool = MemoryPool::new("test", VALUES, 0, 64 * MIB);
+        let held: Vec<_> = (0..8).map(|_| POOL.take_share()).collect();
+        assert_eq!((held[0].bytes(), held[7].bytes()), (32 * MIB, 2 * MIB));
+        assert!(POOL.used_bytes() < 72 * MIB);
     }
 
     #[test]
