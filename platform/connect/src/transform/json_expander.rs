@@ -6,6 +6,7 @@ use std::sync::Arc;
 use klamm_formats::json::number::lossless_double;
 use klamm_formats::json::{Json, raw};
 use klamm_formats::mapping::mark;
+use klamm_formats::meter::{charge_items, charge_json_tree, charged_text};
 
 use crate::data::{Field, Kind, Schema, Value};
 use crate::decimal;
@@ -47,6 +48,7 @@ impl JsonType {
 impl JsonExpander {
     /// A JSON object as a struct with this name; `None` for other text, and for an object that no schema describes.
     pub fn expand(&self, name: &str, text: &str) -> Option<(Schema, Value)> {
+        charge_json_tree(text.as_bytes()).ok()?;
         // This also bounds the depth. The tree itself is of no use, as its numbers are rounded.
         Json::parse(text).ok()?.members()?;
         let schema = self.schema(name, &[text.trim()]).ok()??;
@@ -136,12 +138,13 @@ fn value_of(text: &str, schema: &Schema) -> Option<Value> {
     Some(match &schema.kind {
         _ if text == "null" => Value::Null,
         Kind::Boolean => Value::Boolean(text.parse().ok()?),
-        Kind::String => Value::text(&raw::string(text)?),
+        Kind::String => charged_text(&raw::string(text)?).ok()?,
         Kind::Float64 => Value::Float(text.parse().ok()?),
         // Only a decimal has bytes here.
         Kind::Bytes => Value::Bytes(decimal::from_text(text, schema.scale()?)?),
         Kind::Array(items) => {
             let elements = raw::elements(text)?.into_iter();
+            charge_items::<Value>(elements.len()).ok()?;
             Value::Array(
                 elements
                     .map(|element| value_of(element, items))
@@ -149,6 +152,8 @@ fn value_of(text: &str, schema: &Schema) -> Option<Value> {
             )
         }
         Kind::Struct(fields) => {
+            // Each element of an array gets the fields of all others.
+            charge_items::<Value>(fields.len()).ok()?;
             let members = raw::members(text)?;
             let value = |field: &Field| {
                 value_of(
@@ -160,4 +165,27 @@ fn value_of(text: &str, schema: &Schema) -> Option<Value> {
         }
         _ => Value::Int(text.parse().ok()?),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use klamm_formats::meter::ValueMeter;
+
+    use super::*;
+
+    #[test]
+    fn the_absent_fields_of_each_element_are_charged() {
+        let elements: Vec<String> = (0..300).map(|at| format!(r#"{{"k{at}":1}}"#)).collect();
+        let payload = format!(r#"{{"items":[{}]}}"#, elements.join(","));
+        let expander = JsonExpander {
+            keeps_null: false,
+            keeps_empty: false,
+        };
+        let mut meter = ValueMeter::new(Some(|_| Ok(())));
+        assert_eq!(
+            meter.measure_call(|| expander.expand("payload", &payload).is_some()),
+            Ok(true)
+        );
+        assert!(meter.charged_bytes() > 300 * 300 * size_of::<Value>());
+    }
 }

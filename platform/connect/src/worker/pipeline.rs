@@ -2,8 +2,10 @@
 //! records that fail there.
 
 use klamm_client::consumer::ConsumedRecord;
+use klamm_client::memory::value_size_check;
 use klamm_client::producer::ProducerRecord;
 use klamm_formats::frame;
+use klamm_formats::meter::ValueMeter;
 use klamm_protocol::Str;
 
 use crate::ConnectError;
@@ -71,7 +73,10 @@ impl Pipeline {
     }
 
     async fn converted(&self, record: Record) -> Result<Option<ProducerRecord>, ConnectError> {
-        let Some(record) = self.transforms.apply(record)? else {
+        // A transformation may expand JSON. The record is valid, so `errors.tolerance` must not leave it out.
+        let transformed = ValueMeter::new(value_size_check()).measure_call(|| self.transforms.apply(record));
+        let too_large = |reason| ConnectError::Refused(format!("a record cannot be transformed: {reason}"));
+        let Some(record) = transformed.map_err(too_large)?? else {
             return Ok(None);
         };
         let header = |(name, data): (Str, Data)| {

@@ -96,6 +96,8 @@ pub struct TaskRecovery {
     pub warnings_trace: Option<String>,
     /// Whether a sink has begun to write records since its last progress.
     pub has_unwritten_records: bool,
+    /// Whether the present attempt has ended for a lack of memory that may pass.
+    pub lacks_memory: bool,
     pub write_limit: WriteLimit,
 }
 
@@ -119,6 +121,7 @@ impl TaskRecovery {
             failure_trace: None,
             warnings_trace: None,
             has_unwritten_records: false,
+            lacks_memory: false,
             write_limit: WriteLimit::default(),
         }
     }

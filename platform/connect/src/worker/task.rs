@@ -186,7 +186,7 @@ pub async fn supervise(run: TaskRunner, context: TaskContext) {
     loop {
         context.recovery().begin_attempt(Instant::now());
         let memory = CONNECT_TASKS.admit(TASK_BYTES);
-        let lacks_memory = memory.is_err();
+        context.recovery().lacks_memory = memory.is_err();
         let ran = match memory {
             Ok(_memory) => tokio::select! {
                 ran = run(context.clone()) => ran,
@@ -196,6 +196,7 @@ pub async fn supervise(run: TaskRunner, context: TaskContext) {
         };
         let Err(error) = ran else { return };
         let next = context.recovery().on_failure(&policy, Instant::now());
+        let lacks_memory = context.recovery().lacks_memory;
         // Fencing and a lack of memory are no faults of the other system, so `errors.retry.timeout` does not apply.
         let pause = match &error {
             ConnectError::Kafka(error) if is_fenced(error) => FENCED_PAUSE,

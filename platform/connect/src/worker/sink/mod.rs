@@ -7,23 +7,27 @@
 //! With each write, the task commits the offset that it is at. The group refuses that of a task that has stalled and
 //! lost its partitions, so that task drops its records.
 
+mod slice;
 mod writer;
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
+use std::pin::pin;
 use std::time::Duration;
 
 use klamm_client::admin::{NewTopic, TimeSpec};
 use klamm_client::clock::unix_us;
 use klamm_client::consumer::{ConsumedRecord, ConsumerOptions, GroupOptions};
-use klamm_client::memory::{CONNECT_BUFFERS, CONNECT_RECORDS};
+use klamm_client::memory::{CONNECT_BUFFERS, CONNECT_RECORDS, value_check};
 use klamm_client::producer::{ProducerOptions, ProducerRecord};
 use klamm_client::{Admin, Consumer, Producer};
+use klamm_formats::meter::ValueMeter;
 use klamm_http::acl::{Operation, ResourceType};
 use klamm_protocol::{ErrorCode, Str};
 use tokio::time::Instant;
 
-use self::writer::{OwnershipCommit, SinkWriter};
+use self::slice::{ConvertedSlice, SliceBudget, memory_error};
+use self::writer::{OwnershipCommit, SinkWriter, first_offsets};
 use super::batches::{BatchAccumulator, RecordBuffer};
 use super::owner::REQUEST;
 use super::pipeline::Pipeline;
@@ -31,7 +35,6 @@ use super::recovery::RetryPolicy;
 use super::task::TaskContext;
 use crate::ConnectError;
 use crate::connector::{BatchPolicy, Sink};
-use crate::data::Record;
 use crate::names::{ConfigFinding, NameRule, SupportLevel};
 use crate::pattern::Regex;
 use crate::settings::{RawConfig, Settings, items};
@@ -279,16 +282,31 @@ pub(super) fn is_rebalance(error: &klamm_client::Error) -> bool {
 }
 
 impl SinkRunner<'_> {
-    /// Converts and transforms records; returns each result beside its source.
-    async fn convert<'c>(
+    /// Converts and transforms the first records, until their values fill the budget.
+    async fn convert_slice<'c>(
         &mut self,
-        consumed: &'c [ConsumedRecord],
-    ) -> Result<Vec<(&'c ConsumedRecord, Record)>, ConnectError> {
+        mut remaining: &'c [ConsumedRecord],
+        mut budget: SliceBudget,
+    ) -> Result<ConvertedSlice<'c>, ConnectError> {
         self.context.recovery().has_unwritten_records = true;
-        let mut records = Vec::with_capacity(consumed.len());
-        for consumed in consumed {
-            match self.pipeline.to_sink(consumed).await {
-                Ok(Some(record)) => records.push((consumed, record)),
+        let context = self.context;
+        let note_shortage = |error: &ConnectError| context.recovery().lacks_memory = error.is_passing();
+        let mut records = Vec::with_capacity(remaining.len().min(budget.records_max()));
+        while !budget.is_full()
+            && let Some(consumed) = remaining.split_off_first()
+        {
+            let mut meter = ValueMeter::new(value_check());
+            let converted = meter.measure_future(pin!(self.pipeline.to_sink(consumed))).await;
+            match converted
+                .map_err(|reason| memory_error(consumed, meter.charged_bytes(), &reason))
+                .inspect_err(note_shortage)?
+            {
+                Ok(Some(record)) => {
+                    budget
+                        .add_record(&record, meter.charged_bytes())
+                        .inspect_err(note_shortage)?;
+                    records.push((consumed, record));
+                }
                 Ok(None) => {}
                 Err(error @ ConnectError::Record(_)) => {
                     self.leave_out(consumed, error, "VALUE_CONVERTER").await?
@@ -297,7 +315,6 @@ impl SinkRunner<'_> {
                 Err(error) => return Err(error),
             }
             if self.active_topics.insert(consumed.topic.clone()) {
-                let context = self.context;
                 context
                     .shared
                     .record_active_topic(&context.connector, context.task, &consumed.topic)
@@ -306,7 +323,11 @@ impl SinkRunner<'_> {
             // A large batch must not hold up the other tasks of this thread.
             tokio::task::coop::consume_budget().await;
         }
-        Ok(records)
+        Ok(ConvertedSlice {
+            records,
+            remaining,
+            memory: budget.into_permit(),
+        })
     }
 
     /// Polls the consumer until `deadline` at most, and keeps the task's warnings, topics and progress up to
@@ -337,18 +358,23 @@ impl SinkRunner<'_> {
     async fn write_all<S: Sink>(
         &mut self,
         sink: &mut S,
-        consumed: &[ConsumedRecord],
+        mut remaining: &[ConsumedRecord],
     ) -> Result<(), ConnectError> {
-        let Some(first) = consumed.first() else {
-            return Ok(());
-        };
-        let location = (first.topic.clone(), first.partition);
-        let claim = OwnershipCommit::Offset([(location, (first.offset, Str::default()))].into());
-        let mut records = self.convert(consumed).await?;
-        // The sort is stable, so the records of each partition stay in order.
-        records.sort_by(|(_, one), (_, other)| one.topic.cmp(&other.topic));
-        SinkWriter::write(self, sink, records, claim).await?;
-        Ok(self.consumer.commit().await?)
+        while let Some(first) = remaining.first() {
+            let location = (first.topic.clone(), first.partition);
+            let claim = OwnershipCommit::Offset([(location, (first.offset, Str::default()))].into());
+            let mut slice = self.convert_slice(remaining, SliceBudget::new(None)).await?;
+            remaining = slice.remaining;
+            // The sort is stable, so the records of each partition stay in order.
+            slice
+                .records
+                .sort_by(|(_, one), (_, other)| one.topic.cmp(&other.topic));
+            SinkWriter::write(self, sink, slice, claim).await?;
+            // If the next slice fails, each restart of the task would otherwise write this one again.
+            self.consumer.commit_at_most(first_offsets(remaining));
+            self.consumer.commit().await?;
+        }
+        Ok(())
     }
 
     async fn write_due<S: Sink>(
@@ -362,18 +388,21 @@ impl SinkRunner<'_> {
             if !commit.is_empty() {
                 self.consumer.commit_offsets(&commit).await?;
             }
-            let Some(due) = batches.due(Instant::now()) else {
+            let Some(mut due) = batches.due(Instant::now()) else {
                 return Ok(());
             };
-            let records = self.convert(&due.records).await?;
-            let (announced, period_us) = (due.announced, due.period_us);
-            SinkWriter::write(
-                self,
-                sink,
-                records,
-                OwnershipCommit::Batch { announced, period_us },
-            )
-            .await?;
+            let mut remaining = &due.records[..];
+            while !remaining.is_empty() {
+                let slice = self
+                    .convert_slice(remaining, SliceBudget::new(due.announced.clone()))
+                    .await?;
+                remaining = slice.remaining;
+                let claim = OwnershipCommit::Batch {
+                    announced: due.announced.take(),
+                    period_us: due.period_us,
+                };
+                SinkWriter::write(self, sink, slice, claim).await?;
+            }
         }
     }
 

@@ -7,11 +7,13 @@ use std::time::Duration;
 
 use klamm_client::clock::unix_us;
 use klamm_client::consumer::ConsumedRecord;
+use klamm_protocol::ids::TopicPartition;
 use klamm_protocol::{Str, Uuid};
 use md5::{Digest, Md5};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::SinkRunner;
+use super::slice::ConvertedSlice;
 use crate::ConnectError;
 use crate::connector::{Batch, Confirmation, Sink, SinkTask};
 use crate::data::{Record, round_big_numbers};
@@ -86,14 +88,15 @@ pub(super) struct SinkWriter<'a, 'b, S> {
 }
 
 impl<'a, 'b, S: Sink> SinkWriter<'a, 'b, S> {
-    /// Writes converted records, each given beside its source.
+    /// Writes a slice, and then releases its memory.
     pub async fn write(
         runner: &'a mut SinkRunner<'b>,
         sink: &'a mut S,
-        records: Vec<(&'a ConsumedRecord, Record)>,
+        slice: ConvertedSlice<'a>,
         claim: OwnershipCommit,
     ) -> Result<(), ConnectError> {
-        let (sources, mut records): (Vec<_>, Vec<_>) = records.into_iter().unzip();
+        let _memory = slice.memory;
+        let (sources, mut records): (Vec<_>, Vec<_>) = slice.records.into_iter().unzip();
         if !S::TAKES_BIG_NUMBERS {
             records.iter_mut().for_each(round_big_numbers);
         }
@@ -105,7 +108,7 @@ impl<'a, 'b, S: Sink> SinkWriter<'a, 'b, S> {
             claim,
         };
         if let Err(error) = write(&mut writer, &records).await {
-            writer.commit_written().await;
+            writer.commit_written(slice.remaining).await;
             return Err(error);
         }
         assert_eq!(
@@ -121,21 +124,14 @@ impl<'a, 'b, S: Sink> SinkWriter<'a, 'b, S> {
 
     /// Commits the records before a failed write, or each restart of the task would write them again. The announcement of
     /// a batch has done so already.
-    async fn commit_written(&mut self) {
+    async fn commit_written(&mut self, remaining: &[ConsumedRecord]) {
         if self.done == 0 || matches!(self.claim, OwnershipCommit::Batch { .. }) {
             return;
         }
-        let mut offsets = self.runner.consumer.positions();
-        for unwritten in &self.sources[self.done..] {
-            if let Some(offset) = offsets.get_mut(&(unwritten.topic.clone(), unwritten.partition)) {
-                *offset = unwritten.offset.min(*offset);
-            }
-        }
-        let commit = offsets
-            .into_iter()
-            .map(|(partition, offset)| (partition, (offset, Str::EMPTY)));
+        let unwritten = self.sources[self.done..].iter().copied().chain(remaining);
+        self.runner.consumer.commit_at_most(first_offsets(unwritten));
         // The write's error is the one to report.
-        let _ = self.runner.consumer.commit_offsets(&commit.collect()).await;
+        let _ = self.runner.consumer.commit().await;
     }
 
     /// Forms a batch, for a sink that asks for batches. Each half of a refused batch is a batch of its own. Otherwise the
@@ -268,6 +264,26 @@ impl<S: Sink> WriteTarget for SinkWriter<'_, '_, S> {
         self.runner.context.report_progress().await;
         Ok(())
     }
+}
+
+/// The lowest offset of each partition among some records.
+pub(super) fn first_offsets<'a>(
+    records: impl IntoIterator<Item = &'a ConsumedRecord>,
+) -> BTreeMap<TopicPartition, i64> {
+    let mut offsets = BTreeMap::new();
+    let mut previous: Option<&ConsumedRecord> = None;
+    for record in records {
+        let precedes = |other: &ConsumedRecord| {
+            other.partition == record.partition && other.offset < record.offset && other.topic == record.topic
+        };
+        if !previous.replace(record).is_some_and(precedes) {
+            let first = offsets
+                .entry((record.topic.clone(), record.partition))
+                .or_insert(record.offset);
+            *first = record.offset.min(*first);
+        }
+    }
+    offsets
 }
 
 /// Adds the way out to the error of an announced batch that seems too large.
