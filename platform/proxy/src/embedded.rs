@@ -7,15 +7,17 @@ use std::time::{Duration, Instant};
 use base64::Engine;
 use base64::prelude::{BASE64_STANDARD, BASE64_STANDARD_NO_PAD};
 use bytes::Bytes;
+use klamm_client::memory::{value_bytes_max, value_check};
 use klamm_client::sync::lock;
 use klamm_formats::frame::{self, SchemaKey};
 use klamm_formats::json::raw;
+use klamm_formats::meter::ValueMeter;
 use klamm_formats::{Codec, SchemaType, ValueError, avro};
 use klamm_protocol::Str;
 use klamm_registry::{Operation, SchemaCandidate, Schemas, Version};
 
 use crate::config::ProtobufJson;
-use crate::failure::{BAD_REQUEST, BAD_SCHEMA, CONVERSION_FAILED, ProxyError, UNREADABLE};
+use crate::failure::{BAD_REQUEST, BAD_SCHEMA, BUSY, CONVERSION_FAILED, ProxyError, UNREADABLE};
 use crate::request::{JsonObject, missing};
 
 /// How long a registered schema stays cached. The next constant limits how many are cached.
@@ -227,10 +229,10 @@ impl Encoder {
             },
             Encoder::Schema(RegisteredSchema { id, codec, .. }, form) => {
                 let mut bytes = frame::prefix(*id);
-                let written = match codec.avro() {
+                let written = convert_metered(CONVERSION_FAILED, || match codec.avro() {
                     Some(schema) => avro::json::encode(schema, json).map(|body| bytes.extend(body)),
                     None => encode_json(codec, json, *form, &mut bytes),
-                };
+                })?;
                 written.map_err(|fault| {
                     ProxyError::new(CONVERSION_FAILED, format!("it does not fit schema {id}: {fault}"))
                 })?;
@@ -245,6 +247,16 @@ impl Encoder {
             _ => None,
         }
     }
+}
+
+/// Converts one key or value within the memory limit. A value that a retry cannot help gets `too_large_code`.
+fn convert_metered<T>(too_large_code: u32, convert: impl FnOnce() -> T) -> Result<T, ProxyError> {
+    let mut meter = ValueMeter::new(value_check());
+    let converted = meter.measure_call(convert);
+    converted.map_err(|reason| match meter.charged_bytes() > value_bytes_max() {
+        true => ProxyError::new(too_large_code, reason),
+        false => ProxyError::new(BUSY, reason),
+    })
 }
 
 /// Appends a value of a JSON Schema, or of Protobuf in either form.
@@ -360,14 +372,14 @@ impl Decoder<'_> {
                 codec
             }
         };
-        let written = match (codec.avro(), codec.messages()) {
+        let written = convert_metered(UNREADABLE, || match (codec.avro(), codec.messages()) {
             (Some(schema), _) => avro::json::decode(schema, body, out),
             (_, Some(messages)) if self.protobuf_json == ProtobufJson::Standard => messages
                 .standard_json(&body)
                 .map(|json| out.extend(json))
                 .map_err(ValueError::from),
             _ => codec.to_json(&body).map(|json| out.extend(json.as_bytes())),
-        };
+        })?;
         written
             .map_err(|fault| ProxyError::new(UNREADABLE, format!("it does not fit schema {schema}: {fault}")))
     }

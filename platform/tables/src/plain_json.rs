@@ -4,10 +4,12 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use klamm_client::memory::value_check;
 use klamm_formats::data::{Kind, Schema, Value};
 use klamm_formats::json::number::{is_fraction, is_number, printed_double};
 use klamm_formats::json::raw::{self, Members};
 use klamm_formats::mapping::{SchemaMapping, mark};
+use klamm_formats::meter::{ValueMeter, charge_items, charge_push, charged_text};
 
 use crate::schema::{Column, KAFKA, Type, set};
 use crate::shape::{DEPTH_MAX, KEY, parse_date, parse_instant};
@@ -161,7 +163,9 @@ impl ColumnInference {
     fn has_fractions(&mut self, name: &str) -> bool {
         for value in std::mem::take(&mut self.upcoming) {
             if let Ok(text) = raw::text_of(&value) {
-                find_fractions("", text, 0, &mut self.fractional);
+                // Each value has its own meter. One that is too large fails the table when its turn comes.
+                let _ = ValueMeter::new(value_check())
+                    .measure_call(|| find_fractions("", text, 0, &mut self.fractional));
             }
         }
         self.fractional.contains(name)
@@ -171,7 +175,7 @@ impl ColumnInference {
     fn value(&mut self, column: &mut Column, text: &str, depth: usize) -> Option<(Value, Option<String>)> {
         let value = match column.kind {
             _ if text == "null" => Value::Null,
-            Type::String => Value::text(&raw::string(text)?),
+            Type::String => charged_text(&raw::string(text)?).ok()?,
             Type::Long => Value::Int(text.parse().ok()?),
             Type::Double => Value::Float(printed_double(text)?),
             Type::Boolean => Value::Boolean(text.parse().ok()?),
@@ -182,12 +186,14 @@ impl ColumnInference {
                 let mut values = Vec::new();
                 let rest = self.place_all(raw::members(text)?, &mut column.children, &mut values, depth + 1);
                 self.budget = self.budget.saturating_sub(column.children.len());
+                charge_items::<Value>(values.capacity()).ok()?;
                 return Some((Value::Struct(values), rest));
             }
             Type::List => {
                 let (mut items, mut is_whole) = (Vec::new(), true);
                 for element in raw::elements(text)? {
                     let (item, rest) = self.value(column.children.first_mut()?, element, depth + 1)?;
+                    charge_push(&items).ok()?;
                     items.push(item);
                     is_whole &= rest.is_none();
                 }

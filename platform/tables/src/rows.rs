@@ -5,10 +5,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use klamm_client::consumer::ConsumedRecord;
+use klamm_client::memory::value_check;
 use klamm_formats::data::{Schema, Value};
 use klamm_formats::frame::{self, SchemaKey};
 use klamm_formats::json::{JsonConverter, raw};
 use klamm_formats::mapping::SchemaMapping;
+use klamm_formats::meter::{ValueMeter, charge_items};
 use klamm_formats::{Codec, SchemaType};
 use serde::{Deserialize, Serialize};
 
@@ -89,7 +91,7 @@ enum TranslateError {
     Mismatch(String),
     /// See [`ConvertError::NeedsColumn`].
     NeedsColumn,
-    /// The registry is unavailable.
+    /// The registry is unavailable, or memory is short.
     Unavailable(String),
 }
 
@@ -139,6 +141,8 @@ pub struct RecordTranslator {
     /// The ids that the keys of change events without a schema would have with their times in other units. The caller
     /// takes them.
     pub rescaled_ids: Vec<RowId>,
+    /// The memory of the last record's values, if the process has a memory limit.
+    pub decoded_bytes: usize,
     json: JsonConverter,
     inference: ColumnInference,
     /// The result of [`Registry::json_schema`] for the current records.
@@ -162,6 +166,7 @@ impl RecordTranslator {
             has_altered_key: false,
             event: None,
             rescaled_ids: Vec::new(),
+            decoded_bytes: 0,
             json: JsonConverter::new(true),
             inference: ColumnInference::default(),
             json_schema: None,
@@ -209,6 +214,9 @@ impl RecordTranslator {
     }
 
     /// Adds the columns that the record needs to `schema`.
+    ///
+    /// # Errors
+    /// If the registry is unavailable, or there is no memory for the values. The table must then be opened again.
     pub fn translate(
         &mut self,
         record: &ConsumedRecord,
@@ -220,7 +228,17 @@ impl RecordTranslator {
             self.codecs.clear();
         }
         loop {
-            return match self.change(record, schema, registry) {
+            let mut meter = ValueMeter::new(value_check());
+            let change = meter.measure_call(|| self.change(record, schema, registry));
+            // A reject would make the rows depend on the memory limit.
+            let change = change.map_err(|reason| {
+                format!(
+                    "record {}-{} at offset {}: {reason}",
+                    record.topic, record.partition, record.offset
+                )
+            })?;
+            self.decoded_bytes = meter.charged_bytes();
+            return match change {
                 Ok(change) => Ok(change),
                 // Each round gives one more field its second column.
                 Err(TranslateError::NeedsColumn) => continue,
@@ -274,6 +292,8 @@ impl RecordTranslator {
                 _ => id = Some(found),
             }
         }
+        charge_items::<Value>(schema.children.len())
+            .map_err(|refused| TranslateError::Unavailable(refused.into()))?;
         let mut row = Vec::with_capacity(schema.children.len());
         row.push(kafka_column(record, id));
         let mut unchanged = Vec::new();

@@ -6,6 +6,7 @@ use chrono::{DateTime, FixedOffset, NaiveDate};
 use klamm_formats::data::{Kind, Schema, Value, logical, nulls};
 use klamm_formats::json::number::EXACT_DOUBLE_MAX;
 use klamm_formats::mapping::{SchemaMapping, mark};
+use klamm_formats::meter::charge_items;
 use klamm_formats::{ValueError, decimal, json};
 
 use crate::columns::unscaled;
@@ -298,7 +299,10 @@ impl IcebergShape {
         let kind = value.kind();
         let fits = match (self.kind, &mut self.children[..], value) {
             (Type::Struct, fields, Value::Struct(values)) => {
-                let mut converted = nulls(fields.iter().map(|field| field.at + 1).max().unwrap_or(0));
+                let width = fields.iter().map(|field| field.at + 1).max().unwrap_or(0);
+                // The result replaces the value, and also has the columns of other schemas.
+                charge_items::<Value>(width.saturating_sub(values.len())).map_err(ConvertError::unfit)?;
+                let mut converted = nulls(width);
                 for (field, value) in fields.iter_mut().zip(values) {
                     field.put(value, &mut converted)?;
                 }

@@ -327,6 +327,7 @@ impl Table {
             return self.write(Some((id, expected)), row.as_deref(), false);
         }
         self.pending_size.0 += 500 + record.value.as_ref().map_or(0, |value| value.len());
+        self.pending_size.0 += self.translator.decoded_bytes;
         self.pending_size.1 += usize::from(!unchanged.is_empty());
         self.pending.push(PendingChange {
             id,

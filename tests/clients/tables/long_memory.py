@@ -28,6 +28,7 @@ import rest
 
 TABLES, TABLE_RECORDS, LOG_RECORDS, INSTANCES, SINKS = 200, 300, 30_000, 40, 3
 RECORD_BYTES = 10_000
+SPARSE_RECORDS, SPARSE_COLUMNS = 30_000, 300
 SECONDS, SURVIVAL_SECONDS = 900, 180
 SETTING = "klamm.memory.bytes"
 
@@ -88,6 +89,29 @@ def write_backlog(lake, dice):
     return topics
 
 
+def sparse_row():
+    """The Avro schema of a row whose columns are optional. A null takes one byte, and 40 once it is decoded."""
+    return {"type": "record", "name": "Row", "fields": [{"name": f"c{at}", "type": ["null", "int"]} for at in range(SPARSE_COLUMNS)]}
+
+
+def avro_int(number):
+    rest, encoded = 2 * number, bytearray()
+    while rest > 0x7F:
+        encoded.append(rest & 0x7F | 0x80)
+        rest >>= 7
+    return bytes([*encoded, rest])
+
+
+def write_sparse_rows(lake, topic, counts):
+    """Each record has its number, and a list with so many rows of nulls. The topic gets a stream."""
+    fields = [{"name": "n", "type": "int"}, {"name": "items", "type": {"type": "array", "items": sparse_row()}}]
+    prefix = lake.register(f"{topic}-value", json.dumps({"type": "record", "name": "Rows", "fields": fields}))
+    admin = lake.admin()
+    admin.create_topics([NewTopic(topic, 1, 1)])[topic].result()
+    lake.produce(topic, [(None, prefix + avro_int(n) + avro_int(count) + bytes(count * SPARSE_COLUMNS + 1)) for n, count in enumerate(counts)])
+    lake.ask("SQL", "/ksql", {"ksql": f"CREATE STREAM {topic} (n INT) WITH (kafka_topic='{topic}', value_format='AVRO');"})
+
+
 def query(lake, text):
     """The rows of a query, or its error."""
     body = json.dumps({"sql": text, "properties": {"auto.offset.reset": "earliest"}}).encode()
@@ -111,6 +135,7 @@ def test_the_broker_outlives_all_services_on_a_compressed_backlog(lake, must_fin
     """With 128 MiB, work may also stall, or fail with an error that names the limit."""
     dice = seeded()
     tables = write_backlog(lake, dice)
+    write_sparse_rows(lake, "sparse", [dice.randint(1, 2) for _ in range(SPARSE_RECORDS)])
     lake.ask("SQL", "/ksql", {"ksql": "CREATE STREAM logs (n INT, text VARCHAR) WITH (kafka_topic='logs', value_format='JSON');"})
     proxy = rest.Proxy(rest.address(lake.broker, "REST proxy"))
     expected = list(range(0, LOG_RECORDS, 1000))
@@ -119,11 +144,11 @@ def test_the_broker_outlives_all_services_on_a_compressed_backlog(lake, must_fin
         return eventually(lambda: lake.broker.process.poll() is not None or check(), what, SECONDS)
 
     def switch_tables_on():
-        for topic in dice.sample(tables, TABLES):
+        for topic in dice.sample([*tables, "sparse"], TABLES + 1):
             lake.set(topic, "klamm.table=append")
-        for topic in tables:
+        for topic in [*tables, "sparse"]:
             until(lambda topic=topic: lake.command("table", "sync", topic, "--timeout", "10", check=False).returncode == 0, f"the table of {topic}")
-        assert {topic: table["rows"] for topic, table in lake.list().items()} == dict.fromkeys(tables, TABLE_RECORDS)
+        assert {topic: table["rows"] for topic, table in lake.list().items()} == dict.fromkeys(tables, TABLE_RECORDS) | {"sparse": SPARSE_RECORDS}
 
     def filter_in_a_client():
         assert sorted_rows(lake, "SELECT n FROM logs WHERE n % 1000 = 0;") == [[number] for number in expected]
@@ -145,6 +170,22 @@ def test_the_broker_outlives_all_services_on_a_compressed_backlog(lake, must_fin
         until(lambda: file.exists() and file.read_text().count("\n") >= LOG_RECORDS, name)
         assert sorted(map(int, file.read_text().split())) == list(range(LOG_RECORDS))
 
+    def filter_sparse_rows():
+        assert sorted_rows(lake, "SELECT n FROM sparse WHERE n % 1000 = 0;") == [[number] for number in range(0, SPARSE_RECORDS, 1000)]
+
+    def copy_sparse_rows():
+        file = tmp_path / "sparse"
+        config = {"connector.class": "FileStreamSink", "file": str(file), "topics": "sparse"}
+        config |= {"value.converter": "io.confluent.connect.avro.AvroConverter", "value.converter.schema.registry.url": lake.url("registry")}
+        lake.ask("connect", "/connectors", {"name": "sparse", "config": config})
+        until(lambda: file.exists() and file.read_bytes().count(b"\n") >= SPARSE_RECORDS, "the file of sparse rows")
+        assert file.read_bytes().count(b"\n") == SPARSE_RECORDS
+
+    def read_sparse_rows():
+        instance = proxy.instance("sparse", embedded="avro")
+        records = until(instance.read, "sparse rows of an instance")
+        assert [record["value"]["n"] for record in records] == list(range(len(records)))
+
     def read_over_http():
         instance, offsets = proxy.instance("logs"), {}
         for _ in range(3):
@@ -154,6 +195,7 @@ def test_the_broker_outlives_all_services_on_a_compressed_backlog(lake, must_fin
 
     work = [switch_tables_on, keep_too_much, filter_into_a_topic, *[filter_in_a_client] * 2, *[read_over_http] * INSTANCES]
     work += [lambda number=number: copy_to_a_file(f"sink-{number}") for number in range(SINKS)]
+    work += [filter_sparse_rows, copy_sparse_rows, read_sparse_rows]
     dice.shuffle(work)
     producer, sent, peak_kib = lake.producer(), [], 0
     deadline = time.monotonic() + (SECONDS if must_finish else SURVIVAL_SECONDS)
@@ -208,6 +250,23 @@ def test_work_that_is_too_large_fails_and_names_the_limit(lake):
         with pytest.raises(urllib.error.HTTPError) as refusal:
             lake.ask(part, path, {"ksql": "a" * 300_000})
         assert refusal.value.code == 413 and SETTING in refusal.value.read().decode()
+
+
+@pytest.mark.parametrize("lake", [128], indirect=True)
+def test_a_small_record_with_too_many_values_fails_by_name_in_each_service(lake):
+    def names_it(error):
+        return "-0 at offset 0" in error and "once it is decoded" in error and SETTING in error
+
+    write_sparse_rows(lake, "sparse", [3000])
+    assert names_it(query(lake, "SELECT n FROM sparse;"))
+    lake.produce("zeros", [(None, b'{"items":[%s0]}' % (b"0," * 400_000))])
+    lake.ask("SQL", "/ksql", {"ksql": "CREATE STREAM zeros (items ARRAY<INT>) WITH (kafka_topic='zeros', value_format='JSON');"})
+    assert names_it(query(lake, "SELECT ARRAY_LENGTH(items) FROM zeros;"))
+    instance = rest.Proxy(rest.address(lake.broker, "REST proxy")).instance("sparse", embedded="avro")
+    assert names_it(instance.ask("GET", "/records?timeout=20000").json["message"])
+    assert SETTING in lake.ask("admin", "/api/v1/topics/sparse/records")
+    lake.set("sparse", "klamm.table=append")
+    eventually(lambda: names_it(lake.list().get("sparse", {}).get("error") or ""), "the table's error")
 
 
 @pytest.mark.parametrize("lake", [128], indirect=True)

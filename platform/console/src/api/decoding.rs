@@ -1,14 +1,17 @@
 //! [`SchemaDecoder`]: keys and values as JSON, by the registry's schemas, for one response of the API.
 
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use klamm_client::Admin;
+use klamm_client::memory::value_check;
 use klamm_formats::Codec;
 use klamm_formats::frame::{self, KEY_HEADER, SchemaKey, VALUE_HEADER};
 use klamm_formats::json::JsonConverter;
+use klamm_formats::meter::ValueMeter;
 use klamm_protocol::record::Record;
 use klamm_registry::{DecodedValue, Schemas};
 use tokio::time::{Instant, timeout};
@@ -33,6 +36,8 @@ pub struct DecodedRecord {
     pub value: Option<DecodedValue>,
     /// The JSON of the key and of the value with their dates and times as text, if they have any.
     pub dated: [Option<String>; 2],
+    /// Why there is no memory to decode the record.
+    pub problem: Option<String>,
 }
 
 impl DecodedRecord {
@@ -72,11 +77,25 @@ impl SchemaDecoder {
     }
 
     pub async fn record(&mut self, record: &Record) -> DecodedRecord {
+        let mut meter = ValueMeter::new(value_check());
+        let decoded = meter.measure_future(pin!(self.key_and_value(record))).await;
+        decoded.unwrap_or_else(|problem| DecodedRecord {
+            problem: Some(problem),
+            ..DecodedRecord::default()
+        })
+    }
+
+    async fn key_and_value(&mut self, record: &Record) -> DecodedRecord {
         let header = |name| frame::header(&record.headers, name);
         let (key, dated_key) = self.content(record.key.as_ref(), header(KEY_HEADER)).await;
         let (value, dated_value) = self.content(record.value.as_ref(), header(VALUE_HEADER)).await;
         let dated = [dated_key, dated_value];
-        DecodedRecord { key, value, dated }
+        DecodedRecord {
+            key,
+            value,
+            dated,
+            problem: None,
+        }
     }
 
     async fn content(

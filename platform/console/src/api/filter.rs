@@ -7,6 +7,7 @@ use std::cell::Cell;
 use std::cmp::Ordering;
 
 use bytes::Bytes;
+use klamm_formats::meter::charge_json_tree;
 use klamm_protocol::Str;
 use regex::Regex;
 use serde_json::Value;
@@ -149,7 +150,8 @@ fn steps(path: &str) -> Vec<String> {
 }
 
 fn parse(content: Option<&[u8]>) -> Value {
-    let Some(content) = content else {
+    // After a refused charge, the meter discards the result of the filter.
+    let Some(content) = content.filter(|content| charge_json_tree(content).is_ok()) else {
         return Value::Null;
     };
     match serde_json::from_slice(content) {

@@ -13,9 +13,11 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use klamm_client::admin::{ListedOffset, TimeSpec};
+use klamm_client::memory::value_check;
 use klamm_client::producer::{ProducerOptions, ProducerRecord};
 use klamm_client::{Admin, Producer};
 use klamm_formats::frame::{self, SchemaKey};
+use klamm_formats::meter::ValueMeter;
 use klamm_protocol::ids::TopicPartition;
 use klamm_protocol::{CollectMap, Str};
 use klamm_registry::Schemas;
@@ -340,7 +342,7 @@ async fn encoded(
         None => None,
     };
     let json = json.clone();
-    let bytes = spawn_blocking(move || {
+    let encode = move || {
         let json = std::str::from_utf8(&json).map_err(|error| error.to_string())?;
         let Some(chosen) = chosen else {
             return writer.write(json);
@@ -348,8 +350,11 @@ async fn encoded(
         let mut bytes = frame::prefix(writer.id);
         chosen?.encode_validated_json(json, &mut bytes)?;
         Ok(bytes)
-    });
+    };
+    let bytes = spawn_blocking(move || ValueMeter::new(value_check()).measure_call(encode));
     let bytes = bytes.await.map_err(|_| ApiError::busy())?;
+    let bytes = bytes
+        .map_err(|reason| ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, format!("the {part}: {reason}")))?;
     let bytes = bytes
         .map_err(|fault| ApiError::bad_request(format!("the {part} does not fit {subject}: {fault}")))?;
     Ok(Some(bytes.into()))

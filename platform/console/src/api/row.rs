@@ -1,9 +1,12 @@
 //! Records as JSON, and searching in them.
 
+use axum::http::StatusCode;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use klamm_client::memory::value_check;
 use klamm_formats::frame::{self, KEY_HEADER, VALUE_HEADER};
+use klamm_formats::meter::ValueMeter;
 use klamm_protocol::record::Record;
 use klamm_registry::DecodedValue;
 use regex::bytes::{Regex, RegexBuilder};
@@ -109,6 +112,9 @@ impl Row {
         decoded_record: &DecodedRecord,
         size: Size,
     ) -> Row {
+        if let Some(problem) = &decoded_record.problem {
+            return Row::unreadable(partition, offset, record.timestamp_ms, problem);
+        }
         let header = |content: &[u8]| raw_json(content, size.header());
         let headers = record.headers.iter().take(HEADERS_MAX).map(
             |(name, value)| json!({ "name": header(name.as_bytes()), "value": value.as_deref().map(header) }),
@@ -157,7 +163,7 @@ impl Row {
     /// Marks the key and the value that [`Decoders::apply`] has replaced.
     pub fn with_decoded(mut self, sizes: [Option<usize>; 2]) -> Row {
         for (name, bytes) in ["key", "value"].into_iter().zip(sizes) {
-            if let Some(bytes) = bytes {
+            if let Some(bytes) = bytes.filter(|_| self.json.get(name).is_some()) {
                 self.json[name]["bytes"] = bytes.into();
                 self.json[name]["is_decoded"] = true.into();
             }
@@ -297,6 +303,10 @@ impl Search {
     }
 
     pub fn matches_record(&self, record: &Record, decoded_record: &DecodedRecord) -> Result<bool, ApiError> {
+        // The record may match, so the results show its problem.
+        if decoded_record.problem.is_some() {
+            return Ok(true);
+        }
         let texts = [
             (&record.key, &decoded_record.key),
             (&record.value, &decoded_record.value),
@@ -322,7 +332,18 @@ impl Search {
                 || dated.into_iter().any(is_in)
                 || headers.any(|(name, value)| pattern.is_match(name.as_bytes()) || is_in(value.as_deref()))
         });
-        Ok(has_text && self.filter.accepts([key, value], dated, &record.headers)?)
+        if !has_text {
+            return Ok(false);
+        }
+        let apply_filter = || self.filter.accepts([key, value], dated, &record.headers);
+        ValueMeter::new(value_check())
+            .measure_call(apply_filter)
+            .map_err(|reason| {
+                ApiError::new(
+                    StatusCode::UNPROCESSABLE_ENTITY,
+                    format!("a record cannot be filtered: {reason}"),
+                )
+            })?
     }
 }
 

@@ -8,6 +8,8 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
+use klamm_formats::meter::{charge_bytes, without_meter};
+
 use crate::expression::EvalContext;
 use crate::value::{Row, Value};
 
@@ -134,7 +136,10 @@ impl Task {
             .reader
             .read(record, decoded, &mut done.faults)
         {
-            Ok(event) => self.run(input, event, now_ms, state, &mut done),
+            // The row may be incomplete after a refused charge, which the caller's meter reports.
+            Ok(_) if charge_bytes(0).is_err() => {}
+            // The results have their own meter, and a function may parse JSON for each of them.
+            Ok(event) => without_meter(|| self.run(input, event, now_ms, state, &mut done)),
             Err(record_error) => done.faults.push(record_error),
         }
         done

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use klamm_formats::data::{self, Kind, Schema, logical};
 use klamm_formats::json::{JsonConverter, ONE_OF, raw, show};
 use klamm_formats::mapping::{SchemaMapping, mark};
+use klamm_formats::meter::{ChargeRefused, charge_items};
 use klamm_formats::protobuf::{self, MessageShape};
 use klamm_formats::{Codec, SchemaType, ValueError, decimal};
 use klamm_protocol::CollectMap;
@@ -175,6 +176,7 @@ impl ColumnDecoder<'_> {
         expected: impl Iterator<Item = (&'w str, &'w Type)> + Clone,
     ) -> Result<Row, ValueError> {
         let schema = self.mapping.resolve(schema);
+        charge_items::<Value>(expected.size_hint().0)?;
         let found = |name: &str, ty, found: Option<(&Schema, &data::Value)>| match found {
             Some((schema, value)) => self.value(schema, value, ty).map_err(|error| error.at(name)),
             None => Ok(Value::Null),
@@ -223,6 +225,7 @@ impl ColumnDecoder<'_> {
     fn value(&self, schema: &Schema, value: &data::Value, ty: &Type) -> Result<Value, ValueError> {
         use data::Value as Data;
         let schema = self.mapping.resolve(schema);
+        charge_column(value, ty)?;
         let misfit = || ValueError::from(format!("{} is no {}", value.kind(), ty.base_name()));
         Ok(match (value, &schema.kind, ty) {
             (Data::Null, ..) => Value::Null,
@@ -305,10 +308,27 @@ impl ColumnDecoder<'_> {
                 )?
             }
             (Data::Struct(_) | Data::Array(_) | Data::Map(_), _, Type::String) => {
-                Value::text(show(self.mapping, schema, value, 1 << 16)?)
+                let text = show(self.mapping, schema, value, 1 << 16)?;
+                charge_items::<u8>(text.len())?;
+                Value::text(text)
             }
             _ => return Err(misfit()),
         })
+    }
+}
+
+/// Charges the copy of a value for a column, without the values within it.
+fn charge_column(value: &data::Value, ty: &Type) -> Result<(), ChargeRefused> {
+    let count = match value {
+        data::Value::String(text) => return charge_items::<u8>(text.len()),
+        data::Value::Bytes(bytes) => return charge_items::<u8>(bytes.len()),
+        data::Value::Array(elements) => elements.len(),
+        data::Value::Map(entries) => entries.len(),
+        _ => return Ok(()),
+    };
+    match ty {
+        Type::Map(..) => json::charge_map(count),
+        _ => json::charge_array(count),
     }
 }
 

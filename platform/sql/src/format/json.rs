@@ -7,6 +7,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use klamm_formats::ValueError;
 use klamm_formats::json::raw as json;
+use klamm_formats::meter::{ChargeRefused, charge_items};
 use klamm_formats::time;
 use klamm_protocol::CollectMap;
 
@@ -22,6 +23,16 @@ const DEPTH_MAX: usize = 64;
 pub enum TimeFormat {
     Numbers,
     Text,
+}
+
+/// Charges an ARRAY. It is collected in a list, and then copied.
+pub(super) fn charge_array(elements: usize) -> Result<(), ChargeRefused> {
+    charge_items::<Value>(2 * elements)
+}
+
+/// Charges a MAP. The nodes of its tree may be half empty, and the first has room for 11 entries.
+pub(super) fn charge_map(entries: usize) -> Result<(), ChargeRefused> {
+    charge_items::<(Value, Value)>(if entries == 0 { 1 } else { (2 * entries).max(11) })
 }
 
 /// Converts valid JSON to a type.
@@ -68,11 +79,15 @@ fn read(text: &str, ty: &Type, depth: usize) -> Result<Value, ValueError> {
         return Err("values nested too deep".into());
     }
     match ty {
-        Type::String => Ok(match json::string(text) {
-            Some(text) => Value::text(text),
-            None => Value::text(json::compact(text)),
-        }),
+        Type::String => {
+            charge_items::<u8>(text.len())?;
+            Ok(match json::string(text) {
+                Some(text) => Value::text(text),
+                None => Value::text(json::compact(text)),
+            })
+        }
         Type::Bytes => {
+            charge_items::<u8>(text.len())?;
             let text = json::string(text).ok_or_else(wrong)?;
             let bytes = STANDARD
                 .decode(text.as_bytes())
@@ -81,6 +96,7 @@ fn read(text: &str, ty: &Type, depth: usize) -> Result<Value, ValueError> {
         }
         Type::Array(element) => {
             let elements = json::elements(text).ok_or_else(wrong)?;
+            charge_array(elements.len())?;
             let elements = elements
                 .into_iter()
                 .enumerate()
@@ -89,6 +105,7 @@ fn read(text: &str, ty: &Type, depth: usize) -> Result<Value, ValueError> {
         }
         Type::Map(_, value) => {
             let members = json::members(text).ok_or_else(wrong)?;
+            charge_map(members.len())?;
             let entries = members.into_iter().map(|(name, text)| {
                 let value = read(text, value, depth + 1);
                 let value = value.map_err(|fault| fault.at(&name))?;
@@ -99,6 +116,7 @@ fn read(text: &str, ty: &Type, depth: usize) -> Result<Value, ValueError> {
             )))
         }
         Type::Struct(fields) => {
+            charge_items::<Value>(fields.len())?;
             let mut values = vec![Value::Null; fields.len()];
             for (name, text) in json::members(text).ok_or_else(wrong)? {
                 if let Some(index) = index_of_name(&name, fields.iter().map(|field| &*field.name)) {

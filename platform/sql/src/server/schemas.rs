@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use klamm_client::memory::value_check;
 use klamm_formats::frame::{self, SchemaKey};
+use klamm_formats::meter::ValueMeter;
 use klamm_formats::protobuf::MessageCodec;
 use klamm_formats::{Codec, ConverterOptions, SchemaType};
 use klamm_registry::{Operation, RegistryError, SchemaCandidate};
@@ -227,6 +229,22 @@ fn count_type_nodes(ty: &Type) -> usize {
     TYPE_NODES_MAX - left
 }
 
+/// Fails the query if a record has no memory. Skipping the record would make the results depend on the memory limit.
+fn decode_metered<T>(
+    source: &DataSource,
+    record: &InputRecord,
+    decode: impl FnOnce() -> T,
+) -> Result<T, ServerError> {
+    ValueMeter::new(value_check())
+        .measure_call(decode)
+        .map_err(|reason| {
+            ServerError::Unavailable(format!(
+                "record {}-{} at offset {}: {reason}",
+                source.topic, record.partition, record.offset
+            ))
+        })
+}
+
 fn registry_error(refusal: &RegistryError) -> ServerError {
     let message = format!("the schema registry says: {refusal}");
     if refusal.status() >= 500 {
@@ -251,17 +269,23 @@ impl SchemaCache {
     /// columns.
     ///
     /// # Errors
-    /// Fails if the registry is unavailable. An unreadable key or value is an error of that record only.
+    /// Fails if the registry is unavailable, or there is no memory for the columns. An unreadable key or value is an
+    /// error of that record only.
     pub async fn process(
         &mut self,
         source: Option<&DataSource>,
         record: &InputRecord,
         process: impl FnOnce(&InputRecord, DecodedRecord) -> TaskResult,
     ) -> Result<TaskResult, ServerError> {
+        // `process` decodes the formats that need no registry.
+        let process = |record: &InputRecord, decoded| match source {
+            Some(source) => decode_metered(source, record, || process(record, decoded)),
+            None => Ok(process(record, decoded)),
+        };
         let Some(source) =
             source.filter(|source| TopicFormats::of_source(source).with_schemas().next().is_some())
         else {
-            return Ok(process(record, DecodedRecord::default()));
+            return process(record, DecodedRecord::default());
         };
         let decoded = match self.decoded(source, record).await? {
             Ok(decoded) => decoded,
@@ -278,14 +302,14 @@ impl SchemaCache {
             [frame::KEY_HEADER, frame::VALUE_HEADER].contains(&&**name)
         };
         if !record.headers.iter().any(names_schema) {
-            return Ok(process(record, decoded));
+            return process(record, decoded);
         }
         let others = record.headers.iter().filter(|header| !names_schema(header));
         let record = InputRecord {
             headers: others.cloned().collect(),
             ..record.clone()
         };
-        Ok(process(&record, decoded))
+        process(&record, decoded)
     }
 
     async fn decoded(
@@ -304,12 +328,19 @@ impl SchemaCache {
                 0 => bytes,
                 window_bytes => &bytes.slice(..bytes.len().saturating_sub(window_bytes)),
             };
-            let read = |codec: &Codec, body| decode::read(codec, &body, part.columns, part.is_unwrapped());
+            let read = |codec: &Codec, body| {
+                decode_metered(source, record, || {
+                    decode::read(codec, &body, part.columns, part.is_unwrapped())
+                })
+            };
             let row = match frame::split(content, frame::header(&record.headers, header(part.side))) {
                 None => Err(frame::UNNAMED.to_owned()),
                 // Nearly all records have a known schema, and need no future.
-                Some((key, body)) if let Some(codec) = self.read.get(&key) => read(codec, body),
-                Some((key, body)) => self.by_key(key).await?.and_then(|codec| read(codec, body)),
+                Some((key, body)) if let Some(codec) = self.read.get(&key) => read(codec, body)?,
+                Some((key, body)) => match self.by_key(key).await? {
+                    Ok(codec) => read(codec, body)?,
+                    Err(error) => Err(error),
+                },
             };
             match row {
                 Ok(row) => *columns = Some(row),
@@ -337,7 +368,9 @@ impl SchemaCache {
             return Ok(None);
         };
         let codec = self.by_key(key).await?.ok();
-        Ok(codec.and_then(|codec| Some((format_of(codec).name(), codec.to_json(&body).ok()?))))
+        let to_text = || codec.and_then(|codec| Some((format_of(codec).name(), codec.to_json(&body).ok()?)));
+        let text = ValueMeter::new(value_check()).measure_call(to_text);
+        text.map_err(|reason| ServerError::Unavailable(format!("a record of schema {key}: {reason}")))
     }
 
     /// A schema for writing, or for inferring columns.
