@@ -56,6 +56,11 @@ impl Partition {
             "the standby's link ends {log} at offset {end}: any later records move to {LOSSES_DIR}"
         );
         self.log.keep_truncated(end, now_ms);
+        self.discard_from(end, jobs);
+    }
+
+    /// Truncates the log at `end`, as a leader or as a follower.
+    pub fn discard_from(&mut self, end: i64, jobs: &mut Vec<IoJob>) {
         match end <= self.log.log_start_offset() {
             true => self.truncate_fully_and_start_at(end, jobs),
             false => self.log.truncate_to(end, jobs),
