@@ -4,7 +4,8 @@ use std::fmt;
 
 use klamm_protocol::Str;
 use klamm_protocol::standby::{
-    GENERATION, LINK, PEER, REWIND, REWINDING, SETTLED, SOURCE_DELETED, STANDBY, SWITCH_STEP,
+    DRILL, DrillMode, GENERATION, LINK, PEER, REWIND, REWINDING, SETTLED, SOURCE_DELETED, STANDBY,
+    SWITCH_STEP,
 };
 
 use crate::image::{ConfigResource, MetadataImage, Topic};
@@ -58,6 +59,14 @@ pub(crate) fn switch_step(image: &MetadataImage) -> Option<i64> {
 /// Whether the cluster follows another one, or is failing over. A primary that is read-only for a switch does not.
 pub fn is_following(image: &MetadataImage) -> bool {
     is_standby(image) && switch_step(image).is_none()
+}
+
+/// The mode of a standby's drill, if one runs.
+pub fn drill_mode(image: &MetadataImage) -> Option<DrillMode> {
+    let value = cluster_setting(image, DRILL).filter(|_| is_following(image))?;
+    [DrillMode::Open, DrillMode::Discarding]
+        .into_iter()
+        .find(|mode| mode.as_str() == value.trim())
 }
 
 /// The id of the cluster's standby, or of its primary.

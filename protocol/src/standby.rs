@@ -9,11 +9,48 @@ use crate::{Decoder, Encoder, Str, Uuid};
 /// The client id of a link. A standby takes offsets and markers only from this client, and a primary none from it.
 pub const CLIENT_ID: &str = "klamm-standby";
 
+/// The client id with which a link of this generation writes to its own cluster. Brokers refuse those of older generations.
+pub fn client_id_in(generation: u64) -> Str {
+    format!("{CLIENT_ID}/{generation}").into()
+}
+
+/// The generation in a client id from [`client_id_in`]; `None` for any other.
+pub fn generation_of(client_id: &str) -> Option<u64> {
+    client_id.strip_prefix(CLIENT_ID)?.strip_prefix('/')?.parse().ok()
+}
+
+/// Whether a client id is that of a link, with or without a generation.
+pub fn is_link_id(client_id: &str) -> bool {
+    client_id == CLIENT_ID || generation_of(client_id).is_some()
+}
+
+/// What brokers do during a drill. In both modes, retention deletes nothing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum DrillMode {
+    /// They serve clients as a primary does.
+    Open,
+    /// They are read-only again, and a rewind deletes its records instead of setting them aside.
+    Discarding,
+}
+
+impl DrillMode {
+    /// Its value of [`DRILL`].
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            DrillMode::Open => "open",
+            DrillMode::Discarding => "discarding",
+        }
+    }
+}
+
+/// The cluster-wide setting with the [`DrillMode`] of a standby.
+pub const DRILL: &str = "klamm.standby.drill";
 /// The cluster-wide setting that makes a cluster read-only.
 pub const STANDBY: &str = "klamm.standby";
-/// The cluster-wide setting that counts the failovers. The controller refuses to lower it.
+/// The cluster-wide setting that rises with each failover and drill. The controller refuses to lower it.
 pub const GENERATION: &str = "klamm.standby.generation";
-/// The cluster-wide setting that orders the steps of switches in a primary. The controller refuses to lower it.
+/// The cluster-wide setting that orders the marks and switches of a link in its primary. The controller refuses to lower it.
 pub const SWITCH_STEP: &str = "klamm.standby.switch.step";
 /// The cluster-wide setting with the addresses and logins of both clusters.
 pub const LINK: &str = "klamm.standby.link";

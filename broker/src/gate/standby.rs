@@ -3,12 +3,13 @@
 //! - In a standby, groups and transactions do not work. Their clients get an error that they retry, so they begin after the
 //!   failover, at the offsets of the cut.
 //! - The link of a standby does not change a primary. Its broker may have been paused while another one finished the failover,
-//!   and would then go on with what the old primary had.
+//!   and would then go on with what the old primary had. Nor does it change a standby that has seen a later generation.
+//! - During a drill, clients work as in a primary, but change nothing that the end of the drill could not undo.
 
-use klamm_consensus::standby::{is_following, is_standby};
+use klamm_consensus::standby::{drill_mode, generation, is_following, is_standby};
 use klamm_protocol::messages::*;
-use klamm_protocol::standby::{CLIENT_ID, LINK, PEER, is_mirror_setting};
-use klamm_protocol::{ErrorCode, Str};
+use klamm_protocol::standby::{DRILL, DrillMode, LINK, PEER, generation_of, is_link_id, is_mirror_setting};
+use klamm_protocol::{ErrorCode, Str, Uuid};
 use klamm_security::acl::Operation;
 
 use super::request_context::RequestContext;
@@ -22,6 +23,9 @@ const NOT_YET: ErrorCode = ErrorCode::COORDINATOR_NOT_AVAILABLE;
 
 /// The resource type of the settings by which a link changes a cluster's role.
 const BROKER: i8 = 4;
+
+/// The resource types whose settings a link copies: topics and groups.
+const COPIED_RESOURCES: [i8; 2] = [2, 32];
 
 /// The error code of a refusal, and the message for the responses that show one.
 #[derive(Clone, Copy)]
@@ -40,6 +44,13 @@ const NO_COORDINATOR: RoleRefusal = RoleRefusal {
     reason: Some("the cluster is a standby"),
 };
 
+const KEPT_IN_DRILL: RoleRefusal = RoleRefusal {
+    code: ErrorCode::POLICY_VIOLATION,
+    reason: Some(
+        "During a drill, the standby keeps its topics, settings, users, ACLs and quotas as they are.",
+    ),
+};
+
 const LATE_LINK: RoleRefusal = RoleRefusal {
     code: NOT_YET,
     reason: None,
@@ -50,7 +61,9 @@ pub(crate) fn refusal(cx: &Context, caller: &Caller, request: &Request) -> Optio
     let refusal = if lacks_right_to_settings(cx, caller, request) {
         NO_RIGHT_TO_SETTINGS
     } else if is_link(caller) {
-        refusal_for_link(cx, request)?
+        refusal_for_link(cx, caller, request)?
+    } else if is_drill_open(cx) {
+        outlasts_drill(request).then_some(KEPT_IN_DRILL)?
     } else {
         refusal_for_client(cx, caller, request)?
     };
@@ -59,7 +72,29 @@ pub(crate) fn refusal(cx: &Context, caller: &Caller, request: &Request) -> Optio
 
 /// Whether the link of a standby has sent a request. This prevents accidents, and grants no right.
 fn is_link(caller: &Caller) -> bool {
-    caller.client_id.as_deref() == Some(CLIENT_ID)
+    caller.client_id.as_deref().is_some_and(is_link_id)
+}
+
+fn is_drill_open(cx: &Context) -> bool {
+    drill_mode(&cx.image) == Some(DrillMode::Open)
+}
+
+/// Whether a request changes a part of the last cut that no rewind brings back.
+fn outlasts_drill(request: &Request) -> bool {
+    let is_copied = |resource_type: i8| COPIED_RESOURCES.contains(&resource_type);
+    match request {
+        Request::AlterConfigs(request) => request.resources.iter().any(|one| is_copied(one.resource_type)),
+        Request::IncrementalAlterConfigs(request) => {
+            request.resources.iter().any(|one| is_copied(one.resource_type))
+        }
+        Request::CreatePartitions(_)
+        | Request::DeleteTopics(_)
+        | Request::CreateAcls(_)
+        | Request::DeleteAcls(_)
+        | Request::AlterClientQuotas(_)
+        | Request::AlterUserScramCredentials(_) => true,
+        _ => false,
+    }
 }
 
 /// Whether the command line, the admin port or the console has sent a request. They only show offsets.
@@ -74,7 +109,7 @@ fn is_own_tool(caller: &Caller) -> bool {
 /// users and ACLs are copied.
 fn lacks_right_to_settings(cx: &Context, caller: &Caller, request: &Request) -> bool {
     let is_denied = |name: &str| {
-        (name == LINK || name == PEER || is_mirror_setting(name) && is_standby(&cx.image))
+        ([LINK, PEER, DRILL].contains(&name) || is_mirror_setting(name) && is_standby(&cx.image))
             && RequestContext::new(cx, caller).is_some_and(|client| !client.cluster(Operation::ClusterAction))
     };
     match request {
@@ -90,10 +125,16 @@ fn lacks_right_to_settings(cx: &Context, caller: &Caller, request: &Request) -> 
     }
 }
 
-/// In a primary, even during a switch, a link changes nothing but the cluster's role and the link's journal.
-fn refusal_for_link(cx: &Context, request: &Request) -> Option<RoleRefusal> {
-    if is_following(&cx.image) {
+/// In a primary, even during a switch, a link changes nothing but the cluster's role and the link's journal. The same holds
+/// in an open drill, and for a link of an older generation.
+fn refusal_for_link(cx: &Context, caller: &Caller, request: &Request) -> Option<RoleRefusal> {
+    let carried = caller.client_id.as_deref().and_then(generation_of);
+    let is_outdated = carried.is_some_and(|carried| carried < generation(&cx.image));
+    if is_following(&cx.image) && !is_outdated && !is_drill_open(cx) {
         None
+    } else if let Request::MirrorRecords(call) = request {
+        let topic = cx.image.topic(call.topic_id)?;
+        (is_outdated && !topic.name.starts_with("__")).then_some(LATE_LINK)
     } else if needs_coordinator(request) {
         Some(NO_COORDINATOR)
     } else {
@@ -164,11 +205,12 @@ fn refused(request: &Request, version: i16, RoleRefusal { code, reason }: RoleRe
     }
     // The response's `list` has the error for each of the `names`.
     macro_rules! for_each {
-        ($module:ident::$response:ident . $list:ident: $result:ident . $field:ident = $names:expr) => {
+        ($module:ident::$response:ident . $list:ident: $result:ident . $field:ident = $names:expr $(, $more:ident)?) => {
             Response::from($module::$response {
                 $list: Vec::from_iter($names.map(|name| $module::$result {
                     $field: name.clone().into(),
                     error_code: code,
+                    $($more: message(),)?
                     ..Default::default()
                 })),
                 ..Default::default()
@@ -205,6 +247,7 @@ fn refused(request: &Request, version: i16, RoleRefusal { code, reason }: RoleRe
             whole!(streams_group_heartbeat::StreamsGroupHeartbeatResponse, error_message: message())
         }
         Request::InitProducerId(_) => whole!(init_producer_id::InitProducerIdResponse, producer_id: -1),
+        Request::MirrorRecords(_) => whole!(mirror_records::MirrorRecordsResponse, log_end_offset: -1),
         Request::EndTxn(_) => whole!(end_txn::EndTxnResponse),
         Request::LeaveGroup(_) => whole!(leave_group::LeaveGroupResponse),
         Request::OffsetDelete(_) => whole!(offset_delete::OffsetDeleteResponse),
@@ -229,15 +272,34 @@ fn refused(request: &Request, version: i16, RoleRefusal { code, reason }: RoleRe
         }
         Request::CreateTopics(request) => {
             let names = request.topics.iter().map(|topic| &topic.name);
-            for_each!(create_topics::CreateTopicsResponse.topics: CreatableTopicResult.name = names)
+            for_each!(create_topics::CreateTopicsResponse.topics: CreatableTopicResult.name = names, error_message)
         }
         Request::CreatePartitions(request) => {
             let names = request.topics.iter().map(|topic| &topic.name);
-            for_each!(create_partitions::CreatePartitionsResponse.results: CreatePartitionsTopicResult.name = names)
+            for_each!(create_partitions::CreatePartitionsResponse.results: CreatePartitionsTopicResult.name = names, error_message)
         }
         Request::DeleteTopics(request) => {
-            let names = request.topic_names.iter();
-            for_each!(delete_topics::DeleteTopicsResponse.responses: DeletableTopicResult.name = names)
+            let by_name = request
+                .topic_names
+                .iter()
+                .map(|name| (Some(name.clone()), Uuid::ZERO));
+            let by_either = request
+                .topics
+                .iter()
+                .map(|topic| (topic.name.clone(), topic.topic_id));
+            let results =
+                by_name
+                    .chain(by_either)
+                    .map(|(name, topic_id)| delete_topics::DeletableTopicResult {
+                        name,
+                        topic_id,
+                        error_code: code,
+                        error_message: message(),
+                    });
+            Response::from(delete_topics::DeleteTopicsResponse {
+                throttle_time_ms: 0,
+                responses: results.collect(),
+            })
         }
         Request::AlterConfigs(request) => for_each_resource!(request, alter_configs::AlterConfigsResponse),
         Request::IncrementalAlterConfigs(request) => {
@@ -263,7 +325,7 @@ fn refused(request: &Request, version: i16, RoleRefusal { code, reason }: RoleRe
         Request::AlterUserScramCredentials(request) => {
             let deleted = request.deletions.iter().map(|one| &one.name);
             let names = deleted.chain(request.upsertions.iter().map(|one| &one.name));
-            for_each!(alter_user_scram_credentials::AlterUserScramCredentialsResponse.results: AlterUserScramCredentialsResult.user = names)
+            for_each!(alter_user_scram_credentials::AlterUserScramCredentialsResponse.results: AlterUserScramCredentialsResult.user = names, error_message)
         }
         _ => return None,
     })

@@ -49,7 +49,7 @@ impl ReplicaShard {
         if !partition.serves() {
             return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER.into());
         }
-        if partition.settled_end.is_some() {
+        if partition.is_read_only() {
             return Err(BatchRejection {
                 message: Some("the cluster is a standby, and takes no records before a failover".into()),
                 ..ErrorCode::POLICY_VIOLATION.into()

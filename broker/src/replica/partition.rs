@@ -17,6 +17,7 @@ use std::sync::Arc;
 
 use klamm_protocol::ids::BrokerId;
 use klamm_protocol::record::Batch;
+use klamm_protocol::standby::DrillMode;
 use klamm_protocol::{ErrorCode, Str, Uuid};
 use klamm_storage::bug::PlantedBug;
 use klamm_storage::sys::Shortage;
@@ -73,6 +74,8 @@ pub(crate) struct Partition {
     /// Set in a standby, which takes no records from producers: a failover may truncate the log or abort transactions from
     /// this offset on. So those records are neither compacted nor tiered.
     pub settled_end: Option<i64>,
+    /// In a standby, the mode of its drill.
+    pub drill: Option<DrillMode>,
     pub log: Log,
     /// The part of the partition in the remote tier. It precedes or overlaps the local log.
     pub(super) tier: Option<Box<PartitionTierState>>,
@@ -221,6 +224,7 @@ impl Partition {
             epoch_start: end,
             leads_after_loss: false,
             settled_end: None,
+            drill: None,
             config,
             high_watermark,
             leader_high_watermark: high_watermark,
@@ -343,9 +347,14 @@ impl Partition {
         self.replicas > self.adding + 1
     }
 
+    /// Whether it belongs to a standby that no drill has opened.
+    pub fn is_read_only(&self) -> bool {
+        self.settled_end.is_some() && self.drill != Some(DrillMode::Open)
+    }
+
     /// Whether this cluster's coordinators end its transactions, unlike those of a mirror or a standby.
     pub fn has_own_transactions(&self) -> bool {
-        !self.config.is_mirror && self.settled_end.is_none()
+        !self.config.is_mirror && !self.is_read_only()
     }
 
     pub fn leads(&self) -> bool {

@@ -61,7 +61,7 @@ impl ReplicaShard {
         match caller.client_id.as_deref() {
             // A standby reads all partitions, and notices a loss itself. But its link has to stop then, so it waits for
             // syncs where records may be on only one node.
-            Some(standby::CLIENT_ID) => self
+            Some(id) if standby::is_link_id(id) => self
                 .replica(&key)
                 .is_ok_and(|partition| partition.syncs_confirmed(cx)),
             Some(id) => cx.syncs.is_enabled && SYNCED_READERS.contains(&id),

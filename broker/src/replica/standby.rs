@@ -2,7 +2,7 @@
 //! are, and return to that cut at a failover.
 
 use klamm_consensus::{NO_LEADER, Topic, standby};
-use klamm_protocol::standby::{ReportedReplica, ReportedTransaction};
+use klamm_protocol::standby::{DrillMode, ReportedReplica, ReportedTransaction};
 use klamm_storage::LogKey;
 
 use super::partition::Partition;
@@ -37,6 +37,7 @@ impl Partition {
             // The link has not yet decided where this log ends.
             false => 0,
         });
+        self.drill = standby::drill_mode(&cx.image).filter(|_| is_copied);
         if is_copied {
             // The link ends them, as the other cluster has decided.
             self.left_open.clear();
@@ -46,12 +47,23 @@ impl Partition {
     /// Whether retention leaves this mirror to the link, which deletes what the primary had deleted at the last complete cut.
     /// While that cut is old, retention would delete its records. But a full disk would stop the copy of all topics.
     pub(super) fn keeps_cut(&self, cx: &Context, dirs: &LogDirs) -> bool {
+        if self.is_held_for_drill(cx) {
+            return true;
+        }
         let space = || dirs.get(self.io_queue).and_then(|disk| disk.space);
         self.settled_end.is_some()
             && self.config.is_mirror
             && !self.is_tiered()
             && !standby::is_source_deleted(&cx.image, &self.topic)
             && space().is_none_or(|space| space.usable >= space.total / FREE_PARTS)
+    }
+
+    /// Whether a drill runs, or the rewind that begins one or a failover. The topic is no mirror then, but has the cut.
+    fn is_held_for_drill(&self, cx: &Context) -> bool {
+        let topic = self
+            .settled_end
+            .and_then(|_| cx.image.topic(self.log.key().topic_id));
+        self.drill.is_some() || topic.is_some_and(|topic| standby::is_rewinding(&cx.image, topic))
     }
 
     /// Whether the metadata has a rewind, but not yet its leader epoch. They are separate records.
@@ -77,7 +89,9 @@ impl Partition {
             false => standby::is_rewinding(&cx.image, topic) || is_out_of_sync(cx, self.log.key()),
         };
         let is_due = is_void && end < log_end && self.leader_epoch >= epoch;
-        if is_due {
+        if is_due && self.drill == Some(DrillMode::Discarding) {
+            self.discard_from(end, cx.io_queue(self.io_queue));
+        } else if is_due {
             self.rewind(end, cx.now.unix_ms, cx.io_queue(self.io_queue));
         }
         is_due

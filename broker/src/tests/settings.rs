@@ -330,6 +330,7 @@ const NOT_IN_BROKER_CONFIG: &[&str] = &[
     "klamm.drained.brokers",
     "klamm.retired.directories",
     "klamm.standby",
+    "klamm.standby.drill",
     "klamm.standby.generation",
     "klamm.standby.link",
     "klamm.standby.peer",

@@ -37,11 +37,12 @@ const SETTINGS_MAX: usize = 1_000;
 
 /// Settings in which the cluster notes its own state. A client that replaces all settings does not know of them, so they
 /// stay unless it names them.
-const MARKS: [&str; 8] = [
+const MARKS: [&str; 9] = [
     SAFE_DEFAULTS,
     RETIRED_DIRECTORIES,
     DRAINED_BROKERS,
     standby::STANDBY,
+    standby::DRILL,
     standby::GENERATION,
     standby::LINK,
     standby::PEER,

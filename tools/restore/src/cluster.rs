@@ -203,7 +203,7 @@ impl NewCluster {
         match name {
             RETIRED_DIRECTORIES | DRAINED_BROKERS | "cordoned.log.dirs" => false,
             // A copy that kept the link could make the original's primary a standby.
-            standby::LINK | standby::PEER | standby::STANDBY | standby::SWITCH_STEP => false,
+            standby::DRILL | standby::LINK | standby::PEER | standby::STANDBY | standby::SWITCH_STEP => false,
             SAFE_DEFAULTS => self.brokers.len() >= SAFE_REPLICAS,
             _ => true,
         }

@@ -66,10 +66,11 @@ pub(super) const SETTINGS: &[Setting] = &[
         "Set by klamm standby: whether the cluster is read-only, and its groups, connectors, queries and tables are paused. \
          Only the value that is set for all brokers while they run counts.",
     ),
-    long("klamm.standby.generation", "0").at_least(0).cluster_wide().doc("Set by klamm standby: the number of the last failover."),
+    string_or_null("klamm.standby.drill").words(&["open", "discarding"]).cluster_wide().doc("Set by klamm standby: whether a drill has opened the standby for test clients, or discards their writes."),
+    long("klamm.standby.generation", "0").at_least(0).cluster_wide().doc("Set by klamm standby: a number that rises with each failover and drill."),
     password("klamm.standby.link").cluster_wide().doc("Set by klamm standby: the addresses and logins of both clusters."),
     string_or_null("klamm.standby.peer").cluster_wide().doc("Set by klamm standby: the id of the other cluster."),
-    long("klamm.standby.switch.step", "0").at_least(0).cluster_wide().doc("Set by klamm standby: the last step of a switch, so that a late one has no effect."),
+    long("klamm.standby.switch.step", "0").at_least(0).cluster_wide().doc("Set by klamm standby: the last step of the link in its primary. A late step has no effect, and a primary without the last one is not followed."),
     boolean("klamm.balance.enable", "false").cluster_wide().doc(
         "Whether the cluster moves replicas by itself, so that racks, bytes and leaders are balanced. `klamm cluster \
          balance` shows what would move.",

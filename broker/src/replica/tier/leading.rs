@@ -87,8 +87,10 @@ fn untiered_bytes(log: &Log, pointer: &TierPointer) -> u64 {
 }
 
 /// The limits of `retention.ms` and `retention.bytes` for both tiers together.
-fn total_retention(config: &TopicConfig, now_ms: i64) -> TierRetention {
-    let applied = |limit: Option<u64>| limit.filter(|_| config.cleanup_delete);
+fn total_retention(partition: &Partition, now_ms: i64) -> TierRetention {
+    let config: &TopicConfig = &partition.config;
+    // The records of a drill must not push those of the cut out.
+    let applied = |limit: Option<u64>| limit.filter(|_| config.cleanup_delete && partition.drill.is_none());
     TierRetention {
         since_ms: since_ms(now_ms, applied(config.retention_ms)),
         bytes: applied(config.retention_bytes).unwrap_or(u64::MAX),
@@ -97,7 +99,7 @@ fn total_retention(config: &TopicConfig, now_ms: i64) -> TierRetention {
 
 /// The retention limits for the bucket alone. Bytes that both tiers have count once.
 fn tier_retention(partition: &Partition, pointer: &TierPointer, now_ms: i64) -> TierRetention {
-    let total = total_retention(&partition.config, now_ms);
+    let total = total_retention(partition, now_ms);
     // For a partly uploaded segment, the size of the rest is unknown. Counting too few bytes only makes retention keep
     // more.
     let mut untiered = partition
@@ -218,7 +220,7 @@ impl TierLeader {
             .without_before(partition.requested_start());
         // This needs no bucket, so expired segments leave the disk while the store is down.
         if cx.now.elapsed_ms >= self.expire_ms && next.is_expired(tier_retention(partition, &next, now_ms)) {
-            let total = total_retention(&partition.config, now_ms);
+            let total = total_retention(partition, now_ms);
             let is_expired = |(segment, later): &(SegmentSummary, u64)| {
                 segment.end <= partition.high_watermark()
                     && (segment.end <= next.end
