@@ -147,6 +147,7 @@ impl MirrorStatus {
 
     /// Reports each problem with its name, description and advice.
     pub fn problems(&self, report: &mut dyn FnMut(&'static str, String, &'static str)) {
+        let is_drill = self.link.as_ref().is_some_and(MirrorProgress::is_drill);
         for progress in self.following() {
             let (contact, lag) = (
                 progress.contact_seconds(self.now_ms),
@@ -157,6 +158,8 @@ impl MirrorStatus {
                     "nothing copies them".to_owned()
                 }
                 Some(problem) => problem.clone(),
+                // The age of the cut reports a drill.
+                None if progress.is_drill() => continue,
                 None if contact > CONTACT_SECONDS_MAX => "that cluster does not respond".to_owned(),
                 None if lag > LAG_SECONDS_MAX => format!("they lack {} records", progress.lag_records),
                 None => continue,
@@ -178,8 +181,12 @@ impl MirrorStatus {
                 }
                 None => "This standby has no complete cut, so no consistent failover is possible.".to_owned(),
             };
-            let advice =
-                "A new standby has to copy all records first. Otherwise `klamm standby` says what is wrong.";
+            let advice = match is_drill {
+                true => "A drill runs, so nothing is copied. `klamm standby drill end` ends it.",
+                false => {
+                    "A new standby has to copy all records first. Otherwise `klamm standby` says what is wrong."
+                }
+            };
             report("KlammStandbyCutOld", what, advice);
         }
         if self.is_announcing() {

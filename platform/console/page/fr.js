@@ -506,6 +506,7 @@ export default {
   "This cluster is taking over from": "Ce cluster prend le relais de",
   "This cluster is the primary, but has not yet reached the old one:": "Ce cluster est le primaire, mais n’a pas encore joint l’ancien :",
   "This cluster is the primary. Its standby is": "Ce cluster est le primaire. Son cluster de secours est",
+  "This cluster runs a drill, and copies nothing from": "Ce cluster effectue un exercice, et ne copie rien de",
   "This cluster is becoming the standby of": "Ce cluster devient le cluster de secours de",
   "{0} s": "{0} s",
   "This cluster has no link": "Ce cluster n’a pas de lien",

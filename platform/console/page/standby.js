@@ -14,7 +14,7 @@ const PHASES = {
   following: t`This cluster is the standby, and follows`, switching: t`This cluster is about to take over from`,
   resuming: t`This cluster has given up a switch, and makes writable again:`, promoting: t`This cluster is taking over from`,
   announcing: t`This cluster is the primary, but has not yet reached the old one:`, primary: t`This cluster is the primary. Its standby is`,
-  demoting: t`This cluster is becoming the standby of`,
+  demoting: t`This cluster is becoming the standby of`, drill: t`This cluster runs a drill, and copies nothing from`,
 };
 
 /** @param {number | null} value */

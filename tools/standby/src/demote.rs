@@ -11,10 +11,10 @@ use klamm_protocol::standby::{REWIND, REWINDING, ReplicasReport, SETTLED};
 use klamm_protocol::{ErrorCode, Str, Uuid};
 
 use crate::access::{ClusterAccess, LinkError, backup_step, check, retrying};
-use crate::journal::Journal;
+use crate::journal::LinkJournal;
 use crate::rewinds::check_truncated;
 use crate::settings::{SOURCE, alter_topics, cluster_role, is_copied, listed, set_role, topic_settings};
-use crate::state::{Handover, HandoverTopic, LinkPhase, LinkState};
+use crate::state::{Handover, HandoverTopic, LinkNotes, LinkPhase, LinkState};
 
 /// How long a demotion waits for brokers that are down, in seconds. Without them, it copies more again.
 const REPLICAS_WAIT_SECONDS: usize = 60;
@@ -25,10 +25,11 @@ type ReplicaEnds = BTreeMap<(Uuid, i32, i32), (i64, i64)>;
 /// Makes the old primary read-only, and hands it the rest. `definition` is that of its link.
 pub(crate) async fn announce(
     old: &impl ClusterAccess,
-    state: &LinkState,
+    announced: &LinkJournal,
     handover: &Arc<Handover>,
     definition: &str,
 ) -> Result<(), LinkError> {
+    let state = &announced.state;
     let role = cluster_role(old, None).await?;
     role.check_linked(state)?;
     if role.generation > state.generation {
@@ -36,9 +37,16 @@ pub(crate) async fn announce(
     }
     // This comes first, as it needs no partition.
     set_role(old, true, state.generation, Some(definition)).await?;
-    let journal = Journal::read(old).await?;
+    let journal = LinkJournal::read(old).await?;
     let end = journal.as_ref().map_or(0, |journal| journal.end);
-    let before = journal.map(|journal| journal.state);
+    let notes = LinkNotes {
+        knows_origins: journal
+            .as_ref()
+            .is_some_and(|journal| journal.notes.knows_origins),
+        drill_generations: announced.notes.drill_generations,
+        ..LinkNotes::default()
+    };
+    let before = journal.map(|journal| journal.state.clone());
     let before = before.filter(|before| before.cluster_id == state.peer_id);
     if before
         .as_ref()
@@ -58,7 +66,7 @@ pub(crate) async fn announce(
         own,
         ..LinkState::default()
     };
-    Journal::begin(old, end, demoted).await.map(drop)
+    LinkJournal::begin(old, end, demoted, notes).await.map(drop)
 }
 
 /// Sets aside what the new primary lacks, makes the topics its mirrors, and aborts the open transactions.
@@ -174,7 +182,7 @@ async fn replica_ends(old: &impl ClusterAccess, metadata: &Metadata, topics: &[&
 
 /// Fences the producers with open transactions. After a failback, one could otherwise commit its offsets without its
 /// records. Succeeds only when no transaction is left.
-async fn abort_transactions(old: &impl ClusterAccess) -> Result<(), LinkError> {
+pub(crate) async fn abort_transactions(old: &impl ClusterAccess) -> Result<(), LinkError> {
     let request = ListTransactionsRequest {
         state_filters: ["Ongoing", "PrepareCommit", "PrepareAbort"].map(Str::from).into(),
         ..ListTransactionsRequest::default()

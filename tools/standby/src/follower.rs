@@ -12,7 +12,7 @@ use klamm_protocol::{ErrorCode, Str};
 use crate::access::{ClusterAccess, EARLIEST, LATEST, LinkError, backup_step, fetch, list_offsets};
 use crate::coordinator_logs::CoordinatorLogs;
 use crate::groups::{await_markers, present_offsets};
-use crate::journal::Journal;
+use crate::journal::{Journal, LinkJournal};
 use crate::settings::{alter_topics, cluster_role, fence, is_copied, listed, topic_settings};
 use crate::state::{Cut, CutTopic, LinkContext, LinkPhase};
 use crate::tracker::CutTracker;
@@ -185,10 +185,10 @@ impl CutFollower {
     ///
     /// # Panics
     /// If the journal's phase copies no records. A failover would end its logs at one cut, and its transactions by another.
-    pub async fn store(
+    pub(crate) async fn store_cut(
         &self,
         standby: &impl ClusterAccess,
-        journal: &mut Journal,
+        journal: &mut LinkJournal,
         cut: Cut,
     ) -> Result<(), LinkError> {
         assert!(

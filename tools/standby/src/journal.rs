@@ -1,20 +1,29 @@
-//! [`Journal`]: the state of a link, in a topic of its cluster. The last record has all of it.
+//! [`LinkJournal`]: the state of a link, in a topic of its cluster. The last record has all of it.
 //!
 //! The topic is a mirror, so a record is appended only at the offset that its writer expects. Of two brokers that both take
 //! themselves for the one with the link, or of a link and a command, only one can therefore make the next decision.
 
+use std::ops::Deref;
+
 use klamm_protocol::messages::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
 use klamm_protocol::record::{BatchBuilder, Compression, INFLATE_LIMIT_BYTES};
 use klamm_protocol::{ErrorCode, Str};
+use serde::{Deserialize, Serialize};
 
 use crate::access::{ClusterAccess, LATEST, LinkError, append_at_end, check, fetch, list_offsets, retrying};
-use crate::state::LinkState;
+use crate::progress::DRILL_PHASE;
+use crate::state::{DrillStage, LinkNotes, LinkState};
 
 /// The topic. No mirror copies a topic that begins with two underscores.
 pub const JOURNAL_TOPIC: Str = Str::from_static("__klamm_standby");
 
 /// The key of each record, which names the format of its value.
 const FORMAT: &[u8] = b"link-1";
+/// The key during a drill. 0.3.0 refuses it: it would ignore the notes, and take the test records for the primary's.
+const DRILL_FORMAT: &[u8] = b"link-2";
+
+/// How often a command tries to write between the records of a link.
+const REQUEST_TRIES: usize = 20;
 
 /// The largest state, in bytes of JSON: about a million offsets.
 const STATE_BYTES_MAX: usize = 32 << 20;
@@ -41,6 +50,50 @@ pub struct Journal {
     pub state: LinkState,
 }
 
+/// A [`Journal`] with its notes.
+#[derive(Clone, Debug)]
+pub struct LinkJournal {
+    journal: Journal,
+    /// The rest of the state.
+    pub notes: LinkNotes,
+}
+
+/// The value of a record.
+#[derive(Serialize)]
+struct StoredRecord<'a> {
+    #[serde(flatten)]
+    state: &'a LinkState,
+    notes: &'a LinkNotes,
+}
+
+/// The notes in it. They are read apart from the state, as a flattened struct cannot read numbers as keys.
+#[derive(Deserialize)]
+struct StoredNotes {
+    #[serde(default)]
+    notes: LinkNotes,
+}
+
+impl Deref for LinkJournal {
+    type Target = Journal;
+
+    fn deref(&self) -> &Journal {
+        &self.journal
+    }
+}
+
+impl From<Journal> for LinkJournal {
+    fn from(journal: Journal) -> LinkJournal {
+        let notes = LinkNotes::default();
+        LinkJournal { journal, notes }
+    }
+}
+
+impl From<LinkJournal> for Journal {
+    fn from(whole: LinkJournal) -> Journal {
+        whole.journal
+    }
+}
+
 impl Journal {
     /// The offset of the next record; 0 if there is no topic.
     ///
@@ -60,12 +113,37 @@ impl Journal {
         })
         .await
     }
+}
+
+impl LinkJournal {
+    /// Whether a drill was requested, and has not ended.
+    pub fn has_drill(&self) -> bool {
+        self.notes.drill.is_some()
+    }
+
+    /// Whether test clients can work.
+    pub fn is_drill_open(&self) -> bool {
+        matches!(self.notes.drill, Some(DrillStage::Open(_)))
+    }
+
+    /// What the link does, for people and programs.
+    pub fn phase_name(&self) -> &'static str {
+        match self.has_drill() && self.state.phase.copies() {
+            true => DRILL_PHASE,
+            false => self.state.phase.name(),
+        }
+    }
+
+    /// The number of failovers and switches so far.
+    pub fn failover_count(&self) -> u64 {
+        self.state.generation.saturating_sub(self.notes.drill_generations)
+    }
 
     /// Reads the last record; `None` if there is none.
     ///
     /// # Errors
     /// If the cluster does not respond, or a later release has written the record.
-    pub async fn read(cluster: &impl ClusterAccess) -> Result<Option<Journal>, LinkError> {
+    pub async fn read(cluster: &impl ClusterAccess) -> Result<Option<LinkJournal>, LinkError> {
         let end = Journal::current_end(cluster).await?;
         if end == 0 {
             return Ok(None);
@@ -75,28 +153,59 @@ impl Journal {
         let batch = fetched.first().and_then(|(_, batches)| batches.first());
         let batch = batch.ok_or(LinkError::Superseded)?;
         let record = (batch.records(INFLATE_LIMIT_BYTES).ok()).and_then(|mut records| records.next()?.ok());
-        let record = record.filter(|record| record.key.as_deref() == Some(FORMAT));
-        let state = record.and_then(|record| serde_json::from_slice(&record.value?).ok());
+        let record = record.filter(|record| matches!(record.key.as_deref(), Some(FORMAT | DRILL_FORMAT)));
+        let journal = record.and_then(|record| LinkJournal::decode_record(end, &record.value?));
         let unknown = || {
             LinkError::Failed(format!(
                 "the last record of {JOURNAL_TOPIC} has an unknown format"
             ))
         };
-        Ok(Some(Journal {
-            end,
-            state: state.ok_or_else(unknown)?,
-        }))
+        journal.ok_or_else(unknown).map(Some)
+    }
+
+    fn decode_record(end: i64, value: &[u8]) -> Option<LinkJournal> {
+        let state = serde_json::from_slice(value).ok()?;
+        let StoredNotes { notes } = serde_json::from_slice(value).ok()?;
+        let journal = Journal { end, state };
+        Some(LinkJournal { journal, notes })
+    }
+
+    /// Makes the change of a command, between the records of the link. Returns the journal after it.
+    pub(crate) async fn request_change(
+        standby: &impl ClusterAccess,
+        change: impl Fn(&mut LinkState, &mut LinkNotes) -> Result<(), LinkError>,
+    ) -> Result<LinkJournal, LinkError> {
+        let attempt = async || {
+            let journal = LinkJournal::read(standby).await?;
+            let mut journal =
+                journal.ok_or_else(|| LinkError::Failed("this cluster is no standby".to_owned()))?;
+            let mut state = journal.state.clone();
+            let mut notes = journal.notes.clone();
+            change(&mut state, &mut notes)?;
+            if state != journal.state || notes != journal.notes {
+                journal.write_with(standby, state, notes).await?;
+            }
+            Ok(journal)
+        };
+        for _ in 0..REQUEST_TRIES {
+            match attempt().await {
+                Err(LinkError::Superseded) => standby.pause(standby.random() % 100).await,
+                result => return result,
+            }
+        }
+        Err(LinkError::Superseded)
     }
 
     /// Creates the topic if it is missing, and writes a state at the offset `end`.
     ///
     /// # Errors
-    /// As for [`Journal::write`].
+    /// As for [`LinkJournal::write`].
     pub async fn begin(
         cluster: &impl ClusterAccess,
         end: i64,
         state: LinkState,
-    ) -> Result<Journal, LinkError> {
+        notes: LinkNotes,
+    ) -> Result<LinkJournal, LinkError> {
         // While a cluster starts, its topics show more brokers than it lists.
         let metadata = cluster.metadata(None).await?;
         let partitions = metadata
@@ -125,11 +234,11 @@ impl Journal {
             let what = || format!("creating topic {JOURNAL_TOPIC}");
             check(what, result.error_code, result.error_message.as_ref())?;
         }
-        let mut journal = Journal {
+        let mut journal = LinkJournal::from(Journal {
             end,
             state: LinkState::default(),
-        };
-        journal.write(cluster, state).await?;
+        });
+        journal.write_with(cluster, state, notes).await?;
         Ok(journal)
     }
 
@@ -137,19 +246,42 @@ impl Journal {
     ///
     /// # Errors
     /// [`LinkError::Superseded`] if the journal has changed since it was read.
-    pub async fn write(
+    pub async fn write(&mut self, cluster: &impl ClusterAccess, state: LinkState) -> Result<(), LinkError> {
+        self.write_with(cluster, state, self.notes.clone()).await
+    }
+
+    pub(crate) async fn write_notes(
+        &mut self,
+        cluster: &impl ClusterAccess,
+        notes: LinkNotes,
+    ) -> Result<(), LinkError> {
+        self.write_with(cluster, self.state.clone(), notes).await
+    }
+
+    /// Replaces the state and the notes.
+    ///
+    /// # Errors
+    /// As for [`LinkJournal::write`].
+    pub async fn write_with(
         &mut self,
         cluster: &impl ClusterAccess,
         mut state: LinkState,
+        notes: LinkNotes,
     ) -> Result<(), LinkError> {
         debug_assert!(
             state.generation >= self.state.generation,
             "a journal never forgets a failover"
         );
         if state.phase != self.state.phase {
-            state.phase_ms = cluster.now_ms().max(self.state.phase_ms + 1);
+            // A switch sends this time as its step, which has to be above every mark.
+            let last_step = self.state.phase_ms.max(notes.reserved_mark);
+            state.phase_ms = cluster.now_ms().max(last_step.saturating_add(1));
         }
-        let value = serde_json::to_vec(&state).map_err(|error| LinkError::Failed(error.to_string()))?;
+        let record = StoredRecord {
+            state: &state,
+            notes: &notes,
+        };
+        let value = serde_json::to_vec(&record).map_err(|error| LinkError::Failed(error.to_string()))?;
         if value.len() > STATE_BYTES_MAX {
             let mib = STATE_BYTES_MAX >> 20;
             return Err(LinkError::Failed(format!(
@@ -158,13 +290,22 @@ impl Journal {
         }
         let mut batch = BatchBuilder::new(Compression::Lz4);
         batch.at(self.end, 0);
-        batch.append(cluster.now_ms(), Some(FORMAT), Some(&value));
+        let format = if notes.drill.is_some() {
+            DRILL_FORMAT
+        } else {
+            FORMAT
+        };
+        batch.append(cluster.now_ms(), Some(format), Some(&value));
         let (batch, start) = (batch.finish(), self.end / KEPT_RECORDS * KEPT_RECORDS - 1);
         retrying(cluster, async || {
             append_at_end(cluster, &JOURNAL_TOPIC, &batch, start).await
         })
         .await?;
-        (self.end, self.state) = (self.end + 1, state);
+        self.journal = Journal {
+            end: self.end + 1,
+            state,
+        };
+        self.notes = notes;
         Ok(())
     }
 }

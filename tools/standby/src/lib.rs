@@ -1,49 +1,71 @@
 //! The decisions of a standby cluster ([the design](../../../docs/internals/decisions/standby.md)).
 //!
-//! The `journal` has the `state` of a link. While the standby follows, `follower` takes cuts of the primary, with the offsets
-//! from its `coordinator_logs`, and `tracker` decides which of them are complete. `phases` takes the link through a failover:
-//! `promote` opens the standby, with its `groups` and `schema_ids`, and `demote` makes the old primary follow. `security`
-//! decides which users, ACLs and quotas change. `replaced` makes room for a topic that was created again.
+//! The `runner` is the loop of a link, and the `journal` has its `state`. While it is `following` a verified `source`, `follower`
+//! takes cuts, with the offsets from the `coordinator_logs`, and `tracker` decides which of them are complete. `phases` takes the
+//! link through a failover: `promote` opens the standby, with its `groups` and `schema_ids`, and `demote` makes the old primary
+//! follow. A `drill` rehearses that. `security` decides which users, ACLs and quotas change. `replaced` makes room for a topic
+//! that was created again.
 //!
-//! A `copy_round` copies records, also for `klamm mirror`. This crate has no socket, clock or thread: it reaches clusters
-//! through [`ClusterAccess`] and [`CopyAccess`], so the simulator runs it too.
+//! The `copy_planner` assigns each `copy_round` and `audit`, also for `klamm mirror`. This crate has no socket, clock or thread:
+//! it gets them from a [`LinkHost`], so the simulator runs it too.
 
 mod access;
+mod audit;
+mod compat;
 mod coordinator_logs;
+mod copy_planner;
 mod copy_round;
 mod demote;
+mod drill;
 mod follower;
+mod following;
 mod gap;
 mod groups;
+mod host;
 mod journal;
 mod partition_copy;
 mod phases;
 mod progress;
 mod promote;
+mod receipts;
 mod replaced;
+mod reporter;
 mod rewinds;
+mod runner;
 mod schema_ids;
 mod security;
 mod settings;
+mod source;
 mod state;
+mod tasks;
 mod tracker;
 
 pub use access::{
     ClusterAccess, LinkError, PARTITION_BYTES, PartitionRead, backup_step, fetch_request, fetched_partitions,
 };
+pub use audit::{AuditAccess, AuditedKeys, AuditedLog, PartitionAudit};
+pub use compat::{advance, request_phase};
+pub use copy_planner::CopyPlanner;
 pub use copy_round::{CopyAccess, CopyProblem, CopyRound, PartitionResults};
+pub use drill::{plan_after_drill, request_drill, request_drill_end};
 pub use follower::{CutFollower, check_partitions};
 pub use groups::end_sessions;
-pub use journal::{JOURNAL_TOPIC, Journal};
+pub use host::{LinkHost, RecordCopy};
+pub use journal::{JOURNAL_TOPIC, Journal, LinkJournal};
 pub use partition_copy::{Comparison, CopyStage, LastBatch, MirrorTopic, PartitionCopy, compare};
-pub use phases::{advance, request_phase};
+pub use phases::request_takeover;
 pub use progress::{CUT_SECONDS_MAX, MirrorProgress};
 pub use promote::{FailoverPlan, plan_failover};
 pub use replaced::{ReplacedMirrors, set_mirrors_aside};
+pub use runner::LinkRunner;
 pub use schema_ids::{HIGHEST_IDS_KEY, HighestIds};
 pub use security::{SecurityEntries, SecurityPlan, plan_security};
 pub use settings::{
     ClusterRole, cluster_role, is_copied, remove_link_settings, set_link, set_peer, set_role,
 };
-pub use state::{Cut, CutTopic, GroupOffsets, Handover, HandoverTopic, LinkContext, LinkPhase, LinkState};
+pub use source::{ExpectedSource, SourceError};
+pub use state::{
+    Cut, CutTopic, GroupOffsets, Handover, HandoverTopic, LinkContext, LinkNotes, LinkPhase, LinkState,
+};
+pub use tasks::{TaskGuard, TaskMutex};
 pub use tracker::CutTracker;

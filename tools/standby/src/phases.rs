@@ -12,31 +12,27 @@ use std::sync::Arc;
 
 use crate::access::{ClusterAccess, LinkError, retrying};
 use crate::demote::{announce, demote};
-use crate::journal::Journal;
+use crate::drill::begin_discarding;
+use crate::journal::LinkJournal;
 use crate::promote::{FailoverPlan, lost_by_switch, plan_failover, promote};
-use crate::settings::{cluster_role, fence, open};
+use crate::settings::{await_role, cluster_role, fence, open};
 use crate::state::{LinkContext, LinkPhase, LinkState};
-
-/// How often each broker is asked whether it knows that its cluster is writable, and the pause in between.
-const OPEN_POLLS: (usize, u64) = (20, 50);
 
 /// After this long, a switch that cannot find the ends of its logs is given up. Neither cluster takes records meanwhile.
 const SWITCH_PLANNING_MS: i64 = 30_000;
-
-/// How often a command tries to write between the records of a link.
-const REQUEST_TRIES: usize = 20;
 
 /// Does the work of the journal's phase, and writes the next one. While records are copied, it only ends a switch that is
 /// overdue. The caller has written the journal's last record: that proves that the phase is the present one.
 ///
 /// # Errors
 /// If a cluster does not respond. The journal has to be read again then.
-pub async fn advance(
+pub(crate) async fn advance_phase(
     own: &impl ClusterAccess,
     peer: &impl ClusterAccess,
-    journal: &mut Journal,
+    journal: &mut LinkJournal,
     cx: &LinkContext,
 ) -> Result<(), LinkError> {
+    debug_assert!(!journal.has_drill(), "a phase waits until the drill has ended");
     let mut state = journal.state.clone();
     state.phase = match &journal.state.phase {
         LinkPhase::Switching { deadline_ms } if *deadline_ms <= own.now_ms() => {
@@ -92,7 +88,7 @@ pub async fn advance(
         }
         LinkPhase::Opening(handover) => {
             open(own, state.generation).await?;
-            wait_until_open(own).await;
+            await_role(own, |role| !role.is_standby).await;
             (state.cut, state.deleted_topics) = Default::default();
             match state.is_peer_klamm {
                 true => LinkPhase::Announcing(Arc::clone(handover)),
@@ -100,7 +96,7 @@ pub async fn advance(
             }
         }
         LinkPhase::Announcing(handover) => {
-            announce(peer, &state, handover, &cx.reverse_definition).await?;
+            announce(peer, journal, handover, &cx.reverse_definition).await?;
             LinkPhase::Primary
         }
         LinkPhase::Demoting(handover) => {
@@ -150,54 +146,27 @@ async fn plan_switch(
     Ok(plan)
 }
 
-/// Producers do not retry the error of a standby, so the command should not end before the brokers know better. A broker
-/// that does not respond holds nothing up.
-async fn wait_until_open(cluster: &impl ClusterAccess) {
-    let metadata = cluster.metadata(Some(&[])).await.unwrap_or_default();
-    for &broker in metadata.brokers.keys() {
-        for _ in 0..OPEN_POLLS.0 {
-            if !cluster_role(cluster, Some(broker))
-                .await
-                .is_ok_and(|role| role.is_standby)
-            {
-                break;
-            }
-            cluster.pause(OPEN_POLLS.1).await;
-        }
-    }
-}
-
-/// Begins a switch or a failover, for a command. Returns the journal with that phase, or with a later one if a failover has
-/// begun already.
+/// Begins a switch or a failover, for a command. A failover ends a drill first. Returns the journal with that phase, or with a
+/// later one if a failover has begun already.
 ///
 /// # Errors
 /// If the cluster is no standby.
-pub async fn request_phase(standby: &impl ClusterAccess, phase: LinkPhase) -> Result<Journal, LinkError> {
-    for _ in 0..REQUEST_TRIES {
-        let result = async {
-            let refused = |reason: &str| LinkError::Failed(reason.to_owned());
-            let mut journal =
-                (Journal::read(standby).await?).ok_or_else(|| refused("this cluster is no standby"))?;
-            match journal.state.phase {
-                LinkPhase::Following | LinkPhase::Switching { .. } | LinkPhase::Resuming => {}
-                LinkPhase::Planning { .. } | LinkPhase::Promoting(_) | LinkPhase::Opening(_) => {
-                    return Ok(journal);
-                }
-                LinkPhase::Announcing(_) | LinkPhase::Primary => {
-                    return Err(refused("this cluster is the primary"));
-                }
-                LinkPhase::Demoting(_) => return Err(refused("this cluster is still becoming the standby")),
-            }
-            let state = LinkState {
-                failure: None,
-                ..journal.state.in_phase(phase.clone())
-            };
-            journal.write(standby, state).await.map(|()| journal)
-        };
-        match result.await {
-            Err(LinkError::Superseded) => standby.pause(standby.random() % 100).await,
-            result => return result,
+pub async fn request_takeover(
+    standby: &impl ClusterAccess,
+    phase: LinkPhase,
+) -> Result<LinkJournal, LinkError> {
+    let refused = |reason: &str| Err(LinkError::Failed(reason.to_owned()));
+    LinkJournal::request_change(standby, |state, notes| match state.phase {
+        LinkPhase::Planning { .. } | LinkPhase::Promoting(_) | LinkPhase::Opening(_) => Ok(()),
+        LinkPhase::Announcing(_) | LinkPhase::Primary => refused("this cluster is the primary"),
+        LinkPhase::Demoting(_) => refused("this cluster is still becoming the standby"),
+        _ if notes.drill.is_some() && phase.copies() => refused("a drill runs in this cluster"),
+        LinkPhase::Following | LinkPhase::Switching { .. } | LinkPhase::Resuming => {
+            begin_discarding(state, notes);
+            state.phase = phase.clone();
+            state.failure = None;
+            Ok(())
         }
-    }
-    Err(LinkError::Superseded)
+    })
+    .await
 }

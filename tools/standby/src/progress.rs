@@ -5,6 +5,9 @@ use serde::{Deserialize, Serialize};
 /// The accepted age of a standby's last complete cut.
 pub const CUT_SECONDS_MAX: f64 = 60.0;
 
+/// The name of the phase from the request for a drill until its writes are discarded.
+pub(crate) const DRILL_PHASE: &str = "drill";
+
 /// The last report of a link or of `klamm mirror`. Times are in milliseconds since 1970.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -36,6 +39,21 @@ fn seconds(since_ms: i64, now_ms: i64) -> f64 {
 }
 
 impl MirrorProgress {
+    /// The progress of a copy that begins now.
+    pub fn beginning_at(source_id: &str, now_ms: i64) -> MirrorProgress {
+        MirrorProgress {
+            source_id: source_id.to_owned(),
+            contact_ms: now_ms,
+            caught_up_ms: now_ms,
+            ..MirrorProgress::default()
+        }
+    }
+
+    /// Whether a drill keeps the link from copying.
+    pub fn is_drill(&self) -> bool {
+        self.phase.as_deref() == Some(DRILL_PHASE)
+    }
+
     /// Whether it should be copying. The link of a primary is not.
     pub fn follows(&self) -> bool {
         !matches!(self.phase.as_deref(), Some("primary" | "announcing"))

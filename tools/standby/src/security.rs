@@ -29,8 +29,9 @@ fn hash(name: &str) -> u64 {
         .fold(0, |hash, byte| split_mix(&mut (hash ^ u64::from(byte))))
 }
 
-/// Compares the entries of both clusters. The link changes and deletes only what it has copied, or has found the same in both.
-/// It may create a protected entry, but then leaves it alone.
+/// Compares the entries of both clusters. An entry is the standby's `own` if the primary lacked it when the link first saw it.
+/// All others follow the primary. Values tell nothing about that: one password has another salt in each cluster. The link may
+/// create a protected entry, but then leaves it alone.
 pub fn plan_security<T: Clone + PartialEq>(
     (primary, standby): (&SecurityEntries<T>, &SecurityEntries<T>),
     (copied, own): (&BTreeSet<u64>, &BTreeSet<u64>),
@@ -45,7 +46,7 @@ pub fn plan_security<T: Clone + PartialEq>(
     };
     for (name, present) in standby {
         let (hash, wanted) = (hash(name), primary.get(name));
-        let is_adopted = wanted == Some(present) && !own.contains(&hash);
+        let is_adopted = wanted.is_some() && !own.contains(&hash);
         if is_protected(present) || !(copied.contains(&hash) || is_adopted) {
             plan.own.insert(hash);
             plan.kept
@@ -76,15 +77,15 @@ mod tests {
     }
 
     #[test]
-    fn the_link_changes_only_what_it_has_copied() {
-        let is_protected = |entry: &String| entry.starts_with("link");
+    fn all_entries_follow_the_primary_but_those_that_the_standby_had_first() {
+        let is_protected = |entry: &String| entry.starts_with("link") || entry.starts_with("admin");
         let none = BTreeSet::new();
         let (primary, standby) = (
             entries("admin=1 alice=1 both=1 link=1"),
-            entries("admin=2 both=1 local=1"),
+            entries("admin=2 both=2 local=1"),
         );
         let first = plan_security((&primary, &standby), (&none, &none), is_protected);
-        assert_eq!(first.set, ["alice=1", "link=1"]);
+        assert_eq!(first.set, ["both=1", "alice=1", "link=1"]);
         assert_eq!(first.kept, ["admin"]);
         assert!(first.delete.is_empty());
 

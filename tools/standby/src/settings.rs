@@ -8,7 +8,9 @@ use klamm_protocol::messages::describe_configs::{
 use klamm_protocol::messages::incremental_alter_configs::{
     AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
 };
-use klamm_protocol::standby::{GENERATION, LINK, PEER, REWIND, SETTLED, STANDBY, SWITCH_STEP};
+use klamm_protocol::standby::{
+    DRILL, DrillMode, GENERATION, LINK, PEER, REWIND, SETTLED, STANDBY, SWITCH_STEP,
+};
 use klamm_protocol::{ErrorCode, Str};
 
 use crate::access::{ClusterAccess, LinkError, check, leader_of};
@@ -19,6 +21,10 @@ const BROKER: i8 = 4;
 
 /// The most topics in one request.
 const TOPICS_AT_ONCE: usize = 100;
+
+/// How often each broker is asked whether it knows its cluster's new role, and the pause in between.
+const ROLE_POLLS: usize = 20;
+const ROLE_POLL_MS: u64 = 50;
 
 /// Settings with their new values; `None` removes one.
 pub(crate) type SettingChanges = Vec<(&'static str, Option<String>)>;
@@ -39,23 +45,41 @@ pub struct ClusterRole {
     pub peer_id: Option<String>,
 }
 
-impl ClusterRole {
-    pub(crate) fn request() -> DescribeConfigsRequest {
-        describe_request(BROKER, &[Str::EMPTY], &[STANDBY, GENERATION, LINK, PEER])
-    }
+/// A [`ClusterRole`], with the last step of the link that the broker knows: a mark, or a step of a switch.
+pub(crate) struct MarkedRole {
+    pub role: ClusterRole,
+    pub step: Option<i64>,
+}
 
-    pub(crate) fn of(response: DescribeConfigsResponse) -> Result<ClusterRole, LinkError> {
+impl MarkedRole {
+    pub fn of(response: DescribeConfigsResponse) -> Result<MarkedRole, LinkError> {
         let values = described_settings(response)?
             .into_values()
             .next()
             .unwrap_or_default();
         let value = |name| values.get(name).map_or("", |value: &String| value.trim());
-        Ok(ClusterRole {
+        let role = ClusterRole {
             is_standby: value(STANDBY).eq_ignore_ascii_case("true"),
             generation: value(GENERATION).parse().unwrap_or(0),
             has_link: values.contains_key(LINK),
             peer_id: Some(value(PEER).to_owned()).filter(|id| !id.is_empty()),
-        })
+        };
+        let step = value(SWITCH_STEP).parse().ok();
+        Ok(MarkedRole { role, step })
+    }
+}
+
+impl ClusterRole {
+    pub(crate) fn request() -> DescribeConfigsRequest {
+        describe_request(
+            BROKER,
+            &[Str::EMPTY],
+            &[STANDBY, GENERATION, LINK, PEER, SWITCH_STEP],
+        )
+    }
+
+    pub(crate) fn of(response: DescribeConfigsResponse) -> Result<ClusterRole, LinkError> {
+        Ok(MarkedRole::of(response)?.role)
     }
 
     /// Fails if an operator has removed the link from this cluster, the other one of `state`. It has gone its own way since,
@@ -70,9 +94,7 @@ impl ClusterRole {
             None if state.phase.is_primary() => {
                 format!("the link was removed from cluster {other}, which takes records too: {advice}")
             }
-            None => format!(
-                "the link was removed from cluster {other}: `klamm standby create` renews it, and {advice}"
-            ),
+            None => format!("the link was removed from cluster {other}: {advice}"),
         }))
     }
 }
@@ -93,13 +115,14 @@ fn resource(resource_type: i8, name: &str, changes: &SettingChanges) -> AlterCon
 /// Returns the errors, by the name of the resource.
 async fn alter(
     cluster: &impl ClusterAccess,
+    broker: Option<i32>,
     resources: Vec<AlterConfigsResource>,
 ) -> Result<Vec<(String, LinkError)>, LinkError> {
     let request = IncrementalAlterConfigsRequest {
         resources,
         validate_only: false,
     };
-    let results = cluster.call(None, &request).await?.responses.into_iter();
+    let results = cluster.call(broker, &request).await?.responses.into_iter();
     let errors = results.filter_map(|result| {
         let what = || match result.resource_type {
             TOPIC => format!("changing topic {}", result.resource_name),
@@ -119,7 +142,7 @@ pub(crate) async fn alter_topics(
     let mut errors = Vec::new();
     for some in changes.chunks(TOPICS_AT_ONCE) {
         let resources = some.iter().map(|(name, changes)| resource(TOPIC, name, changes));
-        errors.extend(alter(cluster, resources.collect()).await?);
+        errors.extend(alter(cluster, None, resources.collect()).await?);
     }
     Ok(errors)
 }
@@ -135,7 +158,8 @@ pub async fn set_role(
     generation: u64,
     link: Option<&str>,
 ) -> Result<(), LinkError> {
-    let mut changes = vec![(SWITCH_STEP, None)];
+    // A primary keeps the last mark, which proves its history if the link is renewed.
+    let mut changes = Vec::from_iter(is_standby.then_some((SWITCH_STEP, None)));
     changes.extend(link.map(|link| (LINK, (!link.is_empty()).then(|| link.to_owned()))));
     changes.extend((link == Some("")).then_some((PEER, None)));
     change_role(cluster, is_standby, generation, changes).await
@@ -164,7 +188,69 @@ pub(crate) async fn fence(
     state: &LinkState,
 ) -> Result<(), LinkError> {
     let step = (SWITCH_STEP, Some(state.phase_ms.to_string()));
-    change_role(primary, is_read_only, state.generation, vec![step]).await
+    // Drills raise only the standby's generation. The primary's parts would take a new one for a failover.
+    let generation = cluster_role(primary, None)
+        .await?
+        .generation
+        .min(state.generation);
+    change_role(primary, is_read_only, generation, vec![step]).await
+}
+
+/// Stores a mark in the primary, unless it has seen a later step or a later generation.
+pub(crate) async fn set_mark(
+    primary: &impl ClusterAccess,
+    broker: Option<i32>,
+    generation: u64,
+    mark: i64,
+) -> Result<(), LinkError> {
+    let changes = vec![
+        (SWITCH_STEP, Some(mark.to_string())),
+        (GENERATION, Some(generation.to_string())),
+    ];
+    let error = alter(primary, broker, vec![resource(BROKER, "", &changes)])
+        .await?
+        .pop();
+    error.map_or(Ok(()), |(_, error)| Err(error))
+}
+
+/// Sets the mode of a drill, or ends it, unless the standby knows a later generation.
+pub(crate) async fn set_drill(
+    standby: &impl ClusterAccess,
+    generation: u64,
+    mode: Option<DrillMode>,
+) -> Result<(), LinkError> {
+    let mode = mode.map(|mode| mode.as_str().to_owned());
+    alter_cluster(
+        standby,
+        &vec![(DRILL, mode), (GENERATION, Some(generation.to_string()))],
+    )
+    .await
+}
+
+/// Waits until the brokers know of a new role. Producers do not retry the error of a standby, so a command should not end
+/// before. A broker that does not respond holds nothing up.
+pub(crate) async fn await_role(cluster: &impl ClusterAccess, is_new: impl Fn(&ClusterRole) -> bool) {
+    let metadata = cluster.metadata(Some(&[])).await.unwrap_or_default();
+    for &broker in metadata.brokers.keys() {
+        for _ in 0..ROLE_POLLS {
+            match cluster_role(cluster, Some(broker)).await {
+                Ok(role) if !is_new(&role) => cluster.pause(ROLE_POLL_MS).await,
+                _ => break,
+            }
+        }
+    }
+}
+
+/// The first broker of release 0.3.0, which knows neither drills nor the generation in a client id.
+pub(crate) async fn older_broker(cluster: &impl ClusterAccess) -> Result<Option<i32>, LinkError> {
+    for &broker in cluster.metadata(Some(&[])).await?.brokers.keys() {
+        let request = describe_request(BROKER, &[broker.to_string().into()], &[DRILL]);
+        let described = described_settings(cluster.call(Some(broker), &request).await?)?;
+        if !described.values().any(|values| values.contains_key(DRILL)) {
+            return Ok(Some(broker));
+        }
+    }
+    Ok(None)
 }
 
 /// Makes a cluster writable after its failover. With the lowest step, a link that was paused cannot undo a later [`fence`].
@@ -190,7 +276,9 @@ async fn change_role(
 }
 
 async fn alter_cluster(cluster: &impl ClusterAccess, changes: &SettingChanges) -> Result<(), LinkError> {
-    let error = alter(cluster, vec![resource(BROKER, "", changes)]).await?.pop();
+    let error = alter(cluster, None, vec![resource(BROKER, "", changes)])
+        .await?
+        .pop();
     error.map_or(Ok(()), |(_, error)| Err(error))
 }
 

@@ -132,7 +132,7 @@ pub struct LinkState {
     pub peer_id: String,
     /// Whether the other cluster is Klamm.
     pub is_peer_klamm: bool,
-    /// The number of the last failover.
+    /// A number that rises with each failover, and three times with each drill.
     pub generation: u64,
     /// The last failover that has made the other cluster the primary. Its brokers that do not know of it have void records.
     #[serde(default)]
@@ -162,6 +162,70 @@ impl LinkState {
             ..self.clone()
         }
     }
+}
+
+/// The rest of a link's state, beside its [`LinkState`]. A record of 0.3.0 has none of it.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct LinkNotes {
+    /// The last mark that the primary has confirmed.
+    pub mark: Option<i64>,
+    /// The highest mark that a process of the link may have sent.
+    pub(crate) reserved_mark: i64,
+    /// Whether [`LinkState::own`] has only entries that the primary lacked when the link first saw them. 0.3.0 also put those
+    /// there that had another value in the primary.
+    pub knows_origins: bool,
+    /// Whether the primary withholds passwords from the link's user; `None` if no link has noted that.
+    pub lacks_passwords: Option<bool>,
+    pub(crate) drill: Option<DrillStage>,
+    /// How much drills have added to the generation.
+    pub(crate) drill_generations: u64,
+}
+
+/// How far a drill is.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum DrillStage {
+    /// The link has stopped copying, and decides where the logs end.
+    Requested,
+    /// It ends the logs and their transactions, and commits the offsets of groups.
+    Preparing(Arc<DrillPlan>),
+    /// It lets clients in.
+    Opening(Arc<DrillPlan>),
+    /// It waits for a command.
+    Open(Arc<DrillPlan>),
+    /// It locks clients out, and removes what they have written.
+    Discarding { plan: Arc<DrillPlan>, was_open: bool },
+    /// It tells the brokers that the drill is over.
+    Closing,
+}
+
+impl DrillStage {
+    pub(crate) fn is_ending(&self) -> bool {
+        matches!(self, DrillStage::Discarding { .. } | DrillStage::Closing)
+    }
+
+    pub(crate) fn stored_plan(&self) -> Option<&DrillPlan> {
+        match self {
+            DrillStage::Requested | DrillStage::Closing => None,
+            DrillStage::Preparing(plan)
+            | DrillStage::Opening(plan)
+            | DrillStage::Open(plan)
+            | DrillStage::Discarding { plan, .. } => Some(plan),
+        }
+    }
+}
+
+/// The standby's topics at the beginning of a drill.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct DrillPlan {
+    /// The mirrors.
+    pub handover: Handover,
+    /// The partitions that lack records of the cut.
+    pub incomplete: Vec<String>,
+    /// The ends of the other topics.
+    pub own_ends: BTreeMap<String, Vec<i64>>,
 }
 
 /// What a link knows from the settings of its cluster.

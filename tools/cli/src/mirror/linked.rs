@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use klamm_client::clock::unix_ms;
 use klamm_client::{Admin, Cluster, Error};
 use klamm_protocol::Str;
-use klamm_standby::{Cut, CutTracker, LinkError, MirrorProgress, ReplacedMirrors};
+use klamm_standby::{Cut, CutTracker, LinkError, MirrorProgress, RecordCopy, ReplacedMirrors};
 
 use super::output::warn;
 use super::rounds::CopyLoop;
@@ -56,7 +56,7 @@ impl LinkedCopy {
         let mut topics = Topics::new(there, here, filter, true);
         topics.is_linked = true;
         let mut rounds = CopyLoop::new(source, destination);
-        rounds.source_generation = source_generation;
+        rounds.planner.source_generation = source_generation;
         Ok(LinkedCopy {
             rounds,
             topics,
@@ -70,14 +70,20 @@ impl LinkedCopy {
             note_at: Instant::now(),
         })
     }
+}
 
-    /// Whether it is time for [`LinkedCopy::refresh`].
-    pub fn is_refresh_due(&self) -> bool {
-        self.refresh_at <= Instant::now()
+impl RecordCopy for LinkedCopy {
+    fn on_new_mark(&mut self) {
+        let source = self.topics.source.cluster().sibling();
+        self.topics.source = Admin::new(source.clone());
+        self.rounds.source.cluster = source;
     }
 
-    /// Follows new topics, partitions and settings.
-    pub async fn refresh(&mut self) {
+    async fn refresh_topics(&mut self) -> bool {
+        if Instant::now() < self.refresh_at {
+            return false;
+        }
+        let digest = self.topics.source_digest;
         let (began, began_ms) = (Instant::now(), unix_ms());
         match self.topics.follow(&self.state).await {
             Ok(findings) => (self.findings, self.failure, self.refreshed_ms) = (findings, None, began_ms),
@@ -98,14 +104,15 @@ impl LinkedCopy {
             self.note_at = began + NOTE_INTERVAL;
             self.state.write(self.rounds.completeness()).await;
         }
+        digest != self.topics.source_digest
     }
 
     /// Copies once from every broker, and keeps the records of the `stored` cut. Returns a cut that is complete now.
-    pub async fn copy(&mut self, stored: Option<Arc<Cut>>, tracker: &RefCell<CutTracker>) -> Option<Cut> {
-        self.rounds.kept_cut = Some(stored.unwrap_or_default());
+    async fn copy_round(&mut self, stored: Option<Arc<Cut>>, tracker: &RefCell<CutTracker>) -> Option<Cut> {
+        self.rounds.planner.kept_cut = Some(stored.unwrap_or_default());
         self.rounds.copy(&self.topics.mirrors, &self.state).await;
         let mut tracker = tracker.borrow_mut();
-        for (key, offset) in self.rounds.take_gaps() {
+        for (key, offset) in self.rounds.planner.take_gaps() {
             tracker.on_gap(&key, offset);
         }
         let is_new =
@@ -114,12 +121,12 @@ impl LinkedCopy {
         if recent.is_some_and(|cut| cut.topics.keys().any(|name| is_new(name))) {
             self.refresh_at = self.refresh_at.min(self.early_refresh_at);
         }
-        tracker.take_complete(|key, id| self.rounds.verified_end(&self.topics.mirrors, key, id))
+        tracker.take_complete(|key, id| self.rounds.planner.verified_end(&self.topics.mirrors, key, id))
     }
 
     /// The mirrors that have to make room for their sources' successors. A broker's metadata may be old, so the newest cut
     /// has to agree.
-    pub fn take_replaced(&mut self, tracker: &CutTracker) -> ReplacedMirrors {
+    fn take_replaced(&mut self, tracker: &CutTracker) -> ReplacedMirrors {
         let mut confirmed = ReplacedMirrors::new();
         self.findings.replaced.retain(|name, mirror| {
             let in_cut = tracker.newest().and_then(|cut| cut.topics.get(&**name));
@@ -132,7 +139,7 @@ impl LinkedCopy {
     }
 
     /// Notes what has become of these mirrors. After a failure, the next look finds them again.
-    pub fn on_set_aside(&mut self, mirrors: &ReplacedMirrors, result: &Result<(), LinkError>) {
+    fn on_set_aside(&mut self, mirrors: &ReplacedMirrors, result: &Result<(), LinkError>) {
         for name in mirrors.keys() {
             let what = format!("topic {name} was deleted and created anew in the other cluster");
             match result {
@@ -149,20 +156,21 @@ impl LinkedCopy {
     }
 
     /// Whether every topic has a mirror that has caught up.
-    pub fn is_current(&self) -> bool {
+    fn is_current(&self) -> bool {
         self.refreshed_ms > 0
             && self.findings.missing.is_empty()
-            && self.rounds.are_current(&self.topics.mirrors)
+            && self.rounds.planner.are_current(&self.topics.mirrors)
     }
 
     /// Updates the lag.
-    pub fn report(&self, progress: &mut MirrorProgress) {
+    fn report_lag(&self, progress: &mut MirrorProgress) {
         self.rounds
+            .planner
             .report(&self.topics.mirrors, self.refreshed_ms, progress);
     }
 
     /// What keeps cuts from becoming complete.
-    pub fn problems(&self) -> impl Iterator<Item = String> {
+    fn problems(&self) -> impl Iterator<Item = String> {
         let missing =
             self.findings
                 .missing
@@ -172,12 +180,12 @@ impl LinkedCopy {
                     false => why.clone(),
                 });
         (missing.chain(self.failure.clone()))
-            .chain(self.rounds.differences(&self.topics.mirrors))
+            .chain(self.rounds.planner.differences(&self.topics.mirrors))
             .chain(self.rounds.lasting_errors())
     }
 
     /// What the standby lacks although its cuts are complete, and the mirrors whose sources were deleted.
-    pub fn warnings(&self) -> impl Iterator<Item = String> {
+    fn warnings(&self) -> impl Iterator<Item = String> {
         let findings = &self.findings;
         let lists = [
             (

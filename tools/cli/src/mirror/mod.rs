@@ -1,11 +1,10 @@
 //! `klamm mirror`: follows the topics of another cluster until the switch ([docs/operate/migration.md](../../../../docs/operate/migration.md)).
 //!
 //! `topics` creates the mirrors, with the `settings` of their sources. `rounds` copies records from all brokers, with
-//! a [`klamm_standby::CopyRound`] for each. That decides whether a mirror may differ from its source, and `audit` finds out.
+//! a [`klamm_standby::CopyRound`] for each. That decides whether a mirror may differ from its source, and an audit finds out.
 //! `groups` copies committed offsets, and `switch` checks that everything has arrived. A restart goes on from the mirrors
 //! themselves, and from the notes in `state`. `progress` reports the lag, and `linked` is the copy of a standby.
 
-mod audit;
 mod connections;
 mod groups;
 pub mod linked;
@@ -241,7 +240,7 @@ impl MirrorSession {
             // Records do not wait for groups, whose coordinator may be down.
             let (mirrors, state) = (&self.topics.mirrors, &self.state);
             let are_groups_copied = Cell::new(false);
-            let notes = match note_at <= began && self.rounds.has_begun() {
+            let notes = match note_at <= began && self.rounds.planner.has_begun() {
                 true => {
                     note_at = began + NOTE_INTERVAL;
                     self.rounds.completeness()
@@ -257,10 +256,10 @@ impl MirrorSession {
             let copy_records = async {
                 while Instant::now() < next || !are_groups_copied.get() {
                     self.rounds.copy(mirrors, state).await;
-                    let found = self.rounds.differences(mirrors);
+                    let found = self.rounds.planner.differences(mirrors);
                     differing.set(found.len());
                     let mut progress = progress.borrow_mut();
-                    self.rounds.report(mirrors, refreshed_ms, &mut progress);
+                    self.rounds.planner.report(mirrors, refreshed_ms, &mut progress);
                     progress.problems = found
                         .iter()
                         .chain(&self.replaced)

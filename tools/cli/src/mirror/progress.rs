@@ -77,17 +77,8 @@ pub async fn resumed(destination: &Cluster, name: &str, source_id: &str) -> Mirr
     let mut reader = ProgressReader::default();
     let _ = reader.read(destination).await;
     let earlier = reader.reports.remove(name);
-    (earlier.filter(|earlier| earlier.source_id == source_id)).unwrap_or_else(|| beginning(source_id))
-}
-
-/// The progress of a copy that begins now.
-pub fn beginning(source_id: &str) -> MirrorProgress {
-    MirrorProgress {
-        source_id: source_id.to_owned(),
-        contact_ms: unix_ms(),
-        caught_up_ms: unix_ms(),
-        ..MirrorProgress::default()
-    }
+    (earlier.filter(|earlier| earlier.source_id == source_id))
+        .unwrap_or_else(|| MirrorProgress::beginning_at(source_id, unix_ms()))
 }
 
 /// Reports for ever. It runs beside the copy, which may wait long for its source.

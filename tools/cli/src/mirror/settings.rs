@@ -109,6 +109,37 @@ pub fn plan(source: &[ConfigEntry], mirror: &[ConfigEntry], has_records: bool) -
     plan
 }
 
+/// The values that the topics of a cluster inherit from its brokers, as far as these topics show them.
+pub fn inherited_values<'a>(topics: impl Iterator<Item = &'a Vec<ConfigEntry>>) -> BTreeMap<Str, Str> {
+    let entries = topics
+        .flatten()
+        .filter(|entry| entry.source != ConfigSource::Topic && INHERITED.contains(&&*entry.name));
+    entries
+        .filter_map(|entry| Some((entry.name.clone(), entry.value.clone()?)))
+        .collect_map()
+}
+
+/// The changes for the settings that a mirror has `copied` from its source's own, and that were unset there since. [`plan`]
+/// alone would take them for the choice of the mirror's operator. `defaults` are the [`inherited_values`] of its cluster.
+pub fn plan_unset(
+    source: &[ConfigEntry],
+    copied: &BTreeSet<String>,
+    defaults: &BTreeMap<Str, Str>,
+) -> Vec<ConfigChange> {
+    let wanted = own(source);
+    let unset = copied
+        .iter()
+        .map(String::as_str)
+        .filter(|name| !wanted.contains_key(*name));
+    let changes = unset.map(|name| match effective(source, name) {
+        Some(value) if INHERITED.contains(&name) && defaults.get(name) != Some(value) => {
+            ConfigChange::Set(name.into(), value.clone())
+        }
+        _ => ConfigChange::Unset(name.into()),
+    });
+    changes.collect()
+}
+
 /// Describes a mirror by the settings of its source.
 pub fn mirror_topic(id: Uuid, source_id: Uuid, source: &[ConfigEntry]) -> MirrorTopic {
     let limit_of = |name| limit(effective(source, name)?);

@@ -5,9 +5,10 @@
 //! | `complete/TOPIC-ID` | for each partition of a compacted mirror, when it last lacked nothing, in milliseconds since 1970 |
 //! | `offsets/TOPIC-ID/GROUP` | for each partition, the offset that the mirror has committed; two while it replaces one |
 //! | `opened/TOPIC-ID` | for each partition, its end in the source at the switch; none after a switch without the source |
+//! | `settings/TOPIC-ID` | in a standby, the names of the settings that a mirror has from its source's own |
 //! | `progress/CLUSTER-ID`, `progress/link` | the [lag](klamm_standby::MirrorProgress) of the mirrors of that cluster, or of a standby |
 //!
-//! A missing entry never loses data: it costs an audit, or leaves a group's offset as it is. So a failed write is only
+//! A missing entry never loses data: it costs an audit, or leaves a setting or a group's offset as it is. So a failed write is only
 //! a warning.
 
 use std::cell::{Cell, RefCell};
@@ -44,6 +45,10 @@ pub fn complete_key(mirror: Uuid) -> String {
 
 pub fn offsets_key(mirror: Uuid, group: &str) -> String {
     format!("{OFFSETS_PREFIX}{mirror}/{group}")
+}
+
+pub fn settings_key(mirror: Uuid) -> String {
+    format!("settings/{mirror}")
 }
 
 pub fn opened_key(mirror: Uuid) -> String {

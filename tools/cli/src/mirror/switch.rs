@@ -93,7 +93,7 @@ impl MirrorSession {
             self.copy_for_switch().await?;
         }
         self.check_quiet(&ends).await?;
-        while !self.rounds.have_reached(&ends) {
+        while !self.rounds.planner.have_reached(&ends) {
             self.copy_for_switch().await?;
         }
         // Topics and partitions may have been added meanwhile.
@@ -142,7 +142,7 @@ impl MirrorSession {
         self.rounds.copy(&self.topics.mirrors, &self.state).await;
         self.copy_problems
             .print_new(self.rounds.lasting_errors().collect());
-        refuse(self.rounds.differences(&self.topics.mirrors))?;
+        refuse(self.rounds.planner.differences(&self.topics.mirrors))?;
         refuse(BTreeSet::from_iter(self.rounds.errors_older_than(STALL_TIMEOUT)))
     }
 
@@ -305,7 +305,7 @@ impl MirrorSession {
     async fn print_warnings(&self) -> Result<(), Error> {
         let (source, mirrors) = (&self.topics.source, &self.topics.mirrors);
         let mut lines = warnings::active_groups(source, mirrors).await?;
-        let open = self.rounds.with_open_transactions();
+        let open = self.rounds.planner.with_open_transactions();
         lines.extend(warnings::open_transactions(
             open.filter(|(topic, _)| mirrors.contains_key(topic)),
         ));

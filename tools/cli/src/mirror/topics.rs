@@ -2,19 +2,20 @@
 //! that the topic has there, and opens mirrors for producers.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{DefaultHasher, Hash, Hasher};
 
 use klamm_client::admin::{ConfigChange, ConfigEntry, ConfigResource, MIRROR_SOURCE, NewTopic, TimeSpec};
 use klamm_client::{Admin, Error, Metadata, TopicMetadata};
 use klamm_protocol::standby::{SETTLED, SOURCE_DELETED};
 use klamm_protocol::{ErrorCode, Str, Uuid};
 use klamm_standby::{Comparison, LastBatch, MirrorTopic, PARTITION_BYTES, compare};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::connections::Connections;
 use super::output::inform;
 use super::reader::{offsets, partitions_of};
 use super::settings;
-use super::state::{MirrorState, opened_key};
+use super::state::{MirrorState, opened_key, settings_key};
 
 /// The most topics in one CreateTopics request.
 const CREATED_AT_ONCE: usize = 50;
@@ -53,6 +54,8 @@ pub struct Topics {
     /// Whether the destination is a standby.
     pub is_linked: bool,
     pub mirrors: Mirrors,
+    /// A hash of the ids, partitions and settings of the source's topics, as they were last read.
+    pub source_digest: Option<u64>,
     /// The ids of topics here that have had records, and of those that have been mirrors.
     with_records: BTreeSet<Uuid>,
     once_mirrors: BTreeSet<Uuid>,
@@ -170,6 +173,7 @@ impl Topics {
             adopts_prefixes: false,
             is_linked: false,
             mirrors: BTreeMap::new(),
+            source_digest: None,
             with_records: BTreeSet::new(),
             once_mirrors: BTreeSet::new(),
             refused: BTreeMap::new(),
@@ -189,6 +193,7 @@ impl Topics {
         let mut findings = TopicFindings::default();
         let there = self.source.cluster().refresh(None, false).await?;
         let originals = self.originals(&there, &mut findings).await?;
+        self.source_digest = Some(digest_of(&originals));
         let mut here = self.destination.cluster().refresh(None, false).await?;
         let new = Vec::from_iter(
             originals
@@ -201,6 +206,9 @@ impl Topics {
         }
         let chosen = here.topics.keys().filter(|name| self.filter.matches(name));
         let mut present = self.destination.topic_configs(chosen).await?;
+        if self.is_linked {
+            self.follow_unset(&originals, &here, &mut present, state).await?;
+        }
         self.mirrors.clear();
         for original in &originals {
             let name = &original.name;
@@ -238,6 +246,43 @@ impl Topics {
             }
         }
         Ok(findings)
+    }
+
+    /// Takes back the settings that were unset in the source, and updates `present`. Notes which ones the source has now.
+    async fn follow_unset(
+        &self,
+        originals: &[SourceTopic],
+        here: &Metadata,
+        present: &mut BTreeMap<Str, DescribeConfigsResult>,
+        state: &MirrorState,
+    ) -> Result<(), Error> {
+        let defaults = settings::inherited_values(present.values().flatten());
+        let mut notes = Vec::new();
+        for original in originals {
+            let name = &original.name;
+            let is_mirror =
+                matches!(present.get(name), Some(Ok(described)) if mark(described) == Some(&original.mark));
+            let Some(topic) = here.topics.get(name).filter(|_| is_mirror) else {
+                continue;
+            };
+            let copied = state.get(&settings_key(topic.id)).unwrap_or_default();
+            let changes = settings::plan_unset(&original.described, &copied, &defaults);
+            if !changes.is_empty() {
+                // After a refusal the note stays, as the change may be valid once the other settings have followed.
+                if self
+                    .try_settings(&ConfigResource::Topic(name.clone()), &changes)
+                    .await?
+                    .is_some()
+                {
+                    continue;
+                }
+                present.extend(self.destination.topic_configs(std::iter::once(name)).await?);
+            }
+            let names = Vec::from_iter(settings::own(&original.described).keys().map(Str::to_string));
+            notes.push((settings_key(topic.id), (!names.is_empty()).then(|| json!(names))));
+        }
+        state.write(notes).await;
+        Ok(())
     }
 
     /// Tells the brokers of a standby whether the source of a mirror is gone. They leave retention to the link otherwise.
@@ -542,6 +587,19 @@ impl Topics {
             result => result.map(|()| None),
         }
     }
+}
+
+fn digest_of(originals: &[SourceTopic]) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    for original in originals {
+        (
+            &original.mark,
+            original.partitions(),
+            settings::own(&original.described),
+        )
+            .hash(&mut hasher);
+    }
+    hasher.finish()
 }
 
 /// Whether a topic has the usual name of one that defines connectors or SQL queries.

@@ -11,12 +11,15 @@ use klamm_protocol::Str;
 use klamm_standby::{ClusterAccess, LinkError};
 
 use super::definition::ClusterEndpoint;
+use super::verified_dial::{SharedExpectation, VerifiedDial};
 
 /// A cluster with a known id. It connects when it is first used.
 pub struct ClientAccess {
     /// Called for each connection, as a file with a key may be missing at first.
     options: Box<dyn Fn() -> Result<Options, String>>,
     pub cluster_id: String,
+    /// Replaces the client id of the options.
+    client_id: RefCell<Option<Str>>,
     connected: RefCell<Option<Cluster>>,
 }
 
@@ -25,6 +28,7 @@ impl ClientAccess {
         ClientAccess {
             options: Box::new(move || Ok(options.clone())),
             cluster_id,
+            client_id: RefCell::default(),
             connected: RefCell::default(),
         }
     }
@@ -33,6 +37,7 @@ impl ClientAccess {
         ClientAccess {
             cluster_id: endpoint.cluster_id.clone(),
             options: Box::new(move || endpoint.options()),
+            client_id: RefCell::default(),
             connected: RefCell::default(),
         }
     }
@@ -45,11 +50,49 @@ impl ClientAccess {
         }
     }
 
+    /// The same cluster, without the brokers that fail the link's checks.
+    pub fn verified_by(self, expected: SharedExpectation) -> ClientAccess {
+        let unverified = self.options;
+        let options = move || {
+            unverified().map(|options| Options {
+                dial: Arc::new(VerifiedDial {
+                    inner: options.dial,
+                    expected: Arc::clone(&expected),
+                }),
+                ..options
+            })
+        };
+        ClientAccess {
+            options: Box::new(options),
+            connected: RefCell::default(),
+            ..self
+        }
+    }
+
+    pub fn set_client_id(&self, client_id: Str) {
+        if self.client_id.replace(Some(client_id.clone())) != Some(client_id) {
+            self.disconnect();
+        }
+    }
+
+    /// The options of a new connection.
+    pub fn current_options(&self) -> Result<Options, LinkError> {
+        let mut options = (self.options)().map_err(LinkError::Failed)?;
+        options.client_id = self.client_id.borrow().clone().unwrap_or(options.client_id);
+        Ok(options)
+    }
+
+    /// Makes the next request to each broker connect again. The addresses of the brokers stay known.
+    pub fn replace_connections(&self) {
+        self.connected
+            .replace_with(|cluster| cluster.as_ref().map(Cluster::sibling));
+    }
+
     pub async fn cluster(&self) -> Result<Cluster, LinkError> {
         if let Some(cluster) = self.connected.borrow().clone() {
             return Ok(cluster);
         }
-        let cluster = Cluster::connect((self.options)().map_err(LinkError::Failed)?).await?;
+        let cluster = Cluster::connect(self.current_options()?).await?;
         self.check_id(&cluster.metadata())?;
         self.connected.replace(Some(cluster.clone()));
         Ok(cluster)

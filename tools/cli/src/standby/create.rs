@@ -11,8 +11,8 @@ use klamm_protocol::messages::backup::{BackupRequest, CREDENTIALS};
 use klamm_protocol::standby::CredentialsReport;
 use klamm_protocol::{ErrorCode, Str};
 use klamm_standby::{
-    JOURNAL_TOPIC, Journal, LinkPhase, LinkState, backup_step, check_partitions, cluster_role, is_copied,
-    remove_link_settings, set_link, set_peer, set_role,
+    ExpectedSource, JOURNAL_TOPIC, LinkJournal, LinkNotes, LinkPhase, LinkState, SourceError, backup_step,
+    check_partitions, cluster_role, is_copied, remove_link_settings, set_link, set_peer, set_role,
 };
 
 use super::access::ClientAccess;
@@ -192,7 +192,7 @@ pub async fn create(own: &ClientAccess, arguments: CreateArgs) -> Result<(), Fai
         },
     };
     (definition.own.options()).map_err(|error| Failure::Said(format!("--back-config: {error}")))?;
-    let (role, journal) = (cluster_role(own, None).await?, Journal::read(own).await?);
+    let (role, journal) = (cluster_role(own, None).await?, LinkJournal::read(own).await?);
     if let Some(other) = role.peer_id.as_ref().filter(|other| **other != peer.cluster_id) {
         return refused(format!(
             "this cluster has a link to cluster {other}: `klamm standby remove` removes it"
@@ -214,7 +214,12 @@ pub async fn create(own: &ClientAccess, arguments: CreateArgs) -> Result<(), Fai
     }
     if let Some(journal) = journal.as_ref().filter(|_| role.has_link) {
         if is_peer_klamm && peer_role.peer_id.is_none() && journal.state.phase == LinkPhase::Following {
-            if peer_role.generation != journal.state.generation {
+            // A primary that has lost its volume has the same id, and no link either.
+            match ExpectedSource::of(journal).check_any_broker(&peer).await {
+                Ok(()) | Err(SourceError::LinkRemoved) => {}
+                Err(error) => return refused(error.to_string()),
+            }
+            if peer_role.generation != journal.state.peer_generation {
                 return refused(
                     "the cluster of --from has had a failover without this one: run `klamm standby remove` here first",
                 );
@@ -247,7 +252,13 @@ pub async fn create(own: &ClientAccess, arguments: CreateArgs) -> Result<(), Fai
         peer_generation: peer_role.generation,
         ..LinkState::default()
     };
-    let journal = Journal::begin(own, journal.map_or(0, |journal| journal.end), state).await?;
+    let journal = LinkJournal::begin(
+        own,
+        journal.map_or(0, |journal| journal.end),
+        state,
+        LinkNotes::default(),
+    )
+    .await?;
     set_role(own, true, journal.state.generation, Some(&definition.to_json())).await?;
     println!("this cluster is the standby of cluster {} now", peer.cluster_id);
     match is_peer_klamm {
@@ -276,7 +287,7 @@ async fn try_way_back(back: ClusterEndpoint) {
 
 /// Removes the cluster's link, and makes it writable.
 pub async fn remove(own: &ClientAccess, execute: bool) -> Result<(), Failure> {
-    let (role, journal) = (cluster_role(own, None).await?, Journal::read(own).await?);
+    let (role, journal) = (cluster_role(own, None).await?, LinkJournal::read(own).await?);
     match journal.as_ref().map(|journal| &journal.state.phase) {
         None if !role.has_link && !role.is_standby && role.peer_id.is_none() => {
             if execute {

@@ -5,12 +5,13 @@ use std::time::{Duration, Instant};
 
 use klamm_client::clock::unix_ms;
 use klamm_standby::{
-    FailoverPlan, Journal, LinkPhase, LinkState, MirrorProgress, plan_failover, request_phase,
+    FailoverPlan, LinkJournal, LinkPhase, LinkState, MirrorProgress, plan_after_drill, plan_failover,
+    request_takeover,
 };
 use serde_json::json;
 
 use super::access::ClientAccess;
-use super::security::WITHHELD;
+use super::security::lacks_passwords;
 use super::status::{link_journal, link_progress};
 use crate::mirror::warnings::listed;
 use crate::timestamps::iso;
@@ -40,17 +41,17 @@ async fn wait_for(
     let began = Instant::now();
     while began.elapsed() < timeout {
         // The journal's leader may change meanwhile.
-        if let Ok(Some(journal)) = Journal::read(own).await
+        if let Ok(Some(journal)) = LinkJournal::read(own).await
             && is_reached(&journal.state)
         {
-            return Ok(journal.state);
+            return Ok(journal.state.clone());
         }
         tokio::time::sleep(PAUSE).await;
     }
     Err(Failure::Said(format!("{late}{}", problems(own).await)))
 }
 
-async fn standby_journal(own: &ClientAccess) -> Result<Journal, Failure> {
+async fn standby_journal(own: &ClientAccess) -> Result<LinkJournal, Failure> {
     let journal = link_journal(own).await?;
     match journal.state.phase.is_primary() {
         true => Err(Failure::Said(
@@ -89,14 +90,21 @@ pub async fn sync(own: &ClientAccess, timeout: Duration) -> Result<(), Failure> 
 /// Shows what a failover loses. Fails if none is possible.
 async fn show_losses(
     own: &ClientAccess,
-    state: &LinkState,
+    journal: &LinkJournal,
     keeps_all: bool,
     format: Format,
 ) -> Result<(), Failure> {
-    let (plan, progress) = (
-        plan_failover(own, state, keeps_all).await?,
-        link_progress(own).await?,
-    );
+    let state = &journal.state;
+    let plan = match plan_after_drill(journal) {
+        Some(plan) => {
+            eprintln!(
+                "klamm: a failover ends the drill first, and discards all that its clients have written"
+            );
+            plan
+        }
+        None => plan_failover(own, state, keeps_all).await?,
+    };
+    let progress = link_progress(own).await?;
     if let Some(refusal) = &plan.refusal {
         return Err(Failure::Said(format!(
             "{refusal}\n--keep-all opens the topics as they are, and may tear transactions"
@@ -144,6 +152,10 @@ fn caveats(state: &LinkState, is_cut: bool, progress: &MirrorProgress) -> impl I
         ),
         (state.cut.is_none()).then_some("no offsets were copied yet, so groups keep those that they have here"),
         (!state.is_peer_klamm).then_some("nothing keeps clients from using the Kafka cluster: stop it, or them"),
+        state.is_peer_klamm.then_some(
+            "once the old primary is reached, it stops taking records, and sets its later ones aside. To rehearse, use `klamm \
+             standby drill`",
+        ),
         (progress.contact_seconds(progress.at_ms) < ALIVE_SECONDS)
             .then_some("the primary has just responded. If it still runs, `klamm standby switch` loses nothing"),
     ];
@@ -166,15 +178,16 @@ pub async fn failover(
     execute: bool,
     format: Format,
 ) -> Result<(), Failure> {
-    let state = standby_journal(own).await?.state;
+    let journal = standby_journal(own).await?;
+    let state = &journal.state;
     if state.phase.copies() || state.phase == LinkPhase::Resuming {
-        show_losses(own, &state, keeps_all, format).await?;
+        show_losses(own, &journal, keeps_all, format).await?;
     }
     if !execute {
         ExecuteArgs::print_dry_run_note("changed");
         return Ok(());
     }
-    request_phase(own, LinkPhase::Planning { keeps_all }).await?;
+    request_takeover(own, LinkPhase::Planning { keeps_all }).await?;
     let wait = (
         FAILOVER_TIMEOUT,
         "the failover is not finished, and goes on: `klamm standby` shows it",
@@ -197,14 +210,16 @@ pub async fn failover(
 
 /// Swaps the roles of the clusters, without losing a record.
 pub async fn switch(own: &ClientAccess, timeout: Duration, execute: bool) -> Result<(), Failure> {
-    let state = standby_journal(own).await?.state;
+    let journal = standby_journal(own).await?;
+    let state = &journal.state;
     // The link plans again, and reports what keeps it from that.
-    let plan = plan_failover(own, &state, true).await.unwrap_or_default();
+    let plan = plan_failover(own, state, true).await.unwrap_or_default();
     let progress = link_progress(own).await?.unwrap_or_default();
-    if let Some(line) = progress.warnings.iter().find(|line| line.starts_with(WITHHELD)) {
-        return Err(Failure::Said(format!("nothing was switched: {line}")));
-    }
     print_findings(&plan, &progress);
+    if lacks_passwords(&journal, &progress) {
+        let reason = "the link's user is not in the primary's super.users, so passwords are not copied";
+        return Err(Failure::Said(format!("nothing was switched: {reason}")));
+    }
     if !execute {
         match state.is_peer_klamm {
             true => println!("the primary would become read-only, and then the standby of this cluster"),
@@ -214,7 +229,7 @@ pub async fn switch(own: &ClientAccess, timeout: Duration, execute: bool) -> Res
         return Ok(());
     }
     let deadline_ms = unix_ms().saturating_add(i64::try_from(timeout.as_millis()).unwrap_or(i64::MAX));
-    request_phase(own, LinkPhase::Switching { deadline_ms }).await?;
+    request_takeover(own, LinkPhase::Switching { deadline_ms }).await?;
     let late = "the switch is not finished, and goes on: `klamm standby` shows it";
     let has_ended = |state: &LinkState| state.phase.is_primary() || state.failure.is_some();
     let state = wait_for(own, (timeout.saturating_add(FAILOVER_TIMEOUT), late), has_ended).await?;

@@ -66,9 +66,17 @@ pub async fn read(access: &ClientAccess) -> Result<SecurityEntries<GroupSetting>
 }
 
 /// Returns a line about each setting that the standby refuses. One that needs another setting follows the next time.
-pub async fn change(standby: &Admin, plan: SecurityPlan<GroupSetting>) -> Result<Vec<String>, Error> {
-    let unset = (plan.delete.into_iter()).map(|one| (one.group, ConfigChange::Unset(one.name)));
-    let set = (plan.set.into_iter()).map(|one| (one.group, ConfigChange::Set(one.name, one.value)));
+pub async fn change(standby: &Admin, plan: &SecurityPlan<GroupSetting>) -> Result<Vec<String>, Error> {
+    let unset = plan
+        .delete
+        .iter()
+        .cloned()
+        .map(|one| (one.group, ConfigChange::Unset(one.name)));
+    let set = plan
+        .set
+        .iter()
+        .cloned()
+        .map(|one| (one.group, ConfigChange::Set(one.name, one.value)));
     let mut refusals = Vec::new();
     for (group, change) in unset.chain(set) {
         match standby

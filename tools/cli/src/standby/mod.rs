@@ -1,23 +1,25 @@
 //! `klamm standby`, and the link that it creates ([docs/operate/standby.md](../../../../docs/operate/standby.md)).
 //!
-//! `create` stores the link's `definition`. A broker then starts the `runner`, which copies records with the code of
-//! `klamm mirror`, and `security` beside them. `failover` and `status` talk to it through its journal and its reports.
+//! `create` stores the link's `definition`. A broker then runs the link's loop in a `host`, which copies records with the code
+//! of `klamm mirror`, and `security` beside them. `failover`, `drill` and `status` talk to it through its journal and its reports.
 
 mod access;
 mod create;
 mod definition;
+mod drill;
 mod failover;
 mod group_settings;
-mod runner;
+mod host;
 mod security;
 mod status;
+mod verified_dial;
 
 use std::time::Duration;
 
 use klamm_standby::LinkError;
 
 use self::access::ClientAccess;
-pub use self::runner::run_link;
+pub use self::host::run_link;
 use crate::{ClusterArgs, ExecuteArgs, Failure, FormatArgs};
 
 /// Arguments of `klamm standby`.
@@ -44,6 +46,11 @@ enum StandbyAction {
         /// Give up after this many seconds.
         #[arg(long, value_name = "SECONDS", default_value_t = 600)]
         timeout: u64,
+    },
+    /// Rehearse a failover with test clients. The primary is not affected.
+    Drill {
+        #[command(subcommand)]
+        action: drill::DrillAction,
     },
     /// Make this cluster the primary, after the other one was lost. It returns to its last complete cut.
     Failover {
@@ -85,8 +92,15 @@ impl StandbyArgs {
                 ClientAccess::of(self.connection.cluster().await?),
                 self.output.format,
             );
+            if let Some(
+                StandbyAction::Sync { .. } | StandbyAction::Switch { .. } | StandbyAction::Remove { .. },
+            ) = self.action
+            {
+                drill::check_no_drill(&own).await?;
+            }
             match self.action.unwrap_or(StandbyAction::Status) {
                 StandbyAction::Create(arguments) => create::create(&own, arguments).await,
+                StandbyAction::Drill { action } => drill::run_action(&own, action).await,
                 StandbyAction::Status => status::show(&own, format).await,
                 StandbyAction::Sync { timeout } => failover::sync(&own, Duration::from_secs(timeout)).await,
                 StandbyAction::Failover { keep_all, execute } => {

@@ -12,13 +12,12 @@ use klamm_protocol::messages::backup::CREDENTIALS;
 use klamm_protocol::standby::{CredentialsReport, ReportedCredential};
 use klamm_security::acl::{Acl, Permission};
 use klamm_standby::{
-    ClusterAccess, Journal, LinkError, LinkPhase, LinkState, SecurityEntries, SecurityPlan, backup_step,
-    plan_security,
+    ClusterAccess, LinkError, LinkJournal, LinkPhase, LinkState, MirrorProgress, SecurityEntries,
+    SecurityPlan, TaskMutex, backup_step, plan_security,
 };
-use tokio::sync::Mutex;
 
 use super::access::ClientAccess;
-use super::group_settings;
+use super::group_settings::{self, GroupSetting};
 use crate::mirror::warnings::listed;
 
 /// The most changes in one request.
@@ -27,9 +26,16 @@ const CHANGES_AT_ONCE: usize = 100;
 /// The beginning of the warning about passwords that a primary could tell. No switch is possible meanwhile: the reversed link
 /// would replace them with older ones.
 ///
-/// The text must not change. A link's report has no code for a warning, so commands of every release know this one by its words.
+/// The text must not change. The commands of 0.3.0 know this warning by its words.
 pub const WITHHELD: &str =
     "the link's user is not in the primary's super.users, so the passwords of these users are not copied";
+
+/// Whether the link lacks passwords that the primary could tell.
+pub fn lacks_passwords(journal: &LinkJournal, progress: &MirrorProgress) -> bool {
+    // A link of 0.3.0 says so only in its warning.
+    let has_warned = || progress.warnings.iter().any(|line| line.starts_with(WITHHELD));
+    journal.notes.lacks_passwords.unwrap_or_else(has_warned)
+}
 
 /// One limit of one entity.
 #[derive(Clone, PartialEq)]
@@ -100,21 +106,35 @@ impl SecuritySnapshot {
     }
 }
 
-/// Makes the standby's users, ACLs and quotas like the primary's. The `protected` principals and the standby's super users
-/// keep theirs. Returns a line about each kind of entry that is not copied.
-pub async fn copy_security(
-    (primary, standby): (&ClientAccess, &ClientAccess),
-    journal: &Mutex<Journal>,
+/// The changes that make the standby's entries like the primary's.
+#[derive(PartialEq)]
+pub struct SecurityChanges {
+    users: SecurityPlan<ReportedCredential>,
+    acls: SecurityPlan<Acl>,
+    quotas: SecurityPlan<QuotaEntry>,
+    groups: SecurityPlan<GroupSetting>,
+}
+
+fn has_changes<T>(plan: &SecurityPlan<T>) -> bool {
+    !plan.set.is_empty() || !plan.delete.is_empty()
+}
+
+/// Compares the users, ACLs and quotas of both clusters. The `protected` principals and the standby's super users keep theirs.
+/// Adds a line to `warnings` about each kind of entry that is not copied.
+pub async fn compare_security(
+    primary: &ClientAccess,
+    standby: &ClientAccess,
+    journal: &TaskMutex<LinkJournal>,
     protected: &[String],
-) -> Result<Vec<String>, LinkError> {
-    let is_klamm = journal.lock().await.state.is_peer_klamm;
+    warnings: &mut Vec<String>,
+) -> Result<Option<SecurityChanges>, LinkError> {
+    let is_klamm = journal.lock(standby).await.state.is_peer_klamm;
     let mut wanted = SecuritySnapshot::read(primary, is_klamm).await?;
     let wanted_groups = group_settings::read(primary).await;
-    let mut journal = journal.lock().await;
+    let mut journal = journal.lock(standby).await;
     let present = SecuritySnapshot::read(standby, true).await?;
     let is_protected =
         |name: &str| present.super_users.contains(name) || protected.iter().any(|one| one == name);
-    let mut warnings = Vec::new();
     let acls = match (wanted.acls.take(), &present.acls) {
         (Some(mut acls), Some(_)) => {
             acls.retain(|_, acl| acl.permission != Permission::Deny || !is_protected(&acl.principal));
@@ -133,26 +153,38 @@ pub async fn copy_security(
         warnings.push(format!("the settings of groups are not copied: {error}"));
         present_groups.clone()
     });
-    let known = (&journal.state.copied, &journal.state.own);
-    let mut users = plan_security((&wanted.credentials, &present.credentials), known, |one| {
+    let known_own = match journal.notes.knows_origins {
+        true => journal.state.own.clone(),
+        false => BTreeSet::new(),
+    };
+    let known = (&journal.state.copied, &known_own);
+    // The primary has these users too, so they are not the standby's own. They stay as they are until it tells more.
+    let unreadable = present
+        .credentials
+        .iter()
+        .filter(|(_, one)| is_klamm && wanted.unreadable_users.contains(&*one.user));
+    wanted
+        .credentials
+        .extend(unreadable.map(|(name, one)| (name.clone(), one.clone())));
+    let users = plan_security((&wanted.credentials, &present.credentials), known, |one| {
         is_protected(&format!("User:{}", one.user))
     });
-    users
-        .delete
-        .retain(|one| !wanted.unreadable_users.contains(&*one.user));
     let present_acls = present.acls.clone().unwrap_or_default();
     let acls = plan_security((&acls, &present_acls), known, |acl| is_protected(&acl.principal));
     let quotas = plan_security((&wanted.quotas, &present.quotas), known, |_| false);
     let groups = plan_security((&wanted_groups, &present_groups), known, |_| false);
     let copied = &(&users.copied | &acls.copied) | &(&quotas.copied | &groups.copied);
     let own = &(&users.own | &acls.own) | &(&quotas.own | &groups.own);
-    if known != (&copied, &own) {
+    let mut notes = journal.notes.clone();
+    notes.knows_origins = true;
+    notes.lacks_passwords = Some(is_klamm && !wanted.unreadable_users.is_empty());
+    if known != (&copied, &own) || notes != journal.notes {
         let state = LinkState {
             copied,
             own,
             ..journal.state.clone()
         };
-        journal.write(standby, state).await?;
+        journal.write_with(standby, state, notes).await?;
     }
     let kept_users = users.kept.iter().filter_map(|name| present.credentials.get(name));
     let kept_users = BTreeSet::from_iter(kept_users.map(|one| one.user.to_string()));
@@ -176,24 +208,44 @@ pub async fn copy_security(
         Some(line) if is_klamm && is_switch => return Err(LinkError::Failed(line)),
         line => warnings.extend(line),
     }
+    let is_different =
+        has_changes(&users) || has_changes(&acls) || has_changes(&quotas) || has_changes(&groups);
+    Ok(is_different.then_some(SecurityChanges {
+        users,
+        acls,
+        quotas,
+        groups,
+    }))
+}
+
+/// Returns a line about each setting that the standby refuses.
+pub async fn change_security(
+    standby: &ClientAccess,
+    changes: &SecurityChanges,
+) -> Result<Vec<String>, LinkError> {
     let admin = Admin::new(standby.cluster().await?);
-    change_acls(&admin, acls).await?;
-    change_users(standby, &users).await?;
-    let deleted = quotas.delete.into_iter().map(|one| (one, true));
-    for (QuotaEntry { entity, op }, remove) in quotas.set.into_iter().map(|one| (one, false)).chain(deleted) {
-        admin.alter_quotas(entity, vec![OpData { remove, ..op }]).await?;
+    change_acls(&admin, &changes.acls).await?;
+    change_users(standby, &changes.users).await?;
+    for (entries, remove) in [(&changes.quotas.set, false), (&changes.quotas.delete, true)] {
+        for entry in entries {
+            let op = OpData {
+                remove,
+                ..entry.op.clone()
+            };
+            admin.alter_quotas(entry.entity.clone(), vec![op]).await?;
+        }
     }
-    warnings.extend(group_settings::change(&admin, groups).await?);
-    Ok(warnings)
+    Ok(group_settings::change(&admin, &changes.groups).await?)
 }
 
 /// The order never allows more than the old rules or the new ones do.
-async fn change_acls(admin: &Admin, plan: SecurityPlan<Acl>) -> Result<(), Error> {
+async fn change_acls(admin: &Admin, plan: &SecurityPlan<Acl>) -> Result<(), Error> {
     let split = |acls: Vec<Acl>| -> (Vec<Acl>, Vec<Acl>) {
         acls.into_iter()
             .partition(|acl| acl.permission == Permission::Deny)
     };
-    let ((new_denials, new_grants), (old_denials, old_grants)) = (split(plan.set), split(plan.delete));
+    let ((new_denials, new_grants), (old_denials, old_grants)) =
+        (split(plan.set.clone()), split(plan.delete.clone()));
     for (acls, is_new) in [
         (new_denials, true),
         (old_grants, false),

@@ -1,7 +1,9 @@
 //! `klamm standby` without a subcommand: the role of a cluster, and how far its link is.
 
 use klamm_client::clock::unix_ms;
-use klamm_standby::{CUT_SECONDS_MAX, Journal, LinkPhase, LinkState, MirrorProgress, cluster_role};
+use klamm_standby::{
+    CUT_SECONDS_MAX, Journal, LinkJournal, LinkPhase, LinkState, MirrorProgress, cluster_role,
+};
 use serde_json::json;
 
 use super::access::ClientAccess;
@@ -11,8 +13,8 @@ use crate::{Failure, Format, Report, Table};
 /// A link that has not reported for this many seconds does not run.
 const SILENT_SECONDS: f64 = 30.0;
 
-pub async fn link_journal(own: &ClientAccess) -> Result<Journal, Failure> {
-    let journal = Journal::read(own).await?;
+pub async fn link_journal(own: &ClientAccess) -> Result<LinkJournal, Failure> {
+    let journal = LinkJournal::read(own).await?;
     let journal = journal.filter(|journal| journal.state.cluster_id == own.cluster_id);
     if let Some(journal) = journal {
         return Ok(journal);
@@ -26,7 +28,7 @@ pub async fn link_journal(own: &ClientAccess) -> Result<Journal, Failure> {
         phase: LinkPhase::Primary,
         ..LinkState::default()
     };
-    Ok(Journal { end: 0, state })
+    Ok(Journal { end: 0, state }.into())
 }
 
 pub async fn link_progress(own: &ClientAccess) -> Result<Option<MirrorProgress>, Failure> {
@@ -43,7 +45,9 @@ pub async fn show(own: &ClientAccess, format: Format) -> Result<(), Failure> {
     if role.is_standby && !role.has_link {
         return Err(Failure::Said(fenced.to_owned()));
     }
-    let (state, now_ms) = (link_journal(own).await?.state, unix_ms());
+    let journal = link_journal(own).await?;
+    let state = &journal.state;
+    let now_ms = unix_ms();
     if role.is_standby && state.phase == LinkPhase::Primary {
         return Err(Failure::Said(fenced.to_owned()));
     }
@@ -59,9 +63,9 @@ pub async fn show(own: &ClientAccess, format: Format) -> Result<(), Failure> {
     let seconds = |seconds: Option<f64>| json!(seconds.map(|seconds| (seconds * 10.0).round() / 10.0));
     let mut report = Report::default();
     report.fact("role", if role.is_standby { "standby" } else { "primary" });
-    report.fact("phase", state.phase.name());
+    report.fact("phase", journal.phase_name());
     report.fact("other_cluster", &*state.peer_id);
-    report.fact("failovers", state.generation);
+    report.fact("failovers", journal.failover_count());
     report.fact("lag_records", json!(lag.map(|lag| lag.lag_records)));
     report.fact("lag_seconds", seconds(lag.map(|lag| lag.lag_seconds(now_ms))));
     report.fact(
@@ -83,6 +87,11 @@ pub async fn show(own: &ClientAccess, format: Format) -> Result<(), Failure> {
     report.show(format)?;
     if !role.has_link {
         return Ok(());
+    }
+    if journal.has_drill() {
+        eprintln!(
+            "klamm: a drill runs, so nothing is copied and the last cut ages: `klamm standby drill end` ends it"
+        );
     }
     let Some(mut progress) = progress else {
         eprintln!("klamm: the link has not reported yet");

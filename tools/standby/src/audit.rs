@@ -2,14 +2,13 @@
 //! records may differ, but these values must not. They do if a tombstone or a marker was removed before it was copied.
 
 use std::collections::HashMap;
-use std::hash::{BuildHasher, RandomState};
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
 
-use klamm_client::admin::TimeSpec;
 use klamm_client::consumer::ConsumedRecord;
-use klamm_client::{Admin, Cluster, Error};
+use klamm_protocol::Uuid;
 use klamm_protocol::ids::TopicPartition;
 
-use super::reader::{offsets, read_to_end};
+use crate::access::LinkError;
 
 /// The most keys in memory, about 140 MB. A partition with more is read several times, for a part of its keys each.
 const KEYS_MAX: usize = 3_000_000;
@@ -30,28 +29,76 @@ const NO_VALUES: LastValues = LastValues {
     hashes: [0; 2],
 };
 
-/// The keys whose hash has the remainder `part.0` when divided by `part.1`.
-struct KeyTable {
-    hasher: RandomState,
+/// One of the two logs of an audit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum AuditedLog {
+    /// The copy.
+    Mirror,
+    /// The original.
+    Source,
+}
+
+/// How an audit reads a partition in both clusters.
+pub trait AuditAccess {
+    /// Adds the committed records of a log to `keys`, while they have room. Returns the offset that it has reached: at the
+    /// end, that is the last stable offset.
+    fn read_committed(
+        &self,
+        log: AuditedLog,
+        key: &TopicPartition,
+        keys: &mut AuditedKeys,
+    ) -> impl Future<Output = Result<i64, LinkError>>;
+
+    /// The log start offset.
+    fn log_start(
+        &self,
+        log: AuditedLog,
+        key: &TopicPartition,
+    ) -> impl Future<Output = Result<i64, LinkError>>;
+}
+
+/// The last values of the keys in one part of an audit.
+pub struct AuditedKeys {
+    seed: u64,
+    /// It has the keys whose hash has the remainder `part.0` when divided by `part.1`.
     part: (u64, u64),
+    /// The mirror's end, once it is read. All further records are the source's.
+    mirror_end: Option<i64>,
     keys: HashMap<u64, LastValues>,
 }
 
-impl KeyTable {
-    /// Takes the next record of a log. A record from the mirror's `end` on will be copied, and replace the key's value.
-    /// Returns whether there is room for more.
-    fn apply(&mut self, log: usize, record: &ConsumedRecord, end: i64) -> bool {
-        let key = record.key.as_ref().map(|key| self.hasher.hash_one(key));
+impl AuditedKeys {
+    fn new(seed: u64, part: (u64, u64)) -> AuditedKeys {
+        AuditedKeys {
+            seed,
+            part,
+            mirror_end: None,
+            keys: HashMap::new(),
+        }
+    }
+
+    /// Takes the next record of the log that is being read. Returns whether there is room for more.
+    pub fn add_record(&mut self, record: &ConsumedRecord) -> bool {
+        let log = if self.mirror_end.is_some() { SOURCE } else { MIRROR };
+        let key = record.key.as_ref().map(|key| self.hash_of(key));
         let Some(key) = key.filter(|key| key % self.part.1 == self.part.0) else {
             return true;
         };
+        let content = self.hash_of((record.timestamp_ms, &record.value));
         let last = self.keys.entry(key).or_insert(NO_VALUES);
         last.offsets[log] = record.value.as_ref().map_or(-1, |_| record.offset);
-        last.hashes[log] = self.hasher.hash_one((record.timestamp_ms, &record.value)) as u32;
-        if record.offset >= end || last.offsets == NO_VALUES.offsets {
+        last.hashes[log] = content as u32;
+        // A record from the mirror's end on will be copied, and replace the key's value.
+        let is_uncopied = self.mirror_end.is_some_and(|end| record.offset >= end);
+        if is_uncopied || last.offsets == NO_VALUES.offsets {
             self.keys.remove(&key);
         }
         self.keys.len() < KEYS_MAX
+    }
+
+    fn hash_of(&self, value: impl Hash) -> u64 {
+        BuildHasherDefault::<DefaultHasher>::default().hash_one((self.seed, value))
     }
 
     /// The first offset from `start` on whose record is the last of its key in only one log.
@@ -68,36 +115,42 @@ impl KeyTable {
 
 /// One audit of a partition, to whose mirror nothing is appended meanwhile.
 pub struct PartitionAudit {
-    pub source: Cluster,
-    pub destination: Cluster,
-    pub key: TopicPartition,
+    pub(crate) key: TopicPartition,
+    pub(crate) mirror_id: Uuid,
     /// The last stable offset that the mirror should have; -1 if that is not known.
-    pub stable_end: i64,
+    pub(crate) stable_end: i64,
 }
 
 impl PartitionAudit {
-    /// Returns how the mirror differs, if it does.
-    pub async fn run(&self) -> Result<Option<String>, Error> {
+    /// Returns how the mirror differs, if it does. `seed` is a random number.
+    ///
+    /// # Errors
+    /// If one of the logs cannot be read.
+    pub async fn find_difference(
+        &self,
+        access: &impl AuditAccess,
+        seed: u64,
+    ) -> Result<Option<String>, LinkError> {
         // A compaction while a log is read can look like a difference.
-        match self.compare().await? {
-            Some(_) => self.compare().await,
+        match self.compare_logs(access, seed).await? {
+            Some(_) => self.compare_logs(access, !seed).await,
             None => Ok(None),
         }
     }
 
-    async fn compare(&self) -> Result<Option<String>, Error> {
-        let (hasher, mut parts, partition) = (RandomState::new(), vec![(0, 1)], self.key.1);
+    async fn compare_logs(&self, access: &impl AuditAccess, seed: u64) -> Result<Option<String>, LinkError> {
+        let partition = self.key.1;
+        let mut parts = vec![(0, 1)];
         while let Some(part) = parts.pop() {
-            let mut table = KeyTable {
-                hasher: hasher.clone(),
-                part,
-                keys: HashMap::new(),
-            };
-            let of_mirror = |record: &ConsumedRecord| table.apply(MIRROR, record, i64::MAX);
-            let end = read_to_end(&self.destination, &self.key, 0, of_mirror).await?;
+            let mut table = AuditedKeys::new(seed, part);
+            let end = access
+                .read_committed(AuditedLog::Mirror, &self.key, &mut table)
+                .await?;
+            table.mirror_end = Some(end);
             if table.keys.len() < KEYS_MAX {
-                let of_source = |record: &ConsumedRecord| table.apply(SOURCE, record, end);
-                read_to_end(&self.source, &self.key, 0, of_source).await?;
+                access
+                    .read_committed(AuditedLog::Source, &self.key, &mut table)
+                    .await?;
             }
             if table.keys.len() >= KEYS_MAX {
                 parts.extend((0..4).map(|index| (part.0 + index * part.1, 4 * part.1)));
@@ -109,7 +162,9 @@ impl PartitionAudit {
                      has compacted its marker away"
                 )));
             }
-            if let Some(offset) = table.first_difference(self.later_start().await?) {
+            let source_start = access.log_start(AuditedLog::Source, &self.key).await?;
+            let mirror_start = access.log_start(AuditedLog::Mirror, &self.key).await?;
+            if let Some(offset) = table.first_difference(source_start.max(mirror_start)) {
                 return Ok(Some(format!(
                     "the key at offset {offset} of partition {partition} has another value in the other cluster, or none. \
                      That cluster has lost records, or has compacted a tombstone or a marker away before it was copied"
@@ -117,17 +172,6 @@ impl PartitionAudit {
             }
         }
         Ok(None)
-    }
-
-    /// The later one of the two log start offsets.
-    async fn later_start(&self) -> Result<i64, Error> {
-        let mut start = 0;
-        for cluster in [&self.source, &self.destination] {
-            let admin = Admin::new(cluster.clone());
-            let found = offsets(&admin, std::slice::from_ref(&self.key), TimeSpec::Earliest).await?;
-            start = found.into_values().fold(start, i64::max);
-        }
-        Ok(start)
     }
 }
 
@@ -137,12 +181,9 @@ mod tests {
 
     /// Each log has an `OFFSET:KEY=VALUE` for each record, or `OFFSET:KEY` for a tombstone. The mirror ends at 10.
     fn difference(mirror: &str, source: &str, start: i64) -> Option<i64> {
-        let mut table = KeyTable {
-            hasher: RandomState::new(),
-            part: (0, 1),
-            keys: HashMap::new(),
-        };
-        for (log, records) in [(MIRROR, mirror), (SOURCE, source)] {
+        let mut table = AuditedKeys::new(7, (0, 1));
+        for (mirror_end, records) in [(None, mirror), (Some(10), source)] {
+            table.mirror_end = mirror_end;
             for record in records.split_whitespace() {
                 let (offset, rest) = record.split_once(':').unwrap();
                 let mut fields = rest.split('=').map(|field| field.to_owned().into());
@@ -155,7 +196,7 @@ mod tests {
                     value: fields.next(),
                     headers: Vec::new(),
                 };
-                table.apply(log, &record, 10);
+                table.add_record(&record);
             }
         }
         table.first_difference(start)

@@ -1,0 +1,139 @@
+//! [`BrokerHost`]: gives the loop of a link its sockets, its clock and the broker's log.
+
+use std::cell::{Cell, RefCell};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use klamm_client::sync::lock;
+use klamm_client::{Cluster, Options};
+use klamm_protocol::Str;
+use klamm_standby::{
+    ExpectedSource, LinkContext, LinkError, LinkHost, LinkJournal, LinkRunner, LinkState, RecordCopy,
+    TaskMutex,
+};
+
+use super::access::ClientAccess;
+use super::definition::{LinkDefinition, link_options};
+use super::security::{SecurityChanges, change_security, compare_security};
+use super::verified_dial::SharedExpectation;
+use crate::mirror::linked::LinkedCopy;
+use crate::mirror::output::{self, PrintedProblems};
+use crate::mirror::progress::{self, LINK_REPORT};
+
+/// The pause while the broker's own cluster does not respond.
+const BACKOFF: Duration = Duration::from_secs(1);
+
+struct BrokerHost {
+    own: ClientAccess,
+    peer: ClientAccess,
+    source: ClientAccess,
+    expected: SharedExpectation,
+    cx: LinkContext,
+    /// The principals of the link's logins.
+    protected: Vec<String>,
+    started: Instant,
+    logged_phase: Cell<Option<&'static str>>,
+}
+
+/// Runs a link until the future is dropped. `options` connect to the broker's own cluster, `definition` is the value of
+/// `klamm.standby.link`, and the `local_topics` are not copied.
+pub async fn run_link(options: Options, definition: &str, local_topics: Vec<String>) {
+    output::use_broker_log();
+    let Ok(definition) = serde_json::from_str::<LinkDefinition>(definition) else {
+        return output::warn("klamm.standby.link cannot be read: run `klamm standby create` again");
+    };
+    let expected = SharedExpectation::default();
+    let host = BrokerHost {
+        own: ClientAccess::new(link_options(options), definition.own.cluster_id.clone()),
+        peer: ClientAccess::to(definition.peer.clone()),
+        source: ClientAccess::to(definition.peer.clone()).verified_by(Arc::clone(&expected)),
+        expected,
+        cx: LinkContext {
+            local_topics,
+            reverse_definition: definition.reversed().to_json(),
+        },
+        protected: [&definition.own, &definition.peer]
+            .iter()
+            .flat_map(|end| end.principal())
+            .collect(),
+        started: Instant::now(),
+        logged_phase: Cell::new(None),
+    };
+    let mut printed = PrintedProblems::default();
+    let own = loop {
+        match host.own.cluster().await {
+            Ok(own) => break own,
+            Err(error) => printed.print_new([error.to_string()].into()),
+        }
+        tokio::time::sleep(BACKOFF).await;
+    };
+    let progress = RefCell::new(progress::resumed(&own, LINK_REPORT, &host.peer.cluster_id).await);
+    let runner = LinkRunner::new(&host, &host.cx, &progress);
+    tokio::select! {
+        never = progress::keep_reporting(&own, LINK_REPORT, &progress) => match never {},
+        never = Box::pin(runner.run_between(&host.own.cluster_id, &host.peer.cluster_id)) => match never {},
+    }
+}
+
+impl LinkHost for BrokerHost {
+    type Access = ClientAccess;
+    type SecurityChanges = SecurityChanges;
+
+    fn own_cluster(&self) -> &ClientAccess {
+        &self.own
+    }
+
+    fn peer_cluster(&self) -> &ClientAccess {
+        &self.peer
+    }
+
+    fn verified_source(&self) -> &ClientAccess {
+        &self.source
+    }
+
+    fn expect_source(&self, expected: ExpectedSource) {
+        *lock(&self.expected) = Some(expected);
+        self.peer.disconnect();
+        self.source.replace_connections();
+    }
+
+    fn set_client_id(&self, client_id: Str) {
+        self.own.set_client_id(client_id);
+    }
+
+    fn elapsed_ms(&self) -> u64 {
+        u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX)
+    }
+
+    async fn begin_copy(&self, state: &LinkState) -> Result<impl RecordCopy, LinkError> {
+        // The other activities refresh only some topics, and must not wait behind these requests.
+        let source = Cluster::connect(self.source.current_options()?).await?;
+        let destination = Cluster::connect(self.own.current_options()?).await?;
+        Ok(LinkedCopy::begin(source, destination, &self.cx.local_topics, state.peer_generation).await?)
+    }
+
+    async fn compare_security(
+        &self,
+        journal: &TaskMutex<LinkJournal>,
+        warnings: &mut Vec<String>,
+    ) -> Result<Option<SecurityChanges>, LinkError> {
+        compare_security(&self.source, &self.own, journal, &self.protected, warnings).await
+    }
+
+    async fn change_security(&self, changes: &SecurityChanges) -> Result<Vec<String>, LinkError> {
+        change_security(&self.own, changes).await
+    }
+
+    fn on_journal(&self, journal: &LinkJournal) {
+        let phase = journal.phase_name();
+        if self.logged_phase.replace(Some(phase)) != Some(phase) {
+            output::inform(&format!("the link is in the phase \"{phase}\""));
+            // A new phase reads the files of keys and certificates again.
+            self.source.disconnect();
+        }
+    }
+
+    fn log_warning(&self, line: &str) {
+        output::warn(line);
+    }
+}

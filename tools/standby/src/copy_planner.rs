@@ -1,0 +1,304 @@
+//! [`CopyPlanner`]: decides which partitions each round copies, which ones are audited, and which mirrors have stopped. It
+//! does no I/O. Times named `elapsed_ms` are from a clock that never goes back.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use klamm_client::Metadata;
+use klamm_protocol::ids::TopicPartition;
+use klamm_protocol::{Str, Uuid};
+
+use crate::access::LinkError;
+use crate::audit::PartitionAudit;
+use crate::copy_round::{CopyProblem, CopyRound};
+use crate::partition_copy::{CopyStage, MirrorTopic, PartitionCopy};
+use crate::progress::MirrorProgress;
+use crate::state::Cut;
+
+/// How long a partition that has made no progress is left out.
+const BACKOFF_MS: u64 = 1_000;
+
+/// How many of the topics that are behind a report names.
+const REPORTED_TOPICS: usize = 10;
+
+type Mirrors = BTreeMap<Str, MirrorTopic>;
+type Copies = BTreeMap<TopicPartition, PartitionCopy>;
+
+/// The copies of all partitions, and the problems that block some of them.
+#[derive(Default)]
+pub struct CopyPlanner {
+    round: u64,
+    copies: Copies,
+    stalled: BTreeMap<TopicPartition, StalledPartition>,
+    /// The mirrors that differ from their sources, by id, each with the message for the user. They are left as they are.
+    stopped: BTreeMap<Uuid, String>,
+    /// In a standby, the cut whose records the mirrors keep.
+    pub kept_cut: Option<Arc<Cut>>,
+    /// In a standby, the last failover of the primary.
+    pub source_generation: u64,
+}
+
+/// A partition that makes no progress.
+struct StalledPartition {
+    since_ms: u64,
+    retry_ms: u64,
+    /// The last round in which it has failed.
+    round: u64,
+    why: String,
+}
+
+impl CopyPlanner {
+    /// Whether a partition is known.
+    pub fn has_begun(&self) -> bool {
+        !self.copies.is_empty()
+    }
+
+    /// Whether the mirrors have everything before these offsets, and nothing else.
+    pub fn have_reached(&self, ends: &BTreeMap<TopicPartition, i64>) -> bool {
+        ends.iter().all(|(key, end)| {
+            let copy = self.copies.get(key);
+            copy.is_some_and(|copy| copy.is_caught_up() && copy.end >= *end)
+        })
+    }
+
+    /// The partitions whose sources had an open transaction at the last Fetch.
+    pub fn with_open_transactions(&self) -> impl Iterator<Item = &TopicPartition> {
+        let copies = self.copies.iter();
+        let open = copies.filter(|(_, copy)| (0..copy.end).contains(&copy.stable_end()));
+        open.map(|(key, _)| key)
+    }
+
+    /// The messages about those of the mirrors that differ from their sources.
+    pub fn differences(&self, mirrors: &Mirrors) -> Vec<String> {
+        let stopped = mirrors.values().filter_map(|mirror| self.stopped.get(&mirror.id));
+        stopped.cloned().collect()
+    }
+
+    /// The errors of partitions that have made no progress since before this time.
+    pub fn errors_before(&self, elapsed_ms: u64) -> impl Iterator<Item = String> {
+        let lasting = self
+            .stalled
+            .values()
+            .filter(move |stall| stall.since_ms < elapsed_ms);
+        lasting.map(|stall| stall.why.clone())
+    }
+
+    /// When each partition of a compacted mirror was last complete. That spares the next process an audit.
+    pub fn complete_times(&self) -> BTreeMap<Uuid, BTreeMap<i32, i64>> {
+        let mut times = BTreeMap::<Uuid, BTreeMap<i32, i64>>::new();
+        for (key, copy) in self.copies.iter().filter(|(_, copy)| copy.mirror.is_compacted) {
+            let of_topic = times.entry(copy.mirror.id).or_default();
+            let complete_ms = copy
+                .complete_ms()
+                .filter(|_| !self.stopped.contains_key(&copy.mirror.id));
+            of_topic.extend(complete_ms.map(|ms| (key.1, ms)));
+        }
+        times
+    }
+
+    /// The copies of the partitions that these mirrors have now.
+    fn copies_of<'a>(
+        &'a self,
+        mirrors: &'a Mirrors,
+    ) -> impl Iterator<Item = (&'a TopicPartition, &'a PartitionCopy)> {
+        let copies = self.copies.iter();
+        copies.filter(|(key, copy)| {
+            mirrors
+                .get(&key.0)
+                .is_some_and(|mirror| mirror.id == copy.mirror.id)
+        })
+    }
+
+    /// Whether each of these mirrors has had all records of its source at some time.
+    pub fn are_current(&self, mirrors: &Mirrors) -> bool {
+        let mut copies = self.copies_of(mirrors);
+        (mirrors.is_empty() || self.has_begun())
+            && copies.all(|(_, copy)| copy.caught_up_ms > 0 && copy.verified_end().is_some())
+    }
+
+    /// The partitions that have had a gap since the last call, each with its first offset.
+    pub fn take_gaps(&mut self) -> impl Iterator<Item = (TopicPartition, i64)> {
+        let copies = self.copies.iter_mut();
+        copies.filter_map(|(key, copy)| copy.gap_at.take().map(|offset| (key.clone(), offset)))
+    }
+
+    /// The end of a partition's mirror, if it is known to equal the topic with this id up to there.
+    pub fn verified_end(&self, mirrors: &Mirrors, key: &TopicPartition, source_id: &str) -> Option<i64> {
+        let (mirror, copy) = mirrors.get(&key.0).zip(self.copies.get(key))?;
+        let is_same = mirror.id == copy.mirror.id && source_id.parse().ok() == Some(mirror.source_id);
+        copy.verified_end()
+            .filter(|_| is_same && !self.stopped.contains_key(&mirror.id))
+    }
+
+    /// Updates the lag. `refreshed_ms` is when the other cluster has last listed its topics.
+    pub fn report(&self, mirrors: &Mirrors, refreshed_ms: i64, progress: &mut MirrorProgress) {
+        let (mut lags, mut caught_up_ms) = (BTreeMap::<&Str, i64>::new(), None::<i64>);
+        for (key, copy) in self.copies_of(mirrors) {
+            progress.contact_ms = progress.contact_ms.max(copy.contact_ms);
+            caught_up_ms = Some(caught_up_ms.map_or(copy.caught_up_ms, |ms| ms.min(copy.caught_up_ms)));
+            if let Some(lag) = copy.lag {
+                *lags.entry(&key.0).or_default() += lag;
+            }
+        }
+        progress.contact_ms = progress.contact_ms.max(refreshed_ms);
+        progress.caught_up_ms = progress.caught_up_ms.max(caught_up_ms.unwrap_or(refreshed_ms));
+        if !lags.is_empty() {
+            progress.lag_records = lags.values().sum();
+            let mut behind = Vec::from_iter(lags.into_iter().filter(|(_, lag)| *lag > 0));
+            behind.sort_by_key(|(_, lag)| -*lag);
+            let named = behind.iter().take(REPORTED_TOPICS);
+            progress.topics = named.map(|(topic, lag)| (topic.to_string(), *lag)).collect();
+        }
+    }
+
+    /// Whether each of these mirrors had all records of its source in the last round.
+    pub fn have_caught_up(&self, mirrors: &Mirrors) -> bool {
+        let mut copies = self.copies.iter().filter(|(key, _)| mirrors.contains_key(&key.0));
+        !mirrors.is_empty()
+            && self.stalled.is_empty()
+            && copies.all(|(_, copy)| copy.is_caught_up() && !self.stopped.contains_key(&copy.mirror.id))
+    }
+
+    /// The next round with each leader in the source's `metadata`. `stored_times` returns what an earlier process has kept of
+    /// [`CopyPlanner::complete_times`] for a mirror.
+    pub fn plan_rounds(
+        &mut self,
+        mirrors: &Mirrors,
+        metadata: &Metadata,
+        stored_times: impl Fn(Uuid) -> BTreeMap<i32, i64>,
+        unix_ms: i64,
+        elapsed_ms: u64,
+    ) -> BTreeMap<i32, CopyRound> {
+        self.round += 1;
+        self.stalled.retain(|(topic, _), _| mirrors.contains_key(topic));
+        let mut by_leader = BTreeMap::<i32, Copies>::new();
+        for (name, mirror) in mirrors
+            .iter()
+            .filter(|(_, mirror)| !self.stopped.contains_key(&mirror.id))
+        {
+            let mut stored = None::<BTreeMap<i32, i64>>;
+            let topic = metadata.topics.get(name);
+            for (partition, known) in topic.into_iter().flat_map(|topic| &topic.partitions) {
+                let key = (name.clone(), *partition);
+                let mut new = || {
+                    let stored = stored.get_or_insert_with(|| stored_times(mirror.id));
+                    PartitionCopy::new(*mirror, stored.get(partition).copied(), unix_ms)
+                };
+                let copy = self.copies.entry(key.clone()).or_insert_with(&mut new);
+                if copy.mirror.id != mirror.id {
+                    *copy = new();
+                }
+                copy.mirror = *mirror;
+                // Outside a standby, the bound is above every offset: the mirror deletes all that its source deletes.
+                copy.kept_from = self.kept_cut.as_ref().map_or(i64::MAX, |cut| cut.start_of(&key));
+                let waits = self
+                    .stalled
+                    .get(&key)
+                    .is_some_and(|stall| stall.retry_ms > elapsed_ms);
+                if !waits && !matches!(copy.stage, CopyStage::NeedsAudit | CopyStage::Auditing) {
+                    by_leader
+                        .entry(known.leader)
+                        .or_default()
+                        .insert(key, copy.clone());
+                }
+            }
+        }
+        for key in by_leader.remove(&-1).unwrap_or_default().into_keys() {
+            let why = format!("partition {}-{} has no leader in the other cluster", key.0, key.1);
+            self.stall(key, why, elapsed_ms);
+        }
+        let round = |(leader, copies)| (leader, CopyRound::new(self.round, self.source_generation, copies));
+        by_leader.into_iter().map(round).collect()
+    }
+
+    /// Takes the results of a round.
+    pub fn finish_round(&mut self, mut round: CopyRound, elapsed_ms: u64) {
+        for (key, copy) in round.copies {
+            match round.problems.remove(&key) {
+                Some(CopyProblem::Stalled(why)) => self.stall(key.clone(), why, elapsed_ms),
+                Some(CopyProblem::Differs(how)) => self.stop(&key.0, copy.mirror.id, &how),
+                // An audit that fails again and again is one lasting problem.
+                None if copy.stage == CopyStage::NeedsAudit => {}
+                None => drop(self.stalled.remove(&key)),
+            }
+            self.copies.insert(key, copy);
+        }
+    }
+
+    fn stall(&mut self, key: TopicPartition, why: String, elapsed_ms: u64) {
+        let stall = StalledPartition {
+            since_ms: self.stalled.get(&key).map_or(elapsed_ms, |stall| stall.since_ms),
+            retry_ms: elapsed_ms + BACKOFF_MS,
+            round: self.round,
+            why,
+        };
+        self.stalled.insert(key, stall);
+    }
+
+    fn stop(&mut self, name: &Str, id: Uuid, how: &str) {
+        self.stalled.retain(|(topic, _), _| topic != name);
+        let opener = match self.kept_cut {
+            Some(_) => "`klamm standby failover --keep-all`".to_owned(),
+            None => format!("`klamm mirror --switch --topic {name}`"),
+        };
+        self.stopped.entry(id).or_insert_with(|| {
+            format!(
+                "topic {name} is no longer copied, as its mirror differs: {how}. Save what you need of the mirror. Then \
+                 `klamm topic delete {name} --execute` has it copied again, or {opener} opens it as it is"
+            )
+        });
+    }
+
+    /// Begins an audit that is due. Its partition is in no round until [`CopyPlanner::finish_audit`].
+    pub fn next_audit(&mut self) -> Option<PartitionAudit> {
+        let (key, copy) = self.copies.iter_mut().find(|(_, copy)| {
+            copy.stage == CopyStage::NeedsAudit && !self.stopped.contains_key(&copy.mirror.id)
+        })?;
+        copy.stage = CopyStage::Auditing;
+        Some(PartitionAudit {
+            key: key.clone(),
+            mirror_id: copy.mirror.id,
+            stable_end: copy.stable_end(),
+        })
+    }
+
+    /// Takes the result of an audit.
+    pub fn finish_audit(
+        &mut self,
+        audit: PartitionAudit,
+        result: Result<Option<String>, LinkError>,
+        elapsed_ms: u64,
+    ) {
+        let PartitionAudit { key, mirror_id, .. } = audit;
+        let Some(copy) = self
+            .copies
+            .get_mut(&key)
+            .filter(|copy| copy.mirror.id == mirror_id)
+        else {
+            return;
+        };
+        match result {
+            Ok(None) => {
+                copy.on_audited();
+                self.stalled.remove(&key);
+            }
+            Ok(Some(how)) => self.stop(&key.0, mirror_id, &how),
+            Err(error) => {
+                copy.reset();
+                let why = format!("{}-{} cannot be compared with its source: {error}", key.0, key.1);
+                self.stall(key, why, elapsed_ms);
+            }
+        }
+    }
+
+    /// How many mirrors were found to differ from their sources.
+    pub fn stopped_count(&self) -> usize {
+        self.stopped.len()
+    }
+
+    /// The topics that have stalled in the last round. Their leaders may be other brokers now.
+    pub fn stalled_topics(&self) -> Vec<Str> {
+        let stalled = self.stalled.iter().filter(|(_, stall)| stall.round == self.round);
+        Vec::from_iter(BTreeSet::from_iter(stalled.map(|((topic, _), _)| topic.clone())))
+    }
+}

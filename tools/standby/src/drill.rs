@@ -1,0 +1,266 @@
+//! A drill opens the standby at its last cut for test clients, and then discards what they have written.
+//!
+//! ```text
+//!  Requested ──▶ Preparing ──▶ Opening ──▶ Open ──▶ Discarding ──▶ Closing
+//!                   G+1                    command      G+2          G+3
+//! ```
+//!
+//! It begins as a failover that is not announced, and ends with the rewind of a failback. The cluster stays a standby, so
+//! its parts stay paused, and the journal keeps the cut. Each stage can be repeated. The generations keep a link that was
+//! paused in one stage from changing the cluster in a later one. The link's phase waits until the drill has ended.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use klamm_protocol::messages::delete_topics::DeleteTopicsRequest;
+use klamm_protocol::standby::{DrillMode, REWIND, REWINDING, SETTLED};
+use klamm_protocol::{ErrorCode, Str};
+
+use crate::access::{ClusterAccess, LATEST, LinkError, check, list_offsets, retrying};
+use crate::demote::abort_transactions;
+use crate::groups::restore_groups;
+use crate::journal::LinkJournal;
+use crate::promote::{FailoverPlan, plan_failover, promote};
+use crate::rewinds::check_truncated;
+use crate::settings::{
+    SOURCE, SettingChanges, alter_topics, await_role, is_copied, listed, older_broker, set_drill,
+    topic_settings,
+};
+use crate::state::{DrillPlan, DrillStage, LinkContext, LinkNotes, LinkPhase, LinkState};
+
+/// Asks the link to begin a drill, unless one runs.
+///
+/// # Errors
+/// If the cluster does not follow, or has a broker that knows no drills.
+pub async fn request_drill(standby: &impl ClusterAccess) -> Result<LinkJournal, LinkError> {
+    if let Some(broker) = older_broker(standby).await? {
+        return Err(LinkError::Failed(format!(
+            "broker {broker} is older than Klamm 0.4.0: upgrade it first"
+        )));
+    }
+    LinkJournal::request_change(standby, |state, notes| match (&state.phase, &notes.drill) {
+        (LinkPhase::Following, None) => {
+            state.failure = None;
+            notes.drill = Some(DrillStage::Requested);
+            Ok(())
+        }
+        (LinkPhase::Following, Some(stage)) if stage.is_ending() => {
+            Err(LinkError::Failed("the last drill has not ended yet".to_owned()))
+        }
+        (LinkPhase::Following, Some(_)) => Ok(()),
+        (phase, _) => Err(LinkError::Failed(format!(
+            "a drill needs a standby that follows, and the link is in the phase \"{}\"",
+            phase.name()
+        ))),
+    })
+    .await
+}
+
+/// Asks the link to end its drill, if one runs.
+///
+/// # Errors
+/// If the cluster has no link.
+pub async fn request_drill_end(standby: &impl ClusterAccess) -> Result<LinkJournal, LinkError> {
+    LinkJournal::request_change(standby, |state, notes| {
+        begin_discarding(state, notes);
+        Ok(())
+    })
+    .await
+}
+
+/// Turns a drill towards its end, from any stage.
+pub(crate) fn begin_discarding(state: &mut LinkState, notes: &mut LinkNotes) {
+    let was_open = matches!(notes.drill, Some(DrillStage::Opening(_) | DrillStage::Open(_)));
+    notes.drill = match notes.drill.take() {
+        Some(DrillStage::Requested) => None,
+        Some(DrillStage::Preparing(plan) | DrillStage::Opening(plan) | DrillStage::Open(plan)) => {
+            next_generation(state, notes);
+            Some(DrillStage::Discarding { plan, was_open })
+        }
+        ending => ending,
+    };
+}
+
+fn next_generation(state: &mut LinkState, notes: &mut LinkNotes) {
+    state.generation += 1;
+    notes.drill_generations += 1;
+}
+
+/// What a failover would do after it has ended the journal's drill; `None` while the topics are mirrors, as without a drill.
+pub fn plan_after_drill(journal: &LinkJournal) -> Option<FailoverPlan> {
+    let plan = journal.notes.drill.as_ref()?.stored_plan()?;
+    Some(FailoverPlan {
+        handover: plan.handover.clone(),
+        incomplete: plan.incomplete.clone(),
+        replaced: journal
+            .state
+            .cut
+            .iter()
+            .flat_map(|cut| cut.replaced.clone())
+            .collect(),
+        ..FailoverPlan::default()
+    })
+}
+
+/// Does the work of the drill's stage, and writes the next one. An open drill waits for a command.
+pub(crate) async fn advance_drill(
+    own: &impl ClusterAccess,
+    journal: &mut LinkJournal,
+    cx: &LinkContext,
+) -> Result<(), LinkError> {
+    let mut state = journal.state.clone();
+    let mut notes = journal.notes.clone();
+    notes.drill = match &journal.notes.drill {
+        None | Some(DrillStage::Open(_)) => return Ok(()),
+        Some(DrillStage::Requested) => {
+            let failover = retrying(own, async || plan_failover(own, &journal.state, false).await).await?;
+            state.failure = failover.refusal.clone();
+            if state.failure.is_some() {
+                None
+            } else {
+                next_generation(&mut state, &mut notes);
+                Some(DrillStage::Preparing(Arc::new(
+                    plan_drill(own, failover, cx).await?,
+                )))
+            }
+        }
+        Some(DrillStage::Preparing(plan)) => {
+            promote(own, &state, &plan.handover).await?;
+            Some(DrillStage::Opening(Arc::clone(plan)))
+        }
+        Some(DrillStage::Opening(plan)) => {
+            switch_mode(own, state.generation, Some(DrillMode::Open)).await?;
+            Some(DrillStage::Open(Arc::clone(plan)))
+        }
+        Some(DrillStage::Discarding { plan, was_open }) => {
+            // Before it has opened, the records after the cut are the primary's, and have to be set aside.
+            switch_mode(own, state.generation, was_open.then_some(DrillMode::Discarding)).await?;
+            discard_writes(own, journal, plan, cx).await?;
+            next_generation(&mut state, &mut notes);
+            Some(DrillStage::Closing)
+        }
+        Some(DrillStage::Closing) => {
+            switch_mode(own, state.generation, None).await?;
+            None
+        }
+    };
+    debug_assert!(state.cut == journal.state.cut, "a drill keeps the cut");
+    journal.write_with(own, state, notes).await
+}
+
+async fn switch_mode(
+    own: &impl ClusterAccess,
+    generation: u64,
+    mode: Option<DrillMode>,
+) -> Result<(), LinkError> {
+    set_drill(own, generation, mode).await?;
+    await_role(own, |role| role.generation >= generation).await;
+    Ok(())
+}
+
+/// Adds the ends of the standby's own topics to the plan of a failover, as test clients can write to those too.
+async fn plan_drill(
+    own: &impl ClusterAccess,
+    failover: FailoverPlan,
+    cx: &LinkContext,
+) -> Result<DrillPlan, LinkError> {
+    let metadata = own.metadata(None).await?;
+    let is_own =
+        |name: &str| is_copied(name, &cx.local_topics) && !failover.handover.topics.contains_key(name);
+    let topics = metadata.topics.iter().filter(|(name, _)| is_own(name));
+    let keys = topics.flat_map(|(name, topic)| topic.partitions.keys().map(|index| (name.clone(), *index)));
+    let mut own_ends = BTreeMap::<String, Vec<i64>>::new();
+    for ((topic, _), end) in list_offsets(own, &metadata, keys.collect(), LATEST).await? {
+        own_ends.entry(topic.to_string()).or_default().push(end);
+    }
+    Ok(DrillPlan {
+        handover: failover.handover,
+        incomplete: failover.incomplete,
+        own_ends,
+    })
+}
+
+/// Returns topics, transactions and groups to the beginning of the drill, and makes the topics mirrors again.
+async fn discard_writes(
+    own: &impl ClusterAccess,
+    journal: &LinkJournal,
+    plan: &DrillPlan,
+    cx: &LinkContext,
+) -> Result<(), LinkError> {
+    let state = &journal.state;
+    // The rewind has to remove these markers too.
+    retrying(own, async || abort_transactions(own).await).await?;
+    let mirror_ends = plan
+        .handover
+        .topics
+        .iter()
+        .map(|(name, topic)| (name, &topic.ends));
+    let ends = mirror_ends.chain(&plan.own_ends);
+    let ends = BTreeMap::from_iter(ends.map(|(name, ends)| (Str::from(&**name), ends.clone())));
+    let rewinds = ends.iter().map(|(name, ends)| {
+        let mut changes = vec![
+            (REWIND, Some(format!("{}:{}", state.generation, listed(ends)))),
+            (SETTLED, Some(REWINDING.to_owned())),
+        ];
+        let mirror = plan.handover.topics.get(&**name);
+        changes
+            .extend(mirror.map(|mirror| (SOURCE, Some(format!("{}/{}", state.peer_id, mirror.source_id)))));
+        (name.to_string(), changes)
+    });
+    alter_existing_topics(own, rewinds.collect()).await?;
+    retrying(own, async || check_truncated(own, &ends).await).await?;
+    let rewound = ends.keys().map(|name| (name.to_string(), vec![(SETTLED, None)]));
+    alter_existing_topics(own, rewound.collect()).await?;
+    // A coordinator may have learned late that the drill is over.
+    retrying(own, async || abort_transactions(own).await).await?;
+    let metadata = own.metadata(None).await?;
+    let is_new = |name: &&Str| is_copied(name, &cx.local_topics) && !ends.contains_key(*name);
+    delete_test_topics(
+        own,
+        &Vec::from_iter(metadata.topics.keys().filter(is_new).cloned()),
+    )
+    .await?;
+    let mut handover = plan.handover.clone();
+    handover
+        .topics
+        .retain(|name, _| metadata.topics.contains_key(&**name));
+    restore_groups(own, &state.cut.clone().unwrap_or_default(), &handover).await
+}
+
+/// An operator may delete a topic that holds the end of a drill up.
+async fn alter_existing_topics(
+    own: &impl ClusterAccess,
+    changes: Vec<(String, SettingChanges)>,
+) -> Result<(), LinkError> {
+    let mut errors = alter_topics(own, &changes)
+        .await?
+        .into_iter()
+        .map(|(_, error)| error);
+    let error = errors.find(|error| error.code() != Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION));
+    error.map_or(Ok(()), Err)
+}
+
+/// Deletes the topics that were created during the drill. No test client has written to a mirror among them.
+async fn delete_test_topics(own: &impl ClusterAccess, names: &[Str]) -> Result<(), LinkError> {
+    let mut topics = topic_settings(own, names).await?;
+    topics.retain(|_, topic| topic.source.is_none());
+    if topics.is_empty() {
+        return Ok(());
+    }
+    let request = DeleteTopicsRequest {
+        topics: Vec::new(),
+        topic_names: topics.into_keys().map(Str::from).collect(),
+        timeout_ms: 5_000,
+    };
+    // With delete.topic.enable=false they stay, as the standby has to follow again.
+    let harmless = [
+        ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
+        ErrorCode::TOPIC_DELETION_DISABLED,
+    ];
+    let results = own.call(None, &request).await?.responses.into_iter();
+    for result in results.filter(|result| !harmless.contains(&result.error_code)) {
+        let what = || format!("deleting topic {}", result.name.as_deref().unwrap_or_default());
+        check(what, result.error_code, result.error_message.as_ref())?;
+    }
+    Ok(())
+}
