@@ -353,6 +353,12 @@ impl<'a, H: LinkHost> FollowingLink<'a, H> {
         // The mark comes first, so that no broker without these changes can undo them. Refused ones return each time.
         if changes.is_some() && changes != *last {
             self.mark_source(None).await;
+            if self.is_mark_due.get() {
+                // Without a mark, nothing has proved yet that this process was not paused and replaced since it has compared.
+                let mut journal = self.lock_journal().await;
+                let notes = journal.notes.clone();
+                journal.write_notes(self.own, notes).await?;
+            }
         }
         *last = changes;
         if let Some(changes) = &*last {

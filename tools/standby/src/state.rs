@@ -172,7 +172,7 @@ pub struct LinkNotes {
     /// The last mark that the primary has confirmed.
     pub mark: Option<i64>,
     /// The highest mark that a process of the link may have sent.
-    pub(crate) reserved_mark: i64,
+    pub reserved_mark: i64,
     /// Whether [`LinkState::own`] has only entries that the primary lacked when the link first saw them. 0.3.0 also put those
     /// there that had another value in the primary.
     pub knows_origins: bool,
