@@ -1,18 +1,23 @@
-//! A primary and its standby, under all faults of a cluster and with a line between them that breaks. The link's decisions
-//! are the real code. They fail over or switch, and then do so again the other way.
+//! A primary and its standby, under all faults of a cluster and with a line between them that breaks. The link's loop is
+//! the real code. They fail over or switch, and then do so again the other way, with `incidents` in between.
 //!
 //! - In every complete cut, and after every failover, transfers balance and counts equal their input (`bank`).
 //! - A failover keeps all that was acknowledged before its cut was requested, and a switch keeps everything.
 //! - The standby keeps the records of its last complete cut, whatever the primary deletes.
+//! - Only a newer cut of the same history, or a failover, replaces that cut (`auditor`).
 //! - The old primary follows without copying its input again, and in the end all replicas agree.
 //!
 //! Both clusters compact all the time. Every second seed has three nodes in each, and the others one. The length of a run is
 //! a matter of simulated time, and not of [`Options::steps`].
 
 mod access;
+mod auditor;
 mod bank;
 mod copy;
+mod incidents;
 mod link;
+mod quota;
+mod topics;
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -23,11 +28,12 @@ use klamm_consensus::ConfigResource;
 use klamm_consensus::standby::rewind_of;
 use klamm_protocol::record::Batch;
 use klamm_protocol::standby::REWIND;
-use klamm_standby::{ClusterAccess, Cut, LinkPhase, LinkState, request_phase};
+use klamm_standby::{ClusterAccess, Cut, LinkJournal, LinkPhase, LinkState, request_takeover};
 use klamm_storage::LogKey;
 
 pub(crate) use self::access::LinkBug;
 use self::access::{SimAccess, SiteState, Sites};
+use self::incidents::PrimaryLoss;
 use crate::clients::Client;
 use crate::cluster;
 use crate::event::Event;
@@ -99,14 +105,20 @@ pub(crate) fn play(options: &Options, bug: Option<LinkBug>) -> Outcome {
             sites: Rc::new(RefCell::new(sites)),
             checked: None,
         };
-        if let Err(broken) = both.play() {
+        // Of five seeds, two end with the loss of a primary.
+        let loss = match options.seed % 5 {
+            1 => Some(PrimaryLoss::Restored),
+            2 => Some(PrimaryLoss::Emptied),
+            _ => None,
+        };
+        if let Err(broken) = both.play(loss) {
             both.run.shared.borrow().checker.fail(broken);
         }
     })
 }
 
 impl StandbyRun<'_> {
-    fn play(&mut self) -> Result<(), String> {
+    fn play(&mut self, loss: Option<PrimaryLoss>) -> Result<(), String> {
         let sites = Rc::clone(&self.sites);
         let creator = self
             .run
@@ -121,7 +133,17 @@ impl StandbyRun<'_> {
         }
         self.run.shared.borrow().schedule(1_500_000, Event::Fault);
         for standby in [1, 0] {
-            self.take_over(standby)?;
+            match self.draw(0, 3) {
+                0 => self.rehearse_failover(standby)?,
+                1 => self.delete_scratch_topic(standby)?,
+                _ => {}
+            }
+            match loss {
+                Some(loss) if standby == 0 || self.draw(0, 1) == 0 => {
+                    return self.lose_primary(standby, loss);
+                }
+                _ => self.take_over(standby)?,
+            }
         }
         become_calm(self.run);
         self.sites.borrow_mut().is_finished = true;
@@ -143,8 +165,12 @@ impl StandbyRun<'_> {
         })
     }
 
+    fn journal(&self, site: usize) -> LinkJournal {
+        self.sites.borrow().all[site].last_journal()
+    }
+
     fn state(&self, site: usize) -> LinkState {
-        self.sites.borrow().all[site].journal.1.clone()
+        self.journal(site).state.clone()
     }
 
     fn draw(&self, low: u64, high: u64) -> u64 {
@@ -169,6 +195,9 @@ impl StandbyRun<'_> {
             .shared
             .borrow()
             .note(format_args!("cluster {standby} takes over, in way {kind}"));
+        if kind != 0 && self.draw(0, 3) == 0 {
+            self.begin_drill(standby)?;
+        }
         let cut_ms = self.state(standby).cut.map_or(0, |cut| cut.at_ms);
         match kind {
             0 => {}
@@ -180,20 +209,8 @@ impl StandbyRun<'_> {
                 }
             }
         }
-        let audits = self.sites.borrow().all[standby].audits.len();
-        self.spawn(standby, "operator", |access| {
-            Box::pin(operate(access, kind == 0, generation))
-        });
-        self.until("the new primary does not work", |both| {
-            both.sites.borrow().all[standby].audits.len() > audits
-        })?;
         let kept_ms = if kind == 0 { i64::MAX } else { cut_ms };
-        // The worker may have read from a leader that was replaced before the failover.
-        let input_end = self.leader_end(standby, bank::INPUT).unwrap_or(0);
-        let kept = self
-            .sites
-            .borrow()
-            .check_kept(standby, audits, input_end, kept_ms)?;
+        let kept = self.promote_standby(standby, kind == 0, kept_ms)?;
         self.pass(self.draw(0, 2_000))?;
         self.sites.borrow_mut().is_line_cut = false;
         self.run.shared.borrow().off.clear();
@@ -205,6 +222,21 @@ impl StandbyRun<'_> {
             )),
             _ => Ok(()),
         }
+    }
+
+    /// Switches or fails over, and checks that all is there that was acknowledged before `kept_ms`. Returns the number of
+    /// those input records.
+    fn promote_standby(&mut self, standby: usize, is_switch: bool, kept_ms: i64) -> Result<i64, String> {
+        let audits = self.sites.borrow().all[standby].audits.len();
+        self.spawn(standby, "operator", |access| Box::pin(operate(access, is_switch)));
+        self.until("the new primary does not work", |both| {
+            both.sites.borrow().all[standby].audits.len() > audits
+        })?;
+        // The worker may have read from a leader that was replaced before the failover.
+        let input_end = self.leader_end(standby, bank::INPUT).unwrap_or(0);
+        self.sites
+            .borrow()
+            .check_kept(standby, audits, input_end, kept_ms)
     }
 
     fn pass(&mut self, ms: u64) -> Result<(), String> {
@@ -229,7 +261,7 @@ impl StandbyRun<'_> {
             }
             let is_rested = |host: &Host| now_us > host.disk_idle_at_us() + PATIENCE_US;
             if waited_us > 4 * PATIENCE_US && self.run.hosts.iter().all(is_rested) {
-                let phases = [0, 1].map(|site| self.state(site).phase.name());
+                let phases = [0, 1].map(|site| self.journal(site).phase_name());
                 let errors = self.sites.borrow().all.each_ref().map(|site| site.error.clone());
                 return Err(format!(
                     "nothing broke any more, and yet {failure}: {phases:?}, {errors:?}"
@@ -272,8 +304,10 @@ impl StandbyRun<'_> {
             .get(REWIND);
         let generation = rewind.and_then(|rewind| rewind.split(':').next()?.parse().ok());
         let epoch = rewind_of(node.image(), topic, 0).map_or(0, |(_, epoch)| epoch);
-        let is_rewound = generation.unwrap_or(0) == self.state(site).generation
-            && topic.partitions[0].leader_epoch >= epoch;
+        // A drill ends one generation after its last rewind.
+        let state = self.state(site);
+        let last_rewind = state.generation.saturating_sub(1).max(state.peer_generation);
+        let is_rewound = generation.unwrap_or(0) == last_rewind && topic.partitions[0].leader_epoch >= epoch;
         let (topic_id, partition) = (topic.id, 0);
         let (log, high_watermark) = node.replica(&LogKey { topic_id, partition })?;
         let is_readable = high_watermark >= end && !log.is_truncating() && is_rewound;
@@ -284,10 +318,9 @@ impl StandbyRun<'_> {
     /// Audits a new cut in the standby's logs, as a failover would leave them.
     fn check_cuts(&mut self) -> Result<(), String> {
         for site in 0..2 {
-            let sites = self.sites.borrow();
-            let state = &sites.all[site].journal.1;
-            let cut = state.cut.clone().filter(|_| state.phase == LinkPhase::Following);
-            drop(sites);
+            let journal = self.journal(site);
+            let follows = journal.state.phase == LinkPhase::Following && !journal.has_drill();
+            let cut = journal.state.cut.clone().filter(|_| follows);
             let Some(cut) = cut.filter(|cut| {
                 self.checked
                     .as_ref()
@@ -313,10 +346,15 @@ impl StandbyRun<'_> {
 
     /// Checks that no replica of the first standby has deleted past its cut. An old primary may have, before it was rewound.
     fn check_purged(&self) -> Result<(), String> {
-        let sites = self.sites.borrow();
-        let (hosts, state) = (sites.all[1].hosts.clone(), &sites.all[1].journal.1);
-        let at_cut = state.cut.as_ref().and_then(|cut| cut.topics.get(bank::PURGED));
-        let Some(at_cut) = at_cut.filter(|topic| state.generation == 0 && topic.starts[0] < topic.ends[0])
+        let hosts = self.sites.borrow().all[1].hosts.clone();
+        let journal = self.journal(1);
+        let at_cut = journal
+            .state
+            .cut
+            .as_ref()
+            .and_then(|cut| cut.topics.get(bank::PURGED));
+        let Some(at_cut) =
+            at_cut.filter(|topic| journal.failover_count() == 0 && topic.starts[0] < topic.ends[0])
         else {
             return Ok(());
         };
@@ -363,17 +401,19 @@ impl StandbyRun<'_> {
     }
 }
 
-/// As `klamm standby switch` or `failover`, until the cluster has a later generation.
-async fn operate(access: SimAccess, is_switch: bool, generation: u64) {
-    while access.site(|site| site.journal.1.generation) == generation {
+/// As `klamm standby switch` or `failover`, until the cluster has decided its next failover.
+async fn operate(access: SimAccess, is_switch: bool) {
+    let last_journal = || access.site(|site| site.last_journal());
+    let failovers = last_journal().failover_count();
+    while last_journal().failover_count() == failovers {
         let phase = match is_switch {
             true => LinkPhase::Switching {
                 deadline_ms: access.now_ms() + 1_000 + (access.random() % 8_000).cast_signed(),
             },
             false => LinkPhase::Planning { keeps_all: false },
         };
-        if access.site(|site| site.journal.1.phase == LinkPhase::Following || !is_switch) {
-            let result = request_phase(&access, phase).await;
+        if last_journal().state.phase == LinkPhase::Following || !is_switch {
+            let result = request_takeover(&access, phase).await;
             access.note(format_args!(
                 "requests: {:?}",
                 result.as_ref().map(|journal| journal.end)

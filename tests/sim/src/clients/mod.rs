@@ -84,11 +84,15 @@ impl Client {
         Client::new(self.shared.clone(), self.actor, name)
     }
 
+    pub(crate) fn is_connected(&self) -> bool {
+        self.link
+            .is_some_and(|link| self.shared.borrow().network.state(link) == LinkState::Open)
+    }
+
     /// Connects to this broker unless it is connected, and gives up if that fails.
     pub(crate) async fn connect_once(&mut self, server: HostId) -> Result<(), Lost> {
         self.go_to(server);
-        let state_of = |link| self.shared.borrow().network.state(link);
-        if self.link.is_some_and(|link| state_of(link) == LinkState::Open) {
+        if self.is_connected() {
             return Ok(());
         }
         self.disconnect();

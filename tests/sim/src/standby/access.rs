@@ -8,9 +8,10 @@ use std::sync::Arc;
 
 use klamm_client::{Call, Metadata};
 use klamm_protocol::messages::metadata::{MetadataRequest, MetadataRequestTopic};
-use klamm_protocol::{Str, Uuid, standby};
-use klamm_standby::{ClusterAccess, Journal, LinkError, LinkState};
+use klamm_protocol::{Str, standby};
+use klamm_standby::{ClusterAccess, ExpectedSource, Journal, LinkError, LinkJournal, LinkState};
 
+use super::auditor::check_succession;
 use crate::clients::Client;
 use crate::ids::HostId;
 
@@ -37,8 +38,12 @@ pub(super) struct Sites {
 #[derive(Default)]
 pub(super) struct SiteState {
     pub hosts: Range<HostId>,
-    /// The newest record of its journal that anybody has seen, and the offset after it.
-    pub journal: (i64, LinkState),
+    /// The newest record of its journal that anybody has seen.
+    journal: Option<LinkJournal>,
+    /// When the cluster was emptied or restored.
+    pub gone_back_ms: Option<i64>,
+    /// How often its worker has started in a drill.
+    pub drill_audits: usize,
     /// The last error of its link.
     pub error: Option<LinkError>,
     /// For each start of its worker, the committed offset and the end of the input.
@@ -51,6 +56,23 @@ pub(super) struct SiteState {
 }
 
 impl SiteState {
+    pub fn last_journal(&self) -> LinkJournal {
+        let empty = || {
+            Journal {
+                end: 0,
+                state: LinkState::default(),
+            }
+            .into()
+        };
+        self.journal.clone().unwrap_or_else(empty)
+    }
+
+    /// Its generation, while a drill runs.
+    pub fn drill_generation(&self) -> Option<u64> {
+        let journal = self.journal.as_ref()?;
+        journal.has_drill().then_some(journal.state.generation)
+    }
+
     pub fn of(hosts: Range<HostId>) -> SiteState {
         SiteState {
             hosts,
@@ -99,8 +121,10 @@ pub(super) struct SimAccess {
     /// Whether the program runs at the other site.
     is_far: bool,
     /// The idle connections.
-    idle: RefCell<BTreeMap<HostId, Client>>,
-    client_id: &'static str,
+    idle: RefCell<BTreeMap<HostId, Vec<Client>>>,
+    client_id: RefCell<Str>,
+    /// What a broker has to show on each new connection.
+    expected: RefCell<Option<ExpectedSource>>,
     metadata: RefCell<Arc<Metadata>>,
 }
 
@@ -113,7 +137,8 @@ impl SimAccess {
             index,
             is_far: false,
             idle: RefCell::default(),
-            client_id: standby::CLIENT_ID,
+            client_id: RefCell::new(standby::CLIENT_ID.into()),
+            expected: RefCell::default(),
             metadata: RefCell::default(),
         }
     }
@@ -132,7 +157,7 @@ impl SimAccess {
 
     pub fn into_application(self) -> SimAccess {
         SimAccess {
-            client_id: "bank",
+            client_id: RefCell::new("bank".into()),
             ..self
         }
     }
@@ -149,23 +174,57 @@ impl SimAccess {
         use_it(&mut self.sites.borrow_mut().all[self.index])
     }
 
-    /// Notes a record of the journal.
-    pub fn saw(&self, journal: &Journal) {
-        self.site(|site| {
-            if site.journal.0 < journal.end {
-                site.journal = (journal.end, journal.state.clone());
-            }
-        });
+    pub fn set_client_id(&self, client_id: Str) {
+        if self.client_id.replace(client_id.clone()) != client_id {
+            self.close_idle();
+        }
+    }
+
+    pub fn expect_source(&self, expected: ExpectedSource) {
+        self.expected.replace(Some(expected));
+        self.close_idle();
+    }
+
+    fn close_idle(&self) {
+        self.idle
+            .take()
+            .values_mut()
+            .flatten()
+            .for_each(Client::disconnect);
+    }
+
+    /// The simulated time, which never goes back.
+    pub fn elapsed_ms(&self) -> u64 {
+        self.client.shared().borrow().now_us / 1_000
+    }
+
+    /// Audits a record of the journal, and notes it.
+    pub fn saw(&self, journal: &LinkJournal) {
+        let before = self.site(|site| site.last_journal());
+        if before.end < journal.end {
+            let gone_back_ms = self.sites.borrow().all[1 - self.index].gone_back_ms;
+            self.client
+                .expect(check_succession(&before, journal, gone_back_ms));
+            self.site(|site| site.journal = Some(journal.clone()));
+        }
+    }
+
+    /// Makes the checks of the link on a new connection.
+    async fn verify_broker(&self, connection: &mut Client) -> Result<(), LinkError> {
+        let Some(expected) = self.expected.borrow().clone() else {
+            return Ok(());
+        };
+        let metadata = call_on(connection, &metadata_request(Some(&[]))).await?;
+        expected.check_cluster(metadata.cluster_id.as_deref())?;
+        if let Some(request) = expected.history_request() {
+            expected.check_history(call_on(connection, &request).await?)?;
+        }
+        Ok(())
     }
 
     /// The leader of a topic's first partition, by the last metadata if that has one.
     pub async fn leader(&self, topic: &str) -> Result<i32, LinkError> {
-        Ok(self.leader_and_id(topic).await?.0)
-    }
-
-    /// The same, with the id of the topic.
-    pub async fn leader_and_id(&self, topic: &str) -> Result<(i32, Uuid), LinkError> {
-        let find = |metadata: &Metadata| Some((metadata.leader(topic, 0)?, metadata.topics.get(topic)?.id));
+        let find = |metadata: &Metadata| metadata.leader(topic, 0);
         let known = find(&self.metadata.borrow());
         let leader = match known {
             None => find(&*self.metadata(None).await?),
@@ -185,6 +244,18 @@ impl SimAccess {
             false => Ok(()),
         }
     }
+}
+
+/// Sends a request, unless the connection has broken: a new one would not be verified.
+async fn call_on<C: Call>(connection: &mut Client, request: &C) -> Result<C::Answer, LinkError> {
+    let lost = || LinkError::Failed(format!("a broker does not respond to {}", C::NAME));
+    if !connection.is_connected() {
+        return Err(lost());
+    }
+    connection
+        .call(request.versions().max, request)
+        .await
+        .map_err(|_| lost())
 }
 
 /// The request for these topics, or for all.
@@ -210,15 +281,22 @@ impl ClusterAccess for SimAccess {
             self.client.pause(0, 20).await;
         }
         self.check_line()?;
-        let idle = self.idle.borrow_mut().remove(&host);
-        let mut connection = idle.unwrap_or_else(|| self.client.sibling(self.client_id));
-        connection.connect_once(host).await.map_err(|_| lost())?;
-        let response = connection.call(request.versions().max, request).await;
-        if let Some(mut replaced) = self.idle.borrow_mut().insert(host, connection) {
-            replaced.disconnect();
+        let idle = self.idle.borrow_mut().get_mut(&host).and_then(Vec::pop);
+        let mut connection = idle.unwrap_or_else(|| self.client.sibling(&self.client_id.borrow()));
+        let expected = self.expected.borrow().clone();
+        if !connection.is_connected() {
+            connection.connect_once(host).await.map_err(|_| lost())?;
+            self.verify_broker(&mut connection)
+                .await
+                .inspect_err(|_| connection.disconnect())?;
+        }
+        let response = call_on(&mut connection, request).await;
+        match expected == *self.expected.borrow() {
+            true => self.idle.borrow_mut().entry(host).or_default().push(connection),
+            false => connection.disconnect(),
         }
         self.check_line()?;
-        response.map_err(|_| lost())
+        response
     }
 
     async fn metadata(&self, topics: Option<&[Str]>) -> Result<Arc<Metadata>, LinkError> {

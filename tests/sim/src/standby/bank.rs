@@ -53,6 +53,15 @@ pub(super) fn checked(code: ErrorCode, what: &str) -> Result<(), LinkError> {
 
 /// The keys and values that a `read_committed` consumer gets, once the transactions of these producers are committed.
 fn committed(batches: &[Batch], committing: &BTreeSet<i64>) -> Vec<(u8, i64)> {
+    let records = committed_records(batches, committing).0.into_iter();
+    records.map(|(_, key, value)| (key, value)).collect()
+}
+
+/// The same with their offsets, and the first offset of a transaction that stays open.
+pub(super) fn committed_records(
+    batches: &[Batch],
+    committing: &BTreeSet<i64>,
+) -> (Vec<(i64, u8, i64)>, Option<i64>) {
     let (mut found, mut open) = (Vec::new(), BTreeMap::<i64, Vec<(i64, u8, i64)>>::new());
     for batch in batches {
         let header = batch.header();
@@ -82,10 +91,16 @@ fn committed(batches: &[Batch], committing: &BTreeSet<i64>) -> Vec<(u8, i64)> {
             false => found.extend(records),
         }
     }
+    let undecided = open
+        .iter()
+        .filter(|(producer_id, _)| !committing.contains(producer_id));
+    let first_open = undecided
+        .filter_map(|(_, records)| Some(records.first()?.0))
+        .min();
     open.retain(|producer_id, _| committing.contains(producer_id));
     found.extend(open.into_values().flatten());
     found.sort_unstable();
-    found.into_iter().map(|(_, key, value)| (key, value)).collect()
+    (found, first_open)
 }
 
 /// Checks the logs of the [`TOPICS`] against the worker's offset. Returns the counts.
@@ -152,7 +167,7 @@ async fn fetch(access: &SimAccess, topic: &str, offset: i64) -> Result<(Bytes, i
     ))
 }
 
-async fn read(access: &SimAccess, topic: &str, mut offset: i64) -> Result<Vec<Batch>, LinkError> {
+pub(super) async fn read(access: &SimAccess, topic: &str, mut offset: i64) -> Result<Vec<Batch>, LinkError> {
     let mut found = Vec::new();
     loop {
         let (bytes, _, end) = fetch(access, topic, offset).await?;
@@ -167,7 +182,7 @@ async fn read(access: &SimAccess, topic: &str, mut offset: i64) -> Result<Vec<Ba
 }
 
 /// Writes one record. `producer` is the id and the epoch for a transaction. Returns the record's offset.
-async fn produce(
+pub(super) async fn produce(
     access: &SimAccess,
     topic: &str,
     (key, value): (u8, i64),
@@ -228,9 +243,13 @@ pub(super) async fn feed(access: SimAccess) {
     while !access.sites.borrow().is_finished {
         // Some keys are rare, so that their only value is an old one.
         let key = (access.random() % 64).leading_zeros() as u8;
+        let is_drill = || access.site(|site| site.drill_generation().is_some());
+        let was_drill = is_drill();
         match produce(&access, INPUT, (key, 0), None).await {
             Ok(offset) => {
-                access.site(|site| site.input_ends.push((access.now_ms(), offset + 1)));
+                if !was_drill && !is_drill() {
+                    access.site(|site| site.input_ends.push((access.now_ms(), offset + 1)));
+                }
                 access.client().shared().borrow().checker.replicated.acked += 1;
                 access.client().pause(0, 200).await;
             }
@@ -273,7 +292,8 @@ async fn purge_once(access: &SimAccess) -> Result<(), LinkError> {
 
 pub(super) async fn work(access: SimAccess) {
     let (access, mut failures) = (access.into_application(), 0);
-    while !access.sites.borrow().is_finished {
+    // What it remembers does not fit a cluster that has gone back.
+    while !access.sites.borrow().is_finished && access.site(|site| site.gone_back_ms.is_none()) {
         if let Err(error) = work_once(&access, &mut failures).await {
             access.note(format_args!("starts again: {error}"));
         }
@@ -291,6 +311,7 @@ async fn work_once(access: &SimAccess, failures: &mut usize) -> Result<(), LinkE
         ..InitProducerIdRequest::default()
     };
     let identity = call(access, transactions, &request, |response| response.error_code).await?;
+    let drill = access.site(|site| site.drill_generation());
     let mut producer = (identity.producer_id, identity.producer_epoch);
     let request = OffsetFetchRequest {
         group_id: WORKER.into(),
@@ -320,13 +341,21 @@ async fn work_once(access: &SimAccess, failures: &mut usize) -> Result<(), LinkE
         LinkError::Failed(broken)
     })?;
     *failures = 0;
-    access.site(|site| site.audits.push((offset, input_end)));
-    while !access.sites.borrow().is_finished {
+    access.site(|site| match drill {
+        Some(_) => site.drill_audits += 1,
+        None => site.audits.push((offset, input_end)),
+    });
+    // The operator stops a test client with its drill, perhaps in the middle of a transaction.
+    let is_stopped = || drill != access.site(|site| site.drill_generation());
+    while !access.sites.borrow().is_finished && !is_stopped() {
         let input = committed(&read(access, INPUT, offset).await?, &BTreeSet::new());
         for (key, _) in &input {
             let count = counts.get(key).unwrap_or(&0) + 1;
             for (topic, value) in TOPICS[1..].iter().zip([count, offset, offset]) {
                 produce(access, topic, (*key, value), Some(producer)).await?;
+            }
+            if is_stopped() {
+                return Ok(());
             }
             let commits = !access.random().is_multiple_of(8);
             producer = end(access, (transactions, group), producer, offset + 1, commits).await?;
@@ -335,7 +364,9 @@ async fn work_once(access: &SimAccess, failures: &mut usize) -> Result<(), LinkE
             }
             counts.insert(*key, count);
             offset += 1;
-            access.site(|site| site.offsets.push((access.now_ms(), offset)));
+            if drill.is_none() {
+                access.site(|site| site.offsets.push((access.now_ms(), offset)));
+            }
             access.client().shared().borrow().checker.ledger.committed += 1;
         }
         access.client().pause(0, 150).await;

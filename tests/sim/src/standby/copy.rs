@@ -1,7 +1,10 @@
-//! The copy of records. Its rounds are the real code. It stands in for their loop, and takes every audit for passed.
+//! The copy of records. Its planner, its rounds and its audits are the real code. It follows topics, but not their settings.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
+use klamm_client::consumer::ConsumedRecord;
 use klamm_client::{Call, Metadata};
 use klamm_protocol::Str;
 use klamm_protocol::ids::TopicPartition;
@@ -11,12 +14,18 @@ use klamm_protocol::messages::fetch::PartitionData;
 use klamm_protocol::messages::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
 use klamm_protocol::messages::mirror_records::{MirrorRecordsRequest, MirrorRecordsResponse};
 use klamm_standby::{
-    ClusterAccess, CopyAccess, CopyProblem, CopyRound, CopyStage, Cut, CutFollower, LinkError, LinkState,
-    MirrorTopic, PartitionCopy, PartitionRead, PartitionResults, fetch_request, fetched_partitions,
+    AuditAccess, AuditedKeys, AuditedLog, ClusterAccess, CopyAccess, CopyPlanner, Cut, CutTracker, LinkError,
+    LinkState, MirrorProgress, MirrorTopic, PartitionRead, PartitionResults, RecordCopy, ReplacedMirrors,
+    fetch_request, fetched_partitions,
 };
 
 use super::access::{LinkBug, SimAccess, metadata_request};
-use super::bank::{COUNTS, INPUT, checked, copied_topics};
+use super::auditor::SCRATCH;
+use super::bank::{COUNTS, INPUT, checked, committed_records, copied_topics, read};
+use super::topics::{create_topic, mirror_source, set_mirror_source};
+
+/// How often the copy looks for new topics.
+const REFRESH_INTERVAL_MS: u64 = 1_000;
 
 /// The connections of a round with one broker of the primary.
 struct SimRound<'a> {
@@ -97,22 +106,8 @@ impl CopyAccess for SimRound<'_> {
     ) -> Result<BTreeMap<TopicPartition, i64>, LinkError> {
         let mut starts = BTreeMap::new();
         for key in keys {
-            let earliest = ListOffsetsPartition {
-                timestamp: -2,
-                ..ListOffsetsPartition::default()
-            };
-            let request = ListOffsetsRequest {
-                replica_id: -1,
-                topics: vec![ListOffsetsTopic {
-                    name: key.0.clone(),
-                    partitions: vec![earliest],
-                }],
-                ..ListOffsetsRequest::default()
-            };
-            let response = self.peer.call(Some(self.leader), &request).await?;
-            let found = &response.topics[0].partitions[0];
-            checked(found.error_code, &key.0)?;
-            starts.insert(key, found.offset);
+            let start = start_at_leader(self.peer, self.leader, &key).await?;
+            starts.insert(key, start);
         }
         Ok(starts)
     }
@@ -160,95 +155,236 @@ impl CopyAccess for SimRound<'_> {
     }
 }
 
-/// The copies of all topics.
-#[derive(Default)]
-pub(super) struct SimCopy {
-    round: u64,
-    copies: BTreeMap<TopicPartition, PartitionCopy>,
-    /// The mirrors that seem to differ, as they may to a link that was paused. They wait until it is killed.
-    stopped: BTreeSet<TopicPartition>,
+async fn start_at_leader(access: &SimAccess, leader: i32, key: &TopicPartition) -> Result<i64, LinkError> {
+    let earliest = ListOffsetsPartition {
+        timestamp: -2,
+        ..ListOffsetsPartition::default()
+    };
+    let request = ListOffsetsRequest {
+        replica_id: -1,
+        topics: vec![ListOffsetsTopic {
+            name: key.0.clone(),
+            partitions: vec![earliest],
+        }],
+        ..ListOffsetsRequest::default()
+    };
+    let response = access.call(Some(leader), &request).await?;
+    let found = &response.topics[0].partitions[0];
+    checked(found.error_code, &key.0)?;
+    Ok(found.offset)
 }
 
-impl SimCopy {
-    /// Copies once from every broker of the primary. Returns a cut that is complete now.
-    pub async fn copy(
-        &mut self,
-        own: &SimAccess,
-        peer: &SimAccess,
-        state: &LinkState,
-        follower: &CutFollower,
-    ) -> Option<Cut> {
-        self.round += 1;
-        let (bug, mut by_leader) = (own.sites.borrow().bug, BTreeMap::<i32, BTreeMap<_, _>>::new());
-        let mut errors = Vec::new();
-        for topic in copied_topics() {
-            let key = (Str::from(topic), 0);
-            match self.plan(own, peer, &key).await {
-                Ok(_) if self.stopped.contains(&key) => {}
-                Ok((leader, mut copy)) => {
-                    copy.kept_from = match bug == Some(LinkBug::KeepsNoCut) {
-                        true => i64::MAX,
-                        false => state.cut.as_ref().map_or(-1, |cut| cut.start_of(&key)),
-                    };
-                    by_leader.entry(leader).or_default().insert(key, copy);
-                }
-                Err(error) => errors.push(error),
-            }
+/// The copies of all topics.
+pub(super) struct SimCopy<'a> {
+    own: &'a SimAccess,
+    peer: &'a SimAccess,
+    generation: u64,
+    planner: CopyPlanner,
+    source_metadata: Arc<Metadata>,
+    mirrors: BTreeMap<Str, MirrorTopic>,
+    /// The scratch topic's mirror with the id of its source's successor, if there is one.
+    replaced: Option<MirrorTopic>,
+    refresh_ms: u64,
+}
+
+impl<'a> SimCopy<'a> {
+    pub fn new(own: &'a SimAccess, peer: &'a SimAccess, state: &LinkState) -> SimCopy<'a> {
+        let mut planner = CopyPlanner::default();
+        planner.source_generation = state.peer_generation;
+        SimCopy {
+            own,
+            peer,
+            generation: state.generation,
+            planner,
+            source_metadata: Arc::default(),
+            mirrors: BTreeMap::new(),
+            replaced: None,
+            refresh_ms: 0,
         }
-        for (leader, copies) in by_leader {
-            let mut round = CopyRound::new(self.round, state.peer_generation, copies);
+    }
+
+    /// Pairs the topics of both clusters. Only the scratch topic may lack its mirror.
+    async fn follow_topics(&mut self) -> Result<(), LinkError> {
+        let there = self.peer.metadata(None).await?;
+        let here = self.own.metadata(None).await?;
+        let pair = |name: &str| {
+            Some(MirrorTopic {
+                id: here.topics.get(name)?.id,
+                source_id: there.topics.get(name)?.id,
+                is_compacted: name == COUNTS,
+                delete_retention_ms: 86_400_000,
+                ..MirrorTopic::default()
+            })
+        };
+        self.source_metadata = Arc::clone(&there);
+        self.mirrors = copied_topics()
+            .filter_map(|name| Some((name.into(), pair(name)?)))
+            .collect();
+        let Some((name, scratch)) = there.topics.get_key_value(SCRATCH) else {
+            return Ok(());
+        };
+        let source = format!(
+            "{}/{}",
+            there.cluster_id.as_deref().unwrap_or_default(),
+            scratch.id
+        );
+        let Some(mirror) = pair(SCRATCH) else {
+            return create_topic(self.own, name, Some(source)).await;
+        };
+        match mirror_source(self.own, name).await? {
+            Some(found) if *found == *source => _ = self.mirrors.insert(name.clone(), mirror),
+            Some(_) => self.replaced = Some(mirror),
+            // A failback has emptied it.
+            None => set_mirror_source(self.own, name, source).await?,
+        }
+        Ok(())
+    }
+
+    fn cluster_of(&self, log: AuditedLog) -> &SimAccess {
+        if log == AuditedLog::Source {
+            self.peer
+        } else {
+            self.own
+        }
+    }
+
+    async fn run_audits(&mut self) {
+        while let Some(audit) = self.planner.next_audit() {
+            let result = audit.find_difference(&*self, self.own.random()).await;
+            self.own.note(format_args!("has audited a mirror: {result:?}"));
+            self.planner.finish_audit(audit, result, self.own.elapsed_ms());
+        }
+    }
+}
+
+impl AuditAccess for SimCopy<'_> {
+    async fn read_committed(
+        &self,
+        log: AuditedLog,
+        key: &TopicPartition,
+        keys: &mut AuditedKeys,
+    ) -> Result<i64, LinkError> {
+        let start = self.log_start(log, key).await?;
+        let batches = read(self.cluster_of(log), &key.0, start).await?;
+        let (records, first_open) = committed_records(&batches, &BTreeSet::new());
+        let end = first_open.unwrap_or(
+            batches
+                .last()
+                .map_or(start, |last| last.header().last_offset() + 1),
+        );
+        for (offset, record_key, value) in records.into_iter().filter(|(offset, ..)| *offset < end) {
+            keys.add_record(&ConsumedRecord {
+                topic: key.0.clone(),
+                partition: key.1,
+                offset,
+                timestamp_ms: -1,
+                key: Some(vec![record_key].into()),
+                value: Some(value.to_be_bytes().to_vec().into()),
+                headers: Vec::new(),
+            });
+        }
+        Ok(end)
+    }
+
+    async fn log_start(&self, log: AuditedLog, key: &TopicPartition) -> Result<i64, LinkError> {
+        let access = self.cluster_of(log);
+        start_at_leader(access, access.leader(&key.0).await?, key).await
+    }
+}
+
+impl RecordCopy for SimCopy<'_> {
+    async fn refresh_topics(&mut self) -> bool {
+        let scratch_id = |copy: &Self| copy.source_metadata.topics.get(SCRATCH).map(|topic| topic.id);
+        let before = scratch_id(self);
+        if self.refresh_ms <= self.own.elapsed_ms() && self.follow_topics().await.is_ok() {
+            self.refresh_ms = self.own.elapsed_ms() + REFRESH_INTERVAL_MS;
+        }
+        scratch_id(self) != before
+    }
+
+    fn on_new_mark(&mut self) {
+        self.refresh_ms = 0;
+    }
+
+    fn take_replaced(&mut self, tracker: &CutTracker) -> ReplacedMirrors {
+        let in_cut = tracker.newest().and_then(|cut| cut.topics.get(SCRATCH));
+        let is_confirmed =
+            |mirror: &MirrorTopic| in_cut.is_some_and(|topic| topic.id == mirror.source_id.to_string());
+        ReplacedMirrors::from_iter(
+            self.replaced
+                .take()
+                .filter(is_confirmed)
+                .map(|mirror| (SCRATCH.into(), mirror.id)),
+        )
+    }
+
+    fn on_set_aside(&mut self, _: &ReplacedMirrors, result: &Result<(), LinkError>) {
+        self.own.note(format_args!("has set a mirror aside: {result:?}"));
+        self.refresh_ms = 0;
+    }
+
+    async fn copy_round(&mut self, stored: Option<Arc<Cut>>, tracker: &RefCell<CutTracker>) -> Option<Cut> {
+        let SimCopy {
+            own,
+            peer,
+            generation,
+            ..
+        } = *self;
+        let bug = own.sites.borrow().bug;
+        // At times the copy is slow, so that compaction overtakes it.
+        let is_slow = own.random().is_multiple_of(10) && !own.client().is_calm();
+        own.client().pause(0, if is_slow { 2_000 } else { 200 }).await;
+        self.planner.kept_cut = (bug != Some(LinkBug::KeepsNoCut)).then(|| stored.unwrap_or_default());
+        // Without the note of an earlier process, a compacted mirror needs an audit.
+        let stored_times =
+            |_| BTreeMap::from_iter((!own.random().is_multiple_of(3)).then(|| (0, own.now_ms())));
+        let rounds = self.planner.plan_rounds(
+            &self.mirrors,
+            &self.source_metadata,
+            stored_times,
+            own.now_ms(),
+            own.elapsed_ms(),
+        );
+        for (leader, mut round) in rounds {
             round
                 .run(&SimRound {
                     own,
                     peer,
                     leader,
-                    generation: state.generation,
+                    generation,
                 })
                 .await;
-            self.copies.extend(round.copies);
-            for (key, problem) in round.problems {
-                self.stopped
-                    .extend(matches!(problem, CopyProblem::Differs(_)).then_some(key));
-                let (CopyProblem::Stalled(why) | CopyProblem::Differs(why)) = problem;
-                errors.push(LinkError::Failed(why));
-            }
+            self.planner.finish_round(round, own.elapsed_ms());
         }
-        if let Some(error) = errors.pop() {
-            own.note(format_args!("does not copy: {error}"));
-            own.site(|site| site.error = Some(error));
+        self.run_audits().await;
+        if !self.planner.stalled_topics().is_empty() {
             [own, peer].into_iter().for_each(SimAccess::forget_leaders);
+            self.refresh_ms = 0;
         }
-        let mut tracker = follower.tracker.borrow_mut();
-        for (key, copy) in &mut self.copies {
-            if copy.stage == CopyStage::NeedsAudit {
-                copy.on_audited();
-            }
-            if let Some(offset) = copy.gap_at.take().filter(|_| bug != Some(LinkBug::IgnoresGaps)) {
-                tracker.on_gap(key, offset);
-            }
+        let mut tracker = tracker.borrow_mut();
+        for (key, offset) in self
+            .planner
+            .take_gaps()
+            .filter(|_| bug != Some(LinkBug::IgnoresGaps))
+        {
+            tracker.on_gap(&key, offset);
         }
-        tracker.take_complete(|key, _| self.copies.get(key)?.verified_end())
+        tracker.take_complete(|key, id| self.planner.verified_end(&self.mirrors, key, id))
     }
 
-    /// The leader of a partition in the primary, and its copy.
-    async fn plan(
-        &self,
-        own: &SimAccess,
-        peer: &SimAccess,
-        key: &TopicPartition,
-    ) -> Result<(i32, PartitionCopy), LinkError> {
-        let (leader, source_id) = peer.leader_and_id(&key.0).await?;
-        if let Some(copy) = self.copies.get(key) {
-            return Ok((leader, copy.clone()));
-        }
-        let mirror = MirrorTopic {
-            id: own.leader_and_id(&key.0).await?.1,
-            source_id,
-            is_compacted: *key.0 == *COUNTS,
-            delete_retention_ms: 86_400_000,
-            ..MirrorTopic::default()
-        };
-        let now_ms = own.now_ms();
-        Ok((leader, PartitionCopy::new(mirror, Some(now_ms), now_ms)))
+    fn is_current(&self) -> bool {
+        !self.mirrors.is_empty() && self.planner.are_current(&self.mirrors)
+    }
+
+    fn report_lag(&self, progress: &mut MirrorProgress) {
+        self.planner.report(&self.mirrors, 0, progress);
+    }
+
+    fn problems(&self) -> impl Iterator<Item = String> {
+        self.planner.differences(&self.mirrors).into_iter()
+    }
+
+    fn warnings(&self) -> impl Iterator<Item = String> {
+        self.planner.errors_before(u64::MAX)
     }
 }

@@ -1,5 +1,5 @@
-//! The link of each cluster. It stands in for the shell that a broker runs. It is
-//! killed at random, and a rival runs beside it that is paused most of the time, as a broker would that was replaced.
+//! The link of each cluster: the real loop, with simulated connections. It is killed at random, and a rival runs beside it
+//! that is paused most of the time, as a broker would that was replaced.
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
@@ -7,16 +7,17 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::task::Poll;
 
-use klamm_protocol::messages::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
-use klamm_protocol::{ErrorCode, Str};
+use klamm_protocol::Str;
 use klamm_standby::{
-    ClusterAccess, CutFollower, Journal, LinkContext, LinkError, LinkPhase, LinkState, advance, set_peer,
-    set_role,
+    ClusterAccess, ExpectedSource, Journal, LinkContext, LinkError, LinkHost, LinkJournal, LinkNotes,
+    LinkPhase, LinkRunner, LinkState, RecordCopy, TaskMutex, set_peer, set_role,
 };
 
 use super::access::{SimAccess, Sites};
-use super::bank::{COUNTS, checked, copied_topics};
+use super::bank::copied_topics;
 use super::copy::SimCopy;
+use super::quota::{has_quota, set_quota};
+use super::topics::create_topic;
 use crate::clients::Client;
 
 /// Runs two futures until one of them ends.
@@ -27,40 +28,6 @@ async fn race<T>(one: impl Future<Output = T>, other: impl Future<Output = T>) -
         ready => ready,
     })
     .await
-}
-
-async fn create_topic(access: &SimAccess, name: &str, source: Option<String>) -> Result<(), LinkError> {
-    let segment_ms = if name == COUNTS {
-        100 << (access.random() % 7)
-    } else {
-        60_000
-    };
-    let policy = if name == COUNTS { "compact" } else { "delete" };
-    let configs = [
-        ("segment.ms", Some(segment_ms.to_string())),
-        ("cleanup.policy", Some(policy.to_owned())),
-        ("klamm.mirror.source", source),
-    ];
-    let configs = configs.into_iter().filter(|(_, value)| value.is_some());
-    let topic = CreatableTopic {
-        name: name.into(),
-        num_partitions: 1,
-        replication_factor: access.site(|site| site.hosts.len()) as i16,
-        assignments: Vec::new(),
-        configs: Vec::from_iter(configs.map(|(name, value)| CreatableTopicConfig {
-            name: name.into(),
-            value: value.map(Str::from),
-        })),
-    };
-    let request = CreateTopicsRequest {
-        topics: vec![topic],
-        timeout_ms: 5_000,
-        validate_only: false,
-    };
-    match access.call(None, &request).await?.topics[0].error_code {
-        ErrorCode::TOPIC_ALREADY_EXISTS => Ok(()),
-        code => checked(code, name),
-    }
 }
 
 /// Creates the topics in the first cluster, and makes the second one its standby.
@@ -86,7 +53,8 @@ pub(super) async fn create(client: Client, sites: Rc<RefCell<Sites>>) {
             is_peer_klamm: true,
             ..LinkState::default()
         };
-        Journal::begin(&standby, Journal::current_end(&standby).await?, state).await?;
+        let end = Journal::current_end(&standby).await?;
+        LinkJournal::begin(&standby, end, state, LinkNotes::default()).await?;
         set_role(&standby, true, 0, Some("link")).await
     };
     while let Err(error) = attempt().await {
@@ -98,8 +66,13 @@ pub(super) async fn create(client: Client, sites: Rc<RefCell<Sites>>) {
 /// Runs the link of a cluster for ever.
 pub(super) async fn run(own: SimAccess, is_rival: bool) {
     let is_paused = Cell::new(is_rival);
+    let host = SimHost {
+        peer: own.peer(),
+        source: own.peer(),
+        own: &own,
+    };
     loop {
-        let mut process = pin!(keep_running(&own));
+        let mut process = pin!(keep_running(&host));
         let process = poll_fn(|cx| {
             if is_paused.get() {
                 Poll::Pending
@@ -126,100 +99,94 @@ pub(super) async fn run(own: SimAccess, is_rival: bool) {
     }
 }
 
-async fn keep_running(own: &SimAccess) {
-    let (peer, mut written_end) = (own.peer(), 0);
-    loop {
-        let error = run_phases(own, &peer, &mut written_end).await.err();
-        if let Some(error) = error {
-            own.note(format_args!("{error}"));
-            own.site(|site| site.error = Some(error));
+async fn keep_running(host: &SimHost<'_>) {
+    // A primary has no link before its first failover.
+    let journal = loop {
+        match LinkJournal::read(host.own).await {
+            Ok(Some(journal)) => break journal,
+            _ => host.own.client().pause(100, 500).await,
         }
-        own.client().pause(100, 500).await;
-    }
-}
-
-async fn run_phases(own: &SimAccess, peer: &SimAccess, written_end: &mut i64) -> Result<(), LinkError> {
-    let Some(mut journal) = Journal::read(own).await? else {
-        return Ok(());
     };
-    if journal.end != *written_end {
-        journal.write(own, journal.state.clone()).await?;
-    }
     let cx = LinkContext {
         local_topics: Vec::new(),
         reverse_definition: "link".to_owned(),
     };
-    while journal.state.phase != LinkPhase::Primary {
-        *written_end = journal.end;
-        own.saw(&journal);
-        own.note(format_args!(
-            "is {} at {}",
-            journal.state.phase.name(),
-            journal.end
-        ));
+    let progress = RefCell::default();
+    let runner = LinkRunner::new(host, &cx, &progress);
+    match Box::pin(runner.run_between(&journal.state.cluster_id, &journal.state.peer_id)).await {}
+}
+
+struct SimHost<'a> {
+    own: &'a SimAccess,
+    peer: SimAccess,
+    source: SimAccess,
+}
+
+impl LinkHost for SimHost<'_> {
+    type Access = SimAccess;
+    /// Whether the quota has to exist.
+    type SecurityChanges = bool;
+
+    const CUT_INTERVAL_MS: u64 = 200;
+    const SETTLE_INTERVAL_MS: i64 = 500;
+
+    fn own_cluster(&self) -> &SimAccess {
+        self.own
+    }
+
+    fn peer_cluster(&self) -> &SimAccess {
+        &self.peer
+    }
+
+    fn verified_source(&self) -> &SimAccess {
+        &self.source
+    }
+
+    fn expect_source(&self, expected: ExpectedSource) {
+        self.source.expect_source(expected);
+    }
+
+    fn set_client_id(&self, client_id: Str) {
+        self.own.set_client_id(client_id);
+    }
+
+    fn elapsed_ms(&self) -> u64 {
+        self.own.elapsed_ms()
+    }
+
+    async fn begin_copy(&self, state: &LinkState) -> Result<impl RecordCopy, LinkError> {
+        Ok(SimCopy::new(self.own, &self.source, state))
+    }
+
+    async fn compare_security(
+        &self,
+        _: &TaskMutex<LinkJournal>,
+        _: &mut Vec<String>,
+    ) -> Result<Option<bool>, LinkError> {
+        let wanted = has_quota(&self.source).await?;
+        Ok((has_quota(self.own).await? != wanted).then_some(wanted))
+    }
+
+    async fn change_security(&self, exists: &bool) -> Result<Vec<String>, LinkError> {
+        set_quota(self.own, *exists).await.map(|()| Vec::new())
+    }
+
+    fn on_journal(&self, journal: &LinkJournal) {
+        self.own.saw(journal);
+        self.own
+            .note(format_args!("is {} at {}", journal.phase_name(), journal.end));
         if let LinkPhase::Opening(_) = journal.state.phase {
-            own.site(|site| {
+            self.own.site(|site| {
                 let since_ms = journal.state.cut.as_ref().map_or(0, |cut| cut.at_ms);
                 site.offsets.retain(|(at_ms, _)| *at_ms > since_ms);
                 site.input_ends.retain(|(at_ms, _)| *at_ms > since_ms);
             });
         }
-        if journal.state.phase.copies() {
-            let (begun, follower) = (journal.clone(), CutFollower::default());
-            race(
-                take_cuts(peer, &begun, &follower, &cx),
-                follow(own, peer, &mut journal, &follower, &cx),
-            )
-            .await?;
-        } else {
-            advance(own, peer, &mut journal, &cx).await?;
-        }
     }
-    *written_end = journal.end;
-    own.saw(&journal);
-    Ok(())
-}
 
-async fn take_cuts(
-    peer: &SimAccess,
-    journal: &Journal,
-    follower: &CutFollower,
-    cx: &LinkContext,
-) -> Result<(), LinkError> {
-    loop {
-        if let Err(error) = follower.take_cut(peer, journal, cx).await {
-            peer.note(format_args!("no cut: {error}"));
-        }
-        peer.client().pause(0, 300).await;
+    fn log_warning(&self, line: &str) {
+        self.own.note(format_args!("{line}"));
+        self.own
+            .site(|site| site.error = Some(LinkError::Failed(line.to_owned())));
     }
-}
-
-/// Copies until the phase ends.
-async fn follow(
-    own: &SimAccess,
-    peer: &SimAccess,
-    journal: &mut Journal,
-    follower: &CutFollower,
-    cx: &LinkContext,
-) -> Result<(), LinkError> {
-    let mut copy = SimCopy::default();
-    while journal.state.phase.copies() {
-        let complete = copy.copy(own, peer, &journal.state, follower).await;
-        match complete {
-            Some(cut) => {
-                follower.store(own, journal, cut).await?;
-                own.saw(journal);
-                follower.settle(own, journal, 500).await?;
-            }
-            None if Journal::current_end(own).await? != journal.end => return Err(LinkError::Superseded),
-            None => {}
-        }
-        if journal.state.phase.copies() {
-            advance(own, peer, journal, cx).await?;
-        }
-        // At times the copy is slow, so that compaction overtakes it.
-        let is_slow = own.random().is_multiple_of(10) && !own.client().is_calm();
-        own.client().pause(0, if is_slow { 2_000 } else { 200 }).await;
-    }
-    Ok(())
 }
