@@ -3,7 +3,7 @@
 use klamm_protocol::ErrorCode;
 use klamm_protocol::messages::delete_groups::DeleteGroupsRequest;
 use klamm_protocol::messages::leave_group::LeaveGroupRequest;
-use klamm_protocol::standby::{CLIENT_ID, REWIND, STANDBY, SWITCH_STEP};
+use klamm_protocol::standby::{CLIENT_ID, DRILL, GENERATION, REWIND, STANDBY, SWITCH_STEP};
 
 use super::groups::{commit, find_coordinator};
 use super::mirror::alter;
@@ -11,6 +11,10 @@ use super::{CLIENT, Harness, create_topic_request, expect_response};
 
 /// The results of a link that commits for a group, removes its members, and deletes it.
 fn change_group(role: &[(&str, &str)]) -> [ErrorCode; 3] {
+    change_group_as(CLIENT_ID, role)
+}
+
+fn change_group_as(client_id: &'static str, role: &[(&str, &str)]) -> [ErrorCode; 3] {
     let mut harness = Harness::new(&[("offsets.topic.num.partitions", "1")]);
     harness.create_topic("t", 1, &[]);
     find_coordinator(&mut harness);
@@ -23,9 +27,9 @@ fn change_group(role: &[(&str, &str)]) -> [ErrorCode; 3] {
         groups_names: vec!["g".into()],
     };
     let requests = [
-        harness.send_as(CLIENT, CLIENT_ID, 7, &commit(0)),
-        harness.send_as(CLIENT, CLIENT_ID, 3, &leave),
-        harness.send_as(CLIENT, CLIENT_ID, 2, &delete),
+        harness.send_as(CLIENT, client_id, 7, &commit(0)),
+        harness.send_as(CLIENT, client_id, 3, &leave),
+        harness.send_as(CLIENT, client_id, 2, &delete),
     ];
     let [committed, left, deleted] = requests.map(|request| harness.take_response(request).unwrap());
     [
@@ -42,6 +46,27 @@ fn a_link_changes_groups_in_a_standby_but_in_no_primary() {
         let role = [(STANDBY, is_read_only), (SWITCH_STEP, "5")];
         assert_eq!(change_group(&role), [ErrorCode::COORDINATOR_NOT_AVAILABLE; 3]);
     }
+}
+
+#[test]
+fn a_standby_refuses_a_link_of_an_older_generation() {
+    let change = |client_id| change_group_as(client_id, &[(STANDBY, "true"), (GENERATION, "2")]);
+    assert_eq!(
+        change("klamm-standby/1"),
+        [ErrorCode::COORDINATOR_NOT_AVAILABLE; 3]
+    );
+    assert_eq!(change("klamm-standby/2"), [ErrorCode::NONE; 3]);
+    assert_eq!(change("klamm-standby/3"), [ErrorCode::NONE; 3]);
+}
+
+#[test]
+fn an_open_drill_takes_the_offsets_of_clients_and_none_of_the_link() {
+    let commits = |mode| {
+        let role = [(STANDBY, "true"), (DRILL, mode)];
+        ["shop", CLIENT_ID].map(|client_id| change_group_as(client_id, &role)[0].is_none())
+    };
+    assert_eq!(commits("open"), [true, false]);
+    assert_eq!(commits("discarding"), [false, true]);
 }
 
 #[test]

@@ -12,6 +12,7 @@ from broker import ROOT
 # Pages whose commands need more than one machine's loopback has, and the tests that take the same steps.
 ELSEWHERE = {
     "operate/standby.md": "tests/clients/mirror/test_standby.py",
+    "operate/standby-drill.md": "tests/clients/mirror/test_standby_link.py",
     "use/clients.md": "packaging/test",
     **{f"use/connect-{name}.md": "tests/clients/connect" for name in ("files", "java", "jdbc", "postgres", "s3", "search")},
     "use/flink-spark.md": "tests/clients/engines",

@@ -1,0 +1,102 @@
+"""The link keeps its last cut from a primary that has gone back, and from the clients of a drill."""
+
+import os
+import shutil
+
+import pytest
+from test_standby import SETTINGS, http, plain_sites, records, said
+from two_sites import as_in_manual
+
+from client import eventually
+
+pytestmark = pytest.mark.skipif(
+    bool(os.environ.get("KLAMM_BOOTSTRAP") or os.environ.get("KLAMM_AGAINST")), reason="it needs brokers of its own"
+)
+
+SECURED = {name: SETTINGS[name] for name in ("authorizer.class.name", "super.users")}
+
+
+def unread_orders(site):
+    """Reads as the group, which commits its new offset."""
+    return site.klamm("consume", "orders", "--group", "billing", "--until-end").split()
+
+
+def write_orders(site):
+    site.klamm("produce", "orders", given="lamp\ndesk\n")
+    site.klamm("group", "reset-offsets", "billing", "--topic", "orders", "--to-offset", "1", "--execute")
+
+
+def test_a_standby_follows_removals_but_no_primary_that_is_restored_or_empty(tmp_path):
+    with plain_sites(SECURED, SECURED) as (first, second):
+        node = first.nodes[0]
+        unset = ("retention.ms", "flush.messages")
+        first.klamm("topic", "create", "orders", "--partitions", "1", "--config", "retention.ms=-1", "--config", "flush.messages=1")
+        write_orders(first)
+        for site in first, second:
+            site.klamm("user", "set", "leaver", given="the same")
+        as_in_manual("create", second, other=first)
+        as_in_manual("sync", second)
+        first.kill()
+        shutil.copytree(node.log_dir, tmp_path / "snapshot")
+        first.start()
+
+        # A primary that has kept its history can get its link back.
+        as_in_manual("remove", first)
+        as_in_manual("create", second, other=first)
+        second.klamm("config", "set", "--topic", "orders", "flush.ms=77")
+        first.klamm("config", "unset", "--topic", "orders", *unset)
+        first.klamm("user", "delete", "leaver")
+        first.klamm("acl", "allow", "joiner", "read", "--topic", "orders")
+        eventually(lambda: "leaver" not in second.klamm("user", "list"), "a user that both clusters have made is deleted")
+        eventually(lambda: "joiner" in second.klamm("acl", "list"), "the ACL is copied")
+        settings = ("config", "get", "--own", "--topic", "orders")
+        eventually(lambda: not any(name in second.klamm(*settings) for name in unset), "the settings are unset")
+        assert "flush.ms" in second.klamm(*settings)
+
+        first.kill()
+        shutil.rmtree(node.log_dir)
+        shutil.copytree(tmp_path / "snapshot", node.log_dir)
+        first.start()
+        eventually(lambda: "the primary has gone back" in said(second, "standby"), "the restored primary is rejected")
+
+        first.kill()
+        shutil.rmtree(node.log_dir)
+        node.enter = ["env", f"KLAMM_NEW_CLUSTER_ID={second.status()['other_cluster']}"]
+        first.start()
+        first.klamm("produce", "orders", given="other\n")
+        eventually(lambda: "it has lost its data" in said(second, "standby"), "the empty primary is rejected")
+        assert "`klamm standby failover`" in said(second, "standby", "create", "--from", first.bootstrap)
+
+        as_in_manual("failover.*--execute", second)
+        assert "leaver" not in second.klamm("user", "list") and "joiner" in second.klamm("acl", "list")
+        assert (records(second, "orders"), unread_orders(second)) == (["lamp", "desk"], ["desk"])
+
+
+def test_a_drill_leaves_nothing_behind_and_gives_way_to_a_failover():
+    with plain_sites({}, {"klamm.connect.listeners": "http://127.0.0.1:0"}) as (first, second):
+        write_orders(first)
+        as_in_manual("create", second, other=first)
+        as_in_manual("sync", second)
+        assert "nothing was changed" in said(second, "standby", "drill", "start")
+        second.klamm("standby", "drill", "start", "--execute")
+        first.klamm("produce", "orders", given="shelf\n")
+        for topic in "orders", "trial":
+            second.klamm("produce", topic, given="test\n")
+        assert unread_orders(second) == ["desk", "test"]
+        assert second.status()["phase"] == "drill"
+        assert http(f"{second.url('connect')}/connectors")[0] == 503
+        assert "During a drill" in said(second, "topic", "delete", "orders", "--execute")
+        assert all("a drill runs" in said(second, "standby", verb, "--execute") for verb in ("switch", "remove"))
+
+        second.klamm("standby", "drill", "end", "--execute")
+        as_in_manual("sync", second)
+        assert records(first, "orders") == records(second, "orders") == ["lamp", "desk", "shelf"]
+        assert "trial" not in second.klamm("topic", "list")
+        assert not list(second.nodes[0].log_dir.glob("klamm-lost/*"))
+
+        second.klamm("standby", "drill", "start", "--execute")
+        second.klamm("produce", "orders", given="test\n")
+        assert unread_orders(second) == ["desk", "shelf", "test"]
+        first.kill()
+        assert "ends the drill first" in as_in_manual("failover.*--execute", second)
+        assert (unread_orders(second), second.status()["failovers"]) == (["desk", "shelf"], 1)
