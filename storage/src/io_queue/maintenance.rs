@@ -305,7 +305,7 @@ fn cut_segment(
 ) -> io::Result<(i64, u64)> {
     let (segment, size) = (&extent.segment, extent.size);
     segment.begin_change();
-    let log = segment.log.open(fs, Mode::Create)?;
+    let mut log = segment.log.open(fs, Mode::Create)?;
     let start = sidecars::start_position(fs, segment, &*log, size, offset - 1)?;
     // Only whole batches count: a failed append may have left a part of one.
     let (mut end_offset, mut cut) = (segment.base_offset, start);
@@ -324,12 +324,16 @@ fn cut_segment(
     if let Some(aside) = aside
         && cut < size.min(log.len()?)
     {
-        copy_range(
-            fs,
-            &*log,
-            cut..size,
-            &aside.join(segment::file_name(end_offset, LOG)),
-        )?;
+        let mut tail = cut..size.min(log.len()?);
+        let first_file = aside.join(segment::file_name(end_offset, LOG));
+        // Other logs may be truncated at the same time.
+        if lacks_space(fs, aside, 4 * (tail.end - tail.start)) {
+            // An earlier attempt may have filled the disk with it. The segment still has those batches.
+            ignore_not_found(fs.remove(&first_file))?;
+            tail.end = move_later_chunks(fs, segment, tail.clone(), aside)?;
+            log = segment.log.open(fs, Mode::Create)?;
+        }
+        copy_range(fs, &*log, tail, &first_file)?;
         fs.sync_dir(aside)?;
     }
     cut_log(fs, segment, &*log, cut)?;
@@ -354,6 +358,46 @@ fn cut_segment(
     Ok((end_offset, cut))
 }
 
+/// Whether a copy of this size would fill the disk. Some file systems report no size.
+fn lacks_space(fs: &dyn Fs, directory: &Path, bytes: u64) -> bool {
+    (fs.space(directory)).is_ok_and(|space| space.total > 0 && space.usable < bytes)
+}
+
+/// Moves the `tail` of a segment into the folder `aside` on a disk without space for a copy, except for its first chunk. Returns
+/// the segment's new size.
+///
+/// The last chunk goes first. Each is durable in a file of its own before the segment loses it, which frees the space for the next.
+fn move_later_chunks(fs: &dyn Fs, segment: &Segment, tail: Range<u64>, aside: &Path) -> io::Result<u64> {
+    /// Several of these fit into the reserve of a full disk.
+    const CHUNK_BYTES: u64 = 512 << 10;
+
+    let mut log = segment.log.open(fs, Mode::Create)?;
+    let mut scanner = Scanner::new(&*log, tail.start, tail.end, sidecars::HEADER_READ_AHEAD);
+    let mut chunks = Vec::new();
+    let mut chunk_start = tail.start;
+    loop {
+        match scanner.next_header() {
+            Ok(Some((position, header))) if position - chunk_start >= CHUNK_BYTES => {
+                chunk_start = position;
+                chunks.push((position, segment::file_name(header.base_offset, LOG)));
+            }
+            Ok(Some(_)) => {}
+            Ok(None) | Err(ScanError::Batch { .. }) => break,
+            Err(ScanError::Io(error)) => return Err(error),
+        }
+    }
+    let mut size = tail.end;
+    for (position, file_name) in chunks.into_iter().rev() {
+        copy_range(fs, &*log, position..size, &aside.join(file_name))?;
+        fs.sync_dir(aside)?;
+        cut_log(fs, segment, &*log, position)?;
+        // That may have replaced the file.
+        log = segment.log.open(fs, Mode::Create)?;
+        size = position;
+    }
+    Ok(size)
+}
+
 fn cut_sidecar(file: &dyn File, len: u64) -> io::Result<()> {
     file.set_len(len)?;
     file.sync_data()
@@ -365,7 +409,7 @@ fn cut_log(fs: &dyn Fs, segment: &Segment, log: &dyn File, len: u64) -> io::Resu
     let temporary = path.with_extension("log.tmp");
     let copy = || copy_range(fs, log, 0..len, &temporary);
     let mut is_copied = false;
-    if segment.lent_end.load(Ordering::SeqCst) > len {
+    if segment.lent_end.load(Ordering::SeqCst) > len && !lacks_space(fs, &segment.directory.path(), len) {
         match copy() {
             Ok(()) => is_copied = true,
             // Readers have most likely got their bytes long ago, and a full disk must not hold up the truncation for good.

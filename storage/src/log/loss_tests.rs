@@ -237,6 +237,28 @@ fn a_truncation_that_keeps_its_records_has_them_all_in_its_folder() {
     assert_eq!(open(&fs, true, false).log.log_end_offset(), from);
 }
 
+#[test]
+fn a_truncation_keeps_more_records_than_the_disk_has_space_to_copy() {
+    let mut bench = Bench::new(&LogConfig::default());
+    bench.append(vec![batch(&[7; 100_000], 1000); 40]);
+    bench.settle();
+    let batches = bench.read_all(10, 40, 1 << 20).unwrap();
+    let cut = Vec::from_iter(batches.into_iter().flat_map(|batch| batch.to_bytes()));
+    bench.fs.set_capacity(bench.fs.used() + 800_000);
+    bench.log.truncate_and_keep(10, 1000, &mut bench.jobs);
+    bench.settle();
+    let fs = bench.fs.power_cut(1);
+    let folder = Path::new("/data")
+        .join(LOSSES_DIR)
+        .join("t-0.10.40.1000.truncated");
+    let names = fs.list_names(&folder).unwrap();
+    let files = names
+        .iter()
+        .map(|(name, _)| sys::read_all(&fs, &folder.join(name), 1 << 20).unwrap());
+    assert!(files.flatten().eq(cut));
+    assert_eq!(open(&fs, true, false).log.log_end_offset(), 10);
+}
+
 /// Opens a log of which no checkpoint knows, after a kill.
 fn open_killed(fs: &MemoryFs) -> Log {
     let expected = ExpectedLog {
