@@ -131,7 +131,11 @@ impl Replicas {
                 ..ErrorCode::POLICY_VIOLATION.into()
             });
         }
-        if !self.dirs.has_space(partition.io_queue) {
+        // A failover has to write its phases. A request without records is refused, and so tells the link to store no cuts.
+        let takes_reserve = partition.is_link_journal()
+            && !batches.is_empty()
+            && !self.dirs.refuses_new_logs(partition.io_queue);
+        if !self.dirs.has_space(partition.io_queue) && !takes_reserve {
             return Err(ErrorCode::KAFKA_STORAGE_ERROR.into());
         }
         if partition.in_sync_replicas < partition.in_sync_replicas_min() {

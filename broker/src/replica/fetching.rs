@@ -545,7 +545,7 @@ impl ReplicaShard {
 fn count_for_reserve(space_state: SpaceState, partition: &Partition, batches: &[Batch]) -> usize {
     match space_state {
         SpaceState::Exhausted => 0,
-        _ if is_internal(&partition.topic) => batches.len(),
+        _ if is_internal(&partition.topic) || partition.is_link_journal() => batches.len(),
         _ => batches
             .iter()
             .take_while(|batch| batch.header().is_control())

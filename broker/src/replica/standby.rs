@@ -29,6 +29,11 @@ fn is_out_of_sync(cx: &Context, key: LogKey) -> bool {
 }
 
 impl Partition {
+    /// Whether this is the journal of the link, which may use the reserve of a full disk.
+    pub(super) fn is_link_journal(&self) -> bool {
+        self.topic == "__klamm_standby"
+    }
+
     /// Applies the cluster's role. Call it when the log is opened, and when settings have changed.
     pub(super) fn follow_role(&mut self, cx: &Context) {
         let is_copied = standby::is_standby(&cx.image) && !is_local_topic(cx, &self.topic);
