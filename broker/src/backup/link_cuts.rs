@@ -3,6 +3,7 @@
 //! The broker that the link asks takes the others through *prepare*, *hold* and *release*. So producers wait for one round
 //! trip inside this cluster, however far the standby is. Nothing is written to the metadata. Instead, every broker that is
 //! not fenced takes part, and the cut fails if one of them has no session, or newer metadata than the one that was asked.
+//! It also fails without a partition, unless the request names that one as optional, in [`BackupRequest::lost`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +12,9 @@ use klamm_client::connection::ConnectionError;
 use klamm_consensus::standby::is_standby;
 use klamm_protocol::ErrorCode;
 use klamm_protocol::ids::{BrokerId, TopicId};
-use klamm_protocol::messages::backup::{BackupRequest, BackupResponse, CUT_HOLD, CUT_PREPARE, CUT_RELEASE};
+use klamm_protocol::messages::backup::{
+    BackupRequest, BackupResponse, CUT_HOLD, CUT_PREPARE, CUT_RELEASE, LostPartition,
+};
 use klamm_protocol::standby::{CutReport, CutReportPartition, CutReportTopic, decode_report, encode_report};
 use klamm_storage::LogKey;
 
@@ -49,6 +52,8 @@ pub(crate) struct LinkCuts {
 struct CutAttempt {
     deadline_ms: u64,
     step: i8,
+    /// The partitions that the cut may lack.
+    optional: Vec<LostPartition>,
     brokers: BTreeSet<BrokerId>,
     /// The brokers that have not done the step.
     missing: BTreeSet<BrokerId>,
@@ -92,8 +97,14 @@ impl LinkCuts {
         }
     }
 
-    /// Handles a link's request for the cut with this number. The link repeats it until the cut is taken.
-    pub(super) fn take(&mut self, cx: &mut Context, replicas: &mut Replicas, number: i64) -> StepResult {
+    /// Handles a link's request for a cut. The link repeats it until the cut is taken.
+    pub(super) fn take(
+        &mut self,
+        cx: &mut Context,
+        replicas: &mut Replicas,
+        request: &BackupRequest,
+    ) -> StepResult {
+        let number = request.number;
         if !self.attempts.contains_key(&number) {
             if self.attempts.len() >= CUTS_MAX {
                 return Err(failed("too many cuts are being taken"));
@@ -101,6 +112,7 @@ impl LinkCuts {
             let attempt = CutAttempt {
                 deadline_ms: cx.now.elapsed_ms + TIMEOUT_MS,
                 step: CUT_PREPARE,
+                optional: request.lost.clone(),
                 brokers: unfenced(cx),
                 missing: BTreeSet::new(),
                 cut_ms: 0,
@@ -178,12 +190,13 @@ impl LinkCuts {
         number: i64,
         mut attempt: CutAttempt,
     ) -> CutAttempt {
-        let (step, lost) = (attempt.step, Vec::new());
+        let step = attempt.step;
+        let lost = attempt.optional.clone();
         let request = BackupRequest { step, number, lost };
         attempt.missing = attempt.brokers.clone();
         for id in attempt.brokers.clone() {
             if id == cx.broker() {
-                let result = self.respond(cx, replicas, step, number);
+                let result = self.respond(cx, replicas, &request);
                 attempt.record(id, result.map_err(|(_, reason)| reason));
             } else if let Some(to) = peer(cx, id) {
                 let (request, purpose) = (
@@ -203,16 +216,16 @@ impl LinkCuts {
         &mut self,
         cx: &mut Context,
         replicas: &mut Replicas,
-        step: i8,
-        number: i64,
+        request: &BackupRequest,
     ) -> StepResult {
+        let BackupRequest { step, number, .. } = *request;
         if step == CUT_RELEASE {
             let held = self.held.remove(&number);
             self.expire(cx, replicas);
             let (_, report) = held.ok_or_else(|| failed("it has waited too long for the next step"))?;
             return Ok(encode_report(&report));
         }
-        let report = own_report(cx, replicas).map_err(failed)?;
+        let report = own_report(cx, replicas, &log_keys(&request.lost)).map_err(failed)?;
         if step == CUT_HOLD {
             if self.held.len() >= CUTS_MAX {
                 return Err(failed("too many cuts are being taken"));
@@ -230,13 +243,25 @@ fn unfenced(cx: &Context) -> BTreeSet<BrokerId> {
     brokers.map(|broker| broker.id).chain([cx.broker()]).collect()
 }
 
+fn log_keys(partitions: &[LostPartition]) -> BTreeSet<LogKey> {
+    let keys = partitions.iter().map(|one| LogKey {
+        topic_id: TopicId(one.topic_id),
+        partition: one.partition,
+    });
+    keys.collect()
+}
+
 /// The offsets of the partitions that this broker leads.
-fn own_report(cx: &Context, replicas: &mut Replicas) -> Result<CutReport, String> {
+fn own_report(
+    cx: &Context,
+    replicas: &mut Replicas,
+    optional: &BTreeSet<LogKey>,
+) -> Result<CutReport, String> {
     if !has_session(cx) {
         return Err("it has no session with the controller".to_owned());
     }
     let (cuts, unready) = replicas.cut(cx);
-    if let Some(key) = unready.first() {
+    if let Some(key) = unready.iter().find(|key| !optional.contains(key)) {
         return Err(named(cx, *key, "it is not available"));
     }
     let (mut is_final, mut topics) = (is_standby(&cx.image), Vec::new());
@@ -281,24 +306,23 @@ fn join(cx: &Context, attempt: &CutAttempt) -> Result<CutReport, String> {
         let key = |one: &CutReportPartition| (topic_id, one.partition, one.leader_epoch);
         reported.extend(topic.partitions.iter().map(|one| (key(one), one)));
     }
+    let optional = log_keys(&attempt.optional);
     let mut topics = Vec::new();
     for topic in cx.image.topics() {
-        let partitions = (0..).zip(&topic.partitions).map(|(partition, state)| {
-            let topic_id = topic.id;
-            let found = reported.get(&(topic_id, partition, state.leader_epoch));
-            let missing = || {
-                named(
-                    cx,
-                    LogKey { topic_id, partition },
-                    "it has no leader, or a new one",
-                )
-            };
-            found.map(|found| (*found).clone()).ok_or_else(missing)
-        });
+        let topic_id = topic.id;
+        let mut partitions = Vec::new();
+        for (partition, state) in (0..).zip(&topic.partitions) {
+            let key = LogKey { topic_id, partition };
+            match reported.get(&(topic_id, partition, state.leader_epoch)) {
+                Some(found) => partitions.push((*found).clone()),
+                None if optional.contains(&key) => {}
+                None => return Err(named(cx, key, "it has no leader, or a new one")),
+            }
+        }
         topics.push(CutReportTopic {
             name: topic.name.clone(),
             topic_id: topic.id.0,
-            partitions: partitions.collect::<Result<_, _>>()?,
+            partitions,
         });
     }
     Ok(CutReport {

@@ -25,12 +25,12 @@ pub(crate) fn respond_to_link(
     request: &BackupRequest,
 ) -> BackupResponse {
     let result = match request.step {
-        step @ backup::CUT_RELEASE => cuts.respond(cx, replicas, step, request.number),
+        backup::CUT_RELEASE => cuts.respond(cx, replicas, request),
         _ if !serves => Err((ErrorCode::KAFKA_STORAGE_ERROR, "it starts or stops".to_owned())),
-        backup::CUT => cuts.take(cx, replicas, request.number),
+        backup::CUT => cuts.take(cx, replicas, request),
         backup::REPLICAS => report_replicas(cx, replicas),
         backup::CREDENTIALS => Ok(encode_report(&credentials(cx, &caller.connection.identity))),
-        step => cuts.respond(cx, replicas, step, request.number),
+        _ => cuts.respond(cx, replicas, request),
     };
     match result {
         Ok(report) => BackupResponse {

@@ -47,7 +47,7 @@ pub struct BackupRequest {
     pub step: i8,
     /// Between brokers, the number of the backup.
     pub number: i64,
-    /// With a release, the partitions to upload again, as the bucket has lost objects of them.
+    /// With a release, the partitions to upload again, as the bucket has lost objects of them. For a link's cut, those that it may lack.
     #[field(tagged = "0+", tag = 0)]
     pub lost: Vec<LostPartition>,
 }
