@@ -4,7 +4,7 @@ use std::fmt;
 
 use klamm_protocol::Str;
 use klamm_protocol::standby::{
-    DRILL, DrillMode, GENERATION, LINK, PEER, REWIND, REWINDING, SETTLED, SOURCE_DELETED, STANDBY,
+    DRILL, DrillMode, GENERATION, LINK, PEER, PROBE, REWIND, REWINDING, SETTLED, SOURCE_DELETED, STANDBY,
     SWITCH_STEP,
 };
 
@@ -77,6 +77,11 @@ pub(crate) fn peer(image: &MetadataImage) -> Option<&Str> {
 /// The definition of the cluster's link, which includes passwords.
 pub fn link(image: &MetadataImage) -> Option<&Str> {
     cluster_setting(image, LINK)
+}
+
+/// The request to try the way from a primary to its standby, if one waits. It may include a password.
+pub fn pending_probe(image: &MetadataImage) -> Option<&Str> {
+    cluster_setting(image, PROBE)
 }
 
 /// The offset below which no failover changes a partition of a standby.

@@ -54,6 +54,10 @@ pub const GENERATION: &str = "klamm.standby.generation";
 pub const SWITCH_STEP: &str = "klamm.standby.switch.step";
 /// The cluster-wide setting with the addresses and logins of both clusters.
 pub const LINK: &str = "klamm.standby.link";
+/// The cluster-wide setting that asks a broker to try the way from a primary to its standby.
+pub const PROBE: &str = "klamm.standby.link.probe";
+/// The cluster-wide setting with the response to a [`PROBE`].
+pub const PROBE_RESULT: &str = "klamm.standby.link.probe.result";
 /// The cluster-wide setting with the id of the other cluster. The controller refuses to replace it, so a primary has one standby.
 pub const PEER: &str = "klamm.standby.peer";
 /// The topic setting with an offset for each partition. A standby neither compacts nor tiers from there on.

@@ -1,14 +1,16 @@
 //! Refuses the requests that a cluster's role forbids.
 //!
 //! - In a standby, groups and transactions do not work. Their clients get an error that they retry, so they begin after the
-//!   failover, at the offsets of the cut.
+//!   failover, at the offsets of the cut. Members from its time as the primary lose their partitions.
 //! - The link of a standby does not change a primary. Its broker may have been paused while another one finished the failover,
 //!   and would then go on with what the old primary had. Nor does it change a standby that has seen a later generation.
 //! - During a drill, clients work as in a primary, but change nothing that the end of the drill could not undo.
 
 use klamm_consensus::standby::{drill_mode, generation, is_following, is_standby};
 use klamm_protocol::messages::*;
-use klamm_protocol::standby::{DRILL, DrillMode, LINK, PEER, generation_of, is_link_id, is_mirror_setting};
+use klamm_protocol::standby::{
+    DRILL, DrillMode, LINK, PEER, PROBE, PROBE_RESULT, generation_of, is_link_id, is_mirror_setting,
+};
 use klamm_protocol::{ErrorCode, Str, Uuid};
 use klamm_security::acl::Operation;
 
@@ -16,6 +18,7 @@ use super::request_context::RequestContext;
 use super::{cluster, groups, transactions};
 use crate::connection::Caller;
 use crate::context::Context;
+use crate::coordinator::share::{StateRpc, build_response};
 use crate::router::{Request, Response};
 
 /// Clients retry this. So does a link, as it must when a broker has not yet learned that its cluster is a standby.
@@ -49,6 +52,18 @@ const KEPT_IN_DRILL: RoleRefusal = RoleRefusal {
     reason: Some(
         "During a drill, the standby keeps its topics, settings, users, ACLs and quotas as they are.",
     ),
+};
+
+/// Consumers keep their partitions while they lack a coordinator, and would process the records of the new primary too. With
+/// this error they give them up, and try to join again.
+const FORMER_MEMBER: RoleRefusal = RoleRefusal {
+    code: ErrorCode::UNKNOWN_MEMBER_ID,
+    ..NO_COORDINATOR
+};
+
+const NO_SHARE_SESSION: RoleRefusal = RoleRefusal {
+    code: ErrorCode::SHARE_SESSION_NOT_FOUND,
+    ..NO_COORDINATOR
 };
 
 const LATE_LINK: RoleRefusal = RoleRefusal {
@@ -109,7 +124,8 @@ fn is_own_tool(caller: &Caller) -> bool {
 /// users and ACLs are copied.
 fn lacks_right_to_settings(cx: &Context, caller: &Caller, request: &Request) -> bool {
     let is_denied = |name: &str| {
-        ([LINK, PEER, DRILL].contains(&name) || is_mirror_setting(name) && is_standby(&cx.image))
+        ([LINK, PEER, DRILL, PROBE, PROBE_RESULT].contains(&name)
+            || is_mirror_setting(name) && is_standby(&cx.image))
             && RequestContext::new(cx, caller).is_some_and(|client| !client.cluster(Operation::ClusterAction))
     };
     match request {
@@ -147,12 +163,29 @@ fn refusal_for_client(cx: &Context, caller: &Caller, request: &Request) -> Optio
     if !is_standby(&cx.image) {
         return None;
     }
+    // A switch may still be given up, and no new record arrives meanwhile.
+    let has_other_primary = is_following(&cx.image);
     let is_refused = match request {
+        _ if has_other_primary && is_member_heartbeat(request) => return Some(FORMER_MEMBER),
+        Request::ShareFetch(_) | Request::ShareAcknowledge(_) if has_other_primary => {
+            return Some(NO_SHARE_SESSION);
+        }
         // A consumer that assigns its partitions itself would begin elsewhere, and later overwrite the offsets of the cut.
         Request::OffsetFetch(_) => !is_own_tool(caller),
         _ => needs_coordinator(request),
     };
     is_refused.then_some(NO_COORDINATOR)
+}
+
+/// Whether a request is the heartbeat of a member that has joined its group.
+fn is_member_heartbeat(request: &Request) -> bool {
+    match request {
+        Request::Heartbeat(_) => true,
+        Request::ConsumerGroupHeartbeat(request) => request.member_epoch > 0,
+        Request::ShareGroupHeartbeat(request) => request.member_epoch > 0,
+        Request::StreamsGroupHeartbeat(request) => request.member_epoch > 0,
+        _ => false,
+    }
 }
 
 /// Whether a request keeps a group or a transaction going. A heartbeat with a negative epoch leaves its group.
@@ -189,12 +222,18 @@ fn changes_what_is_copied(request: &Request) -> bool {
         | Request::LeaveGroup(_)
         | Request::OffsetDelete(_)
         | Request::AlterShareGroupOffsets(_)
+        | Request::DeleteShareGroupOffsets(_)
+        | Request::WriteShareGroupState(_)
         | Request::WriteTxnMarkers(_) => true,
         _ => false,
     }
 }
 
 /// The response that refuses all of a request; `None` for an API that no role forbids.
+#[allow(
+    clippy::needless_update,
+    reason = "one macro builds results with and without further fields"
+)]
 fn refused(request: &Request, version: i16, RoleRefusal { code, reason }: RoleRefusal) -> Option<Response> {
     let message = || reason.map(Str::from_static);
     // The error is for the request as a whole.
@@ -246,6 +285,17 @@ fn refused(request: &Request, version: i16, RoleRefusal { code, reason }: RoleRe
         Request::StreamsGroupHeartbeat(_) => {
             whole!(streams_group_heartbeat::StreamsGroupHeartbeatResponse, error_message: message())
         }
+        Request::ShareFetch(_) => whole!(share_fetch::ShareFetchResponse, error_message: message()),
+        Request::ShareAcknowledge(_) => {
+            whole!(share_acknowledge::ShareAcknowledgeResponse, error_message: message())
+        }
+        Request::WriteShareGroupState(request) => {
+            let (api, states) = StateRpc::Write(request.clone()).split();
+            build_response(
+                api,
+                states.into_iter().map(|(key, _)| (key, code.into())).collect(),
+            )
+        }
         Request::InitProducerId(_) => whole!(init_producer_id::InitProducerIdResponse, producer_id: -1),
         Request::MirrorRecords(_) => whole!(mirror_records::MirrorRecordsResponse, log_end_offset: -1),
         Request::EndTxn(_) => whole!(end_txn::EndTxnResponse),
@@ -253,6 +303,9 @@ fn refused(request: &Request, version: i16, RoleRefusal { code, reason }: RoleRe
         Request::OffsetDelete(_) => whole!(offset_delete::OffsetDeleteResponse),
         Request::AlterShareGroupOffsets(_) => {
             whole!(alter_share_group_offsets::AlterShareGroupOffsetsResponse)
+        }
+        Request::DeleteShareGroupOffsets(_) => {
+            whole!(delete_share_group_offsets::DeleteShareGroupOffsetsResponse)
         }
         Request::OffsetCommit(request) => Response::from(offset_commit::OffsetCommitResponse {
             topics: groups::not_committed(&request.topics, code),

@@ -229,10 +229,12 @@ impl ManifestDraft {
     }
 }
 
-/// Leaves out the link of a standby. No restore needs it, and it has the login of a super user of another cluster.
+/// Leaves out the link of a standby, and its probe. No restore needs it, and it has the login of a super user of another cluster.
 fn without_link(mut record: MetadataRecord) -> MetadataRecord {
     if let MetadataRecord::ConfigsChanged(changed) = &mut record {
-        changed.configs.retain(|config| config.name != standby::LINK);
+        changed
+            .configs
+            .retain(|config| ![standby::LINK, standby::PROBE].contains(&&*config.name));
     }
     record
 }

@@ -333,6 +333,8 @@ const NOT_IN_BROKER_CONFIG: &[&str] = &[
     "klamm.standby.drill",
     "klamm.standby.generation",
     "klamm.standby.link",
+    "klamm.standby.link.probe",
+    "klamm.standby.link.probe.result",
     "klamm.standby.peer",
     "klamm.standby.switch.step",
     // The server reads these for each connection and each chunk of a compaction.

@@ -575,6 +575,8 @@ export default {
   "Set by klamm standby: the last step of the link in its primary. A late step has no effect, and a primary without the last one is not followed.": "Défini par klamm standby : dernière étape du lien dans son primaire. Une étape tardive reste sans effet, et un primaire sans la dernière n’est pas suivi.",
   "Set by klamm standby: the id of the other cluster.": "Défini par klamm standby : identifiant de l’autre cluster.",
   "Set by klamm standby: the addresses and logins of both clusters.": "Défini par klamm standby : adresses et identifiants des deux clusters.",
+  "Set by klamm standby: a request to try the way from the primary to its standby.": "Défini par klamm standby : demande de tester le chemin du cluster principal vers son cluster de secours.",
+  "Set by klamm standby: whether the primary has reached its standby.": "Défini par klamm standby : indique si le cluster principal a joint son cluster de secours.",
   "The mirrors of cluster {0} are {1} seconds behind: {2}.": "Les miroirs du cluster {0} ont {1} secondes de retard : {2}.",
   "nothing copies them": "rien ne les copie",
   "that cluster does not respond": "ce cluster ne répond pas",

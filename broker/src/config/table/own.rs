@@ -69,6 +69,8 @@ pub(super) const SETTINGS: &[Setting] = &[
     string_or_null("klamm.standby.drill").words(&["open", "discarding"]).cluster_wide().doc("Set by klamm standby: whether a drill has opened the standby for test clients, or discards their writes."),
     long("klamm.standby.generation", "0").at_least(0).cluster_wide().doc("Set by klamm standby: a number that rises with each failover and drill."),
     password("klamm.standby.link").cluster_wide().doc("Set by klamm standby: the addresses and logins of both clusters."),
+    password("klamm.standby.link.probe").cluster_wide().doc("Set by klamm standby: a request to try the way from the primary to its standby."),
+    string_or_null("klamm.standby.link.probe.result").cluster_wide().doc("Set by klamm standby: whether the primary has reached its standby."),
     string_or_null("klamm.standby.peer").cluster_wide().doc("Set by klamm standby: the id of the other cluster."),
     long("klamm.standby.switch.step", "0").at_least(0).cluster_wide().doc("Set by klamm standby: the last step of the link in its primary. A late step has no effect, and a primary without the last one is not followed."),
     boolean("klamm.balance.enable", "false").cluster_wide().doc(
