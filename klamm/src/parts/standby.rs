@@ -1,7 +1,8 @@
 //! What the binary does for a standby cluster: it runs the link, and pauses the parts that would act as the primary.
 //!
-//! A cluster without a link pays one lookup for each change of its metadata.
+//! A cluster without a link pays a few lookups for each change of its metadata.
 
+use std::convert::Infallible;
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -10,7 +11,7 @@ use axum::extract::Request;
 use axum::http::StatusCode;
 use klamm_broker::server::Observer;
 use klamm_client::Options;
-use klamm_consensus::standby::{generation, is_standby, link};
+use klamm_consensus::standby::{generation, is_standby, link, pending_probe};
 use klamm_http::{ListWork, PlatformService};
 use klamm_protocol::Str;
 use tokio::sync::oneshot;
@@ -64,6 +65,30 @@ fn link_to_run(observer: &Observer) -> Option<Str> {
     observer.standing().1.then_some(definition)
 }
 
+/// The probe of the way back, if this broker has to respond to it.
+fn probe_to_run(observer: &Observer) -> Option<Str> {
+    let probe = pending_probe(&observer.image())?.clone();
+    observer.standing().1.then_some(probe)
+}
+
+/// Responds to each probe of the way back, until the future is dropped.
+async fn respond_to_probes(observer: Observer, options: Options) -> Infallible {
+    loop {
+        let probe = probe_to_run(&observer);
+        let definition = link(&observer.image()).cloned();
+        let options = options.clone();
+        let _running = probe.clone().map(|probe| {
+            run_on_thread(async move || {
+                if let Err(error) = klamm_cli::respond_to_probe(options, &probe, definition.as_deref()).await
+                {
+                    tracing::warn!("a probe of the standby's link gets no response: {error}");
+                }
+            })
+        });
+        changed(&observer, &probe, probe_to_run).await;
+    }
+}
+
 /// Runs the cluster's link whenever this broker has the lowest id. Calls `on_new_role` after each change of the role.
 pub fn keep_link(
     observer: Observer,
@@ -73,9 +98,11 @@ pub fn keep_link(
     StoppableTask::spawn(|mut stopped| async move {
         let (mut running, mut known) = (None::<RunningLink>, (None::<Str>, role(&observer)));
         let read = |observer: &Observer| (link_to_run(observer), role(observer));
+        let mut probes = Box::pin(respond_to_probes(observer.clone(), options.clone()));
         loop {
             let is_stopped = tokio::select! {
                 () = changed(&observer, &known, read) => false,
+                never = &mut probes => match never {},
                 _ = &mut stopped => true,
             };
             let before = std::mem::replace(&mut known, read(&observer));
@@ -97,17 +124,21 @@ pub fn keep_link(
     })
 }
 
-/// Starts the link on a thread of its own, as it shares state between its activities without locks.
 fn start_link(observer: &Observer, options: Options, definition: Str) -> RunningLink {
     let config = observer.standing().0;
     let audit_topic = config.values.find("klamm.audit.topic").0;
     let local_topics = Vec::from_iter(audit_topic.map(|topic| topic.trim().to_owned()));
+    run_on_thread(async move || klamm_cli::run_link(options, &definition, local_topics).await)
+}
+
+/// Gives work of the link a thread of its own, as it shares state between its activities without locks.
+fn run_on_thread(work: impl AsyncFnOnce() + Send + 'static) -> RunningLink {
     let ((stop, stopped), (end, ended)) = (oneshot::channel::<()>(), oneshot::channel::<()>());
     let runtime = tokio::runtime::Handle::current();
     let run = move || {
         runtime.block_on(async {
             tokio::select! {
-                () = Box::pin(klamm_cli::run_link(options, &definition, local_topics)) => {}
+                () = Box::pin(work()) => {}
                 _ = stopped => {}
             }
         });

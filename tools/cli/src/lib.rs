@@ -73,7 +73,7 @@ use self::report::{Report, Table};
 pub use self::scripts::run_script;
 pub use self::seed::Seed;
 pub use self::signals::StopSignals;
-pub use self::standby::{StandbyArgs, run_link};
+pub use self::standby::{StandbyArgs, respond_to_probe, run_link};
 pub use self::timestamps::{iso, timestamp_ms};
 pub use klamm_client::clock::unix_ms as now_ms;
 

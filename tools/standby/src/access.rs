@@ -142,9 +142,17 @@ pub async fn backup_step<M: Message>(
     what: &str,
 ) -> Result<M, LinkError> {
     let lost = Vec::new();
-    let response = cluster
-        .call(broker, &BackupRequest { step, number, lost })
-        .await?;
+    request_report(cluster, broker, &BackupRequest { step, number, lost }, what).await
+}
+
+/// [`backup_step`] with a whole request.
+pub(crate) async fn request_report<M: Message>(
+    cluster: &impl ClusterAccess,
+    broker: Option<i32>,
+    request: &BackupRequest,
+    what: &str,
+) -> Result<M, LinkError> {
+    let response = cluster.call(broker, request).await?;
     check(
         || what.to_owned(),
         response.error_code,
@@ -314,6 +322,23 @@ pub(crate) async fn append_at_end(
             response.error_message.as_ref(),
         ),
     }
+}
+
+/// Whether the leader of a mirror's first partition is known to have no space. It then refuses even a request without records.
+pub(crate) async fn is_disk_full(cluster: &impl ClusterAccess, topic: &Str) -> bool {
+    let probe = async {
+        let metadata = cluster.metadata(Some(std::slice::from_ref(topic))).await?;
+        let leader = leader_of(&metadata, &(topic.clone(), 0))?;
+        let request = MirrorRecordsRequest {
+            topic_id: metadata.topics[topic].id,
+            partition: 0,
+            fetch_offset: -1,
+            log_start_offset: -1,
+            records: None,
+        };
+        cluster.call(Some(leader), &request).await
+    };
+    (probe.await).is_ok_and(|response| response.error_code == ErrorCode::KAFKA_STORAGE_ERROR)
 }
 
 /// The coordinator of a group, or with `key_type` 1 of a transactional id.

@@ -1,4 +1,4 @@
-//! [`CoordinatorLogs`]: the offsets of groups and the decisions about transactions, as they were at a cut.
+//! [`CoordinatorLogs`]: the progress of groups and the decisions about transactions, as they were at a cut.
 //!
 //! A coordinator's memory is ahead of its committed log, so only the log up to the cut shows them.
 
@@ -14,6 +14,7 @@ use klamm_protocol::standby::CutReportTopic;
 use klamm_protocol::stored::offsets::{OffsetCommitKey, OffsetCommitValue};
 use klamm_protocol::{Decoder, Message, Str, Uuid};
 
+use crate::share_states::{FINISHED_RUNS_MAX, SHARE_STATE, ShareStates};
 use crate::state::{Cut, GroupOffsets};
 
 const CONSUMER_OFFSETS: &str = "__consumer_offsets";
@@ -25,7 +26,7 @@ type OffsetKey = (String, String, i32);
 /// An offset and its metadata.
 type OffsetValue = (i64, String);
 
-/// What was read of the partitions of both topics.
+/// What was read of the partitions of the coordinators' topics.
 #[derive(Default)]
 pub(crate) struct CoordinatorLogs(BTreeMap<TopicPartition, CoordinatorLog>);
 
@@ -38,6 +39,7 @@ struct CoordinatorLog {
     /// Whether it has ever been read up to a cut. Compaction may remove tombstones and markers that a reader misses later.
     was_current: bool,
     decided: DecidedCommits,
+    shares: ShareStates,
     groups: BTreeMap<String, Arc<GroupOffsets>>,
     /// The offsets in open transactions, by key and producer, each with the offset of its record.
     pending: BTreeMap<OffsetKey, BTreeMap<i64, (i64, OffsetValue)>>,
@@ -64,7 +66,7 @@ fn set_offset(groups: &mut BTreeMap<String, Arc<GroupOffsets>>, key: OffsetKey, 
 }
 
 impl CoordinatorLog {
-    fn apply(&mut self, batch: &Batch, has_offsets: bool) -> Result<(), String> {
+    fn apply(&mut self, batch: &Batch, topic: &str) -> Result<(), String> {
         let header = batch.header();
         if header.is_control() {
             if let Ok(ControlRecord::EndTransaction { commit, .. }) = ControlRecord::of(batch) {
@@ -78,7 +80,11 @@ impl CoordinatorLog {
         {
             let record = record.map_err(|error| error.to_string())?;
             let mut key = record.key.unwrap_or_default();
-            if !has_offsets {
+            if topic == SHARE_STATE {
+                (self.shares.apply_record(key, record.value)).map_err(|error| error.to_string())?;
+                continue;
+            }
+            if topic == TRANSACTION_STATE {
                 (self.decided.apply(&key, record.value)).map_err(|error| error.to_string())?;
                 continue;
             }
@@ -126,9 +132,7 @@ impl CoordinatorLogs {
     /// Sets the ends up to which the logs have to be read.
     pub fn aim_at(&mut self, topics: &[CutReportTopic]) {
         let mut before = std::mem::take(&mut self.0);
-        for topic in
-            (topics.iter()).filter(|topic| matches!(&*topic.name, CONSUMER_OFFSETS | TRANSACTION_STATE))
-        {
+        for topic in (topics.iter()).filter(|topic| CoordinatorLogs::topics().contains(&topic.name)) {
             for partition in &topic.partitions {
                 let key = (topic.name.detached(), partition.partition);
                 let range = partition.start..=partition.end;
@@ -153,8 +157,8 @@ impl CoordinatorLogs {
     }
 
     /// The topics that are read.
-    pub fn topics() -> [Str; 2] {
-        [CONSUMER_OFFSETS, TRANSACTION_STATE].map(Str::from_static)
+    pub fn topics() -> [Str; 3] {
+        [CONSUMER_OFFSETS, TRANSACTION_STATE, SHARE_STATE].map(Str::from_static)
     }
 
     /// Takes the batches that a Fetch has returned. Returns whether they have no gap. After one, compaction may have removed
@@ -178,7 +182,7 @@ impl CoordinatorLogs {
                 return Ok(false);
             }
             if header.base_offset < log.end {
-                let applied = log.apply(batch, *key.0 == *CONSUMER_OFFSETS);
+                let applied = log.apply(batch, &key.0);
                 applied.map_err(|error| {
                     format!("{}-{} at offset {}: {error}", key.0, key.1, header.base_offset)
                 })?;
@@ -201,6 +205,13 @@ impl CoordinatorLogs {
                     set_offset(&mut cut.groups, key.clone(), Some(value.clone()));
                 }
             }
+        }
+        let names =
+            (cut.topics.iter()).filter_map(|(name, topic)| Some((topic.id.parse().ok()?, name.clone())));
+        let names = BTreeMap::from_iter(names);
+        let mut runs_left = FINISHED_RUNS_MAX;
+        for log in self.0.values() {
+            log.shares.add_to_cut(cut, &names, &mut runs_left);
         }
     }
 }

@@ -10,7 +10,9 @@ use klamm_protocol::messages::list_transactions::ListTransactionsRequest;
 use klamm_protocol::standby::{REWIND, REWINDING, ReplicasReport, SETTLED};
 use klamm_protocol::{ErrorCode, Str, Uuid};
 
+use crate::absent::PARTITIONS_MAX;
 use crate::access::{ClusterAccess, LinkError, backup_step, check, retrying};
+use crate::groups::may_have_members;
 use crate::journal::LinkJournal;
 use crate::rewinds::check_truncated;
 use crate::settings::{SOURCE, alter_topics, cluster_role, is_copied, listed, set_role, topic_settings};
@@ -18,6 +20,10 @@ use crate::state::{Handover, HandoverTopic, LinkNotes, LinkPhase, LinkState};
 
 /// How long a demotion waits for brokers that are down, in seconds. Without them, it copies more again.
 const REPLICAS_WAIT_SECONDS: usize = 60;
+
+/// Members of groups learn with their next heartbeat that they have lost their partitions. By default that takes up to five seconds, and
+/// they must get no record of the new primary before.
+const HEARTBEAT_WAIT_MS: i64 = 7_000;
 
 /// The end of each replica's log and the base offset of its active segment, by topic, partition and broker.
 type ReplicaEnds = BTreeMap<(Uuid, i32, i32), (i64, i64)>;
@@ -82,6 +88,8 @@ pub(crate) async fn demote(
             .topics
             .keys()
             .filter(|name| is_copied(name, local_topics))
+            // The link reports that such a topic is no mirror.
+            .filter(|name| metadata.topics[*name].partitions.len() <= PARTITIONS_MAX)
             .cloned(),
     );
     let settings = topic_settings(old, &names).await?;
@@ -136,7 +144,12 @@ pub(crate) async fn demote(
     if let Some(error) = errors.find(|error| error.code() != Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)) {
         return Err(error);
     }
-    retrying(old, async || abort_transactions(old).await).await
+    retrying(old, async || abort_transactions(old).await).await?;
+    if may_have_members(old).await {
+        let left_ms = (state.phase_ms + HEARTBEAT_WAIT_MS - old.now_ms()).clamp(0, HEARTBEAT_WAIT_MS);
+        old.pause(left_ms.cast_unsigned()).await;
+    }
+    Ok(())
 }
 
 /// Where the partitions of a compacted topic end. If a replica may have removed a value for a record that the new primary

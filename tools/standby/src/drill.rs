@@ -16,11 +16,12 @@ use klamm_protocol::messages::delete_topics::DeleteTopicsRequest;
 use klamm_protocol::standby::{DrillMode, REWIND, REWINDING, SETTLED};
 use klamm_protocol::{ErrorCode, Str};
 
+use crate::absent::PARTITIONS_MAX;
 use crate::access::{ClusterAccess, LATEST, LinkError, check, list_offsets, retrying};
 use crate::demote::abort_transactions;
 use crate::groups::restore_groups;
 use crate::journal::LinkJournal;
-use crate::promote::{FailoverPlan, plan_failover, promote};
+use crate::promote::{FailoverPlan, plan_log_ends, promote};
 use crate::rewinds::check_truncated;
 use crate::settings::{
     SOURCE, SettingChanges, alter_topics, await_role, is_copied, listed, older_broker, set_drill,
@@ -92,6 +93,7 @@ pub fn plan_after_drill(journal: &LinkJournal) -> Option<FailoverPlan> {
     Some(FailoverPlan {
         handover: plan.handover.clone(),
         incomplete: plan.incomplete.clone(),
+        absent: journal.notes.absent.clone(),
         replaced: journal
             .state
             .cut
@@ -107,25 +109,33 @@ pub(crate) async fn advance_drill(
     own: &impl ClusterAccess,
     journal: &mut LinkJournal,
     cx: &LinkContext,
+    excluded_topics: &[String],
 ) -> Result<(), LinkError> {
+    // Test clients write to excluded topics too. Only those that the brokers write keep their new records.
+    let mut broker_topics = cx.local_topics.clone();
+    broker_topics.retain(|pattern| !excluded_topics.contains(pattern));
     let mut state = journal.state.clone();
     let mut notes = journal.notes.clone();
     notes.drill = match &journal.notes.drill {
         None | Some(DrillStage::Open(_)) => return Ok(()),
         Some(DrillStage::Requested) => {
-            let failover = retrying(own, async || plan_failover(own, &journal.state, false).await).await?;
-            state.failure = failover.refusal.clone();
+            let decide = async || plan_log_ends(own, &journal.state, &journal.notes.absent, false).await;
+            let failover = retrying(own, decide).await?;
+            state.failure = failover
+                .refusal
+                .clone()
+                .or_else(|| irreversible_mirror(&failover));
             if state.failure.is_some() {
                 None
             } else {
                 next_generation(&mut state, &mut notes);
                 Some(DrillStage::Preparing(Arc::new(
-                    plan_drill(own, failover, cx).await?,
+                    plan_drill(own, failover, &broker_topics).await?,
                 )))
             }
         }
         Some(DrillStage::Preparing(plan)) => {
-            promote(own, &state, &plan.handover).await?;
+            promote(own, &state, &plan.handover, &cx.local_topics).await?;
             Some(DrillStage::Opening(Arc::clone(plan)))
         }
         Some(DrillStage::Opening(plan)) => {
@@ -135,7 +145,7 @@ pub(crate) async fn advance_drill(
         Some(DrillStage::Discarding { plan, was_open }) => {
             // Before it has opened, the records after the cut are the primary's, and have to be set aside.
             switch_mode(own, state.generation, was_open.then_some(DrillMode::Discarding)).await?;
-            discard_writes(own, journal, plan, cx).await?;
+            discard_writes(own, journal, plan, cx, &broker_topics).await?;
             next_generation(&mut state, &mut notes);
             Some(DrillStage::Closing)
         }
@@ -146,6 +156,13 @@ pub(crate) async fn advance_drill(
     };
     debug_assert!(state.cut == journal.state.cut, "a drill keeps the cut");
     journal.write_with(own, state, notes).await
+}
+
+/// Why the end of a drill could not leave a mirror as a failover needs it.
+fn irreversible_mirror(failover: &FailoverPlan) -> Option<String> {
+    let oversized = (failover.handover.topics.iter()).find(|(_, topic)| topic.ends.len() > PARTITIONS_MAX);
+    let name = oversized.map(|(name, _)| name).or(failover.ahead.first())?;
+    Some(format!("the mirror {name} cannot return to the last cut"))
 }
 
 async fn switch_mode(
@@ -162,11 +179,10 @@ async fn switch_mode(
 async fn plan_drill(
     own: &impl ClusterAccess,
     failover: FailoverPlan,
-    cx: &LinkContext,
+    broker_topics: &[String],
 ) -> Result<DrillPlan, LinkError> {
     let metadata = own.metadata(None).await?;
-    let is_own =
-        |name: &str| is_copied(name, &cx.local_topics) && !failover.handover.topics.contains_key(name);
+    let is_own = |name: &str| is_copied(name, broker_topics) && !failover.handover.topics.contains_key(name);
     let topics = metadata.topics.iter().filter(|(name, _)| is_own(name));
     let keys = topics.flat_map(|(name, topic)| topic.partitions.keys().map(|index| (name.clone(), *index)));
     let mut own_ends = BTreeMap::<String, Vec<i64>>::new();
@@ -186,6 +202,7 @@ async fn discard_writes(
     journal: &LinkJournal,
     plan: &DrillPlan,
     cx: &LinkContext,
+    broker_topics: &[String],
 ) -> Result<(), LinkError> {
     let state = &journal.state;
     // The rewind has to remove these markers too.
@@ -214,7 +231,7 @@ async fn discard_writes(
     // A coordinator may have learned late that the drill is over.
     retrying(own, async || abort_transactions(own).await).await?;
     let metadata = own.metadata(None).await?;
-    let is_new = |name: &&Str| is_copied(name, &cx.local_topics) && !ends.contains_key(*name);
+    let is_new = |name: &&Str| is_copied(name, broker_topics) && !ends.contains_key(*name);
     delete_test_topics(
         own,
         &Vec::from_iter(metadata.topics.keys().filter(is_new).cloned()),
@@ -224,7 +241,13 @@ async fn discard_writes(
     handover
         .topics
         .retain(|name, _| metadata.topics.contains_key(&**name));
-    restore_groups(own, &state.cut.clone().unwrap_or_default(), &handover).await
+    restore_groups(
+        own,
+        &state.cut.clone().unwrap_or_default(),
+        &handover,
+        &cx.local_topics,
+    )
+    .await
 }
 
 /// An operator may delete a topic that holds the end of a drill up.

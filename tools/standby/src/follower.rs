@@ -1,24 +1,27 @@
 //! [`CutFollower`]: takes cuts of the primary while records are copied, and stores those that are complete.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use klamm_client::Metadata;
+use klamm_protocol::ErrorCode;
 use klamm_protocol::ids::TopicPartition;
-use klamm_protocol::messages::backup::CUT;
-use klamm_protocol::standby::{CutReport, SETTLED};
-use klamm_protocol::{ErrorCode, Str};
+use klamm_protocol::messages::backup::{BackupRequest, CUT, LostPartition};
+use klamm_protocol::standby::{CutReport, CutReportTopic};
 
-use crate::access::{ClusterAccess, EARLIEST, LATEST, LinkError, backup_step, fetch, list_offsets};
+use crate::absent::{PARTITIONS_MAX, PartitionSet, carry_over};
+use crate::access::{ClusterAccess, EARLIEST, LATEST, LinkError, fetch, list_offsets, request_report};
 use crate::coordinator_logs::CoordinatorLogs;
 use crate::groups::{await_markers, present_offsets};
 use crate::journal::{Journal, LinkJournal};
-use crate::settings::{alter_topics, cluster_role, fence, is_copied, listed, topic_settings};
+use crate::settings::{cluster_role, fence, is_copied};
+use crate::settling::{settle_ahead, settle_stored};
 use crate::state::{Cut, CutTopic, LinkContext, LinkPhase};
 use crate::tracker::CutTracker;
 
-/// The offsets of a topic's partitions have to fit into the value of a setting.
-const PARTITIONS_MAX: usize = 1_600;
+/// How often tiered mirrors are checked for a lack of space while cuts wait.
+const AHEAD_INTERVAL_MS: i64 = 2_000;
 
 /// How often a broker is asked whether it has taken the cut, and the pause in between.
 const POLLS: (usize, u64) = (200, 5);
@@ -33,8 +36,8 @@ const QUIET_MS: i64 = 5_000;
 pub fn check_partitions(topic: &str, partitions: usize) -> Result<(), LinkError> {
     match partitions > PARTITIONS_MAX {
         true => Err(LinkError::Failed(format!(
-            "topic {topic} has {partitions} partitions. A standby copies all topics, and takes no cut while one has more than \
-             {PARTITIONS_MAX}"
+            "topic {topic} has {partitions} partitions, and a cut has no topic with more than {PARTITIONS_MAX}. `klamm standby create \
+             --exclude-topic` leaves it out"
         ))),
         false => Ok(()),
     }
@@ -49,9 +52,11 @@ pub struct CutFollower {
     has_fenced: Cell<bool>,
     /// For Kafka: the topics of the last cut, and since when their ends are the same.
     last_topics: RefCell<(BTreeMap<String, CutTopic>, i64)>,
-    /// The offsets up to which each mirror may be compacted and tiered, and when they were last raised.
-    settled: RefCell<BTreeMap<String, Vec<i64>>>,
+    /// Whether the last cut has failed, or lacked a partition. Only then does a request list the optional ones, which may be many.
+    expects_absence: Cell<bool>,
+    /// When the mirrors were last settled up to the stored cut, and ahead of it.
     settled_ms: Cell<i64>,
+    settled_ahead_ms: Cell<i64>,
 }
 
 impl CutFollower {
@@ -74,17 +79,24 @@ impl CutFollower {
             fence(primary, true, state).await?;
             self.has_fenced.set(true);
         }
-        // These offsets are read before the ends, so no group is ahead of the records that it has produced.
-        let mut cut = present_offsets(primary, state.is_peer_klamm).await?;
+        let mut cut = match state.is_peer_klamm {
+            true => Cut::default(),
+            // These offsets are read before the ends, so no group is ahead of the records that it has produced.
+            false => present_offsets(primary).await?,
+        };
         self.tracker.borrow_mut().begin();
         cut.at_ms = primary.now_ms();
-        if !state.is_peer_klamm {
+        let unreported = if !state.is_peer_klamm {
             await_markers(primary).await?;
-            self.read_ends(primary, &mut cut, cx).await?;
-        } else if !self.read_cut(primary, &mut cut, cx).await? {
+            self.read_ends(primary, &mut cut, cx).await?
+        } else if let Some(unreported) = self.read_cut(primary, &mut cut, cx).await? {
+            unreported
+        } else {
             return Ok(());
+        };
+        if !self.tracker.borrow().allows_absence() {
+            (cut.topics.iter()).try_for_each(|(name, topic)| check_partitions(name, topic.ends.len()))?;
         }
-        (cut.topics.iter()).try_for_each(|(name, topic)| check_partitions(name, topic.ends.len()))?;
         // A primary that someone else has made read-only may become writable again.
         cut.is_final &= is_switch;
         debug_assert!(
@@ -92,76 +104,76 @@ impl CutFollower {
                 .all(|topic| topic.starts.len() == topic.ends.len() && topic.stable.len() == topic.ends.len()),
             "a cut has all three offsets of each partition"
         );
-        self.tracker.borrow_mut().add(cut);
-        Ok(())
+        if self.tracker.borrow_mut().add_without(cut, &unreported) {
+            return Ok(());
+        }
+        let topics = Vec::from_iter(unreported.into_keys()).join(", ");
+        Err(LinkError::Failed(format!(
+            "cuts wait for partitions of these topics: {topics}"
+        )))
     }
 
-    /// Fills in a cut of Klamm. Returns whether it can be used.
+    /// Fills in a cut of Klamm. Returns the partitions that it lacks; `None` if it cannot be used.
     async fn read_cut(
         &self,
         primary: &impl ClusterAccess,
         cut: &mut Cut,
         cx: &LinkContext,
-    ) -> Result<bool, LinkError> {
-        let metadata = primary.metadata(Some(&CoordinatorLogs::topics())).await?;
-        let random = primary.random();
-        let broker = metadata
-            .brokers
-            .keys()
-            .nth(random as usize % metadata.brokers.len().max(1));
-        let request = async || {
-            backup_step::<CutReport>(
-                primary,
-                broker.copied(),
-                (CUT, random.cast_signed()),
-                "taking a cut",
-            )
-            .await
+    ) -> Result<Option<PartitionSet>, LinkError> {
+        let optional = match self.expects_absence.replace(true) {
+            true => primary.metadata(None).await?,
+            false => Arc::default(),
         };
-        let mut report = request().await;
-        for _ in 0..POLLS.0 {
-            if report.as_ref().err().and_then(LinkError::code) != Some(ErrorCode::REQUEST_TIMED_OUT) {
-                break;
+        let report = request_cut(primary, optional_partitions(&optional)).await?;
+        cut.is_consistent = true;
+        cut.is_final = report.is_final;
+        let mut unreported = PartitionSet::new();
+        let mut lacks_any = false;
+        for topic in &report.topics {
+            let known = (optional.topics.get(&topic.name)).filter(|known| known.id == topic.topic_id);
+            let (offsets, lacking) = reported_offsets(topic, known.map_or(0, |known| known.partitions.len()));
+            lacks_any |= !lacking.is_empty();
+            if is_copied(&topic.name, &cx.local_topics) {
+                cut.topics.insert(topic.name.to_string(), offsets);
+                unreported.extend((!lacking.is_empty()).then(|| (topic.name.to_string(), lacking)));
             }
-            primary.pause(POLLS.1).await;
-            report = request().await;
         }
-        let report = report?;
-        (cut.is_consistent, cut.is_final) = (true, report.is_final);
-        for topic in (report.topics.iter()).filter(|topic| is_copied(&topic.name, &cx.local_topics)) {
-            let partitions = || topic.partitions.iter();
-            let offsets = CutTopic {
-                id: topic.topic_id.to_string(),
-                starts: partitions().map(|one| one.start).collect(),
-                stable: partitions().map(|one| one.stable).collect(),
-                ends: partitions().map(|one| one.end).collect(),
-            };
-            cut.topics.insert(topic.name.to_string(), offsets);
-        }
+        self.expects_absence.set(lacks_any);
         let mut logs = self.logs.take();
         logs.aim_at(&report.topics);
         let is_whole = read_logs(primary, &mut logs).await;
         logs.complete(cut);
         self.logs.set(logs);
-        is_whole
+        Ok(is_whole?.then_some(unreported))
     }
 
-    /// Fills in the present ends of Kafka's logs.
+    /// Fills in the present ends of Kafka's logs. Returns the partitions without a leader.
     async fn read_ends(
         &self,
         primary: &impl ClusterAccess,
         cut: &mut Cut,
         cx: &LinkContext,
-    ) -> Result<(), LinkError> {
+    ) -> Result<PartitionSet, LinkError> {
         let metadata = primary.metadata(None).await?;
         let topics = metadata.topics.iter();
         let topics = topics.filter(|(name, topic)| !topic.is_internal && is_copied(name, &cx.local_topics));
         let keys =
             topics.flat_map(|(name, topic)| topic.partitions.keys().map(|index| (name.clone(), *index)));
         let keys = Vec::from_iter(keys);
-        let starts = list_offsets(primary, &metadata, keys.clone(), EARLIEST).await?;
-        for (key, end) in list_offsets(primary, &metadata, keys, LATEST).await? {
+        let mut led = keys.clone();
+        led.retain(|(topic, partition)| metadata.leader(topic, *partition).is_some());
+        let starts = list_offsets(primary, &metadata, led.clone(), EARLIEST).await?;
+        let ends = list_offsets(primary, &metadata, led, LATEST).await?;
+        let mut unreported = PartitionSet::new();
+        for key in keys {
             let topic = cut.topics.entry(key.0.to_string()).or_default();
+            if !ends.contains_key(&key) {
+                unreported
+                    .entry(key.0.to_string())
+                    .or_default()
+                    .insert(topic.ends.len());
+            }
+            let end = ends.get(&key).copied().unwrap_or(0);
             topic.id = (metadata.topics.get(&key.0)).map_or_else(String::new, |topic| topic.id.to_string());
             topic.starts.push(starts.get(&key).copied().unwrap_or(0));
             topic.stable.push(end);
@@ -175,7 +187,7 @@ impl CutFollower {
             *last = (cut.topics.clone(), cut.at_ms);
         }
         cut.is_final = cut.at_ms - last.1 >= QUIET_MS;
-        Ok(())
+        Ok(unreported)
     }
 
     /// Writes a complete cut to the journal. After the last one of a switch, that begins the failover.
@@ -189,27 +201,32 @@ impl CutFollower {
         &self,
         standby: &impl ClusterAccess,
         journal: &mut LinkJournal,
-        cut: Cut,
+        mut cut: Cut,
     ) -> Result<(), LinkError> {
         assert!(
             journal.state.phase.copies(),
             "a cut is stored only while records are copied"
         );
         let mut state = journal.state.clone();
+        let mut notes = journal.notes.clone();
+        let absent = std::mem::take(&mut self.tracker.borrow_mut().completed_without);
+        notes.absent = carry_over(
+            &mut cut,
+            absent,
+            &state.cut.clone().unwrap_or_default(),
+            &notes.absent,
+        );
         (state.deleted_topics).extend(state.cut.iter().flat_map(|before| before.topics.keys().cloned()));
         state.deleted_topics.retain(|name| !cut.topics.contains_key(name));
         if cut.is_final {
             state.phase = LinkPhase::Planning { keeps_all: false };
         }
         state.cut = Some(Arc::new(cut));
-        journal.write(standby, state).await
+        journal.write_with(standby, state, notes).await
     }
 
     /// Lets the mirrors be compacted and tiered up to the stored cut, at most once in `interval_ms`: each change is a record
-    /// in the metadata.
-    ///
-    /// The bound is the last stable offset. A transaction that is open there may commit in the primary, and be aborted by
-    /// the failover.
+    /// in the metadata. Tiered mirrors that would fill their disks go further.
     ///
     /// # Errors
     /// If the standby refuses the change.
@@ -219,38 +236,31 @@ impl CutFollower {
         journal: &Journal,
         interval_ms: i64,
     ) -> Result<(), LinkError> {
-        let now_ms = standby.now_ms();
-        let is_due = (now_ms - self.settled_ms.get()).abs() >= interval_ms && journal.state.phase.copies();
-        let Some(cut) = journal.state.cut.as_ref().filter(|_| is_due) else {
+        if !journal.state.phase.copies() {
             return Ok(());
-        };
-        self.settled_ms.set(now_ms);
-        let moved = (cut.topics.iter())
-            .filter(|(name, topic)| self.settled.borrow().get(*name) != Some(&topic.stable));
-        let moved = Vec::from_iter(moved.map(|(name, _)| Str::from(&**name)));
-        let mut settings = topic_settings(standby, &moved).await?;
-        settings
-            .retain(|name, topic| (topic.is_compacted || topic.is_tiered) && cut.topics.contains_key(name));
-        let change = |name: &String| {
-            (
-                name.clone(),
-                vec![(SETTLED, Some(listed(&cut.topics[name].stable)))],
-            )
-        };
-        if let Some((_, error)) = alter_topics(standby, &Vec::from_iter(settings.keys().map(change)))
-            .await?
-            .pop()
-        {
-            return Err(error);
         }
-        let mut settled = self.settled.borrow_mut();
-        settled.retain(|name, _| cut.topics.contains_key(name));
-        settled.extend(
-            settings
-                .into_keys()
-                .map(|name| (name.clone(), cut.topics[&name].stable.clone())),
-        );
+        let now_ms = standby.now_ms();
+        let stored = journal.state.cut.as_ref();
+        if let Some(cut) = stored.filter(|_| (now_ms - self.settled_ms.get()).abs() >= interval_ms) {
+            self.settled_ms.set(now_ms);
+            settle_stored(standby, &cut.topics).await?;
+        }
+        if let Some(topics) = self.awaited_topics(now_ms) {
+            let result = settle_ahead(standby, &topics, stored.is_some()).await;
+            self.settled_ahead_ms.set(standby.now_ms());
+            result?;
+        }
         Ok(())
+    }
+
+    /// The topics of the next cut, if it is time to settle ahead. A standby that has lost its primary keeps the stored cut whole.
+    fn awaited_topics(&self, now_ms: i64) -> Option<BTreeMap<String, CutTopic>> {
+        let tracker = self.tracker.borrow();
+        let oldest = tracker.oldest()?;
+        let newest_ms = tracker.newest()?.at_ms;
+        let is_due = newest_ms > oldest.at_ms.max(self.settled_ahead_ms.get())
+            && now_ms - self.settled_ahead_ms.get() >= AHEAD_INTERVAL_MS;
+        is_due.then(|| oldest.topics.clone())
     }
 }
 
@@ -262,6 +272,58 @@ impl Cut {
             (self.topics.get(&**topic)).and_then(|topic| topic.starts.get(usize::try_from(*partition).ok()?));
         start.copied().unwrap_or(-1)
     }
+}
+
+/// The partitions that a cut can do without: all but those of the coordinators.
+fn optional_partitions(metadata: &Metadata) -> Vec<LostPartition> {
+    let topics = (metadata.topics.iter()).filter(|(name, _)| !CoordinatorLogs::topics().contains(name));
+    let partitions = topics.flat_map(|(_, topic)| {
+        let topic_id = topic.id;
+        (topic.partitions.keys()).map(move |&partition| LostPartition { topic_id, partition })
+    });
+    partitions.collect()
+}
+
+/// Has a random broker take a cut.
+async fn request_cut(
+    primary: &impl ClusterAccess,
+    optional: Vec<LostPartition>,
+) -> Result<CutReport, LinkError> {
+    let metadata = primary.metadata(Some(&CoordinatorLogs::topics())).await?;
+    let random = primary.random();
+    let broker = (metadata.brokers.keys()).nth(random as usize % metadata.brokers.len().max(1));
+    let request = BackupRequest {
+        step: CUT,
+        number: random.cast_signed(),
+        lost: optional,
+    };
+    let poll = async || request_report(primary, broker.copied(), &request, "taking a cut").await;
+    for _ in 0..POLLS.0 {
+        match poll().await {
+            Err(error) if error.code() == Some(ErrorCode::REQUEST_TIMED_OUT) => primary.pause(POLLS.1).await,
+            report => return report,
+        }
+    }
+    poll().await
+}
+
+/// The offsets of a topic with at least `count` partitions, and the partitions that the report lacks. Their offsets are 0.
+fn reported_offsets(topic: &CutReportTopic, count: usize) -> (CutTopic, BTreeSet<usize>) {
+    let mut offsets = CutTopic {
+        id: topic.topic_id.to_string(),
+        ..CutTopic::default()
+    };
+    let mut unreported = BTreeSet::new();
+    let mut reported = topic.partitions.iter().peekable();
+    while offsets.ends.len() < count || reported.peek().is_some() {
+        let index = offsets.ends.len();
+        let found = reported.next_if(|one| index >= count || usize::try_from(one.partition) == Ok(index));
+        unreported.extend(found.is_none().then_some(index));
+        offsets.starts.push(found.map_or(0, |one| one.start));
+        offsets.stable.push(found.map_or(0, |one| one.stable));
+        offsets.ends.push(found.map_or(0, |one| one.end));
+    }
+    (offsets, unreported)
 }
 
 /// Reads the coordinators' logs up to the cut. Returns whether they had no gap.
@@ -287,6 +349,7 @@ async fn read_logs(primary: &impl ClusterAccess, logs: &mut CoordinatorLogs) -> 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::settings::listed;
 
     #[test]
     fn the_offsets_of_the_largest_topic_fit_into_a_setting() {

@@ -6,11 +6,11 @@ use std::pin::pin;
 
 use klamm_protocol::messages::metadata::MetadataRequest;
 
-use crate::access::{ClusterAccess, LinkError};
+use crate::access::{ClusterAccess, LinkError, is_disk_full};
 use crate::follower::CutFollower;
 use crate::groups::end_sessions;
 use crate::host::{LinkHost, RecordCopy};
-use crate::journal::{Journal, LinkJournal};
+use crate::journal::{JOURNAL_TOPIC, Journal, LinkJournal};
 use crate::phases::advance_phase;
 use crate::receipts::keep_writing_receipts;
 use crate::replaced::set_mirrors_aside;
@@ -258,6 +258,15 @@ impl<'a, H: LinkHost> FollowingLink<'a, H> {
                 copy.warnings().collect(),
             );
             let Some(cut) = complete else { continue };
+            // The reserve of a full disk is for the phases of a failover.
+            let is_full = is_disk_full(self.own, &JOURNAL_TOPIC).await;
+            let problem =
+                is_full.then(|| "no cut is stored, as the disk with the link's journal is full".to_owned());
+            self.reporter
+                .report_findings(LinkActivity::Journal, Vec::from_iter(problem), Vec::new());
+            if is_full {
+                continue;
+            }
             // The reversed link would undo a change of users or ACLs that is missing here.
             if cut.is_final && !self.copy_security().await {
                 continue;
@@ -319,7 +328,16 @@ impl<'a, H: LinkHost> FollowingLink<'a, H> {
         if !self.begun.state.is_peer_klamm {
             return pending().await;
         }
-        let stored_cut_ms = async || Some(self.lock_journal().await.state.cut.as_ref()?.at_ms);
+        let stored_cut_ms = async || {
+            let journal = self.lock_journal().await;
+            // A source's records may be in a partition that the cut lacks.
+            let cut = journal
+                .state
+                .cut
+                .as_ref()
+                .filter(|_| journal.notes.absent.is_empty());
+            cut.map(|cut| cut.at_ms)
+        };
         let on_result = |result: Result<(), LinkError>| {
             let consequence = "source connectors do not learn of cuts";
             self.reporter

@@ -8,6 +8,9 @@ use klamm_protocol::messages::alter_share_group_offsets::{
     AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsRequestPartition, AlterShareGroupOffsetsRequestTopic,
 };
 use klamm_protocol::messages::delete_groups::DeleteGroupsRequest;
+use klamm_protocol::messages::delete_share_group_offsets::{
+    DeleteShareGroupOffsetsRequest, DeleteShareGroupOffsetsRequestTopic,
+};
 use klamm_protocol::messages::describe_groups::DescribeGroupsRequest;
 use klamm_protocol::messages::describe_share_group_offsets::{
     DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsRequestGroup,
@@ -25,6 +28,8 @@ use klamm_protocol::messages::offset_fetch::OffsetFetchRequest;
 use klamm_protocol::{ErrorCode, Str};
 
 use crate::access::{ClusterAccess, LinkError, check, coordinator, retrying};
+use crate::settings::is_copied;
+use crate::share_states::restore_finished;
 use crate::state::{Cut, GroupOffsets, Handover};
 
 /// A group of a cluster.
@@ -109,16 +114,12 @@ async fn offsets_of(
     Ok(offsets)
 }
 
-/// Reads the offsets that groups have now into an empty cut; with `only_shares`, those of share groups.
-pub(crate) async fn present_offsets(
-    cluster: &impl ClusterAccess,
-    only_shares: bool,
-) -> Result<Cut, LinkError> {
+/// Reads the offsets that groups have now into an empty cut.
+pub(crate) async fn present_offsets(cluster: &impl ClusterAccess) -> Result<Cut, LinkError> {
     let mut cut = Cut::default();
     for (name, group) in list_groups(cluster).await? {
         let of_kind = match group.is_share {
             true => &mut cut.share_groups,
-            false if only_shares => continue,
             false => &mut cut.groups,
         };
         of_kind.insert(
@@ -180,6 +181,11 @@ fn within(offsets: &GroupOffsets, handover: &Handover) -> GroupOffsets {
     offsets
 }
 
+/// Whether a group may have members. It also may while a coordinator does not respond.
+pub(crate) async fn may_have_members(cluster: &impl ClusterAccess) -> bool {
+    !(list_groups(cluster).await).is_ok_and(|groups| groups.values().all(|group| !group.has_members))
+}
+
 /// Removes the members that a standby's groups have from its time as the primary. Succeeds only when none is left. Those of
 /// the newer protocols stay until their sessions end, as a standby takes no heartbeats.
 ///
@@ -215,39 +221,26 @@ pub async fn end_sessions(standby: &impl ClusterAccess) -> Result<(), LinkError>
     })
 }
 
-/// Gives all groups the offsets of a cut. Groups from a time when this cluster was the primary lose their others.
+/// Gives all groups the offsets of a cut. Groups from a time when this cluster was the primary lose their other offsets, except
+/// those in topics that the link does not copy.
 pub(crate) async fn restore_groups(
     cluster: &impl ClusterAccess,
     cut: &Cut,
     handover: &Handover,
+    local_topics: &[String],
 ) -> Result<(), LinkError> {
     retrying(cluster, async || end_sessions(cluster).await).await?;
     for (name, group) in retrying(cluster, async || list_groups(cluster).await).await? {
-        let of_kind = if group.is_share {
-            &cut.share_groups
-        } else {
-            &cut.groups
-        };
-        match of_kind.get(&*name) {
-            None => delete_group(cluster, &name, &group).await?,
-            // A start offset that stayed would make the group skip the records that take the place of truncated ones.
-            Some(wanted) if group.is_share => {
-                let present = offsets_of(cluster, &name, &group).await?;
-                if present
-                    .iter()
-                    .any(|(topic, all)| all.keys().any(|one| !has_offset(wanted, topic, *one)))
-                {
-                    delete_group(cluster, &name, &group).await?;
-                }
-            }
-            Some(wanted) => delete_other_offsets(cluster, &name, &group, wanted).await?,
-        }
+        drop_outdated_offsets(cluster, &name, &group, cut, local_topics).await?;
     }
     for (is_share, groups) in [(false, &cut.groups), (true, &cut.share_groups)] {
         for (name, offsets) in groups {
             let (name, offsets) = (Str::from(&**name), within(offsets, handover));
             let commit = async || match (is_share, coordinator(cluster, 0, &name).await?) {
-                (true, broker) => start_share_group(cluster, broker, &name, &offsets).await,
+                (true, broker) => {
+                    start_share_group(cluster, broker, &name, &offsets).await?;
+                    restore_finished(cluster, &name, &offsets, handover).await
+                }
                 (false, broker) => commit_offsets(cluster, broker, &name, &offsets).await,
             };
             if !offsets.is_empty() {
@@ -256,6 +249,36 @@ pub(crate) async fn restore_groups(
         }
     }
     Ok(())
+}
+
+/// Deletes the offsets in copied topics that the cut does not replace. The group would skip the records that take the place of
+/// truncated ones.
+async fn drop_outdated_offsets(
+    cluster: &impl ClusterAccess,
+    name: &Str,
+    group: &ListedGroup,
+    cut: &Cut,
+    local_topics: &[String],
+) -> Result<(), LinkError> {
+    let (of_kind, of_other_kind) = match group.is_share {
+        true => (&cut.share_groups, &cut.groups),
+        false => (&cut.groups, &cut.share_groups),
+    };
+    let wanted = of_kind.get(&**name);
+    let mut outdated = offsets_of(cluster, name, group).await?;
+    let has_local_offsets = outdated.keys().any(|topic| !is_copied(topic, local_topics));
+    if wanted.is_none() && (!has_local_offsets || of_other_kind.contains_key(&**name)) {
+        return delete_group(cluster, name, group).await;
+    }
+    outdated.retain(|topic, partitions| {
+        partitions.retain(|partition, _| wanted.is_none_or(|wanted| !has_offset(wanted, topic, *partition)));
+        !partitions.is_empty() && is_copied(topic, local_topics)
+    });
+    match group.is_share {
+        _ if outdated.is_empty() => Ok(()),
+        true => delete_share_offsets(cluster, name, group, &outdated).await,
+        false => delete_offsets(cluster, name, group, &outdated).await,
+    }
 }
 
 fn has_offset(offsets: &GroupOffsets, topic: &str, partition: i32) -> bool {
@@ -276,31 +299,45 @@ async fn delete_group(
     results.try_for_each(|result| check(|| format!("deleting group {name}"), result.error_code, None))
 }
 
-async fn delete_other_offsets(
+/// Deletes a share group's start offsets in all partitions of these topics.
+async fn delete_share_offsets(
     cluster: &impl ClusterAccess,
     name: &Str,
     group: &ListedGroup,
-    wanted: &Arc<GroupOffsets>,
+    offsets: &GroupOffsets,
 ) -> Result<(), LinkError> {
-    let present = offsets_of(cluster, name, group).await?;
-    let topics = present.iter().map(|(topic, partitions)| {
-        let others = partitions
-            .keys()
-            .filter(|partition| !has_offset(wanted, topic, **partition));
-        OffsetDeleteRequestTopic {
+    let topics = offsets.keys().map(|topic| DeleteShareGroupOffsetsRequestTopic {
+        topic_name: (&**topic).into(),
+    });
+    let request = DeleteShareGroupOffsetsRequest {
+        group_id: name.clone(),
+        topics: topics.collect(),
+    };
+    let response = cluster.call(Some(group.coordinator), &request).await?;
+    let mut codes = (response.responses.iter().map(|topic| topic.error_code)).chain([response.error_code]);
+    codes.try_for_each(|code| check(|| format!("deleting offsets of share group {name}"), code, None))
+}
+
+async fn delete_offsets(
+    cluster: &impl ClusterAccess,
+    name: &Str,
+    group: &ListedGroup,
+    offsets: &GroupOffsets,
+) -> Result<(), LinkError> {
+    let topics = offsets
+        .iter()
+        .map(|(topic, partitions)| OffsetDeleteRequestTopic {
             name: (&**topic).into(),
             partitions: Vec::from_iter(
-                others.map(|&partition_index| OffsetDeleteRequestPartition { partition_index }),
+                partitions
+                    .keys()
+                    .map(|&partition_index| OffsetDeleteRequestPartition { partition_index }),
             ),
-        }
-    });
+        });
     let request = OffsetDeleteRequest {
         group_id: name.clone(),
-        topics: topics.filter(|topic| !topic.partitions.is_empty()).collect(),
+        topics: topics.collect(),
     };
-    if request.topics.is_empty() {
-        return Ok(());
-    }
     let response = cluster.call(Some(group.coordinator), &request).await?;
     let partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
     let mut codes = partitions.map(|one| one.error_code).chain([response.error_code]);

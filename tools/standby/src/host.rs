@@ -35,6 +35,11 @@ pub trait LinkHost {
     /// The other cluster, through connections that have passed the checks of an [`ExpectedSource`].
     fn verified_source(&self) -> &Self::Access;
 
+    /// Those of the link's local topics that an operator has excluded.
+    fn excluded_topics(&self) -> &[String] {
+        &[]
+    }
+
     /// Replaces the connections to the other cluster. Each new one to the verified source has to pass these checks.
     fn expect_source(&self, expected: ExpectedSource);
 

@@ -9,6 +9,7 @@
 //! The `copy_planner` assigns each `copy_round` and `audit`, also for `klamm mirror`. This crate has no socket, clock or thread:
 //! it gets them from a [`LinkHost`], so the simulator runs it too.
 
+mod absent;
 mod access;
 mod audit;
 mod compat;
@@ -35,6 +36,8 @@ mod runner;
 mod schema_ids;
 mod security;
 mod settings;
+mod settling;
+mod share_states;
 mod source;
 mod state;
 mod tasks;
@@ -55,17 +58,20 @@ pub use journal::{JOURNAL_TOPIC, Journal, LinkJournal};
 pub use partition_copy::{Comparison, CopyStage, LastBatch, MirrorTopic, PartitionCopy, compare};
 pub use phases::request_takeover;
 pub use progress::{CUT_SECONDS_MAX, MirrorProgress};
-pub use promote::{FailoverPlan, plan_failover};
+pub use promote::{FailoverPlan, plan_failover, plan_log_ends};
+pub use receipts::RECEIPTS_TOPIC;
 pub use replaced::{ReplacedMirrors, set_mirrors_aside};
 pub use runner::LinkRunner;
 pub use schema_ids::{HIGHEST_IDS_KEY, HighestIds};
 pub use security::{SecurityEntries, SecurityPlan, plan_security};
 pub use settings::{
-    ClusterRole, cluster_role, is_copied, remove_link_settings, set_link, set_peer, set_role,
+    ClusterRole, cluster_role, is_copied, matches_topic, older_broker, remove_link_settings, set_link,
+    set_peer, set_role,
 };
 pub use source::{ExpectedSource, SourceError};
 pub use state::{
-    Cut, CutTopic, GroupOffsets, Handover, HandoverTopic, LinkContext, LinkNotes, LinkPhase, LinkState,
+    AbsentTopic, AbsentTopics, Cut, CutTopic, GroupOffsets, Handover, HandoverTopic, LinkContext, LinkNotes,
+    LinkPhase, LinkState,
 };
 pub use tasks::{TaskGuard, TaskMutex};
 pub use tracker::CutTracker;

@@ -14,7 +14,7 @@ use crate::access::{ClusterAccess, LinkError, retrying};
 use crate::demote::{announce, demote};
 use crate::drill::begin_discarding;
 use crate::journal::LinkJournal;
-use crate::promote::{FailoverPlan, lost_by_switch, plan_failover, promote};
+use crate::promote::{FailoverPlan, lost_by_switch, plan_failover, plan_log_ends, promote};
 use crate::settings::{await_role, cluster_role, fence, open};
 use crate::state::{LinkContext, LinkPhase, LinkState};
 
@@ -57,7 +57,7 @@ pub(crate) async fn advance_phase(
             let is_overdue = is_switch && own.now_ms() - state.phase_ms > SWITCH_PLANNING_MS;
             let decide = async || match is_switch && state.is_peer_klamm {
                 true => plan_switch(own, peer, &journal.state).await,
-                false => plan_failover(own, &journal.state, *keeps_all).await,
+                false => plan_log_ends(own, &journal.state, &journal.notes.absent, *keeps_all).await,
             };
             let plan = match retrying(own, decide).await {
                 Err(error) if is_overdue => FailoverPlan {
@@ -83,7 +83,7 @@ pub(crate) async fn advance_phase(
             }
         }
         LinkPhase::Promoting(handover) => {
-            promote(own, &state, handover).await?;
+            promote(own, &state, handover, &cx.local_topics).await?;
             LinkPhase::Opening(Arc::clone(handover))
         }
         LinkPhase::Opening(handover) => {

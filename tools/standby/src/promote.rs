@@ -13,13 +13,14 @@ use klamm_protocol::messages::write_txn_markers::{
 use klamm_protocol::standby::{REWIND, ReplicasReport, SETTLED};
 use klamm_protocol::{ErrorCode, Str};
 
+use crate::absent::PARTITIONS_MAX;
 use crate::access::{
     ClusterAccess, EARLIEST, LATEST, LinkError, backup_step, by_leader, check, list_offsets, retrying,
 };
 use crate::groups::{present_offsets, restore_groups};
 use crate::schema_ids::{SCHEMAS_TOPIC, skip_schema_ids};
-use crate::settings::{SOURCE, alter_topics, check_rewound, listed, topic_settings};
-use crate::state::{Cut, Handover, HandoverTopic, LinkState};
+use crate::settings::{SOURCE, TopicSettings, alter_topics, check_rewound, listed, topic_settings};
+use crate::state::{AbsentTopics, Cut, CutTopic, Handover, HandoverTopic, LinkState};
 
 /// Records that expire within this time count as expired, as clocks differ.
 const CLOCK_SKEW_MS: i64 = 60_000;
@@ -35,6 +36,12 @@ pub struct FailoverPlan {
     pub incomplete: Vec<String>,
     /// The topics that it leaves empty or missing, as the primary has deleted them and created them again after the cut.
     pub replaced: Vec<String>,
+    /// The topics of the cut that will be missing, as an operator has deleted their mirrors.
+    pub missing: Vec<String>,
+    /// The partitions that the cut lacks. Their mirrors are opened as they are.
+    pub absent: AbsentTopics,
+    /// The partitions that keep their records beyond the cut: some of those may be tiered, or the topic has too many partitions.
+    pub ahead: Vec<String>,
     /// The topics with an Iceberg table that may no longer have all its rows. A standby writes tables of its own.
     pub partial_tables: Vec<String>,
     /// Why no failover to the cut is possible.
@@ -51,13 +58,26 @@ pub(crate) struct LateStart {
     retention_ms: Option<i64>,
 }
 
-/// Decides where the logs of a standby end. With `keeps_all`, or without a consistent cut, they end where they are.
+/// [`plan_log_ends`] for a cut that lacks no partition.
 ///
 /// # Errors
 /// If a partition of the standby does not serve.
 pub async fn plan_failover(
     standby: &impl ClusterAccess,
     state: &LinkState,
+    keeps_all: bool,
+) -> Result<FailoverPlan, LinkError> {
+    plan_log_ends(standby, state, &AbsentTopics::new(), keeps_all).await
+}
+
+/// Decides where the logs of a standby end. With `keeps_all`, or without a consistent cut, they end where they are.
+///
+/// # Errors
+/// If a partition of the standby does not serve.
+pub async fn plan_log_ends(
+    standby: &impl ClusterAccess,
+    state: &LinkState,
+    absent: &AbsentTopics,
     keeps_all: bool,
 ) -> Result<FailoverPlan, LinkError> {
     let metadata = standby.metadata(None).await?;
@@ -79,6 +99,7 @@ pub async fn plan_failover(
     if state.cut.is_none() && !keeps_all {
         plan.refusal = Some("no cut is complete yet".to_owned());
     }
+    plan.absent.clone_from(absent);
     plan.replaced = cut.iter().flat_map(|cut| cut.replaced.clone()).collect();
     (plan.handover.is_cut, plan.handover.is_final) = (cut.is_some(), cut.is_some_and(|cut| cut.is_final));
     for (name, topic) in topics {
@@ -109,12 +130,11 @@ pub async fn plan_failover(
                 let found = cut.topics.get(&**name).filter(|topic| topic.id == source_id);
                 found.cloned().unwrap_or_default()
             });
-        let (mut kept, stable) =
-            at_cut.map_or((own_ends.clone(), Vec::new()), |topic| (topic.ends, topic.stable));
-        if kept.len() > own_ends.len() || kept.iter().zip(&own_ends).any(|(kept, own)| own < kept) {
-            plan.refusal = Some(format!("the mirror {name} has lost records of the cut"));
-        }
-        kept.resize(own_ends.len(), 0);
+        let kept = match &at_cut {
+            Some(at_cut) => plan.choose_ends(name, at_cut, settings, &own_ends),
+            None => own_ends.clone(),
+        };
+        let stable = at_cut.map(|topic| topic.stable).unwrap_or_default();
         for (partition, end) in kept.iter().enumerate() {
             let beyond = own_ends[partition] - own_starts[partition].max(*end);
             if beyond > 0 {
@@ -144,16 +164,70 @@ pub async fn plan_failover(
         plan.handover.topics.insert(name.to_string(), topic);
     }
     for (name, topic) in cut.iter().flat_map(|cut| &cut.topics) {
-        if plan
-            .handover
-            .topics
-            .get(name)
-            .is_none_or(|mirror| mirror.source_id != topic.id)
-        {
+        let mirror = plan.handover.topics.get(name);
+        if mirror.is_some_and(|mirror| mirror.source_id == topic.id) || absent.contains_key(name) {
+            continue;
+        }
+        if plan.handover.is_final || (mirror.is_none() && !is_deleted(standby, name).await?) {
             plan.refusal = Some(format!("topic {name} of the cut has no mirror"));
+        } else if mirror.is_some() {
+            plan.replaced.push(name.clone());
+        } else {
+            plan.missing.push(name.clone());
         }
     }
     Ok(plan)
+}
+
+impl FailoverPlan {
+    /// Whether the cluster will be as the primary was at one instant.
+    pub fn is_consistent(&self) -> bool {
+        let exceptions = [&self.incomplete, &self.replaced, &self.missing, &self.ahead];
+        self.handover.is_cut && self.absent.is_empty() && exceptions.iter().all(|names| names.is_empty())
+    }
+
+    /// Decides where the partitions of one mirror end. A partition that was added after the cut ends at 0.
+    fn choose_ends(
+        &mut self,
+        name: &str,
+        at_cut: &CutTopic,
+        settings: &TopicSettings,
+        own_ends: &[i64],
+    ) -> Vec<i64> {
+        let mut ends = Vec::new();
+        for index in 0..own_ends.len().max(at_cut.ends.len()) {
+            let own_end = own_ends.get(index).copied();
+            let cut_end = at_cut.ends.get(index).copied().unwrap_or(0);
+            let is_tiered_beyond = settings.is_tiered && settings.settled.get(index) > Some(&cut_end);
+            if (self.absent.get(name)).is_some_and(|absent| absent.partitions.contains(&index)) {
+                ends.extend(own_end);
+            } else if own_end < Some(cut_end) {
+                self.refusal = Some(format!(
+                    "the mirror {name} has lost records of the cut. After `klamm topic delete {name} --execute`, the other topics \
+                     can fail over"
+                ));
+                ends.extend(own_end);
+            } else if own_end > Some(cut_end) && (is_tiered_beyond || own_ends.len() > PARTITIONS_MAX) {
+                self.ahead.push(format!("{name}-{index}"));
+                ends.extend(own_end);
+            } else {
+                ends.push(cut_end);
+            }
+        }
+        ends
+    }
+}
+
+/// Asks the controller, with an empty change of settings. The metadata of a broker may lack a new mirror.
+async fn is_deleted(standby: &impl ClusterAccess, topic: &str) -> Result<bool, LinkError> {
+    match alter_topics(standby, &[(topic.to_owned(), Vec::new())])
+        .await?
+        .pop()
+    {
+        Some((_, error)) if error.code() == Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION) => Ok(true),
+        Some((_, error)) => Err(error),
+        None => Ok(false),
+    }
 }
 
 /// Why a switch would lose records: the reversed link deletes those that the new primary lacks. Expired ones do not count.
@@ -199,11 +273,13 @@ pub(crate) async fn promote(
     standby: &impl ClusterAccess,
     state: &LinkState,
     handover: &Handover,
+    local_topics: &[String],
 ) -> Result<(), LinkError> {
     // One change truncates a topic and ends its mirror, so that no late append of a link comes in between.
     let changes = handover.topics.iter().map(|(name, topic)| {
         let rewind = format!("{}:{}", state.generation, listed(&topic.ends));
-        let mut changes = vec![(REWIND, Some(rewind)), (SETTLED, None)];
+        let mut changes = vec![(SETTLED, None)];
+        changes.extend((topic.ends.len() <= PARTITIONS_MAX).then_some((REWIND, Some(rewind))));
         changes.extend((**name != *SCHEMAS_TOPIC).then_some((SOURCE, None)));
         (name.clone(), changes)
     });
@@ -224,7 +300,7 @@ pub(crate) async fn promote(
     let cut = match &state.cut {
         Some(cut) => Arc::clone(cut),
         // The groups keep what they have from `klamm mirror`, or from this cluster's time as the primary.
-        None => Arc::new(retrying(standby, async || present_offsets(standby, false).await).await?),
+        None => Arc::new(retrying(standby, async || present_offsets(standby).await).await?),
     };
     let committing = if handover.is_cut {
         &cut.committing
@@ -235,7 +311,7 @@ pub(crate) async fn promote(
         end_transactions(standby, &handover, committing).await
     })
     .await?;
-    restore_groups(standby, &cut, &handover).await
+    restore_groups(standby, &cut, &handover, local_topics).await
 }
 
 /// Ends the mirror of the registry's topic. Unless the old primary had stopped, it may have given out further ids.
@@ -331,7 +407,34 @@ fn partitions_of(metadata: &Metadata, handover: &Handover) -> Vec<((Str, i32), k
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state::{CutTopic, GroupOffsets};
+    use crate::state::GroupOffsets;
+
+    #[test]
+    fn a_partition_ends_at_the_cut_unless_it_is_absent_or_tiered_beyond_it() {
+        let at_cut = CutTopic {
+            ends: vec![10; 3],
+            ..CutTopic::default()
+        };
+        let settings = TopicSettings {
+            is_tiered: true,
+            settled: vec![10, 10, 15],
+            ..TopicSettings::default()
+        };
+        let mut plan = FailoverPlan::default();
+        plan.absent
+            .entry("t".to_owned())
+            .or_default()
+            .partitions
+            .insert(1);
+        assert_eq!(
+            plan.choose_ends("t", &at_cut, &settings, &[20; 4]),
+            [10, 20, 20, 0]
+        );
+        assert_eq!(plan.ahead, ["t-2"]);
+        assert_eq!(plan.refusal, None);
+        plan.choose_ends("t", &at_cut, &settings, &[9, 20, 20]);
+        assert!(plan.refusal.is_some());
+    }
 
     #[test]
     fn deleted_records_count_if_a_group_had_not_read_them() {

@@ -12,8 +12,8 @@ use klamm_protocol::{ErrorCode, Str};
 
 use crate::access::{ClusterAccess, LATEST, LinkError, append_at_end, check, list_offsets, retrying};
 
-/// Connect's workers know this name too.
-const RECEIPTS_TOPIC: Str = Str::from_static("__klamm_standby_receipts");
+/// The topic in which a primary learns of complete cuts. Connect's workers know this name too.
+pub const RECEIPTS_TOPIC: Str = Str::from_static("__klamm_standby_receipts");
 
 /// The pause between two checks for a new cut.
 const POLL_MS: u64 = 100;

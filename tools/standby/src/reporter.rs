@@ -15,6 +15,7 @@ pub(crate) enum LinkActivity {
     Marks,
     Records,
     Cuts,
+    Journal,
     Receipts,
     Security,
 }

@@ -97,7 +97,7 @@ impl<'a, H: LinkHost> LinkRunner<'a, H> {
                 }
                 return Ok(());
             } else if journal.notes.drill.is_some() {
-                advance_drill(own, &mut journal, self.cx).await?;
+                advance_drill(own, &mut journal, self.cx, self.host.excluded_topics()).await?;
             } else if journal.state.phase.copies() {
                 let following =
                     FollowingLink::new(self.host, self.cx, &self.reporter, &self.is_mark_due, journal);

@@ -242,7 +242,10 @@ pub(crate) async fn await_role(cluster: &impl ClusterAccess, is_new: impl Fn(&Cl
 }
 
 /// The first broker of release 0.3.0, which knows neither drills nor the generation in a client id.
-pub(crate) async fn older_broker(cluster: &impl ClusterAccess) -> Result<Option<i32>, LinkError> {
+///
+/// # Errors
+/// If a broker does not respond.
+pub async fn older_broker(cluster: &impl ClusterAccess) -> Result<Option<i32>, LinkError> {
     for &broker in cluster.metadata(Some(&[])).await?.brokers.keys() {
         let request = describe_request(BROKER, &[broker.to_string().into()], &[DRILL]);
         let described = described_settings(cluster.call(Some(broker), &request).await?)?;
@@ -339,11 +342,14 @@ pub async fn cluster_role(
 }
 
 /// The settings of a topic that a link depends on.
+#[derive(Default)]
 pub(crate) struct TopicSettings {
     /// The ids of the cluster and of the topic that it mirrors.
     pub source: Option<(String, String)>,
     pub is_compacted: bool,
     pub is_tiered: bool,
+    /// For each partition, the offset below which it may be compacted and tiered.
+    pub settled: Vec<i64>,
     /// The limit of retention by time, if there is one.
     pub retention_ms: Option<i64>,
     pub has_size_limit: bool,
@@ -357,7 +363,7 @@ pub(crate) async fn topic_settings(
 ) -> Result<BTreeMap<String, TopicSettings>, LinkError> {
     let (policy, tiered) = ("cleanup.policy", "remote.storage.enable");
     let (time, size, table) = ("retention.ms", "retention.bytes", "klamm.table");
-    let wanted = [SOURCE, policy, tiered, time, size, table];
+    let wanted = [SOURCE, SETTLED, policy, tiered, time, size, table];
     let described = describe_topics(cluster, None, names, &wanted).await?;
     let all = described.into_iter().map(|(topic, values)| {
         let value = |name| values.get(name).map_or("", |value: &String| value.trim());
@@ -372,6 +378,10 @@ pub(crate) async fn topic_settings(
             source: (value(SOURCE).rsplit_once('/')).map(|(cluster, id)| (cluster.to_owned(), id.to_owned())),
             is_compacted: value(policy).contains("compact"),
             is_tiered: value(tiered).eq_ignore_ascii_case("true"),
+            settled: value(SETTLED)
+                .split(',')
+                .map_while(|end| end.parse().ok())
+                .collect(),
             retention_ms: limit(time),
             has_size_limit: limit(size).is_some(),
             table: Some(value(table).to_ascii_lowercase()).filter(|mode| !matches!(&**mode, "" | "off")),
@@ -441,5 +451,15 @@ pub(crate) fn listed(offsets: &[i64]) -> String {
 /// Whether a link copies a topic. `local_topics` are those that the settings of its cluster name.
 pub fn is_copied(name: &str, local_topics: &[String]) -> bool {
     // As a mirror, the record of who owns the Iceberg tables would keep a cluster from writing its own.
-    !name.starts_with("__") && name != "_klamm-tables" && !local_topics.iter().any(|local| local == name)
+    !name.starts_with("__")
+        && name != "_klamm-tables"
+        && !local_topics.iter().any(|local| matches_topic(local, name))
+}
+
+/// Whether a pattern is a topic's name, or the beginning of it and a `*`.
+pub fn matches_topic(pattern: &str, name: &str) -> bool {
+    pattern == name
+        || pattern
+            .strip_suffix('*')
+            .is_some_and(|prefix| name.starts_with(prefix))
 }

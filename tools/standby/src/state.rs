@@ -23,7 +23,7 @@ pub struct Cut {
     pub committing: BTreeSet<i64>,
     /// The offsets of consumer groups.
     pub groups: BTreeMap<String, Arc<GroupOffsets>>,
-    /// The start offsets of share groups, from just before the cut.
+    /// The start offsets of share groups. The metadata of each lists the later records that are finished.
     pub share_groups: BTreeMap<String, Arc<GroupOffsets>>,
     /// The topics that were taken out of it, as the primary has deleted them and created them again since.
     #[serde(default)]
@@ -41,6 +41,19 @@ pub struct CutTopic {
     pub stable: Vec<i64>,
     /// The high watermarks.
     pub ends: Vec<i64>,
+}
+
+/// What the stored cut lacks, by topic.
+pub type AbsentTopics = BTreeMap<String, AbsentTopic>;
+
+/// The partitions of one topic that a cut lacks.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct AbsentTopic {
+    /// Their indexes.
+    pub partitions: BTreeSet<usize>,
+    /// The time of the last cut with the whole topic, in milliseconds since 1970.
+    pub last_cut_ms: Option<i64>,
 }
 
 /// Where the two clusters part at a failover.
@@ -178,6 +191,8 @@ pub struct LinkNotes {
     pub knows_origins: bool,
     /// Whether the primary withholds passwords from the link's user; `None` if no link has noted that.
     pub lacks_passwords: Option<bool>,
+    /// The partitions that the stored cut lacks.
+    pub absent: AbsentTopics,
     pub(crate) drill: Option<DrillStage>,
     /// How much drills have added to the generation.
     pub(crate) drill_generations: u64,
@@ -231,7 +246,7 @@ pub(crate) struct DrillPlan {
 /// What a link knows from the settings of its cluster.
 #[derive(Clone, Default)]
 pub struct LinkContext {
-    /// The topics that each cluster has for itself, besides those that begin with two underscores.
+    /// The topics that each cluster has for itself, besides those that begin with two underscores: names, or prefixes with a `*`.
     pub local_topics: Vec<String>,
     /// The definition of the link in the other cluster, for when that one is the standby.
     pub reverse_definition: String,

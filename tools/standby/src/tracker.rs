@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use klamm_protocol::Str;
 use klamm_protocol::ids::TopicPartition;
 
+use crate::absent::{AbsenceTimers, PartitionSet};
 use crate::state::{Cut, CutTopic};
 
 /// The most cuts that wait. The oldest ones stay, so that a standby that is always behind still completes some.
@@ -25,6 +26,12 @@ pub struct CutTracker {
     pending: Vec<Cut>,
     /// The first gap in each partition since the newest cut was requested.
     recent_gaps: BTreeMap<TopicPartition, i64>,
+    /// `None` while cuts need all partitions.
+    timers: Option<AbsenceTimers>,
+    /// The partitions that the waiting cuts go on without.
+    absent: PartitionSet,
+    /// The same for the cut that was completed last.
+    pub(crate) completed_without: PartitionSet,
 }
 
 fn ends_beyond(cut: &Cut, (topic, partition): &TopicPartition, offset: i64) -> bool {
@@ -53,6 +60,46 @@ impl CutTracker {
         debug_assert!(!self.has_cut_beyond_gap(), "no cut waits that a gap has broken");
     }
 
+    /// Lets cuts go on without partitions that they cannot have. `unmirrored` are the topics for which the link has no mirror now.
+    pub fn allow_absence(&mut self, unmirrored: impl Iterator<Item = String>, now_ms: i64) {
+        self.timers
+            .get_or_insert_default()
+            .set_unmirrored(unmirrored, now_ms);
+    }
+
+    pub(crate) fn allows_absence(&self) -> bool {
+        self.timers.is_some()
+    }
+
+    /// The topics with partitions that the waiting cuts go on without.
+    pub fn absent_topics(&self) -> impl Iterator<Item = &String> {
+        self.absent.keys()
+    }
+
+    /// Like [`CutTracker::add`], for a cut in which the primary has left partitions out. Returns whether it can do without them.
+    pub(crate) fn add_without(&mut self, mut cut: Cut, unreported: &PartitionSet) -> bool {
+        let absent = match &mut self.timers {
+            Some(timers) => timers.decide_absent(&cut, unreported),
+            None => unreported.is_empty().then(PartitionSet::new),
+        };
+        let Some(absent) = absent else {
+            return false;
+        };
+        // A switch loses no record.
+        cut.is_final &= absent.is_empty();
+        if absent != self.absent {
+            self.pending.clear();
+            self.absent = absent;
+        }
+        self.add(cut);
+        true
+    }
+
+    /// The oldest cut that waits. No earlier one will be completed.
+    pub(crate) fn oldest(&self) -> Option<&Cut> {
+        self.pending.first()
+    }
+
     fn has_cut_beyond_gap(&self) -> bool {
         let mut gaps = self.recent_gaps.iter();
         gaps.any(|(key, offset)| self.pending.iter().any(|cut| ends_beyond(cut, key, *offset)))
@@ -75,8 +122,15 @@ impl CutTracker {
     pub fn take_complete(&mut self, copied: impl Fn(&TopicPartition, &str) -> Option<i64>) -> Option<Cut> {
         let is_complete = |cut: &Cut| {
             cut.topics.iter().all(|(name, topic)| {
-                let (name, mut ends) = (Str::from(&**name), (0..).zip(&topic.ends));
-                ends.all(|(partition, end)| copied(&(name.clone(), partition), &topic.id) >= Some(*end))
+                let absent = self.absent.get(name);
+                let name = Str::from(&**name);
+                (0..)
+                    .zip(&topic.ends)
+                    .enumerate()
+                    .all(|(index, (partition, end))| {
+                        absent.is_some_and(|absent| absent.contains(&index))
+                            || copied(&(name.clone(), partition), &topic.id) >= Some(*end)
+                    })
             })
         };
         let newest = self.pending.iter().rposition(is_complete)?;
@@ -84,6 +138,7 @@ impl CutTracker {
             !self.has_cut_beyond_gap(),
             "no cut is completed that a gap has broken"
         );
+        self.completed_without.clone_from(&self.absent);
         self.pending.drain(..=newest).next_back()
     }
 }
@@ -118,6 +173,25 @@ mod tests {
         assert_eq!(complete(&mut tracker, Some(25)), Some(20));
         assert_eq!(complete(&mut tracker, Some(25)), None);
         assert_eq!(complete(&mut tracker, Some(90)), Some(90));
+    }
+
+    #[test]
+    fn a_cut_without_a_partition_is_completed_but_ends_no_switch() {
+        let mut tracker = CutTracker::default();
+        add(&mut tracker, 10);
+        let whole = tracker.newest().unwrap().clone();
+        let final_cut = |at_ms| Cut {
+            at_ms,
+            is_final: true,
+            ..whole.clone()
+        };
+        let unreported = PartitionSet::from([("t".to_owned(), [0].into())]);
+        tracker.allow_absence(std::iter::empty(), 0);
+        assert!(!tracker.add_without(final_cut(0), &unreported));
+        assert_eq!(complete(&mut tracker, None), None);
+        assert!(tracker.add_without(final_cut(60_000), &unreported));
+        assert!(!tracker.take_complete(|_, _| None).unwrap().is_final);
+        assert_eq!(tracker.completed_without, unreported);
     }
 
     #[test]

@@ -26,6 +26,8 @@ pub struct LinkedCopy {
     topics: Topics,
     state: MirrorState,
     findings: TopicFindings,
+    /// The topics with partitions that cuts go on without.
+    absent: Vec<String>,
     /// Why the last look for topics has failed.
     failure: Option<String>,
     /// What the primary may hide from the link's user, and when to ask again.
@@ -62,6 +64,7 @@ impl LinkedCopy {
             topics,
             state,
             findings: TopicFindings::default(),
+            absent: Vec::new(),
             failure: None,
             hidden: (Vec::new(), Instant::now()),
             refreshed_ms: 0,
@@ -115,6 +118,8 @@ impl RecordCopy for LinkedCopy {
         for (key, offset) in self.rounds.planner.take_gaps() {
             tracker.on_gap(&key, offset);
         }
+        tracker.allow_absence(self.findings.missing.keys().map(Str::to_string), unix_ms());
+        self.absent = tracker.absent_topics().cloned().collect();
         let is_new =
             |name: &str| !self.topics.mirrors.contains_key(name) && !self.findings.missing.contains_key(name);
         let recent = tracker.newest().filter(|cut| cut.at_ms > self.refreshed_ms);
@@ -144,7 +149,9 @@ impl RecordCopy for LinkedCopy {
             let what = format!("topic {name} was deleted and created anew in the other cluster");
             match result {
                 Ok(()) => {
-                    warn(&format!("{what}. The records of its old mirror were set aside"));
+                    warn(&format!(
+                        "{what}. The records of its old mirror were set aside, and `klamm lost` brings them back"
+                    ));
                     self.refresh_at = Instant::now();
                 }
                 Err(error) => {
@@ -182,12 +189,17 @@ impl RecordCopy for LinkedCopy {
         (missing.chain(self.failure.clone()))
             .chain(self.rounds.planner.differences(&self.topics.mirrors))
             .chain(self.rounds.lasting_errors())
+            .chain(listed(
+                "cuts go on without partitions of these topics",
+                self.absent.clone(),
+            ))
     }
 
     /// What the standby lacks although its cuts are complete, and the mirrors whose sources were deleted.
     fn warnings(&self) -> impl Iterator<Item = String> {
         let findings = &self.findings;
         let lists = [
+            ("these topics are excluded from the copy", &findings.excluded),
             (
                 "these topics are tiered in the primary, but need disks here until they get remote.storage.enable=true",
                 &findings.untiered,

@@ -8,7 +8,7 @@ use klamm_client::admin::{ConfigChange, ConfigEntry, ConfigResource, MIRROR_SOUR
 use klamm_client::{Admin, Error, Metadata, TopicMetadata};
 use klamm_protocol::standby::{SETTLED, SOURCE_DELETED};
 use klamm_protocol::{ErrorCode, Str, Uuid};
-use klamm_standby::{Comparison, LastBatch, MirrorTopic, PARTITION_BYTES, compare};
+use klamm_standby::{Comparison, LastBatch, MirrorTopic, PARTITION_BYTES, compare, matches_topic};
 use serde_json::{Value, json};
 
 use super::connections::Connections;
@@ -38,7 +38,8 @@ pub struct TopicFilter {
 
 impl TopicFilter {
     fn matches(&self, name: &Str) -> bool {
-        (self.included.is_empty() || self.included.contains(name)) && !self.excluded.contains(name)
+        (self.included.is_empty() || self.included.contains(name))
+            && !self.excluded.iter().any(|pattern| matches_topic(pattern, name))
     }
 }
 
@@ -59,6 +60,8 @@ pub struct Topics {
     /// The ids of topics here that have had records, and of those that have been mirrors.
     with_records: BTreeSet<Uuid>,
     once_mirrors: BTreeSet<Uuid>,
+    /// The mirrors that `klamm mirror` copies back to the other cluster, each with the id of that copy.
+    copies_back: BTreeMap<Uuid, Uuid>,
     /// The settings that this cluster has refused, by mirror, name and value, each with the reason.
     refused: BTreeMap<(Uuid, Str, Str), String>,
 }
@@ -80,6 +83,8 @@ pub struct TopicFindings {
     pub less_replicated: Vec<String>,
     /// The topics of programs that no mirror copies, as their names begin with two underscores.
     pub left_out: Vec<String>,
+    /// The topics of the other cluster that the filter leaves out.
+    pub excluded: Vec<String>,
 }
 
 /// A mirror whose source has given its name to another topic.
@@ -133,6 +138,12 @@ impl SourceTopic {
         })
     }
 
+    /// Whether it is itself a mirror of the topic with this id.
+    fn is_mirror_of(&self, id: Uuid) -> bool {
+        let source = mark(&self.described).and_then(|mark| mark.rsplit_once('/'));
+        source.is_some_and(|(_, source_id)| source_id.parse().ok() == Some(id))
+    }
+
     /// Notes what a mirror does not get from its source, and will lack once it takes its place.
     fn note_differences(
         &self,
@@ -176,6 +187,7 @@ impl Topics {
             source_digest: None,
             with_records: BTreeSet::new(),
             once_mirrors: BTreeSet::new(),
+            copies_back: BTreeMap::new(),
             refused: BTreeMap::new(),
         }
     }
@@ -236,7 +248,9 @@ impl Topics {
                 let noted = self.note_deletion(name, described, true).await;
                 findings.warnings.extend(noted.err().map(in_words));
                 let opener = match self.is_linked {
-                    true => "a failover".to_owned(),
+                    true => format!(
+                        "`klamm mirror --from STANDBY --topic {name} --switch` at the primary copies it back, a failover"
+                    ),
                     false => format!("`klamm mirror --switch --topic {name}`"),
                 };
                 findings.warnings.insert(format!(
@@ -322,6 +336,8 @@ impl Topics {
                 && !OWN_PREFIXES.iter().any(|own| name.starts_with(own))
         });
         findings.left_out = left_out.map(|(name, _)| name.to_string()).collect();
+        let excluded = there.topics.keys().filter(|name| !self.filter.matches(name));
+        findings.excluded = excluded.map(Str::to_string).collect();
         let mut described = self
             .source
             .topic_configs(wanted.iter().map(|(name, _)| *name))
@@ -377,6 +393,18 @@ impl Topics {
         let name = &original.name;
         match mark(described) {
             Some(found) if *found == original.mark => {}
+            Some(found) if original.replaces(found) && original.is_mirror_of(topic.id) => {
+                self.copies_back.insert(topic.id, original.metadata.id);
+                return Err(format!(
+                    "topic {name} is being copied back. Its mirror stays as it is until `klamm mirror --switch` has opened it in the \
+                     other cluster"
+                ));
+            }
+            Some(_) if self.follow_copy_back(original, topic).await.map_err(in_words)? => {
+                inform(&format!(
+                    "topic {name} was copied back, and its mirror follows it again"
+                ));
+            }
             Some(found) if original.replaces(found) => {
                 let replaced = ReplacedMirror {
                     id: topic.id,
@@ -491,7 +519,6 @@ impl Topics {
     /// Makes an ordinary topic the mirror, if the user wants that and its source has the last batch of each partition.
     /// Returns whether it did. The copy compares them again, so it finds a record that a producer adds meanwhile.
     async fn adopt_prefix(&self, original: &SourceTopic, topic: &TopicMetadata) -> Result<bool, Error> {
-        let name = &original.name;
         // The source may be a mirror of this topic, and a switch may have opened it while this process ran.
         if !self.adopts_prefixes
             || mark(&original.described).is_some()
@@ -500,6 +527,18 @@ impl Topics {
         {
             return Ok(false);
         }
+        self.mark_if_prefix(original, topic).await
+    }
+
+    /// Lets a mirror follow the topic that was made of it, if that has got all its records. Returns whether it did.
+    async fn follow_copy_back(&self, original: &SourceTopic, topic: &TopicMetadata) -> Result<bool, Error> {
+        let is_copy = self.copies_back.get(&topic.id) == Some(&original.metadata.id);
+        Ok(is_copy && self.mark_if_prefix(original, topic).await?)
+    }
+
+    /// Makes a topic the mirror of `original`, if that has the last batch of each partition. Returns whether it did.
+    async fn mark_if_prefix(&self, original: &SourceTopic, topic: &TopicMetadata) -> Result<bool, Error> {
+        let name = &original.name;
         let keys = partitions_of(name, topic);
         let starts = offsets(&self.destination, &keys, TimeSpec::Earliest).await?;
         let ends = offsets(&self.destination, &keys, TimeSpec::Latest).await?;

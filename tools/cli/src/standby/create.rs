@@ -5,18 +5,19 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use klamm_client::admin::{ConfigResource, TimeSpec};
-use klamm_client::connection::ConnectionError;
-use klamm_client::{Admin, Cluster, Error};
-use klamm_protocol::messages::backup::{BackupRequest, CREDENTIALS};
+use klamm_client::{Admin, Cluster};
+use klamm_protocol::messages::backup::CREDENTIALS;
 use klamm_protocol::standby::CredentialsReport;
-use klamm_protocol::{ErrorCode, Str};
 use klamm_standby::{
-    ExpectedSource, JOURNAL_TOPIC, LinkJournal, LinkNotes, LinkPhase, LinkState, SourceError, backup_step,
-    check_partitions, cluster_role, is_copied, remove_link_settings, set_link, set_peer, set_role,
+    ExpectedSource, JOURNAL_TOPIC, LinkJournal, LinkNotes, LinkPhase, LinkState, RECEIPTS_TOPIC, SourceError,
+    backup_step, check_partitions, cluster_role, is_copied, older_broker, remove_link_settings, set_link,
+    set_peer, set_role,
 };
 
 use super::access::ClientAccess;
+use super::broker_check::is_klamm;
 use super::definition::{ClusterEndpoint, LinkDefinition, read_settings};
+use super::failover::await_new_cut;
 use super::security::WITHHELD;
 use crate::mirror::warnings::listed;
 use crate::{Access, ExecuteArgs, Failure, connect};
@@ -26,6 +27,9 @@ const NAMED_MAX: usize = 10;
 
 /// How long the command tries the addresses of `--back`.
 const WAY_BACK_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// How long `remove` waits for a cut that shows that the primary still has the offsets of its groups.
+const NEW_CUT_TIMEOUT: Duration = Duration::from_secs(12);
 
 /// Arguments of `klamm standby create`.
 #[derive(Debug, clap::Args)]
@@ -42,6 +46,21 @@ pub struct CreateArgs {
     /// The settings for that; by default, those of --from-config.
     #[arg(long, value_name = "FILE")]
     back_config: Option<PathBuf>,
+    /// Do not copy this topic, or with a `*` at the end, those that begin so. May be given several times, and replaces the link's list.
+    #[arg(long = "exclude-topic", value_name = "TOPIC", value_parser = topic_pattern)]
+    excluded_topics: Vec<String>,
+}
+
+fn topic_pattern(text: &str) -> Result<String, &'static str> {
+    let name = text.strip_suffix('*').unwrap_or(text);
+    match !name.is_empty()
+        && name
+            .chars()
+            .all(|one| one.is_ascii_alphanumeric() || "._-".contains(one))
+    {
+        true => Ok(text.to_owned()),
+        false => Err("expected the name of a topic, or its beginning and a *"),
+    }
 }
 
 fn refused<T>(reason: impl Into<String>) -> Result<T, Failure> {
@@ -58,40 +77,8 @@ fn addresses(cluster: &Cluster) -> Vec<String> {
         .collect()
 }
 
-/// Whether a cluster is Klamm. Fails if one of its brokers cannot take part in a link.
-async fn is_klamm(cluster: &Cluster, which: &str) -> Result<bool, Failure> {
-    let request = BackupRequest {
-        step: CREDENTIALS,
-        ..BackupRequest::default()
-    };
-    for &broker in cluster.metadata().brokers.keys() {
-        let code = match cluster.ask(broker, &request).await {
-            Err(Error::Connection {
-                reason: ConnectionError::NotServed { .. },
-                ..
-            }) => return Ok(false),
-            response => response?.error_code,
-        };
-        match code {
-            ErrorCode::NONE => {}
-            ErrorCode::CLUSTER_AUTHORIZATION_FAILED => {
-                return refused(format!("the login at {which} needs a super user"));
-            }
-            ErrorCode::KAFKA_STORAGE_ERROR => {
-                return refused(format!("broker {broker} of {which} starts or stops"));
-            }
-            _ => {
-                return refused(format!(
-                    "broker {broker} of {which} is older than Klamm 0.3.0: upgrade it first"
-                ));
-            }
-        }
-    }
-    Ok(true)
-}
-
 /// Refuses a cluster that has records of its own: the command may have gone to the primary.
-async fn check_empty(admin: &Admin, primary_id: &str) -> Result<(), Failure> {
+async fn check_empty(admin: &Admin, primary_id: &str, excluded_topics: &[String]) -> Result<(), Failure> {
     let broker = ConfigResource::Broker(
         admin
             .cluster()
@@ -111,7 +98,7 @@ async fn check_empty(admin: &Admin, primary_id: &str) -> Result<(), Failure> {
             .flat_map(|entry| Some(entry.value.as_ref()?.trim().to_owned())),
     );
     let mut topics = admin.topics().await?;
-    topics.retain(|name, _| is_copied(name, &local_topics));
+    topics.retain(|name, _| is_copied(name, &local_topics) && is_copied(name, excluded_topics));
     let mirror_of_primary = format!("{primary_id}/");
     for (name, described) in admin.topic_configs(topics.keys()).await? {
         let source = described?
@@ -147,7 +134,7 @@ async fn check_empty(admin: &Admin, primary_id: &str) -> Result<(), Failure> {
     }
 }
 
-/// Makes the cluster a standby. If it has a link to that cluster already, replaces only the addresses and logins.
+/// Makes the cluster a standby. If it has a link to that cluster already, replaces only the addresses, logins and excluded topics.
 pub async fn create(own: &ClientAccess, arguments: CreateArgs) -> Result<(), Failure> {
     let access = Access {
         command_config: arguments.from_config.clone(),
@@ -172,9 +159,16 @@ pub async fn create(own: &ClientAccess, arguments: CreateArgs) -> Result<(), Fai
             eprintln!("klamm: {line}");
         }
     }
+    // Release 0.3.0 would copy these topics as a standby, and set their records aside as an old primary.
+    if !arguments.excluded_topics.is_empty()
+        && (older_broker(own).await?.is_some() || is_peer_klamm && older_broker(&peer).await?.is_some())
+    {
+        return refused("--exclude-topic needs Klamm 0.4.0 in all brokers of both clusters");
+    }
     let mut known = addresses(&there);
     known.retain(|address| !arguments.from.split(',').any(|given| given.trim() == address));
     let definition = LinkDefinition {
+        excluded_topics: arguments.excluded_topics,
         own: ClusterEndpoint {
             cluster_id: own.cluster_id.clone(),
             bootstrap: (arguments.back).unwrap_or_else(|| addresses(&here).join(",")),
@@ -228,6 +222,8 @@ pub async fn create(own: &ClientAccess, arguments: CreateArgs) -> Result<(), Fai
         }
         set_link(own, &definition.to_json()).await?;
         println!("the link has its new addresses and logins");
+        let excluded = listed("it leaves out", definition.excluded_topics);
+        println!("{}", excluded.as_deref().unwrap_or("it copies all topics"));
         if is_peer_klamm {
             try_way_back(definition.own).await;
         }
@@ -236,9 +232,11 @@ pub async fn create(own: &ClientAccess, arguments: CreateArgs) -> Result<(), Fai
     if peer_role.has_link || peer_role.is_standby {
         return refused("the cluster of --from has a link already: run `klamm standby remove` there first");
     }
-    check_empty(&Admin::new(here), &peer.cluster_id).await?;
+    check_empty(&Admin::new(here), &peer.cluster_id, &definition.excluded_topics).await?;
     let topics = Admin::new(there).topics().await?;
-    let mut copied = topics.iter().filter(|(name, _)| is_copied(name, &[]));
+    let mut copied = topics
+        .iter()
+        .filter(|(name, _)| is_copied(name, &definition.excluded_topics));
     copied.try_for_each(|(name, topic)| check_partitions(name, topic.partitions.len()))?;
     if is_peer_klamm {
         set_peer(&peer, &own.cluster_id).await?;
@@ -286,7 +284,7 @@ async fn try_way_back(back: ClusterEndpoint) {
 }
 
 /// Removes the cluster's link, and makes it writable.
-pub async fn remove(own: &ClientAccess, execute: bool) -> Result<(), Failure> {
+pub async fn remove(own: &ClientAccess, discards_cut: bool, execute: bool) -> Result<(), Failure> {
     let (role, journal) = (cluster_role(own, None).await?, LinkJournal::read(own).await?);
     match journal.as_ref().map(|journal| &journal.state.phase) {
         None if !role.has_link && !role.is_standby && role.peer_id.is_none() => {
@@ -313,10 +311,22 @@ pub async fn remove(own: &ClientAccess, execute: bool) -> Result<(), Failure> {
         ExecuteArgs::print_dry_run_note("removed");
         return Ok(());
     }
+    let cut = journal.as_ref().and_then(|journal| journal.state.cut.as_ref());
+    let has_offsets = cut.is_some_and(|cut| !cut.groups.is_empty() || !cut.share_groups.is_empty());
+    if has_offsets && !discards_cut && await_new_cut(own, NEW_CUT_TIMEOUT).await.is_err() {
+        return refused(
+            "nothing was removed: the primary gives no new cut, so the last one may have the only copy of the groups' offsets\n\
+             `klamm standby failover` opens this cluster with them, and --discard-cut removes the link without them",
+        );
+    }
     set_role(own, false, role.generation, Some("")).await?;
-    if journal.is_some() {
-        let (admin, names): (_, [Str; 1]) = (Admin::new(own.cluster().await?), [JOURNAL_TOPIC]);
-        (admin.delete_topics(&names).await?.into_iter()).try_for_each(|(_, result)| result)?;
+    let admin = Admin::new(own.cluster().await?);
+    let present = admin.topics().await?;
+    for name in [JOURNAL_TOPIC, RECEIPTS_TOPIC]
+        .into_iter()
+        .filter(|name| present.contains_key(name))
+    {
+        (admin.delete_topics(&[name]).await?.into_iter()).try_for_each(|(_, result)| result)?;
     }
     println!("the link is removed");
     remove_settings(own).await

@@ -23,6 +23,9 @@ pub struct LinkDefinition {
     /// The cluster with this setting, as the other one reaches it.
     pub own: ClusterEndpoint,
     pub peer: ClusterEndpoint,
+    /// The topics that neither cluster copies: names, or prefixes with a `*`.
+    #[serde(default)]
+    pub excluded_topics: Vec<String>,
 }
 
 /// How the brokers of one cluster reach another.
@@ -44,6 +47,7 @@ impl LinkDefinition {
         LinkDefinition {
             own: self.peer.clone(),
             peer: self.own.clone(),
+            excluded_topics: self.excluded_topics.clone(),
         }
     }
 }

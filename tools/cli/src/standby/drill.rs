@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use klamm_standby::{LinkJournal, plan_after_drill, plan_failover, request_drill, request_drill_end};
+use klamm_standby::{LinkJournal, plan_after_drill, plan_log_ends, request_drill, request_drill_end};
 
 use super::access::ClientAccess;
 use super::status::{link_journal, link_progress};
@@ -48,7 +48,7 @@ pub async fn check_no_drill(own: &ClientAccess) -> Result<(), Failure> {
 async fn start_drill(own: &ClientAccess, journal: &LinkJournal, execute: bool) -> Result<(), Failure> {
     let plan = match plan_after_drill(journal) {
         Some(plan) => plan,
-        None => plan_failover(own, &journal.state, false).await?,
+        None => plan_log_ends(own, &journal.state, &journal.notes.absent, false).await?,
     };
     if let Some(refusal) = plan.refusal {
         return Err(Failure::Said(format!("no drill is possible: {refusal}")));

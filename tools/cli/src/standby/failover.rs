@@ -5,14 +5,16 @@ use std::time::{Duration, Instant};
 
 use klamm_client::clock::unix_ms;
 use klamm_standby::{
-    FailoverPlan, LinkJournal, LinkPhase, LinkState, MirrorProgress, plan_after_drill, plan_failover,
-    request_takeover,
+    AbsentTopics, FailoverPlan, LinkJournal, LinkPhase, LinkState, MirrorProgress, plan_after_drill,
+    plan_failover, plan_log_ends, request_takeover,
 };
 use serde_json::json;
 
 use super::access::ClientAccess;
+use super::ends::{LogEnds, ends_table, failover_ends};
 use super::security::lacks_passwords;
 use super::status::{link_journal, link_progress};
+use super::way_back::{ProbeOutcome, probe_way_back};
 use crate::mirror::warnings::listed;
 use crate::timestamps::iso;
 use crate::{ExecuteArgs, Failure, Format, Report, Table};
@@ -63,6 +65,28 @@ async fn standby_journal(own: &ClientAccess) -> Result<LinkJournal, Failure> {
 
 /// Waits for a cut with all that the primary has acknowledged so far.
 pub async fn sync(own: &ClientAccess, timeout: Duration) -> Result<(), Failure> {
+    await_new_cut(own, timeout).await?;
+    if let Some(line) = absent_partitions(&standby_journal(own).await?.notes.absent) {
+        return Err(Failure::Said(format!(
+            "{line}\na failover would keep all that the other partitions had when this command began"
+        )));
+    }
+    println!("a failover would keep all that the primary had when this command began");
+    Ok(())
+}
+
+fn absent_partitions(absent: &AbsentTopics) -> Option<String> {
+    let names = (absent.iter()).flat_map(|(name, topic)| {
+        topic
+            .partitions
+            .iter()
+            .map(move |index| format!("{name}-{index}"))
+    });
+    listed("the last cut lacks these partitions", names)
+}
+
+/// Waits until a cut is complete that is taken after this call, or until the cluster is the primary.
+pub async fn await_new_cut(own: &ClientAccess, timeout: Duration) -> Result<(), Failure> {
     // A cut has the time of the standby's broker, whose clock may differ from this one.
     let (began, before) = (
         Instant::now(),
@@ -82,18 +106,17 @@ pub async fn sync(own: &ClientAccess, timeout: Duration) -> Result<(), Failure> 
         "no newer cut is complete yet",
     );
     wait_for(own, wait, |state| is_newer(state) || state.phase.is_primary()).await?;
-    standby_journal(own).await?;
-    println!("a failover would keep all that the primary had when this command began");
     Ok(())
 }
 
-/// Shows what a failover loses. Fails if none is possible.
-async fn show_losses(
+/// Adds what a failover loses to the report, prints its warnings, and returns where the logs would end. Fails if none is possible.
+async fn report_losses(
     own: &ClientAccess,
     journal: &LinkJournal,
     keeps_all: bool,
     format: Format,
-) -> Result<(), Failure> {
+    report: &mut Report,
+) -> Result<LogEnds, Failure> {
     let state = &journal.state;
     let plan = match plan_after_drill(journal) {
         Some(plan) => {
@@ -102,7 +125,7 @@ async fn show_losses(
             );
             plan
         }
-        None => plan_failover(own, state, keeps_all).await?,
+        None => plan_log_ends(own, state, &journal.notes.absent, keeps_all).await?,
     };
     let progress = link_progress(own).await?;
     if let Some(refusal) = &plan.refusal {
@@ -117,9 +140,7 @@ async fn show_losses(
     let kept_ms = cut_ms
         .filter(|_| plan.handover.is_cut)
         .unwrap_or(progress.caught_up_ms);
-    let mut report = Report::default();
-    let is_whole = plan.incomplete.is_empty() && plan.replaced.is_empty();
-    report.fact("consistent", plan.handover.is_cut && is_whole);
+    report.fact("consistent", plan.is_consistent());
     report.fact("loses_records_after", iso(kept_ms));
     report.fact("last_contact", iso(progress.contact_ms.max(kept_ms)));
     report.fact("known_records_not_copied", progress.lag_records);
@@ -127,21 +148,51 @@ async fn show_losses(
     report.fact("offsets_to_set_aside", plan.set_aside.values().sum::<i64>());
     let mut table = Table::new(&["topic", "offsets_to_set_aside"]);
     (plan.set_aside.iter()).for_each(|(topic, offsets)| table.row([json!(topic), json!(offsets)]));
-    if !table.is_empty() || format == Format::Json {
-        report.table("topics", table);
+    let mut absent = Table::new(&["topic", "partitions", "last_in_a_cut"]);
+    for (name, topic) in &plan.absent {
+        absent.row([
+            json!(name),
+            json!(topic.partitions),
+            json!(topic.last_cut_ms.map(iso)),
+        ]);
     }
-    report.show(format)?;
-    caveats(state, plan.handover.is_cut, &progress).for_each(|line| eprintln!("klamm: {line}"));
+    let unmirrored = plan
+        .absent
+        .keys()
+        .filter(|name| !plan.handover.topics.contains_key(*name));
+    let missing = Vec::from_iter(plan.missing.iter().chain(unmirrored).cloned());
+    for (name, table) in [("topics", table), ("not_in_cut", absent)] {
+        if !table.is_empty() || format == Format::Json {
+            report.table(name, table);
+        }
+    }
+    if !missing.is_empty() || format == Format::Json {
+        report.fact("missing_topics", missing.clone());
+    }
+    let warnings = caveats(state, plan.handover.is_cut, &progress).chain(topic_caveats(&plan, missing));
+    warnings.for_each(|line| eprintln!("klamm: {line}"));
     print_findings(&plan, &progress);
-    let replaced = "these topics will be empty or missing, as the primary has deleted them and created them anew after the cut";
-    if let Some(line) = listed(replaced, plan.replaced.clone()) {
-        eprintln!("klamm: {line}");
-    }
-    if !plan.incomplete.is_empty() {
-        let partitions = plan.incomplete.join(", ");
-        eprintln!("klamm: these partitions lack records of the cut, which were deleted since: {partitions}");
-    }
-    Ok(())
+    Ok((plan.handover.topics.into_iter())
+        .map(|(name, topic)| (name, topic.ends))
+        .collect())
+}
+
+/// How single topics will differ from the cut.
+fn topic_caveats(plan: &FailoverPlan, missing: Vec<String>) -> impl Iterator<Item = String> {
+    let lines = [
+        listed(
+            "these topics will be empty or missing, as the primary has deleted them and created them anew after the cut",
+            plan.replaced.clone(),
+        ),
+        listed("these topics have no mirror, and the old primary will set all their records aside", missing),
+        listed("these partitions lack records of the cut, which were deleted since", plan.incomplete.clone()),
+        listed("these partitions cannot return to the cut, so their transactions may be torn", plan.ahead.clone()),
+        absent_partitions(&plan.absent).map(|line| {
+            format!("{line}. They open as they are: they may lack older records than the others, and their transactions may be torn")
+        }),
+        (!plan.set_aside.is_empty()).then(|| "`klamm lost` brings back the records that are set aside".to_owned()),
+    ];
+    lines.into_iter().flatten()
 }
 
 fn caveats(state: &LinkState, is_cut: bool, progress: &MirrorProgress) -> impl Iterator<Item = String> {
@@ -180,13 +231,28 @@ pub async fn failover(
 ) -> Result<(), Failure> {
     let journal = standby_journal(own).await?;
     let state = &journal.state;
+    let mut report = Report::default();
+    let mut ends = LogEnds::new();
     if state.phase.copies() || state.phase == LinkPhase::Resuming {
-        show_losses(own, &journal, keeps_all, format).await?;
+        ends = report_losses(own, &journal, keeps_all, format, &mut report).await?;
     }
+    if execute {
+        // The link may have completed another cut since the plan.
+        ends = failover_ends(own, take_over(own, keeps_all).await?).await?;
+    }
+    report.table("ends", ends_table(&ends));
+    report.show(format)?;
+    eprintln!(
+        "klamm: offsets beyond these ends are used again. A job that keeps its own offsets must not resume beyond them"
+    );
     if !execute {
         ExecuteArgs::print_dry_run_note("changed");
-        return Ok(());
     }
+    Ok(())
+}
+
+/// Has the link fail over, and waits for it. Returns the new generation.
+async fn take_over(own: &ClientAccess, keeps_all: bool) -> Result<u64, Failure> {
     request_takeover(own, LinkPhase::Planning { keeps_all }).await?;
     let wait = (
         FAILOVER_TIMEOUT,
@@ -205,11 +271,32 @@ pub async fn failover(
             "klamm: the old one becomes its standby once it is reached. Until then, keep clients away from it"
         );
     }
+    Ok(state.generation)
+}
+
+async fn check_way_back(own: &ClientAccess) -> Result<(), Failure> {
+    match probe_way_back(own).await? {
+        ProbeOutcome::Reached => {}
+        ProbeOutcome::Unsupported => eprintln!(
+            "klamm: Klamm 0.3.0 cannot check that the primary reaches this cluster. Run `klamm standby sync` there after the switch"
+        ),
+        ProbeOutcome::Failed(reason) => {
+            return Err(Failure::Said(format!(
+                "nothing was switched, as the primary does not reach this cluster, and could not follow it: {reason}\n`klamm standby \
+                 create` with --back or --back-config changes its way, and --one-way switches all the same"
+            )));
+        }
+    }
     Ok(())
 }
 
 /// Swaps the roles of the clusters, without losing a record.
-pub async fn switch(own: &ClientAccess, timeout: Duration, execute: bool) -> Result<(), Failure> {
+pub async fn switch(
+    own: &ClientAccess,
+    timeout: Duration,
+    is_one_way: bool,
+    execute: bool,
+) -> Result<(), Failure> {
     let journal = standby_journal(own).await?;
     let state = &journal.state;
     // The link plans again, and reports what keeps it from that.
@@ -219,6 +306,14 @@ pub async fn switch(own: &ClientAccess, timeout: Duration, execute: bool) -> Res
     if lacks_passwords(&journal, &progress) {
         let reason = "the link's user is not in the primary's super.users, so passwords are not copied";
         return Err(Failure::Said(format!("nothing was switched: {reason}")));
+    }
+    if let Some(line) = absent_partitions(&journal.notes.absent) {
+        return Err(Failure::Said(format!(
+            "nothing was switched: {line}\nrepair their topics, delete them, or leave them out with `klamm standby create --exclude-topic`"
+        )));
+    }
+    if state.is_peer_klamm && state.phase == LinkPhase::Following && !is_one_way {
+        check_way_back(own).await?;
     }
     if !execute {
         match state.is_peer_klamm {
@@ -249,6 +344,9 @@ pub async fn switch(own: &ClientAccess, timeout: Duration, execute: bool) -> Res
     })
     .await?;
     match state.is_peer_klamm {
+        true if is_one_way => {
+            println!("this cluster is the primary now, and the old one follows if it reaches it")
+        }
         true => println!("this cluster is the primary now, and the old one is its standby"),
         false => {
             println!("this cluster is the primary now. Nothing keeps clients from using the Kafka cluster")

@@ -29,6 +29,7 @@ struct BrokerHost {
     source: ClientAccess,
     expected: SharedExpectation,
     cx: LinkContext,
+    excluded_topics: Vec<String>,
     /// The principals of the link's logins.
     protected: Vec<String>,
     started: Instant,
@@ -49,13 +50,14 @@ pub async fn run_link(options: Options, definition: &str, local_topics: Vec<Stri
         source: ClientAccess::to(definition.peer.clone()).verified_by(Arc::clone(&expected)),
         expected,
         cx: LinkContext {
-            local_topics,
+            local_topics: [local_topics, definition.excluded_topics.clone()].concat(),
             reverse_definition: definition.reversed().to_json(),
         },
         protected: [&definition.own, &definition.peer]
             .iter()
             .flat_map(|end| end.principal())
             .collect(),
+        excluded_topics: definition.excluded_topics.clone(),
         started: Instant::now(),
         logged_phase: Cell::new(None),
     };
@@ -85,6 +87,10 @@ impl LinkHost for BrokerHost {
 
     fn peer_cluster(&self) -> &ClientAccess {
         &self.peer
+    }
+
+    fn excluded_topics(&self) -> &[String] {
+        &self.excluded_topics
     }
 
     fn verified_source(&self) -> &ClientAccess {

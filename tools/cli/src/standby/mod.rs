@@ -4,15 +4,18 @@
 //! of `klamm mirror`, and `security` beside them. `failover`, `drill` and `status` talk to it through its journal and its reports.
 
 mod access;
+mod broker_check;
 mod create;
 mod definition;
 mod drill;
+mod ends;
 mod failover;
 mod group_settings;
 mod host;
 mod security;
 mod status;
 mod verified_dial;
+mod way_back;
 
 use std::time::Duration;
 
@@ -20,6 +23,7 @@ use klamm_standby::LinkError;
 
 use self::access::ClientAccess;
 pub use self::host::run_link;
+pub use self::way_back::respond_to_probe;
 use crate::{ClusterArgs, ExecuteArgs, Failure, FormatArgs};
 
 /// Arguments of `klamm standby`.
@@ -36,8 +40,6 @@ pub struct StandbyArgs {
 #[derive(Debug, clap::Subcommand)]
 enum StandbyAction {
     /// Make this cluster the standby of another one, or give its link new addresses and logins.
-    ///
-    /// A standby copies all topics. To copy only some, use `klamm mirror --topic`.
     Create(create::CreateArgs),
     /// Show the role of this cluster, its lag, and the age of its last complete cut. This is the default.
     Status,
@@ -60,16 +62,24 @@ enum StandbyAction {
         #[command(flatten)]
         execute: ExecuteArgs,
     },
+    /// Show where the last failover has ended each partition, for jobs that keep their own offsets.
+    Ends,
     /// Swap the roles of the two clusters, without losing a record.
     Switch {
         /// After this many seconds, give up and make the primary writable again.
         #[arg(long, value_name = "SECONDS", default_value_t = 60)]
         timeout: u64,
+        /// Do not check that the primary reaches this cluster. Until it does, this cluster has no standby.
+        #[arg(long)]
+        one_way: bool,
         #[command(flatten)]
         execute: ExecuteArgs,
     },
     /// Remove the link from this cluster.
     Remove {
+        /// Remove it although the last cut may have the only copy of the groups' offsets.
+        #[arg(long)]
+        discard_cut: bool,
         #[command(flatten)]
         execute: ExecuteArgs,
     },
@@ -106,10 +116,15 @@ impl StandbyArgs {
                 StandbyAction::Failover { keep_all, execute } => {
                     failover::failover(&own, keep_all, execute.execute, format).await
                 }
-                StandbyAction::Switch { timeout, execute } => {
-                    failover::switch(&own, Duration::from_secs(timeout), execute.execute).await
+                StandbyAction::Ends => ends::show_ends(&own, format).await,
+                StandbyAction::Switch {
+                    timeout,
+                    one_way,
+                    execute,
+                } => failover::switch(&own, Duration::from_secs(timeout), one_way, execute.execute).await,
+                StandbyAction::Remove { discard_cut, execute } => {
+                    create::remove(&own, discard_cut, execute.execute).await
                 }
-                StandbyAction::Remove { execute } => create::remove(&own, execute.execute).await,
             }
         })
     }
