@@ -84,6 +84,7 @@ RELEASE_FILES = [
     "tests/clients/console/review.py",
     "tests/clients/mirror/long_move.py",
     "tests/clients/mirror/long_standby.py",
+    "tests/clients/mirror/long_standby_cuts.py",
     "tests/clients/sql/long_upgrade.py",
     "tests/clients/sql/rest_cases.py",
     "tests/fuzz/run",

@@ -1,0 +1,124 @@
+"""One topic in trouble takes the protection from no other, and a standby keeps what only it has."""
+
+import contextlib
+import json
+import os
+
+import pytest
+from confluent_kafka import Consumer, Producer
+from confluent_kafka.admin import AdminClient, NewTopic
+from small_disk import MIB, SmallDisk
+from test_standby import bounds, plain_sites, records, said
+from two_sites import as_in_manual
+
+from client import eventually
+
+RECORDS_PER_MIB = 16
+
+
+@pytest.fixture
+def disk(tmp_path):
+    made = SmallDisk(tmp_path / "disk")
+    yield made
+    made.remove()
+
+
+def produce_mib(site, topic, count):
+    producer = Producer({"bootstrap.servers": site.bootstrap})
+    for _ in range(count * RECORDS_PER_MIB):
+        producer.produce(topic, os.urandom(MIB // RECORDS_PER_MIB))
+    assert producer.flush(120) == 0
+
+
+def fail_over(site):
+    return json.loads(site.klamm("standby", "--format", "json", "failover", "--execute"))
+
+
+def test_cuts_go_on_without_a_partition_that_has_no_leader():
+    with plain_sites({"size": 3}, {}) as (first, second):
+        admin = AdminClient({"bootstrap.servers": first.bootstrap, "log_level": 0})
+        topics = [NewTopic("orders", 1, replica_assignment=[[1]]), NewTopic("scratch", 2, replica_assignment=[[1], [3]])]
+        for created in admin.create_topics(topics).values():
+            created.result(60)
+        first.klamm("produce", "scratch", "--partition", "1", given="note\n")
+        as_in_manual("create", second, other=first)
+        as_in_manual("sync", second)
+        first.nodes[2].kill9()
+        first.klamm("produce", "orders", given="lamp\n")
+        assert "lacks these partitions: scratch-1" in said(second, "standby", "sync", "--timeout", "120")
+        assert "nothing was switched" in said(second, "standby", "switch", "--execute")
+        first.kill()
+        report = fail_over(second)
+        assert not report["consistent"]
+        assert [(one["topic"], one["partitions"]) for one in report["not_in_cut"]] == [("scratch", [1])]
+        assert [records(second, topic) for topic in ("orders", "scratch")] == [["lamp"], ["note"]]
+
+
+def test_a_standby_with_a_full_disk_returns_to_its_cut_and_keeps_the_rest(disk):
+    disk.leave(48 * MIB)
+    with plain_sites({}, {"enter": disk.enter(), "log.dirs": disk.path / "data"}) as (first, second):
+        produce_mib(first, "logs", 10)
+        first.klamm("group", "reset-offsets", "readers", "--topic", "logs", "--to-offset", "7", "--execute")
+        as_in_manual("create", second, other=first)
+        as_in_manual("sync", second)
+        second.kill()
+        produce_mib(first, "logs", 50)
+        second.start()
+        eventually(lambda: "writing to the mirror" in second.nodes[0].said_since_start(), "the disk is full")
+        first.kill()
+        assert fail_over(second)["consistent"]
+        assert bounds(second, "logs") == (0, 10 * RECORDS_PER_MIB)
+        assert sum(file.stat().st_size for file in disk.inside.glob("data/klamm-lost/logs-*/*.log")) > 20 * MIB
+        assert "readers" in second.klamm("group", "list")
+
+
+def test_a_tiered_mirror_copies_more_than_its_disk_holds_before_a_cut(disk, tmp_path):
+    disk.leave(64 * MIB)
+    settings = {"enter": disk.enter(), "log.dirs": disk.path / "data", "klamm.storage.url": f"file://{tmp_path}/bucket"}
+    settings |= {"klamm.storage.upload.interval.ms": 500, "log.retention.check.interval.ms": 200, "log.initial.task.delay.ms": 0}
+    (tmp_path / "bucket").mkdir()
+    with plain_sites({}, settings) as (first, second):
+        create = ("topic", "create", "events", "--partitions", "1", "--config", f"segment.bytes={2 * MIB}")
+        first.klamm(*create)
+        second.klamm(*create, "--config", "remote.storage.enable=true", "--config", f"local.retention.bytes={2 * MIB}")
+        produce_mib(first, "events", 80)
+        as_in_manual("create", second, other=first)
+        as_in_manual("sync", second, "--timeout", "90")
+        second.kill()
+        produce_mib(first, "events", 80)
+        second.start()
+        as_in_manual("sync", second, "--timeout", "90")
+        assert bounds(second, "events") == (0, 160 * RECORDS_PER_MIB)
+
+
+def test_a_deleted_topic_is_copied_back_and_the_last_cut_is_not_removed_by_accident():
+    with plain_sites({}, {}) as (first, second):
+        first.klamm("produce", "orders", given="lamp\n")
+        as_in_manual("create", second, other=first)
+        as_in_manual("sync", second)
+        first.klamm("topic", "delete", "orders", "--execute")
+        first.klamm("mirror", "--from", second.bootstrap, "--topic", "orders", "--switch")
+        first.klamm("produce", "orders", given="desk\n")
+        first.klamm("group", "reset-offsets", "billing", "--topic", "orders", "--to-offset", "1", "--execute")
+        as_in_manual("sync", second)
+        assert records(first, "orders") == records(second, "orders") == ["lamp", "desk"]
+        assert not list(second.nodes[0].log_dir.glob("klamm-lost/*"))
+        first.kill()
+        assert "nothing was removed" in said(second, "standby", "remove", "--execute")
+        assert "the link is removed" in as_in_manual("remove", second, "--discard-cut")
+
+
+@pytest.mark.parametrize("protocol", ["classic", "consumer"])
+def test_a_member_in_the_old_primary_has_lost_its_partitions_before_new_records_arrive(protocol):
+    with plain_sites({}, {}) as (first, second):
+        first.klamm("produce", "orders", given="lamp\n")
+        as_in_manual("create", second, other=first)
+        settings = {"group.id": "billing", "group.protocol": protocol, "auto.offset.reset": "earliest", "enable.auto.commit": False}
+        with contextlib.closing(Consumer({"bootstrap.servers": first.bootstrap, "log_level": 0, **settings})) as member:
+            member.subscribe(["orders"])
+            assert member.poll(60).value() == b"lamp"
+            as_in_manual("switch", second)
+            second.klamm("produce", "orders", given="desk\n")
+            late = []
+            eventually(lambda: late.extend(member.consume(9, 0.1)) or not member.assignment(), "the member gives its partition up", 30)
+            assert [record.value() for record in late if not record.error()] == []
