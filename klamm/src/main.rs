@@ -66,6 +66,8 @@ enum Command {
     Tool(klamm_cli::Command),
     /// Keep a standby of another cluster, fail over to a consistent state, and switch back.
     Standby(klamm_cli::StandbyArgs),
+    /// List the records that a broker has set aside in klamm-lost, read them, and bring them back as a topic.
+    Lost(klamm_cli::LostArgs),
     /// Find problems of the broker on this machine, and what to do about them.
     Doctor(doctor::Doctor),
     /// Take over the data directory of a stopped Kafka, without a copy.
@@ -134,6 +136,7 @@ fn main() -> ExitCode {
         Some(Command::Dev(arguments)) => klamm_cli::run(dev::run(arguments)),
         Some(Command::Tool(command)) => command.run(&served_apis()),
         Some(Command::Standby(arguments)) => arguments.run(),
+        Some(Command::Lost(arguments)) => arguments.run(),
         Some(Command::Doctor(arguments)) => klamm_cli::run(doctor::run(arguments)),
         Some(Command::TakeOver(arguments)) => handover::take_over(&arguments),
         Some(Command::GiveBack(arguments)) => handover::give_back(&arguments),
@@ -179,7 +182,8 @@ fn main() -> ExitCode {
 /// user selects another profile.
 fn commands() -> clap::Command {
     Recover::add_to(Cli::command()).mut_subcommands(|command| {
-        match klamm_cli::Command::has_subcommand(command.get_name()) || command.get_name() == "standby" {
+        let name = command.get_name();
+        match klamm_cli::Command::has_subcommand(name) || matches!(name, "standby" | "lost") {
             true => klamm_cli::with_profile(command),
             false => command,
         }

@@ -222,7 +222,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "Partitions on {{ $labels.instance }} have lost committed records."
-          advice: "/health names the offsets. Remove a loss's folder in klamm-lost to end this alert."
+          advice: "/health names the offsets, and `klamm lost` brings kept records back. Remove a loss's folder in klamm-lost to end this alert."
 
       - alert: KlammLogDamaged
         expr: klamm_logs_damaged > 0

@@ -142,7 +142,7 @@ tests:
           - exp_labels: { severity: critical, instance: a }
             exp_annotations:
               summary: "Partitions on a have lost committed records."
-              advice: "/health names the offsets. Remove a loss's folder in klamm-lost to end this alert."
+              advice: "/health names the offsets, and `klamm lost` brings kept records back. Remove a loss's folder in klamm-lost to end this alert."
 
   - name: a disk that fills up, is full, and then fails
     interval: 1m

@@ -46,7 +46,8 @@ pub(super) fn report_problems(
                 "{count} replicas on this broker have committed records that their leaders lack, and stay out of the ISR{named}."
             ),
             "If this lasts, the leader has committed other records in their place. To follow it, run `klamm config set --topic \
-             NAME unclean.leader.election.enable=true`: this replica then keeps its own in klamm-lost for a week.",
+             NAME unclean.leader.election.enable=true`: this replica then keeps its own in klamm-lost for a week, where \
+             `klamm lost` reads them.",
         );
     }
     if !snapshot.stuck_replicas.is_empty() {
@@ -112,7 +113,7 @@ pub(super) fn report_problems(
         report(
             "KlammRecordsLost",
             what.join(" "),
-            "Produce the records again from a backup or from the kept segments, if they are needed. Remove the loss's folder \
+            "`klamm lost --dir LOG_DIR` brings kept records back as a topic; others need a backup. Remove the loss's folder \
              in klamm-lost to end this problem; it expires after a week.",
         );
     }

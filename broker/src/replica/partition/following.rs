@@ -117,7 +117,7 @@ impl Partition {
                 "acknowledged"
             };
             tracing::error!(
-                "truncating {log} to offset {offset}, as the leader lacks {kind} records: they move to {LOSSES_DIR}"
+                "truncating {log} to offset {offset}, as the leader lacks {kind} records: they move to {LOSSES_DIR} (see `klamm lost`)"
             );
             self.log.truncate_and_keep(offset, now_ms, jobs);
         } else {

@@ -53,7 +53,7 @@ impl Partition {
     pub fn rewind(&mut self, end: i64, now_ms: i64, jobs: &mut Vec<IoJob>) {
         let log = name(&self.topic, self.log.key());
         tracing::warn!(
-            "the standby's link ends {log} at offset {end}: any later records move to {LOSSES_DIR}"
+            "the standby's link ends {log} at offset {end}: any later records move to {LOSSES_DIR} (see `klamm lost`)"
         );
         self.log.keep_truncated(end, now_ms);
         self.discard_from(end, jobs);
