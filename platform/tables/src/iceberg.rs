@@ -38,6 +38,8 @@ pub struct IcebergTable {
     pub writer: Option<ParquetWriter>,
     pub added: Vec<File>,
     pub removed: BTreeSet<String>,
+    /// Whether the added files have other rows than the removed ones, unlike in a merge.
+    pub is_rolled_back: bool,
     /// Better metrics of committed files, by their names.
     counted: BTreeMap<String, FileMetrics>,
     /// The id of the schema to which the metrics of all committed files are adapted, if that is known.
@@ -58,6 +60,7 @@ impl IcebergTable {
             writer: None,
             added: Vec::new(),
             removed: BTreeSet::new(),
+            is_rolled_back: false,
             counted: BTreeMap::new(),
             adapted_schema_id: None,
             staged: None,
@@ -216,7 +219,9 @@ impl IcebergTable {
         let updated = self.update_metrics();
         let (added, removed) = (std::mem::take(&mut self.added), std::mem::take(&mut self.removed));
         let mut removals = Vec::new();
+        let is_rolled_back = std::mem::take(&mut self.is_rolled_back);
         let operation = match (only_adds, added.iter().any(|file| file.is_deletes)) {
+            (false, _) if is_rolled_back => "overwrite",
             (false, _) => "replace",
             (true, true) => "overwrite",
             (true, false) => "append",

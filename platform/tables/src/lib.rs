@@ -12,6 +12,7 @@ mod admin;
 mod admission;
 mod blocking;
 mod catalog;
+mod checkpoints;
 mod column_warnings;
 mod columns;
 mod context;

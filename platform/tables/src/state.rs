@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+use crate::checkpoints::Checkpoints;
 use crate::key_order::KeySample;
 use crate::key_shape::KeyShape;
 use crate::source_check::SourceCheck;
@@ -32,6 +33,8 @@ pub struct TableState {
     pub first_offsets: Vec<i64>,
     /// The entry of `StatusLog::accept_offsets` that it has last carried out.
     pub accepted_request: i64,
+    /// Only for upserts.
+    pub checkpoints: Checkpoints,
 }
 
 /// Decisions about a table's records that outlast its writer.
@@ -95,8 +98,9 @@ impl Inconsistency {
                  raise klamm.table.version"
             }
             Inconsistency::SetAside => {
-                "it still has the rows of records that were set aside after a failover. Raise klamm.table.version to write \
-                 it again from what the topic has"
+                "it could not return to the cut, and may have rows of records that were set aside after a failover. `klamm lost` \
+                 shows those. Keep all rows with `klamm table sync --accept-differences`, or raise klamm.table.version to keep \
+                 only what the topic still has"
             }
             Inconsistency::MissingRow => {
                 "a change came for a key that has no row. Either an ALTER TABLE has rewritten the keys, or the topic has \

@@ -3,6 +3,8 @@
 //! One commit has the rows, the rejects, and the offsets up to which both are complete. After any error the table is
 //! dropped and opened again, and reading goes on at the committed offsets. That gives exactly once.
 
+mod rollback;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
@@ -11,6 +13,7 @@ use klamm_formats::data::Value;
 use klamm_protocol::CollectMap;
 use serde::{Deserialize, Serialize};
 
+use crate::checkpoints::Checkpoints;
 use crate::column_warnings::column_warnings;
 use crate::data_file::ParquetReader;
 use crate::debezium::{ChangeEvent, is_unchanged};
@@ -218,6 +221,7 @@ impl Table {
                 }
             }
         }
+        table.note_checkpoint();
         Ok(table)
     }
 
@@ -243,22 +247,7 @@ impl Table {
             return Ok(());
         }
         let folder = &self.rows.folder;
-        let mut deleted: BTreeMap<String, DeletedPositions> = BTreeMap::new();
-        for file in self.rows.files().filter(|file| file.is_deletes) {
-            let reader = ParquetReader::open(folder, &file.object)?;
-            for group in 0..reader.groups().len() {
-                self.owner.watch(env)?;
-                reader.rows(group, &mut |_, row| {
-                    if let [Value::String(url), Value::Int(position)] = &row[..] {
-                        deleted
-                            .entry(folder.name_of(url)?.to_owned())
-                            .or_default()
-                            .note(*position as u32);
-                    }
-                    Ok(())
-                })?;
-            }
-        }
+        let mut deleted = read_deletes(folder, self.rows.files(), &mut || self.owner.watch(env))?;
         let column = self.rows.schema.children[0]
             .children
             .last()
@@ -284,6 +273,20 @@ impl Table {
         }
         self.next_state.first_offsets.clone_from(&offsets);
         self.progress.offsets = offsets;
+        self.note_checkpoint();
+    }
+
+    /// Notes the offsets of the current snapshot, for the next commit. All records must be committed.
+    fn note_checkpoint(&mut self) {
+        let metadata = &self.rows.metadata;
+        if self.options.mode == Mode::Upsert && !self.progress.offsets.is_empty() {
+            let oldest = metadata
+                .snapshots
+                .first()
+                .map_or(0, |first| first.sequence_number);
+            let checkpoints = &mut self.next_state.checkpoints;
+            checkpoints.note_snapshot(metadata.last_sequence_number, &self.progress.offsets, oldest);
+        }
     }
 
     /// Applies a record. The caller then advances [`Table::progress`].
@@ -387,7 +390,7 @@ impl Table {
     }
 
     /// The first cause stays, unless it is a contradiction, which says less about what has happened.
-    fn report(&mut self, inconsistency: Inconsistency) {
+    pub fn report(&mut self, inconsistency: Inconsistency) {
         let known = &mut self.next_state.inconsistency;
         if matches!(
             known,
@@ -404,7 +407,6 @@ impl Table {
         progress.rewound += progress.offsets[partition] - offset;
         (progress.offsets[partition], progress.epochs[partition]) = (offset, epoch);
         progress.diverged_ms = now_ms;
-        self.report(Inconsistency::SetAside);
     }
 
     /// Notes that compaction may have removed records that the table has not read.
@@ -620,6 +622,7 @@ impl Table {
         self.owner
             .commit(rows.clone(), rejects.clone().or(old_rejects), env)?;
         (self.committed, self.state) = (self.progress.clone(), self.next_state.clone());
+        self.note_checkpoint();
         self.column_warnings = column_warnings(&self.rows.schema, &self.translator);
         self.rows.write_version_hint(&rows)?;
         rejects.map_or(Ok(()), |rejects| self.rejects.write_version_hint(&rejects))
@@ -627,6 +630,10 @@ impl Table {
 
     fn complete_next_state(&mut self, now_ms: i64) {
         let state = &mut self.next_state;
+        if self.progress.rewound != self.committed.rewound {
+            // Other records take their offsets.
+            state.checkpoints = Checkpoints::default();
+        }
         state.rules.clone_from(&self.translator.rules);
         state.key_sample = self.key_order.sample();
         if self.options.mode == Mode::Upsert && !self.index.has_rows() {
@@ -681,22 +688,7 @@ impl Table {
                 due.remove(&file.object.name);
             }
             self.rows.removed.insert(file.object.name.clone());
-            if deleted.count == file.rows {
-                continue;
-            }
-            let reader = ParquetReader::open(&self.rows.folder, &file.object)?;
-            for group in 0..reader.groups().len() {
-                self.owner.watch(env)?;
-                reader.rows(group, &mut |position, row| match deleted.has(position) {
-                    true => Ok(()),
-                    false => self.write(
-                        (id_in(&row).filter(|_| self.options.mode == Mode::Upsert))
-                            .map(|id| (id, ExpectedRow::Any)),
-                        Some(&row),
-                        true,
-                    ),
-                })?;
-            }
+            self.copy_live_rows(file, &deleted, env)?;
         }
         self.end_file(true)?;
         // Some readers count rows from the manifests, so no delete may outlive its file.
@@ -724,6 +716,30 @@ impl Table {
             self.commit(env)?;
         }
         Ok(has_merged)
+    }
+
+    /// Writes the rows of a stored file again, without the deleted ones.
+    fn copy_live_rows(
+        &mut self,
+        file: &File,
+        deleted: &DeletedPositions,
+        env: &mut dyn TableEnv,
+    ) -> Result<(), String> {
+        if deleted.count == file.rows {
+            return Ok(());
+        }
+        let reader = ParquetReader::open(&self.rows.folder, &file.object)?;
+        for group in 0..reader.groups().len() {
+            self.owner.watch(env)?;
+            reader.rows(group, &mut |position, row| {
+                if deleted.has(position) {
+                    return Ok(());
+                }
+                let id = id_in(&row).filter(|_| self.options.mode == Mode::Upsert);
+                self.write(id.map(|id| (id, ExpectedRow::Any)), Some(&row), true)
+            })?;
+        }
+        Ok(())
     }
 
     fn to_merge(&self, table: &IcebergTable) -> Vec<File> {
@@ -779,6 +795,29 @@ impl Table {
         }
         Ok(())
     }
+}
+
+/// The deleted positions in a snapshot's files, by the names of data files. `between` is called before each download.
+fn read_deletes<'a>(
+    folder: &Folder,
+    files: impl Iterator<Item = &'a File>,
+    between: &mut dyn FnMut() -> Result<(), String>,
+) -> Result<BTreeMap<String, DeletedPositions>, String> {
+    let mut deleted: BTreeMap<String, DeletedPositions> = BTreeMap::new();
+    for file in files.filter(|file| file.is_deletes) {
+        let reader = ParquetReader::open(folder, &file.object)?;
+        for group in 0..reader.groups().len() {
+            between()?;
+            reader.rows(group, &mut |_, row| {
+                if let [Value::String(url), Value::Int(position)] = &row[..] {
+                    let name = folder.name_of(url)?.to_owned();
+                    deleted.entry(name).or_default().note(*position as u32);
+                }
+                Ok(())
+            })?;
+        }
+    }
+    Ok(deleted)
 }
 
 /// Gives a row the old row's value for the field of the column `at`, which may be in another column of that field.

@@ -5,6 +5,7 @@ mod contradictions;
 mod maintenance;
 mod plain_json;
 mod readers;
+mod rollbacks;
 mod schemas;
 mod source_changes;
 mod upserts;

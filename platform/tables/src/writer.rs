@@ -1,5 +1,7 @@
 //! The thread of one table: it reads the topic, decides when to commit, and reports in the status topic.
 
+mod failover;
+
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -14,7 +16,6 @@ use klamm_client::{Admin, Cluster, Consumer, Error, Producer};
 use klamm_protocol::messages::offset_for_leader_epoch::{
     OffsetForLeaderEpochRequest, OffsetForLeaderPartition, OffsetForLeaderTopic,
 };
-use klamm_protocol::standby::REWIND;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
@@ -492,32 +493,6 @@ impl TableWriter<'_> {
             )
         }));
         Ok(consumer)
-    }
-
-    /// Finds the rows whose records a failover has set aside. The consumer would not notice if as many others have taken
-    /// their offsets, and a sync must not succeed before it has.
-    fn follow_failover(&mut self, table: &mut Table, consumer: &mut Consumer) -> Result<(), String> {
-        let committed = table.committed.offsets.clone();
-        if committed.is_empty() || self.topic_configs()?.get(REWIND).is_none_or(String::is_empty) {
-            return Ok(());
-        }
-        let mut is_rewound = false;
-        for (partition, (at, offset)) in (0..).zip(committed.into_iter().enumerate()) {
-            if offset == 0 {
-                continue;
-            }
-            let resumed = self.resume_at(partition, offset, table.progress.epochs[at], false)?;
-            if resumed.0 < offset {
-                table.rewind(at, resumed, self.now_ms());
-                consumer.seek(&self.spec.topic, partition, resumed.0);
-                is_rewound = true;
-            }
-        }
-        if is_rewound {
-            self.check_topic()?;
-            table.commit(self)?;
-        }
-        Ok(())
     }
 
     /// Applies the records of a poll, where they continue what the table has.

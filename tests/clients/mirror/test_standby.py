@@ -255,31 +255,6 @@ def test_the_mirror_of_a_topic_that_is_created_again_is_set_aside_and_cuts_go_on
         assert b"old lamp" in set_aside("bills")
 
 
-def test_a_table_says_that_it_has_rows_which_a_failback_has_set_aside():
-    tables = {"klamm.table.listeners": ""}
-    with plain_sites(tables, tables) as (first, second):
-        first.klamm("topic", "create", "orders", "--partitions", "1", "--config", "klamm.table=append")
-        first.klamm("produce", "orders", given="lamp\n")
-        as_in_manual("create", second, other=first)
-        as_in_manual("sync", second)
-        assert "paused" in second.klamm("table", "list")
-        assert "paused until a failover" in said(second, "table", "sync", "orders", "--timeout", "1")
-        second.kill()
-        first.klamm("produce", "orders", given="lost\n")
-        first.klamm("table", "sync", "orders")
-        first.kill()
-        second.start()
-        as_in_manual("failover.*--execute", second)
-        # The log is as long as the table has known it.
-        second.klamm("produce", "orders", given="desk\n")
-        first.start()
-        eventually(lambda: first.status().get("phase") == "following", "the old primary follows")
-        as_in_manual("switch", first)
-        assert "set aside after a failover" in said(first, "table", "sync", "orders")
-        synced = json.loads(first.klamm("table", "--format", "json", "sync", "orders", "--accept-differences"))
-        assert synced[0]["rows"] == 3
-
-
 def test_a_primary_has_one_standby_and_one_that_it_has_given_up_cannot_take_its_place(tmp_path):
     backups = {"klamm.storage.url": f"file://{tmp_path}", "klamm.storage.backup": "true"}
     with plain_sites({}, backups, {}) as (first, second, third):
