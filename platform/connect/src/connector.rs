@@ -240,8 +240,14 @@ pub trait Source: Sized + Send + 'static {
         std::future::ready(no_signals(&signal))
     }
 
-    /// Called when everything up to these positions is committed, so the other system may delete it.
+    /// Called when everything up to these positions is committed, so the other system may delete it. With a standby
+    /// cluster, that is once a complete cut has them.
     fn committed(&mut self, positions: &SourceOffsets) {
+        let _ = positions;
+    }
+
+    /// Called for positions that the topics have, while [`Source::committed`] waits for a standby cluster.
+    fn held_for_standby(&mut self, positions: &SourceOffsets) {
         let _ = positions;
     }
 }
@@ -441,6 +447,42 @@ pub trait SinkTask: Send {
     /// Whether an earlier attempt may have written these records under the same id.
     fn may_be_written(&self) -> bool {
         false
+    }
+
+    /// The generations of these records. A sink that names records by their offsets needs them.
+    fn generations(&mut self) -> GenerationLookup<'_> {
+        Box::pin(std::future::ready(Ok(Generations::default())))
+    }
+}
+
+/// A future that reads [`Generations`] from the cluster.
+pub type GenerationLookup<'a> = Pin<Box<dyn Future<Output = Result<Generations, ConnectError>> + Send + 'a>>;
+
+/// The *generation* of a cluster rises with each failover. After one, new records take the offsets of those that were set aside,
+/// which a sink may have written. Within a generation, an offset has only one record.
+#[derive(Clone, Debug, Default)]
+pub struct Generations {
+    pub(crate) present: u64,
+    pub(crate) records: Vec<u64>,
+}
+
+impl Generations {
+    /// The generation of the cluster.
+    pub fn of_cluster(&self) -> u64 {
+        self.present
+    }
+
+    /// A generation whose log has the record at this index of the write.
+    pub fn of_record(&self, at: usize) -> u64 {
+        self.records.get(at).copied().unwrap_or(0)
+    }
+}
+
+/// The name of a topic in a key that is made of topic, partition and offset. No topic has an `@` in its own name.
+pub(crate) fn topic_in_generation(topic: &Str, generation: u64) -> Str {
+    match generation {
+        0 => topic.clone(),
+        _ => format!("{topic}@{generation}").into(),
     }
 }
 

@@ -509,6 +509,7 @@ export default {
   "Whether the log includes the topic, partition and offset of such a record.": "Indique si les logs donnent le topic, la partition et l’offset d’un tel message.",
   "Partitions of topics that the connector creates; -1 for the broker's default.": "Partitions des topics que crée le connecteur ; -1 pour la valeur du broker.",
   "Replicas of each partition; -1 for the broker's default.": "Réplicas de chaque partition ; -1 pour la valeur du broker.",
+  "How long after a standby's last cut the other system keeps what that cut lacks, in milliseconds.": "Durée, après la dernière coupe du cluster de secours, pendant laquelle l'autre système garde ce qui manque à cette coupe, en millisecondes.",
   "Every source writes in transactions.": "Toutes les sources écrivent par transactions.",
   "The records of one poll are always committed together.": "Les messages d’une même lecture sont toujours validés ensemble.",
   "The topics to read.": "Topics à lire.",

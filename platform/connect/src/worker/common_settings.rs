@@ -139,6 +139,13 @@ pub const SOURCE: &[Setting] = &[
     )
     .at_least(-1),
     Setting::new(
+        "klamm.standby.wait.ms",
+        Type::Number,
+        "3600000",
+        "How long after a standby's last cut the other system keeps what that cut lacks, in milliseconds.",
+    )
+    .at_least(0),
+    Setting::new(
         "producer.override.max.request.size",
         Type::Number,
         "",

@@ -6,6 +6,7 @@
 
 mod batches;
 pub(crate) mod common_settings;
+mod generations;
 mod group;
 mod herder;
 mod java;
@@ -21,6 +22,7 @@ mod shared;
 mod signals;
 pub(crate) mod sink;
 pub(crate) mod source;
+mod standby_hold;
 pub mod state;
 pub(crate) mod task;
 mod topic_log;

@@ -19,6 +19,7 @@ use super::owner::REQUEST;
 use super::pipeline::Pipeline;
 use super::producer_config::{self, TopicGroups};
 use super::signals::SignalTopic;
+use super::standby_hold::StandbyHold;
 use super::task::TaskContext;
 use crate::ConnectError;
 use crate::connector::{PollResult, Source, SourceMemory, SourceOffsets};
@@ -127,10 +128,13 @@ async fn copy<S: Source>(
     let mut polled = checked(source.poll()).await?;
     writer.context.report_running().await;
     let started = Instant::now();
+    let wait_max = settings.millis("klamm.standby.wait.ms");
+    let mut hold = StandbyHold::new(writer.context.shared.cluster.clone(), wait_max);
     let mut warnings: Vec<String> = Vec::new();
     loop {
-        if warnings != source.warnings() {
-            warnings = source.warnings().to_vec();
+        let present = Vec::from_iter(source.warnings().iter().cloned().chain(hold.status_warning()));
+        if warnings != present {
+            warnings = present;
             writer.context.report_warnings(&warnings).await;
         }
         let positions = polled.positions.clone();
@@ -141,7 +145,10 @@ async fn copy<S: Source>(
         let ((), next) = tokio::try_join!(writer.write(polled), async { Ok(checked(source.poll()).await) })?;
         let mut next = next?;
         next.positions.include(signalled);
-        source.committed(&positions);
+        source.committed(&Box::pin(hold.on_commit(&positions)).await);
+        if hold.has_positions() {
+            source.held_for_standby(&positions);
+        }
         if has_records || started.elapsed() >= IDLE_AFTER {
             writer.context.report_progress().await;
         }

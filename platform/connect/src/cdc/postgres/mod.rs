@@ -192,16 +192,23 @@ impl Source for PostgresSource {
     }
 
     fn committed(&mut self, positions: &SourceOffsets) {
-        let position = positions
-            .get(&self.options.common.partition)
-            .and_then(SourceOffset::from_json);
-        if let (TaskPhase::Log(stream), Some(position)) = (&mut self.phase, position) {
+        if let (Some(position), TaskPhase::Log(stream)) = (self.own_position(positions), &mut self.phase) {
             stream.committed(&position);
+        }
+    }
+
+    fn held_for_standby(&mut self, positions: &SourceOffsets) {
+        if let (Some(position), TaskPhase::Log(stream)) = (self.own_position(positions), &mut self.phase) {
+            stream.held_for_standby(&position);
         }
     }
 }
 
 impl PostgresSource {
+    fn own_position(&self, positions: &SourceOffsets) -> Option<SourceOffset> {
+        SourceOffset::from_json(positions.get(&self.options.common.partition)?)
+    }
+
     /// Starts streaming from the log, unless `snapshot.mode` asks for no streaming.
     async fn follow(&mut self, catalog: Connection, position: SourceOffset) -> Result<(), ConnectError> {
         self.phase = match self.options.common.streams_changes {

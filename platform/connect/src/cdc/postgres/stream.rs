@@ -38,6 +38,9 @@ const IDLE_POLL_TIMEOUT: Duration = Duration::from_secs(1);
 /// From 1970 to 2000, in microseconds.
 const EPOCH_US: i64 = 946_684_800_000_000;
 
+/// In a status update, no position (PostgreSQL: `InvalidXLogRecPtr`).
+const INVALID_LSN: u64 = 0;
+
 /// Reads the log.
 pub struct ReplicationStream {
     log: Connection,
@@ -61,8 +64,10 @@ pub struct ReplicationStream {
     returned: Option<SourceOffset>,
     /// Whether to return the next position even if only the log of other tables has moved it.
     idle_counts: bool,
-    /// The server may delete its log up to here.
-    confirmed_lsn: u64,
+    /// The server may delete its log up to here. `None` at first, as a standby cluster may lack the starting position.
+    confirmed_lsn: Option<u64>,
+    /// The last position that was committed while a standby cluster lacked it.
+    held_lsn: Option<u64>,
     incremental: IncrementalSnapshot,
     views: ChunkViews,
     /// The object id of `signal.data.collection`.
@@ -111,7 +116,8 @@ impl ReplicationStream {
             truncation: None,
             returned: None,
             idle_counts: false,
-            confirmed_lsn: position.confirmable_lsn(),
+            confirmed_lsn: None,
+            held_lsn: None,
             incremental: IncrementalSnapshot::default(),
             views: ChunkViews::default(),
             signals: None,
@@ -138,7 +144,16 @@ impl ReplicationStream {
             position.commit_lsn <= self.position.confirmable_lsn(),
             "the server may delete only the log that was read"
         );
-        self.confirmed_lsn = self.confirmed_lsn.max(position.confirmable_lsn());
+        if self.confirmed_lsn.is_none() {
+            // A task that keeps restarting has to move the slot too.
+            self.status_due = Instant::now();
+        }
+        self.confirmed_lsn = self.confirmed_lsn.max(Some(position.confirmable_lsn()));
+    }
+
+    /// Changes up to this position are in the topics, but the server has to keep them for a standby cluster.
+    pub fn held_for_standby(&mut self, position: &SourceOffset) {
+        self.held_lsn = Some(position.confirmable_lsn());
     }
 
     /// The warnings about the publication, truncations and repeated rows.
@@ -289,10 +304,26 @@ impl ReplicationStream {
     /// Sends a standby status update, which confirms the position up to which the server may delete its log. With
     /// `requests_reply`, the server responds with how far it has read its log.
     async fn send_status(&mut self, requests_reply: bool) -> Result<(), ConnectError> {
+        let confirmed = self.confirmed_lsn.unwrap_or(INVALID_LSN);
+        self.send_positions(confirmed, confirmed, requests_reply).await?;
+        // A server that shuts down waits until all of its log is flushed or, without such a position, written. Only a flushed
+        // position moves the slot. So this keeps a standby cluster that is down from holding up the database.
+        match self.held_lsn.filter(|held| *held > confirmed) {
+            Some(held) => self.send_positions(held, INVALID_LSN, false).await,
+            None => Ok(()),
+        }
+    }
+
+    async fn send_positions(
+        &mut self,
+        written_lsn: u64,
+        flushed_lsn: u64,
+        requests_reply: bool,
+    ) -> Result<(), ConnectError> {
         let mut status = Vec::with_capacity(34);
         status.put_u8(b'r');
-        for _ in 0..3 {
-            status.put_u64(self.confirmed_lsn);
+        for lsn in [written_lsn, flushed_lsn, flushed_lsn] {
+            status.put_u64(lsn);
         }
         status.put_i64(unix_us() - EPOCH_US);
         status.put_u8(requests_reply.into());

@@ -9,7 +9,7 @@ use klamm_protocol::CollectMap;
 use super::JdbcSink;
 use super::statements::{RowChange, StatementBuilder};
 use crate::ConnectError;
-use crate::connector::{Batch, Confirmation, Sink};
+use crate::connector::{Batch, Confirmation, Generations, Sink, SinkTask};
 use crate::data::{Data, Record, Value};
 use crate::jdbc::review_url;
 use crate::names::{ConfigFinding, NameRule, SupportLevel, USE_KAFKA_CONNECT};
@@ -143,15 +143,41 @@ impl Sink for DebeziumSink {
         _: Option<&Batch>,
         confirmation: Confirmation<'_>,
     ) -> Result<(), ConnectError> {
+        self.write_records(records, &Generations::default(), confirmation)
+            .await
+    }
+
+    async fn put_for(
+        &mut self,
+        task: &mut dyn SinkTask,
+        records: &[Record],
+        _: Option<&Batch>,
+    ) -> Result<(), ConnectError> {
+        let generations = match self.sink.form.has_offsets_as_keys() {
+            true => task.generations().await?,
+            false => Generations::default(),
+        };
+        self.write_records(records, &generations, task.confirm()).await
+    }
+}
+
+impl DebeziumSink {
+    async fn write_records(
+        &mut self,
+        records: &[Record],
+        generations: &Generations,
+        confirmation: Confirmation<'_>,
+    ) -> Result<(), ConnectError> {
         // Consecutive changes of one table; `None` empties it.
         let mut runs: Vec<(String, Option<Vec<RowChange>>)> = Vec::new();
-        for record in records {
+        for (at, record) in records.iter().enumerate() {
+            let keyed = |change| self.sink.form.in_generation(change, generations.of_record(at));
             match (self.rules.step(&self.sink.form, record)?, runs.last_mut()) {
                 (None, _) => {}
                 (Some((table, Some(change))), Some((last, Some(changes)))) if table == *last => {
-                    changes.push(change)
+                    changes.push(keyed(change))
                 }
-                (Some((table, change)), _) => runs.push((table, change.map(|change| vec![change]))),
+                (Some((table, change)), _) => runs.push((table, change.map(|change| vec![keyed(change)]))),
             }
         }
         let mut statements = Vec::new();

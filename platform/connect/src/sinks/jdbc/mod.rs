@@ -22,7 +22,7 @@ use self::database::Database;
 pub use self::debezium::DebeziumSink;
 use self::statements::{RowChange, StatementBuilder};
 use crate::ConnectError;
-use crate::connector::{Batch, Confirmation, Sink};
+use crate::connector::{Batch, Confirmation, Generations, Sink, SinkTask};
 use crate::data::Record;
 use crate::jdbc::{Address, review_url};
 use crate::names::{ConfigFinding, NameRule};
@@ -82,18 +82,46 @@ impl Sink for JdbcSink {
         _: Option<&Batch>,
         confirmation: Confirmation<'_>,
     ) -> Result<(), ConnectError> {
+        self.write_records(records, &Generations::default(), confirmation)
+            .await
+    }
+
+    async fn put_for(
+        &mut self,
+        task: &mut dyn SinkTask,
+        records: &[Record],
+        _: Option<&Batch>,
+    ) -> Result<(), ConnectError> {
+        let generations = match self.form.has_offsets_as_keys() {
+            true => task.generations().await?,
+            false => Generations::default(),
+        };
+        self.write_records(records, &generations, task.confirm()).await
+    }
+}
+
+impl JdbcSink {
+    async fn write_records(
+        &mut self,
+        records: &[Record],
+        generations: &Generations,
+        confirmation: Confirmation<'_>,
+    ) -> Result<(), ConnectError> {
         let mut statements = Vec::new();
+        let mut first = 0;
         for records in records.chunk_by(|one, next| one.topic == next.topic) {
             let table = self.form.claim_table(&records[0].topic)?;
-            let changes = records.iter().map(|record| self.form.change(record));
+            let changes = (first..).zip(records).map(|(at, record)| {
+                let change = self.form.change(record);
+                change.map(|change| self.form.in_generation(change, generations.of_record(at)))
+            });
+            first += records.len();
             let changes = changes.collect::<Result<Vec<_>, _>>()?;
             statements.extend(self.statements(&table, &changes).await?);
         }
         self.commit(&statements, confirmation).await
     }
-}
 
-impl JdbcSink {
     /// The statements for changes of one table, which is created or extended first.
     async fn statements(&mut self, table: &str, changes: &[RowChange]) -> Result<Vec<String>, ConnectError> {
         let Some(columns) = self.prepare_table(table, changes).await? else {

@@ -9,6 +9,7 @@ use super::column::{Column, Columns};
 use super::mysql_column::same_key_or_error;
 use super::zones::TimeZones;
 use crate::ConnectError;
+use crate::connector::topic_in_generation;
 use crate::data::{Data, Kind, Record, Schema, Value, logical};
 use crate::jdbc::Dialect;
 use crate::settings::Settings;
@@ -257,6 +258,28 @@ impl StatementBuilder {
             row: Some(self.for_columns(row)?),
             is_partial: false,
         })
+    }
+
+    /// Whether the primary key is a record's topic, partition and offset.
+    pub fn has_offsets_as_keys(&self) -> bool {
+        self.key_from == PrimaryKeyMode::Coordinates
+    }
+
+    /// Adds the record's generation to such a key, so that its row replaces none from before a failover.
+    pub fn in_generation(&self, mut change: RowChange, generation: u64) -> RowChange {
+        if generation > 0
+            && self.has_offsets_as_keys()
+            && let Some((topic_column, _)) = change.key.first().cloned()
+        {
+            for (column, data) in change.key.iter_mut().chain(change.row.iter_mut().flatten()) {
+                if *column == topic_column
+                    && let Value::String(topic) = &mut data.value
+                {
+                    *topic = topic_in_generation(topic, generation);
+                }
+            }
+        }
+        change
     }
 
     fn key(&self, record: &Record) -> Result<Row, ConnectError> {

@@ -1,17 +1,16 @@
 //! The sink's bucket: which store and whose credentials its settings lead to, and how objects get there.
 
-use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use klamm_protocol::Uuid;
 use object_store::aws::{AmazonS3, AmazonS3Builder, AwsCredentialProvider, Checksum};
 use object_store::list::{PaginatedListOptions, PaginatedListStore};
 use object_store::multipart::MultipartStore;
 use object_store::path::Path;
-use object_store::{Attribute, Attributes, ClientOptions, GetOptions, HeaderMap, HeaderValue, ObjectStore};
+use object_store::{Attributes, ClientOptions, GetOptions, HeaderMap, HeaderValue, ObjectStore};
 
+use super::origin::StoredObject;
 use super::proxy::Proxy;
 use super::settings::SINK;
 use crate::ConnectError;
@@ -32,9 +31,6 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// S3 refuses smaller parts but the last.
 const PART_BYTES_MIN: usize = 5 << 20;
-
-/// The metadata of an object that has the id of its topic.
-const TOPIC_ID: Attribute = Attribute::Metadata(Cow::Borrowed("topic-id"));
 
 /// Returns a function that turns a reason into a config error about `setting`.
 fn invalid(setting: &'static str) -> impl Fn(String) -> ConnectError {
@@ -94,27 +90,21 @@ impl Bucket {
         }
     }
 
-    /// Whether the object exists, and its metadata names a topic with another id. An object without a topic
-    /// id counts as this topic's.
-    pub async fn is_of_other_topic(&self, path: &Path, topic_id: Uuid) -> Result<bool, ConnectError> {
+    pub async fn head_object(&self, path: &Path) -> Result<StoredObject, ConnectError> {
         let head = self
             .client
             .get_opts(path, GetOptions::default().with_head(true))
             .await;
         match head.map_err(StoreError::from) {
-            Ok(object) => Ok(object
-                .attributes
-                .get(&TOPIC_ID)
-                .is_some_and(|stored| **stored != *topic_id.to_string())),
+            Ok(object) => Ok(StoredObject::Present(object.attributes)),
+            Err(StoreError::Answered { status: 404, .. }) => Ok(StoredObject::Absent),
             Err(failure) if failure.passes() => Err(failed(&format!("s3://{}/{path}", self.name), failure)),
-            // There is none, or the key may only write.
-            Err(_) => Ok(false),
+            Err(_) => Ok(StoredObject::Unreadable),
         }
     }
 
     /// Writes or replaces an object. Readers see all of it or nothing.
-    pub async fn put(&self, path: &Path, body: Bytes, topic_id: Option<Uuid>) -> Result<(), PutError> {
-        let attributes = Attributes::from_iter(topic_id.map(|id| (TOPIC_ID, id.to_string())));
+    pub async fn put(&self, path: &Path, body: Bytes, attributes: Attributes) -> Result<(), PutError> {
         let sent = match body.len() > self.part_bytes {
             true => self.put_parts(path, body, attributes).await,
             false => self

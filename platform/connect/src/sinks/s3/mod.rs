@@ -7,17 +7,18 @@ mod avro;
 mod bucket;
 mod codec;
 mod layout;
+mod origin;
 mod parquet;
 mod projection;
 mod proxy;
 mod settings;
 
-use klamm_protocol::Uuid;
 use object_store::path::Path;
 
 use self::bucket::Bucket;
 use self::codec::Codec;
 use self::layout::ObjectLayout;
+use self::origin::ObjectOrigin;
 use super::standalone::StandaloneTask;
 use crate::ConnectError;
 use crate::connector::{Batch, BatchPolicy, RetryHint, Sink, SinkTask};
@@ -105,7 +106,12 @@ impl Sink for S3 {
         task.confirm().await?;
         let batch =
             batch.ok_or_else(|| ConnectError::Config("objects are named after a batch".to_owned()))?;
-        let topic_id = task.topic_id(&batch.topic);
+        let generation = task.generations().await?.of_cluster();
+        let origin = task.topic_id(&batch.topic).map(|topic_id| ObjectOrigin {
+            topic_id,
+            generation,
+            batch_id: batch.id(),
+        });
         // All objects are encoded before one is sent: a batch with a bad record must leave nothing behind.
         let mut encoded = Vec::new();
         for object in self
@@ -113,7 +119,7 @@ impl Sink for S3 {
             .objects(records, batch)
             .map_err(ConnectError::Record)?
         {
-            let path = self.path_of(&object.name, topic_id).await?;
+            let path = self.path_of(&object.name, origin.as_ref()).await?;
             let format = self.format.clone();
             let body = tokio::task::spawn_blocking(move || format.encode(&object.values)).await;
             let body = body.map_err(|error| ConnectError::Unavailable(error.to_string()))?;
@@ -127,7 +133,11 @@ impl Sink for S3 {
         };
         self.retry_hint = RetryHint::Unchanged;
         for (written, (path, body)) in encoded.into_iter().enumerate() {
-            if let Err(failure) = self.bucket.put(&path, body.into(), topic_id).await {
+            let attributes = origin
+                .as_ref()
+                .map(ObjectOrigin::to_attributes)
+                .unwrap_or_default();
+            if let Err(failure) = self.bucket.put(&path, body.into(), attributes).await {
                 // The objects of the halves could overlap with one that is written already.
                 if failure.is_too_large && written == 0 {
                     self.retry_hint = too_large;
@@ -140,22 +150,18 @@ impl Sink for S3 {
 }
 
 impl S3 {
-    /// The path for an object. It includes the topic's id if the usual path has an object of an earlier topic
-    /// with this name.
-    ///
-    /// A topic that is created again repeats the offsets of the deleted one, whose objects may be its only
-    /// copy.
-    async fn path_of(&self, name: &str, topic_id: Option<Uuid>) -> Result<Path, ConnectError> {
+    /// The path for an object. It includes its origin if the usual path has an object of another one.
+    async fn path_of(&self, name: &str, origin: Option<&ObjectOrigin>) -> Result<Path, ConnectError> {
         // The settings are at fault, so errors.tolerance must not leave the records out.
         let invalid = |error: object_store::path::Error| {
             ConnectError::Config(format!("the name of an object is invalid: {error}"))
         };
         let extension = self.format.extension();
         let usual = Path::parse(format!("{name}{extension}")).map_err(invalid)?;
-        if let Some(id) = topic_id
-            && self.bucket.is_of_other_topic(&usual, id).await?
+        if let Some(origin) = origin
+            && !origin.may_replace(&self.bucket.head_object(&usual).await?)
         {
-            return Path::parse(format!("{name}.{id}{extension}")).map_err(invalid);
+            return Path::parse(format!("{name}{}{extension}", origin.name_suffix())).map_err(invalid);
         }
         Ok(usual)
     }

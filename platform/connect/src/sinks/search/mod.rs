@@ -24,13 +24,13 @@ use self::cluster::SearchCluster;
 use self::document::{DocumentWriter, MapFormat};
 use self::indices::{IndexCache, IndexSpec};
 use self::operation::{Action, Operation};
-use self::options::{Behavior, RecordFault, SearchOptions};
+use self::options::{Behavior, IdStrategy, RecordFault, SearchOptions};
 use self::queue::{BulkProgress, BulkQueue, Request, RequestSizeLimit};
 use self::responses::{BulkResponse, ItemOutcome};
 use super::review_value;
 use super::standalone::StandaloneTask;
 use crate::ConnectError;
-use crate::connector::{Batch, BatchPolicy, Sink, SinkTask};
+use crate::connector::{Batch, BatchPolicy, Generations, Sink, SinkTask};
 use crate::data::Record;
 use crate::http::escaped;
 use crate::names::ConfigFinding;
@@ -110,7 +110,11 @@ impl Sink for Search {
             return Ok(());
         };
         let index = self.options.index(topic)?;
-        let mut queue = Box::pin(self.queue(&index, records)).await?;
+        let generations = match self.options.ids(topic) {
+            IdStrategy::Position => task.generations().await?,
+            IdStrategy::Key | IdStrategy::Generated => Generations::default(),
+        };
+        let mut queue = Box::pin(self.queue(&index, records, &generations)).await?;
         Box::pin(self.send(task, &index, &mut queue)).await?;
         // Only at the end, since the worker repeats all records after an error.
         queue.faults.sort_by_key(|(at, _)| *at);
@@ -137,7 +141,12 @@ impl Sink for Search {
 
 impl Search {
     /// The operations for the records, up to one that ends the task.
-    async fn queue(&mut self, index: &str, records: &[Record]) -> Result<BulkQueue, ConnectError> {
+    async fn queue(
+        &mut self,
+        index: &str,
+        records: &[Record],
+        generations: &Generations,
+    ) -> Result<BulkQueue, ConnectError> {
         let options = &self.options;
         let mut values = records
             .iter()
@@ -157,7 +166,7 @@ impl Search {
         let mut documents = DocumentWriter::new(&mapping, maps);
         let (mut operations, mut faults) = (Vec::new(), Vec::<(usize, RecordFault)>::new());
         for (at, record) in records.iter().enumerate() {
-            match Operation::from_record(record, options, &mut documents) {
+            match Operation::from_record(record, generations.of_record(at), options, &mut documents) {
                 Ok(operation) => operations.extend(operation.map(|operation| (at, operation))),
                 Err(fault) => faults.push((at, fault)),
             }

@@ -8,6 +8,7 @@ use serde_json::value::{RawValue, to_raw_value};
 
 use super::document::DocumentWriter;
 use super::options::{DataStream, IdStrategy, RecordFault, Routing, SearchOptions, Tombstones};
+use crate::connector::topic_in_generation;
 use crate::convert::json::text;
 use crate::data::{Record, Value};
 
@@ -51,12 +52,13 @@ pub struct Operation {
 }
 
 impl Operation {
-    /// `None` for a tombstone that asks for nothing.
+    /// `None` for a tombstone that asks for nothing. `generation` is the record's.
     ///
     /// # Errors
     /// Why the record cannot be written.
     pub fn from_record(
         record: &Record,
+        generation: u64,
         options: &SearchOptions,
         documents: &mut DocumentWriter,
     ) -> Result<Option<Operation>, RecordFault> {
@@ -72,12 +74,8 @@ impl Operation {
             (false, _) => Action::Index,
         };
         let position = || {
-            format!(
-                "{}+{}+{}",
-                record.topic,
-                record.partition.unwrap_or(0),
-                record.offset
-            )
+            let topic = topic_in_generation(&record.topic, generation);
+            format!("{topic}+{}+{}", record.partition.unwrap_or(0), record.offset)
         };
         let id = match ids {
             IdStrategy::Key => Some(key(record)?),

@@ -47,6 +47,7 @@ fn operation(options: &SearchOptions, key: Json, value: Json) -> Result<Option<O
     let mapping = Mapping::default();
     Operation::from_record(
         &record,
+        0,
         options,
         &mut DocumentWriter::new(&mapping, MapFormat::Compact),
     )
@@ -593,5 +594,21 @@ fn no_late_request_of_a_stalled_task_changes_what_the_next_owner_has_written() {
             model.apply(late);
         }
         assert_eq!(model.documents(), expected.documents(), "seed {seed}");
+    }
+}
+
+#[test]
+fn an_id_of_offsets_names_the_generation_after_a_failover() {
+    let record = Record {
+        topic: "t".into(),
+        value: Data::bare(free_value(json!({"n": 1}))),
+        ..Record::default()
+    };
+    let options = confluent("key.ignore=true").unwrap();
+    let mapping = Mapping::default();
+    for (generation, expected) in [(0, "t+0+0"), (2, "t@2+0+0")] {
+        let mut documents = DocumentWriter::new(&mapping, MapFormat::Compact);
+        let operation = Operation::from_record(&record, generation, &options, &mut documents);
+        assert_eq!(operation.unwrap().unwrap().id.unwrap(), expected);
     }
 }

@@ -29,6 +29,7 @@ use tokio::time::Instant;
 use self::slice::{ConvertedSlice, SliceBudget, memory_error};
 use self::writer::{OwnershipCommit, SinkWriter, first_offsets};
 use super::batches::{BatchAccumulator, RecordBuffer};
+use super::generations::GenerationCache;
 use super::owner::REQUEST;
 use super::pipeline::Pipeline;
 use super::recovery::RetryPolicy;
@@ -116,6 +117,7 @@ struct SinkRunner<'a> {
     cluster: klamm_client::Cluster,
     /// Created when the first record is left out.
     dead_letters: Option<Producer>,
+    generations: GenerationCache,
     active_topics: BTreeSet<Str>,
     /// See [`Sink::status_warning`].
     sink_warning: Option<String>,
@@ -173,6 +175,7 @@ pub async fn run<S: Sink>(context: TaskContext) -> Result<(), ConnectError> {
         topics,
         topics_due: Instant::now(),
         dead_letters: None,
+        generations: GenerationCache::default(),
         active_topics: BTreeSet::new(),
         sink_warning: None,
         warnings: Vec::new(),

@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::SinkRunner;
 use super::slice::ConvertedSlice;
 use crate::ConnectError;
-use crate::connector::{Batch, Confirmation, Sink, SinkTask};
+use crate::connector::{Batch, Confirmation, GenerationLookup, Sink, SinkTask};
 use crate::data::{Record, round_big_numbers};
 use crate::worker::batches::{OffsetCommit, announcement};
 use crate::worker::recovery::{NextWrite, WriteKind, WriteRetries};
@@ -321,6 +321,15 @@ impl SinkTask for PutContext<'_, '_> {
 
     fn may_be_written(&self) -> bool {
         self.may_be_written
+    }
+
+    fn generations(&mut self) -> GenerationLookup<'_> {
+        Box::pin(async move {
+            let cluster = &self.runner.context.shared.cluster;
+            let assignment = self.runner.consumer.assignment_number();
+            let lookup = self.runner.generations.look_up(cluster, assignment, self.sources);
+            Ok(lookup.await?)
+        })
     }
 
     fn topic_id(&self, topic: &Str) -> Option<Uuid> {

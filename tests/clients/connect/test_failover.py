@@ -1,0 +1,81 @@
+"""After a failover to a standby cluster, capture goes on without a gap, and a sink replaces no row of a record that was set aside."""
+
+# ruff: noqa: F811 (fixtures are imported, and named as arguments)
+
+import contextlib
+import json
+import os
+import signal
+
+import pytest
+from test_connect import PLAIN, change_capture, eventually, postgres, produce  # noqa: F401 (a fixture)
+from two_sites import Site, as_in_manual
+from worker import Connect, read
+
+pytestmark = pytest.mark.skipif(
+    bool(os.environ.get("KLAMM_BOOTSTRAP") or os.environ.get("KLAMM_AGAINST")), reason="it needs brokers of its own"
+)
+
+
+@pytest.fixture
+def sites():
+    with contextlib.ExitStack() as stack:
+        both = []
+        for _ in range(2):
+            both.append(Site(**{"klamm.connect.listeners": "http://127.0.0.1:0"}))
+            stack.callback(both[-1].remove)
+        yield both
+
+
+def test_connectors_lose_and_overwrite_nothing_in_a_failover(sites, postgres):
+    first, second = sites
+
+    def insert_row():
+        return postgres.sql("INSERT INTO orders DEFAULT VALUES; SELECT pg_current_wal_lsn()")[-1][0]
+
+    def slots_beyond(lsn):
+        return sorted(row[0] for row in postgres.sql(f"SELECT slot_name FROM pg_replication_slots WHERE confirmed_flush_lsn >= '{lsn}'"))
+
+    def clicks():
+        return [" ".join(row) for row in postgres.sql("SELECT __connect_topic, __connect_offset, n FROM clicks ORDER BY n")]
+
+    postgres.sql("""
+        CREATE TABLE orders (id serial PRIMARY KEY);
+        CREATE TABLE clicks (n int, __connect_topic text, __connect_partition int, __connect_offset bigint,
+            PRIMARY KEY (__connect_topic, __connect_partition, __connect_offset));
+    """)
+    connect = Connect(first.url("connect"))
+    as_in_manual("create", second, other=first)
+    produce(first.bootstrap, "clicks", [(None, {"n": 1})])
+    connect.ask("PUT", "/connectors/sink/config", {
+        "connector.class": "JdbcSinkConnector", "topics": "clicks", "pk.mode": "kafka", "insert.mode": "upsert", **PLAIN,
+        "connection.url": f"jdbc:postgresql://127.0.0.1:{postgres.port}/{postgres.database}",
+        "connection.user": postgres.role, "connection.password": postgres.password})
+    common = {"table.include.list": "public.orders", "status.update.interval.ms": 100, "errors.retry.delay.max.ms": 500}
+    for name, own in (("patient", {}), ("hasty", {"klamm.standby.wait.ms": 4000})):
+        connect.ask("PUT", f"/connectors/{name}/config", change_capture(postgres, name, **common, **own))
+        connect.wait_for(name)
+    as_in_manual("sync", second)
+    copied = insert_row()
+    eventually(lambda: slots_beyond(copied), ["hasty", "patient"])
+
+    second.kill()
+    uncopied = insert_row()
+    produce(first.bootstrap, "clicks", [(None, {"n": 2})])
+    eventually(lambda: slots_beyond(uncopied), ["hasty"])
+    connect.wait_for("hasty", trace="may leave a gap")
+    eventually(clicks, ["clicks 0 1", "clicks 1 2"])
+    # The database shuts down without the standby, and a task that starts again confirms no more than before.
+    postgres.process.send_signal(signal.SIGINT)
+    postgres.process.wait(30)
+    postgres.start()
+    insert_row()
+    read(first.bootstrap, "patient.public.orders", 3)
+    assert "patient" not in slots_beyond(uncopied)
+
+    first.kill()
+    second.start()
+    as_in_manual("failover.*--execute", second)
+    produce(second.bootstrap, "clicks", [(None, {"n": 3})])
+    assert [json.loads(message.key())["id"] for message in read(second.bootstrap, "patient.public.orders", 3)] == [1, 2, 3]
+    eventually(clicks, ["clicks 0 1", "clicks 1 2", "clicks@1 1 3"])
