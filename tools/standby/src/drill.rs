@@ -19,7 +19,7 @@ use klamm_protocol::{ErrorCode, Str};
 use crate::absent::PARTITIONS_MAX;
 use crate::access::{ClusterAccess, LATEST, LinkError, check, list_offsets, retrying};
 use crate::demote::abort_transactions;
-use crate::groups::restore_groups;
+use crate::groups::{present_offsets, restore_groups};
 use crate::journal::LinkJournal;
 use crate::promote::{FailoverPlan, plan_log_ends, promote};
 use crate::rewinds::check_truncated;
@@ -27,7 +27,7 @@ use crate::settings::{
     SOURCE, SettingChanges, alter_topics, await_role, is_copied, listed, older_broker, set_drill,
     topic_settings,
 };
-use crate::state::{DrillPlan, DrillStage, LinkContext, LinkNotes, LinkPhase, LinkState};
+use crate::state::{Cut, DrillPlan, DrillStage, HandoverTopic, LinkContext, LinkNotes, LinkPhase, LinkState};
 
 /// Asks the link to begin a drill, unless one runs.
 ///
@@ -121,16 +121,13 @@ pub(crate) async fn advance_drill(
         Some(DrillStage::Requested) => {
             let decide = async || plan_log_ends(own, &journal.state, &journal.notes.absent, false).await;
             let failover = retrying(own, decide).await?;
-            state.failure = failover
-                .refusal
-                .clone()
-                .or_else(|| irreversible_mirror(&failover));
+            state.failure = drill_refusal(&failover);
             if state.failure.is_some() {
                 None
             } else {
                 next_generation(&mut state, &mut notes);
                 Some(DrillStage::Preparing(Arc::new(
-                    plan_drill(own, failover, &broker_topics).await?,
+                    plan_drill(own, failover, cx, &broker_topics).await?,
                 )))
             }
         }
@@ -145,7 +142,7 @@ pub(crate) async fn advance_drill(
         Some(DrillStage::Discarding { plan, was_open }) => {
             // Before it has opened, the records after the cut are the primary's, and have to be set aside.
             switch_mode(own, state.generation, was_open.then_some(DrillMode::Discarding)).await?;
-            discard_writes(own, journal, plan, cx, &broker_topics).await?;
+            discard_writes(own, journal, plan, &broker_topics).await?;
             next_generation(&mut state, &mut notes);
             Some(DrillStage::Closing)
         }
@@ -158,8 +155,11 @@ pub(crate) async fn advance_drill(
     journal.write_with(own, state, notes).await
 }
 
-/// Why the end of a drill could not leave a mirror as a failover needs it.
-fn irreversible_mirror(failover: &FailoverPlan) -> Option<String> {
+/// Why no drill can begin with this plan: no failover could, or the drill's end could not return a mirror to the cut.
+pub fn drill_refusal(failover: &FailoverPlan) -> Option<String> {
+    if failover.refusal.is_some() {
+        return failover.refusal.clone();
+    }
     let oversized = (failover.handover.topics.iter()).find(|(_, topic)| topic.ends.len() > PARTITIONS_MAX);
     let name = oversized.map(|(name, _)| name).or(failover.ahead.first())?;
     Some(format!("the mirror {name} cannot return to the last cut"))
@@ -179,6 +179,7 @@ async fn switch_mode(
 async fn plan_drill(
     own: &impl ClusterAccess,
     failover: FailoverPlan,
+    cx: &LinkContext,
     broker_topics: &[String],
 ) -> Result<DrillPlan, LinkError> {
     let metadata = own.metadata(None).await?;
@@ -189,10 +190,19 @@ async fn plan_drill(
     for ((topic, _), end) in list_offsets(own, &metadata, keys.collect(), LATEST).await? {
         own_ends.entry(topic.to_string()).or_default().push(end);
     }
+    let mut own_offsets = retrying(own, async || present_offsets(own, false).await).await?;
+    for groups in [&mut own_offsets.groups, &mut own_offsets.share_groups] {
+        groups.retain(|_, offsets| {
+            Arc::make_mut(offsets)
+                .retain(|topic, _| own_ends.contains_key(topic) && !is_copied(topic, &cx.local_topics));
+            !offsets.is_empty()
+        });
+    }
     Ok(DrillPlan {
         handover: failover.handover,
         incomplete: failover.incomplete,
         own_ends,
+        own_offsets,
     })
 }
 
@@ -201,7 +211,6 @@ async fn discard_writes(
     own: &impl ClusterAccess,
     journal: &LinkJournal,
     plan: &DrillPlan,
-    cx: &LinkContext,
     broker_topics: &[String],
 ) -> Result<(), LinkError> {
     let state = &journal.state;
@@ -238,16 +247,36 @@ async fn discard_writes(
     )
     .await?;
     let mut handover = plan.handover.clone();
+    for (name, ends) in &plan.own_ends {
+        let topic = HandoverTopic {
+            ends: ends.clone(),
+            ..HandoverTopic::default()
+        };
+        handover.topics.insert(name.clone(), topic);
+    }
     handover
         .topics
         .retain(|name, _| metadata.topics.contains_key(&**name));
-    restore_groups(
-        own,
-        &state.cut.clone().unwrap_or_default(),
-        &handover,
-        &cx.local_topics,
-    )
-    .await
+    let cut = with_own_offsets(
+        state.cut.as_deref().cloned().unwrap_or_default(),
+        &plan.own_offsets,
+    );
+    restore_groups(own, &cut, &handover, broker_topics).await
+}
+
+/// Adds the standby's own offsets to a cut. As in a failover, the cut decides whether a group is a share group.
+fn with_own_offsets(mut cut: Cut, own: &Cut) -> Cut {
+    for (name, offsets) in &own.groups {
+        if !cut.share_groups.contains_key(name) {
+            Arc::make_mut(cut.groups.entry(name.clone()).or_default()).extend(offsets.as_ref().clone());
+        }
+    }
+    for (name, offsets) in &own.share_groups {
+        if !cut.groups.contains_key(name) {
+            Arc::make_mut(cut.share_groups.entry(name.clone()).or_default()).extend(offsets.as_ref().clone());
+        }
+    }
+    cut
 }
 
 /// An operator may delete a topic that holds the end of a drill up.

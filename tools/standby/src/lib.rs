@@ -50,7 +50,7 @@ pub use audit::{AuditAccess, AuditedKeys, AuditedLog, PartitionAudit};
 pub use compat::{advance, request_phase};
 pub use copy_planner::CopyPlanner;
 pub use copy_round::{CopyAccess, CopyProblem, CopyRound, PartitionResults};
-pub use drill::{plan_after_drill, request_drill, request_drill_end};
+pub use drill::{drill_refusal, plan_after_drill, request_drill, request_drill_end};
 pub use follower::{CutFollower, check_partitions};
 pub use groups::end_sessions;
 pub use host::{LinkHost, RecordCopy};

@@ -241,6 +241,8 @@ pub(crate) struct DrillPlan {
     pub incomplete: Vec<String>,
     /// The ends of the other topics.
     pub own_ends: BTreeMap<String, Vec<i64>>,
+    /// The offsets of groups in those that the link excludes, of which no other cluster has a copy.
+    pub own_offsets: Cut,
 }
 
 /// What a link knows from the settings of its cluster.

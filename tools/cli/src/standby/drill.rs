@@ -2,7 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use klamm_standby::{LinkJournal, plan_after_drill, plan_log_ends, request_drill, request_drill_end};
+use klamm_standby::{
+    LinkJournal, drill_refusal, plan_after_drill, plan_log_ends, request_drill, request_drill_end,
+};
 
 use super::access::ClientAccess;
 use super::status::{link_journal, link_progress};
@@ -50,8 +52,16 @@ async fn start_drill(own: &ClientAccess, journal: &LinkJournal, execute: bool) -
         Some(plan) => plan,
         None => plan_log_ends(own, &journal.state, &journal.notes.absent, false).await?,
     };
-    if let Some(refusal) = plan.refusal {
+    if let Some(refusal) = drill_refusal(&plan) {
         return Err(Failure::Said(format!("no drill is possible: {refusal}")));
+    }
+    eprintln!(
+        "klamm: every client that reaches this cluster becomes a test client, and the drill's end deletes its records"
+    );
+    if !plan.set_aside.is_empty() {
+        eprintln!(
+            "klamm: a drill sets the copied records after the cut aside (`klamm lost`), and they are copied again later"
+        );
     }
     let cut_time = |journal: &LinkJournal| iso(journal.state.cut.as_ref().map_or(0, |cut| cut.at_ms));
     if !execute {
