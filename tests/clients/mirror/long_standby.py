@@ -1,18 +1,57 @@
-"""Clusters of three nodes, with a delay or a firewall between them. It needs a network namespace."""
+"""The slower tests of a standby. Those with a delay or a firewall need a network namespace."""
 
 import contextlib
 import re
+import shutil
 import socket
 import subprocess
 
 from bank import create_topics
 from standbys import fail_over, switch
+from test_standby import plain_sites, records, said
 from two_sites import Site, as_in_manual, distant_sites, klamm
 
 from client import eventually
 
 # The group of the process that the firewall cuts off.
 ISOLATED_GROUP = 4711
+
+
+def test_a_primary_that_has_lost_only_records_does_not_replace_the_cut(tmp_path):
+    with plain_sites({}, {}) as (first, second):
+        log_dir = first.nodes[0].log_dir
+        first.klamm("produce", "orders", given="lamp\n")
+        as_in_manual("create", second, other=first)
+        as_in_manual("sync", second)
+        first.kill()
+        shutil.copytree(log_dir, tmp_path / "snapshot")
+        first.start()
+        first.klamm("produce", "orders", given="desk\n")
+        as_in_manual("sync", second)
+        first.kill()
+        shutil.rmtree(log_dir)
+        shutil.copytree(tmp_path / "snapshot", log_dir)
+        first.start()
+        first.klamm("produce", "orders", given="other\nanother\n")
+        eventually(lambda: "`klamm standby failover`" in said(second, "standby"), "the status advises a failover")
+        as_in_manual("failover.*--execute", second)
+        assert records(second, "orders") == ["lamp", "desk"]
+
+
+def test_a_drill_returns_an_excluded_topic_and_its_offsets():
+    with plain_sites({}, {}) as (first, second):
+        read = ("consume", "local", "--group", "billing", "--until-end")
+        second.klamm("produce", "local", given="lamp\ndesk\n")
+        second.klamm("group", "reset-offsets", "billing", "--topic", "local", "--to-offset", "1", "--execute")
+        as_in_manual("create", second, "--exclude-topic", "local", other=first)
+        as_in_manual("sync", second)
+        second.klamm("standby", "drill", "start", "--execute")
+        second.klamm("produce", "local", given="test\n")
+        assert second.klamm(*read) == "desk\ntest\n"
+        second.klamm("standby", "drill", "end", "--execute")
+        as_in_manual("switch", second)
+        assert second.klamm(*read) == "desk\n"
+        assert first.status()["failovers"] == 1
 
 
 def test_a_link_passes_over_a_broker_that_is_cut_off():

@@ -237,16 +237,18 @@ impl CopyPlanner {
 
     fn stop(&mut self, name: &Str, id: Uuid, how: &str) {
         self.stalled.retain(|(topic, _), _| topic != name);
-        let opener = match self.kept_cut {
-            Some(_) => "`klamm standby failover --keep-all`".to_owned(),
-            None => format!("`klamm mirror --switch --topic {name}`"),
+        let advice = match self.kept_cut {
+            Some(_) => format!(
+                "The primary may have gone back: `klamm standby failover` returns to the last cut. `klamm topic delete {name} \
+                 --execute` has the topic copied again instead, and drops the records that only the mirror has"
+            ),
+            None => format!(
+                "Save what you need of the mirror. Then `klamm topic delete {name} --execute` has it copied again, or `klamm \
+                 mirror --switch --topic {name}` opens it as it is"
+            ),
         };
-        self.stopped.entry(id).or_insert_with(|| {
-            format!(
-                "topic {name} is no longer copied, as its mirror differs: {how}. Save what you need of the mirror. Then \
-                 `klamm topic delete {name} --execute` has it copied again, or {opener} opens it as it is"
-            )
-        });
+        let message = format!("topic {name} is no longer copied, as its mirror differs: {how}. {advice}");
+        self.stopped.entry(id).or_insert(message);
     }
 
     /// Begins an audit that is due. Its partition is in no round until [`CopyPlanner::finish_audit`].

@@ -8,14 +8,15 @@
 
 use klamm_protocol::messages::describe_configs::{DescribeConfigsRequest, DescribeConfigsResponse};
 
-use crate::access::{ClusterAccess, LinkError};
-use crate::journal::LinkJournal;
+use crate::access::{ClusterAccess, LinkError, is_disk_full};
+use crate::journal::{JOURNAL_TOPIC, LinkJournal};
 use crate::settings::{ClusterRole, MarkedRole, set_mark};
 use crate::state::LinkPhase;
 use crate::tasks::TaskMutex;
 
 const ADVICE: &str = "The link takes nothing from it, and keeps its last cut. `klamm standby failover` makes this cluster the \
-                      primary. To follow that cluster as it is instead, run `klamm standby remove` here, and create a new link";
+                      primary. To follow that cluster as it is instead, run `klamm standby remove` here, and create a new link. \
+                      That gives up the cut with its offsets, and sets aside the records of topics that were created again";
 
 /// What each broker of the primary has to show on a new connection, before the link uses that.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -143,7 +144,7 @@ impl ExpectedSource {
 }
 
 /// Raises the mark through a broker of the verified `source`, or through any. Returns what brokers have to show from now on;
-/// `None` during a switch, which has steps of its own.
+/// `None` during a switch, which has steps of its own, and while the journal's disk is full, whose reserve is for a failover.
 pub(crate) async fn raise_mark(
     own: &impl ClusterAccess,
     source: &impl ClusterAccess,
@@ -152,7 +153,7 @@ pub(crate) async fn raise_mark(
 ) -> Result<Option<ExpectedSource>, LinkError> {
     let found = MarkedRole::of(source.call(broker, &ClusterRole::request()).await?)?;
     let mut journal = shared.lock(own).await;
-    if journal.state.phase != LinkPhase::Following {
+    if journal.state.phase != LinkPhase::Following || is_disk_full(own, &JOURNAL_TOPIC).await {
         return Ok(None);
     }
     ExpectedSource::of(&journal).check_role(&found)?;
