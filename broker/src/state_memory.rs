@@ -160,6 +160,14 @@ impl StateMeter {
         !self.fits_in_percent(125, 0)
     }
 
+    /// Whether a client may add an entry. The platform's services have not filled the share, and may use the reserve.
+    pub fn admits_entry(&self, is_service: bool) -> bool {
+        match is_service {
+            true => !self.is_overdrawn(),
+            false => !self.is_full(),
+        }
+    }
+
     pub fn usage_as(&self, state: &'static str) -> StateUsage {
         StateUsage::new(state, self.used_bytes(), self.0.capacity_bytes)
     }
@@ -214,13 +222,14 @@ impl Drop for StateCharge {
     }
 }
 
-/// The most partitions of a cluster whose nodes are like this one. An operator who knows better sets
-/// `klamm.max.partitions`.
+/// Whether a client is one of the platform's services. Another client with such an id gains only the bounded reserve.
+pub(crate) fn is_service(client_id: &str) -> bool {
+    client_id.starts_with("klamm-")
+}
+
+/// The most partitions of a cluster whose nodes are like this one.
 pub(crate) fn partitions_in_memory_max(config: &BrokerConfig, brokers: usize) -> usize {
-    if config.values.set("klamm.max.partitions").is_some() {
-        return usize::MAX;
-    }
-    let limit = MemoryLimit::from_config(config);
+    let limit = limit_for_partitions(config);
     limit.fit_count(
         MemoryShare::Partitions,
         usize::MAX,
@@ -236,8 +245,16 @@ pub(crate) fn partition_usage(
     replicas: usize,
 ) -> StateUsage {
     let used_bytes = (partitions * partition_bytes(config, brokers)).max(replicas * REPLICA_BYTES);
-    let capacity_bytes = MemoryLimit::from_config(config).share_bytes(MemoryShare::Partitions);
+    let capacity_bytes = limit_for_partitions(config).share_bytes(MemoryShare::Partitions);
     StateUsage::new("partitions", used_bytes, capacity_bytes)
+}
+
+/// An operator who sets `klamm.max.partitions` replaces the bound that follows from the memory limit.
+fn limit_for_partitions(config: &BrokerConfig) -> MemoryLimit {
+    match config.values.set("klamm.max.partitions") {
+        Some(_) => MemoryLimit::default(),
+        None => MemoryLimit::from_config(config),
+    }
 }
 
 /// What a partition of the cluster costs this node on average.

@@ -254,7 +254,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The {{ $labels.state }} of {{ $labels.instance }} take {{ $value | humanizePercentage }} of their memory. At 100%, new ones are refused."
-          advice: "Delete those that are unused, or raise the container's memory limit and klamm.memory.bytes."
+          advice: "Delete unused ones, let them expire sooner, or raise the container's memory limit and klamm.memory.bytes."
 
       - alert: KlammProducersForgotten
         expr: increase(klamm_memory_state_forgotten_producers_total[1h]) > 0
@@ -269,7 +269,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.instance }} accepts {{ $value }} further connections, and refuses clients beyond that."
-          advice: "Raise the limit of open files (ulimit -n, LimitNOFILE) or max.connections. `klamm top` shows the clients with their connections."
+          advice: "Raise the limit of open files (ulimit -n, LimitNOFILE), the memory limit or max.connections. `klamm top` shows the clients with their connections."
 
       - alert: KlammTransactionStuck
         expr: klamm_transaction_oldest_seconds > klamm_transaction_timeout_max_seconds + 60

@@ -263,7 +263,7 @@ tests:
           - exp_labels: { severity: warning, instance: a, state: groups }
             exp_annotations:
               summary: "The groups of a take 80% of their memory. At 100%, new ones are refused."
-              advice: "Delete those that are unused, or raise the container's memory limit and klamm.memory.bytes."
+              advice: "Delete unused ones, let them expire sooner, or raise the container's memory limit and klamm.memory.bytes."
       - eval_time: 10m
         alertname: KlammProducersForgotten
         exp_alerts:

@@ -32,6 +32,7 @@ use crate::deadlines::Deadlines;
 use crate::metadata::internal_topics::{CONSUMER_OFFSETS, TRANSACTION_STATE};
 use crate::replica::Replicas;
 use crate::router::Response;
+use crate::state_memory::is_service;
 
 /// From this version of AddPartitionsToTxn on, brokers send it, and it may have several transactions.
 const BATCHED_SINCE: i16 = 4;
@@ -98,6 +99,7 @@ impl TransactionHost {
     /// Passes a request to the coordinator. The response comes as [`Notification::Response`].
     pub fn submit(&mut self, cx: &mut Context, caller: &Caller, request: TransactionRequest) {
         let to = TransactionCaller {
+            is_service: caller.client_id.as_deref().is_some_and(is_service),
             id: caller.id,
             version: caller.version,
         };

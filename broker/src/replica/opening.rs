@@ -115,7 +115,7 @@ impl Replicas {
 
     /// Starts to open the next queued logs, unless too many are being opened.
     pub fn open_queued(&mut self, cx: &mut Context) {
-        while self.partitions.opening() < OPENING_MAX
+        while self.partitions.opening() < self.opening_max(cx, OPENING_MAX)
             && let Some(key) = self.openings.next()
         {
             if !matches!(self.closing, ShutdownPhase::No) {
@@ -391,7 +391,8 @@ impl Replicas {
             return;
         }
         self.maintenance.background.at_ms = now_ms + BACKGROUND_PAUSE_MS[usize::from(recovers)];
-        if self.partitions.opening() >= BACKGROUND_OPENING_MAX {
+        let opening_max = self.opening_max(cx, BACKGROUND_OPENING_MAX);
+        if self.partitions.opening() >= opening_max {
             return;
         }
         if recovers && now_ms >= next_log_ms {
@@ -404,7 +405,7 @@ impl Replicas {
             }
             self.maintenance.background.next_log_ms = now_ms + PROGRESS_MS;
         }
-        while self.partitions.opening() < BACKGROUND_OPENING_MAX && cx.budget.take(BackgroundTask::Opening) {
+        while self.partitions.opening() < opening_max && cx.budget.take(BackgroundTask::Opening) {
             let Some(key) = self.partitions.key_after(self.maintenance.background.cursor) else {
                 if self.partitions.opening() == 0 {
                     self.on_all_open(now_ms);
@@ -417,6 +418,18 @@ impl Replicas {
             }
             self.maintenance.background.cursor = Some(key);
         }
+    }
+
+    /// How many logs may be opened at once. After a crash, each brings back the producers that it has forgotten since its
+    /// last snapshot, which can take 35 MB until it is open.
+    fn opening_max(&self, cx: &Context, usual: usize) -> usize {
+        const LIMIT_BYTES_PER_LOG: usize = 128 << 20;
+        let background = &self.maintenance.background;
+        if !background.recovers || background.at_ms == u64::MAX {
+            return usual;
+        }
+        let limit_bytes = cx.config.memory_limit_bytes();
+        limit_bytes.map_or(usual, |bytes| (bytes / LIMIT_BYTES_PER_LOG).clamp(2, usual))
     }
 
     fn on_all_open(&mut self, now_ms: u64) {

@@ -8,6 +8,7 @@ use klamm_storage::{IoJob, LogKey, TailCache};
 use crate::context::{Context, ContextView};
 use crate::control_event::ReplicaEvent;
 use crate::deadlines::earliest;
+use crate::event::Effect;
 use crate::ids::Waiter;
 use crate::leaf_mutex::LeafMutex;
 use crate::replica::hosted::{HostedPartition, UnavailableReason};
@@ -29,6 +30,9 @@ const SHARD_TAIL_BYTES_MIN: usize = 4 << 20;
 /// A leader may be this far ahead of its throttled rate. A Fetch that gets no records waits for its deadline, and the rate
 /// would go unused meanwhile.
 const THROTTLE_BURST_MS: u64 = 1_000;
+
+/// The pause of a connection whose Fetch has no memory to wait. An idle consumer would fetch again at once, for ever.
+const DISPLACED_PAUSE_MS: u64 = 500;
 
 /// An event that resumes a waiting request of a shard.
 pub(crate) enum RequestWakeup {
@@ -214,10 +218,16 @@ impl ReplicaShard {
     }
 
     /// Makes a Fetch wait until any of its partitions changes.
-    pub fn wait_for_change(&mut self, fetch: RequestId, partitions: Watched, deadline_ms: u64) {
+    pub fn wait_for_change(
+        &mut self,
+        cx: &mut Context,
+        fetch: RequestId,
+        partitions: Watched,
+        deadline_ms: u64,
+    ) {
         self.wake_idle();
         self.idle_seen = self.recent.now();
-        self.wait_for_bytes(fetch, partitions, 1, Reader::Idle, Some(deadline_ms));
+        self.wait_for_bytes(cx, fetch, partitions, 1, Reader::Idle, Some(deadline_ms));
     }
 
     fn may_wake_idle(&self) -> bool {
@@ -241,6 +251,7 @@ impl ReplicaShard {
     /// Makes a Fetch wait until its `reader` can read `missing` more bytes in `partitions` together.
     pub fn wait_for_bytes(
         &mut self,
+        cx: &mut Context,
         fetch: RequestId,
         partitions: Watched,
         missing: u64,
@@ -252,6 +263,12 @@ impl ReplicaShard {
             connection: Some(fetch.connection),
         };
         let largest = self.fetches.park(fetch, partitions, missing, reader, wait_limit);
+        if let Some(displaced) = largest
+            && cx.config.memory_limit_bytes().is_some()
+        {
+            let until_ms = cx.now.elapsed_ms + DISPLACED_PAUSE_MS;
+            cx.push(Effect::Throttle(displaced.connection, until_ms));
+        }
         self.wake_fetches(largest);
     }
 

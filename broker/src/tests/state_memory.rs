@@ -8,9 +8,10 @@ use klamm_protocol::messages::join_group::{JoinGroupRequest, JoinGroupRequestPro
 use klamm_protocol::record::{BatchBuilder, Compression};
 use klamm_protocol::{ErrorCode, Records};
 
-use super::log::{delete_topic, partitions_of, produce};
+use super::log::{delete_topic, fetch, partitions_of, produce};
 use super::transactions::{self, OLD};
-use super::{Harness, expect_response, groups};
+use super::{CLIENT, Harness, expect_response, groups};
+use crate::ConnectionId;
 use crate::control_plane::metrics::MetricsSnapshot;
 use crate::limits::PRODUCER_RETRY_MS;
 
@@ -217,6 +218,31 @@ fn new_transactional_ids_are_refused_and_new_transactions_wait_for_open_ones() {
     harness.pass_ms(30_000);
     assert_eq!(used_bytes(&harness, "open_transactions"), 0);
     assert_eq!(begin(&mut harness, 149), ErrorCode::NONE);
+}
+
+#[test]
+fn a_service_gets_its_transactional_id_after_applications_have_filled_the_share() {
+    let mut harness = restart_with_limit(transactions::broker());
+    assert!((0..150).any(|id| init_producer(&mut harness, id).error_code == ErrorCode::POLICY_VIOLATION));
+    let request = InitProducerIdRequest {
+        transactional_id: Some("klamm-registry".into()),
+        transaction_timeout_ms: 10_000,
+        ..Default::default()
+    };
+    let sent = harness.send_as(CLIENT, "klamm-registry", 4, &request);
+    let response = expect_response!(InitProducerId, harness.take_response(sent).unwrap());
+    assert_eq!(response.error_code, ErrorCode::NONE);
+}
+
+#[test]
+fn a_consumer_whose_fetch_has_no_memory_to_wait_is_paused() {
+    let mut harness = restart_with_limit(transactions::broker());
+    for number in 2..300 {
+        harness.connect(ConnectionId(number));
+        harness.send_as(ConnectionId(number), "test", 11, &fetch(0, 500, 1));
+        assert!(number > 100 || harness.held.is_empty());
+    }
+    assert!(matches!(harness.held.last(), Some((_, 500))));
 }
 
 #[test]

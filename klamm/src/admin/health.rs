@@ -321,7 +321,7 @@ fn check_connections(figures: &BrokerMetrics, report: ReportProblem<'_>) {
             format!(
                 "{taken} of {most} possible connections are open: the broker refuses clients beyond that."
             ),
-            "Raise the limit of open files (ulimit -n, LimitNOFILE) or max.connections. `klamm top` shows the clients with their connections.",
+            "Raise the limit of open files (ulimit -n, LimitNOFILE), the memory limit or max.connections. `klamm top` shows the clients with their connections.",
         );
     }
     let process = Process::read();

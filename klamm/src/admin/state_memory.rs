@@ -35,7 +35,7 @@ pub(super) fn report_problems(
                     usage.state.replace('_', " "),
                     capacity_bytes >> 20
                 ),
-                "Delete those that are unused, or raise the container's memory limit and klamm.memory.bytes.",
+                "Delete unused ones, let them expire sooner, or raise the container's memory limit and klamm.memory.bytes.",
             );
         }
     }

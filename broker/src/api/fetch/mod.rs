@@ -398,7 +398,7 @@ impl Handler<'_> {
             (None, false) => Reader::Consumer,
         };
         self.replicas
-            .wait_for_bytes(self.caller.id, partitions, missing, reader, deadline_ms);
+            .wait_for_bytes(self.cx, self.caller.id, partitions, missing, reader, deadline_ms);
     }
 }
 

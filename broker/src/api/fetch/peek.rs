@@ -64,7 +64,7 @@ impl Handler<'_> {
         if bytes == 0 && jobs.is_empty() && !peeking.is_home && peeking.count == 0 {
             if let Some(partitions) = self.settle_without_news(&call, &outcomes) {
                 let deadline_ms = self.cx.now.elapsed_ms + IDLE_MS;
-                (self.replicas).wait_for_change(self.caller.id, partitions, deadline_ms);
+                (self.replicas).wait_for_change(self.cx, self.caller.id, partitions, deadline_ms);
                 let reply = Reply::Idle(self.idle_partitions(&mut call, outcomes));
                 self.reply(reply);
                 return NextAction::Wait(Fetch::Idle);

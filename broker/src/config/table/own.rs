@@ -39,7 +39,7 @@ pub(super) const SETTINGS: &[Setting] = &[
     ),
     long("klamm.memory.bytes", "0").at_least(0).doc(
         "Bytes of memory that the process may use. SQL, Connect, tables, the proxy and the console size their buffers by \
-         it, and leave the broker more than half. 0 takes the limit of the process's cgroup, if it has one.",
+         it, and it bounds the broker's state and connections. 0 takes the limit of the process's cgroup, if it has one.",
     ),
     long("klamm.group.memory.bytes", "268435456").at_least(0).doc(
         "Most bytes of memory that a broker uses for the subscriptions and assignments of consumer groups (KIP-848), \

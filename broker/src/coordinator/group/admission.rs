@@ -49,9 +49,14 @@ impl<'a> JoinAttempt<'a> {
     }
 
     /// The response to the request, if there is no memory for it.
-    pub fn into_refusal(mut self, partition: &GroupPartition, memory: &GroupMemory) -> Option<GroupResponse> {
+    pub fn into_refusal(
+        mut self,
+        partition: &GroupPartition,
+        memory: &GroupMemory,
+        is_service: bool,
+    ) -> Option<GroupResponse> {
         let is_admitted = match partition.groups.get(self.group_id) {
-            None => !memory.groups.is_full() && !memory.members.is_full(),
+            None => memory.groups.admits_entry(is_service) && memory.members.admits_entry(is_service),
             // The reserve lets an application restart while new groups fill the share.
             Some(group) => {
                 !memory.members.is_overdrawn()

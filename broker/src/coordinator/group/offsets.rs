@@ -21,6 +21,7 @@ use super::interface::{GroupCall, GroupReply, GroupResponse, GroupResponsePart, 
 use super::partition::GroupPartition;
 use super::records;
 use super::state::{Group, GroupMembers};
+use crate::state_memory::is_service;
 
 /// From this version of OffsetCommit and OffsetFetch on, topics are named by their ids.
 pub(super) const FIRST_VERSION_WITH_TOPIC_IDS: i16 = 10;
@@ -155,7 +156,7 @@ impl GroupPartition {
             .map(|topic| topic.partitions.len().max(1))
             .sum();
         let checked = check_size(&request.group_id, partitions, &cx)
-            .and_then(|()| check_memory(group, &request.group_id, &cx));
+            .and_then(|()| check_memory(call, group, &request.group_id, &cx));
         if let Err(error) = checked.and_then(|()| check_commit(group, call.version, &request)) {
             let mut response = GroupResponse::OffsetCommit(reply);
             response.refuse(error);
@@ -212,7 +213,7 @@ impl GroupPartition {
             .map(|topic| topic.partitions.len().max(1))
             .sum();
         let checked = check_size(&request.group_id, partitions, &cx)
-            .and_then(|()| check_memory(group, &request.group_id, &cx));
+            .and_then(|()| check_memory(call, group, &request.group_id, &cx));
         if let Err(error) = checked.and_then(|()| check_transactional_commit(group, call.version, &request)) {
             let mut response = GroupResponse::TxnOffsetCommit(reply);
             response.refuse(error);
@@ -419,8 +420,13 @@ fn check_size(group_id: &str, partitions: usize, cx: &GroupContext<'_>) -> Resul
 }
 
 /// Refuses the first commit of a new group while the groups' share of the memory limit is full.
-fn check_memory(group: Option<&Group>, id: &str, cx: &GroupContext<'_>) -> Result<(), ErrorCode> {
-    match group.is_none() && cx.memory.groups.is_full() {
+fn check_memory(
+    call: &GroupCall,
+    group: Option<&Group>,
+    id: &str,
+    cx: &GroupContext<'_>,
+) -> Result<(), ErrorCode> {
+    match group.is_none() && !cx.memory.groups.admits_entry(is_service(&call.client_id)) {
         true => Err(refuse_for_memory(id)),
         false => Ok(()),
     }

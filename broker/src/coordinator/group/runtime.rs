@@ -54,7 +54,7 @@ use crate::config::{BrokerConfig, CONSUMER, SHARE, STREAMS};
 use crate::connection::Caller;
 use crate::job::pattern::Matched;
 use crate::random::Random;
-use crate::state_memory::{MemoryLimit, MemoryShare, StateMeter, StateUsage};
+use crate::state_memory::{MemoryLimit, MemoryShare, StateMeter, StateUsage, is_service};
 
 /// The group coordinator of a broker, over all partitions of `__consumer_offsets` that it leads.
 ///
@@ -220,7 +220,8 @@ impl GroupCoordinator {
         };
         if let Some(attempt) = JoinAttempt::from_request(&request)
             && let Ok(group_partition) = self.partitions.active(self.partition_of(attempt.group_id))
-            && let Some(refusal) = attempt.into_refusal(group_partition, &self.memory)
+            && let Some(refusal) =
+                attempt.into_refusal(group_partition, &self.memory, is_service(&call.client_id))
         {
             return self.emit(GroupReply::Whole(call.waiter(), refusal));
         }

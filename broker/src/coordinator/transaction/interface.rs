@@ -124,6 +124,8 @@ pub(crate) struct TransactionCaller {
     pub id: RequestId,
     /// Version of the request.
     pub version: i16,
+    /// Whether the client is one of the platform's services.
+    pub is_service: bool,
 }
 
 /// Provides producer ids.

@@ -33,8 +33,8 @@ impl TransactionMemory {
             .replace_bytes(before.map_or(0, open_bytes), after.map_or(0, open_bytes));
     }
 
-    pub fn admits_id(&self) -> bool {
-        !self.ids.meter().is_full()
+    pub fn admits_id(&self, is_service: bool) -> bool {
+        self.ids.meter().admits_entry(is_service)
     }
 
     pub fn admits_transaction(&self) -> bool {

@@ -194,7 +194,8 @@ impl TransactionPartition {
         ids: &mut dyn ProducerIdSource,
     ) {
         let id = request.transactional_id.clone().unwrap_or_default();
-        let response = match self.try_init(now, &id, &request, ids) {
+        let admitted = self.check_memory(&id, to);
+        let response = match admitted.and_then(|()| self.try_init(now, &id, &request, ids)) {
             Ok((producer_id, producer_epoch)) => InitProducerIdResponse {
                 producer_id,
                 producer_epoch,
@@ -203,6 +204,15 @@ impl TransactionPartition {
             Err(error) => no_producer_id(self.confirm_refusal(now, error)),
         };
         self.respond(to, TransactionResponse::InitProducerId(response));
+    }
+
+    /// Refuses a new transactional id while the ids' share of the memory limit is full.
+    fn check_memory(&self, id: &Str, caller: TransactionCaller) -> Result<(), ErrorCode> {
+        if self.memory.admits_id(caller.is_service) || self.transactions.contains_key(id) {
+            return Ok(());
+        }
+        tracing::warn!(target: LOG_TARGET, transactional_id = %&**id, "refused a new transactional id for lack of memory: lower transactional.id.expiration.ms, or raise klamm.memory.bytes");
+        Err(ErrorCode::POLICY_VIOLATION)
     }
 
     fn try_init(
@@ -216,10 +226,6 @@ impl TransactionPartition {
             (request.producer_id != NO_PRODUCER_ID).then_some((request.producer_id, request.producer_epoch));
         let mut transaction = match self.transactions.get(id) {
             Some(existing) => existing.clone(),
-            None if !self.memory.admits_id() => {
-                tracing::warn!(target: LOG_TARGET, transactional_id = %&**id, "refused a new transactional id for lack of memory: lower transactional.id.expiration.ms, or raise klamm.memory.bytes");
-                return Err(ErrorCode::POLICY_VIOLATION);
-            }
             None => {
                 let producer_id = ids.take().ok_or(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS)?;
                 Transaction::new(producer_id, request.transaction_timeout_ms, now.unix_ms)

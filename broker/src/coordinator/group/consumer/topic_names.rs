@@ -216,7 +216,7 @@ impl MemoryAccount {
         match fits {
             true => self.release(),
             false => {
-                tracing::warn!(target: LOG_TARGET, %group, "a larger assignment waits for memory: raise klamm.group.memory.bytes")
+                tracing::warn!(target: LOG_TARGET, %group, "a larger assignment waits for memory: raise klamm.group.memory.bytes or the memory limit")
             }
         }
         fits
