@@ -170,7 +170,7 @@ def test_a_cut_keeps_the_records_that_the_primary_deletes_before_the_next_ones_a
     with plain_sites({"log.initial.task.delay.ms": 3_600_000}, prompt) as (first, second):
 
         def overtake(before):
-            """The standby copies on after a gap. It completes no cut, as a topic of its own is in the way of a mirror."""
+            """The standby copies on after a gap. Its cuts wait 30 s, as a topic of its own is in the way of a mirror."""
             second.klamm("topic", "create", before.__name__, "--partitions", "2")
             second.kill()
             first.klamm("topic", "create", before.__name__, "--partitions", "1")
@@ -242,7 +242,7 @@ def test_the_mirror_of_a_topic_that_is_created_again_is_set_aside_and_cuts_go_on
         as_in_manual("sync", second, "--timeout", "60")
         assert records(second, "orders") == ["new"] and b"old lamp" in set_aside("orders")
 
-        # The primary is lost before a cut has the new topic: one of the standby's own is in the way of a mirror.
+        # The primary is lost before a cut has the new topic: one of the standby's own is in the way of a mirror, for 30 s.
         second.klamm("topic", "create", "own", "--partitions", "2")
         first.klamm("topic", "create", "own", "--partitions", "1")
         second.kill()

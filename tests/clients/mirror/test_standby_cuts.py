@@ -27,8 +27,9 @@ def test_an_excluded_topic_keeps_its_records_and_offsets_over_two_switches():
         refusal = said(second, "standby", "switch", "--execute")
         assert "nothing was switched" in refusal and "has found cluster" in refusal
 
-        as_in_manual("create", second, "--exclude-topic", "tmp-*", other=first)
+        assert "it excludes: tmp-*" in as_in_manual("create", second, other=first)
         as_in_manual("switch", second)
+        assert "only in a standby that follows" in said(second, "standby", "create", "--from", first.bootstrap, "--all-topics")
         assert "tmp-notes" not in second.klamm("topic", "list")
         as_in_manual("sync", first)
         as_in_manual("switch", first)

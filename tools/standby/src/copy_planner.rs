@@ -240,7 +240,8 @@ impl CopyPlanner {
         let advice = match self.kept_cut {
             Some(_) => format!(
                 "The primary may have gone back: `klamm standby failover` returns to the last cut. `klamm topic delete {name} \
-                 --execute` has the topic copied again instead, and drops the records that only the mirror has"
+                 --execute` has the topic copied again instead, and drops the records that only the mirror has. `klamm standby create \
+                 --exclude-topic {name}` keeps the mirror, and lets cuts go on"
             ),
             None => format!(
                 "Save what you need of the mirror. Then `klamm topic delete {name} --execute` has it copied again, or `klamm \

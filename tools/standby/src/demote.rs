@@ -49,6 +49,7 @@ pub(crate) async fn announce(
         knows_origins: journal
             .as_ref()
             .is_some_and(|journal| journal.notes.knows_origins),
+        excluded_topics: announced.notes.excluded_topics.clone(),
         drill_generations: announced.notes.drill_generations,
         ..LinkNotes::default()
     };

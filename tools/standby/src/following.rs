@@ -255,7 +255,7 @@ impl<'a, H: LinkHost> FollowingLink<'a, H> {
             self.reporter.report_findings(
                 LinkActivity::Records,
                 copy.problems().collect(),
-                copy.warnings().collect(),
+                copy.warnings().chain(self.exclusion_warning()).collect(),
             );
             let Some(cut) = complete else { continue };
             // The reserve of a full disk is for the phases of a failover.
@@ -283,6 +283,12 @@ impl<'a, H: LinkHost> FollowingLink<'a, H> {
             }
             stored = journal.state.cut.clone();
         }
+    }
+
+    fn exclusion_warning(&self) -> Option<String> {
+        let topics = self.host.excluded_topics();
+        (!topics.is_empty())
+            .then(|| format!("these topics are excluded from the copy: {}", topics.join(", ")))
     }
 
     async fn take_cuts(&self) -> Result<(), LinkError> {
@@ -330,13 +336,13 @@ impl<'a, H: LinkHost> FollowingLink<'a, H> {
         }
         let stored_cut_ms = async || {
             let journal = self.lock_journal().await;
-            // A source's records may be in a partition that the cut lacks.
-            let cut = journal
-                .state
-                .cut
-                .as_ref()
-                .filter(|_| journal.notes.absent.is_empty());
-            cut.map(|cut| cut.at_ms)
+            // A source resumes at the offsets of the cut. Only without Connect's topic of offsets does it need older changes.
+            let has_offsets = !journal
+                .notes
+                .absent
+                .keys()
+                .any(|topic| topic.ends_with("offsets"));
+            has_offsets.then_some(journal.state.cut.as_ref()?.at_ms)
         };
         let on_result = |result: Result<(), LinkError>| {
             let consequence = "source connectors do not learn of cuts";

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::access::{ClusterAccess, LATEST, LinkError, append_at_end, check, fetch, list_offsets, retrying};
 use crate::progress::DRILL_PHASE;
-use crate::state::{DrillStage, LinkNotes, LinkState};
+use crate::state::{DrillStage, LinkNotes, LinkPhase, LinkState};
 
 /// The topic. No mirror copies a topic that begins with two underscores.
 pub const JOURNAL_TOPIC: Str = Str::from_static("__klamm_standby");
@@ -168,6 +168,24 @@ impl LinkJournal {
         let StoredNotes { notes } = serde_json::from_slice(value).ok()?;
         let journal = Journal { end, state };
         Some(LinkJournal { journal, notes })
+    }
+
+    /// Notes the excluded topics, before a command changes the link's definition.
+    ///
+    /// # Errors
+    /// If they change while the link does not follow. An old primary would set aside all records of a topic that is no longer excluded.
+    pub async fn note_excluded(standby: &impl ClusterAccess, topics: &[String]) -> Result<(), LinkError> {
+        let noted = LinkJournal::request_change(standby, |state, notes| {
+            let follows = state.phase == LinkPhase::Following && notes.drill.is_none();
+            if !follows && notes.excluded_topics != topics {
+                return Err(LinkError::Failed(
+                    "the excluded topics can be changed only in a standby that follows".to_owned(),
+                ));
+            }
+            notes.excluded_topics = topics.to_vec();
+            Ok(())
+        });
+        noted.await.map(drop)
     }
 
     /// Makes the change of a command, between the records of the link. Returns the journal after it.

@@ -38,6 +38,8 @@ pub struct FailoverPlan {
     pub replaced: Vec<String>,
     /// The topics of the cut that will be missing, as an operator has deleted their mirrors.
     pub missing: Vec<String>,
+    /// The mirrors of topics that were deleted or excluded before the cut. They are opened as they are.
+    pub outdated: Vec<String>,
     /// The partitions that the cut lacks. Their mirrors are opened as they are.
     pub absent: AbsentTopics,
     /// The partitions that keep their records beyond the cut: some of those may be tiered, or the topic has too many partitions.
@@ -100,6 +102,13 @@ pub async fn plan_log_ends(
         plan.refusal = Some("no cut is complete yet".to_owned());
     }
     plan.absent.clone_from(absent);
+    plan.outdated = Vec::from_iter(
+        state
+            .deleted_topics
+            .iter()
+            .filter(|name| mirrors.contains_key(*name))
+            .cloned(),
+    );
     plan.replaced = cut.iter().flat_map(|cut| cut.replaced.clone()).collect();
     (plan.handover.is_cut, plan.handover.is_final) = (cut.is_some(), cut.is_some_and(|cut| cut.is_final));
     for (name, topic) in topics {

@@ -193,6 +193,8 @@ pub struct LinkNotes {
     pub lacks_passwords: Option<bool>,
     /// The partitions that the stored cut lacks.
     pub absent: AbsentTopics,
+    /// The excluded topics of the link's definition, which is secret from commands.
+    pub excluded_topics: Vec<String>,
     pub(crate) drill: Option<DrillStage>,
     /// How much drills have added to the generation.
     pub(crate) drill_generations: u64,

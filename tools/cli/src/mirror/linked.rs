@@ -199,7 +199,6 @@ impl RecordCopy for LinkedCopy {
     fn warnings(&self) -> impl Iterator<Item = String> {
         let findings = &self.findings;
         let lists = [
-            ("these topics are excluded from the copy", &findings.excluded),
             (
                 "these topics are tiered in the primary, but need disks here until they get remote.storage.enable=true",
                 &findings.untiered,

@@ -83,8 +83,6 @@ pub struct TopicFindings {
     pub less_replicated: Vec<String>,
     /// The topics of programs that no mirror copies, as their names begin with two underscores.
     pub left_out: Vec<String>,
-    /// The topics of the other cluster that the filter leaves out.
-    pub excluded: Vec<String>,
 }
 
 /// A mirror whose source has given its name to another topic.
@@ -336,8 +334,6 @@ impl Topics {
                 && !OWN_PREFIXES.iter().any(|own| name.starts_with(own))
         });
         findings.left_out = left_out.map(|(name, _)| name.to_string()).collect();
-        let excluded = there.topics.keys().filter(|name| !self.filter.matches(name));
-        findings.excluded = excluded.map(Str::to_string).collect();
         let mut described = self
             .source
             .topic_configs(wanted.iter().map(|(name, _)| *name))

@@ -49,6 +49,9 @@ pub struct CreateArgs {
     /// Do not copy this topic, or with a `*` at the end, those that begin so. May be given several times, and replaces the link's list.
     #[arg(long = "exclude-topic", value_name = "TOPIC", value_parser = topic_pattern)]
     excluded_topics: Vec<String>,
+    /// Empty the link's list of excluded topics.
+    #[arg(long, conflicts_with = "excluded_topics")]
+    all_topics: bool,
 }
 
 fn topic_pattern(text: &str) -> Result<String, &'static str> {
@@ -165,10 +168,16 @@ pub async fn create(own: &ClientAccess, arguments: CreateArgs) -> Result<(), Fai
     {
         return refused("--exclude-topic needs Klamm 0.4.0 in all brokers of both clusters");
     }
+    let (role, journal) = (cluster_role(own, None).await?, LinkJournal::read(own).await?);
+    let keeps_list = role.has_link && arguments.excluded_topics.is_empty() && !arguments.all_topics;
+    let excluded_topics = match &journal {
+        Some(journal) if keeps_list => journal.notes.excluded_topics.clone(),
+        _ => arguments.excluded_topics,
+    };
     let mut known = addresses(&there);
     known.retain(|address| !arguments.from.split(',').any(|given| given.trim() == address));
     let definition = LinkDefinition {
-        excluded_topics: arguments.excluded_topics,
+        excluded_topics,
         own: ClusterEndpoint {
             cluster_id: own.cluster_id.clone(),
             bootstrap: (arguments.back).unwrap_or_else(|| addresses(&here).join(",")),
@@ -186,7 +195,6 @@ pub async fn create(own: &ClientAccess, arguments: CreateArgs) -> Result<(), Fai
         },
     };
     (definition.own.options()).map_err(|error| Failure::Said(format!("--back-config: {error}")))?;
-    let (role, journal) = (cluster_role(own, None).await?, LinkJournal::read(own).await?);
     if let Some(other) = role.peer_id.as_ref().filter(|other| **other != peer.cluster_id) {
         return refused(format!(
             "this cluster has a link to cluster {other}: `klamm standby remove` removes it"
@@ -220,10 +228,12 @@ pub async fn create(own: &ClientAccess, arguments: CreateArgs) -> Result<(), Fai
             }
             set_peer(&peer, &own.cluster_id).await?;
         }
+        LinkJournal::note_excluded(own, &definition.excluded_topics).await?;
         set_link(own, &definition.to_json()).await?;
         println!("the link has its new addresses and logins");
-        let excluded = listed("it leaves out", definition.excluded_topics);
-        println!("{}", excluded.as_deref().unwrap_or("it copies all topics"));
+        if let Some(line) = listed("it excludes", definition.excluded_topics) {
+            println!("{line}. A mirror of such a topic stays as it is, until you delete it");
+        }
         if is_peer_klamm {
             try_way_back(definition.own).await;
         }
@@ -250,13 +260,9 @@ pub async fn create(own: &ClientAccess, arguments: CreateArgs) -> Result<(), Fai
         peer_generation: peer_role.generation,
         ..LinkState::default()
     };
-    let journal = LinkJournal::begin(
-        own,
-        journal.map_or(0, |journal| journal.end),
-        state,
-        LinkNotes::default(),
-    )
-    .await?;
+    let mut notes = LinkNotes::default();
+    notes.excluded_topics.clone_from(&definition.excluded_topics);
+    let journal = LinkJournal::begin(own, journal.map_or(0, |journal| journal.end), state, notes).await?;
     set_role(own, true, journal.state.generation, Some(&definition.to_json())).await?;
     println!("this cluster is the standby of cluster {} now", peer.cluster_id);
     match is_peer_klamm {

@@ -218,7 +218,8 @@ fn print_findings(plan: &FailoverPlan, progress: &MirrorProgress) {
     let tables = "this cluster writes Iceberg tables of its own. Unless it has them from its time as the primary, those of these \
                   topics lack the rows that retention or compaction has removed, which stay in the other cluster's tables";
     let problems = (progress.problems.iter()).map(|problem| format!("the link reports: {problem}"));
-    let lines = problems.chain(progress.warnings.clone());
+    let outdated = "these mirrors open as they were when their topics were deleted or excluded, and without the offsets of groups";
+    let lines = (problems.chain(progress.warnings.clone())).chain(listed(outdated, plan.outdated.clone()));
     (lines.chain(listed(tables, plan.partial_tables.clone()))).for_each(|line| eprintln!("klamm: {line}"));
 }
 
@@ -237,8 +238,24 @@ pub async fn failover(
         ends = report_losses(own, &journal, keeps_all, format, &mut report).await?;
     }
     if execute {
+        let generation = match take_over(own, keeps_all).await {
+            Ok(generation) => generation,
+            Err(failure) => {
+                report.show(format)?;
+                return Err(failure);
+            }
+        };
         // The link may have completed another cut since the plan.
-        ends = failover_ends(own, take_over(own, keeps_all).await?).await?;
+        ends = match failover_ends(own, generation).await {
+            Ok(ends) => ends,
+            Err(failure) => {
+                eprintln!(
+                    "klamm: run `klamm standby ends`, as the ends cannot be read now: {}",
+                    failure.in_words()
+                );
+                return Ok(report.show(format)?);
+            }
+        };
     }
     report.table("ends", ends_table(&ends));
     report.show(format)?;
@@ -280,6 +297,11 @@ async fn check_way_back(own: &ClientAccess) -> Result<(), Failure> {
         ProbeOutcome::Unsupported => eprintln!(
             "klamm: Klamm 0.3.0 cannot check that the primary reaches this cluster. Run `klamm standby sync` there after the switch"
         ),
+        ProbeOutcome::NotRelayed(reason) => {
+            return Err(Failure::Said(format!(
+                "nothing was switched, as the primary cannot be asked: {reason}\nif it is lost, use `klamm standby failover`"
+            )));
+        }
         ProbeOutcome::Failed(reason) => {
             return Err(Failure::Said(format!(
                 "nothing was switched, as the primary does not reach this cluster, and could not follow it: {reason}\n`klamm standby \

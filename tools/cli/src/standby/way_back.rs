@@ -52,8 +52,10 @@ struct ProbeResponse {
 #[serde(rename_all = "snake_case")]
 pub enum ProbeOutcome {
     Reached,
-    /// The reason, for people.
+    /// Why the primary does not reach the standby.
     Failed(String),
+    /// Why the standby could not ask the primary.
+    NotRelayed(String),
     /// One of the clusters has a broker of release 0.3.0.
     Unsupported,
 }
@@ -107,9 +109,8 @@ pub async fn respond_to_probe(options: Options, probe: &str, definition: Option<
     let ProbeRequest { id, task } =
         serde_json::from_str(probe).map_err(|_| format!("{PROBE} cannot be read"))?;
     let outcome = match task {
-        ProbeTask::Relay => (relay_probe(definition).await).unwrap_or_else(|failure| {
-            ProbeOutcome::Failed(format!("it could not be asked: {}", failure.in_words()))
-        }),
+        ProbeTask::Relay => (relay_probe(definition).await)
+            .unwrap_or_else(|failure| ProbeOutcome::NotRelayed(failure.in_words())),
         ProbeTask::Connect(standby) => try_brokers(&standby).await,
     };
     let changes = [
