@@ -448,7 +448,7 @@ fn a_served_setting_of_the_broker_is_read_at_the_start_and_a_dynamic_one_after_e
     let (forgotten, outdated) = (&unread - &known, &known - &unread);
     assert!(
         forgotten.is_empty(),
-        "BrokerConfig::read has no line for {forgotten:?}"
+        "none of the structs above reads {forgotten:?}"
     );
     assert!(
         outdated.is_empty(),
