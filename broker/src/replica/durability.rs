@@ -84,7 +84,8 @@ impl Partition {
     }
 
     /// Whether markers wait for a sync. A coordinator forgets a completed transaction, so one whose only marker is lost
-    /// would be aborted.
+    /// would be aborted. They wait if the transaction's records do. With a minimum ISR of 1, they also wait if a source
+    /// connector has written here, or if only the leader is in sync.
     pub(super) fn syncs_markers(&self, cx: &Context) -> bool {
         self.syncs_transactions(cx)
             || (self.syncs_confirmed(cx) && (self.has_confirming_producer || self.in_sync_replicas < 2))

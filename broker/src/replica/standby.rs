@@ -63,7 +63,8 @@ impl Partition {
             && space().is_none_or(|space| space.usable >= space.total / FREE_PARTS)
     }
 
-    /// Whether a drill runs, or the rewind that begins one or a failover. The topic is no mirror then, but has the cut.
+    /// Whether retention has to spare this log: during a drill, and while it is rewound for a drill or a failover. The
+    /// topic is no mirror then, but still holds the cut's records.
     fn is_held_for_drill(&self, cx: &Context) -> bool {
         let topic = self
             .settled_end

@@ -72,7 +72,8 @@ pub async fn plan_failover(
     plan_log_ends(standby, state, &AbsentTopics::new(), keeps_all).await
 }
 
-/// Decides where the logs of a standby end. With `keeps_all`, or without a consistent cut, they end where they are.
+/// Plans a failover or a drill, and changes nothing. Mirrors end at the last cut; with `keeps_all` or without a
+/// consistent cut, they end where they are. The plan lists what would be set aside or missing, or has a `refusal`.
 ///
 /// # Errors
 /// If a partition of the standby does not serve.

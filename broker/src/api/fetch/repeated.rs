@@ -98,6 +98,7 @@ impl RepeatedFetch {
             topics: Vec::new(),
             read_committed: request.isolation_level == READ_COMMITTED,
             metadata_index: 0,
+            // No partition is idle yet, so no earlier change matters.
             seen_change: u64::MAX,
         })
     }
@@ -317,7 +318,7 @@ impl Handler<'_> {
         topics.collect()
     }
 
-    /// The same for the splitter, when the whole shard is idle.
+    /// Pairs each partition's request with its response. The splitter repeats these while the whole shard is idle.
     pub(super) fn describe_idle_shard(
         &self,
         fetch: &mut RepeatedFetch,

@@ -174,6 +174,8 @@ impl Sink for ClickHouse {
         self.put_for(&mut StandaloneTask, records, batch).await
     }
 
+    /// Inserts each topic's records with a deduplication token. If a repeated batch has a refused row, checks that no
+    /// earlier attempt was stored, since the worker would split the batch and so double its rows.
     async fn put_for(
         &mut self,
         task: &mut dyn SinkTask,

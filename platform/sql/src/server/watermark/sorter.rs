@@ -496,10 +496,8 @@ impl InputState {
         }
     }
 
-    /// Places a record by its time, but not before a record that it must follow.
-    ///
-    /// That is the last buffered record of its key or of its partition, as the input's order demands. The
-    /// position is noted in turn for the next record. A stamp replaces the record's own time.
+    /// A record's position in the buffer: the time of its upstream stamp, or else its own. It never precedes the previous
+    /// record of its key (`ByKey`) or partition (`Sequential`). Notes the position for the next record.
     fn position_of(&mut self, timed: &TimedRecord, state: &mut dyn StateStore) -> SortPosition {
         let (stamp, key) = self.split_key(&timed.record);
         let last_of_key = key
