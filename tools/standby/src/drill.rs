@@ -190,7 +190,7 @@ async fn plan_drill(
     for ((topic, _), end) in list_offsets(own, &metadata, keys.collect(), LATEST).await? {
         own_ends.entry(topic.to_string()).or_default().push(end);
     }
-    let mut own_offsets = retrying(own, async || present_offsets(own, false).await).await?;
+    let mut own_offsets = retrying(own, async || present_offsets(own).await).await?;
     for groups in [&mut own_offsets.groups, &mut own_offsets.share_groups] {
         groups.retain(|_, offsets| {
             Arc::make_mut(offsets)
