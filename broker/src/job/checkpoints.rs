@@ -15,7 +15,7 @@ use crate::IoQueueId;
 pub(crate) type LogName = (String, i32);
 
 /// The checkpoint entries of one log; 0 where there is none.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct CheckpointEntry {
     pub recovery_point: i64,
     pub log_start_offset: i64,

@@ -43,6 +43,8 @@ pub(crate) struct Disk {
     pub(super) clearing: BTreeSet<LogName>,
     /// Whether checkpoints are being written.
     pub(super) writing: bool,
+    /// A hash of the entries in the latest checkpoints, unless writing them has failed.
+    pub(super) checkpoints_hash: Option<u64>,
     /// Names of logs that were found at the start and that no topic has claimed.
     unclaimed: BTreeSet<LogName>,
     /// Logs that wait to be created until an older log of the same name is gone.
@@ -143,6 +145,7 @@ impl Disk {
             stale: BTreeSet::new(),
             clearing: BTreeSet::new(),
             writing: false,
+            checkpoints_hash: None,
             unclaimed: BTreeSet::new(),
             held: Vec::new(),
             is_checking: false,

@@ -14,6 +14,7 @@ mod space;
 mod stall;
 
 use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -474,6 +475,14 @@ impl LogDirs {
     ) {
         let disk = self.disk(io_queue);
         let Some(dir) = disk.dir.clone() else { return };
+        let mut hasher = DefaultHasher::new();
+        (&disk.unopened, &open).hash(&mut hasher);
+        let is_unchanged = disk.checkpoints_hash.replace(hasher.finish()) == Some(hasher.finish());
+        let is_awaited = ending != ShutdownState::No || !disk.stale.is_empty() || !bounded.is_empty();
+        // An idle broker does not sync.
+        if is_unchanged && !is_awaited {
+            return;
+        }
         disk.writing = true;
         disk.clearing = std::mem::take(&mut disk.stale);
         cx.job(Job::WriteCheckpoints(WriteCheckpoints {
@@ -508,6 +517,7 @@ impl LogDirs {
                 return bounded;
             }
             Err(error) => {
+                disk.checkpoints_hash = None;
                 disk.stale.append(&mut cleared);
                 self.on_error(cx, io_queue, &error);
             }

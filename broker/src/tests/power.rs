@@ -71,8 +71,8 @@ fn append(harness: &mut Harness, topic: &'static str, partition: i32) -> i64 {
 }
 
 #[test]
-fn a_record_is_synced_after_a_second_and_an_idle_broker_syncs_nothing_between_checkpoints() {
-    let mut harness = Harness::new(&[("log.flush.offset.checkpoint.interval.ms", "600000")]);
+fn a_record_is_synced_after_a_second_and_an_idle_broker_syncs_nothing() {
+    let mut harness = Harness::new(&[]);
     harness.create_topic("t", 1, &[]);
     for offset in 0..2 {
         append(&mut harness, "t", 0);
