@@ -65,10 +65,11 @@ def test_a_file_is_repeated_unchanged_while_a_stalled_sink_holds_memory(pair):
 
 def test_a_record_without_memory_fails_its_task_whatever_it_tolerates(pair):
     klamm, connect = pair
-    produce(klamm.bootstrap, "huge", wide_records(1, zeros=300_000))
-    bucket = Bucket(connect, "huge", "huge", **{"flush.size": 1, "errors.tolerance": "all"})
-    assert SETTING in connect.wait_for("huge", "FAILED", trace="huge-0 at offset 0")["trace"]
-    assert not bucket.uploads
+    produce(klamm.bootstrap, "huge", wide_records(1) + wide_records(1, zeros=300_000))
+    bucket = Bucket(connect, "huge", "huge", **{"flush.size": 2, "errors.tolerance": "all"})
+    bucket.responds.set()
+    assert SETTING in connect.wait_for("huge", "FAILED", trace="huge-0 at offset 1")["trace"]
+    assert [numbers for _, numbers in bucket.uploads] == [[0]]
 
 
 def test_a_batch_that_was_announced_with_more_memory_is_not_split():

@@ -296,10 +296,15 @@ impl SinkRunner<'_> {
         let note_shortage = |error: &ConnectError| context.recovery().lacks_memory = error.is_passing();
         let mut records = Vec::with_capacity(remaining.len().min(budget.records_max()));
         while !budget.is_full()
-            && let Some(consumed) = remaining.split_off_first()
+            && let Some((consumed, later)) = remaining.split_first()
         {
             let mut meter = ValueMeter::new(value_check());
             let converted = meter.measure_future(pin!(self.pipeline.to_sink(consumed))).await;
+            // The earlier records are written first, or a user who skips this one would lose them too.
+            if converted.is_err() && !records.is_empty() && budget.may_end_early() {
+                break;
+            }
+            remaining = later;
             match converted
                 .map_err(|reason| memory_error(consumed, meter.charged_bytes(), &reason))
                 .inspect_err(note_shortage)?

@@ -56,9 +56,14 @@ impl SliceBudget {
         self.bytes_max.div_ceil(RECORD_BYTES)
     }
 
+    /// Whether the slice may leave records to another one. A repeated batch may not.
+    pub fn may_end_early(&self) -> bool {
+        self.repeated.is_none()
+    }
+
     /// Whether the next record belongs to another slice.
     pub fn is_full(&self) -> bool {
-        self.repeated.is_none() && self.used_bytes >= self.bytes_max
+        self.may_end_early() && self.used_bytes >= self.bytes_max
     }
 
     /// Counts a converted record whose key and value take `value_bytes`.
