@@ -475,8 +475,13 @@ impl Partition {
             self.leader_acks.truncate(lost_from);
         }
         // A truncation inside a batch removes all of it.
+        let end = self.log.log_end_offset();
+        self.stable_seen = self.stable_seen.min(end);
         if !self.leads() {
-            self.high_watermark = self.high_watermark.min(self.log.log_end_offset());
+            self.high_watermark = self.high_watermark.min(end);
+        } else if end < self.high_watermark && !self.log.is_offline() {
+            // A leader truncates for the rewind of a standby.
+            self.on_truncated();
         }
         self.check_invariants();
         IoOutcome {

@@ -206,7 +206,7 @@ impl MirrorStatus {
             "role": if self.is_standby { "standby" } else { "primary" },
             "phase": report.phase,
             "other_cluster": report.source_id,
-            "lag_records": follows.map(|link| link.lag_records),
+            "lag_records": follows.filter(|link| !link.is_drill()).map(|link| link.lag_records),
             "lag_seconds": follows.map(|link| link.lag_seconds(self.now_ms)),
             "last_contact_seconds": follows.map(|link| link.contact_seconds(self.now_ms)),
             "cut_age_seconds": self.cut_seconds(),

@@ -1,6 +1,7 @@
 """The slower tests of a standby. Those with a delay or a firewall need a network namespace."""
 
 import contextlib
+import json
 import re
 import shutil
 import socket
@@ -36,6 +37,41 @@ def test_a_primary_that_has_lost_only_records_does_not_replace_the_cut(tmp_path)
         eventually(lambda: "`klamm standby failover`" in said(second, "standby"), "the status advises a failover")
         as_in_manual("failover.*--execute", second)
         assert records(second, "orders") == ["lamp", "desk"]
+
+
+def test_a_restored_primary_sets_aside_what_it_took_at_used_offsets(tmp_path):
+    with plain_sites({}, {}) as (first, second):
+        log_dir = first.nodes[0].log_dir
+        taken = {"below": ["c0"], "across": ["c0", "c1", "c2"], "trimmed": ["c0", "c1", "c2"]}
+        for topic in (*taken, "same"):
+            first.klamm("produce", topic, given="a\n")
+        as_in_manual("create", second, other=first)
+        first.kill()
+        shutil.copytree(log_dir, tmp_path / "snapshot")
+        first.start()
+        for topic in taken:
+            first.klamm("produce", topic, given="b0\nb1\n")
+        as_in_manual("sync", second)
+        second.kill()
+        first.kill()
+        shutil.rmtree(log_dir)
+        shutil.copytree(tmp_path / "snapshot", log_dir)
+        first.start()
+        for topic, values in taken.items():
+            first.klamm("produce", topic, given="\n".join(values) + "\n")
+        first.kill()
+        second.start()
+        as_in_manual("failover.*--execute", second)
+        # Nothing is left to compare, so this log is rewound inside a batch.
+        second.klamm("topic", "trim", "trimmed", "--partition", "0", "--before-offset", "3", "--execute")
+        first.start()
+        eventually(lambda: first.status().get("phase") == "following", "the old primary follows")
+        as_in_manual("sync", first)
+        assert records(first, "below") == records(first, "across") == ["a", "b0", "b1"]
+        for topic, values in taken.items():
+            lines = first.klamm("lost", "--dir", str(log_dir), "read", topic).splitlines()
+            assert {json.loads(line)["value"] for line in lines} - {"a"} == set(values), topic
+        assert not list(log_dir.glob("klamm-lost/same-*"))
 
 
 def test_a_drill_returns_an_excluded_topic_and_its_offsets():

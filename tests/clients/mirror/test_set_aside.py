@@ -68,6 +68,8 @@ def test_tables_return_to_the_cut_and_lost_records_come_back_as_a_topic(tmp_path
         assert {(loss["topic"], loss["partition"], loss["first"]) for loss in listed} == {("orders", 1, 3), ("prices", 1, 3)}
         assert contents(first.klamm(*command, "read", "orders")) == lost
         assert [one["key"] for one in contents(first.klamm(*command, "read", "orders", "--include-open"))] == ["4", "5", "6"]
+        assert "--bootstrap PRIMARY" in said(second, *command, "restore", "orders", "--execute")
+        assert "orders.lost" not in second.klamm("topic", "list")
         assert "nothing was written" in said(first, *command, "restore", "orders")
         first.klamm(*command, "restore", "orders", "--execute")
         assert "--append" in said(first, *command, "restore", "orders", "--execute")

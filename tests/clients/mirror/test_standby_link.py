@@ -83,7 +83,10 @@ def test_a_drill_leaves_nothing_behind_and_gives_way_to_a_failover():
         for topic in "orders", "trial":
             second.klamm("produce", topic, given="test\n")
         assert unread_orders(second) == ["desk", "test"]
-        assert second.status()["phase"] == "drill"
+        status = second.status()
+        assert (status["phase"], status["lag_records"]) == ("drill", None)
+        assert "a drill runs" in said(first, "mirror", "--from", second.bootstrap, "--topic", "trial", "--switch")
+        assert "trial" not in first.klamm("topic", "list")
         assert http(f"{second.url('connect')}/connectors")[0] == 503
         assert "During a drill" in said(second, "topic", "delete", "orders", "--execute")
         assert all("a drill runs" in said(second, "standby", verb, "--execute") for verb in ("switch", "remove"))

@@ -47,6 +47,7 @@ mod sql_editor;
 #[cfg(feature = "sql")]
 mod sql_responses;
 mod standby;
+mod standby_role;
 mod storage;
 #[cfg(feature = "tables")]
 mod table;

@@ -12,6 +12,7 @@ use klamm_protocol::{ErrorCode, Str, Uuid};
 
 use crate::absent::PARTITIONS_MAX;
 use crate::access::{ClusterAccess, LinkError, backup_step, check, retrying};
+use crate::divergence::without_diverged;
 use crate::groups::may_have_members;
 use crate::journal::LinkJournal;
 use crate::rewinds::check_truncated;
@@ -30,9 +31,10 @@ type ReplicaEnds = BTreeMap<(Uuid, i32, i32), (i64, i64)>;
 
 /// Makes the old primary read-only, and hands it the rest. `definition` is that of its link.
 pub(crate) async fn announce(
+    new: &impl ClusterAccess,
     old: &impl ClusterAccess,
     announced: &LinkJournal,
-    handover: &Arc<Handover>,
+    handover: &Handover,
     definition: &str,
 ) -> Result<(), LinkError> {
     let state = &announced.state;
@@ -61,6 +63,7 @@ pub(crate) async fn announce(
     {
         return Ok(());
     }
+    let common = retrying(old, async || without_diverged(new, old, handover).await).await?;
     let own = before.map(|before| before.own).unwrap_or_default();
     let demoted = LinkState {
         cluster_id: state.peer_id.clone(),
@@ -68,7 +71,7 @@ pub(crate) async fn announce(
         is_peer_klamm: true,
         generation: state.generation,
         peer_generation: state.generation,
-        phase: LinkPhase::Demoting(Arc::clone(handover)),
+        phase: LinkPhase::Demoting(Arc::new(common)),
         copied: &state.copied - &own,
         own,
         ..LinkState::default()

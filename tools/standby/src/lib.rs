@@ -17,6 +17,7 @@ mod coordinator_logs;
 mod copy_planner;
 mod copy_round;
 mod demote;
+mod divergence;
 mod drill;
 mod follower;
 mod following;

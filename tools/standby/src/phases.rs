@@ -96,7 +96,7 @@ pub(crate) async fn advance_phase(
             }
         }
         LinkPhase::Announcing(handover) => {
-            announce(peer, journal, handover, &cx.reverse_definition).await?;
+            announce(own, peer, journal, handover, &cx.reverse_definition).await?;
             LinkPhase::Primary
         }
         LinkPhase::Demoting(handover) => {

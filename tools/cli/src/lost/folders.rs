@@ -4,6 +4,8 @@ use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
+use super::reader::batches_in;
+
 const LOSSES_DIR: &str = "klamm-lost";
 
 /// The folder of one loss, or a copy of a partition's folder.
@@ -42,6 +44,17 @@ impl LossFolder {
         })
     }
 
+    /// A truncation inside a batch removes all of it, but the folder's name has the offset that was asked for.
+    fn with_segments(mut self, segments: Vec<PathBuf>) -> LossFolder {
+        if let Some(offsets) = &mut self.offsets
+            && let Some(Ok(first)) = segments.first().and_then(|path| batches_in(path).next())
+            && first.header().last_offset() >= offsets.start
+        {
+            offsets.start = offsets.start.min(first.header().base_offset);
+        }
+        LossFolder { segments, ..self }
+    }
+
     pub fn size_bytes(&self) -> io::Result<u64> {
         let sizes = self.segments.iter().map(|segment| Ok(segment.metadata()?.len()));
         sizes.sum()
@@ -55,7 +68,7 @@ pub fn find_losses(dir: &Path) -> io::Result<Vec<LossFolder>> {
     if let Some(folder) = LossFolder::from_name(dir)
         && (folder.offsets.is_some() || !segments.is_empty())
     {
-        return Ok(vec![LossFolder { segments, ..folder }]);
+        return Ok(vec![folder.with_segments(segments)]);
     }
     let inner = dir.join(LOSSES_DIR);
     let mut losses = Vec::new();
@@ -64,7 +77,7 @@ pub fn find_losses(dir: &Path) -> io::Result<Vec<LossFolder>> {
             && folder.offsets.is_some()
         {
             let segments = segments_in(&path)?;
-            losses.push(LossFolder { segments, ..folder });
+            losses.push(folder.with_segments(segments));
         }
     }
     Ok(losses)

@@ -18,6 +18,7 @@ use serde_json::json;
 
 use self::folders::{LossFolder, find_losses};
 use self::reader::LossReader;
+use crate::standby_role::is_standby;
 use crate::{ClusterArgs, ExecuteArgs, Failure, FormatArgs, Report, Table, iso, json_record};
 
 /// The most records whose acknowledgements are awaited together.
@@ -218,6 +219,13 @@ async fn prepare_target(
     last_partition: i32,
     restore: &RestoreArgs,
 ) -> Result<(), Failure> {
+    // A drill would take the records, and discard them at its end.
+    if is_standby(admin).await {
+        return Err(Failure::Said(
+            "this cluster is a read-only standby\nwrite the records to its primary, with --bootstrap PRIMARY"
+                .to_owned(),
+        ));
+    }
     match admin.topic(target).await {
         Ok(_) if !restore.append => Err(Failure::Said(format!(
             "topic {target} exists, and may have these records already\nname another with --to, or add them with --append"

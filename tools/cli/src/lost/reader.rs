@@ -143,7 +143,7 @@ fn markers_in(folder: &LossFolder) -> TransactionMarkers {
 }
 
 /// The batches of a segment. They go on after a wrong checksum, and end after a header that cannot be read.
-fn batches_in(segment: &Path) -> impl Iterator<Item = io::Result<Batch>> {
+pub fn batches_in(segment: &Path) -> impl Iterator<Item = io::Result<Batch>> {
     let mut rest = Some(File::open(segment).map(BufReader::new));
     std::iter::from_fn(move || {
         let batch = rest.take()?.and_then(|mut file| {

@@ -25,7 +25,6 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use klamm_client::admin::ConfigResource;
 use klamm_client::clock::unix_ms;
 use klamm_client::{Admin, Cluster, Error};
 use klamm_protocol::Str;
@@ -39,6 +38,7 @@ use self::state::MirrorState;
 use self::topics::{TopicFilter, Topics, mirrors_of};
 use super::{Access, ClusterArgs, Failure, connect};
 use crate::signals::StopSignals;
+use crate::standby_role::{has_drill, is_standby};
 
 /// How often to look for new topics, changed settings and committed offsets.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
@@ -117,6 +117,7 @@ async fn follow(arguments: Mirror, differing: &Cell<usize>) -> Result<(), Failur
     let destination = connect_to("--bootstrap", &at.bootstrap, &at.access, waits_for_broker).await?;
     let there = connect_to("--from", from, &access, waits_for_broker).await?;
     refuse_standby(&Admin::new(destination.clone())).await?;
+    refuse_drill(&Admin::new(there.clone())).await?;
     let source_id = there.metadata().cluster_id.clone().unwrap_or_default();
     let mut session = MirrorSession::new(there, destination.clone(), filter, arguments.switch);
     session.topics.adopts_prefixes = arguments.adopt;
@@ -132,17 +133,19 @@ async fn follow(arguments: Mirror, differing: &Cell<usize>) -> Result<(), Failur
 
 /// Fails if the cluster is a standby, whose link has the mirrors. A user who may not see that finds it out later.
 async fn refuse_standby(destination: &Admin) -> Result<(), Failure> {
-    let name = [Str::from_static(klamm_protocol::standby::STANDBY)];
-    let described = destination
-        .configs(&ConfigResource::AllBrokers, Some(&name), false)
-        .await;
-    match described
-        .iter()
-        .flatten()
-        .any(|entry| entry.value.as_deref() == Some("true"))
-    {
+    match is_standby(destination).await {
         true => Err(Failure::Said(
             "this cluster is a standby: `klamm standby failover` opens it".to_owned(),
+        )),
+        false => Ok(()),
+    }
+}
+
+/// Fails if the source is in a drill, as its topics have the records of test clients then.
+async fn refuse_drill(source: &Admin) -> Result<(), Failure> {
+    match has_drill(source).await {
+        true => Err(Failure::Said(
+            "--from: a drill runs in that cluster, so it has test records: `klamm standby drill end` discards them".to_owned(),
         )),
         false => Ok(()),
     }
@@ -222,9 +225,13 @@ impl MirrorSession {
             tokio::time::sleep(BACKOFF).await;
         }
         let (mut count, mut note_at, mut differences) = (0, Instant::now(), PrintedProblems::default());
+        let follows_standby = is_standby(&self.topics.source).await;
         loop {
             let began = Instant::now();
             let has_refreshed = self.refresh_topics().await;
+            if follows_standby && has_refreshed {
+                refuse_drill(&self.topics.source).await?;
+            }
             let refreshed_ms = if has_refreshed { unix_ms() } else { 0 };
             if self.topics.mirrors.len() != count {
                 count = self.topics.mirrors.len();

@@ -15,7 +15,7 @@ use super::connections::Connections;
 use super::reader::{Offsets, offsets, partitions_of};
 use super::state::{MirrorState, opened_key};
 use super::topics::{has_definitions, open};
-use super::{Failure, MirrorSession, counted, schemas, warnings};
+use super::{Failure, MirrorSession, counted, refuse_drill, schemas, warnings};
 
 /// The beginnings of the names of topics to which brokers write their own metrics, as long as they run.
 const BROKER_METRICS: [&str; 3] = [
@@ -106,6 +106,7 @@ impl MirrorSession {
         self.print_warnings().await?;
         self.check_quiet(&ends).await?;
         self.check_arrival(&ends).await?;
+        refuse_drill(&self.topics.source).await?;
         let mirrors = self
             .topics
             .mirrors

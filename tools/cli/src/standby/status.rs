@@ -66,7 +66,9 @@ pub async fn show(own: &ClientAccess, format: Format) -> Result<(), Failure> {
     report.fact("phase", journal.phase_name());
     report.fact("other_cluster", &*state.peer_id);
     report.fact("failovers", journal.failover_count());
-    report.fact("lag_records", json!(lag.map(|lag| lag.lag_records)));
+    // During a drill, the link does not see what the primary takes.
+    let counted = lag.filter(|_| !journal.has_drill());
+    report.fact("lag_records", json!(counted.map(|lag| lag.lag_records)));
     report.fact("lag_seconds", seconds(lag.map(|lag| lag.lag_seconds(now_ms))));
     report.fact(
         "last_contact_seconds",
@@ -78,7 +80,7 @@ pub async fn show(own: &ClientAccess, format: Format) -> Result<(), Failure> {
         .map(|cut| (now_ms - cut.at_ms).max(0) as f64 / 1000.0);
     report.fact("cut_age_seconds", seconds(cut_seconds));
     let mut behind = Table::new(&["topic", "lag_records"]);
-    for (topic, records) in lag.iter().flat_map(|lag| &lag.topics) {
+    for (topic, records) in counted.iter().flat_map(|lag| &lag.topics) {
         behind.row([json!(topic), json!(records)]);
     }
     if !behind.is_empty() || format == Format::Json {
