@@ -27,6 +27,11 @@ struct Commits {
     uncertain: BTreeSet<i64>,
     /// Whether the power was cut since the last acknowledgement.
     forgotten: bool,
+    /// Positions that members have kept over a power cut. They may follow lost records, and the broker then lowers
+    /// them. `--power` checks that the group skips nothing.
+    before_power_cut: BTreeSet<i64>,
+    /// Whether no member has fetched the offset since a power cut, so that any commit is of such a position.
+    is_unfetched: bool,
 }
 
 /// The group's state before a request for its offsets or generation.
@@ -45,7 +50,9 @@ impl GroupChecker {
         self.owners.clear();
         for commits in self.commits.values_mut() {
             commits.uncertain.extend(commits.acked.drain(..));
+            commits.before_power_cut.extend(&commits.uncertain);
             commits.forgotten = true;
+            commits.is_unfetched = true;
         }
     }
 
@@ -118,7 +125,11 @@ impl GroupChecker {
 
     /// A member sends a commit.
     pub fn commit_requested(&mut self, owned: TopicIdPartition, offset: i64) {
-        self.commits.entry(owned).or_default().uncertain.insert(offset);
+        let commits = self.commits.entry(owned).or_default();
+        commits.uncertain.insert(offset);
+        if commits.is_unfetched {
+            commits.before_power_cut.insert(offset);
+        }
     }
 
     /// A commit was acknowledged to a member of `generation`.
@@ -163,11 +174,17 @@ impl GroupChecker {
             return Ok(());
         }
         let commits = self.commits.entry(owned).or_default();
+        commits.is_unfetched = false;
         let acked_then = request_time.acked.get(&owned).copied().unwrap_or(0);
         // The last one before the request, and later ones.
         let allowed = &commits.acked[acked_then.saturating_sub(1)..];
         let none_yet = acked_then == 0 && shown == -1;
         if none_yet || commits.forgotten || allowed.contains(&shown) || commits.uncertain.contains(&shown) {
+            return Ok(());
+        }
+        let is_lowered =
+            |offset: &i64| commits.before_power_cut.contains(offset) && (0..*offset).contains(&shown);
+        if allowed.iter().any(is_lowered) {
             return Ok(());
         }
         let (topic, partition) = owned;
