@@ -31,13 +31,14 @@ def port_stem(nodes):
 
 
 @contextlib.contextmanager
-def started(kind, nodes, authority, binary=None, is_distant=False):
+def started(kind, nodes, authority, binary=None, is_distant=False, has_upkeep=True):
     """With a certificate authority, both clients and replicas use TLS. `binary` takes the place of $KLAMM_BIN.
     Distant brokers reach each other through `link`."""
     listeners, stem = "PLAINTEXT://127.0.0.1:{port}", port_stem(nodes)
     settings = {"min.insync.replicas": nodes // 2 + 1}
-    # Retention and compaction have to run within the seconds of a measurement.
-    settings |= {"log.retention.check.interval.ms": 1000, "log.cleaner.backoff.ms": 1000}
+    if has_upkeep:
+        # Retention and compaction have to run within the seconds of a measurement.
+        settings |= {"log.retention.check.interval.ms": 1000, "log.cleaner.backoff.ms": 1000}
     # Kafka's default. With Klamm's, a node could be fenced while the other cluster takes all processors.
     settings["broker.session.timeout.ms"] = 9000
     if kind == "kafka":

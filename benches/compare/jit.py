@@ -1,7 +1,8 @@
 """The CPU time of a JVM's JIT compiler. Klamm has none."""
 
 import contextlib
-from collections.abc import Iterable
+import os
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 
@@ -24,3 +25,19 @@ class CompilerClock:
                 if "CompilerThre" in (thread / "comm").read_text():
                     found[thread] = int((thread / "schedstat").read_text().split()[0])
         return found
+
+
+@contextlib.contextmanager
+def hurried_compiler(pids: Iterable[int]) -> Iterator[None]:
+    """Raises the compiler's priority for a warm-up, if the user may: it competes with a hundred threads of broker and client."""
+    usual = {}
+    for thread in (int(path.name) for path in CompilerClock(pids).threads()):
+        with contextlib.suppress(OSError):
+            usual[thread] = os.getpriority(os.PRIO_PROCESS, thread)
+            os.setpriority(os.PRIO_PROCESS, thread, usual[thread] - 10)
+    try:
+        yield
+    finally:
+        for thread, niceness in usual.items():
+            with contextlib.suppress(OSError):
+                os.setpriority(os.PRIO_PROCESS, thread, niceness)

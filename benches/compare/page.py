@@ -63,7 +63,7 @@ def plot(title, curves):
 
 
 def html(kept):
-    """`kept` has the machine, the arguments, and the medians by broker."""
+    """`kept` has the machine, the arguments, what is left out, and the medians by broker."""
     medians = kept["medians"]
     titles = dict.fromkeys(title for one in medians.values() for title in one["curves"])
     plots = (plot(title, {name: one["curves"][title] for name, one in medians.items() if title in one["curves"]}) for title in titles)
@@ -72,6 +72,7 @@ def html(kept):
 <h1>Klamm beside Apache Kafka</h1>
 <p><code>benches/compare/run {escape(" ".join(kept["arguments"]))}</code><br>{escape(machine)}
 {table(medians)}
+<p>{escape(" ".join(kept["left out"]))}
 <h2>From the time a record is due until a consumer has it; for single records, until it is acknowledged; for a transaction, until it is committed</h2>
 {"".join(plots)}
 """

@@ -8,13 +8,15 @@ import re
 import resource
 import shutil
 import subprocess
-import sys
 import threading
 import time
+import traceback
+from functools import partial
 from pathlib import Path
 
 import broker as brokers
 import disk
+import programs
 import wire
 from client import eventually
 from jit import CompilerClock
@@ -42,21 +44,33 @@ SINGLE_CLIENTS = 64
 SINGLE_BYTES = 200
 USUAL_PARTS = ("throughput", "cache", "steady", "single")
 PARTS = (*USUAL_PARTS, "bulk", "highest", "fsync", "idle", "backlog", "upkeep", "recovery")
-SHAPE_PARTS = tuple(shape.part for shape in SHAPES.values() if shape.part)
+SHAPE_PARTS = tuple(dict.fromkeys(part for shape in SHAPES.values() for part in shape.parts if part not in PARTS))
 DISTANT_RATE, DISTANT_RECORDS = 200, 300_000
 # librdkafka walks over all its partitions for each request. With 3,000, it sends at most about 2,000 in a second.
 PARTITIONS_RATE, READERS_RATE = 500, 2_000
 TRANSACTION_CLIENTS, TRANSACTION_RECORDS = 8, 4
+# kafka-python's steady rate, and the records that it produces at full speed for each second of --single.
+PYTHON_RATE, PYTHON_RECORDS = 500, 5_000
+# The names of loads.
+STEADY, SINGLE = f"at {PACED_RATE:,}/s", f"{SINGLE_CLIENTS} clients, single records"
+FAN_OUT, WIDE = f"{READERS} readers at {READERS_RATE:,}/s", f"{MANY_PARTITIONS:,} partitions at {PARTITIONS_RATE:,}/s"
+COMMITS, JAVA_COMMITS = (f"{TRANSACTION_CLIENTS} {client} clients, transactions" for client in ("librdkafka", "Java"))
+PYTHON, PYTHON_STEADY = "kafka-python", f"kafka-python at {PYTHON_RATE}/s"
 # A cluster serves many rounds, and no topic takes the name of one that was deleted.
 TOPIC_NUMBERS = itertools.count()
 # The topic with many partitions takes longer to create and delete than to measure, so it serves all rounds. This has its
 # name and its number of records, by the process ids of the cluster.
 WIDE_TOPICS = {}
+CREATE_SECONDS = 120
 
 
 def cpu_seconds(cluster):
     # The id of a process's processor clock, as clock_getcpuclockid makes it on Linux.
     return sum(time.clock_gettime((~pid << 3) | 2) for pid in cluster.pids)
+
+
+def failure_text(failure):
+    return " ".join(str(failure).split())[:300] or type(failure).__name__
 
 
 def memory_mib(cluster, kind="RssAnon"):
@@ -88,11 +102,15 @@ def loopback_bytes_per_second():
 class Round:
     """The turn of one cluster, on fresh topics. Figures are summed over its brokers."""
 
-    def __init__(self, client, floor, cluster, args, reserve=None):
+    def __init__(self, client, floor, cluster, args, reserve=None, java_client=None):
+        self.java_client = java_client or programs.JavaClient()
         self.client, self.floor, self.cluster, self.args = client, floor, cluster, args
         self.is_plain_and_alone = len(cluster.pids) == 1 and not args.tls
         self.lent_memory = reserve.lent if reserve else contextlib.nullcontext
         self.figures = {}
+        # By load, the names of its figures and the JIT compiler's share of the brokers' CPU time.
+        self.loads = {}
+        self.failures = {}
         # Latencies in ms by measurement: the median, then one for each halving of the share of slower records.
         self.curves = {}
         self.most_mib, self.others_seconds, self.seconds = 0, 0, 0
@@ -101,41 +119,52 @@ class Round:
     def topic(self, name, partitions=PARTITIONS, **settings):
         """Creates a topic with a replica on each broker."""
         name = re.sub(r"\W+", "-", name).lower() + f"-{next(TOPIC_NUMBERS)}"
-        self.topics.append(name)
         replicas = len(self.cluster.pids)
         eventually(lambda: wire.create_topic(self.cluster.plain, name, partitions, replicas, settings), "all brokers")
+        self.topics.append(name)
         time.sleep(1 if replicas > 1 else 0.2)  # Until the leaders are known; the client would back off otherwise.
         return name
 
-    def load(self, topic, *command, partitions=PARTITIONS):
+    def load(self, topic, *command, partitions=PARTITIONS, output_of=None):
         """Runs the client. Returns what it has printed, and `cpu_us`: the broker's processor time for each record.
 
         That leaves out a JIT compiler, which has next to nothing to do in a broker that has run for days."""
-        arguments = [self.client, self.cluster.bootstrap, topic, *map(str, (partitions, *command))]
+        output_of = output_of or partial(programs.output_of, self.client)
+        arguments = [self.cluster.bootstrap, topic, *map(str, (partitions, *command))]
         with self.lent_memory():
-            broker_before, machine_before, own_before = cpu_seconds(self.cluster), machine_seconds(), os.times()
+            broker_before, machine_before, own_before = cpu_seconds(self.cluster), machine_seconds(), self.own_seconds()
             broker_at_begin, compiler = broker_before, CompilerClock(self.cluster.pids)
-            with subprocess.Popen(arguments, stdout=subprocess.PIPE, text=True) as done:
-                while (said := done.stdout.readline()) == "begin\n":
+            with output_of(arguments) as output:
+                while (said := output.readline()) == "begin\n":
                     broker_at_begin, compiler = cpu_seconds(self.cluster), CompilerClock(self.cluster.pids)
                 broker_after, compiling = cpu_seconds(self.cluster), compiler.seconds()
-        if done.returncode != 0:
-            sys.exit(f"compare: {' '.join(arguments[2:])} failed")
-        own, cpu = sum(os.times()[:4]) - sum(own_before[:4]), broker_after - broker_before
+        own, cpu = self.own_seconds() - own_before, broker_after - broker_before
         busy, every = (after - before for after, before in zip(machine_seconds(), machine_before))
         self.others_seconds += max(0.0, busy - cpu - own)
         self.seconds += every
         self.most_mib = max(self.most_mib, memory_mib(self.cluster))
-        told = json.loads(said)
-        return {**told, "cpu_us": (broker_after - broker_at_begin - compiling) / told["records"] * 1e6}
+        told, measured = programs.parse_result(said), broker_after - broker_at_begin
+        return {**told, "cpu_us": (measured - compiling) / told["records"] * 1e6, "compiler_share": compiling / measured}
+
+    def own_seconds(self):
+        return sum(os.times()[:4]) + cpu_seconds(self.java_client)
 
     def produce(self, topic, workload):
         size, content, codec, count = WORKLOADS[workload]
         return self.load(topic, "produce", (self.args.records or count) // self.args.share, size, content, codec)
 
-    def note_speed(self, name, what, told):
-        self.figures[f"{name}: broker CPU µs per record {what}"] = told["cpu_us"]
-        self.figures[f"{name}: records/s {what}"] = told["records"] / told["seconds"]
+    def note_load(self, load, compiler_share):
+        self.loads.setdefault(load, {"figures": [], "compiler share": compiler_share})
+
+    def note_figure(self, name, unit, value, load=None):
+        self.figures[f"{name}: {unit}"] = value
+        self.loads[load or name]["figures"].append(f"{name}: {unit}")
+
+    def note_speed(self, name, what, told, load=None):
+        load = load or f"{name}, {what}"
+        self.note_load(load, told["compiler_share"])
+        self.note_figure(name, f"broker CPU µs per record {what}", told["cpu_us"], load)
+        self.note_figure(name, f"records/s {what}", told["records"] / told["seconds"], load)
 
     def note_floor(self, name, topic, records):
         """What the kernel takes to move the batches of this topic, and the broker's time as a multiple of that."""
@@ -144,9 +173,10 @@ class Round:
         with self.lent_memory():
             said = subprocess.check_output(command)
         for what, seconds in json.loads(said).items():
-            floor_us = self.figures[f"{name}: floor CPU µs per record {what}"] = seconds / records * 1e6
+            floor_us, load = seconds / records * 1e6, f"{name}, {what}"
+            self.note_figure(name, f"floor CPU µs per record {what}", floor_us, load)
             broker_us = self.figures[f"{name}: broker CPU µs per record {what}"]
-            self.figures[f"{name}: broker CPU over the floor, {what}"] = broker_us / floor_us
+            self.note_figure(name, f"broker CPU over the floor, {what}", broker_us / floor_us, load)
 
     def paced(self, name, topic=None, rate=PACED_RATE, keys=0):
         told = self.load(topic or self.topic(name), "paced", rate, self.args.paced, 1024, keys)
@@ -154,8 +184,9 @@ class Round:
         return told
 
     def note_latencies(self, name, told):
+        self.note_load(name, told["compiler_share"])
         for percentile, key in (("p50", "p50_ms"), ("p99", "p99_ms"), ("p99.9", "p999_ms")):
-            self.figures[f"{name}: {percentile} ms"] = told[key]
+            self.note_figure(name, f"{percentile} ms", told[key])
         self.curves[name] = told["curve_ms"]
 
     def backlog_topic(self):
@@ -171,7 +202,11 @@ class Round:
         resident_mib = 0
         for part in (part for part in PARTS + SHAPE_PARTS if part in self.args.part):
             disk.settle()
-            getattr(self, part)()
+            try:
+                getattr(self, part)()
+            except Exception as failure:
+                traceback.print_exc()
+                self.failures[part] = failure_text(failure)
             if part != "recovery":
                 # The kernel's own high-water mark of what `top` shows, mapped files included.
                 resident_mib = memory_mib(self.cluster, "VmHWM")
@@ -179,10 +214,14 @@ class Round:
         self.figures["most resident MiB"] = resident_mib
         if self.seconds:
             self.figures["others, share of the machine"] = self.others_seconds / self.seconds
+        self.remove_topics()
+        return {"figures": self.figures, "curves": self.curves, "loads": self.loads}
+
+    def remove_topics(self):
         for topic in self.topics:
             wire.delete_topic(self.cluster.plain, topic)
         disk.wait_until_removed([broker.dir for broker in self.cluster.brokers], self.topics)
-        return {"figures": self.figures, "curves": self.curves}
+        self.topics, self.filled = [], {}
 
     def throughput(self):
         """Producing as fast as possible, then consuming."""
@@ -192,28 +231,32 @@ class Round:
             produced = self.produce(topic, workload)
             self.note_speed(workload, "produced", produced)
             self.note_speed(workload, "consumed", self.load(topic, "consume", produced["records"]))
-            if self.is_plain_and_alone:
+            if self.is_plain_and_alone and self.args.has_floor:
                 self.note_floor(workload, topic, produced["records"])
+        if not {"cache", "backlog"} & set(self.args.part):
+            self.remove_topics()  # The next part would wait until they are on the disk.
 
     def cache(self):
         """A consumer that does nothing with its records, beside what the loopback device can move."""
         if not self.is_plain_and_alone:
             return
-        topic, begun = self.backlog_topic(), time.monotonic()
+        name, topic = "from the page cache", self.backlog_topic()
+        compiler, cpu_before, begun = CompilerClock(self.cluster.pids), cpu_seconds(self.cluster), time.monotonic()
         speed = sum(wire.drain(self.cluster.plain, topic, PARTITIONS)[0] for _ in range(4)) / (time.monotonic() - begun)
-        self.figures["from the page cache: GB/s"] = speed / 1e9
+        self.note_load(name, compiler.seconds() / (cpu_seconds(self.cluster) - cpu_before))
+        self.note_figure(name, "GB/s", speed / 1e9)
         if loopback := loopback_bytes_per_second():
-            self.figures["from the page cache: share of iperf3's speed"] = speed / loopback
+            self.note_figure(name, "share of iperf3's speed", speed / loopback)
 
     def steady(self):
-        name = f"at {PACED_RATE:,}/s"
-        self.figures[f"{name}: broker CPU µs per record"] = self.paced(name)["cpu_us"]
+        name = STEADY
+        self.note_figure(name, "broker CPU µs per record", self.paced(name)["cpu_us"])
 
     def single(self):
         """Each request has one record, and each client waits for its acknowledgement."""
-        name = f"{SINGLE_CLIENTS} clients, single records"
+        name = SINGLE
         told = self.load(self.topic(name), "single", SINGLE_CLIENTS, self.args.single, SINGLE_BYTES)
-        self.note_speed(name, "produced", told)
+        self.note_speed(name, "produced", told, load=name)
         self.note_latencies(name, told)
 
     def distant(self):
@@ -222,39 +265,61 @@ class Round:
         self.note_latencies(name, self.load(self.topic(name), "pipelined", DISTANT_RATE, self.args.paced + 5, SINGLE_BYTES))
         count = (self.args.records or DISTANT_RECORDS) // self.args.share
         told = self.load(self.topic("stream", 1), "stream", count, 1000, partitions=1)
-        self.note_speed("one partition", "produced", told)
+        self.note_speed("one partition", "produced", told, load="one partition")
         mib_per_second = told["records"] * 1000 / wire.MIB / told["seconds"]
-        self.figures["one partition: MiB in a round trip"] = mib_per_second * ROUND_TRIP_MS / 1000
+        self.note_figure("one partition", "MiB in a round trip", mib_per_second * ROUND_TRIP_MS / 1000)
 
     def partitions(self):
         """Keys spread the records over all partitions, so nearly each is a batch of its own."""
-        name = f"at {PARTITIONS_RATE:,}/s"
+        name = WIDE
         pids = tuple(self.cluster.pids)
         if pids not in WIDE_TOPICS:
             WIDE_TOPICS[pids] = self.topic(name, MANY_PARTITIONS), 0
-            self.topics.pop()
+            self.await_wide_topic(self.topics.pop())
         topic, earlier = WIDE_TOPICS[pids]
         told = self.load(topic, "paced", PARTITIONS_RATE, self.args.paced, SINGLE_BYTES, 1_000_000, earlier, partitions=MANY_PARTITIONS)
         records = earlier + MANY_PARTITIONS + told["records"]
         WIDE_TOPICS[pids] = topic, records
         self.note_latencies(name, told)
-        self.figures[f"{name}: broker CPU µs per record"] = told["cpu_us"]
+        self.note_figure(name, "broker CPU µs per record", told["cpu_us"])
         self.note_speed("backlog", "consumed", self.load(topic, "consume", records, partitions=MANY_PARTITIONS))
+
+    def await_wide_topic(self, topic):
+        """Kafka makes the logs after it has answered CreateTopics. A producer's retries would slow that down."""
+        deadline = time.monotonic() + CREATE_SECONDS
+        while not wire.serves_all(self.cluster.plain, topic, MANY_PARTITIONS):
+            if time.monotonic() > deadline:
+                raise TimeoutError(f"{topic} is not served {CREATE_SECONDS} s after it was created")
+            time.sleep(1)
 
     def readers(self):
         """Each reader gets every record. The processor time is for a record with all its deliveries."""
-        name = f"at {READERS_RATE:,}/s"
+        name = FAN_OUT
         told = self.load(self.topic(name), "readers", READERS, READERS_RATE, self.args.paced, 1024)
         self.note_latencies(name, told)
-        self.figures[f"{name}: broker CPU µs per record"] = told["cpu_us"]
+        self.note_figure(name, "broker CPU µs per record", told["cpu_us"])
 
     def transactions(self):
         """Each client commits one transaction after the other, with one record in each of a few partitions."""
-        name = f"{TRANSACTION_CLIENTS} clients"
-        told = self.load(self.topic(name), "transactions", TRANSACTION_CLIENTS, self.args.single, SINGLE_BYTES, TRANSACTION_RECORDS)
-        self.figures[f"{name}: broker CPU µs per transaction"] = told["cpu_us"]
-        self.figures[f"{name}: transactions/s"] = told["records"] / told["seconds"]
+        self.commit_transactions(COMMITS, "transactions")
+
+    def java(self):
+        self.commit_transactions(JAVA_COMMITS, output_of=self.java_client.output_of)
+
+    def commit_transactions(self, name, *command, output_of=None):
+        command += (TRANSACTION_CLIENTS, self.args.single, SINGLE_BYTES, TRANSACTION_RECORDS)
+        told = self.load(self.topic(name), *command, output_of=output_of)
         self.note_latencies(name, told)
+        self.note_figure(name, "broker CPU µs per transaction", told["cpu_us"])
+        self.note_figure(name, "transactions/s", told["records"] / told["seconds"])
+
+    def python(self):
+        """kafka-python produces as fast as it can, and then at a steady rate to its consumer."""
+        load = partial(self.load, output_of=programs.python_output)
+        self.note_speed(PYTHON, "produced", load(self.topic(PYTHON), "produce", PYTHON_RECORDS * self.args.single, SINGLE_BYTES))
+        told = load(self.topic(PYTHON_STEADY), "paced", PYTHON_RATE, self.args.paced - LEFT_OUT_SECONDS, SINGLE_BYTES)
+        self.note_latencies(PYTHON_STEADY, told)
+        self.note_figure(PYTHON_STEADY, "broker CPU µs per record", told["cpu_us"])
 
     def bulk(self):
         """Right after twice the plain workload. The kernel may write the rest of it much later, so a sync does that next."""
@@ -275,8 +340,8 @@ class Round:
                 self.args.highest = int(rate / RATE_STEP)
             rate = int(rate * RATE_STEP)
             os.sync()
-        self.figures["at the highest rate: records/s"] = self.args.highest
         self.paced("at the highest rate", rate=self.args.highest)
+        self.note_figure("at the highest rate", "records/s", self.args.highest)
 
     def fsync(self):
         synced = {"flush.messages": 1}
@@ -294,7 +359,7 @@ class Round:
     def backlog(self):
         """Beside a consumer that reads an older topic from its beginning, once a second."""
         topic, is_over = self.backlog_topic(), threading.Event()
-        count = (self.args.records or WORKLOADS[PLAIN][3]) // 5
+        count = (self.args.records or WORKLOADS[PLAIN][3]) // self.args.share // 5
         command = [self.client, self.cluster.bootstrap, topic, str(PARTITIONS), "consume", str(count)]
 
         def read():

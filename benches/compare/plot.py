@@ -1,89 +1,101 @@
 """The main ratios of a result as one SVG, for the README.
 
-The rows are fixed here, so the plot shows a ratio whichever broker it favours. Loads that keep three brokers busy are left out:
-on a small machine, three JVMs do not get warm, which would flatter Klamm. The picture has its own white ground: a page's
+The rows are fixed here, so the plot shows a ratio whichever broker it favours. Klamm's worst ratio of all that are published is
+always among them. The picture has its own white ground: a page's
 colour scheme does not reach into an image, and no grey is readable on both light and dark.
 """
 
 import math
 import sys
+import textwrap
 from collections.abc import Callable, Iterator
 from html import escape
 from typing import NamedTuple
 
 import summary
+import verdicts
 from page import COLOURS
 from parts import (
-    DISTANT_RATE,
+    COMMITS,
+    FAN_OUT,
+    JAVA_COMMITS,
     PACED_RATE,
-    PARTITIONS_RATE,
     PLAIN,
-    READERS_RATE,
+    PYTHON_STEADY,
+    SINGLE,
     SINGLE_CLIENTS,
-    TRANSACTION_CLIENTS,
+    STEADY,
+    WIDE,
 )
-from shapes import MANY_PARTITIONS, ONE, READERS, ROUND_TRIP_MS, SHAPES, THREE
+from shapes import MANY_PARTITIONS, READERS, SHAPES
 from summary import Result, Spread
-from tables import NAMES, cell, ratio_number
+from tables import NAMES, TIE_RULE, ratio_cell
 
-PRODUCED, CONSUMED = "broker CPU µs per record produced", "broker CPU µs per record consumed"
-SINGLE, STEADY = f"{SINGLE_CLIENTS} clients, single records", f"at {PACED_RATE:,}/s"
-DISTANT, WIDE, FAN_OUT, COMMITS = (SHAPES[name].title for name in ("distant", "partitions", "readers", "transactions"))
-APART = f"3 replicas {ROUND_TRIP_MS} ms apart"
-# A heading, whether a lower figure is better, and the rows: label, shape, figure.
-GROUPS = [
-    ("Broker CPU for a record: lower is better", True, [
-        ("produced, 1 KiB", ONE, f"{PLAIN}: {PRODUCED}"),
-        ("produced, 1 KiB of zeros, lz4", ONE, f"1 KiB zeros lz4: {PRODUCED}"),
-        ("produced, 100 B, lz4", ONE, f"100 B random lz4: {PRODUCED}"),
-        ("consumed, 1 KiB", ONE, f"{PLAIN}: {CONSUMED}"),
-        (f"{PACED_RATE:,} records/s, end to end", ONE, f"{STEADY}: broker CPU µs per record"),
-        (f"single records, {SINGLE_CLIENTS} clients", ONE, f"{SINGLE}: {PRODUCED}"),
-        (f"{MANY_PARTITIONS:,} partitions, end to end", WIDE, f"at {PARTITIONS_RATE:,}/s: broker CPU µs per record"),
-        (f"{MANY_PARTITIONS:,} partitions, consumed", WIDE, f"backlog: {CONSUMED}"),
-        (f"{READERS} readers, end to end", FAN_OUT, f"at {READERS_RATE:,}/s: broker CPU µs per record"),
-        ("in small transactions", COMMITS, f"{TRANSACTION_CLIENTS} clients: broker CPU µs per transaction"),
-        ("3 replicas: consumed, 1 KiB", THREE, f"{PLAIN}: {CONSUMED}"),
-    ]),
-    ("Latency and memory: lower is better", True, [
-        (f"p99 at {PACED_RATE:,} records/s", ONE, f"{STEADY}: p99 ms"),
-        (f"p99 with {MANY_PARTITIONS:,} partitions", WIDE, f"at {PARTITIONS_RATE:,}/s: p99 ms"),
-        (f"p99 with {READERS} readers", FAN_OUT, f"at {READERS_RATE:,}/s: p99 ms"),
-        ("p99 of a small transaction", COMMITS, f"{TRANSACTION_CLIENTS} clients: p99 ms"),
-        (f"{APART}: p50", DISTANT, f"at {DISTANT_RATE}/s: p50 ms"),
-        (f"{APART}: p99", DISTANT, f"at {DISTANT_RATE}/s: p99 ms"),
-        ("most resident memory", ONE, "most resident MiB"),
-    ]),
-    ("Throughput: higher is better", False, [
-        ("produced, 1 KiB", ONE, f"{PLAIN}: records/s produced"),
-        (f"single records, {SINGLE_CLIENTS} clients", ONE, f"{SINGLE}: records/s produced"),
-        ("read from the page cache", ONE, "from the page cache: GB/s"),
-        ("small transactions", COMMITS, f"{TRANSACTION_CLIENTS} clients: transactions/s"),
-        (f"{APART}: 1 partition", DISTANT, "one partition: MiB in a round trip"),
-    ]),
-]
-WIDTH, MARGIN, AXIS_LEFT, AXIS_RIGHT, TOP, LINE = 740, 16, 262, 560, 66, 19
+ROWS = 8
+CPU = "broker CPU µs per record"
+# Labels by figure. The first ROWS that are published are shown, and the worst ratio if it is another.
+LABELS = {
+    f"{PLAIN}: {CPU} produced": "CPU to write records of 1 KiB",
+    f"{PLAIN}: {CPU} consumed": "CPU to read a backlog, 1 KiB",
+    f"{FAN_OUT}: {CPU}": f"CPU with {READERS} readers",
+    f"{PYTHON_STEADY}: {CPU}": "CPU with kafka-python",
+    f"{STEADY}: p99 ms": f"p99 latency at {PACED_RATE:,} records/s",
+    "most resident MiB": "peak memory",
+    f"{SINGLE}: records/s produced": f"single records/s, {SINGLE_CLIENTS} clients",
+    f"{JAVA_COMMITS}: transactions/s": "transactions/s, Java's client",
+    f"{WIDE}: {CPU}": f"CPU with {MANY_PARTITIONS:,} partitions",
+    f"{COMMITS}: transactions/s": "transactions/s, librdkafka",
+    f"{PLAIN}: records/s produced": "records/s written, 1 KiB",
+    f"{PLAIN}: records/s consumed": "records/s read from a backlog, 1 KiB",
+    f"{SINGLE}: {CPU} produced": "CPU for single records",
+    f"{STEADY}: {CPU}": f"CPU at {PACED_RATE:,} records/s",
+}
+PLAIN_SHAPES = [shape.title for shape in SHAPES.values() if shape.replicas == 1 and not shape.tls]
+WIDTH, MARGIN, AXIS_LEFT, AXIS_RIGHT, TOP, LINE = 780, 16, 290, 570, 66, 19
+LABEL_LETTERS, NOTE_LETTERS = 38, 115
 TICKS = (0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1, 2, 5, 10, 20, 50, 100)
 INK, GREY, GRID = "#1f2328", "#59636e", "#d8dee4"
 
 
+class Figure(NamedTuple):
+    shape: str
+    name: str
+    ratio: Spread
+
+
 class Line(NamedTuple):
-    """A heading has no ratio."""
+    """Headings have no ratio, nor has the rest of a long label."""
 
     label: str
-    ratio: Spread | None
-    colour: str
+    ratio: Spread | None = None
+    colour: str = INK
+    is_heading: bool = False
+
+
+def choose_figures(result: Result) -> dict[Figure, str]:
+    """With their labels."""
+    rows = ((title, name, row) for title in result["shapes"] for name, row in summary.rows(result, title).items())
+    every = [Figure(title, name, row.ratio) for title, name, row in rows if row.ratio and verdicts.is_of_broker(name)]
+    if not every:
+        return {}
+    # Of shapes that have the same figure, the first counts.
+    plain = {figure.name: figure for figure in reversed(every) if figure.shape in PLAIN_SHAPES}
+    labelled = {plain[name]: label for name, label in LABELS.items() if name in plain}
+    worst = max(every, key=lambda figure: verdicts.as_cost(figure.name, figure.ratio))
+    where = "" if worst.shape == SHAPES["mixed"].title or worst.name.startswith(WIDE) else f"{worst.shape}, "
+    return dict(list(labelled.items())[:ROWS]) | {worst: f"{labelled.get(worst, where + worst.name)} (worst\N{NO-BREAK SPACE}ratio)"}
 
 
 def lines(result: Result, kinds: list[str]) -> Iterator[Line]:
-    for heading, is_lower_better, wanted in GROUPS:
-        rows = [(label, summary.rows(result, title).get(figure)) for label, title, figure in wanted]
-        ratios = [(label, row.ratio) for label, row in rows if row and row.ratio]
-        if ratios:
-            yield Line(heading, None, INK)
-        for label, ratio in ratios:
-            ahead = kinds[0] if (ratio.median < 1) == is_lower_better else kinds[1]
-            yield Line(label, ratio, GREY if ratio.low <= 1 <= ratio.high else COLOURS[ahead])
+    chosen = choose_figures(result)
+    for heading, has_rates in (("Costs: lower is better", False), ("Rates: higher is better", True)):
+        if group := [figure for figure in chosen if verdicts.is_rate(figure.name) == has_rates]:
+            yield Line(heading, is_heading=True)
+        for figure in group:
+            ahead = kinds[0] if verdicts.as_cost(figure.name, figure.ratio) < 1 else kinds[1]
+            label, *rest = textwrap.wrap(chosen[figure], LABEL_LETTERS)
+            yield Line(label, figure.ratio, GREY if verdicts.is_tie(figure.ratio) else COLOURS[ahead])
+            yield from map(Line, rest)
 
 
 def text(x: float, y: float, words: str, attributes: str = "") -> str:
@@ -101,20 +113,20 @@ def dot(x: float, y: float, colour: str) -> str:
 
 def marks(line: Line, y: float, x: Callable[[float], float]) -> Iterator[str]:
     if not line.ratio:
-        yield text(MARGIN, y, line.label, 'font-weight="600"')
+        yield text(MARGIN, y, line.label, 'font-weight="600"') if line.is_heading else text(MARGIN + 20, y - 3, line.label)
         return
     yield text(MARGIN + 10, y, line.label)
     yield stroke(x(line.ratio.low), y, x(line.ratio.high), y, line.colour, 2)
     yield dot(x(line.ratio.median), y, line.colour)
-    yield text(AXIS_RIGHT + 16, y, cell(line.ratio, ratio_number), f'fill="{line.colour}"')
+    yield text(AXIS_RIGHT + 16, y, ratio_cell(line.ratio), f'fill="{line.colour}"')
 
 
 def svg(result: Result) -> str:
     """The axis is logarithmic, so that half and twice are equally far from 1."""
     kinds = summary.kinds(result)
-    shown = list(lines(result, kinds))
+    shown = list(lines(verdicts.published_only(result), kinds))
     if not shown:
-        sys.exit("compare: no plot: the result has none of the main figures for two brokers")
+        sys.exit("compare: no plot: the result has no ratio that may be published")
     ends = [end for line in shown if line.ratio for end in line.ratio]
     low, high = min(0.5, *ends) / 1.1, max(2, *ends) * 1.1
 
@@ -125,7 +137,7 @@ def svg(result: Result) -> str:
     title = f"{first} ÷ {second}: median and range of the rounds, with one replica unless stated"
     bottom = TOP + len(shown) * LINE
     parts = [text(MARGIN, 20, title, 'font-weight="600" font-size="14"')]
-    legend = {f"{first} is ahead": COLOURS[kinds[0]], f"{second} is ahead": COLOURS[kinds[1]], "the rounds disagree": GREY}
+    legend = {f"{first} is ahead": COLOURS[kinds[0]], f"{second} is ahead": COLOURS[kinds[1]], "a tie": GREY}
     for number, (words, colour) in enumerate(legend.items()):
         parts += [dot(MARGIN + 4 + 135 * number, 41, colour), text(MARGIN + 14 + 135 * number, 41, words)]
     for tick in (tick for tick in TICKS if low <= tick <= high):
@@ -133,7 +145,10 @@ def svg(result: Result) -> str:
         parts.append(text(x(tick), bottom, f"{tick:g}", f'text-anchor="middle" fill="{GREY}"'))
     for number, line in enumerate(shown):
         parts += marks(line, TOP + number * LINE, x)
-    height = bottom + MARGIN
+    notes = [line for note in (TIE_RULE, *verdicts.left_out(result)) for line in textwrap.wrap(note, NOTE_LETTERS)]
+    for number, note in enumerate(notes, 1):
+        parts.append(text(MARGIN, bottom + number * LINE, note, f'fill="{GREY}" font-size="11"'))
+    height = bottom + len(notes) * LINE + MARGIN
     return "\n".join([
         f'<svg xmlns="http://www.w3.org/2000/svg" width="{WIDTH}" height="{height}" viewBox="0 0 {WIDTH} {height}" role="img"',
         f' font-family="system-ui, Helvetica, Arial, sans-serif" font-size="12" fill="{INK}">',

@@ -3,19 +3,20 @@
 from dataclasses import dataclass
 
 MANY_PARTITIONS, READERS, ROUND_TRIP_MS = 3_000, 30, 40
+MIXED_PARTS = ("throughput", "steady", "single", "readers", "transactions", "java", "python")
 
 
 @dataclass(frozen=True)
 class Shape:
     """Each broker has a replica of each partition. TLS is for the clients and between the brokers.
 
-    A shape with a `part` runs only that one, on clusters of its own, so that it changes no other shape's memory.
+    A shape with `parts` runs only those.
 
-    A time limit is divided by `weight`. No pass of the warm-up begins after `warm_up_share` of a shape's time."""
+    A time limit is divided by `weight`. No load of the warm-up begins after `warm_up_share` of a shape's time."""
 
     replicas: int
     tls: bool
-    part: str = ""
+    parts: tuple[str, ...] = ()
     detail: str = ""
     round_trip_ms: int = 0
     weight: int = 325
@@ -32,12 +33,15 @@ class Shape:
 SHAPES = {
     "one": Shape(1, False),
     "one-tls": Shape(1, True),
-    "readers": Shape(1, False, "readers", f" with {READERS} readers", weight=80, warm_up_share=0.2),
-    "transactions": Shape(1, False, "transactions", " with small transactions", weight=65),
-    "partitions": Shape(1, False, "partitions", f" of {MANY_PARTITIONS:,} partitions", weight=145, warm_up_share=0.12),
-    "distant": Shape(3, False, "distant", f" {ROUND_TRIP_MS} ms apart", ROUND_TRIP_MS, weight=165, warm_up_share=0.05),
+    "readers": Shape(1, False, ("readers",), f" with {READERS} readers", weight=80, warm_up_share=0.2),
+    "transactions": Shape(1, False, ("transactions",), " with small transactions", weight=65),
+    "java": Shape(1, False, ("java",), " with Java's client", weight=65),
+    "python": Shape(1, False, ("python",), " with kafka-python", weight=80),
+    "mixed": Shape(1, False, MIXED_PARTS, " with all clients", weight=600, warm_up_share=0.45),
+    "partitions": Shape(1, False, ("partitions",), f" of {MANY_PARTITIONS:,} partitions", weight=145, warm_up_share=0.35),
+    "distant": Shape(3, False, ("distant",), f" {ROUND_TRIP_MS} ms apart", ROUND_TRIP_MS, weight=165, warm_up_share=0.05),
     "three": Shape(3, False, weight=185, warm_up_share=0.1),
     "three-tls": Shape(3, True, weight=125, warm_up_share=0.1),
 }
-USUAL_SHAPES = [name for name in SHAPES if name != "one-tls"]
+USUAL_SHAPES = [name for name in SHAPES if name not in ("one-tls", "java", "python", "mixed")]
 ONE, THREE, THREE_TLS = (SHAPES[name].title for name in ("one", "three", "three-tls"))

@@ -1,7 +1,8 @@
 """Medians, ranges and ratios of a result.
 
 A result has `machine`, `arguments` and `shapes`. Each shape has, by broker, `start`, `warm-up` and `rounds`, and may have
-`failure` or `rounds left out`. A round has `figures` and `curves`. Klamm is the first broker.
+`failure`, `failed parts`, `has used brokers` or `rounds left out`. A round has `figures`, `curves` and `loads`.
+It lacks those of a load that has failed. Klamm is the first broker.
 """
 
 import json
@@ -59,19 +60,22 @@ def rows(result: Result, title: str) -> dict[str, Row]:
     if title not in result["shapes"]:
         return {}
     shape = result["shapes"][title]
-    values: dict[str, dict[str, list[float]]] = {}
+    values: dict[str, dict[str, dict[int, float]]] = {}
     for kind, rounds in shape["rounds"].items():
         once = [shape["start"][kind]] if rounds and shape["start"] else []
-        for figures in [one["figures"] for one in rounds] + once:
+        for number, figures in enumerate([one["figures"] for one in rounds] + once):
             for name, value in figures.items():
-                values.setdefault(name, {}).setdefault(kind, []).append(value)
+                values.setdefault(name, {}).setdefault(kind, {})[number] = value
     return {name: row(name, brokers) for name, brokers in values.items()}
 
 
-def row(name: str, values: dict[str, list[float]]) -> Row:
-    has_ratio = len(values) == 2 and name not in WITHOUT_RATIO and all(map(all, values.values()))
-    ratio = spread([first / second for first, second in zip(*values.values(), strict=True)]) if has_ratio else None
-    return Row({kind: spread(each) for kind, each in values.items()}, ratio)
+def row(name: str, values: dict[str, dict[int, float]]) -> Row:
+    """`values` are by broker and round."""
+    ratios = []
+    if len(values) == 2 and name not in WITHOUT_RATIO and all(all(each.values()) for each in values.values()):
+        first, second = values.values()
+        ratios = [first[number] / second[number] for number in first if number in second]
+    return Row({kind: spread(list(each.values())) for kind, each in values.items()}, spread(ratios) if ratios else None)
 
 
 def medians(result: Result) -> dict[str, dict[str, Any]]:
@@ -83,6 +87,6 @@ def medians(result: Result) -> dict[str, dict[str, Any]]:
                 found[kind]["figures"][f"{title}, {name}"] = figure.median
         for kind, rounds in shape["rounds"].items():
             for name in rounds[0]["curves"] if rounds else []:
-                points = zip(*(one["curves"][name] for one in rounds), strict=True)
+                points = zip(*(one["curves"][name] for one in rounds if name in one["curves"]), strict=True)
                 found[kind]["curves"][f"{title}, {name}"] = [statistics.median(point) for point in points]
     return found

@@ -44,6 +44,13 @@ def delete_topic(address: str, name: str) -> None:
     assert error == 0, f"DeleteTopics answered {error}"
 
 
+def serves_all(address: str, topic: str, partitions: int) -> bool:
+    body = struct.pack(">ii", -1, 1) + text(topic) + struct.pack(">i", partitions)
+    with connect(address) as sock:
+        said = ask(sock, 2, 1, body + b"".join(struct.pack(">iq", index, -1) for index in range(partitions)))
+    return not any(error for (error,) in struct.iter_unpack(">4xh16x", said[4 + len(text(topic)) + 4 :]))
+
+
 def drain(address, topic, partitions):
     """Fetches a whole topic from its one broker as a consumer does, but reads only the heads of batches. Returns its bytes
     and batches."""
