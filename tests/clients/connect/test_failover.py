@@ -6,6 +6,7 @@ import contextlib
 import json
 import os
 import signal
+import subprocess
 
 import pytest
 from test_connect import PLAIN, change_capture, eventually, postgres, produce  # noqa: F401 (a fixture)
@@ -79,3 +80,22 @@ def test_connectors_lose_and_overwrite_nothing_in_a_failover(sites, postgres):
     produce(second.bootstrap, "clicks", [(None, {"n": 3})])
     assert [json.loads(message.key())["id"] for message in read(second.bootstrap, "patient.public.orders", 3)] == [1, 2, 3]
     eventually(clicks, ["clicks 0 1", "clicks 1 2", "clicks@1 1 3"])
+
+
+def test_a_failover_to_the_first_cut_leaves_no_gap(sites, postgres):
+    first, second = sites
+    postgres.sql("CREATE TABLE ticks (id serial PRIMARY KEY)")
+    settings = {"table.include.list": "public.ticks", "status.update.interval.ms": 20}
+    Connect(first.url("connect")).ask("PUT", "/connectors/early/config", change_capture(postgres, "early", **settings))
+    with subprocess.Popen(["psql", "-Xq"], stdin=subprocess.PIPE, text=True, env=postgres.environment()) as load:
+        try:
+            print(r"INSERT INTO ticks DEFAULT VALUES \watch 0.02", file=load.stdin, flush=True)
+            eventually(lambda: postgres.sql("SELECT active FROM pg_replication_slots WHERE slot_name = 'early'"), [["t"]])
+            as_in_manual("create", second, other=first)
+            as_in_manual("sync", second)
+            first.kill()
+        finally:
+            load.kill()
+    as_in_manual("failover.*--execute", second)
+    ids = [int(row[0]) for row in postgres.sql("SELECT id FROM ticks ORDER BY id")]
+    assert [json.loads(message.key())["id"] for message in read(second.bootstrap, "early.public.ticks", len(ids))] == ids

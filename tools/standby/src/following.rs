@@ -12,7 +12,7 @@ use crate::groups::end_sessions;
 use crate::host::{LinkHost, RecordCopy};
 use crate::journal::{JOURNAL_TOPIC, Journal, LinkJournal};
 use crate::phases::advance_phase;
-use crate::receipts::keep_writing_receipts;
+use crate::receipts::{keep_writing_receipts, write_first_receipt};
 use crate::replaced::set_mirrors_aside;
 use crate::reporter::{LinkActivity, LinkReporter};
 use crate::settings::ClusterRole;
@@ -294,8 +294,13 @@ impl<'a, H: LinkHost> FollowingLink<'a, H> {
     async fn take_cuts(&self) -> Result<(), LinkError> {
         let is_switch = self.begun.state.phase != LinkPhase::Following;
         let ms_since = |began_ms: u64| self.host.elapsed_ms() - began_ms;
-        // The first rounds would drop a cut. And the primary takes records for as long as the standby is far behind.
         let began_ms = self.host.elapsed_ms();
+        if !is_switch && self.begun.state.is_peer_klamm && self.begun.state.cut.is_none() {
+            self.report_receipt(write_first_receipt(self.source).await);
+            // Sources look for receipts once a second.
+            self.own.pause(H::CUT_INTERVAL_MS).await;
+        }
+        // The first rounds would drop a cut. And the primary takes records for as long as the standby is far behind.
         while !self.is_current.get() && (is_switch || ms_since(began_ms) < H::CUT_INTERVAL_MS) {
             self.own.pause(SWITCH_CUT_INTERVAL_MS).await;
         }
@@ -344,12 +349,14 @@ impl<'a, H: LinkHost> FollowingLink<'a, H> {
                 .any(|topic| topic.ends_with("offsets"));
             has_offsets.then_some(journal.state.cut.as_ref()?.at_ms)
         };
-        let on_result = |result: Result<(), LinkError>| {
-            let consequence = "source connectors do not learn of cuts";
-            self.reporter
-                .report_warning(LinkActivity::Receipts, consequence, result.err());
-        };
+        let on_result = |result| self.report_receipt(result);
         match keep_writing_receipts(self.source, stored_cut_ms, on_result).await {}
+    }
+
+    fn report_receipt(&self, result: Result<(), LinkError>) {
+        let consequence = "source connectors do not learn of cuts";
+        self.reporter
+            .report_warning(LinkActivity::Receipts, consequence, result.err());
     }
 
     async fn keep_copying_security(&self) -> Result<(), LinkError> {

@@ -1,6 +1,6 @@
 //! Tells the primary that cuts are complete. Its source connectors wait for that before they let a database delete its log.
 //!
-//! A *receipt* is an empty record in a topic of the primary. Invariant: each receipt but the first stands for a complete cut
+//! A *receipt* is an empty record in a topic of the primary. Invariant: each receipt but a link's first stands for a complete cut
 //! that was requested after the receipt before it could be read. So the standby has all that the primary had committed two
 //! receipts ago, whatever the clocks of the two clusters say. The topic is a mirror, so a late append is refused.
 
@@ -17,6 +17,9 @@ pub const RECEIPTS_TOPIC: Str = Str::from_static("__klamm_standby_receipts");
 
 /// The pause between two checks for a new cut.
 const POLL_MS: u64 = 100;
+
+/// A receipt of this age still serves as a link's first one.
+const RECENT_MS: i64 = 60_000;
 
 /// Old receipts are deleted in runs of this many.
 const KEPT_RECEIPTS: i64 = 1_024;
@@ -37,6 +40,18 @@ const SETTINGS: [(&str, &str); 7] = [
 struct ReceiptsEnd {
     offset: i64,
     seen_ms: i64,
+}
+
+/// Makes the primary's sources wait for a standby that has no cut yet. They wait only while there is a recent receipt, so
+/// their systems would otherwise delete what follows the first cut while that is copied.
+pub(crate) async fn write_first_receipt(primary: &impl ClusterAccess) -> Result<(), LinkError> {
+    let end = open_topic(primary).await?;
+    // A cluster that is the primary again has its old receipts. Recent ones may be those of a link that has replaced this one.
+    let since_ms = (primary.now_ms() - RECENT_MS).max(0);
+    if receipt_offset(primary, since_ms).await?.is_none() {
+        append_receipt(primary, end).await?;
+    }
+    Ok(())
 }
 
 /// Writes a receipt after each new cut. `stored_cut_ms` returns [`Cut::at_ms`](crate::Cut::at_ms) of the journal's cut.
@@ -81,14 +96,20 @@ async fn append_receipt(primary: &impl ClusterAccess, offset: i64) -> Result<i64
 /// Creates the topic with its first receipt, if they are missing. Returns its end.
 async fn open_topic(primary: &impl ClusterAccess) -> Result<i64, LinkError> {
     create_topic(primary).await?;
-    let read_end = async || {
-        let metadata = primary.metadata(Some(&[RECEIPTS_TOPIC])).await?;
-        list_offsets(primary, &metadata, vec![(RECEIPTS_TOPIC, 0)], LATEST).await
-    };
-    match retrying(primary, read_end).await?.into_values().next() {
+    match receipt_offset(primary, LATEST).await? {
         Some(end @ 1..) => Ok(end),
         _ => append_receipt(primary, 0).await,
     }
+}
+
+/// The offset that ListOffsets finds for this timestamp, if any.
+async fn receipt_offset(primary: &impl ClusterAccess, timestamp: i64) -> Result<Option<i64>, LinkError> {
+    let read_offset = async || {
+        let metadata = primary.metadata(Some(&[RECEIPTS_TOPIC])).await?;
+        list_offsets(primary, &metadata, vec![(RECEIPTS_TOPIC, 0)], timestamp).await
+    };
+    let offsets = retrying(primary, read_offset).await?;
+    Ok(offsets.into_values().find(|offset| *offset >= 0))
 }
 
 async fn create_topic(primary: &impl ClusterAccess) -> Result<(), LinkError> {
