@@ -92,7 +92,8 @@ def test_a_failover_to_the_first_cut_leaves_no_gap(sites, postgres):
             print(r"INSERT INTO ticks DEFAULT VALUES \watch 0.02", file=load.stdin, flush=True)
             eventually(lambda: postgres.sql("SELECT active FROM pg_replication_slots WHERE slot_name = 'early'"), [["t"]])
             as_in_manual("create", second, other=first)
-            as_in_manual("sync", second)
+            # `sync` may wait for the second cut.
+            eventually(lambda: second.status().get("cut_age_seconds") is not None, True)
             first.kill()
         finally:
             load.kill()
