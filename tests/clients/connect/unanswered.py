@@ -75,10 +75,15 @@ def serve(handle, certificate=None):
             status, body = handle(self.command, self.path, self.rfile.read(int(self.headers["Content-Length"] or 0)))
             self.send_response(status)
             self.send_header("Content-Length", str(len(body)))
-            self.end_headers()
-            self.wfile.write(body)
+            # The client may have been killed.
+            with contextlib.suppress(ConnectionError):
+                self.end_headers()
+                self.wfile.write(body)
 
         do_PUT = do_POST = do_GET
+
+        def log_request(self, *_):
+            """A line for each request would bury a failure's message."""
 
     server = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
     if certificate:

@@ -2,6 +2,7 @@
 
 import faulthandler
 import json
+import logging
 import random
 import subprocess
 import sys
@@ -14,9 +15,9 @@ from kafka import KafkaConsumer, KafkaProducer, OffsetAndMetadata, TopicPartitio
 DELAY_HEADER = "klamm.deliver.after.ms"
 
 
-def feed_watchdog():
-    """A client that hangs in one call leaves its stack in the log, and ends."""
-    faulthandler.dump_traceback_later(60, exit=True)
+def feed_watchdog(seconds=15):
+    """A client that hangs in one call leaves its stack in the log, and ends. kafka-python may when its coordinator dies."""
+    faulthandler.dump_traceback_later(seconds, exit=True)
 
 
 def copy(bootstrap, seed):
@@ -90,11 +91,12 @@ class Supervisor:
             self.process = subprocess.Popen(self.command(), stdin=subprocess.DEVNULL, stdout=log, stderr=log)
 
     def _supervise(self):
-        while not self.stopping.wait(2):
+        while not self.stopping.wait(1):
             if self.process.poll() is not None:
                 self._start()
 
 
 if __name__ == "__main__":
-    feed_watchdog()
+    logging.basicConfig(format="%(asctime)s %(message)s")
+    feed_watchdog(60)
     {"copy": copy, "work": work}[sys.argv[1]](*sys.argv[2:])

@@ -8,7 +8,9 @@ from decimal import Decimal
 
 # Two minutes, and some time for a node to collect its figures.
 STALL_SECONDS = 130
-POLL_SECONDS = 3
+POLL_SECONDS = 1.5
+# Until then, the audit spares the processors, and does not compare a waiting destination with its source.
+USUAL_RECOVERY_SECONDS = 15
 ROWS_SHOWN = 4
 
 
@@ -30,10 +32,14 @@ class Destination:
     upstream: list[str]
     # Only where the manual says so.
     at_least_once: bool = False
+    # A sink that appends its rows. The manual lets it repeat those that it has written after a failover's cut.
+    repeats_after_cut: bool = False
 
     columns: list[str] = field(default_factory=list)
     expected: Counter = field(default_factory=Counter)
     found: Counter = field(default_factory=Counter)
+    # The rows between such a cut and the primary's end. Each may come once more.
+    repeatable: Counter = field(default_factory=Counter)
     read_error: str | None = None
     changed_at: float = 0
     # When the source first changed without this destination.
@@ -56,11 +62,22 @@ class Destination:
         elif has_new_work and self.stalled_since is None:
             self.stalled_since = time.monotonic()
 
+    def fingerprint(self):
+        """`None` while the store cannot be read."""
+        try:
+            return self.store.fingerprint()
+        except Exception:  # noqa: BLE001 (`refresh` reports one that lasts)
+            return None
+
+    def allow_repeats_since_refresh(self, connection):
+        assert not self.read_error, self.describe()
+        self.repeatable += Counter(connection.execute(self.oracle)) - self.found
+
     def missing(self):
         return self.expected - self.found
 
     def surplus(self):
-        surplus = self.found - self.expected
+        surplus = self.found - self.expected - self.repeatable
         return Counter({row: count for row, count in surplus.items() if not (self.at_least_once and row in self.expected)})
 
     def is_right(self):
@@ -104,36 +121,53 @@ class Audit:
                 if destination.is_overdue():
                     self._check_health(destination)
 
-    def wait_for_each(self, condition):
-        """Polls the destinations until each has met a condition. Returns those that have stopped changing before that."""
-        began = time.monotonic()
-        waiting = self.destinations
-        while True:
-            self.poll(waiting)
-            waiting = [destination for destination in waiting if not condition(destination)]
-            last_change = max([began, *(destination.changed_at for destination in waiting)])
-            patience = self.pipeline.plan.patience_seconds
-            # A sink that repeats one batch for ever never stops changing.
-            if not waiting or time.monotonic() > min(last_change + patience, began + 3 * patience):
-                return waiting
-            time.sleep(POLL_SECONDS)
-
     def wait_for_progress(self):
         """A fault would prove little while a part is still down. Returns the names of the destinations that get no more rows."""
-        self.poll(self.destinations)
         began = time.monotonic()
-        return [destination.name for destination in self.wait_for_each(lambda destination: destination.changed_at > began)]
+        first_fingerprints = {}
+
+        def has_progressed(destination):
+            fingerprint = destination.fingerprint()
+            return fingerprint is not None and fingerprint != first_fingerprints.setdefault(destination.name, fingerprint)
+
+        waiting = self.destinations
+        while still_waiting := [destination for destination in waiting if not has_progressed(destination)]:
+            waiting = still_waiting
+            waited = time.monotonic() - began
+            if waited > self.pipeline.plan.patience_seconds:
+                return [destination.name for destination in waiting]
+            if waited > USUAL_RECOVERY_SECONDS:
+                self.poll(waiting)
+            time.sleep(POLL_SECONDS)
+        self.pipeline.note(f"  rows arrive everywhere, last in {waiting[-1].name}")
+        return []
 
     def findings(self):
         """Waits for the destinations of a source that has come to rest, and says what is wrong."""
-        if not self.wait_for_each(Destination.is_right):
+        if self._wait_until_right():
             # One that was right early may have got duplicates since.
-            self.wait_for_each(Destination.is_right)
+            self._wait_until_right()
         differences = [destination.describe() for destination in self.destinations if not destination.is_right()]
         return differences + [f"{name} stood still for two minutes, and /health had only {said}" for name, said in self.unnamed.items()]
 
+    def _wait_until_right(self):
+        """Returns false if some destinations have stopped changing before they were right."""
+        began = time.monotonic()
+        patience = self.pipeline.plan.patience_seconds
+        waiting = self.destinations
+        while waiting:
+            last_change = max([began, *(destination.changed_at for destination in waiting)])
+            # A sink that repeats one batch for ever never stops changing.
+            if time.monotonic() > min(last_change + patience, began + 3 * patience):
+                return False
+            time.sleep(2 * POLL_SECONDS)
+            self.poll(waiting)
+            waiting = [destination for destination in waiting if not destination.is_right()]
+        return True
+
     def _check_health(self, destination):
-        problems = self.pipeline.site.problems()
+        # After a failover, this one names most topics, and so their queries.
+        problems = [problem for problem in self.pipeline.site.problems() if problem["name"] != "KlammRecordsLost"]
         names = "|".join([destination.name, *destination.upstream])
         if not any(re.search(names, problem["problem"]) for problem in problems):
             self.unnamed.setdefault(destination.name, sorted({problem["name"] for problem in problems}))
@@ -148,7 +182,7 @@ def slightly_changed(value):
 def check_planted_differences(destination, connection, dice):
     """Loses, doubles and changes a row in the destination's store. The audit has to find exactly that row."""
     rows = destination.expected
-    row = dice.choice(sorted(rows))
+    row = dice.choice(sorted(rows - destination.repeatable))
     column = dice.randrange(len(row))
     original = Counter([row])
     changed = Counter([(*row[:column], slightly_changed(row[column]), *row[column + 1 :])])

@@ -68,7 +68,8 @@ class DiskImage:
         self.image.unlink()
 
     def _mount(self):
-        subprocess.run([*self.enter(), "mount", "-o", "loop", self.image, self.path], check=True)
+        """The machine keeps its power, so a sync need not go on from the image to its disk."""
+        subprocess.run([*self.enter(), "mount", "-o", "loop,nobarrier,noinit_itable", self.image, self.path], check=True)
 
     def _assert_mounted(self):
         """Without the mount, a fault would hit the machine's own disk."""

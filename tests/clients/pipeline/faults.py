@@ -4,13 +4,23 @@ import time
 from functools import partial
 
 from audit import POLL_SECONDS, STALL_SECONDS
-from stores import Topic
+from stores import Journal, Topic
 
 from client import eventually
 
 
 def let_it_last(dice, most_seconds=5):
     time.sleep(dice.uniform(1, most_seconds))
+
+
+def wait_until(check, what):
+    """For checks that cost too much to repeat at once."""
+
+    def check_after_pause():
+        time.sleep(POLL_SECONDS)
+        return check()
+
+    return eventually(check_after_pause, what, 120)
 
 
 def choose_nodes(pipeline, dice, count=1):
@@ -62,7 +72,7 @@ def full_disk(pipeline, dice):
         disk.fill()
         return any(problem["name"] == "KlammLogDirFull" for problem in pipeline.site.problems())
 
-    eventually(is_full, "/health reports the full disk", 120)
+    wait_until(is_full, "/health reports the full disk")
     let_it_last(dice, 15)
     disk.make_room()
 
@@ -79,7 +89,7 @@ def backlog(pipeline, dice):
         site.sql(f"PAUSE {query};")
     captured = len(transfers.records())
     pipeline.bank.burst(dice.randint(500, 800))
-    eventually(lambda: len(transfers.records()) > captured + 450, "the backlog is in its topic", 120)
+    wait_until(lambda: len(transfers.records()) > captured + 450, "the backlog is in its topic")
     for name in dice.sample(sinks + queries, len(sinks + queries)):
         if name in sinks:
             site.connect("PUT", f"/connectors/{name}/resume")
@@ -96,15 +106,11 @@ def compaction(pipeline, dice):
     site.connect("PUT", f"/connectors/{sink}/pause")
     earlier = positions()
     pipeline.bank.burst(50)
-    unread = eventually(lambda: positions() - earlier, "further changes are captured", 120)
-    for topic in site.compacted_topics():
-        site.klamm("config", "set", "--topic", topic, "segment.ms=3000", "min.cleanable.dirty.ratio=0.01")
-
-    def has_compacted():
-        time.sleep(POLL_SECONDS)
-        return unread - positions()
-
-    eventually(has_compacted, "records are compacted away before the sink has read them", 120)
+    unread = wait_until(lambda: positions() - earlier, "further changes are captured")
+    site.alter_compacted_topics({"segment.ms": "3000", "min.cleanable.dirty.ratio": "0.01"})
+    wait_until(lambda: unread - positions(), "records are compacted away before the sink has read them")
+    # A standby completes no cut while compaction keeps removing records before its link reads them, also the coordinators'.
+    site.alter_compacted_topics({"segment.ms": "10000", "min.compaction.lag.ms": "15000" if len(pipeline.sites) > 1 else "0"})
     site.connect("PUT", f"/connectors/{sink}/resume")
 
 
@@ -131,11 +137,21 @@ def outage(pipeline, _dice):
         relay.is_silent = True
     # Sentinel would replace a silent master, so this one is full.
     pipeline.redis.master.client.config_set("maxmemory", 1)
-    end = time.monotonic() + STALL_SECONDS + 30
-    while time.monotonic() < end:
-        time.sleep(2 * POLL_SECONDS)
-        pipeline.audit.poll(pipeline.audit.destinations)
-    overdue = [destination.name for destination in pipeline.audit.destinations if destination.is_overdue()]
+    audit = pipeline.audit
+    stopped = [destination for destination in audit.destinations if not isinstance(destination.store, Topic | Journal)]
+
+    def have_stalled():
+        audit.poll([destination for destination in stopped if destination.stalled_since is None])
+        return all(destination.stalled_since is not None for destination in stopped)
+
+    # A write that was on its way may still arrive.
+    time.sleep(4 * POLL_SECONDS)
+    audit.poll(stopped)
+    wait_until(have_stalled, "the destinations stand still")
+    for destination in sorted(stopped, key=lambda destination: destination.stalled_since):
+        time.sleep(max(0, destination.stalled_since + STALL_SECONDS - time.monotonic()))
+        audit.poll([destination])
+    overdue = [destination.name for destination in stopped if destination.is_overdue()]
     pipeline.note(f"  stood still: {', '.join(overdue)}")
     assert overdue, "the outage has stopped no destination"
     pipeline.redis.master.client.config_set("maxmemory", 0)
@@ -162,16 +178,22 @@ def standby_switch(pipeline, _dice):
 def standby_failover(pipeline, dice):
     """The primary is lost at some time after a cut, and returns as the standby."""
     lost = pipeline.site
+    appending = [destination for destination in pipeline.audit.destinations if destination.repeats_after_cut]
+    # The next cut knows of the rows that they have now.
+    pipeline.audit.poll(appending)
     pipeline.standby.klamm("standby", "sync")
     let_it_last(dice)
     for node in lost.nodes.values():
         node.kill9()
+    with pipeline.postgres.connect() as connection:
+        for destination in appending:
+            destination.allow_repeats_since_refresh(connection)
     pipeline.standby.klamm("standby", "failover", "--execute")
     pipeline.move_clients_to_standby()
     let_it_last(dice, 15)
     for node in lost.nodes.values():
         node.start()
-    eventually(lambda: lost.standby_status().get("role") == "standby", "the old primary is the standby", 120)
+    wait_until(lambda: lost.standby_status().get("role") == "standby", "the old primary is the standby")
 
 
 # A switch is planned, and a failover follows a crash.

@@ -6,7 +6,7 @@ import subprocess
 import urllib.error
 import urllib.request
 
-from confluent_kafka.admin import ConfigResource
+from confluent_kafka.admin import AlterConfigOpType, ConfigEntry, ConfigResource
 from nodes import Cluster, is_running
 from worker import Connect
 
@@ -33,6 +33,9 @@ def settings_of(plan):
         settings["log.flush.interval.messages"] = 1
     return settings | {
         "default.replication.factor": plan.nodes,
+        "group.share.min.session.timeout.ms": 15000,
+        "group.share.session.timeout.ms": 15000,
+        "group.share.record.lock.duration.ms": 15000,
         "log.cleaner.backoff.ms": 1000,
         "klamm.shards": plan.shards,
         "klamm.memory.bytes": plan.memory_mib << 20,
@@ -59,10 +62,10 @@ class KlammSite(Cluster):
         return ended.stdout
 
     def port(self, part):
-        """The port of a part on the first node that runs."""
+        """The port of a part on the first node that runs. The catalog gets another one after a failover."""
         for node in filter(is_running, self.nodes.values()):
-            if found := re.search(rf"(?i){part}: listening on http://\S+:(\d+)\s", node.said_since_start()):
-                return int(found[1])
+            if found := re.findall(rf"(?i){part}: listening on http://\S+:(\d+)\s", node.said_since_start()):
+                return int(found[-1])
         raise ConnectionRefusedError(f"no node serves the {part}")
 
     def url(self, part):
@@ -77,10 +80,13 @@ class KlammSite(Cluster):
     def query_ids(self):
         return sorted(query["id"] for query in self.sql("SHOW QUERIES;")[0]["queries"])
 
-    def compacted_topics(self):
+    def alter_compacted_topics(self, settings):
         admin = self.admin()
         described = admin.describe_configs([ConfigResource("topic", name) for name in admin.list_topics().topics])
-        return [topic.name for topic, settings in described.items() if "compact" in settings.result()["cleanup.policy"].value]
+        names = [topic.name for topic, present in described.items() if "compact" in present.result()["cleanup.policy"].value]
+        entries = [ConfigEntry(name, value, incremental_operation=AlterConfigOpType.SET) for name, value in settings.items()]
+        for change in admin.incremental_alter_configs([ConfigResource("topic", name, incremental_configs=entries) for name in names]).values():
+            change.result()
 
     def problems(self):
         """What `/health` says on the nodes that run."""

@@ -27,14 +27,17 @@ class Plan:
     deduplication_window: int = 1000
     # The audit gives up when no destination has changed for so long.
     patience_seconds: int = 150
+    # 1 plants differences at the end. That tests the audit itself, so seeds leave it out.
+    plants: int = 1
     faults: tuple[str, ...] = ("backlog", "lost-response", "power-cut")
 
     @classmethod
     def of_seed(cls, seed):
         dice = random.Random(f"plan {seed}")
-        # One fault goes by turns, so that consecutive seeds have every kind.
+        # One fault goes by turns, so that consecutive seeds have every kind. An outage takes minutes, and comes only in its turn.
         kinds = list(FAULTS)
-        faults = [kinds.pop(seed % len(kinds)), *dice.sample(kinds, 3)]
+        in_turn = kinds.pop(seed % len(kinds))
+        faults = [in_turn, *dice.sample([kind for kind in kinds if kind != "outage"], 3)]
         dice.shuffle(faults)
         return cls(
             seed=seed,
@@ -44,6 +47,7 @@ class Plan:
             sql_threads=dice.randint(1, 3),
             memory_mib=dice.choice([0, 512, 1024]),
             synced=dice.choice([0, 0, 1]),
+            plants=0,
             faults=tuple(faults),
         )
 

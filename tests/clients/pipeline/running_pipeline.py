@@ -38,7 +38,7 @@ class Pipeline(ExitStack):
 
     def start(self):
         self.postgres = PostgresService(self.own, is_replicated=self.plan.has_any("postgres-switch", "postgres-failover"))
-        self.redis = RedisService(self.own)
+        self.redis = RedisService(self.own, may_crash=self.plan.has_any("redis-failover"))
         self.clickhouse = Engine(self.folder / "clickhouse")
         self.s3 = self.own(Seaweed())
         self.clickhouse_relay = self.own(Relay(lambda: self.clickhouse.port))
@@ -94,6 +94,8 @@ class Pipeline(ExitStack):
             "queries": lambda: [self.site.sql(f"EXPLAIN {query};") for query in self.site.query_ids()],
             "groups": lambda: self.site.klamm("group", "list").splitlines(),
         }
+        if len(self.sites) > 1:
+            states["standby"] = lambda: [self.standby.standby_status(), self.standby.problems()]
         for name, ask in states.items():
             try:
                 state = ask()

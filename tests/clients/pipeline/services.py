@@ -68,6 +68,8 @@ class PostgresService:
             def has_slot():
                 # A copied slot is temporary until the original has passed such a snapshot.
                 connection.execute("SELECT pg_log_standby_snapshot(), pg_sleep(1)")
+                # This wakes the process that copies slots, which sleeps for up to 30 seconds.
+                self.standby.sql("SELECT pg_reload_conf()")
                 return self.standby.sql("SELECT 1 FROM pg_replication_slots WHERE synced AND NOT temporary")
 
             eventually(has_slot, "PostgreSQL's standby has the capture's slot", FAILOVER_SECONDS)
@@ -110,8 +112,9 @@ class RedisNode(Redis):
 
 
 class Sentinel(Redis):
-    def __init__(self, master):
+    def __init__(self, master, down_after_ms):
         self.master = master
+        self.down_after_ms = down_after_ms
         super().__init__()
         self.client = redis.Redis("127.0.0.1", self.port, decode_responses=True, protocol=2)
 
@@ -120,7 +123,7 @@ class Sentinel(Redis):
             bind 127.0.0.1
             port {self.port}
             sentinel monitor cache 127.0.0.1 {self.master.relay.port} 1
-            sentinel down-after-milliseconds cache 8000
+            sentinel down-after-milliseconds cache {self.down_after_ms}
             sentinel failover-timeout cache 15000
         """)
 
@@ -129,11 +132,12 @@ class Sentinel(Redis):
 
 
 class RedisService:
-    def __init__(self, own):
+    def __init__(self, own, may_crash):
         self.master = own(RedisNode(own))
         self.replica = own(RedisNode(own, self.master))
         self._wait_for_replica()
-        self.sentinel = own(Sentinel(self.master))
+        # A busy machine should not look like a crash.
+        self.sentinel = own(Sentinel(self.master, down_after_ms=8000 if may_crash else 120_000))
         self.uri = f"redis-sentinel://127.0.0.1:{self.sentinel.port}#cache"
 
     def fail_over(self, is_planned):

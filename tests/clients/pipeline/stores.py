@@ -39,6 +39,10 @@ class Store:
     pipeline: object
     name: str
 
+    def fingerprint(self):
+        """A value that changes when rows arrive. Stores that are slow to read have a cheaper one."""
+        return sorted(map(repr, self.read()))
+
 
 class PostgresTable(Store):
     def read(self):
@@ -82,6 +86,9 @@ class RedisStream(Store):
     def read(self):
         return [row for _, row in self.pipeline.redis.master.client.xrange(self.name)]
 
+    def fingerprint(self):
+        return self.pipeline.redis.master.client.xlen(self.name)
+
     def overwrite(self, rows):
         batch = self.pipeline.redis.master.client.pipeline().delete(self.name)
         for row in rows:
@@ -103,6 +110,9 @@ class S3Folder(Store):
                 self.rows_by_etag[entry["ETag"]] = from_json_lines(body)
             rows += self.rows_by_etag[entry["ETag"]]
         return rows
+
+    def fingerprint(self):
+        return len(self._list())
 
     def overwrite(self, rows):
         for entry in self._list():
@@ -133,6 +143,9 @@ class IcebergTable(Store):
             self.read_location = location
         return self.rows
 
+    def fingerprint(self):
+        return json.loads(self._load_table()["metadata"]["properties"]["klamm.progress"])["offsets"]
+
     def overwrite(self, rows):
         """Klamm's catalog takes no commits, so another catalog continues the table."""
         catalog = InMemoryCatalog("planting", warehouse="s3://lake/planting", **self.access)
@@ -142,11 +155,12 @@ class IcebergTable(Store):
         self.planted_location = table.metadata_location
 
     def _metadata_location(self):
-        if self.planted_location:
-            return self.planted_location
+        return self.planted_location or self._load_table()["metadata-location"]
+
+    def _load_table(self):
         response = get(f"{self.pipeline.site.url('catalog')}/v1/namespaces/klamm/tables/{self.name}")
         assert "metadata-location" in response, response
-        return response["metadata-location"]
+        return response
 
 
 class Topic(Store):
@@ -194,6 +208,9 @@ class Journal(Store):
 
     def read(self):
         return from_json_lines(self.path.read_bytes())
+
+    def fingerprint(self):
+        return self.path.stat().st_size
 
     def overwrite(self, rows):
         self.path.write_text(to_json_lines(rows))

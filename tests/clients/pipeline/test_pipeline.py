@@ -30,7 +30,7 @@ def inject_faults(pipeline):
         yield f"before any fault, no more rows reach {', '.join(stalled)}"
         return
     for fault in pipeline.plan.faults:
-        time.sleep(dice.uniform(0, 3))
+        time.sleep(dice.uniform(0, 1))
         pipeline.note(fault)
         FAULTS[fault](pipeline, dice)
         pipeline.note("  is over")
@@ -44,6 +44,8 @@ def run(pipeline):
     pipeline.start()
     pipeline.note("the load begins")
     findings = list(inject_faults(pipeline))
+    for finding in findings:
+        pipeline.note(finding)
     pipeline.bank.stop()
     # Every partition gets rows behind those that a task may still repeat.
     pipeline.bank.burst(60)
@@ -55,8 +57,12 @@ def run(pipeline):
     if findings:
         raise AssertionError("\n".join(["the audit has found:", *findings]))
     eventually(lambda: not any(problem["name"] in FAILED_WORK for problem in pipeline.site.problems()), "/health reports no failed work")
+    pipeline.note(f"all {sum(each.expected.total() for each in pipeline.audit.destinations)} rows are right")
+    if pipeline.plan.plants:
+        plant_differences(pipeline)
 
-    pipeline.note(f"all {sum(each.expected.total() for each in pipeline.audit.destinations)} rows are right; planting differences")
+
+def plant_differences(pipeline):
     for application in pipeline.applications:
         application.remove()
     dice = pipeline.plan.dice("planting")

@@ -62,6 +62,8 @@ def define(pipeline):
 def create_connector(pipeline, name, settings):
     avro = {"value.converter": "io.confluent.connect.avro.AvroConverter", "value.converter.schema.registry.url": pipeline.registry_relay.url}
     defaults = {"key.converter": "org.apache.kafka.connect.converters.LongConverter", **({} if "value.converter" in settings else avro)}
+    # The faults follow each other so closely that a task's pause would grow to a minute.
+    defaults["errors.retry.delay.max.ms"] = 3000
     if "topics" in settings:
         defaults["tasks.max"] = min(pipeline.plan.partitions, 2)
     pipeline.site.connect("PUT", f"/connectors/{name}/config", defaults | settings)
@@ -77,6 +79,8 @@ def capture(pipeline):
         "database.dbname": Postgres.database,
         "plugin.name": "pgoutput",
         "slot.failover": pipeline.postgres.standby is not None,
+        # The sooner the slot moves, the likelier a fault shows that it has moved too far.
+        "status.update.interval.ms": 200,
         "topic.prefix": "bank",
         "transforms": "row,id",
         "transforms.row.type": "io.debezium.transforms.ExtractNewRecordState",
@@ -119,7 +123,7 @@ def to_redis(pipeline):
 
     stream = {"redis.type": "STREAM", "redis.keyspace": "ledger", "redis.exactly.once": True}
     create_connector(pipeline, "redis-ledger", sink | stream | {"topics": "bank.public.transfers"})
-    yield Destination("redis-ledger", RedisStream(pipeline, "ledger"), "TABLE transfers", [CAPTURE])
+    yield Destination("redis-ledger", RedisStream(pipeline, "ledger"), "TABLE transfers", [CAPTURE], repeats_after_cut=True)
 
 
 def to_clickhouse(pipeline):
@@ -127,7 +131,7 @@ def to_clickhouse(pipeline):
     create_connector(pipeline, "clickhouse-settled", sink | {"topics": "settled", "exactlyOnce": True, "auto.create": True})
     oracle = """SELECT t.id, r.id AS receipt, amount, memo
                 FROM transfers t JOIN receipts r ON t.id = r.transfer AND abs(t.at_ms - r.at_ms) <= 120000"""
-    yield Destination("clickhouse-settled", ClickHouseTable(pipeline, "settled"), oracle, [CAPTURE, "CSAS_SETTLED"])
+    yield Destination("clickhouse-settled", ClickHouseTable(pipeline, "settled"), oracle, [CAPTURE, "CSAS_SETTLED"], repeats_after_cut=True)
 
     # With a window, the table drops repeated inserts, as every replicated one does.
     engine = f"MergeTree ORDER BY branch SETTINGS non_replicated_deduplication_window = {pipeline.plan.deduplication_window}"
@@ -149,7 +153,7 @@ def to_s3(pipeline):
         "rotate.schedule.interval.ms": 3000,
     })
     oracle = "SELECT t.id, name, amount FROM transfers t LEFT JOIN owners o ON t.payee = o.id"
-    yield Destination("s3-credits", S3Folder(pipeline, "topics/credits"), oracle, [CAPTURE, "CSAS_CREDITS"])
+    yield Destination("s3-credits", S3Folder(pipeline, "topics/credits"), oracle, [CAPTURE, "CSAS_CREDITS"], repeats_after_cut=True)
 
 
 def to_iceberg(pipeline):

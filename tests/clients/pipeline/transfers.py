@@ -22,6 +22,8 @@ DAY_MS = 86_400_000
 # Event time runs ahead of the clock, so that a short backlog spans many windows.
 STEP_MS = 10_000
 TRANSFERS_PER_SECOND = 4
+# A burst has this many transfers in a transaction, each behind a savepoint.
+BURST_TRANSACTION_SIZE = 10
 
 
 class Bank:
@@ -29,6 +31,8 @@ class Bank:
         self.postgres = postgres
         self.dice = plan.dice("rows")
         self.digits = plan.digits
+        # Each arrival costs a chain of transactions on every replica.
+        self.transfers_at_once = plan.nodes
         self.steps = itertools.count(1)
         # Within the default retention, and far enough back never to reach the present.
         self.start_ms = (int(time.time() * 1000) // DAY_MS - 3) * DAY_MS
@@ -36,7 +40,7 @@ class Bank:
         self.savings_accounts = []
         self.without_receipt = []
         # One transaction at a time keeps each partition in the order of event time.
-        self.lock = threading.Lock()
+        self.lock = threading.RLock()
         self.stopping = threading.Event()
         self.load = None
         with postgres.connect() as connection:
@@ -52,8 +56,10 @@ class Bank:
 
     def burst(self, count):
         with self.postgres.connect() as connection:
-            for _ in range(count):
-                self._transact(connection)
+            for remaining in range(count, 0, -BURST_TRANSACTION_SIZE):
+                with self.lock, connection.transaction():
+                    for _ in range(min(remaining, BURST_TRANSACTION_SIZE)):
+                        self._transact(connection)
 
     def stop(self):
         self.stopping.set()
@@ -65,8 +71,9 @@ class Bank:
     def _work(self):
         while not self.stopping.wait(0.5):
             with suppress(psycopg.OperationalError, psycopg.errors.ReadOnlySqlTransaction), self.postgres.connect() as connection:
-                while not self.stopping.wait(1 / TRANSFERS_PER_SECOND):
-                    self._transact(connection)
+                while not self.stopping.wait(self.transfers_at_once / TRANSFERS_PER_SECOND):
+                    for _ in range(self.transfers_at_once):
+                        self._transact(connection)
 
     def _transact(self, connection):
         with self.lock, connection.transaction(force_rollback=self.dice.random() < 0.05):
