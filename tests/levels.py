@@ -67,7 +67,6 @@ RELEASE = {
     "tables": ["tables-long"],
     "engines": ["engines"],
     "chaos": ["chaos"],
-    "pipeline": ["pipeline"],
     "kubernetes": ["kubernetes-scaling", "kubernetes-strimzi", "kubernetes-autoscaling", "kubernetes-handover", "kubernetes-pods-long"],
     "upgrade": ["kubernetes-pods-upgrade"],
     "dashboards": ["cluster:test_dashboards.py"],

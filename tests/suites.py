@@ -38,7 +38,7 @@ ISOLATE = ["unshare", "--net", "sh", "-c", 'ip link set lo up && ip address add 
 # Campaigns run in a short form, unless the caller's variables say otherwise.
 SHORT_FORM = {"KLAMM_RECORDS": "40000", "KLAMM_KILLS": "10"}
 # These start first, so that no long suite runs alone at the end.
-LONGEST = ["tools", "matrix", "console", "wire-conversions", "kafka-integration", "manual", "kubernetes", "kubernetes-pods", "confluent", "groups", "registry", "alarms"]
+LONGEST = ["tools", "matrix", "console", "wire-conversions", "kafka-integration", "pipeline", "manual", "kubernetes", "kubernetes-pods", "confluent", "groups", "registry", "alarms"]
 # These compute rather than wait. With an equal share of the processors, they would run on long after all others.
 BUSIEST = ["tools", "matrix"]
 
