@@ -247,7 +247,7 @@ impl Driver {
 
     /// Handles an event of the quorum. Never waits for the control plane.
     fn submit_to_quorum(self: &Arc<Self>, event: Event, charge: Option<&mut MemoryCharge>) {
-        let mut effects = Vec::new();
+        let (mut effects, mut used) = (Vec::new(), WriterSet::default());
         {
             let mut quorum = lock(&self.quorum);
             let handle = AssertUnwindSafe(|| quorum.handle(self.clock.now(), event, &mut effects));
@@ -258,11 +258,11 @@ impl Driver {
             self.to_control_plane.pass_on(&mut effects, charge);
             for effect in &mut effects {
                 if let Effect::Lane(io_queue, jobs) = effect {
-                    self.disks
-                        .submit(*io_queue, jobs, &mut WriterSet::default(), None);
+                    self.disks.enqueue(*io_queue, jobs, &mut used, None);
                 }
             }
         }
+        self.disks.wake_threads(used);
         let mut thread = DriverThread::new(self, None);
         effects.into_iter().for_each(|effect| thread.execute(effect));
     }
@@ -356,6 +356,8 @@ struct DriverThread<'a> {
     latest: Option<(ConnectionId, Arc<Mailbox>)>,
     /// The writers that have got work.
     writers: WriterSet,
+    /// The writers that have got work in the current call. They are woken once its lock is released.
+    unwoken: WriterSet,
     /// The writers that have left a write to the [`InlineWriter`]; `None` if the current call may leave none.
     left: Option<WriterSet>,
     /// Whether a shard still holds batches of `own` that it has not queued for writing.
@@ -369,6 +371,7 @@ impl<'a> DriverThread<'a> {
             own,
             latest: None,
             writers: WriterSet::default(),
+            unwoken: WriterSet::default(),
             left: None,
             is_held: false,
         }
@@ -376,6 +379,9 @@ impl<'a> DriverThread<'a> {
 
     fn run(&mut self, router: &mut EventRouter) {
         while router.call_next(self) {
+            let unwoken = std::mem::take(&mut self.unwoken);
+            self.driver.disks.wake_threads(unwoken);
+            self.writers.0 |= unwoken.0;
             router.route_effects(self);
             let left = self.left.take().unwrap_or_default();
             self.driver.inline_writer.call(left, self.own.map(|(id, _)| id));
@@ -389,16 +395,16 @@ impl<'a> DriverThread<'a> {
         self.left = (is_of_worker && self.driver.inline_writer.is_free()).then(WriterSet::default);
     }
 
-    /// Submits I/O jobs while the state machine that made them is still locked, which keeps their order. `emptied` gets
+    /// Queues I/O jobs while the state machine that made them is still locked, which keeps their order. `emptied` gets
     /// the emptied lists for reuse.
     fn queue_jobs(&mut self, effects: &mut Vec<Effect>, mut emptied: impl FnMut(IoQueueId, Vec<IoJob>)) {
-        // Noted before an I/O queue is woken, which may write before this thread runs again.
+        // Noted first, since a writer that is awake may write before this thread runs again.
         for effect in effects.extract_if(.., |effect| matches!(effect, Effect::Reached(..))) {
             self.execute(effect);
         }
         for effect in effects {
             if let Effect::Lane(io_queue, jobs) = effect {
-                (self.driver.disks).submit(*io_queue, jobs, &mut self.writers, self.left.as_mut());
+                (self.driver.disks).enqueue(*io_queue, jobs, &mut self.unwoken, self.left.as_mut());
                 emptied(*io_queue, std::mem::take(jobs));
             }
         }

@@ -164,8 +164,8 @@ impl IoQueues {
     }
 
     /// Queues all of `jobs`, and adds their writers to `used`. With `inline`, small writes may be left to the inline
-    /// writer: their writers are added to that set too.
-    pub(super) fn submit(
+    /// writer: their writers are added to that set too. Call [`IoQueues::wake_threads`] for `used` afterwards.
+    pub(super) fn enqueue(
         &self,
         io_queue: IoQueueId,
         jobs: &mut Vec<IoJob>,
@@ -175,7 +175,7 @@ impl IoQueues {
         while let Some((index, writer)) = jobs.first().map(|job| self.writer_of(io_queue, job)) {
             let others = jobs.extract_if(.., |job| self.writer_of(io_queue, job).0 != index);
             let mut others: Vec<IoJob> = others.collect();
-            let is_left = writer.submit_from(jobs, inline.is_some());
+            let is_left = writer.enqueue(jobs, inline.is_some());
             jobs.append(&mut others);
             used.add(index);
             if let Some(left) = inline.as_mut().filter(|_| is_left) {
@@ -184,6 +184,13 @@ impl IoQueues {
             if writer.is_full() {
                 self.may_be_full.store(true, Ordering::Relaxed);
             }
+        }
+    }
+
+    /// Has these writers and their flushers begin the queued jobs.
+    pub(super) fn wake_threads(&self, used: WriterSet) {
+        if used.any() {
+            self.writers(used).for_each(IoQueue::wake_threads);
         }
     }
 

@@ -9,6 +9,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -27,6 +28,7 @@ pub(super) struct FlusherPool {
     run: Box<JobRunner>,
     state: Mutex<PoolState>,
     wake: Condvar,
+    wakeups_due: AtomicUsize,
 }
 
 #[derive(Default)]
@@ -52,6 +54,7 @@ impl FlusherPool {
             run,
             state: Mutex::default(),
             wake: Condvar::new(),
+            wakeups_due: AtomicUsize::new(0),
         })
     }
 
@@ -60,8 +63,8 @@ impl FlusherPool {
         (0..FLUSHERS_MIN).try_for_each(|_| self.add_flusher(&mut self.state()))
     }
 
-    /// Queues a job behind the earlier jobs of its log.
-    pub fn submit(&self, job: IoJob) {
+    /// Queues a job behind the earlier jobs of its log. It may not begin before [`FlusherPool::wake_flushers`].
+    pub fn enqueue(&self, job: IoJob) {
         let key = job.key;
         let mut state = self.state();
         assert!(state.flushers > 0, "a writer alone takes only appends");
@@ -70,7 +73,13 @@ impl FlusherPool {
         state.jobs.entry(key).or_default().push_back(job);
         if is_ready {
             state.ready.push_back(key);
-            drop(state);
+            self.wakeups_due.fetch_add(1, Ordering::Release);
+        }
+    }
+
+    /// Wakes a flusher for each log that has become ready.
+    pub fn wake_flushers(&self) {
+        for _ in 0..self.wakeups_due.swap(0, Ordering::Acquire).min(FLUSHERS_MAX) {
             self.wake.notify_one();
         }
     }
@@ -200,8 +209,9 @@ mod tests {
         let submitted = Vec::from_iter((0..100).flat_map(|log| [(log, 0), (log, 1), (log, 2)]));
         for &(partition, generation) in &submitted {
             let job = IoJob::check_files(LogKey { topic_id, partition }, None, Vec::new());
-            pool.submit(IoJob { generation, ..job });
+            pool.enqueue(IoJob { generation, ..job });
         }
+        pool.wake_flushers();
         let next = |_| begun.recv_timeout(Duration::from_secs(120)).unwrap();
         let mut seen = Vec::from_iter((0..FLUSHERS_MAX).map(next));
         assert!(seen.iter().all(|(_, generation)| *generation == 0), "{seen:?}");

@@ -10,7 +10,7 @@
 )]
 
 use std::io;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
@@ -98,6 +98,8 @@ struct SharedQueues {
 struct ThreadQueue {
     state: Mutex<QueueState>,
     wake: Condvar,
+    /// See [`IoQueue::wake_threads`].
+    is_wakeup_due: AtomicBool,
 }
 
 #[derive(Default)]
@@ -119,6 +121,11 @@ struct QueueState {
 }
 
 impl QueueState {
+    /// Whether the caller has to wake the queue's thread. A notification is a system call even if no thread waits.
+    fn claim_wakeup(&mut self) -> bool {
+        !self.is_writing_inline && std::mem::take(&mut self.is_asleep)
+    }
+
     /// Records the duration of a round, and keeps its emptied list of jobs for reuse.
     fn note_round(&mut self, took: Duration, emptied: Vec<IoJob>) {
         if self.jobs.is_empty() && emptied.capacity() <= SPARE_JOBS_MAX {
@@ -136,9 +143,8 @@ impl ThreadQueue {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Wakes the queue's thread only if it sleeps: a notification is a system call even if no thread waits.
     fn wake(&self, mut state: MutexGuard<'_, QueueState>) {
-        if !state.is_writing_inline && std::mem::take(&mut state.is_asleep) {
+        if state.claim_wakeup() {
             drop(state);
             self.wake.notify_one();
         }
@@ -253,10 +259,18 @@ impl IoQueue {
     /// Like [`IoQueue::submit`], or with `is_offered` like [`IoQueue::submit_for_stand_in`], for a caller that reuses its
     /// list.
     pub fn submit_from(&self, jobs: &mut Vec<IoJob>, is_offered: bool) -> bool {
+        let is_left = self.enqueue(jobs, is_offered);
+        self.wake_threads();
+        is_left
+    }
+
+    /// Like [`IoQueue::submit_from`], for a caller that holds a lock. It has to call [`IoQueue::wake_threads`] after
+    /// unlocking: a wake-up is a system call, and the woken thread may need that lock for its report.
+    pub fn enqueue(&self, jobs: &mut Vec<IoJob>, is_offered: bool) -> bool {
         let bytes = jobs.iter().map(IoJob::bytes).sum();
         let queued_bytes = self.shared.queued_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
         for job in jobs.extract_if(.., |job| !job.is_append()) {
-            self.flushers.submit(job);
+            self.flushers.enqueue(job);
         }
         if jobs.is_empty() {
             return false;
@@ -269,9 +283,20 @@ impl IoQueue {
         let is_left = suits_inline && state.is_asleep && state.is_watched && state.probation == 0;
         if !is_left {
             state.is_watched = false;
-            queue.wake(state);
+            queue
+                .is_wakeup_due
+                .fetch_or(state.claim_wakeup(), Ordering::Release);
         }
         is_left
+    }
+
+    /// Wakes the threads for the jobs of [`IoQueue::enqueue`].
+    pub fn wake_threads(&self) {
+        let queue = &self.shared.appends;
+        if queue.is_wakeup_due.swap(false, Ordering::Acquire) {
+            queue.wake.notify_one();
+        }
+        self.flushers.wake_flushers();
     }
 
     /// Writes the jobs that [`IoQueue::submit_for_stand_in`] has queued, and reports their results, on the
