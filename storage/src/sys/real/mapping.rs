@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock, Weak};
 
 use bytes::Bytes;
 use memmap2::{Advice, Mmap, UncheckedAdvice};
+use rustix::buffer::spare_capacity;
 
 use crate::sys::os;
 
@@ -180,18 +181,21 @@ impl MappedFile {
     /// # Errors
     /// As for a read of the file.
     pub fn copy(&self, bytes: &[u8]) -> io::Result<Vec<u8>> {
-        let mut copy = vec![0; bytes.len()];
+        let mut copy = Vec::with_capacity(bytes.len());
         let count = match self.fd.upgrade() {
             Some(fd) => {
                 let position = (bytes.as_ptr().addr() - self.base) as u64;
-                rustix::io::retry_on_intr(|| rustix::io::pread(&fd, &mut copy[..], position))?
+                rustix::io::retry_on_intr(|| rustix::io::pread(&fd, spare_capacity(&mut copy), position))?
             }
-            None => os::copy_own_memory(bytes, &mut copy)?,
+            None => {
+                copy.resize(bytes.len(), 0);
+                os::copy_own_memory(bytes, &mut copy)?
+            }
         };
         if count == 0 && !bytes.is_empty() {
             return Err(ErrorKind::UnexpectedEof.into());
         }
-        copy.truncate(count);
+        copy.truncate(count.min(bytes.len()));
         Ok(copy)
     }
 }
