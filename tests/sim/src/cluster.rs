@@ -37,7 +37,8 @@ pub fn run(options: &Options) -> Outcome {
     })
 }
 
-/// In every second run, the brokers are so far apart that followers keep several Fetches in flight.
+/// In every second run, the brokers are so far apart that followers keep several Fetches in flight, and some
+/// requests are late.
 fn draw_distance(run: &mut Run) {
     let mut world = run.shared.borrow();
     if world.random.chance(50) {
@@ -47,6 +48,7 @@ fn draw_distance(run: &mut Run) {
         };
         world.note(format_args!("{distance:?}"));
         world.network.distance = Some(distance);
+        world.network.late_percent = 1;
     }
 }
 

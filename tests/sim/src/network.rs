@@ -58,6 +58,8 @@ pub struct Network {
     pub slow_us: u64,
     /// Set if the brokers are not in one place.
     pub distance: Option<Distance>,
+    /// The chance of a segment between two brokers to be late, so that their other connections overtake it.
+    pub late_percent: u64,
 }
 
 /// The properties of every connection between two brokers, in each direction.
@@ -71,6 +73,9 @@ pub struct Distance {
 
 /// With a finite bandwidth, long data arrives in pieces of this size.
 const PACKET_BYTES: usize = 9_000;
+
+/// Longer than the pauses before markers and checks are sent again.
+const LATENESS_MAX_US: u64 = 300_000;
 
 /// Where no data passes between brokers.
 #[derive(Default)]
@@ -152,9 +157,22 @@ impl World {
         (self.network.distance).filter(|_| matches!(self.network.opener(link), Some(LinkOpener::Broker(_))))
     }
 
+    /// The quorum's connections are never late: elections would leave little time for requests.
+    fn lateness_us(&mut self, link: LinkId) -> u64 {
+        let is_late = self.network.late_percent > 0
+            && matches!(self.network.opener(link), Some(LinkOpener::Broker(_)))
+            && !self.network.is_for_nodes(link)
+            && self.random.chance(self.network.late_percent);
+        if is_late {
+            self.random.between(1_000, LATENESS_MAX_US)
+        } else {
+            0
+        }
+    }
+
     /// When a chunk that is sent now arrives, if the one before it does at `previous_us`.
     fn arrival_us(&mut self, link: LinkId, chunk: &Segment, previous_us: u64) -> u64 {
-        let at_us = self.now_us + self.delay_us();
+        let at_us = self.now_us + self.delay_us() + self.lateness_us(link);
         let Some(distance) = self.distance(link) else {
             return at_us.max(previous_us);
         };

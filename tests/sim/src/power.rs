@@ -1,5 +1,5 @@
 //! Runs in which some or all machines lose power, again and again, and no broker is configured to sync. Each cut keeps an
-//! arbitrary part of every file's unsynced data.
+//! arbitrary part of every file's unsynced data. Some requests between brokers are late.
 //!
 //! No transaction may hang. One may be torn only in a replicated topic that does not sync, and then a broker has to
 //! report it. No position of a group, a share group, a sink or a source may be ahead of the log.
@@ -89,6 +89,7 @@ fn run_with(options: &Options, overrides: &[(&'static str, &str)]) -> Outcome {
         }
         // The inspector takes every loss of a committed record for a bug.
         run.inspector = None;
+        run.shared.borrow().network.late_percent = 3;
         run.shared.borrow().checker.ledger.is_durable = shape.keeps_transactions();
         if prepare(run, |client| Box::pin(create_topics(client, shape)))
             && let Err(missing) = cut_and_audit(run, shape)
