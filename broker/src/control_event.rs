@@ -5,9 +5,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use klamm_protocol::Str;
 use klamm_protocol::ids::BrokerId;
 use klamm_protocol::messages::fetch::FetchRequest;
+use klamm_protocol::{ErrorCode, Str};
 use klamm_storage::LogKey;
 use klamm_storage::sys::Shortage;
 
@@ -53,6 +53,11 @@ impl ControlEvents {
 pub(crate) enum ControlEvent {
     /// Batches begin a transaction in their partitions, and its coordinator has to agree.
     AddPartitionsToTxn(Box<TransactionStart>),
+    /// The transaction marker with this number is committed or has failed.
+    MarkerWritten {
+        number: u64,
+        code: ErrorCode,
+    },
     /// The Fetch of a replica that repairs its log, which a log in repair serves too.
     Repair(Box<(Caller, FetchRequest)>),
     /// A request in a version that Kafka 4.0 would refuse.

@@ -31,6 +31,9 @@ impl ControlPlane {
                 self.coordinators
                     .add_to_transaction(&mut self.cx, beginning.parts, request);
             }
+            ControlEvent::MarkerWritten { number, code } => {
+                self.coordinators.on_marker(&mut self.cx, number, code)
+            }
             ControlEvent::Repair(fetch) => {
                 let (caller, request) = *fetch;
                 let next = match RepairFetch::of(&self.cx, &caller, &request) {

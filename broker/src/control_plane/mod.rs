@@ -526,10 +526,6 @@ impl ControlPlane {
         let (cx, replicas) = (&mut self.cx, &mut self.replicas);
         match notification {
             Notification::Settled(Waiter::Request(id), failed) => self.on_settled(id, failed),
-            Notification::Settled(Waiter::Marker(number), failed) => {
-                let code = failed.first().map_or(ErrorCode::NONE, |(_, code)| *code);
-                self.coordinators.on_marker(cx, number, code);
-            }
             Notification::Settled(Waiter::DeadLetters(number), failed) => {
                 let code = failed.first().map_or(ErrorCode::NONE, |(_, code)| *code);
                 self.shares.on_dead_letters_written(cx, number, code);

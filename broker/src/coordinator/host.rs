@@ -48,7 +48,7 @@ pub(super) struct CoordinatorHost<C: ?Sized> {
     /// Partitions whose log has refused a batch, with the time at which each is reloaded. Further batches for them come
     /// from a dropped state.
     paused: BTreeMap<i32, u64>,
-    /// Partitions that are loaded once the last records of their logs are written.
+    /// Partitions that are loaded once the last records of their logs are written, as a commit shows.
     unwritten: BTreeSet<i32>,
     /// Whether the broker is shutting down. Its logs are closed then, although it may still lead them, so nothing is
     /// loaded.
@@ -294,7 +294,7 @@ impl AnyHost {
         }
     }
 
-    /// Handles progress of a partition's log: more of it is written or committed.
+    /// Handles an advance of a partition's high watermark.
     pub fn on_committed(&mut self, cx: &mut Context, replicas: &Replicas, key: LogKey, high_watermark: i64) {
         match self.unwritten.contains(&key.partition) {
             true => self.load(cx, replicas, key),

@@ -25,12 +25,10 @@ use crate::coordinator::remote::{marker_codes, remote_leader, send_markers};
 use crate::coordinator::request_batches::{BatchEntry, RequestBatches};
 use crate::coordinator::transaction::{EPOCH_BUMP, PartitionsByTopic, TransactionMarkers};
 use crate::deadlines::Deadlines;
-use crate::ids::Waiter;
 use crate::metadata::cluster::has_session;
 use crate::metadata::internal_topics::{CONSUMER_OFFSETS, is_internal};
 use crate::peers::{ConnectionPool, PeerResponse, PooledConnection};
 use crate::replica::{Marker, Replicas};
-use crate::waiting::WaitLimit;
 
 /// The pause before a marker is retried.
 const RETRY_MS: u64 = 100;
@@ -115,6 +113,8 @@ enum MarkerCause {
     Decision(u64, TopicPartition),
     /// A WriteTxnMarkers request, and the marker's position in it: the indexes of marker, topic and partition.
     Request(RequestId, [usize; 3]),
+    /// See [`MarkerDeliveries::write_once`].
+    Hanging,
 }
 
 impl MarkerDeliveries {
@@ -388,9 +388,7 @@ impl MarkerDeliveries {
         marker: &Marker,
         partition: &TopicPartition,
     ) {
-        if let Err(code) = begin_write(cx, replicas, groups, self.next_number(), marker, partition) {
-            tracing::warn!(?code, "the marker of a hanging transaction was refused");
-        }
+        self.write(cx, replicas, groups, marker, partition, MarkerCause::Hanging);
     }
 
     /// Handles a marker that is committed or has failed.
@@ -404,6 +402,8 @@ impl MarkerDeliveries {
         match cause {
             MarkerCause::Decision(number, partition) => self.on_delivered(cx, number, partition, code),
             MarkerCause::Request(id, position) => self.respond(cx, id, position, code),
+            MarkerCause::Hanging if code == ErrorCode::NONE => {}
+            MarkerCause::Hanging => tracing::warn!(?code, "the marker of a hanging transaction was refused"),
         }
     }
 
@@ -487,10 +487,9 @@ impl MarkerDeliveries {
     }
 }
 
-/// Starts to write a marker. Returns whether it is committed already. If not, `on_marker` is called with `next_number`
-/// later.
+/// Starts to write a marker. Returns whether it is committed already. If not, `on_marker` is called with `number` later.
 fn begin_write(
-    cx: &mut Context,
+    cx: &Context,
     replicas: &mut Replicas,
     groups: &mut GroupHost,
     number: u64,
@@ -521,13 +520,6 @@ fn begin_write(
         // No transaction has records in this topic, and its coordinator relies on being the only writer.
         return Ok(true);
     }
-    let Some(committed) = replicas.append_marker(cx, key, marker)? else {
-        return Ok(true);
-    };
-    let wait_limit = WaitLimit {
-        deadline_ms: None,
-        connection: None,
-    };
-    replicas.wait(Waiter::Marker(number), vec![(key, committed)], wait_limit);
+    replicas.queue_marker(key, *marker, number)?;
     Ok(false)
 }

@@ -1,5 +1,4 @@
-//! Changes to a partition that this broker leads: records of producers or of another cluster, transaction markers,
-//! deleted records.
+//! Changes to a partition that this broker leads: records of producers or of another cluster, deleted records.
 
 use klamm_protocol::ErrorCode;
 use klamm_protocol::record::{Batch, BatchHeader, ValidatedBatch};
@@ -9,7 +8,7 @@ use klamm_storage::{LogKey, ProducerCheck, ProducerError};
 use crate::context::Context;
 use crate::ids::Waiter;
 use crate::replica::followers::with_view;
-use crate::replica::partition::{AppendInfo, Marker, Partition};
+use crate::replica::partition::{AppendInfo, Partition};
 use crate::replica::{ReplicaShard, Replicas, UnavailableReason};
 use crate::router::produced::{BatchRejection, ProducedRecords};
 use crate::waiting::{WaitLimit, WaitTarget};
@@ -224,30 +223,6 @@ impl Replicas {
         self.wait(waiter, levels, wait_limit);
     }
 
-    /// Appends a transaction marker. Returns the level at which it is committed; `None` if it already is.
-    pub fn append_marker(
-        &mut self,
-        cx: &mut Context,
-        key: LogKey,
-        marker: &Marker,
-    ) -> Result<Option<WaitTarget>, ErrorCode> {
-        let now_ms = cx.now.unix_ms;
-        let partition = self.leader_mut(&key)?;
-        if partition.config.is_mirror {
-            // A mirror has no records of this cluster's transactions. Its markers come from the source cluster.
-            return Ok(None);
-        }
-        partition.check_marker(marker)?;
-        let placed = partition.append_marker(marker, now_ms, cx.io_queue(partition.io_queue))?;
-        let end = placed.last_offset + 1;
-        if partition.syncs_markers(cx) {
-            partition.log.acknowledge_after_sync();
-        }
-        let is_committed = end <= partition.high_watermark() || PlantedBug::EarlyMarker.is_on();
-        self.schedule_flush(cx, key);
-        Ok((!is_committed).then_some(WaitTarget::Committed(end)))
-    }
-
     /// Appends records that the broker writes itself, such as those of coordinators.
     pub fn append_own(
         &mut self,
@@ -262,14 +237,8 @@ impl Replicas {
         if must_sync {
             partition.log.acknowledge_after_sync();
         }
-        self.schedule_flush(cx, key);
+        partition.on_appended(cx, key);
         Ok(placed)
-    }
-
-    fn schedule_flush(&mut self, cx: &mut Context, key: LogKey) {
-        if let Ok(partition) = self.partitions.online_mut(&key) {
-            partition.on_appended(cx, key);
-        }
     }
 }
 

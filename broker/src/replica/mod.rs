@@ -8,7 +8,7 @@
 //!
 //! # Shards
 //!
-//! The partitions are divided among [`ReplicaShard`]s. A shard does the work for each record: appends of producers,
+//! The partitions are divided among [`ReplicaShard`]s. A shard does the work for each record: appends, markers,
 //! reads, I/O completions, the followers' progress, and the fetchers. For all else, it sends an event to [`Replicas`]
 //! in the control plane. [`Replicas`] borrows a shard when it touches one of its partitions (`partitions`).
 //!
@@ -36,6 +36,7 @@ mod isr;
 mod leader_acks;
 mod log_state;
 mod maintenance;
+mod markers;
 mod metadata;
 mod missing_start;
 mod moves;
@@ -116,7 +117,7 @@ pub(crate) const OPEN_TIMEOUT_MS: u64 = 5_000;
 pub(crate) struct ReplicaShard {
     id: ShardId,
     partitions: PartitionMap,
-    /// Produces and Fetches that wait for logs to open and for offsets.
+    /// Produces, Fetches and markers that wait for logs to open and for offsets.
     waiting: WaitForAll,
     /// Partitions with written records that a lease would acknowledge.
     awaiting_lease: BTreeSet<LogKey>,
@@ -126,6 +127,8 @@ pub(crate) struct ReplicaShard {
     idle_seen: u64,
     /// Requests whose wait is over.
     woken: VecDeque<RequestWakeup>,
+    /// Markers that the control plane has queued since the shard's last event.
+    markers: VecDeque<markers::QueuedMarker>,
     /// Recent changes, for fetch sessions.
     pub recent: RecentChanges,
     /// Copies logs from other brokers.
@@ -134,7 +137,7 @@ pub(crate) struct ReplicaShard {
     shard_count: usize,
     /// See [`BrokerConfig::record_buffer_bytes`]; for all shards.
     record_buffer_bytes: usize,
-    /// Partitions that the control plane waits for. It handles their I/O completions itself, and is notified when they
+    /// Partitions that the control plane waits for. It handles their failed writes itself, and is notified when they
     /// advance.
     watched: BTreeSet<LogKey>,
     /// The progress of this shard's work on each I/O queue.
@@ -381,7 +384,7 @@ impl Replicas {
         self.waiting.park(waiter, levels, wait_limit);
     }
 
-    /// Asks for a `Notification::Committed` when a partition advances the next time. Internal topics always get it.
+    /// Asks for a `Notification::Committed` when a partition advances the next time. Internal topics get one for each commit.
     pub fn watch(&mut self, key: LogKey) {
         let shard = self.shard_of_mut(&key);
         if shard.partitions.get(&key).is_some() {

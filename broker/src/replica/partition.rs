@@ -176,6 +176,8 @@ pub(crate) struct OffsetProgress {
     pub written: i64,
     /// Whether followers can fetch more.
     pub is_written: bool,
+    /// Whether the high watermark has advanced.
+    pub is_committed: bool,
     pub high_watermark: i64,
     /// Bytes that became readable for consumers.
     pub bytes: u64,
@@ -528,6 +530,7 @@ impl Partition {
             return has_grown.then_some(OffsetProgress {
                 written,
                 is_written,
+                is_committed: false,
                 high_watermark: self.high_watermark,
                 bytes: 0,
                 stable_bytes: 0,
@@ -562,6 +565,7 @@ impl Partition {
         Some(OffsetProgress {
             written,
             is_written,
+            is_committed: true,
             high_watermark: committed,
             bytes,
             stable_bytes,

@@ -14,7 +14,7 @@ use crate::replica::{HostedPartition, ReplicaShard, Replicas, RequestWakeup};
 use crate::waiting::ReadableBytes;
 
 impl Replicas {
-    /// Handles an I/O completion that its shard does not [handle itself](ReplicaShard::handles_completion).
+    /// Handles an I/O completion that its shard does not [handle itself](ReplicaShard::split_completions).
     pub fn on_io_completion(&mut self, cx: &mut Context, io_queue: IoQueueId, done: IoCompletion) {
         let key = done.key();
         self.shard_of_mut(&key).on_done(io_queue, &done);
@@ -35,18 +35,26 @@ impl Replicas {
 }
 
 impl ReplicaShard {
-    /// Whether the shard handles an I/O completion itself. After a failed write, later records get the same offsets. So
-    /// if the control plane waits for offsets, it has to learn of the failure in the same event.
-    pub fn handles_completion(&self, done: &IoCompletion) -> bool {
-        let key = done.key();
-        matches!(self.partitions.get(&key), Some(HostedPartition::Online(partition)) if !self.concerns_control_plane(key, partition))
+    /// Removes the I/O completions that the control plane has to handle, and returns them.
+    ///
+    /// After a failed write, later records get the same offsets. So if the control plane waits for offsets, it has to
+    /// learn of the failure in the same event. It also gets the completions beside that failure, to keep their order.
+    pub fn split_completions(&self, dones: &mut Vec<IoCompletion>) -> Vec<IoCompletion> {
+        let is_all_progress = dones.iter().all(IoCompletion::is_progress);
+        let is_own = |key: LogKey| match self.partitions.get(&key) {
+            Some(HostedPartition::Online(partition)) => {
+                is_all_progress || !self.concerns_control_plane(key, partition)
+            }
+            _ => false,
+        };
+        dones.extract_if(.., |done| !is_own(done.key())).collect()
     }
 
     fn concerns_control_plane(&self, key: LogKey, partition: &Partition) -> bool {
         self.watched.contains(&key) || (partition.leads() && is_internal(&partition.topic))
     }
 
-    /// Handles an I/O completion for which [`ReplicaShard::handles_completion`] is true.
+    /// Handles an I/O completion that [`ReplicaShard::split_completions`] has left.
     pub fn on_io_completion(&mut self, cx: &mut Context, io_queue: IoQueueId, done: IoCompletion) {
         self.on_done(io_queue, &done);
         self.on_log_done(cx, io_queue, done);
@@ -111,9 +119,10 @@ impl ReplicaShard {
             self.want_checkpoint(cx);
             let synced = self.waiting.synced(key, synced_end);
             self.settle(synced);
-            if self.watched.contains(&key) {
-                cx.emit(ReplicaEvent::Advanced(key));
-            }
+        }
+        // The control plane may wait for a write, for a sync, or for a moving log to have no job left.
+        if self.watched.contains(&key) {
+            cx.emit(ReplicaEvent::Advanced(key));
         }
         if let Some(lost_from) = changed.lost_from {
             // No consumer has seen these records. The requests that wait for them fail.
@@ -147,7 +156,11 @@ impl ReplicaShard {
     /// Ends the waits for the offsets that a partition has reached.
     pub(super) fn on_advanced(&mut self, cx: &mut Context, key: LogKey, advanced: OffsetProgress) {
         self.recent.note(key);
-        if (self.partitions.online(&key)).is_ok_and(|partition| self.concerns_control_plane(key, partition)) {
+        // Coordinators act only on committed records.
+        if advanced.is_committed
+            && (self.partitions.online(&key))
+                .is_ok_and(|partition| self.concerns_control_plane(key, partition))
+        {
             cx.emit(ReplicaEvent::Advanced(key));
         }
         self.settle_leader_acks(cx, key);

@@ -34,7 +34,7 @@ const THROTTLE_BURST_MS: u64 = 1_000;
 /// The pause of a connection whose Fetch has no memory to wait. An idle consumer would fetch again at once, for ever.
 const DISPLACED_PAUSE_MS: u64 = 500;
 
-/// An event that resumes a waiting request of a shard.
+/// An event that resumes a waiting request or transaction marker of a shard.
 pub(crate) enum RequestWakeup {
     /// Its wait is over. The partitions listed did not reach the awaited offsets.
     Settled(RequestId, Vec<(LogKey, ErrorCode)>),
@@ -44,6 +44,8 @@ pub(crate) enum RequestWakeup {
     Written(RequestId),
     /// The transaction coordinator's response: which partitions of this Produce are not in its transaction.
     TransactionVerified(RequestId, Result<BTreeMap<Str, BTreeSet<i32>>, ErrorCode>),
+    /// A marker is committed or has failed.
+    MarkerSettled { number: u64, code: ErrorCode },
 }
 
 impl ReplicaShard {
@@ -63,6 +65,7 @@ impl ReplicaShard {
             awaiting_lease: BTreeSet::new(),
             idle_seen: 0,
             woken: VecDeque::new(),
+            markers: VecDeque::new(),
             recent: Default::default(),
             fetching: Default::default(),
             shard_count: sharding.count(),
@@ -297,10 +300,10 @@ impl ReplicaShard {
         self.wake_fetches(fetches);
     }
 
-    /// The earliest deadline of a wait; 0 if woken requests are pending.
+    /// The earliest deadline of a wait; 0 if woken requests or markers are pending.
     pub fn next_deadline_ms(&self) -> Option<u64> {
         earliest([
-            (!self.woken.is_empty() || self.may_wake_idle()).then_some(0),
+            (!self.woken.is_empty() || !self.markers.is_empty() || self.may_wake_idle()).then_some(0),
             self.waiting.next_deadline_ms(),
             self.fetches.next_deadline_ms(),
             self.fetching.next_deadline_ms(),
@@ -318,10 +321,14 @@ impl ReplicaShard {
 
     pub(super) fn settle(&mut self, settled: SmallList<CompletedWait>) {
         for (waiter, failed) in settled {
-            let Waiter::Request(request) = waiter else {
-                unreachable!("only requests wait in a shard")
-            };
-            self.wake(RequestWakeup::Settled(request, failed));
+            self.wake(match waiter {
+                Waiter::Request(request) => RequestWakeup::Settled(request, failed),
+                Waiter::Marker(number) => {
+                    let code = failed.first().map_or(ErrorCode::NONE, |(_, code)| *code);
+                    RequestWakeup::MarkerSettled { number, code }
+                }
+                other => unreachable!("{other:?} does not wait in a shard"),
+            });
         }
     }
 

@@ -1,16 +1,27 @@
 //! Markers: very many at once, and transactions after a power cut that has lost a marker or a record of their
 //! coordinator.
 
+use std::sync::{Arc, Mutex};
+
 use klamm_protocol::ErrorCode;
+use klamm_protocol::messages::write_txn_markers::{
+    WritableTxnMarker, WritableTxnMarkerTopic, WriteTxnMarkersRequest,
+};
+use klamm_storage::io_queue;
 use klamm_storage::sys::{Fs, Mode};
 
-use super::Harness;
 use super::controller::enlarge;
+use super::log::partitions_of;
 use super::transactions::{
-    Client, NEW, OLD, Producer, add, append, broker, end, init, last_stable_offset, read, state, try_end,
+    Client, NEW, OLD, Producer, add, append, batch, broker, end, init, last_stable_offset, read, state,
+    transactional, try_end,
 };
+use super::{CLIENT, Harness};
+use crate::control_event::ControlEvent;
 use crate::coordinator::group::partition_of_key;
+use crate::job::Job;
 use crate::metadata::internal_topics::TRANSACTION_STATE;
+use crate::{Effect, Event, Shard};
 
 /// The log of a partition.
 fn log_of(harness: &Harness, partition: &str) -> String {
@@ -61,6 +72,67 @@ fn the_markers_of_a_large_transaction_are_written_in_steps() {
 }
 
 #[test]
+fn a_shard_writes_and_syncs_a_marker_without_the_control_plane() {
+    let mut harness = broker();
+    let producer = init(&mut harness);
+    assert_eq!(append(&mut harness, NEW, producer, (0, 0), "a"), ErrorCode::NONE);
+    let request = WriteTxnMarkersRequest {
+        markers: vec![WritableTxnMarker {
+            producer_id: producer.id,
+            producer_epoch: producer.epoch,
+            topics: vec![WritableTxnMarkerTopic {
+                name: "t".into(),
+                partition_indexes: vec![0],
+            }],
+            ..Default::default()
+        }],
+    };
+    let (id, inbound) = harness.inbound(CLIENT, "coordinator", 1, &request);
+    let (control_plane, now) = (&mut harness.state_machines.node, harness.now);
+    let shards = Arc::new(Mutex::new(Vec::<Shard>::new()));
+    let lender = Arc::clone(&shards);
+    *shards.lock().unwrap() =
+        control_plane.detach_shards(move |id| lender.lock().unwrap()[id.index()].lend());
+
+    let mut effects = Vec::new();
+    control_plane.handle(now, Event::Request(id, inbound), &mut effects);
+    assert!(effects.is_empty(), "the control plane writes nothing");
+    let guard = control_plane.return_loans().next().unwrap();
+    let shard = &mut shards.lock().unwrap()[guard.shard().index()];
+    shard.take_back(guard);
+    shard.handle(now, Event::Tick, &mut effects);
+    let mut reports = Vec::new();
+    let mut completions = 0;
+    while let Some(effect) = effects.pop() {
+        match effect {
+            Effect::Lane(queue, jobs) => {
+                completions += 1;
+                shard.handle(
+                    now,
+                    Event::Lane(queue, io_queue::run(&harness.fs, jobs)),
+                    &mut effects,
+                );
+            }
+            Effect::Pass(event) => {
+                let Event::Referred(events) = *event else {
+                    panic!("a completion has left the shard");
+                };
+                reports.extend(events.0.iter().filter_map(|event| match event {
+                    ControlEvent::MarkerWritten { code, .. } => Some((*code, completions)),
+                    _ => None,
+                }));
+            }
+            _ => panic!("a marker has no other effect"),
+        }
+    }
+    assert_eq!(
+        reports,
+        [(ErrorCode::NONE, 2)],
+        "one report, after the write and the sync"
+    );
+}
+
+#[test]
 fn a_commit_whose_marker_is_lost_counts_although_its_producer_has_gone_on() {
     let mut harness = broker();
     let producer = init(&mut harness);
@@ -73,6 +145,29 @@ fn a_commit_whose_marker_is_lost_counts_although_its_producer_has_gone_on() {
     let mut harness = harness.restart();
     assert_eq!(state(&mut harness), "Empty");
     assert_eq!(read(&mut harness, 0, true), ["lost"]);
+}
+
+#[test]
+fn a_batch_that_waits_for_its_log_does_not_join_a_hanging_transaction() {
+    let mut harness = broker();
+    let producer = init(&mut harness);
+    assert_eq!(append(&mut harness, NEW, producer, (0, 0), "a"), ErrorCode::NONE);
+    lose_marker(&mut harness, NEW, producer);
+    let mut harness = harness.restart_slowly();
+    let topic_id = harness.state_machines.node.topic_id("t");
+    // The coordinators are loaded first, so that the marker is due as soon as the log is open.
+    let is_internal = |job: &mut Job| matches!(job, Job::OpenLog(open) if open.key.topic_id != topic_id);
+    let next_internal = |harness: &mut Harness| harness.unopened.as_mut()?.extract_if(.., is_internal).next();
+    while let Some(job) = next_internal(&mut harness) {
+        let done = job.run(&harness.fs);
+        harness.event(Event::Job(done));
+    }
+    assert_eq!(state(&mut harness), "CompleteCommit");
+    let late = harness.send(NEW.produce, &transactional(0, batch(producer, 1, "late")));
+    harness.begin();
+    let response = harness.take_response(late).expect("the log is open");
+    assert_ne!(partitions_of(response)[0].error_code, ErrorCode::NONE);
+    assert_eq!(read(&mut harness, 0, true), ["a"]);
 }
 
 #[test]

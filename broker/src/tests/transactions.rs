@@ -38,7 +38,7 @@ use crate::metadata::internal_topics::TRANSACTION_STATE;
 /// The request versions of clients before and since KIP-890.
 #[derive(Clone, Copy)]
 pub(super) struct Client {
-    produce: i16,
+    pub produce: i16,
     pub end: i16,
     commit: i16,
 }
@@ -56,8 +56,8 @@ pub(super) const NEW: Client = Client {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Producer {
-    id: i64,
-    epoch: i16,
+    pub id: i64,
+    pub epoch: i16,
 }
 
 /// A broker whose coordinators are loaded.
@@ -116,7 +116,7 @@ pub(super) fn add(harness: &mut Harness, producer: Producer, partitions: &[i32])
     response.results_by_topic_v3_and_below[0].results_by_partition[0].partition_error_code
 }
 
-fn batch(producer: Producer, sequence: i32, value: &str) -> Records {
+pub(super) fn batch(producer: Producer, sequence: i32, value: &str) -> Records {
     let mut batch = BatchBuilder::new(Compression::None);
     batch
         .producer(producer.id, producer.epoch, sequence)
@@ -125,7 +125,7 @@ fn batch(producer: Producer, sequence: i32, value: &str) -> Records {
     Records::from_parts(batch.finish().parts().into())
 }
 
-fn transactional(partition: i32, records: Records) -> ProduceRequest {
+pub(super) fn transactional(partition: i32, records: Records) -> ProduceRequest {
     ProduceRequest {
         transactional_id: Some("x".into()),
         ..produce(-1, &[(partition, records)])

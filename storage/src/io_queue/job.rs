@@ -208,6 +208,11 @@ impl IoCompletion {
         }
     }
 
+    /// Whether it only reports that records are written or synced.
+    pub fn is_progress(&self) -> bool {
+        matches!(self.outcome, IoOutcome::Written { .. } | IoOutcome::Synced { .. })
+    }
+
     /// The error, when the job failed. [`IoJobError::Disk`] concerns the whole disk, not only this log.
     pub fn error(&self) -> Option<&IoJobError> {
         match &self.outcome {

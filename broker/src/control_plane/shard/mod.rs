@@ -1,8 +1,8 @@
 //! A shard: the state machine that every record passes (`docs/internals/decisions/shards.md`).
 //!
-//! It handles Produce and Fetch for its partitions, their I/O completions, and the responses to its fetchers. It sends
-//! everything else to the control plane as a [control event](crate::control_event). The control plane can borrow its
-//! partitions; the shard takes no event meanwhile.
+//! It handles Produce, Fetch and transaction markers for its partitions, their I/O completions, and the responses to its
+//! fetchers. It sends everything else to the control plane as a [control event](crate::control_event). The control plane
+//! can borrow its partitions; the shard takes no event meanwhile.
 
 mod requests;
 
@@ -133,6 +133,7 @@ impl Shard {
         effects: &mut Vec<Effect>,
     ) {
         self.cx.now = now;
+        replicas.write_queued_markers(&mut self.cx);
         let mut serving = ShardHandler {
             cx: &mut self.cx,
             replicas,
@@ -170,9 +171,7 @@ fn on_event(serving: &mut ShardHandler<'_>, event: Event) {
         Event::Job(done) => serving.on_job(done),
         Event::Disconnected(id) => serving.disconnect(id),
         Event::Lane(io_queue, mut dones) => {
-            let for_control_plane: Vec<_> = dones
-                .extract_if(.., |done| !replicas.handles_completion(done))
-                .collect();
+            let for_control_plane = replicas.split_completions(&mut dones);
             for done in dones {
                 replicas.on_io_completion(cx, io_queue, done);
             }

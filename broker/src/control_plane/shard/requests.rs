@@ -149,6 +149,9 @@ impl ShardHandler<'_> {
                     Some(_) => self.cx.push(Effect::Reached(id.whole(), ProduceStage::Written)),
                     None => {}
                 },
+                RequestWakeup::MarkerSettled { number, code } => {
+                    self.cx.emit(ControlEvent::MarkerWritten { number, code });
+                }
                 RequestWakeup::TransactionVerified(id, missing) => {
                     if let Some((caller, produce)) = self.requests.produces.remove(&id) {
                         let next = self.produce(&caller).on_transaction_verified(produce, missing);
