@@ -44,15 +44,16 @@ pub struct GroupRequestTime {
 }
 
 impl GroupChecker {
-    pub(super) fn power_cut(&mut self) {
+    /// A topic that `is_durable` has lost no record, so its offsets must not be lowered.
+    pub(super) fn power_cut(&mut self, is_durable: impl Fn(&Uuid) -> bool) {
         self.power_cuts += 1;
         self.generation = 0;
         self.owners.clear();
-        for commits in self.commits.values_mut() {
+        for ((topic, _), commits) in &mut self.commits {
             commits.uncertain.extend(commits.acked.drain(..));
-            commits.before_power_cut.extend(&commits.uncertain);
+            commits.before_power_cut.clear();
             commits.forgotten = true;
-            commits.is_unfetched = true;
+            commits.is_unfetched = !is_durable(topic);
         }
     }
 

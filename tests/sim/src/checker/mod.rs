@@ -139,12 +139,13 @@ impl Checker {
     /// The power was cut: forget everything that did not have to be durable.
     pub fn power_cut(&mut self) {
         self.power_cuts += 1;
+        let is_durable = |topic: &Uuid| self.topics.get(topic).is_some_and(|topic| topic.promise.durable);
         for ((topic, _), partition) in &mut self.partitions {
-            if !self.topics.get(topic).is_some_and(|topic| topic.promise.durable) {
+            if !is_durable(topic) {
                 *partition = topics::Partition::default();
             }
         }
-        self.group.power_cut();
+        self.group.power_cut(is_durable);
         self.ledger.power_cut();
     }
 
