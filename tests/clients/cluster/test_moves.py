@@ -9,7 +9,8 @@ from pathlib import Path
 
 import broker as brokers
 import pytest
-from client import eventually
+from client import Record, eventually
+from confluent import Client
 from confluent_kafka import Producer
 from confluent_kafka.admin import AdminClient, NewTopic
 from credentials import Authority
@@ -200,6 +201,23 @@ def test_a_separate_controller_records_its_cluster_and_leaves_a_brokers_keys_to_
     assert str(renewed) in klamm(broker, f"config set --broker 1 listener.name.ssl.ssl.keystore.location={renewed}").stdout
 
 
+def check_transactions(bootstrap, topic):
+    """Each transaction spans all leaders. The ids hash to neighbouring partitions, which have different coordinators."""
+    client = Client(bootstrap)
+    try:
+        for number in range(3):
+            producer = client.transactions(f"mixed-{number}")
+            for value, end in ((b"aborted", producer.abort), (b"%d" % number, producer.commit)):
+                producer.begin()
+                producer.send(topic, [Record(partition, value) for partition in range(3)])
+                end()
+            producer.close()
+        read = client.read(topic, dict.fromkeys(range(3), 0), 9, committed=True)
+        assert sorted((each.partition, int(each.value)) for each in read) == [divmod(index, 3) for index in range(9)]
+    finally:
+        client.close()
+
+
 @pytest.mark.skipif(not os.environ.get("KLAMM_BIN_BEFORE"), reason="KLAMM_BIN_BEFORE names no earlier release")
 def test_a_cluster_is_upgraded_and_downgraded_one_node_at_a_time(monkeypatch):
     old, new = Path(os.environ["KLAMM_BIN_BEFORE"]), brokers.klamm_binary()
@@ -218,7 +236,8 @@ def test_a_cluster_is_upgraded_and_downgraded_one_node_at_a_time(monkeypatch):
             node.binary = binary
             node.start()
             eventually(is_in_sync, "three replicas in sync", 60)
-            klamm(node, f"topic create step-{step} --replication-factor 3")
+            klamm(node, f"topic create step-{step} --partitions 3 --replication-factor 3")
+            check_transactions(cluster.bootstrap, f"step-{step}")
             writes_on(writer)
         audit(cluster.bootstrap, writer)
     finally:
