@@ -38,7 +38,9 @@ ISOLATE = ["unshare", "--net", "sh", "-c", 'ip link set lo up && ip address add 
 # Campaigns run in a short form, unless the caller's variables say otherwise.
 SHORT_FORM = {"KLAMM_RECORDS": "40000", "KLAMM_KILLS": "10"}
 # These start first, so that no long suite runs alone at the end.
-LONGEST = ["tools", "matrix", "console", "wire-conversions", "kafka-integration", "pipeline", "manual", "kubernetes", "kubernetes-pods", "confluent", "groups", "registry", "alarms"]
+LONGEST = ["tools", "matrix", "console", "wire-conversions", "kafka-integration", "manual", "kubernetes", "kubernetes-pods", "confluent", "groups", "registry", "alarms"]
+# These fill two processors, and judge how soon work goes on after a fault. They run after the others.
+ALONE = ["pipeline"]
 # These compute rather than wait. With an equal share of the processors, they would run on long after all others.
 BUSIEST = ["tools", "matrix"]
 
@@ -169,7 +171,9 @@ def main() -> int:
     pool = ThreadPoolExecutor(arguments.jobs if isolated else 1)
     suites = longest_first([part for suite in arguments.suites for part in split(suite)] or gate_suites())
     try:
-        total = sum(pool.map(runner.run, suites), Counter[str]())
+        total = sum(pool.map(runner.run, [suite for suite in suites if suite not in ALONE]), Counter[str]())
+        for suite in filter(ALONE.__contains__, suites):
+            total += pool.submit(runner.run, suite).result()
         flaky = runner.run_again()
         total.update(passed=len(flaky), failed=-len(flaky))
     finally:
