@@ -1,8 +1,6 @@
 //! Markers: very many at once, and transactions after a power cut that has lost a marker or a record of their
 //! coordinator.
 
-use std::sync::{Arc, Mutex};
-
 use klamm_protocol::ErrorCode;
 use klamm_protocol::messages::write_txn_markers::{
     WritableTxnMarker, WritableTxnMarkerTopic, WriteTxnMarkersRequest,
@@ -20,6 +18,7 @@ use super::{CLIENT, Harness};
 use crate::control_event::ControlEvent;
 use crate::coordinator::group::partition_of_key;
 use crate::job::Job;
+use crate::leaf_mutex::LeafMutex;
 use crate::metadata::internal_topics::TRANSACTION_STATE;
 use crate::{Effect, Event, Shard};
 
@@ -89,16 +88,15 @@ fn a_shard_writes_and_syncs_a_marker_without_the_control_plane() {
     };
     let (id, inbound) = harness.inbound(CLIENT, "coordinator", 1, &request);
     let (control_plane, now) = (&mut harness.state_machines.node, harness.now);
-    let shards = Arc::new(Mutex::new(Vec::<Shard>::new()));
-    let lender = Arc::clone(&shards);
-    *shards.lock().unwrap() =
-        control_plane.detach_shards(move |id| lender.lock().unwrap()[id.index()].lend());
+    let shards = LeafMutex::<Vec<Shard>>::default();
+    let lender = LeafMutex::clone(&shards);
+    *shards.lock() = control_plane.detach_shards(move |id| lender.lock()[id.index()].lend());
 
     let mut effects = Vec::new();
     control_plane.handle(now, Event::Request(id, inbound), &mut effects);
     assert!(effects.is_empty(), "the control plane writes nothing");
     let guard = control_plane.return_loans().next().unwrap();
-    let shard = &mut shards.lock().unwrap()[guard.shard().index()];
+    let shard = &mut shards.lock()[guard.shard().index()];
     shard.take_back(guard);
     shard.handle(now, Event::Tick, &mut effects);
     let mut reports = Vec::new();
