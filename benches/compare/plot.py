@@ -38,7 +38,7 @@ LABELS = {
     f"{PLAIN}: {CPU} produced": "CPU to write records of 1 KiB",
     f"{PLAIN}: {CPU} consumed": "CPU to read a backlog, 1 KiB",
     f"{FAN_OUT}: {CPU}": f"CPU with {READERS} readers",
-    f"{PYTHON_STEADY}: {CPU}": "CPU with kafka-python",
+    f"{PYTHON_STEADY}: {CPU}": "CPU with kafka-python at 500/s",
     f"{STEADY}: p99 ms": f"p99 latency at {PACED_RATE:,} records/s",
     "most resident MiB": "peak memory",
     f"{SINGLE}: records/s produced": f"single records/s, {SINGLE_CLIENTS} clients",
