@@ -116,6 +116,8 @@ class Postgres(Server):
         settings = {
             "port": self.port, "listen_addresses": "127.0.0.1", "unix_socket_directories": "", "fsync": "off",
             "wal_level": "logical", "shared_buffers": "32MB", "max_wal_senders": 16, "max_replication_slots": 24,
+            # A killed server would leave its files in /dev/shm.
+            "dynamic_shared_memory_type": "mmap",
         }
         if self.tls:
             settings |= {"ssl": "on", "ssl_cert_file": self.dir / "server.pem", "ssl_key_file": self.dir / "server.pem"}
@@ -127,6 +129,13 @@ class Postgres(Server):
         super().start()
         if not self.sql(f"SELECT 1 FROM pg_database WHERE datname = '{self.database}'", "postgres"):
             self.sql(f"CREATE DATABASE {self.database}", "postgres")
+
+    def kill9(self):
+        super().kill9()
+        # The seventh line has the key and the id of the server's System V segment, which would outlive it.
+        with contextlib.suppress(FileNotFoundError):
+            for line in (self.dir / "data" / "postmaster.pid").read_text().splitlines()[6:7]:
+                subprocess.run(["ipcrm", "--shmem-id", line.split()[1]], stderr=subprocess.DEVNULL)
 
     def version(self):
         return int(self.sql("SHOW server_version_num")[0][0]) // 10_000
