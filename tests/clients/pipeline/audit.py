@@ -9,9 +9,17 @@ from decimal import Decimal
 # Two minutes, and some time for a node to collect its figures.
 STALL_SECONDS = 130
 POLL_SECONDS = 1.5
-# Until then, the audit spares the processors, and does not compare a waiting destination with its source.
-USUAL_RECOVERY_SECONDS = 15
 ROWS_SHOWN = 4
+# The problems in `/health` that say that work stands still. Others may name a part for another reason.
+STALLED_WORK = {
+    "KlammConnectorFailed",
+    "KlammQueryFailed",
+    "KlammQueryStalled",
+    "KlammTableDiverged",
+    "KlammTableFailing",
+    "KlammTableInconsistent",
+    "KlammTransactionStuck",
+}
 
 
 def typed(value, kind):
@@ -128,7 +136,10 @@ class Audit:
 
         def has_progressed(destination):
             fingerprint = destination.fingerprint()
-            return fingerprint is not None and fingerprint != first_fingerprints.setdefault(destination.name, fingerprint)
+            if fingerprint is None or fingerprint == first_fingerprints.setdefault(destination.name, fingerprint):
+                return False
+            destination.stalled_since = None
+            return True
 
         waiting = self.destinations
         while still_waiting := [destination for destination in waiting if not has_progressed(destination)]:
@@ -136,8 +147,11 @@ class Audit:
             waited = time.monotonic() - began
             if waited > self.pipeline.plan.patience_seconds:
                 return [destination.name for destination in waiting]
-            if waited > USUAL_RECOVERY_SECONDS:
-                self.poll(waiting)
+            # The load gives each destination new rows within seconds.
+            if waited > STALL_SECONDS:
+                for destination in waiting:
+                    self._check_health(destination)
+            self.pipeline.site.assert_alive()
             time.sleep(POLL_SECONDS)
         self.pipeline.note(f"  rows arrive everywhere, last in {waiting[-1].name}")
         return []
@@ -166,10 +180,9 @@ class Audit:
         return True
 
     def _check_health(self, destination):
-        # After a failover, this one names most topics, and so their queries.
-        problems = [problem for problem in self.pipeline.site.problems() if problem["name"] != "KlammRecordsLost"]
+        problems = self.pipeline.site.problems()
         names = "|".join([destination.name, *destination.upstream])
-        if not any(re.search(names, problem["problem"]) for problem in problems):
+        if not any(re.search(names, problem["problem"]) for problem in problems if problem["name"] in STALLED_WORK):
             self.unnamed.setdefault(destination.name, sorted({problem["name"] for problem in problems}))
 
 

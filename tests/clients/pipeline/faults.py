@@ -151,9 +151,7 @@ def outage(pipeline, _dice):
     for destination in sorted(stopped, key=lambda destination: destination.stalled_since):
         time.sleep(max(0, destination.stalled_since + STALL_SECONDS - time.monotonic()))
         audit.poll([destination])
-    overdue = [destination.name for destination in stopped if destination.is_overdue()]
-    pipeline.note(f"  stood still: {', '.join(overdue)}")
-    assert overdue, "the outage has stopped no destination"
+        assert destination.is_overdue(), f"the outage has not stopped {destination.name}"
     pipeline.redis.master.client.config_set("maxmemory", 0)
     for relay in relays:
         relay.reset()
@@ -179,8 +177,16 @@ def standby_failover(pipeline, dice):
     """The primary is lost at some time after a cut, and returns as the standby."""
     lost = pipeline.site
     appending = [destination for destination in pipeline.audit.destinations if destination.repeats_after_cut]
-    # The next cut knows of the rows that they have now.
-    pipeline.audit.poll(appending)
+
+    def are_read():
+        pipeline.audit.poll(appending)
+        return not any(destination.read_error for destination in appending)
+
+    # The cut has to have the offsets of the rows that they have now.
+    wait_until(are_read, "the appending sinks' rows can be read")
+    committed = lambda: {offset for destination in appending for offset in lost.sink_offsets(destination.name)}
+    earlier = committed()
+    wait_until(lambda: committed().isdisjoint(earlier), "the appending sinks commit in each partition")
     pipeline.standby.klamm("standby", "sync")
     let_it_last(dice)
     for node in lost.nodes.values():

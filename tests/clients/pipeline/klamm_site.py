@@ -17,7 +17,7 @@ from client import eventually
 def get(url):
     """The JSON at a URL, whatever the status."""
     try:
-        with urllib.request.urlopen(url, timeout=10) as response:
+        with urllib.request.urlopen(url, timeout=30) as response:
             return json.load(response)
     except urllib.error.HTTPError as response:
         return json.load(response)
@@ -73,6 +73,10 @@ class KlammSite(Cluster):
 
     def connect(self, method, path, body=None):
         return Connect(self.url("connect")).ask(method, path, body)
+
+    def sink_offsets(self, name):
+        """Each partition with its committed offset, as a text."""
+        return [json.dumps(entry, sort_keys=True) for entry in self.connect("GET", f"/connectors/{name}/offsets")["offsets"]]
 
     def sql(self, statements, properties=None):
         return Connect(self.url("sql")).ask("POST", "/ksql", {"ksql": statements, "streamsProperties": properties or {}})

@@ -28,7 +28,7 @@ class Relay:
         self.url = f"http://127.0.0.1:{self.port}"
         self.listener = socket.create_server(("127.0.0.1", self.port))
         self.connections = set()
-        # While this is set, requests arrive and no response does.
+        # While this is set, connections stay open, and nothing passes.
         self.is_silent = False
         self.marker = None
         self.has_lost_response = False
@@ -72,15 +72,16 @@ class Relay:
         with suppress(OSError):
             while data := connection.client.recv(1 << 16):
                 if (marker := self.marker) and marker in data:
-                    self.marker = None
                     connection.loses_response = True
-                connection.server.sendall(data)
+                if not self.is_silent:
+                    connection.server.sendall(data)
         connection.shut_down()
 
     def _pass_responses(self, connection):
         with suppress(OSError):
             while data := connection.server.recv(1 << 16):
                 if connection.loses_response:
+                    self.marker = None
                     self.has_lost_response = True
                     break
                 if not self.is_silent:

@@ -175,7 +175,7 @@ class Topic(Store):
             records = []
             ended = set()
             while len(ended) < self.pipeline.plan.partitions:
-                record = consumer.poll(20)
+                record = consumer.poll(60)
                 assert record is not None, f"only the partitions {ended} of {self.name} can be read to their end"
                 if not record.error():
                     records.append(record)

@@ -5,13 +5,14 @@ A failure leaves a folder in KLAMM_EVIDENCE, or else in target/pipeline.
 """
 
 import os
+import signal
 import tempfile
 import time
 import traceback
 from pathlib import Path
 
 import pytest
-from audit import check_planted_differences
+from audit import STALLED_WORK, check_planted_differences
 from faults import FAULTS
 from plan import Plan
 from running_pipeline import Pipeline
@@ -20,7 +21,17 @@ from services import path_with_seaweedfs
 from broker import ROOT
 from client import eventually
 
-FAILED_WORK = {"KlammConnectorFailed", "KlammQueryFailed", "KlammTableFailing", "KlammTransactionStuck"}
+# tests/suites.py kills a suite a little later, which would leave the servers running, and no logs.
+RUN_SECONDS_MAX = 1300
+
+
+@pytest.fixture
+def deadline():
+    previous = signal.signal(signal.SIGALRM, lambda *_: pytest.fail(f"the run has not ended in {RUN_SECONDS_MAX} s"))
+    signal.alarm(RUN_SECONDS_MAX)
+    yield
+    signal.alarm(0)
+    signal.signal(signal.SIGALRM, previous)
 
 
 def inject_faults(pipeline):
@@ -56,7 +67,10 @@ def run(pipeline):
         findings += [f"node {number} of {site.name} has panicked" for number, log in site.said().items() if "panicked" in log]
     if findings:
         raise AssertionError("\n".join(["the audit has found:", *findings]))
-    eventually(lambda: not any(problem["name"] in FAILED_WORK for problem in pipeline.site.problems()), "/health reports no failed work")
+    eventually(lambda: not any(problem["name"] in STALLED_WORK for problem in pipeline.site.problems()), "/health reports no stalled work")
+    for standby in pipeline.sites[1:]:
+        # The reversed link has to complete cuts too.
+        standby.klamm("standby", "sync")
     pipeline.note(f"all {sum(each.expected.total() for each in pipeline.audit.destinations)} rows are right")
     if pipeline.plan.plants:
         plant_differences(pipeline)
@@ -71,7 +85,7 @@ def plant_differences(pipeline):
             check_planted_differences(destination, connection, dice)
 
 
-def test_each_destination_equals_the_source_database_after_faults(tmp_path, monkeypatch):
+def test_each_destination_equals_the_source_database_after_faults(tmp_path, monkeypatch, deadline):
     monkeypatch.setenv("PATH", path_with_seaweedfs())
     seed = os.environ.get("KLAMM_SEED")
     plan = (Plan.of_seed(int(seed)) if seed else Plan()).with_choices(os.environ.get("KLAMM_PIPELINE", ""))
@@ -79,7 +93,7 @@ def test_each_destination_equals_the_source_database_after_faults(tmp_path, monk
         pipeline.note(f"KLAMM_PIPELINE='{plan}'")
         try:
             run(pipeline)
-        except Exception:
+        except (Exception, pytest.fail.Exception):
             parent = ROOT / os.environ.get("KLAMM_EVIDENCE", "target/pipeline")
             parent.mkdir(parents=True, exist_ok=True)
             folder = Path(tempfile.mkdtemp(prefix=f"{plan.seed}-", dir=parent))
