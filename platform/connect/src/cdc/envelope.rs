@@ -42,6 +42,8 @@ pub struct EnvelopeOptions {
     pub shares_keys: bool,
     /// The warning about the first key that its fields could not hold exactly.
     pub inexact_key_warning: OnceLock<String>,
+    /// The warning about the first large value that the database has not sent again.
+    pub placeholder_warning: OnceLock<String>,
 }
 
 impl EnvelopeOptions {

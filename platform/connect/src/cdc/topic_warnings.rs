@@ -17,3 +17,11 @@ pub fn skipped_truncation(table: &str) -> String {
         "{EMPTIED}; the last was {table}. With skipped.operations=none, a truncate event removes such rows"
     )
 }
+
+/// The warning about an update that lacks an unchanged large value.
+pub fn sent_placeholder(schema: &str, table: &str, column: &str) -> String {
+    format!(
+        "an update of {schema}.{table} has a placeholder for the unchanged large value in {column}, which queries and most \
+         sinks take for the value. With REPLICA IDENTITY FULL, a table's updates have all values"
+    )
+}

@@ -158,12 +158,11 @@ impl Source for PostgresSource {
         if let TaskPhase::Log(stream) = &self.phase {
             self.warnings = stream.warnings();
         }
-        let inexact_key = self.options.common.naming.inexact_key_warning.get();
-        self.warnings.extend(
-            inexact_key
-                .filter(|warning| !self.warnings.contains(warning))
-                .cloned(),
-        );
+        let naming = &self.options.common.naming;
+        for warning in [&naming.inexact_key_warning, &naming.placeholder_warning] {
+            let new = warning.get().filter(|warning| !self.warnings.contains(warning));
+            self.warnings.extend(new.cloned());
+        }
         Ok(polled)
     }
 

@@ -13,6 +13,7 @@ use crate::cdc::envelope::{ChangeMetadata, EnvelopeBuilder, EnvelopeOptions, pla
 use crate::cdc::inexact_key::{InexactValue, KeyLoss};
 use crate::cdc::masks::{Mask, MaskedColumn};
 use crate::cdc::snapshot::SelectedColumn;
+use crate::cdc::topic_warnings::sent_placeholder;
 use crate::cdc::transactions::Transaction;
 use crate::data::{Data, Kind, Record, Schema, Value};
 use crate::postgres::text_parser::{TextParser, TimeUnit, amount, oid};
@@ -379,6 +380,8 @@ impl CapturedTable {
             }
             // Readers could not recognise the mark if it were hashed or cut.
             (Some(Cell::Unchanged), _) if !matches!(part.mask, Some(Mask::Fixed(_))) => {
+                let warning = || sent_placeholder(&self.schema, &self.name, &column.name);
+                self.database.naming.placeholder_warning.get_or_init(warning);
                 return Ok(unavailable(
                     &self.database.placeholder,
                     &part.schema,

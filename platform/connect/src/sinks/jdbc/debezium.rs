@@ -7,6 +7,7 @@ use std::future::ready;
 use klamm_protocol::CollectMap;
 
 use super::JdbcSink;
+use super::placeholder::is_unavailable;
 use super::statements::{RowChange, StatementBuilder};
 use crate::ConnectError;
 use crate::connector::{Batch, Confirmation, Generations, Sink, SinkTask};
@@ -15,15 +16,6 @@ use crate::jdbc::review_url;
 use crate::names::{ConfigFinding, NameRule, SupportLevel, USE_KAFKA_CONNECT};
 use crate::settings::{RawConfig, Setting, Settings, Type};
 use crate::sinks::row::{row_of, zone};
-
-/// What a source sends by default for a large value that an update has not changed.
-const UNAVAILABLE: &str = "__debezium_unavailable_value";
-
-/// The same in an array of UUIDs.
-const UNAVAILABLE_UUID: &str = "b68a35a7-17ad-35b3-af2a-ae46edb4545a";
-
-/// The same for bytes with `binary.handling.mode=base64`.
-const UNAVAILABLE_BASE64: &str = "X19kZWJleml1bV91bmF2YWlsYWJsZV92YWx1ZQ==";
 
 #[rustfmt::skip]
 const SETTINGS: &[Setting] = &[
@@ -302,6 +294,14 @@ impl DebeziumOptions {
                 };
                 (op.to_string(), data.unwrap_or_default())
             }
+            // Of an unwrapped event, only this header shows that its row is new.
+            _ if record
+                .headers
+                .iter()
+                .any(|(name, _)| &**name == "__debezium.oldkey") =>
+            {
+                ("c".to_owned(), value.clone())
+            }
             _ => (String::new(), value.clone()),
         };
         let flat = Record {
@@ -344,7 +344,7 @@ impl DebeziumOptions {
         if operation == "c" {
             return Err(ConnectError::Record(format!(
                 "the key of a row has changed, and the event lacks its large value in {name}; give the source's table \
-                 REPLICA IDENTITY FULL"
+                 REPLICA IDENTITY FULL, skip this record with errors.tolerance=all, and update the row there to send it again"
             )));
         }
         row.retain(|(_, data)| !is_unavailable(&data.value));
@@ -375,46 +375,12 @@ impl DebeziumOptions {
     }
 }
 
-/// Whether a value is Debezium's placeholder, in any type, for a value that the source has not sent.
-fn is_unavailable(value: &Value) -> bool {
-    let is_byte = |(item, byte): (&Value, u8)| {
-        [
-            Value::Int(byte.into()),
-            Value::Float(byte.into()),
-            Value::Boolean(byte & 1 == 1),
-        ]
-        .contains(item)
-    };
-    match value {
-        Value::String(text) => {
-            let hstore = || {
-                text.strip_prefix("{\"")?
-                    .strip_prefix(UNAVAILABLE)?
-                    .strip_prefix("\":\"")?
-                    .strip_suffix("\"}")
-            };
-            [UNAVAILABLE, UNAVAILABLE_UUID, UNAVAILABLE_BASE64].contains(&&**text)
-                || hstore() == Some(UNAVAILABLE)
-        }
-        Value::Bytes(bytes) => bytes == UNAVAILABLE.as_bytes(),
-        Value::Array(items) => match &items[..] {
-            [only] => is_unavailable(only),
-            _ => items.len() == UNAVAILABLE.len() && items.iter().zip(UNAVAILABLE.bytes()).all(is_byte),
-        },
-        Value::Map(entries) => matches!(&entries[..], [(key, _)] if is_unavailable(key)),
-        // A decimal or a shape has it in its bytes.
-        Value::Struct(parts) => parts
-            .iter()
-            .any(|part| matches!(part, Value::Bytes(_)) && is_unavailable(part)),
-        _ => false,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use serde_json::{Value as Json, json};
 
     use super::super::column::Column;
+    use super::super::placeholder::UNAVAILABLE;
     use super::*;
     use crate::convert::json::free_value;
 

@@ -9,6 +9,7 @@ mod database;
 mod debezium;
 mod mysql;
 mod mysql_column;
+mod placeholder;
 mod postgres;
 mod postgres_column;
 mod settings;

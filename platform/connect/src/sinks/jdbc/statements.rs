@@ -7,6 +7,7 @@ use chrono_tz::Tz;
 
 use super::column::{Column, Columns};
 use super::mysql_column::same_key_or_error;
+use super::placeholder::is_unavailable;
 use super::zones::TimeZones;
 use crate::ConnectError;
 use crate::connector::topic_in_generation;
@@ -73,6 +74,14 @@ impl RowChange {
     /// The columns of its key.
     pub fn key_names(&self) -> impl Iterator<Item = &String> {
         self.key.iter().map(|(name, _)| name)
+    }
+
+    /// The columns whose values replace those of an existing row. A placeholder stands for the value that is there.
+    fn replacing_names(&self) -> impl Iterator<Item = &String> {
+        let fields = self.row.iter().flatten();
+        fields
+            .filter(|(_, data)| !is_unavailable(&data.value))
+            .map(|(name, _)| name)
     }
 
     fn is_key(&self, name: &str) -> bool {
@@ -220,6 +229,9 @@ impl StatementBuilder {
             _ => {
                 let mut row = row_of(&record.value)?;
                 row.retain(|(name, _)| self.fields.is_empty() || self.fields.contains(name));
+                if self.mode == InsertMode::Update {
+                    row.retain(|(_, data)| !is_unavailable(&data.value));
+                }
                 row
             }
         };
@@ -404,6 +416,7 @@ impl StatementBuilder {
                 rows.rows.len() >= rows_max
                     || self.dialect == Dialect::MySql && rows.bytes + row.len() > MYSQL_ROWS_BYTES_MAX
                     || !rows.first.names().eq(change.names())
+                    || key.is_some() && !rows.first.replacing_names().eq(change.replacing_names())
                     || !rows.first.key_names().eq(change.key_names())
                     || key.as_ref().is_some_and(|key| rows.keys.contains(key))
             };
@@ -432,7 +445,7 @@ impl StatementBuilder {
             return sql;
         }
         let others = first
-            .names()
+            .replacing_names()
             .filter(|name| !first.is_key(name))
             .map(|name| self.dialect.quoted(name));
         if self.dialect == Dialect::MySql {
@@ -562,6 +575,7 @@ mod tests {
     use super::*;
     use crate::convert::json::free_value;
     use crate::jdbc::quoted;
+    use crate::sinks::jdbc::placeholder::UNAVAILABLE;
     use crate::sinks::jdbc::settings::SETTINGS;
 
     const UPSERT: &str = "insert.mode=upsert pk.mode=record_key pk.fields=id delete.enabled=true";
@@ -613,6 +627,24 @@ mod tests {
                 "INSERT INTO t (a,id) VALUES ('it''s','1') ON CONFLICT (id) DO UPDATE SET a=EXCLUDED.a",
                 "DELETE FROM t WHERE id='2'",
             ]
+        );
+    }
+
+    #[test]
+    fn a_placeholder_replaces_no_value() {
+        let records = [
+            (1, json!({"a": "x", "b": UNAVAILABLE})),
+            (2, json!({"a": "y", "b": "z"})),
+        ];
+        let upserts = statements(UPSERT, &records);
+        let assignments = upserts.iter().map(|sql| sql.split_once(" SET ").unwrap().1);
+        assert_eq!(
+            Vec::from_iter(assignments),
+            ["a=EXCLUDED.a", "a=EXCLUDED.a,b=EXCLUDED.b"]
+        );
+        assert_eq!(
+            statements(&UPSERT.replace("upsert", "update"), &records[..1]),
+            ["UPDATE t SET a='x' WHERE id='1'"]
         );
     }
 
