@@ -106,8 +106,10 @@ impl Host {
             ProcessEnd::Kill => self.fs.kill(),
             ProcessEnd::PowerCut | ProcessEnd::PowerCutAfterStop => self.fs.power_cut(world.random.draw()),
         };
-        if how == ProcessEnd::PowerCut {
-            world.checker.power_cut();
+        match how {
+            ProcessEnd::Kill => world.checker.killed(),
+            ProcessEnd::PowerCut => world.checker.power_cut(),
+            ProcessEnd::PowerCutAfterStop => {}
         }
         let down_us = world.random.between(1_000, 2_000_000);
         world.schedule(
@@ -125,7 +127,10 @@ impl Host {
         self.is_doomed = false;
         self.boot += 1;
         self.fs = match self.armed {
-            ProcessEnd::Kill => self.fs.kill(),
+            ProcessEnd::Kill => {
+                world.checker.killed();
+                self.fs.kill()
+            }
             _ => {
                 world.checker.power_cut();
                 self.fs.power_cut(world.random.draw())
