@@ -87,6 +87,8 @@ def plant_differences(pipeline):
 
 def test_each_destination_equals_the_source_database_after_faults(tmp_path, monkeypatch, deadline):
     monkeypatch.setenv("PATH", path_with_seaweedfs())
+    # tests/suites.py sets it, and it would win over the plan.
+    monkeypatch.delenv("KAFKA_KLAMM_SHARDS", raising=False)
     seed = os.environ.get("KLAMM_SEED")
     plan = (Plan.of_seed(int(seed)) if seed else Plan()).with_choices(os.environ.get("KLAMM_PIPELINE", ""))
     with Pipeline(plan, tmp_path) as pipeline:
