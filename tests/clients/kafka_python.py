@@ -1,5 +1,7 @@
 """kafka-python, every line from 1.4 to 3.0, behind the shape of `client.py`."""
 
+import threading
+
 import kafka
 from client import Read, WAIT_SECONDS, collect
 from kafka import KafkaConsumer, KafkaProducer, TopicPartition
@@ -207,6 +209,9 @@ class Member:
             metadata_max_age_ms=1000,
             **PATIENT,
         )
+        if VERSION < (2, 0):
+            # Its two threads take two locks in opposite orders if a connection closes during a heartbeat. Here they share one.
+            self.consumer._coordinator._lock = threading.Condition(self.consumer._client._lock)
 
     def poll(self, seconds):
         return poll(self.consumer, seconds)
