@@ -238,7 +238,7 @@ class RealNode:
         headers = {"Authorization": f"Bearer {self.token}", "Content-Type": kind}
         request = urllib.request.Request(API + path, None if body is None else json.dumps(body).encode(), headers, method=method)
         with urllib.request.urlopen(request, timeout=60, context=ssl.create_default_context(cafile=self.authority)) as response:
-            return json.load(response)
+            return json.load(response) if response.headers.get_content_type() == "application/json" else response.read()
 
     def isolate(self) -> None:
         """Replaces all that the kubelet and the runtime write to, before either starts."""
@@ -289,7 +289,8 @@ class RealNode:
             # The first wants a newer etcd than conda-forge has, and the second only costs CPU here.
             "--feature-gates=SizeBasedListCostEstimate=false", "--enable-priority-and-fairness=false",
         )
-        self.wait_for("the API server", lambda: self.api("/apis/rbac.authorization.k8s.io/v1/clusterroles/cluster-admin"))
+        # The controller manager ends unless this succeeds within its first ten seconds.
+        self.wait_for("the API server", lambda: self.api("/healthz"))
         self.wait_for("the default namespace", lambda: self.api("/api/v1/namespaces/default"))
         common = ["--kubeconfig=kubeconfig", "--leader-elect=false", "--secure-port=0"]
         controllers = ",".join(f"{name}-controller" for name in CONTROLLERS)
