@@ -99,8 +99,9 @@ def round_trip(secured, protocol, mechanism, topic, password="wonderland"):
         finally:
             consumer.close()
     from kafka import KafkaConsumer, KafkaProducer
+    from kafka_python import PATIENT
 
-    config = {"bootstrap_servers": address, "security_protocol": protocol}
+    config = {"bootstrap_servers": address, "security_protocol": protocol, **PATIENT}
     if "SSL" in protocol:
         config["ssl_cafile"] = f"{folder}/ca.pem"
     if protocol == "SSL":
