@@ -5,10 +5,14 @@ use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use klamm_storage::io_queue::IoQueue;
 use tokio::sync::Notify;
 
 use super::io_queues::{IoQueues, WriterSet};
 use crate::ConnectionId;
+
+/// With this much to write, the round is worth its cost without the records of further connections.
+const FULL_ROUND_BYTES: usize = 32 << 10;
 
 #[derive(Default)]
 pub(super) struct InlineWriter {
@@ -39,6 +43,11 @@ impl InlineWriter {
         }
     }
 
+    fn left_bytes(&self, disks: &IoQueues) -> usize {
+        let writers = disks.writers(WriterSet(self.left.load(Ordering::Acquire)));
+        writers.map(IoQueue::queued_bytes).sum()
+    }
+
     /// Performs the small writes that I/O queues leave to it. Runs for ever.
     ///
     /// This task runs right after the connection that has woken it, on the same thread. One task serves all I/O queues,
@@ -53,7 +62,7 @@ impl InlineWriter {
                 polled
             });
             called.await;
-            if self.is_shared.load(Ordering::Relaxed) {
+            if self.is_shared.load(Ordering::Relaxed) && self.left_bytes(disks) < FULL_ROUND_BYTES {
                 // The connections that are ready append first, so that one round writes for them all.
                 tokio::task::yield_now().await;
                 self.is_shared.store(false, Ordering::Relaxed);

@@ -9,6 +9,7 @@ mod append;
 mod flushers;
 mod job;
 mod maintenance;
+mod probation;
 mod threads;
 
 pub(crate) use append::AppendJob;

@@ -17,16 +17,12 @@ use std::time::{Duration, Instant};
 
 use super::flushers::FlusherPool;
 use super::job::{IoCompletion, IoJob, IoWork};
+use super::probation::Probation;
 use super::{run, run_all};
 use crate::sys::Fs;
 
 /// The maximum number of bytes that one round writes inline.
-const INLINE_BYTES_MAX: usize = 128 << 10;
-
-/// A longer round counts as slow. The writer must then do `PROBATION_ROUNDS` quick rounds before inline writes are
-/// allowed again.
-const QUICK_ROUND_MAX: Duration = Duration::from_millis(2);
-const PROBATION_ROUNDS: u32 = 100;
+const INLINE_BYTES_MAX: usize = 512 << 10;
 
 /// The writer notices a stalled inline write after one to two times this interval.
 const WATCH_INTERVAL: Duration = Duration::from_millis(5);
@@ -116,8 +112,7 @@ struct QueueState {
     is_writing_inline: bool,
     /// The number of inline rounds that have begun.
     inline_rounds: u64,
-    /// After a slow round: the number of rounds that the writer must still do itself.
-    probation: u32,
+    probation: Probation,
 }
 
 impl QueueState {
@@ -131,10 +126,7 @@ impl QueueState {
         if self.jobs.is_empty() && emptied.capacity() <= SPARE_JOBS_MAX {
             self.jobs = emptied;
         }
-        self.probation = match took > QUICK_ROUND_MAX {
-            true => PROBATION_ROUNDS,
-            false => self.probation.saturating_sub(1),
-        };
+        self.probation.note_round(took);
     }
 }
 
@@ -280,7 +272,7 @@ impl IoQueue {
         let queue = &self.shared.appends;
         let mut state = queue.state();
         state.jobs.append(jobs);
-        let is_left = suits_inline && state.is_asleep && state.is_watched && state.probation == 0;
+        let is_left = suits_inline && state.is_asleep && state.is_watched && !state.probation.is_running();
         if !is_left {
             state.is_watched = false;
             queue

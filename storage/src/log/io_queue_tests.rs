@@ -93,7 +93,7 @@ fn the_writer_writes_a_batch_whose_inline_write_never_comes() {
 fn a_large_batch_is_never_written_inline() {
     let mut running = Running::start();
     running.until_left();
-    assert!(!running.offer(&[0; 200_000]));
+    assert!(!running.offer(&[0; 600_000]));
     running.settle();
 }
 
