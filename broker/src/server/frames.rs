@@ -3,13 +3,13 @@
 //!
 //! Small frames are read into a per-thread buffer, and copied out one by one. So no request keeps its
 //! neighbours in memory, and an idle connection has no buffer. Larger frames have a buffer that grows as
-//! bytes arrive.
+//! bytes arrive. After a long frame the next one is likely to be as long, so it is read into a buffer that it can keep.
 
 use std::cell::RefCell;
 use std::io;
 use std::sync::Arc;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Buf, Bytes};
 
 use super::closing::ReadError;
 use super::fair::{Permit, PermitWaiter};
@@ -33,6 +33,12 @@ const CHARGE_MIN: usize = 1 << 10;
 
 /// The maximum number of bytes of a large frame that the connection reads before it does other work.
 const CHUNK: usize = 256 << 10;
+
+/// The size of a buffer for an expected frame is a multiple of this, so that the allocator can reuse the last one.
+const EXPECTED_STEP: usize = 1 << 10;
+
+/// A frame keeps a buffer whose unused part is at most its size divided by this.
+const UNUSED_SHARE: usize = 16;
 
 thread_local! {
     static BUFFER: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
@@ -66,12 +72,35 @@ pub(super) struct FrameReader {
     stash: Option<(Vec<u8>, MemoryCharge)>,
     partial: Option<PartialFrame>,
     permit: Option<Permit>,
+    /// The size of the previous frame, if the next one is read into a buffer of its own.
+    expected_size: Option<usize>,
 }
 
 struct PartialFrame {
     size: usize,
-    bytes: BytesMut,
+    /// They begin with the frame's length.
+    bytes: Vec<u8>,
     charge: MemoryCharge,
+}
+
+impl PartialFrame {
+    /// The part of the request that has arrived.
+    fn request(&self) -> &[u8] {
+        &self.bytes[LENGTH_BYTES..]
+    }
+}
+
+impl ReceivedFrame {
+    /// Takes a buffer with a frame's length and all of its bytes.
+    fn in_place(mut bytes: Vec<u8>, charge: MemoryCharge) -> ReceivedFrame {
+        // A log may keep the frame's records in memory, and counts only their size.
+        if bytes.capacity() - bytes.len() > bytes.len() / UNUSED_SHARE {
+            bytes.shrink_to_fit();
+        }
+        let mut frame = Bytes::from(bytes);
+        frame.advance(LENGTH_BYTES);
+        ReceivedFrame { frame, charge }
+    }
 }
 
 impl FrameReader {
@@ -85,6 +114,7 @@ impl FrameReader {
             stash: None,
             partial: None,
             permit: None,
+            expected_size: None,
         }
     }
 
@@ -96,7 +126,7 @@ impl FrameReader {
     /// Bytes of the incomplete frame, including its length field.
     pub(super) fn arrived(&self) -> usize {
         match (&self.partial, &self.stash) {
-            (Some(partial), _) => LENGTH_BYTES + partial.bytes.len(),
+            (Some(partial), _) => partial.bytes.len(),
             (None, Some((bytes, _))) => bytes.len(),
             (None, None) => 0,
         }
@@ -118,7 +148,7 @@ impl FrameReader {
     pub(super) fn is_amid_fetch(&self) -> bool {
         self.partial.as_ref().is_some_and(|partial| {
             partial.size <= LARGE_FRAME_BYTES
-                && (partial.bytes.len() < 2 || connection::is_fetch(&partial.bytes))
+                && (partial.request().len() < 2 || connection::is_fetch(partial.request()))
         })
     }
 
@@ -156,8 +186,60 @@ impl FrameReader {
                 self.take_frames(&bytes, charge, free_slots, frames)?;
                 Ok(ReadWait::Again)
             }
+            stash if !stream.may_have_bytes() => {
+                self.stash = stash;
+                Ok(ReadWait::Readable)
+            }
+            None if let Some(size) = self.expected_size => {
+                self.read_expected(stream, size, free_slots, frames)
+            }
             stash => self.read_scratch(stream, stash, free_slots, frames),
         }
+    }
+
+    /// Reads into a new buffer for a frame of about this size. If such a frame comes, it keeps the buffer.
+    fn read_expected(
+        &mut self,
+        stream: &mut Socket,
+        expected_size: usize,
+        free_slots: usize,
+        frames: &mut SmallList<ReceivedFrame>,
+    ) -> Result<ReadWait, ReadError> {
+        // With room to spare, a read of just that frame shows that the socket is empty.
+        let most = (LENGTH_BYTES + expected_size + 1).next_multiple_of(EXPECTED_STEP);
+        let Some(mut charge) = self.memory.charge(most, most, false, &self.waiter) else {
+            return self.read_scratch(stream, None, free_slots, frames);
+        };
+        let mut bytes = Vec::with_capacity(most);
+        match stream.try_append(&mut bytes, most) {
+            Ok(0) => return Err(ReadError::Closed),
+            Ok(read) => charge.shrink(read),
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(ReadWait::Readable),
+            Err(error) => return Err(error.into()),
+        }
+        let length = bytes.first_chunk().map(|length| i32::from_be_bytes(*length));
+        match length.map(|length| self.check(length)).transpose()? {
+            Some(size) if size > SMALL_FRAME_BYTES && LENGTH_BYTES + size <= bytes.len() => {
+                let (end, mut later) = (LENGTH_BYTES + size, SmallList::new());
+                let own_charge = charge.split(end);
+                self.expect_after(size);
+                self.take_frames(&bytes[end..], charge, free_slots - 1, &mut later)?;
+                bytes.truncate(end);
+                frames.push(ReceivedFrame::in_place(bytes, own_charge));
+                frames.extend(later);
+            }
+            Some(size) if size > bytes.len() && most <= 2 * bytes.len() => {
+                self.expect_after(size);
+                self.partial = Some(PartialFrame { size, bytes, charge });
+            }
+            _ => self.take_frames(&bytes, charge, free_slots, frames)?,
+        }
+        Ok(ReadWait::Again)
+    }
+
+    /// Notes the size of a frame that has begun.
+    fn expect_after(&mut self, size: usize) {
+        self.expected_size = (SMALL_FRAME_BYTES < size && size < CHUNK).then_some(size);
     }
 
     fn read_scratch(
@@ -216,9 +298,10 @@ impl FrameReader {
                 break;
             }
             let size = self.check(i32::from_be_bytes(*length))?;
+            self.expect_after(size);
             if rest.len() < size {
-                let mut begun = BytesMut::with_capacity(size.min(BEGUN_MIN.max(2 * rest.len())));
-                begun.put_slice(rest);
+                let mut begun = Vec::with_capacity(LENGTH_BYTES + size.min(BEGUN_MIN.max(2 * rest.len())));
+                begun.extend_from_slice(bytes);
                 self.partial = Some(PartialFrame {
                     size,
                     bytes: begun,
@@ -258,7 +341,7 @@ impl FrameReader {
         let Some(partial) = &mut self.partial else {
             return Ok(ReadWait::Again);
         };
-        let arrived = partial.bytes.len();
+        let arrived = partial.request().len();
         let mut chunk = (partial.size - arrived).min(CHUNK);
         if partial.charge.slot().is_none() {
             let needs_slot = partial.size > LARGE_FRAME_BYTES && arrived >= LARGE_HEAD;
@@ -276,7 +359,7 @@ impl FrameReader {
                 }
                 None => {
                     let permit = self.permit.get_or_insert_with(|| {
-                        match partial.size > LARGE_FRAME_BYTES && connection::is_produce(&partial.bytes) {
+                        match partial.size > LARGE_FRAME_BYTES && connection::is_produce(partial.request()) {
                             true => self.memory.share_slot(partial.size, self.limit, &self.waiter),
                             false => self.memory.claim_slot(&self.waiter),
                         }
@@ -294,21 +377,18 @@ impl FrameReader {
                 partial.charge.use_slot(permit);
             }
         }
-        if partial.bytes.capacity() - arrived < chunk {
+        if partial.bytes.capacity() - partial.bytes.len() < chunk {
             let wanted = partial.size.min((2 * arrived).max(arrived + chunk));
-            partial.bytes.reserve(wanted - arrived);
+            partial.bytes.reserve_exact(wanted - arrived);
         }
-        let read = stream.try_read_buf(&mut (&mut partial.bytes).limit(chunk));
-        partial.charge.shrink(partial.bytes.len() + 4);
+        let read = stream.try_append(&mut partial.bytes, chunk);
+        partial.charge.shrink(partial.bytes.len());
         match read {
             Ok(0) => Err(ReadError::Truncated),
-            Ok(_) if partial.bytes.len() < partial.size => Ok(ReadWait::Again),
+            Ok(_) if partial.request().len() < partial.size => Ok(ReadWait::Again),
             Ok(_) => {
                 if let Some(PartialFrame { bytes, charge, .. }) = self.partial.take() {
-                    frames.push(ReceivedFrame {
-                        frame: bytes.freeze(),
-                        charge,
-                    });
+                    frames.push(ReceivedFrame::in_place(bytes, charge));
                 }
                 Ok(ReadWait::Again)
             }
@@ -324,6 +404,7 @@ mod tests {
     use tokio::net::UnixStream;
 
     use super::*;
+    use crate::random::Random;
 
     /// Once the length has arrived, the time limit for the rest of the frame runs.
     #[tokio::test]
@@ -344,5 +425,62 @@ mod tests {
         assert_eq!(frames[0].frame, b"abc"[..]);
         frames.clear();
         assert_eq!(memory.used(), 0);
+    }
+
+    /// Sizes repeat and change, and writes end anywhere.
+    #[tokio::test]
+    async fn frames_arrive_whole_and_in_order_whatever_size_was_expected() {
+        for seed in 0..40 {
+            println!("seed {seed}");
+            let mut random = Random::new(seed);
+            let mut below = |end: usize| random.next() as usize % end;
+            let mut size = 0;
+            let requests: Vec<Vec<u8>> = (0..12_u8)
+                .map(|number| {
+                    size = [
+                        size,
+                        size,
+                        size + below(2_000),
+                        below(100),
+                        below(90_000),
+                        below(300_000),
+                    ][below(6)];
+                    (0..size).map(|at| (at as u8).wrapping_add(number)).collect()
+                })
+                .collect();
+            let memory = RequestMemory::new([1 << 19, 1 << 22][below(2)]);
+            let mut reader = FrameReader::new(Arc::clone(&memory), 1 << 20, PermitWaiter::default());
+            let (mut client, stream) = UnixStream::pair().unwrap();
+            let mut stream = Socket::Pipe(stream);
+            let (mut unsent, mut received) = (Vec::new(), Vec::new());
+            for (number, request) in requests.iter().enumerate() {
+                unsent.extend_from_slice(&(request.len() as i32).to_be_bytes());
+                unsent.extend_from_slice(request);
+                let is_whole = number + 1 == requests.len() || below(2) == 0;
+                let count = if is_whole {
+                    unsent.len()
+                } else {
+                    below(unsent.len())
+                };
+                for part in unsent[..count].chunks(100_000) {
+                    let (mut part, free_slots) = (part, 1 + below(3));
+                    while !part.is_empty() {
+                        part = &part[client.write(part).await.unwrap()..];
+                        stream.ready(tokio::io::Interest::READABLE).await.unwrap();
+                        let mut frames = SmallList::new();
+                        while reader.read(&mut stream, free_slots, &mut frames).unwrap() == ReadWait::Again
+                            || stream.may_have_bytes()
+                        {
+                            assert!(frames.len() <= free_slots);
+                            received.extend(frames.drain(..).map(|received| received.frame));
+                        }
+                        received.extend(frames.drain(..).map(|received| received.frame));
+                        assert_eq!(memory.used(), reader.arrived());
+                    }
+                }
+                unsent.drain(..count);
+            }
+            assert!(received == requests);
+        }
     }
 }

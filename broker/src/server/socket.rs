@@ -30,10 +30,20 @@ impl Socket {
         }
     }
 
+    /// Whether a read may find bytes. It takes no system call.
+    pub(super) fn may_have_bytes(&self) -> bool {
+        match self {
+            Socket::Tcp(stream) => stream.try_io(Interest::READABLE, || Ok(())).is_ok(),
+            Socket::Pipe(stream) => stream.try_io(Interest::READABLE, || Ok(())).is_ok(),
+            // It may have decrypted more than it has returned.
+            Socket::Tls(_) => true,
+        }
+    }
+
     /// Reads what has arrived; `WouldBlock` if nothing has.
     pub(super) fn try_read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         match self {
-            Socket::Tcp(stream) => read_until_empty(stream, buffer),
+            Socket::Tcp(stream) => read_until_empty(stream, buffer.len(), || stream.try_read(buffer)),
             Socket::Tls(socket) => socket.try_read(buffer),
             Socket::Pipe(stream) => stream.try_read(buffer),
         }
@@ -45,6 +55,19 @@ impl Socket {
             Socket::Tcp(stream) => stream.try_read_buf(buffer),
             Socket::Tls(socket) => socket.try_read_buf(buffer),
             Socket::Pipe(stream) => stream.try_read_buf(buffer),
+        }
+    }
+
+    /// Like [`Socket::try_read`], for up to `most` bytes at the end of a buffer. That has to have the capacity for them.
+    pub(super) fn try_append(&mut self, buffer: &mut Vec<u8>, most: usize) -> io::Result<usize> {
+        debug_assert!(
+            buffer.capacity() - buffer.len() >= most,
+            "the read would be cut short"
+        );
+        let buffer = &mut buffer.limit(most);
+        match self {
+            Socket::Tcp(stream) => read_until_empty(stream, most, || stream.try_read_buf(buffer)),
+            _ => self.try_read_buf(buffer),
         }
     }
 
@@ -112,10 +135,14 @@ impl Socket {
 
 /// A read that does not fill the buffer has emptied the socket. Clearing tokio's readiness saves a read that
 /// would find nothing.
-fn read_until_empty(stream: &TcpStream, buffer: &mut [u8]) -> io::Result<usize> {
+fn read_until_empty(
+    stream: &TcpStream,
+    most: usize,
+    read: impl FnOnce() -> io::Result<usize>,
+) -> io::Result<usize> {
     let mut all = None;
-    let read = stream.try_io(Interest::READABLE, || match stream.try_read(buffer)? {
-        read if read > 0 && read < buffer.len() => {
+    let read = stream.try_io(Interest::READABLE, || match read()? {
+        read if read > 0 && read < most => {
             all = Some(read);
             Err(io::ErrorKind::WouldBlock.into())
         }
