@@ -438,9 +438,12 @@ impl RecordScan {
 impl RecordChecker {
     /// Checks the records at the beginning of `chunk` that are whole, up to the one that reaches `most_bytes`. Returns
     /// their size.
+    ///
+    /// As a function of its own, it keeps its state in registers.
+    #[inline(never)]
     fn check_whole(&mut self, chunk: &[u8], most_bytes: usize) -> Result<usize, ProducedError> {
-        let mut rest = chunk;
-        while self.index < self.declared && chunk.len() - rest.len() < most_bytes {
+        let (mut rest, left_at_end) = (chunk, chunk.len().saturating_sub(most_bytes));
+        while self.index < self.declared && rest.len() > left_at_end {
             let mut after = rest;
             let length = take_varint(&mut after).and_then(|length| usize::try_from(length).ok());
             let Some(record) = length.and_then(|length| after.split_off(..length)) else {

@@ -186,6 +186,7 @@ impl<'a> RecordFields<'a> {
     }
 
     /// Calls `each` with every header's key and value. They must end exactly at the end of the record.
+    #[inline(always)]
     pub(super) fn for_each_header(
         &self,
         mut each: impl FnMut(&'a [u8], Option<&'a [u8]>),
