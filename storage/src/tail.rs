@@ -6,9 +6,12 @@
 //!
 //! Short batches are copied together into blocks. Left in the buffers of their requests, each would keep a
 //! page of memory from being returned to the system.
+//!
+//! A log that nobody reads may give up its batches once they are committed. The next ones then take the same memory,
+//! which is still in the processor's cache.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
@@ -185,6 +188,8 @@ impl TailState {
 pub(crate) struct LogTail {
     tail: Arc<TailCache>,
     log: u64,
+    /// Whether a read has ever asked for a batch that had left the tail.
+    has_missed: AtomicBool,
 }
 
 /// The result of a read from the tail.
@@ -209,6 +214,7 @@ impl LogTail {
         LogTail {
             tail: Arc::clone(tail),
             log,
+            has_missed: AtomicBool::new(false),
         }
     }
 
@@ -260,6 +266,13 @@ impl LogTail {
         }
     }
 
+    /// Drops the batches below `offset`, unless a reader has ever missed one. So each log has one needless miss at most.
+    pub(crate) fn forget_unless_read(&self, offset: i64) {
+        if !self.has_missed.load(Ordering::Relaxed) {
+            self.forget_below(offset);
+        }
+    }
+
     /// Whole batches, beginning with the one that holds `from`, none with an offset at or beyond `bound`.
     pub(crate) fn read(&self, from: i64, bound: i64, max_bytes: usize, at_least_one: bool) -> TailRead {
         if self.tail.is_lent_out() {
@@ -270,6 +283,7 @@ impl LogTail {
             return TailRead::Miss;
         };
         if entries.front().is_none_or(|entry| entry.base_offset > from) {
+            self.has_missed.store(true, Ordering::Relaxed);
             return TailRead::Miss;
         }
         let first = entries.partition_point(|entry| entry.last_offset < from);
@@ -352,6 +366,20 @@ mod tests {
             TailRead::Miss => None,
             TailRead::Hit { next_offset, .. } => Some(next_offset),
         }
+    }
+
+    #[test]
+    fn a_log_gives_up_committed_batches_until_it_has_a_reader() {
+        let tail = TailCache::new(1 << 20);
+        let log = LogTail::new(&tail);
+        log.push(&batch(0, 50_000));
+        assert_eq!(offsets(&log, 0, 9, usize::MAX, true), Some(1), "a follower");
+        log.forget_unless_read(1);
+        assert_eq!(tail.held_bytes.load(Ordering::Relaxed), 0);
+        assert_eq!(offsets(&log, 0, 9, usize::MAX, true), None, "the first consumer");
+        log.push(&batch(1, 50_000));
+        log.forget_unless_read(2);
+        assert_eq!(offsets(&log, 1, 9, usize::MAX, true), Some(2));
     }
 
     #[test]

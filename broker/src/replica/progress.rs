@@ -13,6 +13,9 @@ use crate::replica::partition::{OffsetProgress, Partition};
 use crate::replica::{HostedPartition, ReplicaShard, Replicas, RequestWakeup};
 use crate::waiting::ReadableBytes;
 
+/// Records that are committed in steps of this size would soon fill the tail cache.
+const BULK_BYTES: u64 = 32 << 10;
+
 impl Replicas {
     /// Handles an I/O completion that its shard does not [handle itself](ReplicaShard::split_completions).
     pub fn on_io_completion(&mut self, cx: &mut Context, io_queue: IoQueueId, done: IoCompletion) {
@@ -163,6 +166,11 @@ impl ReplicaShard {
                 .is_ok_and(|partition| self.concerns_control_plane(key, partition))
         {
             cx.emit(ReplicaEvent::Advanced(key));
+        }
+        if advanced.bytes >= BULK_BYTES
+            && let Ok(partition) = self.partitions.online(&key)
+        {
+            partition.log.release_replicated(advanced.high_watermark);
         }
         self.settle_leader_acks(cx, key);
         let committed = self.waiting.committed(key, advanced.high_watermark);

@@ -81,6 +81,12 @@ impl Log {
         )))
     }
 
+    /// Says that all followers have the batches below `offset`. They leave the memory, unless the log has shown that it has
+    /// other readers.
+    pub fn release_replicated(&self, offset: i64) {
+        self.tail.forget_unless_read(offset);
+    }
+
     /// The offset after the batch that holds this offset and the markers that directly follow it, if that batch is in
     /// memory.
     pub fn batch_end_in_memory(&self, offset: i64) -> Option<i64> {
