@@ -81,8 +81,8 @@ impl Log {
         )))
     }
 
-    /// Says that all followers have the batches below `offset`. They leave the memory, unless the log has shown that it has
-    /// other readers.
+    /// Drops the batches below `offset` from the tail. The caller passes the high watermark, as the in-sync replicas have
+    /// those batches. Does nothing once any read has missed the tail since the log was opened, even a follower's read.
     pub fn release_replicated(&self, offset: i64) {
         self.tail.forget_unless_read(offset);
     }
