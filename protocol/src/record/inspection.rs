@@ -442,7 +442,8 @@ impl RecordChecker {
     /// As a function of its own, it keeps its state in registers.
     #[inline(never)]
     fn check_whole(&mut self, chunk: &[u8], most_bytes: usize) -> Result<usize, ProducedError> {
-        let (mut rest, left_at_end) = (chunk, chunk.len().saturating_sub(most_bytes));
+        let left_at_end = chunk.len().saturating_sub(most_bytes);
+        let mut rest = chunk;
         while self.index < self.declared && rest.len() > left_at_end {
             let mut after = rest;
             let length = take_varint(&mut after).and_then(|length| usize::try_from(length).ok());
