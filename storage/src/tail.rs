@@ -6,9 +6,6 @@
 //!
 //! Short batches are copied together into blocks. Left in the buffers of their requests, each would keep a
 //! page of memory from being returned to the system.
-//!
-//! A log that nobody reads may give up its batches once they are committed. The next ones then take the same memory,
-//! which is still in the processor's cache.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -80,6 +77,8 @@ struct TailState {
     /// All inserted entries, oldest first. An entry counts against the limit until it is evicted here, even
     /// if its log has dropped it: its block lasts as long as the others in it.
     order: VecDeque<EvictionEntry>,
+    /// How many entries have left `order`.
+    evicted: usize,
     /// Short entries that are in no block yet, by log and base offset, and their bytes.
     loose: Vec<(u64, i64)>,
     loose_bytes: usize,
@@ -95,6 +94,8 @@ struct EvictionEntry {
 struct TailEntry {
     base_offset: i64,
     last_offset: i64,
+    /// How many entries were inserted before it.
+    number: usize,
     parts: [Bytes; 2],
     /// Whether its bytes are [`CountedBytes`]. That takes an allocation, so a short batch waits for its block or its first reader.
     is_counted: bool,
@@ -148,6 +149,7 @@ impl TailState {
             && let Some(oldest) = self.order.pop_front()
         {
             self.bytes -= oldest.cost;
+            self.evicted += 1;
             if let Some(entries) = self.logs.get_mut(&oldest.log) {
                 entries.pop_front_if(|entry| entry.base_offset == oldest.base_offset);
                 // Otherwise every log that once filled the tail with tiny batches would keep megabytes.
@@ -173,6 +175,8 @@ impl TailState {
                 block.extend_from_slice(part);
             }
         }
+        // Their logs may have dropped some entries.
+        block.shrink_to_fit();
         let mut rest = CountedBytes::count(block.into(), held_bytes);
         for place in loose.drain(..) {
             if let Some(entry) = self.entry(place) {
@@ -225,6 +229,7 @@ impl LogTail {
         let mut entry = TailEntry {
             base_offset: header.base_offset,
             last_offset: header.last_offset(),
+            number: state.evicted + state.order.len(),
             parts: batch.parts(),
             is_counted: false,
         };
@@ -267,9 +272,24 @@ impl LogTail {
     }
 
     /// Drops the batches below `offset`, unless a reader has ever missed one. So each log has one needless miss at most.
+    /// The next batches then take the same memory, which is still in the processor's cache.
     pub(crate) fn forget_unless_read(&self, offset: i64) {
-        if !self.has_missed.load(Ordering::Relaxed) {
-            self.forget_below(offset);
+        if self.has_missed.load(Ordering::Relaxed) {
+            return;
+        }
+        let state = &mut *self.tail.state();
+        let Some(entries) = state.logs.get_mut(&self.log) else {
+            return;
+        };
+        while let Some(entry) = entries.pop_front_if(|entry| entry.last_offset < offset) {
+            // A long batch is in no block, so its memory is free for other logs.
+            if entry.size() > SHORT_BYTES
+                && let Some(counted) =
+                    (entry.number.checked_sub(state.evicted)).and_then(|at| state.order.get_mut(at))
+            {
+                counted.cost -= entry.size();
+                state.bytes -= entry.size();
+            }
         }
     }
 
@@ -375,6 +395,7 @@ mod tests {
         log.push(&batch(0, 50_000));
         assert_eq!(offsets(&log, 0, 9, usize::MAX, true), Some(1), "a follower");
         log.forget_unless_read(1);
+        assert_eq!(tail.bytes(), ENTRY_OVERHEAD_BYTES);
         assert_eq!(tail.held_bytes.load(Ordering::Relaxed), 0);
         assert_eq!(offsets(&log, 0, 9, usize::MAX, true), None, "the first consumer");
         log.push(&batch(1, 50_000));

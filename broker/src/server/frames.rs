@@ -190,7 +190,9 @@ impl FrameReader {
                 self.stash = stash;
                 Ok(ReadWait::Readable)
             }
-            None if let Some(size) = self.expected_size => {
+            None if let Some(size) = self.expected_size
+                && !stream.is_encrypted() =>
+            {
                 self.read_expected(stream, size, free_slots, frames)
             }
             stash => self.read_scratch(stream, stash, free_slots, frames),
@@ -205,9 +207,11 @@ impl FrameReader {
         free_slots: usize,
         frames: &mut SmallList<ReceivedFrame>,
     ) -> Result<ReadWait, ReadError> {
-        // With room to spare, a read of just that frame shows that the socket is empty.
+        // The buffer is larger than the frame, so a read of just that frame shows that the socket is empty.
         let most = (LENGTH_BYTES + expected_size + 1).next_multiple_of(EXPECTED_STEP);
         let Some(mut charge) = self.memory.charge(most, most, false, &self.waiter) else {
+            // The failed charge has asked for a wake-up, which the end of the next charge causes. Another attempt would spin.
+            self.expected_size = None;
             return self.read_scratch(stream, None, free_slots, frames);
         };
         let mut bytes = Vec::with_capacity(most);
@@ -220,7 +224,8 @@ impl FrameReader {
         let length = bytes.first_chunk().map(|length| i32::from_be_bytes(*length));
         match length.map(|length| self.check(length)).transpose()? {
             Some(size) if size > SMALL_FRAME_BYTES && LENGTH_BYTES + size <= bytes.len() => {
-                let (end, mut later) = (LENGTH_BYTES + size, SmallList::new());
+                let end = LENGTH_BYTES + size;
+                let mut later = SmallList::new();
                 let own_charge = charge.split(end);
                 self.expect_after(size);
                 self.take_frames(&bytes[end..], charge, free_slots - 1, &mut later)?;
@@ -425,6 +430,28 @@ mod tests {
         assert_eq!(frames[0].frame, b"abc"[..]);
         frames.clear();
         assert_eq!(memory.used(), 0);
+    }
+
+    #[tokio::test]
+    async fn a_frame_arrives_although_the_budget_has_no_buffer_of_the_expected_size() {
+        let memory = RequestMemory::new(1 << 20);
+        let waiter = PermitWaiter::default();
+        let mut reader = FrameReader::new(Arc::clone(&memory), 1 << 20, waiter.clone());
+        reader.expect_after(100_000);
+        let _others = memory.charge(1 << 20, 1, false, &waiter);
+        let (mut client, stream) = UnixStream::pair().unwrap();
+        let mut stream = Socket::Pipe(stream);
+        let mut frames = SmallList::new();
+        for bytes in [&[0, 0][..], &[0, 1, 7]] {
+            client.write_all(bytes).await.unwrap();
+            stream.ready(tokio::io::Interest::READABLE).await.unwrap();
+            while reader.read(&mut stream, 9, &mut frames).unwrap() == ReadWait::Again {}
+            assert_eq!(
+                reader.expected_size, None,
+                "each further attempt would wake the connection"
+            );
+        }
+        assert_eq!(frames[0].frame, [7][..]);
     }
 
     /// Sizes repeat and change, and writes end anywhere.

@@ -30,6 +30,11 @@ impl Socket {
         }
     }
 
+    /// Whether reads return decrypted copies, one TLS record at a time.
+    pub(super) fn is_encrypted(&self) -> bool {
+        matches!(self, Socket::Tls(_))
+    }
+
     /// Whether a read may find bytes. It takes no system call.
     pub(super) fn may_have_bytes(&self) -> bool {
         match self {
@@ -83,7 +88,7 @@ impl Socket {
 
     /// Whether `sendfile` works on this stream. TLS has to read the bytes.
     pub(super) fn sends_files(&self) -> bool {
-        !matches!(self, Socket::Tls(_))
+        !self.is_encrypted()
     }
 
     /// See [`MappedFile::send`]. Returns `WouldBlock` if the stream accepts nothing.

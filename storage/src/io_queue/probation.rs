@@ -33,10 +33,12 @@ impl Probation {
             self.debt = self.debt.saturating_sub(1);
             return;
         }
-        self.debt += ROUNDS_PER_SLOW;
-        if self.is_running() || took > TOLERATED_ROUND_MAX {
-            self.debt = DEBT_MAX + PROBATION_ROUNDS;
-        }
+        let debt = self.debt + ROUNDS_PER_SLOW;
+        let begins = took > TOLERATED_ROUND_MAX || (!self.is_running() && debt > DEBT_MAX);
+        self.debt = match begins {
+            true => DEBT_MAX + PROBATION_ROUNDS,
+            false => debt.min(DEBT_MAX + PROBATION_ROUNDS),
+        };
     }
 }
 
@@ -65,6 +67,16 @@ mod tests {
     fn a_disk_that_is_often_slow_gets_no_inline_writes() {
         assert_eq!(rounds_on_probation(1, 4), 997);
         assert!(rounds_on_probation(10, 4) > 970);
+    }
+
+    #[test]
+    fn a_probation_ends_although_the_thread_is_preempted_now_and_then() {
+        let mut probation = Probation::default();
+        probation.note_round(Duration::from_millis(11));
+        for round in 1..300 {
+            probation.note_round(Duration::from_millis(if round % 50 == 0 { 4 } else { 0 }));
+        }
+        assert!(!probation.is_running());
     }
 
     #[test]
