@@ -68,7 +68,7 @@ pub fn problems(figures: &BrokerMetrics, work: &[WorkStatus]) -> Vec<Problem> {
             ),
             false => (
                 "The broker is not registered with its cluster yet, so that no client is let in.",
-                "This takes moments after a start. If it lasts, the log says what the controller answers.",
+                "This takes moments after a start, but a new cluster waits for all of its voters. The log says which node is missing, or what the controller answers.",
             ),
         };
         report("KlammNotRegistered", what.to_owned(), advice);

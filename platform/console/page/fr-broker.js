@@ -114,7 +114,7 @@ export default {
   "comma-separated node ids": "des identifiants de nœuds, séparés par des virgules",
   // Problems of a broker, and what to do about them.
   "The broker is not registered with its cluster yet, so that no client is let in.": "Le broker n’est pas encore inscrit dans son cluster : il n’accepte aucun client.",
-  "This takes moments after a start. If it lasts, the log says what the controller answers.": "Cela prend quelques instants au démarrage. Si cela dure, les logs donnent la réponse du contrôleur.",
+  "This takes moments after a start, but a new cluster waits for all of its voters. The log says which node is missing, or what the controller answers.": "Cela prend quelques instants au démarrage, mais un nouveau cluster attend tous ses votants. Les logs indiquent le nœud manquant, ou la réponse du contrôleur.",
   "The controller has not found its cluster yet.": "Le contrôleur n’a pas encore trouvé son cluster.",
   "More than half of the controllers have to run and reach each other by controller.quorum.voters.": "Plus de la moitié des contrôleurs doivent tourner et pouvoir se joindre par controller.quorum.voters.",
   "The log directory {0} failed: its {1} partitions are offline.": "Le répertoire de données {0} est en panne : ses {1} partitions sont hors service.",
