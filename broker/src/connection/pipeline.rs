@@ -12,6 +12,7 @@
 //! | `fetch_offset` | the end of what the follower has written |
 //! | `partition_max_bytes` | [`CONTINUE`], or the partition's limit: then the leader sends from `fetch_offset` again |
 //! | `last_stable_offset` of the response | the offset from which the leader has read |
+//! | `preferred_read_replica` of any response to a follower | [`PIPELINE_WANTED`] asks for a pipeline even on a fast link |
 
 use std::collections::VecDeque;
 
@@ -31,6 +32,10 @@ const ACKNOWLEDGEMENT: Str = Str::from_static("klamm.acknowledgement");
 
 /// As `partition_max_bytes`: the entry only acknowledges, and the leader continues after the records that it has sent.
 pub(crate) const CONTINUE: i32 = -1;
+
+/// As `preferred_read_replica`, which no follower has a use for: the leader acknowledges records before they are
+/// committed, so it should always have a Fetch to send them with.
+pub(crate) const PIPELINE_WANTED: i32 = -2;
 
 /// A response takes half of the open window, so that the next one can leave while the follower writes it. A window
 /// below this size is not divided.

@@ -3,9 +3,9 @@
 //! The fetch offset tells the leader what this follower has written, as durably as the topic asks. If the log has
 //! diverged from a new leader's, the leader's response says where, and the rest is truncated (KIP-101, KIP-595).
 //!
-//! On a fast link, a fetcher sends its next Fetch once the previous records are written. On any other `link`, it keeps
-//! several in flight (`pipeline`). `request` makes the Fetches, and this file takes their responses. While nothing
-//! happens, Fetches wait longer (`idle`).
+//! On a fast link, a fetcher sends its next Fetch once the previous records are written. On any other `link`, or if the
+//! leader asks for it, it keeps several in flight (`pipeline`). `request` makes the Fetches, and this file takes their
+//! responses. While nothing happens, Fetches wait longer (`idle`).
 
 mod backlog;
 mod catch_up;
@@ -27,7 +27,7 @@ use klamm_protocol::messages::fetch::{FetchResponse, PartitionData};
 use klamm_protocol::record::Batch;
 use klamm_storage::LogKey;
 
-use crate::connection::pipeline::{read_offset, record_bytes};
+use crate::connection::pipeline::{PIPELINE_WANTED, read_offset, record_bytes};
 use crate::context::Context;
 use crate::control_event::ReplicaEvent;
 use crate::limits::{IO_QUEUE_BYTES, REPLICATION_WINDOW_BYTES};
@@ -227,6 +227,9 @@ impl ReplicaShard {
         );
         fetcher.link.on_fetch(now_ms - sent.sent_ms, now_ms);
         fetcher.link.on_records(bytes, travel_ms, window_bytes_max);
+        let mut partitions = response.responses.iter().flat_map(|topic| &topic.partitions);
+        let wants_pipeline = partitions.any(|data| data.preferred_read_replica == PIPELINE_WANTED);
+        fetcher.link.on_wish(wants_pipeline, now_ms);
         fetcher.note_activity(!response.responses.is_empty(), now_ms - began_ms);
         let has_session = response.session_id != 0;
         fetcher.lacks_session = !has_session && sent.purpose == FetchPurpose::Full;

@@ -82,7 +82,7 @@ impl Partition {
     }
 
     /// Whether this leader is likely to acknowledge further records that its followers lack.
-    pub(super) fn takes_leader_acks(&self, cx: &Context) -> bool {
+    pub fn takes_leader_acks(&self, cx: &Context) -> bool {
         self.leads() && self.replicas > 1 && cx.now.elapsed_ms < self.leader_acks.in_use_until_ms
     }
 

@@ -18,6 +18,7 @@ use tokio::task::JoinSet;
 use super::clock::{Alarm, Clock};
 use super::cpu_time::CpuTimeSampler;
 use super::event_sink::EventSink;
+use super::follower_sends::{FollowerSends, HeldResponses};
 use super::inline_writer::InlineWriter;
 use super::io_queues::{IoQueues, WriterSet};
 use super::jobs::Jobs;
@@ -33,7 +34,7 @@ use super::work_queue::WorkQueue;
 use crate::config::BrokerConfig;
 use crate::connection::{Metadata, Splitter};
 use crate::loggers::Loggers;
-use crate::router::{Inbound, served};
+use crate::router::{Inbound, Outbound, Response, served};
 use crate::routing::{Destination, EventQueue, EventRouter, RoutingDriver};
 use crate::{
     ConnectionId, ControlPlane, Effect, Event, IoQueueId, Quorum, RequestId, ShardId, Sharding, StateMachines,
@@ -84,6 +85,7 @@ pub(super) struct Driver {
     pub(super) changes: watch::Sender<()>,
     pub(super) clock: Clock,
     pub(super) mailboxes: Arc<Mailboxes>,
+    pub(super) follower_sends: FollowerSends,
     pub(super) disks: IoQueues,
     inline_writer: InlineWriter,
     pub(super) jobs: Arc<Jobs>,
@@ -146,6 +148,7 @@ impl Driver {
             clock: Clock::start(),
             jobs: Arc::new(Jobs::new(Arc::clone(fs), Arc::clone(&mailboxes))),
             mailboxes,
+            follower_sends: FollowerSends::default(),
             inline_writer: InlineWriter::default(),
             peers: Arc::new(peers),
             apply_loggers,
@@ -378,6 +381,8 @@ struct DriverThread<'a> {
     left: Option<WriterSet>,
     /// Whether a shard still holds batches of `own` that it has not queued for writing.
     is_held: bool,
+    /// The responses for `acks=1` so far. Those for the followers may come later in the same run.
+    leader_acks: HeldResponses,
 }
 
 impl<'a> DriverThread<'a> {
@@ -390,6 +395,7 @@ impl<'a> DriverThread<'a> {
             unwoken: WriterSet::default(),
             left: None,
             is_held: false,
+            leader_acks: HeldResponses::default(),
         }
     }
 
@@ -402,6 +408,26 @@ impl<'a> DriverThread<'a> {
             let left = self.left.take().unwrap_or_default();
             self.driver.inline_writer.call(left, self.own.map(|(id, _)| id));
         }
+        self.driver
+            .follower_sends
+            .hold(std::mem::take(&mut self.leader_acks));
+    }
+
+    /// Delivers a response, or keeps it until the followers have theirs.
+    fn respond_after_followers(&mut self, id: RequestId, response: Outbound) {
+        let Some(mailbox) = self.driver.mailboxes.get(id.connection) else {
+            return;
+        };
+        let is_produce = matches!(response.response, Response::Produce(_));
+        if is_produce && mailbox.wants_leader_acks.load(Ordering::Relaxed) {
+            return self.leader_acks.push(mailbox, id.sequence, response);
+        }
+        if mailbox.is_of_follower.load(Ordering::Relaxed) {
+            self.driver
+                .follower_sends
+                .on_response(id.connection, &mailbox.waiter.wake);
+        }
+        mailbox.respond(id.sequence, Some(response));
     }
 
     /// Lets the writes of this event be done inline, if it comes from a connection. Other events come from I/O queues
@@ -510,6 +536,9 @@ impl RoutingDriver for DriverThread<'_> {
     fn execute(&mut self, effect: Effect) {
         let driver = self.driver;
         match effect {
+            Effect::Answer(id, response) if driver.follower_sends.is_needed() => {
+                self.respond_after_followers(id, response)
+            }
             Effect::Answer(id, response) => {
                 self.with_mailbox(id.connection, |to| to.respond(id.sequence, Some(response)))
             }

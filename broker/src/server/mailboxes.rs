@@ -2,7 +2,7 @@
 //! empties.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
@@ -90,6 +90,9 @@ pub(super) struct Mailbox {
     pub(super) splitter: Mutex<Option<Splitter>>,
     /// The connection reads no further request until this time, in [`Clock::elapsed_ms`].
     held_until_ms: AtomicU64,
+    /// Whether a follower fetches on the connection, and whether its latest Produce has `acks=1`. See `follower_sends`.
+    pub(super) is_of_follower: AtomicBool,
+    pub(super) wants_leader_acks: AtomicBool,
 }
 
 #[derive(Default)]

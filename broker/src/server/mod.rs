@@ -25,6 +25,7 @@ mod cpu_time;
 mod driver;
 mod event_sink;
 mod fair;
+mod follower_sends;
 mod frames;
 mod incarnation;
 mod inline_writer;

@@ -7,6 +7,7 @@ use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -165,6 +166,9 @@ impl Drop for Session {
     fn drop(&mut self) {
         let driver = &self.shared.driver;
         driver.mailboxes.remove(self.id);
+        if self.follower_report.is_some() {
+            driver.follower_sends.remove(self.id);
+        }
         self.shared.unsent.release(self.id);
         driver.submit_to(self.port.is_for_nodes, Event::Disconnected(self.id), None);
         driver.jobs.forget(&self.mailbox.waiter.account, self.id);
@@ -306,6 +310,9 @@ impl Session {
     /// Runs rounds until the connection has to wait or its time slice is over. Long work gets a single round.
     fn turn(&mut self) -> Result<ReadWait, DisconnectReason> {
         let (mut turn, was_slow) = (TimeSlice::begin(), self.is_slow());
+        let sends = &self.shared.driver.follower_sends;
+        let leader_acks =
+            (self.follower_report.is_some() && sends.is_needed()).then(|| sends.begin_turn(self.id));
         let wants = loop {
             let wants = self.round();
             if turn.is_over() {
@@ -315,6 +322,9 @@ impl Session {
                 break wants;
             }
         };
+        if let Some(leader_acks) = leader_acks {
+            self.shared.driver.follower_sends.end_turn(self.id, leader_acks);
+        }
         self.busy += turn.began.elapsed();
         wants
     }
@@ -621,6 +631,8 @@ impl Session {
             return;
         }
         self.follower_report = Some(Instant::now());
+        self.shared.driver.follower_sends.add(self.id);
+        self.mailbox.is_of_follower.store(true, Ordering::Relaxed);
         self.shared.gate.note_follower(self.peer.ip());
         self.admit_guest(ConnectionOrigin::Broker(self.peer.ip()));
     }
@@ -676,6 +688,14 @@ impl Session {
             connection: self.id,
             sequence,
         };
+        if let Request::Produce(call) = &inbound.request {
+            self.mailbox
+                .wants_leader_acks
+                .store(call.acks == 1, Ordering::Relaxed);
+            if call.acks == 1 {
+                driver.follower_sends.on_leader_ack();
+            }
+        }
         if Splitter::takes(&inbound) && !self.port.is_for_nodes {
             split
                 .places

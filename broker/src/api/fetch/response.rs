@@ -12,7 +12,7 @@ use super::{Fetch, FetchCall, HINTS_SINCE, Handler, PartitionResult, refuse};
 use crate::IoQueueId;
 use crate::api::leader_hints::node_endpoints;
 use crate::api::next::NextAction;
-use crate::connection::pipeline::set_read_offset;
+use crate::connection::pipeline::{PIPELINE_WANTED, set_read_offset};
 use crate::job::{Job, ReadFailure};
 use crate::router::CONVERTED_BELOW;
 
@@ -170,6 +170,14 @@ impl Handler<'_> {
             records: Some(outcome.records),
             ..PartitionData::default()
         };
+        if let Some(key) = outcome.key.filter(|_| call.follower.is_some())
+            && self
+                .replicas
+                .leader(&key)
+                .is_ok_and(|partition| partition.takes_leader_acks(self.cx))
+        {
+            data.preferred_read_replica = PIPELINE_WANTED;
+        }
         let follower = call.follower.and_then(|(id, _)| self.cx.image.broker(id));
         outcome.log_state.write_to(&mut data, follower);
         if let Some((epoch, end_offset)) = outcome.diverging {

@@ -3,6 +3,9 @@
 
 /// Most Fetches that wait at the leader. With this many, a record waits a sixteenth of a round trip for one.
 const DEPTH_MAX: u64 = 16;
+/// The least depth while the leader asks for a pipeline, and how long its wish lasts.
+const WANTED_DEPTH: u64 = 8;
+const WANTED_MS: u64 = 60_000;
 /// The longest pause between two Fetches of a pipeline that have something to acknowledge.
 const GAP_MS_MAX: u64 = 10;
 
@@ -34,6 +37,8 @@ pub(super) struct LinkEstimate {
     probe_ms: u64,
     check_ms: u64,
     window_bytes: usize,
+    /// Set while the leader asks for a pipeline.
+    wanted_until_ms: Option<u64>,
 }
 
 impl Default for LinkEstimate {
@@ -45,6 +50,7 @@ impl Default for LinkEstimate {
             probe_ms: 0,
             check_ms: 0,
             window_bytes: FIRST_WINDOW_BYTES,
+            wanted_until_ms: None,
         }
     }
 }
@@ -52,7 +58,16 @@ impl Default for LinkEstimate {
 impl LinkEstimate {
     /// How many Fetches to keep in flight: one more for each millisecond of the round trip.
     pub fn depth(&self) -> u64 {
-        (self.round_trip_ms + 1).min(DEPTH_MAX)
+        let least = self.wanted_until_ms.map_or(1, |_| WANTED_DEPTH);
+        (self.round_trip_ms + 1).clamp(least, DEPTH_MAX)
+    }
+
+    /// Notes whether a response has asked for a pipeline.
+    pub fn on_wish(&mut self, wants_pipeline: bool, now_ms: u64) {
+        self.wanted_until_ms = match wants_pipeline {
+            true => Some(now_ms + WANTED_MS),
+            false => self.wanted_until_ms.filter(|until_ms| now_ms < *until_ms),
+        };
     }
 
     /// The least time between two Fetches of a pipeline. Without it, a burst of records would use up all at once, and
@@ -161,6 +176,16 @@ mod tests {
             link.on_fetch(0, 600);
             assert_eq!(link.depth(), 1);
         }
+    }
+
+    #[test]
+    fn a_fast_link_has_a_pipeline_for_a_minute_after_the_leader_has_asked() {
+        let mut link = LinkEstimate::default();
+        let depths = [(false, 0), (true, 1_000), (false, 60_999), (false, 61_000)].map(|(wants, now_ms)| {
+            link.on_wish(wants, now_ms);
+            link.depth()
+        });
+        assert_eq!(depths, [1, 8, 8, 1]);
     }
 
     #[test]
