@@ -1,6 +1,7 @@
 //! The node beside a second broker, whose part the test plays.
 
 mod idle;
+mod pipeline;
 mod slow_disk;
 
 use bytes::Bytes;

@@ -10,13 +10,13 @@ use crate::peers::PeerCall;
 use crate::replica::IDLE_FETCH_FEATURE;
 
 /// A node beside broker 2, which registers `feature`.
-fn beside_another(feature: Option<&'static str>, settings: &[(&str, &str)]) -> Harness {
+pub(super) fn beside_another(feature: Option<&'static str>, settings: &[(&str, &str)]) -> Harness {
     let mut harness = Harness::new(&[&[("broker.session.timeout.ms", "600000")], settings].concat());
     register_with(&mut harness, feature);
     harness
 }
 
-fn create(harness: &mut Harness, topic: &'static str, partitions: i32, replicas: &[i32]) {
+pub(super) fn create(harness: &mut Harness, topic: &'static str, partitions: i32, replicas: &[i32]) {
     let mut request = create_topic_request(topic, -1, &[]);
     request.topics[0].replication_factor = -1;
     let assignments = (0..partitions).map(|partition_index| CreatableReplicaAssignment {
@@ -29,7 +29,7 @@ fn create(harness: &mut Harness, topic: &'static str, partitions: i32, replicas:
 }
 
 /// Takes the oldest Fetch that the node has sent.
-fn take_fetch(harness: &mut Harness) -> (PeerCall, FetchRequest) {
+pub(super) fn take_fetch(harness: &mut Harness) -> (PeerCall, FetchRequest) {
     let is_fetch = |call: &PeerCall| call.channel == Channel::Replica;
     let position = harness.sent.iter().position(is_fetch).expect("a Fetch was sent");
     let call = harness.sent.remove(position);
@@ -40,7 +40,7 @@ fn take_fetch(harness: &mut Harness) -> (PeerCall, FetchRequest) {
     (call, request)
 }
 
-fn respond_without_news(harness: &mut Harness, call: &PeerCall) {
+pub(super) fn respond_without_news(harness: &mut Harness, call: &PeerCall) {
     let response = FetchResponse {
         session_id: 1,
         ..Default::default()
