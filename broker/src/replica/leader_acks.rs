@@ -16,7 +16,7 @@ use crate::replica::partition::Partition;
 /// each retry would add a copy to the log.
 const STALL_MS: u64 = 5_000;
 /// For this long after a batch with `acks=1`, checkpoints say that the log's end may be acknowledged.
-const IN_USE_MS: u64 = 600_000;
+pub(super) const IN_USE_MS: u64 = 600_000;
 
 /// Written batches wait for a high watermark that stands still.
 #[derive(Clone, Copy, Debug)]

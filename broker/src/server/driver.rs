@@ -422,12 +422,34 @@ impl<'a> DriverThread<'a> {
         if is_produce && mailbox.wants_leader_acks.load(Ordering::Relaxed) {
             return self.leader_acks.push(mailbox, id.sequence, response);
         }
+        mailbox.respond(id.sequence, Some(response));
         if mailbox.is_of_follower.load(Ordering::Relaxed) {
             self.driver
                 .follower_sends
                 .on_response(id.connection, &mailbox.waiter.wake);
         }
-        mailbox.respond(id.sequence, Some(response));
+    }
+
+    /// Delivers the responses for followers while their shard is still locked. Otherwise another thread could acknowledge
+    /// the next record, and find their connections idle.
+    fn respond_to_followers(&mut self, effects: &mut Vec<Effect>) {
+        let driver = self.driver;
+        let is_for_follower = |effect: &mut Effect| match effect {
+            Effect::Answer(
+                id,
+                Outbound {
+                    response: Response::Fetch(_),
+                    ..
+                },
+            ) => driver
+                .mailboxes
+                .get(id.connection)
+                .is_some_and(|to| to.is_of_follower.load(Ordering::Relaxed)),
+            _ => false,
+        };
+        for effect in effects.extract_if(.., is_for_follower) {
+            self.execute(effect);
+        }
     }
 
     /// Lets the writes of this event be done inline, if it comes from a connection. Other events come from I/O queues
@@ -485,6 +507,9 @@ impl RoutingDriver for DriverThread<'_> {
             shard.handle_all(now, &mut std::iter::once(first).chain(later), effects);
             driver.log_if_long(kind, "a shard", now.elapsed_ms);
             self.queue_jobs(effects, |io_queue, emptied| shard.reuse(io_queue, emptied));
+            if driver.follower_sends.is_needed() {
+                self.respond_to_followers(effects);
+            }
             self.is_held |= sender.is_some_and(|sender| shard.holds_batches(sender));
             shard.next_deadline_ms()
         });
@@ -536,7 +561,10 @@ impl RoutingDriver for DriverThread<'_> {
     fn execute(&mut self, effect: Effect) {
         let driver = self.driver;
         match effect {
-            Effect::Answer(id, response) if driver.follower_sends.is_needed() => {
+            Effect::Answer(id, response)
+                if driver.follower_sends.is_needed()
+                    && matches!(response.response, Response::Produce(_) | Response::Fetch(_)) =>
+            {
                 self.respond_after_followers(id, response)
             }
             Effect::Answer(id, response) => {

@@ -1,8 +1,8 @@
-//! Sends records to the followers before their producer gets a response for `acks=1`.
+//! Tries to send records to the followers before their producer gets a response for `acks=1`.
 //!
 //! Both have tasks of their own, which run in any order. But bytes in a socket reach the follower even if this process
-//! is paused or killed right after the response (`docs/internals/decisions/leases.md`). So the response waits until
-//! each follower's connection that has work has had a turn. It never waits for a follower itself.
+//! is paused right after the response (`docs/internals/decisions/leases.md`). So the response waits until each
+//! follower's connection that has work has had a turn. It never waits for a follower itself.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -91,7 +91,7 @@ impl FollowerSends {
         state.busy.remove(&id);
     }
 
-    /// Called before a follower's connection gets a response.
+    /// Called after a follower's connection has got a response.
     pub(super) fn on_response(&self, id: ConnectionId, wake: &Arc<Notify>) {
         let state = &mut *lock(&self.state);
         if state.open.contains(&id) {
@@ -126,8 +126,12 @@ impl FollowerSends {
         std::mem::take(&mut connection.held)
     }
 
-    pub(super) fn end_turn(&self, id: ConnectionId, held: Vec<Arc<HeldResponses>>) {
+    /// `has_more`: the connection's time slice has ended before its work.
+    pub(super) fn end_turn(&self, id: ConnectionId, held: Vec<Arc<HeldResponses>>, has_more: bool) {
         drop(held);
+        if has_more {
+            return;
+        }
         let mut state = lock(&self.state);
         let is_done = |connection: &BusyConnection| !connection.has_news && connection.held.is_empty();
         if state.busy.get(&id).is_some_and(is_done) {
@@ -172,7 +176,7 @@ mod tests {
     }
 
     fn take_turn(sends: &FollowerSends, id: ConnectionId) {
-        sends.end_turn(id, sends.begin_turn(id));
+        sends.end_turn(id, sends.begin_turn(id), false);
     }
 
     #[test]
@@ -191,7 +195,7 @@ mod tests {
         let sends = with_followers(&[FIRST]);
         let held = sends.begin_turn(FIRST);
         let has_arrived = acknowledge(&sends);
-        sends.end_turn(FIRST, held);
+        sends.end_turn(FIRST, held, false);
         assert!(!has_arrived());
         take_turn(&sends, FIRST);
         assert!(has_arrived());

@@ -127,6 +127,9 @@ struct SplitRequests {
 /// Split requests are delivered once they have this many bytes, so that the I/O queue's limit is checked in between.
 const SPLIT_BYTES: usize = 64 << 10;
 
+/// The rounds from a follower's Fetch in the socket to its written response.
+const FOLLOWER_ROUNDS: usize = 4;
+
 /// The APIs that show and change the limits of connections: Metadata, ApiVersions, DescribeConfigs, AlterConfigs,
 /// IncrementalAlterConfigs, DescribeCluster.
 const GUEST_APIS: [i16; 6] = [3, 18, 32, 33, 44, 60];
@@ -313,8 +316,15 @@ impl Session {
         let sends = &self.shared.driver.follower_sends;
         let leader_acks =
             (self.follower_report.is_some() && sends.is_needed()).then(|| sends.begin_turn(self.id));
+        // Producers get their responses after this turn, so the follower has to have its records by then.
+        let is_awaited = leader_acks.as_ref().is_some_and(|held| !held.is_empty());
+        let mut owed_rounds = if is_awaited { FOLLOWER_ROUNDS } else { 0 };
         let wants = loop {
             let wants = self.round();
+            owed_rounds = owed_rounds.saturating_sub(1);
+            if owed_rounds > 0 && matches!(wants, Ok(ReadWait::Again)) && (was_slow || !self.is_slow()) {
+                continue;
+            }
             if turn.is_over() {
                 break wants.map(|_| ReadWait::Again);
             }
@@ -323,7 +333,11 @@ impl Session {
             }
         };
         if let Some(leader_acks) = leader_acks {
-            self.shared.driver.follower_sends.end_turn(self.id, leader_acks);
+            let has_more = matches!(wants, Ok(ReadWait::Again));
+            self.shared
+                .driver
+                .follower_sends
+                .end_turn(self.id, leader_acks, has_more);
         }
         self.busy += turn.began.elapsed();
         wants

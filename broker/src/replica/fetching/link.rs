@@ -1,11 +1,13 @@
 //! What a fetcher has measured of the link to its leader, and what follows from that: how many Fetches it keeps in
 //! flight, and how many bytes.
 
+use crate::replica::leader_acks::IN_USE_MS;
+
 /// Most Fetches that wait at the leader. With this many, a record waits a sixteenth of a round trip for one.
 const DEPTH_MAX: u64 = 16;
-/// The least depth while the leader asks for a pipeline, and how long its wish lasts.
-const WANTED_DEPTH: u64 = 8;
-const WANTED_MS: u64 = 60_000;
+/// How long the leader's wish for a pipeline lasts. It repeats the wish for as long after a batch, so a shorter time would
+/// only make the pipeline end and begin again.
+const WANTED_MS: u64 = IN_USE_MS;
 /// The longest pause between two Fetches of a pipeline that have something to acknowledge.
 const GAP_MS_MAX: u64 = 10;
 
@@ -58,8 +60,14 @@ impl Default for LinkEstimate {
 impl LinkEstimate {
     /// How many Fetches to keep in flight: one more for each millisecond of the round trip.
     pub fn depth(&self) -> u64 {
-        let least = self.wanted_until_ms.map_or(1, |_| WANTED_DEPTH);
-        (self.round_trip_ms + 1).clamp(least, DEPTH_MAX)
+        match self.is_pipeline_wanted() {
+            true => DEPTH_MAX,
+            false => (self.round_trip_ms + 1).min(DEPTH_MAX),
+        }
+    }
+
+    pub fn is_pipeline_wanted(&self) -> bool {
+        self.wanted_until_ms.is_some()
     }
 
     /// Notes whether a response has asked for a pipeline.
@@ -179,13 +187,14 @@ mod tests {
     }
 
     #[test]
-    fn a_fast_link_has_a_pipeline_for_a_minute_after_the_leader_has_asked() {
+    fn a_fast_link_has_a_pipeline_for_ten_minutes_after_the_leader_has_asked() {
         let mut link = LinkEstimate::default();
-        let depths = [(false, 0), (true, 1_000), (false, 60_999), (false, 61_000)].map(|(wants, now_ms)| {
-            link.on_wish(wants, now_ms);
-            link.depth()
-        });
-        assert_eq!(depths, [1, 8, 8, 1]);
+        let depths =
+            [(false, 0), (true, 1_000), (false, 600_999), (false, 601_000)].map(|(wants, now_ms)| {
+                link.on_wish(wants, now_ms);
+                link.depth()
+            });
+        assert_eq!(depths, [1, 16, 16, 1]);
     }
 
     #[test]

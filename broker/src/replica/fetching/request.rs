@@ -249,7 +249,8 @@ impl FetchSender<'_> {
             return self.fetcher.reset_session(now_ms);
         };
         // A probe is urgent, so the whole pipeline would have to be filled again.
-        if self.fetcher.link.is_probe_due(now_ms) && !self.fetcher.is_idle {
+        let link = &self.fetcher.link;
+        if link.is_probe_due(now_ms) && !self.fetcher.is_idle && !link.is_pipeline_wanted() {
             self.send_probe(peer.clone());
         }
         let changes_session = named.has_restart || !self.fetcher.forgotten_partitions.is_empty();

@@ -61,8 +61,8 @@ fn a_follower_on_a_fast_link_keeps_several_fetches_in_flight_only_after_a_batch_
         assert_eq!(is_pipelined_fetch(&waiting), acks == 1, "acks={acks}");
         let further = follower.sent.iter().filter(|call| is_pipelined_fetch(call));
         let in_flight = 1 + further.count();
-        let expected = if acks == 1 { 8..=16 } else { 1..=1 };
-        assert!(expected.contains(&in_flight), "acks={acks}: {in_flight}");
+        let expected = if acks == 1 { 16 } else { 1 };
+        assert_eq!(in_flight, expected, "acks={acks}");
     }
 
     let consumed = fetched(leader.ask(11, &fetch(0, 0, 1)));
