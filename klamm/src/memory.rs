@@ -28,6 +28,12 @@ const TRIM_BYTES_MIN: usize = 4 << 20;
 const TRIM_BYTES_MIN_UNDER_LOAD: usize = 12 << 20;
 const LOAD: Duration = Duration::from_millis(400);
 
+/// Emptying the threads' caches takes each of them a millisecond or two, and holds up requests for tens of milliseconds. So
+/// a process that has used more CPU time than this since the last check does it only for [`TRIM_BYTES_MIN_UNDER_LOAD`],
+/// and once in [`CACHE_PERIOD`] checks.
+const QUIET: Duration = Duration::from_millis(60);
+const CACHE_PERIOD: usize = 30;
+
 /// If the unused memory has changed by less than this many bytes over some trims, the rest cannot be returned: it is the stacks
 /// of many threads, for example. Further trims would only wake an idle broker.
 const STEADY: usize = 64 << 10;
@@ -58,7 +64,7 @@ const KEPT_BYTES_TIGHT: i32 = 64 << 10;
 /// The kernel's memory for a thread: its stack, its page tables and its other structures. Each table has a thread.
 const THREAD_KERNEL_BYTES: usize = 48 << 10;
 
-/// How often [`give_back`] has found memory to return.
+/// How often [`give_back`] has asked the threads to empty their caches.
 static TRIMS: AtomicU64 = AtomicU64::new(0);
 
 /// The memory has keys, passwords and clients' records, and core dumps get collected and passed on. The filter also works
@@ -144,10 +150,12 @@ pub fn limit_heaps() {}
 pub async fn give_back(on_other_threads: impl Fn(fn())) {
     let mut before_trims = [0_usize; STEADY_TRIMS];
     let mut level = HeapLevel::default();
+    let mut caches = CacheTrims::default();
     loop {
         let before = cpu_time();
         tokio::time::sleep(INTERVAL).await;
-        let is_idle = cpu_time().saturating_sub(before) < LOAD;
+        let busy = cpu_time().saturating_sub(before);
+        let is_idle = busy < LOAD;
         let worth = match is_idle {
             true => TRIM_BYTES_MIN,
             false => TRIM_BYTES_MIN_UNDER_LOAD,
@@ -165,7 +173,6 @@ pub async fn give_back(on_other_threads: impl Fn(fn())) {
             };
             let trimmed = (is_worthwhile && next_level.allows_trim()).then(|| {
                 trim();
-                TRIMS.fetch_add(1, Ordering::Relaxed);
                 unused
             });
             (next_level, trimmed)
@@ -177,12 +184,51 @@ pub async fn give_back(on_other_threads: impl Fn(fn())) {
         level = next_level;
         if let Some(unused) = trimmed {
             let differs = |before: &usize| before.abs_diff(unused) >= STEADY_FOR_OTHER_THREADS;
-            if before_trims.iter().any(differs) {
-                on_other_threads(trim_thread_cache);
-            }
+            caches.on_trim(unused, before_trims.iter().any(differs));
             before_trims.rotate_right(1);
             before_trims[0] = unused;
         }
+        if let Some(due) = caches.take_due(busy < QUIET || kept_bytes() == KEPT_BYTES_TIGHT) {
+            TRIMS.fetch_add(1, Ordering::Relaxed);
+            if due.includes_other_threads {
+                on_other_threads(trim_thread_cache);
+            }
+        }
+    }
+}
+
+/// Puts off emptying the threads' caches while the process serves requests.
+#[derive(Default)]
+struct CacheTrims {
+    due: Option<CacheTrim>,
+    /// The checks until the next one may hold up requests.
+    pause: usize,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct CacheTrim {
+    unused: usize,
+    includes_other_threads: bool,
+}
+
+impl CacheTrims {
+    fn on_trim(&mut self, unused: usize, includes_other_threads: bool) {
+        let due = self.due.get_or_insert_default();
+        due.unused = unused;
+        due.includes_other_threads |= includes_other_threads;
+    }
+
+    /// Call it at each check.
+    fn take_due(&mut self, may_stall: bool) -> Option<CacheTrim> {
+        self.pause = self.pause.saturating_sub(1);
+        if may_stall {
+            return self.due.take();
+        }
+        let due = self
+            .due
+            .take_if(|due| due.unused > TRIM_BYTES_MIN_UNDER_LOAD && self.pause == 0)?;
+        self.pause = CACHE_PERIOD;
+        Some(due)
     }
 }
 
@@ -216,7 +262,7 @@ impl HeapLevel {
     }
 }
 
-/// Empties this thread's cache and shortens its heap, if [`give_back`] has found memory to return since the last call.
+/// Empties this thread's cache and shortens its heap, if [`give_back`] has asked for that since the last call.
 ///
 /// glibc caches up to seven freed blocks of each small size for each thread, and has no call that empties the cache.
 /// After a crowd of clients, these blocks lie all over the heaps, and each holds a page. New blocks fill gaps, or lie
@@ -304,7 +350,25 @@ fn trim() {}
 
 #[cfg(test)]
 mod tests {
-    use super::HeapLevel;
+    use super::{CACHE_PERIOD, CacheTrims, HeapLevel};
+
+    #[test]
+    fn a_process_that_serves_requests_seldom_empties_its_caches() {
+        for (unused_mib, expected) in [(5, 0), (20, 2)] {
+            let mut caches = CacheTrims::default();
+            let checks = (0..2 * CACHE_PERIOD).filter_map(|_| {
+                caches.on_trim(unused_mib << 20, true);
+                caches.take_due(false)
+            });
+            assert_eq!(checks.count(), expected);
+            assert!(
+                caches
+                    .take_due(true)
+                    .is_some_and(|due| due.includes_other_threads)
+            );
+            assert_eq!(caches.take_due(true), None);
+        }
+    }
 
     #[test]
     fn trims_become_rare_while_the_heap_stays_level_and_resume_when_it_changes() {
