@@ -30,7 +30,7 @@ struct Commits {
     /// Positions that members have kept over a power cut. They may follow lost records, and the broker then lowers
     /// them. `--power` checks that the group skips nothing.
     before_power_cut: BTreeSet<i64>,
-    /// Whether no member has fetched the offset since a power cut, so that any commit is of such a position.
+    /// Whether no member has fetched the offset since a power cut or an I/O error, so that any commit is of such a position.
     is_unfetched: bool,
 }
 
@@ -54,6 +54,14 @@ impl GroupChecker {
             commits.before_power_cut.clear();
             commits.forgotten = true;
             commits.is_unfetched = !is_durable(topic);
+        }
+    }
+
+    /// After an I/O error, the page cache may have dropped writes. The commits are all there, but the broker cannot know
+    /// that of the records. So a position that a member has kept is treated as after a power cut.
+    pub(super) fn disk_failed(&mut self, is_durable: impl Fn(&Uuid) -> bool) {
+        for ((topic, _), commits) in &mut self.commits {
+            commits.is_unfetched |= !is_durable(topic);
         }
     }
 

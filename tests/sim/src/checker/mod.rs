@@ -149,6 +149,12 @@ impl Checker {
         self.ledger.power_cut();
     }
 
+    /// A broker has ended after an I/O error.
+    pub fn disk_failed(&mut self) {
+        let is_durable = |topic: &Uuid| self.topics.get(topic).is_some_and(|topic| topic.promise.durable);
+        self.group.disk_failed(is_durable);
+    }
+
     fn is_current(&self, request_time: RequestTime) -> bool {
         request_time.power_cuts == self.power_cuts
     }

@@ -96,6 +96,9 @@ impl Host {
         world.note(format_args!("broker {}: {how:?}", self.id));
         self.is_doomed = false;
         world.checker.ended();
+        if self.disk_failed() {
+            world.checker.disk_failed();
+        }
         for link in running.servers.into_keys() {
             world.send_to_client(link, Segment::Close);
         }
