@@ -422,7 +422,8 @@ def test_a_leader_whose_directory_fails_is_replaced_without_a_restart(tmp_path):
         produce()
         lost = {int(found.name.rsplit("-", 1)[1]) for found in (tmp_path / "1-b").glob("events-*")}
         assert 0 < len(lost) < 4, "partitions are spread over the directories"
-        shutil.rmtree(tmp_path / "1-b")
+        # The running broker creates and renames files meanwhile.
+        eventually(lambda: shutil.rmtree(tmp_path / "1-b", ignore_errors=True) or not (tmp_path / "1-b").exists(), "the removal")
         eventually(lambda: {at for at, leader in leaders(admin, "events").items() if leader != 1} == lost, "new leaders")
         produce()
         assert watermarks(made.bootstrap, "events", 4) == [(0, 2)] * 4
