@@ -3,17 +3,17 @@
 //! The task is one loop. Each round does everything that is possible without waiting; then the task sleeps until the
 //! socket, a response, free memory or a deadline wakes it. An idle connection has no buffer.
 
+mod follower;
+mod submit;
+
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
 use klamm_protocol::Str;
-use klamm_protocol::ids::BrokerId;
-use klamm_protocol::messages::fetch::ReplicaState;
 use tokio::io::Interest;
 use tokio::time::{Instant, Sleep};
 
@@ -36,10 +36,8 @@ use super::shared::{ListenerBudgets, ServerState};
 use super::socket::Socket;
 use super::spans::{Span, SpanAttributes};
 use super::time_slice::TimeSlice;
-use super::work_queue::WorkQueue;
 use crate::api::api_versions::is_software_name;
 use crate::connection::{Connection, FlowState, Splitter, Timeout, Timeouts};
-use crate::control_event::{ControlEvents, ReplicaEvent};
 use crate::event::ProduceStage;
 use crate::ids::Account;
 use crate::limits::{GATHERED_BYTES_MAX, LONG_RESPONSE_TURN, SIDE_BY_SIDE_BYTES};
@@ -48,13 +46,11 @@ use crate::peers::BROKER_CLIENT_ID;
 use crate::relay;
 use crate::router::{self, Inbound, Outbound, Request, Response};
 use crate::small_list::SmallList;
-use crate::{ConnectionId, ConnectionInfo, Event, RequestId};
+use crate::{ConnectionId, ConnectionInfo, Event};
+use submit::SplitRequests;
 
 /// The longest sleep of a connection without a deadline.
 const SLEEP_MAX: Duration = Duration::from_secs(3600);
-
-/// How often the control plane learns that a follower is still reading a response.
-const FOLLOWER_REPORT_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(super) struct Session {
     shared: Arc<ServerState>,
@@ -112,16 +108,6 @@ struct InFlightRequest {
     subject: Option<Box<SpanAttributes>>,
     /// It may take long: see [`long_work`].
     is_slow: bool,
-}
-
-/// Split requests that are not delivered to their shards yet. Only Produce requests begin concurrently, so no request
-/// for the control plane overtakes them.
-#[derive(Default)]
-struct SplitRequests {
-    work_queue: Option<WorkQueue>,
-    /// The index of each among the requests in flight, and whether it is a Produce.
-    places: SmallList<(usize, bool)>,
-    bytes: usize,
 }
 
 /// Split requests are delivered once they have this many bytes, so that the I/O queue's limit is checked in between.
@@ -634,23 +620,6 @@ impl Session {
         progress
     }
 
-    /// Checks the claim to be the follower of a registered broker. Such a guest stays, since clients must not keep
-    /// followers out.
-    fn admit_follower(&mut self, claim: &ReplicaState) {
-        let (config, image) = (self.shared.driver.config(), self.shared.driver.image());
-        let broker = image.broker(BrokerId(claim.replica_id));
-        let is_follower = broker.is_some_and(|broker| broker.epoch == claim.replica_epoch)
-            && *self.listener == *config.cluster.between_brokers.name;
-        if !is_follower {
-            return;
-        }
-        self.follower_report = Some(Instant::now());
-        self.shared.driver.follower_sends.add(self.id);
-        self.mailbox.is_of_follower.store(true, Ordering::Relaxed);
-        self.shared.gate.note_follower(self.peer.ip());
-        self.admit_guest(ConnectionOrigin::Broker(self.peer.ip()));
-    }
-
     /// Lets a connection beyond the limits for clients stay, if the brokers' share has capacity.
     fn admit_guest(&mut self, origin: ConnectionOrigin) {
         if self.exceeded_limit.is_some()
@@ -658,17 +627,6 @@ impl Session {
         {
             self.shared.gate.remove_guest(tokio::task::id());
             (self.exceeded_limit, self._follower_permit) = (None, Some(Box::new(permit)));
-        }
-    }
-
-    /// Called when the socket has taken bytes. On a thin link, a follower may read one response for many seconds without
-    /// a Fetch, and the watchdog must not conclude that it cannot reach this broker. Only bytes that had to wait for the
-    /// socket show that the follower reads.
-    fn report_reading_follower(&mut self, now: Instant) {
-        if self.has_unsent && self.follower_report.is_some_and(|due| due <= now) {
-            self.follower_report = Some(now + FOLLOWER_REPORT_INTERVAL);
-            let heard = ControlEvents(vec![ReplicaEvent::FollowerHeard.into()]);
-            self.shared.driver.submit_to(false, Event::Referred(heard), None);
         }
     }
 
@@ -690,69 +648,6 @@ impl Session {
         let client = self.client.take().filter(|client| client.is_of(id));
         let client = self.client.insert(client.unwrap_or_else(|| clients.share(id)));
         client.request(bytes);
-    }
-
-    /// Submits a request to the control plane, or adds it to those for the shards.
-    fn submit(&mut self, sequence: u64, inbound: Inbound, split: &mut SplitRequests) {
-        // Chunks of a long request that have not begun still count here.
-        let is_counted_here = inbound.request.is_kept() || self.order.has_pieces(sequence);
-        let place = self.order.place(sequence).filter(|_| !is_counted_here);
-        let driver = &self.shared.driver;
-        let request = RequestId {
-            connection: self.id,
-            sequence,
-        };
-        if let Request::Produce(call) = &inbound.request {
-            self.mailbox
-                .wants_leader_acks
-                .store(call.acks == 1, Ordering::Relaxed);
-            if call.acks == 1 {
-                driver.follower_sends.on_leader_ack();
-            }
-        }
-        if Splitter::takes(&inbound) && !self.port.is_for_nodes {
-            split
-                .places
-                .extend(place.map(|place| (place, inbound.is_produce())));
-            split.bytes += inbound.cost.bytes;
-            let work_queue = split.work_queue.get_or_insert_with(WorkQueue::new);
-            return driver.split((request, &self.mailbox), inbound, work_queue);
-        }
-        let in_flight = place.and_then(|place| self.in_flight.get_mut(place));
-        let mut charge = in_flight.map(|in_flight| &mut in_flight.charge);
-        driver.submit_to(
-            self.port.is_for_nodes,
-            Event::Request(request, inbound),
-            charge.as_deref_mut(),
-        );
-        // The request's memory is counted elsewhere now.
-        if let Some(charge) = charge {
-            charge.release_all();
-        }
-    }
-
-    /// Delivers the split requests to their shards.
-    fn send_to_shards(&mut self, split: &mut SplitRequests) {
-        let SplitRequests {
-            work_queue, places, ..
-        } = std::mem::take(split);
-        let Some(mut work_queue) = work_queue else { return };
-        let (is_held, writers) = self
-            .shared
-            .driver
-            .send_to_shards((self.id, &self.mailbox), &mut work_queue);
-        if writers.any() {
-            self.writers = writers;
-        }
-        // Their memory is counted elsewhere from here on: records in their I/O queue, a waiting Fetch in its shard.
-        for (place, _) in places
-            .into_iter()
-            .filter(|(_, is_produce)| !(is_held && *is_produce))
-        {
-            if let Some(in_flight) = self.in_flight.get_mut(place) {
-                in_flight.charge.release_all();
-            }
-        }
     }
 
     /// Returns the request, unless it renews the login or the login has expired.
