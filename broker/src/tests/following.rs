@@ -16,7 +16,9 @@ use klamm_protocol::messages::create_topics::CreatableReplicaAssignment;
 use klamm_protocol::messages::delete_records::{
     DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic,
 };
-use klamm_protocol::messages::fetch::{EpochEndOffset, FetchResponse, FetchableTopicResponse, PartitionData};
+use klamm_protocol::messages::fetch::{
+    EpochEndOffset, FetchRequest, FetchResponse, FetchableTopicResponse, PartitionData,
+};
 use klamm_protocol::record::{BatchBuilder, Batches, Compression};
 use klamm_protocol::{ErrorCode, Message, Records, Uuid, frame};
 use klamm_storage::LogKey;
@@ -44,6 +46,19 @@ pub(super) fn register(harness: &mut Harness) -> i64 {
 
 /// Like [`register`], with one of Klamm's own features.
 fn register_with(harness: &mut Harness, own_feature: Option<&'static str>) -> i64 {
+    let broker_epoch = register_fenced(harness, Uuid([2; 16]), own_feature);
+    let heartbeat = BrokerHeartbeatRequest {
+        broker_id: 2,
+        broker_epoch,
+        current_metadata_offset: broker_epoch,
+        ..Default::default()
+    };
+    tell(harness, 1, &heartbeat);
+    broker_epoch
+}
+
+/// Registers a process of broker 2 that sends no heartbeat.
+fn register_fenced(harness: &mut Harness, incarnation_id: Uuid, own_feature: Option<&'static str>) -> i64 {
     let features = harness.state_machines.node.image().features.iter();
     let features = features.map(|(name, level)| (name.clone(), *level));
     let features = features.chain(own_feature.map(|name| (name.into(), 0)));
@@ -54,7 +69,7 @@ fn register_with(harness: &mut Harness, own_feature: Option<&'static str>) -> i6
     });
     let registration = BrokerRegistrationRequest {
         broker_id: 2,
-        incarnation_id: Uuid([2; 16]),
+        incarnation_id,
         listeners: vec![Listener {
             name: "PLAINTEXT".into(),
             host: "two".into(),
@@ -66,21 +81,8 @@ fn register_with(harness: &mut Harness, own_feature: Option<&'static str>) -> i6
         ..Default::default()
     };
     tell(harness, 4, &registration);
-    let broker_epoch = harness
-        .state_machines
-        .node
-        .image()
-        .broker(BrokerId(2))
-        .unwrap()
-        .epoch;
-    let heartbeat = BrokerHeartbeatRequest {
-        broker_id: 2,
-        broker_epoch,
-        current_metadata_offset: broker_epoch,
-        ..Default::default()
-    };
-    tell(harness, 1, &heartbeat);
-    broker_epoch
+    let image = harness.state_machines.node.image();
+    image.broker(BrokerId(2)).unwrap().epoch
 }
 
 /// A node that follows broker 2 in `t-0`, and is not in sync.
@@ -318,8 +320,8 @@ fn a_follower_is_warned_of_missed_tombstones_before_its_epoch_is_known() {
     assert_eq!(is_warned, [false, true]);
 }
 
-/// The response to broker 2, whose log of `t-0` has these offsets and ends with a record of `last_epoch`.
-fn copy(harness: &mut Harness, log: std::ops::Range<i64>, last_epoch: i32) -> PartitionData {
+/// The Fetch of broker 2, whose log of `t-0` has these offsets and ends with a record of `last_epoch`.
+fn follower_fetch(harness: &Harness, log: std::ops::Range<i64>, last_epoch: i32) -> FetchRequest {
     let image = harness.state_machines.node.image();
     let mut request = fetch(log.end, 0, 1);
     request.replica_state.replica_id = 2;
@@ -328,7 +330,40 @@ fn copy(harness: &mut Harness, log: std::ops::Range<i64>, last_epoch: i32) -> Pa
     (topic.topic_id, topic.topic) = (image.topic_by_name("t").unwrap().id.0, "".into());
     topic.partitions[0].log_start_offset = log.start;
     topic.partitions[0].last_fetched_epoch = last_epoch;
+    request
+}
+
+/// The response to a [`follower_fetch`].
+fn copy(harness: &mut Harness, log: std::ops::Range<i64>, last_epoch: i32) -> PartitionData {
+    let request = follower_fetch(harness, log, last_epoch);
     fetched(harness.ask(15, &request)).responses[0].partitions[0].clone()
+}
+
+#[test]
+fn the_waiting_fetch_of_a_killed_follower_does_not_speak_for_its_next_process() {
+    let mut harness = Harness::new(&[("broker.session.timeout.ms", "2000")]);
+    register(&mut harness);
+    idle::create(&mut harness, "t", 1, &[1, 2]);
+    let mut request = follower_fetch(&harness, 0..0, -1);
+    request.session_epoch = 0;
+    request.session_id = fetched(harness.ask(15, &request)).session_id;
+    (request.session_epoch, request.max_wait_ms, request.topics) = (1, 10_000, Vec::new());
+    let waiting = harness.send(15, &request);
+    harness.pass_ms(3_000);
+    let broker_epoch = register_fenced(&mut harness, Uuid([3; 16]), None);
+    assert_ne!(broker_epoch, request.replica_state.replica_epoch);
+    copy(&mut harness, 0..0, -1);
+    assert!(harness.take_response(waiting).is_none());
+    harness.pass_ms(7_000);
+    assert!(harness.take_response(waiting).is_some());
+    let node = &harness.state_machines.node;
+    let key = LogKey {
+        topic_id: node.topic_id("t"),
+        partition: 0,
+    };
+    let followers = &node.replicas().replica(&key).unwrap().followers;
+    assert!(!followers.is_in_sync(BrokerId(2)));
+    assert!(followers.has_reached(BrokerId(2), broker_epoch, 0));
 }
 
 #[test]

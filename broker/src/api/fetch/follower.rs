@@ -73,6 +73,9 @@ impl ReplicaClaim {
 impl Handler<'_> {
     /// Records the offset up to which a follower has written a partition. Returns whether it counts: this broker has to
     /// lead in the follower's epoch, and their logs have to agree.
+    ///
+    /// A waiting Fetch can outlive its sender. Its old broker epoch must not replace that of the next process, as the
+    /// controller would refuse every ISR that has it (Kafka: `Replica.updateFetchStateOrThrow`).
     pub(super) fn record_position(
         &mut self,
         (follower, broker_epoch): (BrokerId, i64),
@@ -82,6 +85,9 @@ impl Handler<'_> {
         let Ok(key) = key_of(self.cx, requested) else {
             return false;
         };
+        if (self.cx.image.broker(follower)).is_none_or(|broker| broker.epoch != broker_epoch) {
+            return false;
+        }
         let agrees = self.replicas.leader(&key).is_ok_and(|partition| {
             let ends = partition.log.log_start_offset()..=partition.log.log_end_offset();
             partition.check_epoch(requested.leader_epoch).is_ok()

@@ -2,8 +2,6 @@
 
 use std::sync::Arc;
 
-use klamm_protocol::messages::fetch::FetchRequest;
-
 use super::*;
 use crate::connection::pipeline::{IDLE, is_pipelined};
 use crate::peers::PeerCall;
