@@ -96,14 +96,19 @@ def as_in_manual(words, at, *more, other=None):
     return "".join(klamm(*shlex.split(line, comments=True)[1:], *more))
 
 
+def use_own_network():
+    """Checks that this process has a network namespace of its own, and brings up its loopback."""
+    assert [name for _, name in socket.if_nameindex()] == ["lo"], "run this as root, under `unshare --net`"
+    subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
+
+
 @contextlib.contextmanager
 def distant_sites(round_trip_ms=40):
     """Two clusters of three nodes, with TLS and a delay between them. Also gives a function that links them.
 
     The caller has a network namespace of its own.
     """
-    assert [name for _, name in socket.if_nameindex()] == ["lo"], "run this as root, under `unshare --net`"
-    subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
+    use_own_network()
     with contextlib.ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         subprocess.run(["cc", "-O2", "-o", folder / "delay", brokers.ROOT / "benches/replication/delay.c"], check=True)

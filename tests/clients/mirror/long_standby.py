@@ -1,22 +1,27 @@
-"""The slower tests of a standby. Those with a delay or a firewall need a network namespace."""
+"""The slower tests of a standby. They need a network namespace, as some have a delay or a firewall."""
 
 import contextlib
 import json
 import re
 import shutil
-import socket
 import subprocess
 import time
 
+import pytest
 from bank import create_topics
 from standbys import fail_over, switch
 from test_standby import http, plain_sites, records, said
-from two_sites import Site, as_in_manual, distant_sites, klamm
+from two_sites import Site, as_in_manual, distant_sites, klamm, use_own_network
 
 from client import eventually
 
 # The group of the process that the firewall cuts off.
 ISOLATED_GROUP = 4711
+
+
+@pytest.fixture(autouse=True)
+def network():
+    use_own_network()
 
 
 def test_a_primary_that_has_lost_only_records_does_not_replace_the_cut(tmp_path):
@@ -92,8 +97,6 @@ def test_a_drill_returns_an_excluded_topic_and_its_offsets():
 
 
 def test_a_link_passes_over_a_broker_that_is_cut_off():
-    assert [name for _, name in socket.if_nameindex()] == ["lo"], "run this as root, under `unshare --net`"
-    subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
     with contextlib.ExitStack() as stack:
         first = Site(3)
         stack.callback(first.remove)

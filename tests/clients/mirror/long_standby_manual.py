@@ -6,7 +6,6 @@ It needs a network namespace, as a firewall cuts the line between the clusters.
 import contextlib
 import json
 import shutil
-import socket
 import subprocess
 
 from bank import audit, create_topics
@@ -14,7 +13,7 @@ from databases import Postgres
 from sinks import PATIENCE, TOPIC, Sinks
 from standbys import losses, problems, switch, working
 from test_standby import http
-from two_sites import Site, as_in_manual
+from two_sites import Site, as_in_manual, use_own_network
 
 from client import eventually
 
@@ -82,8 +81,7 @@ def lose_primary(first, second, sinks, cut_line):
 
 
 def test_a_sink_s_table_equals_its_topic_from_a_drill_to_a_failback():
-    assert [name for _, name in socket.if_nameindex()] == ["lo"], "run this as root, under `unshare --net`"
-    subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
+    use_own_network()
     with contextlib.ExitStack() as stack:
         postgres = Postgres()
         stack.callback(postgres.remove)
