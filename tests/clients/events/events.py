@@ -21,6 +21,8 @@ class Event:
     happen: Callable
     # With Kafka too, partitions are without a leader for a moment, or get another one.
     ends_leaderships: bool = True
+    # Leaders hand their partitions over to running brokers, so not even `acks=1` may lose a record.
+    hands_over: bool = False
     nodes_min: int = 1
 
 
@@ -107,16 +109,16 @@ def add_and_drain(cluster, progress):
 FIRST_USE = Event("first-use", first_use, ends_leaderships=False)
 POWER_CUT = Event("power-cut", power_cut)
 SLOW_VOLUME = Event("slow-volume", slow_volume, ends_leaderships=False)
-ADD_AND_DRAIN = Event("add-and-drain", add_and_drain)
+ADD_AND_DRAIN = Event("add-and-drain", add_and_drain, hands_over=True)
 # They happen in this order, on one cluster. The last one changes the cluster for good.
 EVENTS = [
     FIRST_USE,
     *(Event(f"pause-{seconds}s", partial(pauses, seconds), ends_leaderships=False) for seconds in (2, 4, 8)),
     SLOW_VOLUME,
-    Event("stop", partial(outage, signal.SIGTERM)),
+    Event("stop", partial(outage, signal.SIGTERM), hands_over=True),
     Event("kill", partial(outage, signal.SIGKILL)),
     # With one node, it would be the next event.
-    Event("rolling-restart", rolling_restart, nodes_min=3),
+    Event("rolling-restart", rolling_restart, hands_over=True, nodes_min=3),
     Event("restart-of-all", restart_of_all),
     POWER_CUT,
     ADD_AND_DRAIN,

@@ -57,8 +57,9 @@ class Subject(Program):
         def recent(role, producer):
             return set(range(self.marks[producer])) - self.audited[role]
 
+        has_failover = event.ends_leaderships and not event.hands_over and brokers > 1
         for role, promises in self.library.producers.items():
-            if event is POWER_CUT or (event.ends_leaderships and brokers > 1 and not promises.acks_all):
+            if event is POWER_CUT or (has_failover and not promises.acks_all):
                 self.losable[role] |= recent(role, role)
         if event is POWER_CUT:
             self.revocable |= recent("producer", "producer")
