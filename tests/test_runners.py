@@ -151,6 +151,12 @@ class Release(unittest.TestCase):
         self.binary.write_text("first")
         self.check("dist", "dist")
 
+    def test_a_failed_build_of_the_broker_is_not_repeated_for_each_part(self):
+        del os.environ["KLAMM_BIN"]
+        self.release.output = mock.Mock(side_effect=subprocess.CalledProcessError(1, ["profile-guided"]))
+        self.assertRegex(self.check("macos", status=1), r"\| packages \| [\d.]+ \| failed: profile-guided ended")
+        self.release.output.assert_called_once()
+
 
 if __name__ == "__main__":
     unittest.main()
