@@ -69,7 +69,7 @@ impl Mailboxes {
         self.stripes.iter().map(|stripe| lock(&stripe.0).len()).sum()
     }
 
-    /// Closes all connections once their pending responses are sent.
+    /// Closes all connections once the responses that are ready are sent. Requests that still wait get none.
     pub(super) fn close_all(&self) {
         for stripe in &self.stripes {
             lock(&stripe.0)

@@ -54,6 +54,8 @@ mod shards;
 mod shared;
 mod socket;
 mod spans;
+#[cfg(test)]
+mod stop_tests;
 mod threads;
 mod time_slice;
 mod tls;

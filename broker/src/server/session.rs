@@ -89,7 +89,8 @@ pub(super) struct Session {
     follower_report: Option<Instant>,
     /// Counts a guest that has turned out to be a follower.
     _follower_permit: Option<Box<ConnectionPermit>>,
-    /// Why the connection closes, once it does. No further request is read; those in flight get their responses first.
+    /// Why the connection closes, once it does. No further request is read. Those in flight get their responses first,
+    /// unless the broker has stopped.
     close_reason: Option<DisconnectReason>,
     /// How long the connection has kept its thread busy since the previous request.
     busy: Duration,
@@ -753,6 +754,11 @@ impl Session {
     }
 
     async fn wait(&mut self, wants: ReadWait, mut sleep: Pin<&mut Sleep>) -> Result<(), DisconnectReason> {
+        // A stopped broker ends no further wait. If this connection outlived the client's others, the client would send its
+        // next requests here, and kafka-python 3 raises their failure from `poll`.
+        if matches!(self.close_reason, Some(DisconnectReason::Shutdown)) && self.writer.waiting() == 0 {
+            return Err(DisconnectReason::Shutdown);
+        }
         let now = Instant::now();
         let (standing, age) = (self.standing(wants), now - self.began);
         let delaying = (standing.awaits_bytes && self.reader.delays_others()).then(|| self.reader.arrived());
