@@ -114,8 +114,9 @@ pub(super) enum DisconnectReason {
     TooManyLogins,
     #[error("the broker shuts down")]
     Shutdown,
-    #[error("this broker is cut off from the controller")]
-    CutOff,
+    /// This broker is cut off from the controller, cannot finish a request, or wakes a stuck producer.
+    #[error("the client has to connect again")]
+    MustReconnect,
 }
 
 /// Names of the counters, by [`DisconnectReason::kind`].
@@ -161,7 +162,7 @@ impl DisconnectReason {
             | DisconnectReason::TooManyNodes
             | DisconnectReason::NoDescriptors => 11,
             DisconnectReason::UnacknowledgedProduceFailed => 12,
-            DisconnectReason::Shutdown | DisconnectReason::CutOff => 13,
+            DisconnectReason::Shutdown | DisconnectReason::MustReconnect => 13,
             DisconnectReason::Tls(_) | DisconnectReason::Certificate { .. } => 14,
             DisconnectReason::Login(_) | DisconnectReason::LoginTime | DisconnectReason::TooManyLogins => 15,
             DisconnectReason::TooOften => 16,
@@ -196,9 +197,9 @@ impl From<CloseReason> for DisconnectReason {
             CloseReason::UnacknowledgedProduceFailed => DisconnectReason::UnacknowledgedProduceFailed,
             CloseReason::NoNode => DisconnectReason::NoNode,
             CloseReason::RelayFailed => DisconnectReason::RelayFailed,
-            // At a real shutdown the driver closes connections itself, and they wait for their responses. A state
-            // machine that acts as if it were down gives none.
-            CloseReason::Shutdown => DisconnectReason::CutOff,
+            // At a real shutdown the driver closes connections itself, and they send the responses that are ready. A
+            // state machine that acts as if it were down gives none.
+            CloseReason::Shutdown => DisconnectReason::MustReconnect,
         }
     }
 }

@@ -1,6 +1,9 @@
 //! Offsets that a group commits in a transaction.
 
+use klamm_protocol::messages::api_versions::ApiVersionsRequest;
+
 use super::*;
+use crate::{CloseReason, ConnectionId};
 
 #[test]
 fn offsets_of_a_missing_partition_keep_their_own_error_if_the_producer_is_unknown() {
@@ -105,4 +108,30 @@ fn offsets_of_a_transaction_count_once_it_is_committed() {
         let code = commit_offset(&mut harness, client, zombie, 99);
         assert_eq!(code, ErrorCode::INVALID_PRODUCER_EPOCH);
     }
+}
+
+#[test]
+fn librdkafka_is_disconnected_if_it_sends_no_offsets_after_a_reconnect() {
+    let mut harness = broker();
+    let producer = init(&mut harness);
+    let reconnected = ConnectionId(2);
+    harness.connect(reconnected);
+    let versions = ApiVersionsRequest {
+        client_software_name: "librdkafka".into(),
+        client_software_version: "2.16.0".into(),
+        ..Default::default()
+    };
+    harness.send_as(reconnected, "test", 3, &versions);
+    let add_offsets = AddOffsetsToTxnRequest {
+        transactional_id: "x".into(),
+        producer_id: producer.id,
+        producer_epoch: producer.epoch,
+        group_id: "g".into(),
+    };
+    harness.send_as(reconnected, "test", 0, &add_offsets);
+
+    harness.pass_ms(4_999);
+    assert_eq!(harness.closed, []);
+    harness.pass_ms(1);
+    assert_eq!(harness.closed, [(reconnected, CloseReason::Shutdown)]);
 }
