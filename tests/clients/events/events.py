@@ -119,7 +119,7 @@ EVENTS = [
     Event("kill", partial(outage, signal.SIGKILL)),
     # With one node, it would be the next event.
     Event("rolling-restart", rolling_restart, hands_over=True, nodes_min=3),
-    Event("restart-of-all", restart_of_all),
+    Event("restart-of-all", restart_of_all, hands_over=True),
     POWER_CUT,
     ADD_AND_DRAIN,
 ]
