@@ -64,6 +64,7 @@ mod work_queue;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use klamm_security::Identity;
@@ -307,6 +308,7 @@ impl Server {
     /// # Errors
     /// Why the shutdown was not clean. The next start recovers the logs that were not closed.
     pub async fn stop(mut self) -> Result<(), String> {
+        self.stop_reading_if_alone();
         self.driver.submit(Event::Shutdown);
         self.driver.ended().await?;
         self.tasks.abort_all();
@@ -319,6 +321,14 @@ impl Server {
         // Clients that do not read their responses within this time lose them.
         let _ = tokio::time::timeout(CLOSE_TIMEOUT, gone).await;
         Ok(())
+    }
+
+    /// While the only broker closes its logs, it could respond only with errors that send clients to another broker.
+    /// KafkaJS then asks for its coordinator, and ends its consumer for good if the connection closes during that request.
+    fn stop_reading_if_alone(&self) {
+        let is_alone =
+            self.driver.config().cluster.is_alone() && self.driver.image().brokers().nth(1).is_none();
+        self.shared.has_stopped_reading.store(is_alone, Ordering::Relaxed);
     }
 }
 

@@ -10,6 +10,7 @@ use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -714,6 +715,7 @@ impl Session {
         if !self.standing(ReadWait::Again).may_read(&self.order)
             || self.waits_for_io_queue()
             || self.held_for().is_some()
+            || self.shared.has_stopped_reading.load(Ordering::Relaxed)
         {
             return Ok(ReadWait::FreeSlot);
         }

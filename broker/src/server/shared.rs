@@ -1,6 +1,7 @@
 //! What the connections of a node share: the driver, and their budgets, keys and counters.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use super::certificates::Certificates;
 use super::clients::ClientCounters;
@@ -32,6 +33,8 @@ pub(super) struct ServerState {
     pub(super) login_audit: LoginAudit,
     pub(super) meters: Meters,
     pub(super) clients: ClientCounters,
+    /// Set when a cluster's only broker stops. Its connections then read no further request.
+    pub(super) has_stopped_reading: AtomicBool,
 }
 
 /// The budgets of one class of listeners: those for clients, or a controller's. They are apart so that Raft's messages
@@ -74,6 +77,7 @@ impl ServerState {
             login_audit: LoginAudit::default(),
             meters: Meters::default(),
             clients: ClientCounters::default(),
+            has_stopped_reading: AtomicBool::new(false),
         }
     }
 

@@ -1,8 +1,9 @@
 //! How the connections of a real server end when it stops.
 
-use std::io::{Read, Write};
+use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::sync::Arc;
+use std::time::Duration;
 
 use klamm_protocol::frame::encode_request;
 use klamm_protocol::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
@@ -54,6 +55,11 @@ fn create_and_fetch() -> Vec<u8> {
     frames.map(|parts| parts.unwrap().concat()).concat()
 }
 
+fn connect(server: &Server) -> TcpStream {
+    let (_, address) = server.client_listeners().next().unwrap();
+    TcpStream::connect(address).unwrap()
+}
+
 /// A stop ends the waits of Fetches, but consumers send their next ones while the logs are being closed.
 #[test]
 fn a_request_that_still_waits_does_not_keep_its_connection_open() {
@@ -61,8 +67,7 @@ fn a_request_that_still_waits_does_not_keep_its_connection_open() {
     let _inside = runtime.enter();
     let server = start_single_node();
     runtime.block_on(server.driver.registered());
-    let (_, address) = server.client_listeners().next().unwrap();
-    let mut stream = TcpStream::connect(address).unwrap();
+    let mut stream = connect(&server);
     // After `FRAME_PROGRESS`, the connection's own timeout would close it.
     stream.set_read_timeout(Some(FRAME_PROGRESS / 2)).unwrap();
     stream.write_all(&create_and_fetch()).unwrap();
@@ -74,4 +79,29 @@ fn a_request_that_still_waits_does_not_keep_its_connection_open() {
 
     server.driver.mailboxes.close_all();
     assert_eq!(stream.read(&mut [0]).unwrap(), 0);
+}
+
+#[test]
+fn the_only_broker_responds_to_no_new_request_while_it_stops() {
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let _inside = runtime.enter();
+    let server = start_single_node();
+    runtime.block_on(server.driver.registered());
+
+    server.stop_reading_if_alone();
+    let mut stream = connect(&server);
+    while server.connections() == 0 {
+        std::thread::yield_now();
+    }
+    stream.write_all(&create_and_fetch()).unwrap();
+    stream.set_read_timeout(Some(Duration::from_millis(200))).unwrap();
+    assert_eq!(stream.read(&mut [0]).unwrap_err().kind(), ErrorKind::WouldBlock);
+
+    runtime.block_on(server.stop()).unwrap();
+    stream.set_read_timeout(Some(FRAME_PROGRESS / 2)).unwrap();
+    // A socket that closes with unread bytes sends a reset.
+    assert_eq!(
+        stream.read(&mut [0]).unwrap_err().kind(),
+        ErrorKind::ConnectionReset
+    );
 }
