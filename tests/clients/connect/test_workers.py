@@ -81,6 +81,29 @@ def test_a_source_goes_on_when_its_worker_returns_after_a_pause(stack):
     assert "the task has failed" not in (klamm.dir / "workers.log").read_text()
 
 
+@pytest.mark.parametrize("key", ["status-task-users-0", "status-connector-users"])
+def test_the_late_status_of_a_stalled_worker_does_not_last(stack, key):
+    klamm, connect = beside_connect()
+    stack.callback(klamm.remove)
+    connect.ask("PUT", "/connectors/users/config", USERS)
+
+    def states():
+        status = connect.ask("GET", "/connectors/users/status")
+        return [unit["state"] for unit in (status["connector"], *status["tasks"])]
+
+    def written_states():
+        records = read(klamm.bootstrap, "connect-status", 1, partitions=5)
+        return [json.loads(record.value())["state"] for record in records if record.key() == key.encode()]
+
+    eventually(states, ["RUNNING", "RUNNING"])
+    # Java's partitioner, which the workers have too.
+    producer = Producer({"bootstrap.servers": klamm.bootstrap, "partitioner": "murmur2"})
+    producer.produce("connect-status", json.dumps({"state": "FAILED", "trace": "fenced", "worker_id": "stalled:8083", "generation": 0}), key)
+    assert producer.flush(60) == 0
+    eventually(lambda: written_states()[-2:], ["FAILED", "RUNNING"])
+    eventually(states, ["RUNNING", "RUNNING"])
+
+
 def test_a_sink_whose_worker_has_stalled_does_not_overwrite_newer_rows(stack):
     klamm, postgres = brokers.Klamm(**{"klamm.connect.listeners": ""}), Postgres()
     stack.callback(klamm.remove)

@@ -64,13 +64,16 @@ pub async fn run(
     let mut read = shared.read.subscribe();
     let mut running: BTreeMap<WorkUnit, RunningUnit> = BTreeMap::new();
     let mut member = Str::EMPTY;
+    let mut repairing = Box::pin(shared.repair_statuses());
     loop {
         let group_view = divided.borrow_and_update().clone();
         // The group has dropped this worker meanwhile, so others may have run its units and reported their statuses.
         let has_returned = std::mem::replace(&mut member, group_view.member) != member;
         reconcile(&shared, &plugins, &group_view.workers, has_returned, &mut running);
+        shared.retain_own_statuses(|unit| running.contains_key(unit));
         tokio::select! {
             _ = stopped.changed() => break,
+            never = &mut repairing => match never {},
             Ok(()) = divided.changed() => {}
             Ok(()) = read.changed() => {}
             Some(restart) = restarts.recv() => {
@@ -87,6 +90,7 @@ pub async fn run(
             }
         }
     }
+    drop(repairing);
     let ending: Vec<JoinHandle<()>> = running.into_values().map(end).collect();
     for work in ending {
         // The unit's shutdown timeout has already been applied.

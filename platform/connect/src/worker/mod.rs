@@ -26,6 +26,7 @@ pub(crate) mod source;
 mod source_transaction;
 mod standby_hold;
 pub mod state;
+mod statuses;
 pub(crate) mod task;
 mod topic_limits;
 mod topic_log;
@@ -98,6 +99,7 @@ impl Worker {
             state: Mutex::default(),
             group_denial: watch::Sender::new(None),
             read: watch::channel(Offsets::new()).0,
+            own_statuses: watch::Sender::default(),
             positions: tokio::sync::Mutex::default(),
         });
         // Ignore restart requests from before this start.

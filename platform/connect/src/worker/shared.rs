@@ -15,14 +15,15 @@ use tokio::sync::watch;
 
 use super::options::Options;
 use super::providers;
-use super::state::{ClusterState, RestartRequest, WorkUnit, without_owner};
+use super::state::{ClusterState, RestartRequest, without_owner};
+use super::statuses::Statuses;
 use super::topic_log::{Offsets, TopicLog, has_reached};
 use crate::ConnectError;
 use crate::connector::SourceOffsets;
 use crate::settings::RawConfig;
 
-/// The name by which users set the level of this file's log lines.
-const LOG_TARGET: &str = "klamm_connect::worker::agreement";
+/// The name by which users set the level of the log lines about shared state.
+pub(super) const LOG_TARGET: &str = "klamm_connect::worker::agreement";
 
 /// How long a request waits until its write was read back.
 const READ_BACK_TIMEOUT: Duration = Duration::from_secs(30);
@@ -42,6 +43,8 @@ pub(crate) struct WorkerShared {
     pub(super) read: watch::Sender<Offsets>,
     /// The error of the last attempt to join the group, if the worker lacks the ACL for it.
     pub(super) group_denial: watch::Sender<Option<String>>,
+    /// What the units of this worker have last reported.
+    pub(super) own_statuses: watch::Sender<Statuses>,
     pub(super) writer: Producer,
     /// The offsets of each connector, read when needed.
     pub(super) positions: tokio::sync::Mutex<Option<(TopicLog, BTreeMap<String, SourceOffsets>)>>,
@@ -97,25 +100,6 @@ impl WorkerShared {
             Err(_) => Err(ConnectError::Unavailable(format!(
                 "it was written, but not read back within {READ_BACK_TIMEOUT:?}"
             ))),
-        }
-    }
-
-    /// Writes the status of a unit. An error is only logged, as the unit can continue without it.
-    pub async fn report(&self, unit: &WorkUnit, state: &str, trace: Option<String>) {
-        let trace = trace.map(|trace| klamm_http::redact::message(&trace).into_owned());
-        let status = json!({
-            "state": state, "trace": trace, "worker_id": self.options.worker, "generation": 0,
-        });
-        let known = self.state().status(unit).cloned().unwrap_or_default();
-        if (known.state.as_str(), &known.trace, &known.worker) == (state, &trace, &self.options.worker) {
-            return;
-        }
-        let record = vec![(unit.status_key(), Some(status))];
-        if let Err(error) = self
-            .write_and_read_back(&self.options.statuses.name, record)
-            .await
-        {
-            tracing::warn!(target: LOG_TARGET, "the state of {unit:?} cannot be told at present: {error}");
         }
     }
 
