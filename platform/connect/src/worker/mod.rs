@@ -84,8 +84,8 @@ impl Worker {
             ..Default::default()
         };
         let topics = [options.settings.clone(), options.statuses.clone()];
-        // A long wait costs nothing, as the broker responds as soon as there is a record.
-        let mut topic_log = TopicLog::open(&cluster, &topics, Duration::from_secs(20)).await?;
+        // With a pool, Fetches wait long while the topics are idle, and begin again when a partition gets a new leader.
+        let mut topic_log = TopicLog::open(&cluster.pooled(), &topics).await?;
         let mut writer = Producer::start(cluster.clone(), producing);
         // The topic's `max.message.bytes` is the limit, not the size of a batch.
         writer.allow_records_up_to(usize::MAX);

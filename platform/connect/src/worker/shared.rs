@@ -130,7 +130,7 @@ impl WorkerShared {
             Some(held) => held,
             None => {
                 let topics = [self.options.offsets.clone()];
-                let topic_log = TopicLog::open(&self.cluster, &topics, Duration::from_millis(500)).await?;
+                let topic_log = TopicLog::open(&self.cluster, &topics).await?;
                 held.insert((topic_log, BTreeMap::new()))
             }
         };

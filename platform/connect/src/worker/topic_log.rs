@@ -35,12 +35,8 @@ pub struct TopicLog {
 }
 
 impl TopicLog {
-    /// Creates missing topics, and starts at their beginning. A poll without records returns after `max_wait`.
-    pub async fn open(
-        cluster: &Cluster,
-        topics: &[InternalTopic],
-        max_wait: Duration,
-    ) -> Result<TopicLog, Error> {
+    /// Creates missing topics, and starts at their beginning.
+    pub async fn open(cluster: &Cluster, topics: &[InternalTopic]) -> Result<TopicLog, Error> {
         let admin = Admin::new(cluster.clone());
         let mut topic_partitions = Vec::new();
         for topic in topics {
@@ -71,7 +67,6 @@ impl TopicLog {
             );
         }
         let options = ConsumerOptions {
-            max_wait,
             read_committed: true,
             start: TimeSpec::Earliest,
             ..Default::default()
