@@ -18,11 +18,11 @@ class Binary(Engine):
         super().__init__(folder / "engine")
         self.file = folder / "rows"
 
-    def _handle(self, method, path, body):
+    def handle(self, method, path, body):
         if "INSERT" not in path:
-            return super()._handle(method, path, body)
+            return super().handle(method, path, body)
         self.file.write_bytes(body)
-        return super()._handle(method, path.replace("%20FORMAT%20", quote(f" FROM INFILE '{self.file}' FORMAT ")), b"")
+        return super().handle(method, path.replace("%20FORMAT%20", quote(f" FROM INFILE '{self.file}' FORMAT ")), b"")
 
 
 class Present(House):
