@@ -39,7 +39,7 @@ def test_a_planned_failover_by_another_sentinel_loses_no_record(start, redis, ce
     start("planned", {**redis_sink(f"rediss-sentinel://127.0.0.1:{named.port}#main"), "redis.cacert": str(certificates / "ca.pem")}, records([0]))
     start.wait("planned", 1)
     eventually(lambda: other.ask("SENTINEL", "FAILOVER", "main"), "OK")
-    eventually(lambda: replica.ask("ROLE").split()[0], "master")
+    eventually(lambda: replica.ask("ROLE").split()[:1], ["master"])
     start.produce("planned", records(range(1, 20)))
     start.wait("planned", 20)
     named.kill9()
