@@ -540,6 +540,10 @@ impl ControlPlane {
         if request.transactional_id.is_some() {
             return self.submit_to_transactions(caller, TransactionRequest::InitProducerId(request));
         }
+        if self.has_lost_controller() && !self.coordinators.has_producer_id() {
+            // After an error, librdkafka would ask this broker forever, although the others may have a controller.
+            return NextAction::Close(CloseReason::Shutdown);
+        }
         self.coordinators.assign_producer_id(&mut self.cx, caller.id);
         NextAction::Wait(PendingState::Coordinator)
     }

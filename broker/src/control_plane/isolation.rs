@@ -74,6 +74,12 @@ impl ControlPlane {
         }
     }
 
+    /// Whether this broker has lacked a session for longer than a change of the controller takes.
+    pub(super) fn has_lost_controller(&self) -> bool {
+        let cx = &self.cx;
+        !has_session(cx) && cx.now.elapsed_ms - cx.session_ends_ms > cx.config.cluster.session_ms
+    }
+
     fn may_be_cut_off(&self) -> bool {
         !self.cx.is_cut_off && !has_session(&self.cx) && self.controller.active().is_none()
     }

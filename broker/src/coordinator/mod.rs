@@ -276,6 +276,11 @@ impl Coordinators {
         self.transactions.assign_producer_id(cx, id);
     }
 
+    /// Whether a producer id can be assigned without the controller.
+    pub fn has_producer_id(&self) -> bool {
+        self.transactions.has_producer_id()
+    }
+
     /// Checks whether the partitions of a Produce are in its transaction, or adds them. The result comes as
     /// [`Notification::TransactionVerified`].
     pub fn add_to_transaction(

@@ -59,6 +59,11 @@ impl ProducerIdManager {
         None
     }
 
+    /// Whether the current block has an id left.
+    pub fn has_id(&self) -> bool {
+        self.next < self.end
+    }
+
     /// Stores a block that the controller has allocated.
     pub fn allocated(&mut self, block: ProducerIdBlock) {
         self.next = block.first;

@@ -127,6 +127,10 @@ impl TransactionHost {
         self.admit_for_producer_id(cx, ProducerIdRequest::Idempotent(id));
     }
 
+    pub fn has_producer_id(&self) -> bool {
+        self.producer_ids.has_id()
+    }
+
     /// Continues a request once a producer id is available, or once it is clear that none will come soon.
     fn admit_for_producer_id(&mut self, cx: &mut Context, request: ProducerIdRequest) {
         if let Some(admitted) = self.producer_ids.admit(cx, request) {

@@ -75,3 +75,21 @@ def test_a_broker_that_is_cut_off_closes_a_connection_without_waiting_for_an_ans
             assert connection.recv(4) == b""
     finally:
         cluster.remove()
+
+
+def test_a_broker_without_a_controller_sends_a_new_producer_to_another_broker():
+    cluster = Cluster()
+    try:
+        cluster.nodes[2].kill9()
+        cluster.nodes[3].kill9()
+        # InitProducerId without a transactional id. librdkafka would repeat it forever on a connection that stays open.
+        request = struct.pack(">hhihhi", 22, 0, 1, 0, -1, 60000)
+
+        def is_closed():
+            with socket.create_connection(("127.0.0.1", cluster.nodes[1].port), 25) as connection:
+                connection.sendall(struct.pack(">i", len(request)) + request)
+                return connection.recv(4) == b""
+
+        eventually(is_closed, "a closed connection", 60)
+    finally:
+        cluster.remove()
