@@ -250,3 +250,18 @@ def test_a_future_row_of_one_partition_delays_no_change_of_another_to_the_same_g
         sql.create(earliest + "CREATE STREAM j AS SELECT l.g AS k, r.v AS v FROM c l LEFT JOIN s r ON l.g = r.k;")
         eventually(lambda: sql.rows("SELECT k, v FROM j").total() == 2, "both rows are joined", PATIENCE)
         assert sql.rows("SELECT k, v FROM j") == Counter([("x", 1), ("y", 1)])
+
+
+def test_a_future_row_puts_no_later_row_of_its_partition_behind_those_of_others():
+    setup = Setup(seed=1, troubles=[], is_live=False, partitions=2, node_count=1, threads=1, disorder=0, timed_by_column=[], leads_ms={})
+    with running_cluster(setup) as (broker, [sql]):
+        producer = JsonProducer(broker)
+        now_ms = int(time.time() * 1000)
+        producer.send("a", "k0", {"g": "future", "v": 0}, now_ms + 1_200_000, 0)
+        producer.send("a", "k0", {"g": "x", "v": 1}, now_ms - 9000, 0)
+        producer.send("a", "k1", {"g": "x", "v": 2}, now_ms - 8000, 1)
+        producer.flush()
+        statement = "CREATE TABLE s AS SELECT g AS k, LATEST_BY_OFFSET(v) AS v, COUNT(*) AS n FROM a GROUP BY g;"
+        sql.create(f"SET 'auto.offset.reset'='earliest'; {statement}")
+        eventually(lambda: ("x", 2) in sql.rows("SELECT k, n FROM s"), "both rows are counted", PATIENCE)
+        assert sql.rows("SELECT v FROM s WHERE k = 'x'") == Counter([(2,)])

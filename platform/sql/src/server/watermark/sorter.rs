@@ -480,7 +480,9 @@ impl InputSorter {
         let ahead_ms = self.ahead_ms.filter(|_| !self.plan.responds);
         let (time_ms, is_ahead) = match ahead_ms {
             Some(_) => (ahead_ms, true),
-            None if self.plan.responds || self.plan.keeps_offsets => (self.stream_time.greatest_ms, false),
+            None if self.plan.responds => (self.stream_time.greatest_ms, false),
+            // These stamps must not go back. A time in the future would put the rest of the partition behind all others.
+            None if self.plan.keeps_offsets => (self.stream_time.greatest_present_ms, false),
             None => (self.stream_time.time_ms, self.stream_time.is_ahead),
         };
         Some(OrderStamp {

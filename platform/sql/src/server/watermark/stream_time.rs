@@ -13,6 +13,8 @@ pub struct StreamTime {
     pub is_ahead: bool,
     /// The greatest time that it has ever had.
     pub greatest_ms: Option<i64>,
+    /// The greatest time that it has had at a row of the present, or at its restoration.
+    pub greatest_present_ms: Option<i64>,
     /// The time to which it goes back.
     present_ms: Option<i64>,
 }
@@ -23,6 +25,7 @@ impl StreamTime {
             time_ms,
             is_ahead,
             greatest_ms: time_ms,
+            greatest_present_ms: time_ms,
             present_ms: None,
         }
     }
@@ -40,6 +43,9 @@ impl StreamTime {
         };
         self.time_ms = base_ms.max(Some(row_ms));
         self.greatest_ms = self.greatest_ms.max(self.time_ms);
+        if !self.is_ahead {
+            self.greatest_present_ms = self.greatest_present_ms.max(self.time_ms);
+        }
     }
 }
 
@@ -62,5 +68,6 @@ mod tests {
             assert_eq!(time.is_ahead, expected_ms > 1000);
         }
         assert_eq!(time.greatest_ms, Some(70_000));
+        assert_eq!(time.greatest_present_ms, Some(950));
     }
 }
