@@ -557,7 +557,12 @@ class MySqlTable(Table):
         return self.retype(name, f"{same_type} NOT NULL")
 
     def retype(self, name, new_type):
-        return self.alter(f"MODIFY {name} {new_type}")
+        statement = self.alter(f"MODIFY {name} {new_type}")
+        if self.zone != "SYSTEM":
+            return statement
+        # MySQL copies a TIMESTAMP through its local time. That moves a repeated time by an hour, without an event.
+        repeated = "placed = '2024-10-27 02:30:00'"
+        return f"{statement}; UPDATE {self.name} SET hits = hits + 1 WHERE {repeated}"
 
     def special_rows(self):
         statements = [self.update(1, "body = repeat('huge', 16500)")] * self.is_ordinary
