@@ -139,6 +139,13 @@ class Release(unittest.TestCase):
         self.check("dist packages")
         self.source.write_text("second")
         self.check("macos")
+        (self.release.ROOT / "packaging").mkdir()
+        (self.release.ROOT / "packaging/build").write_text("first")
+        self.check("packages")
+
+    def test_a_part_whose_script_skips_itself_has_not_passed(self):
+        shown = self.check("dist", "dist", status=1, dist=lambda: self.release.run_counted("echo", "skipped: no JDK"))
+        self.assertIn("skipped: all of its tests were skipped", shown)
 
     def test_only_a_pass_is_remembered_and_a_failure_revokes_it(self):
         self.check("dist packages macos", macos=self.release.Skipped("no SDK"))
