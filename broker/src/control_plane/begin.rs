@@ -22,6 +22,7 @@ use crate::backup;
 use crate::connection::Caller;
 use crate::control_plane::ControlPlane;
 use crate::control_plane::requests::PendingState;
+use crate::control_plane::stuck_producers::is_librdkafka;
 use crate::coordinator::group::GroupRequest;
 use crate::coordinator::share::StateRpc;
 use crate::coordinator::transaction::{TransactionRequest, no_producer_id};
@@ -540,8 +541,10 @@ impl ControlPlane {
         if request.transactional_id.is_some() {
             return self.submit_to_transactions(caller, TransactionRequest::InitProducerId(request));
         }
-        if self.has_lost_controller() && !self.coordinators.has_producer_id() {
-            // After an error, librdkafka would ask this broker forever, although the others may have a controller.
+        // After an error, librdkafka would ask this broker forever, although the others may have a controller.
+        // Other clients get the error: KafkaJS retries that, but not a closed connection.
+        let (software, _) = self.old_clients.software(caller.id.connection);
+        if is_librdkafka(software) && self.has_lost_controller() && !self.coordinators.has_producer_id() {
             return NextAction::Close(CloseReason::Shutdown);
         }
         self.coordinators.assign_producer_id(&mut self.cx, caller.id);

@@ -12,6 +12,11 @@ use crate::router::Request;
 /// How long after AddOffsetsToTxn the producer counts as stuck, unless it has ended its transaction.
 const STUCK_MS: u64 = 5_000;
 
+/// Whether the name of a client's software is that of librdkafka, or of a library on top of it.
+pub(super) fn is_librdkafka(software: &str) -> bool {
+    software.contains("rdkafka") || software.starts_with("confluent-kafka")
+}
+
 /// The connections of librdkafka's producers to this broker as their transaction coordinator.
 #[derive(Default)]
 pub(super) struct StuckProducers {
@@ -26,7 +31,7 @@ pub(super) struct StuckProducers {
 impl StuckProducers {
     /// Notes an authorized request. `software` is the name of its client's library.
     pub fn on_request(&mut self, now_ms: u64, connection: ConnectionId, software: &str, request: &Request) {
-        if !software.contains("rdkafka") && !software.starts_with("confluent-kafka") {
+        if !is_librdkafka(software) {
             return;
         }
         match request {

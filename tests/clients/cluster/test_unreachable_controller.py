@@ -77,19 +77,26 @@ def test_a_broker_that_is_cut_off_closes_a_connection_without_waiting_for_an_ans
         cluster.remove()
 
 
-def test_a_broker_without_a_controller_sends_a_new_producer_to_another_broker():
+def response_to_new_producer(port, software):
+    """The response to InitProducerId without a transactional id, from a client of this name. It is empty if the connection is closed."""
+    api_versions = struct.pack(">hhihbb", 18, 3, 1, 0, 0, len(software) + 1) + software + b"\x021\x00"
+    init_producer_id = struct.pack(">hhihhi", 22, 0, 2, 0, -1, 60000)
+    with socket.create_connection(("127.0.0.1", port), 25) as connection, connection.makefile("rb") as responses:
+        for request in (api_versions, init_producer_id):
+            connection.sendall(struct.pack(">i", len(request)) + request)
+            response = responses.read(int.from_bytes(responses.read(4), "big"))
+        return response
+
+
+def test_a_broker_without_a_controller_sends_only_librdkafka_s_new_producer_to_another_broker():
     cluster = Cluster()
     try:
         cluster.nodes[2].kill9()
         cluster.nodes[3].kill9()
-        # InitProducerId without a transactional id. librdkafka would repeat it forever on a connection that stays open.
-        request = struct.pack(">hhihhi", 22, 0, 1, 0, -1, 60000)
-
-        def is_closed():
-            with socket.create_connection(("127.0.0.1", cluster.nodes[1].port), 25) as connection:
-                connection.sendall(struct.pack(">i", len(request)) + request)
-                return connection.recv(4) == b""
-
-        eventually(is_closed, "a closed connection", 60)
+        port = cluster.nodes[1].port
+        # librdkafka would repeat its request forever on a connection that stays open.
+        eventually(lambda: response_to_new_producer(port, b"librdkafka") == b"", "a closed connection", 60)
+        coordinator_load_in_progress = struct.pack(">h", 14)
+        assert response_to_new_producer(port, b"other")[8:10] == coordinator_load_in_progress
     finally:
         cluster.remove()
