@@ -265,3 +265,19 @@ def test_a_future_row_puts_no_later_row_of_its_partition_behind_those_of_others(
         sql.create(f"SET 'auto.offset.reset'='earliest'; {statement}")
         eventually(lambda: ("x", 2) in sql.rows("SELECT k, n FROM s"), "both rows are counted", PATIENCE)
         assert sql.rows("SELECT v FROM s WHERE k = 'x'") == Counter([(2,)])
+
+
+def test_a_future_row_is_the_latest_of_its_group_and_precedes_only_its_own_partition_s_rows():
+    setup = Setup(seed=1, troubles=[], is_live=False, partitions=2, node_count=1, threads=1, disorder=0, timed_by_column=[], leads_ms={})
+    with running_cluster(setup) as (broker, [sql]):
+        producer = JsonProducer(broker)
+        now_ms = int(time.time() * 1000)
+        producer.send("a", "k0", {"g": "x", "v": 1}, now_ms + 1_200_000, 0)
+        producer.send("a", "k1", {"g": "x", "v": 2}, now_ms - 9000, 1)
+        producer.send("a", "k0", {"g": "y", "v": 3}, now_ms + 1_200_000, 0)
+        producer.send("a", "k0", {"g": "y", "v": 4}, now_ms - 8000, 0)
+        producer.flush()
+        statement = "CREATE TABLE s AS SELECT g AS k, LATEST_BY_OFFSET(v) AS v, COUNT(*) AS n FROM a GROUP BY g;"
+        sql.create(f"SET 'auto.offset.reset'='earliest'; {statement}")
+        eventually(lambda: sql.rows("SELECT n FROM s") == Counter([(2,), (2,)]), "all rows are counted", PATIENCE)
+        assert sql.rows("SELECT k, v FROM s") == Counter([("x", 1), ("y", 4)])

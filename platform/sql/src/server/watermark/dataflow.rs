@@ -75,7 +75,7 @@ pub struct OrderPlan {
     pub is_ordered: bool,
     /// Whether a task stamps its records for repartition topics.
     pub stamps: bool,
-    /// Whether a stamp may not go back after a row from the future, since an aggregate needs the order of offsets.
+    /// Whether the stamps of rows of the present may never go back, since an aggregate needs the order of offsets.
     pub keeps_offsets: bool,
     /// Whether it responds to subscriptions. Only the stamps keep its responses in order, so they never go back.
     pub responds: bool,

@@ -13,6 +13,8 @@ pub struct InputState {
     pub topic_partition: TopicPartition,
     pub order: InputOrder,
     pub is_repartition: bool,
+    /// Whether an aggregate [needs each writer's order](super::dataflow::OrderPlan::keeps_offsets).
+    pub keeps_offsets: bool,
     /// Whether its records [pass the buffer](super::dataflow::OrderPlan::passed_topic).
     pub is_passed: bool,
     pub gone: Option<GoneVersions>,
@@ -64,6 +66,11 @@ impl InputState {
         match self.order {
             InputOrder::ByKey => Some(LastOfKey::new(input, self.split_key(record).1?)),
             InputOrder::BySubscriber => Some(LastOfKey::new(input, &subscriber_of(record)?)),
+            // Stamps keep a writer's order, except after a row from the future.
+            InputOrder::ByTime if self.keeps_offsets => {
+                let (stamp, key) = self.split_key(record);
+                Some(LastOfKey::new(input, stamp.and(key)?))
+            }
             InputOrder::Sequential | InputOrder::ByTime => None,
         }
     }

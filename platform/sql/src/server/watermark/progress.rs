@@ -27,6 +27,9 @@ pub struct InputProgress {
     pub latest_ms: Option<i64>,
     /// The [time](super::stream_time) that the task has reached, in any of its partitions.
     pub stream_time_ms: Option<i64>,
+    /// The greatest time that the task has had at a row of the present, unless that is its stream time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub greatest_present_ms: Option<i64>,
     /// Whether the task has processed everything before its stream time.
     #[serde(default)]
     pub is_ordered: bool,

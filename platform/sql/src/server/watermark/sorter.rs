@@ -102,11 +102,16 @@ impl InputSorter {
             .collect();
         let leading = all.iter().max_by_key(|progress| progress.stream_time_ms);
         let leading = leading.copied().unwrap_or_default();
+        let mut stream_time = StreamTime::restored(leading.stream_time_ms, !leading.is_ordered);
+        stream_time.greatest_present_ms = all
+            .iter()
+            .filter_map(|progress| progress.greatest_present_ms.or(progress.stream_time_ms))
+            .max();
         let gone = inputs
             .iter()
             .filter_map(|input| Some((input.topic_partition.0.clone(), input.gone?)));
         InputSorter {
-            stream_time: StreamTime::restored(leading.stream_time_ms, !leading.is_ordered),
+            stream_time,
             in_hand: None,
             is_unfinished: false,
             expected_ms: leading.limit_ms,
@@ -161,6 +166,7 @@ impl InputSorter {
                 .unwrap_or(plan);
             input.order = plan.orders.get(topic).copied().unwrap_or_default();
             input.is_repartition = plan.repartition_topics.contains(topic);
+            input.keeps_offsets = plan.keeps_offsets;
         }
         let topics = self.inputs.iter().map(|input| input.topic_partition.0.clone());
         let sources = topics
@@ -481,8 +487,11 @@ impl InputSorter {
         let (time_ms, is_ahead) = match ahead_ms {
             Some(_) => (ahead_ms, true),
             None if self.plan.responds => (self.stream_time.greatest_ms, false),
-            // These stamps must not go back. A time in the future would put the rest of the partition behind all others.
-            None if self.plan.keeps_offsets => (self.stream_time.greatest_present_ms, false),
+            // Only a row from the future has a stamp that later ones may go back from.
+            None if self.plan.keeps_offsets => (
+                self.stream_time.greatest_present_ms.max(self.stream_time.time_ms),
+                self.stream_time.is_ahead,
+            ),
             None => (self.stream_time.time_ms, self.stream_time.is_ahead),
         };
         Some(OrderStamp {
@@ -568,11 +577,15 @@ impl InputSorter {
         let position = self.partition_group.next_offset(at).unwrap_or(processed);
         let is_passed = self.plan.sorts && self.inputs[at].is_passed;
         let stream_time_ms = self.stream_time.time_ms.filter(|_| !is_passed);
+        let greatest_present_ms = self.stream_time.greatest_present_ms.unwrap_or(i64::MIN);
         InputProgress {
             processed: processed.min(position),
             position,
             latest_ms: self.inputs[at].latest_ms,
             stream_time_ms,
+            greatest_present_ms: stream_time_ms
+                .is_some_and(|time_ms| time_ms != greatest_present_ms)
+                .then_some(greatest_present_ms),
             is_ordered: self.plan.is_ordered && stream_time_ms.is_some() && !self.stream_time.is_ahead,
             held_ms: self.held_ms,
             limit_ms: self.expected_ms.filter(|time_ms| Some(*time_ms) < stream_time_ms),

@@ -13,7 +13,7 @@ pub struct StreamTime {
     pub is_ahead: bool,
     /// The greatest time that it has ever had.
     pub greatest_ms: Option<i64>,
-    /// The greatest time that it has had at a row of the present, or at its restoration.
+    /// The greatest time that it has had at a row of the present.
     pub greatest_present_ms: Option<i64>,
     /// The time to which it goes back.
     present_ms: Option<i64>,

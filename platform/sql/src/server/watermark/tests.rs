@@ -385,6 +385,31 @@ fn a_row_from_the_future_does_not_delay_the_changes_that_a_slower_task_makes_to_
 }
 
 #[test]
+fn a_restart_after_a_row_from_the_future_neither_delays_nor_reorders_the_later_rows() {
+    let latest = "CREATE TABLE r AS SELECT g, LATEST_BY_OFFSET(v) FROM a GROUP BY g;";
+    let mut writer = TestTask::new(&[latest], 1);
+    let inputs = &writer.topology.inputs;
+    let stream = inputs.iter().position(|input| input.part == 1).unwrap();
+    for (row_ms, time_ms, is_ahead) in [
+        (70_000, 70_000, true),
+        (900, 900, false),
+        (80_000, 80_000, true),
+        (800, 900, false),
+        (850, 900, false),
+        (950, 950, false),
+    ] {
+        let committed = writer.sorter.progress(0);
+        let partitions = PartitionGroup::new([(writer.topic.clone(), 0)]);
+        writer.sorter = InputSorter::new(partitions, |_| Some(committed));
+        writer.sorter.set_plan(&writer.plan);
+        writer
+            .sorter
+            .advance_stream_time(&writer.topology, stream, row_ms, Some(row_ms), 1000);
+        assert_eq!(writer.sorter.stamp(), Some(OrderStamp { time_ms, is_ahead }));
+    }
+}
+
+#[test]
 fn an_aggregate_without_windows_sorts_only_behind_a_rekey() {
     let latest = "CREATE TABLE r AS SELECT k, LATEST_BY_OFFSET(v) FROM s GROUP BY k;";
     for more in ["", "TERMINATE ALL;", "INSERT INTO s SELECT * FROM b;"] {
