@@ -156,6 +156,18 @@ impl Error {
         )
     }
 
+    /// Whether a group has refused a member's commit, because its partitions may belong to other members by now.
+    pub fn is_rebalance(&self) -> bool {
+        matches!(
+            self.code(),
+            Some(
+                ErrorCode::REBALANCE_IN_PROGRESS
+                    | ErrorCode::UNKNOWN_MEMBER_ID
+                    | ErrorCode::ILLEGAL_GENERATION
+            )
+        )
+    }
+
     /// Whether a retry may succeed.
     pub fn retriable(&self) -> bool {
         match self {

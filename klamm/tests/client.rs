@@ -11,6 +11,7 @@ use klamm_client::producer::{ProducerOptions, ProducerRecord, partition_of_key};
 use klamm_client::transactions::TransactionOptions;
 use klamm_client::{Admin, Cluster, Consumer, Error, Options, Producer, TransactionalProducer};
 use klamm_protocol::ids::TopicPartition;
+use klamm_protocol::messages::leave_group::{LeaveGroupRequest, MemberIdentity};
 use klamm_protocol::record::Compression;
 use klamm_protocol::{ErrorCode, Str};
 
@@ -472,6 +473,39 @@ async fn configurations_are_set_read_with_their_source_and_unset() {
         .find(|entry| &*entry.name == "listeners")
         .unwrap();
     assert_eq!(listeners.source, ConfigSource::File);
+}
+
+#[tokio::test]
+async fn a_member_whose_commit_is_refused_joins_again_without_a_heartbeat() {
+    let broker = Broker::start(AT_ONCE);
+    let cluster = cluster(&broker).await;
+    let topic = create(&Admin::new(cluster.clone()), "t", 1).await;
+    write(&cluster, &topic, 5, Compression::None).await;
+    let mut consumer = member(&cluster, &topic);
+    let without_heartbeats = GroupOptions {
+        session_timeout: Duration::from_secs(1800),
+        heartbeat_interval: Duration::from_secs(600),
+        auto_commit: None,
+        ..group()
+    };
+    consumer.subscribe(vec![topic], without_heartbeats);
+    read(&mut consumer, 5).await;
+    let identity = consumer.group_metadata().unwrap();
+    let removal = LeaveGroupRequest {
+        group_id: identity.group.clone(),
+        members: vec![MemberIdentity {
+            member_id: identity.member,
+            ..Default::default()
+        }],
+        ..Default::default()
+    };
+    cluster.ask_coordinator(&identity.group, &removal).await.unwrap();
+
+    let refused = consumer.commit().await.unwrap_err();
+    assert_eq!(refused.code(), Some(ErrorCode::UNKNOWN_MEMBER_ID));
+    assert!(consumer.is_rebalancing());
+    read(&mut consumer, 5).await;
+    consumer.commit().await.unwrap();
 }
 
 #[tokio::test]

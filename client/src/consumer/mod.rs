@@ -458,7 +458,8 @@ impl Consumer {
         self.unprocessed = offsets;
     }
 
-    /// Commits offsets that the caller chooses, each with its metadata.
+    /// Commits offsets that the caller chooses, each with its metadata. If the group no longer accepts this member's
+    /// commits, the next poll joins it again.
     ///
     /// # Errors
     /// Those of [`Consumer::commit`]; [`Error::Closed`] while the consumer is not a member of a group;
@@ -467,8 +468,14 @@ impl Consumer {
         &mut self,
         offsets: &BTreeMap<TopicPartition, (i64, Str)>,
     ) -> Result<(), Error> {
-        let group = self.group.as_ref().ok_or(Error::Closed)?;
-        group.commit_with_metadata(offsets, &self.topic_ids).await?;
+        let group = self.group.as_mut().ok_or(Error::Closed)?;
+        if let Err(error) = group.commit_with_metadata(offsets, &self.topic_ids).await {
+            // No heartbeat would tell of a refusal by a former coordinator, which has returned from a pause.
+            if error.is_rebalance() {
+                group.rejoin();
+            }
+            return Err(error);
+        }
         for (topic_partition, (offset, _)) in offsets {
             self.committed.insert(topic_partition.clone(), *offset);
         }

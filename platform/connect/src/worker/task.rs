@@ -246,7 +246,7 @@ fn is_fenced(error: &klamm_client::Error) -> bool {
         error.code(),
         Some(ErrorCode::INVALID_TXN_STATE | ErrorCode::TRANSACTION_ABORTABLE)
     );
-    error.is_fenced() || has_lost_transaction || super::sink::is_rebalance(error)
+    error.is_fenced() || has_lost_transaction || error.is_rebalance()
 }
 
 /// The text of an error for a status: the error, the task, and the worker.

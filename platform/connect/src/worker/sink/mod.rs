@@ -248,7 +248,7 @@ async fn copy<S: Sink>(runner: &mut SinkRunner<'_>) -> Result<Infallible, Connec
         }
         match runner.write_all(&mut sink, &consumed).await {
             // The next owner of the partitions writes these records again.
-            Err(ConnectError::Kafka(error)) if is_rebalance(&error) => {
+            Err(ConnectError::Kafka(error)) if error.is_rebalance() => {
                 runner.context.recovery().on_rebalance();
                 held = None;
             }
@@ -285,7 +285,7 @@ async fn copy_batches<S: Sink>(
         batches.add(consumed, runner.consumer.positions(), Instant::now());
         batches.limit_to(memory.allowance());
         match runner.write_due(sink, batches).await {
-            Err(ConnectError::Kafka(error)) if is_rebalance(&error) => {
+            Err(ConnectError::Kafka(error)) if error.is_rebalance() => {
                 runner.context.recovery().on_rebalance();
                 held = None;
             }
@@ -318,13 +318,6 @@ pub fn group(connector: &str, raw_config: &RawConfig) -> Str {
         None | Some("") => format!("connect-{connector}").into(),
         Some(group) => group.into(),
     }
-}
-
-pub(super) fn is_rebalance(error: &klamm_client::Error) -> bool {
-    matches!(
-        error.code(),
-        Some(ErrorCode::REBALANCE_IN_PROGRESS | ErrorCode::UNKNOWN_MEMBER_ID | ErrorCode::ILLEGAL_GENERATION)
-    )
 }
 
 impl SinkRunner<'_> {
