@@ -191,6 +191,25 @@ def test_a_topic_is_printed_in_the_formats_that_its_records_have(broker, url):
     assert missing.status_code == 400 and "Could not find topic 'missing'" in missing.text
 
 
+@pytest.mark.parametrize(("name", "key_format", "window", "formats", "key"), [
+    ("tumbled", "KAFKA", "WINDOW TUMBLING (SIZE 1 SECOND)", "HOPPING(KAFKA_STRING) or TUMBLING(KAFKA_STRING)", "[Die Hard 2@7000/-]"),
+    ("visited", "KAFKA", "WINDOW SESSION (1 SECOND)", "SESSION(KAFKA_STRING)", "[Die Hard 2@7500/7500]"),
+    ("framed", "AVRO", "WINDOW TUMBLING (SIZE 1 SECOND)", "HOPPING(AVRO) or TUMBLING(AVRO)", '["Die Hard 2"@7000/-]'),
+    ("unwindowed", "KAFKA", "", "KAFKA_STRING", "Die Hard 2"),
+])
+def test_a_windowed_key_is_printed_with_its_window(broker, url, name, key_format, window, formats, key):
+    client = KSQLAPI(url)
+    client.ksql(f"CREATE STREAM {name}_in (title VARCHAR KEY, stars INT) "
+                f"WITH (kafka_topic='{name}_in', key_format='{key_format}', value_format='JSON', partitions=1);")
+    client.ksql(f"INSERT INTO {name}_in (ROWTIME, title, stars) VALUES (7500, 'Die Hard 2', 4);")
+    client.ksql(f"CREATE TABLE {name} WITH (kafka_topic='{name}') AS SELECT title, COUNT(*) AS n FROM {name}_in {window} GROUP BY title;",
+                stream_properties={"ksql.streams.auto.offset.reset": "earliest"})
+    printing = [broker.binary, "sql", "--server", url, f"PRINT '{name}' FROM BEGINNING LIMIT 1;"]
+    lines = subprocess.run(printing, capture_output=True, text=True, check=True, timeout=60).stdout.splitlines()
+    assert lines[0].startswith(f"Key format: {formats}")
+    assert f", key: {key}, value: " in lines[2]
+
+
 def test_an_assertion_waits_for_what_it_asserts(url):
     ask = lambda statement: requests.post(f"{url}/ksql", json={"ksql": statement})
     with ThreadPoolExecutor() as pool:

@@ -37,6 +37,7 @@ pub use cache::RecordCache;
 pub use event::{DecodedRecord, Headers, InputRecord, RowEvent, TaskOutput, WindowBounds};
 pub use foreign_key_join::subscriber_of;
 pub use gone_versions::GoneVersions;
+pub(crate) use read::split_window;
 pub use record_error::{RecordError, RecordErrorKind, hint};
 pub use state::{MemoryStore, StateStore, prefix_end, time_bytes};
 pub use step_context::is_far_future;

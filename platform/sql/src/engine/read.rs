@@ -30,7 +30,7 @@ pub(super) struct SourceReader {
 }
 
 /// Splits the window from a key: `key start` for windows of a known size, `key end start` for sessions, 8 bytes each.
-fn split_window(bytes: &[u8], window: WindowKind) -> Result<(&[u8], WindowBounds), EvalError> {
+pub(crate) fn split_window(bytes: &[u8], window: WindowKind) -> Result<(&[u8], WindowBounds), EvalError> {
     let long = |at: usize| {
         let part = bytes.get(at..at + 8).and_then(|part| part.try_into().ok());
         part.map(i64::from_be_bytes)

@@ -22,6 +22,8 @@ use super::services::QueryServices;
 use super::statements::Session;
 use super::system::spawn_thread;
 use super::transient::{partitions, thread_memory};
+use crate::catalog::WindowKind;
+use crate::engine::split_window;
 use crate::language::{PrintTopic, Statement};
 
 /// The formats of keys and values, in the order of preference where several fit.
@@ -36,19 +38,39 @@ const FORMATS: [&str; 8] = [
     "KAFKA_DOUBLE",
 ];
 
+/// The windows that a key may end in, in the order of preference. A key does not tell the size of its window.
+const WINDOWS: [WindowKind; 3] = [
+    WindowKind::Session,
+    WindowKind::Hopping { size_ms: 0 },
+    WindowKind::Tumbling { size_ms: 0 },
+];
+
+/// About the year 10,000. The last bytes of a text would be a later time, so they are not taken for a window.
+const WINDOW_END_MAX_MS: i64 = 1 << 48;
+
+/// A format that fits some bytes, and their text in that format.
+struct Candidate {
+    format: String,
+    text: String,
+    /// The index in [`FORMATS`] of the format without its window.
+    rank: Option<usize>,
+}
+
 /// Infers the common format of a topic's keys or of its values.
 struct FormatDetector {
     name: &'static str,
-    /// The formats that fit all of them so far.
-    formats: Vec<&'static str>,
+    windows: &'static [WindowKind],
+    /// The formats that fit all of them so far; `None` before the first one.
+    formats: Option<Vec<String>>,
     printed_count: usize,
 }
 
 impl FormatDetector {
-    fn new(name: &'static str) -> FormatDetector {
+    fn new(name: &'static str, windows: &'static [WindowKind]) -> FormatDetector {
         FormatDetector {
             name,
-            formats: FORMATS.to_vec(),
+            windows,
+            formats: None,
             printed_count: usize::MAX,
         }
     }
@@ -62,28 +84,71 @@ impl FormatDetector {
         let Some(bytes) = bytes else {
             return Ok("<null>".to_owned());
         };
-        let mut texts = schemaless_candidates(bytes);
-        texts.extend(schemas.text(bytes, header).await?);
-        self.formats
-            .retain(|format| texts.iter().any(|(fits, _)| fits == format));
-        let order = |format: &str| FORMATS.iter().position(|known| *known == format);
-        texts.sort_by_key(|(format, _)| (!self.formats.contains(format), order(format)));
-        let best = texts.into_iter().next();
-        Ok(best.map_or_else(|| bytes.escape_ascii().to_string(), |(_, text)| text))
+        let mut fitting = Vec::new();
+        for window in self.windows {
+            let Some((key, bounds)) = window_text(bytes, *window) else {
+                continue;
+            };
+            let keys = candidates(schemas, &bytes.slice_ref(key), header).await?;
+            fitting.extend(keys.into_iter().map(|key| Candidate {
+                format: format!("{}({})", window.name(), key.format),
+                text: format!("[{}@{bounds}]", key.text),
+                rank: key.rank,
+            }));
+        }
+        fitting.extend(candidates(schemas, bytes, header).await?);
+        fitting.sort_by_key(|fit| fit.rank);
+        let formats = self
+            .formats
+            .get_or_insert_with(|| fitting.iter().map(|fit| fit.format.clone()).collect());
+        formats.retain(|format| fitting.iter().any(|fit| fit.format == *format));
+        let best = fitting
+            .into_iter()
+            .min_by_key(|fit| !formats.contains(&fit.format));
+        Ok(best.map_or_else(|| bytes.escape_ascii().to_string(), |fit| fit.text))
     }
 
     /// Returns a line that lists the possible formats, if they have changed since the last such line.
     fn line(&mut self) -> String {
-        if self.printed_count == self.formats.len() || self.formats.len() == FORMATS.len() {
-            return String::new();
-        }
-        self.printed_count = self.formats.len();
-        let formats = match &self.formats[..] {
-            [] => "different ones".to_owned(),
+        let formats = match &self.formats {
+            Some(formats) if formats.len() != self.printed_count => formats,
+            _ => return String::new(),
+        };
+        self.printed_count = formats.len();
+        let formats = match &formats[..] {
+            [] => "unknown or mixed".to_owned(),
             formats => formats.join(" or "),
         };
         format!("{} format: {formats}\n", self.name)
     }
+}
+
+/// The key before a window, and the window as `START/END`, or `START/-` if only its size would tell the end.
+fn window_text(bytes: &[u8], window: WindowKind) -> Option<(&[u8], String)> {
+    let (key, (start_ms, end_ms)) = split_window(bytes, window).ok()?;
+    if key.is_empty() || start_ms < 0 || !(start_ms..WINDOW_END_MAX_MS).contains(&end_ms) {
+        return None;
+    }
+    Some(match window {
+        WindowKind::Session => (key, format!("{start_ms}/{end_ms}")),
+        WindowKind::Hopping { .. } | WindowKind::Tumbling { .. } => (key, format!("{start_ms}/-")),
+    })
+}
+
+/// The formats that fit, with or without a schema.
+async fn candidates(
+    schemas: &mut SchemaCache,
+    bytes: &Bytes,
+    header: Option<&[u8]>,
+) -> Result<Vec<Candidate>, ServerError> {
+    let mut texts = schemaless_candidates(bytes);
+    texts.extend(schemas.text(bytes, header).await?);
+    let candidate = |(format, text): (&str, String)| Candidate {
+        format: format.to_owned(),
+        text,
+        rank: FORMATS.iter().position(|known| *known == format),
+    };
+    Ok(texts.into_iter().map(candidate).collect())
 }
 
 /// The formats without a schema that fit, and the text in each.
@@ -169,8 +234,8 @@ async fn print(
     let mut consumer = consumer(&cluster, topic_partitions);
     let mut printer = Printer {
         schemas: SchemaCache::new(&services.registry),
-        key: FormatDetector::new("Key"),
-        value: FormatDetector::new("Value"),
+        key: FormatDetector::new("Key", &WINDOWS),
+        value: FormatDetector::new("Value", &[]),
     };
     let (mut read, mut left) = (0, print.limit.unwrap_or(u64::MAX));
     while left > 0 && !ended.load(Ordering::Relaxed) && !lines.is_closed() {
