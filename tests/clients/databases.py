@@ -42,6 +42,7 @@ class Server:
     """A server in a temporary folder. It can be killed and started again on the same storage and port."""
 
     user = None  # whoever runs the tests, unless the server refuses that
+    start_seconds = START_SECONDS
 
     def __init__(self, tls=None):
         """`tls` is a folder of `klamm tls new`: the server takes encrypted connections alone then."""
@@ -72,7 +73,7 @@ class Server:
                 self.command(), stdin=subprocess.DEVNULL, stdout=log, stderr=log, cwd=self.dir,
                 start_new_session=True, **self._as_user(),
             )
-        deadline = time.monotonic() + START_SECONDS
+        deadline = time.monotonic() + self.start_seconds
         while not self.answers():
             if self.process.poll() is not None or time.monotonic() > deadline:
                 raise RuntimeError(f"{self.command()[0]} did not start:\n{(self.dir / 'log').read_text()[-2000:]}")

@@ -41,6 +41,7 @@ class OpenSearch(Server, Searchable):
     """conda-forge's `opensearch`, which must be on the PATH, and readable for `nobody` if root runs the tests."""
 
     user = "nobody"
+    start_seconds = 240  # its JVM takes about a minute on a busy machine
 
     def prepare(self):
         self.prefix = Path(program("opensearch")).parents[1]
