@@ -2,7 +2,7 @@
 
 use std::io;
 
-use tracing::warn;
+use tracing::{debug, warn};
 
 use super::{CheckedSegments, LogRecovery, RecoveryFailure};
 use crate::checkpoint;
@@ -43,7 +43,12 @@ impl LogRecovery<'_> {
                 changed |= epochs.truncate_from_start(log_start_offset);
                 return Ok((epochs, changed));
             }
-            warn!(path = %self.path.display(), "leader epochs do not fit the log: rebuilding them");
+            if starts {
+                warn!(path = %self.path.display(), "leader epochs do not fit the log: rebuilding them");
+            } else {
+                // The metadata log stores no start offset, so it opens with the entries that a snapshot has replaced.
+                debug!(path = %self.path.display(), "leader epochs begin after the log's start: rebuilding them");
+            }
         }
         let mut epochs = LeaderEpochs::default();
         replay(self.fs, kept, log_start_offset, |_, header, _| {

@@ -82,6 +82,10 @@ def test_all_that_was_stored_is_there(nodes):
     assert nodes.seen == nodes.written
 
 
+def test_healthy_logs_open_without_a_warning_about_their_leader_epochs(nodes):
+    assert not [line for node in nodes.nodes for line in node.log.read_text().splitlines() if "leader epochs" in line]
+
+
 def test_logs_go_on_at_their_end_on_all_replicas(nodes):
     before = read(nodes, "table")
     produce(nodes, "table", ["later"])
