@@ -132,8 +132,9 @@ STEPS = [
     reassign("execute slowly", "--execute --throttle 1", SLOW),
     at_controller("reassign-partitions", "list", "--list"),
     reassign("cancel", "--cancel", SLOW),
-    # Without the third node.
-    endpoints("with a fenced one", "--include-fenced-brokers", before="kill_third", until=r"\sfenced", needed=True),
+    # Without the third node. Both sides list it for some seconds more, and a tool that tries it then prints a warning.
+    endpoints("without a dead one", before="kill_third", until=r"(?ms)\A(?!.*(^3\s|WARN))", needed=True),
+    endpoints("with a fenced one", "--include-fenced-brokers", until=r"\sfenced", needed=True),
     step("topics", "under-replicated", "--describe --under-replicated-partitions", unordered=True),
     step("leader-election", "of a dead broker", "--election-type preferred --topic events --partition 2",
          ignore=[r"^(at |\.\.\. \d+ more)"]),
