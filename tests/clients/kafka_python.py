@@ -214,7 +214,13 @@ class Member:
             self.consumer._coordinator._lock = threading.Condition(self.consumer._client._lock)
 
     def poll(self, seconds):
-        return poll(self.consumer, seconds)
+        try:
+            return poll(self.consumer, seconds)
+        except kafka.errors.KafkaConnectionError as error:
+            # 3.0 can raise this while no broker listens. The manual tells users to poll again.
+            if VERSION < (3, 0) or "ECONNREFUSED" not in str(error):
+                raise
+            return []
 
     def assigned(self):
         return {tp.partition for tp in self.consumer.assignment()}
