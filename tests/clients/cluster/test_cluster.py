@@ -13,7 +13,7 @@ import pytest
 import broker as brokers
 from client import eventually
 from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
-from confluent_kafka.admin import AdminClient, NewPartitions, NewTopic
+from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, NewPartitions, NewTopic
 from nodes import PATIENT, Cluster, needs_kafka, tool
 from numbered import Writer, audit, read_all
 from seen import watermarks
@@ -235,6 +235,11 @@ def test_a_running_group_reads_partitions_that_are_added(cluster, admin, topic, 
     at = {"bootstrap.servers": cluster.bootstrap, "topic.metadata.refresh.interval.ms": 500}
     group = {"group.id": f"group-{topic}", "group.protocol": protocol, "auto.offset.reset": "earliest"}
     beats = {"heartbeat.interval.ms": 500} if protocol == "classic" else {}
+    # Kafka's defaults. librdkafka drops a response that takes longer than the interval, and with it an assignment.
+    times = {"consumer.heartbeat.interval.ms": "5000", "consumer.session.timeout.ms": "45000"}
+    entries = [ConfigEntry(name, value, incremental_operation=AlterConfigOpType.SET) for name, value in times.items()]
+    resource = ConfigResource("group", group["group.id"], incremental_configs=entries)
+    admin.incremental_alter_configs([resource])[resource].result(30)
     members, seen = [Consumer(at | group | beats) for _ in range(2)], []
 
     def has_read(count):
