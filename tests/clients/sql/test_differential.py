@@ -281,3 +281,27 @@ def test_a_future_row_is_the_latest_of_its_group_and_precedes_only_its_own_parti
         sql.create(f"SET 'auto.offset.reset'='earliest'; {statement}")
         eventually(lambda: sql.rows("SELECT n FROM s") == Counter([(2,), (2,)]), "all rows are counted", PATIENCE)
         assert sql.rows("SELECT k, v FROM s") == Counter([("x", 1), ("y", 4)])
+
+
+@pytest.mark.parametrize("follower", ["a tombstone", "a tombstone and a row", "a row without a time", "the end of a Fetch"])
+def test_a_future_row_of_a_table_delays_no_later_change_whatever_follows_it(follower):
+    setup = Setup(seed=1, troubles=[], is_live=False, partitions=2, node_count=1, threads=1, disorder=0, timed_by_column=["u"], leads_ms={})
+    with running_cluster(setup) as (broker, [sql]):
+        producer = JsonProducer(broker)
+        now_ms = int(time.time() * 1000)
+        producer.send("u", "future", {"v": 0, "ts": now_ms + 1_200_000}, 0, 0)
+        producer.flush()
+        other = {"v": 2, "ts": now_ms - 10_000}
+        if follower == "a row without a time":
+            producer.send("u", "undated", {"v": 3}, 0, 0)
+            producer.send("u", "other", other, 0, 0)
+        elif follower == "the end of a Fetch":
+            producer.send("u", "other", {**other, "g": "x" * 700_000}, 0, 0)
+        producer.send("u", "moved", None, now_ms - 9000, 0)
+        producer.send("u", "other", other, 0, 1 if follower == "a tombstone" else 0)
+        producer.send("u", "moved", {"v": 1, "ts": now_ms - 7000}, 0, 1)
+        producer.flush()
+        expected = Counter([("future", 0), ("moved", 1), ("other", 2)])
+        assert sql.rows("SELECT k, v FROM u") == expected
+        sql.create("SET 'auto.offset.reset'='earliest'; CREATE TABLE copied AS SELECT k, v FROM u;")
+        sql.await_rows("SELECT k, v FROM copied", expected)

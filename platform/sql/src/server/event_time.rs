@@ -110,7 +110,7 @@ impl EventTimeOrder {
                 );
                 Box::pin(read).await?;
             } else if self.topology.inputs[input].is_table {
-                partition_group.set_undated(at);
+                partition_group.set_undated(at, unix_ms() + CLOCK_SKEW_MS);
                 return Ok(());
             }
         }

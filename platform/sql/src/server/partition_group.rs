@@ -29,6 +29,9 @@ const KEPT_BYTES_MIN: usize = 1 << 20;
 /// The most tombstones that wait for the time of the next row.
 const UNDATED_MAX: usize = 1000;
 
+/// The most records from the future that wait for the time of the next row. More are no slip, but a producer's clock.
+const FUTURE_MAX: usize = 8;
+
 /// The time by which a record without one is merged, so that it need not wait.
 pub const NO_TIME_MS: i64 = i64::MIN;
 
@@ -67,8 +70,11 @@ struct RecordQueue {
     topic_partition: TopicPartition,
     /// Each with the time by which it is merged.
     records: VecDeque<(i64, InputRecord)>,
-    /// How many of the last records are tombstones that no row has followed; see [`PartitionGroup::set_undated`].
+    /// How many of the last records wait for the time of the next row; see [`PartitionGroup::set_undated`].
     undated: usize,
+    /// How many of the last records begin with one from the future, and have none of the present; see
+    /// [`PartitionGroup::pull_back_future`].
+    future: usize,
     /// The offset of the next Fetch; see [`PartitionGroup::set_positions`].
     position: Option<i64>,
     /// The memory of the records that were added since the queue was last empty.
@@ -89,10 +95,12 @@ struct FetchTimes {
 }
 
 impl RecordQueue {
-    /// The time by which the first record is merged. `None` if the queue is empty, or has only tombstones
+    /// The time by which the first record is merged. `None` if the queue is empty, or has only records
     /// that will take their time from a row that is not fetched yet.
     fn head_ms(&self) -> Option<i64> {
-        let awaits_row = self.records.len() <= self.undated.min(UNDATED_MAX) && self.unfetched != Some(0);
+        let future = if self.future <= FUTURE_MAX { self.future } else { 0 };
+        let waiting = self.undated.min(UNDATED_MAX).max(future);
+        let awaits_row = self.records.len() <= waiting && self.unfetched != Some(0);
         self.records
             .front()
             .filter(|_| !awaits_row)
@@ -131,7 +139,7 @@ impl RecordQueue {
         }
         (self.bytes, self.is_truncated) = (bytes, true);
         let offset = self.records.get(count)?.1.offset;
-        self.undated = 0;
+        (self.undated, self.future) = (0, 0);
         self.records.truncate(count);
         self.records.shrink_to_fit();
         self.unfetched = None;
@@ -155,6 +163,7 @@ impl PartitionGroup {
             topic_partition,
             records: VecDeque::new(),
             undated: 0,
+            future: 0,
             position: None,
             bytes: 0,
             is_truncated: false,
@@ -198,9 +207,12 @@ impl PartitionGroup {
     }
 
     /// Notes that a partition's last record is a tombstone, which lacks the TIMESTAMP column. It waits for the next row
-    /// while the topic has more, so that its time does not depend on where a Fetch ends.
-    pub fn set_undated(&mut self, at: usize) {
-        self.queues[at].undated += 1;
+    /// while the topic has more, so that its time does not depend on where a Fetch ends. Rows just before it that are
+    /// later than `present_ms` are merged by its time, and so wait too.
+    pub fn set_undated(&mut self, at: usize, present_ms: i64) {
+        let queue = &mut self.queues[at];
+        queue.undated = queue.undated.max(queue.future) + 1;
+        self.pull_back_future(at, present_ms);
     }
 
     /// Merges a partition's last record by the time in its TIMESTAMP column. The tombstones just before it have no
@@ -212,27 +224,29 @@ impl PartitionGroup {
             *time_ms = event_ms.unwrap_or(NO_TIME_MS);
         }
         let Some(event_ms) = event_ms else { return };
-        for (time_ms, tombstone) in records.take(undated) {
+        for (time_ms, record) in records.take(undated) {
             *time_ms = event_ms.min(*time_ms);
-            tombstone.timestamp = event_ms.min(tombstone.timestamp);
+            if record.value.is_none() {
+                record.timestamp = event_ms.min(record.timestamp);
+            }
         }
     }
 
-    /// If a partition's last record is no later than `present_ms`, merges the records from the future just before it by its
-    /// time. Otherwise it would wait behind them until the other partitions are processed.
+    /// If a partition's last record is no later than `present_ms`, merges the records from the future before it by its
+    /// time. Otherwise it would wait behind them until the other partitions are processed. They wait for such a record
+    /// while the topic has more, so that their time does not depend on where a Fetch ends.
     pub fn pull_back_future(&mut self, at: usize, present_ms: i64) {
-        let mut times_ms = self.queues[at]
-            .records
-            .iter_mut()
-            .rev()
-            .map(|(time_ms, _)| time_ms);
-        if let Some(&mut last_ms) = times_ms
-            .next()
-            .filter(|last_ms| (0..=present_ms).contains(&**last_ms))
-        {
-            for time_ms in times_ms.take_while(|time_ms| **time_ms > present_ms) {
-                *time_ms = last_ms;
+        let queue = &mut self.queues[at];
+        let mut times_ms = queue.records.iter_mut().rev().map(|(time_ms, _)| time_ms);
+        let Some(&mut last_ms) = times_ms.next() else {
+            return;
+        };
+        if (0..=present_ms).contains(&last_ms) {
+            for time_ms in times_ms.take(std::mem::take(&mut queue.future)) {
+                *time_ms = last_ms.min(*time_ms);
             }
+        } else if last_ms > present_ms || queue.future > 0 {
+            queue.future += 1;
         }
     }
 
@@ -485,13 +499,13 @@ mod tests {
         };
         let mut partition_group = PartitionGroup::new([("t".into(), 0)]);
         partition_group.push(record(0, None));
-        partition_group.set_undated(0);
+        partition_group.set_undated(0, 1000);
         partition_group.set_unfetched(|_| Some(2));
         assert!(!partition_group.is_ready());
         partition_group.push(record(1, Some(Bytes::new())));
         partition_group.set_event_time(0, Some(20));
         partition_group.push(record(2, None));
-        partition_group.set_undated(0);
+        partition_group.set_undated(0, 1000);
         partition_group.set_unfetched(|_| Some(0));
         let times_ms = std::iter::from_fn(|| partition_group.pop()).map(|timed| timed.time_ms);
         assert_eq!(Vec::from_iter(times_ms), [20, 20, 900]);
@@ -512,8 +526,50 @@ mod tests {
             });
             partition_group.pull_back_future(0, 100);
         }
-        let times_ms = std::iter::from_fn(|| partition_group.pop()).map(|timed| timed.time_ms);
-        assert_eq!(Vec::from_iter(times_ms), [30, 20, 20, 20, 700]);
+        let mut merged = |unfetched| {
+            partition_group.set_unfetched(|_| Some(unfetched));
+            Vec::from_iter(std::iter::from_fn(|| partition_group.pop()).map(|timed| timed.time_ms))
+        };
+        assert_eq!(merged(1), [30, 20, 20, 20], "the last may still get a time");
+        assert_eq!(merged(0), [700]);
+    }
+
+    #[test]
+    fn tombstones_and_rows_without_a_time_leave_no_row_in_the_future() {
+        let merged = |rows_and_tombstones: &[(bool, i64)]| {
+            let mut partition_group = PartitionGroup::new([("t".into(), 0)]);
+            for (offset, &(is_row, timestamp_ms)) in (0..).zip(rows_and_tombstones) {
+                partition_group.push(ConsumedRecord {
+                    topic: "t".into(),
+                    partition: 0,
+                    offset,
+                    timestamp_ms,
+                    key: None,
+                    value: is_row.then(Bytes::new),
+                    headers: Vec::new(),
+                });
+                if is_row {
+                    partition_group.set_event_time(0, Some(timestamp_ms));
+                    partition_group.pull_back_future(0, 100);
+                } else {
+                    partition_group.set_undated(0, 100);
+                }
+            }
+            partition_group.set_unfetched(|_| Some(0));
+            Vec::from_iter(std::iter::from_fn(|| partition_group.pop()).map(|timed| timed.time_ms))
+        };
+        let (row, tombstone) = (|time_ms| (true, time_ms), |time_ms| (false, time_ms));
+        assert_eq!(merged(&[row(70), row(900), tombstone(50)]), [70, 50, 50]);
+        assert_eq!(merged(&[row(900), tombstone(50), row(60)]), [50, 50, 60]);
+        assert_eq!(
+            merged(&[row(70), row(900), tombstone(50), row(20)]),
+            [70, 20, 20, 20]
+        );
+        assert_eq!(merged(&[row(900), tombstone(800), row(20)]), [20, 20, 20]);
+        assert_eq!(
+            merged(&[row(900), row(NO_TIME_MS), row(20)]),
+            [20, NO_TIME_MS, 20]
+        );
     }
 
     #[test]
