@@ -207,12 +207,14 @@ impl PartitionGroup {
     }
 
     /// Notes that a partition's last record is a tombstone, which lacks the TIMESTAMP column. It waits for the next row
-    /// while the topic has more, so that its time does not depend on where a Fetch ends. Rows just before it that are
-    /// later than `present_ms` are merged by its time, and so wait too.
+    /// while the topic has more, so that its time does not depend on where a Fetch ends. If it is no later than
+    /// `present_ms`, the records from the future before it are merged by its time, and so wait too.
     pub fn set_undated(&mut self, at: usize, present_ms: i64) {
-        let queue = &mut self.queues[at];
-        queue.undated = queue.undated.max(queue.future) + 1;
+        let future = self.queues[at].future;
         self.pull_back_future(at, present_ms);
+        let queue = &mut self.queues[at];
+        let pulled_back = future.saturating_sub(queue.future);
+        queue.undated = queue.undated.max(pulled_back) + 1;
     }
 
     /// Merges a partition's last record by the time in its TIMESTAMP column. The tombstones just before it have no
@@ -535,7 +537,7 @@ mod tests {
     }
 
     #[test]
-    fn tombstones_and_rows_without_a_time_leave_no_row_in_the_future() {
+    fn a_future_row_takes_a_present_time_across_tombstones_and_rows_without_a_time() {
         let merged = |rows_and_tombstones: &[(bool, i64)]| {
             let mut partition_group = PartitionGroup::new([("t".into(), 0)]);
             for (offset, &(is_row, timestamp_ms)) in (0..).zip(rows_and_tombstones) {
@@ -566,6 +568,7 @@ mod tests {
             [70, 20, 20, 20]
         );
         assert_eq!(merged(&[row(900), tombstone(800), row(20)]), [20, 20, 20]);
+        assert_eq!(merged(&[row(900), tombstone(950), row(800)]), [900, 800, 800]);
         assert_eq!(
             merged(&[row(900), row(NO_TIME_MS), row(20)]),
             [20, NO_TIME_MS, 20]
