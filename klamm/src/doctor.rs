@@ -292,7 +292,9 @@ async fn check_state(config: &BrokerConfig, findings: &mut Findings) -> String {
         return format!("The admin port responds, but the health of the {role} cannot be read.");
     }
     check_start(config, findings);
-    format!("No {role} responds here: {why}. Start it, or name its settings: `klamm doctor FILE`.")
+    format!(
+        "No {role} responds here: {why}. Start it. If it runs with other settings, name those: `klamm doctor FILE`."
+    )
 }
 
 /// Requests the broker's health; `None` if it refuses the login.
