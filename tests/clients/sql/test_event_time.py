@@ -10,7 +10,7 @@ import pytest
 import requests
 from confluent_kafka import Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, ConfigResource, NewTopic
-from sql_cluster import JsonProducer, SqlClient
+from sql_cluster import PATIENCE, JsonProducer, SqlClient
 
 import broker as brokers
 from client import eventually
@@ -178,6 +178,42 @@ def test_a_backlog_finds_each_version_of_a_foreign_key_join_within_one_topic(sql
     sql.run(f"""CREATE TABLE led_{staff} AS SELECT s.k AS k, s.v AS own, b.v AS boss FROM {staff} s JOIN {bosses} b ON s.g = b.k;
                 CREATE STREAM led_{tasks} AS SELECT t.k, t.v AS v, own, boss FROM {tasks} t LEFT JOIN led_{staff} s ON t.k = s.k;""")
     sql.await_rows(f"SELECT v, own, boss FROM led_{tasks}", Counter((hour, hour, 100 + hour) for hour in range(8)))
+
+
+@pytest.mark.parametrize("last_change", ["future_left", "future_right", "deleted_right"])
+def test_a_doubtful_time_in_a_foreign_key_join_hides_no_earlier_version(sql, producer, last_change):
+    items, makers, stocks, sales = (f"{name}_{last_change}" for name in ("items", "makers", "stocks", "sales"))
+    for name in (items, makers, stocks):
+        declare(sql, "TABLE", name, 4)
+    declare(sql, "STREAM", sales, 4)
+    keys = [f"k{number}" for number in range(8)]
+    for key in keys:
+        producer.send(makers, key, {"v": 7}, START)
+    for minute in range(1, 5):
+        now = START + minute * MINUTE
+        for key in keys:
+            # The tasks of all makers are idle from the third minute on, and those without k0 from the start.
+            if minute < 3:
+                producer.send(items, key, {"g": "k0", "v": minute}, now)
+            producer.send(stocks, key, {"v": minute}, now + 1)
+            producer.send(sales, key, {"v": minute}, now + 2)
+    future = int(time.time() * 1000) + 20 * MINUTE
+    for key in keys:
+        if last_change == "future_left":
+            producer.send(items, key, {"g": key, "v": 99}, future)
+        elif last_change == "future_right":
+            producer.send(makers, key, {"v": 99}, future)
+        else:
+            producer.send(makers, key, None, START + 5 * MINUTE)
+    producer.flush()
+    sql.run(f"""CREATE TABLE known_{items} AS SELECT i.k AS k, i.v AS item, m.v AS maker, s.v AS stock
+                  FROM {items} i JOIN {makers} m ON i.g = m.k JOIN {stocks} s ON i.k = s.k;
+                CREATE STREAM known_{sales} AS SELECT s.k, s.v AS v, item, maker, stock FROM {sales} s LEFT JOIN known_{items} i ON s.k = i.k;""")
+    eventually(lambda: sql.rows(f"SELECT v FROM known_{sales}").total() == 4 * len(keys), "all sales are joined", PATIENCE)
+    expected = Counter((minute, min(minute, 2), 7, minute) for minute in range(1, 5) for _ in keys)
+    assert sql.rows(f"SELECT v, item, maker, stock FROM known_{sales}") == expected
+    last_rows = {"future_left": [(99, 7, 4)], "future_right": [(2, 99, 4)], "deleted_right": []}[last_change]
+    sql.await_rows(f"SELECT item, maker, stock FROM known_{items}", Counter(last_rows * len(keys)))
 
 
 def test_rows_are_counted_if_the_version_of_their_time_is_gone(broker, sql, producer):

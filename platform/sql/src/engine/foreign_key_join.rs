@@ -82,7 +82,10 @@ impl Topology {
         matches!(
             (step, event.row.as_deref()),
             (Some(StepAction::Respond(_)), Some([_, Value::Null]))
-                | (Some(StepAction::Resolve(_)), Some([Value::Null, _]))
+                | (
+                    Some(StepAction::Resolve(_)),
+                    Some([Value::Null, _] | [_, Value::Null])
+                )
         )
     }
 }

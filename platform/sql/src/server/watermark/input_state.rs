@@ -13,8 +13,9 @@ pub struct InputState {
     pub topic_partition: TopicPartition,
     pub order: InputOrder,
     pub is_repartition: bool,
-    /// Whether an aggregate [needs each writer's order](super::dataflow::OrderPlan::keeps_offsets).
-    pub keeps_offsets: bool,
+    /// Whether one writer's records of a key keep their order, although the partition is sorted by time. Some
+    /// [aggregates](super::dataflow::OrderPlan::keeps_offsets) need that, and so do a foreign-key join's responses.
+    pub keeps_writer_order: bool,
     /// Whether its records [pass the buffer](super::dataflow::OrderPlan::passed_topic).
     pub is_passed: bool,
     pub gone: Option<GoneVersions>,
@@ -55,10 +56,11 @@ impl InputState {
         }
     }
 
-    /// Subscriptions have no stamps, except those of 0.4.0, whose times do not count.
+    /// A subscription's stamp counts only if it has the left row's own time. 0.4.0 stamps its task's stream time too,
+    /// which responses have advanced.
     fn stamp_of(&self, record: &InputRecord) -> Option<OrderStamp> {
         let (stamp, _) = self.split_key(record);
-        stamp.filter(|_| self.order != InputOrder::BySubscriber)
+        stamp.filter(|stamp| stamp.is_ahead || self.order != InputOrder::BySubscriber)
     }
 
     /// The entry for the records that have to keep their order with this one, if the partition has such an order.
@@ -66,8 +68,8 @@ impl InputState {
         match self.order {
             InputOrder::ByKey => Some(LastOfKey::new(input, self.split_key(record).1?)),
             InputOrder::BySubscriber => Some(LastOfKey::new(input, &subscriber_of(record)?)),
-            // Stamps keep a writer's order, except after a row from the future.
-            InputOrder::ByTime if self.keeps_offsets => {
+            // Stamps keep a writer's order, except after a tombstone or a row from the future.
+            InputOrder::ByTime if self.keeps_writer_order => {
                 let (stamp, key) = self.split_key(record);
                 Some(LastOfKey::new(input, stamp.and(key)?))
             }

@@ -19,7 +19,7 @@ use super::dataflow::{InputOrder, OrderPlan};
 use super::input_state::InputState;
 use super::left_queue::LeftQueue;
 use super::probe::{Probe, UpstreamInput, Watermark, inputs_of, upstream_time_ms};
-use super::progress::{InputProgress, OrderStamp, ProgressSnapshot};
+use super::progress::{InputProgress, OrderStamp, ProgressSnapshot, WriterOrder};
 use super::reorder_buffer::{BufferKeys, ReorderBuffer};
 use super::stream_time::StreamTime;
 use crate::engine::{DelayedRows, GoneVersions, StateStore, Topology, is_far_future};
@@ -48,6 +48,8 @@ pub struct InputSorter {
     is_unfinished: bool,
     /// The time of the record in hand, if the stream time has not followed it.
     ahead_ms: Option<i64>,
+    /// The time of the last record that has passed the buffer, among those that have a time.
+    passed_ms: Option<i64>,
     /// The greatest stream time of this task and of those upstream, as of the last snapshot.
     upstream_time_ms: Option<i64>,
     /// The watermark of the last complete release.
@@ -127,6 +129,7 @@ impl InputSorter {
             buffer: ReorderBuffer::default(),
             left: LeftQueue::new(),
             ahead_ms: None,
+            passed_ms: None,
             unprobed_ms: None,
             probe: None,
             release: None,
@@ -166,7 +169,7 @@ impl InputSorter {
                 .unwrap_or(plan);
             input.order = plan.orders.get(topic).copied().unwrap_or_default();
             input.is_repartition = plan.repartition_topics.contains(topic);
-            input.keeps_offsets = plan.keeps_offsets;
+            input.keeps_writer_order = plan.keeps_offsets || plan.responses_topic.as_ref() == Some(topic);
         }
         let topics = self.inputs.iter().map(|input| input.topic_partition.0.clone());
         let sources = topics
@@ -229,6 +232,9 @@ impl InputSorter {
             input: timed.input,
             offset: timed.record.offset,
         });
+        if self.has_passed() && timed.time_ms != NO_TIME_MS {
+            self.passed_ms = Some(timed.time_ms);
+        }
         if self.closing.has_own_sources() {
             let merges = !self.sorts();
             let is_queued = |at: usize| merges && self.partition_group.has_records_of(at);
@@ -478,15 +484,26 @@ impl InputSorter {
         self.ahead_ms = time_ms.filter(|_| needs_own_time && time_ms > self.stream_time.time_ms);
     }
 
-    /// The stamp for the task's next output.
-    pub fn stamp(&self) -> Option<OrderStamp> {
-        if !self.plan.stamps || self.has_passed() {
+    /// The order of the next output of the task with this partition.
+    pub fn writer_order(&self, partition: i32) -> WriterOrder {
+        if self.has_passed() {
+            return WriterOrder::of_subscriber(partition, self.passed_ms);
+        }
+        WriterOrder {
+            partition,
+            stamp: self.stamp(),
+        }
+    }
+
+    pub(super) fn stamp(&self) -> Option<OrderStamp> {
+        if !self.plan.stamps {
             return None;
         }
-        let ahead_ms = self.ahead_ms.filter(|_| !self.plan.responds);
-        let (time_ms, is_ahead) = match ahead_ms {
-            Some(_) => (ahead_ms, true),
-            None if self.plan.responds => (self.stream_time.greatest_ms, false),
+        let (time_ms, is_ahead) = match self.ahead_ms {
+            ahead_ms if self.plan.responds => {
+                (ahead_ms.max(self.stream_time.greatest_ms), ahead_ms.is_some())
+            }
+            Some(_) => (self.ahead_ms, true),
             // Only a row from the future has a stamp that later ones may go back from.
             None if self.plan.keeps_offsets => (
                 self.stream_time.greatest_present_ms.max(self.stream_time.time_ms),

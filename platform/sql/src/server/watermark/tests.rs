@@ -294,6 +294,24 @@ fn a_join_by_a_foreign_key_sorts_its_subscriptions_and_responses() {
 }
 
 #[test]
+fn responses_are_sorted_by_time_but_those_of_one_writer_for_one_row_keep_their_order() {
+    let mut reader = TestTask::new(&[FOREIGN], 0);
+    let responder = |partition, time_ms, is_ahead| WriterOrder {
+        partition,
+        stamp: Some(OrderStamp { time_ms, is_ahead }),
+    };
+    for order in [
+        WriterOrder::of_subscriber(0, Some(40)),
+        responder(1, 5000, true),
+        responder(1, 10, false),
+        responder(0, 20, false),
+    ] {
+        reader.fetch(order.record_key(Some(b"x")).unwrap(), 0);
+    }
+    assert_eq!(reader.run(0), [3, 0, 1, 2]);
+}
+
+#[test]
 fn a_record_with_unfinished_output_does_not_count_as_processed() {
     let mut task = TestTask::new(&[COPY], 0);
     task.fetch("k".into(), 1);
