@@ -95,6 +95,12 @@ pub fn subscriber_of(subscription: &InputRecord) -> Option<Vec<u8>> {
     Some(encode_row(read_repartitioned(subscription)?.row?.get(..1)?))
 }
 
+/// The key and the hash of the left row that a response is for.
+pub fn version_of(response: &InputRecord) -> Option<Vec<u8>> {
+    let RowEvent { key, row, .. } = read_repartitioned(response)?;
+    Some(encode_row(&[&key?, row?.get(..1)?].concat()))
+}
+
 fn hash(row: &[Value]) -> i64 {
     let bytes = encode_row(row);
     let hash = bytes.iter().fold(0xcbf2_9ce4_8422_2325u64, |hash, byte| {

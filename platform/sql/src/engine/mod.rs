@@ -35,7 +35,7 @@ mod write;
 
 pub use cache::RecordCache;
 pub use event::{DecodedRecord, Headers, InputRecord, RowEvent, TaskOutput, WindowBounds};
-pub use foreign_key_join::subscriber_of;
+pub use foreign_key_join::{subscriber_of, version_of};
 pub use gone_versions::GoneVersions;
 pub(crate) use read::split_window;
 pub use record_error::{RecordError, RecordErrorKind, hint};

@@ -45,7 +45,7 @@ use crate::server::services::QueryServices;
 use crate::server::store::PersistentStore;
 use crate::server::system::random_u64;
 use crate::server::thread_pool::RunPermit;
-use crate::server::watermark::{GapFinder, InputSorter, SortedInput, Stage, UpstreamObserver};
+use crate::server::watermark::{GapFinder, InputSorter, SortedInput, Stage, UpstreamObserver, WriterOrder};
 
 /// How long a round waits for the leader of an input partition. Tasks that depend on a slower leader continue in a
 /// later round.
@@ -555,7 +555,10 @@ impl<'a> Worker<'a> {
                 inputs.iter().for_each(|input| task.expect_gone(*input, gone));
             }
         }
-        let order_of = |sorter: &InputSorter| sorter.writer_order(id.partition);
+        let order_of = |sorter: &InputSorter| WriterOrder {
+            partition: id.partition,
+            stamp: sorter.stamp(),
+        };
         let must_commit = |now: Instant, store: Option<&PersistentStore>| {
             now >= until || store.is_some_and(|store| store.memory_bytes() > bytes_max)
         };

@@ -51,6 +51,8 @@ pub enum InputOrder {
     ByKey,
     /// By time, but the subscriptions of one left row keep their order.
     BySubscriber,
+    /// By time, but the responses for one version of a left row keep their order.
+    ByVersion,
     ByTime,
 }
 
@@ -77,10 +79,9 @@ pub struct OrderPlan {
     pub stamps: bool,
     /// Whether the stamps of rows of the present may never go back, since an aggregate needs the order of offsets.
     pub keeps_offsets: bool,
-    /// Whether it responds to subscriptions. Its stamps may only go back from one that is marked as ahead.
+    /// Whether it responds to subscriptions. Stamps keep its responses in order, so they go back only from one that is
+    /// marked as ahead.
     pub responds: bool,
-    /// The input with the responses to its subscriptions.
-    pub responses_topic: Option<Str>,
     /// Whether it reads subscriptions or responses.
     pub joins_by_foreign_key: bool,
     /// Whether the time of other partitions closes a task's windows. Behind mere filters it does not, as without them.
@@ -130,7 +131,7 @@ impl Stage {
             };
             let fixed_order = match foreign_key {
                 Some(join) if at == join.subscriptions => Some(InputOrder::BySubscriber),
-                Some(join) if at == join.responses => Some(InputOrder::ByTime),
+                Some(join) if at == join.responses => Some(InputOrder::ByVersion),
                 _ => None,
             };
             StageInput {
@@ -328,8 +329,6 @@ impl Dataflow {
             other.group == stage.group && other.inputs.iter().any(reads_passed)
         });
         let fixed_orders = || stage.inputs.iter().filter_map(|input| input.fixed_order);
-        let has_responses = |input: &&StageInput| input.fixed_order == Some(InputOrder::ByTime);
-        let responses = stage.inputs.iter().find(has_responses);
         let mixes = |at: &usize| self.stages[*at].traits.rekeys || self.stages[*at].traits.joins;
         let repartitions = stage.inputs.iter().filter(|input| input.is_repartition);
         OrderPlan {
@@ -340,7 +339,6 @@ impl Dataflow {
             allowance_ms: stage.allowance_ms,
             keeps_offsets,
             responds: fixed_orders().any(|order| order == InputOrder::BySubscriber),
-            responses_topic: responses.map(|input| input.topic.clone()),
             joins_by_foreign_key: fixed_orders().next().is_some(),
             shares_time: stage.traits.joins || upstream.iter().any(mixes),
             orders,

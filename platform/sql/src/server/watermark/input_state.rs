@@ -5,7 +5,7 @@ use klamm_protocol::ids::TopicPartition;
 use super::dataflow::InputOrder;
 use super::progress::OrderStamp;
 use super::reorder_buffer::{LastOfKey, SortPosition};
-use crate::engine::{GoneVersions, InputRecord, StateStore, subscriber_of};
+use crate::engine::{GoneVersions, InputRecord, StateStore, subscriber_of, version_of};
 use crate::server::partition_group::{NO_TIME_MS, TimedRecord};
 
 #[derive(Default)]
@@ -13,9 +13,8 @@ pub struct InputState {
     pub topic_partition: TopicPartition,
     pub order: InputOrder,
     pub is_repartition: bool,
-    /// Whether one writer's records of a key keep their order, although the partition is sorted by time. Some
-    /// [aggregates](super::dataflow::OrderPlan::keeps_offsets) need that, and so do a foreign-key join's responses.
-    pub keeps_writer_order: bool,
+    /// Whether an aggregate [needs each writer's order](super::dataflow::OrderPlan::keeps_offsets).
+    pub keeps_offsets: bool,
     /// Whether its records [pass the buffer](super::dataflow::OrderPlan::passed_topic).
     pub is_passed: bool,
     pub gone: Option<GoneVersions>,
@@ -56,8 +55,8 @@ impl InputState {
         }
     }
 
-    /// A subscription's stamp counts only if it has the left row's own time. 0.4.0 stamps its task's stream time too,
-    /// which responses have advanced.
+    /// A subscription's stamp counts only if it is marked as ahead. The others are of 0.4.0, and have a stream time
+    /// that responses have advanced.
     fn stamp_of(&self, record: &InputRecord) -> Option<OrderStamp> {
         let (stamp, _) = self.split_key(record);
         stamp.filter(|stamp| stamp.is_ahead || self.order != InputOrder::BySubscriber)
@@ -68,8 +67,9 @@ impl InputState {
         match self.order {
             InputOrder::ByKey => Some(LastOfKey::new(input, self.split_key(record).1?)),
             InputOrder::BySubscriber => Some(LastOfKey::new(input, &subscriber_of(record)?)),
-            // Stamps keep a writer's order, except after a tombstone or a row from the future.
-            InputOrder::ByTime if self.keeps_writer_order => {
+            InputOrder::ByVersion => Some(LastOfKey::new(input, &version_of(record)?)),
+            // Stamps keep a writer's order, except after a row from the future.
+            InputOrder::ByTime if self.keeps_offsets => {
                 let (stamp, key) = self.split_key(record);
                 Some(LastOfKey::new(input, stamp.and(key)?))
             }
@@ -78,7 +78,7 @@ impl InputState {
     }
 
     /// A record's position in the buffer: the time of its upstream stamp, or else its own. It never precedes the previous
-    /// record of its key (`ByKey`) or partition (`Sequential`). Notes the position for the next record.
+    /// record with which its [`InputOrder`] keeps it in order. Notes the position for the next record.
     pub fn position_of(&mut self, timed: &TimedRecord, state: &mut dyn StateStore) -> SortPosition {
         let stamp = self.stamp_of(&timed.record);
         let last_of_key = self.last_of_key(timed.input, &timed.record);

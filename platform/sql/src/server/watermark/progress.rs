@@ -88,32 +88,19 @@ pub struct ProgressSnapshot {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OrderStamp {
     pub time_ms: i64,
-    /// Whether the time is doubtful, so that later stamps may be less.
+    /// Whether the time is doubtful, or is not the stream time, so that later stamps may be less.
     pub is_ahead: bool,
 }
 
 /// What the key of a repartition record tells its reader about the record's order.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct WriterOrder {
-    /// The input partition whose order the record has. It is negative for a [subscriber](WriterOrder::of_subscriber).
+    /// The input partition whose order the record has.
     pub partition: i32,
     pub stamp: Option<OrderStamp>,
 }
 
 impl WriterOrder {
-    /// The order of the subscriptions and responses for a change of a foreign-key join's left table. `merged_ms` is
-    /// the time at which that change takes effect. For a row from the future, the timestamp does not tell it.
-    pub fn of_subscriber(partition: i32, merged_ms: Option<i64>) -> WriterOrder {
-        WriterOrder {
-            // The right table's task with the same number writes responses too, and is behind this one.
-            partition: !partition,
-            stamp: merged_ms.map(|time_ms| OrderStamp {
-                time_ms,
-                is_ahead: true,
-            }),
-        }
-    }
-
     /// A reader keeps the records of one key in order. But those from different partitions have no order other than
     /// their times, so they get different keys. Otherwise one task's row from the future would hold up the earlier
     /// rows of a slower task.

@@ -19,7 +19,7 @@ use super::dataflow::{InputOrder, OrderPlan};
 use super::input_state::InputState;
 use super::left_queue::LeftQueue;
 use super::probe::{Probe, UpstreamInput, Watermark, inputs_of, upstream_time_ms};
-use super::progress::{InputProgress, OrderStamp, ProgressSnapshot, WriterOrder};
+use super::progress::{InputProgress, OrderStamp, ProgressSnapshot};
 use super::reorder_buffer::{BufferKeys, ReorderBuffer};
 use super::stream_time::StreamTime;
 use crate::engine::{DelayedRows, GoneVersions, StateStore, Topology, is_far_future};
@@ -48,7 +48,7 @@ pub struct InputSorter {
     is_unfinished: bool,
     /// The time of the record in hand, if the stream time has not followed it.
     ahead_ms: Option<i64>,
-    /// The time of the last record that has passed the buffer, among those that have a time.
+    /// The greatest trusted time of the records that have passed the buffer. One without a time takes effect then.
     passed_ms: Option<i64>,
     /// The greatest stream time of this task and of those upstream, as of the last snapshot.
     upstream_time_ms: Option<i64>,
@@ -169,7 +169,7 @@ impl InputSorter {
                 .unwrap_or(plan);
             input.order = plan.orders.get(topic).copied().unwrap_or_default();
             input.is_repartition = plan.repartition_topics.contains(topic);
-            input.keeps_writer_order = plan.keeps_offsets || plan.responses_topic.as_ref() == Some(topic);
+            input.keeps_offsets = plan.keeps_offsets;
         }
         let topics = self.inputs.iter().map(|input| input.topic_partition.0.clone());
         let sources = topics
@@ -193,10 +193,12 @@ impl InputSorter {
         self.plan.sorts && !(self.has_old_buffer && self.plan.joins_by_foreign_key)
     }
 
-    /// Whether a record of this topic may overtake any earlier one of its partition.
+    /// Whether a record of this topic may overtake the earlier ones of its partition, even those of its key.
     pub fn sorts_by_time(&self, topic: &Str) -> bool {
-        let is_by_time =
-            |input: &InputState| input.order == InputOrder::ByTime && input.topic_partition.0 == *topic;
+        let is_by_time = |input: &InputState| {
+            matches!(input.order, InputOrder::ByTime | InputOrder::ByVersion)
+                && input.topic_partition.0 == *topic
+        };
         self.sorts() && self.inputs.iter().any(is_by_time)
     }
 
@@ -232,9 +234,6 @@ impl InputSorter {
             input: timed.input,
             offset: timed.record.offset,
         });
-        if self.has_passed() && timed.time_ms != NO_TIME_MS {
-            self.passed_ms = Some(timed.time_ms);
-        }
         if self.closing.has_own_sources() {
             let merges = !self.sorts();
             let is_queued = |at: usize| merges && self.partition_group.has_records_of(at);
@@ -461,7 +460,7 @@ impl InputSorter {
         now_ms: i64,
     ) {
         // A table may be far ahead of the stream that looks it up.
-        if topology.is_lookup_table(input) || self.has_passed() {
+        if topology.is_lookup_table(input) {
             return;
         }
         let is_table = topology.inputs[input].is_table;
@@ -475,6 +474,13 @@ impl InputSorter {
             true => time_ms.min(row_ms).filter(|time_ms| *time_ms <= now_ms),
             false => time_ms.filter(|time_ms| !is_far_future(*time_ms, now_ms)),
         };
+        if self.has_passed() {
+            self.passed_ms = self.passed_ms.max(trusted_ms);
+            self.ahead_ms = time_ms
+                .filter(|time_ms| *time_ms != NO_TIME_MS)
+                .or(self.passed_ms);
+            return;
+        }
         if let Some(trusted_ms) = trusted_ms {
             self.stream_time.advance(trusted_ms, now_ms);
         }
@@ -484,22 +490,21 @@ impl InputSorter {
         self.ahead_ms = time_ms.filter(|_| needs_own_time && time_ms > self.stream_time.time_ms);
     }
 
-    /// The order of the next output of the task with this partition.
-    pub fn writer_order(&self, partition: i32) -> WriterOrder {
+    /// The stamp for the task's next output.
+    pub fn stamp(&self) -> Option<OrderStamp> {
         if self.has_passed() {
-            return WriterOrder::of_subscriber(partition, self.passed_ms);
+            // Without a stamp, a subscription from the future would take the time of any writer's next record. Its
+            // stage has no stream time, so a later stamp may always be less.
+            return self.ahead_ms.map(|time_ms| OrderStamp {
+                time_ms,
+                is_ahead: true,
+            });
         }
-        WriterOrder {
-            partition,
-            stamp: self.stamp(),
-        }
-    }
-
-    pub(super) fn stamp(&self) -> Option<OrderStamp> {
         if !self.plan.stamps {
             return None;
         }
         let (time_ms, is_ahead) = match self.ahead_ms {
+            // A response must not overtake an earlier one, even if the clock has gone back.
             ahead_ms if self.plan.responds => {
                 (ahead_ms.max(self.stream_time.greatest_ms), ahead_ms.is_some())
             }
@@ -726,7 +731,7 @@ impl InputSorter {
         };
         let complete_ms = |input: &InputState| match input.order {
             InputOrder::Sequential => input.latest_ms?.checked_sub(1),
-            InputOrder::ByKey | InputOrder::BySubscriber | InputOrder::ByTime => None,
+            InputOrder::ByKey | InputOrder::BySubscriber | InputOrder::ByVersion | InputOrder::ByTime => None,
         };
         let limit_ms = self
             .unread_inputs()

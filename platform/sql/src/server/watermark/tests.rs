@@ -14,9 +14,10 @@ use super::{InputProgress, InputSorter, SortedInput, Stage, WriterOrder};
 use crate::engine::{InputRecord, MemoryStore, Topology};
 use crate::language;
 use crate::metastore::Metastore;
-use crate::server::partition_group::PartitionGroup;
+use crate::server::partition_group::{NO_TIME_MS, PartitionGroup};
 use crate::settings::Settings;
 use crate::tests::SeededRng;
+use crate::value::{Value, encode_row};
 
 const SOURCES: &str = "
     CREATE STREAM a (k VARCHAR KEY, g VARCHAR, v INT) WITH (KAFKA_TOPIC='a', VALUE_FORMAT='JSON');
@@ -78,6 +79,10 @@ impl TestTask {
     }
 
     fn fetch(&mut self, key: Bytes, timestamp_ms: i64) {
+        self.fetch_value(key, None, timestamp_ms);
+    }
+
+    fn fetch_value(&mut self, key: Bytes, value: Option<Bytes>, timestamp_ms: i64) {
         let end = self.snapshot.ends.entry((self.topic.clone(), 0)).or_default();
         self.sorter.partition_group.push(ConsumedRecord {
             topic: self.topic.clone(),
@@ -85,7 +90,7 @@ impl TestTask {
             offset: *end,
             timestamp_ms,
             key: Some(key),
-            value: None,
+            value,
             headers: Vec::new(),
         });
         *end += 1;
@@ -282,7 +287,7 @@ fn a_join_in_one_task_keeps_its_windows_open_for_the_slower_stream() {
 #[test]
 fn a_join_by_a_foreign_key_sorts_its_subscriptions_and_responses() {
     for (part, order, passed_topic) in [
-        (0, InputOrder::ByTime, Some("t")),
+        (0, InputOrder::ByVersion, Some("t")),
         (1, InputOrder::BySubscriber, None),
     ] {
         let task = TestTask::new(&[FOREIGN], part);
@@ -294,21 +299,46 @@ fn a_join_by_a_foreign_key_sorts_its_subscriptions_and_responses() {
 }
 
 #[test]
-fn responses_are_sorted_by_time_but_those_of_one_writer_for_one_row_keep_their_order() {
+fn the_responses_for_one_version_keep_their_order_whichever_release_has_written_them() {
     let mut reader = TestTask::new(&[FOREIGN], 0);
-    let responder = |partition, time_ms, is_ahead| WriterOrder {
-        partition,
-        stamp: Some(OrderStamp { time_ms, is_ahead }),
-    };
-    for order in [
-        WriterOrder::of_subscriber(0, Some(40)),
-        responder(1, 5000, true),
-        responder(1, 10, false),
-        responder(0, 20, false),
+    // The keys of 0.4.0 lack the writer's partition.
+    for (key, hash, time_ms, is_ahead) in [
+        ("x\0\0\0\0", 1, 5000, true),
+        ("x", 1, 10, false),
+        ("x", 2, 20, false),
     ] {
-        reader.fetch(order.record_key(Some(b"x")).unwrap(), 0);
+        let response = encode_row(&[
+            Value::Struct([Value::text("x")].into()),
+            Value::Struct([Value::BigInt(hash), Value::Null].into()),
+            Value::Null,
+        ]);
+        let key = OrderStamp { time_ms, is_ahead }.prepend_to(key.as_bytes());
+        reader.fetch_value(key, Some(response.into()), time_ms);
     }
-    assert_eq!(reader.run(0), [3, 0, 1, 2]);
+    assert_eq!(reader.run(0), [2, 0, 1]);
+    reader.sorter.prepare_commit(None, &mut reader.state);
+    assert_eq!(reader.state.into_entries().count(), 0);
+}
+
+#[test]
+fn a_subscription_without_a_time_takes_that_of_the_last_row_and_not_of_a_tombstone() {
+    let mut writer = TestTask::new(&[FOREIGN], 0);
+    writer.topic = "t".into();
+    writer.sorter = InputSorter::new(PartitionGroup::new([(writer.topic.clone(), 0)]), |_| None);
+    writer.sorter.set_plan(&writer.plan);
+    let left = writer.topology.foreign_key_inputs().unwrap().left;
+    for (merged_ms, row_ms, stamp_ms) in [
+        (10, Some(10), 10),
+        (NOW_MS, None, NOW_MS),
+        (NO_TIME_MS, Some(i64::MAX), 10),
+    ] {
+        writer.fetch("x".into(), merged_ms);
+        assert!(writer.sorter.pop(&mut writer.state).is_some());
+        writer
+            .sorter
+            .advance_stream_time(&writer.topology, left, merged_ms, row_ms, NOW_MS);
+        assert_eq!(writer.sorter.stamp().unwrap().time_ms, stamp_ms);
+    }
 }
 
 #[test]
