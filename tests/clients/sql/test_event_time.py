@@ -216,6 +216,29 @@ def test_a_doubtful_time_in_a_foreign_key_join_hides_no_earlier_version(sql, pro
     sql.await_rows(f"SELECT item, maker, stock FROM known_{items}", Counter(last_rows * len(keys)))
 
 
+def test_a_future_row_that_waits_in_a_join_holds_up_only_its_own_key(sql, producer):
+    declare(sql, "TABLE", "fees", 1)
+    declare(sql, "STREAM", "trips", 1)
+    upstream = sql.create("CREATE STREAM trips_copy AS SELECT k, v FROM trips;")
+    join = sql.create("CREATE STREAM trip_fees AS SELECT t.k AS k, f.v AS v FROM trips_copy t LEFT JOIN fees f ON t.k = f.k;")
+    sql.run(f"PAUSE {upstream};")
+    eventually(lambda: not sql.explain(upstream)["tasks"], "the copy has paused")
+    producer.send("trips", "bus", {"v": 0}, START + 2)
+    producer.flush()
+    producer.send("fees", "tram", {"v": 99}, int(time.time() * 1000) + 20 * MINUTE)
+    producer.flush()
+    eventually(lambda: sql.explain(join)["waitsFor"], "the future row waits", PATIENCE)
+    producer.send("fees", "tram", {"v": 2}, START)
+    producer.send("fees", "bus", {"v": 1}, START + 1)
+    producer.flush()
+    sql.run(f"RESUME {upstream};")
+    assert eventually(lambda: sql.rows("SELECT k, v FROM trip_fees"), "the trip is joined", PATIENCE) == Counter([("bus", 1)])
+    eventually(lambda: sql.explain(join)["records"]["read"] == 4, "all fees are processed", PATIENCE)
+    producer.send("trips", "tram", {"v": 0}, START + 3)
+    producer.flush()
+    sql.await_rows("SELECT k, v FROM trip_fees", Counter([("bus", 1), ("tram", 2)]))
+
+
 def test_rows_are_counted_if_the_version_of_their_time_is_gone(broker, sql, producer):
     admin = AdminClient({"bootstrap.servers": broker.bootstrap})
     admin.create_topics([NewTopic("tariffs", 2)])["tariffs"].result()

@@ -349,6 +349,11 @@ impl PartitionGroup {
         self.queues[at].head_ms().is_some()
     }
 
+    /// Whether the partition's records are from the future or follow one, with no record of the present behind them yet.
+    pub fn has_only_future(&self, at: usize) -> bool {
+        self.queues[at].records.len() <= self.queues[at].future
+    }
+
     /// The next record; `None` if more must be fetched first.
     pub fn pop(&mut self) -> Option<TimedRecord> {
         self.pop_from(self.oldest()?)

@@ -44,7 +44,7 @@ struct StageInput {
 /// How far a reader may reorder the records of a partition.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum InputOrder {
-    /// Not at all: SQL has not mixed the records of several tasks.
+    /// Not at all: SQL has not mixed the records of several tasks. Only a table's row from the future lets other keys pass.
     #[default]
     Sequential,
     /// By time, but the records of one key keep their order.
@@ -68,6 +68,8 @@ pub struct OrderPlan {
     pub passed_plan: Option<Box<OrderPlan>>,
     /// The streams whose producers may be behind each other, if the stage has windows and reads them itself.
     pub source_topics: BTreeSet<Str>,
+    /// The topics that no query writes, and that the stage reads only as tables.
+    pub source_tables: BTreeSet<Str>,
     pub allowance_ms: i64,
     /// The inputs whose keys may have [stamps](super::progress::OrderStamp).
     pub repartition_topics: BTreeSet<Str>,
@@ -329,6 +331,10 @@ impl Dataflow {
             other.group == stage.group && other.inputs.iter().any(reads_passed)
         });
         let fixed_orders = || stage.inputs.iter().filter_map(|input| input.fixed_order);
+        let source_tables = stage.inputs.iter().filter(|input| {
+            let mut readers = stage.inputs.iter().filter(|other| other.topic == input.topic);
+            !self.is_derived(input) && readers.all(|reader| reader.is_table)
+        });
         let mixes = |at: &usize| self.stages[*at].traits.rekeys || self.stages[*at].traits.joins;
         let repartitions = stage.inputs.iter().filter(|input| input.is_repartition);
         OrderPlan {
@@ -336,6 +342,7 @@ impl Dataflow {
             passed_topic: stage.passed_topic.clone(),
             passed_plan: subscribing.map(|at| Box::new(self.order_plan(at, partitions))),
             source_topics: sources.map(|input| input.topic.clone()).collect(),
+            source_tables: source_tables.map(|input| input.topic.clone()).collect(),
             allowance_ms: stage.allowance_ms,
             keeps_offsets,
             responds: fixed_orders().any(|order| order == InputOrder::BySubscriber),

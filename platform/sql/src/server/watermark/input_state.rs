@@ -13,6 +13,8 @@ pub struct InputState {
     pub topic_partition: TopicPartition,
     pub order: InputOrder,
     pub is_repartition: bool,
+    /// Whether it is a partition of a [user's table](super::dataflow::OrderPlan::source_tables).
+    pub is_source_table: bool,
     /// Whether an aggregate [needs each writer's order](super::dataflow::OrderPlan::keeps_offsets).
     pub keeps_offsets: bool,
     /// Whether its records [pass the buffer](super::dataflow::OrderPlan::passed_topic).
@@ -73,13 +75,24 @@ impl InputState {
                 let (stamp, key) = self.split_key(record);
                 Some(LastOfKey::new(input, stamp.and(key)?))
             }
+            InputOrder::Sequential if self.is_source_table => {
+                Some(LastOfKey::new(input, record.key.as_ref()?))
+            }
             InputOrder::Sequential | InputOrder::ByTime => None,
         }
     }
 
     /// A record's position in the buffer: the time of its upstream stamp, or else its own. It never precedes the previous
     /// record with which its [`InputOrder`] keeps it in order. Notes the position for the next record.
-    pub fn position_of(&mut self, timed: &TimedRecord, state: &mut dyn StateStore) -> SortPosition {
+    pub fn position_of(
+        &mut self,
+        timed: &TimedRecord,
+        is_future: bool,
+        state: &mut dyn StateStore,
+    ) -> SortPosition {
+        if self.is_source_table {
+            return self.position_in_table(timed, is_future, state);
+        }
         let stamp = self.stamp_of(&timed.record);
         let last_of_key = self.last_of_key(timed.input, &timed.record);
         let predecessor_ms = match &last_of_key {
@@ -100,6 +113,33 @@ impl InputState {
             last_of_key.set(position, state);
         }
         self.latest_ms = self.latest_ms.max(Some(position.time_ms));
+        position
+    }
+
+    /// A table's partition keeps its order. But a row from the future may be buffered before the next row is written,
+    /// and then holds up only its own key.
+    fn position_in_table(
+        &mut self,
+        timed: &TimedRecord,
+        is_future: bool,
+        state: &mut dyn StateStore,
+    ) -> SortPosition {
+        let mut position = SortPosition {
+            time_ms: timed.time_ms.max(self.latest_ms.unwrap_or(NO_TIME_MS)),
+            input: timed.input,
+            offset: timed.record.offset,
+        };
+        if !is_future {
+            self.latest_ms = Some(position.time_ms);
+        }
+        if let Some(last_of_key) = self.last_of_key(timed.input, &timed.record) {
+            if let Some(last) = last_of_key.get(state) {
+                position.time_ms = position.time_ms.max(last.time_ms);
+            }
+            if Some(position.time_ms) > self.latest_ms {
+                last_of_key.set(position, state);
+            }
+        }
         position
     }
 }

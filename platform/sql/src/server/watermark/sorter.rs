@@ -169,6 +169,7 @@ impl InputSorter {
                 .unwrap_or(plan);
             input.order = plan.orders.get(topic).copied().unwrap_or_default();
             input.is_repartition = plan.repartition_topics.contains(topic);
+            input.is_source_table = plan.source_tables.contains(topic);
             input.keeps_offsets = plan.keeps_offsets;
         }
         let topics = self.inputs.iter().map(|input| input.topic_partition.0.clone());
@@ -359,8 +360,10 @@ impl InputSorter {
         }
         let taken: Vec<usize> = (0..self.inputs.len()).filter(|at| self.takes_from(*at)).collect();
         for at in taken {
-            while let Some(timed) = self.partition_group.pop_from(at) {
-                let position = self.inputs[at].position_of(&timed, state);
+            while let is_future = self.partition_group.has_only_future(at)
+                && let Some(timed) = self.partition_group.pop_from(at)
+            {
+                let position = self.inputs[at].position_of(&timed, is_future, state);
                 if self.inputs[at].is_passed {
                     self.left.buffer.push(position, timed.record, state);
                     continue;
