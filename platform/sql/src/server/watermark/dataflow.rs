@@ -88,6 +88,8 @@ pub struct OrderPlan {
     pub joins_by_foreign_key: bool,
     /// Whether the time of other partitions closes a task's windows. Behind mere filters it does not, as without them.
     pub shares_time: bool,
+    /// Whether the stage has windows, of an aggregate or of a join.
+    pub has_windows: bool,
     /// Whether the query has windows or joins, in any of its stages.
     pub compares_times: bool,
     /// Whether a stage upstream [delays rows](PartTraits::delays_rows).
@@ -357,6 +359,7 @@ impl Dataflow {
             },
             is_ordered: reads_in_order && cyclic.is_empty() && !reads_delayed_rows,
             stamps: passes_on_offsets || reads_in_order && !writes_delayed_rows,
+            has_windows: stage.traits.has_windows,
             compares_times,
             reads_delayed_rows,
         }

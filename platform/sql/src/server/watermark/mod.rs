@@ -10,6 +10,7 @@
 
 mod closing_limit;
 mod dataflow;
+mod future_guard;
 mod input_state;
 mod left_queue;
 mod log_gaps;

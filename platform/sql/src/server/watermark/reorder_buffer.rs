@@ -209,7 +209,7 @@ impl ReorderBuffer {
         state.put(self.keys.summary().to_vec(), summary);
     }
 
-    fn first(&self) -> Option<SortPosition> {
+    pub fn first(&self) -> Option<SortPosition> {
         let in_memory = self.in_memory.keys().next();
         in_memory
             .into_iter()

@@ -16,6 +16,7 @@ use klamm_protocol::ids::TopicPartition;
 
 use super::closing_limit::{ClosingLimit, TimeLimit};
 use super::dataflow::{InputOrder, OrderPlan};
+use super::future_guard::FutureGuard;
 use super::input_state::InputState;
 use super::left_queue::LeftQueue;
 use super::probe::{Probe, UpstreamInput, Watermark, inputs_of, upstream_time_ms};
@@ -37,6 +38,7 @@ pub struct InputSorter {
     inputs: Vec<InputState>,
     buffer: ReorderBuffer,
     left: LeftQueue,
+    future: FutureGuard,
     /// The greatest time of the buffered records that no probe covers.
     unprobed_ms: Option<i64>,
     probe: Option<Probe>,
@@ -128,6 +130,7 @@ impl InputSorter {
             plan: Arc::default(),
             buffer: ReorderBuffer::default(),
             left: LeftQueue::new(),
+            future: FutureGuard::default(),
             ahead_ms: None,
             passed_ms: None,
             unprobed_ms: None,
@@ -183,6 +186,7 @@ impl InputSorter {
         }
         self.plan = Arc::clone(plan);
         self.left.restart();
+        self.future.forget_stopped();
         self.probe = None;
         self.release = None;
         self.closing = ClosingLimit::new(plan.allowance_ms, sources, self.stream_time.time_ms);
@@ -205,7 +209,7 @@ impl InputSorter {
 
     /// Whether [`InputSorter::pop`] has work: a record to return, or a release to complete.
     pub fn is_ready(&self) -> bool {
-        if self.is_left_ready() {
+        if self.is_left_ready() || self.future.has_overtaking() {
             return true;
         }
         if !self.sorts() {
@@ -253,6 +257,9 @@ impl InputSorter {
         if let Some(record) = self.pop_left(state) {
             return Some(SortedInput::Record(record));
         }
+        if self.future.has_overtaking() {
+            return self.pop_buffered(state).map(SortedInput::Record);
+        }
         if !self.sorts() {
             // The buffer may still have records from an earlier plan that sorted.
             if let Some(record) = self.pop_buffered(state).or_else(|| self.partition_group.pop()) {
@@ -266,6 +273,9 @@ impl InputSorter {
         }
         let release = self.release?;
         if self.has_record_up_to(release.limit_ms) {
+            if self.stops_early(release, state) {
+                return None;
+            }
             return self.pop_buffered(state).map(SortedInput::Record);
         }
         // A partition is not read to its end yet, and may have more records before the watermark.
@@ -277,6 +287,7 @@ impl InputSorter {
         self.unprobed_ms = self.unprobed_ms.filter(|time_ms| *time_ms > release.watermark_ms);
         // The probe has finished, so all records that were buffered when it began have left.
         if self.probe.is_none() {
+            self.future.forget_stopped();
             for input in self.inputs.iter_mut().filter(|input| !input.is_passed) {
                 input.processed = input.processed.max(input.probed);
             }
@@ -284,6 +295,25 @@ impl InputSorter {
         self.upstream_time_ms
             .min(self.watermark_ms)
             .map(SortedInput::Time)
+    }
+
+    /// Ends the release if the [`FutureGuard`] lets no further record leave. Windows have the closing limit instead: a
+    /// row that overtook others would make them late.
+    fn stops_early(&mut self, release: PendingRelease, state: &mut dyn StateStore) -> bool {
+        if self.plan.has_windows
+            || self.probe.is_some()
+            || !self.future.must_stop(&self.buffer, &self.inputs, self.now_ms)
+        {
+            return false;
+        }
+        self.future
+            .stop(release.watermark_ms, &mut self.buffer, &mut self.inputs, state);
+        if self.future.has_overtaking() {
+            return false;
+        }
+        self.release = None;
+        self.unprobed_ms = self.buffer.latest_ms();
+        true
     }
 
     /// The index of a partition with a record that waits for no release at all.
@@ -369,6 +399,7 @@ impl InputSorter {
                     continue;
                 }
                 self.unprobed_ms = self.unprobed_ms.max(Some(position.time_ms));
+                self.future.on_buffered(position.time_ms, self.now_ms);
                 self.buffer.push(position, timed.record, state);
             }
         }
@@ -407,7 +438,9 @@ impl InputSorter {
         let closing_ms = self
             .held_ms
             .map(|_| self.upstream_time_ms.max(self.stream_time.time_ms).unwrap_or(0));
-        self.probe = self.unprobed_ms.take().max(closing_ms).map(Probe::new);
+        let target_ms = self.unprobed_ms.take().max(closing_ms);
+        self.future.on_probe(target_ms, self.now_ms);
+        self.probe = target_ms.map(Probe::new);
         debug_assert!(
             self.probe.is_some(),
             "each buffered record is unprobed or has a probe"
@@ -578,6 +611,10 @@ impl InputSorter {
     /// output is unfinished.
     pub fn prepare_commit(&mut self, held_ms: Option<i64>, state: &mut dyn StateStore) {
         self.held_ms = held_ms;
+        while let Some((position, record)) = self.future.pop_overtaking() {
+            self.unprobed_ms = self.unprobed_ms.max(Some(position.time_ms));
+            self.buffer.push(position, record, state);
+        }
         self.buffer.save(state);
         self.left.buffer.save(state);
         let is_empty = self.buffer.earliest_ms().is_none();
@@ -746,9 +783,9 @@ impl InputSorter {
         });
     }
 
-    /// Takes the first record from the buffer.
+    /// Takes the first record from the buffer, or one that overtakes it.
     fn pop_buffered(&mut self, state: &mut dyn StateStore) -> Option<TimedRecord> {
-        let (position, record) = self.buffer.pop(state)?;
+        let (position, record) = self.future.pop_overtaking().or_else(|| self.buffer.pop(state))?;
         let timed = self.inputs.get(position.input)?.release(position, record, state);
         // No later record has to follow these, so one bad time is forgotten here.
         if self.buffer.earliest_ms().is_none() {

@@ -342,6 +342,44 @@ fn a_subscription_without_a_time_takes_that_of_the_last_row_and_not_of_a_tombsto
 }
 
 #[test]
+fn rows_from_the_future_let_no_record_overtake_a_slower_one_and_leave_under_steady_traffic() {
+    const ROUNDS: i64 = 60;
+    let latest = "CREATE TABLE r AS SELECT k, LATEST_BY_OFFSET(v) FROM s GROUP BY k;";
+    for mut rng in SeededRng::seeds(20) {
+        let mut task = TestTask::new(&[REKEY, latest], 0);
+        task.sorter.tick(NOW_MS);
+        task.fetch("k".into(), 0);
+        let mut futures_ms = Vec::new();
+        let mut released_ms = Vec::new();
+        for round in 1..=ROUNDS {
+            if round < ROUNDS - 3 && rng.below(2) == 0 {
+                futures_ms.push(2 * NOW_MS + round);
+                task.fetch("k".into(), 2 * NOW_MS + round);
+            }
+            task.sorter.begin_probe();
+            // Each round writes two records after the probe's start. The first arrives only with the next probe.
+            task.fetch("k".into(), 10 * round + 1);
+            task.fetch("k".into(), 10 * (round - 1));
+            task.sorter.observe(&task.snapshot, NOW_MS);
+            while let Some(SortedInput::Record(timed)) = task.sorter.pop(&mut task.state) {
+                released_ms.push(timed.time_ms);
+                if rng.below(3) == 0 {
+                    task.sorter.prepare_commit(None, &mut task.state);
+                }
+            }
+            let progress = task.sorter.progress(0);
+            assert!(progress.position - progress.processed <= 9, "{progress:?}");
+            assert!(progress.processed <= released_ms.len() as i64, "{progress:?}");
+        }
+        let (future, present): (Vec<i64>, Vec<i64>) =
+            released_ms.iter().partition(|time_ms| **time_ms > NOW_MS);
+        assert!(present.is_sorted(), "{present:?}");
+        assert_eq!(present.len() as i64, 2 * ROUNDS);
+        assert_eq!(future, futures_ms);
+    }
+}
+
+#[test]
 fn a_record_with_unfinished_output_does_not_count_as_processed() {
     let mut task = TestTask::new(&[COPY], 0);
     task.fetch("k".into(), 1);
