@@ -349,9 +349,10 @@ impl PartitionGroup {
         self.queues[at].head_ms().is_some()
     }
 
-    /// Whether the partition's records are from the future or follow one, with no record of the present behind them yet.
+    /// Whether the partition has only a few records from the future left, which no record of the present follows yet.
     pub fn has_only_future(&self, at: usize) -> bool {
-        self.queues[at].records.len() <= self.queues[at].future
+        let queue = &self.queues[at];
+        (queue.records.len()..=FUTURE_MAX).contains(&queue.future)
     }
 
     /// The next record; `None` if more must be fetched first.

@@ -44,7 +44,15 @@ impl FutureGuard {
         }
     }
 
-    pub fn on_probe(&mut self, target_ms: Option<i64>, now_ms: i64) {
+    pub fn on_probe(&mut self, target_ms: Option<i64>, inputs: &[InputState], now_ms: i64) {
+        // After a restart, only these tell the times of the buffered records.
+        for latest_ms in inputs
+            .iter()
+            .filter(|input| !input.is_passed)
+            .filter_map(|input| input.latest_ms)
+        {
+            self.on_buffered(latest_ms, now_ms);
+        }
         self.covered_ms = target_ms
             .filter(|time_ms| !is_future(*time_ms, now_ms))
             .or(self.present_ms);
@@ -73,33 +81,47 @@ impl FutureGuard {
         buffer.first().is_some_and(is_uncovered) && !buffer.is_large() && !inputs.iter().any(is_held_up)
     }
 
-    /// Stops a release. If records of an earlier one may overtake the buffer by now, it takes those out instead, and
-    /// has to be called again when they have left.
-    pub fn stop(
+    /// Tries to stop a release, and returns whether it has. If records of an earlier one may overtake the buffer by now,
+    /// it takes those out instead, and has to be called again when they have left.
+    pub fn try_stop(
         &mut self,
         watermark_ms: i64,
+        now_ms: i64,
         buffer: &mut ReorderBuffer,
         inputs: &mut [InputState],
         state: &mut dyn StateStore,
-    ) {
+    ) -> bool {
         debug_assert!(self.overtaking.is_empty());
         if let Some(earlier) = &self.stopped {
             let mut ends = inputs.iter().zip(&earlier.ends);
             if ends.any(|(input, end)| !input.is_passed && input.probed < *end) {
-                return;
+                return true;
             }
-            for (position, record) in Vec::from_iter(std::iter::from_fn(|| buffer.pop(state))) {
-                let is_probed = inputs
+            let records = Vec::from_iter(std::iter::from_fn(|| buffer.pop(state)));
+            let is_probed = |position: &SortPosition| {
+                inputs
                     .get(position.input)
-                    .is_some_and(|input| position.offset < input.probed);
-                if is_probed && position.time_ms <= earlier.watermark_ms {
+                    .is_some_and(|input| position.offset < input.probed)
+            };
+            // A key's new records take the time of its row from the future. If the newest always stayed behind, a busy
+            // key would never lose that time. So the release then hands out everything.
+            let has_follower = records.iter().any(|(position, _)| {
+                !is_probed(position)
+                    && is_future(position.time_ms, now_ms)
+                    && position.time_ms <= earlier.watermark_ms
+            });
+            for (position, record) in records {
+                if !has_follower && is_probed(&position) && position.time_ms <= earlier.watermark_ms {
                     self.overtaking.push_back((position, record));
                 } else {
                     buffer.push(position, record, state);
                 }
             }
-            if self.has_overtaking() {
-                return;
+            if has_follower {
+                self.covered_ms = Some(watermark_ms);
+            }
+            if has_follower || self.has_overtaking() {
+                return false;
             }
             for (input, probed) in inputs
                 .iter_mut()
@@ -114,6 +136,7 @@ impl FutureGuard {
             probed: inputs.iter().map(|input| input.probed).collect(),
             ends: inputs.iter().map(|input| input.end).collect(),
         });
+        true
     }
 
     pub fn has_overtaking(&self) -> bool {

@@ -306,9 +306,13 @@ impl InputSorter {
         {
             return false;
         }
-        self.future
-            .stop(release.watermark_ms, &mut self.buffer, &mut self.inputs, state);
-        if self.future.has_overtaking() {
+        if !self.future.try_stop(
+            release.watermark_ms,
+            self.now_ms,
+            &mut self.buffer,
+            &mut self.inputs,
+            state,
+        ) {
             return false;
         }
         self.release = None;
@@ -439,7 +443,7 @@ impl InputSorter {
             .held_ms
             .map(|_| self.upstream_time_ms.max(self.stream_time.time_ms).unwrap_or(0));
         let target_ms = self.unprobed_ms.take().max(closing_ms);
-        self.future.on_probe(target_ms, self.now_ms);
+        self.future.on_probe(target_ms, &self.inputs, self.now_ms);
         self.probe = target_ms.map(Probe::new);
         debug_assert!(
             self.probe.is_some(),

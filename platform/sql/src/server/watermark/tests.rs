@@ -380,6 +380,25 @@ fn rows_from_the_future_let_no_record_overtake_a_slower_one_and_leave_under_stea
 }
 
 #[test]
+fn a_busy_key_loses_the_time_of_its_row_from_the_future() {
+    let mut task = TestTask::new(&[REGROUP], 0);
+    task.sorter.tick(NOW_MS);
+    task.fetch("busy".into(), 2 * NOW_MS);
+    let mut released_ms = Vec::new();
+    for round in 1..=4 {
+        task.sorter.begin_probe();
+        task.fetch("other".into(), round);
+        task.fetch("busy".into(), round);
+        task.sorter.observe(&task.snapshot, NOW_MS);
+        released_ms.clear();
+        while let Some(SortedInput::Record(timed)) = task.sorter.pop(&mut task.state) {
+            released_ms.push(timed.time_ms);
+        }
+    }
+    assert_eq!(released_ms, [3, 3]);
+}
+
+#[test]
 fn a_record_with_unfinished_output_does_not_count_as_processed() {
     let mut task = TestTask::new(&[COPY], 0);
     task.fetch("k".into(), 1);
