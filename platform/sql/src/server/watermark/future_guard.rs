@@ -78,7 +78,7 @@ impl FutureGuard {
                 && input.latest_ms.is_some_and(|time_ms| is_future(time_ms, now_ms))
         };
         // Overtaking moves the whole buffer through memory.
-        buffer.first().is_some_and(is_uncovered) && !buffer.is_large() && !inputs.iter().any(is_held_up)
+        buffer.first().is_some_and(is_uncovered) && buffer.fits_in_memory() && !inputs.iter().any(is_held_up)
     }
 
     /// Tries to stop a release, and returns whether it has. If records of an earlier one may overtake the buffer by now,
@@ -99,12 +99,11 @@ impl FutureGuard {
             }
             let records = Vec::from_iter(std::iter::from_fn(|| buffer.pop(state)));
             let is_probed = |position: &SortPosition| {
-                inputs
-                    .get(position.input)
-                    .is_some_and(|input| position.offset < input.probed)
+                let probed = earlier.probed.get(position.input);
+                probed.is_some_and(|probed| position.offset < *probed)
             };
-            // A key's new records take the time of its row from the future. If the newest always stayed behind, a busy
-            // key would never lose that time. So the release then hands out everything.
+            // A key's new records take the time of its row from the future. They may not overtake, and if the newest
+            // always stayed behind, a busy key would never lose that time. So the release then hands out everything.
             let has_follower = records.iter().any(|(position, _)| {
                 !is_probed(position)
                     && is_future(position.time_ms, now_ms)

@@ -20,7 +20,10 @@ pub struct InputState {
     /// Whether its records [pass the buffer](super::dataflow::OrderPlan::passed_topic).
     pub is_passed: bool,
     pub gone: Option<GoneVersions>,
+    /// The greatest time that the buffer has got since it was last empty, except from a source table's future rows.
     pub latest_ms: Option<i64>,
+    /// The same with those rows.
+    pub greatest_ms: Option<i64>,
     /// No record before this offset is in the buffer.
     pub processed: i64,
     /// The next offset when the last probe began.
@@ -113,6 +116,7 @@ impl InputState {
             last_of_key.set(position, state);
         }
         self.latest_ms = self.latest_ms.max(Some(position.time_ms));
+        self.greatest_ms = self.greatest_ms.max(self.latest_ms);
         position
     }
 
@@ -140,6 +144,7 @@ impl InputState {
                 last_of_key.set(position, state);
             }
         }
+        self.greatest_ms = self.greatest_ms.max(Some(position.time_ms));
         position
     }
 }

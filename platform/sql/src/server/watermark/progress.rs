@@ -25,6 +25,9 @@ pub struct InputProgress {
     pub position: i64,
     /// The greatest time that the reorder buffer has got from this partition since it was last empty.
     pub latest_ms: Option<i64>,
+    /// The same without a table's rows from the future, if it has got any. 0.4.0 sorts all keys behind such a row.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub latest_present_ms: Option<i64>,
     /// The [time](super::stream_time) that the task has reached, in any of its partitions.
     pub stream_time_ms: Option<i64>,
     /// The greatest time that the task has had at a row of the present, unless that is its stream time.

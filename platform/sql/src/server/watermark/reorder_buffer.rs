@@ -145,6 +145,10 @@ impl ReorderBuffer {
         self.runs.len() >= LARGE_RUNS
     }
 
+    pub fn fits_in_memory(&self) -> bool {
+        self.memory_bytes + self.runs.len() * RUN_BYTES <= MEMORY_BYTES_MAX
+    }
+
     pub fn earliest_ms(&self) -> Option<i64> {
         self.first().map(|first| first.time_ms)
     }

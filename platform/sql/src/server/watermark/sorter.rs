@@ -93,7 +93,8 @@ impl InputSorter {
             let progress = committed(topic_partition).unwrap_or_default();
             InputState {
                 topic_partition: topic_partition.clone(),
-                latest_ms: progress.latest_ms,
+                latest_ms: progress.latest_present_ms.or(progress.latest_ms),
+                greatest_ms: progress.latest_ms,
                 processed: progress.processed,
                 gone: progress.gone,
                 ..InputState::default()
@@ -644,10 +645,12 @@ impl InputSorter {
         let is_passed = self.plan.sorts && self.inputs[at].is_passed;
         let stream_time_ms = self.stream_time.time_ms.filter(|_| !is_passed);
         let greatest_present_ms = self.stream_time.greatest_present_ms.unwrap_or(i64::MIN);
+        let (latest_ms, greatest_ms) = (self.inputs[at].latest_ms, self.inputs[at].greatest_ms);
         InputProgress {
             processed: processed.min(position),
             position,
-            latest_ms: self.inputs[at].latest_ms,
+            latest_ms: greatest_ms,
+            latest_present_ms: (latest_ms != greatest_ms).then(|| latest_ms.unwrap_or(NO_TIME_MS)),
             stream_time_ms,
             greatest_present_ms: stream_time_ms
                 .is_some_and(|time_ms| time_ms != greatest_present_ms)
@@ -793,7 +796,9 @@ impl InputSorter {
         let timed = self.inputs.get(position.input)?.release(position, record, state);
         // No later record has to follow these, so one bad time is forgotten here.
         if self.buffer.earliest_ms().is_none() {
-            self.inputs.iter_mut().for_each(|input| input.latest_ms = None);
+            for input in &mut self.inputs {
+                (input.latest_ms, input.greatest_ms) = (None, None);
+            }
         }
         Some(timed)
     }

@@ -399,6 +399,59 @@ fn a_busy_key_loses_the_time_of_its_row_from_the_future() {
 }
 
 #[test]
+fn a_record_with_the_time_of_its_key_s_future_row_overtakes_no_slower_one() {
+    let mut task = TestTask::new(&[REGROUP], 0);
+    task.sorter.tick(NOW_MS);
+    let mut offsets = Vec::new();
+    // The second record of each round arrives after the probe's start.
+    for (time_ms, slower_ms) in [(2 * NOW_MS, 1), (3, 2)] {
+        task.fetch("ahead".into(), time_ms);
+        task.sorter.begin_probe();
+        task.fetch("slower".into(), slower_ms);
+        task.sorter.observe(&task.snapshot, NOW_MS);
+        while let Some(SortedInput::Record(timed)) = task.sorter.pop(&mut task.state) {
+            offsets.push(timed.record.offset);
+        }
+    }
+    assert_eq!(offsets, [1, 3, 0, 2]);
+}
+
+#[test]
+fn a_table_s_future_row_is_in_the_progress_for_0_4_0_and_holds_up_no_other_key_after_a_restart() {
+    let join = "CREATE STREAM j AS SELECT s.k AS k, t.g FROM s JOIN t ON s.k = t.k;";
+    let mut task = TestTask::new(&[COPY, join], 0);
+    task.topic = "t".into();
+    let restart = |task: &mut TestTask, progress| {
+        task.sorter = InputSorter::new(PartitionGroup::new([(task.topic.clone(), 0)]), |_| progress);
+        task.sorter.set_plan(&task.plan);
+        task.sorter.open(&mut task.state);
+    };
+    restart(&mut task, None);
+    task.sorter.partition_group.push(ConsumedRecord {
+        topic: task.topic.clone(),
+        partition: 0,
+        offset: 0,
+        timestamp_ms: 2 * NOW_MS,
+        key: Some("ahead".into()),
+        value: None,
+        headers: Vec::new(),
+    });
+    task.sorter.partition_group.pull_back_future(0, NOW_MS);
+    task.sorter.partition_group.set_unfetched(|_| Some(0));
+    task.sorter.buffer_fetched(&mut task.state);
+    task.snapshot.ends.insert((task.topic.clone(), 0), 1);
+    task.sorter.prepare_commit(None, &mut task.state);
+    let progress = task.sorter.progress(0);
+    assert_eq!(progress.latest_ms, Some(2 * NOW_MS));
+    restart(&mut task, Some(progress));
+    task.fetch("ahead".into(), 1);
+    task.fetch("other".into(), 2);
+    task.upstream(0, 2, 0);
+    task.upstream(1, 2, 0);
+    assert_eq!(task.run(0), [2, 0, 1]);
+}
+
+#[test]
 fn a_record_with_unfinished_output_does_not_count_as_processed() {
     let mut task = TestTask::new(&[COPY], 0);
     task.fetch("k".into(), 1);
