@@ -4,7 +4,7 @@
     tests/suites.py [--jobs N] [SUITE...]
 
 tests/levels.py has the suites; those of the gate run unless others are named. The broker is $KLAMM_BIN. A suite's
-output is shown if it fails, and its reasons for skipping tests otherwise; at the end, all skips are counted by reason.
+output is shown if it fails. The run ends with the tests that it has skipped.
 Namespaces need root and iproute2; without them, the suites run one after the other in this machine's network.
 """
 
@@ -24,12 +24,13 @@ from pathlib import Path
 
 sys.dont_write_bytecode = True
 
+import skips
+from clients.binary import refuse_another_release
 from levels import BINARY, ROOT, SCRIPTS, gate_suites, split
 from times import Timing, latest_seconds, record, runs
 
 # Ends a suite that hangs. Beside the others, the console's takes twenty minutes on two slow cores.
 SUITE_SECONDS_MAX = 1800
-SKIP = re.compile(r"^(SKIPPED \[(?P<count>\d+)\] \S+|(\S+ is )?skipped:) (?P<reason>.*)", re.MULTILINE)
 # A line of pytest's --durations.
 DURATION = re.compile(r"^(?P<seconds>[\d.]+)s (?P<phase>setup|call|teardown) +(?P<test>[^\t\n]+)$", re.MULTILINE)
 # With 127.0.0.1 alone, glibc takes IPv4 for absent, and librdkafka cannot resolve "localhost".
@@ -70,7 +71,7 @@ def counted(output: str, succeeded: bool) -> Counter[str]:
     if summary := re.search(r"^clients: (\d+) passed, (\d+) failed, (\d+) skipped$", output, re.MULTILINE):
         counts.update(dict(zip(("passed", "failed", "skipped"), map(int, summary.groups()), strict=True)))
     elif succeeded:
-        counts["skipped" if re.search(r"^(\S+ is )?skipped: ", output, re.MULTILINE) else "passed"] = 1
+        counts["skipped" if skips.parse(output) else "passed"] = 1
     if not succeeded or not counts.total():
         counts["failed"] = max(counts["failed"], 1)
     return counts
@@ -102,13 +103,11 @@ class Runner:
         if isolated:
             self.environment["KLAMM_INSTALL_NETWORK"] = f"/proc/{os.getpid()}/ns/net"
         self.running: set[int] = set()
-        # One reason for each skipped test.
-        self.skips: list[str] = []
+        self.skips: set[skips.Skip] = set()
 
     def run(self, suite: str) -> Counter[str]:
         if suite.startswith("kubernetes") and not self.prefix:
-            print(f"{suite}: 1 skipped\n    it needs root", flush=True)
-            self.skips.append("it needs root")
+            self.skips.add(skips.Skip("it needs root", suite))
             return Counter(skipped=1)
         command = [*self.prefix, *command_of(suite)]
         began = time.monotonic()
@@ -132,9 +131,8 @@ class Runner:
             log.seek(0)
             output = log.read()
         counts = counted(output, succeeded=status == 0)
-        skips = [skip["reason"] for skip in SKIP.finditer(output) for _ in range(int(skip["count"] or 1))]
-        self.skips.extend(skips)
-        shown = output.splitlines() if counts["failed"] else sorted(set(skips))
+        self.skips.update(skips.parse(output, suite))
+        shown = output.splitlines() if counts["failed"] else []
         if os.WIFSIGNALED(status):
             shown.append(f"it was killed; a suite has {SUITE_SECONDS_MAX} s")
         told = ", ".join(f"{count} {kind}" for kind, count in counts.items() if count)
@@ -150,6 +148,7 @@ def main() -> int:
     parser.add_argument("suites", nargs="*", metavar="SUITE")
     parser.add_argument("--jobs", type=int, default=3 * len(os.sched_getaffinity(0)), help="suites at once; three for each core")
     arguments = parser.parse_args()
+    refuse_another_release(BINARY)
     isolated = can_isolate()
     if not isolated:
         print("no network namespace can be made: the suites run one after the other", flush=True)
@@ -165,10 +164,7 @@ def main() -> int:
         pool.shutdown(wait=False, cancel_futures=True)
         for group in list(runner.running):
             end(group)
-    if runner.skips:
-        print("skipped tests of the suites, by reason:")
-        for reason, count in Counter(runner.skips).most_common():
-            print(f"{count:7} {reason}")
+    skips.report(runner.skips)
     print(f"suites: {total['passed']} passed, {total['failed']} failed, {total['skipped']} skipped")
     return 1 if total["failed"] else 0
 

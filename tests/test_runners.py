@@ -1,5 +1,6 @@
 #!/usr/bin/env python3
-"""`tests/run --changed` leaves out nothing that a file can affect, the gate's times can be read back, and `tests/release` resumes."""
+"""`tests/run --changed` leaves out nothing that a file can affect, the gate's times can be read back, no skip goes unnoticed, and
+`tests/release` resumes."""
 
 import contextlib
 import importlib.machinery
@@ -17,8 +18,12 @@ sys.dont_write_bytecode = True
 
 import changed
 import levels
+import skips
 import suites
 import times
+from clients.binary import refuse_another_release
+
+LISTED_SKIP = "1.4.7 test_transactions.py::test_a is skipped: the line has no transactions"
 
 
 class Changed(unittest.TestCase):
@@ -106,6 +111,52 @@ class Times(unittest.TestCase):
         self.assertEqual(suites.longest_first(["new", "console", "kcat"]), ["kcat", "console", "new"])
 
 
+class Skips(unittest.TestCase):
+    def setUp(self):
+        self.folder = Path(self.enterContext(tempfile.TemporaryDirectory()))
+
+    def check(self, output, *options):
+        (self.folder / "output").write_text(output)
+        return subprocess.run([skips.__file__, *options, self.folder / "output"], capture_output=True, text=True, check=False)
+
+    def test_only_a_listed_skip_passes_a_strict_run(self):
+        done = self.check(f"3 passed\n{LISTED_SKIP}\n", "--strict")
+        self.assertEqual((done.returncode, done.stdout), (0, f"{LISTED_SKIP}\n"))
+        # The first has a listed reason, but of another client.
+        for line in (LISTED_SKIP.replace("1.4.7", "3.0.12"), "kcat test_a[x y] is skipped: kcat is not installed", "skipped: no JDK"):
+            self.assertEqual(self.check(line).returncode, 0)
+            done = self.check(f"{LISTED_SKIP}\n{line}\n", "--strict")
+            self.assertEqual(done.returncode, 1)
+            self.assertIn(line, done.stdout.partition("FAILED")[2])
+
+    def test_pytest_names_skipped_tests_and_files(self):
+        (self.folder / "test_a.py").write_text("import pytest\ndef test_b():\n    pytest.skip('no\\nJDK')\n")
+        (self.folder / "test_c.py").write_text("import pytest\npytest.skip('no Go', allow_module_level=True)\n")
+        command = ["tests/clients/run", "confluent:test_identity.py", "--", "--rootdir", self.folder, "-k", "test_b", self.folder]
+        done = subprocess.run(command, cwd=levels.ROOT, capture_output=True, text=True, check=False)
+        expected = {skips.Skip("no JDK", "confluent test_a.py::test_b"), skips.Skip("no Go", "confluent test_c.py")}
+        self.assertEqual(skips.parse(done.stdout), expected, done.stdout + done.stderr)
+
+    def test_an_ignored_test_is_a_skip_however_it_is_marked(self):
+        source = self.folder / "lib.rs"
+        source.write_text('#[ignore]\n#[test]\nfn a() {}\n#[ignore = "slow"]\nasync fn b() {}\n#[cfg_attr(unix, ignore)]\nfn c() {}\nfn d() {}\n')
+        with mock.patch.object(skips, "ROOT", self.folder):
+            self.assertEqual([skip.test for skip in skips.ignored_rust_tests([source])], ["lib.rs::a", "lib.rs::b", "lib.rs::c"])
+
+    def test_a_broker_of_another_release_is_refused_unless_the_run_asks_for_it(self):
+        binary = self.folder / "klamm"
+        binary.write_text("#!/bin/sh\necho 'klamm 0.4.0 (not optimised)'\n")
+        binary.chmod(0o755)
+        with mock.patch.dict(os.environ, KLAMM_BIN=str(binary), KLAMM_RELEASE=""):
+            for command in (["tests/suites.py", "kcat"], ["tests/clients/run", "kcat"], ["tests/release", "dist"]):
+                done = subprocess.run(command, cwd=levels.ROOT, capture_output=True, text=True, check=False)
+                self.assertEqual((done.returncode, "is klamm 0.4.0" in done.stderr), (1, True), command)
+            os.environ["KLAMM_RELEASE"] = "0.4.0"
+            refuse_another_release()
+            os.environ["KLAMM_RELEASE"] = "0.4"
+            self.assertRaises(SystemExit, refuse_another_release)
+
+
 class Release(unittest.TestCase):
     """The parts are stand-ins. `dist` and `packages` test the binary, and `macos` the sources."""
 
@@ -119,6 +170,7 @@ class Release(unittest.TestCase):
         self.binary.write_text("first")
         self.source.write_text("first")
         self.enterContext(mock.patch.dict(os.environ, KLAMM_BIN=str(self.binary)))
+        self.release.refuse_another_release = mock.Mock()
         self.release.ROOT, self.release.PASSED = folder, folder / "passed"
 
     def check(self, ran, *options, status=0, **effects):
@@ -144,11 +196,23 @@ class Release(unittest.TestCase):
         self.check("packages")
 
     def test_a_part_whose_script_skips_itself_has_not_passed(self):
-        shown = self.check("dist", "dist", status=1, dist=lambda: self.release.run_counted("echo", "skipped: no JDK"))
+        shown = self.check("dist", "dist", status=1, dist=lambda: self.release.run("echo", "skipped: no JDK"))
+        self.assertIn("failed: 1 tests were skipped without a listed reason", shown)
+
+    def test_a_part_passes_only_with_listed_skips_and_names_them_again(self):
+        def skipping(line):
+            return lambda: self.release.run("echo", f"{line}\nsuites: 3 passed, 0 failed, 1 skipped")
+
+        self.check("dist", "dist", status=1, dist=skipping("sql test_a is skipped: the machine is too slow"))
+        self.check("dist", "dist", dist=skipping(LISTED_SKIP))
+        self.assertIn(LISTED_SKIP, self.check("", "dist"))
+
+    def test_a_part_whose_tests_are_all_skipped_has_not_passed(self):
+        shown = self.check("dist", "dist", status=1, dist=lambda: self.release.run("echo", LISTED_SKIP))
         self.assertIn("skipped: all of its tests were skipped", shown)
 
     def test_only_a_pass_is_remembered_and_a_failure_revokes_it(self):
-        self.check("dist packages macos", macos=self.release.Skipped("no SDK"))
+        self.check("dist packages macos", status=1, macos=self.release.Skipped("no SDK"))
         self.check("dist", "--again", "dist", status=1, dist=subprocess.CalledProcessError(1, ["suite"]))
         self.check("dist macos")
 

@@ -118,8 +118,10 @@ def test_other_tokens_are_none(guarded):
 def java(guarded):
     """Runs one of Kafka's tools with the properties of a client."""
     launcher = brokers.kafka_launcher()
-    if launcher is None or LINE != "confluent":
-        pytest.skip("KLAMM_KAFKA names no launcher of Kafka's tools, or another line runs them")
+    if LINE != "confluent":
+        pytest.skip("the line `confluent` runs Kafka's tools")
+    if launcher is None:
+        pytest.skip("KLAMM_KAFKA names no launcher of Kafka's tools")
 
     def run(name, line, options="", **properties):
         file = guarded.folder / f"{uuid.uuid4().hex}.properties"

@@ -77,7 +77,7 @@ class Matrix:
                         if told != list(range(COUNT)):
                             self.hole(f"{peer.name} with {codec} was told of offsets {told}")
             except Missing as missing:
-                say(f"left out: {peer.name}: {missing}")
+                print(f"matrix {peer.name} is skipped: {missing}", flush=True)
                 self.peers.remove(peer)
                 for codec in peer.writes:
                     del self.places[peer, codec]

@@ -215,7 +215,7 @@ def test_each_record_counts_as_in_a_batch(seed):
             run.disturb(uploader, [])
         print(f"the event time starts at {uploader.start_ms}")
         if setup.follows_clock and uploader.delay_ms_max + BURST_MS > UPLOAD_ALLOWANCE_MS:
-            pytest.skip("the machine is too slow to upload rows within the allowance")
+            print(f"rows were uploaded {uploader.delay_ms_max:.0f} ms late, so a query may rightly have dropped some")
         if Trouble.TRANSACTIONS in setup.troubles:
             answers = batch_answers(relations, schedule.committed(with_tail=False), uploader.start_ms)
             run.await_answers([answer for answer in answers if not answer.relation.is_delayed()], "while transactions are open")
