@@ -1,6 +1,7 @@
-//! The form in which a [`ReplicaLogState`] travels to and from brokers up to 0.3.0. No other file knows it.
+//! Reads the form in which a leader of 0.5.0 sends a [`ReplicaLogState`] to a broker whose registration it does not know
+//! yet. No other file knows that form.
 //!
-//! They use `snapshot_id`, which Kafka needs only for its metadata log:
+//! It uses `snapshot_id`, which Kafka needs only for its metadata log:
 //!
 //! | `epoch` | `end_offset` | `lacks_expirable` | `lost_end` |
 //! |---|---|---|---|
@@ -14,7 +15,6 @@ use klamm_protocol::messages::fetch::{PartitionData, SnapshotId};
 
 use crate::replica::ReplicaLogState;
 
-const COMPLETE: i32 = -1;
 const COMPLETE_WITH_EXPIRABLE: i32 = 0;
 const MISSING_START: i32 = -2;
 const COMPACTED_MISSING_START: i32 = -3;
@@ -38,19 +38,6 @@ impl ReplicaLogState {
             },
         }
     }
-
-    /// Stores the state in the `snapshot_id` of a response, as the module's table shows.
-    pub(crate) fn write_snapshot_id(self, data: &mut PartitionData) {
-        let replicated_end = self.replicated_end.unwrap_or(-1);
-        let (epoch, end_offset) = match self.lost_end {
-            None if self.lacks_expirable => (COMPLETE_WITH_EXPIRABLE, replicated_end),
-            None => (COMPLETE, replicated_end),
-            Some(_) if self.lacks_expirable => (COMPACTED_MISSING_START_WITH_EXPIRABLE, replicated_end),
-            Some(_) if replicated_end >= 0 => (COMPACTED_MISSING_START, replicated_end),
-            Some(lost_end) => (MISSING_START, lost_end),
-        };
-        data.snapshot_id = SnapshotId { end_offset, epoch };
-    }
 }
 
 #[cfg(test)]
@@ -58,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_state_has_the_numbers_that_released_brokers_send() {
+    fn every_state_is_read_from_the_numbers_that_released_brokers_send() {
         for (replicated_end, lacks_expirable, lost_end, epoch, end_offset) in [
             (None, false, None, -1, -1),
             (None, true, None, 0, -1),
@@ -74,9 +61,10 @@ mod tests {
                 lacks_expirable,
                 lost_end,
             };
-            let mut data = PartitionData::default();
-            sent.write_snapshot_id(&mut data);
-            assert_eq!(data.snapshot_id, SnapshotId { end_offset, epoch });
+            let data = PartitionData {
+                snapshot_id: SnapshotId { end_offset, epoch },
+                ..PartitionData::default()
+            };
             let mut received = ReplicaLogState::from_snapshot_id(&data);
             received.lost_end = received.lost_end.map(|end| end.min(30));
             assert_eq!(received, sent);

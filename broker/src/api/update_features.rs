@@ -8,7 +8,7 @@ use klamm_protocol::{ErrorCode, Str};
 
 use crate::RequestId;
 use crate::api::next::NextAction;
-use crate::config::features::{Feature, FeatureEffect, METADATA_VERSION};
+use crate::config::features::{Feature, FeatureEffect};
 use crate::context::Context;
 use crate::ids::Waiter;
 use crate::metadata::refusal;
@@ -77,13 +77,8 @@ fn is_unknown(cx: &Context, name: &str) -> bool {
 /// Why a feature cannot go down to this level.
 fn downgrade_error(cx: &Context, name: &str, level: i16) -> Option<&'static str> {
     let feature = Feature::named(name).filter(|feature| level < feature.level(&cx.image))?;
-    if feature.effect == FeatureEffect::AlwaysOn {
-        return Some("Can't downgrade the version of this feature. It is always on.");
-    }
-    // Brokers without this feature serve everything at any level, and forget that a feature is off.
-    let mut brokers = cx.image.brokers();
-    let has_old = brokers.any(|broker| !broker.features.contains_key(METADATA_VERSION.name));
-    has_old.then_some("Can't downgrade the version of this feature. Upgrade all nodes first.")
+    (feature.effect == FeatureEffect::AlwaysOn)
+        .then_some("Can't downgrade the version of this feature. It is always on.")
 }
 
 impl PendingUpdateFeatures {

@@ -10,7 +10,7 @@ use std::path::PathBuf;
 
 use klamm_consensus::{
     BrokerHeartbeat, BrokerHeartbeatReply, BrokerRegistration, ControllerRequest, ControllerResponse,
-    Endpoint, LEASE_FEATURE, REPORTS_FEATURE, TICK_MS, lease_feature_level,
+    Endpoint, LEASE_FEATURE, TICK_MS, lease_feature_level,
 };
 use klamm_protocol::{ErrorCode, Str, Uuid};
 
@@ -22,9 +22,9 @@ use crate::event::Effect;
 use crate::ids::Waiter;
 use crate::lease::{Lease, lease_session_ms, renewal_ms};
 use crate::log_dirs::LogDirs;
-use crate::metadata::cluster::{PIPELINE_FEATURE, is_alone};
+use crate::metadata::cluster::{COMMON_FEATURES, is_alone};
 use crate::metadata::refusal;
-use crate::replica::{FETCH_EXTENSION_FEATURE, IDLE_FETCH_FEATURE, MISSING_START_FEATURE, Replicas};
+use crate::replica::Replicas;
 
 /// The name by which users set the level of this file's log lines.
 const LOG_TARGET: &str = "klamm_broker::node::registration";
@@ -174,20 +174,12 @@ impl Registration {
             features: FEATURES
                 .iter()
                 .map(|feature| (Str::from(feature.name), feature.min, feature.max))
-                .chain(
-                    [REPORTS_FEATURE, PIPELINE_FEATURE, IDLE_FETCH_FEATURE]
-                        .map(|name| (Str::from(name), 0, 0)),
-                )
+                .chain(COMMON_FEATURES.map(|name| (Str::from(name), 0, 0)))
                 .chain(
                     self.has_bucket
                         .then(|| (Str::from(klamm_consensus::TIER_FEATURE), 0, 1)),
                 )
-                .chain([
-                    (Str::from(crate::coordinator::LOSS_EPOCHS_FEATURE), 0, 0),
-                    (Str::from(MISSING_START_FEATURE), 0, 0),
-                    (Str::from(FETCH_EXTENSION_FEATURE), 0, 0),
-                    (Str::from(LEASE_FEATURE), 0, lease_level),
-                ])
+                .chain([(Str::from(LEASE_FEATURE), 0, lease_level)])
                 .collect(),
             is_ready: is_alone(cx),
         });

@@ -28,9 +28,6 @@ const RETRY_MS: u64 = 50;
 /// Most requests that wait, and most ends of other leaders' epochs that are cached while none does.
 const WAITING_MAX: usize = 10_000;
 
-/// The feature that a broker registers if its controller raises the epoch of a single replica by `LOSS_EPOCH_STEP` too.
-pub(crate) const LOSS_EPOCHS_FEATURE: &str = "klamm.loss.epochs";
-
 /// Leader epochs to ask one broker for.
 pub(super) type EpochsByLog = BTreeMap<LogKey, i32>;
 
@@ -86,9 +83,7 @@ pub(super) fn unsynced_records(
     // An election after a loss raises the epoch by `LOSS_EPOCH_STEP`, which ends the marked epoch. Clean elections stay
     // within half of that step, so they lower nothing. An offset within this broker's only replica needs no margin, as
     // only a loss can end its epoch before it.
-    let all_raise_epochs =
-        || (cx.image.brokers()).all(|broker| broker.features.contains_key(LOSS_EPOCHS_FEATURE));
-    let margin = if is_replicated(state) || (state.leader != cx.broker() && all_raise_epochs()) {
+    let margin = if is_replicated(state) || state.leader != cx.broker() {
         LOSS_EPOCH_STEP / 2
     } else {
         0

@@ -60,7 +60,6 @@ use crate::state_memory::{MemoryLedger, StateUsage};
 use crate::{ConnectionId, IoQueueId, RequestId};
 use admin_changes::AdminChanges;
 use epoch_ends::EpochEndLookups;
-pub(crate) use epoch_ends::LOSS_EPOCHS_FEATURE;
 use group::{GroupProgress, GroupRequest};
 use group_writes::GroupWrites;
 use groups::GroupHost;

@@ -18,22 +18,16 @@ use crate::metadata::backlog::Backlog;
 use crate::metadata::remote;
 use crate::peers::{CallPurpose, Channel, HEARTBEAT_SILENCE_MS, Peer, PeerRequest, PeerResponse};
 
-/// Whether the controller accepts reports about replicas, going by the releases that the brokers run.
-pub(crate) fn takes_reports(cx: &Context) -> bool {
-    cx.image
-        .brokers()
-        .all(|broker| broker.features.contains_key(REPORTS_FEATURE))
-}
-
-/// The feature that a broker registers if it serves a follower's pipeline (`connection/pipeline`).
-pub(crate) const PIPELINE_FEATURE: &str = "klamm.replica.pipeline";
-
-/// Whether followers may keep several Fetches in flight, going by the releases that the brokers run.
-pub(crate) fn serves_pipelines(cx: &Context) -> bool {
-    cx.image
-        .brokers()
-        .all(|broker| broker.features.contains_key(PIPELINE_FEATURE))
-}
+/// Klamm's own features that every broker registers. A node of 0.5.0 falls back to older behaviour beside a broker that
+/// lacks one. The controller also reads [`REPORTS_FEATURE`].
+pub(crate) const COMMON_FEATURES: [&str; 6] = [
+    REPORTS_FEATURE,
+    "klamm.loss.epochs",
+    "klamm.missing.start",
+    "klamm.replica.fetch.extension",
+    "klamm.replica.idle",
+    "klamm.replica.pipeline",
+];
 
 /// Sends requests to the active controller, and matches its responses to their waiters.
 pub(crate) struct ControllerChannel {

@@ -32,7 +32,6 @@ use crate::context::Context;
 use crate::control_event::ReplicaEvent;
 use crate::limits::{IO_QUEUE_BYTES, REPLICATION_WINDOW_BYTES};
 use crate::log_dirs::SpaceState;
-use crate::metadata::cluster::takes_reports;
 use crate::metadata::internal_topics::is_internal;
 use crate::peers::PeerResponse;
 use crate::peers::replicated::batches;
@@ -409,17 +408,8 @@ impl ReplicaShard {
                         if let Some(next) = batches.first().map(|first| first.header().leader_epoch)
                             && (0..partition.log.last_epoch().unwrap_or(0)).contains(&next) =>
                     {
-                        if may_lead(cx, key) || takes_reports(cx) {
-                            partition.on_wrong_epoch(next);
-                            FollowerAppend::Failed
-                        } else {
-                            partition.truncate_to_leader(
-                                (next, end),
-                                Some(now.unix_ms),
-                                cx.io_queue(io_queue),
-                            );
-                            FollowerAppend::Truncated
-                        }
+                        partition.on_wrong_epoch(next);
+                        FollowerAppend::Failed
                     }
                     Some(batches) => {
                         let ends = (data.high_watermark, data.log_start_offset);
@@ -479,12 +469,6 @@ impl ReplicaShard {
             _ => FollowerAppend::Failed,
         };
         if partition.log.loss().is_some() {
-            // If the controller accepts no replica reports, it begins no new leader epoch that this replica could wait
-            // for.
-            partition
-                .integrity
-                .fetched_in_epoch
-                .take_if(|_| !takes_reports(cx));
             cx.emit(ReplicaEvent::ForController(key));
             self.fetching.stop(key);
             return None;

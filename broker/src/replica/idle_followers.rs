@@ -6,10 +6,6 @@
 
 use crate::context::Context;
 
-/// The feature that a broker registers if it ends a long wait of a follower at any change, and at the follower's next
-/// Fetch.
-pub(crate) const IDLE_FETCH_FEATURE: &str = "klamm.replica.idle";
-
 /// The default of `replica.fetch.wait.max.ms`. A Fetch that has a partition to read waits no longer.
 pub(crate) const USUAL_WAIT_MS: u64 = 500;
 

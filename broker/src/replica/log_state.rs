@@ -1,12 +1,6 @@
 //! [`ReplicaLogState`]: what a Fetch response tells another replica beyond Kafka's fields.
 
-use std::sync::Arc;
-
-use klamm_consensus::Broker;
 use klamm_protocol::messages::fetch::{PartitionData, PartitionExtension};
-
-/// A broker that registers with this feature reads a [`PartitionExtension`].
-pub(crate) const FETCH_EXTENSION_FEATURE: &str = "klamm.replica.fetch.extension";
 
 /// The state of the responding replica's log. Consumers get the default.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -15,7 +9,7 @@ pub(crate) struct ReplicaLogState {
     pub replicated_end: Option<i64>,
     /// Whether the fetching replica's log ends below `Partition::expirable_end`, so that it may lack tombstones.
     pub lacks_expirable: bool,
-    /// If the log lacks its oldest segments: `Partition::lost_end`. For a compacted log, 0.3.0 may give a later offset.
+    /// If the log lacks its oldest segments: `Partition::lost_end`. For a compacted log, `compat` may give a later offset.
     pub lost_end: Option<i64>,
 }
 
@@ -41,19 +35,11 @@ impl ReplicaLogState {
         }
     }
 
-    /// Adds the state to a response, in a form that its `receiver` reads. One whose registration is not known here
-    /// yet may run any release.
-    pub fn write_to(self, data: &mut PartitionData, receiver: Option<&Arc<Broker>>) {
+    /// Adds the state to a response.
+    pub fn write_to(self, data: &mut PartitionData) {
         if self == ReplicaLogState::default() {
             return;
         }
-        match receiver.is_some_and(|broker| broker.features.contains_key(FETCH_EXTENSION_FEATURE)) {
-            true => self.write_extension(data),
-            false => self.write_snapshot_id(data),
-        }
-    }
-
-    fn write_extension(self, data: &mut PartitionData) {
         let mut extension = PartitionExtension::default();
         extension.replicated_end = self.replicated_end.unwrap_or(-1);
         extension.lacks_expirable = self.lacks_expirable;
@@ -64,7 +50,7 @@ impl ReplicaLogState {
 
 #[cfg(test)]
 mod tests {
-    use klamm_protocol::messages::fetch::{FetchResponse, SnapshotId};
+    use klamm_protocol::messages::fetch::FetchResponse;
     use klamm_protocol::record::{BatchBuilder, Compression};
     use klamm_protocol::{Decoder, Encoder, Message};
 
@@ -81,7 +67,7 @@ mod tests {
         let mut batch = BatchBuilder::new(Compression::None);
         batch.append(1, None, Some(b"value"));
         let mut data = PartitionData::default();
-        state.write_extension(&mut data);
+        state.write_to(&mut data);
         data.replace_records(batch.finish().to_bytes().into());
         let mut sent = FetchResponse::default();
         sent.responses.resize_with(1, Default::default);
@@ -95,15 +81,5 @@ mod tests {
         assert_eq!(received, sent);
         let data = &received.responses[0].partitions[0];
         assert_eq!(ReplicaLogState::read_from(data), state);
-        assert_eq!(data.snapshot_id, SnapshotId::default());
-    }
-
-    #[test]
-    fn a_receiver_of_unknown_release_gets_the_form_that_all_read() {
-        let state = ReplicaLogState::with_lost_end(Some(30));
-        let mut data = PartitionData::default();
-        state.write_to(&mut data, None);
-        assert_eq!(data.extension(), None);
-        assert_eq!(ReplicaLogState::read_from(&data), state);
     }
 }

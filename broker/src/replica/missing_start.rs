@@ -7,9 +7,6 @@ use klamm_storage::repair::PrefixCopy;
 
 use crate::IoQueueId;
 
-/// Brokers that know of missing starts name this among their features. Those of 0.2.0 do not.
-pub(crate) const MISSING_START_FEATURE: &str = "klamm.missing.start";
-
 /// The logs of this broker that lack their oldest segments. One of them is copied at a time.
 #[derive(Default)]
 pub(super) struct LogRefills {

@@ -15,7 +15,7 @@ use crate::ids::Waiter;
 use crate::job::{CheckpointEntry, OpenDone, OpenLog, topic_tag};
 use crate::limits::OPENING_MAX;
 use crate::log_dirs::{Disk, LogLocation};
-use crate::metadata::cluster::{is_alone, takes_reports};
+use crate::metadata::cluster::is_alone;
 use crate::replica::leader_acks::LeaderAcks;
 use crate::replica::maintenance::{BackgroundOpening, ShutdownPhase};
 use crate::replica::metadata::log_config;
@@ -286,7 +286,7 @@ impl Replicas {
                     if !self.repairs.fills_hole(key) {
                         self.shard_of_mut(&key).health_counters.on_opened(key, &partition);
                         partition.integrity.fetched_in_epoch =
-                            (self.repairs.was_open(key) && takes_reports(cx)).then_some(state.leader_epoch);
+                            self.repairs.was_open(key).then_some(state.leader_epoch);
                     }
                     partition.review_loss(
                         state,

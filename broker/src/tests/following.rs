@@ -26,6 +26,7 @@ use klamm_storage::LogKey;
 use super::log::{append, fetch, fetched};
 use super::settings::alter;
 use super::{CLIENT, Harness, batch, create_topic_request, expect_response};
+use crate::connection::pipeline::is_pipelined;
 use crate::control_plane::metrics::{MetricsSnapshot, RecordTimestamps};
 use crate::peers::{Channel, PeerRequest, PeerResponse};
 use crate::{Event, RequestId, router};
@@ -41,12 +42,7 @@ pub(super) fn tell<M: Message>(harness: &mut Harness, version: i16, request: &M)
 
 /// Registers broker 2, and returns its epoch.
 pub(super) fn register(harness: &mut Harness) -> i64 {
-    register_with(harness, None)
-}
-
-/// Like [`register`], with one of Klamm's own features.
-fn register_with(harness: &mut Harness, own_feature: Option<&'static str>) -> i64 {
-    let broker_epoch = register_fenced(harness, Uuid([2; 16]), own_feature);
+    let broker_epoch = register_fenced(harness, Uuid([2; 16]));
     let heartbeat = BrokerHeartbeatRequest {
         broker_id: 2,
         broker_epoch,
@@ -58,10 +54,9 @@ fn register_with(harness: &mut Harness, own_feature: Option<&'static str>) -> i6
 }
 
 /// Registers a process of broker 2 that sends no heartbeat.
-fn register_fenced(harness: &mut Harness, incarnation_id: Uuid, own_feature: Option<&'static str>) -> i64 {
+fn register_fenced(harness: &mut Harness, incarnation_id: Uuid) -> i64 {
     let features = harness.state_machines.node.image().features.iter();
     let features = features.map(|(name, level)| (name.clone(), *level));
-    let features = features.chain(own_feature.map(|name| (name.into(), 0)));
     let features = features.map(|(name, level)| Feature {
         name,
         min_supported_version: level,
@@ -121,9 +116,26 @@ fn follower_with(settings: &[(&str, &str)]) -> Harness {
     harness
 }
 
+/// Responds to the probes of the follower without any delay. It then takes its link for a fast one, and sends single Fetches.
+fn respond_to_probes(harness: &mut Harness) {
+    while let Some(at) = harness
+        .sent
+        .iter()
+        .position(|call| call.channel == Channel::Replica)
+        && let PeerRequest::Fetch(request) = &harness.sent[at].request
+        && request.session_epoch == -1
+        && is_pipelined(request)
+    {
+        let call = harness.sent.remove(at);
+        let response = PeerResponse::Fetch(FetchResponse::default());
+        harness.event(Event::Reply(call.reply(Ok(response))));
+    }
+}
+
 /// Responds to the follower's fetch. Returns the offset that it asks for next, if it names the partition.
 fn respond(harness: &mut Harness, data: PartitionData) -> Option<i64> {
     harness.pass_ms(200);
+    respond_to_probes(harness);
     let at = harness
         .sent
         .iter()
@@ -184,15 +196,6 @@ fn a_follower_that_gets_no_closer_to_its_leader_is_reported() {
         }
         assert_eq!(stuck(&harness), expected);
     }
-}
-
-#[test]
-fn a_follower_cuts_off_records_with_a_later_epoch_than_the_leaders_next_ones() {
-    let mut harness = follower();
-    assert_eq!(respond(&mut harness, two_records(0, 0)), Some(2));
-    assert_eq!(respond(&mut harness, two_records(2, 1)), Some(4));
-    assert_eq!(respond(&mut harness, two_records(4, 0)), Some(2));
-    assert_eq!(respond(&mut harness, two_records(2, 0)), Some(4));
 }
 
 #[test]
@@ -313,9 +316,8 @@ fn a_follower_is_warned_of_missed_tombstones_before_its_epoch_is_known() {
     let is_warned = [-1, 2].map(|replica_id| {
         request.replica_state.replica_id = replica_id;
         fetched(harness.ask(15, &request)).responses[0].partitions[0]
-            .snapshot_id
-            .epoch
-            >= 0
+            .extension()
+            .is_some_and(|extension| extension.lacks_expirable)
     });
     assert_eq!(is_warned, [false, true]);
 }
@@ -350,7 +352,7 @@ fn the_waiting_fetch_of_a_killed_follower_does_not_speak_for_its_next_process() 
     (request.session_epoch, request.max_wait_ms, request.topics) = (1, 10_000, Vec::new());
     let waiting = harness.send(15, &request);
     harness.pass_ms(3_000);
-    let broker_epoch = register_fenced(&mut harness, Uuid([3; 16]), None);
+    let broker_epoch = register_fenced(&mut harness, Uuid([3; 16]));
     assert_ne!(broker_epoch, request.replica_state.replica_epoch);
     copy(&mut harness, 0..0, -1);
     assert!(harness.take_response(waiting).is_none());
@@ -488,46 +490,4 @@ fn a_follower_whose_last_epoch_the_leader_has_forgotten_is_sent_behind_the_start
             if has_agreed { -1 } else { 1 }
         );
     }
-}
-
-/// Broker 2 registers none of Klamm's own features.
-#[test]
-fn a_follower_of_release_0_2_0_does_not_start_at_a_missing_start_and_is_not_taken_to_lack_it() {
-    let mut harness = Harness::new(&[("broker.session.timeout.ms", "60000")]);
-    harness.create_topic("t", 1, &[]);
-    let (node, mut jobs) = (&mut harness.state_machines.node, Vec::new());
-    let key = klamm_storage::LogKey {
-        topic_id: node.topic_id("t"),
-        partition: 0,
-    };
-    let partition = node.replicas_mut().leader_mut(&key).unwrap();
-    partition.truncate_fully_and_start_at(5, &mut jobs);
-    partition.log.set_missing_start(0, 0, &mut jobs);
-    let io_queue = partition.io_queue;
-    let dones = klamm_storage::io_queue::run(&harness.fs, jobs);
-    harness.event(Event::Lane(io_queue, dones));
-    register(&mut harness);
-    assign(&mut harness);
-    harness.pass_ms(1_000);
-    // The first is also how it asks for a whole copy of a log with records.
-    for log in [0..0, 0..3, 0..0] {
-        assert_eq!(
-            copy(&mut harness, log, -1).error_code,
-            ErrorCode::KAFKA_STORAGE_ERROR
-        );
-        harness.pass_ms(1_000);
-    }
-    let partition = harness
-        .state_machines
-        .node
-        .replicas_mut()
-        .leader_mut(&key)
-        .unwrap();
-    assert_eq!(partition.lost_end(), Some(0));
-    partition.log.set_missing_start(0, 5, &mut Vec::new());
-    let told = copy(&mut harness, 0..0, -1);
-    assert_eq!(
-        (told.error_code, told.log_start_offset),
-        (ErrorCode::OFFSET_OUT_OF_RANGE, 5)
-    );
 }

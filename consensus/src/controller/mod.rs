@@ -432,8 +432,8 @@ impl DecisionBuilder<'_> {
         policy: ReplicaPolicy,
     ) -> PartitionChange<'p> {
         let mut change = PartitionChange::of(before, policy.min_isr).candidates(policy.candidates());
-        // A broker of an earlier release sends no replica reports, and the broker of a single-node cluster sends no
-        // heartbeats.
+        // No report comes from a broker without the feature: it has not started since a restore, or a recovery has given
+        // it up. The broker of a single-node cluster sends no heartbeats.
         let mut brokers = before.replicas.iter().filter_map(|id| self.image.broker(*id));
         change.compares_logs = before.replicas.len() > before.adding().len() + 1
             && self.image.brokers.size() > 1

@@ -3,18 +3,12 @@
 use klamm_protocol::ErrorCode;
 use klamm_protocol::ids::BrokerId;
 use klamm_protocol::messages::fetch::FetchRequest;
-use klamm_storage::{LogKey, MissingStart};
+use klamm_storage::LogKey;
 
 use super::session::RequestedPartition;
 use super::{FetchCall, Handler, key_of};
 use crate::context::Context;
-use crate::replica::{FollowerPosition, MISSING_START_FEATURE, Partition};
-
-/// A follower of release 0.2.0 gets this error instead of restarting its log at the start of a leader that lacks its
-/// oldest segments. It would take that offset for the partition's start, and as leader make a complete replica delete
-/// the segments. It may also have the only copy of some: its fetch for a whole copy looks like that of an empty log.
-/// So the error ends only when a complete replica leads, the follower is upgraded, or an operator trims the partition.
-const START_AWAITED: ErrorCode = ErrorCode::KAFKA_STORAGE_ERROR;
+use crate::replica::{FollowerPosition, Partition};
 
 /// The broker that sent a request. Its epoch proves that it is the registered one; any other client that says it is a
 /// replica reads only what a consumer does, and its offsets do not count.
@@ -49,14 +43,6 @@ impl ReplicaClaim {
         let is_broker =
             cx.image.broker(self.id).is_some() || self.broker_epoch > cx.metadata_index.cast_signed();
         is_broker && state.is_some_and(|state| !state.replicas.contains(&self.id))
-    }
-
-    /// Whether the sender is a follower that runs 0.2.0, and this log lacks old segments that another replica may have.
-    fn would_misread_start(self, cx: &Context, partition: &Partition) -> bool {
-        (partition.log.missing_start()).is_some_and(MissingStart::is_recoverable)
-            && cx.image.broker(self.id).is_some_and(|broker| {
-                broker.epoch == self.broker_epoch && !broker.features.contains_key(MISSING_START_FEATURE)
-            })
     }
 
     /// Whether the broker's records before the start of the leader's log may be wrong. They are right if it may lead,
@@ -125,9 +111,6 @@ impl FetchCall {
 /// A log forgets the epochs before its start. A follower whose last epoch is one of those may have diverged there,
 /// and what it knows of producers would stay wrong after it has deleted the records. So it gets an end offset below
 /// the log start, and restarts its log like any follower that is behind.
-///
-/// # Errors
-/// Also [`START_AWAITED`].
 fn divergence(
     cx: &Context,
     claim: Option<ReplicaClaim>,
@@ -135,18 +118,11 @@ fn divergence(
     requested: &RequestedPartition,
 ) -> Result<Option<(i32, i64)>, ErrorCode> {
     let (start, epoch) = (partition.log.log_start_offset(), requested.last_fetched_epoch);
-    let may_restart = !claim.is_some_and(|claim| claim.would_misread_start(cx, partition));
-    if !may_restart && requested.offset < start {
-        return Err(START_AWAITED);
-    }
     let diverging = partition.diverges(requested.offset, epoch)?;
     let first = partition.log.leader_epochs().entries().first();
     let begins_anew = (0..start).contains(&requested.log_start_offset)
         && start <= requested.offset
         && first.is_some_and(|first| (0..first.0).contains(&epoch))
         && claim.is_some_and(|claim| claim.is_unproven(cx, key, partition));
-    match begins_anew.then_some((epoch, start - 1)).or(diverging) {
-        Some((_, end)) if !may_restart && end < start => Err(START_AWAITED),
-        diverging => Ok(diverging),
-    }
+    Ok(begins_anew.then_some((epoch, start - 1)).or(diverging))
 }

@@ -74,8 +74,7 @@ impl RepairFetch {
             Some(HostedPartition::Online(partition)) => {
                 let (start, end) = (partition.log.log_start_offset(), partition.written());
                 (data.log_start_offset, data.high_watermark) = (start, end);
-                ReplicaLogState::with_lost_end(partition.lost_end())
-                    .write_to(&mut data, cx.image.broker(sender));
+                ReplicaLogState::with_lost_end(partition.lost_end()).write_to(&mut data);
                 if partition.leads() {
                     data.current_leader = LeaderIdAndEpoch {
                         leader_id: cx.config.node_id,

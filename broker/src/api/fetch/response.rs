@@ -178,8 +178,7 @@ impl Handler<'_> {
         {
             data.preferred_read_replica = PIPELINE_WANTED;
         }
-        let follower = call.follower.and_then(|(id, _)| self.cx.image.broker(id));
-        outcome.log_state.write_to(&mut data, follower);
+        outcome.log_state.write_to(&mut data);
         if let Some((epoch, end_offset)) = outcome.diverging {
             data.diverging_epoch = EpochEndOffset { epoch, end_offset };
         }

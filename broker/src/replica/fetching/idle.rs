@@ -1,19 +1,15 @@
 //! When a fetcher lets its Fetch wait long at the leader (`replica/idle_followers`), and when it ends that wait.
 
-use klamm_protocol::ids::BrokerId;
-
 use super::fetcher::ReplicaFetcher;
 use super::request::response_timeout_ms;
 use crate::context::Context;
-use crate::replica::idle_followers::{IDLE_FETCH_FEATURE, USUAL_WAIT_MS, idle_wait_ms_max};
+use crate::replica::idle_followers::{USUAL_WAIT_MS, idle_wait_ms_max};
 
-/// The wait that an idle fetcher allows this leader; `None` if that is the usual one.
-pub(super) fn idle_wait_ms(cx: &Context, leader: BrokerId) -> Option<u64> {
-    let features = &cx.image.broker(leader)?.features;
+/// The wait that an idle fetcher allows its leader; `None` if that is the usual one.
+pub(super) fn idle_wait_ms(cx: &Context) -> Option<u64> {
     // The timeout does not grow with the wait, so that a silent leader is noticed as early as ever.
     let wait_ms = idle_wait_ms_max(cx).min(response_timeout_ms(cx) / 2);
-    let is_allowed = features.contains_key(IDLE_FETCH_FEATURE) && cx.timeouts.replica_wait_ms.is_none();
-    (is_allowed && wait_ms > USUAL_WAIT_MS).then_some(wait_ms)
+    (cx.timeouts.replica_wait_ms.is_none() && wait_ms > USUAL_WAIT_MS).then_some(wait_ms)
 }
 
 impl ReplicaFetcher {

@@ -17,7 +17,6 @@ use crate::connection::pipeline::{CONTINUE, IDLE, PIPELINED};
 use crate::context::Context;
 use crate::leaf_mutex::LeafMutex;
 use crate::metadata::brokers::peer;
-use crate::metadata::cluster::serves_pipelines;
 use crate::peers::{CallPurpose, Channel, Peer, PeerRequest};
 use crate::replica::hosted::PartitionMap;
 use crate::replica::partition::Partition;
@@ -124,7 +123,7 @@ impl FetchSender<'_> {
         let is_idle = request.topics.is_empty()
             && request.forgotten_topics_data.is_empty()
             && self.fetcher.may_wait_long(self.cx.now.elapsed_ms);
-        let wait_ms = is_idle.then(|| idle_wait_ms(self.cx, self.leader)).flatten();
+        let wait_ms = is_idle.then(|| idle_wait_ms(self.cx)).flatten();
         if let Some(wait_ms) = wait_ms {
             request.max_wait_ms = i32::try_from(wait_ms).unwrap_or(i32::MAX);
         }
@@ -138,10 +137,10 @@ impl FetchSender<'_> {
             self.fetcher.retry_ms = now_ms + BACKOFF_MS;
             return;
         };
-        if self.fetcher.link.is_probe_due(now_ms) && serves_pipelines(self.cx) {
+        if self.fetcher.link.is_probe_due(now_ms) {
             return self.send_probe(peer);
         }
-        let begins_pipeline = self.may_pipeline() && !self.fetcher.lacks_session && serves_pipelines(self.cx);
+        let begins_pipeline = self.may_pipeline() && !self.fetcher.lacks_session;
         if begins_pipeline && self.fetcher.epoch != 0 {
             self.fetcher.reset_session(now_ms);
         }

@@ -378,7 +378,7 @@ mod tests {
                 log_start_offset: 40,
                 ..PartitionData::default()
             };
-            ReplicaLogState::with_lost_end(lost_end).write_to(&mut leader, None);
+            ReplicaLogState::with_lost_end(lost_end).write_to(&mut leader);
             assert_eq!(OldStartAction::of(&leader, own_start, is_any_down), expected);
         }
     }

@@ -5,12 +5,11 @@ use std::sync::Arc;
 use super::*;
 use crate::connection::pipeline::{IDLE, is_pipelined};
 use crate::peers::PeerCall;
-use crate::replica::IDLE_FETCH_FEATURE;
 
-/// A node beside broker 2, which registers `feature`.
-pub(super) fn beside_another(feature: Option<&'static str>, settings: &[(&str, &str)]) -> Harness {
+/// A node beside broker 2.
+pub(super) fn beside_another(settings: &[(&str, &str)]) -> Harness {
     let mut harness = Harness::new(&[&[("broker.session.timeout.ms", "600000")], settings].concat());
-    register_with(&mut harness, feature);
+    register(&mut harness);
     harness
 }
 
@@ -51,6 +50,7 @@ fn fetch_after_idleness(harness: &mut Harness) -> (PeerCall, FetchRequest) {
     create(harness, "t", 1, &[2, 1]);
     for _ in 0..3 {
         harness.pass_ms(500);
+        respond_to_probes(harness);
         let (call, _) = take_fetch(harness);
         respond_without_news(harness, &call);
     }
@@ -58,16 +58,14 @@ fn fetch_after_idleness(harness: &mut Harness) -> (PeerCall, FetchRequest) {
 }
 
 #[test]
-fn an_idle_follower_waits_long_unless_its_leader_is_old_or_a_setting_forbids_it() {
-    let feature = Some(IDLE_FETCH_FEATURE);
-    for (feature, setting, wait_ms, timeout_ms) in [
-        (feature, None, 5_000, 10_500),
-        (None, None, 500, 10_500),
-        (feature, Some(("replica.fetch.wait.max.ms", "500")), 500, 10_500),
-        (feature, Some(("replica.lag.time.max.ms", "6000")), 2_000, 10_500),
-        (feature, Some(("replica.socket.timeout.ms", "1500")), 1_000, 2_000),
+fn an_idle_follower_waits_long_unless_a_setting_forbids_it() {
+    for (setting, wait_ms, timeout_ms) in [
+        (None, 5_000, 10_500),
+        (Some(("replica.fetch.wait.max.ms", "500")), 500, 10_500),
+        (Some(("replica.lag.time.max.ms", "6000")), 2_000, 10_500),
+        (Some(("replica.socket.timeout.ms", "1500")), 1_000, 2_000),
     ] {
-        let (call, request) = fetch_after_idleness(&mut beside_another(feature, setting.as_slice()));
+        let (call, request) = fetch_after_idleness(&mut beside_another(setting.as_slice()));
         assert_eq!(request.max_wait_ms, wait_ms, "{setting:?}");
         assert_eq!(call.timeout_ms, timeout_ms, "{setting:?}");
         assert_eq!(request.rack_id == IDLE, wait_ms > 500);
@@ -76,7 +74,7 @@ fn an_idle_follower_waits_long_unless_its_leader_is_old_or_a_setting_forbids_it(
 
 #[test]
 fn a_new_partition_ends_the_long_wait_of_its_fetcher() {
-    let mut harness = beside_another(Some(IDLE_FETCH_FEATURE), &[("klamm.shards", "1")]);
+    let mut harness = beside_another(&[("klamm.shards", "1")]);
     let (idle_call, _) = fetch_after_idleness(&mut harness);
     create(&mut harness, "u", 1, &[2, 1]);
     harness.pass_ms(1);
@@ -90,7 +88,7 @@ fn a_new_partition_ends_the_long_wait_of_its_fetcher() {
 
 #[test]
 fn an_idle_broker_has_few_ticks() {
-    let mut harness = beside_another(None, &[]);
+    let mut harness = beside_another(&[]);
     harness.pass_ms(2_000);
     let (end_ms, mut ticks) = (harness.now.elapsed_ms + 6_000, 0);
     while harness.now.elapsed_ms < end_ms {
@@ -105,7 +103,7 @@ fn an_idle_broker_has_few_ticks() {
 
 #[test]
 fn a_change_of_one_partition_leaves_the_others_of_its_topic_alone() {
-    let mut harness = beside_another(None, &[("klamm.shards", "1")]);
+    let mut harness = beside_another(&[("klamm.shards", "1")]);
     create(&mut harness, "t", 20, &[2, 1]);
     harness.pass_ms(100);
     let key = LogKey {
@@ -122,7 +120,7 @@ fn a_change_of_one_partition_leaves_the_others_of_its_topic_alone() {
 #[test]
 fn the_settings_of_another_broker_are_no_reason_to_resolve_any_here() {
     const BROKER: i8 = 4;
-    let mut harness = beside_another(None, &[]);
+    let mut harness = beside_another(&[]);
     for (broker, is_own) in [("1", true), ("2", false), ("", true)] {
         let before = Arc::clone(harness.state_machines.node.config());
         let code = alter(&mut harness, BROKER, broker, "message.max.bytes", Some("500000"));

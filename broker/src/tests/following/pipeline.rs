@@ -3,7 +3,6 @@
 use super::idle::{beside_another, create, respond_without_news, take_fetch};
 use super::*;
 use crate::connection::pipeline::{PIPELINE_WANTED, is_pipelined};
-use crate::metadata::cluster::PIPELINE_FEATURE;
 use crate::peers::PeerCall;
 use crate::tests::log::produce;
 
@@ -38,9 +37,9 @@ fn is_pipelined_fetch(call: &PeerCall) -> bool {
 
 #[test]
 fn a_follower_on_a_fast_link_keeps_several_fetches_in_flight_only_after_a_batch_with_acks_1() {
-    let mut leader = beside_another(Some(PIPELINE_FEATURE), &[]);
+    let mut leader = beside_another(&[]);
     create(&mut leader, "t", 1, &[1, 2]);
-    let mut follower = beside_another(Some(PIPELINE_FEATURE), &[]);
+    let mut follower = beside_another(&[]);
     create(&mut follower, "t", 1, &[2, 1]);
     follower.pass_ms(200);
 

@@ -7,9 +7,8 @@ use klamm_protocol::messages::fetch::{FetchRequest, FetchResponse, FetchableTopi
 use klamm_protocol::record::Batches;
 use klamm_protocol::{ErrorCode, Records, Uuid};
 
-use super::register_with;
+use super::{register, respond_to_probes};
 use crate::connection::pipeline::{CONTINUE, is_pipelined, set_read_offset};
-use crate::metadata::cluster::PIPELINE_FEATURE;
 use crate::peers::{Channel, PeerRequest, PeerResponse};
 use crate::tests::{Harness, batch, create_topic_request, expect_response};
 use crate::{Event, IoQueueId};
@@ -20,6 +19,8 @@ const BATCH_BYTES: usize = 400_000;
 /// Broker 2, which has one batch in each partition, and responds to each Fetch after 10 ms.
 #[derive(Default)]
 struct Leader {
+    /// Whether it responds to probes at once, so that the follower begins no pipeline.
+    is_near: bool,
     topic_id: Uuid,
     records: Records,
     /// The partitions of the session that lack their batch.
@@ -34,6 +35,9 @@ impl Leader {
     fn serve(&mut self, harness: &mut Harness, duration_ms: u64) -> u64 {
         let (mut silent_ms, mut longest_ms) = (0, 0);
         for _ in 0..duration_ms / 10 {
+            if self.is_near {
+                respond_to_probes(harness);
+            }
             let calls: Vec<_> = (harness
                 .sent
                 .extract_if(.., |call| call.channel == Channel::Replica))
@@ -104,7 +108,7 @@ fn follower(log_dirs: &str, is_pipelined: bool) -> (Harness, Leader) {
         ("log.dirs", log_dirs),
         ("replica.fetch.response.max.bytes", "1048576"),
     ]);
-    register_with(&mut harness, is_pipelined.then_some(PIPELINE_FEATURE));
+    register(&mut harness);
     let mut request = create_topic_request("t", -1, &[]);
     request.topics[0].replication_factor = -1;
     let assignment = |partition_index| CreatableReplicaAssignment {
@@ -118,6 +122,7 @@ fn follower(log_dirs: &str, is_pipelined: bool) -> (Harness, Leader) {
     let mut batch = Batches::new(bytes).next().unwrap().unwrap();
     batch.assign(0, 0);
     let leader = Leader {
+        is_near: !is_pipelined,
         topic_id: created.topics[0].topic_id,
         records: Records::from(batch.to_bytes()),
         ..Leader::default()
