@@ -18,11 +18,14 @@ use crate::metadata::backlog::Backlog;
 use crate::metadata::remote;
 use crate::peers::{CallPurpose, Channel, HEARTBEAT_SILENCE_MS, Peer, PeerRequest, PeerResponse};
 
+/// The feature that 0.5.0 was the first release to register. The controller refuses a broker without it.
+pub(crate) const REQUIRED_FEATURE: &str = "klamm.loss.epochs";
+
 /// Klamm's own features that every broker registers. A node of 0.5.0 falls back to older behaviour beside a broker that
 /// lacks one. The controller also reads [`REPORTS_FEATURE`].
 pub(crate) const COMMON_FEATURES: [&str; 6] = [
     REPORTS_FEATURE,
-    "klamm.loss.epochs",
+    REQUIRED_FEATURE,
     "klamm.missing.start",
     "klamm.replica.fetch.extension",
     "klamm.replica.idle",

@@ -25,13 +25,16 @@ use crate::context::Context;
 use crate::event::{Effect, Event, FromQuorum, ToQuorum};
 use crate::gate::{self, Authorization};
 use crate::log_dirs::IoQueueWatch;
-use crate::metadata::cluster::{is_alone, tick_ms};
+use crate::metadata::cluster::{REQUIRED_FEATURE, is_alone, tick_ms};
 use crate::peers::{CallPurpose, PeerReply};
 use crate::router::nodes::NodeRequest;
 use crate::router::{Inbound, Outbound, Request, Response};
 use crate::{CloseReason, ConnectionId, ConnectionInfo, IoQueueId, Now, RequestId};
 pub(crate) use member::Member;
 use requests::PendingApi;
+
+/// The least time between two warnings about old brokers, which repeat their registrations without a pause.
+const OLD_BROKER_WARNING_MS: u64 = 10_000;
 
 /// The state machine for Raft, the controller and the metadata log.
 pub struct Quorum {
@@ -45,6 +48,8 @@ pub struct Quorum {
     controller: Option<BrokerId>,
     /// The last term whose active controller this node has logged.
     logged_term: Option<i32>,
+    /// No warning about an old broker is logged before this time.
+    next_warning_ms: u64,
     /// What the control plane gets after this event.
     for_broker: Vec<FromQuorum>,
     tick_ms: u64,
@@ -80,6 +85,7 @@ impl Quorum {
             tick_ms: 0,
             step_ms: None,
             logged_term: None,
+            next_warning_ms: 0,
             watch: IoQueueWatch::default(),
             is_stalled: false,
         };
@@ -248,6 +254,13 @@ impl Quorum {
                 return self.respond(&caller, response.into());
             }
             NodeRequest::BrokerRegistration(request) => {
+                if !request
+                    .features
+                    .iter()
+                    .any(|feature| &*feature.name == REQUIRED_FEATURE)
+                {
+                    return self.refuse_old_broker(&caller, request.broker_id);
+                }
                 (PendingApi::Registration, requests::registration(request))
             }
             NodeRequest::BrokerHeartbeat(request) => {
@@ -278,6 +291,23 @@ impl Quorum {
                 deadline_ms,
             },
             request,
+        );
+    }
+
+    /// Refuses the registration of a broker that is more than one release behind. The response has no room for a reason,
+    /// so this node logs it.
+    fn refuse_old_broker(&mut self, caller: &Caller, broker_id: i32) {
+        let now_ms = self.cx.now.elapsed_ms;
+        if now_ms >= self.next_warning_ms {
+            self.next_warning_ms = now_ms + OLD_BROKER_WARNING_MS;
+            tracing::warn!(
+                "broker {broker_id} cannot register, as it is older than Klamm 0.5.0: upgrade it. Only neighbouring \
+                 releases can run in one cluster"
+            );
+        }
+        self.respond(
+            caller,
+            PendingApi::Registration.refused(ErrorCode::UNSUPPORTED_VERSION),
         );
     }
 

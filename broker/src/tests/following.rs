@@ -28,6 +28,7 @@ use super::settings::alter;
 use super::{CLIENT, Harness, batch, create_topic_request, expect_response};
 use crate::connection::pipeline::is_pipelined;
 use crate::control_plane::metrics::{MetricsSnapshot, RecordTimestamps};
+use crate::metadata::cluster::REQUIRED_FEATURE;
 use crate::peers::{Channel, PeerRequest, PeerResponse};
 use crate::{Event, RequestId, router};
 
@@ -55,14 +56,22 @@ pub(super) fn register(harness: &mut Harness) -> i64 {
 
 /// Registers a process of broker 2 that sends no heartbeat.
 fn register_fenced(harness: &mut Harness, incarnation_id: Uuid) -> i64 {
+    let request = registration(harness, incarnation_id);
+    tell(harness, 4, &request);
+    let image = harness.state_machines.node.image();
+    image.broker(BrokerId(2)).unwrap().epoch
+}
+
+fn registration(harness: &Harness, incarnation_id: Uuid) -> BrokerRegistrationRequest {
     let features = harness.state_machines.node.image().features.iter();
     let features = features.map(|(name, level)| (name.clone(), *level));
+    let features = features.chain([(REQUIRED_FEATURE.into(), 0)]);
     let features = features.map(|(name, level)| Feature {
         name,
         min_supported_version: level,
         max_supported_version: level,
     });
-    let registration = BrokerRegistrationRequest {
+    BrokerRegistrationRequest {
         broker_id: 2,
         incarnation_id,
         listeners: vec![Listener {
@@ -74,10 +83,7 @@ fn register_fenced(harness: &mut Harness, incarnation_id: Uuid) -> i64 {
         features: features.collect(),
         log_dirs: vec![Uuid([2; 16])],
         ..Default::default()
-    };
-    tell(harness, 4, &registration);
-    let image = harness.state_machines.node.image();
-    image.broker(BrokerId(2)).unwrap().epoch
+    }
 }
 
 /// A node that follows broker 2 in `t-0`, and is not in sync.
@@ -176,6 +182,18 @@ fn two_records(base_offset: i64, leader_epoch: i32) -> PartitionData {
         records: Some(Records::from(batch.to_bytes())),
         ..Default::default()
     }
+}
+
+#[test]
+fn a_broker_that_is_more_than_one_release_behind_cannot_register() {
+    let mut harness = Harness::new(&[]);
+    let mut request = registration(&harness, Uuid([2; 16]));
+    request
+        .features
+        .retain(|feature| &*feature.name != REQUIRED_FEATURE);
+    tell(&mut harness, 4, &request);
+    assert!(harness.state_machines.node.image().broker(BrokerId(2)).is_none());
+    register(&mut harness);
 }
 
 #[test]
