@@ -44,7 +44,6 @@ pub struct BackupChanged {
     /// No backup before this number is kept.
     pub oldest: i64,
     /// If it is not empty, it replaces [`BackupsImage::claim`]. A proposal with a claim changes nothing else, unless it takes over.
-    /// A release without claims ignores such a proposal, as its `change` is 0.
     #[field(tagged = "0+", tag = 0)]
     pub claim: Vec<OwnerEpoch>,
     /// A manifest with a lower number than this may predate a take-over of the bucket, and so belong to another copy of

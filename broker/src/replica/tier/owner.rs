@@ -213,30 +213,23 @@ impl BucketOwnership {
             || !claim.is_empty()
             || tiers.iter().next().is_some()
             || !tiers.dropped().is_empty();
-        let able = image
+        let candidates = image
             .brokers()
-            .filter_map(|broker| Some((broker, broker.features.get(TIER_FEATURE)?.1)));
-        let able: Vec<_> = able.collect();
-        // A release without marks would lose the claim from its snapshots, so the first one waits until all are
-        // upgraded.
-        let is_mixed = claim.is_empty() && able.iter().any(|(_, level)| *level == 0);
-        let candidates = able
-            .iter()
-            .filter(|(broker, level)| broker.is_active() && *level > 0);
+            .filter(|broker| broker.is_active() && broker.features.contains_key(TIER_FEATURE));
         let steward = candidates
-            .map(|(broker, _)| (broker.epoch > present.broker_epoch, broker.id, broker.epoch))
+            .map(|broker| (broker.epoch > present.broker_epoch, broker.id, broker.epoch))
             .min();
         self.steward = steward.map(|(_, id, _)| id);
         let is_it = steward.is_some_and(|(_, id, epoch)| (id, epoch) == (cx.broker(), cx.broker_epoch));
-        self.is_steward = self.takes_over || (is_it && is_needed && !is_mixed);
+        self.is_steward = self.takes_over || (is_it && is_needed);
         if !self.is_steward {
             (self.is_refused, self.failure, self.challenge_ms) = (false, None, None);
         }
         self.is_trusted = !claim.is_empty() && (0..=present.broker_epoch).contains(&cx.broker_epoch);
-        // A cluster that has written under such a release goes on while its controller is still of that release.
+        // A cluster that has written under a release without marks goes on until its first claim is committed.
         let has_history =
             || image.backups.state.change > 0 || tiers.iter().any(|(_, tier)| !tier.pointer.is_empty());
-        let is_unclaimed = claim.is_empty() && cx.broker_epoch >= 0 && (is_mixed || has_history());
+        let is_unclaimed = claim.is_empty() && cx.broker_epoch >= 0 && has_history();
         self.may_write = !self.is_refused && (self.is_trusted || is_unclaimed);
         self.waits_ms = (is_needed && !self.may_write).then(|| self.waits_ms.unwrap_or(cx.now.elapsed_ms));
         self.guarded.permit(self.may_write.then(|| WritePermit {
