@@ -8,9 +8,8 @@
 //! 0 30 50      the three offsets of a `MissingStart`
 //! ```
 //!
-//! Release 0.2.0 ignores that file. So while another replica may have the records, the log also has a *downgrade guard*: a
-//! file `incomplete` with these offsets, followed by the word `missing-start`. 0.2.0 reads only the numbers, keeps the log
-//! from leading, and copies it again. Later releases see by the word that the log lacks nothing else.
+//! Releases up to 0.5.0 have left a *downgrade guard* beside it: a file `incomplete` whose last line is `missing-start`.
+//! It marks no loss, and recovery removes it.
 
 use std::io;
 use std::path::Path;
@@ -61,8 +60,8 @@ impl MissingStart {
         })
     }
 
-    /// Replaces or removes the file, durably, and does what [`MissingStart::store_guard`] does. After a crash, the log
-    /// has this file or the mark of its loss, and no guard without this file.
+    /// Replaces or removes the file, durably. With `ends_loss`, it also removes the mark of a [`RecordLoss`]. After a crash,
+    /// a log that lacks its start has at least one of the two.
     pub(crate) fn store(
         missing: Option<MissingStart>,
         fs: &dyn Fs,
@@ -70,55 +69,28 @@ impl MissingStart {
         ends_loss: bool,
     ) -> io::Result<()> {
         let path = directory.join(MISSING_START_FILE);
-        let Some(MissingStart { start, lost_end, end }) = missing else {
-            MissingStart::store_guard(None, fs, directory, ends_loss)?;
-            ignore_not_found(fs.remove(&path))?;
-            return ignore_not_found(fs.sync_dir(directory));
-        };
-        let text = format!("0\n{start} {lost_end} {end}\n");
-        ignore_not_found(sys::replace(fs, &path, text.into()))?;
-        MissingStart::store_guard(missing, fs, directory, ends_loss)
-    }
-
-    /// Writes or removes the downgrade guard, durably. The mark of a [`RecordLoss`] has the same name, and stays unless
-    /// `ends_loss`.
-    pub(crate) fn store_guard(
-        missing: Option<MissingStart>,
-        fs: &dyn Fs,
-        directory: &Path,
-        ends_loss: bool,
-    ) -> io::Result<()> {
-        let stored = read_incomplete(fs, directory)?;
-        let guard = (missing.filter(|missing| missing.is_recoverable())).map(|missing| {
-            format!(
-                "0\n{} {} 0 0\n{MISSING_START_FILE}\n",
-                missing.lost_end, missing.end
-            )
-        });
-        let keeps_loss = !ends_loss && stored.as_deref().is_some_and(|text| !is_guard(text));
-        match guard {
-            _ if keeps_loss || stored == guard => Ok(()),
-            Some(text) => ignore_not_found(sys::replace(fs, &directory.join(INCOMPLETE_FILE), text.into())),
-            None => RecordLoss::remove(fs, directory),
+        if let Some(MissingStart { start, lost_end, end }) = missing {
+            let text = format!("0\n{start} {lost_end} {end}\n");
+            ignore_not_found(sys::replace(fs, &path, text.into()))?;
         }
+        if ends_loss {
+            RecordLoss::remove(fs, directory)?;
+        }
+        if missing.is_none() {
+            ignore_not_found(fs.remove(&path))?;
+            ignore_not_found(fs.sync_dir(directory))?;
+        }
+        Ok(())
     }
 
     /// Whether the log's file `incomplete` is only the downgrade guard.
     pub(crate) fn has_guard(fs: &dyn Fs, directory: &Path) -> io::Result<bool> {
-        Ok(read_incomplete(fs, directory)?.is_some_and(|text| is_guard(&text)))
-    }
-}
-
-fn is_guard(text: &str) -> bool {
-    text.lines().last() == Some(MISSING_START_FILE)
-}
-
-/// The content of the file `incomplete`; `None` without one.
-fn read_incomplete(fs: &dyn Fs, directory: &Path) -> io::Result<Option<String>> {
-    match sys::read_all(fs, &directory.join(INCOMPLETE_FILE), 100) {
-        Ok(content) => Ok(Some(String::from_utf8_lossy(&content).into_owned())),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) if error.kind() == io::ErrorKind::InvalidData => Ok(Some(String::new())),
-        Err(error) => Err(error),
+        match sys::read_all(fs, &directory.join(INCOMPLETE_FILE), 100) {
+            Ok(content) => Ok(String::from_utf8_lossy(&content).lines().last() == Some(MISSING_START_FILE)),
+            Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::InvalidData) => {
+                Ok(false)
+            }
+            Err(error) => Err(error),
+        }
     }
 }

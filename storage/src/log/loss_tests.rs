@@ -422,22 +422,17 @@ fn a_missing_start_outlasts_a_crash_and_ends_when_a_deletion_passes_it() {
     }
 }
 
-/// That release ignores `missing-start`, and reads `incomplete` as [`RecordLoss::read`] does.
 #[test]
-fn release_0_2_0_finds_a_log_incomplete_while_another_replica_may_have_its_start() {
+fn the_downgrade_guard_of_an_earlier_release_is_no_loss() {
     let (bench, _, bases) = without_start();
-    let holes = |bench: &Bench| Some(RecordLoss::read(&bench.fs, Path::new(DIR)).ok()?.holes);
-    let mut bench = open(&bench.fs.power_cut(1), true, false);
-    assert_eq!(holes(&bench), Some(0..bases[2]));
-    for (lost_end, expected) in [(5, Some(5..bases[2])), (bases[2], None), (0, Some(0..bases[2]))] {
-        bench.log.set_missing_start(0, lost_end, &mut bench.jobs);
-        bench.settle();
-        bench = open(&bench.fs.power_cut(2), true, false);
-        assert_eq!((holes(&bench), bench.log.loss()), (expected, None));
-    }
-    bench.log.delete_records_before(bases[2], &mut bench.jobs);
-    bench.settle();
-    assert_eq!(holes(&bench), None);
+    let guard = format!("0\n0 {} 0 0\nmissing-start\n", bases[2]);
+    sys::replace(&bench.fs, &Path::new(DIR).join("incomplete"), guard.into()).unwrap();
+    let bench = open(&bench.fs.power_cut(1), true, false);
+    assert_eq!(
+        (bench.log.loss(), bench.log.missing_start()),
+        (None, MissingStart::new(0, 0, bases[2]))
+    );
+    assert!(bench.files().iter().all(|name| name != "incomplete"));
 }
 
 #[test]
@@ -463,8 +458,6 @@ fn a_crash_at_any_step_of_copying_the_start_back_keeps_the_rest_and_leaves_no_ga
                 .map(Batch::to_bytes)
                 .eq(batches[start as usize..].iter().map(Batch::to_bytes))
         );
-        let has_guard = bench.files().iter().any(|name| name == "incomplete");
-        assert_eq!(has_guard, start > 0);
         if is_done {
             return assert_eq!(start, 0);
         }

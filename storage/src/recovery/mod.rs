@@ -205,6 +205,7 @@ fn open(
     }
     let has_missing_start = entries.iter().any(|entry| entry.name == MISSING_START_FILE);
     if has_missing_start && MissingStart::has_guard(fs, &path).map_err(in_path)? {
+        RecordLoss::remove(fs, &path).map_err(in_path)?;
         entries.retain(|entry| entry.name != INCOMPLETE_FILE);
     }
     let marks = entries

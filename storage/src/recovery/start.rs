@@ -67,9 +67,8 @@ impl LogRecovery<'_> {
             found.holes = spanning(found.holes.clone(), keys.lost_end..keys.end);
             found.write(self.fs, self.path)?;
         }
-        match missing != stored || stored.is_none() {
-            true => MissingStart::store(missing, self.fs, self.path, false)?,
-            false => MissingStart::store_guard(missing, self.fs, self.path, false)?,
+        if missing != stored || stored.is_none() {
+            MissingStart::store(missing, self.fs, self.path, false)?;
         }
         Ok((offset, missing, has_returned))
     }
