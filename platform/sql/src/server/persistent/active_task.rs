@@ -74,14 +74,6 @@ impl ActiveTask {
         self.has_work() || self.task.is_some() && self.sorter.partition_group.lag().is_some_and(|lag| lag > 0)
     }
 
-    /// Whether its last commit has left records in the reorder buffer.
-    pub fn has_buffered(&self) -> bool {
-        self.committed
-            .iter()
-            .flatten()
-            .any(|progress| progress.processed < progress.position)
-    }
-
     /// Writes what is pending to the task's store, and adds its offsets to a commit if anything has changed. They move
     /// past transaction markers too, so that tasks downstream see that nothing is left.
     pub fn prepare_commit(&mut self, mut store: Option<&mut PersistentStore>, offsets: &mut OffsetCommits) {

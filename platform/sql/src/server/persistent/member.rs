@@ -19,22 +19,14 @@ pub struct GroupMember {
     pub layout: Arc<TopicLayout>,
     pub holdings: LocalTasks,
     pub standbys: usize,
-    pub is_first_join: bool,
-    pub has_buffered: bool,
 }
 
 #[derive(Default, Serialize, Deserialize)]
 struct SubscriptionInfo {
     holdings: Vec<(TaskId, TaskReadiness)>,
-    /// Whether the worker commits its progress, and knows the reorder buffer. Those of 0.3.0 do not.
+    /// Always true. A leader of 0.5.0 switches the watermarks of all workers off if one does not say so.
     #[serde(default)]
     has_watermarks: bool,
-    /// Whether its tasks have records in their reorder buffers.
-    #[serde(default)]
-    has_buffered: bool,
-    /// Makes a worker's second subscription differ from its first, so that the group rebalances for it.
-    #[serde(default)]
-    is_first_join: bool,
 }
 
 /// The assignment that the group's leader sends to a worker.
@@ -43,9 +35,9 @@ pub struct AssignmentInfo {
     pub duties: Vec<(TaskId, TaskRole)>,
     /// The number of partitions of each sub-topology, as the leader knows them.
     pub partitions: Vec<i32>,
-    /// Whether all workers have watermarks.
+    /// Always sent as true. Without it, a worker of 0.5.0 processes records as they arrive.
     #[serde(default)]
-    pub has_watermarks: bool,
+    has_watermarks: bool,
 }
 
 /// The instance id of a worker. Its number comes first, so that each node gets a task before any gets two.
@@ -64,7 +56,7 @@ fn json(value: &impl Serialize) -> Option<Bytes> {
 }
 
 impl GroupMember {
-    fn assignment(&self, roles: TaskRoles, has_watermarks: bool) -> Bytes {
+    fn assignment(&self, roles: TaskRoles) -> Bytes {
         let mut read = Partitions::new();
         for (task, _) in roles.iter().filter(|(_, role)| **role == TaskRole::Active) {
             for (topic, partition) in self.layout.parts[task.part].inputs_of(task.partition) {
@@ -77,7 +69,7 @@ impl GroupMember {
         let share = AssignmentInfo {
             duties: roles.into_iter().collect(),
             partitions: self.layout.partitions(),
-            has_watermarks,
+            has_watermarks: true,
         };
         versioned(&ConsumerProtocolAssignment {
             assigned_partitions: read.collect(),
@@ -98,8 +90,6 @@ impl GroupProtocol for GroupMember {
             user_data: json(&SubscriptionInfo {
                 holdings: self.holdings.clone().into_iter().collect(),
                 has_watermarks: true,
-                has_buffered: self.has_buffered,
-                is_first_join: self.is_first_join,
             }),
             ..Default::default()
         })
@@ -112,16 +102,9 @@ impl GroupProtocol for GroupMember {
             let subscription: ConsumerProtocolSubscription = decode(member.introduction.clone())?;
             serde_json::from_slice::<SubscriptionInfo>(&subscription.user_data?).ok()
         };
-        let info = |member: &JoinedMember| info(member).unwrap_or_default();
-        let has_watermarks = members.iter().all(|member| info(member).has_watermarks);
-        // A worker of 0.3.0 would repeat the records that have overtaken the buffered ones.
-        let has_buffered = members.iter().any(|member| info(member).has_buffered);
-        let (members, waiting): (Vec<_>, Vec<_>) = members
-            .into_iter()
-            .partition(|member| !has_buffered || info(member).has_watermarks);
         let workers: Vec<_> = members
             .iter()
-            .map(|member| LocalTasks::from_iter(info(member).holdings))
+            .map(|member| LocalTasks::from_iter(info(member).unwrap_or_default().holdings))
             .collect();
         let node = |member: &JoinedMember| Some(member.instance.as_ref()?.split_once('-')?.1.to_owned());
         let nodes: Vec<_> = members.iter().map(node).collect();
@@ -130,8 +113,7 @@ impl GroupProtocol for GroupMember {
             .into_iter()
             .zip(assign(&tasks.collect_map(), &workers, &nodes, self.standbys));
         Ok(shares
-            .chain(waiting.into_iter().map(|member| (member, TaskRoles::new())))
-            .map(|(member, roles)| (member.member, self.assignment(roles, has_watermarks)))
+            .map(|(member, roles)| (member.member, self.assignment(roles)))
             .collect())
     }
 

@@ -77,10 +77,6 @@ pub struct Worker<'a> {
     schemas: SchemaCache,
     order: EventTimeOrder,
     upstream: UpstreamObserver,
-    /// False while the group has a worker of 0.3.0. Tasks then process records as they arrive.
-    has_watermarks: bool,
-    /// Whether a worker of 0.3.0 waits for tasks until this one has emptied its reorder buffers.
-    is_draining: bool,
     placement: PlacementCheck,
     group: Membership<GroupMember>,
     duties: TaskRoles,
@@ -162,15 +158,9 @@ impl<'a> Worker<'a> {
             },
             upstream,
             gaps: GapFinder::new(&topology, BTreeMap::new()),
-            has_watermarks: false,
-            is_draining: false,
             placement: PlacementCheck::new(&topology),
             state_manager: StateManager::new(&cluster, &layout, &services.state, &query.id, number)?,
-            group: Membership::new(
-                &cluster,
-                options,
-                group_member(query, &layout, LocalTasks::new(), true),
-            ),
+            group: Membership::new(&cluster, options, group_member(query, &layout, LocalTasks::new())),
             inputs: partition_group::consumer(&cluster, Vec::new()),
             schemas: SchemaCache::new(&services.registry),
             query,
@@ -212,7 +202,7 @@ impl<'a> Worker<'a> {
             if self.must_rebalance() {
                 self.finish_commit().await?;
                 tokio::select! {
-                    joined = self.rebalance(joining.is_some()) => joined?,
+                    joined = self.rebalance() => joined?,
                     () = stopped(stop) => break,
                 }
                 drop(joining.take());
@@ -251,7 +241,7 @@ impl<'a> Worker<'a> {
     /// before all are processed.
     async fn catch_up(&mut self, began: Instant, stop: &watch::Receiver<bool>) -> Result<bool, ServerError> {
         self.upstream.update_plans().await?;
-        for (id, active) in self.active.iter_mut().filter(|_| self.has_watermarks) {
+        for (id, active) in &mut self.active {
             active.sorter.set_plan(self.upstream.plan(id.part));
             active.sorter.tick(unix_ms());
         }
@@ -376,12 +366,7 @@ impl<'a> Worker<'a> {
     }
 
     fn must_rebalance(&self) -> bool {
-        self.group.must_join() || self.has_warmed_up() || self.is_draining && !self.has_buffered()
-    }
-
-    /// Whether the last commit of any active task has left records in its reorder buffer.
-    fn has_buffered(&self) -> bool {
-        self.active.values().any(ActiveTask::has_buffered)
+        self.group.must_join() || self.has_warmed_up()
     }
 
     fn is_running(&self, id: TaskId) -> bool {
@@ -399,29 +384,20 @@ impl<'a> Worker<'a> {
             && warming.all(|(id, _)| self.state_manager.readiness(*id) == Some(TaskReadiness::CaughtUp))
     }
 
-    /// Joins the group with the readiness of this worker's tasks, and returns its assignment. `is_first_join`
-    /// only makes the subscription differ, so that a second join causes a rebalance.
-    async fn join_group(&mut self, is_first_join: bool) -> Result<AssignmentInfo, ServerError> {
+    /// Joins the group with the readiness of this worker's tasks, and returns its assignment.
+    async fn join_group(&mut self) -> Result<AssignmentInfo, ServerError> {
         let holdings = member::tasks(&self.layout).filter_map(|id| {
             let running = self.is_running(id).then_some(TaskReadiness::Running);
             Some((id, running.or_else(|| self.state_manager.readiness(id))?))
         });
-        let role = GroupMember {
-            has_buffered: self.has_buffered(),
-            ..group_member(self.query, &self.layout, holdings.collect_map(), is_first_join)
-        };
+        let role = group_member(self.query, &self.layout, holdings.collect_map());
         self.group.change(self.group.options().clone(), role);
         Ok(self.group.join().await?)
     }
 
     /// Joins the group, and applies the new assignment. No transaction may be open.
-    async fn rebalance(&mut self, is_first_join: bool) -> Result<(), ServerError> {
-        let mut share = self.join_group(is_first_join).await?;
-        // After a crash, a static member gets its old assignment back, which may be from before its upgrade.
-        if is_first_join && !share.has_watermarks {
-            share = self.join_group(false).await?;
-        }
-        self.has_watermarks = share.has_watermarks;
+    async fn rebalance(&mut self) -> Result<(), ServerError> {
+        let share = self.join_group().await?;
         let exists = |(id, _): &(TaskId, TaskRole)| id.part < self.layout.parts.len();
         if share.partitions != self.layout.partitions() || !share.duties.iter().all(exists) {
             return Err(ServerError::Unavailable(
@@ -454,7 +430,6 @@ impl<'a> Worker<'a> {
             }
             self.active.insert(*id, active);
         }
-        self.is_draining = !self.has_watermarks && self.has_buffered();
         self.inputs = partition_group::consumer(&self.cluster, starts);
         self.gaps = GapFinder::new(&self.topology, self.inputs.positions());
         self.health.send_modify(|health| health.failure = None);
@@ -782,17 +757,10 @@ async fn watch_partition_counts(layout: Arc<TopicLayout>, admin: Admin) -> Serve
     }
 }
 
-fn group_member(
-    query: &PersistentQuery,
-    layout: &Arc<TopicLayout>,
-    holdings: LocalTasks,
-    is_first_join: bool,
-) -> GroupMember {
+fn group_member(query: &PersistentQuery, layout: &Arc<TopicLayout>, holdings: LocalTasks) -> GroupMember {
     GroupMember {
         layout: Arc::clone(layout),
         holdings,
-        is_first_join,
-        has_buffered: false,
         standbys: query.settings.standbys(),
     }
 }

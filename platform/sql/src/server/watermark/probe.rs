@@ -210,7 +210,7 @@ pub fn inputs_of<'a>(
             .filter_map(move |(topic_partition, end)| {
                 let progress = match committed.and_then(|committed| committed.get(topic_partition)) {
                     Some(Some(progress)) => *progress,
-                    // That query may run on an older version, which never tells its progress.
+                    // A tool or a version before 0.4.0 has committed the offset, and that query may never tell its progress.
                     Some(None) if !stage.is_same_query => return None,
                     _ => InputProgress::default(),
                 };
