@@ -183,12 +183,5 @@ def test_stopped_paused_and_misplaced_queries_go_on_after_an_upgrade():
 
         click(JsonProducer(broker, "murmur2_random"))
         eventually(lambda: "misplaced_key" in node.explain(running)["records"]["faultsByReason"], "the query reports its keys", PATIENCE)
-        added = node.create("CREATE TABLE d AS SELECT k, COUNT(*) AS n FROM clicks GROUP BY k;")
+        node.create("CREATE TABLE d AS SELECT k, COUNT(*) AS n FROM clicks GROUP BY k;")
         await_counts("d", 3)
-        # The earlier version would run the new query with another plan, so it must leave it alone.
-        restart(before)
-        click(producer)
-        eventually(lambda: node.explain(running)["records"]["read"], "the earlier queries run", PATIENCE)
-        assert not node.explain(added)["tasks"]
-        restart(None)
-        await_counts("d", 4)

@@ -30,7 +30,8 @@ use crate::settings::Settings;
 
 const TOPIC: Str = Str::from_static("_confluent-ksql-default__command_topic");
 
-/// The fields for a command's owner that 0.3.0, 0.4.0 and 0.5.0 were the first to read. The last present one counts.
+/// The fields that may have a command's owner. The last present one counts: 0.4.0 and 0.5.0 have stored some owners in the
+/// later fields, with a text in the earlier ones that kept older nodes from starting the query.
 const OWNER_FIELDS: [&str; 3] = ["klammOwner", "klammRunsAs", "klammQueryOwner"];
 
 /// How many results are kept for waiting requests.
@@ -425,17 +426,6 @@ fn command_record(
     }
     if *facts != CommandFacts::default() {
         command["klammFacts"] = json!(facts);
-    }
-    // A node of an earlier version would run this query with another plan, and damage its state. It does not start a
-    // query whose owner it cannot read, but it still learns of the stream or table.
-    let [first, second, third] = OWNER_FIELDS;
-    if !facts.unplaced_sources.is_empty() {
-        command[third] = command[first].take();
-        command[first] = "this query needs Klamm 0.5.0".into();
-        command[second] = command[first].clone();
-    } else if facts.repartitions_joins {
-        command[second] = command[first].take();
-        command[first] = "this query needs Klamm 0.4.0".into();
     }
     ProducerRecord {
         topic: TOPIC,

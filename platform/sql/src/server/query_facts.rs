@@ -43,7 +43,6 @@ impl Server {
             if is_placed || !query.settings.is_on(JOIN_REPARTITION) {
                 continue;
             }
-            // Nodes of 0.4.0 know the first fact, and can run such a join.
             if joins && source.query.is_none() {
                 facts.repartitions_joins = true;
             } else {
