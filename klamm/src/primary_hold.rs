@@ -9,7 +9,6 @@ use klamm_broker::server::Observer;
 use klamm_client::Options;
 use klamm_client::clock::unix_ms;
 use klamm_consensus::{ConfigResource, MetadataImage};
-use klamm_protocol::ErrorCode;
 use klamm_standby::{CONFIRMED, RoleCheck, StoredRole};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -122,25 +121,16 @@ async fn check_role(observer: Observer, options: Options, is_confirmed: &watch::
             },
             () = tokio::time::sleep(tick), if needs_timer => {}
             () = is_proved => check.confirm(),
-            Some(Ok(is_known)) = store.join_next() => if !is_known {
-                check.confirm();
-            },
+            Some(_) = store.join_next() => {}
         }
     }
 }
 
-/// Returns whether the controller knows the setting. With one of 0.4.0, neither a broker nor a command could end the wait.
-async fn store_confirmed(options: Options, value: bool) -> bool {
-    let error = klamm_link::store_confirmed(options, value).await.err();
-    if let Some(error) = &error {
-        if !value && error.code() == Some(ErrorCode::INVALID_REQUEST) {
-            tracing::warn!("standby: the role is not checked, as the controller does not know {CONFIRMED}");
-            return false;
-        }
+async fn store_confirmed(options: Options, value: bool) {
+    if let Err(error) = klamm_link::store_confirmed(options, value).await {
         tracing::warn!("standby: {CONFIRMED} cannot be set at present: {error}");
     }
     tokio::time::sleep(STORE_PAUSE).await;
-    true
 }
 
 /// Tells the next process how long the outage was. It is not synced: a lost or older time only makes that seem longer.

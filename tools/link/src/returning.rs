@@ -2,7 +2,6 @@
 
 use klamm_client::admin::{ConfigChange, ConfigResource};
 use klamm_client::{Admin, Cluster, Error, Options};
-use klamm_protocol::ErrorCode;
 use klamm_standby::{CONFIRMED, await_proof_of_role};
 
 use crate::access::ClientAccess;
@@ -15,14 +14,7 @@ use crate::definition::link_options;
 pub async fn store_confirmed(options: Options, is_confirmed: bool) -> Result<(), Error> {
     let admin = Admin::new(Cluster::connect(link_options(options)).await?);
     let change = ConfigChange::Set(CONFIRMED.into(), is_confirmed.to_string().into());
-    match admin.alter_configs(&ConfigResource::AllBrokers, &[change]).await {
-        // A controller of 0.4.0 refuses any value, but removes the one that a newer controller has stored.
-        Err(error) if is_confirmed && error.code() == Some(ErrorCode::INVALID_REQUEST) => {
-            let removal = [ConfigChange::Unset(CONFIRMED.into())];
-            admin.alter_configs(&ConfigResource::AllBrokers, &removal).await
-        }
-        result => result,
-    }
+    admin.alter_configs(&ConfigResource::AllBrokers, &[change]).await
 }
 
 /// Returns once the journal or the receipts of the broker's own cluster show that it is still the primary.

@@ -188,15 +188,7 @@ async fn switch_mode(
     generation: u64,
     mode: Option<DrillMode>,
 ) -> Result<(), LinkError> {
-    match set_drill(own, generation, mode).await {
-        // A controller of 0.4.0 does not know this mode. The brokers then report the records after the cut as a loss.
-        Err(error)
-            if mode == Some(DrillMode::Preparing) && error.code() == Some(ErrorCode::INVALID_REQUEST) =>
-        {
-            set_drill(own, generation, None).await?;
-        }
-        result => result?,
-    }
+    set_drill(own, generation, mode).await?;
     await_role(own, |role| role.generation >= generation).await;
     Ok(())
 }

@@ -4,8 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::convert::Infallible;
 use std::pin::pin;
 
-use klamm_protocol::Str;
-use klamm_protocol::standby::{CLIENT_ID, client_id_in};
+use klamm_protocol::standby::client_id_in;
 
 use crate::access::{ClusterAccess, LinkError};
 use crate::confirmation::keep_confirming;
@@ -16,7 +15,6 @@ use crate::journal::{Journal, LinkJournal};
 use crate::phases::advance_phase;
 use crate::progress::MirrorProgress;
 use crate::reporter::{LinkActivity, LinkReporter};
-use crate::settings::older_broker;
 use crate::source::{ExpectedSource, SourceError};
 use crate::state::{LinkContext, LinkPhase};
 use crate::tasks::{TaskMutex, first_of};
@@ -28,8 +26,6 @@ pub struct LinkRunner<'a, H> {
     reporter: LinkReporter<'a, H>,
     /// The journal's end after this runner's last record.
     written_end: Cell<i64>,
-    /// Whether all brokers of the own cluster were found to read the generation in a client id.
-    are_brokers_current: Cell<bool>,
     /// Whether the link may have copied a change since the last mark, also in an earlier process.
     is_mark_due: Cell<bool>,
 }
@@ -42,7 +38,6 @@ impl<'a, H: LinkHost> LinkRunner<'a, H> {
             cx,
             reporter: LinkReporter::new(host, progress),
             written_end: Cell::new(0),
-            are_brokers_current: Cell::new(false),
             is_mark_due: Cell::new(true),
         }
     }
@@ -55,7 +50,6 @@ impl<'a, H: LinkHost> LinkRunner<'a, H> {
                 Ok(()) => {}
                 Err(LinkError::Superseded) => own.pause(JOURNAL_INTERVAL_MS).await,
                 Err(error) => {
-                    self.are_brokers_current.set(false);
                     self.reporter.report_error(LinkActivity::Phase, Some(error));
                     own.pause(BACKOFF_MS).await;
                 }
@@ -82,15 +76,11 @@ impl<'a, H: LinkHost> LinkRunner<'a, H> {
             journal.write(own, journal.state.clone()).await?;
         }
         self.host.expect_source(ExpectedSource::of(&journal));
-        let has_older_broker = self.has_older_broker().await;
         loop {
             let end = journal.end;
             self.written_end.set(end);
             self.reporter.report_journal(&journal);
-            self.host.set_client_id(match has_older_broker {
-                true => Str::from_static(CLIENT_ID),
-                false => client_id_in(journal.state.generation),
-            });
+            self.host.set_client_id(client_id_in(journal.state.generation));
             if journal.is_drill_open() || journal.state.phase == LinkPhase::Primary {
                 self.reporter.report_error(LinkActivity::Phase, None);
                 return self.await_command(journal).await;
@@ -136,16 +126,6 @@ impl<'a, H: LinkHost> LinkRunner<'a, H> {
         }
         let confirm = pin!(keep_confirming(own, self.host.peer_cluster(), &shared));
         first_of(&mut [changed, confirm]).await
-    }
-
-    /// A broker of 0.3.0 knows a link only by the plain client id, and would refuse the offsets of a failover otherwise.
-    async fn has_older_broker(&self) -> bool {
-        if self.are_brokers_current.get() {
-            return false;
-        }
-        let found = older_broker(self.host.own_cluster()).await;
-        self.are_brokers_current.set(found == Ok(None));
-        matches!(found, Ok(Some(_)))
     }
 
     /// Ends a switch that was given up. Its step is above every mark, so a primary that has gone back must not get it.
