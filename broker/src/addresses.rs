@@ -57,7 +57,7 @@ impl Addresses {
         from_failed.nth(1).or(all.first()).cloned()
     }
 
-    /// Notes the leader's address from a message of another node. Older releases leave it empty.
+    /// Notes the leader's address from a message of another node. It is empty if that node does not name it.
     pub fn on_leader(&mut self, id: BrokerId, host: &Str, port: u16) {
         if !host.is_empty() {
             let host = host.detached();

@@ -55,7 +55,7 @@ pub struct LogSummary {
     pub is_proven: bool,
 }
 
-/// No record has this offset. A controller of 0.2.0 takes a hole from here on for an ordinary one.
+/// No record has this offset.
 const BEFORE_START: i64 = -1;
 
 impl LogSummary {

@@ -381,7 +381,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The queue of the share group {{ $labels.group }} is unknown, so it may lose jobs unnoticed."
-          advice: "klamm group queue names a partition that is missing. Its leader is down, overloaded, or older than Klamm 0.4."
+          advice: "klamm group queue names a partition that is missing. Its leader is down or overloaded."
 
       - alert: KlammRequestMemoryFull
         # The large requests of one account stop at 82 %: the rest is for small ones, and for other accounts.

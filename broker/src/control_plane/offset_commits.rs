@@ -145,7 +145,6 @@ impl ControlPlane {
         };
         match Response::decode(KEY, VERSION, reply.response) {
             Ok(response) if reply.error_code.is_none() => self.respond(&caller, response),
-            // A node of 0.4.0 takes forwarded requests only while it is the active controller.
             _ => self.abandon_commit(id),
         }
     }

@@ -37,7 +37,7 @@ impl StopDelay {
         self.until_ms = None;
     }
 
-    /// Whether the partitions have moved, and the broker must not ask to be fenced yet. A controller of 0.4.0 fences it anyway.
+    /// Whether the partitions have moved, and the broker must not ask to be fenced yet.
     pub fn is_waiting(&self, cx: &Context) -> bool {
         self.until_ms.is_some_and(|until_ms| cx.now.elapsed_ms < until_ms)
             && cx.image.broker(cx.broker()).is_some_and(|own| own.stopping)

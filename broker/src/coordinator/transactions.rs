@@ -62,7 +62,8 @@ pub(super) struct TransactionHost {
     /// Writes that wait for the coordinator to verify or add their partitions, by token.
     waiting_writes: BTreeMap<u64, PendingCheck>,
     next_token: u64,
-    /// The tokens of additions that got CONCURRENT_TRANSACTIONS, as from a coordinator of 0.3.0, and are sent again.
+    /// The tokens of additions that got CONCURRENT_TRANSACTIONS, and are sent again. A coordinator holds only some
+    /// additions, and not for long.
     retries: Deadlines<u64>,
     marker_wait: MarkerWaitConfig,
 }

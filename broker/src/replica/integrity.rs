@@ -285,7 +285,7 @@ impl Partition {
         if PlantedBug::SilentCut.is_on() {
             return None;
         }
-        // A controller of an earlier release does not record its unclean elections.
+        // The metadata lacks the unclean elections of early releases, and a replica may have been down since one.
         let has_committed = data.high_watermark > end;
         if self.config.allows_unclean && (has_committed || state.is_recovering) {
             return None;

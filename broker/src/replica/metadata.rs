@@ -272,7 +272,7 @@ impl Replicas {
         if is_incomplete {
             let leader = if asks_leader { state.leader } else { NO_LEADER };
             (self.shard_of_mut(&key).fetching).follow(key, leader, state.leader_epoch);
-            // A controller of an earlier release accepts no replica reports.
+            // A leader resigns without waiting for the heartbeat with its report.
             self.isrs.resign(key);
         } else if leads {
             self.shard_of_mut(&key).fetching.stop(key);

@@ -101,7 +101,7 @@ impl Replicas {
                         state: ReplicaState::Unavailable,
                     });
                 }
-                // The controller must not elect it as the preferred leader. That of 0.2.0 ignores this report.
+                // The controller must not elect it as the preferred leader.
                 _ if partition.awaits_missing_start() && known.replicas[0] == cx.broker() => {
                     ReplicaState::Log(summary(partition))
                 }

@@ -1,8 +1,8 @@
 //! The work that the active controller has begun and not finished. None of it is in the log.
 //!
 //! A large change commits its partitions first, and the record of its cause last. Until then the cause stays: the broker
-//! remains silent, or repeats its request. So a successor finds what is left in the image and finishes it, even if it is of
-//! a release that knows no steps. `sweeps` and `departures` do the work.
+//! remains silent, or repeats its request. So a successor finds what is left in the image and finishes it.
+//! `sweeps` and `departures` do the work.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

@@ -71,7 +71,7 @@ impl Cluster {
                 assert_eq!(
                     image.broker_load(broker.id).in_sync,
                     0,
-                    "a controller of 0.4.0 would not finish this"
+                    "a successor would not finish this"
                 );
             }
         }

@@ -100,7 +100,7 @@ pub fn report_problems(
         report(
             "KlammQueueUnknown",
             format!("The queue of the share group {group} is unknown, so it may lose jobs unnoticed."),
-            "klamm group queue names a partition that is missing. Its leader is down, overloaded, or older than Klamm 0.4.",
+            "klamm group queue names a partition that is missing. Its leader is down or overloaded.",
         );
     }
 }

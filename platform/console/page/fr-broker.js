@@ -175,7 +175,7 @@ export default {
   "it has used its part of the broker's memory": "il a épuisé sa part de la mémoire du broker",
   "klamm group queue shows the partitions. With the limit locks, look for slow members. Otherwise spread the jobs over more partitions and brokers.": "klamm group queue montre les partitions. Pour la limite locks, cherchez les membres lents. Sinon, répartissez les tâches sur plus de partitions et de brokers.",
   "The queue of the share group {0} is unknown, so it may lose jobs unnoticed.": "La file d’attente du groupe de partage {0} est inconnue : des tâches peuvent se perdre sans alerte.",
-  "klamm group queue names a partition that is missing. Its leader is down, overloaded, or older than Klamm 0.4.": "klamm group queue nomme une partition manquante. Son leader est arrêté, surchargé, ou antérieur à Klamm 0.4.",
+  "klamm group queue names a partition that is missing. Its leader is down or overloaded.": "klamm group queue nomme une partition manquante. Son leader est arrêté ou surchargé.",
   "The group {0} is {1} minutes and {2} records behind in {3}. Partitions that were not read, and may be further behind: {4}.": "Le groupe {0} a {1} minutes et {2} messages de retard dans {3}. Partitions non lues, dont le retard peut être plus grand : {4}.",
   "The group {0} is {1} minutes and {2} records behind in {3}. Partitions without a commit have {4} of them.": "Le groupe {0} a {1} minutes et {2} messages de retard dans {3}, dont {4} dans des partitions sans offset validé.",
   "at least {0}": "au moins {0}",

@@ -256,8 +256,8 @@ impl IcebergTable {
         let (live, has_removals) = (self.manifests.len(), !removals.is_empty());
         self.manifests.extend(removals);
         self.push_snapshot(operation, timestamp_ms, &added)?;
-        // 0.2.0 would take the entries of removed files for live ones, but loads only the current snapshot. So the one
-        // that has them is followed at once by one that does not.
+        // A writer that loads the table, also one of 0.5.0, carries all manifests of the current snapshot into its next one.
+        // So the snapshot with the removed files is followed at once by one without them.
         self.manifests.truncate(live);
         match has_removals {
             true => self.push_snapshot("replace", timestamp_ms, &[]),

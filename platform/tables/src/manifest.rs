@@ -5,9 +5,9 @@
 //! file   "Obj" 1, a map of texts, a marker of 16 bytes, the number of values, their length, the values, the marker
 //! ```
 //!
-//! 0.2.0 has to read them too, in a rolling upgrade and after a downgrade. It knows no counts, but skips an entry's
-//! `file_format` as a length with that many bytes. So the counts follow `file_format`, and in front of it stands the length
-//! of both, as `block_size_in_bytes`, which Iceberg has retired and its readers ignore.
+//! The readers of earlier releases ignore a file's schema too, so the layout of an entry is fixed. The counts follow
+//! `file_format`, and in front of it stands the length of both, as `block_size_in_bytes`, which Iceberg has retired and its
+//! readers ignore. The manifests of 0.2.0 have neither that field nor counts.
 
 use serde_json::{Value as Json, json};
 

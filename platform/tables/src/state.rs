@@ -1,5 +1,5 @@
-//! [`TableState`]: what a table remembers about its records and its own condition. It is committed with the rows, in a
-//! property of its own, because 0.2.0 keeps properties that it does not know, and drops such members of `klamm.progress`.
+//! [`TableState`]: what a table remembers about its records and its own condition. It is committed with the rows, in the
+//! property `klamm.state`.
 
 use std::collections::BTreeSet;
 

@@ -1,7 +1,7 @@
 //! How a leader asks a coordinator partition for the outcome of a transaction of which it knows only the producer.
 //!
 //! The query is an entry of AddPartitionsToTxn with the empty transactional id, which no producer can
-//! have. It names the coordinator partition, and then the leader's. An earlier release responds with none of the [`CODES`].
+//! have. It names the coordinator partition, and then the leader's.
 
 use klamm_protocol::messages::add_partitions_to_txn::{
     AddPartitionsToTxnResult, AddPartitionsToTxnTopic, AddPartitionsToTxnTransaction,

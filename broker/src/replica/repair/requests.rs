@@ -14,8 +14,7 @@ use crate::job::damage::LENT_BYTES;
 use crate::metadata::brokers::peer;
 use crate::peers::{CallPurpose, Channel, PeerRequest, PeerResponse};
 
-/// The leader epoch that marks a Fetch as that of a repair (`api/fetch/repair`). No leader has it, so a broker of an
-/// older release refuses the request.
+/// The leader epoch that marks a Fetch as that of a repair (`api/fetch/repair`). No leader has it.
 pub(crate) const REPAIR_EPOCH: i32 = i32::MAX;
 /// The leader epoch that marks a Fetch as a probe: the scrubber tests whether a repair would get its batches.
 pub(crate) const PROBE_EPOCH: i32 = REPAIR_EPOCH - 1;

@@ -140,7 +140,6 @@ impl ChunkView for TableView<'_> {
             columns: self.table.column_list(),
             key: self.key.iter().map(column).collect(),
             key_digest: self.key_digest,
-            // Older workers of the cluster would take it for a value of the key.
             locks: "",
             placement: ChunkPlacement::Exact,
         }
