@@ -244,8 +244,7 @@ impl DecisionBuilder<'_> {
     /// Moves the leadership of a broker's partitions to other brokers; returns whether it may shut down.
     fn stop(&mut self, broker: &Broker) -> bool {
         let id = broker.id;
-        // A controller of an earlier release has recorded the stop first, and may not have moved all partitions.
-        if !broker.stopping || self.image.broker_load(id).leaders > 0 {
+        if !broker.stopping {
             self.depart(id, Departure::Stopping);
         }
         if self.sessions.backlog.departures.contains_key(&id) {
