@@ -77,3 +77,26 @@ def test_a_link_and_the_keys_of_a_sink_last_through_an_upgrade(monkeypatch, upgr
             as_in_manual("remove", site)
         sinks.assert_replay_adds_no_row(primary)
         assert {row[1] for row in sinks.history()} == keys
+
+
+def test_a_drill_begins_and_ends_while_only_the_link_of_a_standby_is_upgraded(monkeypatch):
+    after = brokers.klamm_binary()
+    with contextlib.ExitStack() as stack:
+        with monkeypatch.context() as last_release:
+            last_release.setenv("KLAMM_BIN", os.environ["KLAMM_BIN_BEFORE"])
+            primary = Site()
+            stack.callback(primary.remove)
+            standby = Site(3)
+            stack.callback(standby.remove)
+            as_in_manual("create", standby, other=primary)
+        # The broker with the lowest id runs the link. While it is down, another node is the controller, and stays so.
+        lowest = standby.nodes[0]
+        lowest.stop()
+        standby.klamm("config", "set", "--all-brokers", "message.max.bytes=2000000")
+        lowest.binary = after
+        lowest.start()
+        standby.wait_for_brokers()
+        primary.klamm("produce", TOPIC, given="lamp\n")
+        for words in "sync", "drill start", "drill end", "sync":
+            as_in_manual(words, standby)
+        assert records(standby, TOPIC) == records(primary, TOPIC)
