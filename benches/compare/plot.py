@@ -1,4 +1,4 @@
-"""The main ratios of a result as one SVG, for the README.
+"""The main ratios of a result as one SVG, for the page on performance.
 
 The rows are fixed here, so the plot shows a ratio whichever broker it favours. Klamm's worst ratio of all that are published is
 always among them. The picture has its own white ground: a page's

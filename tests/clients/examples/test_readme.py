@@ -1,4 +1,4 @@
-"""The README's tour does what it says when it is pasted as it is printed. Only the broker's address differs."""
+"""The first examples that the README links to work when they are pasted as printed. Only the broker's address differs."""
 
 import os
 import re
@@ -11,7 +11,7 @@ EVENTS = [f"0 {n} b'user_login' {{'user_id': {n}}}" for n in range(3)]
 
 
 def blocks(language):
-    text = (ROOT / "README.md").read_text()
+    text = (ROOT / "docs/operate/install.md").read_text()
     return re.findall(rf"^```{language}\n(.*?)^```", text, re.M | re.S)
 
 
