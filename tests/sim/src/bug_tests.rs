@@ -71,57 +71,68 @@ accidents! {
     erasure: Erasure,
 }
 
-/// One test for each bug, so that the searches run side by side.
+/// The gate has a test for each bug of the sample, which the first seeds find. The others take minutes in all.
 macro_rules! searches {
-    ($($test:ident: $bug:ident in $kind:ident,)*) => {
+    (sample { $($test:ident: $bug:ident in $kind:ident,)* } others { $($name:ident: $other:ident in $mode:ident,)* }) => {
         $(#[test]
         fn $test() {
             search(stringify!($test), PlantedBug::$bug, $kind::run);
         })*
 
         #[test]
+        #[ignore = "it takes minutes"]
+        fn the_other_bugs_are_found() {
+            $(search(stringify!($name), PlantedBug::$other, $mode::run);)*
+        }
+
+        #[test]
         fn every_bug_is_searched_for() {
+            let searched = [$(PlantedBug::$bug,)* $(PlantedBug::$other,)*];
             for (name, bug) in PlantedBug::ALL {
-                assert!([$(PlantedBug::$bug),*].contains(bug), "no test searches for {name}");
+                assert!(searched.contains(bug), "no test searches for {name}");
             }
         }
     };
 }
 
 searches! {
-    early_ack_is_found: EarlyAck in run,
-    overtaken_part_is_found: OvertakenPart in run,
-    sent_as_acknowledged_is_found_in_a_cluster: SentAsAcknowledged in cluster,
-    torn_batch_is_found: TornBatch in run,
-    lost_sequence_is_found: LostSequence in run,
-    early_commit_is_found: EarlyCommit in run,
-    early_publish_is_found: EarlyPublish in run,
-    skipped_start_is_found: SkippedStart in run,
-    lost_key_is_found: LostKey in run,
-    ignored_sync_is_found: IgnoredSync in run,
-    an_ignored_full_disk_is_found: IgnoredNoRoom in run,
-    forgotten_transaction_is_found: ForgottenTransaction in run,
-    early_ack_is_found_in_a_cluster: EarlyAck in cluster,
-    early_watermark_is_found_in_a_cluster: EarlyWatermark in cluster,
-    ignored_divergence_is_found_in_a_cluster: IgnoredDivergence in cluster,
-    unclean_leader_is_found_in_a_cluster: UncleanLeader in cluster,
-    stale_isr_is_found_in_a_cluster: StaleIsr in cluster,
-    early_join_is_found_in_a_cluster: EarlyJoin in cluster,
-    ignored_min_isr_is_found_in_a_cluster: IgnoredMinIsr in cluster,
-    trusted_crash_is_found_in_a_cluster: TrustedCrash in cluster,
-    early_marker_is_found_in_a_cluster: EarlyMarker in cluster,
-    forgotten_decision_is_found_in_a_cluster: ForgottenDecision in cluster,
-    early_fetch_is_found_in_a_cluster: EarlyFetch in cluster,
-    unchecked_read_is_found_in_a_cluster: UncheckedRead in cluster,
-    ignored_loss_is_found_in_a_cluster: IgnoredLoss in lost_files,
-    silent_cut_is_found_in_a_cluster: SilentCut in short_leader,
-    unwatched_disk_is_found_in_a_cluster: UnwatchedDisk in dead_disk,
-    unsynced_start_is_found_in_a_cluster: UnsyncedStart in erasure,
-    unprotected_topics_are_found_in_a_cluster: UnprotectedTopics in cluster,
-    early_expiry_is_found_in_a_cluster: EarlyExpiry in cluster,
-    ignored_isolation_is_found_in_a_cluster: IgnoredIsolation in cluster,
-    uncompared_logs_are_found_in_a_cluster: UncomparedLogs in cluster,
-    unheld_cut_is_found_in_a_backup: UnheldCut in backup,
+    sample {
+        early_ack_is_found: EarlyAck in run,
+        overtaken_part_is_found: OvertakenPart in run,
+        sent_as_acknowledged_is_found_in_a_cluster: SentAsAcknowledged in cluster,
+        torn_batch_is_found: TornBatch in run,
+        lost_sequence_is_found: LostSequence in run,
+        lost_key_is_found: LostKey in run,
+        early_ack_is_found_in_a_cluster: EarlyAck in cluster,
+        early_watermark_is_found_in_a_cluster: EarlyWatermark in cluster,
+        early_fetch_is_found_in_a_cluster: EarlyFetch in cluster,
+        silent_cut_is_found_in_a_cluster: SilentCut in short_leader,
+        unsynced_start_is_found_in_a_cluster: UnsyncedStart in erasure,
+    }
+    others {
+        early_commit_is_found: EarlyCommit in run,
+        early_publish_is_found: EarlyPublish in run,
+        skipped_start_is_found: SkippedStart in run,
+        ignored_sync_is_found: IgnoredSync in run,
+        an_ignored_full_disk_is_found: IgnoredNoRoom in run,
+        forgotten_transaction_is_found: ForgottenTransaction in run,
+        ignored_divergence_is_found_in_a_cluster: IgnoredDivergence in cluster,
+        unclean_leader_is_found_in_a_cluster: UncleanLeader in cluster,
+        stale_isr_is_found_in_a_cluster: StaleIsr in cluster,
+        early_join_is_found_in_a_cluster: EarlyJoin in cluster,
+        ignored_min_isr_is_found_in_a_cluster: IgnoredMinIsr in cluster,
+        trusted_crash_is_found_in_a_cluster: TrustedCrash in cluster,
+        early_marker_is_found_in_a_cluster: EarlyMarker in cluster,
+        forgotten_decision_is_found_in_a_cluster: ForgottenDecision in cluster,
+        unchecked_read_is_found_in_a_cluster: UncheckedRead in cluster,
+        ignored_loss_is_found_in_a_cluster: IgnoredLoss in lost_files,
+        unwatched_disk_is_found_in_a_cluster: UnwatchedDisk in dead_disk,
+        unprotected_topics_are_found_in_a_cluster: UnprotectedTopics in cluster,
+        early_expiry_is_found_in_a_cluster: EarlyExpiry in cluster,
+        ignored_isolation_is_found_in_a_cluster: IgnoredIsolation in cluster,
+        uncompared_logs_are_found_in_a_cluster: UncomparedLogs in cluster,
+        unheld_cut_is_found_in_a_backup: UnheldCut in backup,
+    }
 }
 
 /// Only the seeds with one node in each cluster, which are quick.

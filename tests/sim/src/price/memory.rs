@@ -1,44 +1,48 @@
 //! [`CountingAllocator`]: an allocator that counts the allocated bytes.
 
 use std::alloc::{GlobalAlloc, Layout, System};
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::cell::Cell;
 
-static LIVE: AtomicUsize = AtomicUsize::new(0);
-static PEAK: AtomicUsize = AtomicUsize::new(0);
-static CALLS: AtomicUsize = AtomicUsize::new(0);
+// By thread, so that tests can run side by side. A simulated node has one thread.
+thread_local! {
+    static LIVE: Cell<usize> = const { Cell::new(0) };
+    static PEAK: Cell<usize> = const { Cell::new(0) };
+    static CALLS: Cell<usize> = const { Cell::new(0) };
+}
 
-/// The system's allocator, with counters.
+/// The system's allocator, with counters for the calling thread.
 pub struct CountingAllocator;
 
 impl CountingAllocator {
     /// The bytes that are allocated now; 0 in a program with another allocator.
     pub fn live() -> usize {
-        LIVE.load(Ordering::Relaxed)
+        LIVE.get()
     }
 
     /// The maximum since the last [`CountingAllocator::forget_peak`].
     pub fn peak() -> usize {
-        PEAK.load(Ordering::Relaxed)
+        PEAK.get()
     }
 
     /// The number of allocations so far.
     pub fn calls() -> usize {
-        CALLS.load(Ordering::Relaxed)
+        CALLS.get()
     }
 
     /// Resets the maximum to the present value.
     pub fn forget_peak() {
-        PEAK.store(CountingAllocator::live(), Ordering::Relaxed);
+        PEAK.set(LIVE.get());
     }
 
     fn more(bytes: usize) {
-        let live = LIVE.fetch_add(bytes, Ordering::Relaxed) + bytes;
-        PEAK.fetch_max(live, Ordering::Relaxed);
-        CALLS.fetch_add(1, Ordering::Relaxed);
+        LIVE.set(LIVE.get() + bytes);
+        PEAK.set(PEAK.get().max(LIVE.get()));
+        CALLS.set(CALLS.get() + 1);
     }
 
     fn less(bytes: usize) {
-        LIVE.fetch_sub(bytes, Ordering::Relaxed);
+        // Another thread may have allocated them.
+        LIVE.set(LIVE.get().saturating_sub(bytes));
     }
 }
 

@@ -6,6 +6,8 @@
 //! existing data: [`MeasuredCost::is_fair`] has the limits.
 
 #[cfg(test)]
+mod cost_tests;
+#[cfg(test)]
 mod leak_tests;
 pub mod leaks;
 pub mod memory;

@@ -1,9 +1,7 @@
 //! Limits the cost of requests; `klamm-price` searches further.
-//!
-//! The allocator counts for the whole process, so this test has an executable of its own.
 
-use klamm_sim::price::look;
-use klamm_sim::price::memory::CountingAllocator;
+use super::look;
+use super::memory::CountingAllocator;
 
 #[global_allocator]
 static ALLOCATOR: CountingAllocator = CountingAllocator;
