@@ -46,7 +46,7 @@ SCRIPTS = {
 }
 
 # The files of these lines run side by side, under names such as cluster:test_moves.py.
-SPLIT = ["3.0.12", "cluster", "connect", "connect-long", "tables-long"]
+SPLIT = ["3.0.12", "alarms", "cluster", "connect", "connect-long", "tables-long"]
 
 # The suite `quick`, of tests/run: kafka-python, and a first example for each part. None needs root.
 # The suite `rest` is the gate without kafka-python's files. The single examples stay in it, since later tests of their files build on them.
@@ -60,13 +60,17 @@ QUICK = [
     "tables:tables/test_rows.py::test_without_a_schema_a_record_is_kept_as_it_is_from_the_topic_s_first",
 ]
 
+# The gate's samples of lines that it leaves to tests/release.
+SAMPLES = ["java/0.10.0.1", "java/4.4.0"]
+
 # The suites that the gate leaves to tests/release, by its parts.
 RELEASE = {
     "clients": [
-        *("2.0.6", "2.1.6", "2.2.21", "2.3.3", "old-2.0.2", "old-2.0.6", "old-2.1.6", "old-2.2.21", "old-2.3.3"),
-        *("sarama", "kafka-node", "librdkafka-old", "matrix", "kafka-python-own"),
+        *("1.4.7", "2.0.6", "2.1.6", "2.2.21", "2.3.3", "old-2.0.2", "old-2.0.6", "old-2.1.6", "old-2.2.21", "old-2.3.3"),
+        *("aiokafka", "java", "sarama", "kafka-node", "librdkafka-old", "matrix", "kafka-python-own"),
     ],
     "events": ["events-one-node", "events-three-nodes"],
+    "integrations": ["alarms:test_traces.py", "cluster:test_clouds.py", "manual:long_java.py"],
     "comparisons": ["tools", "tools-secured", "tools-three", "wire-conversions", "wire-fetch-kafka"],
     "connect": ["connect-long"],
     "tables": ["tables-long"],
@@ -128,7 +132,7 @@ def release_suites() -> list[str]:
 def gate_suites() -> list[str]:
     lines = subprocess.check_output([ROOT / "tests/clients/run", "--list"], text=True).split()
     later = release_suites()
-    return [part for suite in (*lines, *SCRIPTS) for part in split(suite) if part not in later]
+    return [part for suite in (*lines, *SAMPLES, *SCRIPTS) for part in split(suite) if part not in later]
 
 
 def campaign_problems() -> Iterator[str]:

@@ -1,7 +1,6 @@
 """The gate's part of the matrix. `run` has the whole."""
 
 import os
-import shutil
 
 import pytest
 from events import EVENTS
@@ -15,22 +14,10 @@ STALL_SECONDS = 240
 
 
 @pytest.mark.skipif(bool(os.environ.get("KLAMM_BOOTSTRAP") or os.environ.get("KLAMM_AGAINST")), reason="it needs brokers of its own")
-@pytest.mark.parametrize(
-    ("library_names", "event_names"),
-    [
-        pytest.param(("kafka-python-2", "kafka-python-3"), ("pause-4s", "kill"), id="kafka-python"),
-        pytest.param(
-            ("sarama", "franz-go"),
-            ("kill", "restart-of-all"),
-            id="go",
-            marks=pytest.mark.skipif(not shutil.which("go"), reason="there is no go"),
-        ),
-    ],
-)
-def test_libraries_with_their_defaults_go_on_after_the_events(tmp_path, library_names, event_names):
-    events = [event for event in EVENTS if event.name in event_names]
-    libraries = [library for library in LIBRARIES if library.name in library_names]
-    assert (len(libraries), len(events)) == (len(library_names), len(event_names))
+def test_kafka_python_with_its_defaults_goes_on_after_a_pause_and_a_kill(tmp_path):
+    events = [event for event in EVENTS if event.name in ("pause-4s", "kill")]
+    libraries = [library for library in LIBRARIES if library.name.startswith("kafka-python")]
+    assert (len(events), len(libraries)) == (2, 2)
     accepted = excused()
     results = dict(Trial(KlammCluster, 3, tmp_path, events, accepted, STALL_SECONDS).run(libraries))
     assert list(results) == events

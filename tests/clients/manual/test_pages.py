@@ -13,7 +13,7 @@ from broker import ROOT
 ELSEWHERE = {
     "operate/standby.md": "tests/clients/mirror/test_standby.py",
     "use/testing.md": "packaging/test",
-    "use/java.md": "tests/clients/manual/test_java.py",
+    "use/java.md": "tests/clients/manual/long_java.py",
     **{f"use/connect-{name}.md": "tests/clients/connect" for name in ("files", "java", "jdbc", "postgres", "s3", "search")},
     "use/flink-spark.md": "tests/clients/engines",
     "operate/backup.md": "tests/clients/cluster/test_backup.py",

@@ -21,7 +21,7 @@ sys.path.insert(0, str(Path(__file__).parent))
 from peers import PEERS, Missing, Read, Record  # noqa: E402
 
 SUITE, _, PINNED = LINE.partition("/")
-MINE = [peer for peer in PEERS if peer.suite == SUITE and PINNED in ("", peer.pinned)]
+MINE = [peer for peer in PEERS if peer.suite == SUITE and (PINNED in ("", peer.pinned) or peer.name == f"{SUITE} {PINNED}")]
 FETCH, API_VERSIONS = 1, 18
 START_MS = int(time.time() * 1000) - 3_600_000  # recent, or retention takes the records away
 

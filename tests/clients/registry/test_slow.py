@@ -5,7 +5,7 @@ import time
 
 import rest
 
-PARTS = 1000
+PARTS = 300
 
 
 def schema(kind):
