@@ -36,6 +36,9 @@ DURATION = re.compile(r"^(?P<seconds>[\d.]+)s (?P<phase>setup|call|teardown) +(?
 # With 127.0.0.1 alone, glibc takes IPv4 for absent, and librdkafka cannot resolve "localhost".
 ISOLATE = ["unshare", "--net", "sh", "-c", 'ip link set lo up && ip address add 127.0.0.2/8 dev lo && exec "$@"', "sh"]
 
+# As in tests/clients/run.
+BYTECODE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "klamm-bytecode"
+
 # Campaigns run in a short form, unless the caller's variables say otherwise.
 SHORT_FORM = {"KLAMM_RECORDS": "40000", "KLAMM_KILLS": "10"}
 # Long suites start first, so that none runs alone at the end. These are long, for a machine that has not timed them yet.
@@ -99,7 +102,7 @@ class Runner:
 
     def __init__(self, isolated: bool) -> None:
         self.prefix = ISOLATE if isolated else []
-        self.environment = {**SHORT_FORM, **os.environ, "KLAMM_BIN": BINARY, "PYTHONDONTWRITEBYTECODE": "1"}
+        self.environment = {**SHORT_FORM, **os.environ, "KLAMM_BIN": BINARY, "PYTHONPYCACHEPREFIX": str(BYTECODE)}
         if isolated:
             self.environment["KLAMM_INSTALL_NETWORK"] = f"/proc/{os.getpid()}/ns/net"
         self.running: set[int] = set()

@@ -89,12 +89,22 @@ def find_python(versions):
     return None
 
 
+def shared_pip():
+    def make(home):
+        subprocess.run(["python3", "-m", "venv", home], check=True, stdout=sys.stderr)
+
+    return cached(f"pip-{version_of('python3')}", b"", make) / "bin/pip"
+
+
 def environment(requirements, python="python3"):
     requirements = Path(requirements)
 
     def make(home):
-        subprocess.run([python, "-m", "venv", home], check=True, stdout=sys.stderr)
-        pip = [home / "bin/pip", "install", "--quiet", "--disable-pip-version-check", "-r", requirements]
+        # Giving each environment a pip, and compiling modules that no test imports, would take longer than most installations.
+        shares_pip = python == "python3"
+        subprocess.run([python, "-m", "venv", *["--without-pip"] * shares_pip, home], check=True, stdout=sys.stderr)
+        pip = [shared_pip(), "--python", home / "bin/python"] if shares_pip else [home / "bin/pip"]
+        pip += ["install", "--quiet", "--disable-pip-version-check", "--no-compile", "-r", requirements]
         subprocess.run(pip, check=True, stdout=sys.stderr)
 
     return cached(f"{requirements.stem}-{version_of(python)}", requirements.read_bytes(), make)
