@@ -15,6 +15,9 @@ from client import eventually, load  # noqa: E402
 LINE = os.environ.get("KLAMM_LINE", "3.0.12")
 # No test measures Apache Kafka, so its JVMs may start cheaply (tests/kafka/kafka).
 os.environ.setdefault("KLAMM_KAFKA_QUICK", "1")
+# Many tests give a broker its log directories or its bucket in `tmp_path`.
+if brokers.KEEP:
+    os.environ["PYTEST_DEBUG_TEMPROOT"] = str(brokers.new_folder("tmp_path-"))
 
 
 def pytest_report_header():

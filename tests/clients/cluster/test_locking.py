@@ -106,7 +106,7 @@ def roll(cluster, site, step, acked):
         each.stop()
         each.settings.update(site.settings(step, node))
         # The listener whose line it waits for goes away.
-        each._bound_address = lambda _written, each=each: each.bootstrap
+        each.waits = False
         each.start()
         eventually(lambda: all(is_in_sync(cluster, other) for other in cluster.nodes), f"node {node} is back")
         written = len(acked)

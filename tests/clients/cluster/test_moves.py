@@ -47,10 +47,7 @@ def start():
 
 
 def settings(node, roles, voters, port):
-    listeners = [f"PLAINTEXT://127.0.0.1:{port}"] if "broker" in roles else []
-    listeners += [f"CONTROLLER://127.0.0.1:{voters[node]}"] if node in voters else []
-    named = ",".join(f"{voter}@127.0.0.1:{at}" for voter, at in voters.items())
-    return {"node.id": node, "process.roles": roles, "listeners": ",".join(listeners), "controller.quorum.voters": named, **QUIET}
+    return {**brokers.quorum_settings(node, port if "broker" in roles else None, voters), "process.roles": roles, **QUIET}
 
 
 def klamm(node, words, status=0):
@@ -85,7 +82,7 @@ def test_one_node_becomes_three_and_survives_the_loss_of_the_first(start):
     first.stop()
     voters = {node: brokers.quiet_port() for node in (1, 2, 3)}
     first.settings |= settings(1, "broker,controller", voters, first.bootstrap.split(":")[1])
-    with pytest.raises(RuntimeError, match="the broker ended"):
+    with pytest.raises(RuntimeError, match="the process ended"):
         first.start()
     assert "klamm.cluster.grow=true" in first.log.read_text()
     first.settings["klamm.cluster.grow"] = "true"

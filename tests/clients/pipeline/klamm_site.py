@@ -46,7 +46,6 @@ def settings_of(plan):
 class KlammSite(Cluster):
     def __init__(self, name, plan, disks, store_url):
         self.name = name
-        self.disks = disks
         tables = {
             "klamm.table.url": f"s3://lake/tables-{name}",
             "klamm.storage.endpoint": store_url,
