@@ -7,16 +7,13 @@ import shlex
 import socket
 import subprocess
 import tempfile
-import time
 from pathlib import Path
 
 import broker as brokers
-from client import eventually
 
 PAGE = brokers.ROOT / "docs/operate/standby.md"
 # benches/replication/delay.c delays the packets to this address.
 FAR = "10.77.0.2"
-PORTS = ("admin", "registry", "sql", "connect", "proxy")
 
 
 def klamm(*words, given="", check=True):
@@ -27,64 +24,44 @@ def klamm(*words, given="", check=True):
     return ended.stdout, ended.stderr
 
 
-class Site:
+class Site(brokers.Cluster):
     """A cluster. With the folder of `klamm tls new`, the other site reaches it with TLS at the far address."""
 
-    def __init__(self, size=1, tls=None, **settings):
-        ports = [[brokers.quiet_port() for _ in range(3)] for _ in range(size)]
-        voters = ",".join(f"{node}@127.0.0.1:{own[1]}" for node, own in enumerate(ports, 1))
-        self.nodes = []
-        self.bootstrap = ",".join(f"127.0.0.1:{own[0]}" for own in ports)
-        self.far = ",".join(f"{FAR}:{own[2]}" for own in ports) if tls else self.bootstrap
-        try:
-            for node, (port, controller, far) in enumerate(ports, 1):
-                own = {f"klamm.{part}.listeners": "" for part in PORTS}
-                listeners = advertised = f"PLAINTEXT://127.0.0.1:{port}"
-                if tls:
-                    listeners, advertised = f"{listeners},SSL://0.0.0.0:{far}", f"{advertised},SSL://{FAR}:{far}"
-                    own |= {"ssl.keystore.location": tls / "broker.pem", "inter.broker.listener.name": "PLAINTEXT"}
-                if size > 1:
-                    listeners += f",CONTROLLER://127.0.0.1:{controller}"
-                    own |= {"node.id": node, "controller.quorum.voters": voters, "transaction.state.log.min.isr": 2}
-                    own |= {"offsets.topic.replication.factor": 3, "transaction.state.log.replication.factor": 3}
-                own |= {"listeners": listeners, "advertised.listeners": advertised, "transaction.state.log.num.partitions": 4}
-                self.nodes.append(brokers.Klamm(port, **own | settings))
-            self.wait_for_brokers()
-        except BaseException:
-            self.remove()
-            raise
+    def __init__(self, size=1, tls=None, **options):
+        self.tls, self.far_addresses = tls, []
+        replicas = brokers.THREE_REPLICAS if size > 1 else {}
+        super().__init__(size, base={**brokers.SETTINGS, **brokers.NO_PARTS, **replicas, "transaction.state.log.num.partitions": 4}, **options)
+        self.far = ",".join(self.far_addresses) or self.bootstrap
+
+    def controller_ports(self):
+        return super().controller_ports() if self.size > 1 else {}
+
+    def node_options(self, node, port):
+        own = super().node_options(node, port)
+        if self.tls:
+            far = brokers.quiet_port()
+            self.far_addresses.append(f"{FAR}:{far}")
+            own["listeners"] += f",SSL://0.0.0.0:{far}"
+            own["advertised.listeners"] = f"PLAINTEXT://127.0.0.1:{port},SSL://{FAR}:{far}"
+            own |= {"ssl.keystore.location": self.tls / "broker.pem", "inter.broker.listener.name": "PLAINTEXT"}
+        return own
 
     def klamm(self, *words, **options):
         return klamm(*words, "--bootstrap", self.bootstrap, **options)[0]
 
-    def wait_for_brokers(self):
-        deadline = time.monotonic() + 120
-        while len(re.findall(r"\bup\b", self.klamm("cluster", check=False))) < len(self.nodes):
-            assert time.monotonic() < deadline, "the brokers do not start"
-            time.sleep(0.2)
+    def wait_for_brokers(self, seconds=120):
+        super().wait_for_brokers(seconds)
 
     def status(self):
         return json.loads(self.klamm("standby", "--format", "json", check=False) or "{}")
 
-    def url(self, part, node=None):
-        """The parts open their ports after the broker has begun to serve."""
-        pattern, node = rf"(?i){part}: listening on (http://\S+)\s", node or self.nodes[0]
-        return eventually(lambda: re.findall(pattern, node.said_since_start()), f"the port of {part}")[-1]
-
-    def kill(self):
-        for node in self.nodes:
-            node.kill9()
-
-    def start(self):
-        for node in self.nodes:
-            node.start()
-        self.wait_for_brokers()
+    def url(self, part):
+        return self.nodes[1].url(part)
 
     def remove(self):
-        for node in self.nodes:
-            node.kill9()
-            print(*(line for line in node.log.read_text(errors="replace").splitlines() if " INFO " not in line), sep="\n")
-            node.remove()
+        self.kill()
+        print(*(line for text in self.said().values() for line in text.splitlines() if " INFO " not in line), sep="\n")
+        super().remove()
 
 
 def as_in_manual(words, at, *more, other=None):
@@ -118,11 +95,7 @@ def distant_sites(round_trip_ms=40):
         klamm("tls", "new", "--dir", folder / "tls", "--host", FAR)
         login = folder / "link.properties"
         login.write_text("security.protocol=SSL\nssl.truststore.type=PEM\nssl.truststore.location=tls/ca.pem\n")
-        sites = []
-        for _ in range(2):
-            sites.append(Site(3, folder / "tls"))
-            stack.callback(sites[-1].remove)
-        primary, standby = sites
+        primary, standby = (stack.enter_context(Site(3, folder / "tls")) for _ in range(2))
 
         def link():
             as_in_manual("create", standby, "--from-config", login, "--back", standby.far, other=primary)

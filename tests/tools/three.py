@@ -6,7 +6,6 @@ Replicas are assigned by hand, since each side would choose other ones.
 import json
 import re
 import subprocess
-from contextlib import ExitStack
 
 import broker as brokers
 from steps import Step, tool
@@ -29,24 +28,17 @@ class Kafkas(brokers.Kafka):
         self.bootstrap = self.bootstrap.split(",")[0]
 
 
-class Klamms:
+class Klamms(brokers.Cluster):
     def __init__(self):
-        controllers = {node: f"127.0.0.1:{brokers.quiet_port()}" for node in (1, 2, 3)}
-        voters = ",".join(f"{node}@{address}" for node, address in controllers.items())
         parts = {f"klamm.{part}.listeners": "" for part in ("admin", "connect", "registry", "sql")}
-        self.nodes = []
-        with ExitStack() as stack:
-            for node, controller in controllers.items():
-                port = brokers.quiet_port()
-                listeners = f"PLAINTEXT://127.0.0.1:{port},CONTROLLER://{controller}"
-                own = {"node.id": node, "controller.quorum.voters": voters, "listeners": listeners}
-                # Kafka's defaults, so that both sides describe the same settings.
-                own["klamm.cluster.safe.defaults"] = "false"
-                self.nodes.append(brokers.Klamm(port, **own, **parts, **SETTINGS))
-                stack.callback(self.nodes[-1].remove)
-            self.remove = stack.pop_all().close
-        self.bootstrap, self.controller = self.nodes[0].bootstrap, controllers[1]
-        self.kill_third, self.start_third = self.nodes[2].kill9, self.nodes[2].start
+        # Kafka's defaults, so that both sides describe the same settings.
+        super().__init__(base=brokers.SETTINGS, **parts, **SETTINGS, **{"klamm.cluster.safe.defaults": "false"})
+        self.controller = f"127.0.0.1:{self.controllers[1]}"
+        self.kill_third, self.start_third = self.nodes[3].kill9, self.nodes[3].start
+
+    @property
+    def bootstrap(self):
+        return self.nodes[1].bootstrap
 
 
 def start(kind):

@@ -81,7 +81,7 @@ def test_the_registry_gets_three_replicas_while_a_node_is_down():
         first.kill9()
         first.settings["klamm.registry.listeners"] = "http://127.0.0.1:0"
         first.start()
-        at = eventually(lambda: first.said_since_start().split("registry: listening on ")[1:], "the registry", 60)[0].split()[0]
+        at = first.url("registry")
         schema = json.dumps({"schema": '"string"'}).encode()
         request = urllib.request.Request(f"{at}/subjects/s/versions", schema, {"Content-Type": "application/json"})
 

@@ -21,7 +21,7 @@ from nodes import PATIENT, Admin
 from test_backup import ALONE, klamm, read
 from test_restore import overrides
 
-from broker import Klamm, klamm_binary, quiet_port
+from broker import Klamm, klamm_binary, quiet_port, quorum_settings
 from client import eventually
 
 pytestmark = pytest.mark.skipif(
@@ -37,23 +37,12 @@ TOPICS = {"plain": {}, "compacted": {"cleanup.policy": "compact"}, "tiered": {"r
 IDS = (1, 2, 3, 4)
 
 
-class Node(Klamm):
-    """A node that runs any release."""
-
-    def __init__(self, release: Path, settings: dict[str, Any]) -> None:
-        self.release = release
-        super().__init__(**settings)
-
-    def start(self) -> None:
-        self.binary = self.release
-        super().start()
-
-    def is_in_sync(self) -> bool:
-        try:
-            urllib.request.urlopen(f"{self.settings['klamm.admin.listeners']}/health/in-sync", timeout=10).close()
-        except (urllib.error.URLError, ConnectionError):
-            return False
-        return True
+def is_in_sync(node: Klamm) -> bool:
+    try:
+        urllib.request.urlopen(f"{node.settings['klamm.admin.listeners']}/health/in-sync", timeout=10).close()
+    except (urllib.error.URLError, ConnectionError):
+        return False
+    return True
 
 
 class Operator:
@@ -63,7 +52,7 @@ class Operator:
         self.folder, self.dice = folder, dice
         self.release = Path(os.environ.get("KLAMM_BIN_BEFORE") or klamm_binary())
         self.ports = {node: [quiet_port() for _ in range(3)] for node in IDS}
-        self.nodes: dict[int, Node] = {}
+        self.nodes: dict[int, Klamm] = {}
         self.bucket = folder / "bucket"
         self.bucket.mkdir()
         self.records: dict[str, list[tuple[int, str]]] = {topic: [] for topic in TOPICS if topic != "tiered" or dice.random() < 0.5}
@@ -73,17 +62,14 @@ class Operator:
         self.needs_bucket = "tiered" in self.records
 
     def settings(self, node: int, size: int) -> dict[str, Any]:
-        port, controller, admin = self.ports[node]
+        port, _, admin = self.ports[node]
         own = {**SETTINGS, "node.id": node, "log.dirs": self.folder / f"node-{node}", "klamm.storage.url": f"file://{self.bucket}",
                "listeners": f"PLAINTEXT://127.0.0.1:{port}", "klamm.admin.listeners": f"http://127.0.0.1:{admin}"}
-        if size > 1:
-            own["controller.quorum.voters"] = ",".join(f"{voter}@127.0.0.1:{self.ports[voter][1]}" for voter in IDS[:3])
-            own |= {"process.roles": "broker"} if node == 4 else {"listeners": f"{own['listeners']},CONTROLLER://127.0.0.1:{controller}"}
-        return own
+        return own | quorum_settings(node, port, {voter: self.ports[voter][1] for voter in IDS[:3]}) if size > 1 else own
 
     def start(self, nodes: tuple[int, ...], size: int, **more: str) -> None:
         def start_one(node: int) -> None:
-            self.nodes[node] = Node(self.release, {**self.settings(node, size), **more})
+            self.nodes[node] = Klamm(binary=self.release, **self.settings(node, size) | more)
 
         with ThreadPoolExecutor() as pool:
             list(pool.map(start_one, nodes))
@@ -118,7 +104,7 @@ class Operator:
             partitions = [one for topic in found.topics.values() for one in topic.partitions.values()]
             return {*found.brokers} == {*self.nodes} and all(len(one.isrs) == len(one.replicas) and one.leader > 0 for one in partitions)
 
-        eventually(lambda: is_whole() and all(node.is_in_sync() for node in self.nodes.values()), "all replicas in sync", 120)
+        eventually(lambda: is_whole() and all(map(is_in_sync, self.nodes.values())), "all replicas in sync", 120)
         if len(self.nodes) > 1:
             eventually(lambda: len(json.loads(self.run("cluster", "--format", "json"))["voters"]) == 3, "three voters", 120)
 
@@ -165,7 +151,7 @@ class Operator:
         group.close()
         return int(found.offset)
 
-    def users_at(self, node: Node) -> set[str]:
+    def users_at(self, node: Klamm) -> set[str]:
         return {word.removeprefix("User:") for word in klamm("acl", "list", "--bootstrap", node.bootstrap).split() if word.startswith("User:")}
 
     def back_up(self) -> str:

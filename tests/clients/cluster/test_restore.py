@@ -18,7 +18,7 @@ from nodes import PATIENT, Admin
 from test_backup import ALONE, klamm, read
 from test_tier import S3, Directory, Served
 
-from broker import Klamm, klamm_binary, quiet_port
+from broker import Klamm, klamm_binary, quiet_port, quorum_settings
 from client import eventually
 
 pytestmark = pytest.mark.skipif(
@@ -183,13 +183,8 @@ def test_missing_settings_are_named_at_the_restore_and_at_the_start(sites):
 
 def three(site, **more):
     """The settings of three nodes."""
-    ports = {node: (quiet_port(), quiet_port()) for node in (1, 2, 3)}
-    voters = ",".join(f"{node}@127.0.0.1:{controller}" for node, (_, controller) in ports.items())
-    return [
-        {"node.id": node, "controller.quorum.voters": voters, "log.dirs": site.folder / f"node-{node}", **PATIENT, **more,
-         "listeners": f"PLAINTEXT://127.0.0.1:{port},CONTROLLER://127.0.0.1:{controller}"}
-        for node, (port, controller) in ports.items()
-    ]
+    controllers = {node: quiet_port() for node in (1, 2, 3)}
+    return [{**quorum_settings(node, quiet_port(), controllers), "log.dirs": site.folder / f"node-{node}", **PATIENT, **more} for node in controllers]
 
 
 def start_all(site, settings):

@@ -59,14 +59,11 @@ def test_nodes_replicate_over_tls_with_a_login_and_a_stranger_stays_outside(tmp_
             "controller.quorum.voters": voters,
             "listeners": "PLAINTEXT://127.0.0.1:0,BROKERS://127.0.0.1:0",
             "inter.broker.listener.name": "BROKERS",
-            "log.dirs": tmp_path / "data",
             **{f"klamm.{part}.listeners": "" for part in ("admin", "registry", "sql", "connect")},
         }
-        (tmp_path / "server.properties").write_text("".join(f"{name}={value}\n" for name, value in theirs.items()))
-        with open(tmp_path / "log", "wb") as log:
-            stranger = subprocess.Popen([brokers.klamm_binary(), tmp_path / "server.properties"], stdout=log, stderr=log)
-        eventually(lambda: "is not reached at" in (tmp_path / "log").read_text(), "the stranger says that it stays outside")
-        eventually(lambda: "certificate" in (tmp_path / "log").read_text(), "the stranger says why")
+        stranger = brokers.Klamm(base={}, waits=False, **theirs)
+        eventually(lambda: "is not reached at" in stranger.said_since_start(), "the stranger says that it stays outside")
+        eventually(lambda: "certificate" in stranger.said_since_start(), "the stranger says why")
         assert len(admin.list_topics().brokers) == 3
 
         leader = partition().leader
@@ -80,8 +77,8 @@ def test_nodes_replicate_over_tls_with_a_login_and_a_stranger_stays_outside(tmp_
     finally:
         cluster.remove()
         if stranger:
-            stranger.kill()
-            stranger.wait()
+            stranger.kill9()
+            stranger.remove()
 
 
 def test_a_killed_leader_is_replaced_while_the_identity_provider_is_down(tmp_path):

@@ -80,17 +80,11 @@ def test_voters_are_added():
     cluster = Cluster(**PATIENT)
     added = {}
     try:
-        voters = cluster.nodes[1].settings["controller.quorum.voters"]
-        ports = {node: (brokers.quiet_port(), brokers.quiet_port()) for node in (4, 5)}
-        voters += "".join(f",{node}@127.0.0.1:{controller}" for node, (_, controller) in ports.items())
+        controllers = cluster.controllers | {node: brokers.quiet_port() for node in (4, 5)}
         at = ["--bootstrap", cluster.nodes[1].bootstrap]
-        for node, (port, controller) in ports.items():
-            own = {
-                "node.id": node,
-                "listeners": f"PLAINTEXT://127.0.0.1:{port},CONTROLLER://127.0.0.1:{controller}",
-                "controller.quorum.voters": voters,
-            }
-            added[node] = brokers.Klamm(port, **{**cluster.nodes[1].settings, **own})
+        for node in (4, 5):
+            port = brokers.quiet_port()
+            added[node] = brokers.Klamm(port, **cluster.nodes[1].settings | brokers.quorum_settings(node, port, controllers))
             subprocess.run([brokers.klamm_binary(), "cluster", *at, "add-voter", str(node)], check=True, timeout=60)
 
         assert eventually(lambda: voters_of(cluster.nodes[1]), "the voters") == [1, 2, 3, 4, 5]

@@ -5,10 +5,9 @@ import re
 import socket
 import struct
 import subprocess
-from contextlib import ExitStack
 
 import pytest
-from consoles import started
+from consoles import SETTINGS, Console
 from playwright.sync_api import expect
 from test_console import figure, shows, until
 
@@ -21,24 +20,13 @@ GROUPS = "abcd"
 
 @pytest.fixture
 def nodes():
-    ports = {node: (brokers.quiet_port(), brokers.quiet_port()) for node in (1, 2, 3)}
-    voters = ",".join(f"{node}@127.0.0.1:{controller}" for node, (_, controller) in ports.items())
-    with ExitStack() as stack:
-        consoles = {}
-        for node, (port, controller) in ports.items():
-            settings = {
-                "node.id": node,
-                "listeners": f"PLAINTEXT://127.0.0.1:{port},CONTROLLER://127.0.0.1:{controller}",
-                "controller.quorum.voters": voters,
-                "offsets.topic.replication.factor": 3,
-                # A broker that a busy machine has got fenced would get no partition of a new topic.
-                "broker.session.timeout.ms": 9000,
-                **{f"klamm.{part}.listeners": "" for part in ("registry", "sql", "connect")},
-            }
-            consoles[node] = stack.enter_context(started(port, **settings))
-            # The last one would wait for the others to take over.
-            stack.callback(consoles[node].broker.kill9)
-        yield consoles
+    # A broker that a busy machine has got fenced would get no partition of a new topic.
+    settings = {"offsets.topic.replication.factor": 3, "broker.session.timeout.ms": 9000}
+    settings |= {f"klamm.{part}.listeners": "" for part in ("registry", "sql", "connect")}
+    with brokers.Cluster(base=brokers.SETTINGS | SETTINGS, **settings) as cluster:
+        yield {node: Console(broker) for node, broker in cluster.nodes.items()}
+        for said in cluster.said().values():
+            assert "panicked" not in said, said[-4000:]
 
 
 def test_the_overview_names_a_killed_broker_and_keeps_the_figures_of_the_cluster(nodes, open_page, picture):

@@ -21,7 +21,7 @@ from credentials import Authority
 from environment import cached
 from playwright.sync_api import expect
 
-from broker import quiet_port
+from broker import quiet_port, quorum_settings
 from client import eventually
 
 HERE = Path(__file__).parent / "provider"
@@ -168,11 +168,9 @@ def site(authority):
                 "klamm.admin.users": "ops:secret",
                 "klamm.sql.listeners": "",
                 "klamm.audit.file": authority.folder / f"audit-{node}.log",
-                "node.id": node,
-                "process.roles": "broker,controller" if node == 1 else "broker",
-                "listeners": f"PLAINTEXT://127.0.0.1:{port}" + (f",CONTROLLER://127.0.0.1:{controller_port}" if node == 1 else ""),
+                "process.roles": "broker,controller",
+                **quorum_settings(node, port, {1: controller_port}),
                 "controller.listener.names": "CONTROLLER",
-                "controller.quorum.voters": f"1@127.0.0.1:{controller_port}",
                 # The topics have one replica, so a busy machine must not get a broker fenced.
                 "broker.session.timeout.ms": 9000,
                 "authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer",

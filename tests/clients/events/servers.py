@@ -2,7 +2,6 @@
 
 import io
 import json
-import os
 import signal
 import socket
 import struct
@@ -10,7 +9,15 @@ import subprocess
 import time
 from collections import Counter, namedtuple
 
-from broker import ROOT, klamm_binary, quiet_port
+from broker import (
+    NO_PARTS,
+    ROOT,
+    KafkaNode,
+    Klamm,
+    klamm_binary,
+    quiet_port,
+    quorum_settings,
+)
 
 PARTITIONS = 3
 # For what the cluster itself has to do. Kafka needs a minute to start on a busy machine.
@@ -57,25 +64,32 @@ def parse_metadata(response):
 
 
 class Node:
-    def __init__(self, number, folder, volume):
-        """Without a volume, the data is in `folder`."""
+    def __init__(self, number, volume):
+        """Without a volume, the data is in the server's own folder."""
         self.id = number
         self.volume = volume
         self.port = quiet_port()
         self.controller_port = quiet_port()
-        self.config = folder / f"node-{number}.properties"
-        self.log = folder / f"node-{number}.log"
-        self.data = volume.path / "data" if volume else folder / f"data-{number}"
-        self.process = None
+        self.server = self.process = None
 
     @property
     def is_running(self):
         return self.process is not None
 
-    def spawn(self, command, **variables):
-        entered = [*self.volume.enter(), *command] if self.volume else command
-        with open(self.log, "ab") as log:
-            return subprocess.Popen(entered, stdin=subprocess.DEVNULL, stdout=log, stderr=log, env={**os.environ, **variables})
+    def launch(self, kind, settings, enter=()):
+        settings = {"node.id": self.id, "num.partitions": PARTITIONS, **settings}
+        if self.volume:
+            settings["log.dirs"] = self.volume.path / "data"
+            enter = [*self.volume.enter(), *enter]
+        if self.server:
+            self.server.settings = settings
+            self.server.start()
+        else:
+            self.server = kind(self.port, enter, base={}, waits=False, **settings)
+        self.process = self.server.process
+
+    def said(self):
+        return self.server.log.read_text(errors="replace")
 
     def metadata(self, created=None):
         """Metadata 1, without a client library, whose state could be stale. It creates the topics that it names."""
@@ -102,7 +116,7 @@ class Cluster:
 
     def new_node(self):
         number = len(self.nodes) + 1
-        self.nodes.append(Node(number, self.folder, self.volume_kind and self.volume_kind(self.folder / f"volume-{number}")))
+        self.nodes.append(Node(number, self.volume_kind and self.volume_kind(self.folder / f"volume-{number}")))
         return self.nodes[-1]
 
     @property
@@ -114,21 +128,12 @@ class Cluster:
         return ",".join(f"127.0.0.1:{node.port}" for node in self.nodes[: self.size])
 
     def quorum_settings(self, node):
-        controller = f",CONTROLLER://127.0.0.1:{node.controller_port}" if node in self.voters else ""
-        return {
-            "process.roles": "broker,controller" if node in self.voters else "broker",
-            "listeners": f"PLAINTEXT://127.0.0.1:{node.port}{controller}",
-            "controller.quorum.voters": ",".join(f"{voter.id}@127.0.0.1:{voter.controller_port}" for voter in self.voters),
-        }
-
-    def configure(self, node, settings):
-        common = {"node.id": node.id, "log.dirs": node.data, "num.partitions": PARTITIONS}
-        common["advertised.listeners"] = f"PLAINTEXT://127.0.0.1:{node.port}"
-        node.config.write_text("".join(f"{key}={value}\n" for key, value in {**common, **settings}.items()))
+        controllers = {voter.id: voter.controller_port for voter in self.voters}
+        return {"process.roles": "broker,controller", **quorum_settings(node.id, node.port, controllers)}
 
     def start(self, *nodes):
         for node in nodes:
-            node.process = self.launch(node)
+            self.launch(node)
         self.wait_until_in_sync()
 
     def end(self, how, *nodes):
@@ -143,7 +148,7 @@ class Cluster:
 
         def holds():
             for node in self.running:
-                assert node.process.poll() is None, f"node {node.id} has ended:\n{node.log.read_text(errors='replace')[-3000:]}"
+                assert node.process.poll() is None, f"node {node.id} has ended:\n{node.said()[-3000:]}"
             try:
                 return all(condition(node.metadata()) for node in self.running)
             except OSError:
@@ -175,22 +180,18 @@ class Cluster:
     def remove(self):
         self.end(signal.SIGKILL, *self.running)
         for node in self.nodes:
+            if node.server:
+                node.server.remove()
             if node.volume:
                 node.volume.remove()
 
 
 class KlammCluster(Cluster):
     def launch(self, node):
-        # Their ports are fixed, and no client here uses them.
-        settings = {f"klamm.{part}.listeners": "" for part in ("admin", "connect", "proxy", "registry", "sql")}
-        if len(self.voters) == 1:
-            settings["listeners"] = f"PLAINTEXT://127.0.0.1:{node.port}"
-        else:
-            settings |= self.quorum_settings(node)
+        settings = NO_PARTS | (self.quorum_settings(node) if len(self.voters) > 1 else {})
         if len(self.voters) > self.size and node.id == 1:
             settings["klamm.cluster.grow"] = "true"
-        self.configure(node, settings)
-        return node.spawn([klamm_binary(), node.config])
+        node.launch(Klamm, settings)
 
     def add_broker(self):
         """A single node has to grow to three first. Those get three replicas of everything, so only a fourth can be drained."""
@@ -215,20 +216,15 @@ class KlammCluster(Cluster):
 
 class KafkaCluster(Cluster):
     TOOL = (ROOT / "tests/kafka/kafka", "tool")
-    CLUSTER_ID = "ClientsMeetTheEventsAA"
 
     def launch(self, node):
-        is_new = not node.config.exists()
         # Klamm derives these from the cluster's size. Kafka's defaults are for three brokers, except those of plain topics.
         factors = ("default.replication.factor", "offsets.topic.replication.factor", "transaction.state.log.replication.factor")
         settings = dict.fromkeys(factors, self.size) | dict.fromkeys(("min.insync.replicas", "transaction.state.log.min.isr"), min(2, self.size))
         # With 50 each, a start takes so long on a small machine that clients would meet a longer outage than with Klamm.
         settings |= dict.fromkeys(("offsets.topic.num.partitions", "transaction.state.log.num.partitions"), 6)
-        self.configure(node, {**settings, **self.quorum_settings(node), "controller.listener.names": "CONTROLLER"})
-        if is_new:
-            formatting = node.spawn([*self.TOOL, "kafka-storage", "format", "--cluster-id", self.CLUSTER_ID, "--config", node.config])
-            assert formatting.wait() == 0, node.log.read_text()
-        return node.spawn([*self.TOOL, "kafka-server-start", node.config], KLAMM_KAFKA_QUICK="1", KAFKA_OPTS="-Dklamm.log.level=WARN")
+        settings |= {**self.quorum_settings(node), "controller.listener.names": "CONTROLLER"}
+        node.launch(KafkaNode, settings, ["env", "KLAMM_KAFKA_QUICK=1", "KAFKA_OPTS=-Dklamm.log.level=WARN"])
 
     def add_broker(self):
         """A single node restarts, as Klamm's has to."""

@@ -61,7 +61,8 @@ class Trial:
                 self.event = event
                 yield event, self.try_event()
             for node in self.cluster.nodes:
-                assert "panicked" not in node.log.read_text(errors="replace"), f"see {node.log}"
+                said = node.said()
+                assert "panicked" not in said, f"node {node.id} has {said[said.index('panicked') :][:3000]}"
         finally:
             for subject in self.subjects:
                 subject.end()

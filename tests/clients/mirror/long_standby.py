@@ -26,7 +26,7 @@ def network():
 
 def test_a_primary_that_has_lost_only_records_does_not_replace_the_cut(tmp_path):
     with plain_sites({}, {}) as (first, second):
-        log_dir = first.nodes[0].log_dir
+        log_dir = first.nodes[1].log_dir
         first.klamm("produce", "orders", given="lamp\n")
         as_in_manual("create", second, other=first)
         as_in_manual("sync", second)
@@ -47,7 +47,7 @@ def test_a_primary_that_has_lost_only_records_does_not_replace_the_cut(tmp_path)
 
 def test_a_restored_primary_sets_aside_what_it_took_at_used_offsets(tmp_path):
     with plain_sites({}, {}) as (first, second):
-        log_dir = first.nodes[0].log_dir
+        log_dir = first.nodes[1].log_dir
         taken = {"below": ["c0"], "across": ["c0", "c1", "c2"], "trimmed": ["c0", "c1", "c2"]}
         for topic in (*taken, "same"):
             first.klamm("produce", topic, given="a\n")
@@ -98,11 +98,9 @@ def test_a_drill_returns_an_excluded_topic_and_its_offsets():
 
 def test_a_link_passes_over_a_broker_that_is_cut_off():
     with contextlib.ExitStack() as stack:
-        first = Site(3)
-        stack.callback(first.remove)
-        second = Site()
-        stack.callback(second.remove)
-        isolated = first.nodes[0]
+        first = stack.enter_context(Site(3))
+        second = stack.enter_context(Site())
+        isolated = first.nodes[1]
         isolated.stop()
         isolated.enter = ["setpriv", f"--regid={ISOLATED_GROUP}", "--clear-groups"]
         isolated.start()
@@ -115,7 +113,7 @@ def test_a_link_passes_over_a_broker_that_is_cut_off():
         rule = f"type filter hook output priority 0; meta skgid {ISOLATED_GROUP} tcp sport != {isolated.port} drop;"
         subprocess.run(["nft", "-f", "-"], input=f"table inet isolation {{ chain out {{ {rule} }}; }}\n", text=True, check=True)
         stack.callback(subprocess.run, ["nft", "delete", "table", "inet", "isolation"], check=True)
-        others = ("--bootstrap", first.nodes[1].bootstrap)
+        others = ("--bootstrap", first.nodes[2].bootstrap)
         eventually(lambda: len(re.findall(r"\bup\b", klamm("cluster", *others, check=False)[0])) == 2, "it is fenced", 120)
         klamm("quota", "set", "--user", "joiner", "producer_byte_rate=1000", *others)
         klamm("topic", "create", "orders", "--replication-factor", "2", *others)
@@ -131,9 +129,9 @@ def test_two_distant_clusters_fail_over_and_back_twice():
         link()
         as_in_manual("sync", second)
         # The link runs in this node.
-        second.nodes[0].kill9()
+        second.nodes[1].kill9()
         fail_over(first, second)
-        second.nodes[0].start()
+        second.nodes[1].start()
         switch(second, first)
         fail_over(first, second)
         fail_over(second, first)
@@ -144,15 +142,15 @@ def test_only_brokers_that_have_kept_their_controller_confirm_one_that_starts():
         as_in_manual("create", second, other=first)
         as_in_manual("sync", second)
         second.kill()
-        first.nodes[0].kill9()
-        first.nodes[0].start()
-        eventually(lambda: "no longer waits" in first.nodes[0].said_since_start(), "a running broker confirms it")
+        first.nodes[1].kill9()
+        first.nodes[1].start()
+        eventually(lambda: "no longer waits" in first.nodes[1].said_since_start(), "a running broker confirms it")
 
-        for node in first.nodes[1:]:
+        for node in first.nodes[2], first.nodes[3]:
             node.kill9()
         # The length of the outage is what is tested.
         time.sleep(15)
-        for node in first.nodes[1:]:
+        for node in first.nodes[2], first.nodes[3]:
             node.start()
         first.wait_for_brokers()
         eventually(lambda: "KlammPrimaryUnconfirmed" in http(f"{first.url('admin')}/health")[1], "the survivor waits too")
@@ -163,7 +161,7 @@ def test_only_brokers_that_have_kept_their_controller_confirm_one_that_starts():
 
 def test_a_primary_goes_on_without_its_standby_after_a_short_outage():
     with plain_sites({"klamm.standby.short.outage.ms": 25_000}, {}) as (first, second):
-        node = first.nodes[0]
+        node = first.nodes[1]
         as_in_manual("create", second, other=first)
         eventually((node.log_dir / "klamm.standby.confirmed").exists, "the primary notes that it runs")
         second.kill()

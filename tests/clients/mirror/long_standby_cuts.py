@@ -48,7 +48,7 @@ def test_cuts_go_on_without_a_partition_that_has_no_leader():
         first.klamm("produce", "scratch", "--partition", "1", given="note\n")
         as_in_manual("create", second, other=first)
         as_in_manual("sync", second)
-        first.nodes[2].kill9()
+        first.nodes[3].kill9()
         first.klamm("produce", "orders", given="lamp\n")
         assert "lacks these partitions: scratch-1" in said(second, "standby", "sync", "--timeout", "120")
         assert "nothing was switched" in said(second, "standby", "switch", "--execute")
@@ -67,12 +67,12 @@ def test_cuts_go_on_without_a_mirror_that_cannot_be_written_until_it_has_caught_
             first.klamm("produce", topic, given="lamp\n")
         as_in_manual("create", second, other=first)
         as_in_manual("sync", second)
-        second.nodes[2].kill9()
+        second.nodes[3].kill9()
         for topic in ("orders", "scratch"):
             first.klamm("produce", topic, given="desk\n")
         assert "lacks these partitions: scratch-0" in said(second, "standby", "sync", "--timeout", "120")
         assert status_code(second) == 1
-        second.nodes[2].start()
+        second.nodes[3].start()
         eventually(lambda: status_code(second) == 0, "cuts have all partitions again", 120)
         first.kill()
         assert fail_over(second)["consistent"]
@@ -86,7 +86,7 @@ def test_cuts_go_on_after_the_primary_has_lost_records_unless_all_of_it_has_gone
         as_in_manual("create", second, other=first)
         as_in_manual("sync", second)
         first.kill()
-        log_dir = first.nodes[0].log_dir
+        log_dir = first.nodes[1].log_dir
         restored = log_dir if loss == "whole primary" else log_dir / "orders-0"
         shutil.copytree(restored, tmp_path / "snapshot")
         first.start()
@@ -145,7 +145,7 @@ def test_a_failover_fails_and_names_a_topic_that_is_being_copied_again_and_its_r
         write_session(b"ann", None)
         eventually(lacks_ann, "the tombstone is compacted away")
         second.start()
-        eventually(lambda: "were set aside" in second.nodes[0].said_since_start(), "the mirror is set aside")
+        eventually(lambda: "were set aside" in second.nodes[1].said_since_start(), "the mirror is set aside")
         eventually(lambda: records(second, "sessions")[:1] == ["in"], "the new mirror exists")
         first.kill()
 
@@ -154,7 +154,7 @@ def test_a_failover_fails_and_names_a_topic_that_is_being_copied_again_and_its_r
         assert "may be empty or incomplete: sessions" in failure_of("failover", "--execute")
         second.klamm("produce", "orders", given="desk\n")
         assert records(second, "orders") == ["lamp", "desk"]
-        second.klamm("lost", "restore", "sessions", "--dir", str(second.nodes[0].log_dir), "--execute")
+        second.klamm("lost", "restore", "sessions", "--dir", str(second.nodes[1].log_dir), "--execute")
         assert "ann is in" in records(second, "sessions.lost")
         assert "sessions-0" in eventually(lambda: problems(second).get("KlammRecordsLost"), "health reports the loss")
 
@@ -169,7 +169,7 @@ def test_a_standby_with_a_full_disk_returns_to_its_cut_and_keeps_the_rest(disk):
         second.kill()
         produce_mib(first, "logs", 50)
         second.start()
-        eventually(lambda: "writing to the mirror" in second.nodes[0].said_since_start(), "the disk is full")
+        eventually(lambda: "writing to the mirror" in second.nodes[1].said_since_start(), "the disk is full")
         first.kill()
         assert fail_over(second)["consistent"]
         assert bounds(second, "logs") == (0, 10 * RECORDS_PER_MIB)
@@ -207,7 +207,7 @@ def test_a_deleted_topic_is_copied_back_and_the_last_cut_is_not_removed_by_accid
         first.klamm("group", "reset-offsets", "billing", "--topic", "orders", "--to-offset", "1", "--execute")
         as_in_manual("sync", second)
         assert records(first, "orders") == records(second, "orders") == ["lamp", "desk"]
-        assert not list(second.nodes[0].log_dir.glob("klamm-lost/*"))
+        assert not list(second.nodes[1].log_dir.glob("klamm-lost/*"))
         first.kill()
         assert "nothing was removed" in said(second, "standby", "remove", "--execute")
         assert "the link is removed" in as_in_manual("remove", second, "--discard-cut")

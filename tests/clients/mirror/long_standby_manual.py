@@ -30,7 +30,7 @@ SETTINGS = {
 def line_cut(first, second):
     rules = ""
     for group, other in zip(GROUPS, (second, first)):
-        ports = ", ".join(str(node.port) for node in other.nodes)
+        ports = ", ".join(str(node.port) for node in other.nodes.values())
         rules += f"meta skgid {group} tcp dport {{ {ports} }} reject with tcp reset;"
     table = f"table inet line {{ chain out {{ type filter hook output priority 0; {rules} }}; }}\n"
     subprocess.run(["nft", "-f", "-"], input=table, text=True, check=True)
@@ -127,13 +127,13 @@ def test_a_sink_s_table_equals_its_topic_from_a_drill_to_a_failback():
         as_in_manual("sync", second)
         # A drill takes three generations, and each switch one.
         expected = {(n, TOPIC if offset < cut[partition] else f"{TOPIC}@6", partition, offset) for n, partition, offset in records}
-        lost = first.klamm("lost", "--dir", ",".join(str(node.log_dir) for node in first.nodes), "read", TOPIC).splitlines()
+        lost = first.klamm("lost", "--dir", ",".join(str(node.log_dir) for node in first.nodes.values()), "read", TOPIC).splitlines()
         lost = {(json.loads(one["value"])["payload"]["n"], TOPIC, one["partition"], one["offset"]) for one in map(json.loads, lost)}
         assert lost and not {row[0] for row in lost} & {row[0] for row in expected}
         assert expected < set(sinks.history()) <= expected | lost
 
         # The failover has really lost records, and the operator acknowledges that.
         assert "KlammRecordsLost" in problems(first)
-        for node in first.nodes + second.nodes:
+        for node in (*first.nodes.values(), *second.nodes.values()):
             shutil.rmtree(node.log_dir / "klamm-lost", ignore_errors=True)
         assert_clean(first, second)

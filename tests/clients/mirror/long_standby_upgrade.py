@@ -17,7 +17,7 @@ SETTINGS = {"klamm.connect.listeners": "http://127.0.0.1:0"}
 
 
 def restart(site, binary):
-    for node in site.nodes:
+    for node in site.nodes.values():
         node.stop()
         node.binary = binary
         node.start()
@@ -39,10 +39,7 @@ def test_a_link_and_the_keys_of_a_sink_last_through_an_upgrade(monkeypatch, upgr
         stack.callback(postgres.remove)
         with monkeypatch.context() as last_release:
             last_release.setenv("KLAMM_BIN", str(before))
-            sites = []
-            for _ in range(2):
-                sites.append(Site(**SETTINGS))
-                stack.callback(sites[-1].remove)
+            sites = [stack.enter_context(Site(**SETTINGS)) for _ in range(2)]
             standby, primary = sites
             sinks = Sinks(standby, postgres)
             as_in_manual("create", primary, other=standby)
@@ -84,13 +81,11 @@ def test_a_drill_begins_and_ends_while_only_the_link_of_a_standby_is_upgraded(mo
     with contextlib.ExitStack() as stack:
         with monkeypatch.context() as last_release:
             last_release.setenv("KLAMM_BIN", os.environ["KLAMM_BIN_BEFORE"])
-            primary = Site()
-            stack.callback(primary.remove)
-            standby = Site(3)
-            stack.callback(standby.remove)
+            primary = stack.enter_context(Site())
+            standby = stack.enter_context(Site(3))
             as_in_manual("create", standby, other=primary)
         # The broker with the lowest id runs the link. While it is down, another node is the controller, and stays so.
-        lowest = standby.nodes[0]
+        lowest = standby.nodes[1]
         lowest.stop()
         standby.klamm("config", "set", "--all-brokers", "message.max.bytes=2000000")
         lowest.binary = after

@@ -50,12 +50,12 @@ def switch(primary, standby):
 def problems(site):
     """The problems that the nodes report, by name."""
     found = {}
-    for node in site.nodes:
-        with urllib.request.urlopen(f"{site.url('admin', node)}/health", timeout=60) as response:
+    for node in site.nodes.values():
+        with urllib.request.urlopen(f"{node.url('admin')}/health", timeout=60) as response:
             found |= {problem["name"]: problem["problem"] for problem in json.load(response)["problems"]}
     return found
 
 
 def losses(site):
     """What `klamm lost` lists on all nodes."""
-    return json.loads(site.klamm("lost", "--dir", ",".join(str(node.log_dir) for node in site.nodes), "--format", "json"))
+    return json.loads(site.klamm("lost", "--dir", ",".join(str(node.log_dir) for node in site.nodes.values()), "--format", "json"))

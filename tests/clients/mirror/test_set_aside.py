@@ -62,8 +62,8 @@ def test_tables_return_to_the_cut_and_lost_records_come_back_as_a_topic(tmp_path
         assert [table_rows(first, topic) for topic in ("orders", "prices")] == [11, 2]
 
         # The copy stands for another replica.
-        copy = shutil.copytree(first.nodes[0].log_dir / "klamm-lost", tmp_path / "copy")
-        command = ("lost", "--dir", f"{first.nodes[0].log_dir},{copy}")
+        copy = shutil.copytree(first.nodes[1].log_dir / "klamm-lost", tmp_path / "copy")
+        command = ("lost", "--dir", f"{first.nodes[1].log_dir},{copy}")
         listed = json.loads(first.klamm(*command, "--format", "json"))
         assert {(loss["topic"], loss["partition"], loss["first"]) for loss in listed} == {("orders", 1, 3), ("prices", 1, 3)}
         assert contents(first.klamm(*command, "read", "orders")) == lost

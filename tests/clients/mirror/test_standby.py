@@ -81,11 +81,7 @@ def said(site, *words):
 def plain_sites(*settings):
     """Clusters of one node without parts, one for each set of settings."""
     with contextlib.ExitStack() as stack:
-        made = []
-        for own in settings:
-            made.append(Site(**own))
-            stack.callback(made[-1].remove)
-        yield made
+        yield [stack.enter_context(Site(**own)) for own in settings]
 
 
 def test_a_standby_fails_over_to_a_cut_and_switches_back(sites):
@@ -204,7 +200,7 @@ def test_a_cut_keeps_the_records_that_the_primary_deletes_before_the_next_ones_a
         as_in_manual("sync", second)
         overtake(delete_the_marker)
         assert bounds(second, "orders") == (0, 3)
-        disk = shutil.disk_usage(second.nodes[0].log_dir)
+        disk = shutil.disk_usage(second.nodes[1].log_dir)
         assert bounds(second, "expired") == (0, 1) or disk.free < disk.total / 10
         assert "is a standby" in said(second, "topic", "trim", "orders", "--partition", "0", "--before-offset", "1", "--execute")
 
@@ -230,7 +226,7 @@ def test_the_mirror_of_a_topic_that_is_created_again_is_set_aside_and_cuts_go_on
             first.klamm("produce", topic, given="new\n")
 
         def set_aside(topic):
-            return b"".join(file.read_bytes() for file in second.nodes[0].log_dir.glob(f"klamm-lost/{topic}-*/*.log"))
+            return b"".join(file.read_bytes() for file in second.nodes[1].log_dir.glob(f"klamm-lost/{topic}-*/*.log"))
 
         for topic in ("orders", "bills"):
             first.klamm("topic", "create", topic, "--partitions", "2")

@@ -45,7 +45,7 @@ def status_code(site):
 
 
 def set_aside(site, topic):
-    return b"".join(file.read_bytes() for file in site.nodes[0].log_dir.glob(f"klamm-lost/{topic}-*/*.log"))
+    return b"".join(file.read_bytes() for file in site.nodes[1].log_dir.glob(f"klamm-lost/{topic}-*/*.log"))
 
 
 def test_a_missed_tombstone_and_quick_compaction_stop_no_cut_and_a_deleted_topic_stays_deleted():

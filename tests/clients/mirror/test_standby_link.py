@@ -33,7 +33,7 @@ def write_orders(site):
 
 def test_a_standby_follows_removals_but_no_primary_that_is_restored_or_empty(tmp_path):
     with plain_sites(SECURED, SECURED) as (first, second):
-        node = first.nodes[0]
+        node = first.nodes[1]
         unset = ("retention.ms", "flush.messages")
         first.klamm("topic", "create", "orders", "--partitions", "1", "--config", "retention.ms=-1", "--config", "flush.messages=1")
         write_orders(first)
@@ -161,7 +161,7 @@ def test_a_drill_leaves_nothing_behind_and_gives_way_to_a_failover():
         as_in_manual("sync", second)
         assert records(first, "orders") == records(second, "orders") == ["lamp", "desk", "shelf"]
         assert "trial" not in second.klamm("topic", "list")
-        assert not list(second.nodes[0].log_dir.glob("klamm-lost/*"))
+        assert not list(second.nodes[1].log_dir.glob("klamm-lost/*"))
 
         second.klamm("standby", "drill", "start", "--execute")
         second.klamm("produce", "orders", given="test\n")
@@ -200,7 +200,7 @@ def test_the_records_that_a_drill_sets_aside_are_lost_only_in_a_failover():
         as_in_manual("drill start", second)
         second.klamm("produce", "orders", given="test\n")
         as_in_manual("failover.*--execute", second)
-        folder = second.nodes[0].log_dir / "klamm-lost"
+        folder = second.nodes[1].log_dir / "klamm-lost"
         eventually(lambda: not list(folder.glob("*.spare")), "the spare folders are settled")
         lost = second.klamm("lost", "--dir", str(folder), "read", "orders", check=False).splitlines()
         assert records(second, "orders") + [json.loads(line)["value"] for line in lost] == copied

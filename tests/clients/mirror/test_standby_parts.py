@@ -2,17 +2,15 @@
 
 import contextlib
 import json
-import re
-import subprocess
 import urllib.error
 import urllib.request
 
 from test_standby import http, plain_sites, pytestmark, register, said  # noqa: F401 (the mark applies here too)
-from two_sites import PORTS, as_in_manual
+from two_sites import as_in_manual
 
 import broker as brokers
 
-PARTS = {f"klamm.{part}.listeners": "http://127.0.0.1:0" for part in PORTS}
+PARTS = dict.fromkeys(brokers.NO_PARTS, "http://127.0.0.1:0")
 STREAM = "CREATE STREAM orders (item STRING) WITH (kafka_topic='orders', value_format='JSON');"
 CONNECTOR = {"connector.class": "DatagenConnector", "kafka.topic": "users", "quickstart": "users"}
 V2 = "application/vnd.kafka.json.v2+json"
@@ -36,12 +34,8 @@ def assert_refused(response):
 @contextlib.contextmanager
 def separate(site, *words):
     """Runs a part as a process of its own, and gives its address."""
-    command = [brokers.klamm_binary(), *words, "--bootstrap", site.bootstrap, "--listen", "http://127.0.0.1:0"]
-    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as process:
-        try:
-            yield next(found[1] for line in process.stdout if (found := re.search(r"listening on (http://\S+)", line)))
-        finally:
-            process.kill()
+    with site.nodes[1].beside(*words, "--bootstrap", site.bootstrap, "--listen", "http://127.0.0.1:0") as process:
+        yield process.url()
 
 
 def test_each_part_refuses_a_change_and_says_why(tmp_path):

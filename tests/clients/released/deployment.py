@@ -2,7 +2,6 @@
 
 import json
 import random
-import signal
 import subprocess
 import urllib.error
 import urllib.request
@@ -45,66 +44,52 @@ def klamm(*words, given=None):
     return done.stdout
 
 
-class Deployment:
+class Deployment(brokers.Cluster):
     """Node N has its data in `folder`/node-N. All nodes run in `folder`, so connectors name their files without a path.
 
     If there is a `folder`/bucket, it holds the tier and the backups.
     """
 
     def __init__(self, folder, size, **more):
-        self.folder, self.size, self.nodes = folder, size, []
-        names = ("PLAINTEXT", "SASL_PLAINTEXT", *PARTS)
-        self.ports = [{name: brokers.quiet_port() for name in names} for _ in range(size)]
-        self.bootstrap = ",".join(f"127.0.0.1:{ports['PLAINTEXT']}" for ports in self.ports)
+        self.folder, self.ports = folder, []
+        base = {**brokers.SETTINGS, **NOTHING_EXPIRES, **FEW_PARTITIONS, **RULES}
+        if (folder / "bucket").exists():
+            base |= {"klamm.storage.url": f"file://{folder}/bucket", "klamm.storage.backup": "true"}
+        if size > 1:
+            base |= {**brokers.THREE_REPLICAS, "default.replication.factor": size}
+        super().__init__(size, base=base, **more)
         self.client = {"bootstrap.servers": self.bootstrap, "log_level": 0}
-        try:
-            for node, ports in enumerate(self.ports, 1):
-                enter = [
-                    "env",
-                    f"--chdir={folder}",
-                    f"CONNECT_PROGRAM_PATH={brokers.ROOT}/platform/connect/examples/programs",
-                    "CONNECT_REST_ADVERTISED_HOST_NAME=127.0.0.1",
-                    f"CONNECT_REST_ADVERTISED_PORT={ports['connect']}",
-                ]
-                self.nodes.append(brokers.Klamm(ports["PLAINTEXT"], enter, **self.settings(node, ports) | more))
-        except BaseException:
-            self.remove()
-            raise
         self.admin = AdminClient(self.client)
 
-    def settings(self, node, ports):
-        listeners = ",".join(f"{name}://127.0.0.1:{ports[name]}" for name in ("PLAINTEXT", "SASL_PLAINTEXT"))
-        settings = {
-            **NOTHING_EXPIRES,
-            **FEW_PARTITIONS,
-            **RULES,
+    def node_options(self, node, port):
+        ports = {"PLAINTEXT": port, **{name: brokers.quiet_port() for name in ("SASL_PLAINTEXT", *PARTS)}}
+        self.ports.append(ports)
+        own, login = super().node_options(node, port), f"SASL_PLAINTEXT://127.0.0.1:{ports['SASL_PLAINTEXT']}"
+        return own | {
             **{f"klamm.{part}.listeners": f"http://127.0.0.1:{ports[part]}" for part in PARTS},
             "log.dirs": f"node-{node}",
-            "listeners": listeners,
-            "advertised.listeners": listeners,
-        }
-        if (self.folder / "bucket").exists():
-            settings |= {"klamm.storage.url": f"file://{self.folder}/bucket", "klamm.storage.backup": "true"}
-        if self.size == 1:
-            return settings
-        controllers = self.controller_ports()
-        voters = (f"{voter}@127.0.0.1:{port}" for voter, port in enumerate(controllers, 1))
-        return settings | {
-            "node.id": node,
-            "listeners": f"{listeners},CONTROLLER://127.0.0.1:{controllers[node - 1]}",
-            "controller.quorum.voters": ",".join(voters),
-            "default.replication.factor": self.size,
-            "offsets.topic.replication.factor": self.size,
-            "transaction.state.log.replication.factor": self.size,
-            "transaction.state.log.min.isr": 2,
+            "listeners": f"{own['listeners']},{login}",
+            "advertised.listeners": f"PLAINTEXT://127.0.0.1:{port},{login}",
+            "enter": [
+                "env",
+                f"--chdir={self.folder}",
+                f"CONNECT_PROGRAM_PATH={brokers.ROOT}/platform/connect/examples/programs",
+                "CONNECT_REST_ADVERTISED_HOST_NAME=127.0.0.1",
+                f"CONNECT_REST_ADVERTISED_PORT={ports['connect']}",
+            ],
         }
 
     def controller_ports(self):
         """They stay with the data, so a cluster needs a network of its own. `quiet_port` gives only higher ones."""
+        if self.size == 1:
+            return {}
         kept = self.folder / "controller-ports.json"
         if not kept.exists():
             kept.write_text(json.dumps(random.sample(range(10_000, 12_000), self.size)))
-        return json.loads(kept.read_text())
+        return dict(enumerate(json.loads(kept.read_text()), 1))
+
+    def wait_for_brokers(self):
+        """A deployment comes up while the tests of another one run. Its own tests call `wait_until_ready`."""
 
     def wait_until_ready(self):
         for part, path in (("admin", "/health/ready"), ("registry", "/subjects"), ("connect", "/connectors")):
@@ -147,17 +132,10 @@ class Deployment:
     def klamm(self, *words, given=None):
         return klamm(*words, "--bootstrap-server", self.bootstrap, given=given)
 
-    def end(self, how):
-        """Signals all nodes at once: the last one would wait for the others to take over."""
-        for node in self.nodes:
-            node.process.send_signal(how)
-        for node in self.nodes:
-            node.process.wait(PATIENCE)
-
     def remove(self):
-        self.end(signal.SIGKILL)
-        said = [node.log.read_text(errors="replace") for node in self.nodes]
-        for node, text in zip(self.nodes, said):
-            node.remove()
+        self.kill()
+        said = self.said().values()
+        super().remove()
+        for text in said:
             print(f"a node's log ends with\n{text[-3000:]}")
         assert not any("panicked" in text for text in said)

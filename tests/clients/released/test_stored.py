@@ -24,6 +24,7 @@ from stored import (
     values,
 )
 
+from broker import remove_folder
 from client import eventually
 
 HERE = Path(__file__).parent
@@ -51,7 +52,7 @@ def remove(deployment):
     try:
         deployment.remove()
     finally:
-        shutil.rmtree(deployment.folder)
+        remove_folder(deployment.folder)
 
 
 @pytest.fixture(scope="module", params=ARCHIVES)
@@ -83,7 +84,7 @@ def test_all_that_was_stored_is_there(nodes):
 
 
 def test_healthy_logs_open_without_a_warning_about_their_leader_epochs(nodes):
-    assert not [line for node in nodes.nodes for line in node.log.read_text().splitlines() if "leader epochs" in line]
+    assert not [line for text in nodes.said().values() for line in text.splitlines() if "leader epochs" in line]
 
 
 def test_logs_go_on_at_their_end_on_all_replicas(nodes):

@@ -15,7 +15,7 @@ from pathlib import Path
 HERE = Path(__file__).resolve().parent
 sys.path.append(str(HERE.parent))
 
-from deployment import Deployment
+from deployment import PATIENCE, Deployment
 from interface import offered
 from network import enter_own_network
 from stored import fill, fill_tier, look, snapshot_metadata
@@ -69,7 +69,7 @@ def main(release):
                 fill_tier(nodes)
                 nodes.klamm("storage", "sync")
             (kept / f"{name}.json").write_text(json.dumps(look(nodes), indent=1, sort_keys=True) + "\n")
-            nodes.end(end)
+            nodes.end(end, PATIENCE)
             tables = {b"".join(map(Path.read_bytes, sorted(log.glob("*.log")))) for log in nodes.folder.glob("*/table-0")}
             assert len(tables) == 1, "the replicas are compacted differently, so what is read depends on the leader"
             pack(nodes.folder, kept / f"{name}.tar.xz")
