@@ -3,10 +3,7 @@
 import base64
 import http.client
 import json
-import re
 import ssl
-
-from client import eventually
 
 NAMES = {"registry": "schema registry", "sql": "SQL", "connect": "connect", "admin": "admin"}
 
@@ -16,8 +13,7 @@ def listeners(scheme="http"):
 
 
 def url(broker, port, scheme="http"):
-    found = lambda: re.findall(rf"{NAMES[port]}: listening on ({scheme}://\S+)", broker.said_since_start())
-    return eventually(found, f"the address of {port}")[0]
+    return broker.url(NAMES[port], scheme)
 
 
 class User:

@@ -1,12 +1,10 @@
 """A source with everything that a mirror has to copy, and the command that follows it."""
 
 import os
-import subprocess
 import threading
 import time
-from pathlib import Path
 
-from broker import klamm_binary
+from broker import KlammProcess
 from client import eventually
 from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, ConfigResource, NewTopic
@@ -46,21 +44,12 @@ class Steady(threading.Thread):
         assert self.left == 0
 
 
-class Follower:
+class Follower(KlammProcess):
     """A running `klamm mirror`."""
 
     def __init__(self, source, mirror, destination=None):
-        self.arguments = ["mirror", "--from", source.bootstrap, "--bootstrap", destination or mirror.bootstrap]
         self.source, self.mirror = source, mirror
-        self.log = open(source.dir / "mirror.log", "ab")
-        self.start()
-
-    def start(self):
-        self.process = subprocess.Popen([klamm_binary(), *self.arguments], stdout=self.log, stderr=self.log)
-
-    def kill9(self):
-        self.process.kill()
-        self.process.wait(60)
+        super().__init__(["mirror", "--from", source.bootstrap, "--bootstrap", destination or mirror.bootstrap], source.dir / "mirror.log")
 
     def remove(self):
         """Ends the command; what it said helps if the test has failed."""
@@ -68,12 +57,12 @@ class Follower:
         print(self.said()[-8000:])
 
     def said(self):
-        return Path(self.log.name).read_text(errors="replace")
+        return self.log.read_text(errors="replace")
 
     def switch(self):
         self.kill9()
         began = time.monotonic()
-        well, said = klamm(*self.arguments, "--switch", "--quiet-period", "1")
+        well, said = klamm(*self.words, "--switch", "--quiet-period", "1")
         print(f"the switch took {time.monotonic() - began:.1f} s: {said}")
         assert well, said
         # The switch does not wait for the marker that aborts the open transaction of `fill`.

@@ -54,7 +54,7 @@ class Watched:
         self.health_path = "/health/ready"
 
     def url(self, part):
-        return logged(self.broker.log, rf"{part}: listening on (http://\S+)")
+        return self.broker.url(part, "http")
 
     def klamm(self, words, given=""):
         command = [self.broker.binary, *words.split(), "--bootstrap-server", self.broker.bootstrap]

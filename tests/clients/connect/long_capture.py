@@ -10,27 +10,12 @@ import subprocess
 
 import broker as brokers
 import pytest
-from databases import Postgres, Server
+from databases import Postgres
 from originals import Original, debezium
 from test_capture import capture, changes, pause
 from test_connect import change_capture, connect, eventually, klamm, pair  # noqa: F401 (fixtures)
 from test_originals import differences, told
 from worker import PATIENCE, Connect, read
-
-
-class Worker(Server):
-    """`klamm connect`, alone."""
-
-    def __init__(self, klamm):
-        self.klamm = klamm
-        super().__init__()
-        self.connect = Connect(f"http://127.0.0.1:{self.port}")
-
-    def command(self):
-        return [self.klamm.binary, "connect", "--bootstrap-server", self.klamm.bootstrap, "--listen", f"http://127.0.0.1:{self.port}"]
-
-    def answers(self):
-        return "connect: listening on" in (self.dir / "log").read_text()
 
 
 @pytest.fixture
@@ -83,12 +68,12 @@ def test_all_tables_of_pgbench_are_equal_row_by_row_after_kills_of_worker_broker
     with contextlib.ExitStack() as stack:
         klamm = brokers.Klamm(brokers.quiet_port(), **{"klamm.connect.listeners": ""})
         stack.callback(klamm.remove)
-        worker = Worker(klamm)
-        stack.callback(worker.remove)
+        worker = klamm.beside("connect", "--bootstrap-server", klamm.bootstrap, "--listen", f"http://127.0.0.1:{brokers.quiet_port()}")
+        connect = Connect(worker.url("connect"))
         settings = change_capture(postgres, "all", **{"table.include.list": "public.pgbench_.*"})
-        worker.connect.ask("PUT", "/connectors/all/config", settings)
+        connect.ask("PUT", "/connectors/all/config", settings)
         # An unfinished first copy would be repeated. The history is empty, so its first record comes after that copy.
-        worker.connect.wait_for("all")
+        connect.wait_for("all")
         subprocess.run(["pgbench", "-n", "-t", "1"], check=True, **quiet)
         read(klamm.bootstrap, "all.public.pgbench_history", 1)
         count = lambda: int(postgres.sql("SELECT count(*) FROM pgbench_history")[0][0])

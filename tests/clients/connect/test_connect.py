@@ -1,7 +1,6 @@
 """Connect beside the broker, with a real PostgreSQL, Redis and ClickHouse."""
 
 import json
-import re
 import subprocess
 import time
 
@@ -441,20 +440,10 @@ def test_changes_travel_in_protobuf(postgres):
 
 def test_workers_share_the_tasks_and_take_over_those_of_one_that_dies(postgres):
     klamm = brokers.Klamm(**{"klamm.connect.listeners": ""})
-    workers = []
 
     def work():
-        log = klamm.dir / f"worker-{len(workers)}.log"
-        command = [klamm.binary, "connect", "--bootstrap-server", klamm.bootstrap, "--listen", "http://127.0.0.1:0"]
-        with open(log, "w") as out:
-            process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=out, stderr=out)
-        workers.append(process)
-        deadline = time.monotonic() + PATIENCE
-        while time.monotonic() < deadline:
-            if found := re.search(r"connect: listening on (http://\S+)\s", log.read_text()):
-                return Connect(found[1]), process
-            time.sleep(0.05)
-        raise AssertionError("the worker does not listen")
+        worker = klamm.beside("connect", "--bootstrap-server", klamm.bootstrap, "--listen", "http://127.0.0.1:0")
+        return Connect(worker.url("connect")), worker
 
     try:
         for table in "abcd":
@@ -469,14 +458,10 @@ def test_workers_share_the_tasks_and_take_over_those_of_one_that_dies(postgres):
         tasks = lambda worker: worker.ask("GET", "/connectors/shared/status")["tasks"]
         eventually(lambda: second.ask("GET", "/connectors"), ["shared"])
         eventually(lambda: tasks(second) == tasks(first), True)
-        other.kill()
-        other.wait()
+        other.kill9()
         for table in "abcd":
             postgres.sql(f"INSERT INTO shared_{table} VALUES (2)")
         for table in "abcd":
             assert len(read(klamm.bootstrap, f"postgres-shared_{table}", 2)) == 2
     finally:
-        for process in workers:
-            process.kill()
-            process.wait()
         klamm.remove()

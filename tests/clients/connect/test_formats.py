@@ -4,7 +4,6 @@ the command line show them alike."""
 import decimal
 import functools
 import json
-import re
 import subprocess
 import urllib.request
 
@@ -68,10 +67,6 @@ def platform(postgres):  # noqa: F811
     broker.remove()
 
 
-def url(broker, part):
-    return eventually(lambda: re.findall(rf"{part}: listening on (http://\S+)", broker.said_since_start()), f"{part} listens")[-1]
-
-
 def ask(address, body=None):
     with urllib.request.urlopen(address, body and json.dumps(body).encode(), timeout=120) as answer:
         return json.load(answer)
@@ -80,7 +75,7 @@ def ask(address, body=None):
 @pytest.mark.parametrize("kind", CONVERTERS)
 def test_rows_are_the_same_after_capture_a_query_and_a_sink(platform, postgres, kind):  # noqa: F811
     (broker, connect), name = platform, kind.lower()
-    topic, registry = f"{name}.public.every", url(broker, "schema registry")
+    topic, registry = f"{name}.public.every", broker.url("schema registry")
 
     def converter(kind):
         more = {"schemas.enable": True} if kind == "JSON" else {"schema.registry.url": registry}
@@ -97,7 +92,7 @@ def test_rows_are_the_same_after_capture_a_query_and_a_sink(platform, postgres, 
     # A query writes NULL in Protobuf as zero.
     count = 1 if kind == "PROTOBUF" else 2
     key = "`id`" if declared else "ID"
-    ask(url(broker, "SQL") + "/ksql", {"ksql": f"""SET 'auto.offset.reset'='earliest';
+    ask(broker.url("SQL") + "/ksql", {"ksql": f"""SET 'auto.offset.reset'='earliest';
         CREATE STREAM in_{name} {declared} WITH (kafka_topic='{topic}', value_format='{kind}');
         CREATE STREAM out_{name} WITH (kafka_topic='out_{name}', value_format='{result}') AS SELECT {chosen} FROM in_{name}
         WHERE {key} <= {count};"""})
@@ -115,7 +110,7 @@ def test_rows_are_the_same_after_capture_a_query_and_a_sink(platform, postgres, 
     if not declared:
         command = [broker.binary, "consume", topic, "--bootstrap-server", broker.bootstrap, "--from-beginning", "--decode", "--max-messages", "2"]
         printed = subprocess.run(command, stdout=subprocess.PIPE, text=True, timeout=120, check=True).stdout
-        shown = ask(url(broker, "admin") + f"/api/v1/topics/{topic}/records")["records"]
+        shown = ask(broker.url("admin") + f"/api/v1/topics/{topic}/records")["records"]
         exact = functools.partial(json.loads, parse_float=decimal.Decimal)
         printed = [exact(line) for line in printed.splitlines()]
         assert sorted((exact(record["value"]["text"]) for record in shown), key=lambda row: row["id"]) == printed

@@ -41,12 +41,11 @@ def spawn(stack, command, log, variables):
     return process
 
 
-def worker(stack, klamm):
+def worker(klamm):
     """`klamm connect` with the variables of an image of Kafka Connect."""
     port = brokers.quiet_port()
-    variables = {"CONNECT_BOOTSTRAP_SERVERS": klamm.bootstrap, "CONNECT_LISTENERS": f"http://127.0.0.1:{port}",
-                 "CONNECT_REST_ADVERTISED_PORT": str(port)}
-    return Connect(f"http://127.0.0.1:{port}"), spawn(stack, [klamm.binary, "connect"], klamm.dir / "workers.log", variables)
+    variables = [f"CONNECT_BOOTSTRAP_SERVERS={klamm.bootstrap}", f"CONNECT_LISTENERS=http://127.0.0.1:{port}", f"CONNECT_REST_ADVERTISED_PORT={port}"]
+    return Connect(f"http://127.0.0.1:{port}"), klamm.beside("connect", enter=["env", *variables]).process
 
 
 def test_a_worker_that_would_answer_strangers_does_not_start(stack):
@@ -63,7 +62,7 @@ def test_a_worker_that_would_answer_strangers_does_not_start(stack):
 def test_a_source_goes_on_when_its_worker_returns_after_a_pause(stack):
     klamm = brokers.Klamm(**{"klamm.connect.listeners": ""})
     stack.callback(klamm.remove)
-    (first, paused), (second, _) = worker(stack, klamm), worker(stack, klamm)
+    (first, paused), (second, _) = worker(klamm), worker(klamm)
     second.ask("GET", "/health")
     first.ask("PUT", "/connectors/users/config", USERS | {"tasks.max": 2})
     eventually(lambda: second.ask("GET", "/connectors"), ["users"])
@@ -78,7 +77,7 @@ def test_a_source_goes_on_when_its_worker_returns_after_a_pause(stack):
     eventually(running, (2, 1))
     paused.send_signal(signal.SIGCONT)
     eventually(running, (2, 2))
-    assert "the task has failed" not in (klamm.dir / "workers.log").read_text()
+    assert not any("the task has failed" in each.said_since_start() for each in klamm.companions)
 
 
 @pytest.mark.parametrize("key", ["status-task-users-0", "status-connector-users"])
@@ -125,7 +124,7 @@ def test_a_sink_whose_worker_has_stalled_does_not_overwrite_newer_rows(stack):
         assert producer.flush(60) == 0
 
     produce(1)
-    first, stalled = worker(stack, klamm)
+    first, stalled = worker(klamm)
     first.ask("PUT", "/connectors/prices/config", {
         "connector.class": "io.confluent.connect.jdbc.JdbcSinkConnector", "topics": "prices", "insert.mode": "upsert",
         "connection.url": f"jdbc:postgresql://127.0.0.1:{postgres.port}/monapp", "connection.user": postgres.role,
@@ -136,7 +135,7 @@ def test_a_sink_whose_worker_has_stalled_does_not_overwrite_newer_rows(stack):
     [[session]] = postgres.sql(waiting)
     stalled.send_signal(signal.SIGSTOP)
     produce(2)
-    second, _ = worker(stack, klamm)
+    second, _ = worker(klamm)
     second.ask("GET", "/health")
     eventually(lambda: [each["offset"] for each in second.ask("GET", "/connectors/prices/offsets")["offsets"]], [{"kafka_offset": 2}])
     holder.stdin.close()
@@ -174,17 +173,15 @@ def test_the_connectors_of_a_worker_with_its_own_group_are_shown_beside_the_buil
     stack.callback(klamm.remove)
     built_in.ask("PUT", "/connectors/ours/config", USERS)
     # Any worker with Kafka Connect's interface will do. This one asks back.
-    variables = {f"CONNECT_{part}_STORAGE_TOPIC": f"java-{part}" for part in ("CONFIG", "OFFSET", "STATUS")}
-    variables |= {"CONNECT_GROUP_ID": "java", "CONNECT_JAVA_WORKER_URL": built_in.address}
-    command = [klamm.binary, "connect", "--bootstrap-server", klamm.bootstrap, "--listen", other.address]
-    process = spawn(stack, command, klamm.dir / "workers.log", variables)
+    variables = [f"CONNECT_{part}_STORAGE_TOPIC=java-{part}" for part in ("CONFIG", "OFFSET", "STATUS")]
+    variables += ["CONNECT_GROUP_ID=java", f"CONNECT_JAVA_WORKER_URL={built_in.address}"]
+    process = klamm.beside("connect", "--bootstrap-server", klamm.bootstrap, "--listen", other.address, enter=["env", *variables])
     other.ask("PUT", "/connectors/theirs/config", USERS)
     check_that_it_is_shown(klamm, built_in, "theirs", "source")
     assert sorted(built_in.ask("GET", "/connectors")) == ["ours", "theirs"]
     with pytest.raises(Refused, match="409"):
         built_in.ask("PUT", "/connectors/theirs/config?klamm.neighbour=true", USERS)
-    process.kill()
-    process.wait()
+    process.kill9()
     [lost] = [each for each in console(klamm)["connectors"] if each["name"] == "theirs"]
     assert lost["state"] == "UNASSIGNED" and other.address in lost["problem"]
     built_in.ask("DELETE", "/connectors/ours")

@@ -1,11 +1,9 @@
 """Brokers with a console, each with the shell beside it."""
 
-import re
 import subprocess
 from contextlib import contextmanager
 
 import broker as brokers
-from client import eventually
 
 SETTINGS = {
     "klamm.admin.listeners": "http://127.0.0.1:0",
@@ -23,8 +21,7 @@ class Console:
 
     @property
     def url(self):
-        told = lambda: re.findall(r"admin: listening on (http://\S+)\s", self.broker.said_since_start())
-        return eventually(told, "the broker says where its admin port listens")[-1]
+        return self.broker.url("admin", "http")
 
     def klamm(self, *words, given=""):
         command = [self.broker.binary, *words, "--bootstrap-server", self.broker.bootstrap]

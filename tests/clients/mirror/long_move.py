@@ -149,7 +149,7 @@ def test_a_switch_that_succeeds_has_moved_everything(seed):
             chance.choices([*actions], [*actions.values()])[0]()
         follower.kill9()
         for _ in range(len(users.topics) + 3):
-            well, said = klamm(*follower.arguments, "--switch")
+            well, said = klamm(*follower.words, "--switch")
             print(said)
             if well:
                 break

@@ -41,9 +41,8 @@ class Pair:
 
     def copy(self):
         """Copies what there is."""
-        before = len(self.followers[-1].said()) if self.followers else 0
         follower = self.follow()
-        eventually(lambda: "have caught up" in follower.said()[before:], "the copy")
+        eventually(lambda: "have caught up" in follower.said_since_start(), "the copy")
         follower.kill9()
 
     def switch(self, *more, quiet_period=0):

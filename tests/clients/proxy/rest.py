@@ -4,10 +4,7 @@ import base64
 import http.client
 import itertools
 import json
-import re
 from typing import NamedTuple
-
-from client import eventually
 
 V2 = "application/vnd.kafka.v2+json"
 ANYWHERE = "http://127.0.0.1:0"
@@ -35,8 +32,7 @@ def b64(text):
 
 
 def address(broker, part):
-    found = lambda: re.findall(rf"{part}: listening on http://(\S+)\s", broker.said_since_start())
-    return eventually(found, f"the address of the {part}")[0]
+    return broker.url(part, "http").removeprefix("http://")
 
 
 class Answer(NamedTuple):

@@ -29,17 +29,9 @@ LOGINS = {
 }
 
 
-@contextmanager
-def removed(running):
-    try:
-        yield running
-    finally:
-        running.remove()
-
-
 def test_a_caller_has_the_rights_of_the_brokers_user_and_instances_of_their_own():
     settings = {**rest.SETTINGS, **LOGINS, "super.users": "User:admin", "klamm.http.users": "ops:d"}
-    with removed(brokers.with_listeners(brokers.Klamm, {"LOGIN": "SASL_PLAINTEXT"}, **settings)) as broker:
+    with brokers.with_listeners(brokers.Klamm, {"LOGIN": "SASL_PLAINTEXT"}, **settings) as broker:
         login = broker.dir / "admin.properties"
         login.write_text("security.protocol=SASL_PLAINTEXT\nsasl.mechanism=PLAIN\nsasl.username=admin\nsasl.password=a\n")
         for words in ("alice all --topic open", "alice read --group readers", "bob all --topic open"):
@@ -68,7 +60,7 @@ def test_a_caller_has_the_rights_of_the_brokers_user_and_instances_of_their_own(
 
 def test_instances_and_streams_end_with_their_users_password():
     settings = {**rest.SETTINGS, "listener.name.login.sasl.enabled.mechanisms": "SCRAM-SHA-256,SCRAM-SHA-512", "klamm.http.users": "alice:other"}
-    with removed(brokers.with_listeners(brokers.Klamm, {"LOGIN": "SASL_PLAINTEXT"}, **settings)) as broker:
+    with brokers.with_listeners(brokers.Klamm, {"LOGIN": "SASL_PLAINTEXT"}, **settings) as broker:
         command = [broker.binary, "user", "set", "alice", "--bootstrap", broker.bootstrap]
         set_password = lambda password: subprocess.run(command, input=password, text=True, check=True, stdout=subprocess.DEVNULL)
         namesake, before, after = (Proxy(rest.address(broker, "REST proxy"), f"alice:{password}") for password in ("other", "old", "new"))
@@ -96,7 +88,7 @@ def test_an_instance_and_a_stream_have_the_rights_of_the_present_token(tmp_path)
         "listener.name.login.sasl.enabled.mechanisms": "OAUTHBEARER", "sasl.oauthbearer.jwks.endpoint.url": f"file:{provider.keys}",
         "sasl.oauthbearer.expected.issuer": "provider", "sasl.oauthbearer.expected.audience": "klamm", "sasl.oauthbearer.clock.skew.seconds": 0,
     }
-    with removed(brokers.with_listeners(brokers.Klamm, {"LOGIN": "SASL_PLAINTEXT"}, **settings)) as broker:
+    with brokers.with_listeners(brokers.Klamm, {"LOGIN": "SASL_PLAINTEXT"}, **settings) as broker:
         acl = lambda words: subprocess.run([broker.binary, "acl", *words.split(), "--bootstrap", broker.bootstrap], check=True, stdout=subprocess.DEVNULL)
 
         def alice(**claims):
@@ -131,25 +123,21 @@ def test_an_instance_and_a_stream_have_the_rights_of_the_present_token(tmp_path)
 def test_a_name_that_was_taken_again_while_its_node_stalled_exists_once(broker):
     places = [f"127.0.0.1:{brokers.quiet_port()}" for _ in range(2)]
     flags = ["--peers", ",".join(f"http://{place}" for place in places), "--protobuf-json", "standard", "--listen"]
-    command = [broker.binary, "proxy", "--bootstrap", broker.bootstrap, *flags, f"http://{places[0]}"]
-    with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as stalling, alone(broker, *flags, f"http://{places[1]}"):
-        try:
-            next(line for line in stalling.stderr if "listening on" in line)
-            first, second = map(Proxy, places)
-            instance = first.instance(name="one")
-            second.done("GET", f"{instance.path}/subscription")
-            stalling.send_signal(signal.SIGSTOP)
-            assert second.ask("GET", f"{instance.path}/subscription").status == 503
-            eventually(lambda: second.ask("POST", f"/consumers/{instance.group}", {"name": "one", "format": "protobuf", "auto.offset.reset": "earliest"}).status == 200, "the name is free")
-            stalling.send_signal(signal.SIGCONT)
-            eventually(lambda: "klamm_proxy_instances 0" in first.ask("GET", "/metrics").text, "the old instance ends")
-            topic = second.topic()
-            second.post(topic, [{"value": {"order_id": 5}}], "protobuf", value_schema='syntax = "proto3"; message M { int64 order_id = 1; }')
-            instance.done("POST", "/subscription", {"topics": [topic]})
-            assert instance.values(1) == [{"orderId": "5"}]
-            assert 'klamm_http_requests_total{service="REST proxy",status="503"}' in second.ask("GET", "/metrics").text
-        finally:
-            stalling.kill()
+    with broker.beside("proxy", "--bootstrap", broker.bootstrap, *flags, f"http://{places[0]}") as stalling, alone(broker, *flags, f"http://{places[1]}"):
+        stalling.url()
+        first, second = map(Proxy, places)
+        instance = first.instance(name="one")
+        second.done("GET", f"{instance.path}/subscription")
+        stalling.process.send_signal(signal.SIGSTOP)
+        assert second.ask("GET", f"{instance.path}/subscription").status == 503
+        eventually(lambda: second.ask("POST", f"/consumers/{instance.group}", {"name": "one", "format": "protobuf", "auto.offset.reset": "earliest"}).status == 200, "the name is free")
+        stalling.process.send_signal(signal.SIGCONT)
+        eventually(lambda: "klamm_proxy_instances 0" in first.ask("GET", "/metrics").text, "the old instance ends")
+        topic = second.topic()
+        second.post(topic, [{"value": {"order_id": 5}}], "protobuf", value_schema='syntax = "proto3"; message M { int64 order_id = 1; }')
+        instance.done("POST", "/subscription", {"topics": [topic]})
+        assert instance.values(1) == [{"orderId": "5"}]
+        assert 'klamm_http_requests_total{service="REST proxy",status="503"}' in second.ask("GET", "/metrics").text
 
 
 def test_the_doctor_expects_the_default_port_only_where_it_opens(tmp_path):
@@ -164,7 +152,7 @@ def test_the_doctor_expects_the_default_port_only_where_it_opens(tmp_path):
 
 
 def test_a_caller_without_a_login_is_anonymous_also_on_the_brokers_machine():
-    with removed(brokers.Klamm(**rest.SETTINGS, **{"authorizer.class.name": LOGINS["authorizer.class.name"]})) as broker:
+    with brokers.Klamm(**rest.SETTINGS, **{"authorizer.class.name": LOGINS["authorizer.class.name"]}) as broker:
         assert Proxy(rest.address(broker, "REST proxy")).post("any", [{}]).error == (403, 40301)
 
 
@@ -176,7 +164,7 @@ def test_instances_are_limited(proxy):
 
 
 def test_an_idle_instance_ends_and_a_stopping_broker_commits():
-    with removed(brokers.Klamm(**rest.SETTINGS)) as broker:
+    with brokers.Klamm(**rest.SETTINGS) as broker:
         proxy = Proxy(rest.address(broker, "REST proxy"))
         proxy.write("t", range(3))
         assert len(proxy.instance("t", "g").read("timeout=20000&max_bytes=2")) == 2
@@ -191,7 +179,7 @@ def test_an_idle_instance_ends_and_a_stopping_broker_commits():
 
 def test_the_port_opens_by_default_only_for_a_new_data_directory_and_may_be_taken():
     settings = {name: value for name, value in rest.SETTINGS.items() if name != "klamm.proxy.listeners"}
-    with removed(brokers.Klamm(**settings)) as broker, socket.create_server(("127.0.0.1", 0)) as taken:
+    with brokers.Klamm(**settings) as broker, socket.create_server(("127.0.0.1", 0)) as taken:
         # Whether or not another test has port 8082.
         tries = r"REST proxy: (listening on|not started, as) http://localhost:8082"
         said = lambda pattern: eventually(lambda: re.search(pattern, broker.said_since_start()), pattern)
@@ -213,11 +201,9 @@ def test_the_port_opens_by_default_only_for_a_new_data_directory_and_may_be_take
 @contextmanager
 def alone(broker, *flags):
     """The address of `klamm proxy` with these flags."""
-    with subprocess.Popen([broker.binary, "proxy", "--bootstrap", broker.bootstrap, *flags], stderr=subprocess.PIPE, text=True) as process:
-        try:
-            yield next(found[1] for line in process.stderr if (found := re.search(r"listening on \w+://(\S+)", line)))
-        finally:
-            process.terminate()
+    with broker.beside("proxy", "--bootstrap", broker.bootstrap, *flags) as process:
+        yield process.url().split("://")[1]
+        process.stop()
 
 
 def test_a_proxy_alone_passes_the_login_on_to_its_peer_over_tls(broker, proxy, tmp_path):
@@ -240,7 +226,7 @@ def test_a_node_finds_the_instances_of_a_peer_whose_authority_is_in_its_trust_st
     authority, peer = Authority(tmp_path), f"https://127.0.0.1:{brokers.quiet_port()}"
     settings = {**rest.SETTINGS, "klamm.http.users": "alice:a", "klamm.proxy.peers": peer, "ssl.truststore.location": authority.certificate}
     flags = ["--users", "alice:a", "--keystore", authority.broker_settings()["ssl.keystore.location"], "--listen", peer]
-    with removed(brokers.Klamm(**settings)) as broker, alone(broker, *flags) as held:
+    with brokers.Klamm(**settings) as broker, alone(broker, *flags) as held:
         holder, other = Proxy(held, "alice:a"), Proxy(rest.address(broker, "REST proxy"), "alice:a")
         holder.connect = lambda: http.client.HTTPSConnection(held, timeout=60, context=ssl.create_default_context(cafile=authority.certificate))
         assert [proxy.ask("POST", "/consumers/g", {"name": "one"}).status for proxy in (holder, other)] == [200, 409]
@@ -278,7 +264,7 @@ def test_any_node_answers_for_any_instance_and_a_killed_node_loses_nothing():
         "controller.quorum.voters": ",".join(f"{node}@127.0.0.1{node}:{controller}" for node in (1, 2, 3)),
         "broker.session.timeout.ms": 4000,
     }
-    with removed(Cluster(**settings)) as cluster:
+    with Cluster(**settings) as cluster:
         for node in cluster.nodes.values():
             rest.address(node, "REST proxy")
         topic = Proxy(places[0]).topic(3, replication_factor=3, configs=[{"name": "min.insync.replicas", "value": 2}])

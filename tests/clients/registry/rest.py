@@ -2,7 +2,6 @@
 
 import base64
 import json
-import re
 import time
 import urllib.error
 import urllib.parse
@@ -54,14 +53,7 @@ class Registry:
 
 
 def of(broker):
-    """The registry beside a broker, from the last line that tells where it listens."""
-    deadline = time.monotonic() + 30
-    while time.monotonic() < deadline:
-        told = re.findall(r"schema registry: listening on (http://\S+)", broker.said_since_start())
-        if told:
-            return Registry(told[-1])
-        time.sleep(0.02)
-    raise AssertionError("the broker does not say where its registry listens")
+    return Registry(broker.url("schema registry", "http", seconds=30))
 
 
 def record(*fields, name="User"):

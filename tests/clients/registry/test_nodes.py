@@ -1,23 +1,8 @@
 """Many clients register at once while nodes die: no id stands for two schemas, and none is lost."""
 
-import subprocess
-
-import broker as brokers
 import rest
 from cluster.nodes import PATIENT, Cluster
 from crowd import Crowd, check
-
-
-class Alone:
-    """`klamm registry`, beside a broker that it reaches by its port."""
-
-    def __init__(self, broker):
-        self.registry = rest.Registry(f"http://127.0.0.1:{brokers.quiet_port()}")
-        self.process = subprocess.Popen(
-            [broker.binary, "registry", "--bootstrap-server", broker.bootstrap, "--listen", self.registry.url],
-            stdout=subprocess.DEVNULL,
-            stderr=subprocess.DEVNULL,
-        )
 
 
 def test_one_node_is_killed_again_and_again(own_broker):
@@ -51,18 +36,13 @@ def test_the_leader_of_three_nodes_is_killed():
 
 
 def test_one_of_several_registries_for_one_broker_is_killed(own_broker):
-    alone = [Alone(own_broker), Alone(own_broker)]
-    try:
-        nodes = [rest.of(own_broker), *(node.registry for node in alone)]
-        for node in nodes:
-            node.wait()
-        crowd = Crowd(nodes, clients=9, schemas=40)
-        crowd.wait_for(0.3)
-        alone[0].process.kill()
-        ids = crowd.finish()
-        for node in (nodes[0], nodes[2]):
-            check(node, ids)
-    finally:
-        for node in alone:
-            node.process.kill()
-            node.process.wait()
+    alone = [own_broker.beside("registry", "--bootstrap-server", own_broker.bootstrap, "--listen", "http://127.0.0.1:0") for _ in range(2)]
+    nodes = [rest.of(node) for node in (own_broker, *alone)]
+    for node in nodes:
+        node.wait()
+    crowd = Crowd(nodes, clients=9, schemas=40)
+    crowd.wait_for(0.3)
+    alone[0].kill9()
+    ids = crowd.finish()
+    for node in (nodes[0], nodes[2]):
+        check(node, ids)

@@ -6,7 +6,6 @@ import itertools
 import json
 import os
 import random
-import re
 import subprocess
 import urllib.request
 
@@ -171,7 +170,7 @@ def copied(klamm, kind, serializer, deserializer, values):
     chosen = f"value_format='{kind}', value_schema_id={registry.get(f'/subjects/{topic}-value/versions/1')['id']}"
     statements = f"""SET 'auto.offset.reset'='earliest'; CREATE STREAM `{topic}` WITH (kafka_topic='{topic}', {chosen});
         CREATE STREAM `{topic}_copy` WITH ({chosen}) AS SELECT * FROM `{topic}`;"""
-    url = eventually(lambda: re.findall(r"SQL: listening on (http://\S+)", klamm.said_since_start()), "SQL listens")[-1]
+    url = klamm.url("SQL")
     urllib.request.urlopen(f"{url}/ksql", json.dumps({"ksql": statements}).encode(), timeout=120).close()
     found, read = copies(klamm, topic, len(values)), deserializer(client)
     assert [read(one.value(), SerializationContext(topic, MessageField.VALUE, one.headers())) for one in found] == values

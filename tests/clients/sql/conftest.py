@@ -1,8 +1,5 @@
-import re
-
 import broker as brokers
 import pytest
-from client import eventually
 
 
 @pytest.fixture(scope="module")
@@ -16,18 +13,13 @@ def broker():
     assert "panicked" not in said, said[-4000:]
 
 
-def listens(broker, part):
-    told = lambda: re.findall(rf"{part}: listening on (http://\S+)", broker.said_since_start())
-    return eventually(told, f"the broker says where its {part} listens")[-1]
-
-
 @pytest.fixture(scope="module")
 def url(broker):
     """Where its SQL listens."""
-    return listens(broker, "SQL")
+    return broker.url("SQL")
 
 
 @pytest.fixture(scope="module")
 def registry(broker):
     """Where its schema registry listens."""
-    return listens(broker, "schema registry")
+    return broker.url("schema registry")

@@ -51,8 +51,7 @@ def test_each_record_counts_once_while_nodes_are_upgraded_and_go_back():
         stack.callback(stop.set)
         await_work()
         for binary, node in itertools.product([None, before], nodes):
-            node.process.terminate()
-            node.process.wait()
+            node.server.stop(seconds=None)
             other = next(other for other in nodes if other is not node)
             eventually(lambda other=other: [task["state"] for task in other.explain(query)["tasks"]] == ["RUNNING"] * 8, "the tasks move", PATIENCE)
             node.start(binary)
@@ -74,8 +73,7 @@ def test_a_join_by_a_foreign_key_goes_on_with_the_state_of_the_other_version():
         # Each phase changes only some items, so the others need the subscriptions of an earlier version.
         for phase, binary in enumerate([before, None, before, None]):
             if phase:
-                node.process.terminate()
-                node.process.wait()
+                node.server.stop(seconds=None)
                 node.start(binary)
             for shelf in range(3):
                 producer.send("shelves", f"s{shelf}", {"v": 10 * phase + shelf})
@@ -118,8 +116,7 @@ def test_windows_and_joins_go_on_with_the_state_of_the_other_version():
         # All phases write into one window, and each of their rows matches those of the earlier phases.
         for phase, binary in enumerate([before, None, before]):
             if phase:
-                node.process.terminate()
-                node.process.wait()
+                node.server.stop(seconds=None)
                 node.start(binary)
             for topic, (number, key) in itertools.product(["clicks", "views"], enumerate(keys)):
                 producer.send(topic, key, {"g": number % 4, "v": phase}, hour_ms + 1000 * (phase + 1))
@@ -156,8 +153,7 @@ def test_stopped_paused_and_misplaced_queries_go_on_after_an_upgrade():
             node.await_rows(f"SELECT k, n FROM {table}", Counter((key, count) for key in keys))
 
         def restart(binary):
-            node.process.terminate()
-            node.process.wait()
+            node.server.stop(seconds=None)
             node.start(binary)
 
         for value in (now_ms, future_ms, now_ms + 1):

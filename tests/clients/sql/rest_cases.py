@@ -100,15 +100,8 @@ def assert_same_rows(found, wanted):
 class Run:
     def __init__(self, broker, case):
         self.broker, self.case = broker, case
-        self.url, self.registry = self.address("SQL"), self.address("schema registry")
+        self.url, self.registry = (broker.url(part, seconds=WAIT_SECONDS) for part in ("SQL", "schema registry"))
         self.properties = {"auto.offset.reset": "earliest", **case.get("properties", {})}
-
-    def address(self, part):
-        deadline = time.monotonic() + WAIT_SECONDS
-        while not (found := re.search(rf"{part}: listening on (http://\S+)", self.broker.said_since_start())):
-            assert time.monotonic() < deadline, f"{part} does not listen"
-            time.sleep(0.02)
-        return found[1]
 
     def klamm(self, *words, given=""):
         command = [self.broker.binary, *words, "--bootstrap", self.broker.bootstrap]

@@ -1,8 +1,6 @@
 """A broker with several `klamm sql-server` processes, and a client of their REST interface."""
 
 import json
-import re
-import subprocess
 import time
 from collections import Counter
 from pathlib import Path
@@ -50,19 +48,18 @@ class SqlClient:
 
 class SqlNode(SqlClient):
     def __init__(self, broker: brokers.Klamm, number: int, binary: Path | None = None) -> None:
-        self.log = broker.dir / f"sql-{number}.log"
-        self.flags = ["--bootstrap-server", broker.bootstrap, "--listen", "http://127.0.0.1:0", "--state-dir", broker.dir / f"sql-{number}"]
-        self.start(binary)
+        flags = ["--bootstrap-server", broker.bootstrap, "--listen", "http://127.0.0.1:0", "--state-dir", broker.dir / f"sql-{number}"]
+        self.server = broker.beside("sql-server", *flags, binary=binary)
+        super().__init__(self.server.url("SQL"))
 
     def start(self, binary: Path | None = None) -> None:
-        with self.log.open("w") as log:
-            self.process = subprocess.Popen([binary or brokers.klamm_binary(), "sql-server", *self.flags], stderr=log)
-        self.url = eventually(lambda: re.search(r"SQL: listening on (\S+)\n", self.log.read_text()), "SQL listens")[1]
+        self.server.binary = binary or brokers.klamm_binary()
+        self.server.start()
+        self.url = self.server.url("SQL")
 
     def kill(self) -> None:
-        self.process.kill()
-        self.process.wait()
-        assert "panicked" not in self.log.read_text(), self.log.read_text()
+        self.server.kill9()
+        assert "panicked" not in self.server.said_since_start(), self.server.said_since_start()
 
 
 def client_settings(broker: brokers.Klamm) -> dict:

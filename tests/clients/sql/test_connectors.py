@@ -5,7 +5,6 @@ import subprocess
 
 import pytest
 import requests
-from conftest import listens
 from ksqldb import KSQLdbClient
 
 import broker as brokers
@@ -93,11 +92,11 @@ def test_a_password_for_the_http_ports_opens_connect_only_where_its_port_is_reac
         patch.setenv("CONNECT_OFFSET_STORAGE_PARTITIONS", "1")
         broker = brokers.Klamm(**ports, **{"klamm.http.users": "ann:pw"})
     try:
-        url, here = listens(broker, "SQL"), {"auth": ("ann", "pw")}
+        url, here = broker.url("SQL"), {"auth": ("ann", "pw")}
         remote = {**here, "headers": REMOTE}
         assert ask(url, "SHOW STREAMS;", **remote).ok
         assert [ask(url, "SHOW CONNECTORS;", **sender).status_code for sender in (here, remote)] == [200, 403]
-        assert requests.post(f"{listens(broker, 'admin')}/api/v1/sql", json={"sql": "SHOW CONNECTORS;"}, timeout=60, **remote).ok
+        assert requests.post(f"{broker.url('admin')}/api/v1/sql", json={"sql": "SHOW CONNECTORS;"}, timeout=60, **remote).ok
     finally:
         broker.kill9()
         broker.remove()
@@ -106,14 +105,11 @@ def test_a_password_for_the_http_ports_opens_connect_only_where_its_port_is_reac
 @pytest.mark.parametrize("has_connect", [True, False])
 def test_a_server_alone_asks_only_the_connect_that_it_is_given(broker, tmp_path, has_connect):
     words = ["sql-server", "--bootstrap", broker.bootstrap, "--listen", "http://127.0.0.1:0", "--state-dir", tmp_path / "state"]
-    words += ["--connect-url", listens(broker, "connect")] * has_connect
-    with open(tmp_path / "log", "w") as log, subprocess.Popen([broker.binary, *words], stdout=log, stderr=log) as server:
-        try:
-            [url] = eventually(lambda: re.findall(r"listening on (http://\S+)\s", (tmp_path / "log").read_text()), "it listens")
-            answer = ask(url, create("alone", tmp_path / "log") + "DROP CONNECTOR alone;")
-            remote = ask(url, "SHOW CONNECTORS;", headers=REMOTE)
-        finally:
-            server.kill()
+    words += ["--connect-url", broker.url("connect")] * has_connect
+    with broker.beside(*words) as server:
+        url = server.url()
+        answer = ask(url, create("alone", server.log) + "DROP CONNECTOR alone;")
+        remote = ask(url, "SHOW CONNECTORS;", headers=REMOTE)
     if has_connect:
         assert [one["@type"] for one in answer.json()] == ["connector_info", "drop_connector"], answer.text
         assert remote.status_code == 403 and "loopback" in remote.text

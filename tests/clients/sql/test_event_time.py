@@ -1,7 +1,6 @@
 """What a query waits for, what it drops, and how long its results stay."""
 
 import json
-import re
 import struct
 import time
 from collections import Counter
@@ -40,8 +39,7 @@ def producer(broker):
 
 
 def admin_page(broker, path):
-    address = eventually(lambda: re.search(r"admin: listening on (\S+)\s", broker.said_since_start()), "the admin port listens")[1]
-    return requests.get(address + path).text
+    return requests.get(broker.url("admin") + path).text
 
 
 def await_warning(broker, query, reason):

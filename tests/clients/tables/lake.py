@@ -2,7 +2,6 @@
 
 import importlib
 import json
-import re
 import subprocess
 import urllib.request
 from pathlib import Path
@@ -12,7 +11,6 @@ from confluent_kafka.admin import AdminClient, NewTopic
 from pyiceberg.catalog.rest import RestCatalog
 
 import broker as brokers
-from client import eventually
 
 ANYWHERE = "http://127.0.0.1:0"
 SETTINGS = {
@@ -46,8 +44,7 @@ class Lake:
         self.broker, self.reader = broker, reader
 
     def url(self, part):
-        found = lambda: re.findall(rf"{part}: listening on (\S+)\s", self.broker.said_since_start())
-        return eventually(found, f"the address of the {part}")[-1]
+        return self.broker.url(part)
 
     def ask(self, part, path, body=None):
         request = urllib.request.Request(self.url(part) + path, body and json.dumps(body).encode(), {"Content-Type": "application/json"})
