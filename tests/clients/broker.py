@@ -23,6 +23,7 @@ import tempfile
 import time
 from pathlib import Path
 
+from binary import refuse_another_release  # noqa: F401 (for the scripts)
 from client import WAIT_SECONDS, eventually
 
 ROOT = Path(__file__).resolve().parents[2]

@@ -357,6 +357,7 @@ def main():
     parser.add_argument("--seed", type=int, default=random.randrange(1 << 32), help="repeats the faults, not their timing")
     parser.add_argument("--fault", action="append", choices=FAULTS, help="only this kind; may be repeated")
     options = parser.parse_args()
+    brokers.refuse_another_release()
     print(f"seed {options.seed}" + ("" if FAKETIME else "; no clock jumps, since libfaketime is not installed"))
     # A bridge without an address of its own takes that of a port, and changes it when the port leaves.
     run("ip link add name bridge0 address 02:00:00:00:00:01 up type bridge")

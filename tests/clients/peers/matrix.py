@@ -208,6 +208,7 @@ def fetch_code(bootstrap, version, topic, partition):
 
 
 def main(words):
+    brokers.refuse_another_release()
     peers = [peer for peer in PEERS if not words or any(word in peer.name for word in words)]
     ours = None if os.environ.get("KLAMM_BOOTSTRAP") else brokers.start()
     try:
