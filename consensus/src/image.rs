@@ -101,7 +101,23 @@ pub(crate) struct RarePartitionFields {
     pub(crate) directories: Vec<(BrokerId, Uuid)>,
 }
 
+/// The safe default of `min.insync.replicas` for so many replicas: the partition takes records while one of them is down.
+pub fn safe_min_isr(replicas: usize) -> usize {
+    if replicas > 2 { 2 } else { 1 }
+}
+
 impl PartitionState {
+    /// The `min.insync.replicas` of this partition with `klamm.cluster.safe.defaults`, unless a setting says otherwise.
+    ///
+    /// A controller of 0.5.0 assumes 2 for two replicas too, and makes the one that leaves the ISR eligible. The leader
+    /// must not commit records alone then.
+    pub fn safe_min_isr(&self) -> usize {
+        match self.elr() {
+            [] => safe_min_isr(self.replicas.len().saturating_sub(self.adding().len())),
+            _ => 2,
+        }
+    }
+
     /// Whether `id` is in the ISR, and the partition could accept records without it: another replica is in sync, and
     /// enough brokers are active to have `isr_min` in sync soon.
     pub fn can_spare(&self, id: BrokerId, isr_min: usize, image: &MetadataImage) -> bool {

@@ -50,6 +50,7 @@ pub use bootstrap::{BootstrapError, BootstrapMetadata};
 pub use controller::{ConfigRules, MIRROR_SOURCE, PRODUCER_ID_REGION, SAFE_DEFAULTS, TopicDefaults};
 pub use download::SnapshotChunkRequest;
 pub use follower::{LogContent, LogFetchResponse, MetadataFollower};
+pub use image::safe_min_isr;
 pub use image::{
     Broker, ConfigResource, Endpoint, ImageChange, LOSS_EPOCH_STEP, MetadataDelta, MetadataImage, NO_LEADER,
     PartitionState, Topic, Voter,

@@ -105,7 +105,9 @@ fn describe(cx: &Context, name: Str, created: &CreatedTopic) -> CreatableTopicRe
         .iter()
         .map(|(name, value)| (name.to_string(), value.to_string()))
         .collect_map();
-    let configs = describe_configs::of_topic(cx, &overrides)
+    let safe_min_isr =
+        klamm_consensus::safe_min_isr(usize::try_from(created.replication_factor).unwrap_or(0));
+    let configs = describe_configs::of_topic(cx, &overrides, safe_min_isr)
         .into_iter()
         .map(|config| CreatableTopicConfigs {
             name: config.setting.name.into(),

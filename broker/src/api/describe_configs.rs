@@ -20,6 +20,8 @@ use crate::config::{
 };
 use crate::context::Context;
 use crate::replica::Replicas;
+
+const MIN_ISR: &str = "min.insync.replicas";
 use crate::share::SharePartitionManager;
 
 pub(crate) fn respond(
@@ -70,9 +72,22 @@ pub(crate) fn respond(
     }
 }
 
-/// The settings of a topic that sets `overrides` itself.
-pub(crate) fn of_topic(cx: &Context, overrides: &BTreeMap<String, String>) -> Vec<DescribedConfig> {
+/// The settings of a topic that sets `overrides` itself. `safe_min_isr` is that of its first partition.
+pub(crate) fn of_topic(
+    cx: &Context,
+    overrides: &BTreeMap<String, String>,
+    safe_min_isr: usize,
+) -> Vec<DescribedConfig> {
     let mut described = describe_topic(&cx.config.values, overrides);
+    let is_min_isr_set = overrides.contains_key(MIN_ISR) || cx.config.values.set(MIN_ISR).is_some();
+    if !is_min_isr_set
+        && safe_min_isr < cx.config.topic_defaults.min_insync_replicas as usize
+        && let Some(min_isr) = described.iter_mut().find(|config| config.setting.name == MIN_ISR)
+    {
+        // The first synonym is the value in force. The last one stays the default for three replicas.
+        min_isr.value = Some(safe_min_isr.to_string());
+        min_isr.synonyms[0].value.clone_from(&min_isr.value);
+    }
     described.sort_by_key(|described| described.setting.name);
     described
 }
@@ -82,7 +97,7 @@ fn describe(cx: &Context, resource: &DescribeConfigsResource) -> Result<Vec<Desc
     let this = cx.config.node_id;
     match ConfigResource::from_parts(resource.resource_type, name) {
         Some(ConfigResource::Topic(name)) => {
-            if cx.image.topic_by_name(&name).is_none() {
+            let Some(topic) = cx.image.topic_by_name(&name) else {
                 return Err(match is_valid_name(&name) {
                     true => ApiError::code(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION),
                     false => {
@@ -90,8 +105,13 @@ fn describe(cx: &Context, resource: &DescribeConfigsResource) -> Result<Vec<Desc
                         ApiError::new(ErrorCode::INVALID_TOPIC_EXCEPTION, message)
                     }
                 });
-            }
-            Ok(of_topic(cx, &cx.overrides(&ConfigResource::Topic(name))))
+            };
+            let safe_min_isr = topic.partitions[0].safe_min_isr();
+            Ok(of_topic(
+                cx,
+                &cx.overrides(&ConfigResource::Topic(name)),
+                safe_min_isr,
+            ))
         }
         Some(ConfigResource::Broker(None)) => Ok(describe_all_brokers(&cx.config.values)),
         // The id must have its plain spelling. Otherwise `1`, `01` and `001` would each get all settings.

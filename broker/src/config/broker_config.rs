@@ -519,6 +519,18 @@ impl BrokerConfig {
         TopicConfig::resolve(&self.values, overrides)
     }
 
+    /// Whether the topic or the brokers have a value for `min.insync.replicas`. Without one, a partition needs at most
+    /// its [`safe_min_isr`](klamm_consensus::PartitionState::safe_min_isr).
+    pub fn is_min_isr_set(
+        &self,
+        image: &klamm_consensus::MetadataImage,
+        topic: &klamm_protocol::Str,
+    ) -> bool {
+        const NAME: &str = "min.insync.replicas";
+        let own = image.configs(&klamm_consensus::ConfigResource::Topic(topic.clone()));
+        own.is_some_and(|own| own.contains_key(NAME)) || self.values.set(NAME).is_some()
+    }
+
     /// The listener of this name.
     pub fn listener(&self, name: &str) -> Option<&Listener> {
         self.listeners.iter().find(|listener| listener.name == name)

@@ -367,6 +367,7 @@ impl Replicas {
     fn reconfigure(&mut self, cx: &mut Context, topic: &Topic) {
         self.configs.remove(&topic.id);
         let config = self.topic_config(cx, topic);
+        let is_min_isr_set = cx.config.is_min_isr_set(&cx.image, &topic.name);
         let broker = cx.broker();
         let states = (0..).zip(&topic.partitions);
         for (index, _) in states.filter(|(_, state)| state.replicas.contains(&broker)) {
@@ -379,6 +380,7 @@ impl Replicas {
                 continue;
             };
             let was_mirror = std::mem::replace(&mut partition.config, config.clone()).is_mirror;
+            partition.is_min_isr_set = is_min_isr_set;
             partition.log.set_config(log_config(&cx.config, &config));
             partition.follow_role(cx);
             partition.update_metrics();

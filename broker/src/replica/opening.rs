@@ -269,6 +269,8 @@ impl Replicas {
                 let directory = self.dirs.get(io_queue).and_then(Disk::id).unwrap_or_default();
                 let mut partition =
                     Partition::new(name, (io_queue, directory), state, own, config, counters, log);
+                partition.is_min_isr_set = cx.config.is_min_isr_set(&cx.image, &topic.name);
+                partition.update_metrics();
                 partition.epoch_loss.is_disk_in_doubt =
                     self.dirs.get(io_queue).is_some_and(Disk::may_have_lost);
                 for refused in self.shard_of_mut(&key).partitions.take_refused(key) {

@@ -61,6 +61,10 @@ pub(crate) struct Partition {
     /// The number of replicas that a reassignment is adding.
     adding: usize,
     pub in_sync_replicas: usize,
+    /// Whether a setting of the topic or the brokers has a value for `min.insync.replicas`.
+    pub is_min_isr_set: bool,
+    /// [`klamm_consensus::PartitionState::safe_min_isr`], which bounds the default.
+    safe_min_isr: usize,
     /// Grows with every change of the replicas. AlterPartition requests carry it.
     pub partition_epoch: i32,
     /// The state of the followers, if this broker leads.
@@ -221,6 +225,8 @@ impl Partition {
             replicas: 0,
             adding: 0,
             in_sync_replicas: 0,
+            is_min_isr_set: true,
+            safe_min_isr: 1,
             stable_ms: 0,
             partition_epoch: -1,
             followers: Followers::default(),
@@ -270,7 +276,11 @@ impl Partition {
     /// rule.
     pub fn in_sync_replicas_min(&self) -> usize {
         let settled = self.replicas.saturating_sub(self.adding).max(1);
-        settled.min(self.config.min_insync_replicas as usize)
+        let requested = settled.min(self.config.min_insync_replicas as usize);
+        match self.is_min_isr_set {
+            true => requested,
+            false => requested.min(self.safe_min_isr),
+        }
     }
 
     /// Applies the metadata of the replicas. Returns whether the role of this broker (`broker`) has changed.
@@ -298,6 +308,7 @@ impl Partition {
         self.replicas = state.replicas.len();
         self.adding = state.adding().len();
         self.in_sync_replicas = state.isr.len();
+        self.safe_min_isr = state.safe_min_isr();
         self.log.set_replicated(is_replicated(state));
         let role = if state.leader == broker && !self.lacks_tier(state) && self.log.loss().is_none() {
             Role::Leader

@@ -45,7 +45,7 @@ use crate::reports::REPORTS_FEATURE;
 use crate::request::{ControllerRequest, ControllerResponse};
 use crate::snapshot::partition_record;
 pub(crate) use backlog::{Departure, StepBudget, Sweep};
-use partition::{LeaderCandidates, PartitionChange};
+use partition::{LeaderCandidates, MinIsr, PartitionChange};
 pub(crate) use parts::RequestParts;
 pub use sessions::BrokerSessions;
 pub(crate) use sessions::FenceCause;
@@ -327,8 +327,7 @@ struct DecisionBuilder<'a> {
 /// A topic's settings that concern its replicas.
 #[derive(Clone, Copy)]
 struct ReplicaPolicy {
-    /// `min.insync.replicas`.
-    min_isr: usize,
+    min_isr: MinIsr,
     /// `unclean.leader.election.enable`.
     allows_unclean: bool,
 }
@@ -510,8 +509,9 @@ impl DecisionBuilder<'_> {
         };
         ReplicaPolicy {
             min_isr: match own(MIN_ISR).is_none() && self.is_unset(MIN_ISR) {
-                true => 1 + usize::from(self.has_safe_defaults()),
-                false => value(MIN_ISR).and_then(|value| value.parse().ok()).unwrap_or(1),
+                true if self.has_safe_defaults() => MinIsr::SafeDefault,
+                true => MinIsr::Fixed(1),
+                false => MinIsr::Fixed(value(MIN_ISR).and_then(|value| value.parse().ok()).unwrap_or(1)),
             },
             allows_unclean: value(UNCLEAN).is_some_and(|value| value == "true")
                 || PlantedBug::UncleanLeader.is_on(),

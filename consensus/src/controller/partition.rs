@@ -4,7 +4,7 @@
 use klamm_protocol::ids::{BrokerId, TopicId};
 
 use super::election::LeaderKind;
-use crate::image::{LOSS_EPOCH_STEP, NO_LEADER, PartitionState, RarePartitionFields};
+use crate::image::{LOSS_EPOCH_STEP, NO_LEADER, PartitionState, RarePartitionFields, safe_min_isr};
 
 /// Which replicas may lead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,12 +18,19 @@ pub(super) enum LeaderCandidates {
     Any,
 }
 
+/// A topic's `min.insync.replicas`.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum MinIsr {
+    Fixed(usize),
+    /// No setting has a value, and the cluster has the safe defaults. Each partition's follows its replicas.
+    SafeDefault,
+}
+
 /// A partition and its requested change (Kafka: `PartitionChangeBuilder`).
 pub(super) struct PartitionChange<'a> {
     pub(super) topic_id: TopicId,
     before: &'a PartitionState,
-    /// `min.insync.replicas`.
-    min_isr: usize,
+    min_isr: MinIsr,
     pub(super) candidates: LeaderCandidates,
     pub(super) isr: Vec<BrokerId>,
     pub(super) replicas: Vec<BrokerId>,
@@ -46,7 +53,7 @@ pub(super) struct PartitionChange<'a> {
 }
 
 impl<'a> PartitionChange<'a> {
-    pub(super) fn of(before: &'a PartitionState, min_isr: usize) -> PartitionChange<'a> {
+    pub(super) fn of(before: &'a PartitionState, min_isr: MinIsr) -> PartitionChange<'a> {
         PartitionChange {
             topic_id: TopicId::default(),
             before,
@@ -98,7 +105,9 @@ impl<'a> PartitionChange<'a> {
             if found != LeaderKind::InSync {
                 self.isr = vec![leader];
                 // If the leader alone moves the high watermark, the others fall behind from now on.
-                rare_fields.elr.retain(|id| *id != leader && self.min_isr > 1);
+                rare_fields
+                    .elr
+                    .retain(|id| *id != leader && self.requested_isr_min() > 1);
             }
             if !matches!(found, LeaderKind::InSync | LeaderKind::Eligible) {
                 rare_fields.elr.clear();
@@ -184,8 +193,18 @@ impl<'a> PartitionChange<'a> {
 
     /// The smallest ISR with which the high watermark moves. The leader does not count the replicas that a reassignment adds.
     pub(super) fn isr_min(&self) -> usize {
-        let settled = self.replicas.len().saturating_sub(self.adding.len());
-        self.min_isr.min(settled).max(1)
+        self.requested_isr_min().min(self.settled_replicas()).max(1)
+    }
+
+    fn requested_isr_min(&self) -> usize {
+        match self.min_isr {
+            MinIsr::Fixed(value) => value,
+            MinIsr::SafeDefault => safe_min_isr(self.settled_replicas()),
+        }
+    }
+
+    fn settled_replicas(&self) -> usize {
+        self.replicas.len().saturating_sub(self.adding.len())
     }
 
     /// Replicas outside the ISR that have all acknowledged records. While the ISR is smaller than
@@ -281,7 +300,7 @@ mod tests {
             ..RarePartitionFields::default()
         });
         for (min_isr, elr) in [(1, Vec::new()), (2, vec![BrokerId(1), BrokerId(3)])] {
-            let after = PartitionChange::of(&before, min_isr)
+            let after = PartitionChange::of(&before, MinIsr::Fixed(min_isr))
                 .build(|id| id == BrokerId(2))
                 .unwrap();
             assert_eq!((after.leader, after.is_recovering), (BrokerId(2), false));

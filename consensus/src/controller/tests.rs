@@ -270,6 +270,31 @@ fn the_last_in_sync_replica_stays_eligible_and_leads_again() {
 }
 
 #[test]
+fn the_safe_default_of_min_isr_follows_the_replicas_and_is_not_stored() {
+    let mut world = World::new(3);
+    let safe_defaults = (SAFE_DEFAULTS.into(), Some("true".into()));
+    world.submit(ControllerRequest::AlterConfigs {
+        edits: vec![crate::request::ConfigEdits {
+            resource: ConfigResource::Broker(None),
+            edit: crate::request::ConfigEdit::Replace(vec![safe_defaults]),
+        }],
+        validate_only: false,
+    });
+    world.create("two", &[1, 2], &[]);
+    world.create("two-set", &[1, 2], &[("min.insync.replicas", "2")]);
+    world.create("three", &[1, 2, 3], &[]);
+    assert_eq!(world.image.configs(&ConfigResource::Topic("two".into())), None);
+    world.fence(3);
+    world.fence(2);
+    assert_eq!(world.show("two"), "leader 1 of 1,2 isr 1 E0 P1");
+    assert_eq!(world.show("three"), "leader 1 of 1,2,3 isr 1 elr 2 E0 P2");
+    // A controller of 0.5.0 leaves this state without the setting too.
+    assert_eq!(world.show("two-set"), "leader 1 of 1,2 isr 1 elr 2 E0 P1");
+    let minima = ["two", "three", "two-set"].map(|topic| world.partition(topic).safe_min_isr());
+    assert_eq!(minima, [1, 2, 2]);
+}
+
+#[test]
 fn replicas_that_leave_below_min_isr_stay_eligible() {
     let mut world = World::new(3);
     world.create("t", &[1, 2, 3], &[("min.insync.replicas", "2")]);

@@ -6,7 +6,7 @@ use klamm_protocol::ids::{BrokerId, TopicId};
 use klamm_protocol::{CollectMap, ErrorCode, Str, Uuid};
 
 use super::placement::without_full_brokers;
-use super::{DecisionBuilder, MAX_PARTITIONS_PER_REQUEST, MIN_ISR, invalid_request};
+use super::{DecisionBuilder, MAX_PARTITIONS_PER_REQUEST, invalid_request};
 use crate::api_error::ApiError;
 use crate::image::{ConfigResource, Configs, MetadataImage, PartitionState};
 use crate::record::{PartitionsAdded, TopicCreated, TopicDeleted};
@@ -88,20 +88,10 @@ impl DecisionBuilder<'_> {
             return Err(ApiError::new(ErrorCode::INVALID_PARTITIONS, message));
         }
         let internal = self.rules.internal_topics();
-        let internal = internal.iter().find(|(internal, _)| name == *internal);
-        if internal.is_none() {
+        if !internal.iter().any(|(internal, _)| name == *internal) {
             self.check_partition_count(self.partitions_of(topic))?;
         }
         let partitions = self.place_new_topic(topic)?;
-        // With the safe default, the loss of either of two replicas would stop producers. An internal topic may still
-        // get a third.
-        if partitions[0].replicas.len() == 2
-            && internal.is_none_or(|(_, wanted)| *wanted <= 2)
-            && self.has_safe_defaults()
-            && self.is_unset(MIN_ISR)
-        {
-            configs.entry(MIN_ISR.into()).or_insert_with(|| "1".into());
-        }
         let created = CreatedTopic {
             id: self.free_topic_id(),
             partitions: i32::try_from(partitions.len()).unwrap_or(i32::MAX),

@@ -105,11 +105,16 @@ impl PartitionMetrics {
                     .map(|(name, value)| (name.to_string(), value.to_string()));
                 TopicConfig::resolve(&config.values, &own.collect_map()).min_insync_replicas
             });
+            let is_min_isr_set = config.is_min_isr_set(image, &topic.name);
             for (index, state) in (0..).zip(&topic.partitions).filter(|(_, state)| is_here(state)) {
+                let min_isr_max = match is_min_isr_set {
+                    true => state.replicas.len(),
+                    false => state.replicas.len().min(state.safe_min_isr()),
+                };
                 let infos = PartitionInfo {
                     state: state.clone(),
                     is_reported: is_reported(state),
-                    min_isr: state.replicas.len().min(min_isr as usize),
+                    min_isr: min_isr_max.min(min_isr as usize),
                 };
                 self.infos.insert((topic.name.clone(), index), infos);
             }

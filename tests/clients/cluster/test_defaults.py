@@ -2,6 +2,7 @@
 
 import json
 import os
+import subprocess
 import urllib.request
 
 import pytest
@@ -9,6 +10,7 @@ from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, ConfigResource, NewTopic, ResourceType
 from nodes import Cluster
 
+from broker import klamm_binary
 from client import eventually
 
 pytestmark = pytest.mark.skipif(
@@ -52,6 +54,40 @@ def test_topics_get_three_replicas_also_while_a_node_is_down():
             return [each["problem"] for each in problems if each["name"] == "KlammSingleReplica"]
 
         assert eventually(told, "the topic with one replica", 60)[0].endswith(": single.")
+    finally:
+        cluster.remove()
+
+
+def test_the_default_of_min_insync_replicas_follows_the_replicas_and_a_setting_counts():
+    cluster = Cluster()
+    try:
+        bootstrap = cluster.nodes[1].bootstrap
+        admin = AdminClient({"bootstrap.servers": bootstrap})
+
+        def set_factor(topic, factor):
+            command = [klamm_binary(), "topic", "alter", topic, "--replication-factor", str(factor), "--execute", "--bootstrap-server", bootstrap]
+            done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
+            assert (done.returncode, "min.insync.replicas" in done.stderr) == (0, False), done.stderr
+
+        for topic in ("replaced", "grown"):
+            create(admin, NewTopic(topic, 1, replica_assignment=[[1, 2]]))
+        create(admin, NewTopic("set", 1, replica_assignment=[[1, 2]], config={"min.insync.replicas": "2"}))
+        create(admin, NewTopic("shrunk", 1))
+        # This request replaces all settings of the topic.
+        resource = ConfigResource(ResourceType.TOPIC, "replaced", set_config={"retention.ms": "86400000"})
+        admin.alter_configs([resource])[resource].result(60)
+        set_factor("grown", 3)
+        set_factor("shrunk", 2)
+        expected = {"replaced": (2, 1), "set": (2, 2), "grown": (3, 2), "shrunk": (2, 1)}
+        eventually(lambda: {topic: placed(admin, topic) for topic in expected} == expected, "each topic's minimum", 60)
+
+        cluster.nodes[2].stop()
+        producer, errors = Producer({"bootstrap.servers": bootstrap, "acks": "all", "retries": 0}), {}
+        for topic in ("replaced", "set"):
+            eventually(lambda topic=topic: admin.list_topics(topic, timeout=30).topics[topic].partitions[0].isrs == [1], "one replica", 60)
+            producer.produce(topic, b"1", on_delivery=lambda error, record: errors.update({record.topic(): error and error.name()}))
+        assert producer.flush(90) == 0
+        assert errors == {"replaced": None, "set": "NOT_ENOUGH_REPLICAS"}
     finally:
         cluster.remove()
 

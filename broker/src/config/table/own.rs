@@ -60,8 +60,8 @@ pub(super) const SETTINGS: &[Setting] = &[
          other nodes have to start with empty directories.",
     ),
     boolean("klamm.cluster.safe.defaults", "false").cluster_wide().doc(
-        "Whether default.replication.factor is 3 and min.insync.replicas is 2 where they are not set. A cluster that is formed \
-         with three or more voters switches it on for all brokers, unless it is set.",
+        "Whether default.replication.factor is 3 and min.insync.replicas is 2 for three or more replicas, where they are not set. \
+         A cluster that is formed with three or more voters switches it on for all brokers, unless it is set.",
     ),
     list("klamm.retired.directories", "").cluster_wide().doc(
         "Ids of the log directories of voters that `klamm cluster recover` has given up. A node with one of them is refused. \

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use klamm_balance::{Goal, Move};
-use klamm_client::admin::ConfigResource;
+use klamm_client::admin::{ConfigEntry, ConfigResource, ConfigSource};
 use klamm_client::{Admin, TopicMetadata};
 use klamm_protocol::Str;
 
@@ -35,7 +35,7 @@ pub async fn change(
         )));
     }
     let plan = moves::plan(admin, &placement, Goal::Replicas(name, factor)).await?;
-    let min_insync = min_insync_replicas(admin, name).await?;
+    let min_insync = min_insync_replicas(admin, name, factor).await?;
     check_plan(&plan, &admin.topic(name).await?, min_insync).map_err(Failure::Said)?;
     moves::show(&plan, format)?;
     if plan.is_empty() {
@@ -52,15 +52,28 @@ pub async fn change(
     check_result(admin, name, factor).await
 }
 
-async fn min_insync_replicas(admin: &Admin, name: &Str) -> Result<usize, Failure> {
-    let resource = ConfigResource::Topic(name.clone());
-    let mut entries = admin
-        .configs(&resource, Some(&[MIN_INSYNC_REPLICAS]), false)
+/// The topic's `min.insync.replicas` once it has `factor` replicas.
+async fn min_insync_replicas(admin: &Admin, name: &Str, factor: usize) -> Result<usize, Failure> {
+    let number = |entry: &ConfigEntry| entry.value.as_ref()?.parse().ok();
+    let of_topic = admin
+        .configs_with_synonyms(&ConfigResource::Topic(name.clone()))
         .await?;
-    Ok(entries
-        .pop()
-        .and_then(|entry| entry.value?.parse().ok())
-        .unwrap_or(1))
+    let Some((entry, synonyms)) = of_topic
+        .iter()
+        .find(|(entry, _)| entry.name == MIN_INSYNC_REPLICAS)
+    else {
+        return Ok(1);
+    };
+    // Klamm describes its computed default as set for all brokers, where Kafka's tools expect it. Only their settings tell.
+    let of_brokers = admin.configs(&ConfigResource::AllBrokers, None, false).await;
+    let is_computed = entry.source == ConfigSource::AllBrokers
+        && of_brokers.is_ok_and(|entries| entries.iter().all(|entry| entry.name != MIN_INSYNC_REPLICAS));
+    let value = match is_computed {
+        true if factor < 3 => None,
+        true => synonyms.last().and_then(number),
+        false => number(entry),
+    };
+    Ok(value.unwrap_or(1))
 }
 
 /// The command never changes `min.insync.replicas`, so it says when that no longer suits the factor.
