@@ -62,6 +62,8 @@ limits! {
     AUTO_CREATIONS_MAX: usize = 100;
     /// Most requests that wait for a new topic or a new leader. Further ones get their responses at once.
     HELD_REQUESTS_MAX: usize = 10_000;
+    /// Most names of deleted topics that a broker remembers, so that a client which asks for one sees it as unknown.
+    DELETED_NAMES_MAX: usize = 2_000;
 
     // Compressed records
     /// Bytes that are inflated before other jobs get their turn: some milliseconds.

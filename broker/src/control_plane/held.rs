@@ -20,11 +20,16 @@ use crate::control_plane::requests::PendingState;
 use crate::coordinator::group::partition_of_key;
 use crate::limits::{HELD_REQUESTS_MAX, PART_ELEMENTS};
 use crate::metadata::cluster::is_alone;
+use crate::metadata::internal_topics::is_internal;
 use crate::relay;
 use crate::router::Request;
 
 /// How long a request for a coordinator waits for its internal topic, which another broker may know a moment earlier.
 const PROPAGATION_MS: u64 = 500;
+
+/// How long the leaders of a new topic get to learn of it, before a response names them. With Kafka, the client gets an
+/// error first, and they have its `retry.backoff.ms`. A producer without retries loses a message that comes earlier.
+pub(crate) const NEW_LEADERS_MS: u64 = 100;
 
 /// Most requests that go on in one event.
 const RELEASED_AT_ONCE_MAX: usize = 32;
@@ -42,6 +47,8 @@ pub(super) struct HeldRequests {
 struct AwaitedMetadata {
     /// Topics that the image does not have yet.
     topics: Vec<Str>,
+    /// Until when other brokers may not know that they lead the topics which have arrived.
+    leaders_unaware_until_ms: u64,
     /// Partitions whose leaders are being replaced.
     partitions: Vec<LogKey>,
     deadline_ms: u64,
@@ -105,11 +112,18 @@ impl AwaitedMetadata {
 
     /// Whether the request can go on. Drops what has arrived, so that the next call does not look at it again.
     fn is_over(&mut self, cx: &Context, failing_over: &FailingOver) -> bool {
-        let exists = |name: &mut Str| cx.image.topic_by_name(name).is_some();
-        while self.topics.pop_if(exists).is_some() {}
+        let now_ms = cx.now.elapsed_ms;
+        while let Some(topic) = self.topics.last().and_then(|name| cx.image.topic_by_name(name)) {
+            self.topics.pop();
+            // A coordinator's requests wait for its topic at the leader.
+            if !is_internal(&topic.name) && topic.partitions.iter().any(|state| state.leader != cx.broker()) {
+                self.leaders_unaware_until_ms = now_ms + NEW_LEADERS_MS;
+            }
+        }
         let is_settled = |key: &mut LogKey| successor_due_ms(cx, failing_over, *key).is_none();
         while self.partitions.pop_if(is_settled).is_some() {}
-        self.deadline_ms <= cx.now.elapsed_ms || (self.topics.is_empty() && self.partitions.is_empty())
+        let has_all = self.topics.is_empty() && self.partitions.is_empty();
+        self.deadline_ms <= now_ms || (has_all && self.leaders_unaware_until_ms <= now_ms)
     }
 }
 
@@ -200,7 +214,10 @@ impl ControlPlane {
             }
         };
         for name in missing {
-            if let Some(until_ms) = self.auto_creation.begin(&mut self.cx, &name) {
+            // A client that waits for a deletion asks until the topic is unknown, although its question creates the topic.
+            if let Some(until_ms) = self.auto_creation.begin(&mut self.cx, &name)
+                && !self.auto_creation.was_deleted(&name)
+            {
                 awaited.add_topic(name, until_ms);
             }
         }

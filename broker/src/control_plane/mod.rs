@@ -16,7 +16,7 @@ mod begin;
 mod control_events;
 mod controller;
 mod first_users;
-mod held;
+pub(crate) mod held;
 mod isolation;
 mod key_check;
 mod memory;

@@ -1,13 +1,13 @@
 //! Topics that are created automatically: the broker's own, and those that a client names.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use klamm_consensus::{ControllerRequest, ControllerResponse, MetadataDelta, NewTopic};
 use klamm_protocol::{ErrorCode, Str};
 
 use crate::context::Context;
 use crate::ids::Waiter;
-use crate::limits::AUTO_CREATIONS_MAX;
+use crate::limits::{AUTO_CREATIONS_MAX, DELETED_NAMES_MAX};
 use crate::metadata::refusal;
 
 /// The topic that stores groups and their offsets.
@@ -41,6 +41,9 @@ pub(crate) struct AutoCreation {
     began_ms: BTreeMap<Str, u64>,
     /// When the internal topics appeared, if this broker saw that.
     internal_created_ms: BTreeMap<Str, u64>,
+    /// The names of the topics that were deleted last, and their order, oldest first.
+    deleted: BTreeSet<Str>,
+    deletion_order: VecDeque<Str>,
 }
 
 impl AutoCreation {
@@ -84,11 +87,27 @@ impl AutoCreation {
         cx.send_to_controller(Waiter::NewTopic(name), request, AUTO_CREATE_TIMEOUT_MS);
     }
 
-    /// Notes the internal topics that a metadata change creates, at whichever broker's request.
+    /// Notes the internal topics that a metadata change creates, at whichever broker's request, and the topics that it
+    /// deletes.
     pub fn on_metadata(&mut self, now_ms: u64, delta: &MetadataDelta) {
         for topic in delta.created_topics().filter(|topic| is_internal(&topic.name)) {
             self.internal_created_ms.insert(topic.name.clone(), now_ms);
         }
+        for topic in delta.deleted_topics() {
+            if self.deleted.insert(topic.name.clone()) {
+                self.deletion_order.push_back(topic.name.clone());
+            }
+            if self.deletion_order.len() > DELETED_NAMES_MAX
+                && let Some(oldest) = self.deletion_order.pop_front()
+            {
+                self.deleted.remove(&oldest);
+            }
+        }
+    }
+
+    /// Whether a topic of this name was among the latest that were deleted.
+    pub fn was_deleted(&self, name: &Str) -> bool {
+        self.deleted.contains(name)
     }
 
     /// Whether an internal topic has just been created.

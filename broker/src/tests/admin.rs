@@ -59,6 +59,18 @@ fn naming_a_topic_creates_it_where_that_is_allowed() {
 }
 
 #[test]
+fn the_request_that_creates_a_deleted_topic_again_sees_it_as_unknown() {
+    let mut harness = Harness::new(&[]);
+    let error_of_t = |harness: &mut Harness| metadata(harness, 9, Some(&["t"])).topics[0].error_code;
+    assert_eq!(error_of_t(&mut harness), ErrorCode::NONE);
+    for _ in 0..2 {
+        super::log::delete_topic(&mut harness);
+        assert_eq!(error_of_t(&mut harness), ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
+        assert_eq!(error_of_t(&mut harness), ErrorCode::NONE);
+    }
+}
+
+#[test]
 fn auto_creation_is_bounded_and_the_next_request_creates_the_rest() {
     let mut harness = Harness::new(&[]);
     let names: Vec<String> = (0..250).map(|n| format!("t{n}")).collect();

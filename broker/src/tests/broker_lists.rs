@@ -16,6 +16,7 @@ use klamm_security::Identity;
 use super::following::{register, tell};
 use super::log::{fetch, fetched, produce_to};
 use super::{CLIENT, Harness, batch, create_topic_request, expect_response};
+use crate::control_plane::held::NEW_LEADERS_MS;
 use crate::control_plane::stop_delay::STOP_DELAY_MS;
 use crate::metadata::internal_topics::CONSUMER_OFFSETS;
 use crate::metadata::unreachable_brokers::{LOST_MS, STAYS_LISTED_MS, SUCCESSOR_WAIT_MS};
@@ -269,6 +270,18 @@ fn a_misdirected_request_gets_the_address_of_the_leader_once() {
     let older = fetched(harness.ask(15, &request));
     assert_eq!(older.node_endpoints, []);
     assert_eq!(older.responses[0].partitions[0].current_leader.leader_id, -1);
+}
+
+#[test]
+fn metadata_that_creates_a_topic_gives_its_other_leaders_time_to_learn_of_it() {
+    let mut harness = beside_broker_2("other", &[&[1]], &[("num.partitions", "2")]);
+    let waiting = harness.send(12, &request_for_t());
+    harness.pass_ms(NEW_LEADERS_MS - 1);
+    assert!(harness.state_machines.node.image().topic_by_name("t").is_some());
+    assert!(harness.take_response(waiting).is_none());
+    harness.pass_ms(NEW_LEADERS_MS);
+    let response = expect_response!(Metadata, harness.take_response(waiting).unwrap());
+    assert!(response.topics[0].partitions.iter().any(|one| one.leader_id == 2));
 }
 
 #[test]
