@@ -8,15 +8,16 @@ use klamm_consensus::SESSION_HEARTBEATS;
 use crate::Now;
 use crate::config::ClusterConfig;
 
-/// The default of `broker.session.timeout.ms`.
-const DEFAULT_SESSION_MS: u64 = 1_500;
+/// A lease relies on no shorter session than this, unless `broker.session.timeout.ms` is shorter.
+const SESSION_MS_MIN: u64 = 1_500;
 /// A lease relies on no longer session than this, which a registration can express.
 const SESSION_MS_MAX: u64 = 600_000;
 
 /// The session that this broker's leases rely on. The controller learns it from the registration, and waits at least that
-/// long. So it is no longer than the heartbeats need.
+/// long. It is no longer than the heartbeats need, whatever `broker.session.timeout.ms` is: after a closed connection, a
+/// controller waits for only one heartbeat, and a longer lease would outlast that by more.
 pub(crate) fn lease_session_ms(config: &ClusterConfig) -> u64 {
-    let needed_ms = (SESSION_HEARTBEATS * config.heartbeat_ms).clamp(DEFAULT_SESSION_MS, SESSION_MS_MAX);
+    let needed_ms = (SESSION_HEARTBEATS * config.heartbeat_ms).clamp(SESSION_MS_MIN, SESSION_MS_MAX);
     config.session_ms.min(needed_ms)
 }
 

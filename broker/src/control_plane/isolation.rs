@@ -1,6 +1,6 @@
 //! Finds out that the cluster goes on without this node, when no metadata arrives that could say so.
 //!
-//! A voter that hears no leader sends no heartbeats, so its session ends. Either the quorum is down: then no partition
+//! A voter that hears no leader sends no heartbeats, and its session will end. Either the quorum is down: then no partition
 //! gets another leader, and the broker has to go on serving. Or only this node is cut off, as behind a firewall: then
 //! it is fenced, and other brokers lead its partitions. To tell which, it asks the other voters whether they have a
 //! leader.
@@ -13,7 +13,8 @@ use crate::CloseReason;
 use crate::context::Context;
 use crate::control_plane::ControlPlane;
 use crate::event::Effect;
-use crate::metadata::cluster::{controller_at, has_session};
+use crate::lease::lease_session_ms;
+use crate::metadata::cluster::{controller_at, has_session, is_alone};
 use crate::peers::{CallPurpose, Channel, PeerRequest, PeerResponse};
 use crate::router::Request;
 
@@ -61,6 +62,14 @@ impl IsolationProbe {
     }
 }
 
+/// The age of the latest heartbeat that renewed this broker's session; 0 if it sends none yet, or needs none.
+fn unheard_ms(cx: &Context) -> u64 {
+    match is_alone(cx) {
+        true => 0,
+        false => (cx.now.elapsed_ms + cx.config.cluster.session_ms).saturating_sub(cx.session_ends_ms),
+    }
+}
+
 impl ControlPlane {
     /// Asks another voter, if that is due. A new session ends the isolation.
     pub(super) fn check_isolation(&mut self) {
@@ -76,12 +85,13 @@ impl ControlPlane {
 
     /// Whether this broker has lacked a session for longer than a change of the controller takes.
     pub(super) fn has_lost_controller(&self) -> bool {
-        let cx = &self.cx;
-        !has_session(cx) && cx.now.elapsed_ms - cx.session_ends_ms > cx.config.cluster.session_ms
+        let cluster = &self.cx.config.cluster;
+        unheard_ms(&self.cx) > cluster.session_ms + lease_session_ms(cluster)
     }
 
     fn may_be_cut_off(&self) -> bool {
-        !self.cx.is_cut_off && !has_session(&self.cx) && self.controller.active().is_none()
+        let has_missed_heartbeats = unheard_ms(&self.cx) > lease_session_ms(&self.cx.config.cluster);
+        !self.cx.is_cut_off && has_missed_heartbeats && self.controller.active().is_none()
     }
 
     /// Handles another voter's response to a probe, or the failure to reach it.

@@ -1,6 +1,6 @@
 //! Since when brokers are fenced or unreachable, as this broker has seen it. The metadata image has no times.
 //!
-//! Klamm fences a silent broker much sooner than Kafka does. Its partitions get other leaders at once, but clients
+//! Klamm fences a killed broker much sooner than Kafka does. Its partitions get other leaders at once, but clients
 //! keep its address until Kafka's session would have ended. The reasons are in docs/internals/decisions/broker-lists.md.
 
 use std::collections::BTreeMap;
@@ -10,7 +10,7 @@ use klamm_protocol::ids::BrokerId;
 
 use crate::context::Context;
 
-/// How long a fenced broker stays listed. With the session before the fencing, that is about Kafka's session of 9 s.
+/// How long a fenced broker stays listed. Kafka lists a killed one for its session of 9 s.
 pub(crate) const STAYS_LISTED_MS: u64 = 8_000;
 
 /// How long a leader's partitions count as leaderless after the connection to it has failed. If the controller has not

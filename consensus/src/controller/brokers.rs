@@ -10,6 +10,7 @@ use super::departures::{EndedRun, PossibleLoss};
 use super::{DecisionBuilder, MIRROR_SOURCE, PRODUCER_ID_BLOCK, PRODUCER_ID_REGION, PRODUCER_ID_REGIONS};
 use crate::api_error::ApiError;
 use crate::image::{Broker, Configs, MetadataDelta};
+use crate::lease::lease_session_ticks;
 use crate::record::{
     BrokerChanged, BrokerRegistered, BrokerUnregistered, EndpointRecord, FeatureRangeRecord,
     ProducerIdsAllocated,
@@ -137,6 +138,7 @@ impl DecisionBuilder<'_> {
             && broker.epoch != request.previous_epoch
             && !request.is_ready
             && self.sessions.is_alive(request.id)
+            && !self.has_restarted(broker, request)
         {
             let message = format!("Another broker is registered with that broker id {}.", request.id);
             return Err(ApiError::new(ErrorCode::DUPLICATE_BROKER_REGISTRATION, message));
@@ -154,6 +156,18 @@ impl DecisionBuilder<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Whether a registration shows that the broker's process has ended, as when all nodes were killed and no controller
+    /// saw a connection close. A process locks its log directories, so only a copy of a disk could mislead this. Such a
+    /// copy is refused while the original sends heartbeats, and until its lease is over.
+    fn has_restarted(&self, broker: &Broker, request: &BrokerRegistration) -> bool {
+        let has_its_disk = request
+            .directory_ids
+            .iter()
+            .any(|id| broker.directory_ids.contains(id));
+        let silent_ticks = self.sessions.silent_ticks(broker.id);
+        has_its_disk && lease_session_ticks(broker).is_some_and(|ticks| silent_ticks >= ticks)
     }
 
     fn check_directories(&self, broker: BrokerId, ids: &[Uuid]) -> Result<(), ApiError> {

@@ -20,20 +20,10 @@ use crate::revisions::SpareTopics;
 /// A broker has this many ticks for a heartbeat after its connection closed.
 const SUSPICION_TICKS: u64 = 6;
 
-/// On a slow network, a session grows by this many times the delay. TCP doubles its pause with each lost packet, and a
-/// new connection takes three round trips.
-const DELAY_FACTOR: u64 = 4;
-/// It grows to at most Kafka's default, 9 s.
-const DELAYED_SESSION_TICKS_MAX: u64 = 180;
-/// By default, heartbeats arrive at most this far apart.
-const USUAL_GAP_TICKS: u64 = 8;
-/// For how long a late heartbeat counts as a sign of a slow network.
-const LATENESS_TICKS: u64 = 200;
-
 /// How long the first brokers of a new cluster wait for the others.
 const GATHER_TICKS: u64 = 100;
 
-/// How many session timeouts an election waits for the other replicas, when the eligible replica has restarted. This
+/// How many [lease sessions](BrokerSessions::lease_session_ticks) an election waits for the other replicas, when the eligible replica has restarted. This
 /// constant is for brokers that are down, and the next for running brokers that are still opening their logs.
 const ABSENT_SESSIONS: u64 = 2;
 const OPENING_SESSIONS: u64 = 20;
@@ -42,13 +32,15 @@ const OPENING_SESSIONS: u64 = 20;
 /// is deleted.
 const FORGET_TICKS: u64 = 1_200;
 
-/// A report that a replica lacks its oldest segments counts for this many session timeouts. Heartbeats repeat it.
+/// A report that a replica lacks its oldest segments counts for this many lease sessions. Heartbeats repeat it.
 const MISSING_START_SESSIONS: u64 = 2;
 
 /// The state of each broker since this controller became active.
 pub struct BrokerSessions {
     now: u64,
     session_ticks: u64,
+    /// The longest session that a broker's leases rely on, once one is known.
+    lease_session_ticks_max: Option<u64>,
     /// See [`BrokerSessions::gather`].
     gathers_until: u64,
     brokers: BTreeMap<BrokerId, BrokerSession>,
@@ -104,16 +96,12 @@ impl FenceCause {
 
 #[derive(Clone, Copy, Debug, Default)]
 struct BrokerSession {
-    /// The broker is fenced at least `grace_ticks` after this tick.
+    /// The broker is not fenced before this tick.
     ends: u64,
-    grace_ticks: u64,
     /// The session that the broker's leases rely on. Its settings may differ from the controller's.
     lease_session_ticks: u64,
-    /// The tick of its latest heartbeat at this controller.
-    heard: Option<u64>,
-    /// The longest recent delay of a heartbeat, and the tick at which it is forgotten.
-    late_ticks: u64,
-    late_until: u64,
+    /// The tick of its latest heartbeat at this controller, or 0.
+    heard: u64,
     cause: FenceCause,
     /// The broker has read the metadata log up to this index.
     metadata_index: u64,
@@ -133,7 +121,7 @@ impl BrokerSession {
             }
             _ => self.lease_session_ticks.saturating_sub(session_ticks),
         };
-        self.ends + self.grace_ticks.max(lease_ticks)
+        self.ends + lease_ticks
     }
 }
 
@@ -143,6 +131,7 @@ impl BrokerSessions {
         let mut sessions = BrokerSessions {
             now: 0,
             session_ticks,
+            lease_session_ticks_max: None,
             gathers_until: 0,
             brokers: BTreeMap::new(),
             elections: BTreeMap::new(),
@@ -164,9 +153,14 @@ impl BrokerSessions {
         }
     }
 
+    /// The time in which every running broker sends several heartbeats, and with them its reports.
+    fn lease_session_ticks(&self) -> u64 {
+        self.lease_session_ticks_max.unwrap_or(self.session_ticks)
+    }
+
     /// Notes that a follower lacks its oldest segments. As leader, it would hand the partition back at once.
     pub(super) fn note_missing_start(&mut self, key: LogKey, broker: BrokerId) {
-        let expires = self.now + MISSING_START_SESSIONS * self.session_ticks;
+        let expires = self.now + MISSING_START_SESSIONS * self.lease_session_ticks();
         self.missing_starts.insert((key, broker), expires);
     }
 
@@ -203,7 +197,7 @@ impl BrokerSessions {
     }
 
     pub(super) fn waited(&self, election: &OpenElection) -> ElectionWait {
-        match (self.now - election.began) / self.session_ticks.max(1) {
+        match (self.now - election.began) / self.lease_session_ticks().max(1) {
             ..ABSENT_SESSIONS => ElectionWait::Briefly,
             ABSENT_SESSIONS..OPENING_SESSIONS => ElectionWait::ForAbsent,
             OPENING_SESSIONS.. => ElectionWait::ForAll,
@@ -227,17 +221,8 @@ impl BrokerSessions {
     /// Call when the broker sent a heartbeat.
     pub(crate) fn heard_from(&mut self, broker: BrokerId) {
         self.backlog.on_heard_from(broker);
-        let is_alive = self.is_alive(broker);
         let session = self.brokers.entry(broker).or_default();
-        // Remembers the longest recent delay of a heartbeat for `allow_for_delay`. The gap after a session that has
-        // ended says nothing about the network.
-        if let Some(before) = session.heard.replace(self.now).filter(|_| is_alive) {
-            let late_ticks = (self.now - before).saturating_sub(USUAL_GAP_TICKS);
-            if late_ticks >= session.late_ticks || self.now >= session.late_until {
-                session.late_ticks = late_ticks;
-                session.late_until = self.now + LATENESS_TICKS;
-            }
-        }
+        session.heard = self.now;
         (session.ends, session.cause) = (self.now + self.session_ticks, FenceCause::SessionTimeout);
     }
 
@@ -256,7 +241,6 @@ impl BrokerSessions {
             && ends < session.deadline(self.session_ticks)
         {
             (session.ends, session.cause) = (ends, cause);
-            session.grace_ticks = 0;
         }
     }
 
@@ -268,20 +252,14 @@ impl BrokerSessions {
         }
     }
 
-    /// Lengthens a session for the network's present delay, or for that of the broker's recent heartbeats. A full link
-    /// delays heartbeats more and more, whereas a paused broker falls silent without such a warning. A broker whose
-    /// connection has closed gets no more time, as a slow network does not explain that.
-    pub(crate) fn allow_for_delay(&mut self, broker: BrokerId, delay_ticks: u64) {
-        if let Some(session) = self.brokers.get_mut(&broker)
-            && session.cause != FenceCause::ConnectionClosed
-        {
-            let most_ticks = DELAYED_SESSION_TICKS_MAX.saturating_sub(self.session_ticks);
-            session.grace_ticks = most_ticks.min(DELAY_FACTOR * delay_ticks.max(session.late_ticks));
-        }
+    /// For how long this controller has had no heartbeat of a broker.
+    pub(super) fn silent_ticks(&self, broker: BrokerId) -> u64 {
+        self.now - self.brokers.get(&broker).map_or(0, |session| session.heard)
     }
 
     /// Makes a broker's sessions at least as long as its leases assume.
     pub(crate) fn cover_leases(&mut self, broker: BrokerId, lease_session_ticks: u64) {
+        self.lease_session_ticks_max = self.lease_session_ticks_max.max(Some(lease_session_ticks));
         if let Some(session) = self.brokers.get_mut(&broker) {
             session.lease_session_ticks = lease_session_ticks;
         }

@@ -17,6 +17,23 @@ struct World {
     index: u64,
 }
 
+fn registration(id: i32, incarnation: u8, previous_epoch: i64) -> BrokerRegistration {
+    BrokerRegistration {
+        id: BrokerId(id),
+        incarnation: Uuid([incarnation; 16]),
+        endpoints: Vec::new(),
+        rack: Some(format!("rack{}", id % 3).into()),
+        directory_ids: vec![directory(id)],
+        log_paths: vec!["/a".into(), "/b".into()],
+        cordoned_paths: Vec::new(),
+        previous_epoch,
+        cluster_id: None,
+        features: vec![("f".into(), 0, i16::try_from(id).unwrap())],
+        synced: None,
+        is_ready: false,
+    }
+}
+
 impl World {
     /// Brokers 1 and up, all active.
     fn new(brokers: i32) -> World {
@@ -55,20 +72,7 @@ impl World {
     }
 
     fn register(&mut self, id: i32, incarnation: u8, previous_epoch: i64) -> Result<i64, i16> {
-        let request = ControllerRequest::RegisterBroker(BrokerRegistration {
-            id: BrokerId(id),
-            incarnation: Uuid([incarnation; 16]),
-            endpoints: Vec::new(),
-            rack: Some(format!("rack{}", id % 3).into()),
-            directory_ids: vec![directory(id)],
-            log_paths: vec!["/a".into(), "/b".into()],
-            cordoned_paths: Vec::new(),
-            previous_epoch,
-            cluster_id: None,
-            features: vec![("f".into(), 0, i16::try_from(id).unwrap())],
-            synced: None,
-            is_ready: false,
-        });
+        let request = ControllerRequest::RegisterBroker(registration(id, incarnation, previous_epoch));
         match self.submit(request) {
             ControllerResponse::RegisterBroker(epoch) => Ok(epoch),
             ControllerResponse::Refused(refusal) => Err(refusal.code.0),
@@ -431,6 +435,29 @@ fn a_broker_stops_once_it_leads_nothing_and_all_others_know() {
     // The broker proves that it shut down cleanly, and need not wait for its old session to end.
     assert!(world.register(1, 2, epoch).is_ok());
     assert_eq!(world.show("t"), "leader 2 of 1,2,3 isr 2,3 E1 P1");
+}
+
+#[test]
+fn a_new_process_on_the_disk_of_a_silent_broker_waits_for_its_lease_and_not_for_its_session() {
+    const LEASE_SESSION_TICKS: i16 = 10;
+    let mut world = World::new(0);
+    let register = |world: &mut World, incarnation, disk| {
+        let request = BrokerRegistration {
+            directory_ids: vec![directory(disk)],
+            features: vec![(crate::LEASE_FEATURE.into(), 0, LEASE_SESSION_TICKS)],
+            ..registration(1, incarnation, -1)
+        };
+        let response = world.submit(ControllerRequest::RegisterBroker(request));
+        matches!(response, ControllerResponse::RegisterBroker(_))
+    };
+    assert!(register(&mut world, 1, 1));
+    assert_eq!(world.heartbeat(1, false), "active");
+    for _ in 0..LEASE_SESSION_TICKS {
+        assert!(!register(&mut world, 2, 1));
+        world.sessions.tick();
+    }
+    assert!(!register(&mut world, 2, 2), "another disk proves nothing");
+    assert!(register(&mut world, 2, 1));
 }
 
 #[test]

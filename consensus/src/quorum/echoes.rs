@@ -19,7 +19,6 @@ pub(super) struct HeartbeatEchoes {
 struct Echo {
     term: u64,
     sent_ms: u64,
-    round_trip_ms: u64,
 }
 
 impl Quorum {
@@ -43,12 +42,11 @@ impl Quorum {
         if let Ok(sent_ms) = std::mem::take(&mut message.context)
             .try_into()
             .map(u64::from_be_bytes)
-            && let Some(round_trip_ms) = self.echoes.now_ms.checked_sub(sent_ms)
+            && sent_ms <= self.echoes.now_ms
         {
             let echo = Echo {
                 term: message.term,
                 sent_ms,
-                round_trip_ms,
             };
             self.echoes.by_member.insert(message.from, echo);
             let members = self.raw.raft.prs();
@@ -60,11 +58,6 @@ impl Quorum {
     fn echo_of(&self, raft_id: u64) -> Option<&Echo> {
         let echo = self.echoes.by_member.get(&raft_id);
         echo.filter(|echo| echo.term == self.raw.raft.term)
-    }
-
-    /// The latest round trip from this leader to a member.
-    pub(crate) fn round_trip_ms(&self, raft_id: u64) -> Option<u64> {
-        self.echo_of(raft_id).map(|echo| echo.round_trip_ms)
     }
 
     /// The age of the latest heartbeat that a majority has accepted; `None` before the first one of this term.

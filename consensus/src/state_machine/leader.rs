@@ -320,7 +320,6 @@ impl MetadataStateMachine {
             leading.sessions.heard_from(self.formation.node_id);
         }
         self.cover_leases();
-        self.allow_for_network_delays();
         while let Some(leading) = &mut self.leading
             && let Some(broker) = leading.sessions.overdue(&leading.decided)
         {

@@ -1,5 +1,5 @@
 //! What Raft's own traffic says about the sessions of brokers: whether the previous controller has crashed or is only
-//! silent, and how long the network delays heartbeats.
+//! silent.
 
 use klamm_protocol::ids::BrokerId;
 
@@ -8,9 +8,6 @@ use crate::controller::{BrokerSessions, FenceCause};
 use crate::lease::lease_session_ticks;
 use crate::quorum::node_of;
 use crate::tick::TICK_MS;
-
-/// In a healthy quorum, a majority has accepted a heartbeat that is at most this old.
-const USUAL_CONFIRMATION_MS: u64 = 200;
 
 /// The last leader other than this node. Its broker has sent its heartbeats to no other node.
 pub(super) struct PreviousLeader {
@@ -81,33 +78,9 @@ impl MetadataStateMachine {
     pub(super) fn cover_leases(&mut self) {
         let Some(leading) = &mut self.leading else { return };
         for broker in leading.decided.brokers() {
-            leading
-                .sessions
-                .cover_leases(broker.id, lease_session_ticks(broker).unwrap_or(0));
-        }
-    }
-
-    /// Lengthens the sessions while the network is slow, unless an operator has chosen their length.
-    pub(super) fn allow_for_network_delays(&mut self) {
-        let is_chosen = self.controller.rules().is_set("broker.session.timeout.ms");
-        let Some(leading) = self.leading.as_mut().filter(|_| !is_chosen) else {
-            return;
-        };
-        let confirmed_ms_ago = self
-            .quorum
-            .confirmed_ms_ago()
-            .unwrap_or((self.ticks - leading.since) * TICK_MS);
-        // A late confirmation by the majority suggests that this node's own link is slow, which delays all brokers.
-        let own_delay_ms = confirmed_ms_ago.saturating_sub(USUAL_CONFIRMATION_MS);
-        for broker in leading.decided.brokers().filter(|broker| !broker.fenced) {
-            let member = leading
-                .decided
-                .voters
-                .iter()
-                .find(|voter| voter.node_id == broker.id);
-            let round_trip_ms = member.and_then(|member| self.quorum.round_trip_ms(member.raft_id));
-            let delay_ms = own_delay_ms.max(round_trip_ms.unwrap_or(0));
-            leading.sessions.allow_for_delay(broker.id, delay_ms / TICK_MS);
+            if let Some(ticks) = lease_session_ticks(broker) {
+                leading.sessions.cover_leases(broker.id, ticks);
+            }
         }
     }
 }

@@ -216,7 +216,7 @@ export default {
   "How long the controller waits on a socket, in milliseconds.": "Attente maximale du contrôleur sur un socket, en millisecondes.",
   "Whether a stopping broker hands its partitions over first.": "Indique si un broker cède ses partitions avant de s’arrêter.",
   "How often a broker reports to the controller, in milliseconds.": "Intervalle entre deux signes de vie d’un broker au contrôleur, en millisecondes.",
-  "How long a silent broker counts as alive, in milliseconds. Unless it is set, it grows up to 9000 on a slow network.": "Durée pendant laquelle un broker silencieux est tenu pour actif, en millisecondes. Sans réglage, elle croît jusqu’à 9000 sur un réseau lent.",
+  "How long a silent broker counts as alive, in milliseconds. A broker whose process has ended is replaced sooner.": "Durée pendant laquelle un broker silencieux est tenu pour actif, en millisecondes. Un broker dont le processus est terminé est remplacé plus tôt.",
   "How long a starting broker may take to register, in milliseconds. Then it exits. Unless it is set, there is no limit.": "Délai accordé à un broker qui démarre pour s’inscrire, en millisecondes. Ensuite, il s’arrête. Sans réglage, il n’y a pas de limite.",
   "Whether partitions go back to their preferred leader automatically.": "Indique si les partitions reviennent automatiquement à leur leader préféré.",
   "How often that is checked, in seconds.": "Intervalle entre ces vérifications, en secondes.",

@@ -35,8 +35,8 @@ const FIRST_DIR: &str = "/data";
 const NAMES: [&str; 3] = ["127.0.0.1", "moved", "moved-again"];
 /// An accident is left out if the operator's moves keep the cluster from getting whole for this long.
 const WHOLE_MAX_US: u64 = 20_000_000;
-/// After this time behind a firewall, a voter has to know that the cluster goes on without it.
-const FIREWALL_MS: u64 = 8_000;
+/// This long after its session, a voter behind a firewall has to know that the cluster goes on without it.
+const FIREWALL_MS: u64 = 6_500;
 /// For this long after its session, a broker stays in the list of brokers, as in Kafka.
 const LISTED_MS: u64 = 8_000;
 /// A hung disk stops the writes of a partition for at most this long.
@@ -223,8 +223,13 @@ impl Accidents {
             Accident::Firewall if is_last_voter(voter) || voter >= self.layout.brokers => return false,
             Accident::Firewall => {
                 run.shared.borrow().set_firewall(Some(voter));
-                let asker = run.spawn("asker", |client| Box::pin(ask_behind_firewall(client, voter)));
-                if !pass(run, WHOLE_MAX_US, |run| run.is_done(asker)) {
+                let knows_ms = run.hosts[voter].settings().cluster.session_ms + FIREWALL_MS;
+                let asker = run.spawn("asker", |client| {
+                    Box::pin(ask_behind_firewall(client, voter, knows_ms))
+                });
+                if !pass(run, (knows_ms + LISTED_MS + 4_000) * 1_000, |run| {
+                    run.is_done(asker)
+                }) {
                     let broken = format!("broker {voter} is behind a firewall, and names no other brokers");
                     run.shared.borrow().checker.fail(broken);
                 }
@@ -503,8 +508,8 @@ fn rename(run: &mut Run, voter: HostId, name: &'static str) {
 }
 
 /// A node without a session claims nothing: its metadata does not name it as a leader, and later does not list it.
-async fn ask_behind_firewall(mut client: Client, host: HostId) {
-    for (pause_ms, may_be_listed) in [(FIREWALL_MS, true), (LISTED_MS, false)] {
+async fn ask_behind_firewall(mut client: Client, host: HostId, knows_ms: u64) {
+    for (pause_ms, may_be_listed) in [(knows_ms, true), (LISTED_MS, false)] {
         client.pause(pause_ms, pause_ms).await;
         client.go_to(host);
         let all = MetadataRequest {

@@ -19,7 +19,7 @@ use klamm_storage::tier::memory::MemoryBucket;
 use crate::clients::{Client, ledger, replicated, table};
 use crate::cluster::{self, find_all, prepare};
 use crate::run::{Options, Outcome, Run};
-use crate::settings::{self, Layout};
+use crate::settings::Layout;
 use crate::store::Store;
 use crate::tier;
 use crate::world::SharedWorld;
@@ -83,8 +83,8 @@ pub fn run(options: &Options) -> Outcome {
 
 fn equip(run: &mut Run, layout: &Layout, store: Store) {
     run.shared.borrow().store = Some(store);
-    for (id, host) in run.hosts.iter_mut().enumerate() {
-        host.configure(settings::member_with(id, layout, run.is_durable, &SETTINGS));
+    for host in &mut run.hosts {
+        host.configure_member(layout, run.is_durable, &SETTINGS);
     }
 }
 

@@ -9,12 +9,12 @@ use crate::accidents::{Accident, Accidents};
 use crate::bug_search::first_find;
 use crate::run::{Options, Outcome, STEPS};
 use crate::scenarios::short_leader;
-use crate::settings::Layout;
+use crate::settings::{Layout, has_short_session};
 use crate::standby::LinkBug;
 use crate::{backup, cluster, run};
 
-/// About one seed in 80 finds the rarest bug, which then escapes this range once in 250,000 changes of the broker.
-const SEEDS: Range<u64> = 0..1_000;
+/// About one seed in 80 finds the rarest bug, which then escapes a search of 1,000 once in 250,000 changes of the broker.
+const SEEDS: Range<u64> = 0..2_340;
 
 fn options(seed: u64, bug: Option<PlantedBug>) -> Options {
     Options {
@@ -35,6 +35,8 @@ fn search_with<B: Copy + Debug>(
     bug: B,
     simulate: impl Fn(u64, Option<B>) -> Outcome,
 ) {
+    // With the short session, a run has more failovers.
+    let seeds = seeds.filter(|seed| (0..2).all(|host| has_short_session(*seed, host)));
     let failure = |seed, bug| simulate(seed, bug).failure;
     let found = first_find(name, seeds, |seed| failure(seed, Some(bug)).is_some());
     let seed = found.unwrap_or_else(|| panic!("no seed of {SEEDS:?} finds {bug:?}"));

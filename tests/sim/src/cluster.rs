@@ -47,8 +47,8 @@ fn draw_step_size(run: &mut Run, layout: &Layout) {
             "a step of the controller changes {partitions} partitions"
         ));
         let step = [("klamm.controller.step.partitions", partitions.as_str())];
-        for (id, host) in run.hosts.iter_mut().enumerate() {
-            host.configure(settings::member_with(id, layout, run.is_durable, &step));
+        for host in &mut run.hosts {
+            host.configure_member(layout, run.is_durable, &step);
         }
     }
 }
@@ -99,6 +99,10 @@ pub(crate) fn play_on(
     PlantedBug::plant(options.bug);
     let shared = SharedWorld::new(options.seed, options.print);
     let mut run = begin(layout, syncs, &shared);
+    for (id, host) in run.hosts.iter_mut().enumerate() {
+        host.has_short_session = settings::has_short_session(options.seed, id);
+        host.configure_member(layout, syncs, &[]);
+    }
     run.accidents = Accidents::of(options.seed, layout);
     let panicked = catch_unwind(AssertUnwindSafe(|| all(&mut run, options.steps))).err();
     let boots = run.hosts.iter().map(|host| host.boots() + 1).sum();

@@ -137,9 +137,14 @@ fn harm_disk(run: &mut Run, host: HostId) {
     }
 }
 
+/// Some faults have to outlast it.
+fn session_us(run: &Run, host: HostId) -> u64 {
+    run.hosts[host].settings().cluster.session_ms * 1_000
+}
+
 fn pause(run: &mut Run, host: HostId) {
     let mut world = run.shared.borrow();
-    let lasts_us = world.random.between(100_000, 7_000_000);
+    let lasts_us = world.random.between(100_000, session_us(run, host) + 5_500_000);
     if world.random.chance(30) {
         drop(world);
         return run.hosts[host].stall(lasts_us);
@@ -176,7 +181,7 @@ fn cut(run: &mut Run, host: HostId) {
     for (from, to) in &cut {
         world.set_cut(*from, *to, true);
     }
-    let lasts_us = world.random.between(200_000, 9_000_000);
+    let lasts_us = world.random.between(200_000, session_us(run, host) + 7_500_000);
     world.schedule(lasts_us, Event::HealNetwork(cut));
 }
 

@@ -52,6 +52,8 @@ pub struct Host {
     id: HostId,
     shared: SharedWorld,
     config: BrokerConfig,
+    /// Whether [`Host::configure_member`] sets [`settings::SHORT_SESSION`].
+    pub(crate) has_short_session: bool,
     fs: MemoryFs,
     boot: u64,
     running: Option<RunningBroker>,
@@ -174,6 +176,7 @@ impl Host {
             id,
             shared,
             config,
+            has_short_session: false,
             fs: MemoryFs::new(),
             boot: 0,
             running: None,
@@ -240,6 +243,13 @@ impl Host {
     /// Gives the next boot other settings.
     pub fn configure(&mut self, config: BrokerConfig) {
         self.config = config;
+    }
+
+    /// Gives the next boot the settings of a cluster's node, with this machine's session and with `more`.
+    pub fn configure_member(&mut self, layout: &Layout, syncs: bool, more: &[(&'static str, &str)]) {
+        let mut more = more.to_vec();
+        more.extend(self.has_short_session.then_some(settings::SHORT_SESSION));
+        self.configure(settings::member_with(self.id, layout, syncs, &more));
     }
 
     /// The disk, for damage, and for an operator's commands while the broker is down.

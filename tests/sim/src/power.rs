@@ -10,7 +10,7 @@ use crate::clients::{Client, ledger, positions, queue, replicated};
 use crate::cluster::{play_on, prepare};
 use crate::host::{Host, ProcessEnd};
 use crate::run::{Options, Outcome, Run};
-use crate::settings::{self, Layout};
+use crate::settings::Layout;
 
 const POWER_CUTS: usize = 4;
 /// The longest wait for progress.
@@ -84,8 +84,8 @@ fn run_with(options: &Options, overrides: &[(&'static str, &str)]) -> Outcome {
             .then_some(("offsets.topic.replication.factor", "1")),
     );
     play_on(&layout, options, false, |run, _| {
-        for (id, host) in run.hosts.iter_mut().enumerate() {
-            host.configure(settings::member_with(id, &layout, false, &overrides));
+        for host in &mut run.hosts {
+            host.configure_member(&layout, false, &overrides);
         }
         // The inspector takes every loss of a committed record for a bug.
         run.inspector = None;

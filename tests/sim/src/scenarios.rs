@@ -50,6 +50,11 @@ fn begin(seed: u64) -> Run {
     begin_on(&Layout::THREE, seed)
 }
 
+/// The default of `broker.session.timeout.ms`, which is Kafka's.
+const SESSION_MS: u64 = 9_000;
+/// A silent broker is fenced within this many seconds.
+const FENCED_SECONDS: u64 = SESSION_MS / 1_000 + 2;
+
 /// The first client of a run creates the topics, and the second one writes.
 const WRITER: ActorId = 1;
 
@@ -163,7 +168,7 @@ fn a_leader_that_reaches_only_its_followers_is_replaced() {
     let mut run = begin_on(&SEPARATE, 1);
     let (leader, _) = first_partition(&run);
     cut(&mut run, leader, 3);
-    step_until(&mut run, 5, |run| first_partition(run).0 != leader);
+    step_until(&mut run, FENCED_SECONDS, |run| first_partition(run).0 != leader);
     // The old leader goes on naming itself, and the writer asks another broker only by chance.
     let before = acked(&run);
     step_until(&mut run, 120, |run| acked(run) > before + 50);
@@ -181,7 +186,7 @@ fn a_busy_broker_causes_no_election_and_gets_no_other_broker_fenced() {
     };
     let before = leaders(&run);
     let controller = before[0].0.unwrap().0 as HostId;
-    run.hosts[controller].stall(10_000_000);
+    run.hosts[controller].stall((SESSION_MS + 8_500) * 1_000);
     // A forwarded request waits for the busy broker, and heartbeats must not wait behind it.
     run.spawn("operator", |client| {
         Box::pin(set_everywhere(
@@ -191,7 +196,7 @@ fn a_busy_broker_causes_no_election_and_gets_no_other_broker_fenced() {
             "500000",
         ))
     });
-    pass_ms(&mut run, 5_000);
+    pass_ms(&mut run, SESSION_MS + 3_500);
     // Its controller has noticed that its own broker sends no heartbeats, and has moved its partitions.
     let image = run.hosts[(controller + 1) % BROKERS].node().unwrap().image();
     let fenced = image.brokers().filter(|broker| broker.fenced);
@@ -280,7 +285,7 @@ async fn write_twice(mut client: Client, is_written: Rc<Cell<bool>>) {
 #[test]
 fn a_broker_with_hardly_any_cpu_is_fenced_only_if_it_misses_its_session() {
     let mut run = begin_on(&SEPARATE, 1);
-    for (period_ms, periods, is_fenced) in [(100, 60, false), (2_500, 4, true)] {
+    for (period_ms, periods, is_fenced) in [(100, 60, false), (SESSION_MS + 1_500, 2, true)] {
         let (before, mut fewest) = (acked(&run), BROKERS);
         for _ in 0..periods {
             run.hosts[0].paused = Some(Vec::new());
@@ -419,14 +424,14 @@ fn a_last_leader_that_comes_back_with_an_empty_disk_does_not_empty_the_other_rep
     let mut run = begin_on(&SEPARATE, 1);
     for (host, left) in [(1, 2), (2, 1)] {
         run.hosts[host].paused = Some(Vec::new());
-        step_until(&mut run, 10, |run| active(run) == left);
+        step_until(&mut run, FENCED_SECONDS, |run| active(run) == left);
     }
     run.hosts[0].replace_disk();
     for host in [1, 2] {
         run.hosts[host].end(ProcessEnd::Kill);
     }
     run.hosts[0].paused = Some(Vec::new());
-    step_until(&mut run, 10, |run| active(run) == 0);
+    step_until(&mut run, FENCED_SECONDS, |run| active(run) == 0);
     // Broker 2 is eligible until it reports its crash. Then only the last leader is left.
     for (host, count) in [(0, 1), (1, 2), (2, 3)] {
         run.happen(Event::Resume(host));

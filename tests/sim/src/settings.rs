@@ -92,6 +92,19 @@ pub fn broker(host: HostId, durable: bool) -> BrokerConfig {
     load(&own)
 }
 
+/// The session for a fast failover, which is also the default of 0.5.0.
+pub const SHORT_SESSION: (&str, &str) = ("broker.session.timeout.ms", "1500");
+
+/// Whether a seed gives a node the [`SHORT_SESSION`]. One seed in seven has both sessions, as in a rolling upgrade. Layouts,
+/// syncs and accidents follow from the seed too, by other divisors.
+pub fn has_short_session(seed: u64, host: HostId) -> bool {
+    match seed % 7 {
+        0..3 => false,
+        3..6 => true,
+        _ => (seed / 7 + host as u64).is_multiple_of(2),
+    }
+}
+
 /// The settings of a node in a cluster. With `syncs`, it syncs everything before it acknowledges it.
 pub fn member(host: HostId, layout: &Layout, syncs: bool) -> BrokerConfig {
     member_with(host, layout, syncs, &[])

@@ -43,7 +43,7 @@ use crate::faults::become_calm;
 use crate::host::{Host, ProcessEnd};
 use crate::inspector::batches;
 use crate::run::{Options, Outcome, Run};
-use crate::settings::{self, Layout};
+use crate::settings::Layout;
 
 /// How long something may take under faults. Then they pause, and it may take as long again.
 const PATIENCE_US: u64 = 40_000_000;
@@ -95,12 +95,7 @@ pub(crate) fn play(options: &Options, bug: Option<LinkBug>) -> Outcome {
                     ("transaction.state.log.min.isr", "1"),
                 ]);
             }
-            host.configure(settings::member_with(
-                id,
-                &layout(first..first + nodes),
-                syncs,
-                &own,
-            ));
+            host.configure_member(&layout(first..first + nodes), syncs, &own);
         }
         let sites = Sites {
             all: [0..nodes, nodes..2 * nodes].map(SiteState::of),

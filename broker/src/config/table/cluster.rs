@@ -74,10 +74,10 @@ pub(super) const SETTINGS: &[Setting] = &[
     int("broker.heartbeat.interval.ms", "300")
         .at_least(1)
         .doc("How often a broker reports to the controller, in milliseconds."),
-    int("broker.session.timeout.ms", "1500")
+    int("broker.session.timeout.ms", "9000")
         .at_least(1)
         .doc("How long a silent broker counts as alive, in milliseconds. \
-              Unless it is set, it grows up to 9000 on a slow network."),
+              A broker whose process has ended is replaced sooner."),
     int("initial.broker.registration.timeout.ms", "60000")
         .doc("How long a starting broker may take to register, in milliseconds. \
               Then it exits. Unless it is set, there is no limit."),

@@ -110,7 +110,7 @@ fn heartbeats_do_not_wait_for_a_controller_that_was_replaced() {
     let [one, other] = [1, 2].map(|step| (controller + step) % BROKERS);
     cut(&mut run, controller, one);
     cut(&mut run, controller, other);
-    for _ in 0..60 {
+    for _ in 0..FENCED_SECONDS * 10 {
         pass_ms(&mut run, 100);
         assert!(fenced(&run, one).iter().all(|broker| *broker == controller));
     }

@@ -36,7 +36,9 @@ fn a_leader_whose_disk_hangs_stays_if_the_others_could_not_go_on() {
     let mut run = begin_on(&SEPARATE, 1);
     let (leader, _) = first_partition(&run);
     run.hosts[(leader + 1) % BROKERS].paused = Some(Vec::new());
-    step_until(&mut run, 10, |run| first_partition(run) == (leader, 2));
+    step_until(&mut run, FENCED_SECONDS, |run| {
+        first_partition(run) == (leader, 2)
+    });
     run.hosts[leader].hang_disk(25_000_000);
     // Only a disk with work is seen to hang, and a writer that asks the paused broker waits for a long time.
     let mut writers = vec![WRITER];
@@ -56,6 +58,11 @@ fn a_leader_whose_disk_hangs_stays_if_the_others_could_not_go_on() {
 #[test]
 fn a_leader_whose_disk_hangs_steps_down_for_a_replica_that_it_never_hears_of() {
     let mut run = begin(1);
+    // By default, one of two replicas may go on alone.
+    let operator = run.spawn("operator", |client| {
+        Box::pin(set_everywhere(client, 0, "min.insync.replicas", "2"))
+    });
+    step_until(&mut run, 10, |run| run.is_done(operator));
     let (hung, other) = (0, 1);
     let first = |run: &Run| {
         let image = run.hosts[other].node().unwrap().image();

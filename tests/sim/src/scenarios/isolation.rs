@@ -13,7 +13,7 @@ fn a_voter_behind_a_firewall_names_only_other_brokers_and_takes_no_records() {
         let mut run = begin(1);
         let led = led_by(&run, host);
         run.shared.borrow().set_firewall(Some(host));
-        pass_ms(&mut run, 7_000);
+        pass_ms(&mut run, SESSION_MS + 5_500);
         assert_eq!(ask(&mut run, host, led, 1).1, None, "broker {host}");
         // Like the other brokers, it lists itself for 8 s after its session has ended.
         pass_ms(&mut run, 8_000);

@@ -155,7 +155,7 @@ fn a_leader_that_wakes_up_replaced_acknowledges_nothing() {
         let run = &mut producing.run;
         let host = victim(run, seed);
         run.hosts[host].paused = Some(Vec::new());
-        pass_ms(run, 3_000);
+        pass_ms(run, SESSION_MS + 1_500);
         // Its clients reach it before any news does.
         cut(run, host, (host + 1) % BROKERS);
         cut(run, host, (host + 2) % BROKERS);
@@ -166,21 +166,48 @@ fn a_leader_that_wakes_up_replaced_acknowledges_nothing() {
 }
 
 #[test]
-fn a_leader_that_is_cut_off_stops_acknowledging_within_its_session_and_reports_what_it_has_lost() {
+fn a_leader_that_is_cut_off_stops_acknowledging_with_its_lease_and_reports_what_it_has_lost() {
     only_leases_keep_all(|seed| {
         let mut producing = ProducingRun::begin(&Layout::THREE, seed);
-        let session_ends_us = producing.now_us() + 1_500_000;
+        let lease_ends_us = producing.now_us() + 900_000;
         let run = &mut producing.run;
         let host = victim(run, seed);
         cut(run, host, (host + 1) % BROKERS);
         cut(run, host, (host + 2) % BROKERS);
-        pass_ms(run, 4_000);
-        let lost = producing.lost_since(session_ends_us);
+        pass_ms(run, SESSION_MS + 2_500);
+        let lost = producing.lost_since(lease_ends_us);
         step_until(&mut producing.run, 10, |run| {
             !losses::health(run, host).losses.is_empty()
         });
         lost
     });
+}
+
+#[test]
+fn a_pause_of_4_s_changes_no_leader_and_loses_nothing_whichever_node_it_hits() {
+    for layout in [&Layout::THREE, &SEPARATE] {
+        // With the simulator's own setting, a paused follower would leave the ISR.
+        let usual_lag = [("replica.lag.time.max.ms", "30000")];
+        let mut producing = ProducingRun::of(begin_idle(layout, 1, &usual_lag));
+        let epochs = |run: &Run| {
+            let topics = run.hosts[0].node().unwrap().image().topics();
+            Vec::from_iter(
+                topics
+                    .flat_map(|topic| &topic.partitions)
+                    .map(|one| one.partition_epoch),
+            )
+        };
+        let before = epochs(&producing.run);
+        for host in 0..layout.hosts() {
+            producing.run.hosts[host].paused = Some(Vec::new());
+            pass_ms(&mut producing.run, 4_000);
+            producing.run.happen(Event::Resume(host));
+            pass_ms(&mut producing.run, 1_000);
+            producing.produces_on();
+        }
+        assert_eq!(epochs(&producing.run), before, "{layout:?}");
+        assert!(producing.lost_since(0).is_empty(), "{layout:?}");
+    }
 }
 
 #[test]
@@ -279,7 +306,7 @@ fn random_pauses_and_handovers_lose_no_later_record() {
             let now_us = producing.now_us();
             let run = &mut producing.run;
             let host = run.shared.borrow().random.below(run.hosts.len());
-            let lasts_ms = run.shared.borrow().random.between(500, 4_000);
+            let lasts_ms = run.shared.borrow().random.between(500, SESSION_MS + 2_500);
             let choice = run.shared.borrow().random.below(4);
             match choice {
                 0 => run.hosts[host].restart(),
@@ -350,7 +377,7 @@ fn a_leader_reports_after_its_restart_what_it_has_acknowledged_alone() {
             true => run.hosts[leader].end(ProcessEnd::Kill),
             false => run.hosts[leader].restart(),
         }
-        step_until(run, 10, |run| first_partition(run).0 != leader);
+        step_until(run, FENCED_SECONDS, |run| first_partition(run).0 != leader);
         assert!(!producing.lost_since(0).is_empty());
         step_until(&mut producing.run, 10, |run| {
             !losses::health(run, leader).losses.is_empty()
@@ -360,11 +387,8 @@ fn a_leader_reports_after_its_restart_what_it_has_acknowledged_alone() {
 
 #[test]
 fn a_controller_with_a_shorter_session_waits_for_the_lease_of_a_broker() {
-    let of_broker = [
-        ("broker.session.timeout.ms", "9000"),
-        ("broker.heartbeat.interval.ms", "1000"),
-    ];
-    let of_controller = [("broker.session.timeout.ms", "1500")];
+    let of_broker = [("broker.heartbeat.interval.ms", "1000")];
+    let of_controller = [settings::SHORT_SESSION];
     let mut run = begin_idle_with(&SEPARATE, 1, |host| {
         if host < BROKERS {
             &of_broker[..]

@@ -232,7 +232,7 @@ fn after_a_power_cut_of_all_the_longest_log_leads_whichever_node_starts_last() {
         run.hosts[others[0]].disk().sync_all(Path::new("/")).unwrap();
         end_all(&mut run, &[0, 1, 2], Some(ProcessEnd::PowerCut));
         resume(&mut run, &others);
-        pass_ms(&mut run, 10_000);
+        pass_ms(&mut run, SESSION_MS + 8_500);
         let image = run.hosts[others[0]].node().unwrap().image().clone();
         let partitions = &image.topic_by_name(replicated::TOPIC).unwrap().partitions;
         assert!(
@@ -270,7 +270,7 @@ pub(super) fn short_leader(run: &mut Run) -> (HostId, Vec<HostId>) {
         run.hosts[*follower].paused = Some(Vec::new());
         run.shared.borrow().off.push(*follower);
     }
-    step_until(run, 10, |run| active(run) == 1);
+    step_until(run, FENCED_SECONDS, |run| active(run) == 1);
     run.inspector.as_mut().unwrap().doubts_all = true;
     end_all(run, &[leader], Some(ProcessEnd::Kill));
     assert!(FileLoss::LastBatches.strike(&mut run.hosts[leader], &first_log()));

@@ -17,12 +17,16 @@ fn ms_until(run: &mut Run, is_done: impl Fn(&Run) -> bool) -> u64 {
 
 #[test]
 fn a_paused_node_has_its_whole_session_whatever_its_role_and_a_killed_one_has_not() {
-    for (is_controller, is_killed, expected_ms) in [
-        (true, false, 6_900..8_000),
-        (false, false, 6_600..7_500),
-        (true, true, 0..1_500),
+    let short = &[settings::SHORT_SESSION][..];
+    for (session, is_controller, is_killed, expected_ms) in [
+        (&[][..], true, false, 8_900..10_000),
+        (&[], false, false, 8_600..9_500),
+        (&[], true, true, 0..1_000),
+        (&[], false, true, 0..1_000),
+        (short, true, false, 1_400..2_500),
+        (short, false, false, 1_100..2_000),
     ] {
-        let mut run = begin_idle(FOUR, 1, &[("broker.session.timeout.ms", "7000")]);
+        let mut run = begin_idle(FOUR, 1, session);
         let host = (controller(&run) + HostId::from(!is_controller)) % BROKERS;
         if is_killed {
             run.hosts[host].end(ProcessEnd::Kill);
@@ -37,9 +41,19 @@ fn a_paused_node_has_its_whole_session_whatever_its_role_and_a_killed_one_has_no
 }
 
 #[test]
+fn after_a_kill_of_all_nodes_they_do_not_wait_for_their_old_sessions() {
+    let mut run = begin_idle(&Layout::THREE, 1, &[]);
+    run.hosts.iter_mut().for_each(|host| host.end(ProcessEnd::Kill));
+    step_until(&mut run, 10, |run| run.hosts.iter().all(Host::is_up));
+    let took_ms = ms_until(&mut run, |run| run.hosts.iter().all(Host::is_sound));
+    assert!(took_ms < SESSION_MS / 2, "{took_ms} ms");
+}
+
+#[test]
 fn a_paused_controller_gets_no_other_broker_fenced() {
     for seed in 0..4 {
-        let mut run = begin_idle(FOUR, seed, &[]);
+        // The others have the least time to find the new controller.
+        let mut run = begin_idle(FOUR, seed, &[settings::SHORT_SESSION]);
         let paused = controller(&run);
         run.hosts[paused].paused = Some(Vec::new());
         let mut seen = std::collections::BTreeSet::new();
@@ -52,7 +66,7 @@ fn a_paused_controller_gets_no_other_broker_fenced() {
 }
 
 #[test]
-fn queues_that_grow_beyond_the_session_get_no_broker_fenced() {
+fn queues_that_grow_to_3_s_get_no_broker_fenced() {
     for layout in [FOUR, &SEPARATE] {
         let mut run = begin_idle(layout, 1, &[]);
         let controller = controller(&run);

@@ -47,7 +47,9 @@ fn a_successor_finishes_the_fencing_or_the_shutdown_of_a_broker() {
         run.hosts[controller].end(ProcessEnd::Kill);
         pass_ms(&mut run, 30);
         assert!(in_sync(&run) > 0, "a part is left for the successor");
-        step_until(&mut run, 10, |run| fenced(run, WITNESS).contains(&BROKER));
+        step_until(&mut run, FENCED_SECONDS + 8, |run| {
+            fenced(run, WITNESS).contains(&BROKER)
+        });
         assert_eq!(in_sync(&run), 0);
         audit(&mut run, writer);
     }
