@@ -39,7 +39,7 @@ def started(kind, nodes, authority, binary=None, is_distant=False, has_upkeep=Tr
     if has_upkeep:
         # Retention and compaction have to run within the seconds of a measurement.
         settings |= {"log.retention.check.interval.ms": 1000, "log.cleaner.backoff.ms": 1000}
-    # Kafka's default. With Klamm's, a node could be fenced while the other cluster takes all processors.
+    # The default, except in 0.5.0, where a node could be fenced while the other cluster takes all processors.
     settings["broker.session.timeout.ms"] = 9000
     if kind == "kafka":
         # The files of a round's topics have to be gone before the next round.

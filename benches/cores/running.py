@@ -79,8 +79,8 @@ def cluster(size: int, enter: list[str], more: dict[str, str]) -> Iterator[list[
                 "node.id": node,
                 "listeners": f"PLAINTEXT://127.0.0.1:{port},CONTROLLER://127.0.0.1:{controller}",
                 "controller.quorum.voters": ",".join(f"{voter}@127.0.0.1:{at}" for voter, (_, at) in ports.items()),
-                # The load takes every processor, which must not get a broker fenced.
-                "broker.session.timeout.ms": 30_000,
+                # The default, except in 0.5.0, where a load on every processor could get a broker fenced.
+                "broker.session.timeout.ms": 9000,
                 "klamm.admin.listeners": "http://127.0.0.1:0",
                 **{f"klamm.{part}.listeners": "" for part in ("registry", "sql", "connect")},
                 **more,

@@ -10,8 +10,8 @@ import subprocess
 import broker as brokers
 from steps import Step, tool
 
-# A busy machine must fence no broker, and no leader may move by itself.
-SETTINGS = {"broker.session.timeout.ms": 9000, "auto.leader.rebalance.enable": "false"}
+# No leader may move by itself.
+SETTINGS = {"auto.leader.rebalance.enable": "false"}
 
 
 class Kafkas(brokers.Kafka):

@@ -6,7 +6,7 @@ import time
 from contextlib import ExitStack, closing
 
 from client import eventually
-from cluster.nodes import PATIENT, Cluster
+from cluster.nodes import Cluster
 from confluent_kafka import Consumer, Producer, TopicPartition
 from small_disk import SmallDisk
 from watching import Watched, ask, started
@@ -30,7 +30,7 @@ def test_a_full_disk(tmp_path):
 
 
 def test_a_dead_replica():
-    cluster = Cluster(**PATIENT)
+    cluster = Cluster()
     try:
         seen = Watched(cluster.nodes[1])
         seen.klamm("topic create events --partitions 3 --replication-factor 3")

@@ -65,6 +65,8 @@ class Machine:
             "min.insync.replicas": 2,
             # By default, a broker whose clock is more than an hour behind refuses records.
             "log.message.timestamp.after.max.ms": 10 * HOUR * 1000,
+            # Faults last a few seconds, and have to outlast both.
+            "broker.session.timeout.ms": 1500,
             "replica.lag.time.max.ms": 3000,
             "offsets.topic.replication.factor": 3,
             "transaction.state.log.replication.factor": 3,

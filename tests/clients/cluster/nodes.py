@@ -13,8 +13,8 @@ from confluent_kafka.admin import AdminClient
 
 needs_kafka = pytest.mark.skipif(brokers.kafka_launcher() is None, reason="KLAMM_KAFKA names no Apache Kafka")
 
-# With the default of 1.5 s, a busy machine gets brokers fenced, and leaders move that a test expects to stay.
-PATIENT = {"broker.session.timeout.ms": 9000}
+# For tests of what follows a session's end, whose faults last only a few seconds.
+SHORT_SESSION = {"broker.session.timeout.ms": 1500}
 
 
 def tool(cluster, name, *arguments):

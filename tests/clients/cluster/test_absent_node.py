@@ -7,7 +7,7 @@ import subprocess
 import pytest
 from confluent_kafka import Producer
 from confluent_kafka.admin import NewTopic
-from nodes import PATIENT, Cluster, agree
+from nodes import Cluster, agree
 
 import broker as brokers
 from client import eventually
@@ -19,7 +19,7 @@ pytestmark = pytest.mark.skipif(
 
 @pytest.fixture
 def cluster():
-    cluster = Cluster(**PATIENT)
+    cluster = Cluster()
     yield cluster
     cluster.remove()
 

@@ -14,7 +14,7 @@ from confluent_kafka.admin import (
     ConfigResource,
     NewTopic,
 )
-from nodes import PATIENT, Cluster
+from nodes import Cluster
 from numbered import read_all
 
 from client import eventually
@@ -101,7 +101,7 @@ ACCIDENTS = {
 
 @pytest.mark.parametrize("lost", ACCIDENTS)
 def test_the_last_leader_copies_what_it_has_lost(start, lost):
-    cluster = start(**PATIENT)
+    cluster = start()
     fill(cluster)
     first, *others = cluster.nodes.values()
     whole = stored(first)
@@ -120,7 +120,7 @@ def test_the_last_leader_copies_what_it_has_lost(start, lost):
 @pytest.mark.skipif(not os.environ.get("KLAMM_BIN_BEFORE"), reason="KLAMM_BIN_BEFORE names no earlier release")
 @pytest.mark.parametrize("old_nodes", [[1], [2, 3]])
 def test_a_partly_upgraded_cluster_copies_a_lost_segment_back(start, old_nodes):
-    cluster = start(**PATIENT)
+    cluster = start()
     fill(cluster)
     first, *others = cluster.nodes.values()
     whole = stored(first)
@@ -139,7 +139,7 @@ def test_a_partly_upgraded_cluster_copies_a_lost_segment_back(start, old_nodes):
 
 
 def test_a_running_broker_copies_a_folder_that_was_removed(start):
-    cluster = start(**PATIENT)
+    cluster = start()
     fill(cluster)
     first = cluster.nodes[1]
     whole = stored(first)
@@ -155,7 +155,7 @@ def test_a_running_broker_copies_a_folder_that_was_removed(start):
 
 
 def test_offsets_that_all_replicas_have_lost_are_skipped(start):
-    cluster = start(**PATIENT)
+    cluster = start()
     fill(cluster)
     nodes = cluster.nodes.values()
     for node in nodes:
@@ -170,7 +170,7 @@ def test_offsets_that_all_replicas_have_lost_are_skipped(start):
 
 
 def test_a_partition_waits_for_a_person_if_each_replica_has_lost_other_records(start):
-    cluster = start(**PATIENT)
+    cluster = start()
     fill(cluster)
     nodes = [*cluster.nodes.values()]
     for node in nodes:
@@ -194,7 +194,7 @@ def test_a_partition_waits_for_a_person_if_each_replica_has_lost_other_records(s
 
 
 def test_a_follower_with_a_hole_keeps_its_other_records_while_the_leader_is_silent(start):
-    cluster = start(**PATIENT)
+    cluster = start()
     fill(cluster, [1, 2])
     follower = cluster.nodes[1]
     whole = stored(follower)
@@ -215,7 +215,7 @@ def test_a_follower_with_a_hole_keeps_its_other_records_while_the_leader_is_sile
 
 
 def test_two_of_three_serve_after_all_were_killed(start):
-    cluster = start(**PATIENT)
+    cluster = start()
     fill(cluster)
     for node in cluster.nodes:
         cluster.pause(node)
@@ -298,7 +298,7 @@ def test_a_leader_whose_disk_hangs_steps_down_and_comes_back(start, tmp_path):
     with volume.keeper:
         if volume.keeper.stdout.readline() != b"mounted\n":
             pytest.skip("no file system can be mounted here")
-        cluster = start(disks={1: volume}, **PATIENT)
+        cluster = start(disks={1: volume})
         fill(cluster)
         volume.fsfreeze("--freeze")
         assert write(cluster, [RECORDS]) == [RECORDS]

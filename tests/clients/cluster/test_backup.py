@@ -19,7 +19,7 @@ from confluent_kafka import (
 from confluent_kafka.admin import ConfigResource, NewTopic
 from databases import Server, program
 from hangs import RequestWatch
-from nodes import PATIENT, Admin, Cluster
+from nodes import Admin, Cluster
 from test_tier import Directory, Served
 
 from broker import Klamm, klamm_binary, quiet_port
@@ -145,7 +145,7 @@ class Ledger(threading.Thread):
 
 
 def test_a_cluster_under_load_loses_all_disks_and_is_restored_with_whole_transactions(store):
-    cluster, ledger = Cluster(**PATIENT, **BACKUP, **store.settings), None
+    cluster, ledger = Cluster(**BACKUP, **store.settings), None
     try:
         admin = cluster.admin()
         admin.create_topics([NewTopic("t", 3, 3, config={"retention.ms": "-1"})])["t"].result(60)

@@ -14,7 +14,7 @@ import broker as brokers
 from client import eventually
 from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, NewPartitions, NewTopic
-from nodes import PATIENT, Cluster, needs_kafka, tool
+from nodes import Cluster, needs_kafka, tool
 from numbered import Writer, audit, read_all
 from seen import watermarks
 
@@ -25,7 +25,7 @@ pytestmark = pytest.mark.skipif(
 
 @pytest.fixture(scope="module")
 def cluster(request):
-    made = Cluster(**getattr(request, "param", PATIENT))
+    made = Cluster()
     failed_before = request.session.testsfailed
     try:
         yield made
@@ -173,7 +173,6 @@ def test_a_rolling_restart_loses_nothing(cluster, admin, topic):
     print(f"longest pause of the producer at each restart: {[round(gap, 2) for gap in gaps]} s")
 
 
-@pytest.mark.parametrize("cluster", [{}], ids=["default session"], indirect=True)
 def test_a_broker_that_stands_still_is_replaced(cluster, admin, topic):
     writer = Writer(cluster.bootstrap, topic)
     eventually(lambda: len(writer.acked) > 500, "records before the pause")
@@ -371,7 +370,7 @@ def test_a_move_is_as_slow_as_its_throttle(cluster, admin, tmp_path):
 
 @needs_kafka
 def test_a_broker_stays_ready_while_a_partition_moves_to_it(tmp_path):
-    made = Cluster(**PATIENT, **{"log.dirs": f"{tmp_path}/NODE"})
+    made = Cluster(**{"log.dirs": f"{tmp_path}/NODE"})
     try:
         admin = made.admin()
         admin.create_topics([NewTopic("events", 1, replica_assignment=[[1]])])["events"].result(20)
@@ -391,7 +390,7 @@ def test_a_broker_stays_ready_while_a_partition_moves_to_it(tmp_path):
 
 
 def test_internal_topics_grow_when_brokers_join():
-    made = Cluster(**PATIENT, **{"offsets.topic.num.partitions": 3})
+    made = Cluster(**{"offsets.topic.num.partitions": 3})
     try:
         admin = made.admin()
         eventually(lambda: len(admin.list_topics().brokers) == 3, "the cluster has begun")
@@ -413,7 +412,7 @@ def test_internal_topics_grow_when_brokers_join():
 
 
 def test_a_leader_whose_directory_fails_is_replaced_without_a_restart(tmp_path):
-    made = Cluster(**PATIENT, **{"log.dirs": f"{tmp_path}/NODE-a,{tmp_path}/NODE-b"})
+    made = Cluster(**{"log.dirs": f"{tmp_path}/NODE-a,{tmp_path}/NODE-b"})
     try:
         admin = made.admin()
         admin.create_topics([NewTopic("events", 4, replica_assignment=[[1, 2, 3]] * 4)])["events"].result(20)
@@ -437,7 +436,7 @@ def test_a_leader_whose_directory_fails_is_replaced_without_a_restart(tmp_path):
 
 
 def test_logs_of_a_missing_directory_are_made_anew_only_where_others_have_them(tmp_path):
-    made = Cluster(**PATIENT)
+    made = Cluster()
     other = broker = None
     try:
         broker = brokers.Klamm(
@@ -500,7 +499,7 @@ def test_logs_of_a_missing_directory_are_made_anew_only_where_others_have_them(t
 
 
 def test_followers_copy_though_their_leader_keeps_no_fetch_sessions():
-    made = Cluster(**PATIENT, **{"max.incremental.fetch.session.cache.slots": 0, "min.insync.replicas": 3})
+    made = Cluster(**{"max.incremental.fetch.session.cache.slots": 0, "min.insync.replicas": 3})
     try:
         admin = made.admin()
         admin.create_topics([NewTopic("events", 3, 3)])["events"].result(20)

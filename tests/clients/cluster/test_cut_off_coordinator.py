@@ -9,7 +9,7 @@ import broker as brokers
 import pytest
 from client import eventually
 from confluent_kafka.admin import NewTopic
-from nodes import Admin, Cluster
+from nodes import SHORT_SESSION, Admin, Cluster
 
 pytestmark = pytest.mark.skipif(
     bool(os.environ.get("KLAMM_BOOTSTRAP") or os.environ.get("KLAMM_AGAINST")), reason="it needs brokers of its own"
@@ -75,7 +75,7 @@ def first_commit(nodes, group):
 @pytest.mark.parametrize("is_controller", [False, True], ids=["after its session", "within its session"])
 def test_a_coordinator_that_was_replaced_without_its_knowledge_returns_no_old_offsets(is_controller):
     """A new active controller fences the broker of its predecessor at once, however long a session is."""
-    session = {"broker.session.timeout.ms": 9000} if is_controller else {}
+    session = {} if is_controller else SHORT_SESSION
     cluster = Cluster(**{"offsets.topic.num.partitions": 3}, **session)
     try:
         create_topic(cluster.nodes)
@@ -105,7 +105,7 @@ def test_offsets_are_committed_and_fetched_while_the_controller_is_gone():
     voter, started = brokers.quiet_port(), {}
     common = {f"klamm.{part}.listeners": "" for part in ("admin", "registry", "sql", "connect")}
     common |= {"controller.quorum.voters": f"9@127.0.0.1:{voter}"}
-    common |= {"offsets.topic.num.partitions": 1, "offsets.topic.replication.factor": 2}
+    common |= {"offsets.topic.num.partitions": 1, "offsets.topic.replication.factor": 2, **SHORT_SESSION}
     try:
         controller = {"node.id": 9, "process.roles": "controller", "listeners": f"CONTROLLER://127.0.0.1:{voter}"}
         started[9] = brokers.Klamm(**common, **controller)
@@ -128,7 +128,7 @@ def test_offsets_are_committed_and_fetched_while_the_controller_is_gone():
 
 
 def test_offsets_are_read_while_too_few_replicas_are_in_sync_for_a_write():
-    settings = {"offsets.topic.num.partitions": 1, "min.insync.replicas": 3, "broker.session.timeout.ms": 9000}
+    settings = {"offsets.topic.num.partitions": 1, "min.insync.replicas": 3}
     cluster = Cluster(**settings)
     try:
         create_topic(cluster.nodes)

@@ -7,7 +7,7 @@ import os
 import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.admin import NewTopic
-from nodes import PATIENT, Cluster, needs_kafka, tool
+from nodes import Cluster, needs_kafka, tool
 
 from client import eventually
 
@@ -25,7 +25,7 @@ def value(number):
 @pytest.fixture
 def cluster(request):
     """The parameter is the scrubber's pace."""
-    made = Cluster(**PATIENT, **{"klamm.scrub.rate": request.param, "klamm.scrub.interval.ms": 500})
+    made = Cluster(**{"klamm.scrub.rate": request.param, "klamm.scrub.interval.ms": 500})
     yield made
     made.remove()
 

@@ -6,7 +6,7 @@ import pytest
 from client import eventually
 from confluent_kafka import Producer
 from confluent_kafka.admin import NewTopic
-from nodes import PATIENT, Cluster
+from nodes import Cluster
 from seen import watermarks
 from small_disk import MIB, SmallDisk
 
@@ -19,7 +19,7 @@ def test_a_leader_with_a_full_disk_is_replaced(tmp_path):
     disk = SmallDisk(tmp_path / "small")
     made = None
     try:
-        made = Cluster(disks={1: disk}, **PATIENT, **{"log.segment.bytes": 4 * MIB})
+        made = Cluster(disks={1: disk}, **{"log.segment.bytes": 4 * MIB})
         admin = made.admin()
         new = NewTopic("events", 1, replica_assignment=[[1, 2, 3]], config={"min.insync.replicas": "2"})
         admin.create_topics([new], operation_timeout=20)["events"].result(30)

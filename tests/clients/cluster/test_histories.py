@@ -24,7 +24,7 @@ from confluent_kafka import Consumer, KafkaError, TopicPartition
 from confluent_kafka.admin import NewTopic
 from hangs import timed_out_requests
 from history_clients import LOGS, PARTITIONS, PATIENCE, RESPONSE_SECONDS, TOPICS
-from nodes import Cluster
+from nodes import SHORT_SESSION, Cluster
 from test_voters import voters_of
 
 from client import eventually
@@ -230,7 +230,9 @@ def run(cluster, seed, applications, folder):
 @pytest.mark.parametrize("seed", SEEDS)
 def test_what_clients_were_told_fits_the_logs(seed, tmp_path: Path):
     print(f"seed {seed}, in {tmp_path}")
-    cluster = Cluster(**SETTINGS, **({"log.flush.interval.messages": 1} if seed % 3 == 2 else {}))
+    # Only with the short session does a pause end in a failover.
+    session = {} if seed % 2 else SHORT_SESSION
+    cluster = Cluster(**SETTINGS, **session, **({"log.flush.interval.messages": 1} if seed % 3 == 2 else {}))
     applications: list[Application] = []
     try:
         run(cluster, seed, applications, tmp_path)

@@ -12,7 +12,7 @@ import pytest
 from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import NewTopic
 from credentials import Authority
-from nodes import PATIENT, Cluster
+from nodes import Cluster
 
 import broker as brokers
 from client import eventually
@@ -136,7 +136,7 @@ def replace(file, *others):
 @pytest.fixture(scope="module")
 def locked(tmp_path_factory):
     site, acked = Site(tmp_path_factory.mktemp("site")), []
-    cluster = Cluster(**PATIENT, **{"transaction.state.log.num.partitions": 3, "klamm.sql.listeners": "http://127.0.0.1:0"})
+    cluster = Cluster(**{"transaction.state.log.num.partitions": 3, "klamm.sql.listeners": "http://127.0.0.1:0"})
     try:
         for node, each in cluster.nodes.items():
             site.ports[node, 9092] = each.port

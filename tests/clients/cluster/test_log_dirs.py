@@ -9,7 +9,7 @@ import subprocess
 import pytest
 from confluent_kafka import KafkaError, KafkaException
 from confluent_kafka.admin import NewTopic
-from nodes import PATIENT, Cluster, agree, needs_kafka, tool
+from nodes import Cluster, agree, needs_kafka, tool
 from numbered import Writer, audit
 
 import broker as brokers
@@ -25,7 +25,7 @@ REPLICA_NOT_AVAILABLE = 9
 
 @pytest.fixture
 def cluster(tmp_path):
-    made = Cluster(**PATIENT, **{"log.dirs": f"{tmp_path}/NODE-a,{tmp_path}/NODE-b"})
+    made = Cluster(**{"log.dirs": f"{tmp_path}/NODE-a,{tmp_path}/NODE-b"})
     yield made
     said = made.said()
     made.remove()

@@ -6,7 +6,7 @@ import pytest
 from broker import Klamm, quiet_port
 from client import eventually
 from mirroring import RECORDS, SOURCE, Follower, Steady, compare, end, fill
-from nodes import PATIENT, Cluster
+from nodes import Cluster
 
 pytestmark = pytest.mark.skipif(
     bool(os.environ.get("KLAMM_BOOTSTRAP") or os.environ.get("KLAMM_AGAINST")), reason="it needs brokers of its own"
@@ -16,7 +16,7 @@ pytestmark = pytest.mark.skipif(
 def test_replicas_of_a_mirror_have_the_same_records():
     source, mirror, follower = Klamm(quiet_port(), **SOURCE), None, None
     try:
-        mirror = Cluster(**PATIENT, **{"default.replication.factor": 3, "min.insync.replicas": 2})
+        mirror = Cluster(**{"default.replication.factor": 3, "min.insync.replicas": 2})
         transactional = fill(source.bootstrap)
         follower, steady = Follower(source, mirror), Steady(source.bootstrap)
         admin = mirror.admin()

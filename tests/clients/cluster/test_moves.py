@@ -22,8 +22,7 @@ pytestmark = pytest.mark.skipif(
     bool(os.environ.get("KLAMM_BOOTSTRAP") or os.environ.get("KLAMM_AGAINST")), reason="it needs brokers of its own"
 )
 
-# Moves wait while a broker is fenced, which a busy machine must not cause.
-QUIET = {f"klamm.{part}.listeners": "" for part in ("admin", "registry", "sql", "connect")} | {"broker.session.timeout.ms": 9000}
+QUIET = {f"klamm.{part}.listeners": "" for part in ("admin", "registry", "sql", "connect")}
 
 
 @pytest.fixture

@@ -17,7 +17,7 @@ from typing import Any
 import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.admin import NewTopic
-from nodes import PATIENT, Admin
+from nodes import Admin
 from test_backup import ALONE, klamm, read
 from test_restore import overrides
 
@@ -30,7 +30,7 @@ pytestmark = pytest.mark.skipif(
 
 SEEDS = range(*map(int, os.environ.get("KLAMM_SEEDS", "1..2").split("..")))
 PROCEDURES = int(os.environ.get("KLAMM_PROCEDURES", "3"))
-SETTINGS = {**ALONE, **PATIENT, "klamm.storage.backup": "true", "remote.log.manager.task.interval.ms": 500,
+SETTINGS = {**ALONE, "klamm.storage.backup": "true", "remote.log.manager.task.interval.ms": 500,
             "offsets.topic.num.partitions": 1, "transaction.state.log.num.partitions": 1, "super.users": "User:ANONYMOUS",
             "authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer"}
 TOPICS = {"plain": {}, "compacted": {"cleanup.policy": "compact"}, "tiered": {"remote.storage.enable": "true", "local.retention.ms": "200"}}

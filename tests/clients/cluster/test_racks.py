@@ -6,7 +6,7 @@ import pytest
 from client import eventually
 from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.admin import NewTopic
-from nodes import PATIENT, Cluster, needs_kafka, tool
+from nodes import Cluster, needs_kafka, tool
 
 pytestmark = pytest.mark.skipif(
     bool(os.environ.get("KLAMM_BOOTSTRAP") or os.environ.get("KLAMM_AGAINST")), reason="it needs brokers of its own"
@@ -18,7 +18,7 @@ COUNT = 300
 
 @pytest.fixture(scope="module")
 def cluster():
-    made = Cluster(**PATIENT, **{"broker.rack": "rack-NODE", "replica.selector.class": BY_RACK})
+    made = Cluster(**{"broker.rack": "rack-NODE", "replica.selector.class": BY_RACK})
     try:
         yield made
     finally:

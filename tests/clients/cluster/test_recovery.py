@@ -8,7 +8,7 @@ import subprocess
 import pytest
 from confluent_kafka import Producer
 from confluent_kafka.admin import NewTopic
-from nodes import PATIENT, Cluster
+from nodes import Cluster
 from numbered import read_all
 
 from client import eventually
@@ -107,7 +107,7 @@ def test_a_link_that_cannot_be_followed_costs_only_its_partition(start):
 
 
 def test_one_command_shows_and_ends_all_waits_for_a_lost_disk(start):
-    cluster = start(**PATIENT)
+    cluster = start()
     for topic, replicas in ("orders", [3, 1, 2]), ("payments", [3, 2, 1]), ("alone", [3]):
         fill(cluster, topic, replicas)
     for node in cluster.nodes:

@@ -38,8 +38,6 @@ def cluster():
            for name in ("clients", "brokers")},
         "authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
         "super.users": "User:ANONYMOUS;User:node;User:admin",
-        # A broker that a busy machine gets fenced would lose its groups, and records with acks=0.
-        "broker.session.timeout.ms": 9000,
         "offsets.topic.num.partitions": 3,
         "transaction.state.log.num.partitions": 3,
         "share.coordinator.state.topic.num.partitions": 3,

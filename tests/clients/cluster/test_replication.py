@@ -9,7 +9,7 @@ import time
 import pytest
 from confluent_kafka import Producer
 from confluent_kafka.admin import NewTopic
-from nodes import PATIENT, Cluster
+from nodes import Cluster
 
 import broker as brokers
 from client import eventually
@@ -23,7 +23,7 @@ PARTITIONS, RECORD_BYTES, RATE = 30, 50_000, 250_000
 
 @pytest.fixture(scope="module")
 def three():
-    cluster = Cluster(**PATIENT)
+    cluster = Cluster()
     yield cluster
     said = cluster.said()
     cluster.remove()

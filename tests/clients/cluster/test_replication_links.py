@@ -10,7 +10,7 @@ import time
 import pytest
 from confluent_kafka import Producer
 from confluent_kafka.admin import NewTopic
-from nodes import PATIENT, Cluster
+from nodes import Cluster
 
 import broker as brokers
 from client import eventually
@@ -74,7 +74,7 @@ def start_link():
 
 
 def test_metadata_changes_promptly_although_a_round_trip_is_longer_than_the_time_between_heartbeats_of_raft(start_link):
-    cluster = Cluster(controller_address=lambda port: start_link(port, delay_seconds=0.1), **PATIENT)
+    cluster = Cluster(controller_address=lambda port: start_link(port, delay_seconds=0.1))
     try:
         admin, seconds = cluster.admin(), []
         for name in "abcde":
@@ -92,7 +92,7 @@ def test_brokers_keep_their_sessions_while_the_queues_of_a_link_fill(start_link)
     def queued_seconds():
         return min(max(time.monotonic() - began, 0) / 2, 1.2)
 
-    cluster = Cluster(controller_address=lambda port: start_link(port, queued_seconds=queued_seconds), **PATIENT)
+    cluster = Cluster(controller_address=lambda port: start_link(port, queued_seconds=queued_seconds))
     try:
         settings = {name: value for name, value in cluster.nodes[1].settings.items() if name.startswith(("klamm.", "controller.", "broker."))}
         cluster.nodes[4] = brokers.Klamm(brokers.quiet_port(), **settings, **{"node.id": 4, "process.roles": "broker"})
@@ -110,7 +110,7 @@ def test_brokers_keep_their_sessions_while_the_queues_of_a_link_fill(start_link)
 def test_a_leader_stays_while_its_followers_read_a_long_response(start_link):
     """With this lag, a leader hands over after three seconds without a Fetch."""
     protocols = "PLAINTEXT:PLAINTEXT,BROKERS:PLAINTEXT,CONTROLLER:PLAINTEXT"
-    cluster = Cluster(between="BROKERS", **PATIENT, **{"listener.security.protocol.map": protocols, "replica.lag.time.max.ms": 4000})
+    cluster = Cluster(between="BROKERS", **{"listener.security.protocol.map": protocols, "replica.lag.time.max.ms": 4000})
     try:
         leader = cluster.nodes[1]
         leader.stop()

@@ -22,8 +22,8 @@ pytestmark = pytest.mark.skipif(
 
 @pytest.fixture
 def cluster():
-    """Three nodes with thirty records. A busy machine must take no replica out of sync."""
-    made = Cluster(**{"broker.session.timeout.ms": 9000})
+    """Three nodes with thirty records."""
+    made = Cluster()
     try:
         assert klamm(made.nodes[1], "topic create events --partitions 3 --config min.insync.replicas=3").returncode == 0
         write(made, range(30))
@@ -159,7 +159,7 @@ def test_an_unclean_election_lets_a_replica_lead_that_was_not_in_sync(cluster):
 
 
 def test_a_second_survivor_keeps_its_replicas():
-    made = Cluster(4, **{"broker.session.timeout.ms": 9000})
+    made = Cluster(4)
     try:
         first, second, *_ = made.nodes.values()
         create = "topic create events --partitions 3 --replication-factor 4"
@@ -193,7 +193,6 @@ def test_the_newest_backup_with_single_replicas_ends_and_its_advice_keeps_all_re
     for node in older:
         shutil.rmtree(node.log_dir)
         (node.dir / "backup").rename(node.log_dir)
-        node.settings["broker.session.timeout.ms"] = 3000
     # Each start is a term. The newest node would take the leadership for a time if its own were later.
     for number in range(3):
         kill(*older)

@@ -14,7 +14,7 @@ from contextlib import suppress
 import pytest
 from confluent_kafka import Producer
 from confluent_kafka.admin import ConfigResource, NewTopic
-from nodes import PATIENT, Admin
+from nodes import Admin
 from test_backup import ALONE, klamm, read
 from test_tier import S3, Directory, Served
 
@@ -184,7 +184,7 @@ def test_missing_settings_are_named_at_the_restore_and_at_the_start(sites):
 def three(site, **more):
     """The settings of three nodes."""
     controllers = {node: quiet_port() for node in (1, 2, 3)}
-    return [{**quorum_settings(node, quiet_port(), controllers), "log.dirs": site.folder / f"node-{node}", **PATIENT, **more} for node in controllers]
+    return [{**quorum_settings(node, quiet_port(), controllers), "log.dirs": site.folder / f"node-{node}", **more} for node in controllers]
 
 
 def start_all(site, settings):
@@ -216,7 +216,7 @@ def test_nodes_restore_at_their_first_start_and_not_after_the_loss_of_a_disk(sit
     site.original.kill9()
     monkeypatch.setenv("KLAMM_RESTORE", f"--ticket {site.restore('--new-ticket')}")
     assert "klamm.storage.backup=true" in klamm(cwd=site.folder, fails=True)
-    nodes = start_all(site, three(site, **site.store.settings, **{"klamm.storage.backup": "true", "broker.session.timeout.ms": 3000}))
+    nodes = start_all(site, three(site, **site.store.settings, **{"klamm.storage.backup": "true"}))
     admin = Admin(nodes)
     is_in_sync = lambda: len(admin.list_topics().topics["t"].partitions[0].isrs) == 3
     eventually(is_in_sync, "three replicas in sync")
@@ -239,7 +239,7 @@ def test_a_node_that_starts_late_restores_the_partitions_that_only_it_has(sites,
     site.sync()
     site.original.kill9()
     monkeypatch.setenv("KLAMM_RESTORE", f"--ticket {site.restore('--new-ticket')}")
-    late, *others = three(site, **site.store.settings, **{"klamm.storage.backup": "true", "broker.session.timeout.ms": 3000})
+    late, *others = three(site, **site.store.settings, **{"klamm.storage.backup": "true"})
     bootstrap = start_all(site, others)[0].bootstrap
     eventually(lambda: "partition 0 of t: it is left out" in klamm("storage", "--bootstrap", bootstrap), "a backup without it", 120)
     assert read(site.start(**late).bootstrap, "t") == numbered(range(3))

@@ -11,7 +11,7 @@ from client import eventually
 from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.admin import NewTopic
 from credentials import OAUTH_MODULE, ProviderServer
-from nodes import PATIENT, Cluster
+from nodes import Cluster
 
 pytestmark = pytest.mark.skipif(
     bool(os.environ.get("KLAMM_BOOTSTRAP") or os.environ.get("KLAMM_AGAINST")), reason="it needs brokers of its own"
@@ -35,7 +35,7 @@ def test_nodes_replicate_over_tls_with_a_login_and_a_stranger_stays_outside(tmp_
         "authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
         "super.users": "User:ANONYMOUS;User:CN=broker;User:node",
     }
-    cluster = Cluster(between="BROKERS", **PATIENT, **settings, **certificates(tmp_path / "ours"))
+    cluster = Cluster(between="BROKERS", **settings, **certificates(tmp_path / "ours"))
     stranger = None
     try:
         admin = cluster.admin()
@@ -93,7 +93,7 @@ def test_a_killed_leader_is_replaced_while_the_identity_provider_is_down(tmp_pat
             "sasl.login.callback.handler.class": "io.strimzi.kafka.oauth.client.JaasClientOauthLoginCallbackHandler",
             **{f"listener.name.{name}.oauthbearer.sasl.jaas.config": jaas for name in ("brokers", "controller")},
         }
-        cluster = Cluster(between="BROKERS", **PATIENT, **settings)
+        cluster = Cluster(between="BROKERS", **settings)
         try:
             # No broker has had a reason to connect to another one yet.
             server.is_down = True
@@ -127,7 +127,7 @@ def test_the_console_of_one_broker_reads_what_others_lead_over_tls(tmp_path):
         "sasl.enabled.mechanisms": "SCRAM-SHA-256",
         "klamm.users": "SCRAM-SHA-256=[name=alice,password=wonderland]",
     }
-    cluster = Cluster(between="BROKERS", more=["LOGINS"], **PATIENT, **settings, **certificates(tmp_path))
+    cluster = Cluster(between="BROKERS", more=["LOGINS"], **settings, **certificates(tmp_path))
     try:
         admin = cluster.admin()
         admin.create_topics([NewTopic("events", 3, 1)], operation_timeout=20)["events"].result(30)

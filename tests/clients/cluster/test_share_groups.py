@@ -12,7 +12,7 @@ import pytest
 from client import eventually
 from confluent_kafka import Producer
 from confluent_kafka.admin import AlterConfigOpType, ConfigEntry, ConfigResource, NewTopic, ResourceType
-from nodes import PATIENT, Cluster
+from nodes import Cluster
 
 pytestmark = [
     pytest.mark.skipif(
@@ -27,7 +27,7 @@ DEADLINE = 90
 
 @pytest.fixture
 def cluster():
-    made = Cluster(**PATIENT, **{
+    made = Cluster(**{
         "share.coordinator.state.topic.num.partitions": 5,
         "group.share.min.heartbeat.interval.ms": 500,
         "group.share.heartbeat.interval.ms": 500,

@@ -5,7 +5,7 @@ import os
 import pytest
 from client import eventually
 from confluent_kafka.admin import NewTopic
-from nodes import PATIENT, Cluster
+from nodes import Cluster
 from word_count import CAN_BUILD, DEADLINE, Application, Counts, compiled, wait, write
 
 pytestmark = [
@@ -18,7 +18,7 @@ pytestmark = [
 
 @pytest.fixture
 def cluster():
-    made = Cluster(**PATIENT, **{
+    made = Cluster(**{
         "default.replication.factor": 3,
         "min.insync.replicas": 2,
         "group.streams.min.heartbeat.interval.ms": 500,

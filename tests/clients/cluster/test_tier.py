@@ -11,7 +11,7 @@ from urllib.parse import parse_qsl, unquote, urlsplit
 import pytest
 from confluent_kafka import Consumer, KafkaError, Producer, TopicPartition
 from confluent_kafka.admin import NewTopic, OffsetSpec
-from nodes import PATIENT, Admin, Cluster, agree
+from nodes import Admin, Cluster, agree
 
 from broker import klamm_binary
 from client import eventually
@@ -134,7 +134,7 @@ def store(request, tmp_path):
 
 @pytest.fixture
 def cluster(store):
-    made = Cluster(**PATIENT, **QUICK, **store.settings)
+    made = Cluster(**QUICK, **store.settings)
     try:
         yield made
     finally:

@@ -8,7 +8,7 @@ import pytest
 from client import eventually
 from confluent_kafka import OFFSET_BEGINNING, Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
-from nodes import PATIENT, Cluster, needs_kafka, tool
+from nodes import Cluster, needs_kafka, tool
 
 pytestmark = needs_kafka
 
@@ -21,7 +21,7 @@ STRAY = 424242
 @pytest.fixture
 def cluster():
     # With verification (KIP-890), no client can leave a transaction hanging.
-    made = Cluster(**PATIENT, **{"transaction.partition.verification.enable": "false", "transaction.state.log.num.partitions": 3})
+    made = Cluster(**{"transaction.partition.verification.enable": "false", "transaction.state.log.num.partitions": 3})
     yield made
     made.remove()
 

@@ -10,7 +10,7 @@ import broker as brokers
 import pytest
 from client import eventually
 from confluent_kafka.admin import NewTopic
-from nodes import PATIENT, Admin, Cluster, needs_kafka
+from nodes import Admin, Cluster, needs_kafka
 
 pytestmark = pytest.mark.skipif(
     bool(os.environ.get("KLAMM_BOOTSTRAP") or os.environ.get("KLAMM_AGAINST")), reason="it needs brokers of its own"
@@ -25,7 +25,7 @@ def voters_of(node):
 
 
 def test_a_voter_whose_disk_is_lost_is_replaced():
-    cluster = Cluster(**PATIENT)
+    cluster = Cluster()
     try:
         admin = cluster.admin()
         admin.create_topics([NewTopic("events", 3, 3)], operation_timeout=20)["events"].result(30)
@@ -52,7 +52,7 @@ def test_a_voter_whose_disk_is_lost_is_replaced():
 
 
 def test_a_voter_is_removed_for_good_and_gets_its_vote_again_when_it_returns():
-    cluster = Cluster(4, **PATIENT)
+    cluster = Cluster(4)
     try:
         first, leaving = cluster.nodes[1], cluster.nodes[4]
 
@@ -77,7 +77,7 @@ def test_a_voter_is_removed_for_good_and_gets_its_vote_again_when_it_returns():
 
 
 def test_voters_are_added():
-    cluster = Cluster(**PATIENT)
+    cluster = Cluster()
     added = {}
     try:
         controllers = cluster.controllers | {node: brokers.quiet_port() for node in (4, 5)}
@@ -104,7 +104,7 @@ def test_voters_are_added():
 
 @needs_kafka
 def test_kafkas_tools_learn_from_a_controller_when_each_voter_was_last_heard_from():
-    cluster = Cluster(**PATIENT)
+    cluster = Cluster()
     try:
         controller = cluster.nodes[1].settings["listeners"].split("CONTROLLER://")[1]
         command = [brokers.kafka_launcher(), "tool", "kafka-metadata-quorum", "--bootstrap-controller", controller]

@@ -20,8 +20,7 @@ GROUPS = "abcd"
 
 @pytest.fixture
 def nodes():
-    # A broker that a busy machine has got fenced would get no partition of a new topic.
-    settings = {"offsets.topic.replication.factor": 3, "broker.session.timeout.ms": 9000}
+    settings = {"offsets.topic.replication.factor": 3}
     settings |= {f"klamm.{part}.listeners": "" for part in ("registry", "sql", "connect")}
     with brokers.Cluster(base=brokers.SETTINGS | SETTINGS, **settings) as cluster:
         yield {node: Console(broker) for node, broker in cluster.nodes.items()}

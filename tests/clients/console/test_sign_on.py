@@ -171,8 +171,6 @@ def site(authority):
                 "process.roles": "broker,controller",
                 **quorum_settings(node, port, {1: controller_port}),
                 "controller.listener.names": "CONTROLLER",
-                # The topics have one replica, so a busy machine must not get a broker fenced.
-                "broker.session.timeout.ms": 9000,
                 "authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
                 "super.users": "User:ANONYMOUS",
             }

@@ -262,7 +262,6 @@ def test_any_node_answers_for_any_instance_and_a_killed_node_loses_nothing():
         "listeners": f"PLAINTEXT://127.0.0.1NODE:{clients},CONTROLLER://127.0.0.1NODE:{controller}",
         "advertised.listeners": f"PLAINTEXT://127.0.0.1NODE:{clients}",
         "controller.quorum.voters": ",".join(f"{node}@127.0.0.1{node}:{controller}" for node in (1, 2, 3)),
-        "broker.session.timeout.ms": 4000,
     }
     with Cluster(**settings) as cluster:
         for node in cluster.nodes.values():

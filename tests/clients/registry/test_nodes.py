@@ -1,7 +1,7 @@
 """Many clients register at once while nodes die: no id stands for two schemas, and none is lost."""
 
 import rest
-from cluster.nodes import PATIENT, Cluster
+from cluster.nodes import Cluster
 from crowd import Crowd, check
 
 
@@ -17,7 +17,7 @@ def test_one_node_is_killed_again_and_again(own_broker):
 
 
 def test_the_leader_of_three_nodes_is_killed():
-    cluster = Cluster(**PATIENT, **{"klamm.registry.listeners": "http://127.0.0.1:0"})
+    cluster = Cluster(**{"klamm.registry.listeners": "http://127.0.0.1:0"})
     try:
         nodes = {node: rest.of(broker) for node, broker in cluster.nodes.items()}
         crowd = Crowd([*nodes.values()])
