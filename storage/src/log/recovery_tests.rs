@@ -514,6 +514,21 @@ fn a_removed_or_emptied_index_of_aborted_transactions_is_made_again() {
 }
 
 #[test]
+fn a_log_whose_indexes_are_rebuilt_before_it_turns_out_unclean_misses_no_file() {
+    let mut bench = Bench::open(machine(), &small(), |_| {});
+    for _ in 0..30 {
+        bench.append(vec![batch(&[0; 100], 1)]);
+    }
+    bench.settle();
+    let fs = bench.fs.kill();
+    fs.remove(&Path::new(DIR).join(segment::file_name(0, segment::INDEX)))
+        .unwrap();
+    // As for a folder that was moved from another log directory after a clean shutdown.
+    let bench = Bench::open(fs, &small(), |options| options.clean = true);
+    assert_eq!(bench.log.check_presence().unwrap().run(&bench.fs), None);
+}
+
+#[test]
 fn a_kill_while_the_indexes_are_rebuilt_shows_no_aborted_record() {
     for call in 0.. {
         let mut bench = Bench::open(machine(), &small(), |_| {});

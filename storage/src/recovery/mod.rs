@@ -350,7 +350,10 @@ impl LogRecovery<'_> {
                 Some(last) if recovery_point == 0 => last.segment.base_offset,
                 _ => trusted_offset(recovery_point),
             };
+            // The second pass finds the indexes that the first one has rebuilt in order.
+            let rebuilt_from = checked.rebuilt_from;
             checked = self.check_segments(segments, trusted, &mut loss)?;
+            checked.rebuilt_from = checked.rebuilt_from.min(rebuilt_from);
         }
         let end = checked.end;
         self.note_gaps(&mut loss, checked.missing.clone())?;
