@@ -42,6 +42,10 @@ impl ConfigRules for AnyConfig {
         Ok(())
     }
 
+    fn is_set(&self, name: &str) -> bool {
+        name != "min.insync.replicas"
+    }
+
     fn internal_topics(&self) -> Vec<(&'static str, i16)> {
         vec![("internal", 3)]
     }

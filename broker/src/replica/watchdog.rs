@@ -24,8 +24,8 @@ use crate::replica::{HostedPartition, ReplicaShard, Replicas};
 const CHECK_MS: u64 = 500;
 /// Some follower fetches at least twice in this time (`idle_followers`), unless `replica.fetch.wait.max.ms` is raised.
 const USUAL_PAUSE_MS: u64 = 1_000;
-/// A leader hands over its partitions when the fetches of its followers are overdue for this long. The second limit
-/// applies if it has done so before.
+/// A leader hands over its partitions when the fetches of its followers are overdue for this long, and for a session.
+/// The second limit applies if it has done so before.
 const OVERDUE_MS: u64 = 7_000;
 const OVERDUE_AGAIN_MS: u64 = 2_000;
 /// For how long a broker counts as unreachable without new evidence. It has no followers that could disprove it.
@@ -187,13 +187,16 @@ impl Replicas {
         } else {
             0
         };
-        let most_ms = if watchdog.is_unreachable(cx) {
-            OVERDUE_AGAIN_MS
-        } else {
-            OVERDUE_MS
+        let most_ms = match watchdog.is_unreachable(cx) {
+            // The handover has to happen before the followers leave the ISR for their lag.
+            true => OVERDUE_AGAIN_MS.min(cx.config.cluster.replica_lag_ms / 2),
+            // Only a follower that is not fenced after a whole session is known to run.
+            false => cx
+                .config
+                .cluster
+                .session_ms
+                .max(OVERDUE_MS.min(cx.config.cluster.replica_lag_ms / 2)),
         };
-        // The handover has to happen before the followers leave the ISR for their lag.
-        let most_ms = most_ms.min(cx.config.cluster.replica_lag_ms / 2);
         let wait_ms = u64::from(cx.config.cluster.fetch.wait_ms.unsigned_abs());
         let hands_over = watchdog.overdue_ms >= most_ms.max(2 * wait_ms).max(CHECK_MS);
         if !std::mem::replace(&mut watchdog.hands_over, hands_over) && hands_over {

@@ -55,6 +55,10 @@ const SESSION_MS: u64 = 9_000;
 /// A silent broker is fenced within this many seconds.
 const FENCED_SECONDS: u64 = SESSION_MS / 1_000 + 2;
 
+/// The default, in place of the simulator's 3 s. With it, a session ends before a silent follower leaves the ISR for its lag,
+/// and an idle Fetch waits for up to 5 s.
+const USUAL_LAG: (&str, &str) = ("replica.lag.time.max.ms", "30000");
+
 /// The first client of a run creates the topics, and the second one writes.
 const WRITER: ActorId = 1;
 

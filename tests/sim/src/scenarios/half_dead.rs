@@ -125,8 +125,22 @@ fn slow_disks_cause_no_election() {
 }
 
 #[test]
+fn a_leader_hands_nothing_over_to_followers_that_hang() {
+    let mut run = begin_idle(&SEPARATE, 1, &[USUAL_LAG]);
+    let (leader, _) = first_partition(&run);
+    for follower in (0..BROKERS).filter(|host| *host != leader) {
+        run.hosts[follower].paused = Some(Vec::new());
+    }
+    pass_ms(&mut run, 2 * SESSION_MS);
+    assert_eq!(first_partition(&run), (leader, 1));
+}
+
+#[test]
 fn a_leader_that_reaches_only_the_controller_hands_over_and_stays_out_of_the_isr() {
-    let mut run = begin_on(&SEPARATE, 1);
+    // The session has to end before a follower leaves the ISR for its lag, as it does with the defaults.
+    let mut run = begin_idle(&SEPARATE, 1, &[settings::SHORT_SESSION]);
+    run.spawn("writer", |client| Box::pin(replicated::write(client, true)));
+    writes_on(&mut run);
     let (leader, _) = first_partition(&run);
     for follower in (0..BROKERS).filter(|host| *host != leader) {
         cut(&mut run, leader, follower);

@@ -8,9 +8,6 @@ const EIGHT: Layout = Layout {
     voters: 0..3,
 };
 
-/// The default, with which a Fetch waits for up to 5 s.
-const USUAL_LAG: (&str, &str) = ("replica.lag.time.max.ms", "30000");
-
 /// A cluster in which each broker follows most others, and has done so for a while.
 fn begin_quiet(distance: Option<Distance>, settings: &[(&'static str, &str)]) -> Run {
     let mut run = begin_idle(&EIGHT, 1, settings);
@@ -121,7 +118,7 @@ fn an_idle_leader_that_no_follower_reaches_hands_over_as_late_as_a_busy_one() {
     for follower in (0..BROKERS).filter(|host| *host != leader) {
         cut(&mut run, leader, follower);
     }
-    pass_ms(&mut run, 6_500);
+    pass_ms(&mut run, SESSION_MS - 500);
     assert_eq!(first_partition(&run), (leader, 3));
     step_until(&mut run, 2, |run| first_partition(run).0 != leader);
 }

@@ -186,9 +186,7 @@ fn a_leader_that_is_cut_off_stops_acknowledging_with_its_lease_and_reports_what_
 #[test]
 fn a_pause_of_4_s_changes_no_leader_and_loses_nothing_whichever_node_it_hits() {
     for layout in [&Layout::THREE, &SEPARATE] {
-        // With the simulator's own setting, a paused follower would leave the ISR.
-        let usual_lag = [("replica.lag.time.max.ms", "30000")];
-        let mut producing = ProducingRun::of(begin_idle(layout, 1, &usual_lag));
+        let mut producing = ProducingRun::of(begin_idle(layout, 1, &[USUAL_LAG]));
         let epochs = |run: &Run| {
             let topics = run.hosts[0].node().unwrap().image().topics();
             Vec::from_iter(
