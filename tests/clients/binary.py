@@ -8,9 +8,8 @@ KLAMM_RELEASE=0.4.0 asks for that release instead.
 import os
 import subprocess
 import sys
-from pathlib import Path
-
 import tomllib
+from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 
