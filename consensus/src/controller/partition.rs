@@ -105,9 +105,7 @@ impl<'a> PartitionChange<'a> {
             if found != LeaderKind::InSync {
                 self.isr = vec![leader];
                 // If the leader alone moves the high watermark, the others fall behind from now on.
-                rare_fields
-                    .elr
-                    .retain(|id| *id != leader && self.requested_isr_min() > 1);
+                rare_fields.elr.retain(|id| *id != leader && self.isr_min() > 1);
             }
             if !matches!(found, LeaderKind::InSync | LeaderKind::Eligible) {
                 rare_fields.elr.clear();
@@ -193,18 +191,11 @@ impl<'a> PartitionChange<'a> {
 
     /// The smallest ISR with which the high watermark moves. The leader does not count the replicas that a reassignment adds.
     pub(super) fn isr_min(&self) -> usize {
-        self.requested_isr_min().min(self.settled_replicas()).max(1)
-    }
-
-    fn requested_isr_min(&self) -> usize {
+        let settled = self.replicas.len().saturating_sub(self.adding.len());
         match self.min_isr {
-            MinIsr::Fixed(value) => value,
-            MinIsr::SafeDefault => safe_min_isr(self.settled_replicas()),
+            MinIsr::Fixed(value) => value.min(settled).max(1),
+            MinIsr::SafeDefault => safe_min_isr(settled),
         }
-    }
-
-    fn settled_replicas(&self) -> usize {
-        self.replicas.len().saturating_sub(self.adding.len())
     }
 
     /// Replicas outside the ISR that have all acknowledged records. While the ISR is smaller than
@@ -299,7 +290,17 @@ mod tests {
             elr: before.replicas.clone(),
             ..RarePartitionFields::default()
         });
-        for (min_isr, elr) in [(1, Vec::new()), (2, vec![BrokerId(1), BrokerId(3)])] {
+        let others = vec![BrokerId(1), BrokerId(3)];
+        // Replicas that a reassignment adds do not count for the minimum.
+        for (min_isr, adding, elr) in [
+            (1, Vec::new(), Vec::new()),
+            (2, Vec::new(), others.clone()),
+            (2, others, Vec::new()),
+        ] {
+            before.set_rare_fields(RarePartitionFields {
+                adding,
+                ..before.rare_fields()
+            });
             let after = PartitionChange::of(&before, MinIsr::Fixed(min_isr))
                 .build(|id| id == BrokerId(2))
                 .unwrap();
