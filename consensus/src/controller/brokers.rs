@@ -10,7 +10,6 @@ use super::departures::{EndedRun, PossibleLoss};
 use super::{DecisionBuilder, MIRROR_SOURCE, PRODUCER_ID_BLOCK, PRODUCER_ID_REGION, PRODUCER_ID_REGIONS};
 use crate::api_error::ApiError;
 use crate::image::{Broker, Configs, MetadataDelta};
-use crate::lease::lease_session_ticks;
 use crate::record::{
     BrokerChanged, BrokerRegistered, BrokerUnregistered, EndpointRecord, FeatureRangeRecord,
     ProducerIdsAllocated,
@@ -35,6 +34,21 @@ impl DecisionBuilder<'_> {
         if let Err(refusal) = self.check_registration(&request) {
             let replacement = (request.id, Some(request.incarnation));
             self.sessions.backlog.replacements.remove(&replacement);
+            // A process locks its log directories, so the one that had them has ended.
+            let has_its_disk = |broker: &Broker| {
+                request
+                    .directory_ids
+                    .iter()
+                    .any(|id| broker.directory_ids.contains(id))
+            };
+            if refusal.code == ErrorCode::DUPLICATE_BROKER_REGISTRATION
+                && self
+                    .image
+                    .broker(request.id)
+                    .is_some_and(|broker| has_its_disk(broker))
+            {
+                self.sessions.on_restarted(request.id);
+            }
             return ControllerResponse::Refused(refusal);
         }
         let (id, before) = (request.id, self.image.broker(request.id).cloned());
@@ -138,7 +152,6 @@ impl DecisionBuilder<'_> {
             && broker.epoch != request.previous_epoch
             && !request.is_ready
             && self.sessions.is_alive(request.id)
-            && !self.has_restarted(broker, request)
         {
             let message = format!("Another broker is registered with that broker id {}.", request.id);
             return Err(ApiError::new(ErrorCode::DUPLICATE_BROKER_REGISTRATION, message));
@@ -156,18 +169,6 @@ impl DecisionBuilder<'_> {
             }
         }
         Ok(())
-    }
-
-    /// Whether a registration shows that the broker's process has ended, as when all nodes were killed and no controller
-    /// saw a connection close. A process locks its log directories, so only a copy of a disk could mislead this. Such a
-    /// copy is refused while the original sends heartbeats, and until its lease is over.
-    fn has_restarted(&self, broker: &Broker, request: &BrokerRegistration) -> bool {
-        let has_its_disk = request
-            .directory_ids
-            .iter()
-            .any(|id| broker.directory_ids.contains(id));
-        let silent_ticks = self.sessions.silent_ticks(broker.id);
-        has_its_disk && lease_session_ticks(broker).is_some_and(|ticks| silent_ticks >= ticks)
     }
 
     fn check_directories(&self, broker: BrokerId, ids: &[Uuid]) -> Result<(), ApiError> {

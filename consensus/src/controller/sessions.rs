@@ -100,8 +100,8 @@ struct BrokerSession {
     ends: u64,
     /// The session that the broker's leases rely on. Its settings may differ from the controller's.
     lease_session_ticks: u64,
-    /// The tick of its latest heartbeat at this controller, or 0.
-    heard: u64,
+    /// The tick of its latest heartbeat at this controller.
+    heard: Option<u64>,
     cause: FenceCause,
     /// The broker has read the metadata log up to this index.
     metadata_index: u64,
@@ -110,6 +110,12 @@ struct BrokerSession {
 }
 
 impl BrokerSession {
+    /// The tick by which a running broker has sent further heartbeats, and at which the lease of a silent one is over.
+    fn lease_session_ends(&self, session_ticks: u64) -> u64 {
+        let ticks = Some(self.lease_session_ticks).filter(|ticks| *ticks > 0);
+        self.heard.unwrap_or(0) + ticks.unwrap_or(session_ticks)
+    }
+
     /// The tick at which the broker is fenced. `session_ticks` is the controller's session timeout.
     fn deadline(&self, session_ticks: u64) -> u64 {
         // `ends` allows for the controller's own timeout. `lease_ticks` is how much longer the broker's settings
@@ -222,7 +228,7 @@ impl BrokerSessions {
     pub(crate) fn heard_from(&mut self, broker: BrokerId) {
         self.backlog.on_heard_from(broker);
         let session = self.brokers.entry(broker).or_default();
-        session.heard = self.now;
+        session.heard = Some(self.now);
         (session.ends, session.cause) = (self.now + self.session_ticks, FenceCause::SessionTimeout);
     }
 
@@ -252,9 +258,31 @@ impl BrokerSessions {
         }
     }
 
-    /// For how long this controller has had no heartbeat of a broker.
-    pub(super) fn silent_ticks(&self, broker: BrokerId) -> u64 {
-        self.now - self.brokers.get(&broker).map_or(0, |session| session.heard)
+    /// Call when a new process has the broker's disk. Its session then ends with its lease, unless a heartbeat shows that the
+    /// disk is a copy.
+    ///
+    /// If this controller has never heard the broker, the whole cluster was probably down. So the same holds for all others
+    /// that it has not heard. They have to be fenced together, or only the last ones would stay eligible.
+    pub(super) fn on_restarted(&mut self, broker: BrokerId) {
+        let was_all_down = self
+            .brokers
+            .get(&broker)
+            .is_some_and(|session| session.heard.is_none());
+        for (id, session) in &mut self.brokers {
+            if *id == broker || (was_all_down && session.heard.is_none()) {
+                let ends = session.lease_session_ends(self.session_ticks).max(self.now + 1);
+                session.ends = session.ends.min(ends);
+            }
+        }
+    }
+
+    /// Whether the broker's heartbeats arrive. One that hangs keeps its session for much longer.
+    pub(super) fn is_running(&self, broker: BrokerId) -> bool {
+        let session = self
+            .brokers
+            .get(&broker)
+            .filter(|session| session.heard.is_some());
+        session.is_some_and(|session| self.now < session.lease_session_ends(self.session_ticks))
     }
 
     /// Makes a broker's sessions at least as long as its leases assume.

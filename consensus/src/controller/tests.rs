@@ -437,27 +437,32 @@ fn a_broker_stops_once_it_leads_nothing_and_all_others_know() {
     assert_eq!(world.show("t"), "leader 2 of 1,2,3 isr 2,3 E1 P1");
 }
 
+/// Three brokers whose leases rely on a third of the session, under a controller that has just taken office.
+fn under_a_new_controller() -> World {
+    let mut world = World::new(3);
+    world.create("t", &[1, 2, 3], &[]);
+    world.sessions = BrokerSessions::new(&world.image, 30);
+    (1..=3).for_each(|id| world.sessions.cover_leases(BrokerId(id), 10));
+    world
+}
+
 #[test]
-fn a_new_process_on_the_disk_of_a_silent_broker_waits_for_its_lease_and_not_for_its_session() {
-    const LEASE_SESSION_TICKS: i16 = 10;
-    let mut world = World::new(0);
-    let register = |world: &mut World, incarnation, disk| {
+fn a_new_process_on_a_brokers_disk_ends_the_sessions_of_the_unheard_with_their_leases() {
+    for (disk, expected) in [(1, [false, false, true]), (4, [true; 3])] {
+        let mut world = under_a_new_controller();
+        world.heartbeat(3, false);
         let request = BrokerRegistration {
             directory_ids: vec![directory(disk)],
-            features: vec![(crate::LEASE_FEATURE.into(), 0, LEASE_SESSION_TICKS)],
-            ..registration(1, incarnation, -1)
+            ..registration(1, 2, -1)
         };
         let response = world.submit(ControllerRequest::RegisterBroker(request));
-        matches!(response, ControllerResponse::RegisterBroker(_))
-    };
-    assert!(register(&mut world, 1, 1));
-    assert_eq!(world.heartbeat(1, false), "active");
-    for _ in 0..LEASE_SESSION_TICKS {
-        assert!(!register(&mut world, 2, 1));
+        assert!(matches!(response, ControllerResponse::Refused(_)));
+        let alive = |world: &World| [1, 2, 3].map(|id| world.sessions.is_alive(BrokerId(id)));
+        (0..9).for_each(|_| world.sessions.tick());
+        assert_eq!(alive(&world), [true; 3]);
         world.sessions.tick();
+        assert_eq!(alive(&world), expected, "disk {disk}");
     }
-    assert!(!register(&mut world, 2, 2), "another disk proves nothing");
-    assert!(register(&mut world, 2, 1));
 }
 
 #[test]
