@@ -187,16 +187,13 @@ impl Replicas {
         } else {
             0
         };
+        // Followers that hang are fenced within a session, which is no reason for an alert.
         let most_ms = match watchdog.is_unreachable(cx) {
-            // The handover has to happen before the followers leave the ISR for their lag.
-            true => OVERDUE_AGAIN_MS.min(cx.config.cluster.replica_lag_ms / 2),
-            // Only a follower that is not fenced after a whole session is known to run.
-            false => cx
-                .config
-                .cluster
-                .session_ms
-                .max(OVERDUE_MS.min(cx.config.cluster.replica_lag_ms / 2)),
+            true => OVERDUE_AGAIN_MS,
+            false => OVERDUE_MS.max(cx.config.cluster.session_ms),
         };
+        // The handover has to happen before the followers leave the ISR for their lag.
+        let most_ms = most_ms.min(cx.config.cluster.replica_lag_ms / 2);
         let wait_ms = u64::from(cx.config.cluster.fetch.wait_ms.unsigned_abs());
         let hands_over = watchdog.overdue_ms >= most_ms.max(2 * wait_ms).max(CHECK_MS);
         if !std::mem::replace(&mut watchdog.hands_over, hands_over) && hands_over {

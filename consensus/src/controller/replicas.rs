@@ -75,9 +75,12 @@ impl DecisionBuilder<'_> {
         if !is_sound {
             return Err(ErrorCode::INVALID_REQUEST);
         }
+        // A leader cannot tell followers that hang from those that do not reach it, until their sessions end.
+        let resigns = !isr.contains(&leader);
         let may_join = |(id, epoch): &(BrokerId, i64)| {
             let broker = self.image.broker(*id);
             broker.is_some_and(|broker| broker.is_active() && (*epoch == -1 || *epoch == broker.epoch))
+                && (!resigns || self.sessions.is_running(*id))
         };
         match change.isr.iter().all(may_join) {
             true => Ok(()),

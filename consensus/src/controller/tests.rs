@@ -466,6 +466,19 @@ fn a_new_process_on_a_brokers_disk_ends_the_sessions_of_the_unheard_with_their_l
 }
 
 #[test]
+fn a_leader_resigns_only_for_brokers_whose_heartbeats_arrive() {
+    let mut world = under_a_new_controller();
+    let refused = ErrorCode::INELIGIBLE_REPLICA.0;
+    world.heartbeat(2, false);
+    assert_eq!(world.alter("t", 1, &[2, 3]), refused);
+    (0..10).for_each(|_| world.sessions.tick());
+    world.heartbeat(3, false);
+    assert_eq!(world.alter("t", 1, &[2, 3]), refused);
+    world.heartbeat(2, false);
+    assert_eq!(world.alter("t", 1, &[2, 3]), ErrorCode::NEW_LEADER_ELECTED.0);
+}
+
+#[test]
 fn a_silent_broker_is_fenced_and_a_suspected_one_sooner() {
     let mut world = World::new(3);
     for _ in 0..29 {

@@ -126,7 +126,8 @@ fn slow_disks_cause_no_election() {
 
 #[test]
 fn a_leader_hands_nothing_over_to_followers_that_hang() {
-    let mut run = begin_idle(&SEPARATE, 1, &[USUAL_LAG]);
+    // With the simulator's short lag, the leader asks before their sessions end, as one of 0.5.0 does.
+    let mut run = begin_idle(&SEPARATE, 1, &[]);
     let (leader, _) = first_partition(&run);
     for follower in (0..BROKERS).filter(|host| *host != leader) {
         run.hosts[follower].paused = Some(Vec::new());
@@ -137,10 +138,7 @@ fn a_leader_hands_nothing_over_to_followers_that_hang() {
 
 #[test]
 fn a_leader_that_reaches_only_the_controller_hands_over_and_stays_out_of_the_isr() {
-    // The session has to end before a follower leaves the ISR for its lag, as it does with the defaults.
-    let mut run = begin_idle(&SEPARATE, 1, &[settings::SHORT_SESSION]);
-    run.spawn("writer", |client| Box::pin(replicated::write(client, true)));
-    writes_on(&mut run);
+    let mut run = begin_on(&SEPARATE, 1);
     let (leader, _) = first_partition(&run);
     for follower in (0..BROKERS).filter(|host| *host != leader) {
         cut(&mut run, leader, follower);
