@@ -83,6 +83,11 @@ impl ControlPlane {
         }
     }
 
+    /// Whether this broker's heartbeats get their responses. Its session lasts much longer.
+    pub(super) fn reaches_controller(&self) -> bool {
+        unheard_ms(&self.cx) <= lease_session_ms(&self.cx.config.cluster)
+    }
+
     /// Whether this broker has lacked a session for longer than a change of the controller takes.
     pub(super) fn has_lost_controller(&self) -> bool {
         let cluster = &self.cx.config.cluster;
@@ -90,8 +95,7 @@ impl ControlPlane {
     }
 
     fn may_be_cut_off(&self) -> bool {
-        let has_missed_heartbeats = unheard_ms(&self.cx) > lease_session_ms(&self.cx.config.cluster);
-        !self.cx.is_cut_off && has_missed_heartbeats && self.controller.active().is_none()
+        !self.cx.is_cut_off && !self.reaches_controller() && self.controller.active().is_none()
     }
 
     /// Handles another voter's response to a probe, or the failure to reach it.

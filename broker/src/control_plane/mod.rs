@@ -302,7 +302,7 @@ impl ControlPlane {
 
     /// Whether this broker is active, and the controller has confirmed that recently.
     pub(crate) fn is_in_session(&self) -> bool {
-        self.is_registered() && crate::metadata::cluster::has_session(&self.cx)
+        self.is_registered() && self.reaches_controller()
     }
 
     /// Whether this broker is active and every log is open or has failed.
