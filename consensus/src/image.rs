@@ -112,9 +112,9 @@ impl PartitionState {
     /// A controller of 0.5.0 assumes 2 for two replicas too, and makes the one that leaves the ISR eligible. The leader
     /// must not commit records alone then.
     pub fn safe_min_isr(&self) -> usize {
-        match self.elr() {
-            [] => safe_min_isr(self.replicas.len().saturating_sub(self.adding().len())),
-            _ => 2,
+        match self.leader != NO_LEADER && !self.elr().is_empty() {
+            true => 2,
+            false => safe_min_isr(self.replicas.len().saturating_sub(self.adding().len())),
         }
     }
 

@@ -69,9 +69,10 @@ async fn min_insync_replicas(admin: &Admin, name: &Str, factor: usize) -> Result
     let is_computed = entry.source == ConfigSource::AllBrokers
         && of_brokers.is_ok_and(|entries| entries.iter().all(|entry| entry.name != MIN_INSYNC_REPLICAS));
     let value = match is_computed {
-        true if factor < 3 => None,
-        true => synonyms.last().and_then(number),
-        false => number(entry),
+        true if factor == 2 => None,
+        true if factor > 2 => synonyms.last().and_then(number),
+        // Going down to a single copy has to be confirmed by a setting, also where the default would follow.
+        _ => number(entry),
     };
     Ok(value.unwrap_or(1))
 }
