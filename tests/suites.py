@@ -75,7 +75,8 @@ def counted(output: str, succeeded: bool) -> Counter[str]:
         counts.update(dict(zip(("passed", "failed", "skipped"), map(int, summary.groups()), strict=True)))
     elif succeeded:
         counts["skipped" if skips.parse(output) else "passed"] = 1
-    if not succeeded or not counts.total():
+    has_unnamed_skips = counts["skipped"] and not skips.parse(output)
+    if not succeeded or not counts.total() or has_unnamed_skips:
         counts["failed"] = max(counts["failed"], 1)
     return counts
 

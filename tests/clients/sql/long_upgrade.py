@@ -131,6 +131,29 @@ def test_windows_and_joins_go_on_with_the_state_of_the_other_version():
                 assert [list(node.explain(query)["records"]["faultsByReason"]) for query in queries] == [[], [], [], ["misplaced_key"]]
 
 
+def test_a_new_query_that_repartitions_goes_on_after_a_rollback():
+    keys = [f"k{number}" for number in range(20)]
+    with contextlib.ExitStack() as stack:
+        broker, [node] = start_cluster(stack, None, 1)
+        node.run("CREATE STREAM clicks (k VARCHAR KEY, v BIGINT) WITH (KAFKA_TOPIC='clicks', VALUE_FORMAT='JSON', PARTITIONS=3);")
+
+        def click(partitioner):
+            producer = JsonProducer(broker, partitioner)
+            for key in keys:
+                producer.send("clicks", key, {"v": 1})
+            producer.flush()
+
+        click("consistent_random")
+        click("murmur2_random")
+        query = node.create("CREATE TABLE counts AS SELECT k, COUNT(*) AS n FROM clicks GROUP BY k;")
+        assert "REPARTITION" in node.explain(query)["executionPlan"]
+        node.await_rows("SELECT k, n FROM counts", Counter((key, 2) for key in keys))
+        node.server.stop(seconds=None)
+        node.start(Path(os.environ["KLAMM_BIN_BEFORE"]))
+        click("consistent_random")
+        node.await_rows("SELECT k, n FROM counts", Counter((key, 3) for key in keys))
+
+
 def test_stopped_paused_and_misplaced_queries_go_on_after_an_upgrade():
     before = Path(os.environ["KLAMM_BIN_BEFORE"])
     now_ms, future_ms = int(time.time() * 1000), 4_070_908_800_000

@@ -215,8 +215,7 @@ impl Server {
             Some(_) => ValidationLevel::Guarded,
         };
         metastore.facts = serde_json::from_value(command["klammFacts"].clone()).unwrap_or_default();
-        let owner = OWNER_FIELDS.iter().rev().find_map(|name| command.get(name));
-        let owner = owner.filter(|owner| !owner.is_null()).map(Value::to_string);
+        let owner = owner_of(&command);
         let mut id = String::new();
         let apply = || {
             let parsed = language::statements(text).map_err(|error| error.to_string())?;
@@ -432,5 +431,33 @@ fn command_record(
         partition: Some(0),
         value: Some(command.to_string().into()),
         ..Default::default()
+    }
+}
+
+/// The owner that a stored command names, as JSON.
+fn owner_of(command: &Value) -> Option<String> {
+    let owner = OWNER_FIELDS.iter().rev().find_map(|name| command.get(name));
+    owner.filter(|owner| !owner.is_null()).map(Value::to_string)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn the_owner_is_read_from_the_commands_of_every_release() {
+        let needs = "this query needs Klamm 0.5.0";
+        for owner in [json!({"name": "alice"}), Value::Null] {
+            for command in [
+                json!({"klammOwner": owner}),
+                json!({"klammOwner": needs, "klammRunsAs": owner}),
+                json!({"klammOwner": needs, "klammRunsAs": needs, "klammQueryOwner": owner}),
+            ] {
+                let expected = (!owner.is_null()).then(|| owner.to_string());
+                assert_eq!(owner_of(&command), expected, "{command}");
+            }
+        }
     }
 }
