@@ -6,7 +6,7 @@
 # From this machine it is localhost:9092, from other services of the file broker:19092.
 services:
   broker:
-    image: klamm:0.5.0
+    image: klamm:0.6.0
     hostname: broker
     ports:
       - "9092:9092"

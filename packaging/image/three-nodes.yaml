@@ -18,7 +18,7 @@ x-settings: &settings
   KAFKA_LOG_DIRS: /var/lib/kafka/data
   KAFKA_KLAMM_CONSOLE_OPEN: "true"
 x-node: &node
-  image: klamm:0.5.0
+  image: klamm:0.6.0
   restart: unless-stopped
 services:
   node-1:

@@ -88,7 +88,7 @@ spec:
       securityContext: {"fsGroup":1000,"fsGroupChangePolicy":"OnRootMismatch","runAsGroup":1000,"runAsNonRoot":true,"runAsUser":1000,"seccompProfile":{"type":"RuntimeDefault"}}
       containers:
         - name: klamm
-          image: klamm:0.5.0
+          image: klamm:0.6.0
           imagePullPolicy: IfNotPresent
           command:
             - /usr/bin/klamm

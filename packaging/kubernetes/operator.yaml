@@ -90,11 +90,11 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: operator
-          image: klamm:0.5.0
+          image: klamm:0.6.0
           command: [/usr/bin/klamm, operator]
           env:
             # What brokers run.
-            - {name: KLAMM_IMAGE, value: "klamm:0.5.0"}
+            - {name: KLAMM_IMAGE, value: "klamm:0.6.0"}
           resources:
             requests: {cpu: 10m, memory: 32Mi}
             limits: {memory: 256Mi}

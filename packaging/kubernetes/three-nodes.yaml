@@ -211,7 +211,7 @@ spec:
       securityContext: {"fsGroup":1000,"fsGroupChangePolicy":"OnRootMismatch","runAsGroup":1000,"runAsNonRoot":true,"runAsUser":1000,"seccompProfile":{"type":"RuntimeDefault"}}
       containers:
         - name: restarter
-          image: klamm:0.5.0
+          image: klamm:0.6.0
           imagePullPolicy: IfNotPresent
           command: [/usr/bin/klamm, operator, --only-restart=klamm]
           resources:
@@ -260,7 +260,7 @@ spec:
               app.kubernetes.io/instance: klamm
       containers:
         - name: klamm
-          image: klamm:0.5.0
+          image: klamm:0.6.0
           imagePullPolicy: IfNotPresent
           command:
             - /usr/bin/klamm

@@ -10,7 +10,7 @@ nodes: 3
 # Fewer nodes are refused until the ids of those that go stand here. Drain them first: `klamm cluster drain ID --execute`.
 drained: []
 
-image: klamm:0.5.0
+image: klamm:0.6.0
 imagePullPolicy: IfNotPresent
 imagePullSecrets: []
 
