@@ -15,7 +15,6 @@ from confluent_kafka.schema_registry import (
 )
 from confluent_kafka.schema_registry.avro import AvroSerializer
 from confluent_kafka.serialization import MessageField, SerializationContext
-from test_nodes import Alone
 
 USER = json.dumps({**rest.record(("name", "string")), "namespace": "shop"})
 STRATEGIES = "io.confluent.kafka.serializers.subject."
@@ -88,16 +87,13 @@ def test_a_schema_in_a_header_counts(broker, registry, strict):
 
 
 def test_a_schema_counts_at_once_wherever_it_was_registered(broker, strict):
-    elsewhere = Alone(broker)
-    try:
-        elsewhere.registry.wait()
+    with broker.beside("registry", "--bootstrap-server", broker.bootstrap, "--listen", "http://127.0.0.1:0") as process:
+        elsewhere = rest.of(process)
+        elsewhere.wait()
         for _ in range(5):
             topic = strict()
-            id = elsewhere.registry.register(f"{topic}-value", '"int"')[1]["id"]
+            id = elsewhere.register(f"{topic}-value", '"int"')[1]["id"]
             assert refusal(broker, topic, struct.pack(">bI", 0, id) + b"\2") is None
-    finally:
-        elsewhere.process.kill()
-        elsewhere.process.wait()
 
 
 def test_the_setting_can_be_changed_at_any_time(broker, admin, strict):
