@@ -1,6 +1,6 @@
 //! Finds out that the cluster goes on without this node, when no metadata arrives that could say so.
 //!
-//! A voter that hears no leader sends no heartbeats, and its session will end. Either the quorum is down: then no partition
+//! A voter that hears no leader sends no heartbeats, so its session ends. Either the quorum is down: then no partition
 //! gets another leader, and the broker has to go on serving. Or only this node is cut off, as behind a firewall: then
 //! it is fenced, and other brokers lead its partitions. To tell which, it asks the other voters whether they have a
 //! leader.
@@ -95,7 +95,7 @@ impl ControlPlane {
     }
 
     fn may_be_cut_off(&self) -> bool {
-        !self.cx.is_cut_off && !self.reaches_controller() && self.controller.active().is_none()
+        !self.cx.is_cut_off && !has_session(&self.cx) && self.controller.active().is_none()
     }
 
     /// Handles another voter's response to a probe, or the failure to reach it.
@@ -111,8 +111,10 @@ impl ControlPlane {
             self.isolation.turn = (self.isolation.turn + 1) % self.cx.image.voters.len().max(1);
             return;
         }
-        // A new controller gives every broker a whole session.
-        if now_ms - *self.isolation.since_ms.get_or_insert(now_ms) <= self.cx.config.cluster.session_ms {
+        // The quorum may just have returned. A node that is not cut off hears its new leader within a few heartbeats.
+        if now_ms - *self.isolation.since_ms.get_or_insert(now_ms)
+            <= lease_session_ms(&self.cx.config.cluster)
+        {
             return;
         }
         tracing::error!(target: LOG_TARGET,
