@@ -104,6 +104,7 @@ class Runner:
     def __init__(self, isolated: bool) -> None:
         self.prefix = ISOLATE if isolated else []
         self.environment = {**SHORT_FORM, **os.environ, "KLAMM_BIN": BINARY, "PYTHONPYCACHEPREFIX": str(BYTECODE)}
+        self.environment.pop("PYTHONDONTWRITEBYTECODE", None)
         if isolated:
             self.environment["KLAMM_INSTALL_NETWORK"] = f"/proc/{os.getpid()}/ns/net"
         self.running: set[int] = set()
