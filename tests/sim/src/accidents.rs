@@ -577,35 +577,38 @@ impl Backup {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
-
     use super::*;
     use crate::cluster;
     use crate::run::Options;
 
     #[test]
     fn every_accident_happens_in_some_seed_and_loses_nothing() {
-        let mut missing = BTreeSet::from(Accident::ALL);
-        for seed in (2..600).step_by(3) {
-            let options = Options {
-                seed,
-                steps: 6_000,
-                print: false,
-                bug: None,
+        static ALL: [Accident; Accident::ALL.len()] = Accident::ALL;
+        for kinds in ALL.chunks(1) {
+            let has_struck = |seed: u64| {
+                let options = Options {
+                    seed,
+                    steps: 6_000,
+                    print: false,
+                    bug: None,
+                };
+                let mut has_struck = false;
+                let outcome = cluster::play_on(&Layout::THREE, &options, seed % 2 == 1, |run, steps| {
+                    run.accidents
+                        .iter_mut()
+                        .for_each(|accidents| accidents.kinds = kinds);
+                    cluster::all_carelessly(run, steps);
+                    has_struck = run
+                        .accidents
+                        .iter()
+                        .any(|accidents| accidents.struck.contains(&kinds[0]));
+                });
+                assert_eq!(outcome.failure, None, "{kinds:?}, seed {seed}");
+                has_struck
             };
-            let outcome = cluster::play_on(&Layout::THREE, &options, seed % 2 == 1, |run, steps| {
-                run.accidents
-                    .iter_mut()
-                    .for_each(|accidents| accidents.kinds = &Accident::ALL);
-                cluster::all_carelessly(run, steps);
-                let struck = run.accidents.iter().flat_map(|accidents| &accidents.struck);
-                struck.for_each(|accident| _ = missing.remove(accident));
-            });
-            assert_eq!(outcome.failure, None, "seed {seed}");
-            if missing.is_empty() {
-                return;
-            }
+            // Each kind begins at another seed, and so with other syncs and sessions.
+            let first = 2 + 3 * kinds[0] as u64;
+            assert!((first..600).step_by(3).any(has_struck), "no seed has {kinds:?}");
         }
-        panic!("no seed has {missing:?}");
     }
 }
