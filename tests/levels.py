@@ -85,6 +85,9 @@ RELEASE = {
     "confluent-jdbc": ["connect:test_originals.py"],
 }
 
+# The files of the gate in which some tests are marked as repeats (clients/repeats.py). tests/release runs them whole.
+WITH_REPEATS = ["console:test_console.py", "groups:test_streams.py", "mirror:test_mirror.py", "security:test_ways_in.py"]
+
 # Test files that are no suites: parts of tests/release call them.
 RELEASE_FILES = [
     "packaging/image/test",
@@ -196,6 +199,9 @@ def main() -> int:
     problems += [f"no crate compiles {path.relative_to(ROOT)}" for path in found if has_rust_tests(path) and not is_compiled(path)]
     problems += [f"tests/release does not call {file}" for file in RELEASE_FILES if called_as(file) not in release_check]
     problems += [f"tests/release has no part {part}" for part in RELEASE if f'"{part}"' not in release_check]
+    repeating = {file for file in tests if "from repeats import" in (ROOT / file).read_text()}
+    repeated = {file for suite in WITH_REPEATS for file in files_of(suite)}
+    problems += [f"{file} has repeats, and is not in WITH_REPEATS" for file in sorted(repeating - repeated)]
     problems += campaign_problems()
     print("\n".join(problems) or f"{len(tests)} test files have a level")
     return 1 if problems else 0

@@ -10,6 +10,7 @@ import broker as brokers
 import pytest
 from consoles import started
 from playwright.sync_api import expect
+from repeats import with_repeats
 
 
 def choose(page, button, **fields):
@@ -317,7 +318,7 @@ def test_replicas_disks_and_the_quorum_are_shown(console, open_page):
     expect(figure(page, "Active controller")).to_have_text("Broker 1")
 
 
-@pytest.mark.parametrize("locale", ["en-GB", "fr-FR"])
+@pytest.mark.parametrize("locale", with_repeats(["en-GB", "fr-FR"], "en-GB"))
 def test_every_page_fits_and_everything_on_it_has_a_name(console, open_page, locale):
     console.klamm("produce", "shapes", given="a\n")
     console.klamm("consume", "shapes", "--group", "eyes", "--from-beginning", "--until-end")

@@ -9,6 +9,7 @@ from confluent_kafka import OFFSET_BEGINNING, Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, ConfigResource, NewTopic, ResourceType
 
 from broker import kafka_launcher, klamm_binary, start
+from repeats import repeat, with_repeats
 from word_count import CAN_BUILD, DEADLINE, Application, Counts, compiled, wait, write
 
 if not CAN_BUILD:
@@ -69,6 +70,7 @@ def has_committed(broker):
     return not any(row["lag"] for row in klamm_group(broker, "lag", "counter"))
 
 
+@repeat
 def test_an_application_counts_through_failures_of_itself_and_of_the_broker(broker, run):
     first = run()
     counts = Counts(broker)
@@ -116,7 +118,7 @@ def test_an_application_in_transactions_has_copies_of_its_state(broker, run):
     wait("counts of the other process", lambda: counts.are(a=2, b=4, c=2), *both)
 
 
-@pytest.mark.parametrize("protocol", ["classic", "streams"])
+@pytest.mark.parametrize("protocol", with_repeats(["classic", "streams"], "classic"))
 def test_counts_and_a_windowed_join_are_exact_through_crashes_of_broker_and_application(broker, run, protocol):
     where = {"bootstrap.servers": broker.bootstrap}
     admin = AdminClient(where)

@@ -7,6 +7,7 @@ from broker import Kafka, Klamm, kafka_launcher, quiet_port
 from client import eventually
 from confluent_kafka import Producer
 from mirroring import RECORDS, SOURCE, Follower, Steady, compare, end, fill
+from repeats import with_repeats
 
 pytestmark = pytest.mark.skipif(
     bool(os.environ.get("KLAMM_BOOTSTRAP") or os.environ.get("KLAMM_AGAINST")), reason="it needs brokers of its own"
@@ -19,7 +20,7 @@ KINDS = {
 }
 
 
-@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize("kind", with_repeats(KINDS, "kafka-3.9.2"))
 def test_a_mirror_has_the_same_records_at_the_same_offsets(kind):
     if kind.startswith("kafka") and kafka_launcher() is None:
         pytest.skip("KLAMM_KAFKA names no Apache Kafka")

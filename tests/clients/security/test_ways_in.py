@@ -19,6 +19,7 @@ import pytest
 
 import broker as brokers
 from peers import peers
+from repeats import with_repeats
 
 HERE = Path(__file__).parent
 
@@ -39,7 +40,7 @@ PROGRAMS = {
 WITH_PASSWORD = ["PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512"]
 
 
-@pytest.fixture(scope="module", params=PROGRAMS)
+@pytest.fixture(scope="module", params=with_repeats(PROGRAMS, "kafkajs", "franz-go", "sarama"))
 def visit(request, locked):
     """Has one library write and read a record; raises Refused with the library's error."""
     try:
