@@ -16,6 +16,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+UV = "uv==0.14.0"
+
 
 def cache():
     base = os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache"
@@ -89,23 +91,31 @@ def find_python(versions):
     return None
 
 
-def shared_pip():
+def installers():
+    """The folder with pip and uv, which the environments share."""
+
     def make(home):
         subprocess.run(["python3", "-m", "venv", home], check=True, stdout=sys.stderr)
+        subprocess.run([home / "bin/pip", "install", "--quiet", "--disable-pip-version-check", UV], check=True, stdout=sys.stderr)
 
-    return cached(f"pip-{version_of('python3')}", b"", make) / "bin/pip"
+    return cached(f"installers-{version_of('python3')}", UV.encode(), make) / "bin"
 
 
 def environment(requirements, python="python3"):
     requirements = Path(requirements)
 
     def make(home):
-        # Giving each environment a pip, and compiling modules that no test imports, would take longer than most installations.
-        shares_pip = python == "python3"
-        subprocess.run([python, "-m", "venv", *["--without-pip"] * shares_pip, home], check=True, stdout=sys.stderr)
-        pip = [shared_pip(), "--python", home / "bin/python"] if shares_pip else [home / "bin/pip"]
-        pip += ["install", "--quiet", "--disable-pip-version-check", "--no-compile", "-r", requirements]
-        subprocess.run(pip, check=True, stdout=sys.stderr)
+        is_usual = python == "python3"
+        subprocess.run([python, "-m", "venv", *["--without-pip"] * is_usual, home], check=True, stdout=sys.stderr)
+        pip = [home / "bin/pip"]
+        if is_usual:
+            # uv takes a tenth of pip's time. But it does not read pip's settings, such as the address of a mirror.
+            target = ["--python", home / "bin/python"]
+            uv = [installers() / "uv", "pip", "install", "--quiet", "--cache-dir", cache() / "uv", *target, "-r", requirements]
+            if subprocess.run(uv, check=False, stdout=sys.stderr).returncode == 0:
+                return
+            pip = [installers() / "pip", *target]
+        subprocess.run([*pip, "install", "--quiet", "--disable-pip-version-check", "-r", requirements], check=True, stdout=sys.stderr)
 
     return cached(f"{requirements.stem}-{version_of(python)}", requirements.read_bytes(), make)
 

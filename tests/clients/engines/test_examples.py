@@ -19,7 +19,7 @@ from pathlib import Path
 
 import pytest
 from confluent_kafka import OFFSET_BEGINNING, Consumer, Producer, TopicPartition
-from environment import cached, maven, shared_pip
+from environment import cached, installers, maven
 
 from broker import ROOT, klamm_binary
 from client import eventually
@@ -60,7 +60,7 @@ def flink_folder():
 
     def install(home):
         for package in ("apache-flink", "apache-flink-libraries"):
-            pip = [shared_pip(), "--python", sys.executable, "install", "--quiet", "--disable-pip-version-check", "--no-deps", "--no-compile"]
+            pip = [installers() / "pip", "--python", sys.executable, "install", "--quiet", "--disable-pip-version-check", "--no-deps", "--no-compile"]
             subprocess.run([*pip, f"--prefix={home}", f"{package}=={FLINK}"], check=True)
         # The SQL client needs this part of the distribution, which the packages leave out.
         (optional,) = home.glob("lib/*/site-packages/pyflink/opt")
