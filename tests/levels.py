@@ -61,24 +61,24 @@ QUICK = [
 ]
 
 # The gate's samples of lines that it leaves to tests/release.
-SAMPLES = ["java/0.10.0.1", "java/4.4.0"]
+SAMPLES = ["java/4.4.0"]
 
 # The suites that the gate leaves to tests/release, by its parts.
 RELEASE = {
     "clients": [
-        *("1.4.7", "2.0.6", "2.1.6", "2.2.21", "2.3.3", "old-2.0.2", "old-2.0.6", "old-2.1.6", "old-2.2.21", "old-2.3.3"),
+        *("1.4.7", "2.0.2", "2.0.6", "2.1.6", "2.2.21", "2.3.3", "old-2.0.2", "old-2.0.6", "old-2.1.6", "old-2.2.21", "old-2.3.3"),
         *("aiokafka", "java", "sarama", "kafka-node", "librdkafka-old", "matrix", "kafka-python-own"),
     ],
     "events": ["events-one-node", "events-three-nodes"],
     "integrations": ["alarms:test_traces.py", "cluster:test_clouds.py", "manual:long_java.py"],
     "comparisons": ["tools", "tools-secured", "tools-three", "wire-conversions", "wire-fetch-kafka"],
-    "connect": ["connect-long"],
+    "connect": ["connect-long", "connect:test_apicurio.py", "connect:test_mysql_jdbc.py"],
     "tables": ["tables-long"],
     "engines": ["engines"],
     "chaos": ["chaos"],
     "kubernetes": [
         *("kubernetes-scaling", "kubernetes-strimzi", "kubernetes-autoscaling", "kubernetes-handover"),
-        *("kubernetes-pods-long", "kubernetes-pods-logins", "kubernetes-pods-scaling"),
+        *("kubernetes-pods", "kubernetes-pods-long", "kubernetes-pods-logins", "kubernetes-pods-scaling"),
     ],
     "upgrade": ["kubernetes-pods-upgrade"],
     "dashboards": ["cluster:test_dashboards.py"],
@@ -86,7 +86,10 @@ RELEASE = {
 }
 
 # The files of the gate in which some tests are marked as repeats (clients/repeats.py). tests/release runs them whole.
-WITH_REPEATS = ["console:test_console.py", "groups:test_streams.py", "mirror:test_mirror.py", "security:test_ways_in.py"]
+WITH_REPEATS = [
+    *("connect:test_sinks_faults.py", "console:test_console.py", "groups:test_streams.py", "mirror:test_mirror.py"),
+    *("registry:test_javascript.py", "security:test_ways_in.py", "sql:test_javascript.py"),
+]
 
 # Test files that are no suites: parts of tests/release call them.
 RELEASE_FILES = [

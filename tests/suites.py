@@ -42,7 +42,7 @@ BYTECODE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "k
 # Campaigns run in a short form, unless the caller's variables say otherwise.
 SHORT_FORM = {"KLAMM_RECORDS": "40000", "KLAMM_KILLS": "10"}
 # Long suites start first, so that none runs alone at the end. These are long, for a machine that has not timed them yet.
-LONGEST = ["tools", "matrix", "console", "wire-conversions", "kafka-integration", "manual", "kubernetes", "kubernetes-pods", "confluent", "groups", "registry", "mirror", "sql"]
+LONGEST = ["tools", "matrix", "console", "wire-conversions", "kafka-integration", "manual", "kubernetes", "confluent", "groups", "registry", "mirror", "sql"]
 # These fill two processors, and judge how soon work goes on after a fault. They run after the others.
 ALONE = ["pipeline"]
 # These compute rather than wait. With an equal share of the processors, they would run on long after all others.

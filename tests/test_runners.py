@@ -60,7 +60,7 @@ class Changed(unittest.TestCase):
         self.check("benches/replication/delay.c", "mirror connect:test_failover.py", "kcat")
         self.check("tests/clients/sql/javascript/sql.js", "sql", "kcat")
         self.check("tests/clients/broker.py", "kcat wire-fetch", "klamm-broker")
-        self.check("packaging/kubernetes/chart/values.yaml", "kubernetes kubernetes-pods", "kcat")
+        self.check("packaging/kubernetes/chart/values.yaml", "kubernetes", "kcat")
 
     def test_a_page_affects_the_tests_that_read_it(self):
         self.check("docs/use/connect-mysql.md", "klamm-tidy manual connect:test_binlog.py", "klamm-connect kcat")

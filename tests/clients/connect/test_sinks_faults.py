@@ -15,6 +15,7 @@ from confluent_kafka.admin import AdminClient
 from databases import ClickHouse, Postgres, Redis
 from faulty_link import MARK, FaultyLink
 from mysql_server import MySql
+from repeats import with_repeats
 from search_servers import Mock
 from test_connect import PLAIN, beside_connect, eventually, produce
 from test_once import s3
@@ -214,7 +215,7 @@ def test_each_record_arrives_in_spite_of(pipeline, fault):
     pipeline.heal()
 
 
-@pytest.mark.parametrize("fault", [refused_connection, full_or_read_only])
+@pytest.mark.parametrize("fault", with_repeats([refused_connection, full_or_read_only], full_or_read_only))
 def test_a_task_is_failed_until_it_writes_again(pipeline, fault):
     for sink in pipeline.sinks.values():
         fault(sink)

@@ -7,9 +7,10 @@ from pathlib import Path
 
 import pytest
 from environment import cached
+from repeats import repeat
 
 HERE = Path(__file__).parent / "javascript"
-pytestmark = pytest.mark.skipif(not (shutil.which("node") and shutil.which("npm")), reason="there is no node and npm")
+pytestmark = [repeat, pytest.mark.skipif(not (shutil.which("node") and shutil.which("npm")), reason="there is no node and npm")]
 
 
 def test_statements_inserts_and_queries(url):

@@ -150,6 +150,7 @@ fn is_found_in_a_standby(bug: LinkBug) {
 }
 
 #[test]
+#[ignore = "it repeats a test with another bug"]
 fn a_cut_that_compaction_has_overtaken_is_found_in_a_standby() {
     is_found_in_a_standby(LinkBug::IgnoresGaps);
 }

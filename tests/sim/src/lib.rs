@@ -236,6 +236,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "it repeats a test with other seeds"]
     fn another_dozen_seeds_hold_and_come_back_the_same() {
         hold(12..24);
     }
