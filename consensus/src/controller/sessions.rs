@@ -20,6 +20,9 @@ use crate::revisions::SpareTopics;
 /// A broker has this many ticks for a heartbeat after its connection closed.
 const SUSPICION_TICKS: u64 = 6;
 
+/// The session of a restarted broker whose registration is of a release without leases, as after an upgrade that skips releases.
+const LEASELESS_TICKS: u64 = 30;
+
 /// How long the first brokers of a new cluster wait for the others.
 const GATHER_TICKS: u64 = 100;
 
@@ -111,9 +114,9 @@ struct BrokerSession {
 
 impl BrokerSession {
     /// The tick by which a running broker has sent further heartbeats, and at which the lease of a silent one is over.
-    fn lease_session_ends(&self, session_ticks: u64) -> u64 {
+    fn lease_session_ends(&self, leaseless_ticks: u64) -> u64 {
         let ticks = Some(self.lease_session_ticks).filter(|ticks| *ticks > 0);
-        self.heard.unwrap_or(0) + ticks.unwrap_or(session_ticks)
+        self.heard.unwrap_or(0) + ticks.unwrap_or(leaseless_ticks)
     }
 
     /// The tick at which the broker is fenced. `session_ticks` is the controller's session timeout.
@@ -264,13 +267,17 @@ impl BrokerSessions {
     /// If this controller has never heard the broker, the whole cluster was probably down. So the same holds for all others
     /// that it has not heard. They have to be fenced together, or only the last ones would stay eligible.
     pub(super) fn on_restarted(&mut self, broker: BrokerId) {
+        // The leases are known from the first tick on, and the broker asks again.
+        if self.now == 0 {
+            return;
+        }
         let was_all_down = self
             .brokers
             .get(&broker)
             .is_some_and(|session| session.heard.is_none());
         for (id, session) in &mut self.brokers {
             if *id == broker || (was_all_down && session.heard.is_none()) {
-                let ends = session.lease_session_ends(self.session_ticks).max(self.now + 1);
+                let ends = session.lease_session_ends(LEASELESS_TICKS).max(self.now + 1);
                 session.ends = session.ends.min(ends);
             }
         }

@@ -450,6 +450,7 @@ fn under_a_new_controller() -> World {
 fn a_new_process_on_a_brokers_disk_ends_the_sessions_of_the_unheard_with_their_leases() {
     for (disk, expected) in [(1, [false, false, true]), (4, [true; 3])] {
         let mut world = under_a_new_controller();
+        world.sessions.tick();
         world.heartbeat(3, false);
         let request = BrokerRegistration {
             directory_ids: vec![directory(disk)],
@@ -458,11 +459,23 @@ fn a_new_process_on_a_brokers_disk_ends_the_sessions_of_the_unheard_with_their_l
         let response = world.submit(ControllerRequest::RegisterBroker(request));
         assert!(matches!(response, ControllerResponse::Refused(_)));
         let alive = |world: &World| [1, 2, 3].map(|id| world.sessions.is_alive(BrokerId(id)));
-        (0..9).for_each(|_| world.sessions.tick());
+        (0..8).for_each(|_| world.sessions.tick());
         assert_eq!(alive(&world), [true; 3]);
         world.sessions.tick();
         assert_eq!(alive(&world), expected, "disk {disk}");
     }
+}
+
+#[test]
+fn a_restarted_broker_of_a_release_without_leases_does_not_wait_for_a_long_session() {
+    let mut world = World::new(1);
+    world.sessions = BrokerSessions::new(&world.image, 180);
+    let mut ticks = 0;
+    while world.register(1, 2, -1).is_err() {
+        world.sessions.tick();
+        ticks += 1;
+    }
+    assert_eq!(ticks, 30);
 }
 
 #[test]
