@@ -71,6 +71,8 @@ def main() -> int:
     source.add_argument("--ignored", action="store_true")
     parser.add_argument("--strict", action="store_true")
     arguments = parser.parse_args()
+    if arguments.output and not arguments.output.is_file():
+        parser.error(f"there is no file {arguments.output}")
     skips = set(ignored_rust_tests(source_files())) if arguments.ignored else parse(arguments.output.read_text(errors="replace"))
     return 0 if report(skips, arguments.strict) else 1
 

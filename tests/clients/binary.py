@@ -22,11 +22,13 @@ def refuse_another_release(binary=None):
     tree_version = tomllib.loads((ROOT / "Cargo.toml").read_text())["workspace"]["package"]["version"]
     expected = os.environ.get("KLAMM_RELEASE") or tree_version
     try:
-        printed = subprocess.run([binary, "version"], stdout=subprocess.PIPE, text=True, check=True).stdout
-    except (OSError, subprocess.CalledProcessError) as error:
-        sys.exit(f"{binary} does not run ({error}): build it, or set KLAMM_BIN")
-    if printed.split()[:2] != ["klamm", expected]:
-        sys.exit(f"{binary} is {printed.strip()}, and this run tests klamm {expected}. To test another release, set KLAMM_RELEASE to its version")
+        words = subprocess.run([binary, "version"], capture_output=True, text=True, check=False).stdout.split()
+    except OSError as error:
+        sys.exit(f"{binary}: {error.strerror}. Build it, or set KLAMM_BIN")
+    if len(words) < 2 or words[0] != "klamm":
+        sys.exit(f"{binary} is not Klamm. Set KLAMM_BIN")
+    if words[1] != expected:
+        sys.exit(f"{binary} is klamm {words[1]}, and this run tests {expected}. Build it again, or set KLAMM_RELEASE={words[1]}")
 
 
 if __name__ == "__main__":
