@@ -190,6 +190,16 @@ impl Admin {
         &'a self,
         requested: &'a BTreeMap<TopicPartition, TimeSpec>,
     ) -> CallFuture<'a, BTreeMap<TopicPartition, ListedOffset>> {
+        self.list_offsets(requested, false)
+    }
+
+    /// Like [`Admin::offsets`]. With `read_committed`, a partition ends where its oldest open transaction begins.
+    #[doc(hidden)]
+    pub fn list_offsets<'a>(
+        &'a self,
+        requested: &'a BTreeMap<TopicPartition, TimeSpec>,
+        read_committed: bool,
+    ) -> CallFuture<'a, BTreeMap<TopicPartition, ListedOffset>> {
         Box::pin(async move {
             let ask = || async {
                 let mut by_leader: BTreeMap<i32, Vec<_>> = BTreeMap::new();
@@ -207,7 +217,10 @@ impl Admin {
                 }
                 let mut found = BTreeMap::new();
                 for (leader, partitions) in by_leader {
-                    let request = list_offsets_request(partitions);
+                    let request = ListOffsetsRequest {
+                        isolation_level: i8::from(read_committed),
+                        ..list_offsets_request(partitions)
+                    };
                     let response = self.cluster.ask(leader, &request).await?;
                     for topic in response.topics {
                         for partition in topic.partitions {

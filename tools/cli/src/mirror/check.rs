@@ -435,8 +435,8 @@ impl MigrationCheck<'_> {
                 Err(error) if error.code() == Some(ErrorCode::GROUP_AUTHORIZATION_FAILED) => {
                     add("the user lacks Read on these groups of the destination");
                 }
-                own => {
-                    let own = own.unwrap_or_default();
+                Err(_) => add("the destination's offsets of these groups cannot be read"),
+                Ok(own) => {
                     let is_further = |(key, theirs): (_, &CommittedOffset)| {
                         let wanted = theirs
                             .offset

@@ -5,9 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use klamm_client::admin::TimeSpec;
+use klamm_client::admin::{Admin, TimeSpec};
 use klamm_link::mirror::bounds::MirrorBounds;
-use klamm_link::mirror::connections::Connections;
 use klamm_link::mirror::output::inform;
 use klamm_link::mirror::reader::{Offsets, offsets};
 use klamm_link::mirror::state::{
@@ -15,6 +14,7 @@ use klamm_link::mirror::state::{
 };
 use klamm_link::mirror::topics::Topics;
 use klamm_link::mirror::warnings::listed;
+use klamm_protocol::ids::TopicPartition;
 use klamm_protocol::{Str, Uuid};
 use klamm_standby::TopicSelection;
 use serde::{Deserialize, Serialize};
@@ -130,6 +130,13 @@ impl HistoryArgs {
     }
 }
 
+/// The last stable offsets. A mirror that begins there gets the whole of each transaction that is open now.
+async fn stable_ends(source: &Admin, keys: &[TopicPartition]) -> Result<Offsets, Failure> {
+    let wanted = BTreeMap::from_iter(keys.iter().map(|key| (key.clone(), TimeSpec::Latest)));
+    let ends = source.list_offsets(&wanted, true).await?.into_iter();
+    Ok(ends.filter_map(|(key, end)| Some((key, end.offset?))).collect())
+}
+
 /// The start of each of these mirrors. One that has records gets none.
 async fn choose_starts(
     topics: &Topics,
@@ -159,21 +166,9 @@ async fn choose_starts(
         .into_iter()
         .partition(|(name, _)| topics.mirrors[name].is_compacted);
     // The ends come first: they stand in for a time after all records, and must not skip one that arrives meanwhile.
-    let mut starts: Offsets = offsets(&topics.source, &others, TimeSpec::Latest).await?;
-    starts.extend(offsets(&topics.source, &others, position).await?);
-    if position == TimeSpec::Latest {
-        // A transaction that is open now arrives whole.
-        let reads = starts.iter().map(|(key, end)| (key.clone(), *end, 1));
-        let source = Connections::new(topics.source.cluster().clone());
-        for (key, data) in source.fetch(reads.collect()).await {
-            if let Some(stable) = data
-                .ok()
-                .map(|data| data.last_stable_offset)
-                .filter(|stable| *stable >= 0)
-            {
-                starts.entry(key).and_modify(|start| *start = stable.min(*start));
-            }
-        }
+    let mut starts = stable_ends(&topics.source, &others).await?;
+    if position != TimeSpec::Latest {
+        starts.extend(offsets(&topics.source, &others, position).await?);
     }
     starts.extend(offsets(&topics.source, &compacted, TimeSpec::Earliest).await?);
     for ((name, partition), start) in starts {
