@@ -26,13 +26,21 @@ from parts import (
     STEADY,
     WIDE,
 )
-from shapes import MANY_PARTITIONS, PACED_RATE, READERS, SHAPES
+from shapes import MANY_PARTITIONS, PACED_RATE, READERS, SHAPES, THREE, THREE_TLS
 from summary import Result, Spread
 from tables import NAMES, TIE_RULE, ratio_cell
 
-ROWS = 8
+ROWS = 12
 CPU = "broker CPU µs per record"
-# Labels by figure. The first ROWS that are published are shown, and the worst ratio if it is another.
+REPLICATED_RATE = SHAPES["three"].steady_rate
+# Labels by figure, for three replicas and then for one. The first ROWS that are published are shown, and the worst ratio if it
+# is another.
+REPLICATED_LABELS = {
+    f"{PLAIN}: {CPU} produced": "CPU to write in bulk",
+    f"{PLAIN}: {CPU} consumed": "CPU to read a backlog",
+    f"at {REPLICATED_RATE:,}/s: {CPU}": f"CPU at {REPLICATED_RATE:,} records/s",
+    "most resident MiB": "peak memory",
+}
 LABELS = {
     f"{PLAIN}: {CPU} produced": "CPU to write records of 1 KiB",
     f"{PLAIN}: {CPU} consumed": "CPU to read a backlog, 1 KiB",
@@ -79,10 +87,17 @@ def choose_figures(result: Result) -> dict[Figure, str]:
         return {}
     # Of shapes that have the same figure, the first counts.
     plain = {figure.name: figure for figure in reversed(every) if figure.shape in PLAIN_SHAPES}
-    labelled = {plain[name]: label for name, label in LABELS.items() if name in plain}
+    found = {(figure.shape, figure.name): figure for figure in every}
+    labelled = {
+        found[shape, name]: label + suffix
+        for shape, suffix in ((THREE, ""), (THREE_TLS, ", with TLS"))
+        for name, label in REPLICATED_LABELS.items()
+        if (shape, name) in found
+    }
+    labelled |= {plain[name]: f"one replica: {label}" for name, label in LABELS.items() if name in plain}
     worst = max(every, key=lambda figure: verdicts.as_cost(figure.name, figure.ratio))
-    where = "" if worst.shape == SHAPES["mixed"].title or worst.name.startswith(WIDE) else f"{worst.shape}, "
-    return dict(list(labelled.items())[:ROWS]) | {worst: f"{labelled.get(worst, where + worst.name)} (worst\N{NO-BREAK SPACE}ratio)"}
+    worst_label = labelled.get(worst, f"{worst.shape}: {worst.name}")
+    return dict(list(labelled.items())[:ROWS]) | {worst: f"{worst_label} (worst\N{NO-BREAK SPACE}ratio)"}
 
 
 def lines(result: Result, kinds: list[str]) -> Iterator[Line]:
@@ -133,7 +148,7 @@ def svg(result: Result) -> str:
         return AXIS_LEFT + math.log(ratio / low) / math.log(high / low) * (AXIS_RIGHT - AXIS_LEFT)
 
     first, second = (NAMES[kind] for kind in kinds)
-    title = f"{first} ÷ {second}: median and range of the rounds, with one replica unless stated"
+    title = f"{first} ÷ {second}: median and range of the rounds, with three replicas unless stated"
     bottom = TOP + len(shown) * LINE
     parts = [text(MARGIN, 20, title, 'font-weight="600" font-size="14"')]
     legend = {f"{first} is ahead": COLOURS[kinds[0]], f"{second} is ahead": COLOURS[kinds[1]], "a tie": GREY}

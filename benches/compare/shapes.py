@@ -34,9 +34,11 @@ class Shape:
         return ("one replica" if self.replicas == 1 else "three replicas") + (" with TLS" if self.tls else "") + self.detail
 
 
-# A weight is about the seconds that two or three rounds beside Kafka take on two cores. There, three JVMs do not get
-# warm in minutes, so they get little time for it.
+# A weight is about the seconds that a warm-up and two or three rounds beside Kafka take on two cores. With a delay between
+# them, three JVMs do not get warm in minutes, so they get little time for it.
 SHAPES = {
+    "three": Shape(3, False, weight=600, warm_up_share=0.65),
+    "three-tls": Shape(3, True, weight=600, warm_up_share=0.65),
     "one": Shape(1, False),
     "one-tls": Shape(1, True),
     "readers": Shape(1, False, ("readers",), f" with {READERS} readers", weight=80, warm_up_share=0.2),
@@ -46,8 +48,6 @@ SHAPES = {
     "mixed": Shape(1, False, MIXED_PARTS, " with all clients", weight=600, warm_up_share=0.45),
     "partitions": Shape(1, False, ("partitions",), f" of {MANY_PARTITIONS:,} partitions", weight=145, warm_up_share=0.35),
     "distant": Shape(3, False, ("distant",), f" {ROUND_TRIP_MS} ms apart", ROUND_TRIP_MS, weight=165, warm_up_share=0.05),
-    "three": Shape(3, False, weight=185, warm_up_share=0.1),
-    "three-tls": Shape(3, True, weight=125, warm_up_share=0.1),
 }
 USUAL_SHAPES = [name for name in SHAPES if name not in ("one-tls", "java", "python", "mixed")]
 ONE, THREE, THREE_TLS = (SHAPES[name].title for name in ("one", "three", "three-tls"))
