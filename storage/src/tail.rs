@@ -96,6 +96,8 @@ struct TailEntry {
     last_offset: i64,
     /// How many entries were inserted before it.
     number: usize,
+    /// The bytes of its log's earlier entries, including dropped ones. Only differences count.
+    position: u64,
     parts: [Bytes; 2],
     /// Whether its bytes are [`CountedBytes`]. That takes an allocation, so a short batch waits for its block or its first reader.
     is_counted: bool,
@@ -111,6 +113,10 @@ impl TailEntry {
 
     fn size(&self) -> usize {
         self.parts[0].len() + self.parts[1].len()
+    }
+
+    fn end(&self) -> u64 {
+        self.position + self.size() as u64
     }
 
     fn cost(&self) -> usize {
@@ -225,11 +231,13 @@ impl LogTail {
     /// Takes the next batch of the log.
     pub(crate) fn push(&self, batch: &Batch) {
         let header = batch.header();
-        let mut state = self.tail.state();
+        let state = &mut *self.tail.state();
+        let entries = state.logs.entry(self.log).or_default();
         let mut entry = TailEntry {
             base_offset: header.base_offset,
             last_offset: header.last_offset(),
             number: state.evicted + state.order.len(),
+            position: entries.back().map_or(0, TailEntry::end),
             parts: batch.parts(),
             is_counted: false,
         };
@@ -245,7 +253,7 @@ impl LogTail {
         } else {
             entry.lend(&self.tail.held_bytes);
         }
-        state.logs.entry(self.log).or_default().push_back(entry);
+        entries.push_back(entry);
         state.evict(self.tail.limit_bytes);
         if state.loose.len() >= BLOCK_BATCHES || state.loose_bytes >= BLOCK_BYTES {
             state.pack(&self.tail.held_bytes);
@@ -274,14 +282,21 @@ impl LogTail {
     /// Drops the batches below `offset`, unless a reader has ever missed one. So each log has one needless miss at most.
     /// The next batches then take the same memory, which is still in the processor's cache.
     pub(crate) fn forget_unless_read(&self, offset: i64) {
-        if self.has_missed.load(Ordering::Relaxed) {
-            return;
+        if !self.has_missed.load(Ordering::Relaxed) {
+            self.release(offset, 0);
         }
+    }
+
+    /// Drops the batches below `offset`, except those that have a part in the last `kept_bytes` before it.
+    pub(crate) fn release(&self, offset: i64, kept_bytes: u64) {
         let state = &mut *self.tail.state();
         let Some(entries) = state.logs.get_mut(&self.log) else {
             return;
         };
-        while let Some(entry) = entries.pop_front_if(|entry| entry.last_offset < offset) {
+        let below = entries.partition_point(|entry| entry.last_offset < offset);
+        let end = below.checked_sub(1).map_or(0, |newest| entries[newest].end());
+        let kept_from = end.saturating_sub(kept_bytes);
+        while let Some(entry) = entries.pop_front_if(|entry| entry.end() <= kept_from) {
             // A long batch is in no block, so its memory is free for other logs.
             if entry.size() > SHORT_BYTES
                 && let Some(counted) =
@@ -401,6 +416,22 @@ mod tests {
         log.push(&batch(1, 50_000));
         log.forget_unless_read(2);
         assert_eq!(offsets(&log, 1, 9, usize::MAX, true), Some(2));
+    }
+
+    #[test]
+    fn a_release_keeps_the_last_bytes_before_its_offset_and_all_after_it() {
+        let tail = TailCache::new(1 << 20);
+        let log = LogTail::new(&tail);
+        (0..10).for_each(|offset| log.push(&batch(offset, 20_000)));
+        let first_kept = || (0..10).find(|from| offsets(&log, *from, 10, 0, true).is_some());
+        log.release(0, 0);
+        log.release(2, 50_000);
+        assert_eq!(first_kept(), Some(0));
+        log.release(7, 50_000);
+        assert_eq!(first_kept(), Some(4));
+        assert!((120_000..130_000).contains(&tail.bytes()), "{}", tail.bytes());
+        log.release(7, 0);
+        assert_eq!(first_kept(), Some(7));
     }
 
     #[test]

@@ -16,6 +16,10 @@ use crate::waiting::ReadableBytes;
 /// Records that are committed in steps of this size would soon fill the tail cache.
 const BULK_BYTES: u64 = 32 << 10;
 
+/// The committed bytes of a log that stay in the tail cache, besides the latest step. A consumer that is further behind gets
+/// all that a Fetch takes of a partition by default, and for so many bytes a read from the file costs little.
+const COMMITTED_BYTES_KEPT: u64 = 1 << 20;
+
 impl Replicas {
     /// Handles an I/O completion that its shard does not [handle itself](ReplicaShard::split_completions).
     pub fn on_io_completion(&mut self, cx: &mut Context, io_queue: IoQueueId, done: IoCompletion) {
@@ -167,10 +171,14 @@ impl ReplicaShard {
         {
             cx.emit(ReplicaEvent::Advanced(key));
         }
-        if advanced.bytes >= BULK_BYTES
+        if advanced.is_committed
             && let Ok(partition) = self.partitions.online(&key)
         {
-            partition.log.release_replicated(advanced.high_watermark);
+            if advanced.bytes >= BULK_BYTES {
+                partition.log.release_replicated(advanced.high_watermark);
+            }
+            let kept_bytes = COMMITTED_BYTES_KEPT.saturating_add(advanced.bytes);
+            partition.log.release_older(advanced.high_watermark, kept_bytes);
         }
         self.settle_leader_acks(cx, key);
         let committed = self.waiting.committed(key, advanced.high_watermark);

@@ -87,6 +87,12 @@ impl Log {
         self.tail.forget_unless_read(offset);
     }
 
+    /// Drops the batches from the tail that lie more than `kept_bytes` before `offset`.
+    #[doc(hidden)]
+    pub fn release_older(&self, offset: i64, kept_bytes: u64) {
+        self.tail.release(offset, kept_bytes);
+    }
+
     /// The offset after the batch that holds this offset and the markers that directly follow it, if that batch is in
     /// memory.
     pub fn batch_end_in_memory(&self, offset: i64) -> Option<i64> {
