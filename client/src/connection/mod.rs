@@ -321,7 +321,12 @@ impl Connection {
         receiver: oneshot::Receiver<ResponseResult>,
         within: Duration,
     ) -> ResponseResult {
-        match timeout(within, receiver).await {
+        let received = match within {
+            // Setting and removing a timer is a good part of a short call's cost.
+            Duration::MAX => Ok(receiver.await),
+            _ => timeout(within, receiver).await,
+        };
+        match received {
             Ok(Ok(response)) => response,
             // The connection broke before the response came: return its error.
             Ok(Err(_)) => Err(self

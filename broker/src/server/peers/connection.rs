@@ -19,9 +19,6 @@ use crate::peers::{PeerCall, PeerResponse};
 /// How often the count is read during one timeout.
 const CHECKS: u32 = 4;
 
-/// The timeout of a response that keeps arriving.
-const ARRIVING_MAX: Duration = Duration::from_secs(24 * 3600);
-
 /// The share of its login's lifetime after which a connection is replaced.
 const LOGIN_SHARE: f64 = 0.9;
 
@@ -76,7 +73,7 @@ impl PeerConnection {
         }
         tokio::select! {
             biased;
-            response = call.request.call(&self.connection, ARRIVING_MAX) => response,
+            response = call.request.call(&self.connection, Duration::MAX) => response,
             () = silence(&self.received_bytes, within) => Err(ConnectionError::Silent { what: "a request", within }),
         }
     }
