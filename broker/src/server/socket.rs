@@ -25,12 +25,13 @@ impl Socket {
     pub(super) async fn ready(&self, interest: Interest) -> io::Result<Ready> {
         match self {
             Socket::Tcp(stream) => stream.ready(interest).await,
+            Socket::Tls(socket) if interest.is_readable() && socket.has_buffered() => Ok(Ready::READABLE),
             Socket::Tls(socket) => socket.stream().ready(interest).await,
             Socket::Pipe(stream) => stream.ready(interest).await,
         }
     }
 
-    /// Whether reads return decrypted copies, one TLS record at a time.
+    /// Whether reads return decrypted copies.
     pub(super) fn is_encrypted(&self) -> bool {
         matches!(self, Socket::Tls(_))
     }
@@ -40,16 +41,17 @@ impl Socket {
         match self {
             Socket::Tcp(stream) => stream.try_io(Interest::READABLE, || Ok(())).is_ok(),
             Socket::Pipe(stream) => stream.try_io(Interest::READABLE, || Ok(())).is_ok(),
-            // It may have decrypted more than it has returned.
-            Socket::Tls(_) => true,
+            Socket::Tls(socket) => {
+                socket.has_buffered() || socket.stream().try_io(Interest::READABLE, || Ok(())).is_ok()
+            }
         }
     }
 
     /// Reads what has arrived; `WouldBlock` if nothing has.
-    pub(super) fn try_read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+    pub(super) fn try_read(&mut self, mut buffer: &mut [u8]) -> io::Result<usize> {
         match self {
             Socket::Tcp(stream) => read_until_empty(stream, buffer.len(), || stream.try_read(buffer)),
-            Socket::Tls(socket) => socket.try_read(buffer),
+            Socket::Tls(socket) => socket.try_read_buf(&mut buffer),
             Socket::Pipe(stream) => stream.try_read(buffer),
         }
     }
@@ -140,7 +142,7 @@ impl Socket {
 
 /// A read that does not fill the buffer has emptied the socket. Clearing tokio's readiness saves a read that
 /// would find nothing.
-fn read_until_empty(
+pub(super) fn read_until_empty(
     stream: &TcpStream,
     most: usize,
     read: impl FnOnce() -> io::Result<usize>,

@@ -14,6 +14,7 @@ use tokio::net::TcpStream;
 
 use super::closing::DisconnectReason;
 use super::login_limits::LoginPermit;
+use super::socket::read_until_empty;
 
 /// The maximum number of bytes that are encrypted before the socket accepts them.
 const CHUNK_BYTES: usize = 64 << 10;
@@ -152,11 +153,12 @@ impl TlsSocket {
                 Err(error) if is_would_block(&error) => {}
                 Err(error) => return Err(error),
             }
-            // The session waits until the socket is readable. So read from the socket, which may clear
-            // tokio's readiness, only when no buffered bytes remain.
             if self.unread.is_empty() {
-                let mut read = Vec::with_capacity(READ_BYTES);
-                self.stream.try_read_buf(&mut read)?;
+                let mut read = Vec::new();
+                read_until_empty(&self.stream, READ_BYTES, || {
+                    read.reserve_exact(READ_BYTES);
+                    self.stream.try_read_buf(&mut read)
+                })?;
                 self.unread = read.into();
             }
             self.tls.read_tls(&mut (&mut self.unread).reader())?;
@@ -173,24 +175,29 @@ impl TlsSocket {
         }
     }
 
-    pub(super) fn try_read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if self.fill()? {
-            self.tls.reader().read(buffer)
-        } else {
-            Ok(0)
-        }
+    /// Whether bytes have left the socket, and no read has returned them yet. The socket's readiness does not show those.
+    pub(super) fn has_buffered(&self) -> bool {
+        !self.unread.is_empty() || !self.tls.wants_read()
     }
 
+    /// Returns the bytes of as many records as have been read from the socket, and as fit.
     pub(super) fn try_read_buf(&mut self, buffer: &mut impl BufMut) -> io::Result<usize> {
-        if !self.fill()? {
-            return Ok(0);
+        let mut all = 0;
+        while buffer.has_remaining_mut() && (all == 0 || self.has_buffered()) {
+            match self.fill() {
+                Ok(true) => {}
+                Err(error) if all == 0 || error.kind() == io::ErrorKind::InvalidData => return Err(error),
+                // The next read finds the stream's end, if that is the reason.
+                Ok(false) | Err(_) => break,
+            }
+            let mut reader = self.tls.reader();
+            let bytes = reader.fill_buf()?;
+            let read = bytes.len().min(buffer.remaining_mut());
+            buffer.put_slice(&bytes[..read]);
+            reader.consume(read);
+            all += read;
         }
-        let mut reader = self.tls.reader();
-        let bytes = reader.fill_buf()?;
-        let read = bytes.len().min(buffer.remaining_mut());
-        buffer.put_slice(&bytes[..read]);
-        reader.consume(read);
-        Ok(read)
+        Ok(all)
     }
 
     pub(super) fn try_write_vectored(&mut self, parts: &[IoSlice<'_>]) -> io::Result<usize> {
