@@ -16,9 +16,9 @@ use crate::waiting::ReadableBytes;
 /// Records that are committed in steps of this size would soon fill the tail cache.
 const BULK_BYTES: u64 = 32 << 10;
 
-/// The committed bytes of a log that stay in the tail cache, besides the latest step. A consumer that is further behind gets
+/// The bytes below a log's last stable offset that stay in the tail cache, besides the latest step. A consumer that is further behind gets
 /// all that a Fetch takes of a partition by default, and for so many bytes a read from the file costs little.
-const COMMITTED_BYTES_KEPT: u64 = 1 << 20;
+const STABLE_BYTES_KEPT: u64 = 1 << 20;
 
 impl Replicas {
     /// Handles an I/O completion that its shard does not [handle itself](ReplicaShard::split_completions).
@@ -177,8 +177,10 @@ impl ReplicaShard {
             if advanced.bytes >= BULK_BYTES {
                 partition.log.release_replicated(advanced.high_watermark);
             }
-            let kept_bytes = COMMITTED_BYTES_KEPT.saturating_add(advanced.bytes);
-            partition.log.release_older(advanced.high_watermark, kept_bytes);
+            if advanced.stable_bytes > 0 {
+                let kept_bytes = STABLE_BYTES_KEPT.saturating_add(advanced.stable_bytes);
+                (partition.log).release_older(partition.last_stable_offset(), kept_bytes);
+            }
         }
         self.settle_leader_acks(cx, key);
         let committed = self.waiting.committed(key, advanced.high_watermark);
