@@ -166,10 +166,11 @@ async fn choose_starts(
         .into_iter()
         .partition(|(name, _)| topics.mirrors[name].is_compacted);
     // The ends come first: they stand in for a time after all records, and must not skip one that arrives meanwhile.
-    let mut starts = stable_ends(&topics.source, &others).await?;
-    if position != TimeSpec::Latest {
-        starts.extend(offsets(&topics.source, &others, position).await?);
-    }
+    let mut starts: Offsets = offsets(&topics.source, &others, TimeSpec::Latest).await?;
+    starts.extend(match position {
+        TimeSpec::Latest => stable_ends(&topics.source, &others).await?,
+        _ => offsets(&topics.source, &others, position).await?,
+    });
     starts.extend(offsets(&topics.source, &compacted, TimeSpec::Earliest).await?);
     for ((name, partition), start) in starts {
         chosen.entry(name).or_default().insert(partition, start);
