@@ -22,6 +22,7 @@ use super::peers::Peers;
 use super::session::Session;
 use super::shared::ServerState;
 use super::socket::Socket;
+use super::time_slice::yield_thread;
 use crate::config::{BrokerConfig, Listener};
 use crate::peers::Channel;
 use crate::{ConnectionInfo, relay};
@@ -205,7 +206,7 @@ pub(super) async fn accept(listener: TcpListener, name: Arc<str>, shared: Arc<Se
                 // their tasks run. Without this yield, a flood of connections could take all slots first.
                 let (left, most) = shared.gate.places(&config);
                 if left < most / 2 {
-                    tokio::task::yield_now().await;
+                    yield_thread().await;
                 }
             }
             Err(error) if is_client_abort(&error) => {}

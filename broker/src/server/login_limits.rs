@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use tokio::sync::{Notify, Semaphore, SemaphorePermit};
 
+use super::time_slice::yield_thread;
 use crate::limits::{
     LARGE_LOGINS_MAX, LARGE_LOGINS_OF_ADDRESS_MAX, UNFINISHED_LOGINS_MAX, UNFINISHED_LOGINS_MIN,
 };
@@ -133,7 +134,7 @@ impl LoginPermit<'_> {
         let computed = compute();
         // The turn lasts until other tasks have run. The quorum has only one thread: there the turn would otherwise
         // always be free, and Raft's messages would wait behind a whole burst of handshakes.
-        tokio::task::yield_now().await;
+        yield_thread().await;
         computed
     }
 

@@ -36,7 +36,7 @@ use super::responses::ResponseWriter;
 use super::shared::{ListenerBudgets, ServerState};
 use super::socket::Socket;
 use super::spans::{Span, SpanAttributes};
-use super::time_slice::TimeSlice;
+use super::time_slice::{TimeSlice, yield_thread};
 use crate::api::api_versions::is_software_name;
 use crate::connection::{Connection, FlowState, Splitter, Timeout, Timeouts};
 use crate::event::ProduceStage;
@@ -246,7 +246,7 @@ impl Session {
                 false => None,
             };
             if full_turns > 0 {
-                tokio::task::yield_now().await;
+                yield_thread().await;
             }
             let turned = match self.is_slow() {
                 true => long_work::run(&port.threads, waiter, || self.turn()).await,
