@@ -10,12 +10,16 @@ use klamm_protocol::Records;
 use klamm_protocol::record::BatchHeader;
 
 use crate::LogKey;
-use crate::check::{BatchOrder, BatchRules, FULL_READ_AHEAD, SegmentError};
+use crate::check::{BatchOrder, BatchRules, SegmentError};
 use crate::index::OffsetIndex;
 use crate::read_error::ReadError;
 use crate::scan::Scanner;
 use crate::sidecars::{HEADER_READ_AHEAD, SegmentExtent, confirm_position, indexed_position, start_position};
 use crate::sys::{COPY_MAX, File, Fs, Mode, read_exact_at};
+
+/// The read-ahead for checking batches. Each partition of each Fetch gets a new buffer, and a larger one would be fresh
+/// memory from the kernel.
+const CHECK_READ_AHEAD: usize = 64 << 10;
 
 /// Whole batches. The first may begin before the requested offset; consumers skip the records before it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -309,7 +313,7 @@ impl ReadJob {
                 scanner.set_read_ahead(
                     self.max_bytes
                         .min(expected_bytes)
-                        .clamp(HEADER_READ_AHEAD, FULL_READ_AHEAD),
+                        .clamp(HEADER_READ_AHEAD, CHECK_READ_AHEAD),
                 );
             }
             // A damaged count of offsets may hide a batch in a gap, or push it beyond the bound.

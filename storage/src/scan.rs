@@ -103,8 +103,11 @@ impl<'a> Scanner<'a> {
         let mut computed = 0;
         let mut from = at + CRC_COVERS_FROM as u64;
         while from < end {
-            let wanted =
-                usize::try_from(end - from).map_or(self.read_ahead, |left| left.min(self.read_ahead));
+            let step = match self.buffered_from(from).len() {
+                0 => self.read_ahead,
+                buffered => buffered,
+            };
+            let wanted = usize::try_from(end - from).map_or(step, |left| left.min(step));
             let bytes = self.bytes(from, wanted)?;
             computed = crc32c::crc32c_append(computed, bytes);
             from += wanted as u64;
@@ -152,31 +155,72 @@ impl<'a> Scanner<'a> {
         }
     }
 
-    /// `len` bytes from `at` on, from the buffer; `len` is at most the read-ahead.
+    /// `len` bytes from `at` on, from the buffer. If it lacks them, `len` is at most the read-ahead.
     fn bytes(&mut self, at: u64, len: usize) -> io::Result<&[u8]> {
         self.bytes_with(at, len, self.read_ahead)
     }
 
     /// Like [`Scanner::bytes`]. If the buffer lacks the bytes, it reads up to `ahead` bytes.
     fn bytes_with(&mut self, at: u64, len: usize, ahead: usize) -> io::Result<&[u8]> {
-        let inside = |position: u64, bytes: &[u8]| {
-            let from = usize::try_from(at.checked_sub(position)?).ok()?;
-            (from + len <= bytes.len()).then_some(from)
-        };
-        let from = match inside(self.buffer_at, &self.buffer) {
-            Some(from) => from,
-            None => {
-                let left = usize::try_from(self.end - at).unwrap_or(usize::MAX);
-                self.buffer.resize(ahead.min(left).max(len), 0);
-                let read = self.file.read_at(at, &mut self.buffer)?;
-                self.buffer.truncate(read);
-                self.buffer_at = at;
-                if read < len {
-                    return Err(io::ErrorKind::UnexpectedEof.into());
+        if self.buffered_from(at).len() < len {
+            let left = usize::try_from(self.end - at).unwrap_or(usize::MAX);
+            self.buffer.resize(ahead.min(left).max(len), 0);
+            let read = self.file.read_at(at, &mut self.buffer)?;
+            self.buffer.truncate(read);
+            self.buffer_at = at;
+        }
+        (self.buffered_from(at).get(..len)).ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
+    }
+
+    /// The bytes from `at` on that the buffer has.
+    fn buffered_from(&self, at: u64) -> &[u8] {
+        let from = (at.checked_sub(self.buffer_at)).and_then(|from| usize::try_from(from).ok());
+        from.and_then(|from| self.buffer.get(from..)).unwrap_or_default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use klamm_protocol::record::{BatchBuilder, Compression};
+
+    use super::*;
+    use crate::sys::memory::MemoryFs;
+    use crate::sys::{Fs, Mode};
+
+    #[test]
+    fn a_flipped_bit_is_found_wherever_the_buffer_ends() {
+        let (mut whole, mut covered) = (Vec::new(), Vec::new());
+        for size in [1, 300, 40, 0, 170] {
+            let mut builder = BatchBuilder::new(Compression::None);
+            builder.append(0, None, Some(&vec![7; size]));
+            let start = whole.len();
+            whole.extend(builder.finish().to_bytes());
+            covered.extend((start + CRC_COVERS_FROM..whole.len()).map(|position| (start, position)));
+        }
+        let fs = MemoryFs::new();
+        let file = fs.open(Path::new("/log"), Mode::Create).unwrap();
+        let first_damaged = |bytes: Vec<u8>, read_ahead| {
+            let end = bytes.len() as u64;
+            file.write_at(0, &[bytes.into()]).unwrap();
+            let mut scanner = Scanner::new(&*file, 0, end, read_ahead);
+            loop {
+                match scanner.next_checked() {
+                    Ok(Some(_)) => {}
+                    Ok(None) => return None,
+                    Err(ScanError::Batch { position, .. }) => return Some(position),
+                    Err(error) => panic!("{error}"),
                 }
-                0
             }
         };
-        Ok(&self.buffer[from..from + len])
+        for read_ahead in [61, 100, 256, 4096] {
+            assert_eq!(first_damaged(whole.clone(), read_ahead), None);
+            for (start, position) in &covered {
+                let mut flipped = whole.clone();
+                flipped[*position] ^= 1;
+                assert_eq!(first_damaged(flipped, read_ahead), Some(*start as u64));
+            }
+        }
     }
 }
