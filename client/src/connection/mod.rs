@@ -322,7 +322,6 @@ impl Connection {
         within: Duration,
     ) -> ResponseResult {
         let received = match within {
-            // Setting and removing a timer is a good part of a short call's cost.
             Duration::MAX => Ok(receiver.await),
             _ => timeout(within, receiver).await,
         };
