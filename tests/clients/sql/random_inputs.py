@@ -247,7 +247,10 @@ class Schedule:
 
     def add_closing_rows(self) -> None:
         """They pass all filters and joins, and reach each partition that has other rows."""
-        records = [Record(self.place(table, key), key, key, 0, END_MS) for table in TABLES for key in KEYS[:3]]
+        # The other keys keep the rows that the body has left. A join writes its results to the partitions of murmur2.
+        first_keys = {murmur2(key.encode()) % self.setup.partitions: key for key in reversed(KEYS)}
+        closing_keys = sorted({*KEYS[:3], *first_keys.values()})
+        records = [Record(self.place(table, key), key, key, 0, END_MS) for table in TABLES for key in closing_keys]
         for number, minutes in enumerate([50, 53, 56]):
             for topic in STREAMS:
                 hash_of = self.hashes[topic][number % len(self.hashes[topic])]
