@@ -114,7 +114,7 @@ def test_a_link_passes_over_a_broker_that_is_cut_off():
         subprocess.run(["nft", "-f", "-"], input=f"table inet isolation {{ chain out {{ {rule} }}; }}\n", text=True, check=True)
         stack.callback(subprocess.run, ["nft", "delete", "table", "inet", "isolation"], check=True)
         others = ("--bootstrap", first.nodes[2].bootstrap)
-        eventually(lambda: len(re.findall(r"\bup\b", klamm("cluster", *others, check=False)[0])) == 2, "it is fenced", 120)
+        eventually(lambda: re.search(rf"{isolated.bootstrap} +- +down", klamm("cluster", *others, check=False)[0]), "it is fenced", 120)
         klamm("quota", "set", "--user", "joiner", "producer_byte_rate=1000", *others)
         klamm("topic", "create", "orders", "--replication-factor", "2", *others)
         klamm("produce", "orders", *others, given="lamp\n")
