@@ -168,9 +168,10 @@ async fn check_groups(sources: Sources, peers: PeerHealth) {
             .is_ok();
         let began = tokio::time::Instant::now();
         let own = async {
+            let mut figures = sources.observer.figures().await;
             sources
                 .others
-                .complete(&mut sources.observer.figures().await)
+                .complete(&mut figures, &sources.observer.image())
                 .await
         };
         let others = async {
@@ -289,7 +290,8 @@ impl Sources {
     async fn cluster_figures(&self) -> BrokerMetrics {
         klamm_http::renew_keys().await;
         let mut figures = self.observer.figures().await;
-        let ((), voters) = tokio::join!(self.others.complete(&mut figures), self.voters.recent());
+        let image = self.observer.image();
+        let ((), voters) = tokio::join!(self.others.complete(&mut figures, &image), self.voters.recent());
         figures.survey.voters = voters;
         figures
     }

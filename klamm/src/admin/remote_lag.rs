@@ -13,6 +13,8 @@ use klamm_broker::server::BrokerMetrics;
 use klamm_client::lag::{LogPosition, ReadLimits, record_times};
 use klamm_client::sync::lock;
 use klamm_client::{Cluster, Options};
+use klamm_consensus::MetadataImage;
+use klamm_consensus::standby::is_standby;
 use klamm_protocol::Str;
 use klamm_protocol::ids::TopicPartition;
 use klamm_protocol::messages::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
@@ -74,7 +76,7 @@ impl OtherBrokers {
 
     /// Adds the lag in the partitions of other brokers, that of share groups, and the ages that this broker's own logs
     /// have not given. Notes what retention has deleted before a group has read it.
-    pub async fn complete(&self, figures: &mut BrokerMetrics) {
+    pub async fn complete(&self, figures: &mut BrokerMetrics, image: &MetadataImage) {
         let snapshot = &mut figures.survey;
         let mut offsets = snapshot.take_elsewhere();
         let undated = snapshot.take_undated();
@@ -91,7 +93,8 @@ impl OtherBrokers {
         offsets.append(&mut snapshot.take_elsewhere());
         let (offsets, mut deleted) = count_records(cluster.as_ref(), offsets).await;
         deleted.append(&mut snapshot.take_deleted());
-        deleted.retain(|gap| lock(&self.losses).is_new(gap));
+        // A standby's groups run in the primary. Their commits here are those of its own time as the primary, or of a drill.
+        deleted.retain(|gap| !is_standby(image) && lock(&self.losses).is_new(gap));
         if !deleted.is_empty()
             && let Some(cluster) = state.cluster(&self.options).await
         {

@@ -217,6 +217,36 @@ def test_a_cut_keeps_the_records_that_the_primary_deletes_before_the_next_ones_a
         assert records(second, "orders") == ["desk"]
 
 
+def test_a_standby_reports_no_loss_for_repartition_topics_nor_for_its_former_groups():
+    repartition_topics = ["shop-by-user-repartition", "shop-KTABLE-FK-JOIN-SUBSCRIPTION-RESPONSE-0000000014-topic"]
+    topics = [*repartition_topics, "orders"]
+    admin = {"klamm.admin.listeners": "http://127.0.0.1:0"}
+    with plain_sites(admin, admin) as (first, second):
+        for topic in topics:
+            first.klamm("topic", "create", topic, "--partitions", "1")
+            first.klamm("produce", topic, given="lamp\n")
+        first.klamm("group", "reset-offsets", "billing", "--topic", "orders", "--to-earliest", "--execute")
+        as_in_manual("create", second, other=first)
+        as_in_manual("sync", second)
+        as_in_manual("switch", second)
+        as_in_manual("sync", first)
+
+        first.kill()
+        for topic in topics:
+            second.klamm("produce", topic, given="desk\nchair\nshelf\n")
+            second.klamm("topic", "trim", topic, "--partition", "0", "--before-offset", "3", "--execute")
+        first.start()
+        as_in_manual("sync", first)
+        eventually(lambda: all(bounds(first, topic) == (3, 4) for topic in topics), "the mirrors are trimmed too")
+
+        def losses():
+            problems = json.loads(http(f"{first.url('admin')}/health")[1])["problems"]
+            return [(one["loss"]["part"], one["loss"]["count"]) for one in problems if one["name"] == "KlammRecordsMissed"]
+
+        eventually(losses, "the two records of orders are missed")
+        assert losses() == [("mirror", 2)]
+
+
 def test_the_mirror_of_a_topic_that_is_created_again_is_set_aside_and_cuts_go_on():
     with plain_sites({}, {}) as (first, second):
 

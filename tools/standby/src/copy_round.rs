@@ -440,7 +440,7 @@ impl CopyRound {
             }
             return false;
         }
-        if end > 0 {
+        if end > 0 && !is_repartition_topic(&key.0) {
             self.gaps.push((key.clone(), next..start));
             self.skipped.push(format!(
                 "the other cluster has deleted offsets {next} to {} of {}-{} before they were copied. Consumers of the mirror \
@@ -453,6 +453,15 @@ impl CopyRound {
         self.update(key, |copy| copy.skip_to(start, now_ms));
         self.copies[key].resume_at.is_none()
     }
+}
+
+/// Whether a topic has a name that SQL and Kafka Streams give to their repartition topics. Its only reader deletes the
+/// records that it has processed, so nobody misses them.
+fn is_repartition_topic(name: &str) -> bool {
+    let name = name.to_ascii_lowercase();
+    let is_of_foreign_key =
+        name.contains("-subscription-registration-") || name.contains("-subscription-response-");
+    name.ends_with("-repartition") || is_of_foreign_key && name.ends_with("-topic")
 }
 
 /// The batches that continue a mirror whose source goes on at `gap.end`: those for the gap, and then the fetched ones. `None`
