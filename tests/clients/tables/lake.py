@@ -93,8 +93,8 @@ class Lake:
     def sync(self, topic):
         return json.loads(self.command("table", "sync", topic, "--timeout", "120").stdout)[0]
 
-    def list(self):
-        return {one["topic"]: one for one in json.loads(self.command("table", "list").stdout)}
+    def list(self, check=True):
+        return {one["topic"]: one for one in json.loads(self.command("table", "list", check=check).stdout)}
 
     def catalog(self, **more):
         return RestCatalog("klamm", uri=self.url("catalog"), **self.reader, **more)

@@ -282,7 +282,8 @@ def test_tables_without_memory_say_so_also_after_a_restart_and_start_once_there_
         result.result()
 
     def settled():
-        tables = lake.list()
+        # The command fails while the broker is still opening the logs.
+        tables = lake.list(check=False)
         return len(tables) == len(topics) and all(table["location"] or table["error"] for table in tables.values()) and tables
 
     waiting = {topic for topic, table in eventually(settled, "all tables", SECONDS).items() if SETTING in (table["error"] or "")}
