@@ -106,6 +106,7 @@ RELEASE_FILES = [
     "tests/clients/mirror/long_standby_cuts.py",
     "tests/clients/mirror/long_standby_manual.py",
     "tests/clients/mirror/long_standby_upgrade.py",
+    "tests/clients/pipeline/long_upgrade.py",
     "tests/clients/registry/long_migration.py",
     "tests/clients/sql/long_upgrade.py",
     "tests/clients/sql/rest_cases.py",

@@ -5,7 +5,6 @@ A failure leaves a folder in KLAMM_EVIDENCE, or else in target/pipeline.
 """
 
 import os
-import signal
 import tempfile
 import time
 import traceback
@@ -20,18 +19,6 @@ from services import path_with_seaweedfs
 
 from broker import ROOT
 from client import eventually
-
-# tests/suites.py kills a suite a little later, which would leave the servers running, and no logs.
-RUN_SECONDS_MAX = 1300
-
-
-@pytest.fixture
-def deadline():
-    previous = signal.signal(signal.SIGALRM, lambda *_: pytest.fail(f"the run has not ended in {RUN_SECONDS_MAX} s"))
-    signal.alarm(RUN_SECONDS_MAX)
-    yield
-    signal.alarm(0)
-    signal.signal(signal.SIGALRM, previous)
 
 
 def inject_faults(pipeline):
@@ -52,10 +39,10 @@ def inject_faults(pipeline):
             return
 
 
-def run(pipeline):
+def run(pipeline, disturb):
     pipeline.start()
     pipeline.note("the load begins")
-    findings = list(inject_faults(pipeline))
+    findings = list(disturb(pipeline))
     for finding in findings:
         pipeline.note(finding)
     pipeline.bank.stop()
@@ -91,16 +78,11 @@ def plant_differences(pipeline):
             check_planted_differences(destination, connection, dice)
 
 
-def test_each_destination_equals_the_source_database_after_faults(tmp_path, monkeypatch, deadline):
-    monkeypatch.setenv("PATH", path_with_seaweedfs())
-    # tests/suites.py sets it, and it would win over the plan.
-    monkeypatch.delenv("KAFKA_KLAMM_SHARDS", raising=False)
-    seed = os.environ.get("KLAMM_SEED")
-    plan = (Plan.of_seed(int(seed)) if seed else Plan()).with_choices(os.environ.get("KLAMM_PIPELINE", ""))
-    with Pipeline(plan, tmp_path) as pipeline:
+def run_and_keep_evidence(plan, scratch, disturb):
+    with Pipeline(plan, scratch) as pipeline:
         pipeline.note(f"KLAMM_PIPELINE='{plan}'")
         try:
-            run(pipeline)
+            run(pipeline, disturb)
         except (Exception, pytest.fail.Exception):
             parent = ROOT / os.environ.get("KLAMM_EVIDENCE", "target/pipeline")
             parent.mkdir(parents=True, exist_ok=True)
@@ -109,6 +91,13 @@ def test_each_destination_equals_the_source_database_after_faults(tmp_path, monk
             pipeline.note(f"logs and differing rows are in {folder}")
             pipeline.keep_evidence(folder)
             raise
+
+
+def test_each_destination_equals_the_source_database_after_faults(tmp_path, monkeypatch, deadline):
+    monkeypatch.setenv("PATH", path_with_seaweedfs())
+    seed = os.environ.get("KLAMM_SEED")
+    plan = (Plan.of_seed(int(seed)) if seed else Plan()).with_choices(os.environ.get("KLAMM_PIPELINE", ""))
+    run_and_keep_evidence(plan, tmp_path, inject_faults)
 
 
 @pytest.mark.parametrize("first", [0, 987_654_321])
