@@ -194,7 +194,8 @@ def test_a_directory_that_is_removed_takes_its_partitions_and_nothing_else(two_d
     client.produce(topic, [Record(partition, b"x") for partition in range(4)] * 10)
     here = {int(found.name.rsplit("-", 1)[1]) for found in second.glob(f"{topic}-*")}
     assert len(here) == 2, "partitions are spread over the directories"
-    shutil.rmtree(second)
+    # The broker may create a file meanwhile.
+    eventually(lambda: shutil.rmtree(second, ignore_errors=True) or not second.exists(), "the directory is gone")
     eventually(lambda: lines(broker, "the log directory failed"), "the broker tells of it")
     gone = [KafkaError.KAFKA_STORAGE_ERROR, KafkaError.LEADER_NOT_AVAILABLE, KafkaError._UNKNOWN_PARTITION]
     for partition, error in deliver(broker.bootstrap, topic, range(4)).items():
