@@ -67,7 +67,7 @@ struct Schema {
     subject: String,
     #[serde(rename = "type")]
     kind: Option<String>,
-    schema: Option<Value>,
+    schema: Option<YamlValue>,
     file: Option<PathBuf>,
     references: Option<Value>,
 }
@@ -172,8 +172,8 @@ impl Seed {
     #[cfg(feature = "registry")]
     async fn register(&self, schema: &Schema, cluster: &Cluster) -> Result<(), Failure> {
         let file = schema.file.as_deref().map(|file| self.beside(file));
-        let text = match (&schema.schema, &file) {
-            (Some(Value::String(text)), None) => text.clone(),
+        let text = match (schema.schema.as_ref().map(YamlValue::parsed), &file) {
+            (Some(Value::String(text)), None) => text,
             (Some(value), None) => value.to_string(),
             (None, Some(file)) => crate::options::read_text(Some(file))?,
             _ => return Err(Failure::Said("it needs either `schema` or `file`".to_owned())),
@@ -372,6 +372,17 @@ mod tests {
     fn a_count_may_be_quoted() {
         let seed = Seed::parse("topics: [{name: a, partitions: '3'}]".to_owned()).unwrap();
         assert_eq!(seed.topics[0].partitions, Some(3));
+    }
+
+    #[cfg(feature = "registry")]
+    #[test]
+    fn a_schema_may_have_any_number() {
+        let schema = "{enum: [0x1F, 1_000, 1.10, '7', ~], maximum: 99999999999999999999}";
+        let seed = Seed::parse(format!("schemas: [{{subject: a, schema: {schema}}}]")).unwrap();
+        assert_eq!(
+            seed.schemas[0].schema.as_ref().unwrap().parsed(),
+            serde_json::json!({"enum": [31, 1000, 1.1, "7", null], "maximum": 1e20})
+        );
     }
 
     #[test]

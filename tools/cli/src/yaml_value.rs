@@ -78,6 +78,16 @@ impl YamlValue {
         }
     }
 
+    /// The value with its numbers as the parser has read them, so `0x1F` is 31. An integer beyond 64 bits is rounded.
+    #[cfg(feature = "registry")]
+    pub fn parsed(&self) -> Value {
+        match &self.content {
+            Content::Plain(json) | Content::Number(json) => serde_json::from_str(json).unwrap_or_default(),
+            Content::List(all) => all.iter().map(YamlValue::parsed).collect(),
+            Content::Members(all) => all.iter().map(|(name, one)| (name, one.parsed())).collect(),
+        }
+    }
+
     /// `None` unless the value is a mapping.
     pub fn members(&self) -> Option<&BTreeMap<String, YamlValue>> {
         match &self.content {
