@@ -56,7 +56,7 @@ export default {
   "their windows had closed": "leurs fenêtres étaient fermées",
   "they have no valid timestamp": "ils n’ont pas d’horodatage valide",
   "the table's rows for their time were gone": "les lignes de la table à leur horodatage n’existaient plus",
-  "they are too large": "ils sont trop grands",
+  "they or their results exceed a limit": "ces messages ou leurs résultats dépassent une limite",
   "their results cannot be written": "leurs résultats ne peuvent pas être écrits",
   "Lengthen the topic's retention, or let its reader catch up sooner.": "Allongez la rétention du topic, ou faites rattraper son retard plus tôt à son consommateur.",
   "The connector's settings tolerate that. errors.log.enable=true logs each error, and a sink's errors.deadletterqueue.topic.name keeps the records.": "La configuration du connecteur le tolère. errors.log.enable=true journalise chaque erreur, et errors.deadletterqueue.topic.name conserve les messages d’un sink.",

@@ -86,7 +86,7 @@ impl RecordErrorKind {
             RecordErrorKind::NoTimestamp => lost("they have no valid timestamp"),
             RecordErrorKind::Late => lost("their windows had closed"),
             RecordErrorKind::MissingVersion => lost("the table's rows for their time were gone"),
-            RecordErrorKind::TooLarge => lost("they are too large"),
+            RecordErrorKind::TooLarge => lost("they or their results exceed a limit"),
             RecordErrorKind::Unwritable => lost("their results cannot be written"),
             RecordErrorKind::AllNull
             | RecordErrorKind::FutureTimestamp
